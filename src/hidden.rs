@@ -1,5 +1,5 @@
-//! The internals that earlier releases have exported. Each name is listed, because the inner packages make more of them public
-//! for each other. Remove none, and add none.
+//! The internals that earlier releases have exported. Each name is listed, because the inner
+//! packages make more of them public for each other. Remove none, and add none.
 
 #![allow(missing_docs)]
 
@@ -23,11 +23,15 @@ pub mod auth {
 }
 
 pub mod backend {
-    pub use bramble_core::backend::{Backend, Options, ReadAhead, Reader, Size, Table, WriteError, Writer};
+    pub use bramble_core::backend::{
+        Backend, Options, ReadAhead, Reader, Size, Table, WriteError, Writer,
+    };
 }
 
 pub mod backup {
-    pub use bramble_core::backup::{Progress, RestoreOptions, Restored, SnapshotStatus, restore, restore_scheduled};
+    pub use bramble_core::backup::{
+        Progress, RestoreOptions, Restored, SnapshotStatus, restore, restore_scheduled,
+    };
 }
 
 pub mod bbolt {
@@ -36,8 +40,8 @@ pub mod bbolt {
 
 pub mod client {
     pub use bramble_commands::client::{
-        CallId, Client, Connection, Credentials, Endpoint, Failure, Method, Options, RANGE_STREAM, REQUIRE_LEADER, Unary,
-        block_on, timeout_after, wait, within,
+        CallId, Client, Connection, Credentials, Endpoint, Failure, Method, Options, RANGE_STREAM,
+        REQUIRE_LEADER, Unary, block_on, timeout_after, wait, within,
     };
 }
 
@@ -46,7 +50,8 @@ pub mod ctl {
 
     pub mod decode {
         pub use bramble_commands::ctl::decode::{
-            CBOR, PROTOBUF, Undecodable, decode, drop_unknown_fields, encryption_provider, hide_secret, is_protobuf,
+            CBOR, PROTOBUF, Undecodable, decode, drop_unknown_fields, encryption_provider,
+            hide_secret, is_protobuf,
         };
     }
 
@@ -69,8 +74,9 @@ pub mod grpc {
 
 pub mod host {
     pub use bramble_core::host::{
-        BootClock, CERTAINLY_PAST, Clock, DIRECT_ALIGN, Disk, File, Host, MIN_VALID_UNIX_TIME, OsDisk, OsRandom, Random, SECTOR,
-        anonymous_memory, free_bytes, give_back_memory, own_memory, share_one_heap, trim_heap,
+        BootClock, CERTAINLY_PAST, Clock, DIRECT_ALIGN, Disk, File, Host, MIN_VALID_UNIX_TIME,
+        OsDisk, OsRandom, Random, SECTOR, anonymous_memory, free_bytes, give_back_memory,
+        own_memory, share_one_heap, trim_heap,
     };
 
     pub mod sim {
@@ -80,8 +86,8 @@ pub mod host {
 
 pub mod http2 {
     pub use bramble_core::http2::{
-        Activity, Broken, Client, Connection, ConnectionError, Event, Field, Head, Id, PREFACE, Reason, Request, RequestHeaders,
-        Settings, Signs, StreamId,
+        Activity, Broken, Client, Connection, ConnectionError, Event, Field, Head, Id, PREFACE,
+        Reason, Request, RequestHeaders, Settings, Signs, StreamId,
     };
 }
 
@@ -90,22 +96,28 @@ pub mod json {
 }
 
 pub mod lease {
-    pub use bramble_core::lease::{Config, LeaseId, LeaseRecord, Lessor, MAX_TTL_SECS, Renewal, TimeToLive};
+    pub use bramble_core::lease::{
+        Config, LeaseId, LeaseRecord, Lessor, MAX_TTL_SECS, Renewal, TimeToLive,
+    };
 }
 
 pub mod logging {
-    pub use bramble_core::logging::{FATAL, install, install_with_rotation, json_string, timestamp};
+    pub use bramble_core::logging::{
+        FATAL, install, install_with_rotation, json_string, timestamp,
+    };
 }
 
 pub mod metrics {
     pub use bramble_core::metrics::{
-        APPLY, BACKEND_COMMIT, BackupStatus, ByOutcome, COMPACTED_KEYS, COMPACTION_LAST, COMPACTION_TOTAL, COPIES_INSTALLING,
-        CopyCounts, Counter, DAILY_WRITES, DAY, DEFRAG, DEFRAGS_INFLIGHT, DailyWrites, Day, Gauge, GaugeGuard, HASH, HASH_REV,
-        Held, Histogram, HistogramValues, INDEX_COMPACTION_PAUSE, LATE_HEARTBEATS, LEADER_CHANGES, LEARNERS_PROMOTED, LEASE_TTL,
-        LEASES_EXPIRED, LEASES_GRANTED, LEASES_RENEWED, LEASES_REVOKED, MVCC_DELETES, MVCC_PUT_BYTES, MVCC_PUTS, MVCC_RANGES,
-        MVCC_TXNS, Op, PROPOSALS_FAILED, PROPOSALS_PENDING, PeerCounts, READ_INDEXES_FAILED, READ_TRANSACTIONS, SLOW_APPLY,
-        SLOW_READ_INDEXES, SNAPSHOTS_INSTALLING, Scale, SnapshotCounts, Summed, WAL_BYTES, WAL_FSYNC, WAL_TAIL_SUSPECT,
-        WAL_WRITE, WriteStats, Written, families, peer,
+        APPLY, BACKEND_COMMIT, BackupStatus, ByOutcome, COMPACTED_KEYS, COMPACTION_LAST,
+        COMPACTION_TOTAL, COPIES_INSTALLING, CopyCounts, Counter, DAILY_WRITES, DAY, DEFRAG,
+        DEFRAGS_INFLIGHT, DailyWrites, Day, Gauge, GaugeGuard, HASH, HASH_REV, Held, Histogram,
+        HistogramValues, INDEX_COMPACTION_PAUSE, LATE_HEARTBEATS, LEADER_CHANGES,
+        LEARNERS_PROMOTED, LEASE_TTL, LEASES_EXPIRED, LEASES_GRANTED, LEASES_RENEWED,
+        LEASES_REVOKED, MVCC_DELETES, MVCC_PUT_BYTES, MVCC_PUTS, MVCC_RANGES, MVCC_TXNS, Op,
+        PROPOSALS_FAILED, PROPOSALS_PENDING, PeerCounts, READ_INDEXES_FAILED, READ_TRANSACTIONS,
+        SLOW_APPLY, SLOW_READ_INDEXES, SNAPSHOTS_INSTALLING, Scale, SnapshotCounts, Summed,
+        WAL_BYTES, WAL_FSYNC, WAL_TAIL_SUSPECT, WAL_WRITE, WriteStats, Written, families, peer,
     };
 
     pub mod process {
@@ -118,21 +130,25 @@ pub mod metrics {
 }
 
 pub mod migrate {
-    pub use bramble_core::migrate::{Options, Outcome, Report, Summary, migrate, migrate_current_state, prepare_data_dir};
+    pub use bramble_core::migrate::{
+        Options, Outcome, Report, Summary, migrate, migrate_current_state, prepare_data_dir,
+    };
 }
 
 pub mod mvcc {
     pub use bramble_core::mvcc::{
-        Answer, Answered, Batch, BudgetedResponse, Change, Checkpoint, DEFAULT_RESPONSE_BUDGET, Event, EventKind, HashKv, Held,
-        History, HistoryError, HistoryPage, KeyRange, LeaseExists, MOST_HELD, Prev, RangeAnswer, RangeResult,
-        ResponseReservation, Revision, RowFields, RowHead, Rows, Stats, Store, StoreCopy, StoreResult, StoreSnapshot,
-        WriteResult, Written, encode_delete, encode_row,
+        Answer, Answered, Batch, BudgetedResponse, Change, Checkpoint, DEFAULT_RESPONSE_BUDGET,
+        Event, EventKind, HashKv, Held, History, HistoryError, HistoryPage, KeyRange, LeaseExists,
+        MOST_HELD, Prev, RangeAnswer, RangeResult, ResponseReservation, Revision, RowFields,
+        RowHead, Rows, Stats, Store, StoreCopy, StoreResult, StoreSnapshot, WriteResult, Written,
+        encode_delete, encode_row,
     };
 
     pub mod watch {
         pub use bramble_core::mvcc::watch::{
-            CatchUp, Counters, DEFAULT_MEMORY_BUDGET, Delivery, EventBatch, Hub, JOINED_BYTES, MAX_BATCH_BYTES, MOST_BYTES,
-            NewWatch, PageRead, Refusal, WatchHub, WatchOptions, WatchStream, WatchedKeys,
+            CatchUp, Counters, DEFAULT_MEMORY_BUDGET, Delivery, EventBatch, Hub, JOINED_BYTES,
+            MAX_BATCH_BYTES, MOST_BYTES, NewWatch, PageRead, Refusal, WatchHub, WatchOptions,
+            WatchStream, WatchedKeys,
         };
     }
 }
@@ -145,7 +161,9 @@ pub mod net {
     }
 
     pub mod reach {
-        pub use bramble_core::net::reach::{addresses, connect, in_time, lookup_with_timeout, resolve};
+        pub use bramble_core::net::reach::{
+            addresses, connect, in_time, lookup_with_timeout, resolve,
+        };
     }
 
     pub mod resolver {
@@ -170,14 +188,16 @@ pub mod net {
 
     pub mod timers {
         pub use bramble_core::net::timers::{
-            Alarm, Alarms, Armed, ArmedTimer, DeadlineFuture, DeadlineQueue, SystemTimers, Timers, with_timeout, within,
+            Alarm, Alarms, Armed, ArmedTimer, DeadlineFuture, DeadlineQueue, SystemTimers, Timers,
+            with_timeout, within,
         };
     }
 
     pub mod tls {
         pub use bramble_core::net::tls::{
-            Negotiated, Protocol, Secured, TlsAcceptor, TlsConnector, client_config, explain_accept_error, explain_connect_error,
-            reason, refusal_of_server, with_auto_certificate,
+            Negotiated, Protocol, Secured, TlsAcceptor, TlsConnector, client_config,
+            explain_accept_error, explain_connect_error, reason, refusal_of_server,
+            with_auto_certificate,
         };
     }
 }
@@ -188,8 +208,9 @@ pub mod outgoing {
 
 pub mod raft {
     pub use bramble_core::raft::{
-        Body, ConfState, Config, Core, Effects, Entry, EntryKind, Event, HardState, Index, Leadership, LogId, MemberId, Message,
-        PersistSeq, ProposeError, ReadState, Restored, Snapshot, Term, Unsynced,
+        Body, ConfState, Config, Core, Effects, Entry, EntryKind, Event, HardState, Index,
+        Leadership, LogId, MemberId, Message, PersistSeq, ProposeError, ReadState, Restored,
+        Snapshot, Term, Unsynced,
     };
 }
 
@@ -205,8 +226,9 @@ pub mod rpc {
 
     pub mod conn {
         pub use bramble_core::rpc::conn::{
-            ConnectionBudgets, ConnectionContext, ConnectionLimits, ConnectionServer, ExtraProtocol, Listener, ListenerServices,
-            MarkIdentified, ProcessBudgets, Settings, overloaded_response, plain_text, raise_file_limit,
+            ConnectionBudgets, ConnectionContext, ConnectionLimits, ConnectionServer,
+            ExtraProtocol, Listener, ListenerServices, MarkIdentified, ProcessBudgets, Settings,
+            overloaded_response, plain_text, raise_file_limit,
         };
     }
 
@@ -220,12 +242,15 @@ pub mod rpc {
 
     pub mod front {
         pub use bramble_core::rpc::front::{
-            Besides, Budget, Front, Introduction, Link, Memory, Offer, Settings, no_room, plain_text,
+            Besides, Budget, Front, Introduction, Link, Memory, Offer, Settings, no_room,
+            plain_text,
         };
     }
 
     pub mod grpc {
-        pub use bramble_core::rpc::grpc::{Call, Gone, MethodId, Peer, PeerAddr, Replies, Reply, Requests, Route, Services};
+        pub use bramble_core::rpc::grpc::{
+            Call, Gone, MethodId, Peer, PeerAddr, Replies, Reply, Requests, Route, Services,
+        };
     }
 
     pub mod http {
@@ -238,8 +263,8 @@ pub mod rpc {
 
     pub mod service {
         pub use bramble_core::rpc::service::{
-            Body, Call, Chunks, Endpoints, Exchange, ExchangeResources, MethodId, Payload, Peer, PeerAddr, Route, Services,
-            UnaryResponse, Upgrade,
+            Body, Call, Chunks, Endpoints, Exchange, ExchangeResources, MethodId, Payload, Peer,
+            PeerAddr, Route, Services, UnaryResponse, Upgrade,
         };
     }
 
@@ -252,7 +277,9 @@ pub mod rpc {
     }
 
     pub mod stream {
-        pub use bramble_core::rpc::stream::{ClientGone, Inbound, Outbound, RequestStream, ResponseSender, Segment};
+        pub use bramble_core::rpc::stream::{
+            ClientGone, Inbound, Outbound, RequestStream, ResponseSender, Segment,
+        };
     }
 
     pub mod watch {
@@ -262,29 +289,31 @@ pub mod rpc {
 
 pub mod server {
     pub use bramble_core::server::{
-        Alarms, Change, Handle, Incoming, LONGEST_ANSWER, LeaseTimes, MAX_PEER_RESPONSE_BYTES, Member, NoResponse, Outgoing,
-        RequestError, Response, Server, SnapshotReader, SnapshotReceiver, Status, Tuning, Unanswered, cluster_id, member_id,
+        Alarms, Change, Handle, Incoming, LONGEST_ANSWER, LeaseTimes, MAX_PEER_RESPONSE_BYTES,
+        Member, NoResponse, Outgoing, RequestError, Response, Server, SnapshotReader,
+        SnapshotReceiver, Status, Tuning, Unanswered, cluster_id, member_id,
     };
 
     pub mod stepped {
         pub use bramble_core::server::stepped::{
-            Discovery, Incoming, NoResponse, Outgoing, Outside, PeerRequest, Question, SnapshotReader, SnapshotReceiver,
-            StartupNetwork, Stepped, Unanswered, merge_cluster_views, put_together, read_cluster,
+            Discovery, Incoming, NoResponse, Outgoing, Outside, PeerRequest, Question,
+            SnapshotReader, SnapshotReceiver, StartupNetwork, Stepped, Unanswered,
+            merge_cluster_views, put_together, read_cluster,
         };
     }
 }
 
 pub mod transport {
     pub use bramble_core::transport::{
-        Complaints, CopySink, Dial, DiscoveryFailure, Identity, Links, LogThrottle, Network, Owner, PREFACE, PeerHandler,
-        Silence, SnapshotSink, Surroundings, TransportContext, Unreachable, ask_cluster, put_off, query_cluster,
-        refuse_while_starting,
+        Complaints, CopySink, Dial, DiscoveryFailure, Identity, Links, LogThrottle, Network, Owner,
+        PREFACE, PeerHandler, Silence, SnapshotSink, Surroundings, TransportContext, Unreachable,
+        ask_cluster, put_off, query_cluster, refuse_while_starting,
     };
 }
 
 pub mod wal {
     pub use bramble_core::wal::{
-        AppendError, Appended, Chore, ChoreDone, FileJob, FileJobResult, Identity, Metered, NoObserver, Observer, Options,
-        Recovered, Report, Stepped, Synced, Wal, Writer,
+        AppendError, Appended, Chore, ChoreDone, FileJob, FileJobResult, Identity, Metered,
+        NoObserver, Observer, Options, Recovered, Report, Stepped, Synced, Wal, Writer,
     };
 }

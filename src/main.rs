@@ -11,8 +11,9 @@ fn main() -> ExitCode {
     cli::main()
 }
 
-/// Replaces the C library's `strerror_r`, from which every `io::Error` gets its text, so that errors read as in etcd with any C
-/// library. It is not in the library crate, because a program that embeds Bramble keeps its own texts.
+/// Replaces the C library's `strerror_r`, from which every `io::Error` gets its text, so that
+/// errors read as in etcd with any C library. It is not in the library crate, because a program
+/// that embeds Bramble keeps its own texts.
 ///
 /// # Safety
 /// `buffer` must be valid for writes of `capacity` bytes.

@@ -12,7 +12,8 @@ use std::process::ExitCode;
 use bramble_commands::ctl;
 use bramble_core::cli::{serve, systemd};
 use bramble_core::config::{
-    self, Command, Config, ConfigError, ConfigErrorKind, ETCD_VERSION, ExtraConfig, Notice, Program, lossless,
+    self, Command, Config, ConfigError, ConfigErrorKind, ETCD_VERSION, ExtraConfig, Notice,
+    Program, lossless,
 };
 use bramble_core::error::Fault;
 use bramble_core::unit_status::SHOW_LOG;
@@ -31,7 +32,8 @@ pub fn main() -> ExitCode {
     dispatch(std::env::args_os(), std::env::vars_os(), serve_with_extra)
 }
 
-/// Like [`main`], with the caller's arguments, environment and server. `serve` receives only the settings that [`Config`] has.
+/// Like [`main`], with the caller's arguments, environment and server. `serve` receives only the
+/// settings that [`Config`] has.
 ///
 /// `args` starts with the program's path. `serve` runs the server until it stops.
 pub fn run(
@@ -74,13 +76,20 @@ fn dispatch(
     let encode = |text: OsString| lossless::encode(text.as_encoded_bytes());
     let args: Vec<String> = args.map(encode).collect();
     if let Some(command @ ("gateway" | "grpc-proxy")) = args.first().map(String::as_str) {
-        print_error(&format!("{name} {command} is not supported: point clients directly at the cluster members\n"));
+        print_error(&format!(
+            "{name} {command} is not supported: point clients directly at the cluster members\n"
+        ));
         return ExitCode::from(FAILURE);
     }
-    let env: Vec<(String, String)> = env.into_iter().map(|(key, value)| (encode(key), encode(value))).collect();
+    let env: Vec<(String, String)> =
+        env.into_iter().map(|(key, value)| (encode(key), encode(value))).collect();
     let tool = tool_name(&path);
-    // The server takes no positional argument, so an unknown word is a mistyped command. Under the name `etcd` it gets etcd's error.
-    if tool.is_some() || ctl::is_command(&args) || program == Program::Bramble && ctl::first_word(&args).is_some() {
+    // The server takes no positional argument, so an unknown word is a mistyped command. Under the
+    // name `etcd` it gets etcd's error.
+    if tool.is_some()
+        || ctl::is_command(&args)
+        || program == Program::Bramble && ctl::first_word(&args).is_some()
+    {
         return ExitCode::from(ctl::run(tool.unwrap_or(name), &args, &env));
     }
     match config::read_with_extra(program, &args, &env) {
@@ -95,7 +104,11 @@ fn dispatch(
 
 /// `--help`. Scripts search it for flags, so only a terminal gets the commands alone.
 fn print_help(program: Program) -> ExitCode {
-    let commands = if program == Program::Bramble { format!("{}\n", ctl::brief_help()) } else { String::new() };
+    let commands = if program == Program::Bramble {
+        format!("{}\n", ctl::brief_help())
+    } else {
+        String::new()
+    };
     if program == Program::Bramble && io::stdout().is_terminal() {
         return print(&commands);
     }
@@ -137,8 +150,12 @@ fn report_config_error(name: &str, error: &ConfigError) -> ExitCode {
         return usage_error(name, text);
     }
     let cause = match &error.cause {
-        ConfigErrorKind::Usage(text) | ConfigErrorKind::Flags(text) => format!("invalid settings: {}", lossless::lossy(text)),
-        ConfigErrorKind::Conflict(variable) => format!("invalid settings: {variable} and its flag are both set"),
+        ConfigErrorKind::Usage(text) | ConfigErrorKind::Flags(text) => {
+            format!("invalid settings: {}", lossless::lossy(text))
+        }
+        ConfigErrorKind::Conflict(variable) => {
+            format!("invalid settings: {variable} and its flag are both set")
+        }
     };
     systemd::failed(&cause, "sudoedit /etc/default/bramble");
     if let Err(fault) = logging::install(&error.log) {
@@ -182,8 +199,13 @@ fn log_notices(notices: &[Notice]) {
 struct Fields<'a>(&'a [(&'static str, String)]);
 
 impl log::kv::Source for Fields<'_> {
-    fn visit<'kvs>(&'kvs self, visitor: &mut dyn log::kv::VisitSource<'kvs>) -> Result<(), log::kv::Error> {
-        self.0.iter().try_for_each(|(key, value)| visitor.visit_pair((*key).into(), value.as_str().into()))
+    fn visit<'kvs>(
+        &'kvs self,
+        visitor: &mut dyn log::kv::VisitSource<'kvs>,
+    ) -> Result<(), log::kv::Error> {
+        self.0
+            .iter()
+            .try_for_each(|(key, value)| visitor.visit_pair((*key).into(), value.as_str().into()))
     }
 }
 
@@ -209,7 +231,9 @@ fn version(program: Program) -> String {
             "etcd Version: {ETCD_VERSION}\nGit SHA: {}\nGo Version: none (bramble {own}, Rust)\nGo OS/Arch: {platform}\n",
             option_env!("BRAMBLE_GIT_SHA").unwrap_or("not provided")
         ),
-        Program::Bramble => format!("bramble {own}\netcd Version: {ETCD_VERSION}\nOS/Arch: {platform}\n"),
+        Program::Bramble => {
+            format!("bramble {own}\netcd Version: {ETCD_VERSION}\nOS/Arch: {platform}\n")
+        }
     }
 }
 

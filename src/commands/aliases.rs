@@ -1,4 +1,5 @@
-//! Methods under the names that earlier releases gave them. New code uses the methods that these call.
+//! Methods under the names that earlier releases gave them. New code uses the methods that these
+//! call.
 
 use std::time::Duration;
 
@@ -10,7 +11,12 @@ impl crate::client::Connection {
         self.is_draining()
     }
 
-    pub fn begin(&mut self, path: &str, limit: Option<Duration>, metadata: Option<(&str, &str)>) -> CallId {
+    pub fn begin(
+        &mut self,
+        path: &str,
+        limit: Option<Duration>,
+        metadata: Option<(&str, &str)>,
+    ) -> CallId {
         self.start_call(path, limit, metadata)
     }
 

@@ -1,6 +1,8 @@
-//! Bramble's commands: those of etcdctl, and those that administer a board. A release optimises them for size.
+//! Bramble's commands: those of etcdctl, and those that administer a board. A release optimises
+//! them for size.
 //!
-//! **This package is internal, and promises nothing:** any item may change or vanish. Other programs use the crate `bramble`.
+//! **This package is internal, and promises nothing:** any item may change or vanish. Other
+//! programs use the crate `bramble`.
 //!
 //! This table continues the module map of `src/core/lib.rs`, whose support modules are open to all.
 //!

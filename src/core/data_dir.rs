@@ -1,6 +1,8 @@
-//! The layout of a data directory: its paths and marker files. `docs/internals/storage-formats.md` describes their contents.
+//! The layout of a data directory: its paths and marker files. `docs/internals/storage-formats.md`
+//! describes their contents.
 //!
-//! A module that owns a file's format may be given one of these directories, and name its own files in it.
+//! A module that owns a file's format may be given one of these directories, and name its own files
+//! in it.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -30,18 +32,22 @@ pub struct DataDir {
     pub wal: PathBuf,
 }
 
-/// An empty file whose existence tells the next start something. It needs no data block, so it fits on a full disk.
+/// An empty file whose existence tells the next start something. It needs no data block, so it fits
+/// on a full disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Marker {
-    /// The operator has restored the directory from a copy, so clients may have seen revisions that it lacks.
+    /// The operator has restored the directory from a copy, so clients may have seen revisions that
+    /// it lacks.
     Restored,
     /// `cluster recover` asks the next start to force a new cluster and to skip revisions.
     Recover,
-    /// The member was converted from etcd, and must compare its hash with the others' before it serves.
+    /// The member was converted from etcd, and must compare its hash with the others' before it
+    /// serves.
     Unverified,
     /// `--restore-if-empty` is writing the checkpoint and the WAL of a member that had none.
     Filling,
-    /// The member has deleted its checkpoint to make room for a peer's, so its absence is no corruption.
+    /// The member has deleted its checkpoint to make room for a peer's, so its absence is no
+    /// corruption.
     Discarded,
     /// The member has stopped for this reason.
     Verdict(Verdict),
@@ -53,11 +59,18 @@ impl DataDir {
         DataDir { root: root.to_owned(), ..DataDir::of_member(&root.join(MEMBER)) }
     }
 
-    /// The store in `member`, which may have another name because it is being built or was moved aside.
+    /// The store in `member`, which may have another name because it is being built or was moved
+    /// aside.
     pub fn of_member(member: &Path) -> DataDir {
         let root = member.parent().unwrap_or(member).to_owned();
         let snap = member.join("snap");
-        DataDir { root, member: member.to_owned(), db: snap.join("db"), snap, wal: member.join("wal") }
+        DataDir {
+            root,
+            member: member.to_owned(),
+            db: snap.join("db"),
+            snap,
+            wal: member.join("wal"),
+        }
     }
 
     /// The store whose checkpoint is `db`, if that has the name of one.
@@ -65,11 +78,13 @@ impl DataDir {
         db.ancestors().nth(2).map(DataDir::of_member).filter(|dirs| dirs.db == db)
     }
 
-    /// The store that a user means by `dir`: the one in it, or else `dir` itself, under whatever name it was moved aside.
+    /// The store that a user means by `dir`: the one in it, or else `dir` itself, under whatever
+    /// name it was moved aside.
     pub fn find(dir: &Path) -> DataDir {
         let inner = DataDir::at(dir);
         let itself = DataDir::of_member(dir);
-        let is_member = !inner.member.exists() && (itself.db.exists() || itself.lock().is_file() && itself.wal.is_dir());
+        let is_member = !inner.member.exists()
+            && (itself.db.exists() || itself.lock().is_file() && itself.wal.is_dir());
         if is_member { itself } else { inner }
     }
 
@@ -83,10 +98,12 @@ impl DataDir {
         self.wal == DataDir::of_member(&self.member).wal
     }
 
-    /// Whether the WAL is in a place that can be unmounted without the rest: by `--wal-dir`, a link or a mount point.
+    /// Whether the WAL is in a place that can be unmounted without the rest: by `--wal-dir`, a link
+    /// or a mount point.
     pub fn is_wal_separate(&self) -> bool {
         let device = |dir: &Path| fs::metadata(dir).map(|dir| dir.dev()).ok();
-        let is_mounted = device(&self.wal).zip(device(&self.member)).is_some_and(|(wal, member)| wal != member);
+        let is_mounted =
+            device(&self.wal).zip(device(&self.member)).is_some_and(|(wal, member)| wal != member);
         !self.has_default_wal() || self.wal.is_symlink() || is_mounted
     }
 
@@ -124,12 +141,14 @@ impl DataDir {
         self.root.join("member.files")
     }
 
-    /// `member` while a restore or a migration builds it. It is inside the data directory, which may be a mount point.
+    /// `member` while a restore or a migration builds it. It is inside the data directory, which
+    /// may be a mount point.
     pub fn staging(&self) -> PathBuf {
         self.root.join("member.restoring")
     }
 
-    /// A link to the data directory to which `bramble disk` has taken the store. A restore removes it.
+    /// A link to the data directory to which `bramble disk` has taken the store. A restore removes
+    /// it.
     pub fn moved_link(&self) -> PathBuf {
         self.staging().join("moved-to")
     }
@@ -163,7 +182,8 @@ impl DataDir {
     /// Durably creates `marker`, unless it exists.
     pub fn set(&self, marker: Marker) -> Result<(), Fault> {
         let path = self.marker(marker);
-        // A command may run as root in the service's directory, and an exclusive creation follows no link.
+        // A command may run as root in the service's directory, and an exclusive creation follows
+        // no link.
         match File::create_new(&path).and_then(|file| file.sync_all()) {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
             _ => sync_parent(&path),
@@ -176,7 +196,9 @@ impl DataDir {
         let path = self.marker(marker);
         match fs::remove_file(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            removed => removed.and_then(|()| sync_parent(&path)).map_err(|error| Fault::io("remove", &path, &error)),
+            removed => removed
+                .and_then(|()| sync_parent(&path))
+                .map_err(|error| Fault::io("remove", &path, &error)),
         }
     }
 }

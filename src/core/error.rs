@@ -78,16 +78,27 @@ pub enum Error {
     DeadlineExceeded,
 }
 
-/// The first step after an error of the disk. A card that has lost power or contact often works again after a reboot.
+/// The first step after an error of the disk. A card that has lost power or contact often works
+/// again after a reboot.
 const DISK_ADVICE: &str = "The data may be intact, so first check the power supply and the card (`dmesg`), and reboot. Try other \
     remedies only if the error persists";
-/// The same for corruption without such an error. After a failed write, the page cache may differ from the disk until a reboot.
-const CORRUPTION_ADVICE: &str =
-    "If `dmesg` shows I/O errors, the data may be intact: first check the power supply and the card, and reboot";
-/// The errors of a failing or absent device, and of a file system that the kernel has shut down or made read-only.
-const DISK_ERRORS: [i32; 7] = [libc::EIO, libc::EROFS, libc::ENXIO, libc::ENODEV, libc::ENOMEDIUM, libc::EUCLEAN, libc::EBADMSG];
+/// The same for corruption without such an error. After a failed write, the page cache may differ
+/// from the disk until a reboot.
+const CORRUPTION_ADVICE: &str = "If `dmesg` shows I/O errors, the data may be intact: first check the power supply and the card, and reboot";
+/// The errors of a failing or absent device, and of a file system that the kernel has shut down or
+/// made read-only.
+const DISK_ERRORS: [i32; 7] = [
+    libc::EIO,
+    libc::EROFS,
+    libc::ENXIO,
+    libc::ENODEV,
+    libc::ENOMEDIUM,
+    libc::EUCLEAN,
+    libc::EBADMSG,
+];
 
-/// Whether `error` comes from the device or the file system, and so says nothing about the contents of a file.
+/// Whether `error` comes from the device or the file system, and so says nothing about the contents
+/// of a file.
 pub(crate) fn is_disk_error(error: &io::Error) -> bool {
     error.raw_os_error().is_some_and(|code| DISK_ERRORS.contains(&code))
 }
@@ -131,7 +142,9 @@ impl Fault {
     }
 
     pub(crate) fn of(kind: FaultKind, cause: impl Into<String>) -> Fault {
-        Fault { details: Box::new(Details { kind, cause: cause.into(), errno: None, remedy: None }) }
+        Fault {
+            details: Box::new(Details { kind, cause: cause.into(), errno: None, remedy: None }),
+        }
     }
 
     /// A fault for an `operation`, such as "sync", that failed on `path`.
@@ -141,7 +154,10 @@ impl Fault {
 
     /// A fault whose `cause` quotes `error`.
     pub(crate) fn os(cause: String, error: &io::Error) -> Fault {
-        let mut fault = Fault::of(if is_no_space(error) { FaultKind::NoSpace } else { FaultKind::Other }, cause);
+        let mut fault = Fault::of(
+            if is_no_space(error) { FaultKind::NoSpace } else { FaultKind::Other },
+            cause,
+        );
         fault.details.errno = error.raw_os_error();
         fault
     }
@@ -178,9 +194,13 @@ impl Fault {
         self
     }
 
-    /// A fault that follows from this one and is not corruption itself. It keeps the system's error, but not the remedy.
+    /// A fault that follows from this one and is not corruption itself. It keeps the system's
+    /// error, but not the remedy.
     pub(crate) fn leading_to(&self, cause: impl Into<String>) -> Fault {
-        let mut fault = Fault::of(if self.is_no_space() { FaultKind::NoSpace } else { FaultKind::Other }, cause);
+        let mut fault = Fault::of(
+            if self.is_no_space() { FaultKind::NoSpace } else { FaultKind::Other },
+            cause,
+        );
         fault.details.errno = self.errno();
         fault
     }
@@ -201,7 +221,9 @@ impl Fault {
 
     /// Whether the store must be given up, while its disk has reported no error.
     pub(crate) fn needs_new_store(&self) -> bool {
-        self.kind() == FaultKind::Corrupt && !self.is_from_disk() && matches!(self.details.remedy, Some(Remedy::RestoreOrRejoin))
+        self.kind() == FaultKind::Corrupt
+            && !self.is_from_disk()
+            && matches!(self.details.remedy, Some(Remedy::RestoreOrRejoin))
     }
 
     /// The message without the [`Remedy`].
@@ -211,7 +233,8 @@ impl Fault {
 
     /// Whether the fault is corruption, as opposed to a missing permission, say.
     pub(crate) fn is_corruption(&self) -> bool {
-        self.kind() == FaultKind::Corrupt || matches!(self.kind(), FaultKind::Verdict(verdict) if verdict.is_repairable())
+        self.kind() == FaultKind::Corrupt
+            || matches!(self.kind(), FaultKind::Verdict(verdict) if verdict.is_repairable())
     }
 
     pub(crate) fn is_no_space(&self) -> bool {
@@ -225,14 +248,18 @@ impl Fault {
 
     /// Whether the disk is broken, full, or has corrupted the store too often.
     pub(crate) fn blames_disk(&self) -> bool {
-        self.is_from_disk() || self.is_no_space() || matches!(self.details.remedy, Some(Remedy::ReplaceDisk(_)))
+        self.is_from_disk()
+            || self.is_no_space()
+            || matches!(self.details.remedy, Some(Remedy::ReplaceDisk(_)))
     }
 
     /// The cause and, after an error of the store's disk, the safe first step.
     pub(crate) fn diagnosis(&self) -> String {
         let cause = self.cause();
         match self.errno() {
-            Some(libc::EROFS) => format!("{cause}. Unless it was mounted so, this follows a disk error. {DISK_ADVICE}"),
+            Some(libc::EROFS) => format!(
+                "{cause}. Unless it was mounted so, this follows a disk error. {DISK_ADVICE}"
+            ),
             _ if self.is_from_disk() => format!("{cause}. {DISK_ADVICE}"),
             _ => cause.to_owned(),
         }
@@ -241,14 +268,20 @@ impl Fault {
     /// The whole message, with commands that work in `installation`.
     pub(crate) fn describe(&self, installation: Installation) -> String {
         // The remedies for corruption give up the store, so the safe step comes first.
-        let advice = (self.kind() == FaultKind::Corrupt && !self.is_from_disk()).then(|| CORRUPTION_ADVICE.to_owned());
+        let advice = (self.kind() == FaultKind::Corrupt && !self.is_from_disk())
+            .then(|| CORRUPTION_ADVICE.to_owned());
         let remedy = self.details.remedy.as_ref().map(|remedy| remedy.describe(installation));
-        [Some(self.diagnosis()), advice, remedy].into_iter().flatten().collect::<Vec<_>>().join(". ")
+        [Some(self.diagnosis()), advice, remedy]
+            .into_iter()
+            .flatten()
+            .collect::<Vec<_>>()
+            .join(". ")
     }
 }
 
 impl Error {
-    /// The name of the error for the server's own messages, such as `member not found`. Clients get etcd's texts.
+    /// The name of the error for the server's own messages, such as `member not found`. Clients get
+    /// etcd's texts.
     pub(crate) fn in_words(&self) -> String {
         let mut words = String::new();
         for letter in format!("{self:?}").chars().take_while(char::is_ascii_alphanumeric) {

@@ -1,4 +1,5 @@
-//! Makes untrusted text safe to show in Bramble's own views: logs, reports, `registry` and `/status`.
+//! Makes untrusted text safe to show in Bramble's own views: logs, reports, `registry` and
+//! `/status`.
 //!
 //! Keys, values and member names come from clients. Printed raw, they could send commands to a
 //! terminal, forge a line, or reorder the text around them. Output that must match etcdctl's is not
@@ -9,7 +10,8 @@ use std::fmt::Write as _;
 /// Whether `c` acts on the display instead of being shown: a C0 or C1 control, DEL, a line or
 /// paragraph separator, or a bidirectional control (`Bidi_Control` in Unicode's UAX #9).
 pub fn is_unsafe(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    c.is_control()
+        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Replaces each unsafe character by an escape such as `\n` or `\u{1b}`. Backslashes are kept, so
@@ -43,7 +45,9 @@ pub fn json(json: &str) -> String {
 
 /// Whether a shell and its commands take `text` as one word, and not as an option.
 pub fn is_plain_word(text: &str) -> bool {
-    !text.is_empty() && !text.starts_with('-') && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-".contains(&byte))
+    !text.is_empty()
+        && !text.starts_with('-')
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-".contains(&byte))
 }
 
 /// Quotes `text` as one word for a POSIX shell.
@@ -51,7 +55,8 @@ pub fn single_quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-/// Quotes a path for the shell, so that a command takes it neither for an option nor for a remote path.
+/// Quotes a path for the shell, so that a command takes it neither for an option nor for a remote
+/// path.
 pub fn shell_word(path: &std::path::Path) -> String {
     let text = path.to_string_lossy();
     match (is_plain_word(&text), path.is_absolute()) {
@@ -63,7 +68,8 @@ pub fn shell_word(path: &std::path::Path) -> String {
 
 /// Like [`single_quoted`], only where a shell needs it. An option stays an option.
 pub fn shell_argument(text: &str) -> String {
-    let is_literal = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-:=,".contains(&byte));
+    let is_literal = !text.is_empty()
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-:=,".contains(&byte));
     if is_literal { text.to_owned() } else { single_quoted(text) }
 }
 

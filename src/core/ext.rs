@@ -1,5 +1,6 @@
-//! Extension traits that give the other packages some private methods of released types. A `pub` method would become part of
-//! the API of `bramble`, which re-exports those types, but not these traits.
+//! Extension traits that give the other packages some private methods of released types. A `pub`
+//! method would become part of the API of `bramble`, which re-exports those types, but not these
+//! traits.
 
 use std::time::Duration;
 

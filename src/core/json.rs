@@ -32,9 +32,16 @@ pub fn base64<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -> Result<
 struct GoFormatter;
 
 impl serde_json::ser::Formatter for GoFormatter {
-    fn write_string_fragment<W: io::Write + ?Sized>(&mut self, out: &mut W, fragment: &str) -> io::Result<()> {
+    fn write_string_fragment<W: io::Write + ?Sized>(
+        &mut self,
+        out: &mut W,
+        fragment: &str,
+    ) -> io::Result<()> {
         let mut written = 0;
-        for (at, c) in fragment.char_indices().filter(|(_, c)| matches!(c, '<' | '>' | '&' | '\u{2028}' | '\u{2029}')) {
+        for (at, c) in fragment
+            .char_indices()
+            .filter(|(_, c)| matches!(c, '<' | '>' | '&' | '\u{2028}' | '\u{2029}'))
+        {
             write!(out, "{}\\u{:04x}", &fragment[written..at], u32::from(c))?;
             written = at + c.len_utf8();
         }
@@ -95,7 +102,9 @@ impl Serialize for Json {
             Json::Number(number) => serializer.serialize_i128(*number),
             Json::Text(text) => serializer.serialize_str(text),
             Json::List(items) => serializer.collect_seq(items),
-            Json::Map(fields) => serializer.collect_map(fields.iter().map(|(name, value)| (name, value))),
+            Json::Map(fields) => {
+                serializer.collect_map(fields.iter().map(|(name, value)| (name, value)))
+            }
         }
     }
 }
@@ -132,8 +141,14 @@ mod tests {
             ("a", Json::List(vec![Json::Null, Json::Bool(true), (-5).into()])),
             ("b", Json::Text("<é\"\n\u{1}\\>".into())),
             ("c", Json::bytes(b"\0\xff")),
-            ("d", Json::filled([("x", 0.into()), ("y", Json::Text(String::new())), ("z", 1.into())])),
+            (
+                "d",
+                Json::filled([("x", 0.into()), ("y", Json::Text(String::new())), ("z", 1.into())]),
+            ),
         ]);
-        assert_eq!(json.to_string(), r#"{"a":[null,true,-5],"b":"\u003cé\"\n\u0001\\\u003e","c":"AP8=","d":{"z":1}}"#);
+        assert_eq!(
+            json.to_string(),
+            r#"{"a":[null,true,-5],"b":"\u003cé\"\n\u0001\\\u003e","c":"AP8=","d":{"z":1}}"#
+        );
     }
 }

@@ -1,9 +1,11 @@
 //! Bramble's server: the whole request path, storage, replication and backups.
 //!
-//! **This package is internal, and promises nothing:** any item may change or vanish. Other programs use the crate `bramble`.
+//! **This package is internal, and promises nothing:** any item may change or vanish. Other
+//! programs use the crate `bramble`.
 //!
-//! `bramble` lists the names that it re-exports, so a new `pub` item here stays internal. A `pub` method or field of a type on that
-//! list does not: give the other packages a free function or a method in [`ext`] instead. `make check-api` finds such a leak.
+//! `bramble` lists the names that it re-exports, so a new `pub` item here stays internal. A `pub`
+//! method or field of a type on that list does not: give the other packages a free function or a
+//! method in [`ext`] instead. `make check-api` finds such a leak.
 //!
 //! # Layers
 //!

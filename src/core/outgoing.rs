@@ -78,7 +78,8 @@ impl<H> Outgoing<H> {
     /// Queues a copy of `bytes`, counted as control bytes.
     pub fn put(&mut self, bytes: &[u8]) {
         if self.written >= self.bucket_boundary {
-            (self.control_buckets, self.bucket_boundary) = ([self.control_buckets[1], 0], self.queued);
+            (self.control_buckets, self.bucket_boundary) =
+                ([self.control_buckets[1], 0], self.queued);
         }
         self.control_buckets[1] += bytes.len();
         self.copy_in(bytes);
@@ -171,9 +172,14 @@ mod tests {
             let mut expected = Vec::new();
             let mut seen = Vec::new();
             for round in 0..6u8 {
-                for length in
-                    [1, ZERO_COPY_THRESHOLD, 20, ZERO_COPY_THRESHOLD + 1, ZERO_COPY_THRESHOLD - 1, 3 * ZERO_COPY_THRESHOLD]
-                {
+                for length in [
+                    1,
+                    ZERO_COPY_THRESHOLD,
+                    20,
+                    ZERO_COPY_THRESHOLD + 1,
+                    ZERO_COPY_THRESHOLD - 1,
+                    3 * ZERO_COPY_THRESHOLD,
+                ] {
                     let bytes: Vec<u8> = (0..length).map(|at| at as u8 ^ round).collect();
                     expected.extend_from_slice(&bytes);
                     outgoing.put_body(bytes.into());
@@ -210,12 +216,20 @@ mod tests {
             outgoing.put_body(vec![0; [100, ZERO_COPY_THRESHOLD][round % 2]].into());
             counts.push(outgoing.control_bytes());
         }
-        assert_eq!(counts, (1..=10).map(|round| 10 * round).collect::<Vec<_>>(), "nothing has been written");
+        assert_eq!(
+            counts,
+            (1..=10).map(|round| 10 * round).collect::<Vec<_>>(),
+            "nothing has been written"
+        );
         // Written bytes must drop out of the count even if the queue never becomes empty.
         for _ in 0..100 {
             outgoing.mark_sent(outgoing.len() - 1);
             outgoing.put(&[0; 10]);
-            assert!((10..=100 + 20).contains(&outgoing.control_bytes()), "{}", outgoing.control_bytes());
+            assert!(
+                (10..=100 + 20).contains(&outgoing.control_bytes()),
+                "{}",
+                outgoing.control_bytes()
+            );
         }
         assert!(outgoing.control_bytes() <= 30);
         outgoing.mark_sent(outgoing.len());

@@ -9,10 +9,12 @@ use crate::error::Fault;
 
 /// Suffix of a file that is still being written. etcdctl uses the same.
 pub const PARTIAL_SUFFIX: &str = ".part";
-/// Bytes written between two syncs. A backlog of dirty pages would delay the WAL's syncs and take a small board's memory.
+/// Bytes written between two syncs. A backlog of dirty pages would delay the WAL's syncs and take a
+/// small board's memory.
 const SYNC_BYTES: usize = 4 << 20;
 
-/// A file, of mode 0600 by default, that gets its name on [`PendingFile::commit`]. Dropping it earlier removes it.
+/// A file, of mode 0600 by default, that gets its name on [`PendingFile::commit`]. Dropping it
+/// earlier removes it.
 pub struct PendingFile {
     file: File,
     path: PathBuf,
@@ -31,33 +33,48 @@ impl PendingFile {
         PendingFile::replace(destination)
     }
 
-    /// Like [`PendingFile::create`], but `destination` may be anything except a directory. A link is replaced, not followed.
+    /// Like [`PendingFile::create`], but `destination` may be anything except a directory. A link
+    /// is replaced, not followed.
     pub fn replace(destination: &Path) -> Result<PendingFile, Fault> {
         PendingFile::open(destination, 0o600)
     }
 
     /// Like [`PendingFile::replace`], and writes `contents`. The umask applies to `mode`.
-    pub fn with_contents(destination: &Path, contents: &[u8], mode: u32) -> Result<PendingFile, Fault> {
+    pub fn with_contents(
+        destination: &Path,
+        contents: &[u8],
+        mode: u32,
+    ) -> Result<PendingFile, Fault> {
         let mut file = PendingFile::open(destination, mode)?;
         file.write_all(contents).map_err(|error| Fault::io("write", destination, &error))?;
         Ok(file)
     }
 
     fn open(destination: &Path, mode: u32) -> Result<PendingFile, Fault> {
-        if fs::symlink_metadata(destination).is_ok_and(|metadata| metadata.is_dir()) || destination.file_name().is_none() {
+        if fs::symlink_metadata(destination).is_ok_and(|metadata| metadata.is_dir())
+            || destination.file_name().is_none()
+        {
             return Err(not_a_file(destination));
         }
-        crate::host::check_claim(destination).map_err(|error| Fault::io("create", destination, &error))?;
+        crate::host::check_claim(destination)
+            .map_err(|error| Fault::io("create", destination, &error))?;
         let mut path = destination.to_owned();
         path.as_mut_os_string().push(PARTIAL_SUFFIX);
-        if let Ok(leftover) = File::options().write(true).custom_flags(libc::O_NONBLOCK).open(&path) {
+        if let Ok(leftover) = File::options().write(true).custom_flags(libc::O_NONBLOCK).open(&path)
+        {
             lock(&leftover, &path)?;
             fs::remove_file(&path).map_err(|error| Fault::io("remove", &path, &error))?;
         }
         let file = File::options().read(true).write(true).create_new(true).mode(mode).open(&path);
         let file = file.map_err(|error| Fault::io("create", &path, &error))?;
         lock(&file, &path)?;
-        Ok(PendingFile { file, path, destination: destination.to_owned(), unsynced: 0, is_committed: false })
+        Ok(PendingFile {
+            file,
+            path,
+            destination: destination.to_owned(),
+            unsynced: 0,
+            is_committed: false,
+        })
     }
 
     /// The temporary path.
@@ -70,7 +87,8 @@ impl PendingFile {
         self.file.sync_all().map_err(|error| Fault::io("sync", &self.path, &error))
     }
 
-    /// Syncs the file, and rewinds it to be read from the medium. On SMB, its lock would fail a read through another descriptor.
+    /// Syncs the file, and rewinds it to be read from the medium. On SMB, its lock would fail a
+    /// read through another descriptor.
     pub fn read_back(&self) -> Result<&File, Fault> {
         self.sync()?;
         let _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed);
@@ -91,7 +109,8 @@ impl PendingFile {
     }
 
     fn rename(&mut self) -> Result<(), Fault> {
-        fs::rename(&self.path, &self.destination).map_err(|error| Fault::io("rename", &self.path, &error))?;
+        fs::rename(&self.path, &self.destination)
+            .map_err(|error| Fault::io("rename", &self.path, &error))?;
         self.is_committed = true;
         Ok(())
     }
@@ -126,10 +145,13 @@ fn not_a_file(destination: &Path) -> Fault {
     Fault::new(format!("cannot write to {destination:?}: it is not a regular file"))
 }
 
-/// Locks `file` exclusively until it is closed. A file system without locks, such as some network mounts, is accepted.
+/// Locks `file` exclusively until it is closed. A file system without locks, such as some network
+/// mounts, is accepted.
 pub fn lock(file: &File, path: &Path) -> Result<(), Fault> {
     match file.try_lock() {
-        Err(TryLockError::WouldBlock) => Err(Fault::new(format!("{} is in use by another process", path.display()))),
+        Err(TryLockError::WouldBlock) => {
+            Err(Fault::new(format!("{} is in use by another process", path.display())))
+        }
         Ok(()) | Err(TryLockError::Error(_)) => Ok(()),
     }
 }
@@ -143,7 +165,9 @@ pub fn parent(path: &Path) -> &Path {
 pub fn sync_dir(dir: &Path) -> Result<(), Fault> {
     match File::open(dir).and_then(|dir| dir.sync_all()) {
         // Some network file systems cannot sync a directory, and return EINVAL.
-        Err(error) if error.kind() != io::ErrorKind::InvalidInput => Err(Fault::io("sync", dir, &error)),
+        Err(error) if error.kind() != io::ErrorKind::InvalidInput => {
+            Err(Fault::io("sync", dir, &error))
+        }
         _ => Ok(()),
     }
 }

@@ -14,7 +14,8 @@ pub fn format_utc(utc: OffsetDateTime, digits: usize) -> String {
 
 /// Formats a Unix time in seconds with [`format_utc`]. A certificate's dates may precede 1970.
 pub fn rfc3339(unix_time: i64) -> String {
-    OffsetDateTime::from_unix_timestamp(unix_time).map_or_else(|_| format!("Unix time {unix_time}"), |utc| format_utc(utc, 0))
+    OffsetDateTime::from_unix_timestamp(unix_time)
+        .map_or_else(|_| format!("Unix time {unix_time}"), |utc| format_utc(utc, 0))
 }
 
 /// Formats a duration in its largest whole unit, such as `3 h`. Days start at two.

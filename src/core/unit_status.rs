@@ -1,6 +1,7 @@
 //! The status text of the systemd unit, which the server sets and the commands read.
 
-/// The start of the status text of a server that systemd counts as running, although it still waits. The phase follows.
+/// The start of the status text of a server that systemd counts as running, although it still
+/// waits. The phase follows.
 pub const STARTING_STATUS: &str = "still starting: ";
 /// The start of the status text of a server that exits with an error. The cause follows.
 pub const FAILED_STATUS: &str = "failed: ";

@@ -10,8 +10,11 @@ use prost::Message as _;
 /// Starts a member on `data_dir`, writes a key, reads it back and shuts down.
 pub fn put_and_get(data_dir: &str) -> Result<KeyValue, Box<dyn Error>> {
     let flags = [format!("--data-dir={data_dir}")];
-    let command = config::read(Program::Bramble, &flags, &[]).map_err(|error| format!("{:?}", error.cause))?;
-    let Command::Serve(config) = command else { unreachable!("the flags ask for neither help nor the version") };
+    let command = config::read(Program::Bramble, &flags, &[])
+        .map_err(|error| format!("{:?}", error.cause))?;
+    let Command::Serve(config) = command else {
+        unreachable!("the flags ask for neither help nor the version")
+    };
     let server = Server::start(&config, Host::real(), Arc::new(Metered))?;
     let handle = server.handle();
 
@@ -20,7 +23,8 @@ pub fn put_and_get(data_dir: &str) -> Result<KeyValue, Box<dyn Error>> {
     smol::block_on(handle.put(put)).map_err(|error| format!("put: {error:?}"))?;
 
     let get = RangeRequest { key: "greeting".into(), ..RangeRequest::default() };
-    let mut result = smol::block_on(handle.range(&get)).map_err(|error| format!("range: {error:?}"))?;
+    let mut result =
+        smol::block_on(handle.range(&get)).map_err(|error| format!("range: {error:?}"))?;
     let mut found = Vec::new();
     // Each row is an encoded `KeyValue`.
     result.rows.take_while(|row| {

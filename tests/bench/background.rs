@@ -1,7 +1,7 @@
 //! Compares put latency during heavy background work with etcd's.
 //!
-//! The target is that the p99 latency during a job is at most twice the baseline's, or at most etcd's
-//! during the same job.
+//! The target is that the p99 latency during a job is at most twice the baseline's, or at most
+//! etcd's during the same job.
 
 use super::Missed;
 use super::report::Report;
@@ -23,7 +23,9 @@ pub fn run() -> Missed {
 
 /// Adds the rows for one job.
 fn add_rows(report: &mut Report, name: &str, both: &Pair<Latencies>) {
-    let at = |period: fn(&Latencies) -> &Histogram, quantile: f64| both.map(|puts| milliseconds(period(puts).at(quantile)));
+    let at = |period: fn(&Latencies) -> &Histogram, quantile: f64| {
+        both.map(|puts| milliseconds(period(puts).at(quantile)))
+    };
     let baseline = at(|puts| &puts.baseline, 0.99);
     let during = at(|puts| &puts.during, 0.99);
     let target = (2.0 * baseline.ours).max(during.etcd);

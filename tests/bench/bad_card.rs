@@ -22,16 +22,23 @@ pub fn run() -> Missed {
     let mut report = Report::new("bad-card", "ext4 on a loop device for each member");
     for (role, leader) in [("follower", GOOD), ("leader", BAD)] {
         let medians = Pair::from_fn(|side| latencies(side, leader));
-        let worst = medians.map(|[even, uneven]| (0..3).map(|member| uneven[member] / even[member]).fold(0.0, f64::max));
+        let worst = medians.map(|[even, uneven]| {
+            (0..3).map(|member| uneven[member] / even[member]).fold(0.0, f64::max)
+        });
         report.row(&format!("slow {role}: worst ratio of put latencies"), worst, Some(1.2));
-        report.raw(&format!("slow {role}: medians by member, before and after, ms"), &medians.map(|ms| format!("{ms:.1?}")));
+        report.raw(
+            &format!("slow {role}: medians by member, before and after, ms"),
+            &medians.map(|ms| format!("{ms:.1?}")),
+        );
     }
     report.finish()
 }
 
-/// The median put latency through each member, in milliseconds: with equal cards, and with one that is ten times slower.
+/// The median put latency through each member, in milliseconds: with equal cards, and with one that
+/// is ten times slower.
 fn latencies(side: Side, leader: Id) -> [[f64; 3]; 2] {
-    let cards = [(); 3].map(|()| SlowVolume::mount().expect("this benchmark needs root, FUSE and loop devices"));
+    let cards = [(); 3]
+        .map(|()| SlowVolume::mount().expect("this benchmark needs root, FUSE and loop devices"));
     let data_dirs = cards.each_ref().map(|card| card.volume.path().join("data"));
     let cluster = Cluster::configured(&[(); 3].map(|()| Address::direct()), |member| {
         as_installed(side.binary()).data_dir(data_dirs[member].clone())

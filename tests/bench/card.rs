@@ -1,4 +1,5 @@
-//! Measures Kubernetes' updates at the store, where a simulated SD card is the limit. Each member has its own card.
+//! Measures Kubernetes' updates at the store, where a simulated SD card is the limit. Each member
+//! has its own card.
 
 use super::Missed;
 use super::kube_client::{self, Load, VALUE_BYTES};
@@ -17,7 +18,8 @@ use crate::support::volume::Written;
 pub const NAME: &str = "card";
 
 /// The warm-up runs without the card's limits, until a WAL that is not pinned reuses its segments.
-pub const BUSY: Load = Load { writers: 32, objects: 5_000, warm_up: 30_000, updates: 10_000, lists: 0 };
+pub const BUSY: Load =
+    Load { writers: 32, objects: 5_000, warm_up: 30_000, updates: 10_000, lists: 0 };
 
 /// Without compaction, it takes the store from 40 to 250 MB.
 const BURST: Load = Load { writers: 32, objects: 1_000, warm_up: 0, updates: 96_000, lists: 0 };
@@ -59,7 +61,8 @@ pub fn run() -> Missed {
     let mut samples = Samples::create(NAME);
     for scenario in [Scenario::OneMember, Scenario::Burst, Scenario::ThreeMembers] {
         let load = scenario.name();
-        let turns = interleaved(scenario.stores(), rounds()).filter(|(_, store)| wanted(&format!("{load}-{store:?}")));
+        let turns = interleaved(scenario.stores(), rounds())
+            .filter(|(_, store)| wanted(&format!("{load}-{store:?}")));
         for (round, server) in turns {
             let figures = measure(scenario, server);
             samples.add(Sample { load: load.into(), by: Generator::Kube, server, round, figures });
@@ -92,7 +95,9 @@ fn measure(scenario: Scenario, store: Store) -> Figures {
 pub fn store_random_values(server: &Server, count: usize) {
     let mut random = Random::from_seed(1);
     let mut value = || random.bytes(VALUE_BYTES as usize);
-    let puts = Vec::from_iter((0..count).map(|n| put(format!("/registry/secrets/default/{n:05}"), value())));
+    let puts = Vec::from_iter(
+        (0..count).map(|n| put(format!("/registry/secrets/default/{n:05}"), value())),
+    );
     assert!(server.client().call_all(&puts, 32).iter().all(Result::is_ok));
 }
 

@@ -16,20 +16,29 @@ pub fn run() -> Missed {
         measured.entry(side).or_default().push(measure(side, &FULL));
     }
     let median_of = |side: Side, name: &str| {
-        let values: Vec<f64> = measured.get(&side)?.iter().filter_map(|figures| figures.get(name)).copied().collect();
+        let values: Vec<f64> =
+            measured.get(&side)?.iter().filter_map(|figures| figures.get(name)).copied().collect();
         (!values.is_empty()).then(|| median(values))
     };
     let mut report = Report::new("cluster", "shared by all members");
     for (name, title, target) in ROWS {
-        let (Some(ours), Some(etcd)) = (median_of(Side::Bramble, name), median_of(Side::Etcd, name)) else { continue };
+        let (Some(ours), Some(etcd)) =
+            (median_of(Side::Bramble, name), median_of(Side::Etcd, name))
+        else {
+            continue;
+        };
         let pair = Pair { ours, etcd };
         match target {
             Target::Times(factor) => report.rate(title, pair, *factor),
-            Target::AtMostEtcd if *name == "written" => report.budget(title, pair, etcd * NEW_STORE_BYTES_FACTOR),
+            Target::AtMostEtcd if *name == "written" => {
+                report.budget(title, pair, etcd * NEW_STORE_BYTES_FACTOR)
+            }
             Target::AtMostEtcd => report.row(title, pair, Some(etcd)),
             Target::AtMost(max) => report.budget(title, pair, *max),
         }
     }
-    report.note(&format!("medians of {rounds} rounds; the three members share one machine's CPU and disk"));
+    report.note(&format!(
+        "medians of {rounds} rounds; the three members share one machine's CPU and disk"
+    ));
     report.finish()
 }

@@ -1,4 +1,5 @@
-//! Measures a start with a cold page cache, from a simulated SD card, with less memory than the store needs.
+//! Measures a start with a cold page cache, from a simulated SD card, with less memory than the
+//! store needs.
 
 use super::Missed;
 use super::footprint::time_to_serve;
@@ -23,9 +24,18 @@ const MAX_SLOWDOWN: f64 = 1.2;
 pub fn run() -> Missed {
     let card = Card::mount(NOATIME);
     let memory = Cgroup::create("cold-start").expect("this benchmark needs cgroups");
-    // The server joins the cgroup just after it has started, which may be too late for it to detect the limit.
-    let mut server = Server::builder().installed().data_dir(card.data_dir()).flag("--memory-limit=64MiB").start();
-    fill(server.addr(), &Workload::Put { keys: Keys::in_order(VALUES), value: VALUE_BYTES }, VALUES);
+    // The server joins the cgroup just after it has started, which may be too late for it to detect
+    // the limit.
+    let mut server = Server::builder()
+        .installed()
+        .data_dir(card.data_dir())
+        .flag("--memory-limit=64MiB")
+        .start();
+    fill(
+        server.addr(),
+        &Workload::Put { keys: Keys::in_order(VALUES), value: VALUE_BYTES },
+        VALUES,
+    );
     server.terminate();
 
     let mut report = Report::new("cold-start", "a simulated SD card");
@@ -44,7 +54,11 @@ pub fn run() -> Missed {
             [took.as_secs_f64(), read as f64 / 1e6]
         });
         let figure = |index: usize| median(rounds.iter().map(|figures| figures[index]).collect());
-        report.own_row(&format!("start with {mebibytes} MiB, s"), figure(0), Some(MAX_SLOWDOWN * sequential));
+        report.own_row(
+            &format!("start with {mebibytes} MiB, s"),
+            figure(0),
+            Some(MAX_SLOWDOWN * sequential),
+        );
         report.own_row("  read, MB", figure(1), None);
     }
     report.note(&format!("Medians of {ROUNDS} rounds."));

@@ -1,4 +1,5 @@
-//! Prints the instructions, system calls and bytes per request, and their spread over `ROUNDS` runs.
+//! Prints the instructions, system calls and bytes per request, and their spread over `ROUNDS`
+//! runs.
 
 use super::{Missed, machine, results};
 use crate::support::measure::costs::{Cost, FIGURES, Limit, load, release_binary};
@@ -11,7 +12,8 @@ pub fn run() -> Missed {
     let shapes: Vec<_> = load::all().into_iter().filter(|shape| wanted(shape.name)).collect();
     assert!(rounds > 0 && !shapes.is_empty(), "nothing to measure: check LOADS and ROUNDS");
     let machine = machine::describe();
-    let mut text = ["date", "commit", "cpu"].map(|field| format!("{field}: {}\n", machine[field])).concat();
+    let mut text =
+        ["date", "commit", "cpu"].map(|field| format!("{field}: {}\n", machine[field])).concat();
     print!("{text}");
     let mut missed = Missed::new();
     for shape in &shapes {
@@ -19,7 +21,8 @@ pub fn run() -> Missed {
         let costs: Vec<Cost> = (0..rounds).map(|_| Cost::of(shape, &binary)).collect();
         let mut section = format!("\n{}\n{}\n", shape.description, limit.table(&costs[0]));
         for (index, name) in FIGURES.iter().enumerate() {
-            let values: Vec<String> = costs.iter().map(|cost| format!("{:.2}", cost.figures()[index])).collect();
+            let values: Vec<String> =
+                costs.iter().map(|cost| format!("{:.2}", cost.figures()[index])).collect();
             section += &format!("{name:<14} {}\n", values.join("  "));
         }
         print!("{section}");

@@ -1,6 +1,8 @@
-//! Measures when a cluster of three with the package's settings replaces its leader, and when it does not.
+//! Measures when a cluster of three with the package's settings replaces its leader, and when it
+//! does not.
 //!
-//! `LOADS` selects among `idle`, `killed`, `silent`, `quorum`, `power-cut`, `slow-syncs` and `stability`. The last two need root.
+//! `LOADS` selects among `idle`, `killed`, `silent`, `quorum`, `power-cut`, `slow-syncs` and
+//! `stability`. The last two need root.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -38,37 +40,61 @@ const VOLUME_BYTES: u64 = 512 << 20;
 /// Runs the `failover` benchmark.
 pub fn run() -> Missed {
     let rounds = env_number("ROUNDS").unwrap_or(9);
-    let mut report = Report::new("failover", "shared by all members; a volume each for slow syncs and stalls");
+    let mut report =
+        Report::new("failover", "shared by all members; a volume each for slow syncs and stalls");
     if wanted("idle") {
         report.row("CPU time of three idle members, ms/s", Pair::from_fn(idle_cpu), None);
     }
-    let faults = [("killed", "SIGKILL", Cluster::kill as fn(&mut Cluster, Id)), ("silent", "SIGSTOP", Cluster::pause)];
+    let faults = [
+        ("killed", "SIGKILL", Cluster::kill as fn(&mut Cluster, Id)),
+        ("silent", "SIGSTOP", Cluster::pause),
+    ];
     for (_, signal, fault) in faults.into_iter().filter(|(name, ..)| wanted(name)) {
         let pauses = Pair::from_fn(|side| write_pauses(side, rounds, fault));
-        for (client, title) in ["retried every 100 ms", "waiting for the server"].into_iter().enumerate() {
-            let medians = pauses.map(|pauses| median(pauses.iter().map(|pause| pause[client]).collect()));
+        for (client, title) in
+            ["retried every 100 ms", "waiting for the server"].into_iter().enumerate()
+        {
+            let medians =
+                pauses.map(|pauses| median(pauses.iter().map(|pause| pause[client]).collect()));
             let target = MAX_PAUSE_MS.min(medians.etcd);
             report.row(&format!("{signal} to the next put, {title}, ms"), medians, Some(target));
         }
         report.raw(signal, &pauses.map(|pauses| format!("{pauses:.0?}")));
     }
     let outages = [
-        ("quorum", "one of two dead followers starts", follower_returns as fn(&mut Cluster, usize) -> f64),
+        (
+            "quorum",
+            "one of two dead followers starts",
+            follower_returns as fn(&mut Cluster, usize) -> f64,
+        ),
         ("power-cut", "second board starts after a power cut", second_board_returns),
     ];
     for (_, event, outage) in outages.into_iter().filter(|(name, ..)| wanted(name)) {
         let pauses = Pair::from_fn(|side| quorum_pauses(side, rounds, outage));
-        report.budget(&format!("{event}, to the next put, ms"), pauses.map(|pauses| median(pauses.clone())), QUORUM_RETURN_MS);
+        report.budget(
+            &format!("{event}, to the next put, ms"),
+            pauses.map(|pauses| median(pauses.clone())),
+            QUORUM_RETURN_MS,
+        );
         report.raw(event, &pauses.map(|pauses| format!("{pauses:.0?}")));
     }
     if wanted("slow-syncs") {
         let seconds = Pair::from_fn(slow_election);
-        report.row("SIGSTOP to a new leader with 2 s syncs, s", seconds, Some(SLOW_ELECTION_LIMIT.as_secs_f64() - 1.0));
-        report.note(&format!("with 2 s syncs, {} s means that no leader was elected", SLOW_ELECTION_LIMIT.as_secs()));
+        report.row(
+            "SIGSTOP to a new leader with 2 s syncs, s",
+            seconds,
+            Some(SLOW_ELECTION_LIMIT.as_secs_f64() - 1.0),
+        );
+        report.note(&format!(
+            "with 2 s syncs, {} s means that no leader was elected",
+            SLOW_ELECTION_LIMIT.as_secs()
+        ));
     }
     if wanted("stability") {
         let minutes: f64 = env_number("MINUTES").unwrap_or(5.0);
-        let counts = Pair::from_fn(|side| elections_under_stress(side, Duration::from_secs_f64(minutes * 60.0)));
+        let counts = Pair::from_fn(|side| {
+            elections_under_stress(side, Duration::from_secs_f64(minutes * 60.0))
+        });
         report.row(
             &format!("elections in {minutes} min of stalls, busy CPUs and jitter"),
             counts.map(|count| count.0),
@@ -76,7 +102,9 @@ pub fn run() -> Missed {
         );
         report.at_least("  puts acknowledged meanwhile", counts.map(|count| count.1), Some(1.0));
     }
-    report.note(&format!("the package's settings; medians of {rounds} failovers; puts go through a surviving member"));
+    report.note(&format!(
+        "the package's settings; medians of {rounds} failovers; puts go through a surviving member"
+    ));
     report.finish()
 }
 
@@ -86,13 +114,20 @@ fn start(side: Side, address: impl Fn() -> Address) -> Cluster {
 
 fn idle_cpu(side: Side) -> f64 {
     let cluster = start(side, Address::direct);
-    let cpu = || cluster.running().into_iter().map(|member| Usage::of(cluster.server(member).pid()).cpu).sum::<Duration>();
+    let cpu = || {
+        cluster
+            .running()
+            .into_iter()
+            .map(|member| Usage::of(cluster.server(member).pid()).cpu)
+            .sum::<Duration>()
+    };
     let before = cpu();
     std::thread::sleep(IDLE_TIME);
     milliseconds(cpu() - before) / IDLE_TIME.as_secs_f64()
 }
 
-/// For each round, the milliseconds from the leader's fault to the first put of each kind of client.
+/// For each round, the milliseconds from the leader's fault to the first put of each kind of
+/// client.
 fn write_pauses(side: Side, rounds: usize, fault: fn(&mut Cluster, Id)) -> Vec<[f64; 2]> {
     let mut cluster = start(side, Address::direct);
     let round = |_| {
@@ -100,8 +135,10 @@ fn write_pauses(side: Side, rounds: usize, fault: fn(&mut Cluster, Id)) -> Vec<[
         std::thread::sleep(Duration::from_secs(1));
         let leader = cluster.leader();
         let follower = cluster.follower();
-        let clients = CLIENT_TIMEOUTS.map(|timeout| cluster.server(follower).client().with_timeout(timeout));
-        // The fault follows a write, which is the worst moment: the followers have just had contact.
+        let clients =
+            CLIENT_TIMEOUTS.map(|timeout| cluster.server(follower).client().with_timeout(timeout));
+        // The fault follows a write, which is the worst moment: the followers have just had
+        // contact.
         put_until_acknowledged(&clients[1]);
         let started = Instant::now();
         fault(&mut cluster, leader);
@@ -120,10 +157,12 @@ fn write_pauses(side: Side, rounds: usize, fault: fn(&mut Cluster, Id)) -> Vec<[
     (0..rounds).map(round).collect()
 }
 
-/// The result of `outage` for each round. The rounds mostly wait, so they overlap, each on a cluster of its own.
+/// The result of `outage` for each round. The rounds mostly wait, so they overlap, each on a
+/// cluster of its own.
 fn quorum_pauses(side: Side, rounds: usize, outage: fn(&mut Cluster, usize) -> f64) -> Vec<f64> {
     let flags: &[&str] = if side == Side::Etcd { &K3S_ETCD_TIMEOUTS } else { &[] };
-    let builder = |_| flags.iter().fold(as_installed(side.binary()), |builder, flag| builder.flag(*flag));
+    let builder =
+        |_| flags.iter().fold(as_installed(side.binary()), |builder, flag| builder.flag(*flag));
     let round = |round: usize| {
         std::thread::sleep(ROUND_OFFSET * round as u32);
         outage(&mut Cluster::configured(&[(); 3].map(|()| Address::direct()), builder), round)
@@ -154,7 +193,9 @@ fn second_board_returns(cluster: &mut Cluster, round: usize) -> f64 {
     std::thread::sleep(BOOT_GAP);
     let pause = start_and_put(cluster, (leader + round + 1) % 3);
     std::thread::sleep(BOOT_GAP);
-    let term = |cluster: &Cluster| cluster.status(cluster.leader()).expect("the leader responds").raft_term;
+    let term = |cluster: &Cluster| {
+        cluster.status(cluster.leader()).expect("the leader responds").raft_term
+    };
     let before = term(cluster);
     start_and_put(cluster, (leader + round + 2) % 3);
     assert_eq!(term(cluster), before, "the third board has caused an election");
@@ -167,18 +208,24 @@ fn start_and_put(cluster: &mut Cluster, member: Id) -> f64 {
     cluster.spawn(member);
     let target = cluster.server(member).target();
     until_within("a put", Duration::from_secs(60), Duration::from_millis(5), || {
-        Client::connect_with_timeout(&target, None, CLIENT_TIMEOUTS[0]).ok()?.try_call(&put("failover", "")).ok()
+        Client::connect_with_timeout(&target, None, CLIENT_TIMEOUTS[0])
+            .ok()?
+            .try_call(&put("failover", ""))
+            .ok()
     });
     milliseconds(started.elapsed())
 }
 
 fn put_until_acknowledged(client: &Client) {
-    until_within("a put", Duration::from_secs(60), Duration::from_millis(1), || client.try_call(&put("failover", "")).ok());
+    until_within("a put", Duration::from_secs(60), Duration::from_millis(1), || {
+        client.try_call(&put("failover", "")).ok()
+    });
 }
 
 /// The seconds from the leader's SIGSTOP until both survivors know a new leader.
 fn slow_election(side: Side) -> f64 {
-    let volumes = [(); 3].map(|()| SlowVolume::mount().expect("slow-syncs needs root, FUSE and loop devices"));
+    let volumes = [(); 3]
+        .map(|()| SlowVolume::mount().expect("slow-syncs needs root, FUSE and loop devices"));
     let data_dirs = volumes.each_ref().map(|slow| slow.volume.path().join("data"));
     let mut cluster = Cluster::configured(&[(); 3].map(|()| Address::direct()), |member| {
         as_installed(side.binary()).data_dir(data_dirs[member].clone())
@@ -201,7 +248,9 @@ fn slow_election(side: Side) -> f64 {
 /// Returns the number of terms that began, and the number of puts acknowledged.
 fn elections_under_stress(side: Side, length: Duration) -> (f64, f64) {
     let mut cluster = start(side, || Address { disk: Some(VOLUME_BYTES), ..Address::free() });
-    let term = |cluster: &Cluster| cluster.status(cluster.leader()).expect("the leader responds").raft_term;
+    let term = |cluster: &Cluster| {
+        cluster.status(cluster.leader()).expect("the leader responds").raft_term
+    };
     let first_term = term(&cluster);
     let stop = AtomicBool::new(false);
     let client = cluster.server(cluster.follower()).client().with_timeout(CLIENT_TIMEOUTS[1]);
@@ -216,7 +265,10 @@ fn elections_under_stress(side: Side, length: Duration) -> (f64, f64) {
                 }
             });
         }
-        let attempts = || std::iter::repeat_with(|| client.try_call(&put("failover", ""))).take_while(|_| is_running());
+        let attempts = || {
+            std::iter::repeat_with(|| client.try_call(&put("failover", "")))
+                .take_while(|_| is_running())
+        };
         let writer = scope.spawn(move || attempts().flatten().count());
         let started = Instant::now();
         for member in (0..3).cycle().skip(1).take_while(|_| started.elapsed() < length) {

@@ -14,10 +14,12 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(3600);
 /// The flag that gives each sync its own flash page.
 pub const PAGED: &str = "--wal-page-size=16384";
 
-/// Extrapolates a counter of an idle store to a day. `serving` was counted over `took`. `shutdown` was
-/// counted during a clean shutdown, which writes the checkpoint that is due once an hour.
+/// Extrapolates a counter of an idle store to a day. `serving` was counted over `took`. `shutdown`
+/// was counted during a clean shutdown, which writes the checkpoint that is due once an hour.
 pub fn per_day(serving: u64, shutdown: u64, took: Duration) -> f64 {
-    86_400.0 * (serving as f64 / took.as_secs_f64() + shutdown as f64 / took.max(CHECKPOINT_INTERVAL).as_secs_f64())
+    86_400.0
+        * (serving as f64 / took.as_secs_f64()
+            + shutdown as f64 / took.max(CHECKPOINT_INTERVAL).as_secs_f64())
 }
 
 /// Enough WAL data that the server recycles segments afterwards and creates no new ones.

@@ -35,11 +35,14 @@ impl SmallStore {
     /// Measures a server binary.
     pub fn measure(binary: &Path) -> SmallStore {
         let mut server = start_idle(binary.to_owned());
-        // Let the server finish its startup work, prepare its spares, and release the memory that it needed for that.
+        // Let the server finish its startup work, prepare its spares, and release the memory that
+        // it needed for that.
         std::thread::sleep(Duration::from_secs(5));
         let idle = Memory::of(&server).resident;
         let fresh = on_disk(server.data_dir());
-        let puts: Vec<_> = (0..KEYS).map(|n| put(format!("/registry/pods/default/{n:05}"), vec![b'x'; 256])).collect();
+        let puts: Vec<_> = (0..KEYS)
+            .map(|n| put(format!("/registry/pods/default/{n:05}"), vec![b'x'; 256]))
+            .collect();
         assert!(server.client().call_all(&puts, 200).iter().all(Result::is_ok));
         let start = median_start(&mut server, KEYS as i64, false);
         SmallStore { binary: std::fs::metadata(binary).unwrap().len(), idle, fresh, start }
@@ -86,7 +89,14 @@ impl Footprint {
 fn load(server: &Server) {
     let status = Command::new(oracle("benchmark"))
         .arg(format!("--endpoints=127.0.0.1:{}", server.ports().client))
-        .args(["--conns=100", "--clients=1000", "put", "--sequential-keys", "--key-size=24", "--val-size=256"])
+        .args([
+            "--conns=100",
+            "--clients=1000",
+            "put",
+            "--sequential-keys",
+            "--key-size=24",
+            "--val-size=256",
+        ])
         .args([format!("--total={REVISIONS}"), format!("--key-space-size={REVISIONS}")])
         .stdout(Stdio::null())
         .stderr(Stdio::null())
@@ -115,13 +125,19 @@ fn start_time(server: &mut Server, revisions: i64, cold: bool) -> Duration {
 }
 
 /// Like [`start_time`] without the eviction. `on_spawned` runs as soon as the process exists.
-pub fn time_to_serve(server: &mut Server, revisions: i64, on_spawned: impl FnOnce(&Server)) -> Duration {
+pub fn time_to_serve(
+    server: &mut Server,
+    revisions: i64,
+    on_spawned: impl FnOnce(&Server),
+) -> Duration {
     let started = Instant::now();
     server.spawn();
     on_spawned(server);
     let response = loop {
         let request = RangeRequest { limit: 1, ..key("first?") };
-        let response = Client::connect(&server.target()).ok().and_then(|client| client.try_call(&request).ok());
+        let response = Client::connect(&server.target())
+            .ok()
+            .and_then(|client| client.try_call(&request).ok());
         if let Some(response) = response {
             break response;
         }
@@ -149,15 +165,29 @@ pub fn evict(dir: &Path) {
 
 /// Runs the `footprint` benchmark.
 pub fn run() -> Missed {
-    let both = Pair { ours: Footprint::measure(&under_test()), etcd: Footprint::measure(&oracle("etcd")) };
+    let both =
+        Pair { ours: Footprint::measure(&under_test()), etcd: Footprint::measure(&oracle("etcd")) };
     let size = |field: fn(&Footprint) -> u64| both.map(|footprint| field(footprint) as f64 / 1e6);
-    let time = |field: fn(&Footprint) -> Duration| both.map(|footprint| milliseconds(field(footprint)));
+    let time =
+        |field: fn(&Footprint) -> Duration| both.map(|footprint| milliseconds(field(footprint)));
     let mut report = Report::new("footprint", "shared by both servers");
     report.budget("RSS, idle, MB", size(|of| of.small.idle), targets::IDLE_RSS_MB);
-    report.budget("fresh data directory, MB on disk", size(|of| of.small.fresh), targets::FRESH_DIRECTORY_MB);
+    report.budget(
+        "fresh data directory, MB on disk",
+        size(|of| of.small.fresh),
+        targets::FRESH_DIRECTORY_MB,
+    );
     report.budget("binary, MB", size(|of| of.small.binary), targets::BINARY_MB);
-    report.budget("SIGKILL to first linearizable read, 10 k keys, ms", time(|of| of.small.start), targets::RESTART_MS);
-    report.row("SIGKILL to first linearizable read, 1 M revisions, ms", time(|of| of.start_large), Some(2_000.0));
+    report.budget(
+        "SIGKILL to first linearizable read, 10 k keys, ms",
+        time(|of| of.small.start),
+        targets::RESTART_MS,
+    );
+    report.row(
+        "SIGKILL to first linearizable read, 1 M revisions, ms",
+        time(|of| of.start_large),
+        Some(2_000.0),
+    );
     report.row("  with a cold page cache, ms", time(|of| of.start_large_cold), None);
     report.row("RSS after that start (1 M keys), MB", size(|of| of.memory_large.resident), None);
     report.row("  anonymous memory, MB", size(|of| of.memory_large.anonymous), None);

@@ -12,33 +12,51 @@ use crate::support::process::Memory;
 pub const NAME: &str = "kubernetes";
 
 /// The stores that it compares.
-pub const STORES: [Store; 6] = [Store::Bramble, Store::Etcd, Store::EtcdGrpcOnly, Store::Kine, Store::KineFull, Store::T4];
+pub const STORES: [Store; 6] =
+    [Store::Bramble, Store::Etcd, Store::EtcdGrpcOnly, Store::Kine, Store::KineFull, Store::T4];
 
 const OBJECTS: u64 = 5_000;
 const UPDATES: u64 = 40_000;
 const UPDATES_PER_LIST: u64 = 1_000;
-/// kine is given this many times fewer updates and lists, so that its run takes about as long as etcd's.
+/// kine is given this many times fewer updates and lists, so that its run takes about as long as
+/// etcd's.
 const KINE_DIVISOR: u64 = 8;
 
 /// Runs the `kubernetes` benchmark.
 pub fn run() -> Missed {
     let mut samples = Samples::create(NAME);
     for (round, server) in interleaved(&STORES, rounds()) {
-        samples.add(Sample { load: NAME.to_owned(), by: Generator::Kube, server, round, figures: measure(server) });
+        samples.add(Sample {
+            load: NAME.to_owned(),
+            by: Generator::Kube,
+            server,
+            round,
+            figures: measure(server),
+        });
     }
     samples.save(NAME);
     Missed::new()
 }
 
-/// Runs the client against a fresh server. Each figure of a phase has the phase's name as its prefix.
+/// Runs the client against a fresh server. Each figure of a phase has the phase's name as its
+/// prefix.
 fn measure(store: Store) -> Figures {
     let total = env_number("TOTAL").unwrap_or(UPDATES);
-    let updates = if matches!(store, Store::Kine | Store::KineFull) { total / KINE_DIVISOR } else { total };
+    let updates =
+        if matches!(store, Store::Kine | Store::KineFull) { total / KINE_DIVISOR } else { total };
     let server = store.for_kubernetes().start();
     store.take_first_backup(&server);
-    let load = Load { writers: 32, objects: OBJECTS.min(total), warm_up: 0, updates, lists: updates.div_ceil(UPDATES_PER_LIST) };
+    let load = Load {
+        writers: 32,
+        objects: OBJECTS.min(total),
+        warm_up: 0,
+        updates,
+        lists: updates.div_ceil(UPDATES_PER_LIST),
+    };
     let mut cpu_us = 0.0;
-    let mut all = kube_client::run(&server, load, |_, figures| cpu_us += figures["count"] * figures["server_cpu_us_per_object"]);
+    let mut all = kube_client::run(&server, load, |_, figures| {
+        cpu_us += figures["count"] * figures["server_cpu_us_per_object"]
+    });
     all.insert("server_cpu_s".to_owned(), cpu_us / 1e6);
     all.insert("peak_mb".to_owned(), Memory::of(&server).peak as f64 / 1e6);
     all

@@ -3,7 +3,9 @@
 use super::samples::Generator;
 use crate::support::Server;
 use crate::support::load::stub::StubServer;
-use crate::support::load::{Keys, LoadSpec, Puts, Session, Watchers, Watches, Workload, fill_for, thread_cpu};
+use crate::support::load::{
+    Keys, LoadSpec, Puts, Session, Watchers, Watches, Workload, fill_for, thread_cpu,
+};
 use crate::support::measure::usage::{Usage, reset_peak};
 use crate::support::measure::{Figures, etcd_benchmark};
 
@@ -30,7 +32,8 @@ const LEASES: u64 = 1000;
 /// Returns all loads. By default each takes etcd about five seconds; `total` overrides the number
 /// of requests.
 pub fn all(total: Option<u64>) -> Vec<Load> {
-    let one = |calls| LoadSpec { connections: 1, clients: 1, total: total.unwrap_or(calls), rate: None };
+    let one =
+        |calls| LoadSpec { connections: 1, clients: 1, total: total.unwrap_or(calls), rate: None };
     let thousand = |calls: u64| LoadSpec { connections: 100, clients: 1000, ..one(calls) };
     let keys = |spec: LoadSpec| Keys::in_order(spec.total);
     let calls = |name, workload: fn(Keys) -> Workload, keys: Keys, spec: LoadSpec| Load {
@@ -38,10 +41,12 @@ pub fn all(total: Option<u64>) -> Vec<Load> {
         shape: Shape::Calls(workload(keys), spec),
     };
     let put: fn(Keys) -> Workload = |keys| Workload::Put { keys, value: 256 };
-    let range: fn(Keys) -> Workload = |keys| Workload::Range { keys, value: 256, serializable: false };
+    let range: fn(Keys) -> Workload =
+        |keys| Workload::Range { keys, value: 256, serializable: false };
     let stored = Keys::at_random(STORED);
     let watched = Keys { size: 32, ..Keys::in_order(1) };
-    let watches = |streams: usize| Watches { connections: streams, streams, watches: streams, keys: watched };
+    let watches =
+        |streams: usize| Watches { connections: streams, streams, watches: streams, keys: watched };
     let puts = |clients: usize, calls, rate| Puts {
         connections: clients.min(100),
         clients,
@@ -52,14 +57,42 @@ pub fn all(total: Option<u64>) -> Vec<Load> {
     vec![
         calls("put-1", put, keys(one(5_000)), one(5_000)),
         calls("put-1000", put, keys(thousand(80_000)), thousand(80_000)),
-        calls("put-1k", |keys| Workload::Put { keys, value: 1024 }, Keys::in_order(1000), thousand(80_000)),
-        calls("txn-put", |keys| Workload::TxnPut { keys, value: 256 }, keys(thousand(80_000)), thousand(80_000)),
+        calls(
+            "put-1k",
+            |keys| Workload::Put { keys, value: 1024 },
+            Keys::in_order(1000),
+            thousand(80_000),
+        ),
+        calls(
+            "txn-put",
+            |keys| Workload::TxnPut { keys, value: 256 },
+            keys(thousand(80_000)),
+            thousand(80_000),
+        ),
         calls("range-1", range, stored, one(10_000)),
         calls("range-1000", range, stored, thousand(120_000)),
-        calls("range-serializable", |keys| Workload::Range { keys, value: 256, serializable: true }, stored, thousand(120_000)),
-        calls("keepalive", |_| Workload::KeepAlive { leases: LEASES, once: true }, stored, thousand(120_000)),
-        calls("keepalive-stream", |_| Workload::KeepAlive { leases: LEASES, once: false }, stored, thousand(200_000)),
-        Load { name: "watch-latency", shape: Shape::Latency(watches(10), puts(10, 500, Some(100.0))) },
+        calls(
+            "range-serializable",
+            |keys| Workload::Range { keys, value: 256, serializable: true },
+            stored,
+            thousand(120_000),
+        ),
+        calls(
+            "keepalive",
+            |_| Workload::KeepAlive { leases: LEASES, once: true },
+            stored,
+            thousand(120_000),
+        ),
+        calls(
+            "keepalive-stream",
+            |_| Workload::KeepAlive { leases: LEASES, once: false },
+            stored,
+            thousand(200_000),
+        ),
+        Load {
+            name: "watch-latency",
+            shape: Shape::Latency(watches(10), puts(10, 500, Some(100.0))),
+        },
         Load { name: "watch", shape: Shape::Events(watches(100), puts(100, 300, None)) },
     ]
 }
@@ -115,11 +148,17 @@ pub fn calls(server: &Server, by: Generator, workload: &Workload, spec: LoadSpec
         record("", &summary, &mut figures);
         return figures;
     }
-    let session = Session::open(server.addr(), workload, spec).expect("the server accepts connections");
+    let session =
+        Session::open(server.addr(), workload, spec).expect("the server accepts connections");
     let span = Span::start(server);
     let outcome = session.run().expect("run the load");
     span.end(spec.total, &mut figures);
-    assert!(outcome.failed.is_empty() && outcome.late == 0, "{workload:?}: {:?}, {} late", outcome.failed, outcome.late);
+    assert!(
+        outcome.failed.is_empty() && outcome.late == 0,
+        "{workload:?}: {:?}, {} late",
+        outcome.failed,
+        outcome.late
+    );
     let milliseconds = |quantile| outcome.latency.at(quantile).as_secs_f64() * 1e3;
     let own = outcome.thread_cpu.as_secs_f64() * 1e6 / spec.total as f64;
     let per_second = spec.total as f64 / outcome.took.as_secs_f64();
@@ -139,7 +178,9 @@ pub fn calls(server: &Server, by: Generator, workload: &Workload, spec: LoadSpec
 /// Requests per second against a stub server: the highest rate that the generator can measure.
 fn ceiling(workload: &Workload, spec: LoadSpec) -> f64 {
     let stub = StubServer::start(&vec![0; workload.min_response_len()]);
-    let outcome = Session::open(stub.addr(), workload, spec).and_then(Session::run).expect("run the load against the stub");
+    let outcome = Session::open(stub.addr(), workload, spec)
+        .and_then(Session::run)
+        .expect("run the load against the stub");
     assert!(outcome.failed.is_empty(), "{:?}", outcome.failed);
     spec.total as f64 / outcome.took.as_secs_f64()
 }
@@ -164,7 +205,8 @@ fn events(server: &Server, by: Generator, watches: &Watches, puts: &Puts) -> Fig
         figures.insert("per_second".into(), delivered.per_second);
         return figures;
     }
-    let (mut watchers, created) = Watchers::create(server.addr(), *watches).expect("create the watches");
+    let (mut watchers, created) =
+        Watchers::create(server.addr(), *watches).expect("create the watches");
     let per_second = created.latency.count() as f64 / created.took.as_secs_f64();
     figures.insert("create_per_second".into(), per_second);
     figures.insert("create_p50_ms".into(), created.latency.at(0.5).as_secs_f64() * 1e3);
@@ -189,7 +231,13 @@ fn latency(server: &Server, by: Generator, watches: &Watches, puts: &Puts) -> Fi
 }
 
 /// Runs the puts and measures the delivery of the `events` that they cause.
-pub fn deliver(server: &Server, watchers: &mut Watchers, puts: &Puts, events: u64, figures: &mut Figures) {
+pub fn deliver(
+    server: &Server,
+    watchers: &mut Watchers,
+    puts: &Puts,
+    events: u64,
+    figures: &mut Figures,
+) {
     let span = Span::start(server);
     let before = thread_cpu();
     let delivered = watchers.deliver(server.addr(), puts).expect("deliver the events");

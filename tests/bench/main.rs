@@ -1,10 +1,11 @@
 //! The benchmarks: `cargo bench --workspace --profile load --bench bench -- NAME...`.
 //!
 //! Comparisons run Bramble and etcd in the same run, on the same disk, with fsync enabled and with
-//! the clients on the same cores. `BRAMBLE_BIN` names the binary to measure, and should be the static
-//! release build. `costs` and `profile` use `RELEASE_BIN`.
+//! the clients on the same cores. `BRAMBLE_BIN` names the binary to measure, and should be the
+//! static release build. `costs` and `profile` use `RELEASE_BIN`.
 //!
-//! A benchmark prints and saves its [`results`], and the exit status is 1 if any missed one of the [`targets`].
+//! A benchmark prints and saves its [`results`], and the exit status is 1 if any missed one of the
+//! [`targets`].
 
 mod apiserver;
 mod background;
@@ -57,36 +58,92 @@ const BENCHMARKS: &[Benchmark] = &[
         apiserver::run,
         "Requests to kube-apiserver, and its start, on a simulated SD card; needs root (LOADS, ROUNDS)",
     ),
-    (kubernetes::NAME, kubernetes::run, "kube-apiserver's updates, watch and lists over mutual TLS, beside kine (ROUNDS, TOTAL)"),
-    (card::NAME, card::run, "Kubernetes' updates on a simulated SD card; needs root (LOADS, ROUNDS)"),
-    (steady_state::NAME, steady_state::run, "A burst on stores that reuse the WAL segments of an earlier one; needs root"),
-    (one_member::NAME, one_member::run, "The main loads of `throughput`, and the footprint of a small store (ROUNDS, TOTAL)"),
-    (wear::NAME, wear::run, "Flash wear under an idle Kubernetes; needs root (LOADS, ROUNDS, MINUTES, NODES)"),
+    (
+        kubernetes::NAME,
+        kubernetes::run,
+        "kube-apiserver's updates, watch and lists over mutual TLS, beside kine (ROUNDS, TOTAL)",
+    ),
+    (
+        card::NAME,
+        card::run,
+        "Kubernetes' updates on a simulated SD card; needs root (LOADS, ROUNDS)",
+    ),
+    (
+        steady_state::NAME,
+        steady_state::run,
+        "A burst on stores that reuse the WAL segments of an earlier one; needs root",
+    ),
+    (
+        one_member::NAME,
+        one_member::run,
+        "The main loads of `throughput`, and the footprint of a small store (ROUNDS, TOTAL)",
+    ),
+    (
+        wear::NAME,
+        wear::run,
+        "Flash wear under an idle Kubernetes; needs root (LOADS, ROUNDS, MINUTES, NODES)",
+    ),
     (
         wear::switch::NAME,
         wear::switch::run,
         "A k3s server's settings before and after a switch; needs root (LOADS, ROUNDS, MINUTES)",
     ),
     ("page", page::run, "Rewrite the manual's tables and charts from the stored results"),
-    ("throughput", throughput::run, "Request rates, latency, CPU time and memory of one member (LOADS, ROUNDS, TOTAL)"),
-    ("cluster", cluster::run, "Request rates, failover and recovery of three members (LOADS, ROUNDS)"),
+    (
+        "throughput",
+        throughput::run,
+        "Request rates, latency, CPU time and memory of one member (LOADS, ROUNDS, TOTAL)",
+    ),
+    (
+        "cluster",
+        cluster::run,
+        "Request rates, failover and recovery of three members (LOADS, ROUNDS)",
+    ),
     (
         "failover",
         failover::run,
         "Write pause after losing the leader; elections under stress; needs root (LOADS, ROUNDS, MINUTES)",
     ),
-    (bad_board::NAME, bad_board::run, "API requests and elections while one board of three fails; needs root (LOADS, ROUNDS)"),
-    (bad_board::sweep::NAME, bad_board::sweep::run, "the same while its card pauses or its link is slow; needs root (LOADS)"),
+    (
+        bad_board::NAME,
+        bad_board::run,
+        "API requests and elections while one board of three fails; needs root (LOADS, ROUNDS)",
+    ),
+    (
+        bad_board::sweep::NAME,
+        bad_board::sweep::run,
+        "the same while its card pauses or its link is slow; needs root (LOADS)",
+    ),
     ("bad-card", bad_card::run, "Put latency while one card of three is slow; needs root"),
     ("slow-link", slow_link::run, "Puts of 2 to 500 kB over a link with a round trip of 40 ms"),
-    ("cold-start", cold_start::run, "Startup from a slow disk, with less memory than the store needs; needs root"),
-    ("background", background::run, "Put latency during checkpoints, compaction and other heavy work (LOADS)"),
+    (
+        "cold-start",
+        cold_start::run,
+        "Startup from a slow disk, with less memory than the store needs; needs root",
+    ),
+    (
+        "background",
+        background::run,
+        "Put latency during checkpoints, compaction and other heavy work (LOADS)",
+    ),
     ("backup", backup::run, "Snapshot save and restore of 50 and 500 MB"),
-    ("backup-log", backup_log::run, "Cost of the backup log, and the time of its replay; needs root"),
+    (
+        "backup-log",
+        backup_log::run,
+        "Cost of the backup log, and the time of its replay; needs root",
+    ),
     ("undo", undo::run, "Undo of a namespace with 20,000 objects and 100 MB"),
     ("footprint", footprint::run, "Idle memory, size on disk and startup time"),
-    ("costs", costs::run, "Instructions, system calls and bytes per request; needs valgrind (LOADS, ROUNDS)"),
-    ("profile", profile::run, "Instructions per request by function; needs valgrind and symbols (LOAD)"),
+    (
+        "costs",
+        costs::run,
+        "Instructions, system calls and bytes per request; needs valgrind (LOADS, ROUNDS)",
+    ),
+    (
+        "profile",
+        profile::run,
+        "Instructions per request by function; needs valgrind and symbols (LOAD)",
+    ),
 ];
 
 fn main() -> ExitCode {
@@ -116,7 +173,10 @@ fn main() -> ExitCode {
 }
 
 fn usage() -> String {
-    let mut text = "Usage: cargo bench --workspace --profile load --bench bench -- NAME...\n\n".to_owned();
-    text.extend(BENCHMARKS.iter().map(|(name, _, description)| format!("  {name:<11} {description}\n")));
+    let mut text =
+        "Usage: cargo bench --workspace --profile load --bench bench -- NAME...\n\n".to_owned();
+    text.extend(
+        BENCHMARKS.iter().map(|(name, _, description)| format!("  {name:<11} {description}\n")),
+    );
     text + "\nThe names in parentheses are optional environment variables.\n"
 }

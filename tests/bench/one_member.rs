@@ -1,4 +1,5 @@
-//! Measures the loads of the `throughput` benchmark that the performance page shows, and the footprint of a small store.
+//! Measures the loads of the `throughput` benchmark that the performance page shows, and the
+//! footprint of a small store.
 
 use super::footprint::SmallStore;
 use super::loads::{self, Load};
@@ -45,7 +46,13 @@ pub fn run() -> Missed {
 
 /// Checks those of a single member's figures that `samples` has.
 pub fn missed_targets(samples: &Samples) -> Missed {
-    let process = |figure, max| at_most(figure, samples.median(table::PROCESS, Generator::Light, Store::Bramble, figure), max);
+    let process = |figure, max| {
+        at_most(
+            figure,
+            samples.median(table::PROCESS, Generator::Light, Store::Bramble, figure),
+            max,
+        )
+    };
     let written = |store: Store| samples.median("put-1000", Generator::Light, store, "written_kb");
     let peak = samples.sorted("put-1k", Generator::Light, Store::Bramble, "peak_mb").pop();
     let checks = [

@@ -11,8 +11,13 @@ use crate::support::measure::costs::{self, release_binary};
 use crate::support::measure::env_var;
 
 /// The values of `LOAD`, each with the load that it profiles.
-const LOADS: &[(&str, &str)] =
-    &[("put", "put-100"), ("txn", "txn-100"), ("range", "range-100"), ("watch", "event"), ("keepalive", "keepalive-100")];
+const LOADS: &[(&str, &str)] = &[
+    ("put", "put-100"),
+    ("txn", "txn-100"),
+    ("range", "range-100"),
+    ("watch", "event"),
+    ("keepalive", "keepalive-100"),
+];
 
 /// The length of each list in the report.
 const FUNCTIONS: usize = 25;
@@ -27,7 +32,8 @@ pub fn run() -> Missed {
     let known: Vec<&str> = LOADS.iter().map(|(name, _)| *name).collect();
     assert!(wanted.is_empty() || known.contains(&wanted.as_str()), "LOAD must be one of {known:?}");
     for (name, shape) in LOADS.iter().filter(|(name, _)| wanted.is_empty() || *name == wanted) {
-        let shape = load::all().into_iter().find(|known| known.name == *shape).expect("the load exists");
+        let shape =
+            load::all().into_iter().find(|known| known.name == *shape).expect("the load exists");
         let text = report(name, &shape, &binary);
         let path = results::scratch(&format!("profile-{name}.txt"));
         std::fs::write(&path, &text).unwrap();
@@ -48,27 +54,37 @@ fn report(name: &str, shape: &Shape, binary: &Path) -> String {
     let total: i64 = instructions.values().sum();
     let [shorter, longer] = shape.runs();
     let of = machine::describe();
-    let mut text = format!("{name}: {}\n\n{:.0} instructions each\n\n", shape.description, one(total));
+    let mut text =
+        format!("{name}: {}\n\n{:.0} instructions each\n\n", shape.description, one(total));
     text += &format!("{}, commit {}, {}, {}\n", of["date"], of["commit"], of["cpu"], valgrind());
-    text += &format!("LOAD={name}: callgrind's exclusive counts for {longer} requests, minus those for {shorter}\n");
+    text += &format!(
+        "LOAD={name}: callgrind's exclusive counts for {longer} requests, minus those for {shorter}\n"
+    );
     text += "\nBy source module or library\n\n";
     let mut modules: BTreeMap<String, i64> = BTreeMap::new();
     for (location, count) in &instructions {
         *modules.entry(location.module()).or_default() += count;
     }
     let line = |count: i64, description: &str| {
-        format!("{:>8.0} {:>5.1} %  {description}\n", one(count), 100.0 * count as f64 / total as f64)
+        format!(
+            "{:>8.0} {:>5.1} %  {description}\n",
+            one(count),
+            100.0 * count as f64 / total as f64
+        )
     };
     text.extend(largest(&modules, MODULES).map(|(module, count)| line(count, module)));
     text += "\nBy function, with the modules and libraries that were inlined into it\n\n";
     let mut functions: BTreeMap<&str, BTreeMap<String, i64>> = BTreeMap::new();
     for (location, count) in &instructions {
-        *functions.entry(&location.function).or_default().entry(location.module()).or_default() += count;
+        *functions.entry(&location.function).or_default().entry(location.module()).or_default() +=
+            count;
     }
-    let whole: BTreeMap<&str, i64> = functions.iter().map(|(function, modules)| (*function, modules.values().sum())).collect();
+    let whole: BTreeMap<&str, i64> =
+        functions.iter().map(|(function, modules)| (*function, modules.values().sum())).collect();
     text.extend(largest(&whole, FUNCTIONS).map(|(function, count)| {
-        let parts: Vec<String> =
-            largest(&functions[function], PARTS).map(|(module, count)| format!("{module} {:.0}", one(count))).collect();
+        let parts: Vec<String> = largest(&functions[function], PARTS)
+            .map(|(module, count)| format!("{module} {:.0}", one(count)))
+            .collect();
         line(count, &format!("{function:<48} {}", parts.join(", ")))
     }));
     let allocations = difference(few.allocations, many.allocations);

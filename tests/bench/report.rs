@@ -17,14 +17,23 @@ pub struct Report {
 impl Report {
     /// Starts the report of the benchmark `name`. `disk` describes the servers' storage.
     pub fn new(name: &str, disk: &str) -> Report {
-        let mut report = Report { name: name.to_owned(), text: String::new(), rows: 0, notes: Vec::new(), missed: Missed::new() };
+        let mut report = Report {
+            name: name.to_owned(),
+            text: String::new(),
+            rows: 0,
+            notes: Vec::new(),
+            missed: Missed::new(),
+        };
         let machine = machine::describe();
         for field in ["date", "commit", "bramble", "build", "etcd", "cpu", "memory", "kernel"] {
             report.line(&format!("{field}: {}", machine[field]));
         }
         report.line(&format!("disk: {disk}"));
         report.line("");
-        report.line(&format!("| {:<58} | {:>10} | {:>10} | {:>6} | {:>8} |", "", "Bramble", "etcd", "ratio", "target"));
+        report.line(&format!(
+            "| {:<58} | {:>10} | {:>10} | {:>6} | {:>8} |",
+            "", "Bramble", "etcd", "ratio", "target"
+        ));
         report.line(&format!("|{:-<60}|{:->11}:|{:->11}:|{:->7}:|{:->9}:|", "", "", "", "", ""));
         report
     }
@@ -34,12 +43,21 @@ impl Report {
         self.text.extend([line, "\n"]);
     }
 
-    fn add_row(&mut self, title: &str, figures: Pair<f64>, decimals: usize, target: &str, is_missed: bool) {
+    fn add_row(
+        &mut self,
+        title: &str,
+        figures: Pair<f64>,
+        decimals: usize,
+        target: &str,
+        is_missed: bool,
+    ) {
         let Pair { ours, etcd } = figures;
         let ratio = if etcd > 0.0 { format!("{:.3}", ours / etcd) } else { "-".to_owned() };
         let mark = if is_missed { " MISSED" } else { "" };
         let theirs = if etcd.is_nan() { "-".to_owned() } else { format!("{etcd:.decimals$}") };
-        self.line(&format!("| {title:<58} | {ours:>10.decimals$} | {theirs:>10} | {ratio:>6} | {target:>8} |{mark}"));
+        self.line(&format!(
+            "| {title:<58} | {ours:>10.decimals$} | {theirs:>10} | {ratio:>6} | {target:>8} |{mark}"
+        ));
         self.rows += 1;
     }
 
@@ -52,10 +70,17 @@ impl Report {
     /// Adds a row of costs. The target, if there is one, is that Bramble's is at most `max`.
     pub fn row(&mut self, title: &str, figures: Pair<f64>, max: Option<f64>) {
         let is_missed = max.is_some_and(|max| figures.ours > max);
-        self.add_row(title, figures, 2, &max.map_or(String::new(), |max| format!("<= {max:.2}")), is_missed);
+        self.add_row(
+            title,
+            figures,
+            2,
+            &max.map_or(String::new(), |max| format!("<= {max:.2}")),
+            is_missed,
+        );
     }
 
-    /// Adds a cost that etcd has no counterpart of. The target, if there is one, is that it is at most `max`.
+    /// Adds a cost that etcd has no counterpart of. The target, if there is one, is that it is at
+    /// most `max`.
     pub fn own_row(&mut self, title: &str, ours: f64, max: Option<f64>) {
         self.row(title, Pair { ours, etcd: f64::NAN }, max);
     }
@@ -70,7 +95,13 @@ impl Report {
     /// at least `min`.
     pub fn at_least(&mut self, title: &str, figures: Pair<f64>, min: Option<f64>) {
         let is_missed = min.is_some_and(|min| figures.ours < min);
-        self.add_row(title, figures, 0, &min.map_or(String::new(), |min| format!(">= {min}")), is_missed);
+        self.add_row(
+            title,
+            figures,
+            0,
+            &min.map_or(String::new(), |min| format!(">= {min}")),
+            is_missed,
+        );
     }
 
     /// Adds a note below the table.

@@ -1,7 +1,7 @@
 //! Where results are saved.
 //!
-//! `tests/bench/results` holds the latest full run of each benchmark, with its date and commit inside.
-//! Partial runs go to `target/tmp/bench`, so that they never replace a full result.
+//! `tests/bench/results` holds the latest full run of each benchmark, with its date and commit
+//! inside. Partial runs go to `target/tmp/bench`, so that they never replace a full result.
 
 use std::path::{Path, PathBuf};
 
@@ -23,8 +23,8 @@ pub fn latest(file: &str) -> PathBuf {
     Some(scratch(file)).filter(|path| is_partial() && path.exists()).unwrap_or_else(|| stored(file))
 }
 
-/// The path to write a generated document to, given its path in the repository. During a partial run,
-/// that is a preview below `target/`.
+/// The path to write a generated document to, given its path in the repository. During a partial
+/// run, that is a preview below `target/`.
 pub fn document(file: &str) -> PathBuf {
     if is_partial() { scratch(&file.replace('/', "-")) } else { tidy::root().join(file) }
 }
@@ -40,7 +40,8 @@ pub fn scratch(file: &str) -> PathBuf {
 pub fn save(file: &str, text: &str) -> bool {
     let is_full = !is_partial();
     let path = if is_full { stored(file) } else { scratch(file) };
-    std::fs::write(&path, text).unwrap_or_else(|error| panic!("cannot write {}: {error}", path.display()));
+    std::fs::write(&path, text)
+        .unwrap_or_else(|error| panic!("cannot write {}: {error}", path.display()));
     println!("saved to {}", path.display());
     is_full
 }

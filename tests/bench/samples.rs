@@ -75,14 +75,19 @@ impl Samples {
 
     /// Reads the stored samples of the benchmark `name`, or the file that `RESULTS` names.
     pub fn stored(name: &str) -> Samples {
-        Samples::read(env_var("RESULTS").map_or_else(|| results::latest(&format!("{name}.jsonl")), PathBuf::from))
+        Samples::read(
+            env_var("RESULTS")
+                .map_or_else(|| results::latest(&format!("{name}.jsonl")), PathBuf::from),
+        )
     }
 
     fn read(path: PathBuf) -> Samples {
         let text = std::fs::read_to_string(&path).unwrap_or_default();
         let mut samples = Samples { path, machine: BTreeMap::new(), samples: Vec::new() };
         for line in text.lines() {
-            match serde_json::from_str(line).unwrap_or_else(|error| panic!("{}: {error}: {line}", samples.path.display())) {
+            match serde_json::from_str(line)
+                .unwrap_or_else(|error| panic!("{}: {error}: {line}", samples.path.display()))
+            {
                 Record::Sample(sample) => samples.samples.push(sample),
                 Record::Machine(machine) => samples.machine = machine,
             }
@@ -94,13 +99,19 @@ impl Samples {
     /// whether the stored result was replaced.
     pub fn save(&self, name: &str) -> bool {
         assert!(!self.samples.is_empty(), "nothing was measured: check LOADS and ROUNDS");
-        env_var("RESULTS").is_none() && results::save(&format!("{name}.jsonl"), &std::fs::read_to_string(&self.path).unwrap())
+        env_var("RESULTS").is_none()
+            && results::save(
+                &format!("{name}.jsonl"),
+                &std::fs::read_to_string(&self.path).unwrap(),
+            )
     }
 
-    /// Adds a sample, prints it and writes it immediately, so that an interrupted run loses nothing.
+    /// Adds a sample, prints it and writes it immediately, so that an interrupted run loses
+    /// nothing.
     pub fn add(&mut self, sample: Sample) {
         let Sample { load, by, server, round, figures } = &sample;
-        let figures: Vec<String> = figures.iter().map(|(name, figure)| format!("{name}={figure:.3}")).collect();
+        let figures: Vec<String> =
+            figures.iter().map(|(name, figure)| format!("{name}={figure:.3}")).collect();
         println!("{load} {by:?} {server:?} {round}: {}", figures.join(" "));
         self.append(&Record::Sample(sample.clone()));
         self.samples.push(sample);
@@ -112,16 +123,28 @@ impl Samples {
     }
 
     /// The median of a figure over all rounds, or `None` if it was never measured.
-    pub fn median(&self, load: &str, by: Generator, server: impl Into<Store>, figure: &str) -> Option<f64> {
+    pub fn median(
+        &self,
+        load: &str,
+        by: Generator,
+        server: impl Into<Store>,
+        figure: &str,
+    ) -> Option<f64> {
         let found = self.sorted(load, by, server.into(), figure);
         found.get(found.len() / 2).copied()
     }
 
     /// The figure of each round, in ascending order.
     pub fn sorted(&self, load: &str, by: Generator, server: Store, figure: &str) -> Vec<f64> {
-        let of = |sample: &&Sample| sample.load == load && sample.by == by && sample.server == server;
-        let mut found: Vec<f64> =
-            self.samples.iter().filter(of).filter_map(|sample| sample.figures.get(figure)).copied().collect();
+        let of =
+            |sample: &&Sample| sample.load == load && sample.by == by && sample.server == server;
+        let mut found: Vec<f64> = self
+            .samples
+            .iter()
+            .filter(of)
+            .filter_map(|sample| sample.figures.get(figure))
+            .copied()
+            .collect();
         found.sort_by(f64::total_cmp);
         found
     }

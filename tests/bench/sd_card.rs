@@ -9,8 +9,10 @@ use crate::support::volume::Volume;
 
 const CARD_BYTES: u64 = 8_000_000_000;
 const LAYER_BYTES: usize = 20_000_000;
-/// The loop device's 128 slots then hold 1 MB, and the scheduler orders the rest, as it does for a card without a command queue.
-const QUEUE_SETTINGS: [(&str, &str); 3] = [("scheduler", "mq-deadline"), ("max_sectors_kb", "8"), ("nr_requests", "2048")];
+/// The loop device's 128 slots then hold 1 MB, and the scheduler orders the rest, as it does for a
+/// card without a command queue.
+const QUEUE_SETTINGS: [(&str, &str); 3] =
+    [("scheduler", "mq-deadline"), ("max_sectors_kb", "8"), ("nr_requests", "2048")];
 
 /// Declare it before the server, so that it is dropped later.
 pub struct Card {
@@ -22,14 +24,19 @@ pub struct Card {
 impl Card {
     /// Mounts a card, at first without its limits.
     pub fn mount(options: &str) -> Card {
-        let device = SlowVolume::mount_sized(CARD_BYTES, options).expect("this benchmark needs root, FUSE and loop devices");
+        let device = SlowVolume::mount_sized(CARD_BYTES, options)
+            .expect("this benchmark needs root, FUSE and loop devices");
         let mut card = Card { device, former_settings: Vec::new() };
         for (name, value) in QUEUE_SETTINGS {
-            let path = PathBuf::from(format!("/sys/dev/block/{}/queue/{name}", card.device.volume.device()));
+            let path = PathBuf::from(format!(
+                "/sys/dev/block/{}/queue/{name}",
+                card.device.volume.device()
+            ));
             let text = fs::read_to_string(&path).unwrap();
             fs::write(&path, value).unwrap();
             // The list of schedulers has the current one in brackets.
-            card.former_settings.push((path, text.split(['[', ']']).nth(1).unwrap_or(&text).to_owned()));
+            card.former_settings
+                .push((path, text.split(['[', ']']).nth(1).unwrap_or(&text).to_owned()));
         }
         card
     }

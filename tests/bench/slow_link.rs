@@ -1,4 +1,5 @@
-//! Measures puts over a link with a long round trip, where each wait for an HTTP/2 window costs one more.
+//! Measures puts over a link with a long round trip, where each wait for an HTTP/2 window costs one
+//! more.
 
 use std::time::{Duration, Instant};
 
@@ -28,7 +29,9 @@ pub fn run() -> Missed {
         report.row(&format!("put of {kilobytes} kB, ms"), later, Some(limit));
         report.row("  the first on a connection, ms", times.map(|[first, _]| *first), None);
     }
-    report.note(&format!("Medians of {ROUNDS} rounds, each on a new connection, with a round trip of {ROUND_TRIP:?}."));
+    report.note(&format!(
+        "Medians of {ROUNDS} rounds, each on a new connection, with a round trip of {ROUND_TRIP:?}."
+    ));
     report.finish()
 }
 
@@ -45,7 +48,8 @@ fn put_times(side: Side, value_bytes: usize) -> [f64; 2] {
 
     let request = put("large", filler(value_bytes));
     let round = |_| {
-        let client = Client::connect(&Target { addr: ([127, 0, 0, 1], port).into(), tls: None }).unwrap();
+        let client =
+            Client::connect(&Target { addr: ([127, 0, 0, 1], port).into(), tls: None }).unwrap();
         client.call(&put("small", ""));
         [(); 3].map(|()| {
             let started = Instant::now();

@@ -1,4 +1,5 @@
-//! Measures a burst on stores that have had one before, and so reuse WAL segments. The other benchmarks start with new stores.
+//! Measures a burst on stores that have had one before, and so reuse WAL segments. The other
+//! benchmarks start with new stores.
 
 use std::time::Duration;
 
@@ -31,15 +32,19 @@ const PUTS: u64 = 80_000;
 /// Runs the `steady-state` benchmark.
 pub fn run() -> Missed {
     let cards = [NOATIME; 2].map(Card::mount);
-    let on_card = |store: Store, card: usize| after_burst(store, store.for_kubernetes().data_dir(cards[card].data_dir()).start());
+    let on_card = |store: Store, card: usize| {
+        after_burst(store, store.for_kubernetes().data_dir(cards[card].data_dir()).start())
+    };
     let on_cards = [on_card(Store::Bramble, 0), on_card(Store::NoBackups, 1)];
-    let singles = [Store::Bramble, Store::Etcd].map(|store| after_burst(store, start_idle(store.binary())));
+    let singles =
+        [Store::Bramble, Store::Etcd].map(|store| after_burst(store, start_idle(store.binary())));
     let clusters = [Store::Bramble, Store::Etcd].map(cluster_after_burst);
     println!("resting for {REST:?}");
     std::thread::sleep(REST);
 
     let mut report = Report::new(NAME, "shared by all servers");
-    let [with, without] = [0, 1].map(|card| card::drive(&on_cards[card], UPDATES, &cards, card)["update_rate"]);
+    let [with, without] =
+        [0, 1].map(|card| card::drive(&on_cards[card], UPDATES, &cards, card)["update_rate"]);
     report.own_row("updates/s with backups", with, None);
     report.own_row("updates/s without backups", without, None);
     let [ours, etcd] = singles.map(|server| kilobytes_per_put(&server));
@@ -48,7 +53,11 @@ pub fn run() -> Missed {
     report.budget("kB per put, leader of three", Pair { ours, etcd }, etcd);
 
     let mut missed = report.finish();
-    missed.extend(at_least("share of the rate without backups", Some(with / without), SHARE_WITH_BACKUPS));
+    missed.extend(at_least(
+        "share of the rate without backups",
+        Some(with / without),
+        SHARE_WITH_BACKUPS,
+    ));
     missed
 }
 
@@ -57,7 +66,8 @@ fn after_burst(store: Store, server: Server) -> Server {
     card::store_random_values(&server, EARLIER_VALUES);
     if store == Store::Bramble {
         back_up(&server);
-        // The WAL releases its pinned segments at a later write, which Kubernetes makes within seconds.
+        // The WAL releases its pinned segments at a later write, which Kubernetes makes within
+        // seconds.
         std::thread::sleep(Duration::from_secs(2));
         server.client().call(&put("later", ""));
     }
@@ -65,7 +75,8 @@ fn after_burst(store: Store, server: Server) -> Server {
 }
 
 fn cluster_after_burst(store: Store) -> Cluster {
-    let cluster = Cluster::configured(&[(); 3].map(|()| Address::direct()), |_| as_installed(store.binary()));
+    let cluster =
+        Cluster::configured(&[(); 3].map(|()| Address::direct()), |_| as_installed(store.binary()));
     card::store_random_values(cluster.server(cluster.leader()), EARLIER_VALUES);
     cluster
 }

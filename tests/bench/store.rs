@@ -79,7 +79,9 @@ impl Store {
             Store::Bramble => builder.kubeadm().installed(),
             Store::NoBackups => builder.kubeadm().packaged(),
             Store::Etcd => builder.kubeadm(),
-            Store::EtcdGrpcOnly => builder.kubeadm().flag(format!("--listen-client-http-urls=https://127.0.0.1:{}", free_port())),
+            Store::EtcdGrpcOnly => builder
+                .kubeadm()
+                .flag(format!("--listen-client-http-urls=https://127.0.0.1:{}", free_port())),
             Store::Kine => builder.kine(KineDriver::Sqlite("NORMAL")),
             Store::KineFull => builder.kine(KineDriver::Sqlite("FULL")),
             Store::T4 => builder.kine(KineDriver::T4),
@@ -89,5 +91,7 @@ impl Store {
 
 /// Yields `(round, store)` for all stores in each round. Each round starts with the next store.
 pub fn interleaved<T: Copy>(stores: &[T], rounds: usize) -> impl Iterator<Item = (usize, T)> {
-    (0..rounds).flat_map(move |round| (0..stores.len()).map(move |turn| (round, stores[(round + turn) % stores.len()])))
+    (0..rounds).flat_map(move |round| {
+        (0..stores.len()).map(move |turn| (round, stores[(round + turn) % stores.len()]))
+    })
 }

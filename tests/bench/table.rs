@@ -22,7 +22,13 @@ struct Target {
     figure: &'static str,
 }
 
-const fn target(title: &'static str, bound: Bound, load: &'static str, by: Generator, figure: &'static str) -> Target {
+const fn target(
+    title: &'static str,
+    bound: Bound,
+    load: &'static str,
+    by: Generator,
+    figure: &'static str,
+) -> Target {
     Target { title, bound, load, by, figure }
 }
 
@@ -42,29 +48,83 @@ const TARGETS: &[Target] = {
         target("server CPU per put", AtMost(10.0), "put-1000", Benchmark, "cpu_us"),
         target("server CPU per put", AtMost(10.0), "put-1000", Light, "cpu_us"),
         target("server CPU per txn-put", AtMost(10.0), "txn-put", Light, "cpu_us"),
-        target("peak RSS under 1000-client put, 256 B", AtMost(targets::BUSY_RSS_MB), "put-1000", Benchmark, "peak_mb"),
-        target("peak RSS under 1000-client put, 256 B", AtMost(targets::BUSY_RSS_MB), "put-1000", Light, "peak_mb"),
-        target("peak RSS under 1000-client put, 1 KiB", AtMost(targets::BUSY_RSS_MB), "put-1k", Light, "peak_mb"),
+        target(
+            "peak RSS under 1000-client put, 256 B",
+            AtMost(targets::BUSY_RSS_MB),
+            "put-1000",
+            Benchmark,
+            "peak_mb",
+        ),
+        target(
+            "peak RSS under 1000-client put, 256 B",
+            AtMost(targets::BUSY_RSS_MB),
+            "put-1000",
+            Light,
+            "peak_mb",
+        ),
+        target(
+            "peak RSS under 1000-client put, 1 KiB",
+            AtMost(targets::BUSY_RSS_MB),
+            "put-1k",
+            Light,
+            "peak_mb",
+        ),
         target("written by the process per 1 KiB put", AtMost(2.2), "put-1k", Light, "written_kb"),
         target("linearizable range, 1 client", Times(1.5), "range-1", Benchmark, "per_second"),
         target("linearizable range, 1 client", Times(1.5), "range-1", Light, "per_second"),
-        target("linearizable range, 1000 clients", Times(1.5), "range-1000", Benchmark, "per_second"),
+        target(
+            "linearizable range, 1000 clients",
+            Times(1.5),
+            "range-1000",
+            Benchmark,
+            "per_second",
+        ),
         target("linearizable range, 1000 clients", Times(4.0), "range-1000", Light, "per_second"),
         target("server CPU per linearizable range", AtMost(6.0), "range-1000", Benchmark, "cpu_us"),
         target("server CPU per linearizable range", AtMost(6.0), "range-1000", Light, "cpu_us"),
         target("lease keepalive", Times(1.5), "keepalive", Benchmark, "per_second"),
         target("lease keepalive", Times(1.5), "keepalive", Light, "per_second"),
-        target("lease keepalive, long-lived streams", Times(1.5), "keepalive-stream", Light, "per_second"),
+        target(
+            "lease keepalive, long-lived streams",
+            Times(1.5),
+            "keepalive-stream",
+            Light,
+            "per_second",
+        ),
         target("server CPU per keepalive", AtMost(6.0), "keepalive", Light, "cpu_us"),
-        target("server CPU per keepalive, long-lived streams", AtMost(6.0), "keepalive-stream", Light, "cpu_us"),
+        target(
+            "server CPU per keepalive, long-lived streams",
+            AtMost(6.0),
+            "keepalive-stream",
+            Light,
+            "cpu_us",
+        ),
         target("watch: create p99", AtMost(2.0), "watch", Benchmark, "create_p99_ms"),
         target("watch: create p99", AtMost(2.0), "watch", Light, "create_p99_ms"),
         target("watch: events delivered", Times(1.5), "watch", Benchmark, "per_second"),
         target("watch: events delivered", Times(1.5), "watch", Light, "per_second"),
-        target("SIGKILL to first linearizable read, 10 k keys", AtMost(targets::RESTART_MS), PROCESS, Light, "start_10k_keys_ms"),
-        target("SIGKILL to first linearizable read, 1 M revisions", AtMost(2000.0), PROCESS, Light, "start_1m_revisions_ms"),
+        target(
+            "SIGKILL to first linearizable read, 10 k keys",
+            AtMost(targets::RESTART_MS),
+            PROCESS,
+            Light,
+            "start_10k_keys_ms",
+        ),
+        target(
+            "SIGKILL to first linearizable read, 1 M revisions",
+            AtMost(2000.0),
+            PROCESS,
+            Light,
+            "start_1m_revisions_ms",
+        ),
         target("RSS, idle", AtMost(targets::IDLE_RSS_MB), PROCESS, Light, "idle_mb"),
-        target("fresh data directory", AtMost(targets::FRESH_DIRECTORY_MB), PROCESS, Light, "fresh_mb"),
+        target(
+            "fresh data directory",
+            AtMost(targets::FRESH_DIRECTORY_MB),
+            PROCESS,
+            Light,
+            "fresh_mb",
+        ),
         target("binary", AtMost(targets::BINARY_MB), PROCESS, Light, "binary_mb"),
     ]
 };
@@ -90,7 +150,13 @@ const SHOWN: &[(&str, bool)] = &[
 /// Prints the table.
 pub fn print(samples: &Samples) {
     let field = |name: &str| samples.machine.get(name).map_or("unknown", String::as_str);
-    println!("\n{}, {}, {}, disk {}", field("cpu"), field("memory"), field("kernel"), field("disk"));
+    println!(
+        "\n{}, {}, {}, disk {}",
+        field("cpu"),
+        field("memory"),
+        field("kernel"),
+        field("disk")
+    );
     println!(
         "{} at {}, {}; {}; medians of {} rounds",
         field("bramble"),
@@ -105,18 +171,30 @@ pub fn print(samples: &Samples) {
     for target in TARGETS {
         target.print(samples);
     }
-    ELSEWHERE.iter().for_each(|(title, benchmark)| row(title, benchmark, "", "", "", "", "measured elsewhere"));
+    ELSEWHERE
+        .iter()
+        .for_each(|(title, benchmark)| row(title, benchmark, "", "", "", "", "measured elsewhere"));
     for (load, by) in samples.loads().into_iter().filter(|(load, _)| *load != PROCESS) {
         for &(figure, more_is_better) in SHOWN {
             let [ours, etcd] = Side::ALL.map(|side| samples.median(load, by, side, figure));
             if let (Some(ours), Some(etcd)) = (ours, etcd) {
                 let better = if more_is_better { ours / etcd } else { etcd / ours };
-                let ratio = if figure.starts_with("c") && figure.contains("client") || figure.starts_with("ceiling") {
+                let ratio = if figure.starts_with("c") && figure.contains("client")
+                    || figure.starts_with("ceiling")
+                {
                     String::new()
                 } else {
                     times(better)
                 };
-                row(&format!("{load}: {figure}"), name(by), "", &show(ours), &show(etcd), &ratio, "");
+                row(
+                    &format!("{load}: {figure}"),
+                    name(by),
+                    "",
+                    &show(ours),
+                    &show(etcd),
+                    &ratio,
+                    "",
+                );
             }
         }
     }
@@ -125,7 +203,9 @@ pub fn print(samples: &Samples) {
 impl Target {
     /// Prints the target's row, if it was measured.
     fn print(&self, samples: &Samples) {
-        let [Some(ours), Some(etcd)] = Side::ALL.map(|side| samples.median(self.load, self.by, side, self.figure)) else {
+        let [Some(ours), Some(etcd)] =
+            Side::ALL.map(|side| samples.median(self.load, self.by, side, self.figure))
+        else {
             return;
         };
         let (_, unit) = self.figure.rsplit_once('_').unwrap_or(("", self.figure));
@@ -141,7 +221,15 @@ impl Target {
             Bound::AtMost(max) => (format!("<= {}{unit}", show(max)), etcd / ours, ours <= max),
         };
         let [ours, etcd] = [ours, etcd].map(|figure| format!("{}{unit}", show(figure)));
-        row(self.title, name(self.by), &bound, &ours, &etcd, &times(ratio), if met { "met" } else { "**MISSED**" });
+        row(
+            self.title,
+            name(self.by),
+            &bound,
+            &ours,
+            &etcd,
+            &times(ratio),
+            if met { "met" } else { "**MISSED**" },
+        );
     }
 }
 
@@ -165,7 +253,11 @@ pub fn show(figure: f64) -> String {
             let digits = format!("{figure:.0}");
             let (head, tail) = digits.split_at(digits.len() - 3);
             let (millions, thousands) = head.split_at(head.len().saturating_sub(3));
-            if millions.is_empty() { format!("{thousands},{tail}") } else { format!("{millions},{thousands},{tail}") }
+            if millions.is_empty() {
+                format!("{thousands},{tail}")
+            } else {
+                format!("{millions},{thousands},{tail}")
+            }
         }
         100.0.. => format!("{figure:.0}"),
         10.0.. => format!("{figure:.1}"),
@@ -176,5 +268,7 @@ pub fn show(figure: f64) -> String {
 }
 
 fn row(title: &str, by: &str, bound: &str, ours: &str, etcd: &str, ratio: &str, met: &str) {
-    println!("| {title:<50} | {by:<16} | {bound:>10} | {ours:>11} | {etcd:>11} | {ratio:>8} | {met} |");
+    println!(
+        "| {title:<50} | {by:<16} | {bound:>10} | {ours:>11} | {etcd:>11} | {ratio:>8} | {met} |"
+    );
 }

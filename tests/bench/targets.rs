@@ -13,19 +13,24 @@ pub const QUORUM_RETURN_MS: f64 = 1000.0;
 /// Device writes under an idle Kubernetes, with default flags: in bytes, and in whole flash pages.
 pub const IDLE_GB_PER_DAY: f64 = 0.4;
 pub const IDLE_PAGE_GB_PER_DAY: f64 = 3.2;
-/// Device writes of one member of three under an idle k3s on Linux 6.12: as the cluster commands leave it, and with `commit=30`.
+/// Device writes of one member of three under an idle k3s on Linux 6.12: as the cluster commands
+/// leave it, and with `commit=30`.
 pub const MEMBER_GB_PER_DAY: f64 = 0.45;
 pub const MEMBER_LONG_COMMIT_GB_PER_DAY: f64 = 0.3;
-/// The bytes and the flushes of an idle k3s with low wear on Linux 6.12, as shares of those with SQLite.
+/// The bytes and the flushes of an idle k3s with low wear on Linux 6.12, as shares of those with
+/// SQLite.
 pub const LOW_WEAR_SHARE_OF_BYTES: f64 = 0.1;
 pub const LOW_WEAR_SHARE_OF_FLUSHES: f64 = 1.0;
 /// The update rate with backups in the steady state, as a share of that without.
 pub const SHARE_WITH_BACKUPS: f64 = 0.95;
-/// The bytes per put on a new store, as a multiple of etcd's. They include the zeros of new WAL segments, which the steady state lacks.
+/// The bytes per put on a new store, as a multiple of etcd's. They include the zeros of new WAL
+/// segments, which the steady state lacks.
 pub const NEW_STORE_BYTES_FACTOR: f64 = 1.4;
-/// The rate of one client of kube-apiserver, or of 16 in a short burst, as a share of that when the card has nothing to write but the WAL's frames.
+/// The rate of one client of kube-apiserver, or of 16 in a short burst, as a share of that when the
+/// card has nothing to write but the WAL's frames.
 pub const SHARE_OF_CARD_LIMIT: f64 = 0.9;
-/// The slowest request of those 16, as a multiple of that with etcd. kube-apiserver itself causes most of it.
+/// The slowest request of those 16, as a multiple of that with etcd. kube-apiserver itself causes
+/// most of it.
 pub const SLOWEST_FACTOR: f64 = 2.0;
 /// The rate of one client during an image pull, as a multiple of that with etcd.
 pub const PULL_FACTOR: f64 = 2.0;

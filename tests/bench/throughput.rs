@@ -1,7 +1,7 @@
 //! Compares the throughput, latency and resource usage of one member with etcd's.
 //!
-//! Each of the [`loads`] is generated both by etcd's `benchmark` tool and by `support::load`, which is
-//! light enough not to be the bottleneck. The [`table`] is computed from the raw samples.
+//! Each of the [`loads`] is generated both by etcd's `benchmark` tool and by `support::load`, which
+//! is light enough not to be the bottleneck. The [`table`] is computed from the raw samples.
 
 use super::footprint::Footprint;
 use super::samples::{Generator, Sample, Samples, rounds};
@@ -13,12 +13,21 @@ use crate::support::measure::{Figures, Side, env_number, milliseconds, wanted};
 pub fn run() -> Missed {
     let mut samples = Samples::create("throughput");
     for load in loads::all(env_number("TOTAL")).iter().filter(|load| wanted(load.name)) {
-        for by in [Generator::Light, Generator::Benchmark].into_iter().filter(|by| load.is_supported_by(*by)) {
+        for by in [Generator::Light, Generator::Benchmark]
+            .into_iter()
+            .filter(|by| load.is_supported_by(*by))
+        {
             for (round, side) in Side::interleaved(rounds()) {
                 let server = side.start();
                 Store::from(side).take_first_backup(&server);
                 let figures = load.measure(by, &server);
-                samples.add(Sample { load: load.name.to_owned(), by, server: side.into(), round, figures });
+                samples.add(Sample {
+                    load: load.name.to_owned(),
+                    by,
+                    server: side.into(),
+                    round,
+                    figures,
+                });
             }
         }
     }
@@ -26,7 +35,13 @@ pub fn run() -> Missed {
         for side in Side::ALL {
             let server = side.into();
             let figures = footprint(side);
-            samples.add(Sample { load: table::PROCESS.to_owned(), by: Generator::Light, server, round: 0, figures });
+            samples.add(Sample {
+                load: table::PROCESS.to_owned(),
+                by: Generator::Light,
+                server,
+                round: 0,
+                figures,
+            });
         }
     }
     samples.save("throughput");

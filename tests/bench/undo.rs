@@ -22,9 +22,11 @@ const CONFIG_MAPS: &str = "/registry/configmaps/shop/";
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 fn config_map(number: usize, random: &mut Random) -> String {
-    let data = String::from_iter((0..DATA_BYTES.div_ceil(16)).map(|_| format!("{:016x}", random.next())));
+    let data =
+        String::from_iter((0..DATA_BYTES.div_ceil(16)).map(|_| format!("{:016x}", random.next())));
     let metadata = json!({"name": format!("settings-{number}"), "namespace": "shop", "uid": format!("{number:036}")});
-    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"file": data}}).to_string()
+    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"file": data}})
+        .to_string()
 }
 
 /// Returns the command's seconds and its peak RSS in MB.
@@ -39,11 +41,15 @@ fn measure(is_compacted: bool) -> [f64; 2] {
     let mut random = Random::from_seed(1);
     client.call(&put(NAMESPACE, r#"{"metadata":{"name":"shop"}}"#));
     for numbers in Vec::from_iter(0..OBJECTS).chunks(OBJECTS_PER_REVISION) {
-        let puts =
-            numbers.iter().map(|number| put(format!("{CONFIG_MAPS}settings-{number}"), config_map(*number, &mut random)).op());
+        let puts = numbers.iter().map(|number| {
+            put(format!("{CONFIG_MAPS}settings-{number}"), config_map(*number, &mut random)).op()
+        });
         client.call(&then(puts.collect()));
     }
-    client.call(&put(NAMESPACE, r#"{"metadata":{"name":"shop","deletionTimestamp":"2027-01-15T08:00:00Z"}}"#));
+    client.call(&put(
+        NAMESPACE,
+        r#"{"metadata":{"name":"shop","deletionTimestamp":"2027-01-15T08:00:00Z"}}"#,
+    ));
     client.call(&delete_range(CONFIG_MAPS, prefix_end(CONFIG_MAPS)));
     let revision = client.call(&delete(NAMESPACE)).revision();
     until_within("the backups", TIMEOUT, Duration::from_millis(200), || {
@@ -53,7 +59,10 @@ fn measure(is_compacted: bool) -> [f64; 2] {
         client.call(&compact(revision));
     }
     let mut command = Command::new(under_test());
-    command.args(["undo", "-nshop", "--yes", "--endpoints", &server.url(), "--backup"]).arg(backups.path()).stdout(Stdio::null());
+    command
+        .args(["undo", "-nshop", "--yes", "--endpoints", &server.url(), "--backup"])
+        .arg(backups.path())
+        .stdout(Stdio::null());
     let started = Instant::now();
     let peak = peak_rss(&mut command, TIMEOUT);
     let seconds = started.elapsed().as_secs_f64();

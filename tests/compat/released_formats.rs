@@ -1,6 +1,6 @@
-//! Data in released formats must keep opening with all its contents. This file tests the formats of 31b32ef; the
-//! submodules test those added since. The files of `k3s switch` need a board: see `e2e::recovery::switched` and
-//! `e2e::cluster::upgrade::cards`.
+//! Data in released formats must keep opening with all its contents. This file tests the formats of
+//! 31b32ef; the submodules test those added since. The files of `k3s switch` need a board: see
+//! `e2e::recovery::switched` and `e2e::cluster::upgrade::cards`.
 
 // LMDB's layout depends on the word size, and most data directories are from a 64-bit binary.
 #[cfg(target_pointer_width = "64")]
@@ -20,8 +20,8 @@ use std::fmt::Write as _;
 use bramble::pb::authpb::permission::Type;
 use bramble::pb::etcdserverpb::alarm_request::AlarmAction;
 use bramble::pb::etcdserverpb::{
-    AlarmRequest, AlarmType, AuthRoleGetRequest, AuthRoleListRequest, AuthStatusRequest, AuthUserGetRequest, AuthUserListRequest,
-    MemberListRequest,
+    AlarmRequest, AlarmType, AuthRoleGetRequest, AuthRoleListRequest, AuthStatusRequest,
+    AuthUserGetRequest, AuthUserListRequest, MemberListRequest,
 };
 
 use crate::support::dataset::{dump, hash, populate};
@@ -43,11 +43,20 @@ fn alarm(action: AlarmAction) -> AlarmRequest {
 
 fn describe(client: &Client) -> String {
     let list = client.call(&MemberListRequest { linearizable: true });
-    let members: Vec<_> = list.members.iter().map(|member| (member.id, &member.peer_ur_ls)).collect();
-    let alarms: Vec<_> =
-        client.call(&alarm(AlarmAction::Get)).alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm)).collect();
+    let members: Vec<_> =
+        list.members.iter().map(|member| (member.id, &member.peer_ur_ls)).collect();
+    let alarms: Vec<_> = client
+        .call(&alarm(AlarmAction::Get))
+        .alarms
+        .iter()
+        .map(|alarm| (alarm.member_id, alarm.alarm))
+        .collect();
     let cluster = list.header.unwrap().cluster_id;
-    format!("{}hash {:?}\ncluster {cluster:x}, members {members:x?}\nalarms {alarms:?}\n", dump(client), hash(client))
+    format!(
+        "{}hash {:?}\ncluster {cluster:x}, members {members:x?}\nalarms {alarms:?}\n",
+        dump(client),
+        hash(client)
+    )
 }
 
 /// Describes the auth revision, and every user and role.
@@ -60,13 +69,17 @@ fn describe_auth(root: &Client) -> String {
     }
     for role in root.call(&AuthRoleListRequest {}).roles {
         let permissions = root.call(&AuthRoleGetRequest { role: role.clone() }).perm;
-        let ranges: Vec<_> = permissions.iter().map(|range| (range.perm_type, &range.key, &range.range_end)).collect();
+        let ranges: Vec<_> = permissions
+            .iter()
+            .map(|range| (range.perm_type, &range.key, &range.range_end))
+            .collect();
         writeln!(text, "role {role:?}: permissions {ranges:?}").unwrap();
     }
     text
 }
 
-/// Adds a user who may access only the prefix `USER/`, and who writes `USER/k`. Returns that user's client.
+/// Adds a user who may access only the prefix `USER/`, and who writes `USER/k`. Returns that user's
+/// client.
 fn add_user(root: &Client, user: &str) -> Client {
     add_user_with_prefix(root, user, Type::Readwrite, &format!("{user}/"));
     let client = root.login(user, user);
@@ -110,7 +123,10 @@ fn write_fixtures() {
     let bits = std::env::var("BITS").unwrap().parse().unwrap();
     for case in CASES {
         let prefixes = if case.starts_with("wal2") { "/relaxed/" } else { "" };
-        let mut server = Server::builder().binary(released()).flag(format!("--relaxed-prefixes={prefixes}")).start();
+        let mut server = Server::builder()
+            .binary(released())
+            .flag(format!("--relaxed-prefixes={prefixes}"))
+            .start();
         populate(&server.client());
         server.client().call(&alarm(AlarmAction::Activate));
         if case.ends_with("clean") {

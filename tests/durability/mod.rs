@@ -1,4 +1,5 @@
-//! Acknowledged writes survive kills and power loss, and histories are linearizable. Flash wear stays low.
+//! Acknowledged writes survive kills and power loss, and histories are linearizable. Flash wear
+//! stays low.
 
 mod crash;
 pub mod linearizability;

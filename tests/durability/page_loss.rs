@@ -24,7 +24,8 @@ fn segment(data_dir: &Path) -> PathBuf {
 /// Overwrites the page in which the last frame starts.
 fn destroy_last_page(data_dir: &Path, mut byte: impl FnMut() -> u8) {
     let mut bytes = fs::read(segment(data_dir)).unwrap();
-    let last_frame = bytes.chunks(512).rposition(|sector| sector.starts_with(b"FRAM")).unwrap() * 512;
+    let last_frame =
+        bytes.chunks(512).rposition(|sector| sector.starts_with(b"FRAM")).unwrap() * 512;
     bytes[last_frame / PAGE * PAGE..][..PAGE].fill_with(&mut byte);
     fs::write(segment(data_dir), bytes).unwrap();
 }
@@ -57,7 +58,11 @@ fn assert_reports_loss(server: &mut Server) {
     }
     server.kill();
     server.restart();
-    assert_eq!(server.client().call(&put("new", "")).revision(), found.revision() + 1, "a kill skips nothing more");
+    assert_eq!(
+        server.client().call(&put("new", "")).revision(),
+        found.revision() + 1,
+        "a kill skips nothing more"
+    );
 }
 
 #[test]
@@ -65,10 +70,14 @@ fn page_destroyed_after_a_kill_is_reported() {
     let mut random = Random::from_seed(1);
     for is_noise in [true, false] {
         let mut server = killed_after_puts("--wal-page-size=0");
-        if rustix::fs::getxattr(segment(server.data_dir()), "user.bramble", &mut [0; 16][..]).is_err() {
+        if rustix::fs::getxattr(segment(server.data_dir()), "user.bramble", &mut [0; 16][..])
+            .is_err()
+        {
             return skipped("this file system does not record how far the WAL is synced");
         }
-        destroy_last_page(server.data_dir(), || if is_noise { random.next().to_le_bytes()[0] } else { 0 });
+        destroy_last_page(server.data_dir(), || {
+            if is_noise { random.next().to_le_bytes()[0] } else { 0 }
+        });
         assert_reports_loss(&mut server);
     }
 }
@@ -76,9 +85,14 @@ fn page_destroyed_after_a_kill_is_reported() {
 /// The mount option selects where the synced offset is recorded, and may change between starts.
 #[test]
 fn system_serial_page_destroyed_after_a_kill_is_reported_with_any_lazytime_setting() {
-    for (first, second) in [("lazytime", "lazytime"), ("nolazytime", "lazytime"), ("lazytime", "nolazytime")] {
+    for (first, second) in
+        [("lazytime", "lazytime"), ("nolazytime", "lazytime"), ("lazytime", "nolazytime")]
+    {
         let Some(volume) = Volume::mount_with(64 << 20, first) else { return };
-        let mut server = Server::builder().flag("--wal-page-size=0").data_dir(volume.path().join("data")).start();
+        let mut server = Server::builder()
+            .flag("--wal-page-size=0")
+            .data_dir(volume.path().join("data"))
+            .start();
         server.kill();
         remount(&volume, second);
         server.restart();
@@ -95,7 +109,8 @@ fn default_survives_a_destroyed_page_and_notices_dropped_writes() {
     for dropped in [0, 5] {
         let mut server = kill_after_puts(Server::builder().start());
         let mut bytes = fs::read(segment(server.data_dir())).unwrap();
-        let last_frame = bytes.chunks(512).rposition(|sector| sector.starts_with(b"FRAM")).unwrap() * 512;
+        let last_frame =
+            bytes.chunks(512).rposition(|sector| sector.starts_with(b"FRAM")).unwrap() * 512;
         // The next sync was being written to the page after the last frame.
         bytes[last_frame + PAGE - dropped * PAGE..][..(dropped + 1) * PAGE].fill(0xff);
         fs::write(segment(server.data_dir()), bytes).unwrap();
@@ -103,14 +118,19 @@ fn default_survives_a_destroyed_page_and_notices_dropped_writes() {
         change_boot_id(server.data_dir());
         server.restart();
         let found = server.client().call(&everything());
-        assert_eq!((found.count, found.revision()), (90 - dropped as i64, found.count + 1 + SKIPPED));
+        assert_eq!(
+            (found.count, found.revision()),
+            (90 - dropped as i64, found.count + 1 + SKIPPED)
+        );
         assert!(server.log_once_ready().contains(WARNING));
     }
 }
 
 fn remount(volume: &Volume, option: &str) {
     let mut mount = Command::new("mount");
-    assert!(mount.arg(format!("-oremount,{option}")).arg(volume.path()).status().unwrap().success());
+    assert!(
+        mount.arg(format!("-oremount,{option}")).arg(volume.path()).status().unwrap().success()
+    );
 }
 
 #[test]

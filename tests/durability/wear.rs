@@ -14,7 +14,10 @@ use crate::support::wait::until;
 use crate::support::{Server, http, under_test};
 
 fn status(server: &Server) -> Value {
-    serde_json::from_str(&http::request(server, "GET", "/status", &[("Accept", "application/json")]).body).unwrap()
+    serde_json::from_str(
+        &http::request(server, "GET", "/status", &[("Accept", "application/json")]).body,
+    )
+    .unwrap()
 }
 
 fn value(n: u8) -> Vec<u8> {
@@ -32,10 +35,14 @@ fn compacted_rows_are_written_only_to_the_wal() {
             let revision = client.call(&put("/registry/leases/a", value(n))).revision();
             if n % 10 == 0 {
                 client.call(&CompactionRequest { revision, physical: false });
-                until("the compacted rows to be freed", || (status(&server)["dbInUseBytes"].as_u64()? < 300_000).then_some(()));
+                until("the compacted rows to be freed", || {
+                    (status(&server)["dbInUseBytes"].as_u64()? < 300_000).then_some(())
+                });
             }
         }
-        until("every write to be counted", || (status(&server)["writesByPrefix"][0]["writes"] == PUTS).then_some(()));
+        until("every write to be counted", || {
+            (status(&server)["writesByPrefix"][0]["writes"] == PUTS).then_some(())
+        });
         server.terminate();
         // LMDB does not erase the pages that it frees.
         let checkpoint = fs::read(server.data_dir().join("member/snap/db")).unwrap();
@@ -45,7 +52,8 @@ fn compacted_rows_are_written_only_to_the_wal() {
     }
 }
 
-/// How many of 20 calls of `write` change the journal. Syncing a directory commits any such change in the file system.
+/// How many of 20 calls of `write` change the journal. Syncing a directory commits any such change
+/// in the file system.
 fn journal_commits(volume: &Volume, write: impl Fn()) -> usize {
     let root = File::open(volume.path()).unwrap();
     let round = |_: &u8| {
@@ -60,22 +68,29 @@ fn journal_commits(volume: &Volume, write: impl Fn()) -> usize {
     (0..=20).filter(round).filter(|number| *number > 0).count()
 }
 
-/// Some kernels journal a file's times in spite of the option, so a plain file shows what can be expected.
+/// Some kernels journal a file's times in spite of the option, so a plain file shows what can be
+/// expected.
 #[test]
 fn system_serial_puts_journal_no_more_than_a_plain_write() {
     for (options, is_lazy) in [("noatime", false), ("noatime,lazytime", true)] {
         let Some(volume) = Volume::mount_with(64 << 20, options) else { return };
         let plain = File::create(volume.path().join("plain")).unwrap();
         // Whole blocks, as in the WAL. A shorter write commits the journal with every option.
-        let unavoidable =
-            journal_commits(&volume, || plain.write_all_at(&[7; 4096], 0).and_then(|()| plain.sync_data()).unwrap());
+        let unavoidable = journal_commits(&volume, || {
+            plain.write_all_at(&[7; 4096], 0).and_then(|()| plain.sync_data()).unwrap()
+        });
         assert!(is_lazy || unavoidable > 10, "{unavoidable} commits with {options}");
 
         let server = Server::builder().data_dir(volume.path().join("data")).start();
         let client = server.client();
         // The WAL has recorded the first put's sync by the time that it acknowledges the second.
-        let commits = journal_commits(&volume, || (0..2).for_each(|_| drop(client.call(&put("key", "value")))));
-        assert!(commits < unavoidable + 5, "{commits} commits with {options}, and {unavoidable} for a plain file");
+        let commits = journal_commits(&volume, || {
+            (0..2).for_each(|_| drop(client.call(&put("key", "value"))))
+        });
+        assert!(
+            commits < unavoidable + 5,
+            "{commits} commits with {options}, and {unavoidable} for a plain file"
+        );
         assert_eq!(server.data_dir().join("member/wal/synced.note").exists(), is_lazy, "{options}");
     }
 }
@@ -87,8 +102,10 @@ fn system_serial_status_omits_the_writes_of_a_launcher() {
     let dir = tempfile::tempdir().unwrap();
     let launcher = dir.path().join("launcher");
     let output = volume.path().join("build");
-    let script =
-        format!("#!/bin/sh\nPATH=/usr/bin:/bin head -c {LAUNCHER_BYTES} /dev/zero >{output:?}\nexec {:?} \"$@\"\n", under_test());
+    let script = format!(
+        "#!/bin/sh\nPATH=/usr/bin:/bin head -c {LAUNCHER_BYTES} /dev/zero >{output:?}\nexec {:?} \"$@\"\n",
+        under_test()
+    );
     fs::write(&launcher, script).unwrap();
     fs::set_permissions(&launcher, fs::Permissions::from_mode(0o755)).unwrap();
     let server = Server::builder().binary(launcher).data_dir(volume.path().join("data")).start();
@@ -120,7 +137,9 @@ fn system_serial_status_advises_an_option_that_works_on_this_kernel() {
         let volume = Volume::mount_with(64 << 20, &option).unwrap();
         let plain = File::create(volume.path().join("plain")).unwrap();
         // ext4 journals each write to a file's last, partial block.
-        let commits = journal_commits(&volume, || plain.write_all_at(&[1; 4096], 0).and_then(|()| plain.sync_data()).unwrap());
+        let commits = journal_commits(&volume, || {
+            plain.write_all_at(&[1; 4096], 0).and_then(|()| plain.sync_data()).unwrap()
+        });
         assert!(commits < 5, "{commits} commits in spite of lazytime");
     } else {
         assert_eq!(option, "commit=30");
@@ -138,6 +157,9 @@ fn system_serial_status_counts_the_device() {
         fs::write(volume.path().join("another program's file"), vec![1; 1 << 20]).unwrap();
         volume.written_and_synced();
         let more = counted() - before;
-        assert!((1 << 20..=(volume.written() - device_before).bytes).contains(&more), "{more} bytes with {options}");
+        assert!(
+            (1 << 20..=(volume.written() - device_before).bytes).contains(&more),
+            "{more} bytes with {options}"
+        );
     }
 }

@@ -21,21 +21,29 @@ use crate::support::{Etcdctl, Security, Server, Version};
 pub fn binaries() -> Vec<PathBuf> {
     let named = std::env::var("BOARDS").unwrap_or_default();
     if named.is_empty() {
-        crate::support::skipped("BOARDS lists no board binary; `make test-system` and `make dist-test` set it");
+        crate::support::skipped(
+            "BOARDS lists no board binary; `make test-system` and `make dist-test` set it",
+        );
     }
     named.split_whitespace().map(PathBuf::from).collect()
 }
 
 /// Returns one server builder per board binary.
 fn boards() -> impl Iterator<Item = Builder> {
-    binaries().into_iter().inspect(|path| println!("on {}", path.display())).map(|path| Server::builder().binary(path))
+    binaries()
+        .into_iter()
+        .inspect(|path| println!("on {}", path.display()))
+        .map(|path| Server::builder().binary(path))
 }
 
 #[test]
 fn system_cross_released_data_directories_open() {
     for binary in binaries() {
         let bits = if binary.ends_with("armv6") || binary.ends_with("armv7") { 32 } else { 64 };
-        crate::compat::released_formats::assert_fixtures_open(|| Server::builder().binary(binary.clone()), bits);
+        crate::compat::released_formats::assert_fixtures_open(
+            || Server::builder().binary(binary.clone()),
+            bits,
+        );
     }
 }
 
@@ -46,13 +54,20 @@ fn system_cross_data_survives_shutdown_and_kill() {
         let etcdctl = Etcdctl::new(Version::V37, &server);
         let mut watch = etcdctl.spawn(&["watch", "--prefix", "/pi/", "--rev=1"], "");
         assert_eq!(etcdctl.stdout(&["put", "/pi/1", "raspberry"]), "OK\n");
-        assert!(watch.wait_for(DEADLINE, |seen| seen == "PUT\n/pi/1\nraspberry\n"), "{:?}", watch.output_so_far());
+        assert!(
+            watch.wait_for(DEADLINE, |seen| seen == "PUT\n/pi/1\nraspberry\n"),
+            "{:?}",
+            watch.output_so_far()
+        );
         assert!(server.terminate().code().is_none(), "the server must exit by the signal");
         server.restart();
         assert_eq!(etcdctl.stdout(&["put", "/pi/2", "blackberry"]), "OK\n");
         server.kill();
         server.restart();
-        assert_eq!(etcdctl.stdout(&["get", "--prefix", "/pi/"]), "/pi/1\nraspberry\n/pi/2\nblackberry\n");
+        assert_eq!(
+            etcdctl.stdout(&["get", "--prefix", "/pi/"]),
+            "/pi/1\nraspberry\n/pi/2\nblackberry\n"
+        );
     }
 }
 
@@ -81,11 +96,14 @@ fn system_cross_checkpoint_round_trips() {
     }
 }
 
-/// Covers each path of the 32-bit `memcpy`: blocks, words and bytes. The key's length shifts the value's alignment.
+/// Covers each path of the 32-bit `memcpy`: blocks, words and bytes. The key's length shifts the
+/// value's alignment.
 #[test]
 fn system_cross_values_of_every_short_length_and_alignment_round_trip() {
     let rows = |shift: usize| {
-        (0..100u8).map(move |length| (format!("{shift}/{length:0width$}", width = 2 + shift), Vec::from_iter(1..=length)))
+        (0..100u8).map(move |length| {
+            (format!("{shift}/{length:0width$}", width = 2 + shift), Vec::from_iter(1..=length))
+        })
     };
     for board in boards() {
         let mut server = board.start();
@@ -96,7 +114,10 @@ fn system_cross_values_of_every_short_length_and_alignment_round_trip() {
         server.terminate();
         server.restart();
         let found = server.client().call(&everything()).kvs;
-        let found: Vec<_> = found.iter().map(|kv| (String::from_utf8_lossy(&kv.key).into_owned(), kv.value.to_vec())).collect();
+        let found: Vec<_> = found
+            .iter()
+            .map(|kv| (String::from_utf8_lossy(&kv.key).into_owned(), kv.value.to_vec()))
+            .collect();
         assert_eq!(found, (0..4).flat_map(rows).collect::<Vec<_>>());
     }
 }

@@ -15,7 +15,13 @@ fn linked(dir: &Path, name: &str) -> PathBuf {
 }
 
 fn run(program: &Path, dir: &Path, args: &[&str], env: &[(&str, &str)]) -> Output {
-    Command::new(program).args(args).current_dir(dir).env_clear().envs(env.iter().copied()).output().unwrap()
+    Command::new(program)
+        .args(args)
+        .current_dir(dir)
+        .env_clear()
+        .envs(env.iter().copied())
+        .output()
+        .unwrap()
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -29,12 +35,18 @@ fn version_depends_on_program_name() {
     let lines: Vec<String> = text(&etcd.stdout).lines().map(str::to_owned).collect();
     assert_eq!(lines[0], "etcd Version: 3.7.3");
     assert!(
-        lines[1].starts_with("Git SHA: ") && lines[2].starts_with("Go Version: ") && lines[3].starts_with("Go OS/Arch: linux/")
+        lines[1].starts_with("Git SHA: ")
+            && lines[2].starts_with("Go Version: ")
+            && lines[3].starts_with("Go OS/Arch: linux/")
     );
     assert_eq!((lines.len(), etcd.status.code()), (4, Some(0)));
     let own = run(&linked(dir.path(), "bramble"), dir.path(), &["-version"], &[]);
     let own = text(&own.stdout);
-    assert!(own.starts_with(concat!("bramble ", env!("CARGO_PKG_VERSION"), "\n")) && own.contains("3.7.3"), "{own}");
+    assert!(
+        own.starts_with(concat!("bramble ", env!("CARGO_PKG_VERSION"), "\n"))
+            && own.contains("3.7.3"),
+        "{own}"
+    );
 }
 
 #[test]
@@ -56,7 +68,10 @@ fn help_begins_with_the_commands_for_a_board() {
         let help = text(&output.stdout);
         let group = help.lines().skip_while(|line| !line.starts_with("Everyday")).skip(1);
         let names: Vec<&str> = group.map_while(|line| line.split_whitespace().next()).collect();
-        assert_eq!(names, ["status", "k3s", "backup", "undo", "restore", "registry", "disk", "cluster"]);
+        assert_eq!(
+            names,
+            ["status", "k3s", "backup", "undo", "restore", "registry", "disk", "cluster"]
+        );
     }
 }
 
@@ -68,7 +83,9 @@ fn usage_errors_exit_2_and_config_errors_exit_1() {
     assert!(text(&output.stderr).starts_with("flag provided but not defined: -nope\nUsage:\n"));
     let output = run(Path::new(BRAMBLE), dir.path(), &["--election-timeout=1"], &[]);
     assert_eq!(output.status.code(), Some(1));
-    assert!(text(&output.stderr).contains("failed to verify flags error=\"--election-timeout[1ms]"));
+    assert!(
+        text(&output.stderr).contains("failed to verify flags error=\"--election-timeout[1ms]")
+    );
     let output = run(&linked(dir.path(), "etcd"), dir.path(), &["gateway", "start"], &[]);
     assert_eq!(output.status.code(), Some(1));
     assert!(text(&output.stderr).starts_with("etcd gateway is not supported"));
@@ -87,9 +104,18 @@ fn non_utf8_member_name_is_rejected() {
 #[test]
 fn unwritable_log_keeps_the_exit_code() {
     let dir = tempfile::tempdir().unwrap();
-    for args in [["--election-timeout=1", "--logger=zap"], ["--election-timeout=1", "--name=n"], ["--nope", "--nope"]] {
+    for args in [
+        ["--election-timeout=1", "--logger=zap"],
+        ["--election-timeout=1", "--name=n"],
+        ["--nope", "--nope"],
+    ] {
         let full = OpenOptions::new().write(true).open("/dev/full").unwrap();
-        let status = Command::new(BRAMBLE).args(args).current_dir(dir.path()).stderr(Stdio::from(full)).status().unwrap();
+        let status = Command::new(BRAMBLE)
+            .args(args)
+            .current_dir(dir.path())
+            .stderr(Stdio::from(full))
+            .status()
+            .unwrap();
         assert_eq!(status.code(), Some(if args[0] == "--nope" { 2 } else { 1 }));
     }
     let full = OpenOptions::new().write(true).open("/dev/full").unwrap();
@@ -109,7 +135,10 @@ fn startup_error(output: &Output) -> (Option<i32>, String) {
         .rev()
         .find(|line| line.contains("\"error\":\"") || line.contains("\"level\":\"fatal\""))
         .unwrap_or_default();
-    let message = last.split_once("\"error\":\"").or_else(|| last.split_once("\"msg\":\"")).map_or("", |(_, rest)| rest);
+    let message = last
+        .split_once("\"error\":\"")
+        .or_else(|| last.split_once("\"msg\":\""))
+        .map_or("", |(_, rest)| rest);
     // Find the closing quote of the JSON string.
     let mut end = message.len();
     let mut escaped = false;
@@ -131,8 +160,8 @@ fn config_errors_match_etcd() {
     type Case<'a> = (&'a [&'a str], &'a [(&'a str, &'a str)]);
     // etcd binds the port before it checks the TLS settings.
     let port = crate::support::server::free_port();
-    let [metrics, peer, client] =
-        ["metrics", "peer", "client"].map(|kind| format!("--listen-{kind}-urls=https://127.0.0.1:{port}"));
+    let [metrics, peer, client] = ["metrics", "peer", "client"]
+        .map(|kind| format!("--listen-{kind}-urls=https://127.0.0.1:{port}"));
     let cases: &[Case] = &[
         (&["--nope"], &[]),
         (&["--name"], &[]),

@@ -32,18 +32,26 @@ fn mirror_copies_keys_and_follows_changes() {
     for n in 0..300 {
         client.call(&put(format!("from/{n}"), n.to_string()));
     }
-    let copied = run(&source, &["make-mirror", &destination.url(), "--prefix=from/", "--dest-prefix=to/", "--once"]);
+    let copied = run(
+        &source,
+        &["make-mirror", &destination.url(), "--prefix=from/", "--dest-prefix=to/", "--once"],
+    );
     assert_eq!(copied, "300\n");
     let all = destination.client().call(&prefix("to/"));
     assert_eq!((all.count, &*all.kvs[0].key, &*all.kvs[0].value), (300, &b"to/0"[..], &b"0"[..]));
 
     let revision = destination.client().call(&prefix("to/")).header.unwrap().revision;
-    let mut mirror =
-        Etcdctl::new(Version::Own, &source).spawn(&["make-mirror", &destination.url(), "--prefix=from/", "--no-dest-prefix"], "");
-    let mut watch = Etcdctl::new(Version::Own, &destination).spawn(&["watch", "new", &format!("--rev={}", revision + 1)], "");
+    let mut mirror = Etcdctl::new(Version::Own, &source)
+        .spawn(&["make-mirror", &destination.url(), "--prefix=from/", "--no-dest-prefix"], "");
+    let mut watch = Etcdctl::new(Version::Own, &destination)
+        .spawn(&["watch", "new", &format!("--rev={}", revision + 1)], "");
     client.call(&put("from/new", "1"));
     client.call(&put("from/new", "2"));
-    assert!(watch.wait_for(Duration::from_secs(60), |text| text.ends_with("new\n2\n")), "{:?}", mirror.output_so_far());
+    assert!(
+        watch.wait_for(Duration::from_secs(60), |text| text.ends_with("new\n2\n")),
+        "{:?}",
+        mirror.output_so_far()
+    );
     assert!(!mirror.wait_for(Duration::ZERO, |_| false));
 }
 
@@ -62,7 +70,11 @@ fn watch_resumes_after_server_restart() {
     server.kill();
     server.restart();
     server.client().call(&put("a", "after"));
-    assert!(watch.wait_for(Duration::from_secs(60), |text| text.ends_with("after\n")), "{:?}", watch.output_so_far());
+    assert!(
+        watch.wait_for(Duration::from_secs(60), |text| text.ends_with("after\n")),
+        "{:?}",
+        watch.output_so_far()
+    );
     let text = watch.output_so_far().text();
     let values: Vec<&str> = text.lines().skip(2).step_by(3).collect();
     let mut sorted = values.clone();
@@ -77,9 +89,15 @@ fn locks_interoperate_with_etcdctl() {
     let [ours, theirs] = [Version::Own, Version::V37].map(|version| Etcdctl::new(version, &server));
     for (holder, waiter) in [(&ours, &theirs), (&theirs, &ours)] {
         let mut held = holder.spawn(&["lock", "l"], "");
-        assert!(held.wait_for(DEADLINE, |text| text.starts_with("l/")), "{:?}", held.output_so_far());
+        assert!(
+            held.wait_for(DEADLINE, |text| text.starts_with("l/")),
+            "{:?}",
+            held.output_so_far()
+        );
         let waiting = waiter.spawn(&["lock", "l", "echo", "now"], "");
-        until("the second locker to queue", || (client.call(&prefix("l/")).count == 2).then_some(()));
+        until("the second locker to queue", || {
+            (client.call(&prefix("l/")).count == 2).then_some(())
+        });
         assert_eq!(waiting.output_so_far().text(), "");
         assert_eq!(held.terminate().code, Some(0));
         assert_eq!(waiting.finish().text(), "now\n");
@@ -101,11 +119,15 @@ fn lock_fails_when_lease_is_revoked() {
 #[test]
 fn error_names_unreachable_endpoint() {
     let url = format!("http://127.0.0.1:{}", free_port());
-    let output = Command::new(under_test()).args(["--endpoints", &url, "--command-timeout=300ms", "get", "a"]).output().unwrap();
+    let output = Command::new(under_test())
+        .args(["--endpoints", &url, "--command-timeout=300ms", "get", "a"])
+        .output()
+        .unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1));
     assert!(
-        stderr.starts_with(&format!("cannot reach {url}: ")) && stderr.ends_with("Error: context deadline exceeded\n"),
+        stderr.starts_with(&format!("cannot reach {url}: "))
+            && stderr.ends_with("Error: context deadline exceeded\n"),
         "{stderr}"
     );
 }
@@ -117,13 +139,24 @@ fn status_as_text_and_json() {
     let server = Server::builder().security(Security::Mutual).ports(ports).flag(&metrics).start();
     server.client().call(&put("a", "1"));
     let text = run(&server, &["status"]);
-    assert!(text.contains("\nhealth    healthy\n") && text.contains("store     1 key at revision 2\n"), "{text}");
-    assert!(text.ends_with("per minute  other keys\n"), "writes after the last checkpoint are missing: {text}");
-    let json: serde_json::Value = serde_json::from_str(&run(&server, &["status", "-w", "json"])).unwrap();
+    assert!(
+        text.contains("\nhealth    healthy\n") && text.contains("store     1 key at revision 2\n"),
+        "{text}"
+    );
+    assert!(
+        text.ends_with("per minute  other keys\n"),
+        "writes after the last checkpoint are missing: {text}"
+    );
+    let json: serde_json::Value =
+        serde_json::from_str(&run(&server, &["status", "-w", "json"])).unwrap();
     assert_eq!((&json["keys"], &json["members"][0]["isLeader"]), (&1.into(), &true.into()));
     let page = http::get_plain(ports.metrics, "/status");
     assert_eq!(page.status, 200);
-    assert!(page.body.starts_with("member "), "expected plain text without an Accept header: {}", page.body);
+    assert!(
+        page.body.starts_with("member "),
+        "expected plain text without an Accept header: {}",
+        page.body
+    );
 }
 
 /// Runs the binary with the space-separated `args` and no environment except `env`.
@@ -193,7 +226,10 @@ fn commands_print_help_in_one_layout() {
         ("backup", "  sudo bramble backup /mnt/backup\n"),
     ] {
         let help = bramble(&format!("{command} --help"), &[]).success();
-        assert!(help.contains(&format!("\n\nUsage:\n  bramble {command} ")) && help.contains(expected), "{help}");
+        assert!(
+            help.contains(&format!("\n\nUsage:\n  bramble {command} ")) && help.contains(expected),
+            "{help}"
+        );
         assert!(!help.contains("--refresh-files"), "{help}");
         assert_eq!(bramble(&format!("{command} -h"), &[]).success(), help);
         assert_eq!(bramble(&format!("help {command}"), &[]).success(), help);
@@ -209,14 +245,32 @@ fn check_perf_reports_and_removes_its_keys() {
     etcdctl.run(&["check", "perf", "--prefix=ke"]).failure(3, "prefix \"ke\" has keys");
 
     // A signal ends the run early. The verdict depends on the machine.
-    let check = etcdctl.spawn(&["check", "perf", "--duration=1h", "--auto-compact", "--auto-defrag"], "");
+    let check =
+        etcdctl.spawn(&["check", "perf", "--duration=1h", "--auto-compact", "--auto-defrag"], "");
     let written = until("a write", || client.call(&prefix("/etcdctl-check-perf/")).kvs.pop());
-    assert_eq!((written.key.len(), written.value.len()), ("/etcdctl-check-perf/".len() + 256, 1024));
+    assert_eq!(
+        (written.key.len(), written.value.len()),
+        ("/etcdctl-check-perf/".len() + 256, 1024)
+    );
     let output = check.terminate();
     let text = output.text();
-    let expected = ["Compacting with", "Compacted with", "Defragmenting", "Defragmented", "Throughput", "Slowest", "Stddev"];
+    let expected = [
+        "Compacting with",
+        "Compacted with",
+        "Defragmenting",
+        "Defragmented",
+        "Throughput",
+        "Slowest",
+        "Stddev",
+    ];
     assert!(text.lines().zip(expected).all(|(line, expected)| line.contains(expected)), "{text}");
-    assert!(matches!((text.lines().nth(7), output.code), (Some("PASS"), Some(0)) | (Some("FAIL"), Some(1))), "{output:?}");
+    assert!(
+        matches!(
+            (text.lines().nth(7), output.code),
+            (Some("PASS"), Some(0)) | (Some("FAIL"), Some(1))
+        ),
+        "{output:?}"
+    );
 
     let before = client.call(&prefix("kept")).header.unwrap().revision;
     assert!(etcdctl.run(&["check", "perf", "--duration=200ms"]).text().contains("Throughput"));
@@ -236,7 +290,8 @@ fn bash_completes_commands_flags_and_values() {
         ("snapshot save ", "\n"),
     ] {
         let mut bash = Command::new("bash");
-        bash.args(["-c", &format!("{script}{complete}")]).env("COMP_LINE", format!("{} {typed}", under_test().display()));
+        bash.args(["-c", &format!("{script}{complete}")])
+            .env("COMP_LINE", format!("{} {typed}", under_test().display()));
         assert_eq!(Running::start(bash, "").finish().success(), expected, "{typed}");
     }
 }

@@ -38,7 +38,13 @@ pub fn assert_rejected(member: &mut Server, cause: &str) {
 }
 
 fn registrations(service: &Server) -> Vec<(Vec<u8>, Vec<u8>)> {
-    service.client().call(&prefix(MEMBERS)).kvs.iter().map(|row| (row.key.to_vec(), row.value.to_vec())).collect()
+    service
+        .client()
+        .call(&prefix(MEMBERS))
+        .kvs
+        .iter()
+        .map(|row| (row.key.to_vec(), row.value.to_vec()))
+        .collect()
 }
 
 #[test]
@@ -66,7 +72,8 @@ fn cluster_forms_through_etcd_and_restarts_without_it() {
     assert_rejected(&mut prepare("a", &service), "give each member its own --name");
     assert_eq!(registrations(&service), registered);
 
-    // A first start that was interrupted after creating its directories must not form a cluster of one.
+    // A first start that was interrupted after creating its directories must not form a cluster of
+    // one.
     fs::create_dir_all(first.data_dir().join("member/snap")).unwrap();
     spawn_until_logged(&mut first, "1 of 2 members have registered");
     second.spawn();
@@ -85,7 +92,10 @@ fn cluster_forms_through_etcd_and_restarts_without_it() {
     service.kill();
     second.spawn();
     second.wait_ready();
-    assert_eq!(until("a read", || second.client().try_call(&key("key")).ok()).kvs[0].value, "value");
+    assert_eq!(
+        until("a read", || second.client().try_call(&key("key")).ok()).kvs[0].value,
+        "value"
+    );
 }
 
 #[test]

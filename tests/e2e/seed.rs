@@ -16,7 +16,11 @@ use registry::Entry;
 /// Creates a key as kube-apiserver does: in a transaction that requires it to be absent.
 fn create(client: &Client, entry: &Entry) {
     let absent = cmp(&entry.key, CompareResult::Equal, TargetUnion::ModRevision(0));
-    let response = client.call(&txn(vec![absent], vec![put_leased(&entry.key, &entry.value, entry.lease).op()], vec![]));
+    let response = client.call(&txn(
+        vec![absent],
+        vec![put_leased(&entry.key, &entry.value, entry.lease).op()],
+        vec![],
+    ));
     assert!(response.succeeded, "{} already exists", entry.key);
 }
 
@@ -37,7 +41,8 @@ fn small_cluster(security: Security) -> Server {
 
 /// Reads all keys and values with `etcdctl get "" --prefix -w json`.
 fn all_keys(etcdctl: &Etcdctl) -> BTreeMap<String, Vec<u8>> {
-    let json: serde_json::Value = serde_json::from_str(&etcdctl.stdout(&["get", "", "--prefix", "-w", "json"])).unwrap();
+    let json: serde_json::Value =
+        serde_json::from_str(&etcdctl.stdout(&["get", "", "--prefix", "-w", "json"])).unwrap();
     let rows = json["kvs"].as_array().expect("rows");
     assert_eq!(json["count"].as_u64(), Some(rows.len() as u64));
     let row = |row: &serde_json::Value| {
@@ -56,7 +61,8 @@ fn new_pod_adds_only_its_own_keys() {
     let mut server = small_cluster(Security::Mutual);
     let client = server.client();
     let cluster = registry::small_cluster();
-    let expected: BTreeMap<String, Vec<u8>> = cluster.iter().map(|entry| (entry.key.clone(), entry.value.clone())).collect();
+    let expected: BTreeMap<String, Vec<u8>> =
+        cluster.iter().map(|entry| (entry.key.clone(), entry.value.clone())).collect();
     for version in [Version::V34, Version::V37] {
         assert_eq!(all_keys(&Etcdctl::new(version, &server)), expected, "with etcdctl {version:?}");
     }
@@ -73,7 +79,10 @@ fn new_pod_adds_only_its_own_keys() {
     let mut keys: Vec<&String> = pod.iter().map(|entry| &entry.key).collect();
     keys.sort();
     assert_eq!(new, keys);
-    assert!(before.iter().all(|(key, value)| after.get(key) == Some(value)), "an existing key changed");
+    assert!(
+        before.iter().all(|(key, value)| after.get(key) == Some(value)),
+        "an existing key changed"
+    );
 }
 
 /// Splits each line into words.
@@ -104,14 +113,26 @@ fn registry_commands_show_a_new_pod() {
         "pods/default/web-6d4b75cb6d-x2x7k",
     ];
     assert_eq!(names, expected);
-    assert_eq!(cells(&bramble.stdout(&["registry", "diff", &before.to_string(), "-n", "monitoring"])).len(), 1);
+    assert_eq!(
+        cells(&bramble.stdout(&["registry", "diff", &before.to_string(), "-n", "monitoring"]))
+            .len(),
+        1
+    );
 
     let all = bramble.stdout(&["registry", "ls"]);
     assert!(cells(&all).iter().any(|row| row[..2] == ["nodes", "3"]), "{all}");
     let pods = bramble.stdout(&["registry", "ls", "pods", "-n", "default"]);
-    assert!(cells(&pods)[1..].iter().all(|row| row[0] == "default" && row[2] == "Pod") && cells(&pods).len() == 5, "{pods}");
+    assert!(
+        cells(&pods)[1..].iter().all(|row| row[0] == "default" && row[2] == "Pod")
+            && cells(&pods).len() == 5,
+        "{pods}"
+    );
     let pod = bramble.stdout(&["registry", "get", "pod", "default/web-6d4b75cb6d-x2x7k"]);
-    assert!(pod.starts_with("pods/default/web-6d4b75cb6d-x2x7k: v1 Pod, ") && pod.contains("metadata.name: \"web-"), "{pod}");
+    assert!(
+        pod.starts_with("pods/default/web-6d4b75cb6d-x2x7k: v1 Pod, ")
+            && pod.contains("metadata.name: \"web-"),
+        "{pod}"
+    );
     let backup = bramble.stdout(&["registry", "get", "backups.example.com/default/nightly"]);
     assert!(backup.contains("  \"kind\": \"Backup\","), "{backup}");
 
@@ -126,5 +147,8 @@ fn registry_commands_show_a_new_pod() {
     assert_eq!((cells(&top)[1][0], cells(&top)[1][3]), ("2", "nodes/pi-1"));
     client.call(&compact(before));
     let top = bramble.stdout(&["registry", "top", "--resources"]);
-    assert!(cells(&top).iter().any(|row| row[3] == "events" && row[0] == "2"), "compacted writes must not be counted: {top}");
+    assert!(
+        cells(&top).iter().any(|row| row[3] == "events" && row[0] == "2"),
+        "compacted writes must not be counted: {top}"
+    );
 }

@@ -17,7 +17,11 @@ fn golden_scripts() {
 }
 
 fn config() -> Config {
-    Config { min_ttl_secs: 2, retry_interval: Duration::from_secs(3), checkpoint_interval: Duration::from_secs(300) }
+    Config {
+        min_ttl_secs: 2,
+        retry_interval: Duration::from_secs(3),
+        checkpoint_interval: Duration::from_secs(300),
+    }
 }
 
 struct LeaseRunner {
@@ -34,7 +38,9 @@ impl LeaseRunner {
     fn restart(&mut self) {
         let mut next = Lessor::new(config(), self.lessor.records());
         for id in self.lessor.leases() {
-            self.lessor.keys(id).for_each(|key| next.attach(key.clone(), id).expect("the lease is stored"));
+            self.lessor
+                .keys(id)
+                .for_each(|key| next.attach(key.clone(), id).expect("the lease is stored"));
         }
         *self = LeaseRunner { lessor: next, now: Duration::ZERO };
     }
@@ -54,10 +60,18 @@ impl Runner for LeaseRunner {
             "grant" => {
                 let granted = lessor.effective_ttl_secs(number(2));
                 let granted = granted.and_then(|ttl| lessor.grant(id(1), ttl, now).map(|()| ttl));
-                return output(granted.map_or_else(|error| format!("{error:?}"), |ttl| format!("ttl {ttl}")));
+                return output(
+                    granted.map_or_else(|error| format!("{error:?}"), |ttl| format!("ttl {ttl}")),
+                );
             }
             "log-grant" => return output(format!("{:?}", lessor.grant(id(1), number(2), now))),
-            "revoke" => return output(lessor.revoke(id(1)).map_or_else(|error| format!("{error:?}"), |keys| show_keys(&keys))),
+            "revoke" => {
+                return output(
+                    lessor
+                        .revoke(id(1))
+                        .map_or_else(|error| format!("{error:?}"), |keys| show_keys(&keys)),
+                );
+            }
             "renew" => return output(format!("{:?}", lessor.renew(id(1), now))),
             "attach" => {
                 let attached = lessor.attach(Bytes::copy_from_slice(words[1].as_bytes()), id(2));
@@ -68,21 +82,28 @@ impl Runner for LeaseRunner {
             "lease" => return output(format!("{:?}", lessor.lease_of(words[1].as_bytes()))),
             "ttl" => {
                 let result = lessor.time_to_live(id(1), now);
-                let show = |ttl: bramble::lease::TimeToLive| format!("{} of {}", ttl.remaining_secs, ttl.granted_secs);
+                let show = |ttl: bramble::lease::TimeToLive| {
+                    format!("{} of {}", ttl.remaining_secs, ttl.granted_secs)
+                };
                 return output(result.map_or_else(|error| format!("{error:?}"), show));
             }
             "leases" => return output(show_ids(&lessor.leases())),
             "expired" => return output(show_ids(&lessor.expired(now, limit()))),
             "next" => return output(format!("{:?}", lessor.next_expiry())),
-            "promote" => lessor.promote(now, Duration::from_secs(words.get(1).map_or(0, |_| number(1) as u64))),
+            "promote" => lessor
+                .promote(now, Duration::from_secs(words.get(1).map_or(0, |_| number(1) as u64))),
             "demote" => lessor.demote(),
             "checkpoints" => return output(format!("{:?}", lessor.checkpoints_due(now, limit()))),
             "checkpoint" => lessor.apply_checkpoint(id(1), number(2)),
             "changed" => {
-                let show = |(id, record): (LeaseId, Option<bramble::lease::LeaseRecord>)| match record {
-                    Some(record) => format!("{}: ttl {} remaining {:?}", id.0, record.ttl_secs, record.remaining_secs),
-                    None => format!("{}: gone", id.0),
-                };
+                let show =
+                    |(id, record): (LeaseId, Option<bramble::lease::LeaseRecord>)| match record {
+                        Some(record) => format!(
+                            "{}: ttl {} remaining {:?}",
+                            id.0, record.ttl_secs, record.remaining_secs
+                        ),
+                        None => format!("{}: gone", id.0),
+                    };
                 return lessor.take_changed().into_iter().map(show).collect();
             }
             "restart" => self.restart(),
@@ -111,7 +132,8 @@ struct Promise {
 
 /// `SEED=n` replays one run; `RUNS=n` sets the number of runs.
 fn seeds(runs: u64) -> std::ops::RangeInclusive<u64> {
-    let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
+    let number =
+        |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
     number("SEED").map_or(1..=number("RUNS").unwrap_or(runs), |seed| seed..=seed)
 }
 
@@ -169,11 +191,22 @@ impl Model {
     /// Compares each lease's TTL and keys with the model.
     fn check(&self, at: &str) {
         for (&id, promise) in &self.promises {
-            let times = self.lessor.time_to_live(id, self.now).unwrap_or_else(|error| panic!("{at}: {id}: {error:?}"));
+            let times = self
+                .lessor
+                .time_to_live(id, self.now)
+                .unwrap_or_else(|error| panic!("{at}: {id}: {error:?}"));
             assert_eq!(times.granted_secs, promise.ttl_secs, "{at}");
             let promised = promise.until.saturating_sub(self.now).as_secs() as i64;
-            assert!(times.remaining_secs >= promised, "{at}: {id} has {} seconds, promised {promised}", times.remaining_secs);
-            assert!(times.remaining_secs <= promise.ttl_secs, "{at}: {id} has {} seconds", times.remaining_secs);
+            assert!(
+                times.remaining_secs >= promised,
+                "{at}: {id} has {} seconds, promised {promised}",
+                times.remaining_secs
+            );
+            assert!(
+                times.remaining_secs <= promise.ttl_secs,
+                "{at}: {id} has {} seconds",
+                times.remaining_secs
+            );
             let mut keys = promise.keys.clone();
             keys.sort();
             assert_eq!(self.lessor.keys(id).cloned().collect::<Vec<_>>(), keys, "{at}");
@@ -232,14 +265,20 @@ impl Model {
         let outcome = self.lessor.attach(key.clone(), id);
         assert_eq!(outcome.is_ok(), self.promises.contains_key(&id), "{at}");
         if outcome.is_ok() {
-            self.promises.values_mut().for_each(|promise| promise.keys.retain(|other| *other != key));
+            self.promises
+                .values_mut()
+                .for_each(|promise| promise.keys.retain(|other| *other != key));
             self.promises.get_mut(&id).expect("just seen").keys.push(key);
         }
     }
 
     fn detach(&mut self, at: &str) {
         let key = Bytes::from(format!("key{}", self.random.below(20)));
-        let holder = self.promises.iter().find(|(_, promise)| promise.keys.contains(&key)).map(|(id, _)| *id);
+        let holder = self
+            .promises
+            .iter()
+            .find(|(_, promise)| promise.keys.contains(&key))
+            .map(|(id, _)| *id);
         assert_eq!(self.lessor.lease_of(&key), holder, "{at}");
         self.lessor.detach(&key);
         self.promises.values_mut().for_each(|promise| promise.keys.retain(|other| *other != key));
@@ -265,8 +304,14 @@ impl Model {
 
     fn expire(&mut self, at: &str) {
         for id in self.lessor.expired(self.now, 3) {
-            let mut promise = self.promises.remove(&id).unwrap_or_else(|| panic!("{at}: {id} is unknown"));
-            assert!(promise.until <= self.now, "{at}: {id} expires at {:?}, promised until {:?}", self.now, promise.until);
+            let mut promise =
+                self.promises.remove(&id).unwrap_or_else(|| panic!("{at}: {id} is unknown"));
+            assert!(
+                promise.until <= self.now,
+                "{at}: {id} expires at {:?}, promised until {:?}",
+                self.now,
+                promise.until
+            );
             promise.keys.sort();
             assert_eq!(self.lessor.revoke(id), Ok(promise.keys), "{at}");
         }
@@ -283,7 +328,10 @@ fn many_leases_expire_on_time() {
     }
     for secs in 1..=9 {
         for id in 1..=20_000 {
-            assert!(matches!(lessor.renew(LeaseId(id), Duration::from_secs(secs)), Ok(Renewal::Renewed { .. })));
+            assert!(matches!(
+                lessor.renew(LeaseId(id), Duration::from_secs(secs)),
+                Ok(Renewal::Renewed { .. })
+            ));
         }
         assert_eq!(lessor.expired(Duration::from_secs(secs), usize::MAX), []);
     }

@@ -16,7 +16,10 @@ pub trait Runner {
 /// Runs every script in `tests/golden/scripts/<suite>`, each with a new runner.
 pub fn run_scripts<S: Runner>(suite: &str, new: impl Fn() -> S) {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/scripts").join(suite);
-    let mut scripts: Vec<PathBuf> = std::fs::read_dir(&dir).expect("scripts").map(|entry| entry.expect("entry").path()).collect();
+    let mut scripts: Vec<PathBuf> = std::fs::read_dir(&dir)
+        .expect("scripts")
+        .map(|entry| entry.expect("entry").path())
+        .collect();
     scripts.sort();
     assert!(!scripts.is_empty(), "no scripts in {}", dir.display());
     let mut failed = 0;
@@ -37,7 +40,11 @@ pub fn run_scripts<S: Runner>(suite: &str, new: impl Fn() -> S) {
 }
 
 fn replay(script: &str, runner: &mut dyn Runner) -> String {
-    let blocks: Vec<String> = script.trim().split("\n\n").map(|block| replay_block(block.trim_matches('\n'), runner)).collect();
+    let blocks: Vec<String> = script
+        .trim()
+        .split("\n\n")
+        .map(|block| replay_block(block.trim_matches('\n'), runner))
+        .collect();
     blocks.join("\n")
 }
 
@@ -64,6 +71,14 @@ fn replay_block(block: &str, runner: &mut dyn Runner) -> String {
 
 fn show_difference(path: &Path, expected: &str, got: &str) {
     let at = expected.lines().zip(got.lines()).take_while(|(a, b)| a == b).count();
-    let from = |text: &str| text.lines().skip(at).take(8).map(|line| format!("    {line}\n")).collect::<String>();
-    eprintln!("{} line {}\n  expected:\n{}  got:\n{}", path.display(), at + 1, from(expected), from(got));
+    let from = |text: &str| {
+        text.lines().skip(at).take(8).map(|line| format!("    {line}\n")).collect::<String>()
+    };
+    eprintln!(
+        "{} line {}\n  expected:\n{}  got:\n{}",
+        path.display(),
+        at + 1,
+        from(expected),
+        from(got)
+    );
 }

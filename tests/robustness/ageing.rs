@@ -1,9 +1,12 @@
-//! Memory and file size over millions of revisions of Kubernetes-like churn: `make soak SUITE=ageing`.
+//! Memory and file size over millions of revisions of Kubernetes-like churn:
+//! `make soak SUITE=ageing`.
 
 use std::error::Error;
 use std::path::Path;
 
-use bramble::pb::etcdserverpb::{LeaseRevokeRequest, PutRequest, StatusRequest, WatchCreateRequest};
+use bramble::pb::etcdserverpb::{
+    LeaseRevokeRequest, PutRequest, StatusRequest, WatchCreateRequest,
+};
 use bytes::Bytes;
 use plotters::prelude::*;
 
@@ -13,7 +16,8 @@ use crate::support::process::Memory;
 use crate::support::random::Random;
 use crate::support::requests::{Revision, Watch, compact, grant, put_leased, watch_prefix};
 
-/// The puts between two compactions. Each compaction keeps the history of one round, as Kubernetes's does.
+/// The puts between two compactions. Each compaction keeps the history of one round, as
+/// Kubernetes's does.
 const ROUND: i64 = 5000;
 /// The rounds after which Events expire.
 const EVENT_ROUNDS: i64 = 12;
@@ -41,7 +45,10 @@ fn request(random: &mut Random, noise: &Bytes, event_lease: i64) -> PutRequest {
     let bytes = sizes.start + random.below(sizes.end - sizes.start);
     let start = random.below(MAX_VALUE_BYTES);
     let lease = if resource == "events" { event_lease } else { 0 };
-    PutRequest { value: noise.slice(start as usize..(start + bytes) as usize), ..put_leased(key, "", lease) }
+    PutRequest {
+        value: noise.slice(start as usize..(start + bytes) as usize),
+        ..put_leased(key, "", lease)
+    }
 }
 
 fn churn(server: &Server, rounds: i64) -> Vec<Sample> {
@@ -58,7 +65,12 @@ fn churn(server: &Server, rounds: i64) -> Vec<Sample> {
         let puts: Vec<_> = (1..ROUND).map(|_| request(&mut random, &noise, round)).collect();
         client.call_all(&puts, 100).into_iter().for_each(|result| drop(result.unwrap()));
         let end = client.call(&put_leased("/registry/events/default/last", "", round)).revision();
-        while watch.recv().events.last().is_none_or(|event| event.kv.as_ref().unwrap().mod_revision < end) {}
+        while watch
+            .recv()
+            .events
+            .last()
+            .is_none_or(|event| event.kv.as_ref().unwrap().mod_revision < end)
+        {}
         let status = client.call(&StatusRequest {});
         client.call(&compact(start));
         Sample {
@@ -95,11 +107,18 @@ fn draw(path: &Path, samples: &[Sample]) -> Result<(), Box<dyn Error>> {
         .draw()?;
     for (name, colour, value) in CURVES {
         chart
-            .draw_series(LineSeries::new(samples.iter().map(|sample| (sample.million_revisions, value(sample))), colour))?
+            .draw_series(LineSeries::new(
+                samples.iter().map(|sample| (sample.million_revisions, value(sample))),
+                colour,
+            ))?
             .label(name)
             .legend(move |(x, y)| Circle::new((x + 10, y), 4, colour.filled()));
     }
-    chart.configure_series_labels().position(SeriesLabelPosition::UpperLeft).label_font(("sans-serif", 14)).draw()?;
+    chart
+        .configure_series_labels()
+        .position(SeriesLabelPosition::UpperLeft)
+        .label_font(("sans-serif", 14))
+        .draw()?;
     Ok(root.present()?)
 }
 
@@ -114,7 +133,8 @@ fn soak_memory_stays_flat_and_the_file_bounded() {
     let steady = &samples[WARM_UP_ROUNDS..];
     let ratio = steady.iter().map(|sample| sample.file / sample.in_use).fold(0.0, f64::max);
     let fifths = steady.chunks_exact(steady.len() / 5);
-    let memory: Vec<f64> = fifths.map(|fifth| median(fifth.iter().map(|sample| sample.anonymous).collect())).collect();
+    let memory: Vec<f64> =
+        fifths.map(|fifth| median(fifth.iter().map(|sample| sample.anonymous).collect())).collect();
     let defragmentations = server.log().matches("finished defragmenting").count();
     println!(
         "largest file / in use: {ratio:.2}; {defragmentations} defragmentations; median anonymous MB by fifth: {memory:.1?}"

@@ -60,9 +60,10 @@ impl Checker {
         self.leads(member, term)?;
         let older = self.history.values().rev().find(|applied| applied.known_in < term);
         match older {
-            Some(applied) if !log.holds(applied.entry) => {
-                Err(format!("member {member} leads in term {term} without entry {}, which is committed", applied.entry))
-            }
+            Some(applied) if !log.holds(applied.entry) => Err(format!(
+                "member {member} leads in term {term} without entry {}, which is committed",
+                applied.entry
+            )),
             _ => Ok(()),
         }
     }
@@ -102,10 +103,16 @@ impl Checker {
         if let Some(first) = self.history.get_mut(&index) {
             first.known_in = first.known_in.min(term);
             if (first.entry, first.data) != (entry.id, data) {
-                return Err(format!("member {member} applies {} where another has applied {}", entry.id, first.entry));
+                return Err(format!(
+                    "member {member} applies {} where another has applied {}",
+                    entry.id, first.entry
+                ));
             }
             if first.fingerprint != fingerprint {
-                return Err(format!("member {member} has a different state from the others after entry {}", entry.id));
+                return Err(format!(
+                    "member {member} has a different state from the others after entry {}",
+                    entry.id
+                ));
             }
             return Ok(());
         }
@@ -124,7 +131,10 @@ impl Checker {
         if let Some(Write { operation, .. }) = write
             && let Some(earlier) = self.operations.insert(operation, machine.revision)
         {
-            return Err(format!("operation {operation} is applied twice: in revisions {earlier} and {}", machine.revision));
+            return Err(format!(
+                "operation {operation} is applied twice: in revisions {earlier} and {}",
+                machine.revision
+            ));
         }
         Ok(())
     }
@@ -134,14 +144,19 @@ impl Checker {
         self.max_returned
     }
 
-    /// Checks a write that is acknowledged at `revision`. `floor` is [`Checker::floor`] at its start.
+    /// Checks a write that is acknowledged at `revision`. `floor` is [`Checker::floor`] at its
+    /// start.
     pub fn acknowledge(&mut self, operation: u64, revision: u64, floor: u64) -> CheckResult {
         self.acknowledged += 1;
         if self.operations.get(&operation) != Some(&revision) {
-            return Err(format!("operation {operation} is acknowledged at revision {revision}, but was not applied there"));
+            return Err(format!(
+                "operation {operation} is acknowledged at revision {revision}, but was not applied there"
+            ));
         }
         if revision <= floor {
-            return Err(format!("operation {operation} has revision {revision}, but a client saw {floor} before it started"));
+            return Err(format!(
+                "operation {operation} has revision {revision}, but a client saw {floor} before it started"
+            ));
         }
         self.max_returned = self.max_returned.max(revision);
         Ok(())
@@ -157,7 +172,10 @@ impl Checker {
             ));
         }
         if self.states.get(&machine.revision) != Some(&machine.values_fingerprint()) {
-            return Err(format!("member {member} reads a state that never existed at revision {}", machine.revision));
+            return Err(format!(
+                "member {member} reads a state that never existed at revision {}",
+                machine.revision
+            ));
         }
         self.max_returned = self.max_returned.max(machine.revision);
         Ok(())

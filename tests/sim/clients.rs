@@ -28,14 +28,21 @@ impl World {
                 return Ok(());
             }
             if since > SETTLED {
-                return Err(format!("operation {} took longer than {REQUEST_TIMEOUT} after the faults", caller.operation));
+                return Err(format!(
+                    "operation {} took longer than {REQUEST_TIMEOUT} after the faults",
+                    caller.operation
+                ));
             }
             self.clients[client].waiting = None;
         }
         if self.now >= QUIET {
             return Ok(());
         }
-        let caller = Caller { client, operation: self.next_operation, floor: self.observers.checker.floor() };
+        let caller = Caller {
+            client,
+            operation: self.next_operation,
+            floor: self.observers.checker.floor(),
+        };
         self.next_operation += 1;
         let leaders = self.leaders();
         let reads = self.rng.permille(400);
@@ -70,7 +77,9 @@ impl World {
         let pause = self.rng.between(ELECTION / 2, 5 * ELECTION);
         self.after(pause, SimEvent::Admin);
         let leaders = self.leaders();
-        let Some(leader) = self.rng.pick(&leaders).filter(|id| self.machines[id].paused_until <= self.now) else {
+        let Some(leader) =
+            self.rng.pick(&leaders).filter(|id| self.machines[id].paused_until <= self.now)
+        else {
             return Ok(());
         };
         let Some(member) = &self.machines[&leader].running else { return Ok(()) };
@@ -94,12 +103,15 @@ impl World {
                 self.change(leader, next, "a voter is demoted")
             }
             4 if conf.voters.len() > 1 => {
-                let what = if voter.0 == leader { "the leader is removed" } else { "a member is removed" };
+                let what =
+                    if voter.0 == leader { "the leader is removed" } else { "a member is removed" };
                 self.change(leader, without(&conf, voter), what)
             }
             5 => self.promote(leader, &conf),
             _ => match self.rng.pick(&conf.learners) {
-                Some(learner) => self.change(leader, without(&conf, learner), "a member is removed"),
+                Some(learner) => {
+                    self.change(leader, without(&conf, learner), "a member is removed")
+                }
                 None => Ok(()),
             },
         }
@@ -120,7 +132,9 @@ impl World {
     fn promote(&mut self, leader: u64, conf: &ConfState) -> CheckResult {
         let Some(learner) = self.rng.pick(&conf.learners) else { return Ok(()) };
         let core = &self.machines[&leader].running.as_ref().expect("the leader is running").core;
-        let ready = core.matched().any(|(member, matched)| member == learner && matched.0 + 10 >= core.last().index.0);
+        let ready = core
+            .matched()
+            .any(|(member, matched)| member == learner && matched.0 + 10 >= core.last().index.0);
         if !ready {
             return Ok(());
         }
@@ -141,7 +155,8 @@ impl World {
 }
 
 fn without(conf: &ConfState, member: MemberId) -> ConfState {
-    let others = |members: &[MemberId]| members.iter().copied().filter(|&other| other != member).collect();
+    let others =
+        |members: &[MemberId]| members.iter().copied().filter(|&other| other != member).collect();
     ConfState { voters: others(&conf.voters), learners: others(&conf.learners) }
 }
 

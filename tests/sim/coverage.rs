@@ -49,13 +49,20 @@ impl Coverage {
     pub fn merge(&mut self, other: &Coverage) {
         other.counts.iter().for_each(|(label, times)| self.add(label, *times));
         other.most.iter().for_each(|(label, value)| self.most(label, *value));
-        other.messages.iter().for_each(|(label, times)| *self.messages.entry(*label).or_default() += times);
+        other
+            .messages
+            .iter()
+            .for_each(|(label, times)| *self.messages.entry(*label).or_default() += times);
     }
 
     /// The situations in `required` that never occurred.
     pub fn missing<'a>(&self, required: &[&'a str]) -> Vec<&'a str> {
         let messages: BTreeSet<String> = self.messages.keys().map(named).collect();
-        required.iter().copied().filter(|label| !self.counts.contains_key(*label) && !messages.contains(*label)).collect()
+        required
+            .iter()
+            .copied()
+            .filter(|label| !self.counts.contains_key(*label) && !messages.contains(*label))
+            .collect()
     }
 }
 

@@ -52,7 +52,8 @@ impl LogModel {
     pub fn has_all_of(&self, durable: &LogModel) -> bool {
         let ours = self.hard_state;
         let theirs = durable.hard_state;
-        let voted = (ours.term, ours.vote) == (theirs.term, theirs.vote) || theirs.term == bramble::raft::Term(0);
+        let voted = (ours.term, ours.vote) == (theirs.term, theirs.vote)
+            || theirs.term == bramble::raft::Term(0);
         voted && ours.commit >= theirs.commit && durable.ids.iter().all(|&id| self.holds(id))
     }
 }

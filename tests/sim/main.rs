@@ -105,8 +105,8 @@ fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned())).unwrap_or_default()
 }
 
-/// Runs `seeds` seeds on all cores, stopping after `max_failures` failures. Returns the failures sorted by
-/// seed.
+/// Runs `seeds` seeds on all cores, stopping after `max_failures` failures. Returns the failures
+/// sorted by seed.
 fn run_seeds<P: Simulation>(first: u64, seeds: u64, max_failures: u64) -> (Coverage, Vec<Failure>) {
     let next = AtomicU64::new(first);
     let result = Mutex::new((Coverage::default(), Vec::<Failure>::new()));
@@ -144,7 +144,9 @@ fn check_seeds<P: Simulation>(first: u64, seeds: u64) -> Coverage {
         let seed = *seed;
         log_capture::listen();
         let (_, trace, _) = run_seed::<P>(seed, true).0.finish();
-        trace[trace.len().saturating_sub(env_number("TRACE", 200) as usize)..].iter().for_each(|line| println!("{line}"));
+        trace[trace.len().saturating_sub(env_number("TRACE", 200) as usize)..]
+            .iter()
+            .for_each(|line| println!("{line}"));
         panic!(
             "seed {seed}: {why}\nreplay it with `SEED={seed} SEEDS=1 cargo test --workspace --test sim -- --ignored --nocapture` (the first seed was {first})"
         );
@@ -171,7 +173,8 @@ fn elections_end_in_time() {
     check_seeds::<servers::Election>(1, env_number("SEEDS", 100));
 }
 
-/// A short fork that repeats a term, an abandoned state transfer, a half removed WAL, and an interrupted first snapshot.
+/// A short fork that repeats a term, an abandoned state transfer, a half removed WAL, and an
+/// interrupted first snapshot.
 #[test]
 fn servers_survive_rare_faults() {
     for seed in [2811, 124, 7666, 3666, 4158, 4357] {

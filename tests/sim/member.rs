@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bramble::raft::{
-    Body, ConfState, Config, Core, Effects, Entry, EntryKind, Event, HardState, Index, LogId, MemberId, Message, PersistSeq,
-    ProposeError, Restored, Snapshot, Unsynced,
+    Body, ConfState, Config, Core, Effects, Entry, EntryKind, Event, HardState, Index, LogId,
+    MemberId, Message, PersistSeq, ProposeError, Restored, Snapshot, Unsynced,
 };
 use bramble::wal::Wal;
 
@@ -104,16 +104,25 @@ pub struct Member {
 }
 
 impl Member {
-    /// Starts from the recovered state, which must contain `durable` unless `expect_all` is false because
-    /// a write was interrupted.
-    pub fn start(id: u64, seed: u64, found: Recovered, durable: &LogModel, expect_all: bool) -> Result<Member, String> {
+    /// Starts from the recovered state, which must contain `durable` unless `expect_all` is false
+    /// because a write was interrupted.
+    pub fn start(
+        id: u64,
+        seed: u64,
+        found: Recovered,
+        durable: &LogModel,
+        expect_all: bool,
+    ) -> Result<Member, String> {
         let Recovered { checkpoint, wal, hard_state, last, entries } = found;
         let log = LogModel::new(checkpoint.applied, &entries, hard_state);
         if !log.has_all_of(durable) && expect_all {
             return Err(format!("member {id} starts with {log:?}, but {durable:?} was durable"));
         }
         if log.last() != last {
-            return Err(format!("member {id} starts with a log that ends at {last}, and entries up to {}", log.last()));
+            return Err(format!(
+                "member {id} starts with a log that ends at {last}, and entries up to {}",
+                log.last()
+            ));
         }
         let config = Config {
             id: MemberId(id),
@@ -124,8 +133,14 @@ impl Member {
             max_inflight_bytes: 2048,
             max_uncommitted_bytes: 4096,
         };
-        let restored = Restored { hard_state, conf: checkpoint.conf.clone(), base: checkpoint.applied, entries: entries.clone() };
-        let core = Core::new(config, restored).map_err(|fault| format!("member {id} does not start: {fault}"))?;
+        let restored = Restored {
+            hard_state,
+            conf: checkpoint.conf.clone(),
+            base: checkpoint.applied,
+            entries: entries.clone(),
+        };
+        let core = Core::new(config, restored)
+            .map_err(|fault| format!("member {id} does not start: {fault}"))?;
         Ok(Member {
             id,
             rules: Rules::new(&core, &entries),
@@ -194,10 +209,26 @@ impl Member {
         }
     }
 
-    fn carry_out(&mut self, effects: Effects, output: &mut Output, observers: &mut Observers) -> CheckResult {
+    fn carry_out(
+        &mut self,
+        effects: Effects,
+        output: &mut Output,
+        observers: &mut Observers,
+    ) -> CheckResult {
         self.rules.check_effects(&self.core, &effects, &self.log)?;
-        let Effects { send_now, install, persist, seq, send_then, commit, reads, lost_reads, snapshots, leadership, removed } =
-            effects;
+        let Effects {
+            send_now,
+            install,
+            persist,
+            seq,
+            send_then,
+            commit,
+            reads,
+            lost_reads,
+            snapshots,
+            leadership,
+            removed,
+        } = effects;
         let install = install.map(|snapshot| self.install(snapshot, observers)).transpose()?;
         let unsynced = persist.unwrap_or_default();
         self.log.append(&unsynced);
@@ -214,13 +245,17 @@ impl Member {
         }
         self.was_leader = self.core.is_leader();
         output.packets.extend(send_now.into_iter().map(Packet::from));
-        let has_work = install.is_some() || unsynced != Unsynced::default() || !send_then.is_empty();
+        let has_work =
+            install.is_some() || unsynced != Unsynced::default() || !send_then.is_empty();
         if has_work {
             self.persists.push_back(Persist { seq, install, unsynced, send_then });
         }
         // The reads were confirmed under the configuration that precedes these entries.
         for read in reads {
-            let caller = self.reads.remove(&read.id).ok_or_else(|| format!("member {}: unknown read {}", self.id, read.id))?;
+            let caller = self
+                .reads
+                .remove(&read.id)
+                .ok_or_else(|| format!("member {}: unknown read {}", self.id, read.id))?;
             self.rules.check_read(&self.core, caller.operation)?;
             self.confirmed.push((read.index, caller));
         }
@@ -243,21 +278,37 @@ impl Member {
     }
 
     /// Switches to the received snapshot in memory. It becomes durable with its persist.
-    fn install(&mut self, snapshot: Snapshot, observers: &mut Observers) -> Result<(Snapshot, Checkpoint), String> {
+    fn install(
+        &mut self,
+        snapshot: Snapshot,
+        observers: &mut Observers,
+    ) -> Result<(Snapshot, Checkpoint), String> {
         observers.coverage.hit("a snapshot is installed");
-        let image =
-            self.received.take().ok_or_else(|| format!("member {} installs a snapshot that it never received", self.id))?;
-        if (image.applied, &image.conf) != (snapshot.last, &snapshot.conf) || &snapshot.conf != self.core.conf() {
-            return Err(format!("member {} installs a different snapshot from the one received", self.id));
+        let image = self.received.take().ok_or_else(|| {
+            format!("member {} installs a snapshot that it never received", self.id)
+        })?;
+        if (image.applied, &image.conf) != (snapshot.last, &snapshot.conf)
+            || &snapshot.conf != self.core.conf()
+        {
+            return Err(format!(
+                "member {} installs a different snapshot from the one received",
+                self.id
+            ));
         }
         let image = Checkpoint { log: self.next_log, ..(*image).clone() };
         self.next_log += 1;
-        (self.machine, self.applied, self.conf) = (image.machine.clone(), image.applied, image.conf.clone());
+        (self.machine, self.applied, self.conf) =
+            (image.machine.clone(), image.applied, image.conf.clone());
         self.log.restore(image.applied);
         Ok((snapshot, image))
     }
 
-    fn apply(&mut self, entry: &Entry, output: &mut Output, observers: &mut Observers) -> CheckResult {
+    fn apply(
+        &mut self,
+        entry: &Entry,
+        output: &mut Output,
+        observers: &mut Observers,
+    ) -> CheckResult {
         if entry.id.index.0 != self.applied.index.0 + 1 {
             return Err(format!("member {} applies {} after {}", self.id, entry.id, self.applied));
         }
@@ -272,7 +323,11 @@ impl Member {
         self.step(Event::Applied(entry.id.index))?;
         if let Some((term, caller)) = self.proposed.remove(&entry.id.index.0) {
             if term == entry.id.term.0 {
-                observers.checker.acknowledge(caller.operation, self.machine.revision, caller.floor)?;
+                observers.checker.acknowledge(
+                    caller.operation,
+                    self.machine.revision,
+                    caller.floor,
+                )?;
             }
             output.completed.push(caller);
         }
@@ -288,7 +343,12 @@ impl Member {
         Ok(())
     }
 
-    fn send_snapshot(&mut self, to: MemberId, output: &mut Output, observers: &mut Observers) -> CheckResult {
+    fn send_snapshot(
+        &mut self,
+        to: MemberId,
+        output: &mut Output,
+        observers: &mut Observers,
+    ) -> CheckResult {
         observers.coverage.hit("a snapshot is sent");
         let image = Arc::new(self.checkpoint.clone());
         let body = Body::Snapshot { last: image.applied, conf: image.conf.clone() };
@@ -314,13 +374,16 @@ impl Member {
         output: &mut Output,
         observers: &mut Observers,
     ) -> Result<CheckResult, WriteError> {
-        let Some(Persist { install, unsynced, .. }) = self.persists.front_mut() else { return Ok(Ok(())) };
+        let Some(Persist { install, unsynced, .. }) = self.persists.front_mut() else {
+            return Ok(Ok(()));
+        };
         if let Some((snapshot, image)) = install {
             let hard_state = unsynced.hard_state.unwrap_or(durable.hard_state);
             self.wal = storage.install(image, snapshot, hard_state, self.log_number)?;
             self.log_number = image.log;
             durable.restore(snapshot.last);
-            durable.hard_state = HardState { commit: hard_state.commit.min(snapshot.last.index), ..hard_state };
+            durable.hard_state =
+                HardState { commit: hard_state.commit.min(snapshot.last.index), ..hard_state };
             self.checkpoint = image.clone();
             *install = None;
         }
@@ -329,7 +392,9 @@ impl Member {
         let result = observers.checker.logged(self.id, before, &unsynced.entries);
         durable.hard_state.commit = durable.hard_state.commit.min(durable.last().index);
         self.rules.persisted(durable);
-        let Some(Persist { seq, send_then, .. }) = self.persists.pop_front() else { return Ok(Ok(())) };
+        let Some(Persist { seq, send_then, .. }) = self.persists.pop_front() else {
+            return Ok(Ok(()));
+        };
         output.packets.extend(send_then.into_iter().map(Packet::from));
         Ok(result.and_then(|()| self.step(Event::Persisted(seq))))
     }
@@ -347,12 +412,18 @@ impl Member {
         if !due || self.persists.iter().any(|persist| persist.install.is_some()) {
             return Ok(());
         }
-        let checkpoint =
-            Checkpoint { applied: self.applied, conf: self.conf.clone(), machine: self.machine.clone(), log: self.log_number };
+        let checkpoint = Checkpoint {
+            applied: self.applied,
+            conf: self.conf.clone(),
+            machine: self.machine.clone(),
+            log: self.log_number,
+        };
         storage.put(&checkpoint)?;
         coverage.hit("a checkpoint is written");
         self.wal.release(checkpoint.applied.index);
-        self.core.compact(Index(checkpoint.applied.index.0.saturating_sub(keep)).max(self.core.base().index));
+        self.core.compact(
+            Index(checkpoint.applied.index.0.saturating_sub(keep)).max(self.core.base().index),
+        );
         self.log.compact(checkpoint.applied);
         durable.compact(checkpoint.applied);
         self.checkpoint = checkpoint;

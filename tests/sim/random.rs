@@ -35,7 +35,8 @@ impl Rng {
     }
 }
 
-/// Scrambles the bits of a word. Each member's seed is a digest, so a change alters the meaning of recorded seeds.
+/// Scrambles the bits of a word. Each member's seed is a digest, so a change alters the meaning of
+/// recorded seeds.
 fn mix(x: u64) -> u64 {
     let x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -72,7 +72,13 @@ pub struct Checkpoint {
 
 impl Checkpoint {
     pub fn encode(&self) -> Vec<u8> {
-        let mut words = vec![self.applied.term.0, self.applied.index.0, self.log, self.machine.revision, self.machine.sum];
+        let mut words = vec![
+            self.applied.term.0,
+            self.applied.index.0,
+            self.log,
+            self.machine.revision,
+            self.machine.sum,
+        ];
         words.extend(self.machine.values);
         words.extend(words_of_conf(&self.conf));
         words.push(digest(&words));
@@ -87,7 +93,8 @@ impl Checkpoint {
         if digest(rest) != sum || rest.len() < fixed {
             return None;
         }
-        let applied = LogId { term: bramble::raft::Term(rest[0]), index: bramble::raft::Index(rest[1]) };
+        let applied =
+            LogId { term: bramble::raft::Term(rest[0]), index: bramble::raft::Index(rest[1]) };
         let values = rest[5..fixed].try_into().ok()?;
         let machine = StateMachine { revision: rest[3], sum: rest[4], values };
         Some(Checkpoint { applied, log: rest[2], machine, conf: conf_of_words(&rest[fixed..])? })

@@ -16,8 +16,13 @@ use bramble::wal::{AppendError, Identity, Options, Wal};
 use super::state_machine::Checkpoint;
 
 const CLUSTER: u64 = 1;
-const OPTIONS: Options =
-    Options { segment_bytes: 8 << 10, max_spares: 2, buffer_bytes: 4 << 10, no_fsync: false, max_unsynced: 0 };
+const OPTIONS: Options = Options {
+    segment_bytes: 8 << 10,
+    max_spares: 2,
+    buffer_bytes: 4 << 10,
+    no_fsync: false,
+    max_unsynced: 0,
+};
 
 /// A member's disk, which outlives restarts.
 pub struct Storage {
@@ -77,7 +82,8 @@ impl Storage {
     pub fn start(&self, first: &Checkpoint) -> Result<Recovered, WriteError> {
         self.disk.create_dir(Path::new("/m"))?;
         let checkpoint = match self.read(Path::new("/m/checkpoint")) {
-            Ok(bytes) => Checkpoint::decode(&bytes).ok_or_else(|| WriteError::Fault("the checkpoint is corrupt".into()))?,
+            Ok(bytes) => Checkpoint::decode(&bytes)
+                .ok_or_else(|| WriteError::Fault("the checkpoint is corrupt".into()))?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 self.disk.sync_dir(Path::new("/"))?;
                 self.put(first)?;
@@ -86,25 +92,45 @@ impl Storage {
             Err(error) => return Err(error.into()),
         };
         let dir = log_dir(checkpoint.log);
-        let mut hard_state = HardState { term: checkpoint.applied.term, vote: None, commit: checkpoint.applied.index };
+        let mut hard_state = HardState {
+            term: checkpoint.applied.term,
+            vote: None,
+            commit: checkpoint.applied.index,
+        };
         if !Wal::exists(&self.host, &dir)? {
             // Only the first WAL is created after its checkpoint.
             if checkpoint != *first {
                 return Err(WriteError::Fault("the log is gone".into()));
             }
             let wal = self.begin_log(checkpoint.log, checkpoint.applied)?;
-            return Ok(Recovered { last: checkpoint.applied, checkpoint, wal, hard_state, entries: Vec::new() });
+            return Ok(Recovered {
+                last: checkpoint.applied,
+                checkpoint,
+                wal,
+                hard_state,
+                entries: Vec::new(),
+            });
         }
-        let (wal, recovered) = Wal::open(&self.host, &dir, Some(self.identity()), checkpoint.applied.index, OPTIONS)?;
+        let (wal, recovered) =
+            Wal::open(&self.host, &dir, Some(self.identity()), checkpoint.applied.index, OPTIONS)?;
         hard_state.term = hard_state.term.max(recovered.hard_state.term);
         if hard_state.term == recovered.hard_state.term {
             hard_state.vote = recovered.hard_state.vote;
         }
         hard_state.commit = hard_state.commit.max(recovered.hard_state.commit);
         if recovered.last.index < checkpoint.applied.index {
-            return Err(WriteError::Fault(format!("the log ends at {} below its checkpoint", recovered.last)));
+            return Err(WriteError::Fault(format!(
+                "the log ends at {} below its checkpoint",
+                recovered.last
+            )));
         }
-        Ok(Recovered { checkpoint, wal, hard_state, last: recovered.last, entries: recovered.entries })
+        Ok(Recovered {
+            checkpoint,
+            wal,
+            hard_state,
+            last: recovered.last,
+            entries: recovered.entries,
+        })
     }
 
     /// Appends durably and runs the pending file jobs, as the WAL thread does.

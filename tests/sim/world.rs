@@ -110,7 +110,8 @@ impl World {
         for _ in 0..voters {
             world.build(conf.clone());
         }
-        (0..CLIENTS).for_each(|client| world.at(ELECTION + client as u64, SimEvent::Client(client)));
+        (0..CLIENTS)
+            .for_each(|client| world.at(ELECTION + client as u64, SimEvent::Client(client)));
         world.at(2 * ELECTION, SimEvent::Admin);
         world.at(ELECTION, SimEvent::Fault);
         world.at(FAULTS_END, SimEvent::Settle);
@@ -185,9 +186,16 @@ impl World {
 
     /// Whether the member is running in that incarnation and not paused. If it is paused, the event
     /// is rescheduled for when it resumes.
-    fn awake(&mut self, id: u64, incarnation: Option<u64>, what: impl FnOnce() -> SimEvent) -> bool {
+    fn awake(
+        &mut self,
+        id: u64,
+        incarnation: Option<u64>,
+        what: impl FnOnce() -> SimEvent,
+    ) -> bool {
         let Some(machine) = self.machines.get(&id) else { return false };
-        if machine.running.is_none() || incarnation.is_some_and(|incarnation| incarnation != machine.incarnation) {
+        if machine.running.is_none()
+            || incarnation.is_some_and(|incarnation| incarnation != machine.incarnation)
+        {
             return false;
         }
         if machine.paused_until > self.now {
@@ -210,8 +218,15 @@ impl World {
     }
 
     /// Calls `act` on a running member and processes the resulting effects.
-    pub fn with(&mut self, id: u64, act: impl FnOnce(&mut Member, &mut Observers) -> CheckResult) -> CheckResult {
-        let Some(member) = self.machines.get_mut(&id).and_then(|machine| machine.running.as_mut()) else { return Ok(()) };
+    pub fn with(
+        &mut self,
+        id: u64,
+        act: impl FnOnce(&mut Member, &mut Observers) -> CheckResult,
+    ) -> CheckResult {
+        let Some(member) = self.machines.get_mut(&id).and_then(|machine| machine.running.as_mut())
+        else {
+            return Ok(());
+        };
         let mut output = Output::default();
         act(member, &mut self.observers)?;
         member.turn(&mut output, &mut self.observers)?;
@@ -274,7 +289,9 @@ impl World {
     fn deliver(&mut self, packet: Packet) -> CheckResult {
         let from = packet.message.from.0;
         let to = packet.message.to.0;
-        if self.cuts.contains(&(from, to)) || !self.awake(to, None, || SimEvent::Deliver(packet.clone())) {
+        if self.cuts.contains(&(from, to))
+            || !self.awake(to, None, || SimEvent::Deliver(packet.clone()))
+        {
             return Ok(());
         }
         self.with(to, |member, observers| member.receive(packet, observers))
@@ -296,7 +313,12 @@ impl World {
         let mut written = 0;
         while written < count || member.next_needs_no_write() {
             written += u64::from(!member.next_needs_no_write());
-            match member.persist(&machine.storage, &mut machine.durable, &mut output, &mut self.observers) {
+            match member.persist(
+                &machine.storage,
+                &mut machine.durable,
+                &mut output,
+                &mut self.observers,
+            ) {
                 Ok(result) => result?,
                 Err(write_error) => {
                     output.packets.into_iter().for_each(|packet| self.send(packet));
@@ -331,7 +353,9 @@ impl World {
                 self.end(id, false);
                 Ok(())
             }
-            WriteError::Fault(why) => Err(format!("member {id} stopped with an unexpected fault: {why}")),
+            WriteError::Fault(why) => {
+                Err(format!("member {id} stopped with an unexpected fault: {why}"))
+            }
         }
     }
 
@@ -362,7 +386,9 @@ impl World {
                 self.after(ELECTION, SimEvent::Start(id));
                 return Ok(());
             }
-            Err(WriteError::Fault(why)) => return Err(format!("member {id} does not start: {why}")),
+            Err(WriteError::Fault(why)) => {
+                return Err(format!("member {id} does not start: {why}"));
+            }
         };
         machine.incarnation += 1;
         let sure = !std::mem::take(&mut machine.mid_write);
@@ -392,8 +418,15 @@ impl World {
         let keep = self.rng.below(12);
         self.after(next, SimEvent::Checkpoint(id, incarnation));
         let machine = self.machines.get_mut(&id).expect("awake");
-        let Some(member) = machine.running.as_mut().filter(|_| !machine.stalled) else { return Ok(()) };
-        match member.checkpoint(&machine.storage, &mut machine.durable, keep, &mut self.observers.coverage) {
+        let Some(member) = machine.running.as_mut().filter(|_| !machine.stalled) else {
+            return Ok(());
+        };
+        match member.checkpoint(
+            &machine.storage,
+            &mut machine.durable,
+            keep,
+            &mut self.observers.coverage,
+        ) {
             Ok(()) => Ok(()),
             Err(WriteError::Full) => Ok(()),
             Err(write_error) => self.failed(id, write_error, None),
@@ -402,13 +435,19 @@ impl World {
 
     /// The members that believe they are the leader.
     pub fn leaders(&self) -> Vec<u64> {
-        let leads = |machine: &Machine| machine.running.as_ref().is_some_and(|member| member.core.is_leader());
+        let leads = |machine: &Machine| {
+            machine.running.as_ref().is_some_and(|member| member.core.is_leader())
+        };
         self.machines.iter().filter(|(_, machine)| leads(machine)).map(|(&id, _)| id).collect()
     }
 
     /// The running members.
     pub fn running(&self) -> Vec<u64> {
-        self.machines.iter().filter(|(_, machine)| machine.running.is_some()).map(|(&id, _)| id).collect()
+        self.machines
+            .iter()
+            .filter(|(_, machine)| machine.running.is_some())
+            .map(|(&id, _)| id)
+            .collect()
     }
 
     /// Checks liveness and resource bounds: there is a leader, everything is committed, all members
@@ -416,13 +455,18 @@ impl World {
     fn check_end(&mut self) -> CheckResult {
         let conf = self.observers.checker.conf().clone();
         let leader = self.leaders().into_iter().filter(|&id| conf.is_voter(MemberId(id)));
-        let leader = leader.max_by_key(|id| self.machines[id].running.as_ref().map(|member| member.core.term()));
-        let Some(leader) = leader else { return Err(format!("no leader at the end; the configuration is {conf:?}")) };
+        let leader = leader
+            .max_by_key(|id| self.machines[id].running.as_ref().map(|member| member.core.term()));
+        let Some(leader) = leader else {
+            return Err(format!("no leader at the end; the configuration is {conf:?}"));
+        };
         let core = &self.machines[&leader].running.as_ref().expect("the leader is running").core;
         let last = core.last();
         let applied = core.applied();
         if applied != last.index || applied.0 != self.observers.checker.applied_to() {
-            return Err(format!("leader {leader} has applied {applied} of a log that ends at {last}"));
+            return Err(format!(
+                "leader {leader} has applied {applied} of a log that ends at {last}"
+            ));
         }
         if self.settled_responses == 0 {
             return Err("no request completed after the faults".into());
@@ -436,11 +480,16 @@ impl World {
                 return Err(format!("member {member} does not run at the end"));
             };
             if running.applied() != last {
-                return Err(format!("member {member} has applied {} at the end, the leader {last}", running.applied()));
+                return Err(format!(
+                    "member {member} has applied {} at the end, the leader {last}",
+                    running.applied()
+                ));
             }
             let (entries, persists, _) = running.load();
             if entries > 60 || persists > 0 {
-                return Err(format!("member {member} holds {entries} entries and {persists} persists at the end"));
+                return Err(format!(
+                    "member {member} holds {entries} entries and {persists} persists at the end"
+                ));
             }
             let used = machine.storage.used();
             if used > 128 << 10 {

@@ -12,7 +12,8 @@ pub struct Cgroup {
 }
 
 impl Cgroup {
-    /// Creates an empty cgroup. Reports the test as skipped and returns `None` if that is not possible.
+    /// Creates an empty cgroup. Reports the test as skipped and returns `None` if that is not
+    /// possible.
     pub fn create(name: &str) -> Option<Cgroup> {
         let Some((parent, is_v1)) = parent() else {
             skipped("the memory cgroup is not enabled");
@@ -28,8 +29,11 @@ impl Cgroup {
 
     /// Moves a process into the cgroup. The kernel kills it if it allocates `bytes` more.
     pub fn confine(&self, pid: u32, bytes: u64) {
-        let (limit, swap) =
-            if self.is_v1 { ("memory.limit_in_bytes", "memory.swappiness") } else { ("memory.max", "memory.swap.max") };
+        let (limit, swap) = if self.is_v1 {
+            ("memory.limit_in_bytes", "memory.swappiness")
+        } else {
+            ("memory.max", "memory.swap.max")
+        };
         fs::write(self.dir.join(limit), bytes.to_string()).unwrap();
         // A kernel without swap accounting lacks the file.
         if self.dir.join(swap).exists() {
@@ -42,12 +46,16 @@ impl Cgroup {
 impl Drop for Cgroup {
     fn drop(&mut self) {
         let removed = fs::remove_dir(&self.dir);
-        assert!(!self.dir.exists() || std::thread::panicking(), "cannot remove {}: {removed:?}", self.dir.display());
+        assert!(
+            !self.dir.exists() || std::thread::panicking(),
+            "cannot remove {}: {removed:?}",
+            self.dir.display()
+        );
     }
 }
 
-/// The directory in which to create the cgroup, and whether it has version 1. In version 2, a cgroup
-/// with processes cannot delegate a controller, so that is the nearest ancestor that does.
+/// The directory in which to create the cgroup, and whether it has version 1. In version 2, a
+/// cgroup with processes cannot delegate a controller, so that is the nearest ancestor that does.
 fn parent() -> Option<(PathBuf, bool)> {
     let mount = Path::new("/sys/fs/cgroup");
     let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
@@ -61,5 +69,9 @@ fn parent() -> Option<(PathBuf, bool)> {
         fs::read_to_string(dir.join("cgroup.subtree_control"))
             .is_ok_and(|list| list.split_whitespace().any(|name| name == "memory"))
     };
-    Path::new(own).ancestors().map(|group| mount.join(group)).find(delegates).map(|dir| (dir, false))
+    Path::new(own)
+        .ancestors()
+        .map(|group| mount.join(group))
+        .find(delegates)
+        .map(|dir| (dir, false))
 }

@@ -29,7 +29,12 @@ impl Output {
     /// Asserts the exit code, and that stderr contains `cause`.
     #[track_caller]
     pub fn failure(&self, code: i32, cause: &str) {
-        assert!(self.code == Some(code) && self.stderr.contains(cause), "{cause:?}, but {:?}: {}", self.code, self.stderr);
+        assert!(
+            self.code == Some(code) && self.stderr.contains(cause),
+            "{cause:?}, but {:?}: {}",
+            self.code,
+            self.stderr
+        );
     }
 
     /// stdout as text.
@@ -53,7 +58,8 @@ impl Running {
         let file = |name: &str| File::create(out.path().join(name)).unwrap();
         command.stdin(Stdio::piped()).stdout(file("stdout")).stderr(file("stderr"));
         let line = line(&command);
-        let mut child = command.spawn().unwrap_or_else(|error| panic!("cannot start {line}: {error}"));
+        let mut child =
+            command.spawn().unwrap_or_else(|error| panic!("cannot start {line}: {error}"));
         // A command that does not read its input may already have exited.
         let _ = child.stdin.as_mut().unwrap().write_all(stdin.as_bytes());
         Running { child, out, line }
@@ -67,7 +73,11 @@ impl Running {
     /// The output so far.
     pub fn output_so_far(&self) -> Output {
         let read = |name: &str| std::fs::read(self.out.path().join(name)).unwrap_or_default();
-        Output { code: None, stdout: read("stdout"), stderr: String::from_utf8_lossy(&read("stderr")).into_owned() }
+        Output {
+            code: None,
+            stdout: read("stdout"),
+            stderr: String::from_utf8_lossy(&read("stderr")).into_owned(),
+        }
     }
 
     /// Waits until stdout satisfies `condition`. Returns false on timeout, or if the command exits

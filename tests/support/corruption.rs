@@ -12,7 +12,9 @@ pub fn db_path(data_dir: &Path) -> PathBuf {
 
 /// The plain and folded WAL segments below `wal_root`, without those that a repair has set aside.
 pub fn segments(wal_root: &Path) -> Vec<PathBuf> {
-    let entries = ["", "1", "2"].into_iter().flat_map(|dir| fs::read_dir(wal_root.join(dir)).into_iter().flatten());
+    let entries = ["", "1", "2"]
+        .into_iter()
+        .flat_map(|dir| fs::read_dir(wal_root.join(dir)).into_iter().flatten());
     entries
         .map(|entry| entry.unwrap().path())
         .filter(|path| path.extension().is_some_and(|kind| kind == "wal" || kind == "fold"))
@@ -29,10 +31,12 @@ pub fn ruin_wal(wal_root: &Path) {
     segments(wal_root).iter().for_each(|segment| ruin(segment));
 }
 
-/// Changes the first byte of every copy of `text` in a file, in place and durably. Returns the number of copies.
+/// Changes the first byte of every copy of `text` in a file, in place and durably. Returns the
+/// number of copies.
 pub fn corrupt_text(path: &Path, text: &str) -> usize {
     let bytes = fs::read(path).unwrap();
-    let places: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(text.as_bytes())).collect();
+    let places: Vec<usize> =
+        (0..bytes.len()).filter(|at| bytes[*at..].starts_with(text.as_bytes())).collect();
     let file = fs::File::options().write(true).open(path).unwrap();
     places.iter().for_each(|at| file.write_all_at(&[bytes[*at] ^ 1], *at as u64).unwrap());
     file.sync_all().unwrap();

@@ -1,21 +1,29 @@
-//! A small data set with every kind of replicated data, and a text dump by which two stores are compared.
+//! A small data set with every kind of replicated data, and a text dump by which two stores are
+//! compared.
 
 use std::fmt::Write;
 
 use bramble::pb::etcdserverpb::{
-    CompactionRequest, DefragmentRequest, HashKvRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
-    RangeRequest,
+    CompactionRequest, DefragmentRequest, HashKvRequest, LeaseLeasesRequest, LeaseRevokeRequest,
+    LeaseTimeToLiveRequest, RangeRequest,
 };
 
 use super::requests::*;
 use super::{Client, Code};
 
-/// Writes overwrites, deletions, transactions, leases and a compaction. On Bramble, the last writes are only in the WAL.
+/// Writes overwrites, deletions, transactions, leases and a compaction. On Bramble, the last writes
+/// are only in the WAL.
 pub fn populate(client: &Client) {
     for (ttl, id) in [(3600, 7), (7200, 0x7123_4567_89ab_cdef), (5000, 9)] {
         client.call(&grant(ttl, id));
     }
-    for request in [put("a", "1"), put("a", "2"), put("gone", "x"), put(b"\0\xff", ""), put("large", "0123456789".repeat(900))] {
+    for request in [
+        put("a", "1"),
+        put("a", "2"),
+        put("gone", "x"),
+        put(b"\0\xff", ""),
+        put("large", "0123456789".repeat(900)),
+    ] {
         client.call(&request);
     }
     client.call(&delete("gone"));
@@ -26,7 +34,9 @@ pub fn populate(client: &Client) {
     client.call(&DefragmentRequest {});
     client.call(&LeaseRevokeRequest { id: 9 });
     client.call(&grant(4000, 11));
-    for request in [put("a", "3"), put_leased("t1", "2", 11), put("/relaxed/1", "1"), put("/relaxed/2", "2")] {
+    for request in
+        [put("a", "3"), put_leased("t1", "2", 11), put("/relaxed/1", "1"), put("/relaxed/2", "2")]
+    {
         client.call(&request);
     }
 }
@@ -49,12 +59,25 @@ pub fn dump(client: &Client) -> String {
             writeln!(text, "at {revision}: {} keys", kvs.len()).unwrap();
         }
         for kv in kvs.iter().filter(|kv| !newer.contains(*kv)) {
-            write!(text, "  {:?} create {} mod {} version {}", kv.key, kv.create_revision, kv.mod_revision, kv.version).unwrap();
-            writeln!(text, " lease {:x}, {} bytes, CRC {:08x}", kv.lease, kv.value.len(), crc32c::crc32c(&kv.value)).unwrap();
+            write!(
+                text,
+                "  {:?} create {} mod {} version {}",
+                kv.key, kv.create_revision, kv.mod_revision, kv.version
+            )
+            .unwrap();
+            writeln!(
+                text,
+                " lease {:x}, {} bytes, CRC {:08x}",
+                kv.lease,
+                kv.value.len(),
+                crc32c::crc32c(&kv.value)
+            )
+            .unwrap();
         }
         newer = kvs;
     }
-    let mut leases: Vec<i64> = client.call(&LeaseLeasesRequest {}).leases.iter().map(|lease| lease.id).collect();
+    let mut leases: Vec<i64> =
+        client.call(&LeaseLeasesRequest {}).leases.iter().map(|lease| lease.id).collect();
     leases.sort_unstable();
     for id in leases {
         let mut lease = client.call(&LeaseTimeToLiveRequest { id, keys: true });

@@ -37,7 +37,9 @@ fn own() -> PathBuf {
     let link = dir.join("etcdctl");
     fs::create_dir_all(&dir).unwrap();
     match symlink(under_test(), &link) {
-        Err(error) if error.kind() != ErrorKind::AlreadyExists => panic!("cannot link {}: {error}", link.display()),
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => {
+            panic!("cannot link {}: {error}", link.display())
+        }
         _ => link,
     }
 }
@@ -52,7 +54,8 @@ pub struct Etcdctl {
 impl Etcdctl {
     /// Creates a client for `server`.
     pub fn new(version: Version, server: &Server) -> Etcdctl {
-        let tls = server.certs().map(|certs| (certs.clone(), server.security() == Security::Mutual));
+        let tls =
+            server.certs().map(|certs| (certs.clone(), server.security() == Security::Mutual));
         Etcdctl { version, url: server.url(), tls }
     }
 

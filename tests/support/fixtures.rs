@@ -35,6 +35,12 @@ pub fn unpack(name: &str, dir: &Path) {
 }
 
 fn tar(flags: &[&str], name: &str, dir: &Path, entries: &[&str]) {
-    let status = Command::new("tar").args(flags).arg(path(&format!("{name}.tar.gz"))).arg("-C").arg(dir).args(entries).status();
+    let status = Command::new("tar")
+        .args(flags)
+        .arg(path(&format!("{name}.tar.gz")))
+        .arg("-C")
+        .arg(dir)
+        .args(entries)
+        .status();
     assert!(status.unwrap().success(), "tar failed on {name}");
 }

@@ -107,7 +107,10 @@ fn percent_decoded(raw: &[u8]) -> String {
     let mut bytes = Vec::with_capacity(raw.len());
     let mut rest = raw;
     while let Some((&byte, tail)) = rest.split_first() {
-        let hex = (byte == b'%').then(|| tail.get(..2)).flatten().and_then(|two| std::str::from_utf8(two).ok());
+        let hex = (byte == b'%')
+            .then(|| tail.get(..2))
+            .flatten()
+            .and_then(|two| std::str::from_utf8(two).ok());
         match hex.and_then(|two| u8::from_str_radix(two, 16).ok()) {
             Some(value) => {
                 bytes.push(value);
@@ -133,7 +136,9 @@ pub fn frame(compressed: bool, message: &[u8]) -> Bytes {
 
 fn gunzip(message: &[u8]) -> Bytes {
     let mut inflated = Vec::new();
-    flate2::read::GzDecoder::new(message).read_to_end(&mut inflated).expect("gzip is the only compression");
+    flate2::read::GzDecoder::new(message)
+        .read_to_end(&mut inflated)
+        .expect("gzip is the only compression");
     inflated.into()
 }
 
@@ -177,13 +182,21 @@ impl Client {
         block_on("the connection", Client::dial(target, window))
     }
 
-    /// Connects within `timeout`, which then also applies to each call. A paused server never completes a TLS handshake.
-    pub fn connect_with_timeout(target: &Target, window: Option<u32>, timeout: Duration) -> io::Result<Client> {
+    /// Connects within `timeout`, which then also applies to each call. A paused server never
+    /// completes a TLS handshake.
+    pub fn connect_with_timeout(
+        target: &Target,
+        window: Option<u32>,
+        timeout: Duration,
+    ) -> io::Result<Client> {
         let expiry = async {
             smol::Timer::after(timeout).await;
             Err(io::ErrorKind::TimedOut.into())
         };
-        let client = smol::block_on(smol::future::or(Client::dial(target, window.unwrap_or(WINDOW)), expiry))?;
+        let client = smol::block_on(smol::future::or(
+            Client::dial(target, window.unwrap_or(WINDOW)),
+            expiry,
+        ))?;
         Ok(client.with_timeout(timeout))
     }
 
@@ -223,7 +236,11 @@ impl Client {
     }
 
     #[track_caller]
-    fn wait<T>(&self, what: &str, inbound: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    fn wait<T>(
+        &self,
+        what: &str,
+        inbound: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
         let Some(timeout) = self.timeout else { return block_on(what, inbound) };
         let expiry = async {
             smol::Timer::after(timeout).await;
@@ -255,7 +272,11 @@ impl Client {
 
     /// Makes a unary call of the method at `path`.
     #[track_caller]
-    pub fn call_at<Q: Message, A: Message + Default>(&self, path: &str, request: &Q) -> Result<A, Status> {
+    pub fn call_at<Q: Message, A: Message + Default>(
+        &self,
+        path: &str,
+        request: &Q,
+    ) -> Result<A, Status> {
         let response = self.raw(path, &[], frame(false, &request.encode_to_vec()))?;
         if response.status.code != Code::Ok {
             return Err(response.status);
@@ -267,13 +288,18 @@ impl Client {
     /// Makes many unary calls with at most `concurrency` in flight. Returns the results in request
     /// order.
     #[track_caller]
-    pub fn call_all<R: Unary>(&self, requests: &[R], concurrency: usize) -> Vec<Result<R::Response, Status>> {
+    pub fn call_all<R: Unary>(
+        &self,
+        requests: &[R],
+        concurrency: usize,
+    ) -> Vec<Result<R::Response, Status>> {
         let call = async |request: &R| {
             let (mut send, response) = self.request(R::PATH, &[]).await?;
             send_whole(&mut send, frame(false, &request.encode_to_vec()));
             let response = Inbound::Waiting(response).collect().await?;
             match response.status.code {
-                Code::Ok => Ok(R::Response::decode(response.messages[0].clone()).expect("a decodable response")),
+                Code::Ok => Ok(R::Response::decode(response.messages[0].clone())
+                    .expect("a decodable response")),
                 _ => Err(response.status),
             }
         };
@@ -288,18 +314,31 @@ impl Client {
 
     /// Makes a server-streaming call and returns all its messages.
     #[track_caller]
-    pub fn collect<Q: Message, A: Message + Default>(&self, path: &str, request: &Q) -> Result<Vec<A>, Status> {
+    pub fn collect<Q: Message, A: Message + Default>(
+        &self,
+        path: &str,
+        request: &Q,
+    ) -> Result<Vec<A>, Status> {
         let response = self.raw(path, &[], frame(false, &request.encode_to_vec()))?;
         if response.status.code != Code::Ok {
             return Err(response.status);
         }
-        Ok(response.messages.into_iter().map(|message| A::decode(message).expect("a decodable response")).collect())
+        Ok(response
+            .messages
+            .into_iter()
+            .map(|message| A::decode(message).expect("a decodable response"))
+            .collect())
     }
 
     /// Makes a call with a raw body and reads the whole response. An error means that no response
     /// arrived.
     #[track_caller]
-    pub fn raw(&self, path: &str, fields: &[(&str, &str)], body: Bytes) -> Result<RawResponse, Status> {
+    pub fn raw(
+        &self,
+        path: &str,
+        fields: &[(&str, &str)],
+        body: Bytes,
+    ) -> Result<RawResponse, Status> {
         self.wait(path, async {
             let (mut send, response) = self.request(path, fields).await?;
             send_whole(&mut send, body);
@@ -307,8 +346,8 @@ impl Client {
         })
     }
 
-    /// Sends one encoded request to a method of any kind. Returns the first response message, or the
-    /// status if there is none, without waiting for a stream to end.
+    /// Sends one encoded request to a method of any kind. Returns the first response message, or
+    /// the status if there is none, without waiting for a stream to end.
     #[track_caller]
     pub fn first_message(&self, path: &str, request: &[u8]) -> Result<Bytes, Status> {
         self.wait(path, async {
@@ -328,13 +367,20 @@ impl Client {
     pub fn get(&self, path: &str) -> (u16, String, String) {
         block_on(path, async {
             let mut send = self.send.clone().ready().await.unwrap();
-            let request = Request::get(format!("{}://{}{path}", self.scheme, self.authority)).body(()).unwrap();
-            let (parts, mut body) = send.send_request(request, true).unwrap().0.await.unwrap().into_parts();
+            let request = Request::get(format!("{}://{}{path}", self.scheme, self.authority))
+                .body(())
+                .unwrap();
+            let (parts, mut body) =
+                send.send_request(request, true).unwrap().0.await.unwrap().into_parts();
             let mut bytes = Vec::new();
             while let Some(data) = body.data().await {
                 bytes.extend_from_slice(&data.unwrap());
             }
-            let kind = parts.headers.get("content-type").map_or("", |kind| kind.to_str().unwrap()).to_owned();
+            let kind = parts
+                .headers
+                .get("content-type")
+                .map_or("", |kind| kind.to_str().unwrap())
+                .to_owned();
             (parts.status.as_u16(), kind, String::from_utf8(bytes).unwrap())
         })
     }
@@ -347,8 +393,11 @@ impl Client {
         path: &str,
         headers: &[(&str, &str)],
     ) -> (h2::SendStream<Bytes>, h2::client::ResponseFuture) {
-        let request = Request::builder().method(method).uri(format!("{}://{}{path}", self.scheme, self.authority));
-        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        let request = Request::builder()
+            .method(method)
+            .uri(format!("{}://{}{path}", self.scheme, self.authority));
+        let request =
+            headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
         let mut send = block_on(path, self.send.clone().ready()).unwrap();
         let (response, body) = send.send_request(request.body(()).unwrap(), false).unwrap();
         (body, response)
@@ -365,7 +414,11 @@ impl Client {
 
     /// Opens a bidirectional stream.
     #[track_caller]
-    pub fn open<Q: Message, A: Message + Default>(&self, path: &str, fields: &[(&str, &str)]) -> Stream<Q, A> {
+    pub fn open<Q: Message, A: Message + Default>(
+        &self,
+        path: &str,
+        fields: &[(&str, &str)],
+    ) -> Stream<Q, A> {
         self.try_open(path, fields).unwrap_or_else(|status| panic!("{path}: {status:?}"))
     }
 
@@ -376,10 +429,19 @@ impl Client {
         fields: &[(&str, &str)],
     ) -> Result<Stream<Q, A>, Status> {
         let (send, response) = self.wait(path, self.request(path, fields))?;
-        Ok(Stream { send, inbound: Inbound::Waiting(response), path: path.to_owned(), types: PhantomData })
+        Ok(Stream {
+            send,
+            inbound: Inbound::Waiting(response),
+            path: path.to_owned(),
+            types: PhantomData,
+        })
     }
 
-    async fn request(&self, path: &str, fields: &[(&str, &str)]) -> Result<(SendStream<Bytes>, ResponseFuture), Status> {
+    async fn request(
+        &self,
+        path: &str,
+        fields: &[(&str, &str)],
+    ) -> Result<(SendStream<Bytes>, ResponseFuture), Status> {
         let mut send = self.send.clone().ready().await.map_err(Status::transport)?;
         let uri = format!("{}://{}{path}", self.scheme, self.authority);
         let mut request = Request::post(uri);
@@ -393,7 +455,8 @@ impl Client {
         for (name, value) in fields {
             request = request.header(*name, *value);
         }
-        let (response, stream) = send.send_request(request.body(()).unwrap(), false).map_err(Status::transport)?;
+        let (response, stream) =
+            send.send_request(request.body(()).unwrap(), false).map_err(Status::transport)?;
         Ok((stream, response))
     }
 }
@@ -405,7 +468,10 @@ fn send_whole(send: &mut SendStream<Bytes>, body: Bytes) {
     let _ = send.send_data(body, true);
 }
 
-async fn handshake<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(io: T, window: u32) -> io::Result<SendRequest<Bytes>> {
+async fn handshake<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
+    io: T,
+    window: u32,
+) -> io::Result<SendRequest<Bytes>> {
     let (send, connection) = h2::client::Builder::new()
         .initial_window_size(window)
         .initial_connection_window_size(window.saturating_mul(4))
@@ -432,7 +498,12 @@ impl Inbound {
     async fn open(&mut self) -> Result<(), Status> {
         if let Inbound::Waiting(response) = self {
             let (parts, body) = response.await.map_err(Status::transport)?.into_parts();
-            *self = Inbound::Open { http_status: parts.status.as_u16(), headers: parts.headers, body, buffer: BytesMut::new() };
+            *self = Inbound::Open {
+                http_status: parts.status.as_u16(),
+                headers: parts.headers,
+                body,
+                buffer: BytesMut::new(),
+            };
         }
         Ok(())
     }
@@ -458,9 +529,13 @@ impl Inbound {
                 }
                 None => {
                     let trailers = body.trailers().await.map_err(Status::transport)?;
-                    let status = trailers.as_ref().and_then(Status::of).or_else(|| Status::of(headers));
+                    let status =
+                        trailers.as_ref().and_then(Status::of).or_else(|| Status::of(headers));
                     assert!(buffer.is_empty(), "the response ends within a message");
-                    *self = Inbound::Ended(status.ok_or_else(|| Status::transport("the response has no grpc-status"))?);
+                    *self = Inbound::Ended(
+                        status
+                            .ok_or_else(|| Status::transport("the response has no grpc-status"))?,
+                    );
                     return Ok(None);
                 }
             }
@@ -469,7 +544,9 @@ impl Inbound {
 
     async fn collect(mut self) -> Result<RawResponse, Status> {
         self.open().await?;
-        let Inbound::Open { http_status, headers, mut body, mut buffer } = self else { unreachable!("just opened") };
+        let Inbound::Open { http_status, headers, mut body, mut buffer } = self else {
+            unreachable!("just opened")
+        };
         while let Some(data) = body.data().await {
             let data = data.map_err(Status::transport)?;
             let _ = body.flow_control().release_capacity(data.len());
@@ -508,7 +585,9 @@ impl<Q: Message, A: Message + Default> Stream<Q, A> {
 
     /// Sends a message, or returns an error if the stream has ended.
     pub fn try_send(&mut self, message: &Q) -> Result<(), Status> {
-        self.send.send_data(frame(false, &message.encode_to_vec()), false).map_err(Status::transport)
+        self.send
+            .send_data(frame(false, &message.encode_to_vec()), false)
+            .map_err(Status::transport)
     }
 
     /// Sends a message and half-closes the stream, or returns an error if the stream has ended.
@@ -541,7 +620,9 @@ impl<Q: Message, A: Message + Default> Stream<Q, A> {
     /// message is still arriving.
     #[track_caller]
     pub fn try_recv(&mut self) -> Result<A, Status> {
-        let received = |inbound: &Inbound| if let Inbound::Open { buffer, .. } = inbound { buffer.len() } else { 0 };
+        let received = |inbound: &Inbound| {
+            if let Inbound::Open { buffer, .. } = inbound { buffer.len() } else { 0 }
+        };
         loop {
             let before = received(&self.inbound);
             if let Some(next) = self.recv_within(DEADLINE) {
@@ -558,7 +639,8 @@ impl<Q: Message, A: Message + Default> Stream<Q, A> {
     /// Waits for the response headers without reading any message.
     #[track_caller]
     pub fn wait_for_headers(&mut self) {
-        block_on(&self.path, self.inbound.open()).unwrap_or_else(|status| panic!("{} ended with {status:?}", self.path));
+        block_on(&self.path, self.inbound.open())
+            .unwrap_or_else(|status| panic!("{} ended with {status:?}", self.path));
     }
 
     /// Receives the next message or the final status, or `None` after `timeout`.
@@ -595,7 +677,11 @@ impl<Q: Message, A: Message + Default> Stream<Q, A> {
 struct Io<T>(T);
 
 impl<T: AsyncRead + Unpin> tokio::io::AsyncRead for Io<T> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let read = ready!(Pin::new(&mut self.0).poll_read(cx, buf.initialize_unfilled()))?;
         buf.advance(read);
         Poll::Ready(Ok(()))
@@ -603,7 +689,11 @@ impl<T: AsyncRead + Unpin> tokio::io::AsyncRead for Io<T> {
 }
 
 impl<T: AsyncWrite + Unpin> tokio::io::AsyncWrite for Io<T> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write(cx, buf)
     }
 

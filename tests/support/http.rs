@@ -48,7 +48,8 @@ fn client_port(server: &Server) -> Target {
     Target { addr: server.addr(), tls: server.tls(&["http/1.1"]) }
 }
 
-/// The request line and headers. The connection closes after the response, unless `headers` say otherwise.
+/// The request line and headers. The connection closes after the response, unless `headers` say
+/// otherwise.
 fn request_head(server: &Server, method: &str, path: &str, headers: &[(&str, &str)]) -> String {
     let mut text = format!("{method} {path} HTTP/1.1\r\nHost: {}\r\n", server.addr());
     if !headers.iter().any(|(name, _)| *name == "Connection") {
@@ -63,7 +64,10 @@ fn request_head(server: &Server, method: &str, path: &str, headers: &[(&str, &st
 /// `GET` of a path at any address.
 #[track_caller]
 pub fn get_at(target: &Target, path: &str) -> Response {
-    send(target, &format!("GET {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", target.addr))
+    send(
+        target,
+        &format!("GET {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", target.addr),
+    )
 }
 
 #[track_caller]
@@ -88,7 +92,10 @@ pub fn connect(target: &Target) -> Box<dyn Socket> {
     }
 }
 
-fn secure<S: Read + Write>(socket: S, config: &Arc<ClientConfig>) -> StreamOwned<ClientConnection, S> {
+fn secure<S: Read + Write>(
+    socket: S,
+    config: &Arc<ClientConfig>,
+) -> StreamOwned<ClientConnection, S> {
     let name = ServerName::try_from("127.0.0.1").unwrap();
     StreamOwned::new(ClientConnection::new(Arc::clone(config), name).unwrap(), socket)
 }
@@ -113,7 +120,10 @@ pub fn get_plain(port: u16, path: &str) -> Response {
 pub fn get_of_host(port: u16, path: &str, host: &str) -> Response {
     let socket = TcpStream::connect(("127.0.0.1", port)).unwrap();
     socket.set_read_timeout(Some(DEADLINE)).unwrap();
-    parse(&exchange(socket, &format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n")))
+    parse(&exchange(
+        socket,
+        &format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"),
+    ))
 }
 
 fn exchange(mut stream: impl Read + Write, text: &str) -> Vec<u8> {
@@ -140,7 +150,8 @@ fn parse(mut response: &[u8]) -> Response {
 /// Reads one response from a connection that stays open.
 pub fn read_response(input: &mut impl BufRead) -> Response {
     let head = read_head(input);
-    let mut body = vec![0; head.headers.get("content-length").map_or(0, |length| length.parse().unwrap())];
+    let mut body =
+        vec![0; head.headers.get("content-length").map_or(0, |length| length.parse().unwrap())];
     input.read_exact(&mut body).expect("a complete body");
     while is_chunked(&head) && read_chunk(input, &mut body).expect("a complete chunk") {}
     Response { body: String::from_utf8_lossy(&body).into_owned(), ..head }
@@ -152,7 +163,9 @@ fn read_head(input: &mut impl BufRead) -> Response {
     let status = lines.next().expect("a status line").split(' ').nth(1).unwrap().parse().unwrap();
     let fields = lines.take_while(|line| !line.is_empty());
     let headers = fields
-        .filter_map(|line| line.split_once(':').map(|(name, value)| (name.to_lowercase(), value.trim().to_owned())))
+        .filter_map(|line| {
+            line.split_once(':').map(|(name, value)| (name.to_lowercase(), value.trim().to_owned()))
+        })
         .collect();
     Response { status, headers, body: String::new() }
 }
@@ -187,7 +200,12 @@ impl Streaming {
     /// Sends the headers of a `POST` with a chunked body.
     #[track_caller]
     pub fn post(server: &Server, path: &str, headers: &[(&str, &str)]) -> Streaming {
-        Streaming::start(server, "POST", path, &[headers, &[("Transfer-Encoding", "chunked")]].concat())
+        Streaming::start(
+            server,
+            "POST",
+            path,
+            &[headers, &[("Transfer-Encoding", "chunked")]].concat(),
+        )
     }
 
     /// Sends the headers of any request.
@@ -201,7 +219,10 @@ impl Streaming {
     /// Sends one chunk of the body. An empty one ends the body.
     #[track_caller]
     pub fn send(&mut self, chunk: &str) {
-        self.socket.get_mut().write_all(format!("{:x}\r\n{chunk}\r\n", chunk.len()).as_bytes()).unwrap();
+        self.socket
+            .get_mut()
+            .write_all(format!("{:x}\r\n{chunk}\r\n", chunk.len()).as_bytes())
+            .unwrap();
     }
 
     /// Ends the body.
@@ -223,7 +244,8 @@ impl Streaming {
         while !self.is_over && !self.unread[searched..].contains(&b'\n') {
             searched = self.unread.len();
             if is_chunked(&head) {
-                self.is_over = !read_chunk(&mut self.socket, &mut self.unread).expect("a complete chunk");
+                self.is_over =
+                    !read_chunk(&mut self.socket, &mut self.unread).expect("a complete chunk");
             } else {
                 self.unread.resize(head.headers["content-length"].parse().unwrap(), 0);
                 self.socket.read_exact(&mut self.unread).unwrap();
@@ -240,8 +262,11 @@ impl Streaming {
     }
 }
 
-/// Removes the first line from `text`, which need not end in a newline. Returns `None` if it is empty.
+/// Removes the first line from `text`, which need not end in a newline. Returns `None` if it is
+/// empty.
 pub fn take_line(text: &mut Vec<u8>) -> Option<String> {
     let length = text.iter().position(|byte| *byte == b'\n').map_or(text.len(), |at| at + 1);
-    (length > 0).then(|| String::from_utf8(text.drain(..length).collect()).unwrap().trim_end_matches('\n').to_owned())
+    (length > 0).then(|| {
+        String::from_utf8(text.drain(..length).collect()).unwrap().trim_end_matches('\n').to_owned()
+    })
 }

@@ -45,7 +45,10 @@ pub use skip::skipped;
 /// that builds it; it is not skipped. `KUBE_BIN` names another directory for Kubernetes' programs.
 pub fn oracle(name: &str) -> PathBuf {
     // The binary may exist here, but not on a fresh clone.
-    assert!(std::env::var_os("DEFAULT_TIER").is_none(), "this test needs {name}, which needs Go: add it to tests/slow-tests.txt");
+    assert!(
+        std::env::var_os("DEFAULT_TIER").is_none(),
+        "this test needs {name}, which needs Go: add it to tests/slow-tests.txt"
+    );
     let part = match name {
         "etcd" | "etcdctl" | "etcdutl" => "etcd",
         "etcdctl34" | "benchmark" | "etcd34" | "etcd35" | "etcd36" | "kine" | "kube-client" => name,
@@ -55,7 +58,11 @@ pub fn oracle(name: &str) -> PathBuf {
         Some(dir) if part == "kube" => tidy::root().join(dir).join(name),
         _ => PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("oracle/bin").join(name),
     };
-    assert!(path.is_file(), "{} is missing; build it with: tests/oracle/build.sh {part}", path.display());
+    assert!(
+        path.is_file(),
+        "{} is missing; build it with: tests/oracle/build.sh {part}",
+        path.display()
+    );
     path
 }
 
@@ -64,13 +71,18 @@ pub fn is_etcd() -> bool {
     under_test().file_name().is_some_and(|name| name == "etcd")
 }
 
-/// The path of the server under test. A relative `BRAMBLE_BIN` starts at the root of the repository.
+/// The path of the server under test. A relative `BRAMBLE_BIN` starts at the root of the
+/// repository.
 pub fn under_test() -> PathBuf {
-    std::env::var_os("BRAMBLE_BIN")
-        .map_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_bramble-under-test")), |path| tidy::root().join(path))
+    std::env::var_os("BRAMBLE_BIN").map_or_else(
+        || PathBuf::from(env!("CARGO_BIN_EXE_bramble-under-test")),
+        |path| tidy::root().join(path),
+    )
 }
 
 /// The binary of a release, which `RELEASED_BIN` names.
 pub fn released() -> PathBuf {
-    std::env::var_os("RELEASED_BIN").expect("set RELEASED_BIN to the path of the released binary").into()
+    std::env::var_os("RELEASED_BIN")
+        .expect("set RELEASED_BIN to the path of the released binary")
+        .into()
 }

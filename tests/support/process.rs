@@ -45,28 +45,45 @@ pub fn written_by_thread(pid: u32) -> BTreeMap<String, u64> {
     for entry in fs::read_dir(format!("/proc/{pid}/task")).unwrap() {
         let task = entry.unwrap().path();
         // A pool thread may have exited since the directory was read.
-        let (Ok(name), Ok(io)) = (fs::read_to_string(task.join("comm")), fs::read_to_string(task.join("io"))) else { continue };
+        let (Ok(name), Ok(io)) =
+            (fs::read_to_string(task.join("comm")), fs::read_to_string(task.join("io")))
+        else {
+            continue;
+        };
         *written.entry(name.trim().to_owned()).or_default() += number_after(&io, "\nwrite_bytes:");
     }
     written
 }
 
-/// Evicts the clean pages of a file that a server has mapped, as memory pressure does. Needs root and Linux 5.10.
+/// Evicts the clean pages of a file that a server has mapped, as memory pressure does. Needs root
+/// and Linux 5.10.
 pub fn evict_mapped(server: &Server, file: &Path) {
-    let process = pidfd_open(Pid::from_raw(server.pid() as i32).unwrap(), PidfdFlags::empty()).unwrap();
+    let process =
+        pidfd_open(Pid::from_raw(server.pid() as i32).unwrap(), PidfdFlags::empty()).unwrap();
     let maps = fs::read_to_string(format!("/proc/{}/maps", server.pid())).unwrap();
     for line in maps.lines().filter(|line| line.ends_with(file.to_str().unwrap())) {
         let mut bounds = line.split(['-', ' ']).map(|hex| usize::from_str_radix(hex, 16).unwrap());
         let start = bounds.next().unwrap();
-        let range = libc::iovec { iov_base: ptr::without_provenance_mut(start), iov_len: bounds.next().unwrap() - start };
+        let range = libc::iovec {
+            iov_base: ptr::without_provenance_mut(start),
+            iov_len: bounds.next().unwrap() - start,
+        };
         // SAFETY: the kernel only reads `range`, whose addresses are those of the other process.
         let result = unsafe {
-            libc::syscall(libc::SYS_process_madvise, process.as_raw_fd(), &raw const range, 1usize, libc::MADV_PAGEOUT, 0)
+            libc::syscall(
+                libc::SYS_process_madvise,
+                process.as_raw_fd(),
+                &raw const range,
+                1usize,
+                libc::MADV_PAGEOUT,
+                0,
+            )
         };
         assert!(result >= 0, "cannot evict {}: {}", file.display(), io::Error::last_os_error());
     }
     // This evicts only the pages that no process has mapped.
-    rustix::fs::fadvise(fs::File::open(file).unwrap(), 0, None, rustix::fs::Advice::DontNeed).unwrap();
+    rustix::fs::fadvise(fs::File::open(file).unwrap(), 0, None, rustix::fs::Advice::DontNeed)
+        .unwrap();
 }
 
 fn number_after(text: &str, name: &str) -> u64 {

@@ -13,7 +13,8 @@ impl Random {
     /// test fails.
     pub fn from_env() -> Random {
         let time = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_nanos() as u64;
-        let seed = std::env::var("SEED").map_or_else(|_| time(), |seed| seed.parse().expect("SEED is a number"));
+        let seed = std::env::var("SEED")
+            .map_or_else(|_| time(), |seed| seed.parse().expect("SEED is a number"));
         println!("replay with SEED={seed}");
         Random::from_seed(seed)
     }

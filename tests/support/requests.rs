@@ -4,14 +4,17 @@ use std::fmt::Debug;
 
 use bramble::pb::authpb::{Permission, permission};
 use bramble::pb::etcdserverpb::{
-    AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, Compare, DefragmentRequest, DefragmentResponse,
-    DeleteRangeRequest, DeleteRangeResponse, DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest,
-    HashResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
-    LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-    MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest, MemberPromoteResponse,
-    MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse, MoveLeaderRequest, MoveLeaderResponse,
-    PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, StatusRequest, StatusResponse, TxnRequest,
-    TxnResponse, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse, compare, request_op,
+    AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, Compare, DefragmentRequest,
+    DefragmentResponse, DeleteRangeRequest, DeleteRangeResponse, DowngradeRequest,
+    DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse, LeaseGrantRequest,
+    LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
+    LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse, MemberAddRequest, MemberAddResponse, MemberListRequest,
+    MemberListResponse, MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest,
+    MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse, MoveLeaderRequest,
+    MoveLeaderResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
+    ResponseHeader, StatusRequest, StatusResponse, TxnRequest, TxnResponse, WatchCancelRequest,
+    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse, compare, request_op,
     watch_request,
 };
 use bramble::pb::{etcdserverpb, v3electionpb, v3lockpb};
@@ -173,7 +176,11 @@ pub fn authenticate(user: &str, password: &str) -> etcdserverpb::AuthenticateReq
 
 /// Adds a user with a password.
 pub fn user_add(user: &str, password: &str) -> etcdserverpb::AuthUserAddRequest {
-    etcdserverpb::AuthUserAddRequest { name: user.into(), password: password.into(), ..Default::default() }
+    etcdserverpb::AuthUserAddRequest {
+        name: user.into(),
+        password: password.into(),
+        ..Default::default()
+    }
 }
 
 /// Adds a role.
@@ -251,7 +258,11 @@ pub fn then(success: Vec<RequestOp>) -> TxnRequest {
 }
 
 /// A comparison; its target follows from the union.
-pub fn cmp(key: impl AsRef<[u8]>, result: compare::CompareResult, with: compare::TargetUnion) -> Compare {
+pub fn cmp(
+    key: impl AsRef<[u8]>,
+    result: compare::CompareResult,
+    with: compare::TargetUnion,
+) -> Compare {
     use compare::{CompareTarget as Target, TargetUnion as Union};
     let target = match with {
         Union::Version(_) => Target::Version,
@@ -260,7 +271,13 @@ pub fn cmp(key: impl AsRef<[u8]>, result: compare::CompareResult, with: compare:
         Union::Value(_) => Target::Value,
         Union::Lease(_) => Target::Lease,
     };
-    Compare { result: result as i32, target: target as i32, key: bytes(key), target_union: Some(with), ..Default::default() }
+    Compare {
+        result: result as i32,
+        target: target as i32,
+        key: bytes(key),
+        target_union: Some(with),
+        ..Default::default()
+    }
 }
 
 /// A watch of one key.
@@ -297,7 +314,10 @@ impl Watch {
     pub fn create(&mut self, request: WatchCreateRequest) -> i64 {
         self.send_create(request);
         let response = self.recv();
-        assert!(response.created && !response.canceled && response.events.is_empty(), "not a plain `created`: {response:?}");
+        assert!(
+            response.created && !response.canceled && response.events.is_empty(),
+            "not a plain `created`: {response:?}"
+        );
         response.watch_id
     }
 
@@ -328,7 +348,10 @@ impl Watch {
     #[track_caller]
     pub fn events(&mut self) -> WatchResponse {
         let response = self.recv();
-        assert!(!response.events.is_empty() && !response.created && !response.canceled, "events were expected: {response:?}");
+        assert!(
+            !response.events.is_empty() && !response.created && !response.canceled,
+            "events were expected: {response:?}"
+        );
         response
     }
 }

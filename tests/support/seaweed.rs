@@ -1,4 +1,5 @@
-//! SeaweedFS as a real S3 server on loopback. `WEED` names its binary, which is otherwise `weed` in `PATH`.
+//! SeaweedFS as a real S3 server on loopback. `WEED` names its binary, which is otherwise `weed` in
+//! `PATH`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,7 +17,8 @@ use super::{Certs, skipped};
 /// The bucket that [`Seaweed::start`] creates.
 pub const BUCKET: &str = "backups";
 /// The variables with the only keys that the server accepts.
-pub const CREDENTIALS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "test-key-id"), ("AWS_SECRET_ACCESS_KEY", "hush/secret+key")];
+pub const CREDENTIALS: [(&str, &str); 2] =
+    [("AWS_ACCESS_KEY_ID", "test-key-id"), ("AWS_SECRET_ACCESS_KEY", "hush/secret+key")];
 
 /// A running server. It is killed when dropped.
 pub struct Seaweed {
@@ -30,29 +32,48 @@ pub struct Seaweed {
 
 /// The path of the binary. Without one, the test is reported as skipped.
 pub fn binary() -> Option<PathBuf> {
-    let in_path = || std::env::split_paths(&std::env::var_os("PATH")?).map(|dir| dir.join("weed")).find(|path| path.is_file());
+    let in_path = || {
+        std::env::split_paths(&std::env::var_os("PATH")?)
+            .map(|dir| dir.join("weed"))
+            .find(|path| path.is_file())
+    };
     let found = std::env::var_os("WEED").map(PathBuf::from).or_else(in_path);
     if found.is_none() {
-        skipped("SeaweedFS is missing: install conda-forge's seaweedfs, and set WEED to its bin/weed");
+        skipped(
+            "SeaweedFS is missing: install conda-forge's seaweedfs, and set WEED to its bin/weed",
+        );
     }
     found
 }
 
-/// Writes the configuration to `dir`, and returns the arguments of a server that keeps its data there and serves S3 on `port`.
+/// Writes the configuration to `dir`, and returns the arguments of a server that keeps its data
+/// there and serves S3 on `port`.
 pub fn arguments(dir: &Path, port: u16) -> Vec<String> {
     let [(_, id), (_, secret)] = CREDENTIALS;
     let credentials = serde_json::json!([{"accessKey": id, "secretKey": secret}]);
     let identity = serde_json::json!({"name": "test", "credentials": credentials, "actions": ["Admin", "Read", "Write", "List"]});
-    fs::write(dir.join("s3.json"), serde_json::json!({"identities": [identity]}).to_string()).unwrap();
+    fs::write(dir.join("s3.json"), serde_json::json!({"identities": [identity]}).to_string())
+        .unwrap();
     let dir = dir.display();
     let fixed = format!(
         "server -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -master.volumeSizeLimitMB=256 -volume.max=32 \
          -volume.minFreeSpace=64MiB -dir={dir} -filer.localSocket={dir}/filer.sock -s3 -s3.config={dir}/s3.json \
          -s3.localSocket={dir}/s3.sock -s3.port.iceberg=0 -s3.port={port}"
     );
-    let others =
-        ["master.port", "master.port.grpc", "volume.port", "volume.port.grpc", "filer.port", "filer.port.grpc", "s3.port.grpc"];
-    fixed.split(' ').map(str::to_owned).chain(others.map(|flag| format!("-{flag}={}", free_port()))).collect()
+    let others = [
+        "master.port",
+        "master.port.grpc",
+        "volume.port",
+        "volume.port.grpc",
+        "filer.port",
+        "filer.port.grpc",
+        "s3.port.grpc",
+    ];
+    fixed
+        .split(' ')
+        .map(str::to_owned)
+        .chain(others.map(|flag| format!("-{flag}={}", free_port())))
+        .collect()
 }
 
 impl Seaweed {
@@ -65,8 +86,15 @@ impl Seaweed {
         let certs = Certs::create(&dir.path().join("certs"));
         let (cert, key) = certs.pair("server");
         command.args(arguments(dir.path(), port)).arg(format!("-s3.port.https={tls_port}"));
-        command.arg("-s3.cert.file").arg(cert).arg("-s3.key.file").arg(key).env_clear().current_dir(dir.path());
-        let seaweed = Seaweed { _process: Running::start(command, ""), port, tls_port, certs, _dir: dir };
+        command
+            .arg("-s3.cert.file")
+            .arg(cert)
+            .arg("-s3.key.file")
+            .arg(key)
+            .env_clear()
+            .current_dir(dir.path());
+        let seaweed =
+            Seaweed { _process: Running::start(command, ""), port, tls_port, certs, _dir: dir };
         until_within("SeaweedFS to accept an object", DEADLINE, Duration::from_millis(200), || {
             seaweed.send(&seaweed.bucket().create_bucket(&keys()), b"");
             seaweed.put("ready", b"ready").then_some(())
@@ -95,7 +123,15 @@ impl Seaweed {
     /// Downloads an object.
     pub fn get(&self, key: &str) -> Vec<u8> {
         let url = self.bucket().get_object(Some(&keys()), key).sign(DEADLINE);
-        agent().get(url.as_str()).call().unwrap().body_mut().with_config().limit(1 << 30).read_to_vec().unwrap()
+        agent()
+            .get(url.as_str())
+            .call()
+            .unwrap()
+            .body_mut()
+            .with_config()
+            .limit(1 << 30)
+            .read_to_vec()
+            .unwrap()
     }
 
     fn send<'a>(&self, action: &impl S3Action<'a>, body: &[u8]) -> bool {

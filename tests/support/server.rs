@@ -90,7 +90,9 @@ pub fn free_port() -> u16 {
         let port = FIRST + ((u32::from(spread) + u32::from(step)) % u32::from(COUNT)) as u16;
         // The probe must not listen: another test's child process may hold a copy of it until its
         // exec, which would make the server's bind fail.
-        let probe = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None).unwrap();
+        let probe =
+            socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)
+                .unwrap();
         sockopt::set_socket_reuseaddr(&probe, true).unwrap();
         if bind(&probe, &SocketAddr::from(([127, 0, 0, 1], port))).is_ok() {
             return port;
@@ -166,16 +168,27 @@ impl Builder {
         self.security(Security::Mutual)
     }
 
-    /// Runs the server with the variables of a new installation of the package, except its name and directories.
+    /// Runs the server with the variables of a new installation of the package, except its name and
+    /// directories.
     pub fn packaged(self) -> Builder {
-        let units = [include_str!("../../systemd/bramble.service"), include_str!("../../systemd/browsers.conf")];
-        let lines = units.into_iter().flat_map(str::lines).filter_map(|line| line.strip_prefix("Environment="));
-        let variables = lines.flat_map(str::split_whitespace).filter_map(|assignment| assignment.split_once('='));
-        let portable = variables.filter(|(name, _)| !name.ends_with("_DIR") && *name != "ETCD_NAME");
+        let units = [
+            include_str!("../../systemd/bramble.service"),
+            include_str!("../../systemd/browsers.conf"),
+        ];
+        let lines = units
+            .into_iter()
+            .flat_map(str::lines)
+            .filter_map(|line| line.strip_prefix("Environment="));
+        let variables = lines
+            .flat_map(str::split_whitespace)
+            .filter_map(|assignment| assignment.split_once('='));
+        let portable =
+            variables.filter(|(name, _)| !name.ends_with("_DIR") && *name != "ETCD_NAME");
         portable.fold(self, |builder, (name, value)| builder.env(name, value))
     }
 
-    /// Like [`Builder::packaged`], with the default backups in a directory beside the data directory.
+    /// Like [`Builder::packaged`], with the default backups in a directory beside the data
+    /// directory.
     pub fn installed(mut self) -> Builder {
         self.has_default_backups = true;
         self.packaged()
@@ -202,8 +215,8 @@ impl Builder {
         let ports = self.ports.unwrap_or_else(Ports::free);
         let peer_url = self.peer_url(ports.peer);
         let data_dir = self.data_dir.unwrap_or_else(|| dir.path().join("data"));
-        let certs =
-            (self.security != Security::Plain).then(|| self.certs.unwrap_or_else(|| Certs::create(&dir.path().join("certs"))));
+        let certs = (self.security != Security::Plain)
+            .then(|| self.certs.unwrap_or_else(|| Certs::create(&dir.path().join("certs"))));
         let mut binary = self.binary;
         if self.kubeadm {
             let name = dir.path().join("etcd");
@@ -350,11 +363,14 @@ impl Server {
     fn kine_flags(&self, driver: KineDriver) -> Vec<String> {
         let certs = self.certs.as_ref().expect("kine is configured with TLS");
         let (cert, key) = certs.pair("server");
-        // An explicit endpoint replaces all of kine's default parameters, so they are repeated here.
+        // An explicit endpoint replaces all of kine's default parameters, so they are repeated
+        // here.
         let defaults = "_journal_mode=WAL&_busy_timeout=30000&_txlock=immediate&_stmt_cache_size=20&cache=shared";
         let dir = self.data_dir.display();
         let endpoint = match driver {
-            KineDriver::Sqlite(synchronous) => format!("sqlite://{dir}/state.db?{defaults}&_synchronous={synchronous}"),
+            KineDriver::Sqlite(synchronous) => {
+                format!("sqlite://{dir}/state.db?{defaults}&_synchronous={synchronous}")
+            }
             KineDriver::T4 => format!("t4://{dir}"),
         };
         vec![
@@ -379,8 +395,18 @@ impl Server {
 
     /// The flags that `snapshot restore` needs to create this server's directories.
     pub fn restore_flags(&self) -> Vec<&str> {
-        let names = ["--name=", "--data-dir=", "--wal-dir=", "--initial-cluster=", "--initial-advertise-peer-urls="];
-        self.flags.iter().map(String::as_str).filter(|flag| names.iter().any(|name| flag.starts_with(name))).collect()
+        let names = [
+            "--name=",
+            "--data-dir=",
+            "--wal-dir=",
+            "--initial-cluster=",
+            "--initial-advertise-peer-urls=",
+        ];
+        self.flags
+            .iter()
+            .map(String::as_str)
+            .filter(|flag| names.iter().any(|name| flag.starts_with(name)))
+            .collect()
     }
 
     /// Starts the process without waiting for it to be ready.
@@ -410,7 +436,9 @@ impl Server {
     /// starts serving.
     #[track_caller]
     pub fn log_once_ready(&self) -> String {
-        until("the ready message in the log", || Some(self.log()).filter(|log| log.contains("ready to serve client requests")))
+        until("the ready message in the log", || {
+            Some(self.log()).filter(|log| log.contains("ready to serve client requests"))
+        })
     }
 
     /// Waits until the server serves a linearizable read.
@@ -418,7 +446,9 @@ impl Server {
     pub fn wait_ready(&mut self) {
         let start = Instant::now();
         loop {
-            if let Some(status) = self.child.as_mut().expect("the server was started").try_wait().unwrap() {
+            if let Some(status) =
+                self.child.as_mut().expect("the server was started").try_wait().unwrap()
+            {
                 let log = self.log_tail();
                 self.child = None;
                 panic!("the server exited ({status}) during startup; its log ends with\n{log}");
@@ -435,12 +465,14 @@ impl Server {
         }
     }
 
-    /// Waits until the peer port reports a phase of startup that contains `text`, and returns that phase.
+    /// Waits until the peer port reports a phase of startup that contains `text`, and returns that
+    /// phase.
     #[track_caller]
     pub fn wait_for_phase(&self, text: &str) -> String {
         super::cluster::members::until_slowly(text, || {
             std::net::TcpStream::connect(("127.0.0.1", self.ports().peer)).ok()?;
-            Some(super::http::get_plain(self.ports().peer, "/status").body).filter(|phase| phase.contains(text))
+            Some(super::http::get_plain(self.ports().peer, "/status").body)
+                .filter(|phase| phase.contains(text))
         })
     }
 
@@ -449,13 +481,16 @@ impl Server {
         self.child.as_mut().is_none_or(|child| child.try_wait().unwrap().is_some())
     }
 
-    /// Whether the server currently serves a linearizable read, or rejects it only for lack of credentials.
+    /// Whether the server currently serves a linearizable read, or rejects it only for lack of
+    /// credentials.
     pub fn is_serving(&self) -> bool {
         Client::connect(&self.target()).is_ok_and(|client| {
             let request = RangeRequest { limit: 1, ..key("ready?") };
             // etcd checks permissions after it has obtained the read index.
-            let is_denied =
-                |status: Status| status.message == "etcdserver: user name is empty" || status.code == Code::PermissionDenied;
+            let is_denied = |status: Status| {
+                status.message == "etcdserver: user name is empty"
+                    || status.code == Code::PermissionDenied
+            };
             client.try_call(&request).err().is_none_or(is_denied)
         })
     }
@@ -551,7 +586,9 @@ impl Server {
 
     /// A client's TLS configuration, if the server uses TLS.
     pub fn tls(&self, alpn: &[&str]) -> Option<Arc<ClientConfig>> {
-        self.certs.as_ref().map(|certs| certs.client_config(self.security == Security::Mutual, alpn))
+        self.certs
+            .as_ref()
+            .map(|certs| certs.client_config(self.security == Security::Mutual, alpn))
     }
 
     /// A new gRPC connection.

@@ -38,6 +38,9 @@ impl Snapshot {
 
     /// Runs `snapshot restore` of `tool` for `server`.
     pub fn restore_with(&self, tool: &Path, server: &Server, flags: &[&str]) -> Output {
-        run(tool, &[&["snapshot", "restore", &self.path], &server.restore_flags()[..], flags].concat())
+        run(
+            tool,
+            &[&["snapshot", "restore", &self.path], &server.restore_flags()[..], flags].concat(),
+        )
     }
 }

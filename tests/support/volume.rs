@@ -50,8 +50,8 @@ pub struct Volume {
 }
 
 impl Volume {
-    /// Mounts an ext4 volume of `bytes` bytes. Reports a skipped test and returns `None` if mounting is
-    /// not permitted.
+    /// Mounts an ext4 volume of `bytes` bytes. Reports a skipped test and returns `None` if
+    /// mounting is not permitted.
     pub fn mount(bytes: u64) -> Option<Volume> {
         Volume::mount_with(bytes, "noatime")
     }
@@ -79,11 +79,20 @@ impl Volume {
         Some(volume)
     }
 
-    fn format_and_mount(mkfs: &mut Command, image: &Path, options: &str, dir: TempDir) -> Option<Volume> {
+    fn format_and_mount(
+        mkfs: &mut Command,
+        image: &Path,
+        options: &str,
+        dir: TempDir,
+    ) -> Option<Volume> {
         let mount = dir.path().join("mount");
         std::fs::create_dir(&mount).unwrap();
-        let made = run(mkfs.arg(image))
-            .and_then(|()| run(Command::new("mount").args(["-o", &format!("loop,{options}")]).arg(image).arg(&mount)));
+        let made = run(mkfs.arg(image)).and_then(|()| {
+            run(Command::new("mount")
+                .args(["-o", &format!("loop,{options}")])
+                .arg(image)
+                .arg(&mount))
+        });
         match made {
             Ok(()) => Some(Volume { mount, settling: Written::default(), dir }),
             Err(why) => {
@@ -93,14 +102,18 @@ impl Volume {
         }
     }
 
-    /// The file behind the device of [`Volume::mount`]. A change to it bypasses the volume's page cache.
+    /// The file behind the device of [`Volume::mount`]. A change to it bypasses the volume's page
+    /// cache.
     pub fn image(&self) -> PathBuf {
         self.dir.path().join("image")
     }
 
     /// Remounts the volume. No file may be open for writing.
     pub fn set_read_only(&self, is_read_only: bool) {
-        run(Command::new("mount").args(["-o", if is_read_only { "remount,ro" } else { "remount,rw" }]).arg(&self.mount)).unwrap();
+        run(Command::new("mount")
+            .args(["-o", if is_read_only { "remount,ro" } else { "remount,rw" }])
+            .arg(&self.mount))
+        .unwrap();
     }
 
     /// The device's number, as `MAJOR:MINOR`.
@@ -112,7 +125,11 @@ impl Volume {
     /// The device's current counters.
     pub fn written(&self) -> Written {
         let stat = self.stat();
-        Written { bytes: stat[6] * 512, requests: stat[4], flushes: *stat.get(15).expect("a kernel of 5.5 or later") }
+        Written {
+            bytes: stat[6] * 512,
+            requests: stat[4],
+            flushes: *stat.get(15).expect("a kernel of 5.5 or later"),
+        }
     }
 
     /// The number of bytes that have been read from the device.
@@ -123,13 +140,15 @@ impl Volume {
 
     /// Whether a read is waiting for the device.
     pub fn has_pending_read(&self) -> bool {
-        let counts = std::fs::read_to_string(format!("/sys/dev/block/{}/inflight", self.device())).unwrap();
+        let counts =
+            std::fs::read_to_string(format!("/sys/dev/block/{}/inflight", self.device())).unwrap();
         counts.split_whitespace().next() != Some("0")
     }
 
     /// See the kernel's Documentation/block/stat.rst. The unit of size is always a 512-byte sector.
     fn stat(&self) -> Vec<u64> {
-        let stat = std::fs::read_to_string(format!("/sys/dev/block/{}/stat", self.device())).unwrap();
+        let stat =
+            std::fs::read_to_string(format!("/sys/dev/block/{}/stat", self.device())).unwrap();
         stat.split_whitespace().map(|field| field.parse().unwrap()).collect()
     }
 
@@ -137,7 +156,8 @@ impl Volume {
     /// [`Volume::wear`] subtracts the writes that this causes by itself.
     pub fn settle(&self) -> Written {
         for how in ["-f", "-u"] {
-            run(Command::new("fsfreeze").arg(how).arg(&self.mount)).unwrap_or_else(|why| panic!("{why}"));
+            run(Command::new("fsfreeze").arg(how).arg(&self.mount))
+                .unwrap_or_else(|why| panic!("{why}"));
         }
         self.written()
     }
@@ -186,7 +206,9 @@ impl Volume {
             .stdin(Stdio::null())
             .spawn()
             .unwrap();
-        until("the file system to freeze", || std::fs::read(&marker).ok().filter(|text| !text.is_empty()));
+        until("the file system to freeze", || {
+            std::fs::read(&marker).ok().filter(|text| !text.is_empty())
+        });
         std::fs::remove_file(&marker).unwrap();
         Frozen(child)
     }
@@ -195,8 +217,8 @@ impl Volume {
 impl Drop for Volume {
     fn drop(&mut self) {
         // Fall back to a lazy unmount if a process still uses the file system.
-        if let Err(why) =
-            run(Command::new("umount").arg(&self.mount)).or_else(|_| run(Command::new("umount").arg("-l").arg(&self.mount)))
+        if let Err(why) = run(Command::new("umount").arg(&self.mount))
+            .or_else(|_| run(Command::new("umount").arg("-l").arg(&self.mount)))
         {
             eprintln!("{} is still mounted: {why}", self.mount.display());
         }
@@ -229,7 +251,8 @@ impl Drop for Frozen {
 pub fn on_disk(dir: &Path) -> u64 {
     let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let bytes = |path: &Path| path.metadata().unwrap().blocks() * 512;
-    bytes(dir) + entries.map(|path| if path.is_dir() { on_disk(&path) } else { bytes(&path) }).sum::<u64>()
+    bytes(dir)
+        + entries.map(|path| if path.is_dir() { on_disk(&path) } else { bytes(&path) }).sum::<u64>()
 }
 
 /// Creates a sparse image file in a new directory.
@@ -241,7 +264,8 @@ fn create_image(bytes: u64) -> (PathBuf, TempDir) {
 }
 
 fn run(command: &mut Command) -> Result<(), String> {
-    let output = command.stdin(Stdio::null()).output().map_err(|error| format!("{command:?}: {error}"))?;
+    let output =
+        command.stdin(Stdio::null()).output().map_err(|error| format!("{command:?}: {error}"))?;
     let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
     if output.status.success() { Ok(()) } else { Err(format!("{command:?}: {stderr}")) }
 }

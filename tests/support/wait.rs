@@ -22,7 +22,12 @@ pub fn until<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
 /// # Panics
 /// If `condition` returns no value within `timeout`.
 #[track_caller]
-pub fn until_within<T>(what: &str, timeout: Duration, interval: Duration, mut condition: impl FnMut() -> Option<T>) -> T {
+pub fn until_within<T>(
+    what: &str,
+    timeout: Duration,
+    interval: Duration,
+    mut condition: impl FnMut() -> Option<T>,
+) -> T {
     let start = Instant::now();
     loop {
         if let Some(value) = condition() {

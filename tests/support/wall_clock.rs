@@ -19,12 +19,18 @@ impl WallClock {
     /// Creates a clock that starts at the real time. Reports a skipped test and returns `None` if
     /// libfaketime is missing.
     pub fn new() -> Option<WallClock> {
-        let candidates = std::fs::read_dir("/usr/lib").ok()?.flatten().map(|dir| dir.path().join("faketime/libfaketimeMT.so.1"));
+        let candidates = std::fs::read_dir("/usr/lib")
+            .ok()?
+            .flatten()
+            .map(|dir| dir.path().join("faketime/libfaketimeMT.so.1"));
         let Some(library) = candidates.into_iter().find(|path| path.exists()) else {
             super::skipped("cannot move the wall clock: libfaketime is not installed");
             return None;
         };
-        let clock = WallClock { library, dir: tempfile::Builder::new().prefix("bramble-calendar-").tempdir().unwrap() };
+        let clock = WallClock {
+            library,
+            dir: tempfile::Builder::new().prefix("bramble-calendar-").tempdir().unwrap(),
+        };
         clock.set(0);
         Some(clock)
     }
@@ -59,7 +65,10 @@ impl WallClock {
 impl Drop for WallClock {
     fn drop(&mut self) {
         let names = std::fs::read_dir("/dev/shm").into_iter().flatten().flatten();
-        for path in names.map(|entry| entry.path()).filter(|path| path.to_string_lossy().contains("faketime_")) {
+        for path in names
+            .map(|entry| entry.path())
+            .filter(|path| path.to_string_lossy().contains("faketime_"))
+        {
             let pid = path.to_string_lossy().rsplit('_').next().unwrap_or_default().to_owned();
             if !Path::new("/proc").join(pid).exists() {
                 let _ = std::fs::remove_file(path);

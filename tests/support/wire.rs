@@ -73,7 +73,8 @@ pub fn dial(to: SocketAddr, n: usize) -> io::Result<TcpStream> {
 pub fn dial_from(from: IpAddr, to: SocketAddr) -> io::Result<TcpStream> {
     // CLOEXEC, so that a server started by another test does not inherit the socket and keep it
     // open.
-    let fd: OwnedFd = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+    let fd: OwnedFd =
+        socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
     bind(&fd, &SocketAddr::new(from, 0))?;
     connect(&fd, &to)?;
     let stream = TcpStream::from(fd);
@@ -127,7 +128,11 @@ impl Wire {
         };
         match result {
             Ok(()) => Sent::All,
-            Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) => Sent::Blocked,
+            Err(error)
+                if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) =>
+            {
+                Sent::Blocked
+            }
             Err(_) => Sent::Closed,
         }
     }
@@ -167,7 +172,11 @@ impl Wire {
 
     /// Sends the bytes that `make` appends in each of `turns` calls. Stops early if the server does
     /// not accept them.
-    pub fn flood_with(&mut self, turns: usize, mut make: impl FnMut(&mut Wire, &mut Vec<u8>)) -> Sent {
+    pub fn flood_with(
+        &mut self,
+        turns: usize,
+        mut make: impl FnMut(&mut Wire, &mut Vec<u8>),
+    ) -> Sent {
         let mut bytes = Vec::new();
         for turn in 0..turns {
             make(self, &mut bytes);
@@ -205,7 +214,12 @@ impl Wire {
             match self.frame() {
                 Ok(frame) if frame.kind == kind => return Some(frame),
                 Ok(_) => {}
-                Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) => {
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut
+                    ) =>
+                {
                     panic!("no frame of kind {kind} in {DEADLINE:?}")
                 }
                 Err(_) => return None,
@@ -273,7 +287,12 @@ const FIELDS: usize = 4;
 pub fn call(path: &str) -> Vec<u8> {
     // POST and http are in the static table.
     let mut block = vec![0x83, 0x86];
-    for (name, value) in [(":authority", "server"), (":path", path), ("content-type", "application/grpc"), ("te", "trailers")] {
+    for (name, value) in [
+        (":authority", "server"),
+        (":path", path),
+        ("content-type", "application/grpc"),
+        ("te", "trailers"),
+    ] {
         block.extend(field(0x40, name, value.as_bytes()));
     }
     block

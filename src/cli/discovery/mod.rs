@@ -1,7 +1,8 @@
 //! Finds the initial members of a member that has no data, for the `--discovery-*` flags.
 //!
-//! Startup calls [`discover`] only when it has to create the member's log, and then proceeds as if the result had been
-//! given in `--initial-cluster`. All members must get the same list, because the cluster's id is derived from it.
+//! Startup calls [`discover`] only when it has to create the member's log, and then proceeds as if
+//! the result had been given in `--initial-cluster`. All members must get the same list, because
+//! the cluster's id is derived from it.
 
 mod service;
 mod srv;
@@ -20,7 +21,8 @@ pub(super) fn discover(config: &Config, source: &MemberSource) -> Result<Config,
         }
         MemberSource::Srv { domain, suffix } => srv::members(&config, domain, suffix),
     };
-    config.initial_cluster = members.map_err(|why| Fault::new(format!("discovery failed: {why}")))?;
+    config.initial_cluster =
+        members.map_err(|why| Fault::new(format!("discovery failed: {why}")))?;
     config.initial_cluster.sort_unstable();
     config.verify_bootstrap(reach::addresses)?;
     let urls: Vec<String> = config.initial_cluster.iter().map(|(_, urls)| urls.join(",")).collect();

@@ -5,8 +5,8 @@
 //! members/ID     NAME=URL,NAME=URL, which each member puts
 //! ```
 //!
-//! The `size` keys that were created first define the cluster. An id depends only on the peer URLs and the token, so a
-//! member that restarts keeps its place.
+//! The `size` keys that were created first define the cluster. An id depends only on the peer URLs
+//! and the token, so a member that restarts keeps its place.
 
 use std::thread;
 use std::time::Duration;
@@ -20,8 +20,8 @@ use bramble_core::server::{member_id, progress};
 
 use super::NamedUrls;
 
-/// The pause between two readings of the registry. Unlike a watch, polling needs no recovery from a lost connection or
-/// a compaction, and also notices a corrected size.
+/// The pause between two readings of the registry. Unlike a watch, polling needs no recovery from a
+/// lost connection or a compaction, and also notices a corrected size.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Largest request or response, in bytes.
 const MAX_MESSAGE_BYTES: usize = 2 << 20;
@@ -60,7 +60,11 @@ pub(super) fn join(config: &Config, settings: &DiscoveryService) -> Result<Vec<N
     let urls = &config.initial_advertise_peer_urls;
     let own = Registration {
         key: format!("{}/members/{}", registry.prefix, member_id(urls, &settings.token)),
-        value: urls.iter().map(|url| format!("{}={url}", config.name)).collect::<Vec<_>>().join(","),
+        value: urls
+            .iter()
+            .map(|url| format!("{}={url}", config.name))
+            .collect::<Vec<_>>()
+            .join(","),
     };
     let mut last_reason = String::new();
     loop {
@@ -85,7 +89,11 @@ fn attempt(registry: &mut Registry, own: &Registration) -> Result<Vec<NamedUrls>
     if !registered.contains(own) {
         // Check first, so that a rejected member takes no place.
         select(with(registered, own), own, size).map_err(Obstacle::Fatal)?;
-        registry.call(&PutRequest { key: own.key.clone().into(), value: own.value.clone().into(), ..PutRequest::default() })?;
+        registry.call(&PutRequest {
+            key: own.key.clone().into(),
+            value: own.value.clone().into(),
+            ..PutRequest::default()
+        })?;
         registered = registry.members()?;
     }
     if registered.len() < size {
@@ -105,8 +113,13 @@ fn with(mut registered: Vec<Registration>, own: &Registration) -> Vec<Registrati
     registered
 }
 
-/// Validates and parses the first `size` registrations. Fails if they fill the cluster without `own`.
-fn select(mut registered: Vec<Registration>, own: &Registration, size: usize) -> Result<Vec<NamedUrls>, String> {
+/// Validates and parses the first `size` registrations. Fails if they fill the cluster without
+/// `own`.
+fn select(
+    mut registered: Vec<Registration>,
+    own: &Registration,
+    size: usize,
+) -> Result<Vec<NamedUrls>, String> {
     registered.truncate(size);
     if registered.len() == size && !registered.iter().any(|member| member.key == own.key) {
         return Err(format!(
@@ -116,9 +129,12 @@ fn select(mut registered: Vec<Registration>, own: &Registration, size: usize) ->
     }
     let mut members: Vec<NamedUrls> = Vec::new();
     for Registration { key, value } in &registered {
-        let invalid = |why: &str| format!("{key} holds {value:?}, which is invalid ({why}): correct or delete that key");
+        let invalid = |why: &str| {
+            format!("{key} holds {value:?}, which is invalid ({why}): correct or delete that key")
+        };
         let parsed = parse_members(value).map_err(|why| invalid(&why))?;
-        let [member] = <[NamedUrls; 1]>::try_from(parsed).map_err(|_| invalid("it must name one member"))?;
+        let [member] =
+            <[NamedUrls; 1]>::try_from(parsed).map_err(|_| invalid("it must name one member"))?;
         if let Some(earlier) = members.iter().position(|(name, _)| *name == member.0) {
             return Err(format!(
                 "the name {:?} is registered as {} and as {key}: give each member its own --name, and delete an outdated \
@@ -137,7 +153,10 @@ impl Registry {
             endpoints: settings.endpoints.iter().map(|text| Endpoint::parse(text)).collect(),
             tls: settings.tls.clone(),
             always_tls: settings.always_tls,
-            credentials: settings.login.clone().map_or(Credentials::None, |(name, password)| Credentials::User(name, password)),
+            credentials: settings
+                .login
+                .clone()
+                .map_or(Credentials::None, |(name, password)| Credentials::User(name, password)),
             dial_timeout: settings.dial_timeout,
             keepalive_time: settings.keepalive_time,
             keepalive_timeout: settings.keepalive_timeout,
@@ -146,15 +165,28 @@ impl Registry {
         });
         // As in etcd, the token is a path, in which extra slashes do not count.
         let token: Vec<&str> = settings.token.split('/').filter(|part| !part.is_empty()).collect();
-        Registry { client, prefix: format!("/_etcd/registry/{}", token.join("/")), timeout: settings.request_timeout }
+        Registry {
+            client,
+            prefix: format!("/_etcd/registry/{}", token.join("/")),
+            timeout: settings.request_timeout,
+        }
     }
 
     fn size(&mut self) -> Result<usize, Obstacle> {
         let key = format!("{}/_config/size", self.prefix);
-        let response = self.call(&RangeRequest { key: key.clone().into(), ..RangeRequest::default() })?;
-        let fatal = |what| Obstacle::Fatal(format!("{what}: put the number of members into {key} in the discovery service"));
+        let response =
+            self.call(&RangeRequest { key: key.clone().into(), ..RangeRequest::default() })?;
+        let fatal = |what| {
+            Obstacle::Fatal(format!(
+                "{what}: put the number of members into {key} in the discovery service"
+            ))
+        };
         let found = response.kvs.first().ok_or_else(|| fatal("size key not found"))?;
-        String::from_utf8_lossy(&found.value).parse().ok().filter(|size| *size > 0).ok_or_else(|| fatal("size key is bad"))
+        String::from_utf8_lossy(&found.value)
+            .parse()
+            .ok()
+            .filter(|size| *size > 0)
+            .ok_or_else(|| fatal("size key is bad"))
     }
 
     /// The registrations, oldest first. As in etcd, a value without `=` is not one.
@@ -166,15 +198,21 @@ impl Registry {
         found.retain(|row| row.value.contains(&b'='));
         found.sort_by_key(|row| row.create_revision);
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-        Ok(found.iter().map(|row: &KeyValue| Registration { key: text(&row.key), value: text(&row.value) }).collect())
+        Ok(found
+            .iter()
+            .map(|row: &KeyValue| Registration { key: text(&row.key), value: text(&row.value) })
+            .collect())
     }
 
     fn call<R: Unary>(&mut self, request: &R) -> Result<R::Reply, Obstacle> {
         block_on(self.client.call(request, Some(self.timeout))).map_err(|failure| match failure {
             Failure::Options(why) => Obstacle::Fatal(why),
-            Failure::Status { code: Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated, message } => {
-                Obstacle::Fatal(format!("the discovery service refused ({message}): check --discovery-user and its role"))
-            }
+            Failure::Status {
+                code: Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated,
+                message,
+            } => Obstacle::Fatal(format!(
+                "the discovery service refused ({message}): check --discovery-user and its role"
+            )),
             Failure::TimedOut { because: Some(why) } => Obstacle::Wait(why),
             failure => {
                 // Another endpoint may have a leader.

@@ -12,8 +12,8 @@
 //! disk/         `disk`
 //! ```
 //!
-//! Each command derives its next step from the files, the service and the member list, so it can be run again after an
-//! interruption at any point.
+//! Each command derives its next step from the files, the service and the member list, so it can be
+//! run again after an interruption at any point.
 
 pub mod backup;
 pub mod cluster;
@@ -36,5 +36,6 @@ const SEE_LOG: &str = "see `journalctl -u bramble`";
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How long a member may take to open its store, and a learner to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
-/// How long an election or a refused change is waited for. A member counts as healthy five seconds after it connects.
+/// How long an election or a refused change is waited for. A member counts as healthy five seconds
+/// after it connects.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);

@@ -1,5 +1,5 @@
-//! gRPC calls (see gRPC's PROTOCOL-HTTP2.md) on one [`bramble_core::http2::Client`] connection. A caller
-//! that waits for a response reads the socket for all calls, and data for the other calls is
+//! gRPC calls (see gRPC's PROTOCOL-HTTP2.md) on one [`bramble_core::http2::Client`] connection. A
+//! caller that waits for a response reads the socket for all calls, and data for the other calls is
 //! buffered.
 
 use std::collections::BTreeMap;
@@ -83,9 +83,11 @@ pub(super) struct DialError {
     pub kind: io::ErrorKind,
 }
 
-/// The cause of rejected TLS settings: the error of the first file that cannot be read, or else invalid input.
+/// The cause of rejected TLS settings: the error of the first file that cannot be read, or else
+/// invalid input.
 fn tls_error_kind(Options { tls, .. }: &Options) -> io::ErrorKind {
-    let mut files = [&tls.trusted_ca_file, &tls.client_cert_file, &tls.client_key_file].into_iter().flatten();
+    let mut files =
+        [&tls.trusted_ca_file, &tls.client_cert_file, &tls.client_key_file].into_iter().flatten();
     let error = files.find_map(|file| rustix::fs::access(file, rustix::fs::Access::READ_OK).err());
     error.map_or(io::ErrorKind::InvalidInput, |error| error.kind())
 }
@@ -97,16 +99,29 @@ impl Connection {
     }
 
     /// Like [`Connection::open`], but the error keeps its cause.
-    pub(super) async fn dial(endpoint: &Endpoint, options: &Options) -> Result<Connection, DialError> {
+    pub(super) async fn dial(
+        endpoint: &Endpoint,
+        options: &Options,
+    ) -> Result<Connection, DialError> {
         let lost = |error: io::Error| {
-            let why = format!("cannot reach {}: {}", endpoint.text, explain(&error, Role::Client, Some(&options.tls)));
+            let why = format!(
+                "cannot reach {}: {}",
+                endpoint.text,
+                explain(&error, Role::Client, Some(&options.tls))
+            );
             DialError { failure: Failure::Lost(why), kind: error.kind() }
         };
-        let invalid = |why| DialError { failure: Failure::Options(why), kind: tls_error_kind(options) };
+        let invalid =
+            |why| DialError { failure: Failure::Options(why), kind: tls_error_kind(options) };
         let mut io = match &endpoint.address {
             Address::Tcp(address) => {
-                let time = if options.dial_timeout.is_zero() { DEFAULT_DIAL_TIMEOUT } else { options.dial_timeout };
-                // A slower lookup continues for the next attempt. Giving up before the dial timeout lets the error name DNS.
+                let time = if options.dial_timeout.is_zero() {
+                    DEFAULT_DIAL_TIMEOUT
+                } else {
+                    options.dial_timeout
+                };
+                // A slower lookup continues for the next attempt. Giving up before the dial timeout
+                // lets the error name DNS.
                 let found = resolve_within(address, time - time / 4).await.map_err(lost)?;
                 let socket = connect(&found, time).await.map_err(lost)?;
                 // `TCP_NODELAY` is only an optimisation, so a failure is ignored.
@@ -123,9 +138,12 @@ impl Connection {
         if is_secure {
             let mut config = (*client_config(&options.tls).map_err(invalid)?).clone();
             config.alpn_protocols = vec![b"h2".to_vec(), NO_RELAY_PROTOCOL.to_vec()];
-            let name = ServerName::try_from(endpoint.server_name())
-                .map_err(|_| invalid(format!("cannot use TLS with {}: invalid host name", endpoint.text)))?;
-            io = Stream::new(TlsConnector::from(Arc::new(config)).connect(name, io).await.map_err(lost)?);
+            let name = ServerName::try_from(endpoint.server_name()).map_err(|_| {
+                invalid(format!("cannot use TLS with {}: invalid host name", endpoint.text))
+            })?;
+            io = Stream::new(
+                TlsConnector::from(Arc::new(config)).connect(name, io).await.map_err(lost)?,
+            );
         }
         Ok(Connection {
             name: endpoint.text.clone(),
@@ -161,7 +179,8 @@ impl Connection {
         self.http2.go_away_message().is_some()
     }
 
-    /// Waits for the server's first bytes. The kernel also accepts connections for a process that hangs.
+    /// Waits for the server's first bytes. The kernel also accepts connections for a process that
+    /// hangs.
     pub(super) async fn established(&mut self) -> Result<(), Failure> {
         while !self.has_received {
             match timeout_after(Some(SILENCE_BEFORE_PROMPT), self.drive()).await {
@@ -178,15 +197,27 @@ impl Connection {
     }
 
     /// Sends a unary request and waits for the response. `limit` is sent as `grpc-timeout`.
-    pub async fn call<R: Unary>(&mut self, request: &R, limit: Option<Duration>) -> Result<R::Reply, Failure> {
+    pub async fn call<R: Unary>(
+        &mut self,
+        request: &R,
+        limit: Option<Duration>,
+    ) -> Result<R::Reply, Failure> {
         decode(self.exchange(R::PATH, frame(request), limit).await?)
     }
 
     /// The non-generic part of [`Connection::call`], so that the binary contains it once.
-    pub(super) async fn exchange(&mut self, path: &str, request: Bytes, limit: Option<Duration>) -> Result<Bytes, Failure> {
+    pub(super) async fn exchange(
+        &mut self,
+        path: &str,
+        request: Bytes,
+        limit: Option<Duration>,
+    ) -> Result<Bytes, Failure> {
         let call = self.start_call(path, limit, None);
         self.send_frame(call, request, true)?;
-        let none = || Failure::Status { code: Code::Internal, message: "the server sent no response message".into() };
+        let none = || Failure::Status {
+            code: Code::Internal,
+            message: "the server sent no response message".into(),
+        };
         let response = self.next_message(call).await?.ok_or_else(none)?;
         // Wait for the trailers, which carry the status.
         self.next_message(call).await?;
@@ -199,9 +230,19 @@ impl Connection {
     }
 
     /// Like [`Connection::get`], for any method that needs no body.
-    pub(crate) async fn request(&mut self, method: &str, path: &str, accept: &str) -> Result<(u16, Bytes), Failure> {
-        let headers =
-            [(":method", method), (":scheme", self.scheme), (":path", path), (":authority", &self.authority), ("accept", accept)];
+    pub(crate) async fn request(
+        &mut self,
+        method: &str,
+        path: &str,
+        accept: &str,
+    ) -> Result<(u16, Bytes), Failure> {
+        let headers = [
+            (":method", method),
+            (":scheme", self.scheme),
+            (":path", path),
+            (":authority", &self.authority),
+            ("accept", accept),
+        ];
         let authorization = self.token.as_deref().map(|token| ("authorization", token));
         let stream = self.http2.open_stream(headers.into_iter().chain(authorization));
         self.http2.send(stream, Bytes::new(), true);
@@ -215,10 +256,18 @@ impl Connection {
     }
 
     /// Starts a call to the method at `path`. `limit` is sent as `grpc-timeout`.
-    pub fn start_call(&mut self, path: &str, limit: Option<Duration>, metadata: Option<(&str, &str)>) -> CallId {
+    pub fn start_call(
+        &mut self,
+        path: &str,
+        limit: Option<Duration>,
+        metadata: Option<(&str, &str)>,
+    ) -> CallId {
         let timeout = limit.map(|limit| format!("{}m", limit.as_millis().clamp(1, 99_999_999)));
         let optional = |name, value: Option<&'_ str>| value.map(|value| (name, value.to_owned()));
-        let more = [optional("grpc-timeout", timeout.as_deref()), optional("token", self.token.as_deref())];
+        let more = [
+            optional("grpc-timeout", timeout.as_deref()),
+            optional("token", self.token.as_deref()),
+        ];
         let headers = [
             (":method", "POST"),
             (":scheme", self.scheme),
@@ -236,14 +285,22 @@ impl Connection {
 
     /// Queues a request message; `ends` marks it as the last. The message is written when a caller
     /// next waits on the connection. Fails if it exceeds the request size limit.
-    pub fn send(&mut self, call: CallId, message: &impl Message, ends: bool) -> Result<(), Failure> {
+    pub fn send(
+        &mut self,
+        call: CallId,
+        message: &impl Message,
+        ends: bool,
+    ) -> Result<(), Failure> {
         self.send_frame(call, frame(message), ends)
     }
 
     fn send_frame(&mut self, call: CallId, frame: Bytes, ends: bool) -> Result<(), Failure> {
         let length = frame.len() - PREFIX;
         if length > self.max_request_bytes {
-            let message = format!("trying to send message larger than max ({length} vs. {})", self.max_request_bytes);
+            let message = format!(
+                "trying to send message larger than max ({length} vs. {})",
+                self.max_request_bytes
+            );
             return Err(Failure::Status { code: Code::ResourceExhausted, message });
         }
         self.http2.send(call.0, frame, ends);
@@ -269,7 +326,10 @@ impl Connection {
 
     async fn next_message(&mut self, call: CallId) -> Result<Option<Bytes>, Failure> {
         loop {
-            let state = self.calls.entry(call.0).or_insert_with(|| CallState { end: Some(Ok(())), ..CallState::default() });
+            let state = self
+                .calls
+                .entry(call.0)
+                .or_insert_with(|| CallState { end: Some(Ok(())), ..CallState::default() });
             if let Some(message) = state.message(self.max_response_bytes)? {
                 return Ok(Some(message));
             }
@@ -297,9 +357,10 @@ impl Connection {
                 Ok(())
             }
             Some(Err(why)) => Err(Failure::Lost(format!("{}: {why}", self.name))),
-            None if self.ping_pending => {
-                Err(Failure::Lost(format!("{}: no response to a keepalive ping within {timeout:?}", self.name)))
-            }
+            None if self.ping_pending => Err(Failure::Lost(format!(
+                "{}: no response to a keepalive ping within {timeout:?}",
+                self.name
+            ))),
             None => {
                 self.http2.ping();
                 self.ping_pending = true;
@@ -317,11 +378,20 @@ impl Connection {
             return Poll::Ready(written.map_err(failed));
         }
         let Poll::Ready(count) = Pin::new(&mut self.io).poll_read(cx, &mut self.buffer) else {
-            return if written.is_ok() { Poll::Pending } else { Poll::Ready(written.map_err(failed)) };
+            return if written.is_ok() {
+                Poll::Pending
+            } else {
+                Poll::Ready(written.map_err(failed))
+            };
         };
         let count = count.map_err(failed)?;
-        if !std::mem::replace(&mut self.has_received, true) && self.buffer[..count].starts_with(&TLS_ALERT) {
-            return Poll::Ready(Err("the server expects TLS: use an https:// endpoint, and --cacert for a private CA".into()));
+        if !std::mem::replace(&mut self.has_received, true)
+            && self.buffer[..count].starts_with(&TLS_ALERT)
+        {
+            return Poll::Ready(Err(
+                "the server expects TLS: use an https:// endpoint, and --cacert for a private CA"
+                    .into(),
+            ));
         }
         written.map_err(failed)?;
         if count == 0 {
@@ -329,8 +399,13 @@ impl Connection {
             return Poll::Ready(Err(why.to_owned()));
         }
         let calls = &mut self.calls;
-        let received = self.http2.receive(&self.buffer[..count], &mut |event| handle_event(calls, event));
-        Poll::Ready(received.map_err(|error| format!("HTTP/2 protocol error (is this a gRPC endpoint?): {error}")))
+        let received =
+            self.http2.receive(&self.buffer[..count], &mut |event| handle_event(calls, event));
+        Poll::Ready(
+            received.map_err(|error| {
+                format!("HTTP/2 protocol error (is this a gRPC endpoint?): {error}")
+            }),
+        )
     }
 
     /// Writes as much of the pending output as the socket takes.
@@ -362,8 +437,10 @@ pub(super) fn frame(message: &impl Message) -> Bytes {
 }
 
 pub(super) fn decode<R: Message + Default>(message: Bytes) -> Result<R, Failure> {
-    R::decode(message)
-        .map_err(|error| Failure::Status { code: Code::Internal, message: format!("cannot decode the response: {error}") })
+    R::decode(message).map_err(|error| Failure::Status {
+        code: Code::Internal,
+        message: format!("cannot decode the response: {error}"),
+    })
 }
 
 /// Records an HTTP/2 event in the state of the call that it belongs to.
@@ -382,19 +459,28 @@ fn handle_event(calls: &mut BTreeMap<u32, CallState>, event: Event) {
             let is_headers = !std::mem::replace(&mut state.has_headers, true);
             if state.is_plain_http {
                 let status = fields.iter().find(|field| field.name == ":status");
-                let number = status.and_then(|field| std::str::from_utf8(&field.value).ok()?.parse().ok());
+                let number =
+                    status.and_then(|field| std::str::from_utf8(&field.value).ok()?.parse().ok());
                 state.http_status = number.unwrap_or(state.http_status);
                 None
             } else {
                 status(&fields, is_headers)
             }
         }
-        Event::Reset { reason: Reason::REFUSED_STREAM, .. } => Some(Err(Failure::Lost("the server refused the stream".into()))),
-        Event::Reset { reason, .. } => {
-            Some(Err(Failure::Lost(format!("the server reset the stream (HTTP/2 error {})", reason.0))))
+        Event::Reset { reason: Reason::REFUSED_STREAM, .. } => {
+            Some(Err(Failure::Lost("the server refused the stream".into())))
         }
+        Event::Reset { reason, .. } => Some(Err(Failure::Lost(format!(
+            "the server reset the stream (HTTP/2 error {})",
+            reason.0
+        )))),
     };
-    let without_status = || Err(Failure::Status { code: Code::Internal, message: "the response has no gRPC status".into() });
+    let without_status = || {
+        Err(Failure::Status {
+            code: Code::Internal,
+            message: "the response has no gRPC status".into(),
+        })
+    };
     if state.end.is_none() {
         let otherwise = || if state.is_plain_http { Ok(()) } else { without_status() };
         state.end = end.or_else(|| ends.then(otherwise));
@@ -403,14 +489,22 @@ fn handle_event(calls: &mut BTreeMap<u32, CallState>, event: Event) {
 
 /// Extracts the call's result from its headers or trailers. Returns `None` if the call continues.
 fn status(fields: &[Field], is_headers: bool) -> Option<Result<(), Failure>> {
-    let get =
-        |name: &str| fields.iter().find(|field| field.name == name.as_bytes()).map(|field| String::from_utf8_lossy(&field.value));
+    let get = |name: &str| {
+        fields
+            .iter()
+            .find(|field| field.name == name.as_bytes())
+            .map(|field| String::from_utf8_lossy(&field.value))
+    };
     let Some(number) = get("grpc-status") else {
         let http = get(":status").filter(|status| is_headers && status != "200")?;
         let message = format!("unexpected HTTP status code received from server: {http}");
         return Some(Err(Failure::Status { code: Code::Unavailable, message }));
     };
-    let code = number.parse().ok().and_then(|number: usize| Code::ALL.get(number).copied()).unwrap_or(Code::Unknown);
+    let code = number
+        .parse()
+        .ok()
+        .and_then(|number: usize| Code::ALL.get(number).copied())
+        .unwrap_or(Code::Unknown);
     let message = unescape(&get("grpc-message").unwrap_or_default());
     Some(if code == Code::Ok { Ok(()) } else { Err(Failure::Status { code, message }) })
 }
@@ -420,7 +514,10 @@ fn unescape(text: &str) -> String {
     let mut plain = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let Some((&byte, after)) = rest.split_first() {
-        let coded = after.get(..2).filter(|_| byte == b'%').and_then(|digits| std::str::from_utf8(digits).ok());
+        let coded = after
+            .get(..2)
+            .filter(|_| byte == b'%')
+            .and_then(|digits| std::str::from_utf8(digits).ok());
         match coded.and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
             Some(decoded) => {
                 plain.push(decoded);
@@ -438,7 +535,9 @@ fn unescape(text: &str) -> String {
 impl CallState {
     /// Removes and returns the next message, if it has arrived completely.
     fn message(&mut self, max_bytes: usize) -> Result<Option<Bytes>, Failure> {
-        let Some([flags, length @ ..]) = self.bytes.first_chunk::<PREFIX>().copied() else { return Ok(None) };
+        let Some([flags, length @ ..]) = self.bytes.first_chunk::<PREFIX>().copied() else {
+            return Ok(None);
+        };
         let length = u32::from_be_bytes(length) as usize;
         if length > max_bytes {
             let message = format!("received message larger than max ({length} vs. {max_bytes})");
@@ -465,7 +564,10 @@ mod tests {
     fn fields(pairs: &[(&'static str, &'static str)]) -> Vec<Field> {
         pairs
             .iter()
-            .map(|(name, value)| Field { name: Bytes::from_static(name.as_bytes()), value: Bytes::from_static(value.as_bytes()) })
+            .map(|(name, value)| Field {
+                name: Bytes::from_static(name.as_bytes()),
+                value: Bytes::from_static(value.as_bytes()),
+            })
             .collect()
     }
 
@@ -473,9 +575,17 @@ mod tests {
     fn status_from_headers_or_trailers() {
         assert_eq!(status(&fields(&[(":status", "200")]), true), None);
         assert_eq!(status(&fields(&[("grpc-status", "0")]), false), Some(Ok(())));
-        let refused = status(&fields(&[(":status", "200"), ("grpc-status", "11"), ("grpc-message", "a%20b%zz%")]), true);
-        assert_eq!(refused, Some(Err(Failure::Status { code: Code::OutOfRange, message: "a b%zz%".into() })));
-        let Some(Err(failure)) = status(&fields(&[(":status", "404")]), true) else { panic!("404 is a failure") };
+        let refused = status(
+            &fields(&[(":status", "200"), ("grpc-status", "11"), ("grpc-message", "a%20b%zz%")]),
+            true,
+        );
+        assert_eq!(
+            refused,
+            Some(Err(Failure::Status { code: Code::OutOfRange, message: "a b%zz%".into() }))
+        );
+        let Some(Err(failure)) = status(&fields(&[(":status", "404")]), true) else {
+            panic!("404 is a failure")
+        };
         assert_eq!(
             failure.to_string(),
             "rpc error: code = Unavailable desc = unexpected HTTP status code received from server: 404"

@@ -41,7 +41,9 @@ impl Endpoint {
     /// Parses an endpoint. An invalid address is reported only when connecting.
     pub fn parse(text: &str) -> Endpoint {
         let (scheme, rest) = match text.split_once(':') {
-            Some((scheme @ ("unix" | "unixs"), rest)) => (scheme, rest.strip_prefix("//").unwrap_or(rest)),
+            Some((scheme @ ("unix" | "unixs"), rest)) => {
+                (scheme, rest.strip_prefix("//").unwrap_or(rest))
+            }
             _ => text.split_once("://").unwrap_or(("", text)),
         };
         let tls = match scheme.to_ascii_lowercase().as_str() {
@@ -102,8 +104,14 @@ fn host_and_port(text: &str) -> String {
     let address = authority.rsplit_once('@').map_or(authority, |(_, address)| address);
     let Some((host, port)) = address.rsplit_once(':') else { return address.to_owned() };
     let host = if matches!(host, "" | "[]") { "127.0.0.1" } else { host };
-    let services = port.starts_with(char::is_alphabetic).then(|| fs::read_to_string("/etc/services").ok()).flatten();
-    format!("{host}:{}", services.as_deref().and_then(|services| service_port(services, port)).unwrap_or(port))
+    let services = port
+        .starts_with(char::is_alphabetic)
+        .then(|| fs::read_to_string("/etc/services").ok())
+        .flatten();
+    format!(
+        "{host}:{}",
+        services.as_deref().and_then(|services| service_port(services, port)).unwrap_or(port)
+    )
 }
 
 /// Finds the TCP port of a service in the text of services(5).
@@ -136,7 +144,12 @@ mod tests {
             ("http://pi1:2379", tcp("pi1:2379"), Tls::Never, "pi1"),
             ("https://[::1]:2379/", tcp("[::1]:2379"), Tls::Always, "::1"),
             ("https://[fe80::1%25eth0]:2379", tcp("[fe80::1%25eth0]:2379"), Tls::Always, "fe80::1"),
-            ("unix:///run/bramble.sock", unix("/run/bramble.sock"), Tls::IfConfigured, "bramble.sock"),
+            (
+                "unix:///run/bramble.sock",
+                unix("/run/bramble.sock"),
+                Tls::IfConfigured,
+                "bramble.sock",
+            ),
             ("unixs://here:1", unix("here:1"), Tls::Always, "here"),
             (":2379", tcp("127.0.0.1:2379"), Tls::IfConfigured, "127.0.0.1"),
             ("HTTPS://me:secret@pi1:2379?a#b", tcp("pi1:2379"), Tls::Always, "pi1"),
@@ -146,7 +159,11 @@ mod tests {
         ];
         for (text, address, tls, name) in cases {
             let endpoint = Endpoint::parse(text);
-            assert_eq!((&endpoint.address, endpoint.tls, &*endpoint.server_name()), (&address, tls, name), "{text}");
+            assert_eq!(
+                (&endpoint.address, endpoint.tls, &*endpoint.server_name()),
+                (&address, tls, name),
+                "{text}"
+            );
         }
     }
 }

@@ -71,8 +71,8 @@ impl Failure {
     }
 }
 
-/// Whether a server's `message` stands for `error`. Many errors share a gRPC code, so etcd's protocol identifies them by their
-/// text. A watch's cancel reason has the code in front of that.
+/// Whether a server's `message` stands for `error`. Many errors share a gRPC code, so etcd's
+/// protocol identifies them by their text. A watch's cancel reason has the code in front of that.
 fn reports(message: &str, error: impl Into<Status>) -> bool {
     message.ends_with(&*error.into().message)
 }
@@ -80,8 +80,12 @@ fn reports(message: &str, error: impl Into<Status>) -> bool {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Failure::Status { message, .. } if message.starts_with("etcdserver: ") => f.write_str(message),
-            Failure::Status { code, message } => write!(f, "rpc error: code = {} desc = {message}", code.name()),
+            Failure::Status { message, .. } if message.starts_with("etcdserver: ") => {
+                f.write_str(message)
+            }
+            Failure::Status { code, message } => {
+                write!(f, "rpc error: code = {} desc = {message}", code.name())
+            }
             Failure::TimedOut { .. } => f.write_str("context deadline exceeded"),
             Failure::Lost(why) => write!(f, "rpc error: code = Unavailable desc = {why}"),
             Failure::Options(why) => f.write_str(why),
@@ -178,17 +182,44 @@ impl Client {
 
     /// Sends a unary request and waits up to `limit` for the response (`None`: indefinitely).
     /// Read-only requests are retried on a new connection if the connection fails.
-    pub async fn call<R: Unary>(&mut self, request: &R, limit: Option<Duration>) -> Result<R::Reply, Failure> {
-        connection::decode(self.exchange(R::PATH, R::ONLY_READS, connection::frame(request), Limit::Response(limit)).await?)
+    pub async fn call<R: Unary>(
+        &mut self,
+        request: &R,
+        limit: Option<Duration>,
+    ) -> Result<R::Reply, Failure> {
+        connection::decode(
+            self.exchange(
+                R::PATH,
+                R::ONLY_READS,
+                connection::frame(request),
+                Limit::Response(limit),
+            )
+            .await?,
+        )
     }
 
-    /// Like [`Client::call`], and blocks. All request types share one instance of the asynchronous code.
-    pub(crate) fn call_blocking<R: Unary>(&mut self, request: &R, limit: Option<Duration>) -> Result<R::Reply, Failure> {
-        connection::decode(self.exchange_blocking(R::PATH, R::ONLY_READS, connection::frame(request), Limit::Response(limit))?)
+    /// Like [`Client::call`], and blocks. All request types share one instance of the asynchronous
+    /// code.
+    pub(crate) fn call_blocking<R: Unary>(
+        &mut self,
+        request: &R,
+        limit: Option<Duration>,
+    ) -> Result<R::Reply, Failure> {
+        connection::decode(self.exchange_blocking(
+            R::PATH,
+            R::ONLY_READS,
+            connection::frame(request),
+            Limit::Response(limit),
+        )?)
     }
 
-    /// Like [`Client::call_blocking`], but `limit` only covers reaching a server, which may then take any time to respond.
-    pub(crate) fn call_long<R: Unary>(&mut self, request: &R, limit: Duration) -> Result<R::Reply, Failure> {
+    /// Like [`Client::call_blocking`], but `limit` only covers reaching a server, which may then
+    /// take any time to respond.
+    pub(crate) fn call_long<R: Unary>(
+        &mut self,
+        request: &R,
+        limit: Duration,
+    ) -> Result<R::Reply, Failure> {
         connection::decode(self.exchange_blocking(
             R::PATH,
             R::ONLY_READS,
@@ -198,11 +229,23 @@ impl Client {
     }
 
     #[inline(never)]
-    fn exchange_blocking(&mut self, path: &str, read_only: bool, request: Bytes, limit: Limit) -> Result<Bytes, Failure> {
+    fn exchange_blocking(
+        &mut self,
+        path: &str,
+        read_only: bool,
+        request: Bytes,
+        limit: Limit,
+    ) -> Result<Bytes, Failure> {
         block_on(self.exchange(path, read_only, request, limit))
     }
 
-    async fn exchange(&mut self, path: &str, read_only: bool, request: Bytes, limit: Limit) -> Result<Bytes, Failure> {
+    async fn exchange(
+        &mut self,
+        path: &str,
+        read_only: bool,
+        request: Bytes,
+        limit: Limit,
+    ) -> Result<Bytes, Failure> {
         let deadline = match limit {
             Limit::Response(time) => time.map(|time| Instant::now() + time),
             Limit::Connection(time) => Some(Instant::now() + time),
@@ -210,10 +253,16 @@ impl Client {
         let mut renewals = Renewals::default();
         loop {
             let connection = self.connection(deadline).await?;
-            let remaining = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+            let remaining =
+                deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
             let outcome = match limit {
-                Limit::Response(_) => timeout_after(remaining, connection.exchange(path, request.clone(), remaining)).await,
-                Limit::Connection(_) => match timeout_after(remaining, connection.established()).await {
+                Limit::Response(_) => {
+                    timeout_after(remaining, connection.exchange(path, request.clone(), remaining))
+                        .await
+                }
+                Limit::Connection(_) => match timeout_after(remaining, connection.established())
+                    .await
+                {
                     Some(Ok(())) => Some(connection.exchange(path, request.clone(), None).await),
                     Some(Err(failure)) => Some(Err(failure)),
                     None => None,
@@ -253,7 +302,8 @@ impl Client {
             connection.send(call, request, true)?;
             match connection.accepted(call).await {
                 Ok(()) => return Ok((self.connection.as_mut().expect("connected above"), call)),
-                Err(Failure::Status { message, .. }) if self.renew_token(&message, &mut renewals) => {}
+                Err(Failure::Status { message, .. })
+                    if self.renew_token(&message, &mut renewals) => {}
                 Err(failure) => return Err(failure),
             }
         }
@@ -269,12 +319,16 @@ impl Client {
     /// Returns the current connection, or tries the endpoints in turn until one connects. Fails
     /// with [`Failure::TimedOut`] at `deadline`, and at once if the options or credentials are
     /// rejected.
-    pub async fn connection(&mut self, deadline: Option<Instant>) -> Result<&mut Connection, Failure> {
+    pub async fn connection(
+        &mut self,
+        deadline: Option<Instant>,
+    ) -> Result<&mut Connection, Failure> {
         if self.connection.as_ref().is_some_and(Connection::is_draining) {
             self.connection = None;
         }
         if self.connection.is_none() || self.token == Token::Needed {
-            let remaining = || deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+            let remaining =
+                || deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
             let mut because = self.last_error.take();
             self.connection = Some(loop {
                 // Also back off if the last connection failed only on first use, as it does when
@@ -318,12 +372,16 @@ impl Client {
         };
         self.next = (self.next + 1) % self.options.endpoints.len();
         // An endpoint that drops packets would otherwise delay the others by minutes.
-        let limit = Some(self.options.dial_timeout).filter(|limit| !limit.is_zero() && self.options.endpoints.len() > 1);
+        let limit = Some(self.options.dial_timeout)
+            .filter(|limit| !limit.is_zero() && self.options.endpoints.len() > 1);
         let timed_out = || {
-            let failure = Failure::Lost(format!("cannot reach {}: connection timed out", endpoint.text));
+            let failure =
+                Failure::Lost(format!("cannot reach {}: connection timed out", endpoint.text));
             Err(DialError { failure, kind: io::ErrorKind::TimedOut })
         };
-        let result = timeout_after(limit, Connection::dial(endpoint, &self.options)).await.unwrap_or_else(timed_out);
+        let result = timeout_after(limit, Connection::dial(endpoint, &self.options))
+            .await
+            .unwrap_or_else(timed_out);
         self.dial_error = result.as_ref().err().map(|error| error.kind);
         result.map_err(|error| error.failure)
     }
@@ -344,12 +402,17 @@ impl Client {
 /// contains one instance of `block_on`.
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     let mut outcome = None;
-    smol::block_on(pin!(async { outcome = Some(future.await) }) as Pin<&mut dyn Future<Output = ()>>);
+    smol::block_on(
+        pin!(async { outcome = Some(future.await) }) as Pin<&mut dyn Future<Output = ()>>
+    );
     outcome.expect("the future has completed")
 }
 
 /// Awaits `future` for at most `limit` (`None`: indefinitely). Returns `None` on timeout.
-pub async fn timeout_after<T>(limit: Option<Duration>, future: impl Future<Output = T>) -> Option<T> {
+pub async fn timeout_after<T>(
+    limit: Option<Duration>,
+    future: impl Future<Output = T>,
+) -> Option<T> {
     let Some(limit) = limit else { return Some(future.await) };
     let timed_out = async {
         smol::Timer::after(limit).await;
@@ -372,9 +435,17 @@ mod tests {
     fn unresponsive_endpoint_fails_over() {
         let hole = Blackhole::new();
         let live = TcpListener::bind("127.0.0.1:0").unwrap();
-        let endpoints = [hole.addr, live.local_addr().unwrap()].map(|addr| Endpoint::parse(&addr.to_string())).into();
-        let mut client = Client::new(Options { endpoints, dial_timeout: Duration::from_millis(50), ..Options::default() });
-        assert!(block_on(client.connection(Some(Instant::now() + Duration::from_secs(20)))).is_ok());
+        let endpoints = [hole.addr, live.local_addr().unwrap()]
+            .map(|addr| Endpoint::parse(&addr.to_string()))
+            .into();
+        let mut client = Client::new(Options {
+            endpoints,
+            dial_timeout: Duration::from_millis(50),
+            ..Options::default()
+        });
+        assert!(
+            block_on(client.connection(Some(Instant::now() + Duration::from_secs(20)))).is_ok()
+        );
     }
 
     #[test]
@@ -388,8 +459,10 @@ mod tests {
                 count.fetch_add(1, Ordering::Relaxed);
             })
         });
-        let mut client = Client::new(Options { endpoints, max_answer_bytes: 1000, ..Options::default() });
-        let failure = block_on(client.call(&RangeRequest::default(), Some(RETRY_DELAY * 5))).unwrap_err();
+        let mut client =
+            Client::new(Options { endpoints, max_answer_bytes: 1000, ..Options::default() });
+        let failure =
+            block_on(client.call(&RangeRequest::default(), Some(RETRY_DELAY * 5))).unwrap_err();
         assert!(matches!(&failure, Failure::TimedOut { because: Some(_) }), "{failure:?}");
         // One initial attempt, and one after each delay.
         assert!(calls.load(Ordering::Relaxed) <= 6, "{calls:?}");

@@ -34,13 +34,19 @@ impl Token {
 
     /// Makes `connection` send the token, after logging in on it if necessary. Fails with
     /// [`Failure::Lost`] if another attempt or another member may succeed.
-    pub(super) async fn attach(&mut self, credentials: &Credentials, connection: &mut Connection) -> Result<(), Failure> {
+    pub(super) async fn attach(
+        &mut self,
+        credentials: &Credentials,
+        connection: &mut Connection,
+    ) -> Result<(), Failure> {
         if let (Token::Needed, Credentials::User(name, password)) = (&*self, credentials) {
             connection.set_token(String::new());
             *self = Token::Known(match connection.authenticate(name, password).await {
                 Ok(token) => token,
                 Err(failure) if failure.is(AuthError::NotEnabled) => String::new(),
-                Err(Failure::Status { code: Code::Unavailable, message }) => return Err(Failure::Lost(message)),
+                Err(Failure::Status { code: Code::Unavailable, message }) => {
+                    return Err(Failure::Lost(message));
+                }
                 Err(failure) => return Err(failure),
             });
         }
@@ -52,11 +58,18 @@ impl Token {
 
     /// Discards the token if the error `message` rejects it. Returns whether to send the request
     /// again, which is safe because a server executes no request that it rejects in this way.
-    pub(super) fn on_error(&mut self, credentials: &Credentials, message: &str, renewals: &mut Renewals) -> bool {
+    pub(super) fn on_error(
+        &mut self,
+        credentials: &Credentials,
+        message: &str,
+        renewals: &mut Renewals,
+    ) -> bool {
         let is_any_of = |errors: &[AuthError]| errors.iter().any(|error| reports(message, *error));
         let is_curable = match credentials {
             // A request has no user if authentication was enabled after the login.
-            Credentials::User(..) => is_any_of(&[AuthError::InvalidToken, AuthError::UserEmpty, AuthError::OldRevision]),
+            Credentials::User(..) => {
+                is_any_of(&[AuthError::InvalidToken, AuthError::UserEmpty, AuthError::OldRevision])
+            }
             // The identity from a client certificate gets the current revision with each request.
             Credentials::None => is_any_of(&[AuthError::OldRevision]),
             Credentials::Token(_) => false,

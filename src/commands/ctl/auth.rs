@@ -2,7 +2,8 @@
 
 use bramble_core::auth::AuthError;
 use bramble_core::pb::etcdserverpb::{
-    AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthStatusRequest, AuthUserGrantRoleRequest,
+    AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthStatusRequest,
+    AuthUserGrantRoleRequest,
 };
 
 use super::Exit;
@@ -18,7 +19,10 @@ pub fn enable(line: &CommandLine) -> Result<(), Exit> {
         Ok(_) => {}
         Err(failure) if failure.is(AuthError::RootRoleMissing) => {
             session.call(&AuthRoleAddRequest { name: ROOT_NAME.into() })?;
-            session.call(&AuthUserGrantRoleRequest { user: ROOT_NAME.into(), role: ROOT_NAME.into() })?;
+            session.call(&AuthUserGrantRoleRequest {
+                user: ROOT_NAME.into(),
+                role: ROOT_NAME.into(),
+            })?;
             session.call(&AuthEnableRequest {})?;
         }
         Err(failure) => return Err(failure.into()),

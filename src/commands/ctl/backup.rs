@@ -49,7 +49,17 @@ pub struct Backup {
 
 impl Run for Backup {
     fn run(self, line: &CommandLine) -> Result<(), Exit> {
-        let Backup { destination, recipient, no_encryption, off, dry_run, yes, refresh_files, volumes, save_stopped } = self;
+        let Backup {
+            destination,
+            recipient,
+            no_encryption,
+            off,
+            dry_run,
+            yes,
+            refresh_files,
+            volumes,
+            save_stopped,
+        } = self;
         let invocation = invocation("backup", line, Consent { dry_run, yes })?;
         let request = BackupArgs { destination, recipient, no_encryption, off, invocation };
         let is_alone = !request.has_new_settings() && !off && !dry_run;
@@ -57,8 +67,12 @@ impl Run for Backup {
             (false, false, None) => Ok(request.run()?),
             (true, false, None) if is_alone => Ok(backup::follow_change()?),
             (false, true, None) if is_alone => Ok(backup::back_up_volumes()?),
-            (false, false, Some(dir)) if is_alone => Ok(backup::save_stopped(&lossless::path(&dir))?),
-            _ => Err(Exit::bad_args("--refresh-files, --volumes and --save-stopped take no other arguments")),
+            (false, false, Some(dir)) if is_alone => {
+                Ok(backup::save_stopped(&lossless::path(&dir))?)
+            }
+            _ => Err(Exit::bad_args(
+                "--refresh-files, --volumes and --save-stopped take no other arguments",
+            )),
         }
     }
 }

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 
 use bramble_core::config::value::Form;
 use bramble_core::go::{quote, quote_bytes};
-use bramble_core::pb::etcdserverpb::{CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest, RangeRequest};
+use bramble_core::pb::etcdserverpb::{
+    CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest, RangeRequest,
+};
 use bytes::Bytes;
 use futures_lite::{StreamExt, future};
 use futures_util::stream::FuturesUnordered;
@@ -79,14 +81,24 @@ pub fn perf(line: &CommandLine) -> Result<(), Exit> {
     }
     let mut session = Session::open(line)?;
     let (key, range_end) = prefix_range::<Bytes>(&prefix);
-    let first = RangeRequest { key: key.clone(), range_end: range_end.clone(), limit: 1, ..RangeRequest::default() };
+    let first = RangeRequest {
+        key: key.clone(),
+        range_end: range_end.clone(),
+        limit: 1,
+        ..RangeRequest::default()
+    };
     if !session.call(&first)?.kvs.is_empty() {
-        let remedy = format!("Delete with '{} del --prefix {}' first", line.program, line.text("prefix"));
-        return Err(Exit::invalid_input(format!("prefix {} has keys. {remedy}", quote_bytes(&prefix))));
+        let remedy =
+            format!("Delete with '{} del --prefix {}' first", line.program, line.text("prefix"));
+        return Err(Exit::invalid_input(format!(
+            "prefix {} has keys. {remedy}",
+            quote_bytes(&prefix)
+        )));
     }
 
     let (samples, elapsed) = measure(&session, load, &prefix, duration)?;
-    let cleaned = clean_up(line, &mut session, &DeleteRangeRequest { key, range_end, prev_kv: false });
+    let cleaned =
+        clean_up(line, &mut session, &DeleteRangeRequest { key, range_end, prev_kv: false });
     let (report, has_passed) = samples.judge(load, elapsed);
     session.out.lines(&report);
     session.out.flush()?;
@@ -96,7 +108,12 @@ pub fn perf(line: &CommandLine) -> Result<(), Exit> {
 
 /// Writes keys until `duration` is over or a signal arrives. Returns the results and the time that
 /// it took, once no request is in flight.
-fn measure(session: &Session, load: Load, prefix: &[u8], duration: Duration) -> Result<(Samples, Duration), Exit> {
+fn measure(
+    session: &Session,
+    load: Load,
+    prefix: &[u8],
+    duration: Duration,
+) -> Result<(Samples, Duration), Exit> {
     // The largest load needs more descriptors than the usual soft limit allows.
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     _ = rustix::process::setrlimit(
@@ -104,7 +121,8 @@ fn measure(session: &Session, load: Load, prefix: &[u8], duration: Duration) -> 
         rustix::process::Rlimit { current: limit.maximum, ..limit },
     );
 
-    let mut clients: Vec<Client> = (0..load.connections).map(|index| session.client.sibling(index)).collect();
+    let mut clients: Vec<Client> =
+        (0..load.connections).map(|index| session.client.sibling(index)).collect();
     for client in &mut clients {
         block_on(client.connection(Some(Instant::now() + session.timeout)))?;
     }
@@ -118,13 +136,17 @@ fn measure(session: &Session, load: Load, prefix: &[u8], duration: Duration) -> 
         end: Cell::new(start + duration),
         samples: RefCell::default(),
     };
-    let writers: FuturesUnordered<_> = clients.iter_mut().map(|client| writer.run(client)).collect();
+    let writers: FuturesUnordered<_> =
+        clients.iter_mut().map(|client| writer.run(client)).collect();
     let stop_on_signal = async {
         signals.next().await;
         writer.end.set(Instant::now());
         future::pending().await
     };
-    block_on(future::or(writers.for_each(drop), future::or(stop_on_signal, show_progress(start, duration))));
+    block_on(future::or(
+        writers.for_each(drop),
+        future::or(stop_on_signal, show_progress(start, duration)),
+    ));
     if stderr().is_terminal() {
         eprintln_lossy!();
     }
@@ -134,7 +156,12 @@ fn measure(session: &Session, load: Load, prefix: &[u8], duration: Duration) -> 
 /// Updates a progress line every second, if stderr is a terminal. It never returns.
 async fn show_progress(start: Instant, duration: Duration) {
     while stderr().is_terminal() {
-        _ = write!(stderr(), "\rWriting: {} of {} s", start.elapsed().as_secs(), duration.as_secs());
+        _ = write!(
+            stderr(),
+            "\rWriting: {} of {} s",
+            start.elapsed().as_secs(),
+            duration.as_secs()
+        );
         Timer::after(Duration::from_secs(1)).await;
     }
     future::pending().await
@@ -168,7 +195,11 @@ impl Writer<'_> {
             Timer::at(due).await;
             let mut key = [self.prefix, &random.hash_one(due).to_be_bytes()].concat();
             key.resize(self.prefix.len() + KEY_BYTES, 0);
-            let put = PutRequest { key: key.into(), value: Bytes::from_static(&[0; VALUE_BYTES]), ..PutRequest::default() };
+            let put = PutRequest {
+                key: key.into(),
+                value: Bytes::from_static(&[0; VALUE_BYTES]),
+                ..PutRequest::default()
+            };
             let sent = Instant::now();
             let result = client.call(&put, Some(self.timeout)).await;
             self.samples.borrow_mut().record(result.map(|_| sent.elapsed()));
@@ -210,7 +241,9 @@ impl Samples {
         let mut lines = Vec::new();
         if !self.errors.is_empty() {
             lines.push("FAIL: too many errors".to_owned());
-            lines.extend(self.errors.iter().map(|(error, count)| format!("FAIL: ERROR({error}) -> {count}")));
+            lines.extend(
+                self.errors.iter().map(|(error, count)| format!("FAIL: ERROR({error}) -> {count}")),
+            );
         }
         let rate = f64::from(self.count) / elapsed.as_secs_f64();
         let stddev = self.stddev();
@@ -219,13 +252,24 @@ impl Samples {
         let is_steady = stddev <= MAX_STDDEV;
         let has_passed = self.errors.is_empty() && is_fast && is_prompt && is_steady;
         lines.extend([
-            format!("{} {} writes/s", if is_fast { "PASS: Throughput is" } else { "FAIL: Throughput too low:" }, rate.ceil()),
+            format!(
+                "{} {} writes/s",
+                if is_fast { "PASS: Throughput is" } else { "FAIL: Throughput too low:" },
+                rate.ceil()
+            ),
             format!(
                 "{} {:.6}s",
-                if is_prompt { "PASS: Slowest request took" } else { "Slowest request took too long:" },
+                if is_prompt {
+                    "PASS: Slowest request took"
+                } else {
+                    "Slowest request took too long:"
+                },
                 self.slowest
             ),
-            format!("{} {stddev:.6}s", if is_steady { "PASS: Stddev is" } else { "Stddev too high:" }),
+            format!(
+                "{} {stddev:.6}s",
+                if is_steady { "PASS: Stddev is" } else { "Stddev too high:" }
+            ),
             if has_passed { "PASS" } else { "FAIL" }.to_owned(),
         ]);
         (lines, has_passed)
@@ -233,10 +277,18 @@ impl Samples {
 }
 
 /// Deletes the keys, then compacts and defragments if the flags ask for it.
-fn clean_up(line: &CommandLine, session: &mut Session, delete: &DeleteRangeRequest) -> Result<(), Exit> {
+fn clean_up(
+    line: &CommandLine,
+    session: &mut Session,
+    delete: &DeleteRangeRequest,
+) -> Result<(), Exit> {
     session.timeout = session.timeout.max(CLEANUP_TIMEOUT);
     let deleted = session.call(delete).map_err(|exit| {
-        Exit::error(format!("cannot delete the keys under {}: {}", quote_bytes(&line.bytes("prefix")), exit.text))
+        Exit::error(format!(
+            "cannot delete the keys under {}: {}",
+            quote_bytes(&line.bytes("prefix")),
+            exit.text
+        ))
     })?;
     if line.is_on("auto-compact") {
         let revision = deleted.header.unwrap_or_default().revision;
@@ -260,7 +312,10 @@ mod tests {
     use super::*;
 
     /// The report of one second at the small load, with these latencies in milliseconds.
-    fn report(latencies: impl IntoIterator<Item = u64>, failure: Option<Failure>) -> (String, bool) {
+    fn report(
+        latencies: impl IntoIterator<Item = u64>,
+        failure: Option<Failure>,
+    ) -> (String, bool) {
         let mut samples = Samples::default();
         latencies.into_iter().for_each(|millis| samples.record(Ok(Duration::from_millis(millis))));
         failure.into_iter().for_each(|failure| samples.record(Err(failure)));
@@ -280,7 +335,11 @@ mod tests {
             (vec![1; 135], None, "FAIL: Throughput too low: 135 writes/s"),
             (vec![501; 150], None, "Slowest request took too long: 0.501000s"),
             ([0, 202].repeat(75), None, "Stddev too high: 0.101000s"),
-            (vec![1; 150], Some(Failure::TimedOut { because: None }), "FAIL: ERROR(context deadline exceeded) -> 1"),
+            (
+                vec![1; 150],
+                Some(Failure::TimedOut { because: None }),
+                "FAIL: ERROR(context deadline exceeded) -> 1",
+            ),
             (Vec::new(), None, "PASS: Stddev is 0.000000s"),
         ] {
             let (text, has_passed) = report(latencies, failure);

@@ -55,7 +55,12 @@ pub const fn command(
 }
 
 /// A group of subcommands.
-pub const fn group(name: &'static str, about: &'static str, flags: &'static [Flag], commands: &'static [Command]) -> Command {
+pub const fn group(
+    name: &'static str,
+    about: &'static str,
+    flags: &'static [Flag],
+    commands: &'static [Command],
+) -> Command {
     Command { name, arguments: "COMMAND", about, flags, action: Action::Group(commands) }
 }
 
@@ -68,7 +73,12 @@ pub const fn native(name: &'static str, about: &'static str, native: Native) -> 
 /// the root.
 pub fn usage(program: &str, path: &[&Command]) -> String {
     let command = path[path.len() - 1];
-    let synopsis: Vec<&str> = path.iter().map(|command| command.name).chain([command.arguments]).collect();
+    let synopsis: Vec<&str> =
+        path.iter().map(|command| command.name).chain([command.arguments]).collect();
     let flags = path[1..].iter().flat_map(|command| command.flags).map(flag_row);
-    page(program, &synopsis, &[table("Commands", command.subcommands().iter().map(Command::row)), table("Flags", flags)])
+    page(
+        program,
+        &synopsis,
+        &[table("Commands", command.subcommands().iter().map(Command::row)), table("Flags", flags)],
+    )
 }

@@ -15,8 +15,8 @@ use super::restore::Restore;
 use super::status::Status;
 use super::verify::Verify;
 use super::{
-    Exit, auth, check, completion, endpoint, kv, lease, lock, maintenance, member, mirror, offline, overview, role, snapshot,
-    txn, user, watch,
+    Exit, auth, check, completion, endpoint, kv, lease, lock, maintenance, member, mirror, offline,
+    overview, role, snapshot, txn, user, watch,
 };
 use crate::frontend::flags::{CommandLine, Flag, flag};
 use crate::frontend::help::{find_command, global_flags, unknown_command};
@@ -30,7 +30,13 @@ const SNAPSHOT: Command = group(
     "Back up and restore, in etcd's snapshot format",
     &[],
     &[
-        command("save", "FILE", "Save a snapshot of a running or stopped member", snapshot::SAVE, snapshot::save),
+        command(
+            "save",
+            "FILE",
+            "Save a snapshot of a running or stopped member",
+            snapshot::SAVE,
+            snapshot::save,
+        ),
         command(
             "status",
             "FILE|DIR|URL",
@@ -38,7 +44,13 @@ const SNAPSHOT: Command = group(
             snapshot::STATUS,
             snapshot::status,
         ),
-        command("list", "[DIR|URL]", "List the scheduled backups in a directory or S3 bucket", &[], super::snapshot_list::list),
+        command(
+            "list",
+            "[DIR|URL]",
+            "List the scheduled backups in a directory or S3 bucket",
+            &[],
+            super::snapshot_list::list,
+        ),
         command(
             "restore",
             "FILE|DIR|URL",
@@ -46,7 +58,13 @@ const SNAPSHOT: Command = group(
             snapshot::RESTORE,
             snapshot::restore,
         ),
-        command("files", "FILE|DIR|URL", "List or extract the files that a backup carries", snapshot::FILES, snapshot::files),
+        command(
+            "files",
+            "FILE|DIR|URL",
+            "List or extract the files that a backup carries",
+            snapshot::FILES,
+            snapshot::files,
+        ),
         command(
             "export",
             "FILE|DIR|URL",
@@ -56,21 +74,46 @@ const SNAPSHOT: Command = group(
         ),
     ],
 );
-const VERIFY: Command =
-    native("verify", "Check a stopped member's data directory, or salvage a corrupt one", Native::of::<Verify>());
-const DISK: Command = native("disk", "Move this board's store to another disk, or adopt the store there", Native::of::<Disk>());
+const VERIFY: Command = native(
+    "verify",
+    "Check a stopped member's data directory, or salvage a corrupt one",
+    Native::of::<Verify>(),
+);
+const DISK: Command = native(
+    "disk",
+    "Move this board's store to another disk, or adopt the store there",
+    Native::of::<Disk>(),
+);
 const UNDO: Command = native("undo", "Bring deleted Kubernetes objects back", Native::of::<Undo>());
-const RESTORE: Command =
-    native("restore", "Restore this board's service from the newest good backup or salvage", Native::of::<Restore>());
-const CLUSTER: Command =
-    native("cluster", "Set up a cluster, change its boards and certificates, or recover it", Native::of::<Cluster>());
+const RESTORE: Command = native(
+    "restore",
+    "Restore this board's service from the newest good backup or salvage",
+    Native::of::<Restore>(),
+);
+const CLUSTER: Command = native(
+    "cluster",
+    "Set up a cluster, change its boards and certificates, or recover it",
+    Native::of::<Cluster>(),
+);
 const AUTH: Command = group(
     "auth",
     "Turn authentication on or off",
     &[],
     &[
-        command("enable", "", "Require clients to log in; the user root must exist", &[], auth::enable),
-        command("disable", "", "Let every client do everything; users and roles are kept", &[], auth::disable),
+        command(
+            "enable",
+            "",
+            "Require clients to log in; the user root must exist",
+            &[],
+            auth::enable,
+        ),
+        command(
+            "disable",
+            "",
+            "Let every client do everything; users and roles are kept",
+            &[],
+            auth::disable,
+        ),
         command("status", "", "Show whether authentication is enabled", &[], auth::status),
     ],
 );
@@ -79,7 +122,13 @@ const USER: Command = group(
     "Manage users, their passwords and their roles",
     &[],
     &[
-        command("add", "NAME[:PASSWORD]", "Create a user; asks for the password if none is given", user::ADD, user::add),
+        command(
+            "add",
+            "NAME[:PASSWORD]",
+            "Create a user; asks for the password if none is given",
+            user::ADD,
+            user::add,
+        ),
         command("delete", "NAME", "Delete a user", &[], user::delete),
         command("get", "NAME", "Show a user's roles", user::GET, user::get),
         command("list", "", "List the names of all users", &[], user::list),
@@ -117,7 +166,13 @@ const CHECK: Command = group(
     "check",
     "Test a cluster under load",
     &[],
-    &[command("perf", "", "Write keys at a fixed rate, and check the throughput and latency", check::PERF, check::perf)],
+    &[command(
+        "perf",
+        "",
+        "Write keys at a fixed rate, and check the throughput and latency",
+        check::PERF,
+        check::perf,
+    )],
 );
 const COMPLETION: Command = command(
     "completion",
@@ -126,7 +181,13 @@ const COMPLETION: Command = command(
     completion::FLAGS,
     |line| completion::completion(&ROOT, line),
 );
-const OPTIONS: Command = command("options", "", "List the global flags, such as --endpoints and --cacert", &[], global_flags);
+const OPTIONS: Command = command(
+    "options",
+    "",
+    "List the global flags, such as --endpoints and --cacert",
+    &[],
+    global_flags,
+);
 
 /// These commands yield to others when an abbreviation is ambiguous, so that `s` means `status` and
 /// `ver` means `version`.
@@ -147,7 +208,12 @@ const LOW_PRIORITY: [&str; 10] = [
 static ETCDUTL: Command = group(
     "",
     "Commands that work on snapshot files and data directories.",
-    &[flag("timeout", Form::Duration, "10s", "how long defrag and hashkv wait for a running member to stop; 0 means forever")],
+    &[flag(
+        "timeout",
+        Form::Duration,
+        "10s",
+        "how long defrag and hashkv wait for a running member to stop; 0 means forever",
+    )],
     &[
         command(
             "defrag",
@@ -176,10 +242,34 @@ pub static ROOT: Command = group(
     "Read and write keys, and operate a Bramble or etcd cluster. Accepts etcdctl's syntax.",
     &[],
     &[
-        command("get", "KEY [END]", "Read a key, or the keys from KEY up to but excluding END", kv::GET, kv::get),
-        command("put", "KEY [VALUE]", "Write a key; reads the value from stdin if VALUE is omitted", kv::PUT, kv::put),
-        command("del", "KEY [END]", "Delete a key, or the keys from KEY up to but excluding END", kv::DEL, kv::del),
-        command("txn", "", "Run a transaction read from stdin; use -i to be prompted for its parts", txn::FLAGS, txn::txn),
+        command(
+            "get",
+            "KEY [END]",
+            "Read a key, or the keys from KEY up to but excluding END",
+            kv::GET,
+            kv::get,
+        ),
+        command(
+            "put",
+            "KEY [VALUE]",
+            "Write a key; reads the value from stdin if VALUE is omitted",
+            kv::PUT,
+            kv::put,
+        ),
+        command(
+            "del",
+            "KEY [END]",
+            "Delete a key, or the keys from KEY up to but excluding END",
+            kv::DEL,
+            kv::del,
+        ),
+        command(
+            "txn",
+            "",
+            "Run a transaction read from stdin; use -i to be prompted for its parts",
+            txn::FLAGS,
+            txn::txn,
+        ),
         command(
             "watch",
             "[KEY [END]] [-- COMMAND...]",
@@ -192,11 +282,29 @@ pub static ROOT: Command = group(
             "Manage leases, which delete their keys unless they are renewed in time",
             &[],
             &[
-                command("grant", "SECONDS", "Create a lease with a TTL of SECONDS and print its id", &[], lease::grant),
+                command(
+                    "grant",
+                    "SECONDS",
+                    "Create a lease with a TTL of SECONDS and print its id",
+                    &[],
+                    lease::grant,
+                ),
                 command("revoke", "ID", "Revoke a lease and delete its keys", &[], lease::revoke),
-                command("timetolive", "ID", "Show the time until a lease expires", lease::TIME_TO_LIVE, lease::time_to_live),
+                command(
+                    "timetolive",
+                    "ID",
+                    "Show the time until a lease expires",
+                    lease::TIME_TO_LIVE,
+                    lease::time_to_live,
+                ),
                 command("list", "", "List the ids of all leases", &[], lease::list),
-                command("keep-alive", "ID", "Keep renewing a lease until interrupted", lease::KEEP_ALIVE, lease::keep_alive),
+                command(
+                    "keep-alive",
+                    "ID",
+                    "Keep renewing a lease until interrupted",
+                    lease::KEEP_ALIVE,
+                    lease::keep_alive,
+                ),
             ],
         ),
         command(
@@ -225,8 +333,20 @@ pub static ROOT: Command = group(
             "Check the health and status of endpoints",
             endpoint::FLAGS,
             &[
-                command("health", "", "Check that each endpoint serves reads and has no alarms", &[], endpoint::health),
-                command("status", "", "Show each endpoint's version, database size and Raft state", &[], endpoint::status),
+                command(
+                    "health",
+                    "",
+                    "Check that each endpoint serves reads and has no alarms",
+                    &[],
+                    endpoint::health,
+                ),
+                command(
+                    "status",
+                    "",
+                    "Show each endpoint's version, database size and Raft state",
+                    &[],
+                    endpoint::status,
+                ),
                 command(
                     "hashkv",
                     "",
@@ -241,11 +361,41 @@ pub static ROOT: Command = group(
             "List, add, update and remove cluster members",
             &[],
             &[
-                command("add", "NAME", "Add a member and print the settings to start it with", member::ADD, member::add),
-                command("remove", "ID", "Remove a member from the cluster permanently", &[], member::remove),
-                command("update", "ID", "Change a member's peer URLs", member::UPDATE, member::update),
-                command("list", "", "List the members with their ids and URLs", member::LIST, member::list),
-                command("promote", "ID", "Promote a learner to a voting member", &[], member::promote),
+                command(
+                    "add",
+                    "NAME",
+                    "Add a member and print the settings to start it with",
+                    member::ADD,
+                    member::add,
+                ),
+                command(
+                    "remove",
+                    "ID",
+                    "Remove a member from the cluster permanently",
+                    &[],
+                    member::remove,
+                ),
+                command(
+                    "update",
+                    "ID",
+                    "Change a member's peer URLs",
+                    member::UPDATE,
+                    member::update,
+                ),
+                command(
+                    "list",
+                    "",
+                    "List the members with their ids and URLs",
+                    member::LIST,
+                    member::list,
+                ),
+                command(
+                    "promote",
+                    "ID",
+                    "Promote a learner to a voting member",
+                    &[],
+                    member::promote,
+                ),
             ],
         ),
         command(
@@ -255,14 +405,26 @@ pub static ROOT: Command = group(
             &[],
             member::move_leader,
         ),
-        command("defrag", "", "Return unused database space to the file system", maintenance::DEFRAG, maintenance::defrag),
+        command(
+            "defrag",
+            "",
+            "Return unused database space to the file system",
+            maintenance::DEFRAG,
+            maintenance::defrag,
+        ),
         group(
             "alarm",
             "List and clear the alarms that block writes (NOSPACE, CORRUPT)",
             &[],
             &[
                 command("list", "", "List the active alarms", &[], maintenance::alarm_list),
-                command("disarm", "", "Clear all alarms; fix their cause first", &[], maintenance::alarm_disarm),
+                command(
+                    "disarm",
+                    "",
+                    "Clear all alarms; fix their cause first",
+                    &[],
+                    maintenance::alarm_disarm,
+                ),
             ],
         ),
         CLUSTER,
@@ -271,7 +433,11 @@ pub static ROOT: Command = group(
         ROLE,
         native("registry", "Inspect Kubernetes's objects and writes", Native::of::<Registry>()),
         UNDO,
-        native("status", "Show a summary of a Bramble member's health, cluster and storage", Native::of::<Status>()),
+        native(
+            "status",
+            "Show a summary of a Bramble member's health, cluster and storage",
+            Native::of::<Status>(),
+        ),
         command(
             "make-mirror",
             "DESTINATION",
@@ -279,13 +445,25 @@ pub static ROOT: Command = group(
             mirror::FLAGS,
             mirror::make_mirror,
         ),
-        native("backup", "Take a backup now, or send the backups to a disk or a bucket", Native::of::<Backup>()),
+        native(
+            "backup",
+            "Take a backup now, or send the backups to a disk or a bucket",
+            Native::of::<Backup>(),
+        ),
         RESTORE,
         DISK,
-        native("k3s", "Move k3s servers to Bramble or back, or check this board's", Native::of::<K3s>()),
+        native(
+            "k3s",
+            "Move k3s servers to Bramble or back, or check this board's",
+            Native::of::<K3s>(),
+        ),
         SNAPSHOT,
         VERIFY,
-        native("migrate", "Create a data directory from etcd's, a snapshot or k3s's SQLite file", Native::of::<Migrate>()),
+        native(
+            "migrate",
+            "Create a data directory from etcd's, a snapshot or k3s's SQLite file",
+            Native::of::<Migrate>(),
+        ),
         CHECK,
         COMPLETION,
         command("version", "", "Print the version", &[], |_| version("etcdctl")),
@@ -320,7 +498,9 @@ pub fn run(name: &str, args: &[String], env: &[(String, String)]) -> u8 {
     loop {
         let current = path[path.len() - 1];
         if let Action::Native(native) = &current.action {
-            return exit_code(native.run(name, current.name, line, &mut words, |line| apply_env(line, env)));
+            return exit_code(
+                native.run(name, current.name, line, &mut words, |line| apply_env(line, env)),
+            );
         }
         let word = match line.read_to_word(&mut words) {
             Ok(word) => word,
@@ -337,10 +517,17 @@ pub fn run(name: &str, args: &[String], env: &[(String, String)]) -> u8 {
                     path.push(found);
                 }
                 // etcd's tools answer an unknown subcommand with help and exit code 0.
-                None if path.len() > 1 && (word == "help" || matches!(name, "etcdctl" | "etcdutl")) => line.wants_help = true,
+                None if path.len() > 1
+                    && (word == "help" || matches!(name, "etcdctl" | "etcdutl")) =>
+                {
+                    line.wants_help = true
+                }
                 None => {
-                    let group = path[1..].iter().fold(name.to_owned(), |group, command| format!("{group} {}", command.name));
-                    let error = unknown_command(word, &group, commands.iter().map(|command| command.name));
+                    let group = path[1..].iter().fold(name.to_owned(), |group, command| {
+                        format!("{group} {}", command.name)
+                    });
+                    let error =
+                        unknown_command(word, &group, commands.iter().map(|command| command.name));
                     eprintln_lossy!("Error: {error}\nRun '{group} --help' for usage.");
                     return 1;
                 }
@@ -351,11 +538,17 @@ pub fn run(name: &str, args: &[String], env: &[(String, String)]) -> u8 {
     }
     line.args.extend(words.map(str::to_owned));
     match path[path.len() - 1].action {
-        Action::Run(run) if !line.wants_help => {
-            exit_code(apply_env(&mut line, env).and_then(|()| check_strings(&path, &line)).and_then(|()| run(&line)))
-        }
+        Action::Run(run) if !line.wants_help => exit_code(
+            apply_env(&mut line, env)
+                .and_then(|()| check_strings(&path, &line))
+                .and_then(|()| run(&line)),
+        ),
         _ => {
-            let page = if path.len() == 1 && name == "bramble" { overview::full(root) } else { usage(name, &path) };
+            let page = if path.len() == 1 && name == "bramble" {
+                overview::full(root)
+            } else {
+                usage(name, &path)
+            };
             println_lossy!("{}\n\n{page}", path[path.len() - 1].about);
             0
         }
@@ -383,7 +576,8 @@ fn initial_line(root: &Command, args: &[String]) -> CommandLine {
     line
 }
 
-/// Checks the arguments that the protocol sends as strings. Keys, values and paths may hold any bytes.
+/// Checks the arguments that the protocol sends as strings. Keys, values and paths may hold any
+/// bytes.
 fn check_strings(path: &[&Command], line: &CommandLine) -> Result<(), Exit> {
     let [_, group, command] = path else { return Ok(()) };
     match group.name {
@@ -407,7 +601,11 @@ fn apply_env(line: &mut CommandLine, env: &[(String, String)]) -> Result<(), Exi
 fn exit_code(outcome: Result<(), Exit>) -> u8 {
     let Err(exit) = outcome else { return 0 };
     if !exit.text.is_empty() {
-        _ = io::stderr().write_all(&lossless::bytes(&wrap_for(io::stderr(), &format!("Error: {}\n", exit.text), 2)));
+        _ = io::stderr().write_all(&lossless::bytes(&wrap_for(
+            io::stderr(),
+            &format!("Error: {}\n", exit.text),
+            2,
+        )));
     }
     exit.code
 }
@@ -422,7 +620,10 @@ impl Command {
 /// `version`: prints etcdctl's two lines, then Bramble's own version.
 fn version(program: &str) -> Result<(), Exit> {
     let minor = ETCD_VERSION.rsplit_once('.').map_or(ETCD_VERSION, |(minor, _)| minor);
-    println_lossy!("{program} version: {ETCD_VERSION}\nAPI version: {minor}\nbramble version: {}", env!("CARGO_PKG_VERSION"));
+    println_lossy!(
+        "{program} version: {ETCD_VERSION}\nAPI version: {minor}\nbramble version: {}",
+        env!("CARGO_PKG_VERSION")
+    );
     Ok(())
 }
 
@@ -460,10 +661,26 @@ mod tests {
 
     #[test]
     fn commands_are_distinct_from_server_flags() {
-        for line in ["get a", "compact 5", "--endpoints=x get a", "-w json --hex member list", "help", "endpoint"] {
+        for line in [
+            "get a",
+            "compact 5",
+            "--endpoints=x get a",
+            "-w json --hex member list",
+            "help",
+            "endpoint",
+        ] {
             assert!(names_command(line), "{line}");
         }
-        for line in ["", "--name=x", "--data-dir get", "--name get", "nonsense", "--help", "m", "gateway start"] {
+        for line in [
+            "",
+            "--name=x",
+            "--data-dir get",
+            "--name get",
+            "nonsense",
+            "--help",
+            "m",
+            "gateway start",
+        ] {
             assert!(!names_command(line), "{line}");
         }
     }

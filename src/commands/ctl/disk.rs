@@ -18,7 +18,8 @@ use crate::terminal::Consent;
     note = "No store is overwritten or deleted. After an interruption, run the same command again."
 )]
 pub struct Disk {
-    /// where the disk is mounted, or /var/lib/bramble to return to the card; without it, show where the store is
+    /// where the disk is mounted, or /var/lib/bramble to return to the card; without it, show where
+    /// the store is
     #[argh(positional, arg_name = "[dir]")]
     dir: Vec<String>,
     /// the store to use if both have data: disk or present; the other is moved aside
@@ -30,19 +31,24 @@ pub struct Disk {
     /// do not ask for confirmation
     #[argh(switch, short = 'y')]
     yes: bool,
-    /// for the package's units: give the WAL's file system this mount option, if it helps on this kernel
+    /// for the package's units: give the WAL's file system this mount option, if it helps on this
+    /// kernel
     #[argh(option, arg_name = "option", hidden_help, from_str_fn(parse_mount_option))]
     remount: Option<MountOption>,
 }
 
 fn parse_mount_option(text: &str) -> Result<MountOption, String> {
     let options = [MountOption::Lazytime, MountOption::LongCommit];
-    options.into_iter().find(|option| option.to_string() == text).ok_or(format!("expected {} or {}", options[0], options[1]))
+    options
+        .into_iter()
+        .find(|option| option.to_string() == text)
+        .ok_or(format!("expected {} or {}", options[0], options[1]))
 }
 
 impl Run for Disk {
     fn run(self, line: &CommandLine) -> Result<(), Exit> {
-        let invocation = invocation("disk", line, Consent { dry_run: self.dry_run, yes: self.yes })?;
+        let invocation =
+            invocation("disk", line, Consent { dry_run: self.dry_run, yes: self.yes })?;
         let has_no_flags = self.keep.is_none() && !self.yes && !self.dry_run;
         match (&self.dir[..], self.remount) {
             ([dir], None) => Ok(DiskArgs { dir: dir.clone(), keep: self.keep, invocation }.run()?),

@@ -5,7 +5,9 @@ use std::time::Instant;
 use bramble_core::config::value::Form;
 use bramble_core::go::{Nanos, format_duration};
 use bramble_core::grpc::Code;
-use bramble_core::pb::etcdserverpb::{AlarmRequest, AlarmType, HashKvRequest, MemberListRequest, RangeRequest, StatusRequest};
+use bramble_core::pb::etcdserverpb::{
+    AlarmRequest, AlarmType, HashKvRequest, MemberListRequest, RangeRequest, StatusRequest,
+};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
@@ -16,9 +18,11 @@ use crate::frontend::format::{HashReport, Health, HealthReport, StatusReport};
 use crate::frontend::session::{Session, check_key_is_readable};
 
 /// Flags of `endpoint`.
-pub const FLAGS: &[Flag] = &[switch("cluster", "use all members of the cluster, not only those in --endpoints")];
+pub const FLAGS: &[Flag] =
+    &[switch("cluster", "use all members of the cluster, not only those in --endpoints")];
 /// Flags of `endpoint hashkv`.
-pub const HASH: &[Flag] = &[flag("rev", Form::Number, "0", "hash the history up to this revision; 0 means the latest")];
+pub const HASH: &[Flag] =
+    &[flag("rev", Form::Number, "0", "hash the history up to this revision; 0 means the latest")];
 
 /// The endpoints to act on: `--endpoints`, or with `--cluster` the client URLs of all members.
 pub fn endpoints(line: &CommandLine, session: &mut Session) -> Result<Vec<String>, Exit> {
@@ -26,8 +30,18 @@ pub fn endpoints(line: &CommandLine, session: &mut Session) -> Result<Vec<String
         return Ok(session.endpoints());
     }
     let response = session.call(&MemberListRequest { linearizable: true });
-    let add_context = |exit: Exit| Exit::error(format!("failed to fetch endpoints from etcd cluster member list: {}", exit.text));
-    Ok(response.map_err(add_context)?.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
+    let add_context = |exit: Exit| {
+        Exit::error(format!(
+            "failed to fetch endpoints from etcd cluster member list: {}",
+            exit.text
+        ))
+    };
+    Ok(response
+        .map_err(add_context)?
+        .members
+        .into_iter()
+        .flat_map(|member| member.client_ur_ls)
+        .collect())
 }
 
 /// The time elapsed since `start`, formatted like a Go duration.
@@ -49,11 +63,15 @@ pub fn health(line: &CommandLine) -> Result<(), Exit> {
             async move {
                 let start = Instant::now();
                 let key = bytes::Bytes::from_static(b"health");
-                let read = client.call(&RangeRequest { key, ..RangeRequest::default() }, Some(limit)).await;
+                let read = client
+                    .call(&RangeRequest { key, ..RangeRequest::default() }, Some(limit))
+                    .await;
                 let took = took(start);
                 let error = match read {
                     // A permission error still proves that the cluster serves requests.
-                    Ok(_) | Err(Failure::Status { code: Code::PermissionDenied, .. }) => alarms(&mut client, limit).await,
+                    Ok(_) | Err(Failure::Status { code: Code::PermissionDenied, .. }) => {
+                        alarms(&mut client, limit).await
+                    }
                     Err(failure) => failure.to_string(),
                 };
                 Health { endpoint, is_healthy: error.is_empty(), took, error }
@@ -80,7 +98,10 @@ async fn alarms(client: &mut Client, limit: std::time::Duration) -> String {
         Ok(kind @ (AlarmType::Nospace | AlarmType::Corrupt)) => kind.as_str_name(),
         _ => "UNKNOWN",
     };
-    response.alarms.iter().fold("Active Alarm(s): ".to_owned(), |text, alarm| text + name(alarm.alarm) + " ")
+    response
+        .alarms
+        .iter()
+        .fold("Active Alarm(s): ".to_owned(), |text, alarm| text + name(alarm.alarm) + " ")
 }
 
 /// The responses by endpoint, and the last failure.
@@ -112,7 +133,8 @@ fn call_each<R>(
 /// `endpoint status`
 pub fn status(line: &CommandLine) -> Result<(), Exit> {
     let mut session = Session::open(line)?;
-    let (responses, last_error) = call_each(line, &mut session, "status", |session| session.call(&StatusRequest {}))?;
+    let (responses, last_error) =
+        call_each(line, &mut session, "status", |session| session.call(&StatusRequest {}))?;
     session.show(&StatusReport(responses))?;
     last_error.map_or(Ok(()), |_| Err(Exit::error("")))
 }
@@ -121,7 +143,8 @@ pub fn status(line: &CommandLine) -> Result<(), Exit> {
 pub fn hashkv(line: &CommandLine) -> Result<(), Exit> {
     let mut session = Session::open(line)?;
     let request = HashKvRequest { revision: line.number("rev") };
-    let (responses, last_error) = call_each(line, &mut session, "hash", |session| Ok(session.call_long(&request)?))?;
+    let (responses, last_error) =
+        call_each(line, &mut session, "hash", |session| Ok(session.call_long(&request)?))?;
     session.show(&HashReport(responses))?;
     last_error.map_or(Ok(()), Err)
 }

@@ -68,7 +68,8 @@ struct Switch {
     /// let every local user use the store
     #[argh(switch)]
     no_tls: bool,
-    /// sync Kubernetes's leases and events only every 30 s, and remount ext4 with lazytime or commit=30
+    /// sync Kubernetes's leases and events only every 30 s, and remount ext4 with lazytime or
+    /// commit=30
     #[argh(switch)]
     low_wear: bool,
     /// sync every write
@@ -91,7 +92,8 @@ struct Switch {
     yes: bool,
 }
 
-/// Return one k3s server to SQLite, or several to etcd, with the current data, and turn Bramble off.
+/// Return one k3s server to SQLite, or several to etcd, with the current data, and turn Bramble
+/// off.
 #[derive(ArgsInfo, FromArgs)]
 #[argh(
     subcommand,
@@ -142,7 +144,8 @@ struct Status {}
     note = "A board cannot check the others: follow \"Without ssh\" in the manual's k3s-servers.md."
 )]
 struct Step {
-    /// prepare, hold, convert, retire, install, start, finish; pause, drain, restore, release, join, clean; revert or resume
+    /// prepare, hold, convert, retire, install, start, finish; pause, drain, restore, release,
+    /// join, clean; revert or resume
     #[argh(positional)]
     name: String,
     /// for prepare, this board's folder; for join, a server's ADDRESS:PORT
@@ -167,13 +170,21 @@ impl Servers {
             return Ok(request.run()?);
         }
         if !self.ssh {
-            return Err(Exit::bad_args("several servers need --ssh. For a route without it, see `bramble k3s step --help`"));
+            return Err(Exit::bad_args(
+                "several servers need --ssh. For a route without it, see `bramble k3s step --help`",
+            ));
         }
-        if request.choice.is_some() || request.wishes.tls == Some(false) || request.wishes.low_wear == Some(true) {
-            return Err(Exit::bad_args("--no-tls, --low-wear, --continue and --fresh are for a single server"));
+        if request.choice.is_some()
+            || request.wishes.tls == Some(false)
+            || request.wishes.low_wear == Some(true)
+        {
+            return Err(Exit::bad_args(
+                "--no-tls, --low-wear, --continue and --fresh are for a single server",
+            ));
         }
         let ssh = Ssh::new(true, self.ssh_user.as_deref())?;
-        let options = Options { ssh, ..options(self.out.as_deref(), None, request.invocation.consent)? };
+        let options =
+            Options { ssh, ..options(self.out.as_deref(), None, request.invocation.consent)? };
         let boards = if self.boards.is_empty() { Vec::new() } else { parse_boards(&self.boards)? };
         Ok(coordinator::run(request.command, boards, &options, request.timeout)?)
     }
@@ -184,23 +195,41 @@ impl Run for K3s {
         let invocation = |dry_run, yes| invocation("k3s", line, Consent { dry_run, yes });
         match self.command {
             Subcommand::Status(_) => print_status(Format::requested(line)?),
-            Subcommand::Step(Step { name, argument, wait }) => {
-                Ok(agent::run(&name, argument.as_deref(), Duration::from_secs(wait.into()), &invocation(false, true)?)?)
-            }
+            Subcommand::Step(Step { name, argument, wait }) => Ok(agent::run(
+                &name,
+                argument.as_deref(),
+                Duration::from_secs(wait.into()),
+                &invocation(false, true)?,
+            )?),
             Subcommand::Leave(Leave { boards, ssh, ssh_user, out, wait, dry_run, yes }) => {
-                Servers { boards, ssh, ssh_user, out }.run(&request(Direction::Leave, wait, invocation(dry_run, yes)?)?)
+                Servers { boards, ssh, ssh_user, out }.run(&request(
+                    Direction::Leave,
+                    wait,
+                    invocation(dry_run, yes)?,
+                )?)
             }
             Subcommand::Switch(args) => {
                 let continues = either(args.continues, args.fresh, "--continue and --fresh")?;
                 let request = SwitchArgs {
-                    choice: continues.map(|continues| if continues { Choice::Continue } else { Choice::Fresh }),
+                    choice: continues
+                        .map(|continues| if continues { Choice::Continue } else { Choice::Fresh }),
                     wishes: Wishes {
                         tls: either(args.tls, args.no_tls, "--tls and --no-tls")?,
-                        low_wear: either(args.low_wear, args.no_low_wear, "--low-wear and --no-low-wear")?,
+                        low_wear: either(
+                            args.low_wear,
+                            args.no_low_wear,
+                            "--low-wear and --no-low-wear",
+                        )?,
                     },
                     ..request(Direction::Switch, args.wait, invocation(args.dry_run, args.yes)?)?
                 };
-                Servers { boards: args.boards, ssh: args.ssh, ssh_user: args.ssh_user, out: args.out }.run(&request)
+                Servers {
+                    boards: args.boards,
+                    ssh: args.ssh,
+                    ssh_user: args.ssh_user,
+                    out: args.out,
+                }
+                .run(&request)
             }
         }
     }
@@ -210,7 +239,13 @@ fn request(command: Direction, wait: u32, invocation: Invocation) -> Result<Swit
     if wait == 0 {
         return Err(Exit::bad_args("--wait must be at least one second"));
     }
-    Ok(SwitchArgs { command, invocation, timeout: Duration::from_secs(wait.into()), choice: None, wishes: Wishes::default() })
+    Ok(SwitchArgs {
+        command,
+        invocation,
+        timeout: Duration::from_secs(wait.into()),
+        choice: None,
+        wishes: Wishes::default(),
+    })
 }
 
 /// Whether the first of two opposite flags is given. `None` if neither is.
@@ -233,7 +268,11 @@ fn print_status(format: Format) -> Result<(), Exit> {
         for (label, text) in assessment.lines() {
             println_lossy!(
                 "{}",
-                wrap_for(std::io::stdout(), &escape::text(&format!("{label:<LABEL_WIDTH$}{text}")), LABEL_WIDTH)
+                wrap_for(
+                    std::io::stdout(),
+                    &escape::text(&format!("{label:<LABEL_WIDTH$}{text}")),
+                    LABEL_WIDTH
+                )
             );
         }
     }

@@ -7,7 +7,9 @@ use bramble_core::config::lossless;
 use bramble_core::config::value::Form;
 use bramble_core::go::{quote, quote_bytes};
 use bramble_core::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
-use bramble_core::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RangeStreamResponse};
+use bramble_core::pb::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RangeStreamResponse,
+};
 
 use super::Exit;
 use crate::client::{Failure, RANGE_STREAM, block_on, timeout_after};
@@ -21,7 +23,12 @@ pub const GET: &[Flag] = &[
     switch("prefix", "read all keys that start with KEY"),
     switch("from-key", "read all keys that sort at or after KEY"),
     flag("limit", Form::Number, "0", "return at most this many keys; 0 means no limit"),
-    flag("rev", Form::Number, "0", "read the keys as they were at this revision; 0 means the latest"),
+    flag(
+        "rev",
+        Form::Number,
+        "0",
+        "read the keys as they were at this revision; 0 means the latest",
+    ),
     flag("order", Form::Text, "", "sort direction: ASCEND or DESCEND"),
     flag("sort-by", Form::Text, "", "field to sort by: CREATE, KEY, MODIFY, VALUE or VERSION"),
     switch("keys-only", "print keys without their values"),
@@ -36,11 +43,17 @@ pub const GET: &[Flag] = &[
 ];
 
 /// The help text of `--consistency`.
-pub const CONSISTENCY_HELP: &str = "l for a linearizable read; s for a serializable read, which needs no quorum but may be stale";
+pub const CONSISTENCY_HELP: &str =
+    "l for a linearizable read; s for a serializable read, which needs no quorum but may be stale";
 
 /// Flags of `put`.
 pub const PUT: &[Flag] = &[
-    flag("lease", Form::Text, "0", "attach the key to this lease (hexadecimal id), so that it expires with the lease"),
+    flag(
+        "lease",
+        Form::Text,
+        "0",
+        "attach the key to this lease (hexadecimal id), so that it expires with the lease",
+    ),
     switch("prev-kv", "also print the previous key and value"),
     switch("ignore-value", "keep the key's current value"),
     switch("ignore-lease", "keep the key's current lease"),
@@ -77,7 +90,9 @@ fn range(line: &CommandLine) -> Result<(Vec<u8>, Vec<u8>), Exit> {
 
 fn check_exclusive(line: &CommandLine, one: &str, other: &str) -> Result<(), Exit> {
     if line.is_on(one) && line.is_on(other) {
-        return Err(Exit::bad_args(format!("`--{one}` and `--{other}` cannot be set at the same time, choose one")));
+        return Err(Exit::bad_args(format!(
+            "`--{one}` and `--{other}` cannot be set at the same time, choose one"
+        )));
     }
     Ok(())
 }
@@ -94,7 +109,9 @@ pub fn is_serializable(line: &CommandLine) -> Result<bool, Exit> {
 /// Builds the request of `get`.
 pub fn range_request(line: &CommandLine) -> Result<RangeRequest, Exit> {
     if line.args.is_empty() {
-        return Err(Exit::bad_args("get command needs one argument as key and an optional argument as range_end"));
+        return Err(Exit::bad_args(
+            "get command needs one argument as key and an optional argument as range_end",
+        ));
     }
     check_exclusive(line, "prefix", "from-key")?;
     check_exclusive(line, "keys-only", "count-only")?;
@@ -116,9 +133,16 @@ pub fn range_request(line: &CommandLine) -> Result<RangeRequest, Exit> {
     };
     // Ascending key order is the default, and an explicit sort makes the server read all keys
     // first.
-    let order = if (target, order) == (SortTarget::Key, SortOrder::Ascend) { SortOrder::None } else { order };
+    let order = if (target, order) == (SortTarget::Key, SortOrder::Ascend) {
+        SortOrder::None
+    } else {
+        order
+    };
     let bound = |name: &str| line.number(name).max(0);
-    for (min, max, names) in [("min-create-rev", "max-create-rev", "CreateRev"), ("min-mod-rev", "max-mod-rev", "ModRev")] {
+    for (min, max, names) in [
+        ("min-create-rev", "max-create-rev", "CreateRev"),
+        ("min-mod-rev", "max-mod-rev", "ModRev"),
+    ] {
         if bound(max) > 0 && bound(min) > bound(max) {
             let why = format!("getMin{names}(={}) > getMax{names}(={})", bound(min), bound(max));
             return Err(Exit::bad_feature(why));
@@ -145,7 +169,11 @@ pub fn range_request(line: &CommandLine) -> Result<RangeRequest, Exit> {
 pub fn get(line: &CommandLine) -> Result<(), Exit> {
     let request = range_request(line)?;
     let mut session = Session::open(line)?;
-    let response = if line.is_on("stream") { range_stream(&mut session, &request)? } else { session.call(&request)? };
+    let response = if line.is_on("stream") {
+        range_stream(&mut session, &request)?
+    } else {
+        session.call(&request)?
+    };
     if request.count_only && session.out.format != Format::Fields {
         return Err(Exit::bad_args("--count-only is only for `--write-out=fields`"));
     }
@@ -160,7 +188,8 @@ pub fn get(line: &CommandLine) -> Result<(), Exit> {
 fn range_stream(session: &mut Session, request: &RangeRequest) -> Result<RangeResponse, Exit> {
     let limit = session.timeout;
     let receive = async {
-        let (connection, call) = session.client.start_stream(RANGE_STREAM, request, Some(limit)).await?;
+        let (connection, call) =
+            session.client.start_stream(RANGE_STREAM, request, Some(limit)).await?;
         let mut merged = RangeResponse::default();
         while let Some(chunk) = connection.next::<RangeStreamResponse>(call).await? {
             let chunk = chunk.range_response.unwrap_or_default();
@@ -177,7 +206,8 @@ fn range_stream(session: &mut Session, request: &RangeRequest) -> Result<RangeRe
 
 /// Builds the request of `put`. Reads the value from stdin if it is not an argument.
 pub fn put_request(line: &CommandLine) -> Result<PutRequest, Exit> {
-    let too_few = || Exit::bad_args("put command needs 1 argument and input from stdin or 2 arguments");
+    let too_few =
+        || Exit::bad_args("put command needs 1 argument and input from stdin or 2 arguments");
     let key = lossless::bytes(line.args.first().ok_or_else(too_few)?);
     let ignore_value = line.is_on("ignore-value");
     if ignore_value && line.args.len() > 1 {
@@ -204,7 +234,9 @@ pub fn put(line: &CommandLine) -> Result<(), Exit> {
 /// seconds so that the user can cancel.
 pub fn delete_request(line: &CommandLine) -> Result<DeleteRangeRequest, Exit> {
     if line.args.is_empty() || line.args.len() > 2 {
-        return Err(Exit::bad_args("del command needs one argument as key and an optional argument as range_end"));
+        return Err(Exit::bad_args(
+            "del command needs one argument as key and an optional argument as range_end",
+        ));
     }
     check_exclusive(line, "prefix", "from-key")?;
     let (key, range_end) = range(line)?;
@@ -217,13 +249,21 @@ pub fn delete_request(line: &CommandLine) -> Result<DeleteRangeRequest, Exit> {
         );
         thread::sleep(Duration::from_secs(2));
     }
-    Ok(DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv: line.is_on("prev-kv") })
+    Ok(DeleteRangeRequest {
+        key: key.into(),
+        range_end: range_end.into(),
+        prev_kv: line.is_on("prev-kv"),
+    })
 }
 
 /// `del KEY [END]`
 pub fn del(line: &CommandLine) -> Result<(), Exit> {
     let request = delete_request(line)?;
     let mut session = Session::open(line)?;
-    let response = if request.range_end.is_empty() { session.call(&request)? } else { session.call_long(&request)? };
+    let response = if request.range_end.is_empty() {
+        session.call(&request)?
+    } else {
+        session.call_long(&request)?
+    };
     session.show(&response)
 }

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use bramble_core::grpc::Code;
 use bramble_core::pb::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseRevokeRequest,
-    LeaseTimeToLiveRequest,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
 };
 use futures_lite::future;
 use smol::Timer;
@@ -24,21 +24,28 @@ pub const KEEP_ALIVE: &[Flag] = &[switch("once", "renew the lease once and exit"
 
 /// `lease grant TTL`
 pub fn grant(line: &CommandLine) -> Result<(), Exit> {
-    let [ttl] = &line.args[..] else { return Err(Exit::bad_args("lease grant command needs TTL argument")) };
-    let ttl = integer(ttl, 10, "ParseInt").map_err(|why| Exit::bad_args(format!("bad TTL ({why})")))?;
+    let [ttl] = &line.args[..] else {
+        return Err(Exit::bad_args("lease grant command needs TTL argument"));
+    };
+    let ttl =
+        integer(ttl, 10, "ParseInt").map_err(|why| Exit::bad_args(format!("bad TTL ({why})")))?;
     let mut session = Session::open(line)?;
     let response = session.call(&LeaseGrantRequest { ttl, id: 0 });
-    let response = response.map_err(|exit| Exit { text: format!("failed to grant lease ({})", exit.text), ..exit })?;
+    let response = response
+        .map_err(|exit| Exit { text: format!("failed to grant lease ({})", exit.text), ..exit })?;
     session.show(&response)
 }
 
 /// `lease revoke ID`
 pub fn revoke(line: &CommandLine) -> Result<(), Exit> {
-    let [id] = &line.args[..] else { return Err(Exit::bad_args("lease revoke command needs 1 argument")) };
+    let [id] = &line.args[..] else {
+        return Err(Exit::bad_args("lease revoke command needs 1 argument"));
+    };
     let id = lease_id(id, " arg")?;
     let mut session = Session::open(line)?;
     let response = session.call(&LeaseRevokeRequest { id });
-    let response = response.map_err(|exit| Exit { text: format!("failed to revoke lease ({})", exit.text), ..exit })?;
+    let response = response
+        .map_err(|exit| Exit { text: format!("failed to revoke lease ({})", exit.text), ..exit })?;
     session.show(&Revoked(id, response))
 }
 
@@ -49,36 +56,44 @@ fn as_connection_error(exit: Exit) -> Exit {
 
 /// `lease timetolive ID`
 pub fn time_to_live(line: &CommandLine) -> Result<(), Exit> {
-    let [id] = &line.args[..] else { return Err(Exit::bad_args("lease timetolive command needs lease ID as argument")) };
+    let [id] = &line.args[..] else {
+        return Err(Exit::bad_args("lease timetolive command needs lease ID as argument"));
+    };
     let id = lease_id(id, " arg")?;
     let keys = line.is_on("keys");
     let mut session = Session::open(line)?;
-    let response = session.call_without_timeout(&LeaseTimeToLiveRequest { id, keys }).map_err(as_connection_error)?;
+    let response = session
+        .call_without_timeout(&LeaseTimeToLiveRequest { id, keys })
+        .map_err(as_connection_error)?;
     session.show(&TimeToLive(response, keys))
 }
 
 /// `lease list`
 pub fn list(line: &CommandLine) -> Result<(), Exit> {
     let mut session = Session::open(line)?;
-    let response = session.call_without_timeout(&LeaseLeasesRequest {}).map_err(as_connection_error)?;
+    let response =
+        session.call_without_timeout(&LeaseLeasesRequest {}).map_err(as_connection_error)?;
     session.show(&response)
 }
 
 /// `lease keep-alive ID`
 pub fn keep_alive(line: &CommandLine) -> Result<(), Exit> {
-    let [id] = &line.args[..] else { return Err(Exit::bad_args("lease keep-alive command needs lease ID as argument")) };
+    let [id] = &line.args[..] else {
+        return Err(Exit::bad_args("lease keep-alive command needs lease ID as argument"));
+    };
     let id = lease_id(id, " arg")?;
     let mut session = Session::open(line)?;
     if line.is_on("once") {
-        let response = block_on(renew(&mut session.client, id, None)).map_err(|failure| as_connection_error(failure.into()))?;
+        let response = block_on(renew(&mut session.client, id, None))
+            .map_err(|failure| as_connection_error(failure.into()))?;
         if response.ttl <= 0 {
             return Err(Exit::bad_connection("etcdserver: requested lease not found"));
         }
         return session.show(&response);
     }
     let mut keep_alive = KeepAlive { id, ttl: Duration::ZERO, expiry: None };
-    while let Some(response) =
-        block_on(keep_alive.renew_when_due(&mut session.client)).map_err(|failure| as_connection_error(failure.into()))?
+    while let Some(response) = block_on(keep_alive.renew_when_due(&mut session.client))
+        .map_err(|failure| as_connection_error(failure.into()))?
     {
         session.show(&response)?;
     }
@@ -106,13 +121,19 @@ impl KeepAlive {
 
     /// Waits until the next renewal is due and renews the lease. Returns `None` if the lease has
     /// expired or was revoked.
-    pub async fn renew_when_due(&mut self, client: &mut Client) -> Result<Option<LeaseKeepAliveResponse>, Failure> {
+    pub async fn renew_when_due(
+        &mut self,
+        client: &mut Client,
+    ) -> Result<Option<LeaseKeepAliveResponse>, Failure> {
         sleep(client, self.ttl / 3).await;
         let started = Instant::now();
         let remaining = self.expiry.map(|expiry| expiry.saturating_duration_since(started));
         // Leave time to try other members before the lease expires.
-        let attempt_timeout = Some(self.ttl / 6).filter(|attempt_timeout| !attempt_timeout.is_zero());
-        let Some(response) = timeout_after(remaining, renew(client, self.id, attempt_timeout)).await.transpose()? else {
+        let attempt_timeout =
+            Some(self.ttl / 6).filter(|attempt_timeout| !attempt_timeout.is_zero());
+        let Some(response) =
+            timeout_after(remaining, renew(client, self.id, attempt_timeout)).await.transpose()?
+        else {
             return Ok(None);
         };
         self.ttl = Duration::from_secs(response.ttl.max(0).unsigned_abs());
@@ -124,14 +145,23 @@ impl KeepAlive {
 /// Renews a lease. Reconnects and retries if the connection fails, the member has no leader, or no
 /// response arrives within `attempt_timeout`. The timeout is needed because a connection to a
 /// machine that lost power reports no error for a long time.
-async fn renew(client: &mut Client, id: i64, attempt_timeout: Option<Duration>) -> Result<LeaseKeepAliveResponse, Failure> {
+async fn renew(
+    client: &mut Client,
+    id: i64,
+    attempt_timeout: Option<Duration>,
+) -> Result<LeaseKeepAliveResponse, Failure> {
     let mut renewals = Renewals::default();
     loop {
         let connection = client.connection(None).await?;
         let result = timeout_after(attempt_timeout, renew_on(connection, id)).await;
-        match result.unwrap_or_else(|| Err(Failure::Lost("the keep-alive request timed out".into()))) {
-            Err(Failure::Lost(why) | Failure::Status { code: Code::Unavailable, message: why }) => client.disconnect(why),
-            Err(Failure::Status { message, .. }) if client.renew_token(&message, &mut renewals) => {}
+        match result
+            .unwrap_or_else(|| Err(Failure::Lost("the keep-alive request timed out".into())))
+        {
+            Err(Failure::Lost(why) | Failure::Status { code: Code::Unavailable, message: why }) => {
+                client.disconnect(why)
+            }
+            Err(Failure::Status { message, .. }) if client.renew_token(&message, &mut renewals) => {
+            }
             outcome => return outcome,
         }
     }

@@ -12,7 +12,8 @@ use bramble_core::config::lossless;
 use bramble_core::config::value::Form;
 use bramble_core::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use bramble_core::pb::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, PutRequest, RangeRequest, RangeResponse, WatchCreateRequest,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, PutRequest, RangeRequest,
+    RangeResponse, WatchCreateRequest,
 };
 use bramble_core::pb::mvccpb::KeyValue;
 use bytes::Bytes;
@@ -28,9 +29,13 @@ use crate::frontend::session::Session;
 use crate::frontend::watch_stream::{WatchStream, reason};
 
 /// Flags of `lock`.
-pub const LOCK: &[Flag] = &[flag("ttl", Form::Number, "10", "seconds until the lock is released if this process dies")];
+pub const LOCK: &[Flag] =
+    &[flag("ttl", Form::Number, "10", "seconds until the lock is released if this process dies")];
 /// Flags of `elect`.
-pub const ELECT: &[Flag] = &[Flag { short: Some('l'), ..switch("listen", "print each new leader instead of campaigning") }];
+pub const ELECT: &[Flag] = &[Flag {
+    short: Some('l'),
+    ..switch("listen", "print each new leader instead of campaigning")
+}];
 
 /// The lease TTL in seconds for `elect`, and for `lock` if `--ttl` is not positive.
 const DEFAULT_TTL: i64 = 60;
@@ -38,7 +43,9 @@ const DEFAULT_TTL: i64 = 60;
 /// `lock NAME [COMMAND...]`
 pub fn lock(line: &CommandLine) -> Result<(), Exit> {
     let Some((name, command)) = line.args.split_first() else {
-        return Err(Exit::bad_args("lock takes a lock name argument and an optional command to execute"));
+        return Err(Exit::bad_args(
+            "lock takes a lock name argument and an optional command to execute",
+        ));
     };
     let ttl = Some(line.number("ttl")).filter(|ttl| *ttl > 0).unwrap_or(DEFAULT_TTL);
     campaign(line, name, "", ttl, command)
@@ -51,7 +58,9 @@ pub fn elect(line: &CommandLine) -> Result<(), Exit> {
         ([name, value], false) => campaign(line, name, value, DEFAULT_TTL, &[]),
         ([_], false) => Err(Exit::bad_args("no proposal argument but -l not set")),
         ([_, _], true) => Err(Exit::bad_args("proposal given but -l is set")),
-        _ => Err(Exit::bad_args("elect takes one election name argument and an optional proposal argument")),
+        _ => Err(Exit::bad_args(
+            "elect takes one election name argument and an optional proposal argument",
+        )),
     }
 }
 
@@ -61,7 +70,9 @@ fn observe(line: &CommandLine, name: &str) -> Result<(), Exit> {
     let mut signals = signals()?;
     let mut shown = 0;
     loop {
-        let next = async { queue.first(|kv| kv.is_some_and(|kv| kv.mod_revision != shown)).await.map(Some) };
+        let next = async {
+            queue.first(|kv| kv.is_some_and(|kv| kv.mod_revision != shown)).await.map(Some)
+        };
         let interrupted = on_signal(&mut signals, Ok(None));
         let Some(response) = block_on(future::or(next, interrupted))? else { return Ok(()) };
         shown = response.kvs[0].mod_revision;
@@ -71,7 +82,8 @@ fn observe(line: &CommandLine, name: &str) -> Result<(), Exit> {
 
 /// Returns a stream of SIGTERM and SIGINT.
 pub fn signals() -> Result<Signals, Exit> {
-    Signals::new([Signal::Term, Signal::Int]).map_err(|error| Exit::error(format!("cannot wait for signals: {error}")))
+    Signals::new([Signal::Term, Signal::Int])
+        .map_err(|error| Exit::error(format!("cannot wait for signals: {error}")))
 }
 
 /// Returns `outcome` at the next signal.
@@ -81,7 +93,13 @@ async fn on_signal<T>(signals: &mut Signals, outcome: T) -> T {
 }
 
 /// Waits for the lock. Then runs `command`, or prints the key and holds it until a signal arrives.
-fn campaign(line: &CommandLine, name: &str, value: &str, ttl: i64, command: &[String]) -> Result<(), Exit> {
+fn campaign(
+    line: &CommandLine,
+    name: &str,
+    value: &str,
+    ttl: i64,
+    command: &[String],
+) -> Result<(), Exit> {
     let mut queue = Queue::open(line, name)?;
     // The lease is renewed on a second connection, because the first is busy waiting.
     let mut lease_client = queue.session.client.sibling(0);
@@ -103,12 +121,19 @@ struct Queue {
 
 impl Queue {
     fn open(line: &CommandLine, name: &str) -> Result<Queue, Exit> {
-        Ok(Queue { session: Session::open(line)?, prefix: format!("{name}/"), events: WatchStream::default() })
+        Ok(Queue {
+            session: Session::open(line)?,
+            prefix: format!("{name}/"),
+            events: WatchStream::default(),
+        })
     }
 
     /// Waits until the oldest key (`None` if there is no key) satisfies `is_awaited`, and returns
     /// it.
-    async fn first(&mut self, is_awaited: impl Fn(Option<&KeyValue>) -> bool) -> Result<RangeResponse, Exit> {
+    async fn first(
+        &mut self,
+        is_awaited: impl Fn(Option<&KeyValue>) -> bool,
+    ) -> Result<RangeResponse, Exit> {
         let client = &mut self.session.client;
         let (key, range_end) = prefix_range::<Bytes>(&lossless::bytes(&self.prefix));
         let oldest = RangeRequest {
@@ -128,7 +153,12 @@ impl Queue {
                 let start_revision = response.header.unwrap_or_default().revision + 1;
                 let key = key.clone();
                 let range_end = range_end.clone();
-                let create = WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() };
+                let create = WatchCreateRequest {
+                    key,
+                    range_end,
+                    start_revision,
+                    ..WatchCreateRequest::default()
+                };
                 self.events.add(client, create)?;
             }
             let notification = self.events.next(client).await?;
@@ -158,15 +188,27 @@ impl Queue {
         let own_key = Bytes::from(lossless::bytes(&key));
         let value = Bytes::from(lossless::bytes(value));
         let acquired = async {
-            let put = PutRequest { key: own_key.clone(), value, lease: lease.id, ..PutRequest::default() };
-            let written = self.session.client.call(&put, None).await?.header.unwrap_or_default().revision;
+            let put = PutRequest {
+                key: own_key.clone(),
+                value,
+                lease: lease.id,
+                ..PutRequest::default()
+            };
+            let written =
+                self.session.client.call(&put, None).await?.header.unwrap_or_default().revision;
             // If the oldest key is newer than ours, ours was deleted and waiting is pointless.
-            self.first(|kv| kv.is_none_or(|kv| kv.key == own_key || kv.create_revision >= written)).await
+            self.first(|kv| kv.is_none_or(|kv| kv.key == own_key || kv.create_revision >= written))
+                .await
         };
         let interrupted = on_signal(&mut signals, Err(Exit::error("context canceled")));
-        let response = block_on(future::or(acquired, future::or(interrupted, async { Err(expired.as_mut().await) })))?;
+        let response = block_on(future::or(
+            acquired,
+            future::or(interrupted, async { Err(expired.as_mut().await) }),
+        ))?;
         if response.kvs.first().is_none_or(|kv| kv.key != own_key) {
-            return Err(Exit::error(format!("key {key} was deleted while waiting for the lock or election")));
+            return Err(Exit::error(format!(
+                "key {key} was deleted while waiting for the lock or election"
+            )));
         }
 
         let Some((program, args)) = command.split_first() else {

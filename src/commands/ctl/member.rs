@@ -4,8 +4,8 @@ use bramble_core::config::url::Url;
 use bramble_core::config::value::Form;
 use bramble_core::go::quote;
 use bramble_core::pb::etcdserverpb::{
-    MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest,
-    StatusRequest,
+    MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
+    MemberUpdateRequest, MoveLeaderRequest, StatusRequest,
 };
 use prost::Message;
 
@@ -17,12 +17,21 @@ use crate::frontend::session::{Session, call_and_show};
 
 /// Flags of `member add`.
 pub const ADD: &[Flag] = &[
-    flag("peer-urls", Form::Text, "", "comma-separated URLs at which the other members reach the new one"),
+    flag(
+        "peer-urls",
+        Form::Text,
+        "",
+        "comma-separated URLs at which the other members reach the new one",
+    ),
     switch("learner", "add it as a non-voting learner; use `member promote` once it has caught up"),
 ];
 /// Flags of `member update`.
-pub const UPDATE: &[Flag] =
-    &[flag("peer-urls", Form::Text, "", "comma-separated URLs at which the other members reach this one")];
+pub const UPDATE: &[Flag] = &[flag(
+    "peer-urls",
+    Form::Text,
+    "",
+    "comma-separated URLs at which the other members reach this one",
+)];
 /// Flags of `member list`.
 pub const LIST: &[Flag] = &[flag("consistency", Form::Text, "l", kv::CONSISTENCY_HELP)];
 
@@ -63,21 +72,30 @@ pub fn add(line: &CommandLine) -> Result<(), Exit> {
     let message = response.encode_to_vec();
     let id = response.member.as_ref().map_or(0, |member| member.id);
     let action = if is_learner { "added as learner to" } else { "added to" };
-    let changed =
-        MembershipChange { action, id, header: response.header, added: response.member, members: response.members, message };
+    let changed = MembershipChange {
+        action,
+        id,
+        header: response.header,
+        added: response.member,
+        members: response.members,
+        message,
+    };
     session.show(&changed)?;
     if session.out.format == Format::Simple {
-        let name_of =
-            |member: &bramble_core::pb::etcdserverpb::Member| if member.id == id { name.clone() } else { member.name.clone() };
-        let pairs = changed
-            .members
-            .iter()
-            .flat_map(|member| member.peer_ur_ls.iter().map(move |url| format!("{}={url}", name_of(member))));
+        let name_of = |member: &bramble_core::pb::etcdserverpb::Member| {
+            if member.id == id { name.clone() } else { member.name.clone() }
+        };
+        let pairs = changed.members.iter().flat_map(|member| {
+            member.peer_ur_ls.iter().map(move |url| format!("{}={url}", name_of(member)))
+        });
         let cluster = pairs.collect::<Vec<_>>().join(",");
         session.out.line("");
         session.out.line(format_args!("ETCD_NAME={}", quote(name)));
         session.out.line(format_args!("ETCD_INITIAL_CLUSTER={}", quote(&cluster)));
-        session.out.line(format_args!("ETCD_INITIAL_ADVERTISE_PEER_URLS={}", quote(line.text("peer-urls"))));
+        session.out.line(format_args!(
+            "ETCD_INITIAL_ADVERTISE_PEER_URLS={}",
+            quote(line.text("peer-urls"))
+        ));
         session.out.line("ETCD_INITIAL_CLUSTER_STATE=\"existing\"");
     }
     session.out.flush()
@@ -97,7 +115,12 @@ pub fn update(line: &CommandLine) -> Result<(), Exit> {
     let mut session = Session::open(line)?;
     validate_urls(&request.peer_ur_ls)?;
     let response = session.call(&request)?;
-    session.show(&MembershipChange::new("updated in", request.id, response.header, response.members))
+    session.show(&MembershipChange::new(
+        "updated in",
+        request.id,
+        response.header,
+        response.members,
+    ))
 }
 
 /// `member promote ID`
@@ -116,7 +139,9 @@ pub fn list(line: &CommandLine) -> Result<(), Exit> {
 
 /// `move-leader ID`. Only the leader can transfer leadership, so it must be among the endpoints.
 pub fn move_leader(line: &CommandLine) -> Result<(), Exit> {
-    let [target] = &line.args[..] else { return Err(Exit::bad_args("move-leader command needs 1 argument")) };
+    let [target] = &line.args[..] else {
+        return Err(Exit::bad_args("move-leader command needs 1 argument"));
+    };
     let target_id = integer(target, 16, "ParseUint").map_err(Exit::bad_args)?;
     let mut session = Session::open(line)?;
     let endpoints = session.endpoints();

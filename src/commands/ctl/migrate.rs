@@ -17,7 +17,8 @@ use crate::frontend::saved_state::read_identities;
 use crate::terminal::print_lines;
 use crate::terminal::progress::with_steps;
 
-/// Create a data directory from etcd's, from a snapshot or from k3s's SQLite file, keeping every revision.
+/// Create a data directory from etcd's, from a snapshot or from k3s's SQLite file, keeping every
+/// revision.
 #[derive(ArgsInfo, FromArgs)]
 #[argh(
     example = "{command_name} --from /var/lib/rancher/k3s/server/db/state.db --data-dir /var/lib/bramble\n\
@@ -60,7 +61,8 @@ pub struct Migrate {
     /// token from which the new cluster's ids are derived (default: etcd-cluster)
     #[argh(option, arg_name = "token")]
     initial_cluster_token: Option<String>,
-    /// the server's quota, which the data must fit in (default: 2 GiB; at most 716 MB on a 32-bit system)
+    /// the server's quota, which the data must fit in (default: 2 GiB; at most 716 MB on a 32-bit
+    /// system)
     #[argh(option, arg_name = "bytes")]
     quota_backend_bytes: Option<i64>,
     /// this member's peer certificate, to check that running peers are not etcd
@@ -80,7 +82,9 @@ pub struct Migrate {
 impl Run for Migrate {
     fn run(self, line: &CommandLine) -> Result<(), Exit> {
         if !self.unexpected.is_empty() || self.from.is_empty() || self.data_dir.is_empty() {
-            return Err(Exit::bad_args("migrate takes no arguments, and requires --from PATH and --data-dir DIR"));
+            return Err(Exit::bad_args(
+                "migrate takes no arguments, and requires --from PATH and --data-dir DIR",
+            ));
         }
         Format::require_simple(line, "migrate")?;
         let config = server_config(&self.server_flags(), &[]).map_err(Exit::error)?;
@@ -91,7 +95,8 @@ impl Run for Migrate {
         };
         let identities = read_identities(&self.identity)?;
         let history = if self.drop_history { History::Drop } else { History::Keep };
-        let report = with_steps(|progress| migrate_with(&options, &identities, history, &config, progress))?;
+        let report =
+            with_steps(|progress| migrate_with(&options, &identities, history, &config, progress))?;
         print_source(&report);
         print_outcome(&report.outcome, &config.data_dir);
         Ok(())
@@ -120,7 +125,11 @@ impl Migrate {
 
 fn print_source(Report { path, source, .. }: &Report) {
     println_escaped!("Source: {} {path:?}", source.description);
-    let history = if source.compacted < 0 { "never compacted".to_owned() } else { format!("compacted at {}", source.compacted) };
+    let history = if source.compacted < 0 {
+        "never compacted".to_owned()
+    } else {
+        format!("compacted at {}", source.compacted)
+    };
     println_escaped!(
         "Contents: {} and {} at revision {}, {history}; about {}",
         counted(source.keys, "key"),
@@ -138,13 +147,19 @@ fn print_outcome(outcome: &Outcome, data_dir: &Path) {
             println_escaped!("Next: run the command again without --dry-run");
             return;
         }
-        Outcome::AlreadyMigrated => println_escaped!("Already migrated into {data_dir:?}. Nothing was written"),
+        Outcome::AlreadyMigrated => {
+            println_escaped!("Already migrated into {data_dir:?}. Nothing was written")
+        }
         Outcome::Migrated { identity, revision, keys, leases } => {
             let keys = counted(keys, "key");
             let leases = counted(leases, "lease");
-            println_escaped!("Migrated {keys} and {leases} at revision {revision} into {data_dir:?}, as {identity}");
+            println_escaped!(
+                "Migrated {keys} and {leases} at revision {revision} into {data_dir:?}, as {identity}"
+            );
             println_escaped!("Verified against the source, which is unchanged");
         }
     }
-    println_escaped!("Next: start Bramble with --data-dir {data_dir:?}, and keep the old store stopped");
+    println_escaped!(
+        "Next: start Bramble with --data-dir {data_dir:?}, and keep the old store stopped"
+    );
 }

@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 use bramble_core::config::lossless;
 use bramble_core::config::value::Form;
 use bramble_core::pb::etcdserverpb::request_op::Request;
-use bramble_core::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest};
+use bramble_core::pb::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
+};
 use bramble_core::pb::mvccpb::event::EventType;
 use bytes::Bytes;
 
@@ -22,15 +24,45 @@ pub const FLAGS: &[Flag] = &[
     flag("prefix", Form::Text, "", "mirror only the keys that start with this prefix"),
     flag("dest-prefix", Form::Text, "", "replace --prefix with this prefix in the destination"),
     switch("no-dest-prefix", "strip --prefix from the keys in the destination"),
-    flag("rev", Form::Number, "0", "skip the initial copy and mirror the changes from this revision on"),
-    flag("max-txn-ops", Form::Number, "128", "maximum number of operations per destination transaction"),
+    flag(
+        "rev",
+        Form::Number,
+        "0",
+        "skip the initial copy and mirror the changes from this revision on",
+    ),
+    flag(
+        "max-txn-ops",
+        Form::Number,
+        "128",
+        "maximum number of operations per destination transaction",
+    ),
     switch("once", "exit after the initial copy instead of following changes"),
-    flag("dest-cacert", Form::Text, "", "PEM file with the CA certificates that verify the destination"),
+    flag(
+        "dest-cacert",
+        Form::Text,
+        "",
+        "PEM file with the CA certificates that verify the destination",
+    ),
     flag("dest-cert", Form::Text, "", "PEM file with the client certificate for the destination"),
     flag("dest-key", Form::Text, "", "PEM file with the private key of --dest-cert"),
-    flag("dest-insecure-transport", Form::Bool, "true", "like --insecure-transport, for the destination"),
-    flag("dest-user", Form::Text, "", "log in to the destination as NAME:PASSWORD, or as NAME with a password prompt"),
-    flag("dest-password", Form::Text, "", "password for --dest-user, which is then taken as the name only"),
+    flag(
+        "dest-insecure-transport",
+        Form::Bool,
+        "true",
+        "like --insecure-transport, for the destination",
+    ),
+    flag(
+        "dest-user",
+        Form::Text,
+        "",
+        "log in to the destination as NAME:PASSWORD, or as NAME with a password prompt",
+    ),
+    flag(
+        "dest-password",
+        Form::Text,
+        "",
+        "password for --dest-user, which is then taken as the name only",
+    ),
 ];
 
 /// The number of keys per range request.
@@ -74,7 +106,8 @@ impl Mirror {
     async fn put(&mut self, key: &[u8], value: Bytes) -> Result<(), Failure> {
         let key = self.key(key);
         let bytes = key.len() + value.len();
-        self.add(Request::RequestPut(PutRequest { key, value, ..PutRequest::default() }), bytes).await
+        self.add(Request::RequestPut(PutRequest { key, value, ..PutRequest::default() }), bytes)
+            .await
     }
 
     async fn flush(&mut self) -> Result<(), Failure> {
@@ -89,13 +122,17 @@ impl Mirror {
 
 /// `make-mirror DESTINATION`
 pub fn make_mirror(line: &CommandLine) -> Result<(), Exit> {
-    let [endpoint] = &line.args[..] else { return Err(Exit::bad_args("make-mirror takes one destination argument")) };
+    let [endpoint] = &line.args[..] else {
+        return Err(Exit::bad_args("make-mirror takes one destination argument"));
+    };
     if line.is_on("no-dest-prefix") && !line.text("dest-prefix").is_empty() {
-        let why = "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one";
+        let why =
+            "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one";
         return Err(Exit::bad_args(why));
     }
     // etcdctl asks for the destination's password first.
-    let credentials = login(line.text("dest-user"), line.text("dest-password"), "Destination Password: ")?;
+    let credentials =
+        login(line.text("dest-user"), line.text("dest-password"), "Destination Password: ")?;
     let mut session = Session::open(line)?;
     let prefix = line.text("prefix");
     let new_prefix = match line.text("dest-prefix") {
@@ -114,7 +151,10 @@ pub fn make_mirror(line: &CommandLine) -> Result<(), Exit> {
         destination: Client::new(options),
         prefix: lossless::bytes(prefix),
         new_prefix: lossless::bytes(new_prefix),
-        max_ops: usize::try_from(line.number("max-txn-ops")).ok().filter(|max| *max > 0).unwrap_or(1),
+        max_ops: usize::try_from(line.number("max-txn-ops"))
+            .ok()
+            .filter(|max| *max > 0)
+            .unwrap_or(1),
         pending: Vec::new(),
         bytes: 0,
         count: 0,
@@ -123,7 +163,11 @@ pub fn make_mirror(line: &CommandLine) -> Result<(), Exit> {
     log_in(&mut mirror.destination, session.timeout)?;
     let since = line.number("rev");
     block_on(async {
-        let revision = if since > 0 { since - 1 } else { copy_existing(&mut session.client, &mut mirror).await? };
+        let revision = if since > 0 {
+            since - 1
+        } else {
+            copy_existing(&mut session.client, &mut mirror).await?
+        };
         if line.is_on("once") {
             println_lossy!("{}", mirror.count);
             return Ok(());
@@ -156,12 +200,21 @@ async fn copy_existing(source: &mut Client, mirror: &mut Mirror) -> Result<i64, 
 
 /// Forwards changes in revision order. The changes of one revision share a transaction unless they
 /// exceed its limits.
-async fn follow_changes(source: &mut Client, mirror: &mut Mirror, start_revision: i64) -> Result<(), Exit> {
+async fn follow_changes(
+    source: &mut Client,
+    mirror: &mut Mirror,
+    start_revision: i64,
+) -> Result<(), Exit> {
     let (key, range_end) = prefix_range(&mirror.prefix);
     let mut events = WatchStream::default();
-    events.add(source, WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() })?;
+    events.add(
+        source,
+        WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() },
+    )?;
     loop {
-        let Some(notification) = timeout_after(Some(REPORT_INTERVAL), events.next(source)).await.transpose()? else {
+        let Some(notification) =
+            timeout_after(Some(REPORT_INTERVAL), events.next(source)).await.transpose()?
+        else {
             println_lossy!("{}", mirror.count);
             continue;
         };
@@ -181,7 +234,13 @@ async fn follow_changes(source: &mut Client, mirror: &mut Mirror, start_revision
             } else {
                 let key = mirror.key(&kv.key);
                 mirror
-                    .add(Request::RequestDeleteRange(DeleteRangeRequest { key, ..DeleteRangeRequest::default() }), kv.key.len())
+                    .add(
+                        Request::RequestDeleteRange(DeleteRangeRequest {
+                            key,
+                            ..DeleteRangeRequest::default()
+                        }),
+                        kv.key.len(),
+                    )
                     .await?;
             }
         }

@@ -9,8 +9,9 @@
 //! tokenize.rs      splits the input lines of `txn` and interactive `watch`
 //! ```
 //!
-//! `backup.rs`, `cluster/`, `disk.rs`, `k3s.rs`, `migrate.rs`, `restore.rs`, `status/` and `verify.rs` are Bramble's own commands.
-//! The remaining files implement etcdctl's. `tests/compat/etcdctl` compares their output with etcdctl 3.7.3.
+//! `backup.rs`, `cluster/`, `disk.rs`, `k3s.rs`, `migrate.rs`, `restore.rs`, `status/` and
+//! `verify.rs` are Bramble's own commands. The remaining files implement etcdctl's.
+//! `tests/compat/etcdctl` compares their output with etcdctl 3.7.3.
 
 mod auth;
 mod backup;

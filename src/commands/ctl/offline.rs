@@ -19,7 +19,8 @@ use crate::frontend::session::show;
 use crate::terminal::progress::{with_elapsed, with_progress};
 
 /// Flags of `defrag`.
-pub const DEFRAG: &[Flag] = &[flag("data-dir", Form::Text, "", "data directory of a stopped member (required)")];
+pub const DEFRAG: &[Flag] =
+    &[flag("data-dir", Form::Text, "", "data directory of a stopped member (required)")];
 /// Flags of `hashkv`.
 pub const HASH: &[Flag] = &[super::endpoint::HASH[0], super::snapshot::IDENTITY];
 
@@ -38,20 +39,29 @@ pub fn defrag(line: &CommandLine) -> Result<(), Exit> {
 /// Defragments a member's data directory. Fails at once if the member is running.
 pub fn defrag_directory(dir: &Path) -> Result<(), Exit> {
     with_elapsed("Defragmenting", || defragment(dir)).map_err(|fault| {
-        let advice = if fault.is_corruption() { ". Start the member first, which repairs it" } else { "" };
-        let failure = format!("Failed to defragment etcd data[{}] ({}){advice}", dir.display(), fault.cause());
+        let advice =
+            if fault.is_corruption() { ". Start the member first, which repairs it" } else { "" };
+        let failure = format!(
+            "Failed to defragment etcd data[{}] ({}){advice}",
+            dir.display(),
+            fault.cause()
+        );
         Exit::error(bramble_core::escape::text(&failure))
     })
 }
 
 /// `hashkv FILE`
 pub fn hashkv(line: &CommandLine) -> Result<(), Exit> {
-    let [path] = &line.args[..] else { return Err(Exit::error(format!("accepts 1 arg(s), received {}", line.args.len()))) };
+    let [path] = &line.args[..] else {
+        return Err(Exit::error(format!("accepts 1 arg(s), received {}", line.args.len())));
+    };
     let mut out = Output::new(line)?;
     let path = lossless::path(path);
     let identities = read_identities(&line.texts("identity"))?;
     wait_until_stopped(&member_of_checkpoint(&path).unwrap_or_else(|| path.clone()), line);
-    let hashed = with_progress(|progress| backup::hash_kv(&path, &identities, line.number("rev"), progress))?;
+    let hashed = with_progress(|progress| {
+        backup::hash_kv(&path, &identities, line.number("rev"), progress)
+    })?;
     print_warnings(&hashed.warnings);
     let hash = hashed.hash.map_err(|error| match error {
         Error::Compacted => Exit::error("mvcc: required revision has been compacted"),
@@ -60,7 +70,8 @@ pub fn hashkv(line: &CommandLine) -> Result<(), Exit> {
     show(&hash, &mut out)
 }
 
-/// Gives a member that is shutting down `--timeout` to release `dir`. The command itself refuses one that still runs.
+/// Gives a member that is shutting down `--timeout` to release `dir`. The command itself refuses
+/// one that still runs.
 fn wait_until_stopped(dir: &Path, line: &CommandLine) {
     let timeout = line.duration("timeout");
     let started = Instant::now();

@@ -34,6 +34,8 @@ pub fn full(root: &Command) -> String {
 }
 
 fn describe(root: &Command, (heading, names): (&str, &[&str])) -> String {
-    let commands = names.iter().filter_map(|name| root.subcommands().iter().find(|command| command.name == *name));
+    let commands = names
+        .iter()
+        .filter_map(|name| root.subcommands().iter().find(|command| command.name == *name));
     table(heading, commands.map(Command::row))
 }

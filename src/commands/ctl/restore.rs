@@ -18,7 +18,8 @@ use crate::terminal::Consent;
     note = "The present store is moved aside, never deleted. After an interruption, run the same command again."
 )]
 pub struct Restore {
-    /// a backup, a directory or s3:// URL of backups, or a store that was moved aside (default: the service's backups)
+    /// a backup, a directory or s3:// URL of backups, or a store that was moved aside (default: the
+    /// service's backups)
     #[argh(positional, arg_name = "[file|dir|url]")]
     source: Vec<String>,
     /// restore the state at a revision, a time (14:30, 2027-01-15T08:00:00Z) or an age (10m)
@@ -30,7 +31,8 @@ pub struct Restore {
     /// use the backups of this member, if the destination has those of several
     #[argh(option, arg_name = "name")]
     member: Option<String>,
-    /// use this history of the member, as `snapshot list` numbers them, even if the present store is newer
+    /// use this history of the member, as `snapshot list` numbers them, even if the present store
+    /// is newer
     #[argh(option, arg_name = "number")]
     history: Option<u64>,
     /// on a new card, do not send further backups to the disk or bucket
@@ -49,17 +51,31 @@ pub struct Restore {
 
 impl Run for Restore {
     fn run(self, line: &CommandLine) -> Result<(), Exit> {
-        let invocation = invocation("restore", line, Consent { dry_run: self.dry_run, yes: self.yes })?;
-        // A pattern such as `*.db.gz` must not select the oldest file, nor an unset variable the default.
+        let invocation =
+            invocation("restore", line, Consent { dry_run: self.dry_run, yes: self.yes })?;
+        // A pattern such as `*.db.gz` must not select the oldest file, nor an unset variable the
+        // default.
         let source = match &self.source[..] {
             [] => None,
             [argument] if !argument.is_empty() => Some(argument.clone()),
-            _ => return Err(Exit::bad_args("restore takes one FILE, DIR or URL. For the newest backup, name its directory")),
+            _ => {
+                return Err(Exit::bad_args(
+                    "restore takes one FILE, DIR or URL. For the newest backup, name its directory",
+                ));
+            }
         };
-        let at =
-            self.at.as_deref().map(str::parse).transpose().map_err(|why| Exit::bad_args(format!("--at: {why}")))?.zip(self.at);
+        let at = self
+            .at
+            .as_deref()
+            .map(str::parse)
+            .transpose()
+            .map_err(|why| Exit::bad_args(format!("--at: {why}")))?
+            .zip(self.at);
         let identities = read_identities(&self.identity)?;
         let Restore { identity, member, history, no_resume, no_files, .. } = self;
-        Ok(restore::run(&RestoreArgs { source, at, identity, member, history, no_files, no_resume, invocation }, identities)?)
+        Ok(restore::run(
+            &RestoreArgs { source, at, identity, member, history, no_files, no_resume, invocation },
+            identities,
+        )?)
     }
 }

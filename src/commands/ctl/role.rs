@@ -3,8 +3,8 @@
 use bramble_core::config::lossless;
 use bramble_core::pb::authpb::{Permission, permission};
 use bramble_core::pb::etcdserverpb::{
-    AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGrantPermissionRequest, AuthRoleListRequest,
-    AuthRoleRevokePermissionRequest,
+    AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGrantPermissionRequest,
+    AuthRoleListRequest, AuthRoleRevokePermissionRequest,
 };
 use bytes::Bytes;
 
@@ -15,8 +15,10 @@ use crate::frontend::prefix::prefix_end;
 use crate::frontend::session::{Session, call_and_show};
 
 /// Flags of `role grant-permission` and `role revoke-permission`.
-pub const RANGE: &[Flag] =
-    &[switch("prefix", "select all keys that start with KEY"), switch("from-key", "select KEY and all keys that sort after it")];
+pub const RANGE: &[Flag] = &[
+    switch("prefix", "select all keys that start with KEY"),
+    switch("from-key", "select KEY and all keys that sort after it"),
+];
 
 /// `role add ROLE`
 pub fn add(line: &CommandLine) -> Result<(), Exit> {
@@ -51,7 +53,9 @@ pub fn list(line: &CommandLine) -> Result<(), Exit> {
 /// `role grant-permission ROLE TYPE KEY [END]`
 pub fn grant_permission(line: &CommandLine) -> Result<(), Exit> {
     let [role, kind, key, rest @ ..] = &line.args[..] else {
-        return Err(Exit::bad_args("role grant command requires role name, permission type, and key [endkey] as its argument"));
+        return Err(Exit::bad_args(
+            "role grant command requires role name, permission type, and key [endkey] as its argument",
+        ));
     };
     let kind = permission::Type::from_str_name(&kind.to_uppercase())
         .ok_or_else(|| Exit::bad_args(format!("invalid permission type: {kind}")))?;
@@ -65,7 +69,9 @@ pub fn grant_permission(line: &CommandLine) -> Result<(), Exit> {
 /// `role revoke-permission ROLE KEY [END]`
 pub fn revoke_permission(line: &CommandLine) -> Result<(), Exit> {
     let [role, start, rest @ ..] = &line.args[..] else {
-        return Err(Exit::bad_args("role revoke-permission command requires role name and key [endkey] as its argument"));
+        return Err(Exit::bad_args(
+            "role revoke-permission command requires role name and key [endkey] as its argument",
+        ));
     };
     let (key, range_end) = range(line, start, rest.first())?;
     // The end of a prefix need not be UTF-8.
@@ -75,7 +81,8 @@ pub fn revoke_permission(line: &CommandLine) -> Result<(), Exit> {
         end => [&b"range ["[..], &lossless::bytes(start), b", ", end, b")"].concat(),
     };
     let mut session = Session::open(line)?;
-    let response = session.call(&AuthRoleRevokePermissionRequest { role: role.clone(), key, range_end })?;
+    let response =
+        session.call(&AuthRoleRevokePermissionRequest { role: role.clone(), key, range_end })?;
     let text = [&b"Permission of "[..], &keys, b" is revoked from role ", role.as_bytes()].concat();
     session.show(&Acknowledged::new(response.header, text))
 }
@@ -89,10 +96,16 @@ fn range(line: &CommandLine, key: &str, end: Option<&String>) -> Result<(Bytes, 
         (None, false, false) => Vec::new(),
         (None, true, false) => prefix_end(&lossless::bytes(key)),
         (None, false, true) => vec![0],
-        (None, true, true) => return Err(Exit::bad_args("--from-key and --prefix flags are mutually exclusive")),
+        (None, true, true) => {
+            return Err(Exit::bad_args("--from-key and --prefix flags are mutually exclusive"));
+        }
         (Some(end), false, false) => lossless::bytes(end),
-        (Some(_), true, _) => return Err(Exit::bad_args("unexpected endkey argument with --prefix flag")),
-        (Some(_), false, true) => return Err(Exit::bad_args("unexpected endkey argument with --from-key flag")),
+        (Some(_), true, _) => {
+            return Err(Exit::bad_args("unexpected endkey argument with --prefix flag"));
+        }
+        (Some(_), false, true) => {
+            return Err(Exit::bad_args("unexpected endkey argument with --from-key flag"));
+        }
     };
     Ok((lossless::bytes(start).into(), range_end.into()))
 }

@@ -11,14 +11,26 @@ use crate::frontend::format::Listing;
 use crate::frontend::output::{Format, Output};
 use crate::frontend::saved_state::{destination, print_warnings};
 
-const COLUMNS: &[&str] = &["member", "history", "time", "revision", "size", "name", "log until", "log revision", "log size"];
+const COLUMNS: &[&str] = &[
+    "member",
+    "history",
+    "time",
+    "revision",
+    "size",
+    "name",
+    "log until",
+    "log revision",
+    "log size",
+];
 /// The number of columns that are shown if no backup has a log.
 const COLUMNS_WITHOUT_LOG: usize = 6;
 
 /// `snapshot list DIR|URL`
 pub fn list(line: &CommandLine) -> Result<(), Exit> {
     if line.args.len() > 1 {
-        return Err(Exit::bad_args("snapshot list expects one argument: a directory or an s3:// URL"));
+        return Err(Exit::bad_args(
+            "snapshot list expects one argument: a directory or an s3:// URL",
+        ));
     }
     let mut out = Output::new(line)?;
     let destination = destination(line.args.first().map(String::as_str), line)?;

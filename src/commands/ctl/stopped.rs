@@ -13,7 +13,11 @@ use super::Exit;
 const CORRUPT: u8 = 3;
 
 /// Opens a stopped member, given the values of `--data-dir` and `--wal-dir` (empty if not set).
-pub fn open_member(data_dir: &str, wal_dir: &str, scratch_parent: &Path) -> Result<StoppedMember, Exit> {
+pub fn open_member(
+    data_dir: &str,
+    wal_dir: &str,
+    scratch_parent: &Path,
+) -> Result<StoppedMember, Exit> {
     if data_dir.is_empty() {
         return Err(Exit::bad_args("--data-dir must name the member's data directory"));
     }
@@ -26,5 +30,8 @@ pub fn suggest_salvage(fault: Fault) -> Exit {
     if !fault.is_corruption() {
         return fault.into();
     }
-    Exit::new(CORRUPT, format!("{fault}. To save what is readable, run `bramble verify` with --salvage FILE"))
+    Exit::new(
+        CORRUPT,
+        format!("{fault}. To save what is readable, run `bramble verify` with --salvage FILE"),
+    )
 }

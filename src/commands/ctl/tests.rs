@@ -12,20 +12,35 @@ use crate::registry::Registry;
 fn registry(words: &str) -> Result<(String, String), String> {
     let mut line = CommandLine::new(session::FLAGS);
     let mut args = Vec::new();
-    normalise("registry", &Registry::get_args_info(), &mut line, &mut words.split_whitespace(), &mut args)?;
+    normalise(
+        "registry",
+        &Registry::get_args_info(),
+        &mut line,
+        &mut words.split_whitespace(),
+        &mut args,
+    )?;
     Ok((args.join(" "), line.text("write-out").to_owned()))
 }
 
 #[test]
 fn released_abbreviations_keep_their_meaning() {
-    assert!(registry("d 2").unwrap().0.starts_with("diff") && registry("de").unwrap().0.starts_with("deleted"));
+    assert!(
+        registry("d 2").unwrap().0.starts_with("diff")
+            && registry("de").unwrap().0.starts_with("deleted")
+    );
 }
 
 #[test]
 fn released_flags_may_still_precede_the_subcommand() {
     let k3s = |words: &str| {
         let mut args = Vec::new();
-        normalise("k3s", &K3s::get_args_info(), &mut CommandLine::new(session::FLAGS), &mut words.split(' '), &mut args)?;
+        normalise(
+            "k3s",
+            &K3s::get_args_info(),
+            &mut CommandLine::new(session::FLAGS),
+            &mut words.split(' '),
+            &mut args,
+        )?;
         Ok::<_, String>(args.join(" "))
     };
     assert_eq!(k3s("--dry-run switch"), Ok("switch --dry-run --".into()));
@@ -43,7 +58,11 @@ fn flag_forms_are_normalised() {
         "ls -na -w=json -- pods",
         "-n b ls -n=a --show-secrets --show-secrets=false pods surplus -w json",
     ] {
-        assert_eq!(registry(words), Ok(("ls --namespace a -- pods".into(), "json".into())), "{words}");
+        assert_eq!(
+            registry(words),
+            Ok(("ls --namespace a -- pods".into(), "json".into())),
+            "{words}"
+        );
     }
     assert_eq!(registry("diff --values=true -- -1").unwrap().0, "diff --values -- -1");
     assert_eq!(registry("get pod help").unwrap().0, "get -- pod help");
@@ -51,7 +70,12 @@ fn flag_forms_are_normalised() {
 
 #[test]
 fn help_replaces_the_arguments() {
-    for (words, expected) in [("", "--help"), ("help", "--help"), ("-h top", "top --help"), ("top --help -n a", "top --help")] {
+    for (words, expected) in [
+        ("", "--help"),
+        ("help", "--help"),
+        ("-h top", "top --help"),
+        ("top --help -n a", "top --help"),
+    ] {
         assert_eq!(registry(words).unwrap().0, expected, "{words}");
     }
 }

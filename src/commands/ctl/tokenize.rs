@@ -11,13 +11,16 @@ pub fn split(line: &str) -> Result<Vec<String>, String> {
     let mut rest = line.trim_start();
     while let Some(first) = rest.chars().next() {
         let (word, after) = match first {
-            '"' => unquote(rest).ok_or_else(|| format!("string is unterminated or has an invalid escape: {rest}"))?,
+            '"' => unquote(rest).ok_or_else(|| {
+                format!("string is unterminated or has an invalid escape: {rest}")
+            })?,
             '\'' if rest[1..].contains('\'') => {
                 let (word, after) = rest[1..].split_once('\'').expect("checked by the match guard");
                 (word.to_owned(), after)
             }
             _ => {
-                let (word, after) = rest.split_at(rest.find(char::is_whitespace).unwrap_or(rest.len()));
+                let (word, after) =
+                    rest.split_at(rest.find(char::is_whitespace).unwrap_or(rest.len()));
                 (word.to_owned(), after)
             }
         };
@@ -39,7 +42,11 @@ pub fn unquote(text: &str) -> Option<(String, &str)> {
         match chars.next()? {
             '"' => return Some((lossless::encode(&bytes), chars.as_str())),
             '\\' => escape(&mut chars, &mut bytes)?,
-            '\0' => bytes.extend(lossless::bytes(&String::from_iter(['\0', chars.next()?, chars.next()?]))),
+            '\0' => bytes.extend(lossless::bytes(&String::from_iter([
+                '\0',
+                chars.next()?,
+                chars.next()?,
+            ]))),
             c => bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
         }
     }
@@ -49,7 +56,8 @@ pub fn unquote(text: &str) -> Option<(String, &str)> {
 fn escape(chars: &mut Chars<'_>, bytes: &mut Vec<u8>) -> Option<()> {
     let first = chars.next()?;
     let mut number = |digits: usize, base: u32, so_far: u32| {
-        (0..digits).try_fold(so_far, |number, _| Some(number * base + chars.next()?.to_digit(base)?))
+        (0..digits)
+            .try_fold(so_far, |number, _| Some(number * base + chars.next()?.to_digit(base)?))
     };
     match first {
         'a' => bytes.push(7),
@@ -78,7 +86,10 @@ mod tests {
     #[test]
     fn quotes_group_words() {
         let words = |line| split(line).unwrap();
-        assert_eq!(words("  put a  \"b c\" 'd \"e'  --prefix "), ["put", "a", "b c", "d \"e", "--prefix"]);
+        assert_eq!(
+            words("  put a  \"b c\" 'd \"e'  --prefix "),
+            ["put", "a", "b c", "d \"e", "--prefix"]
+        );
         assert_eq!(words("get \"\" it's"), ["get", "", "it's"]);
         assert_eq!(words(""), Vec::<String>::new());
         assert!(split("put \"a").is_err());
@@ -87,7 +98,10 @@ mod tests {
     #[test]
     fn unquotes_go_strings() {
         let parse = |text| unquote(text).map(|(string, after)| (string, after.to_owned()));
-        assert_eq!(parse(r#""a\"\\\n\x41\101\u00e9" rest"#), Some(("a\"\\\nAAé".into(), " rest".into())));
+        assert_eq!(
+            parse(r#""a\"\\\n\x41\101\u00e9" rest"#),
+            Some(("a\"\\\nAAé".into(), " rest".into()))
+        );
         assert_eq!(parse("`a\\`b"), Some(("a\\".into(), "b".into())));
         let literal = lossless::encode(b"\"\\xff\xfc\\000\0ab\"");
         assert_eq!(lossless::bytes(&unquote(&literal).unwrap().0), b"\xff\xfc\0\0ab");

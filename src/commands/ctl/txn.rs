@@ -15,8 +15,10 @@ use crate::frontend::flags::{CommandLine, Flag, integer, switch};
 use crate::frontend::session::Session;
 
 /// Flags of `txn`.
-pub const FLAGS: &[Flag] =
-    &[Flag { short: Some('i'), ..switch("interactive", "print a prompt before each section of the input") }];
+pub const FLAGS: &[Flag] = &[Flag {
+    short: Some('i'),
+    ..switch("interactive", "print a prompt before each section of the input")
+}];
 
 /// `txn`
 pub fn txn(line: &CommandLine) -> Result<(), Exit> {
@@ -44,7 +46,10 @@ fn read_section<T>(read: impl Fn(&str) -> Result<T, Exit>) -> Result<Vec<T>, Exi
     let mut found = Vec::new();
     loop {
         let mut line = Vec::new();
-        let count = io::stdin().lock().read_until(b'\n', &mut line).map_err(|error| Exit::invalid_input(error.to_string()))?;
+        let count = io::stdin()
+            .lock()
+            .read_until(b'\n', &mut line)
+            .map_err(|error| Exit::invalid_input(error.to_string()))?;
         if count == 0 || !line.ends_with(b"\n") {
             return Err(Exit::invalid_input("EOF"));
         }
@@ -96,7 +101,10 @@ fn compare(text: &str) -> Result<Compare, Exit> {
         }
     }
     let Some(value) = value else {
-        return Err(malformed(&format!("; got {target}({}) {operator} \"\"", quote_bytes(&lossless::bytes(&key)))));
+        return Err(malformed(&format!(
+            "; got {target}({}) {operator} \"\"",
+            quote_bytes(&lossless::bytes(&key))
+        )));
     };
     let result = match operator {
         "=" => CompareResult::Equal,
@@ -105,13 +113,17 @@ fn compare(text: &str) -> Result<Compare, Exit> {
         "<" => CompareResult::Less,
         _ => return Err(malformed(&format!(" (unknown operator {operator})"))),
     };
-    let number =
-        |base| integer(&value, base, "ParseInt").map_err(|_| Exit::invalid_input(format!("invalid txn compare request: {text}")));
+    let number = |base| {
+        integer(&value, base, "ParseInt")
+            .map_err(|_| Exit::invalid_input(format!("invalid txn compare request: {text}")))
+    };
     let (target, target_union) = match target {
         "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number(10)?)),
         "c" | "create" => (CompareTarget::Create, TargetUnion::CreateRevision(number(10)?)),
         "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number(10)?)),
-        "val" | "value" => (CompareTarget::Value, TargetUnion::Value(lossless::bytes(&value).into())),
+        "val" | "value" => {
+            (CompareTarget::Value, TargetUnion::Value(lossless::bytes(&value).into()))
+        }
         "lease" => (CompareTarget::Lease, TargetUnion::Lease(number(16)?)),
         _ => return Err(malformed(&format!(" (unknown target {target})"))),
     };
@@ -140,7 +152,10 @@ mod tests {
         for (text, why) in [
             ("x", "malformed comparison: x"),
             (r#"value("a") ="#, r#"malformed comparison: value("a") =; got value("a") = """#),
-            (r#"value("a") ~ "1""#, r#"malformed comparison: value("a") ~ "1" (unknown operator ~)"#),
+            (
+                r#"value("a") ~ "1""#,
+                r#"malformed comparison: value("a") ~ "1" (unknown operator ~)"#,
+            ),
             (r#"age("a") = "1""#, r#"malformed comparison: age("a") = "1" (unknown target age)"#),
             (r#"mod("a") = "x""#, r#"invalid txn compare request: mod("a") = "x""#),
         ] {
@@ -150,11 +165,19 @@ mod tests {
 
     #[test]
     fn operations_accept_command_flags() {
-        let Some(Request::RequestRange(range)) = operation("get a/ --prefix --limit 2").unwrap().request else {
+        let Some(Request::RequestRange(range)) =
+            operation("get a/ --prefix --limit 2").unwrap().request
+        else {
             panic!("a range")
         };
         assert_eq!((&*range.key, &*range.range_end, range.limit), (&b"a/"[..], &b"a0"[..], 2));
-        assert_eq!(operation("nonsense a").unwrap_err(), Exit::invalid_input("invalid txn request: nonsense a"));
-        assert_eq!(operation("put").unwrap_err(), Exit::invalid_input("invalid txn compare request: put"));
+        assert_eq!(
+            operation("nonsense a").unwrap_err(),
+            Exit::invalid_input("invalid txn request: nonsense a")
+        );
+        assert_eq!(
+            operation("put").unwrap_err(),
+            Exit::invalid_input("invalid txn compare request: put")
+        );
     }
 }

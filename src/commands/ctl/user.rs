@@ -3,8 +3,8 @@
 use bramble_core::config::value::Form;
 use bramble_core::pb::authpb::UserAddOptions;
 use bramble_core::pb::etcdserverpb::{
-    AuthRoleGetRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,
-    AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest,
+    AuthRoleGetRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest,
+    AuthUserGetRequest, AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest,
 };
 
 use super::Exit;
@@ -13,14 +13,26 @@ use crate::frontend::format::{Acknowledged, RoleDetails, UserDetails};
 use crate::frontend::password;
 use crate::frontend::session::{Session, call_and_show};
 
-const INTERACTIVE: Flag =
-    flag("interactive", Form::Bool, "true", "set to false to take the first word on stdin as the password, without a prompt");
+const INTERACTIVE: Flag = flag(
+    "interactive",
+    Form::Bool,
+    "true",
+    "set to false to take the first word on stdin as the password, without a prompt",
+);
 
 /// Flags of `user add`.
 pub const ADD: &[Flag] = &[
     INTERACTIVE,
-    flag("new-user-password", Form::Text, "", "the new user's password; NAME may then contain colons"),
-    switch("no-password", "create a user who can log in only with a client certificate whose common name is NAME"),
+    flag(
+        "new-user-password",
+        Form::Text,
+        "",
+        "the new user's password; NAME may then contain colons",
+    ),
+    switch(
+        "no-password",
+        "create a user who can log in only with a client certificate whose common name is NAME",
+    ),
 ];
 /// Flags of `user get`.
 pub const GET: &[Flag] = &[switch("detail", "show the permissions of each role")];
@@ -40,7 +52,12 @@ pub fn add(line: &CommandLine) -> Result<(), Exit> {
     };
     let options = Some(UserAddOptions { no_password });
     let mut session = Session::open(line)?;
-    let response = session.call(&AuthUserAddRequest { name: name.into(), password, options, ..AuthUserAddRequest::default() })?;
+    let response = session.call(&AuthUserAddRequest {
+        name: name.into(),
+        password,
+        options,
+        ..AuthUserAddRequest::default()
+    })?;
     session.show(&Acknowledged::new(response.header, format!("User {name} created")))
 }
 
@@ -80,26 +97,40 @@ pub fn passwd(line: &CommandLine) -> Result<(), Exit> {
     let name = line.name_argument("user", "passwd")?;
     let password = password::choose(name, line.is_on("interactive"))?;
     let mut session = Session::open(line)?;
-    let response = session.call(&AuthUserChangePasswordRequest { name: name.into(), password, ..Default::default() })?;
+    let response = session.call(&AuthUserChangePasswordRequest {
+        name: name.into(),
+        password,
+        ..Default::default()
+    })?;
     session.show(&Acknowledged::new(response.header, "Password updated"))
 }
 
 /// `user grant-role NAME ROLE`
 pub fn grant_role(line: &CommandLine) -> Result<(), Exit> {
     let [user, role] = &line.args[..] else {
-        return Err(Exit::bad_args("user grant command requires user name and role name as its argument"));
+        return Err(Exit::bad_args(
+            "user grant command requires user name and role name as its argument",
+        ));
     };
     let mut session = Session::open(line)?;
-    let response = session.call(&AuthUserGrantRoleRequest { user: user.clone(), role: role.clone() })?;
-    session.show(&Acknowledged::new(response.header, format!("Role {role} is granted to user {user}")))
+    let response =
+        session.call(&AuthUserGrantRoleRequest { user: user.clone(), role: role.clone() })?;
+    session
+        .show(&Acknowledged::new(response.header, format!("Role {role} is granted to user {user}")))
 }
 
 /// `user revoke-role NAME ROLE`
 pub fn revoke_role(line: &CommandLine) -> Result<(), Exit> {
     let [user, role] = &line.args[..] else {
-        return Err(Exit::bad_args("user revoke-role requires user name and role name as its argument"));
+        return Err(Exit::bad_args(
+            "user revoke-role requires user name and role name as its argument",
+        ));
     };
     let mut session = Session::open(line)?;
-    let response = session.call(&AuthUserRevokeRoleRequest { name: user.clone(), role: role.clone() })?;
-    session.show(&Acknowledged::new(response.header, format!("Role {role} is revoked from user {user}")))
+    let response =
+        session.call(&AuthUserRevokeRoleRequest { name: user.clone(), role: role.clone() })?;
+    session.show(&Acknowledged::new(
+        response.header,
+        format!("Role {role} is revoked from user {user}"),
+    ))
 }

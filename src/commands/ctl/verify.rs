@@ -39,7 +39,8 @@ pub struct Verify {
     /// with --salvage, encrypt the file to this age public key; may be repeated
     #[argh(option, arg_name = "key")]
     recipient: Vec<String>,
-    /// with --salvage, skip unreadable rows instead of rolling back; keys may be missing or outdated
+    /// with --salvage, skip unreadable rows instead of rolling back; keys may be missing or
+    /// outdated
     #[argh(switch)]
     allow_gaps: bool,
     // Collected so that the error can point to `--data-dir`.
@@ -86,10 +87,14 @@ fn report(verified: &Verified) {
 fn salvage(args: &Verify, path: &Path) -> Result<(), Exit> {
     // An existing file could be the only good backup.
     if path.exists() {
-        return Err(Exit::error(format!("{path:?} exists, and --salvage does not overwrite files")));
+        return Err(Exit::error(format!(
+            "{path:?} exists, and --salvage does not overwrite files"
+        )));
     }
     if path == Path::new(backup::STANDARD_STREAM) {
-        return Err(Exit::bad_args("--salvage needs a file, because the report goes to standard output"));
+        return Err(Exit::bad_args(
+            "--salvage needs a file, because the report goes to standard output",
+        ));
     }
     let encoding = encoding_for(path, &args.recipient, &[])?;
     let mut member = open_member(&args.data_dir, &args.wal_dir, parent(path))?;
@@ -108,8 +113,12 @@ fn salvage(args: &Verify, path: &Path) -> Result<(), Exit> {
     }
     print_lines("Lost: ", &losses);
     if has_peers {
-        println_escaped!("Note: this covers one member's files. The other members may have acknowledged later writes");
+        println_escaped!(
+            "Note: this covers one member's files. The other members may have acknowledged later writes"
+        );
     }
-    println_escaped!("Next: bramble snapshot restore {path:?} --data-dir NEW_DIR --bump-revision 50000000 --mark-compacted");
+    println_escaped!(
+        "Next: bramble snapshot restore {path:?} --data-dir NEW_DIR --bump-revision 50000000 --mark-compacted"
+    );
     Ok(())
 }

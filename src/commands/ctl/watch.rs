@@ -23,10 +23,18 @@ use crate::frontend::watch_stream::{Notification, WatchStream, reason};
 /// Flags of `watch`.
 pub const FLAGS: &[Flag] = &[
     switch("prefix", "watch all keys that start with KEY"),
-    flag("rev", Form::Number, "0", "replay changes from this revision on; 0 means new changes only"),
+    flag(
+        "rev",
+        Form::Number,
+        "0",
+        "replay changes from this revision on; 0 means new changes only",
+    ),
     switch("prev-kv", "also print the previous key and value"),
     switch("progress-notify", "periodically print the server's revision while there are no events"),
-    Flag { short: Some('i'), ..switch("interactive", "read `watch KEY` and `progress` commands from stdin") },
+    Flag {
+        short: Some('i'),
+        ..switch("interactive", "read `watch KEY` and `progress` commands from stdin")
+    },
 ];
 /// Settings that exist only as `ETCDCTL_WATCH_KEY` and `ETCDCTL_WATCH_RANGE_END`.
 pub const VARIABLES: &[Flag] = &[
@@ -48,7 +56,8 @@ pub fn watch(line: &CommandLine) -> Result<(), Exit> {
     let key = line.text("watch-key");
     let end = line.text("watch-range-end");
     if key.is_empty() && !end.is_empty() {
-        let why = format!("ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={}", quote(end));
+        let why =
+            format!("ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={}", quote(end));
         return Err(Exit::bad_args(why));
     }
     if line.is_on("interactive") {
@@ -66,7 +75,10 @@ pub fn watch(line: &CommandLine) -> Result<(), Exit> {
 
 /// Builds the watch request and the per-event command from `line`. `variables` is the process's own
 /// command line, which holds the environment settings.
-fn watch_request(line: &CommandLine, variables: &CommandLine) -> Result<(WatchCreateRequest, Vec<String>), String> {
+fn watch_request(
+    line: &CommandLine,
+    variables: &CommandLine,
+) -> Result<(WatchCreateRequest, Vec<String>), String> {
     let before = line.before_dashes.unwrap_or(line.args.len());
     let mut keys = line.args[..before].to_vec();
     let command = line.args[before..].to_vec();
@@ -82,7 +94,9 @@ fn watch_request(line: &CommandLine, variables: &CommandLine) -> Result<(WatchCr
     }
     let (key, end) = match &keys[..] {
         [] => return Err(NO_KEY.into()),
-        [_, _] if line.is_on("prefix") => return Err("`range_end` and `--prefix` are mutually exclusive".into()),
+        [_, _] if line.is_on("prefix") => {
+            return Err("`range_end` and `--prefix` are mutually exclusive".into());
+        }
         [key, end] => (lossless::bytes(key), lossless::bytes(end)),
         [key, ..] if line.is_on("prefix") => prefix_range(&lossless::bytes(key)),
         [key, ..] => (lossless::bytes(key), Vec::new()),
@@ -113,13 +127,17 @@ fn interactive(line: &CommandLine) -> Result<(), Exit> {
         let notification = async {
             match watches.events.is_empty() {
                 true => future::pending().await,
-                false => watches.events.next(&mut watches.session.client).await.map(Next::Notification),
+                false => {
+                    watches.events.next(&mut watches.session.client).await.map(Next::Notification)
+                }
             }
         };
         match block_on(future::or(typed, notification))? {
             Next::Notification(notification) => watches.show(&notification)?,
             Next::Typed(Some(text)) => watches.execute(&text, line)?,
-            Next::Typed(None) => return Err(Exit::invalid_input("error reading watch request line: EOF")),
+            Next::Typed(None) => {
+                return Err(Exit::invalid_input("error reading watch request line: EOF"));
+            }
         }
     }
 }
@@ -129,7 +147,10 @@ fn stdin() -> Receiver<String> {
     let (sender, receiver) = channel::bounded(1);
     thread::spawn(move || {
         for line in std::io::stdin().lock().split(b'\n').map_while(Result::ok) {
-            if sender.send_blocking(lossless::encode(line.strip_suffix(b"\r").unwrap_or(&line))).is_err() {
+            if sender
+                .send_blocking(lossless::encode(line.strip_suffix(b"\r").unwrap_or(&line)))
+                .is_err()
+            {
                 return;
             }
         }
@@ -139,7 +160,11 @@ fn stdin() -> Receiver<String> {
 
 impl Watches {
     fn open(line: &CommandLine) -> Result<Watches, Exit> {
-        Ok(Watches { session: Session::open(line)?, events: WatchStream::default(), commands: Vec::new() })
+        Ok(Watches {
+            session: Session::open(line)?,
+            events: WatchStream::default(),
+            commands: Vec::new(),
+        })
     }
 
     fn add(&mut self, (create, command): (WatchCreateRequest, Vec<String>)) -> Result<(), Exit> {
@@ -176,7 +201,8 @@ impl Watches {
             }
             Some("watch") => {
                 let mut line = CommandLine::new(FLAGS);
-                line.parse_rest(&mut words[1..].iter().map(String::as_str)).map_err(Exit::bad_args)?;
+                line.parse_rest(&mut words[1..].iter().map(String::as_str))
+                    .map_err(Exit::bad_args)?;
                 self.add(watch_request(&line, variables).map_err(Exit::bad_args)?)?;
             }
             Some(_) => eprintln_lossy!("Invalid command {text} (only support watch)"),

@@ -6,8 +6,8 @@ use bramble_core::net::resolver::srv::{self, Service, Target};
 use super::flags::CommandLine;
 use crate::terminal::Exit;
 
-/// The endpoints of a command. As in etcdctl, the records take precedence over `--endpoints`, which applies if
-/// `--insecure-discovery=false` rejects all of them.
+/// The endpoints of a command. As in etcdctl, the records take precedence over `--endpoints`, which
+/// applies if `--insecure-discovery=false` rejects all of them.
 pub fn endpoints(line: &CommandLine) -> Result<Vec<String>, Exit> {
     let domain = line.text("discovery-srv");
     if domain.is_empty() {
@@ -16,8 +16,13 @@ pub fn endpoints(line: &CommandLine) -> Result<Vec<String>, Exit> {
     let is_strict = !line.is_on("insecure-discovery");
     let mut urls = Vec::new();
     for (service, targets) in lookup(domain, line.text("discovery-srv-name"))? {
-        if is_strict && service.is_tls && line.text("cacert").is_empty() && !line.is_on("insecure-skip-tls-verify") {
-            srv::check_within(&targets, domain).map_err(|why| Exit::error(format!("{why}: set --cacert")))?;
+        if is_strict
+            && service.is_tls
+            && line.text("cacert").is_empty()
+            && !line.is_on("insecure-skip-tls-verify")
+        {
+            srv::check_within(&targets, domain)
+                .map_err(|why| Exit::error(format!("{why}: set --cacert")))?;
         }
         for url in targets.iter().map(|target| service.url(target)) {
             if is_strict && !service.is_tls {
@@ -37,13 +42,17 @@ fn lookup(domain: &str, suffix: &str) -> Result<Vec<(Service, Vec<Target>)>, Exi
     for service in Service::both("etcd-client", suffix, domain) {
         match service.lookup() {
             Ok(targets) => found.push((service, targets)),
-            Err(LookupError::NotFound) => errors.push(format!("{} has no SRV records", service.name)),
+            Err(LookupError::NotFound) => {
+                errors.push(format!("{} has no SRV records", service.name))
+            }
             Err(error) => errors.push(format!("cannot look up {}: {error}", service.name)),
         }
     }
     if found.is_empty() {
         let errors = errors.join(" and ");
-        return Err(Exit::error(format!("dns lookup errors: {errors}: use --endpoints instead of --discovery-srv")));
+        return Err(Exit::error(format!(
+            "dns lookup errors: {errors}: use --endpoints instead of --discovery-srv"
+        )));
     }
     Ok(found)
 }

@@ -28,7 +28,12 @@ pub struct Flag {
 }
 
 /// Declares a flag without a short name.
-pub const fn flag(name: &'static str, form: Form, default: &'static str, about: &'static str) -> Flag {
+pub const fn flag(
+    name: &'static str,
+    form: Form,
+    default: &'static str,
+    about: &'static str,
+) -> Flag {
     Flag { name, short: None, form, default, about }
 }
 
@@ -44,7 +49,8 @@ pub struct CommandLine {
     given: Vec<(&'static str, String)>,
     /// The name under which the program runs.
     pub program: String,
-    /// The positional arguments. Like the values of flags, they are in the encoding of [`lossless`].
+    /// The positional arguments. Like the values of flags, they are in the encoding of
+    /// [`lossless`].
     pub args: Vec<String>,
     /// The number of positional arguments before `--`, if `--` is present.
     pub before_dashes: Option<usize>,
@@ -64,7 +70,10 @@ impl CommandLine {
     }
 
     /// Parses all remaining words as flags and positional arguments.
-    pub fn parse_rest<'w>(&mut self, words: &mut impl Iterator<Item = &'w str>) -> Result<(), String> {
+    pub fn parse_rest<'w>(
+        &mut self,
+        words: &mut impl Iterator<Item = &'w str>,
+    ) -> Result<(), String> {
         while let Some(word) = self.read_to_word(words)? {
             self.args.push(word.to_owned());
         }
@@ -74,18 +83,26 @@ impl CommandLine {
 
     /// Parses flags up to the next positional word and returns it. Returns `None` at `--` or at the
     /// end of `words`.
-    pub fn read_to_word<'w>(&mut self, words: &mut impl Iterator<Item = &'w str>) -> Result<Option<&'w str>, String> {
+    pub fn read_to_word<'w>(
+        &mut self,
+        words: &mut impl Iterator<Item = &'w str>,
+    ) -> Result<Option<&'w str>, String> {
         while let Some(word) = words.next() {
             if word == "--" {
                 self.before_dashes = Some(self.args.len());
                 return Ok(None);
             } else if let Some(long) = word.strip_prefix("--") {
-                let (name, value) = long.split_once('=').map_or((long, None), |(name, value)| (name, Some(value)));
+                let (name, value) =
+                    long.split_once('=').map_or((long, None), |(name, value)| (name, Some(value)));
                 if name == "help" {
                     self.wants_help = true;
                     continue;
                 }
-                let flag = *self.flags.iter().find(|flag| flag.name == name).ok_or_else(|| format!("unknown flag: --{name}"))?;
+                let flag = *self
+                    .flags
+                    .iter()
+                    .find(|flag| flag.name == name)
+                    .ok_or_else(|| format!("unknown flag: --{name}"))?;
                 self.read_value(flag, value, words, || format!("--{name}"))?;
             } else if word.len() > 1 && word.starts_with('-') {
                 self.read_short(word, words)?;
@@ -97,7 +114,11 @@ impl CommandLine {
     }
 
     /// Parses a group of short flags: `-i`, `-w json`, `-wjson` or `-w=json`.
-    fn read_short<'w>(&mut self, word: &str, words: &mut impl Iterator<Item = &'w str>) -> Result<(), String> {
+    fn read_short<'w>(
+        &mut self,
+        word: &str,
+        words: &mut impl Iterator<Item = &'w str>,
+    ) -> Result<(), String> {
         let mut rest = &word[1..];
         while let Some(letter) = rest.chars().next() {
             rest = &rest[letter.len_utf8()..];
@@ -114,7 +135,9 @@ impl CommandLine {
                 None if flag.form != Form::Bool && !rest.is_empty() => Some(rest),
                 None => None,
             };
-            self.read_value(flag, value, words, || format!("{} in {word}", quote(&letter.to_string()).replace('"', "'")))?;
+            self.read_value(flag, value, words, || {
+                format!("{} in {word}", quote(&letter.to_string()).replace('"', "'"))
+            })?;
             if value.is_some() {
                 break;
             }
@@ -133,11 +156,17 @@ impl CommandLine {
         let value = match value {
             Some(value) => value,
             None if flag.form == Form::Bool => "true",
-            None => words.next().ok_or_else(|| format!("flag needs an argument: {}", spelling()))?,
+            None => {
+                words.next().ok_or_else(|| format!("flag needs an argument: {}", spelling()))?
+            }
         };
         self.set(flag, value).map_err(|why| {
             let short = flag.short.map(|short| format!("-{short}, ")).unwrap_or_default();
-            format!("invalid argument {} for {} flag: {why}", quote(value), quote(&format!("{short}--{}", flag.name)))
+            format!(
+                "invalid argument {} for {} flag: {why}",
+                quote(value),
+                quote(&format!("{short}--{}", flag.name))
+            )
         })
     }
 
@@ -163,14 +192,27 @@ impl CommandLine {
 
     /// Sets `flags` from environment variables: `PREFIX_WRITE_OUT` for `--write-out`. Empty
     /// variables are ignored. Setting both a flag and its variable is ambiguous, and an error.
-    pub fn read_env(&mut self, prefix: &str, flags: &'static [Flag], env: &[(String, String)]) -> Result<(), String> {
+    pub fn read_env(
+        &mut self,
+        prefix: &str,
+        flags: &'static [Flag],
+        env: &[(String, String)],
+    ) -> Result<(), String> {
         for flag in flags {
             let variable = format!("{prefix}_{}", flag.name.to_ascii_uppercase().replace('-', "_"));
-            let Some((_, value)) = env.iter().find(|(name, value)| *name == variable && !value.is_empty()) else { continue };
+            let Some((_, value)) =
+                env.iter().find(|(name, value)| *name == variable && !value.is_empty())
+            else {
+                continue;
+            };
             if self.is_given(flag.name) {
-                return Err(format!("both --{} and {variable} are set: unset one of them", flag.name));
+                return Err(format!(
+                    "both --{} and {variable} are set: unset one of them",
+                    flag.name
+                ));
             }
-            self.set(*flag, value).map_err(|why| format!("invalid value {} for {variable}: {why}", quote(value)))?;
+            self.set(*flag, value)
+                .map_err(|why| format!("invalid value {} for {variable}: {why}", quote(value)))?;
         }
         Ok(())
     }
@@ -182,8 +224,11 @@ impl CommandLine {
 
     /// The last value given for the flag, or its default.
     pub fn text(&self, name: &str) -> &str {
-        let given = self.given.iter().rfind(|(given, _)| *given == name).map(|(_, value)| value.as_str());
-        given.unwrap_or_else(|| self.flags.iter().find(|flag| flag.name == name).expect("the flag is declared").default)
+        let given =
+            self.given.iter().rfind(|(given, _)| *given == name).map(|(_, value)| value.as_str());
+        given.unwrap_or_else(|| {
+            self.flags.iter().find(|flag| flag.name == name).expect("the flag is declared").default
+        })
     }
 
     /// The bytes of a flag that holds a key.
@@ -196,23 +241,29 @@ impl CommandLine {
         if self.args.is_empty() { Ok(()) } else { Err(Exit::bad_args(error)) }
     }
 
-    /// The argument of the subcommand `command` of `user` or `role`, which is a name of that `kind`.
+    /// The argument of the subcommand `command` of `user` or `role`, which is a name of that
+    /// `kind`.
     pub fn name_argument(&self, kind: &str, command: &str) -> Result<&str, Exit> {
         let [name] = &self.args[..] else {
-            return Err(Exit::bad_args(format!("{kind} {command} command requires {kind} name as its argument")));
+            return Err(Exit::bad_args(format!(
+                "{kind} {command} command requires {kind} name as its argument"
+            )));
         };
         Ok(name)
     }
 
     /// Checks that the flags `names` and the first `count` positional arguments are UTF-8.
     pub fn require_utf8(&self, names: &[Flag], count: usize) -> Result<(), Exit> {
-        names.iter().try_for_each(|flag| require_utf8(self.text(flag.name), &format!("--{}", flag.name)))?;
+        names
+            .iter()
+            .try_for_each(|flag| require_utf8(self.text(flag.name), &format!("--{}", flag.name)))?;
         self.args.iter().take(count).try_for_each(|arg| require_utf8(arg, "an argument"))
     }
 
     /// All values of a list flag, which may be repeated or comma-separated.
     pub fn list(&self, name: &str) -> Vec<String> {
-        let values = if self.is_given(name) { self.texts(name) } else { vec![self.text(name).to_owned()] };
+        let values =
+            if self.is_given(name) { self.texts(name) } else { vec![self.text(name).to_owned()] };
         values
             .iter()
             .flat_map(|value| split_list(value))
@@ -221,9 +272,14 @@ impl CommandLine {
             .collect()
     }
 
-    /// All values of a text flag that may be repeated. Unlike those of a list, they may contain commas.
+    /// All values of a text flag that may be repeated. Unlike those of a list, they may contain
+    /// commas.
     pub fn texts(&self, name: &str) -> Vec<String> {
-        self.given.iter().filter(|(given, _)| *given == name).map(|(_, value)| value.clone()).collect()
+        self.given
+            .iter()
+            .filter(|(given, _)| *given == name)
+            .map(|(_, value)| value.clone())
+            .collect()
     }
 
     /// The value of a boolean flag.
@@ -260,9 +316,14 @@ fn split_list(list: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Rejects an argument that is not UTF-8, for a name or password that the protocol sends as a string.
+/// Rejects an argument that is not UTF-8, for a name or password that the protocol sends as a
+/// string.
 pub fn require_utf8(text: &str, what: &str) -> Result<(), Exit> {
-    if lossless::is_utf8(text) { Ok(()) } else { Err(Exit::error(format!("{what} contains invalid UTF-8"))) }
+    if lossless::is_utf8(text) {
+        Ok(())
+    } else {
+        Err(Exit::error(format!("{what} contains invalid UTF-8")))
+    }
 }
 
 /// Parses an integer like Go's `strconv.ParseInt` or `ParseUint` (named by `function`), with the
@@ -280,12 +341,14 @@ pub fn integer<T: TryFrom<i128>>(text: &str, base: u32, function: &str) -> Resul
 
 /// Parses a hexadecimal lease id. `suffix` completes etcdctl's error text, which varies by command.
 pub fn lease_id(text: &str, suffix: &str) -> Result<i64, Exit> {
-    integer(text, 16, "ParseInt").map_err(|why| Exit::bad_args(format!("bad lease ID{suffix} ({why}), expecting ID in Hex")))
+    integer(text, 16, "ParseInt")
+        .map_err(|why| Exit::bad_args(format!("bad lease ID{suffix} ({why}), expecting ID in Hex")))
 }
 
 /// Parses a hexadecimal member id.
 pub fn member_id(text: &str) -> Result<u64, Exit> {
-    integer(text, 16, "ParseUint").map_err(|why| Exit::bad_args(format!("bad member ID arg ({why}), expecting ID in Hex")))
+    integer(text, 16, "ParseUint")
+        .map_err(|why| Exit::bad_args(format!("bad member ID arg ({why}), expecting ID in Hex")))
 }
 
 #[cfg(test)]
@@ -323,7 +386,11 @@ mod tests {
             &["--write-out=json", "a", "--interactive", "b"],
         ] {
             let line = read(words).unwrap();
-            assert_eq!((line.text("write-out"), line.is_on("interactive"), line.args.len()), ("json", true, 2), "{words:?}");
+            assert_eq!(
+                (line.text("write-out"), line.is_on("interactive"), line.args.len()),
+                ("json", true, 2),
+                "{words:?}"
+            );
         }
         let line = read(&["a", "--limit", "-1", "--", "-w", "--"]).unwrap();
         assert_eq!((line.number("limit"), line.before_dashes, line.args.len()), (-1, Some(1), 3));
@@ -340,12 +407,18 @@ mod tests {
             (&["-x"], "unknown shorthand flag: 'x' in -x"),
             (&["--limit"], "flag needs an argument: --limit"),
             (&["-w"], "flag needs an argument: 'w' in -w"),
-            (&["--limit=x"], "invalid argument \"x\" for \"--limit\" flag: strconv.ParseInt: parsing \"x\": invalid syntax"),
+            (
+                &["--limit=x"],
+                "invalid argument \"x\" for \"--limit\" flag: strconv.ParseInt: parsing \"x\": invalid syntax",
+            ),
             (
                 &["-i=x"],
                 "invalid argument \"x\" for \"-i, --interactive\" flag: strconv.ParseBool: parsing \"x\": invalid syntax",
             ),
-            (&["--wait=5"], "invalid argument \"5\" for \"--wait\" flag: time: missing unit in duration \"5\""),
+            (
+                &["--wait=5"],
+                "invalid argument \"5\" for \"--wait\" flag: time: missing unit in duration \"5\"",
+            ),
         ];
         for (words, error) in cases {
             assert_eq!(read(words).err().as_deref(), Some(error));
@@ -354,7 +427,8 @@ mod tests {
 
     #[test]
     fn env_sets_flags_and_conflicts_with_them() {
-        let env = [("X_WRITE_OUT".to_owned(), "json".to_owned()), ("X_LIMIT".to_owned(), String::new())];
+        let env =
+            [("X_WRITE_OUT".to_owned(), "json".to_owned()), ("X_LIMIT".to_owned(), String::new())];
         let mut line = read(&["a"]).unwrap();
         line.read_env("X", FLAGS, &env).unwrap();
         assert_eq!((line.text("write-out"), line.number("limit")), ("json", 0));
@@ -366,9 +440,16 @@ mod tests {
     fn integers_parse_like_go() {
         assert_eq!(integer::<i64>("-7f", 16, "ParseInt"), Ok(-127));
         assert_eq!(integer::<u64>("ffffffffffffffff", 16, "ParseUint"), Ok(u64::MAX));
-        assert_eq!(integer::<i64>("1.5", 10, "ParseInt"), Err("strconv.ParseInt: parsing \"1.5\": invalid syntax".into()));
-        assert_eq!(integer::<u64>("-1", 16, "ParseUint"), Err("strconv.ParseUint: parsing \"-1\": invalid syntax".into()));
-        let beyond = Err("strconv.ParseInt: parsing \"99999999999999999999\": value out of range".into());
+        assert_eq!(
+            integer::<i64>("1.5", 10, "ParseInt"),
+            Err("strconv.ParseInt: parsing \"1.5\": invalid syntax".into())
+        );
+        assert_eq!(
+            integer::<u64>("-1", 16, "ParseUint"),
+            Err("strconv.ParseUint: parsing \"-1\": invalid syntax".into())
+        );
+        let beyond =
+            Err("strconv.ParseInt: parsing \"99999999999999999999\": value out of range".into());
         assert_eq!(integer::<i64>("99999999999999999999", 10, "ParseInt"), beyond);
     }
 }

@@ -10,7 +10,8 @@ use crate::terminal::Exit;
 
 /// Formats a command's help below its description. `sections` come from [`section`] and [`table`].
 pub fn page(program: &str, synopsis: &[&str], sections: &[String]) -> String {
-    let words: String = synopsis.iter().filter(|word| !word.is_empty()).map(|word| format!(" {word}")).collect();
+    let words: String =
+        synopsis.iter().filter(|word| !word.is_empty()).map(|word| format!(" {word}")).collect();
     format!(
         "Usage:\n  {program}{words} [flags]\n{}\nRun `{program} options` to list the global flags, such as --endpoints.",
         sections.concat()
@@ -45,7 +46,9 @@ fn align(rows: &[Row]) -> Vec<String> {
 /// `options`
 pub fn global_flags(_: &CommandLine) -> Result<(), Exit> {
     println_lossy!("Every command accepts these flags, before or after its name.");
-    println_lossy!("Each can be set in the environment instead: ETCDCTL_WRITE_OUT for --write-out.");
+    println_lossy!(
+        "Each can be set in the environment instead: ETCDCTL_WRITE_OUT for --write-out."
+    );
     println_lossy!("{}", table("Flags", session::FLAGS.iter().map(flag_row)).trim_end());
     Ok(())
 }
@@ -59,8 +62,11 @@ pub fn flag_row(flag: &Flag) -> Row {
         Form::Text => "TEXT",
         Form::List => "LIST",
     };
-    let default =
-        if matches!(flag.default, "" | "0" | "false") { String::new() } else { format!(" (default: {})", flag.default) };
+    let default = if matches!(flag.default, "" | "0" | "false") {
+        String::new()
+    } else {
+        format!(" (default: {})", flag.default)
+    };
     (flag_syntax(flag.short, flag.name, value), format!("{}{default}", flag.about))
 }
 
@@ -70,9 +76,16 @@ pub fn flag_syntax(short: Option<char>, name: &str, value: &str) -> String {
     format!("{short}--{name} {value}").trim_end().to_owned()
 }
 
-/// Finds a command by its name or by an unambiguous prefix. Those in `yielding` give way to any other with that prefix.
-pub fn find_command<'c, T>(commands: &'c [T], name: fn(&T) -> &str, word: &str, yielding: &[&str]) -> Option<&'c T> {
-    let mut similar = Vec::from_iter(commands.iter().filter(|command| name(command).starts_with(word)));
+/// Finds a command by its name or by an unambiguous prefix. Those in `yielding` give way to any
+/// other with that prefix.
+pub fn find_command<'c, T>(
+    commands: &'c [T],
+    name: fn(&T) -> &str,
+    word: &str,
+    yielding: &[&str],
+) -> Option<&'c T> {
+    let mut similar =
+        Vec::from_iter(commands.iter().filter(|command| name(command).starts_with(word)));
     if similar.len() > 1 {
         similar.retain(|command| !yielding.contains(&name(command)));
     }
@@ -80,12 +93,25 @@ pub fn find_command<'c, T>(commands: &'c [T], name: fn(&T) -> &str, word: &str, 
     commands.iter().find(|command| name(command) == word).or(abbreviated)
 }
 
-/// The error for a `word` that names none of the commands of `group`. It suggests the nearest ones, or those that it abbreviates.
-pub fn unknown_command<'a>(word: &str, group: &str, commands: impl Iterator<Item = &'a str>) -> String {
+/// The error for a `word` that names none of the commands of `group`. It suggests the nearest ones,
+/// or those that it abbreviates.
+pub fn unknown_command<'a>(
+    word: &str,
+    group: &str,
+    commands: impl Iterator<Item = &'a str>,
+) -> String {
     // Cobra's limit is two edits, which would make any short word resemble `get`, `put` and `del`.
     let max_edits = if word.len() > 4 { 2 } else { 1 };
-    let is_near = |name: &str| word.len() <= name.len() + max_edits && strsim::osa_distance(word, name) <= max_edits;
-    let similar: Vec<&str> = commands.filter(|name| is_near(name) || !word.is_empty() && name.starts_with(word)).collect();
+    let is_near = |name: &str| {
+        word.len() <= name.len() + max_edits && strsim::osa_distance(word, name) <= max_edits
+    };
+    let similar: Vec<&str> = commands
+        .filter(|name| is_near(name) || !word.is_empty() && name.starts_with(word))
+        .collect();
     let error = format!("unknown command {} for {}", quote(word), quote(group));
-    if similar.is_empty() { error } else { format!("{error}. Did you mean `{}`?", similar.join("` or `")) }
+    if similar.is_empty() {
+        error
+    } else {
+        format!("{error}. Did you mean `{}`?", similar.join("` or `"))
+    }
 }

@@ -5,7 +5,10 @@
 //! abbreviated subcommands. [`normalise`] removes the global flags and rewrites the remaining
 //! words into the form that argh parses.
 
-use argh::{ArgsInfo, CommandInfoWithArgs, EarlyExit, FlagInfo, FlagInfoKind, FromArgs, Optionality, SubCommandInfo};
+use argh::{
+    ArgsInfo, CommandInfoWithArgs, EarlyExit, FlagInfo, FlagInfoKind, FromArgs, Optionality,
+    SubCommandInfo,
+};
 use bramble_core::config::lossless;
 use bramble_core::config::value::Form;
 use bramble_core::escape;
@@ -16,7 +19,8 @@ use super::help::{find_command, unknown_command};
 use super::native_help::help;
 use crate::terminal::Exit;
 
-/// Release 0.4.0 lacks these. They must not change what its abbreviations mean, or which flags may precede a subcommand.
+/// Release 0.4.0 lacks these. They must not change what its abbreviations mean, or which flags may
+/// precede a subcommand.
 const LATER_SUBCOMMANDS: [&str; 3] = ["deleted", "status", "step"];
 
 /// The parsed arguments of a command that argh declares.
@@ -38,7 +42,10 @@ pub struct Native {
 impl Native {
     /// The command whose arguments are `T`.
     pub const fn of<T: Run>() -> Native {
-        Native { info: T::get_args_info, parse_and_run: |path, args, globals| Ok(T::from_args(path, args)?.run(globals)) }
+        Native {
+            info: T::get_args_info,
+            parse_and_run: |path, args, globals| Ok(T::from_args(path, args)?.run(globals)),
+        }
     }
 
     /// Runs the command `name`, or prints its help. `line` holds the global flags that preceded the
@@ -53,12 +60,22 @@ impl Native {
     ) -> Result<(), Exit> {
         let mut args = Vec::new();
         let info = (self.info)();
-        let normalised = normalise(&format!("{program} {name}"), &info, &mut line, words, &mut args);
-        let subcommand = args.first().filter(|word| !word.starts_with('-')).map_or(String::new(), |word| format!(" {word}"));
-        let with_hint = |error: &str| format!("{}\nRun `{program} {name}{subcommand} --help` for usage.", error.trim_end());
+        let normalised =
+            normalise(&format!("{program} {name}"), &info, &mut line, words, &mut args);
+        let subcommand = args
+            .first()
+            .filter(|word| !word.starts_with('-'))
+            .map_or(String::new(), |word| format!(" {word}"));
+        let with_hint = |error: &str| {
+            format!("{}\nRun `{program} {name}{subcommand} --help` for usage.", error.trim_end())
+        };
         normalised.map_err(|error| Exit::error(with_hint(&error)))?;
         if line.wants_help {
-            let named = info.commands.iter().find(|sub| sub.name == args[0]).map_or(&info, |sub| &sub.command);
+            let named = info
+                .commands
+                .iter()
+                .find(|sub| sub.name == args[0])
+                .map_or(&info, |sub| &sub.command);
             println_lossy!("{}", help(program, &format!("{name}{subcommand}"), named));
             return Ok(());
         }
@@ -66,18 +83,24 @@ impl Native {
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
         match (self.parse_and_run)(&[program, name], &args, &line) {
             // The message may quote stored text.
-            Ok(result) => result.map_err(|exit| Exit { text: escape::bytes(&lossless::bytes(&exit.text)), ..exit }),
+            Ok(result) => result
+                .map_err(|exit| Exit { text: escape::bytes(&lossless::bytes(&exit.text)), ..exit }),
             // Like etcdctl, exit with 1 for a bad flag and with 128 for bad positional arguments.
-            Err(EarlyExit { output, .. }) => Err(match output.strip_prefix("Error parsing option") {
-                Some(detail) => Exit::error(with_hint(&format!("cannot parse option{detail}"))),
-                None => Exit::bad_args(with_hint(&output.replace("Error parsing", "cannot parse"))),
-            }),
+            Err(EarlyExit { output, .. }) => {
+                Err(match output.strip_prefix("Error parsing option") {
+                    Some(detail) => Exit::error(with_hint(&format!("cannot parse option{detail}"))),
+                    None => {
+                        Exit::bad_args(with_hint(&output.replace("Error parsing", "cannot parse")))
+                    }
+                })
+            }
         }
     }
 }
 
 /// Parses `words` into `line` and appends the command's own arguments to `args` in the form
-/// `[SUBCOMMAND] [--flag [VALUE]]... -- [POSITIONAL]...`, or `[SUBCOMMAND] --help`. `path` names the command in errors.
+/// `[SUBCOMMAND] [--flag [VALUE]]... -- [POSITIONAL]...`, or `[SUBCOMMAND]
+/// --help`. `path` names the command in errors.
 pub fn normalise<'w>(
     path: &str,
     mut command: &CommandInfoWithArgs,
@@ -88,14 +111,29 @@ pub fn normalise<'w>(
     let mut foreign = Vec::new();
     if let Some(first) = command.commands.first() {
         // Flags that all earlier subcommands share may precede the subcommand's name.
-        let has = |sub: &SubCommandInfo, flag: &Flag| flags(&sub.command).any(|own| own.name == flag.name);
-        let is_shared = |flag: &Flag| command.commands.iter().all(|sub| has(sub, flag) || LATER_SUBCOMMANDS.contains(&sub.name));
+        let has = |sub: &SubCommandInfo, flag: &Flag| {
+            flags(&sub.command).any(|own| own.name == flag.name)
+        };
+        let is_shared = |flag: &Flag| {
+            command
+                .commands
+                .iter()
+                .all(|sub| has(sub, flag) || LATER_SUBCOMMANDS.contains(&sub.name))
+        };
         let shared: Vec<Flag> = flags(&first.command).filter(is_shared).collect();
         line.allow(&shared);
         match line.read_to_word(words)?.filter(|word| *word != "help") {
             Some(word) => {
-                let unknown = || unknown_command(word, path, command.commands.iter().map(|subcommand| subcommand.name));
-                let subcommand = find_command(&command.commands, |sub| sub.name, word, &LATER_SUBCOMMANDS).ok_or_else(unknown)?;
+                let unknown = || {
+                    unknown_command(
+                        word,
+                        path,
+                        command.commands.iter().map(|subcommand| subcommand.name),
+                    )
+                };
+                let subcommand =
+                    find_command(&command.commands, |sub| sub.name, word, &LATER_SUBCOMMANDS)
+                        .ok_or_else(unknown)?;
                 args.push(subcommand.name.to_owned());
                 command = &subcommand.command;
                 foreign.extend(shared.into_iter().filter(|flag| !has(subcommand, flag)));
@@ -120,16 +158,26 @@ pub fn normalise<'w>(
                     args.push(name);
                 }
             }
-            Form::List => args.extend(line.list(flag.name).into_iter().flat_map(|value| [name.clone(), value])),
+            Form::List => args
+                .extend(line.list(flag.name).into_iter().flat_map(|value| [name.clone(), value])),
             _ => args.extend([name, line.text(flag.name).to_owned()]),
         }
     }
-    // As with etcdctl's `member list`, a command that requires no argument ignores surplus ones. A command that needs
-    // consent refuses them, because they may name another board than the one that it would change.
+    // As with etcdctl's `member list`, a command that requires no argument ignores surplus ones. A
+    // command that needs consent refuses them, because they may name another board than the one
+    // that it would change.
     let needs_consent = flags(command).any(|flag| flag.name == "yes");
-    if !needs_consent && command.positionals.iter().all(|positional| positional.optionality == Optionality::Optional) {
+    if !needs_consent
+        && command
+            .positionals
+            .iter()
+            .all(|positional| positional.optionality == Optionality::Optional)
+    {
         for surplus in line.args.iter().skip(command.positionals.len()) {
-            eprintln_lossy!("Warning: ignoring the surplus argument {}", quote_bytes(&lossless::bytes(surplus)));
+            eprintln_lossy!(
+                "Warning: ignoring the surplus argument {}",
+                quote_bytes(&lossless::bytes(surplus))
+            );
         }
         line.args.truncate(command.positionals.len());
     }
@@ -147,8 +195,16 @@ fn flags(command: &CommandInfoWithArgs) -> impl Iterator<Item = Flag> {
 pub fn to_flag(info: &FlagInfo<'static>) -> Flag {
     let (form, default) = match info.kind {
         FlagInfoKind::Switch => (Form::Bool, "false"),
-        FlagInfoKind::Option { .. } if info.optionality == Optionality::Repeating => (Form::List, ""),
+        FlagInfoKind::Option { .. } if info.optionality == Optionality::Repeating => {
+            (Form::List, "")
+        }
         FlagInfoKind::Option { .. } => (Form::Text, ""),
     };
-    Flag { name: info.long.trim_start_matches('-'), short: info.short, form, default, about: info.description }
+    Flag {
+        name: info.long.trim_start_matches('-'),
+        short: info.short,
+        form,
+        default,
+        about: info.description,
+    }
 }

@@ -68,7 +68,13 @@ impl Output {
     /// Creates the output that the global flags ask for.
     pub fn new(line: &CommandLine) -> Result<Output, Exit> {
         let format = Format::requested(line)?;
-        Ok(Output { stdout: BufWriter::new(io::stdout()), write_error: None, format, hex: line.is_on("hex"), values_only: false })
+        Ok(Output {
+            stdout: BufWriter::new(io::stdout()),
+            write_error: None,
+            format,
+            hex: line.is_on("hex"),
+            values_only: false,
+        })
     }
 
     /// Writes raw bytes.
@@ -106,7 +112,9 @@ impl Output {
         match self.write_error.take().or(flushed.err()) {
             None => Ok(()),
             // The reader closed the pipe. Shells expect the exit code of SIGPIPE, and no message.
-            Some(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(Exit { code: 141, text: String::new() }),
+            Some(error) if error.kind() == io::ErrorKind::BrokenPipe => {
+                Err(Exit { code: 141, text: String::new() })
+            }
             Some(error) => Err(Exit::error(format!("cannot write to stdout: {error}"))),
         }
     }
@@ -123,19 +131,32 @@ pub struct Table {
 
 impl Display for Table {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let width =
-            |at: usize| self.rows.iter().map(|row| row[at].chars().count()).fold(self.columns[at].chars().count(), usize::max);
+        let width = |at: usize| {
+            self.rows
+                .iter()
+                .map(|row| row[at].chars().count())
+                .fold(self.columns[at].chars().count(), usize::max)
+        };
         let widths: Vec<usize> = (0..self.columns.len()).map(width).collect();
-        f.write_str(&table_lines(&self.columns, &widths, self.rows.iter().cloned()).collect::<Vec<_>>().join("\n"))
+        f.write_str(
+            &table_lines(&self.columns, &widths, self.rows.iter().cloned())
+                .collect::<Vec<_>>()
+                .join("\n"),
+        )
     }
 }
 
 /// The lines of a table with borders, whose columns are `widths` characters wide.
-pub fn table_lines(columns: &[&str], widths: &[usize], rows: impl Iterator<Item = Vec<String>>) -> impl Iterator<Item = String> {
+pub fn table_lines(
+    columns: &[&str],
+    widths: &[usize],
+    rows: impl Iterator<Item = Vec<String>>,
+) -> impl Iterator<Item = String> {
     let rules: Vec<String> = widths.iter().map(|width| "─".repeat(width + 2)).collect();
     let border = |left, middle, right| format!("{left}{}{right}", rules.join(middle));
     let line = move |cells: Vec<String>| {
-        let cells: Vec<String> = cells.iter().zip(widths).map(|(cell, width)| padding(cell, *width) + cell).collect();
+        let cells: Vec<String> =
+            cells.iter().zip(widths).map(|(cell, width)| padding(cell, *width) + cell).collect();
         format!("│ {} │", cells.join(" │ "))
     };
     let centred = columns.iter().zip(widths).map(|(name, width)| {
@@ -158,7 +179,10 @@ mod tests {
 
     #[test]
     fn table_centres_headers_and_right_aligns_cells() {
-        let table = Table { columns: vec!["ID", "hash_name"], rows: vec![vec!["12345".into(), "x".into()]] };
+        let table = Table {
+            columns: vec!["ID", "hash_name"],
+            rows: vec![vec!["12345".into(), "x".into()]],
+        };
         let expected = "\
 ┌───────┬───────────┐
 │  ID   │ HASH NAME │

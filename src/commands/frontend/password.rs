@@ -6,8 +6,13 @@ use crate::terminal::Exit;
 
 /// Prints `prompt` and reads one line. Like etcdctl, it drops the surrounding white space.
 pub fn ask(prompt: &str) -> Result<String, String> {
-    let line = if stdin().is_terminal() { rpassword::prompt_password(prompt) } else { ask_on_pipe(prompt) };
-    line.map(|line| line.trim().to_owned()).map_err(|error| format!("cannot read the password: {error}"))
+    let line = if stdin().is_terminal() {
+        rpassword::prompt_password(prompt)
+    } else {
+        ask_on_pipe(prompt)
+    };
+    line.map(|line| line.trim().to_owned())
+        .map_err(|error| format!("cannot read the password: {error}"))
 }
 
 /// The prompt goes to stdout, where scripts written for etcdctl expect it.
@@ -29,14 +34,19 @@ fn read_line() -> io::Result<String> {
 /// first word on stdin.
 pub fn choose(user: &str, is_interactive: bool) -> Result<String, Exit> {
     if !is_interactive {
-        let line = read_line().map_err(|error| Exit::invalid_input(format!("cannot read the password from stdin: {error}")))?;
+        let line = read_line().map_err(|error| {
+            Exit::invalid_input(format!("cannot read the password from stdin: {error}"))
+        })?;
         return Ok(line.split_whitespace().next().unwrap_or_default().to_owned());
     }
     let password = ask(&format!("Password of {user}: ")).map_err(Exit::bad_args)?;
     if password.is_empty() {
         return Err(Exit::bad_args("empty password"));
     }
-    if password != ask(&format!("Type password of {user} again for confirmation: ")).map_err(Exit::bad_args)? {
+    if password
+        != ask(&format!("Type password of {user} again for confirmation: "))
+            .map_err(Exit::bad_args)?
+    {
         return Err(Exit::bad_args("given passwords are different"));
     }
     Ok(password)

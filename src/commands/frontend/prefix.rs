@@ -1,6 +1,7 @@
 //! The key range of a prefix.
 
-/// Returns the first key and the range end for all keys with `prefix`. A request cannot have an empty key.
+/// Returns the first key and the range end for all keys with `prefix`. A request cannot have an
+/// empty key.
 pub fn prefix_range<T: From<Vec<u8>>>(prefix: &[u8]) -> (T, T) {
     let key = if prefix.is_empty() { vec![0] } else { prefix.to_vec() };
     (key.into(), prefix_end(prefix).into())
@@ -18,7 +19,13 @@ mod tests {
 
     #[test]
     fn prefix_end_is_the_next_prefix() {
-        for (prefix, end) in [(&b"a"[..], &b"b"[..]), (b"a/", b"a0"), (b"a\xff", b"b"), (b"\xff\xff", b"\0"), (b"", b"\0")] {
+        for (prefix, end) in [
+            (&b"a"[..], &b"b"[..]),
+            (b"a/", b"a0"),
+            (b"a\xff", b"b"),
+            (b"\xff\xff", b"\0"),
+            (b"", b"\0"),
+        ] {
             assert_eq!(prefix_end(prefix), end, "{prefix:?}");
         }
     }

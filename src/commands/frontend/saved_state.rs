@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use bramble_core::backup::{
-    At, Backup, Destination, HashCheck, Identities, Ledger, Progress, ReadOptions, Requester, RestoreOptions, Restored,
-    Selection, Source, restore_opened, scratch_dir,
+    At, Backup, Destination, HashCheck, Identities, Ledger, Progress, ReadOptions, Requester,
+    RestoreOptions, Restored, Selection, Source, restore_opened, scratch_dir,
 };
 use bramble_core::config::value::Form;
 use bramble_core::config::{Config, lossless};
@@ -20,11 +20,20 @@ use crate::board::operation::check_target;
 use crate::terminal::progress::with_progress;
 use crate::terminal::{Exit, wrap_for};
 
-pub const AT: Flag =
-    flag("at", Form::Text, "", "with scheduled backups: the revision, time (14:30) or age (10m) instead of the newest");
-pub const MEMBER: Flag = flag("member", Form::Text, "", "with scheduled backups of several members: whose to use");
-pub const HISTORY: Flag =
-    flag("history", Form::Number, "0", "with scheduled backups of several stores: the history, as `snapshot list` numbers it");
+pub const AT: Flag = flag(
+    "at",
+    Form::Text,
+    "",
+    "with scheduled backups: the revision, time (14:30) or age (10m) instead of the newest",
+);
+pub const MEMBER: Flag =
+    flag("member", Form::Text, "", "with scheduled backups of several members: whose to use");
+pub const HISTORY: Flag = flag(
+    "history",
+    Form::Number,
+    "0",
+    "with scheduled backups of several stores: the history, as `snapshot list` numbers it",
+);
 
 /// A saved state that has been named, but not read.
 pub struct Named {
@@ -37,27 +46,42 @@ pub struct Named {
 
 impl Named {
     /// Resolves `place`, or else the backups of this board's service.
-    pub fn new(place: Option<&str>, selection: Selection, line: &CommandLine) -> Result<Named, Exit> {
+    pub fn new(
+        place: Option<&str>,
+        selection: Selection,
+        line: &CommandLine,
+    ) -> Result<Named, Exit> {
         let (source, requester) = match place {
             Some(place) => (Source::resolve(place, &variables())?, Requester::default()),
-            None => service_backups(line).map(|(destination, requester)| (Source::Scheduled(destination), requester))?,
+            None => service_backups(line)
+                .map(|(destination, requester)| (Source::Scheduled(destination), requester))?,
         };
         source.check(&selection).map_err(Exit::bad_args)?;
-        Ok(Named { source, selection, requester, scratch: scratch_dir(&lossless::path(place.unwrap_or_default())) })
+        Ok(Named {
+            source,
+            selection,
+            requester,
+            scratch: scratch_dir(&lossless::path(place.unwrap_or_default())),
+        })
     }
 
     /// Reads the argument and the flags of `snapshot COMMAND`.
     pub fn from_line(command: &str, line: &CommandLine) -> Result<Named, Exit> {
         let given = |flag: Flag| line.is_given(flag.name).then(|| line.text(flag.name));
-        let at = given(AT).map(str::parse::<At>).transpose().map_err(|why| Exit::bad_args(format!("invalid --at: {why}")))?;
+        let at = given(AT)
+            .map(str::parse::<At>)
+            .transpose()
+            .map_err(|why| Exit::bad_args(format!("invalid --at: {why}")))?;
         let history = given(HISTORY).map(|_| line.number(HISTORY.name).cast_unsigned());
         let selection = Selection { member: given(MEMBER).map(str::to_owned), history, at };
         let usage = format!("snapshot {command} requires exactly one argument");
         match &line.args[..] {
             [place] => Named::new(Some(place), selection, line),
-            // In a script for etcdutl, a missing argument is an unset variable, and must not create a store.
+            // In a script for etcdutl, a missing argument is an unset variable, and must not create
+            // a store.
             [] if selection != Selection::default() || command != "restore" => {
-                Named::new(None, selection, line).map_err(|exit| Exit::bad_args(format!("{usage}: {}", exit.text)))
+                Named::new(None, selection, line)
+                    .map_err(|exit| Exit::bad_args(format!("{usage}: {}", exit.text)))
             }
             _ => Err(Exit::bad_args(usage)),
         }
@@ -70,8 +94,9 @@ impl Named {
 
     /// Opens the state, and prints its warnings and how it was chosen.
     fn open(&self, options: ReadOptions<'_>) -> Result<Backup, Fault> {
-        let (mut backup, lines) =
-            with_progress(|progress| self.source.open(&self.selection, &self.requester, options, progress))?;
+        let (mut backup, lines) = with_progress(|progress| {
+            self.source.open(&self.selection, &self.requester, options, progress)
+        })?;
         print_warnings(&std::mem::take(&mut backup.warnings));
         for line in lines {
             eprintln_lossy!("{}", escape::text(&line));
@@ -80,26 +105,46 @@ impl Named {
     }
 
     /// Creates the data directory of `config`.
-    pub fn restore(&self, identities: &Identities, config: &Config, options: RestoreOptions) -> Result<Restored, Fault> {
+    pub fn restore(
+        &self,
+        identities: &Identities,
+        config: &Config,
+        options: RestoreOptions,
+    ) -> Result<Restored, Fault> {
         let name = format!("\"{}\"", self.source);
         if matches!(self.source, Source::Scheduled(_)) || self.selection.at.is_some() {
-            // The choice is printed before the store is written, which a line of progress would garble.
-            return restore_opened(&name, &|options| self.open(options), identities, config, options, &|_, _, _| {});
+            // The choice is printed before the store is written, which a line of progress would
+            // garble.
+            return restore_opened(
+                &name,
+                &|options| self.open(options),
+                identities,
+                config,
+                options,
+                &|_, _, _| {},
+            );
         }
         with_progress(|progress| {
-            let open = |options: ReadOptions<'_>| Ok(self.source.open(&self.selection, &self.requester, options, progress)?.0);
+            let open = |options: ReadOptions<'_>| {
+                Ok(self.source.open(&self.selection, &self.requester, options, progress)?.0)
+            };
             restore_opened(&name, &open, identities, config, options, progress)
         })
     }
 
-    /// Opens the state for a command that changes nothing, and runs `read`. An error of either step names the source.
+    /// Opens the state for a command that changes nothing, and runs `read`. An error of either step
+    /// names the source.
     pub fn inspect<T>(
         &self,
         identities: &Identities,
         read: impl FnOnce(Backup, Progress<'_>) -> Result<T, Fault>,
     ) -> Result<T, Exit> {
-        let result = self.open(self.options(identities)).and_then(|backup| with_progress(|progress| read(backup, progress)));
-        Ok(result.map_err(|fault| Fault::new(format!("cannot read snapshot \"{}\": {fault}", self.source)))?)
+        let result = self
+            .open(self.options(identities))
+            .and_then(|backup| with_progress(|progress| read(backup, progress)));
+        Ok(result.map_err(|fault| {
+            Fault::new(format!("cannot read snapshot \"{}\": {fault}", self.source))
+        })?)
     }
 }
 
@@ -120,18 +165,28 @@ pub fn read_identities(files: &[String]) -> Result<Identities, Exit> {
 /// Prints each warning on a line of stderr.
 pub fn print_warnings(warnings: &[String]) {
     for warning in warnings {
-        eprintln_lossy!("{}", wrap_for(std::io::stderr(), &format!("Warning: {}", escape::text(warning)), 2));
+        eprintln_lossy!(
+            "{}",
+            wrap_for(std::io::stderr(), &format!("Warning: {}", escape::text(warning)), 2)
+        );
     }
 }
 
 fn service_backups(line: &CommandLine) -> Result<(Destination, Requester), Exit> {
     check_target(&given_endpoints(line))?;
-    let unknown = |why: &str| Exit::bad_args(format!("cannot find this board's backups ({why}). Name their directory or URL"));
+    let unknown = |why: &str| {
+        Exit::bad_args(format!(
+            "cannot find this board's backups ({why}). Name their directory or URL"
+        ))
+    };
     if !rustix::process::geteuid().is_root() {
         return Err(unknown("that needs sudo"));
     }
     let service = Service::inspect().map_err(|exit| unknown(&exit.to_string()))?;
-    Ok((readable_destination(&service), Requester::of(&service.config, &Ledger::load(&service.config.dirs().member))))
+    Ok((
+        readable_destination(&service),
+        Requester::of(&service.config, &Ledger::load(&service.config.dirs().member)),
+    ))
 }
 
 /// The variables of this process, of which a URL needs `AWS_*`.

@@ -30,7 +30,12 @@ pub const FLAGS: &[Flag] = &[
     ),
     Flag {
         short: Some('w'),
-        ..flag("write-out", Form::Text, "simple", "output format: simple, fields, json, table or protobuf")
+        ..flag(
+            "write-out",
+            Form::Text,
+            "simple",
+            "output format: simple, fields, json, table or protobuf",
+        )
     },
     switch("hex", "print keys, values and ids in hexadecimal"),
     flag(
@@ -39,11 +44,36 @@ pub const FLAGS: &[Flag] = &[
         "5s",
         "time limit for a request; long ones, such as defrag, have none unless this is set",
     ),
-    flag("dial-timeout", Form::Duration, "2s", "time limit for connecting to one endpoint before trying the next"),
-    flag("keepalive-time", Form::Duration, "2s", "ping the server after this much idle time; values below 10s count as 10s"),
-    flag("keepalive-timeout", Form::Duration, "6s", "drop the connection if a ping gets no response within this time"),
-    flag("max-request-bytes", Form::Number, "0", "largest request to send, in bytes; 0 means 2 MiB"),
-    flag("max-recv-bytes", Form::Number, "0", "largest response to accept, in bytes; 0 means 2 GiB"),
+    flag(
+        "dial-timeout",
+        Form::Duration,
+        "2s",
+        "time limit for connecting to one endpoint before trying the next",
+    ),
+    flag(
+        "keepalive-time",
+        Form::Duration,
+        "2s",
+        "ping the server after this much idle time; values below 10s count as 10s",
+    ),
+    flag(
+        "keepalive-timeout",
+        Form::Duration,
+        "6s",
+        "drop the connection if a ping gets no response within this time",
+    ),
+    flag(
+        "max-request-bytes",
+        Form::Number,
+        "0",
+        "largest request to send, in bytes; 0 means 2 MiB",
+    ),
+    flag(
+        "max-recv-bytes",
+        Form::Number,
+        "0",
+        "largest response to accept, in bytes; 0 means 2 GiB",
+    ),
     flag("cacert", Form::Text, "", "PEM file with the CA certificates that verify the server"),
     flag("cert", Form::Text, "", "PEM file with the client certificate; requires --key"),
     flag("key", Form::Text, "", "PEM file with the private key of --cert"),
@@ -58,8 +88,16 @@ pub const FLAGS: &[Flag] = &[
     flag("password", Form::Text, "", "password for --user, which is then taken as the name only"),
     flag("auth-jwt-token", Form::Text, "", "authenticate with this token instead of --user"),
     switch("debug", "ignored; accepted for compatibility with etcdctl"),
-    flag("insecure-discovery", Form::Bool, "true", "set to false to use only the https endpoints of --discovery-srv"),
-    Flag { short: Some('d'), ..flag("discovery-srv", Form::Text, "", "domain whose DNS SRV records list the endpoints") },
+    flag(
+        "insecure-discovery",
+        Form::Bool,
+        "true",
+        "set to false to use only the https endpoints of --discovery-srv",
+    ),
+    Flag {
+        short: Some('d'),
+        ..flag("discovery-srv", Form::Text, "", "domain whose DNS SRV records list the endpoints")
+    },
     flag("discovery-srv-name", Form::Text, "", "suffix of the SRV records' names"),
 ];
 
@@ -115,9 +153,14 @@ impl Session {
         self.client.call_blocking(request, Some(self.timeout))
     }
 
-    /// Sends a request whose duration grows with the store. The default `--command-timeout` only limits reaching the server.
+    /// Sends a request whose duration grows with the store. The default `--command-timeout` only
+    /// limits reaching the server.
     pub fn call_long<R: Unary>(&mut self, request: &R) -> Result<R::Reply, Failure> {
-        if self.is_timeout_given { self.try_call(request) } else { self.client.call_long(request, self.timeout) }
+        if self.is_timeout_given {
+            self.try_call(request)
+        } else {
+            self.client.call_long(request, self.timeout)
+        }
     }
 
     /// Sends a request and waits indefinitely for the response.
@@ -134,15 +177,21 @@ impl Session {
 /// Fails with one line if the client's key is one of this machine's own, which only root can read.
 pub(crate) fn check_key_is_readable(line: &CommandLine) -> Result<(), Exit> {
     let key = line.text("key");
-    let is_denied = || File::open(key).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
+    let is_denied =
+        || File::open(key).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
     if (is_board_certificate(key) || key.starts_with(KUBEADM_PKI)) && is_denied() {
-        return Err(Exit::bad_args("only root can use this board's store: run the command with sudo"));
+        return Err(Exit::bad_args(
+            "only root can use this board's store: run the command with sudo",
+        ));
     }
     Ok(())
 }
 
 /// Runs a command that sends one request and prints the response.
-pub fn call_and_show<R: Unary<Reply: Printable>>(line: &CommandLine, request: &R) -> Result<(), Exit> {
+pub fn call_and_show<R: Unary<Reply: Printable>>(
+    line: &CommandLine,
+    request: &R,
+) -> Result<(), Exit> {
     let mut session = Session::open(line)?;
     let response = session.call(request)?;
     session.show(&response)
@@ -178,7 +227,11 @@ pub(crate) fn names_endpoints(line: &CommandLine) -> bool {
 }
 
 /// The shared flags of the command `name`, which changes a board.
-pub(crate) fn invocation(name: &str, line: &CommandLine, consent: Consent) -> Result<Invocation, Exit> {
+pub(crate) fn invocation(
+    name: &str,
+    line: &CommandLine,
+    consent: Consent,
+) -> Result<Invocation, Exit> {
     Format::require_simple(line, name)?;
     Ok(Invocation { consent, endpoints: given_endpoints(line) })
 }
@@ -191,13 +244,18 @@ pub(crate) fn given_endpoints(line: &CommandLine) -> Vec<String> {
 fn options(line: &CommandLine) -> Result<Options, Exit> {
     let size = |name: &str, default: usize| match line.number(name) {
         0 => Ok(default),
-        bytes => usize::try_from(bytes).map_err(|_| Exit::bad_args(format!("--{name} is out of range: {bytes}"))),
+        bytes => usize::try_from(bytes)
+            .map_err(|_| Exit::bad_args(format!("--{name} is out of range: {bytes}"))),
     };
     Ok(Options {
         endpoints: discovery::endpoints(line)?.iter().map(|text| Endpoint::parse(text)).collect(),
         tls: tls(line, "")?,
         always_tls: !line.is_on("insecure-transport"),
-        credentials: credentials(line.text("auth-jwt-token"), line.text("user"), line.text("password"))?,
+        credentials: credentials(
+            line.text("auth-jwt-token"),
+            line.text("user"),
+            line.text("password"),
+        )?,
         dial_timeout: line.duration("dial-timeout"),
         keepalive_time: line.duration("keepalive-time"),
         keepalive_timeout: line.duration("keepalive-timeout"),
@@ -206,22 +264,34 @@ fn options(line: &CommandLine) -> Result<Options, Exit> {
     })
 }
 
-/// Builds the TLS settings from the flags `cacert`, `cert` and `key`, each with `prefix` before its name.
+/// Builds the TLS settings from the flags `cacert`, `cert` and `key`, each with `prefix` before its
+/// name.
 pub fn tls(line: &CommandLine, prefix: &str) -> Result<Tls, Exit> {
     let file = |name: &str| match line.text(name) {
-        "" if line.is_given(name) => Err(Exit::bad_args(format!("empty string is passed to --{name} option"))),
+        "" if line.is_given(name) => {
+            Err(Exit::bad_args(format!("empty string is passed to --{name} option")))
+        }
         "" => Ok(None),
         path => Ok(Some(lossless::path(path))),
     };
     let client_cert_file = file(&format!("{prefix}cert"))?;
     let client_key_file = file(&format!("{prefix}key"))?;
     if client_cert_file.is_some() != client_key_file.is_some() {
-        return Err(Exit::bad_args(format!("--{prefix}cert and --{prefix}key must be set together")));
+        return Err(Exit::bad_args(format!(
+            "--{prefix}cert and --{prefix}key must be set together"
+        )));
     }
     // `auto_tls` disables verification, because such servers have self-signed certificates.
     let auto_tls = line.is_on("insecure-skip-tls-verify");
     let trusted_ca_file = file(&format!("{prefix}cacert"))?.filter(|_| !auto_tls);
-    Ok(Tls { trusted_ca_file, client_cert_file, client_key_file, auto_tls, min_version: TlsVersion::Tls12, ..Tls::default() })
+    Ok(Tls {
+        trusted_ca_file,
+        client_cert_file,
+        client_key_file,
+        auto_tls,
+        min_version: TlsVersion::Tls12,
+        ..Tls::default()
+    })
 }
 
 /// Builds the credentials. A token takes precedence over a user name.

@@ -1,7 +1,8 @@
 //! Queues and sorts records in compressed memory.
 //!
-//! Kubernetes' keys repeat most of their neighbours, so a record shrinks to about 20 bytes. External sorters need temporary
-//! files, but these commands must work on a board whose disk is full.
+//! Kubernetes' keys repeat most of their neighbours, so a record shrinks to about 20 bytes.
+//! External sorters need temporary files, but these commands must work on a board whose disk is
+//! full.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::Read;
@@ -36,16 +37,19 @@ impl<T: Message + Default> Spool<T> {
 
     fn compress_tail(&mut self) {
         let tail = std::mem::take(&mut self.tail);
-        self.blocks.push_back(read_all(DeflateEncoder::new(&tail[..], Compression::fast()))[..].into());
+        self.blocks
+            .push_back(read_all(DeflateEncoder::new(&tail[..], Compression::fast()))[..].into());
     }
 
     /// Yields the records, and frees each block as it is read.
     pub fn into_records(mut self) -> impl Iterator<Item = T> {
         self.compress_tail();
         self.blocks.into_iter().flat_map(|block| {
-            let mut rest = Bytes::from(read_all(DeflateDecoder::new(&block[..])).into_boxed_slice());
+            let mut rest =
+                Bytes::from(read_all(DeflateDecoder::new(&block[..])).into_boxed_slice());
             std::iter::from_fn(move || {
-                (!rest.is_empty()).then(|| T::decode_length_delimited(&mut rest).expect("encoded by push"))
+                (!rest.is_empty())
+                    .then(|| T::decode_length_delimited(&mut rest).expect("encoded by push"))
             })
         })
     }
@@ -85,12 +89,14 @@ impl<'a, T: Message + Default + 'static, K: Ord> Sorter<'a, T, K> {
         self.runs.push(Box::new(run.into_records()));
     }
 
-    /// Yields the records with their keys, in key order. Records with equal keys keep the order of their insertion.
+    /// Yields the records with their keys, in key order. Records with equal keys keep the order of
+    /// their insertion.
     pub fn into_sorted(mut self) -> impl Iterator<Item = (K, T)> {
         self.finish_run();
         let Sorter { key, mut runs, .. } = self;
         let all = 0..runs.len();
-        let mut next_of = move |run: usize| runs[run].next().map(|record| ((key(&record), run), record));
+        let mut next_of =
+            move |run: usize| runs[run].next().map(|record| ((key(&record), run), record));
         let mut heads: BTreeMap<(K, usize), T> = all.filter_map(&mut next_of).collect();
         std::iter::from_fn(move || {
             let ((key, run), record) = heads.pop_first()?;

@@ -3,7 +3,9 @@
 
 use bramble_core::grpc::Code;
 use bramble_core::pb::etcdserverpb::watch_request::RequestUnion;
-use bramble_core::pb::etcdserverpb::{WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
+use bramble_core::pb::etcdserverpb::{
+    WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+};
 use bramble_core::pb::mvccpb::Event;
 
 use crate::client::{CallId, Client, Failure, Method, REQUIRE_LEADER, Renewals};
@@ -37,18 +39,25 @@ struct OpenWatch {
 }
 
 impl OpenWatch {
-    /// Moves the position past the events of `response`, and removes those that were delivered before a reconnect.
+    /// Moves the position past the events of `response`, and removes those that were delivered
+    /// before a reconnect.
     fn advance(&mut self, response: &mut WatchResponse) {
         let revision = |event: &Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
         let Some(last) = response.events.last().map(revision) else { return };
         let start = self.create.start_revision;
-        let repeated = response.events.iter().take(self.repeats).take_while(|event| revision(event) == start).count();
+        let repeated = response
+            .events
+            .iter()
+            .take(self.repeats)
+            .take_while(|event| revision(event) == start)
+            .count();
         response.events.drain(..repeated);
         self.repeats -= repeated;
         if response.fragment {
             // The next fragment may continue the last revision.
             self.resume_at(last);
-            self.delivered += response.events.iter().rev().take_while(|event| revision(event) == last).count();
+            self.delivered +=
+                response.events.iter().rev().take_while(|event| revision(event) == last).count();
         } else {
             self.resume_at(last + 1);
         }
@@ -74,7 +83,9 @@ pub struct Notification {
 impl Notification {
     /// Whether this is a progress notification: all events up to the header's revision were sent.
     pub fn is_progress(&self) -> bool {
-        self.response.events.is_empty() && !self.response.canceled && self.response.compact_revision == 0
+        self.response.events.is_empty()
+            && !self.response.canceled
+            && self.response.compact_revision == 0
     }
 
     /// The header's revision.
@@ -99,7 +110,11 @@ impl WatchStream {
     }
 
     /// Adds a watch and returns its number. Numbers count from 0.
-    pub fn add(&mut self, client: &mut Client, create: WatchCreateRequest) -> Result<usize, Failure> {
+    pub fn add(
+        &mut self,
+        client: &mut Client,
+        create: WatchCreateRequest,
+    ) -> Result<usize, Failure> {
         let number = self.count;
         self.count += 1;
         self.open.push(OpenWatch { number, create: create.clone(), ..OpenWatch::default() });
@@ -139,16 +154,27 @@ impl WatchStream {
                     let call = connection.start_call(WatchRequest::PATH, None, metadata);
                     for watch in &mut self.open {
                         watch.id = None;
-                        connection.send(call, &request(RequestUnion::CreateRequest(watch.create.clone())), false)?;
+                        connection.send(
+                            call,
+                            &request(RequestUnion::CreateRequest(watch.create.clone())),
+                            false,
+                        )?;
                     }
                     if std::mem::take(&mut self.wants_progress) {
-                        connection.send(call, &request(RequestUnion::ProgressRequest(WatchProgressRequest {})), false)?;
+                        connection.send(
+                            call,
+                            &request(RequestUnion::ProgressRequest(WatchProgressRequest {})),
+                            false,
+                        )?;
                     }
                     *self.call.insert(call)
                 }
             };
             match connection.next::<WatchResponse>(call).await {
-                Ok(Some(response)) if response.canceled && client.renew_token(&response.cancel_reason, &mut self.renewals) => {
+                Ok(Some(response))
+                    if response.canceled
+                        && client.renew_token(&response.cancel_reason, &mut self.renewals) =>
+                {
                     // A stream keeps the token that it started with.
                     client.connected().expect("the response came from it").cancel(call);
                     self.call = None;
@@ -158,17 +184,23 @@ impl WatchStream {
                         if notification.response.canceled {
                             // The server keeps the watch until the client cancels it too, and sends
                             // no progress while that watch lags.
-                            let cancel = WatchCancelRequest { watch_id: notification.response.watch_id };
+                            let cancel =
+                                WatchCancelRequest { watch_id: notification.response.watch_id };
                             self.send(client, request(RequestUnion::CancelRequest(cancel)))?;
                         }
                         return Ok(notification);
                     }
                 }
-                Ok(None) | Err(Failure::Lost(_) | Failure::Status { code: Code::Unavailable, .. }) => {
+                Ok(None)
+                | Err(Failure::Lost(_) | Failure::Status { code: Code::Unavailable, .. }) => {
                     client.disconnect("the server closed the watch stream".into());
                     self.call = None;
                 }
-                Err(Failure::Status { message, .. }) if client.renew_token(&message, &mut self.renewals) => self.call = None,
+                Err(Failure::Status { message, .. })
+                    if client.renew_token(&message, &mut self.renewals) =>
+                {
+                    self.call = None
+                }
                 Err(failure) => return Err(failure),
             }
         }
@@ -221,7 +253,9 @@ impl WatchStream {
 /// The reason for a cancellation, worded as in etcd's Go client.
 pub fn reason(response: &WatchResponse) -> &str {
     match &*response.cancel_reason {
-        _ if response.compact_revision != 0 => "etcdserver: mvcc: required revision has been compacted",
+        _ if response.compact_revision != 0 => {
+            "etcdserver: mvcc: required revision has been compacted"
+        }
         "" => "etcdserver: mvcc: required revision is a future revision",
         reason => reason,
     }
@@ -234,7 +268,11 @@ mod tests {
     use bramble_core::pb::mvccpb::KeyValue;
 
     fn response(revision: i64, watch_id: i64) -> WatchResponse {
-        WatchResponse { header: Some(ResponseHeader { revision, ..Default::default() }), watch_id, ..Default::default() }
+        WatchResponse {
+            header: Some(ResponseHeader { revision, ..Default::default() }),
+            watch_id,
+            ..Default::default()
+        }
     }
 
     fn watching(starts: &[i64]) -> WatchStream {
@@ -243,7 +281,11 @@ mod tests {
             create: WatchCreateRequest { start_revision: *start, ..Default::default() },
             ..OpenWatch::default()
         };
-        WatchStream { open: starts.iter().enumerate().map(open).collect(), count: starts.len(), ..WatchStream::default() }
+        WatchStream {
+            open: starts.iter().enumerate().map(open).collect(),
+            count: starts.len(),
+            ..WatchStream::default()
+        }
     }
 
     fn starts(events: &WatchStream) -> Vec<i64> {
@@ -253,17 +295,30 @@ mod tests {
     #[test]
     fn reconnect_between_fragments_delivers_each_event_once() {
         let mut stream = watching(&[4]);
-        // Returns the resume revision and the delivered events. The tens of an event's number are its revision.
+        // Returns the resume revision and the delivered events. The tens of an event's number are
+        // its revision.
         let mut connect = |responses: &[(&[i64], bool)]| {
             stream.open[0].id = None;
             stream.track(WatchResponse { created: true, ..response(9, 1) });
             let mut delivered = Vec::new();
             for &(numbers, fragment) in responses {
-                let kvs = numbers.iter().map(|&version| KeyValue { mod_revision: version / 10, version, ..Default::default() });
+                let kvs = numbers.iter().map(|&version| KeyValue {
+                    mod_revision: version / 10,
+                    version,
+                    ..Default::default()
+                });
                 let events = kvs.map(|kv| Event { kv: Some(kv), ..Default::default() }).collect();
-                if let Some(notification) = stream.track(WatchResponse { events, fragment, ..response(9, 1) }) {
+                if let Some(notification) =
+                    stream.track(WatchResponse { events, fragment, ..response(9, 1) })
+                {
                     assert!(!notification.is_progress());
-                    delivered.extend(notification.response.events.into_iter().map(|event| event.kv.unwrap().version));
+                    delivered.extend(
+                        notification
+                            .response
+                            .events
+                            .into_iter()
+                            .map(|event| event.kv.unwrap().version),
+                    );
                 }
             }
             (starts(&stream)[0], delivered)
@@ -280,13 +335,27 @@ mod tests {
         let mut events = watching(&[0, 3]);
         assert!(events.track(WatchResponse { created: true, ..response(10, 7) }).is_none());
         assert!(events.track(WatchResponse { created: true, ..response(10, 8) }).is_none());
-        assert_eq!(starts(&events), [11, 3], "after the current revision, and at the requested one");
-        let event = Event { kv: Some(KeyValue { mod_revision: 5, ..Default::default() }), ..Default::default() };
-        let notification = events.track(WatchResponse { events: vec![event], ..response(10, 8) }).unwrap();
+        assert_eq!(
+            starts(&events),
+            [11, 3],
+            "after the current revision, and at the requested one"
+        );
+        let event = Event {
+            kv: Some(KeyValue { mod_revision: 5, ..Default::default() }),
+            ..Default::default()
+        };
+        let notification =
+            events.track(WatchResponse { events: vec![event], ..response(10, 8) }).unwrap();
         assert_eq!((notification.watches, starts(&events)), (vec![1], vec![11, 6]));
         let notification = events.track(response(20, -1)).unwrap();
-        assert_eq!((notification.watches, starts(&events)), (vec![0, 1], vec![21, 21]), "progress applies to all watches");
-        let notification = events.track(WatchResponse { canceled: true, compact_revision: 30, ..response(40, 7) }).unwrap();
+        assert_eq!(
+            (notification.watches, starts(&events)),
+            (vec![0, 1], vec![21, 21]),
+            "progress applies to all watches"
+        );
+        let notification = events
+            .track(WatchResponse { canceled: true, compact_revision: 30, ..response(40, 7) })
+            .unwrap();
         assert_eq!((notification.watches, events.open.len()), (vec![0], 1));
         assert!(
             events.track(WatchResponse { canceled: true, ..response(40, 7) }).is_none(),

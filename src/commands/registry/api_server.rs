@@ -11,15 +11,20 @@ use crate::board::operation::check_target;
 
 const FLAG: &str = "encryption-provider-config";
 
-/// Returns `None` if no API server here uses the store at `endpoints`, or if its file is unreadable.
+/// Returns `None` if no API server here uses the store at `endpoints`, or if its file is
+/// unreadable.
 pub fn keyring(endpoints: &[String]) -> Option<Keyring> {
     check_target(endpoints).ok()?;
     let mut processes = fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.path());
-    let file = match processes.find_map(|process| Some((arguments(&process, endpoints)?, process))) {
+    let file = match processes.find_map(|process| Some((arguments(&process, endpoints)?, process)))
+    {
         Some((words, process)) => {
             let Some(path) = flag_value(&words, FLAG) else { return Some(Keyring::default()) };
             // kubeadm's API server has its own mounts.
-            path.strip_prefix('/').map_or_else(|| process.join("cwd").join(path), |path| process.join("root").join(path))
+            path.strip_prefix('/').map_or_else(
+                || process.join("cwd").join(path),
+                |path| process.join("root").join(path),
+            )
         }
         None => file_of_k3s()?,
     };
@@ -28,7 +33,8 @@ pub fn keyring(endpoints: &[String]) -> Option<Keyring> {
     Some(keyring)
 }
 
-/// The command line of `process`, if it is this store's kube-apiserver. A pod or another user may run one too.
+/// The command line of `process`, if it is this store's kube-apiserver. A pod or another user may
+/// run one too.
 fn arguments(process: &Path, endpoints: &[String]) -> Option<Vec<String>> {
     let line = fs::read_to_string(process.join("cmdline")).ok()?;
     let words = Vec::from_iter(line.split('\0').map(str::to_owned));
@@ -36,23 +42,33 @@ fn arguments(process: &Path, endpoints: &[String]) -> Option<Vec<String>> {
         return None;
     }
     let is_own_user = process.metadata().ok()?.uid() == rustix::process::geteuid().as_raw();
-    let is_own_network = fs::read_link(process.join("ns/net")).ok()? == fs::read_link("/proc/self/ns/net").ok()?;
-    let has_port = |url: &str| endpoints.iter().any(|endpoint| endpoint.rsplit(':').next() == url.rsplit(':').next());
+    let is_own_network =
+        fs::read_link(process.join("ns/net")).ok()? == fs::read_link("/proc/self/ns/net").ok()?;
+    let has_port = |url: &str| {
+        endpoints.iter().any(|endpoint| endpoint.rsplit(':').next() == url.rsplit(':').next())
+    };
     let uses_store = flag_value(&words, "etcd-servers")?.split(',').any(has_port);
     (is_own_user && is_own_network && uses_store).then_some(words)
 }
 
 fn file_of_k3s() -> Option<PathBuf> {
-    let Installation { role: Role::Server(_), settings, .. } = Installation::read().ok()? else { return None };
-    let words = Vec::from_iter(settings.list("kube-apiserver-arg", None).iter().map(|setting| setting.value.clone()));
-    let own = settings.is_on("secrets-encryption").then(|| settings.server_dir().join(ENCRYPTION_KEY));
+    let Installation { role: Role::Server(_), settings, .. } = Installation::read().ok()? else {
+        return None;
+    };
+    let words = Vec::from_iter(
+        settings.list("kube-apiserver-arg", None).iter().map(|setting| setting.value.clone()),
+    );
+    let own =
+        settings.is_on("secrets-encryption").then(|| settings.server_dir().join(ENCRYPTION_KEY));
     flag_value(&words, FLAG).map(PathBuf::from).or(own)
 }
 
 /// The last value of a flag, as in `--name=value`, `--name value` or k3s's `name=value`.
 fn flag_value<'w>(words: &'w [String], name: &str) -> Option<&'w str> {
-    (0..words.len()).rev().find_map(|at| match words[at].trim_start_matches('-').strip_prefix(name)? {
-        "" => words.get(at + 1).map(String::as_str),
-        rest => rest.strip_prefix('='),
+    (0..words.len()).rev().find_map(|at| {
+        match words[at].trim_start_matches('-').strip_prefix(name)? {
+            "" => words.get(at + 1).map(String::as_str),
+            rest => rest.strip_prefix('='),
+        }
     })
 }

@@ -64,10 +64,12 @@ macro_rules! subcommands {
             /// reveal the contents of Secrets
             #[argh(switch)]
             show_secrets: bool,
-            /// read this backup, directory or s3:// URL of backups, or stopped member, instead of a server
+            /// read this backup, directory or s3:// URL of backups, or stopped member, instead of a
+            /// server
             #[argh(option, arg_name = "file|dir|url")]
             backup: Option<String>,
-            /// read the state at a revision, a time (14:30) or an age (10m), from the key history or the backups
+            /// read the state at a revision, a time (14:30) or an age (10m), from the key history
+            /// or the backups
             #[argh(option, arg_name = "moment")]
             at: Option<At>,
             /// use the backups of this member, if there are those of several
@@ -121,7 +123,8 @@ subcommands! {
         /// print the object as kubectl does: yaml or json
         #[argh(option, short = 'o', arg_name = "format", from_str_fn(notation))]
         pub output: Option<Notation>,
-        /// omit what the cluster has set, so that kubectl apply accepts the object (default format: yaml)
+        /// omit what the cluster has set, so that kubectl apply accepts the object (default format:
+        /// yaml)
         #[argh(switch)]
         pub export: bool,
     }
@@ -137,10 +140,12 @@ subcommands! {
     /// List the objects that changed between two moments or backups.
     #[argh(subcommand, name = "diff", example = "{command_name} 4711\n{command_name} monday.db tuesday.db --values")]
     struct Diff {
-        /// the revision, time (14:30), age (10m) or backup file to compare from; its own changes are excluded
+        /// the revision, time (14:30), age (10m) or backup file to compare from; its own changes
+        /// are excluded
         #[argh(positional, from_str_fn(point))]
         pub from: Point,
-        /// the revision, time (14:30), age (10m) or backup file to compare to (default: the latest revision)
+        /// the revision, time (14:30), age (10m) or backup file to compare to (default: the latest
+        /// revision)
         #[argh(positional, from_str_fn(point))]
         pub to: Option<Point>,
         /// also print the fields that changed in each object
@@ -197,7 +202,9 @@ fn point(text: &str) -> Result<Point, String> {
     match (integer(text, 10, "ParseInt"), lossless::path(text)) {
         (Ok(revision), _) => Ok(Point::Revision(revision)),
         // Any other failure, such as a denied permission, is reported when the file is opened.
-        (Err(why), path) if !Destination::is_url(text) && matches!(path.try_exists(), Ok(false)) => {
+        (Err(why), path)
+            if !Destination::is_url(text) && matches!(path.try_exists(), Ok(false)) =>
+        {
             text.parse().map(Point::Time).map_err(|_| format!("{why}, and no file has this name"))
         }
         (Err(_), _) => Ok(Point::Backup(text.to_owned())),

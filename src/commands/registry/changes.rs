@@ -74,7 +74,9 @@ struct Entry {
 impl Entry {
     /// A handle to the value of a put, which must still be the key's value at `revision`.
     fn into_value(self, revision: i64) -> Option<Stored> {
-        (self.version > 0).then(|| self.location.map_or(Stored::OnServer { key: self.key, revision }, Stored::InFile))
+        (self.version > 0).then(|| {
+            self.location.map_or(Stored::OnServer { key: self.key, revision }, Stored::InFile)
+        })
     }
 }
 
@@ -86,7 +88,10 @@ struct Entries<'a> {
 
 impl<'a> Entries<'a> {
     fn new(view: &'a View) -> Entries<'a> {
-        Entries { view, sorter: Sorter::by_key(|entry: &Entry| view.name(&entry.key).expect("checked by push")) }
+        Entries {
+            view,
+            sorter: Sorter::by_key(|entry: &Entry| view.name(&entry.key).expect("checked by push")),
+        }
     }
 
     fn push(&mut self, write: &Write, is_old: bool) {
@@ -94,16 +99,30 @@ impl<'a> Entries<'a> {
         if self.view.name(key).is_some() {
             let bytes = value.len() as u64;
             let location = write.location;
-            self.sorter.push(Entry { key: key.to_vec(), is_old, version, bytes, create_revision, mod_revision, location });
+            self.sorter.push(Entry {
+                key: key.to_vec(),
+                is_old,
+                version,
+                bytes,
+                create_revision,
+                mod_revision,
+                location,
+            });
         }
     }
 
-    /// Calls `sum` for each object. It must consume the object's entries, which are in the order of their insertion.
-    fn into_changes(self, sum: impl Fn(&mut dyn Iterator<Item = Entry>) -> Change + 'a) -> Changes<'a> {
+    /// Calls `sum` for each object. It must consume the object's entries, which are in the order of
+    /// their insertion.
+    fn into_changes(
+        self,
+        sum: impl Fn(&mut dyn Iterator<Item = Entry>) -> Change + 'a,
+    ) -> Changes<'a> {
         let mut sorted = self.sorter.into_sorted().peekable();
         let changes = std::iter::from_fn(move || {
             let (name, first) = sorted.next()?;
-            let rest = std::iter::from_fn(|| sorted.next_if(|(next, _)| *next == name).map(|(_, entry)| entry));
+            let rest = std::iter::from_fn(|| {
+                sorted.next_if(|(next, _)| *next == name).map(|(_, entry)| entry)
+            });
             let change = sum(&mut std::iter::once(first).chain(rest));
             Some((name, change))
         });
@@ -111,7 +130,8 @@ impl<'a> Entries<'a> {
     }
 }
 
-/// Sums the writes after revision `from`, up to and including `to`. The old values are found only if `with_values` is set.
+/// Sums the writes after revision `from`, up to and including `to`. The old values are found only
+/// if `with_values` is set.
 pub(super) fn sum_writes<'a>(
     source: &mut Source,
     view: &'a View,
@@ -132,14 +152,17 @@ pub(super) fn sum_writes<'a>(
     match source {
         Source::Backup(keyspace) if with_values => scan(keyspace, &keys, from, &mut push)?,
         // The writes of the compacted revision are retained, but not the values that they replaced.
-        Source::Server(server) if with_values => oldest += i64::from(server.is_compacted(&view.path, from)?),
+        Source::Server(server) if with_values => {
+            oldest += i64::from(server.is_compacted(&view.path, from)?)
+        }
         _ => {}
     }
     source.replay(&keys, from + 1, Until::Revision(to), false, &mut push)?;
     Ok(entries.into_changes(move |entries| sum_history(entries, oldest, to)))
 }
 
-/// Sums one object's writes up to revision `last`. A server has its values from revision `oldest` on.
+/// Sums one object's writes up to revision `last`. A server has its values from revision `oldest`
+/// on.
 fn sum_history(entries: &mut dyn Iterator<Item = Entry>, oldest: i64, last: i64) -> Change {
     let mut change = Change::default();
     // Several keys can have the same name, such as `minions/a` and `nodes/a`.
@@ -154,7 +177,8 @@ fn sum_history(entries: &mut dyn Iterator<Item = Entry>, oldest: i64, last: i64)
             let revision = entry.mod_revision - 1;
             change.values[0] = match entry.location {
                 Some(_) => old_values.remove(&entry.key).flatten(),
-                None => (revision >= oldest).then(|| Stored::OnServer { key: entry.key.clone(), revision }),
+                None => (revision >= oldest)
+                    .then(|| Stored::OnServer { key: entry.key.clone(), revision }),
             };
         }
         change.values[1] = entry.into_value(last);
@@ -162,8 +186,12 @@ fn sum_history(entries: &mut dyn Iterator<Item = Entry>, oldest: i64, last: i64)
     change
 }
 
-/// Compares the values in two stores, each at a revision (0: the latest). At least one must be a backup.
-pub(super) fn compare_states<'a>(sides: [(&mut Source, i64); 2], view: &'a View) -> Result<Changes<'a>, Exit> {
+/// Compares the values in two stores, each at a revision (0: the latest). At least one must be a
+/// backup.
+pub(super) fn compare_states<'a>(
+    sides: [(&mut Source, i64); 2],
+    view: &'a View,
+) -> Result<Changes<'a>, Exit> {
     let (is_backup_old, backup, backup_revision, (other, revision)) = match sides {
         [(Source::Backup(backup), revision), other] => (true, backup, revision, other),
         [other, (Source::Backup(backup), revision)] => (false, backup, revision, other),
@@ -192,8 +220,9 @@ pub(super) fn compare_states<'a>(sides: [(&mut Source, i64); 2], view: &'a View)
     Ok(entries.into_changes(move |entries| sum_states(entries, revision)))
 }
 
-/// The change between one object's two states, of which a server's is that of `revision`. The history between them is unknown,
-/// so `writes` is the smallest number that explains the key's versions, and `bytes` is the size of the new value.
+/// The change between one object's two states, of which a server's is that of `revision`. The
+/// history between them is unknown, so `writes` is the smallest number that explains the key's
+/// versions, and `bytes` is the size of the new value.
 fn sum_states(entries: &mut dyn Iterator<Item = Entry>, revision: i64) -> Change {
     let mut states = [None, None];
     for entry in entries {
@@ -201,8 +230,12 @@ fn sum_states(entries: &mut dyn Iterator<Item = Entry>, revision: i64) -> Change
         states[side] = Some(entry);
     }
     let writes = match &states {
-        [Some(old), Some(new)] if old.create_revision == new.create_revision => old.version.abs_diff(new.version).max(1),
-        [old, new] => u64::from(old.is_some()) + new.as_ref().map_or(0, |new| new.version.unsigned_abs()),
+        [Some(old), Some(new)] if old.create_revision == new.create_revision => {
+            old.version.abs_diff(new.version).max(1)
+        }
+        [old, new] => {
+            u64::from(old.is_some()) + new.as_ref().map_or(0, |new| new.version.unsigned_abs())
+        }
     };
     let bytes = states[1].as_ref().map_or(0, |new| new.bytes);
     let exists = states.each_ref().map(Option::is_some);
@@ -227,7 +260,11 @@ mod tests {
             for version in versions {
                 change.add(*version, 2);
             }
-            assert_eq!((change.kind(), change.writes, change.bytes), (kind, writes, 2 * writes), "{versions:?}");
+            assert_eq!(
+                (change.kind(), change.writes, change.bytes),
+                (kind, writes, 2 * writes),
+                "{versions:?}"
+            );
         }
     }
 }

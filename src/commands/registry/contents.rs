@@ -41,7 +41,8 @@ impl Contents<'_> {
     /// The API version and the kind; empty if unknown.
     pub fn type_names(&self) -> [String; 2] {
         match &self.decoded {
-            Ok(object) => ["apiVersion", "kind"].map(|field| object[field].as_str().unwrap_or_default().to_owned()),
+            Ok(object) => ["apiVersion", "kind"]
+                .map(|field| object[field].as_str().unwrap_or_default().to_owned()),
             Err(_) => {
                 let Object { api_version, kind, .. } = self.without_schema();
                 [api_version, kind]
@@ -61,16 +62,20 @@ impl Contents<'_> {
         match self.object() {
             Ok(_) if self.bytes.starts_with(b"{") && !self.is_hidden => {}
             Ok(mut object) if is_protobuf(self.bytes) => {
-                // These lines summarise the managed fields, which would otherwise outnumber the rest.
+                // These lines summarise the managed fields, which would otherwise outnumber the
+                // rest.
                 lines.retain(|line| line.starts_with("metadata."));
                 for field in ["apiVersion", "kind", "metadata"] {
                     object.as_object_mut().and_then(|fields| fields.remove(field));
                 }
-                rest = Some(object).filter(|object| object.as_object().is_some_and(|fields| !fields.is_empty()));
+                rest = Some(object)
+                    .filter(|object| object.as_object().is_some_and(|fields| !fields.is_empty()));
             }
             Ok(object) => (lines, rest) = (Vec::new(), Some(object)),
             // Corruption can move the contents into any field.
-            Err(problem) if self.is_hidden => lines = vec![format!("(hidden, {} bytes; {problem})", self.bytes.len())],
+            Err(problem) if self.is_hidden => {
+                lines = vec![format!("(hidden, {} bytes; {problem})", self.bytes.len())]
+            }
             Err(Undecodable::Encrypted(_) | Undecodable::NotAnObject) => {}
             Err(problem) => emit('+', &format!("({problem})")),
         }
@@ -84,7 +89,12 @@ impl Contents<'_> {
     /// the rest.
     fn comparable(&self) -> Option<Value> {
         let mut object = self.object().ok()?;
-        for manager in object.pointer_mut("/metadata/managedFields").and_then(Value::as_array_mut).into_iter().flatten() {
+        for manager in object
+            .pointer_mut("/metadata/managedFields")
+            .and_then(Value::as_array_mut)
+            .into_iter()
+            .flatten()
+        {
             manager.as_object_mut().and_then(|fields| fields.remove("fieldsV1"));
         }
         Some(object)
@@ -108,10 +118,16 @@ pub fn difference(name: &Name, values: [Option<&[u8]>; 2], view: &View, emit: Em
     if values[0] == values[1] {
         return;
     }
-    let [old, new] = values.each_ref().map(|value| value.as_deref().map(|bytes| Contents::read(name, bytes, view.show_secrets)));
-    let [old_object, mut new_object] = [&old, &new].map(|side| side.as_ref().and_then(Contents::comparable));
-    if let (Some(Contents { decoded: Ok(before), .. }), Some(Contents { decoded: Ok(after), is_hidden: true, .. }), Some(shown)) =
-        (&old, &new, &mut new_object)
+    let [old, new] = values
+        .each_ref()
+        .map(|value| value.as_deref().map(|bytes| Contents::read(name, bytes, view.show_secrets)));
+    let [old_object, mut new_object] =
+        [&old, &new].map(|side| side.as_ref().and_then(Contents::comparable));
+    if let (
+        Some(Contents { decoded: Ok(before), .. }),
+        Some(Contents { decoded: Ok(after), is_hidden: true, .. }),
+        Some(shown),
+    ) = (&old, &new, &mut new_object)
     {
         mark_hidden_changes(shown, before, after);
     }
@@ -132,7 +148,9 @@ fn mark_hidden_changes(shown: &mut Value, before: &Value, after: &Value) {
                 mark_hidden_changes(value, &before[key], &after[key]);
             }
         }
-        Value::String(placeholder) if after != placeholder.as_str() && !before.is_null() && before != after => {
+        Value::String(placeholder)
+            if after != placeholder.as_str() && !before.is_null() && before != after =>
+        {
             placeholder.push_str(" (changed)");
         }
         _ => {}

@@ -1,4 +1,5 @@
-//! `registry deleted`: lists the objects that the cluster has lost, and that its key history or its backups still have.
+//! `registry deleted`: lists the objects that the cluster has lost, and that its key history or its
+//! backups still have.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -44,7 +45,11 @@ pub fn run(args: &Deleted, line: &CommandLine) -> Result<(), Exit> {
     let after = past.announce(since);
     let present = new_cluster.as_ref().unwrap_or(&past.versions);
     let mut vanished = BTreeMap::new();
-    for name in past.versions.names().filter(|name| view.namespace.is_empty() || name.belongs_to(&view.namespace)) {
+    for name in past
+        .versions
+        .names()
+        .filter(|name| view.namespace.is_empty() || name.belongs_to(&view.namespace))
+    {
         if present.current(name).is_none()
             && let Some(generation) = past.versions.generations(name).last()
             && generation.gone_by.is_none_or(|gone_by| gone_by > after)
@@ -72,7 +77,8 @@ fn has_contents(name: &Name) -> bool {
 }
 
 fn last_intact_revision(past: &Past<'_>, generation: Generation<'_>) -> Option<i64> {
-    let intact =
-        generation.puts.iter().rfind(|put| !decode(&past.values.get(put.value)).is_ok_and(|object| is_terminating(&object)));
+    let intact = generation.puts.iter().rfind(|put| {
+        !decode(&past.values.get(put.value)).is_ok_and(|object| is_terminating(&object))
+    });
     intact.map(|put| put.until)
 }

@@ -26,7 +26,11 @@ pub fn diff(args: &Diff, line: &CommandLine) -> Result<(), Exit> {
     let mut view = args.view();
     view.load_keyring(line);
     let with_values = args.values && out.format == Format::Simple;
-    let need = if matches!(args.to, None | Some(Point::Revision(_))) { Need::LaterWrites } else { Need::State };
+    let need = if matches!(args.to, None | Some(Point::Revision(_))) {
+        Need::LaterWrites
+    } else {
+        Need::State
+    };
     let (mut old, from) = open(Some(&args.from), need, &view, line)?;
     let mut new = None;
     let changes = match (&args.from, &args.to) {
@@ -46,10 +50,15 @@ pub fn diff(args: &Diff, line: &CommandLine) -> Result<(), Exit> {
             (source, to) => compare_states([(&mut old, from), (new.insert(source), to)], &view)?,
         },
     };
-    if with_values { print_values(changes, old, new, &view, &mut out) } else { print_summary(changes, &mut out) }
+    if with_values {
+        print_values(changes, old, new, &view, &mut out)
+    } else {
+        print_summary(changes, &mut out)
+    }
 }
 
-/// The data that `diff` needs for revision N. After a compaction at N + 1, a range at N fails, but a watch from N + 1 succeeds.
+/// The data that `diff` needs for revision N. After a compaction at N + 1, a range at N fails, but
+/// a watch from N + 1 succeeds.
 #[derive(PartialEq)]
 enum Need {
     State,
@@ -57,11 +66,20 @@ enum Need {
 }
 
 /// Opens one side of a comparison, and returns its revision (0: the latest).
-fn open(point: Option<&Point>, need: Need, view: &View, line: &CommandLine) -> Result<(Source, i64), Exit> {
+fn open(
+    point: Option<&Point>,
+    need: Need,
+    view: &View,
+    line: &CommandLine,
+) -> Result<(Source, i64), Exit> {
     Ok(match point {
-        Some(Point::Backup(place)) => {
-            (Source::of_backup(&Named::new(Some(place), Selection::default(), line)?, view.identities()?)?, 0)
-        }
+        Some(Point::Backup(place)) => (
+            Source::of_backup(
+                &Named::new(Some(place), Selection::default(), line)?,
+                view.identities()?,
+            )?,
+            0,
+        ),
         Some(Point::Time(at)) => (past::open(view, *at, line)?, 0),
         Some(Point::Revision(revision)) => {
             let mut source = view.open_source(line)?;
@@ -83,7 +101,12 @@ fn open(point: Option<&Point>, need: Need, view: &View, line: &CommandLine) -> R
 fn print_summary(changes: Changes<'_>, out: &mut Output) -> Result<(), Exit> {
     let mut listing = Listing::new(&["change", "name", "writes", "bytes"]);
     for (name, change) in changes {
-        listing.push(vec![change.kind().to_owned(), name.to_string(), change.writes.to_string(), change.bytes.to_string()]);
+        listing.push(vec![
+            change.kind().to_owned(),
+            name.to_string(),
+            change.writes.to_string(),
+            change.bytes.to_string(),
+        ]);
     }
     listing.show(out)
 }
@@ -111,14 +134,25 @@ fn print_values(
 }
 
 /// Reads the old (0) or the new (1) value of each change.
-fn load_side(source: &mut Source, batch: &[(Name, Change)], side: usize) -> Result<Vec<Option<Bytes>>, Exit> {
+fn load_side(
+    source: &mut Source,
+    batch: &[(Name, Change)],
+    side: usize,
+) -> Result<Vec<Option<Bytes>>, Exit> {
     let handles = batch.iter().map(|(_, change)| change.values[side].as_ref());
     let mut values = source.load(handles.clone().flatten())?.into_iter();
     Ok(handles.map(|handle| handle.and_then(|_| values.next())).collect())
 }
 
-fn print_difference(name: &Name, values: [Option<&[u8]>; 2], view: &View, out: &mut Output) -> Result<(), Exit> {
-    difference(name, values, view, &mut |sign, field| out.escaped_line(format!("  {sign} {field}")));
+fn print_difference(
+    name: &Name,
+    values: [Option<&[u8]>; 2],
+    view: &View,
+    out: &mut Output,
+) -> Result<(), Exit> {
+    difference(name, values, view, &mut |sign, field| {
+        out.escaped_line(format!("  {sign} {field}"))
+    });
     out.flush()
 }
 
@@ -132,7 +166,12 @@ pub fn watch(args: &Watch, line: &CommandLine) -> Result<(), Exit> {
         let kv = write.kv;
         let mut change = Change::default();
         change.add(kv.version, kv.value.len() as u64);
-        out.escaped_line(format!("{} {} {name} {}", kv.mod_revision, change.kind(), format_bytes(change.bytes)));
+        out.escaped_line(format!(
+            "{} {} {name} {}",
+            kv.mod_revision,
+            change.kind(),
+            format_bytes(change.bytes)
+        ));
         let values = [write.previous.as_deref(), (kv.version > 0).then_some(&kv.value[..])];
         print_difference(&name, if args.values { values } else { [None, None] }, &view, &mut out)
     })

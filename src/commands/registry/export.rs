@@ -14,18 +14,22 @@ const ALWAYS: &str = "/status /metadata/uid /metadata/resourceVersion /metadata/
     /metadata/creationTimestamp /metadata/deletionTimestamp /metadata/deletionGracePeriodSeconds /metadata/managedFields \
     /metadata/ownerReferences /metadata/annotations/kubectl.kubernetes.io~1last-applied-configuration";
 /// Finalizers that record a deletion in progress, or the Job that owned a Pod.
-pub const TRANSIENT_FINALIZERS: [&str; 4] =
-    ["foregroundDeletion", "orphan", "customresourcecleanup.apiextensions.k8s.io", "batch.kubernetes.io/job-tracking"];
+pub const TRANSIENT_FINALIZERS: [&str; 4] = [
+    "foregroundDeletion",
+    "orphan",
+    "customresourcecleanup.apiextensions.k8s.io",
+    "batch.kubernetes.io/job-tracking",
+];
 /// A Job's generated selector and labels hold its old UID, which validation rejects.
 const JOB_SELECTOR: &str = "/spec/selector /metadata/labels/controller-uid /metadata/labels/batch.kubernetes.io~1controller-uid \
     /spec/template/metadata/labels/controller-uid /spec/template/metadata/labels/batch.kubernetes.io~1controller-uid";
 
 /// The annotations with which a claim records that it has a volume.
-const CLAIM_BINDING: &str =
-    "/metadata/annotations/pv.kubernetes.io~1bind-completed /metadata/annotations/pv.kubernetes.io~1bound-by-controller";
+const CLAIM_BINDING: &str = "/metadata/annotations/pv.kubernetes.io~1bind-completed /metadata/annotations/pv.kubernetes.io~1bound-by-controller";
 
-/// The order in which resources are applied. Pods and custom resources follow what they refer to, and `*` stands for all others. A
-/// new quota rejects objects until its controller has counted them.
+/// The order in which resources are applied. Pods and custom resources follow what they refer to,
+/// and `*` stands for all others. A new quota rejects objects until its controller has counted
+/// them.
 const ORDER: &str = "namespaces customresourcedefinitions persistentvolumes limitranges networkpolicies serviceaccounts secrets \
     configmaps persistentvolumeclaims roles rolebindings services * pods resourcequotas";
 
@@ -34,7 +38,8 @@ pub fn rank(resource: &str) -> Option<usize> {
     [resource, "*"].iter().find_map(|name| ORDER.split(' ').position(|known| known == *name))
 }
 
-/// Whether a namespace's export leaves the stored object out, because a controller recreates it or because it would run again.
+/// Whether a namespace's export leaves the stored object out, because a controller recreates it or
+/// because it would run again.
 pub fn is_left_out(name: &Name, object: &Value) -> bool {
     let is_controller = |owner: &Value| owner["controller"] == true || owner["kind"] == "Pod";
     match name.resource.as_str() {
@@ -48,10 +53,14 @@ pub fn is_left_out(name: &Name, object: &Value) -> bool {
 /// Makes a claim ask for a new volume, on any node.
 pub fn unbind_claim(claim: &mut Value) {
     remove(claim, CLAIM_BINDING);
-    remove(claim, "/spec/volumeName /status /metadata/annotations/volume.kubernetes.io~1selected-node");
+    remove(
+        claim,
+        "/spec/volumeName /status /metadata/annotations/volume.kubernetes.io~1selected-node",
+    );
 }
 
-/// Whether a client has set `field`. One that the cluster has assigned does not appear in the managed fields.
+/// Whether a client has set `field`. One that the cluster has assigned does not appear in the
+/// managed fields.
 pub fn is_managed(managed_fields: &Value, field: &str) -> bool {
     compact(managed_fields).contains(&format!("\"f:{field}\""))
 }
@@ -67,7 +76,10 @@ pub fn export(resource: &str, object: &mut Value) {
     match resource {
         "pods" => {
             // Validation and admission reject these in a new Pod, or derive them from its classes.
-            remove(object, "/spec/ephemeralContainers /spec/priority /spec/preemptionPolicy /spec/overhead");
+            remove(
+                object,
+                "/spec/ephemeralContainers /spec/priority /spec/preemptionPolicy /spec/overhead",
+            );
             if is_assigned("nodeName") {
                 remove(object, "/spec/nodeName");
             }
@@ -98,7 +110,10 @@ pub fn export(resource: &str, object: &mut Value) {
 /// Removes the addresses and ports that the cluster has assigned to a Service. Another Service may
 /// have them by now.
 fn release_addresses(service: &mut Value, is_assigned: &dyn Fn(&str) -> bool) {
-    if is_assigned("clusterIP") && is_assigned("clusterIPs") && service["spec"]["clusterIP"] != "None" {
+    if is_assigned("clusterIP")
+        && is_assigned("clusterIPs")
+        && service["spec"]["clusterIP"] != "None"
+    {
         remove(service, "/spec/clusterIP /spec/clusterIPs");
     }
     if is_assigned("healthCheckNodePort") {

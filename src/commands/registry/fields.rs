@@ -1,4 +1,5 @@
-//! Lists and compares the fields of decoded objects, one field per line: `spec.containers[web].image: "nginx"`.
+//! Lists and compares the fields of decoded objects, one field per line:
+//! `spec.containers[web].image: "nginx"`.
 
 use std::collections::HashMap;
 
@@ -9,14 +10,16 @@ use serde_json::Value;
 use super::render::compact;
 
 /// The fields that can identify an item of a list, in order of preference.
-const ITEM_KEYS: [&str; 9] = ["name", "type", "mountPath", "containerPort", "port", "ip", "uid", "key", "manager"];
+const ITEM_KEYS: [&str; 9] =
+    ["name", "type", "mountPath", "containerPort", "port", "ip", "uid", "key", "manager"];
 /// The objects whose keys are chosen by users, and are therefore written in brackets.
 const MAPS: [&str; 4] = [".labels", ".annotations", ".matchLabels", ".nodeSelector"];
 /// The length above which a path is abbreviated. Every line repeats its path, so one long key above
 /// many fields would otherwise turn a small value into gigabytes of output.
 const MAX_PATH_BYTES: usize = 512;
 
-/// Receives a line: `'-'` for the old value or `'+'` for the new one, and the field with that value.
+/// Receives a line: `'-'` for the old value or `'+'` for the new one, and the field with that
+/// value.
 pub type Emit<'a> = &'a mut dyn FnMut(char, &str);
 
 /// The contents of a string; empty for any other value.
@@ -26,7 +29,8 @@ pub fn text(value: &Value) -> &str {
 
 /// The time in a string; none for any other value.
 pub fn time(value: &Value) -> Option<SystemTime> {
-    SystemTime::UNIX_EPOCH.checked_add(text(value).parse::<jiff::Timestamp>().ok()?.as_duration().try_into().ok()?)
+    SystemTime::UNIX_EPOCH
+        .checked_add(text(value).parse::<jiff::Timestamp>().ok()?.as_duration().try_into().ok()?)
 }
 
 /// The items of a list; none for any other value.
@@ -42,7 +46,8 @@ pub fn compare(path: &str, old: Option<&Value>, new: Option<&Value>, emit: Emit<
     }
     let sides = [old, new];
     let item_key = item_key(sides);
-    let [old_children, new_children] = sides.map(|side| side.map_or(Vec::new(), |value| children(path, value, item_key)));
+    let [old_children, new_children] =
+        sides.map(|side| side.map_or(Vec::new(), |value| children(path, value, item_key)));
     let mut leaf = |sign, value: Option<&Value>, children: &[(String, &Value)]| {
         if let (Some(value), []) = (value, children) {
             emit(sign, &format!("{path}: {}", compact(value)));
@@ -67,7 +72,10 @@ pub fn compare(path: &str, old: Option<&Value>, new: Option<&Value>, emit: Emit<
     // The order of init containers and of environment variables has a meaning.
     if is_reordered {
         for (sign, children) in [('-', &old_children), ('+', &new_children)] {
-            emit(sign, &children.iter().fold(format!("{path} in order: "), |line, (step, _)| line + step));
+            emit(
+                sign,
+                &children.iter().fold(format!("{path} in order: "), |line, (step, _)| line + step),
+            );
         }
     }
 }
@@ -88,7 +96,8 @@ fn extend(path: &str, step: &str) -> String {
 fn children<'v>(path: &str, value: &'v Value, item_key: Option<&str>) -> Vec<(String, &'v Value)> {
     let mut children = Vec::new();
     for (key, child) in value.as_object().into_iter().flatten() {
-        let is_word = !key.is_empty() && key.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'#');
+        let is_word =
+            !key.is_empty() && key.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'#');
         let step = if !is_word || MAPS.iter().any(|map| path.ends_with(map)) {
             format!("[{key}]")
         } else {
@@ -98,7 +107,8 @@ fn children<'v>(path: &str, value: &'v Value, item_key: Option<&str>) -> Vec<(St
     }
     if items(value).iter().any(Value::is_object) {
         for (at, item) in items(value).iter().enumerate() {
-            let id = item_key.and_then(|key| identifier(&item[key])).unwrap_or_else(|| at.to_string());
+            let id =
+                item_key.and_then(|key| identifier(&item[key])).unwrap_or_else(|| at.to_string());
             children.push((format!("[{id}]"), item));
         }
     }
@@ -114,7 +124,10 @@ fn positions<'c>(children: &'c [(String, &Value)]) -> HashMap<&'c str, usize> {
 fn item_key(sides: [Option<&Value>; 2]) -> Option<&'static str> {
     ITEM_KEYS.into_iter().find(|key| {
         sides.iter().flatten().all(|side| {
-            let named: Vec<_> = items(side).iter().map_while(|item| Some((identifier(&item[*key])?, item))).collect();
+            let named: Vec<_> = items(side)
+                .iter()
+                .map_while(|item| Some((identifier(&item[*key])?, item)))
+                .collect();
             positions(&named).len() == items(side).len()
         })
     })
@@ -145,7 +158,12 @@ mod tests {
         let object = |backup: bool| json!({ "backup": { "enabled": backup }, "monitoring": { "enabled": !backup } });
         assert_eq!(
             lines(&object(true), &object(false)),
-            ["- backup.enabled: true", "+ backup.enabled: false", "- monitoring.enabled: false", "+ monitoring.enabled: true"]
+            [
+                "- backup.enabled: true",
+                "+ backup.enabled: false",
+                "- monitoring.enabled: false",
+                "+ monitoring.enabled: true"
+            ]
         );
         assert_eq!(lines(&object(true), &object(true)), [""; 0]);
     }
@@ -154,25 +172,40 @@ mod tests {
     fn list_items_are_matched_by_name() {
         let a = json!({ "name": "a", "value": 1 });
         let b = json!({ "name": "b" });
-        assert_eq!(lines(&json!({ "env": [a] }), &json!({ "env": [b, a] })), [r#"+ env[b].name: "b""#]);
+        assert_eq!(
+            lines(&json!({ "env": [a] }), &json!({ "env": [b, a] })),
+            [r#"+ env[b].name: "b""#]
+        );
         assert_eq!(
             lines(&json!({ "env": [a, b] }), &json!({ "env": [b, a] })),
             ["- env in order: [a][b]", "+ env in order: [b][a]"]
         );
-        assert_eq!(lines(&json!({ "env": [b] }), &json!({ "env": [b, b] })), [r#"+ env[1].name: "b""#]);
+        assert_eq!(
+            lines(&json!({ "env": [b] }), &json!({ "env": [b, b] })),
+            [r#"+ env[1].name: "b""#]
+        );
     }
 
     #[test]
     fn long_paths_are_abbreviated() {
         let object = |value: u32| json!({ "€".repeat(10_000): { "a": value } });
         let [old, new] = <[String; 2]>::try_from(lines(&object(1), &object(2))).unwrap();
-        assert!(old.starts_with("- [€") && old.contains("...") && old.ends_with("€].a: 1"), "{old}");
+        assert!(
+            old.starts_with("- [€") && old.contains("...") && old.ends_with("€].a: 1"),
+            "{old}"
+        );
         assert!(new.len() < 2 * MAX_PATH_BYTES, "{new}");
     }
 
     #[test]
     fn changes_of_type_and_of_scalar_lists_are_shown() {
-        assert_eq!(lines(&json!({ "a": [1, 2] }), &json!({ "a": [2, 1] })), ["- a: [1,2]", "+ a: [2,1]"]);
-        assert_eq!(lines(&json!({ "a": null }), &json!({ "a": { "b.c": {} } })), ["- a: null", "+ a[b.c]: {}"]);
+        assert_eq!(
+            lines(&json!({ "a": [1, 2] }), &json!({ "a": [2, 1] })),
+            ["- a: [1,2]", "+ a: [2,1]"]
+        );
+        assert_eq!(
+            lines(&json!({ "a": null }), &json!({ "a": { "b.c": {} } })),
+            ["- a: null", "+ a[b.c]: {}"]
+        );
     }
 }

@@ -37,7 +37,9 @@ pub fn run(args: &Get, line: &CommandLine) -> Result<(), Exit> {
     } else if out.format == Format::Simple {
         print_fields(&found, &contents, &mut out);
     } else if contents.is_hidden {
-        return Err(Exit::error("this output format would reveal the contents of a Secret: add --show-secrets"));
+        return Err(Exit::error(
+            "this output format would reveal the contents of a Secret: add --show-secrets",
+        ));
     } else {
         session::show(response, &mut out)?;
     }
@@ -51,14 +53,24 @@ fn print_fields(found: &Found, contents: &Contents<'_>, out: &mut Output) {
     let created = kv.create_revision;
     let changed = kv.mod_revision;
     let writes = kv.version;
-    let deleted = found.deleted_at.map_or(String::new(), |revision| format!(", deleted at {revision}"));
-    out.escaped_line(format!("revision {changed}, created at {created}, written {}{deleted}", counted(writes, "time")));
+    let deleted =
+        found.deleted_at.map_or(String::new(), |revision| format!(", deleted at {revision}"));
+    out.escaped_line(format!(
+        "revision {changed}, created at {created}, written {}{deleted}",
+        counted(writes, "time")
+    ));
     contents.describe(&mut |_, line| out.escaped_line(line));
 }
 
 /// Prints the object as kubectl does.
-fn print_manifest(args: &Get, found: &Found, contents: &Contents<'_>, out: &mut Output) -> Result<(), Exit> {
-    let object = if args.export { exported(&found.name, contents)? } else { served(found, contents)? };
+fn print_manifest(
+    args: &Get,
+    found: &Found,
+    contents: &Contents<'_>,
+    out: &mut Output,
+) -> Result<(), Exit> {
+    let object =
+        if args.export { exported(&found.name, contents)? } else { served(found, contents)? };
     let render = match args.output {
         Some(Notation::Json) => render::json,
         Some(Notation::Yaml) | None => render::yaml,
@@ -67,7 +79,8 @@ fn print_manifest(args: &Get, found: &Found, contents: &Contents<'_>, out: &mut 
     Ok(())
 }
 
-/// The object as the API server returns it. That does not store the resource version: it is the key's revision.
+/// The object as the API server returns it. That does not store the resource version: it is the
+/// key's revision.
 fn served(found: &Found, contents: &Contents<'_>) -> Result<Value, Exit> {
     let mut object = decoded(&found.name, contents)?;
     if let Some(metadata) = object.get_mut("metadata") {

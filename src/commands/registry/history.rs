@@ -27,9 +27,13 @@ pub fn run(args: &History, line: &CommandLine) -> Result<(), Exit> {
     let found = target.find(&mut source, &view, 0)?;
     let name = &found.name;
     let last = found.response.header.unwrap_or_default().revision;
-    let [_, kind] = Contents::read(name, &found.response.kvs[0].value, view.show_secrets).type_names();
+    let [_, kind] =
+        Contents::read(name, &found.response.kvs[0].value, view.show_secrets).type_names();
     if let Err(error) = timeline.read_events(&mut source, &view, name, &kind, last) {
-        eprintln_lossy!("Warning: cannot read the Events: {}", bramble_core::escape::text(&error.text));
+        eprintln_lossy!(
+            "Warning: cannot read the Events: {}",
+            bramble_core::escape::text(&error.text)
+        );
     }
     // This outlives a deletion, so that a new object is compared with the one that it replaces.
     let mut previous: Option<Bytes> = None;
@@ -40,7 +44,9 @@ pub fn run(args: &History, line: &CommandLine) -> Result<(), Exit> {
             (0, _) => ("deleted", String::new()),
             (1, None) => ("created", String::new()),
             (1, Some(_)) => ("created", "(again; compared with the deleted object)".to_owned()),
-            (writes, None) => ("changed", format!("(write {writes}; the earlier ones are compacted)")),
+            (writes, None) => {
+                ("changed", format!("(write {writes}; the earlier ones are compacted)"))
+            }
             (_, Some(_)) => ("changed", String::new()),
         };
         timeline.add(kv.mod_revision, change, &detail);
@@ -66,7 +72,14 @@ struct Timeline {
 
 impl Timeline {
     /// Finds the retained writes of the Events about an object, including those that have expired.
-    fn read_events(&mut self, source: &mut Source, view: &View, name: &Name, kind: &str, last: i64) -> Result<(), Exit> {
+    fn read_events(
+        &mut self,
+        source: &mut Source,
+        view: &View,
+        name: &Name,
+        kind: &str,
+        last: i64,
+    ) -> Result<(), Exit> {
         // An Event is in its object's namespace. That of a cluster-scoped object can be in any.
         let slash = if name.namespace.is_empty() { "" } else { "/" };
         let keys = Keys::under(&format!("{}/events/{}{slash}", view.prefix, name.namespace));
@@ -77,7 +90,8 @@ impl Timeline {
                 && let Ok(event) = decode(&write.kv.value)
                 && refers_to(&event["involvedObject"], name, kind)
             {
-                let at = self.events.partition_point(|(revision, _)| *revision <= write.kv.mod_revision);
+                let at =
+                    self.events.partition_point(|(revision, _)| *revision <= write.kv.mod_revision);
                 self.events.insert(at, (write.kv.mod_revision, summary(&event)));
             }
             Ok(())
@@ -86,7 +100,9 @@ impl Timeline {
     }
 
     fn add_events_before(&mut self, end: i64) {
-        while let Some((revision, summary)) = self.events.pop_front_if(|(revision, _)| *revision < end) {
+        while let Some((revision, summary)) =
+            self.events.pop_front_if(|(revision, _)| *revision < end)
+        {
             self.add(revision, "event", &summary);
         }
     }
@@ -95,7 +111,9 @@ impl Timeline {
     fn add(&mut self, revision: i64, change: &str, detail: &str) {
         match (self.out.format, change) {
             (Format::Simple, "-" | "+") => self.out.escaped_line(format!("  {change} {detail}")),
-            (Format::Simple, _) => self.out.escaped_line(format!("{revision} {change} {detail}").trim_end()),
+            (Format::Simple, _) => {
+                self.out.escaped_line(format!("{revision} {change} {detail}").trim_end())
+            }
             _ => self.rows.push(vec![revision.to_string(), change.to_owned(), detail.to_owned()]),
         }
     }
@@ -123,11 +141,22 @@ fn refers_to(reference: &Value, name: &Name, kind: &str) -> bool {
 
 /// Describes an Event in one line. The two Event APIs fill in different fields.
 fn summary(event: &Value) -> String {
-    let field = |pointers: &[&str]| pointers.iter().filter_map(|at| event.pointer(at)?.as_str()).find(|text| !text.is_empty());
-    let time = field(&["/series/lastObservedTime", "/lastTimestamp", "/eventTime", "/metadata/creationTimestamp"]).unwrap_or("-");
-    let reporter = field(&["/source/component", "/reportingComponent"]).map_or(String::new(), |name| format!(" from {name}"));
-    let count = event["series"]["count"].as_i64().or(event["count"].as_i64()).filter(|count| *count > 1);
+    let field = |pointers: &[&str]| {
+        pointers.iter().filter_map(|at| event.pointer(at)?.as_str()).find(|text| !text.is_empty())
+    };
+    let time = field(&[
+        "/series/lastObservedTime",
+        "/lastTimestamp",
+        "/eventTime",
+        "/metadata/creationTimestamp",
+    ])
+    .unwrap_or("-");
+    let reporter = field(&["/source/component", "/reportingComponent"])
+        .map_or(String::new(), |name| format!(" from {name}"));
+    let count =
+        event["series"]["count"].as_i64().or(event["count"].as_i64()).filter(|count| *count > 1);
     let count = count.map_or(String::new(), |count| format!(" ({count} times)"));
-    let [severity, reason, message] = ["type", "reason", "message"].map(|field| text(&event[field]));
+    let [severity, reason, message] =
+        ["type", "reason", "message"].map(|field| text(&event[field]));
     format!("{time} {severity} {reason}{reporter}{count}: {message}")
 }

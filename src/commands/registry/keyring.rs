@@ -44,7 +44,10 @@ impl Keyring {
     pub fn parse(file: &str) -> Option<Keyring> {
         let document = to_json(yaml::parse(file).ok()?.0);
         let rule = |rule: &Value| Rule {
-            resources: items(&rule["resources"]).iter().map(|resource| text(resource).to_owned()).collect(),
+            resources: items(&rule["resources"])
+                .iter()
+                .map(|resource| text(resource).to_owned())
+                .collect(),
             keys: items(&rule["providers"])
                 .iter()
                 .filter_map(Value::as_object)
@@ -52,35 +55,46 @@ impl Keyring {
                 .flat_map(|(kind, settings)| keys(kind, settings))
                 .collect(),
         };
-        Some(Keyring { rules: document["resources"].as_array()?.iter().map(rule).collect(), is_generated: false })
+        Some(Keyring {
+            rules: document["resources"].as_array()?.iter().map(rule).collect(),
+            is_generated: false,
+        })
     }
 
-    /// The providers with which the API server reads `resource` of the API `group`. It writes with the first.
+    /// The providers with which the API server reads `resource` of the API `group`. It writes with
+    /// the first.
     pub fn providers(&self, resource: &str, group: &str) -> Vec<&str> {
         let covers = |pattern: &String| match pattern.strip_prefix("*.") {
             Some(rest) => rest == "*" || rest == group,
             None => names::built_in(pattern).unwrap_or(pattern) == resource,
         };
         let rule = self.rules.iter().find(|rule| rule.resources.iter().any(covers));
-        rule.map_or(vec![IDENTITY], |rule| rule.keys.iter().map(|key| key.provider.as_str()).collect())
+        rule.map_or(vec![IDENTITY], |rule| {
+            rule.keys.iter().map(|key| key.provider.as_str()).collect()
+        })
     }
 
     /// The configured provider whose prefix `value` has.
     pub fn provider_of(&self, value: &[u8]) -> Option<&str> {
-        let providers = self.rules.iter().flat_map(|rule| &rule.keys).map(|key| key.provider.as_str());
+        let providers =
+            self.rules.iter().flat_map(|rule| &rule.keys).map(|key| key.provider.as_str());
         providers
             .filter(|provider| value.starts_with(format!("k8s:enc:{provider}:").as_bytes()))
             .max_by_key(|provider| provider.len())
     }
 
-    /// The plain text of the object `name` below `prefix`, if `value` is encrypted with one of the keys.
+    /// The plain text of the object `name` below `prefix`, if `value` is encrypted with one of the
+    /// keys.
     pub fn open(&self, name: &Name, prefix: &str, value: &[u8]) -> Option<Vec<u8>> {
-        let is_object = |plain: &Vec<u8>| decode(plain).is_ok_and(|object| object["metadata"]["name"] == name.name);
+        let is_object = |plain: &Vec<u8>| {
+            decode(plain).is_ok_and(|object| object["metadata"]["name"] == name.name)
+        };
         self.decrypt(&name.key(prefix), value).into_iter().find(is_object)
     }
 
-    /// Decrypts the `value` of the store's key `path` with each key that has the right name. Only aesgcm is authenticated here, so
-    /// the caller must check that the result is the expected object.
+    /// Decrypts the `value` of the store's key `path` with each key that has the right name. Only
+    /// aesgcm is authenticated here, so the caller must check that the result is the expected
+    /// object.
     fn decrypt(&self, path: &str, value: &[u8]) -> Vec<Vec<u8>> {
         let open = |key: &Key| {
             let sealed = value.strip_prefix(format!("k8s:enc:{}:", key.provider).as_bytes())?;
@@ -106,7 +120,11 @@ fn keys(kind: &str, settings: &Value) -> Vec<Key> {
     match kind {
         _ if settings.is_null() => Vec::new(),
         IDENTITY => external(IDENTITY.to_owned()),
-        "kms" => external(format!("kms:{}:{}", settings["apiVersion"].as_str().unwrap_or("v1"), text(&settings["name"]))),
+        "kms" => external(format!(
+            "kms:{}:{}",
+            settings["apiVersion"].as_str().unwrap_or("v1"),
+            text(&settings["name"])
+        )),
         _ => items(&settings["keys"]).iter().map(local).collect(),
     }
 }
@@ -137,15 +155,25 @@ fn open_cbc<D: KeyIvInit + BlockModeDecrypt>(secret: &[u8], sealed: &[u8]) -> Op
         decryptor.decrypt_block(block);
     }
     let padding = *plain.last().filter(|padding| (1..=16).contains(*padding))?;
-    plain.split_off(plain.len() - usize::from(padding)).iter().all(|byte| *byte == padding).then_some(plain)
+    plain
+        .split_off(plain.len() - usize::from(padding))
+        .iter()
+        .all(|byte| *byte == padding)
+        .then_some(plain)
 }
 
 /// A nonce, the ciphertext and a tag that also covers `path`. ring has no AES-192.
 fn open_gcm(secret: &[u8], path: &str, sealed: &[u8]) -> Option<Vec<u8>> {
-    let key = UnboundKey::new(if secret.len() == 16 { &AES_128_GCM } else { &AES_256_GCM }, secret).ok()?;
+    let key = UnboundKey::new(if secret.len() == 16 { &AES_128_GCM } else { &AES_256_GCM }, secret)
+        .ok()?;
     let (nonce, rest) = sealed.split_first_chunk()?;
     let mut buffer = rest.to_vec();
-    Some(LessSafeKey::new(key).open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(path), &mut buffer).ok()?.to_vec())
+    Some(
+        LessSafeKey::new(key)
+            .open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(path), &mut buffer)
+            .ok()?
+            .to_vec(),
+    )
 }
 
 /// A nonce, a tag and the ciphertext. The first 32 bytes of the key stream are the tag's key.
@@ -183,10 +211,18 @@ mod tests {
         for kind in ["aescbc", "aesgcm", "secretbox"] {
             for size in [0, 16, 24, 32, 33] {
                 let key = Key { provider: format!("{kind}:v1:a"), secret: vec![1; size] };
-                let keyring = Keyring { rules: vec![Rule { resources: Vec::new(), keys: vec![key] }], is_generated: false };
+                let keyring = Keyring {
+                    rules: vec![Rule { resources: Vec::new(), keys: vec![key] }],
+                    is_generated: false,
+                };
                 for length in 0..100 {
                     let value = format!("k8s:enc:{kind}:v1:a:{}", "x".repeat(length));
-                    assert!(keyring.decrypt("/a", value.as_bytes()).iter().all(|plain| !plain.starts_with(b"k8s")));
+                    assert!(
+                        keyring
+                            .decrypt("/a", value.as_bytes())
+                            .iter()
+                            .all(|plain| !plain.starts_with(b"k8s"))
+                    );
                 }
             }
         }

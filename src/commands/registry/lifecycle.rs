@@ -20,7 +20,11 @@ pub fn is_bookkeeping(name: &Name) -> bool {
 
 /// Whether the object is one that every new namespace gets, without changes.
 pub fn is_namespace_default(name: &Name, object: &Value) -> bool {
-    let settings = [&object["imagePullSecrets"], &object["automountServiceAccountToken"], &object["metadata"]["annotations"]];
+    let settings = [
+        &object["imagePullSecrets"],
+        &object["automountServiceAccountToken"],
+        &object["metadata"]["annotations"],
+    ];
     match (name.resource.as_str(), name.name.as_str()) {
         ("configmaps", "kube-root-ca.crt") => true,
         ("serviceaccounts", "default") => settings.iter().all(|field| field.is_null()),
@@ -37,11 +41,13 @@ pub fn is_terminating(object: &Value) -> bool {
 pub fn may_be_terminating(value: &[u8]) -> bool {
     const DELETION_TIMESTAMP_FIELD: u32 = 9;
     let Some(envelope) = value.strip_prefix(PROTOBUF) else {
-        return encryption_provider(value).is_some() || memchr::memmem::find(value, b"deletionTimestamp").is_some();
+        return encryption_provider(value).is_some()
+            || memchr::memmem::find(value, b"deletionTimestamp").is_some();
     };
     let Some([_, Some(Wire::Bytes(object)), _]) = first_fields(envelope) else { return true };
     let Some([Some(Wire::Bytes(mut metadata)), ..]) = first_fields(object) else { return true };
-    std::iter::from_fn(|| take_field(&mut metadata)).any(|(number, _)| number == DELETION_TIMESTAMP_FIELD)
+    std::iter::from_fn(|| take_field(&mut metadata))
+        .any(|(number, _)| number == DELETION_TIMESTAMP_FIELD)
 }
 
 /// Whether a PersistentVolume has lost its claim.
@@ -51,7 +57,9 @@ pub fn is_released(volume: &Value) -> bool {
 
 /// Whether the object is a Job or a Pod that has run to its end.
 pub fn has_finished(name: &Name, object: &Value) -> bool {
-    let is_final = |condition: &Value| matches!(text(&condition["type"]), "Complete" | "Failed") && condition["status"] == "True";
+    let is_final = |condition: &Value| {
+        matches!(text(&condition["type"]), "Complete" | "Failed") && condition["status"] == "True"
+    };
     match name.resource.as_str() {
         "jobs" => items(&object["status"]["conditions"]).iter().any(is_final),
         "pods" => matches!(text(&object["status"]["phase"]), "Succeeded" | "Failed"),
@@ -70,14 +78,17 @@ pub fn helm_record(name: &Name) -> Option<(&str, u32)> {
     Some((release, version.parse().ok()?))
 }
 
-/// Whether the object is Helm's record of a release that it has begun to remove. Helm refuses to upgrade that.
+/// Whether the object is Helm's record of a release that it has begun to remove. Helm refuses to
+/// upgrade that.
 pub fn is_uninstalling(name: &Name, object: &Value) -> bool {
-    helm_record(name).is_some() && matches!(text(&object["metadata"]["labels"]["status"]), "uninstalling" | "uninstalled")
+    helm_record(name).is_some()
+        && matches!(text(&object["metadata"]["labels"]["status"]), "uninstalling" | "uninstalled")
 }
 
 /// Whether two values of an object differ in more than what controllers keep updating.
 pub fn has_changed(old: &Value, new: &Value) -> bool {
-    let mut fields = [old, new].into_iter().filter_map(Value::as_object).flat_map(|object| object.keys());
+    let mut fields =
+        [old, new].into_iter().filter_map(Value::as_object).flat_map(|object| object.keys());
     fields.any(|field| !matches!(field.as_str(), "metadata" | "status") && old[field] != new[field])
         || ["uid", "labels"].iter().any(|field| old["metadata"][field] != new["metadata"][field])
 }

@@ -21,17 +21,25 @@ pub fn resource_path(source: &mut Source, word: &str, prefix: &str) -> Result<St
     if source.is_empty(&Keys::under(&guess)) != Ok(true) {
         return Ok(guess);
     }
-    let definitions = Keys::under(&names::path("customresourcedefinitions", prefix)).of_large_values();
+    let definitions =
+        Keys::under(&names::path("customresourcedefinitions", prefix)).of_large_values();
     let mut found = Vec::new();
     // A user who may not read the definitions can still use the guess.
     _ = source.list(&definitions, 0, &mut |write| {
-        found.extend(decode(&write.kv.value).ok().and_then(|definition| defined_as(&definition["spec"], &word)));
+        found.extend(
+            decode(&write.kv.value)
+                .ok()
+                .and_then(|definition| defined_as(&definition["spec"], &word)),
+        );
         Ok(())
     });
     match &found[..] {
         [] => Ok(guess),
         [resource] => Ok(names::path(resource, prefix)),
-        _ => Err(Exit::bad_args(format!("the resource name {word} is ambiguous: use one of {}", found.join(", ")))),
+        _ => Err(Exit::bad_args(format!(
+            "the resource name {word} is ambiguous: use one of {}",
+            found.join(", ")
+        ))),
     }
 }
 
@@ -43,7 +51,8 @@ pub fn defined_as(spec: &Value, word: &str) -> Option<String> {
     let is_name = |known: &Value| text(known).eq_ignore_ascii_case(name);
     let has_name = ["plural", "singular", "kind"].iter().any(|field| is_name(&names[*field]))
         || items(&names["shortNames"]).iter().any(is_name);
-    let is_in_group = qualifier.is_empty() || qualifier == group || names::without_version(qualifier) == group;
+    let is_in_group =
+        qualifier.is_empty() || qualifier == group || names::without_version(qualifier) == group;
     (has_name && is_in_group).then(|| format!("{}.{group}", text(&names["plural"])))
 }
 
@@ -65,11 +74,16 @@ pub struct Found {
 }
 
 impl Target {
-    /// Parses `RESOURCE [NAMESPACE/]NAME`, or the single slash-separated name that the other commands print.
+    /// Parses `RESOURCE [NAMESPACE/]NAME`, or the single slash-separated name that the other
+    /// commands print.
     pub fn parse(words: &[String], command: &str) -> Result<Target, Exit> {
         match words.join("/").split_once('/') {
-            Some((resource, name)) => Ok(Target { resource: resource.to_owned(), name: name.to_owned() }),
-            None => Err(Exit::bad_args(format!("registry {command} needs an object: RESOURCE [NAMESPACE/]NAME"))),
+            Some((resource, name)) => {
+                Ok(Target { resource: resource.to_owned(), name: name.to_owned() })
+            }
+            None => Err(Exit::bad_args(format!(
+                "registry {command} needs an object: RESOURCE [NAMESPACE/]NAME"
+            ))),
         }
     }
 
@@ -91,10 +105,11 @@ impl Target {
     /// Finds the object at `revision` (0: the latest), or else its last value before that revision.
     pub fn find(&self, source: &mut Source, view: &View, revision: i64) -> Result<Found, Exit> {
         let keys = self.keys(view);
-        let found = |key: &String, response, deleted_at| match Name::parse(key.as_bytes(), &view.prefix) {
-            Some(name) => Ok(Found { key: key.clone(), name, response, deleted_at }),
-            None => Err(Exit::error(format!("{key} is not the key of a Kubernetes object"))),
-        };
+        let found =
+            |key: &String, response, deleted_at| match Name::parse(key.as_bytes(), &view.prefix) {
+                Some(name) => Ok(Found { key: key.clone(), name, response, deleted_at }),
+                None => Err(Exit::error(format!("{key} is not the key of a Kubernetes object"))),
+            };
         let mut header = None;
         for key in &keys {
             match source.get(key, revision) {

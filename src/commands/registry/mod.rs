@@ -1,4 +1,5 @@
-//! `registry ls|get|history|diff|watch|top|deleted|export`: inspects the objects that Kubernetes stores, and its writes.
+//! `registry ls|get|history|diff|watch|top|deleted|export`: inspects the objects that Kubernetes
+//! stores, and its writes.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -125,7 +126,10 @@ impl View {
 
     /// The value of the object `name`, decrypted if that is wanted and possible.
     fn plain<'v>(&self, name: &Name, value: &'v [u8]) -> Cow<'v, [u8]> {
-        self.keyring.as_ref().and_then(|keyring| keyring.open(name, &self.prefix, value)).map_or(value.into(), Cow::Owned)
+        self.keyring
+            .as_ref()
+            .and_then(|keyring| keyring.open(name, &self.prefix, value))
+            .map_or(value.into(), Cow::Owned)
     }
 
     /// Whether the flags name a saved state instead of a server.
@@ -138,11 +142,15 @@ impl View {
         self.backup.is_some() || self.selection.member.is_some() || self.selection.history.is_some()
     }
 
-    /// Turns a failure to read this board's backups into a warning, unless the flags have asked for them.
+    /// Turns a failure to read this board's backups into a warning, unless the flags have asked for
+    /// them.
     fn tolerate_missing_backups(&self, read: Result<(), Exit>) -> Result<(), Exit> {
         match read {
             Err(exit) if !self.names_backups() => {
-                print_warnings(&[format!("only the server's key history is searched: {}", exit.text)]);
+                print_warnings(&[format!(
+                    "only the server's key history is searched: {}",
+                    exit.text
+                )]);
                 Ok(())
             }
             read => read,
@@ -155,17 +163,22 @@ impl View {
             return past::open(self, at, line);
         }
         match self.is_saved() {
-            true => Source::of_backup(&Named::new(self.backup.as_deref(), self.selection.clone(), line)?, self.identities()?),
+            true => Source::of_backup(
+                &Named::new(self.backup.as_deref(), self.selection.clone(), line)?,
+                self.identities()?,
+            ),
             false => Source::of_server(line),
         }
     }
 
-    /// The server to compare a saved state with. A named backup may be another cluster's, so it needs named endpoints.
+    /// The server to compare a saved state with. A named backup may be another cluster's, so it
+    /// needs named endpoints.
     fn present(&self, line: &CommandLine) -> Result<Option<Source>, Exit> {
         if self.backup.is_some() && !session::names_endpoints(line) {
             return Ok(None);
         }
-        let connected = Source::of_server(line).and_then(|mut server| server.revision(&self.path).map(|_| Some(server)));
+        let connected = Source::of_server(line)
+            .and_then(|mut server| server.revision(&self.path).map(|_| Some(server)));
         connected.map_err(|exit| {
             Exit::error(format!(
                 "cannot compare the backups with the running store: {}. To read them alone, name only --backup",
@@ -177,7 +190,8 @@ impl View {
     fn identities(&self) -> Result<&Identities, Exit> {
         match self.identities.get() {
             Some(identities) => Ok(identities),
-            None => read_identities(&self.identity_files).map(|read| self.identities.get_or_init(|| read)),
+            None => read_identities(&self.identity_files)
+                .map(|read| self.identities.get_or_init(|| read)),
         }
     }
 
@@ -202,7 +216,11 @@ fn ls(args: &Ls, line: &CommandLine) -> Result<(), Exit> {
     let mut out = Output::new(line)?;
     let mut view = args.view();
     let mut source = view.open(line, args.resource.as_deref())?;
-    let listing = if args.resource.is_some() { objects(&view, &mut source)? } else { resources(&view, &mut source)? };
+    let listing = if args.resource.is_some() {
+        objects(&view, &mut source)?
+    } else {
+        resources(&view, &mut source)?
+    };
     listing.show(&mut out)
 }
 
@@ -227,7 +245,8 @@ fn objects(view: &View, source: &mut Source) -> Result<Listing, Exit> {
         let kv = write.kv;
         if let Some(name) = view.name(&kv.key) {
             let [_, kind] = Contents::read(&name, &kv.value, view.show_secrets).type_names();
-            let numbers = [kv.mod_revision, kv.version, kv.value.len() as i64].map(|number| number.to_string());
+            let numbers = [kv.mod_revision, kv.version, kv.value.len() as i64]
+                .map(|number| number.to_string());
             listing.push([name.namespace, name.name, kind].into_iter().chain(numbers).collect());
         }
         Ok(())
@@ -249,7 +268,11 @@ fn top(args: &Top, line: &CommandLine) -> Result<(), Exit> {
     let mut counts = Totals::new();
     source.replay(&Keys::under(&view.path), from, until, false, &mut |write| {
         if let Some(name) = view.name(&write.kv.key) {
-            count(&mut counts, if args.resources { name.resource } else { name.to_string() }, &write);
+            count(
+                &mut counts,
+                if args.resources { name.resource } else { name.to_string() },
+                &write,
+            );
         }
         Ok(())
     })?;

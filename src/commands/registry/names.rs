@@ -26,8 +26,8 @@ const WITHOUT_GROUP: [(&str, &str); 2] = [
     ("apiservices", "apiregistration.k8s.io/apiservices"),
 ];
 
-/// The resources that kube-apiserver stores, as `PLURAL` or `PLURAL:SHORT_NAME`. They take precedence
-/// over custom resources of the same name. A newer resource is found by its keys.
+/// The resources that kube-apiserver stores, as `PLURAL` or `PLURAL:SHORT_NAME`. They take
+/// precedence over custom resources of the same name. A newer resource is found by its keys.
 const BUILT_IN: &str = "apiservices certificatesigningrequests:csr clusterrolebindings clusterroles clustertrustbundles \
     configmaps:cm controllerrevisions cronjobs:cj csidrivers csinodes csistoragecapacities customresourcedefinitions:crd \
     daemonsets:ds deployments:deploy deviceclasses devicetaintrules endpoints:ep endpointslices events:ev flowschemas \
@@ -57,7 +57,11 @@ pub struct Name {
 
 impl Name {
     pub fn new(resource: &str, namespace: &str, name: &str) -> Name {
-        Name { resource: resource.to_owned(), namespace: namespace.to_owned(), name: name.to_owned() }
+        Name {
+            resource: resource.to_owned(),
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+        }
     }
 
     /// The name of an object that has no namespace.
@@ -79,14 +83,19 @@ impl Name {
     /// Parses a key under `prefix`. Returns `None` if it is not the key of a Kubernetes object.
     pub fn parse(key: &[u8], prefix: &str) -> Option<Name> {
         let path = std::str::from_utf8(key).ok()?.strip_prefix(prefix)?.strip_prefix('/')?;
-        let special = IRREGULAR_PATHS.iter().chain(&WITHOUT_GROUP).find(|(_, stored)| strip_resource(path, stored).is_some());
+        let special = IRREGULAR_PATHS
+            .iter()
+            .chain(&WITHOUT_GROUP)
+            .find(|(_, stored)| strip_resource(path, stored).is_some());
         let (resource, rest) = match special {
             Some((resource, stored)) => ((*resource).to_owned(), strip_resource(path, stored)?),
             None => {
                 let (first, rest) = path.split_once('/')?;
                 match rest.split_once('/') {
                     // Only API groups contain dots.
-                    Some((plural, rest)) if first.contains('.') => (format!("{plural}.{first}"), rest),
+                    Some((plural, rest)) if first.contains('.') => {
+                        (format!("{plural}.{first}"), rest)
+                    }
                     _ => (first.to_owned(), rest),
                 }
             }
@@ -125,7 +134,11 @@ pub fn system_namespace() -> Name {
 /// Lists the first few of `names` for a sentence, and counts the rest.
 pub fn enumerate(names: &[&Name]) -> String {
     let listed = Vec::from_iter(names.iter().take(MAX_LISTED).map(ToString::to_string)).join(", ");
-    if names.len() > MAX_LISTED { format!("{listed} and {} more", names.len() - MAX_LISTED) } else { listed }
+    if names.len() > MAX_LISTED {
+        format!("{listed} and {} more", names.len() - MAX_LISTED)
+    } else {
+        listed
+    }
 }
 
 /// Returns the key prefix, with a trailing slash, of a plural name such as `pods` or
@@ -149,14 +162,17 @@ pub fn built_in(word: &str) -> Option<&'static str> {
     let wanted = plural(name);
     BUILT_IN.split(' ').find_map(|entry| {
         let (resource, short) = entry.split_once(':').unwrap_or((entry, entry));
-        (resource == wanted || short == name || name.strip_suffix('s') == Some(short)).then_some(resource)
+        (resource == wanted || short == name || name.strip_suffix('s') == Some(short))
+            .then_some(resource)
     })
 }
 
 /// Whether kube-apiserver itself serves `group`. The group of a custom resource must contain a dot.
 pub fn is_built_in_group(group: &str) -> bool {
     !group.contains('.')
-        || group.strip_suffix(".k8s.io").is_some_and(|name| BUILT_IN_GROUPS.split(' ').any(|known| known == name))
+        || group
+            .strip_suffix(".k8s.io")
+            .is_some_and(|name| BUILT_IN_GROUPS.split(' ').any(|known| known == name))
 }
 
 /// Removes a leading version, as in `v1beta1.example.com`.
@@ -169,12 +185,15 @@ pub fn without_version(group: &str) -> &str {
 
 /// Guesses the plural of a lowercase name, which may be followed by a group.
 pub fn plural(word: &str) -> String {
-    let (word, group) = word.split_once('.').map_or((word, None), |(word, group)| (word, Some(group)));
+    let (word, group) =
+        word.split_once('.').map_or((word, None), |(word, group)| (word, Some(group)));
     let plural = match word {
         "endpoints" => "endpoints".to_owned(),
         _ if word.ends_with("ss") || word.ends_with("ch") => format!("{word}es"),
         _ if word.ends_with('s') => word.to_owned(),
-        _ if word.ends_with('y') && !["ay", "ey", "oy", "uy"].iter().any(|end| word.ends_with(end)) => {
+        _ if word.ends_with('y')
+            && !["ay", "ey", "oy", "uy"].iter().any(|end| word.ends_with(end)) =>
+        {
             format!("{}ies", &word[..word.len() - 1])
         }
         _ => format!("{word}s"),
@@ -194,12 +213,18 @@ mod tests {
             ("/registry/services/specs/default/kubernetes", "services/default/kubernetes"),
             ("/registry/services/endpoints/default/kubernetes", "endpoints/default/kubernetes"),
             ("/registry/apiregistration.k8s.io/apiservices/v1.apps", "apiservices/v1.apps"),
-            ("/registry/example.com/backups/default/nightly", "backups.example.com/default/nightly"),
+            (
+                "/registry/example.com/backups/default/nightly",
+                "backups.example.com/default/nightly",
+            ),
             ("/registry/masterleases/192.168.1.10", "masterleases/192.168.1.10"),
         ] {
             assert_eq!(Name::parse(key.as_bytes(), PREFIX).unwrap().to_string(), name);
         }
-        assert_eq!((Name::parse(b"compact_rev_key", PREFIX), Name::parse(b"/registry/\xff/a", PREFIX)), (None, None));
+        assert_eq!(
+            (Name::parse(b"compact_rev_key", PREFIX), Name::parse(b"/registry/\xff/a", PREFIX)),
+            (None, None)
+        );
     }
 
     #[test]
@@ -226,7 +251,11 @@ mod tests {
             ("pods.metrics.k8s.io", "/registry/metrics.k8s.io/pods/"),
         ] {
             let word = resource.to_lowercase();
-            assert_eq!(path(built_in(&word).unwrap_or(&plural(&word)), PREFIX), expected, "{resource}");
+            assert_eq!(
+                path(built_in(&word).unwrap_or(&plural(&word)), PREFIX),
+                expected,
+                "{resource}"
+            );
         }
     }
 }

@@ -1,7 +1,8 @@
-//! `registry export`: prints a namespace with its objects, their definitions and their volumes, for `kubectl apply`.
+//! `registry export`: prints a namespace with its objects, their definitions and their volumes, for
+//! `kubectl apply`.
 //!
-//! Definitions and volumes are shared with the rest of the cluster. Those that still exist are left out, so that their later
-//! changes remain.
+//! Definitions and volumes are shared with the rest of the cluster. Those that still exist are left
+//! out, so that their later changes remain.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,9 @@ use super::decode::decode;
 use super::export::{is_left_out, rank, unbind_claim};
 use super::fields::text;
 use super::get::{check_is_shown, decoded, exported};
-use super::lifecycle::{has_changed, is_bookkeeping, is_reclaimed, is_released, is_terminating, is_uninstalling};
+use super::lifecycle::{
+    has_changed, is_bookkeeping, is_reclaimed, is_released, is_terminating, is_uninstalling,
+};
 use super::names::{CLAIMS, DEFINITIONS, Name, VOLUMES, enumerate, system_namespace};
 use super::source::{Keys, Source, Stored, Write};
 use super::{View, render};
@@ -57,14 +60,24 @@ enum Caution {
 impl Caution {
     fn clause(self) -> &'static str {
         match self {
-            Caution::LostVolume => "these claims ask for new, empty volumes, because theirs are deleted together with a claim",
+            Caution::LostVolume => {
+                "these claims ask for new, empty volumes, because theirs are deleted together with a claim"
+            }
             Caution::DoubtfulVolume => {
                 "these volumes are gone if their claims were deleted. Then remove them, and each volumeName"
             }
-            Caution::Changed => "these objects have changed since, and applying the export takes that back",
-            Caution::RunsAgain => "these objects lose their status, so they may repeat finished work",
-            Caution::Uninstalling => "Helm was already removing these releases, so use an earlier --at",
-            Caution::AlsoGone => "these cluster-wide objects have vanished since, and are not in the export",
+            Caution::Changed => {
+                "these objects have changed since, and applying the export takes that back"
+            }
+            Caution::RunsAgain => {
+                "these objects lose their status, so they may repeat finished work"
+            }
+            Caution::Uninstalling => {
+                "Helm was already removing these releases, so use an earlier --at"
+            }
+            Caution::AlsoGone => {
+                "these cluster-wide objects have vanished since, and are not in the export"
+            }
         }
     }
 }
@@ -73,7 +86,8 @@ impl Caution {
 struct Exporter<'a> {
     view: &'a View,
     present: Option<Source>,
-    /// Only then does a volume's absence show that it was reclaimed. A lost cluster has left its files behind.
+    /// Only then does a volume's absence show that it was reclaimed. A lost cluster has left its
+    /// files behind.
     is_same_cluster: bool,
     /// The volumes so far whose files are gone. They precede their claims.
     lost_volumes: BTreeSet<&'a str>,
@@ -86,7 +100,9 @@ pub fn run(args: &Export, line: &CommandLine) -> Result<(), Exit> {
     let mut out = Output::new(line)?;
     let mut view = args.view();
     if view.namespace.is_empty() {
-        return Err(Exit::bad_args("registry export needs -n NAMESPACE. For one object, use `registry get --export`"));
+        return Err(Exit::bad_args(
+            "registry export needs -n NAMESPACE. For one object, use `registry get --export`",
+        ));
     }
     let mut source = view.open(line, None)?;
     let inventory = Inventory::take(&mut source, &view)?;
@@ -135,10 +151,15 @@ impl<'a> Exporter<'a> {
         let value = self.view.plain(name, value);
         let contents = Contents::read(name, &value, self.view.show_secrets);
         let current = self.current(name)?;
-        let now = current.as_ref().and_then(|current| decode(&self.view.plain(name, &current.value)).ok());
+        let now = current
+            .as_ref()
+            .and_then(|current| decode(&self.view.plain(name, &current.value)).ok());
         let then = contents.object().unwrap_or_default();
         self.notes.extend(note(name, self.present.is_some(), current.is_some()));
-        let is_lost = || now.as_ref().map_or(is_reclaimed(&then), |volume| is_reclaimed(volume) && is_released(volume));
+        let is_lost = || {
+            now.as_ref()
+                .map_or(is_reclaimed(&then), |volume| is_reclaimed(volume) && is_released(volume))
+        };
         if name.resource == VOLUMES && self.is_same_cluster && is_lost() {
             self.lost_volumes.insert(&name.name);
             return Ok(None);
@@ -147,14 +168,19 @@ impl<'a> Exporter<'a> {
             return rebound(name, current, &self.view.namespace);
         }
         let mut object = exported(name, &contents)?;
-        let has_lost_volume = name.resource == CLAIMS && self.lost_volumes.contains(text(&then["spec"]["volumeName"]));
+        let has_lost_volume = name.resource == CLAIMS
+            && self.lost_volumes.contains(text(&then["spec"]["volumeName"]));
         if has_lost_volume {
             unbind_claim(&mut object);
         }
-        let is_work = name.resource == "jobs" || name.definition().is_some() && then["status"].is_object();
+        let is_work =
+            name.resource == "jobs" || name.definition().is_some() && then["status"].is_object();
         for (applies, caution) in [
             (has_lost_volume, Caution::LostVolume),
-            (name.resource == VOLUMES && self.view.is_saved() && is_reclaimed(&then), Caution::DoubtfulVolume),
+            (
+                name.resource == VOLUMES && self.view.is_saved() && is_reclaimed(&then),
+                Caution::DoubtfulVolume,
+            ),
             (now.is_some_and(|now| has_changed(&then, &now)), Caution::Changed),
             (is_work && current.is_none(), Caution::RunsAgain),
             (is_uninstalling(name, &then), Caution::Uninstalling),
@@ -196,11 +222,15 @@ impl Inventory {
     fn take(source: &mut Source, view: &View) -> Result<Inventory, Exit> {
         let mut inventory = Inventory::default();
         let revision = source.revision(&view.path)?;
-        source.list(&Keys::under(&view.path).of_large_values(), revision, &mut |write| inventory.add(&write, revision, view))?;
+        source.list(&Keys::under(&view.path).of_large_values(), revision, &mut |write| {
+            inventory.add(&write, revision, view)
+        })?;
         let Inventory { objects, needed, derived, others, left_out, problems, .. } = &mut inventory;
         others.retain(|name| !needed.contains(name));
         *left_out += derived.iter().filter(|name| objects.contains_key(name)).count();
-        objects.retain(|name, _| name.belongs_to(&view.namespace) && !derived.contains(name) || needed.contains(name));
+        objects.retain(|name, _| {
+            name.belongs_to(&view.namespace) && !derived.contains(name) || needed.contains(name)
+        });
         if objects.is_empty() && problems.is_empty() {
             return Err(Exit::error(format!(
                 "revision {revision} has no namespace {}. `bramble registry deleted` shows the --at that has a deleted one",
@@ -211,8 +241,13 @@ impl Inventory {
     }
 
     fn add(&mut self, write: &Write, revision: i64, view: &View) -> Result<(), Exit> {
-        let Some(name) = Name::parse(&write.kv.key, &view.prefix).filter(|name| !name.is_ephemeral()) else { return Ok(()) };
-        if name.namespace.is_empty() && !name.belongs_to(&view.namespace) && !is_bookkeeping(&name) {
+        let Some(name) =
+            Name::parse(&write.kv.key, &view.prefix).filter(|name| !name.is_ephemeral())
+        else {
+            return Ok(());
+        };
+        if name.namespace.is_empty() && !name.belongs_to(&view.namespace) && !is_bookkeeping(&name)
+        {
             self.others.push(name.clone());
         }
         if [DEFINITIONS, VOLUMES].contains(&name.resource.as_str()) {
@@ -236,11 +271,17 @@ impl Inventory {
     fn note_references(&mut self, name: &Name, object: &Value) {
         match name.resource.as_str() {
             "namespaces" => self.is_terminating = is_terminating(object),
-            "persistentvolumeclaims" => _ = self.needed.insert(Name::cluster_wide(VOLUMES, text(&object["spec"]["volumeName"]))),
+            "persistentvolumeclaims" => {
+                _ = self
+                    .needed
+                    .insert(Name::cluster_wide(VOLUMES, text(&object["spec"]["volumeName"])))
+            }
             "services" if object["spec"]["selector"].is_object() => {
                 _ = self.derived.insert(Name { resource: "endpoints".into(), ..name.clone() })
             }
-            custom if custom.contains('.') => _ = self.needed.insert(Name::cluster_wide(DEFINITIONS, custom)),
+            custom if custom.contains('.') => {
+                _ = self.needed.insert(Name::cluster_wide(DEFINITIONS, custom))
+            }
             _ => {}
         }
     }
@@ -262,16 +303,22 @@ impl Inventory {
     }
 }
 
-/// The manifest that lets a retained volume bind to its restored claim. `None` for a shared object that needs no change.
+/// The manifest that lets a retained volume bind to its restored claim. `None` for a shared object
+/// that needs no change.
 fn rebound(name: &Name, current: &KeyValue, namespace: &str) -> Result<Option<Value>, Exit> {
-    let awaits_claim = |volume: Value| volume["spec"]["claimRef"]["namespace"] == namespace && is_released(&volume);
+    let awaits_claim = |volume: Value| {
+        volume["spec"]["claimRef"]["namespace"] == namespace && is_released(&volume)
+    };
     if name.resource != VOLUMES || !decode(&current.value).is_ok_and(awaits_claim) {
         return Ok(None);
     }
     let mut volume = exported(name, &Contents::read(name, &current.value, false))?;
-    // A null removes the old claim's UID. The version makes a second `apply` of this manifest fail, which would unbind the new claim.
-    let changes =
-        [("/spec/claimRef", "uid", Value::Null), ("/metadata", "resourceVersion", json!(current.mod_revision.to_string()))];
+    // A null removes the old claim's UID. The version makes a second `apply` of this manifest fail,
+    // which would unbind the new claim.
+    let changes = [
+        ("/spec/claimRef", "uid", Value::Null),
+        ("/metadata", "resourceVersion", json!(current.mod_revision.to_string())),
+    ];
     for (parent, field, value) in changes {
         if let Some(Value::Object(fields)) = volume.pointer_mut(parent) {
             fields.insert(field.to_owned(), value);
@@ -282,22 +329,25 @@ fn rebound(name: &Name, current: &KeyValue, namespace: &str) -> Result<Option<Va
 
 fn cluster_uid(source: &mut Source, view: &View) -> Result<Option<Value>, Exit> {
     let namespace = source.get(&system_namespace().key(&view.prefix), 0)?.kvs.pop();
-    Ok(namespace.and_then(|kv| decode(&kv.value).ok()).map(|namespace| namespace["metadata"]["uid"].clone()))
+    Ok(namespace
+        .and_then(|kv| decode(&kv.value).ok())
+        .map(|namespace| namespace["metadata"]["uid"].clone()))
 }
 
-/// The advice that an object calls for. `is_compared` says whether it is known if the object still `exists`.
+/// The advice that an object calls for. `is_compared` says whether it is known if the object still
+/// `exists`.
 fn note(name: &Name, is_compared: bool, exists: bool) -> Option<&'static str> {
     match name.resource.as_str() {
-        "persistentvolumeclaims" => {
-            Some("The files in volumes are not in a backup. A volume that was deleted with its claim has lost them.")
-        }
+        "persistentvolumeclaims" => Some(
+            "The files in volumes are not in a backup. A volume that was deleted with its claim has lost them.",
+        ),
         DEFINITIONS | VOLUMES if !is_compared => Some(
             "The export replaces any later versions of its definitions and volumes, and rebinds no Released volume. To avoid both, \
              export a backup with the cluster's --endpoints.",
         ),
-        DEFINITIONS if !exists => {
-            Some("If kubectl finds no match for a kind, its definition was not ready yet: run the command again.")
-        }
+        DEFINITIONS if !exists => Some(
+            "If kubectl finds no match for a kind, its definition was not ready yet: run the command again.",
+        ),
         _ => None,
     }
 }

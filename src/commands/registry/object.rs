@@ -57,8 +57,12 @@ const OWNER: &[(u32, &str, Shape)] = &[
     (7, "blockOwnerDeletion", Shape::Plain),
 ];
 /// `ManagedFieldsEntry`, without its bulky `fieldsV1`.
-const MANAGER: &[(u32, &str, Shape)] =
-    &[(1, "manager", Shape::Plain), (2, "operation", Shape::Plain), (4, "time", Shape::Time), (8, "subresource", Shape::Plain)];
+const MANAGER: &[(u32, &str, Shape)] = &[
+    (1, "manager", Shape::Plain),
+    (2, "operation", Shape::Plain),
+    (4, "time", Shape::Time),
+    (8, "subresource", Shape::Plain),
+];
 /// `ObjectMeta` (k8s.io/apimachinery): field 1 of every object.
 const METADATA: &[(u32, &str, Shape)] = &[
     (1, "name", Shape::Plain),
@@ -89,21 +93,30 @@ impl Object {
         match std::str::from_utf8(value) {
             _ if value.starts_with(CBOR) => Object::bytes("CBOR", value),
             Ok(text) if text.starts_with('{') => Object::json(text, may_be_secret, show_secrets),
-            Ok(_) if may_be_secret && !show_secrets => Object { is_hidden: true, ..Object::bytes("hidden", value) },
-            Ok(text) => Object { lines: text.lines().map(str::to_owned).collect(), ..Object::default() },
+            Ok(_) if may_be_secret && !show_secrets => {
+                Object { is_hidden: true, ..Object::bytes("hidden", value) }
+            }
+            Ok(text) => {
+                Object { lines: text.lines().map(str::to_owned).collect(), ..Object::default() }
+            }
             Err(_) => Object::bytes("unknown", value),
         }
     }
 
     fn bytes(description: &str, value: &[u8]) -> Object {
-        Object { lines: vec![format!("({description}, {} bytes)", value.len())], ..Object::default() }
+        Object {
+            lines: vec![format!("({description}, {} bytes)", value.len())],
+            ..Object::default()
+        }
     }
 
     /// Decodes a `runtime.Unknown`: field 1 is the type {1 apiVersion, 2 kind}, field 2 the object.
     fn protobuf(envelope: &[u8], may_be_secret: bool, show_secrets: bool) -> Option<Object> {
         let envelope = fields(envelope)?;
         let type_meta = fields(bytes_of(&envelope, 1).unwrap_or_default())?;
-        let text = |number| String::from_utf8_lossy(bytes_of(&type_meta, number).unwrap_or_default()).into_owned();
+        let text = |number| {
+            String::from_utf8_lossy(bytes_of(&type_meta, number).unwrap_or_default()).into_owned()
+        };
         let api_version = text(1);
         let kind = text(2);
         let is_hidden = !show_secrets && (may_be_secret || kind == "Secret");
@@ -119,7 +132,9 @@ impl Object {
                     }
                 }
                 Wire::Bytes(entry) if is_hidden => object.lines.push(hidden(field.number, entry)),
-                value => numbered(&format!("#{}", field.number), &value, MAX_DEPTH, &mut object.lines),
+                value => {
+                    numbered(&format!("#{}", field.number), &value, MAX_DEPTH, &mut object.lines)
+                }
             }
         }
         Some(object)
@@ -131,7 +146,8 @@ impl Object {
         let is_hidden = !show_secrets && (may_be_secret || kind == "Secret");
         let lines = match is_hidden {
             true => vec![format!("(hidden, {} bytes)", text.len())],
-            false => indented(text).unwrap_or_else(|| vec![format!("(JSON nested too deeply, {} bytes)", text.len())]),
+            false => indented(text)
+                .unwrap_or_else(|| vec![format!("(JSON nested too deeply, {} bytes)", text.len())]),
         };
         Object { api_version, kind, lines, is_hidden }
     }
@@ -142,7 +158,11 @@ fn hidden(number: u32, entry: &[u8]) -> String {
     let entry_fields = fields(entry).unwrap_or_default();
     match (bytes_of(&entry_fields, 1), bytes_of(&entry_fields, 2)) {
         (Some(key), value) if number == 2 || number == 4 => {
-            format!("#{number}[{}]: (hidden, {} bytes)", String::from_utf8_lossy(key), value.map_or(0, <[u8]>::len))
+            format!(
+                "#{number}[{}]: (hidden, {} bytes)",
+                String::from_utf8_lossy(key),
+                value.map_or(0, <[u8]>::len)
+            )
         }
         _ => format!("#{number}: (hidden, {} bytes)", entry.len()),
     }
@@ -167,24 +187,33 @@ fn bytes_of<'m>(fields: &[Field<'m>], number: u32) -> Option<&'m [u8]> {
 
 /// Formats a field that `names` lists, and skips any other.
 fn named(path: &str, names: &[(u32, &str, Shape)], field: &Field<'_>, lines: &mut Vec<String>) {
-    let Some((_, name, shape)) = names.iter().find(|(number, ..)| *number == field.number) else { return };
+    let Some((_, name, shape)) = names.iter().find(|(number, ..)| *number == field.number) else {
+        return;
+    };
     let path = format!("{path}.{name}");
     match (&field.value, shape) {
         (Wire::Number(number), _) => lines.push(format!("{path}: {number}")),
         (Wire::Bytes(bytes), Shape::Plain) => lines.push(format!("{path}: {}", quote_bytes(bytes))),
         (Wire::Bytes(bytes), Shape::Time) => {
             // {1 seconds, 2 nanoseconds}; without seconds it is unset.
-            let seconds = fields(bytes).unwrap_or_default().iter().find_map(|field| match field.value {
-                Wire::Number(seconds) if field.number == 1 => Some(seconds),
-                _ => None,
+            let seconds =
+                fields(bytes).unwrap_or_default().iter().find_map(|field| match field.value {
+                    Wire::Number(seconds) if field.number == 1 => Some(seconds),
+                    _ => None,
+                });
+            let time = seconds.and_then(|seconds| {
+                UNIX_EPOCH.checked_add(Duration::from_secs(seconds.min(i64::MAX as u64 / 2)))
             });
-            let time = seconds.and_then(|seconds| UNIX_EPOCH.checked_add(Duration::from_secs(seconds.min(i64::MAX as u64 / 2))));
             lines.extend(time.map(|time| format!("{path}: {}", timestamp(time, 0))));
         }
         (Wire::Bytes(bytes), Shape::Map) => {
             let entry = fields(bytes).unwrap_or_default();
             let text = |number| bytes_of(&entry, number).unwrap_or_default();
-            lines.push(format!("{path}[{}]: {}", String::from_utf8_lossy(text(1)), quote_bytes(text(2))));
+            lines.push(format!(
+                "{path}[{}]: {}",
+                String::from_utf8_lossy(text(1)),
+                quote_bytes(text(2))
+            ));
         }
         (Wire::Bytes(bytes), Shape::Fields(names)) => {
             let mut parts = Vec::new();
@@ -248,7 +277,9 @@ fn indented(json: &str) -> Option<Vec<String>> {
         if !is_string && c.is_whitespace() {
             continue;
         }
-        if !is_string && matches!(previous, '{' | '[') && !matches!(c, '}' | ']') || !is_string && previous == ',' {
+        if !is_string && matches!(previous, '{' | '[') && !matches!(c, '}' | ']')
+            || !is_string && previous == ','
+        {
             new_line(depth, &mut lines);
         }
         match c {
@@ -292,7 +323,10 @@ mod tests {
     fn metadata() -> Vec<u8> {
         let label = field(11, &[field(1, b"app"), field(2, b"web")].concat());
         let created = field(8, &[8, 0x80, 0xa3, 0x05]);
-        field(1, &[field(1, b"web-1"), field(3, b"default"), vec![7 << 3, 5], created, label].concat())
+        field(
+            1,
+            &[field(1, b"web-1"), field(3, b"default"), vec![7 << 3, 5], created, label].concat(),
+        )
     }
 
     #[test]
@@ -316,10 +350,14 @@ mod tests {
     #[test]
     fn secrets_are_hidden_by_default() {
         let data = field(2, &[field(1, b"password"), field(2, b"hunter2")].concat());
-        let applied = field(1, &field(12, &[field(1, b"last-applied"), field(2, b"hunter2")].concat()));
+        let applied =
+            field(1, &field(12, &[field(1, b"last-applied"), field(2, b"hunter2")].concat()));
         let value = stored("Secret", &[metadata(), applied, data]);
         let text = Object::read(&value, false, false).lines.join("\n");
-        assert!(text.contains("#2[password]: (hidden, 7 bytes)") && !text.contains("hunter2"), "{text}");
+        assert!(
+            text.contains("#2[password]: (hidden, 7 bytes)") && !text.contains("hunter2"),
+            "{text}"
+        );
         assert!(Object::read(&value, true, true).lines.join("\n").contains("hunter2"));
         let json = br#"{"kind":"Secret","data":{"password":"hunter2"}}"#;
         assert_eq!(Object::read(json, true, false).lines, ["(hidden, 47 bytes)"]);
@@ -331,7 +369,10 @@ mod tests {
         let json =
             br#"{"metadata":{"ownerReferences":[{"apiVersion":"v1","kind":"Secret"}]},"apiVersion":"x/v1","kind":"Backup"}"#;
         let object = Object::read(json, false, false);
-        assert_eq!((&*object.api_version, &*object.kind, object.is_hidden), ("x/v1", "Backup", false));
+        assert_eq!(
+            (&*object.api_version, &*object.kind, object.is_hidden),
+            ("x/v1", "Backup", false)
+        );
         let secret = br#"{"metadata":{"ownerReferences":[{"kind":"Backup"}]},"kind":"Secret"}"#;
         assert!(Object::read(secret, false, false).is_hidden);
         assert_eq!(Object::read(br#"{"spec":{"kind":"Pod"}}"#, false, false).kind, "");
@@ -340,13 +381,23 @@ mod tests {
 
     #[test]
     fn decodes_json_and_opaque_values() {
-        let object = Object::read(br#"{"kind":"Backup", "apiVersion":"x/v1","spec":{"a":[1,"b, {c\""],"d":{}}}"#, false, false);
+        let object = Object::read(
+            br#"{"kind":"Backup", "apiVersion":"x/v1","spec":{"a":[1,"b, {c\""],"d":{}}}"#,
+            false,
+            false,
+        );
         assert_eq!((&*object.api_version, &*object.kind), ("x/v1", "Backup"));
         let expected = "{\n  \"kind\": \"Backup\",\n  \"apiVersion\": \"x/v1\",\n  \"spec\": {\n    \"a\": [\n      1,\n      \"b, {c\\\"\"\n    ],\n    \"d\": {}\n  }\n}";
         assert_eq!(object.lines.join("\n"), expected);
         let lines = |value: &[u8]| Object::read(value, false, false).lines.join("\n");
-        assert_eq!(lines(b"k8s:enc:aescbc:v1:key1:\0\0"), "(encrypted by aescbc:v1:key1, 25 bytes)");
-        assert_eq!(lines(format!(r#"{{"a":{}"#, "[".repeat(1000)).as_bytes()), "(JSON nested too deeply, 1005 bytes)");
+        assert_eq!(
+            lines(b"k8s:enc:aescbc:v1:key1:\0\0"),
+            "(encrypted by aescbc:v1:key1, 25 bytes)"
+        );
+        assert_eq!(
+            lines(format!(r#"{{"a":{}"#, "[".repeat(1000)).as_bytes()),
+            "(JSON nested too deeply, 1005 bytes)"
+        );
         assert_eq!(lines(b"12345"), "12345");
         assert_eq!(lines(b"k8s\0\xff"), "(corrupt protobuf, 5 bytes)");
         assert_eq!(lines(&[0xd9, 0xd9, 0xf7, 0]), "(CBOR, 4 bytes)");

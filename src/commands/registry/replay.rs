@@ -38,7 +38,8 @@ pub fn follow(
     until: Until,
     each: &mut dyn FnMut(Event) -> Result<(), Exit>,
 ) -> Result<Outcome, Exit> {
-    let mut events = if server.may_be_stale { WatchStream::without_leader() } else { WatchStream::default() };
+    let mut events =
+        if server.may_be_stale { WatchStream::without_leader() } else { WatchStream::default() };
     let client = &mut server.session.client;
     events.add(client, create)?;
     let outcome = receive(client, &mut events, until, each);
@@ -59,7 +60,9 @@ fn receive(
             Until::Time(time) => time.saturating_sub(start.elapsed()),
             Until::Never => Duration::MAX,
         };
-        let Some(notification) = block_on(timeout_after(Some(pause), events.next(client))).transpose()? else {
+        let Some(notification) =
+            block_on(timeout_after(Some(pause), events.next(client))).transpose()?
+        else {
             if matches!(until, Until::Time(_)) {
                 return Ok(Outcome::Complete);
             }
@@ -72,7 +75,8 @@ fn receive(
                 _ => Err(Exit::error(reason(&notification.response))),
             };
         }
-        if matches!(until, Until::Revision(last) if notification.is_progress() && notification.revision() >= last) {
+        if matches!(until, Until::Revision(last) if notification.is_progress() && notification.revision() >= last)
+        {
             return Ok(Outcome::Complete);
         }
         for event in notification.response.events {

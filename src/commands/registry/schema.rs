@@ -1,7 +1,8 @@
 //! The field names and types of Kubernetes' built-in kinds.
 //!
-//! `tests/oracle/kube/schema` generates `schema.gz` from the Kubernetes authors' `k8s.io` Go modules (Apache-2.0). The
-//! table is inflated on first use, so the server never loads it. It is text:
+//! `tests/oracle/kube/schema` generates `schema.gz` from the Kubernetes authors' `k8s.io` Go
+//! modules (Apache-2.0). The table is inflated on first use, so the server never loads it. It is
+//! text:
 //!
 //! ```text
 //! kubernetes-schema 1          the format and its version
@@ -10,8 +11,8 @@
 //! 1,name,?s 2,ports,?[58       one line per message, from index 0; each field is NUMBER,NAME,TYPE
 //! ```
 //!
-//! A TYPE is an optional `?` ([`Field::omit_empty`]), an optional [`Shape`] and a [`Type`]. Message 0 describes any other
-//! kind: it has only `metadata`.
+//! A TYPE is an optional `?` ([`Field::omit_empty`]), an optional [`Shape`] and a [`Type`]. Message
+//! 0 describes any other kind: it has only `metadata`.
 
 use std::io::Read;
 use std::sync::LazyLock;
@@ -23,10 +24,13 @@ const HEADER: &str = "kubernetes-schema 1\n";
 static TEXT: LazyLock<String> = LazyLock::new(|| {
     let mut text = String::new();
     let compressed: &[u8] = include_bytes!("schema.gz");
-    MultiGzDecoder::new(compressed).read_to_string(&mut text).expect("the embedded table is intact");
+    MultiGzDecoder::new(compressed)
+        .read_to_string(&mut text)
+        .expect("the embedded table is intact");
     text
 });
-static TABLE: LazyLock<Table> = LazyLock::new(|| Table::parse(&TEXT).expect("the embedded table is well-formed"));
+static TABLE: LazyLock<Table> =
+    LazyLock::new(|| Table::parse(&TEXT).expect("the embedded table is well-formed"));
 
 struct Table {
     kinds: &'static str,
@@ -85,8 +89,8 @@ pub enum Type {
     Document,
     /// `l`: a message around a list of strings, such as `ExtraValue`.
     Strings,
-    /// `|INDEX`: a message of two fields, such as `JSONSchemaPropsOrBool`. Its JSON is that of field 2 if that is present,
-    /// and otherwise that of field 1.
+    /// `|INDEX`: a message of two fields, such as `JSONSchemaPropsOrBool`. Its JSON is that of
+    /// field 2 if that is present, and otherwise that of field 1.
     Union(usize),
     /// `INDEX`
     Message(usize),
@@ -111,7 +115,9 @@ pub fn message(index: usize) -> &'static [Field] {
 impl Table {
     fn parse(text: &'static str) -> Option<Table> {
         let (kinds, lines) = text.strip_prefix(HEADER)?.split_once("\n\n")?;
-        let parse_message = |line: &'static str| line.split_terminator(' ').map(Field::parse).collect::<Option<Vec<_>>>();
+        let parse_message = |line: &'static str| {
+            line.split_terminator(' ').map(Field::parse).collect::<Option<Vec<_>>>()
+        };
         let messages = lines.split_terminator('\n').map(parse_message).collect::<Option<_>>()?;
         Some(Table { kinds, messages })
     }
@@ -155,12 +161,18 @@ mod tests {
     fn every_reference_in_the_table_resolves() {
         for line in TABLE.kinds.lines() {
             let words: Vec<&str> = line.split(' ').collect();
-            assert!(kind(words[0], words[1]).is_some_and(|fields| fields[0].name == "metadata"), "{line}");
+            assert!(
+                kind(words[0], words[1]).is_some_and(|fields| fields[0].name == "metadata"),
+                "{line}"
+            );
         }
         for field in TABLE.messages.iter().flatten() {
             match field.item {
                 Type::Message(index) => assert!(index < TABLE.messages.len()),
-                Type::Union(index) => assert!(matches!(message(index), [Field { number: 1, .. }, Field { number: 2, .. }])),
+                Type::Union(index) => assert!(matches!(
+                    message(index),
+                    [Field { number: 1, .. }, Field { number: 2, .. }]
+                )),
                 _ => assert!(!field.name.is_empty(), "only a struct can be inlined"),
             }
         }

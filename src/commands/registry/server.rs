@@ -1,10 +1,13 @@
-//! Reads from a server: linearizably while its cluster has a quorum, and otherwise from the member's own copy, with a warning.
+//! Reads from a server: linearizably while its cluster has a quorum, and otherwise from the
+//! member's own copy, with a warning.
 
 use bramble_core::error::Error;
 use bramble_core::grpc::Code;
 use bramble_core::pb::etcdserverpb::request_op::Request;
 use bramble_core::pb::etcdserverpb::response_op::Response;
-use bramble_core::pb::etcdserverpb::{RangeRequest, RangeResponse, RequestOp, ResponseOp, StatusRequest, TxnRequest};
+use bramble_core::pb::etcdserverpb::{
+    RangeRequest, RangeResponse, RequestOp, ResponseOp, StatusRequest, TxnRequest,
+};
 use bytes::Bytes;
 
 use crate::client::Failure;
@@ -24,7 +27,8 @@ pub struct Server {
 impl Server {
     /// Connects, and asks whether the member has a leader. That spares the first read a timeout.
     pub fn open(line: &CommandLine) -> Result<Server, Exit> {
-        let mut server = Server { session: Session::open(line)?, may_be_stale: false, pinned_revision: None };
+        let mut server =
+            Server { session: Session::open(line)?, may_be_stale: false, pinned_revision: None };
         match server.session.try_call(&StatusRequest {}) {
             Ok(status) if status.is_learner => server.allow_stale_reads("is a learner"),
             Ok(status) if status.leader == 0 => server.allow_stale_reads("has no leader"),
@@ -52,7 +56,8 @@ impl Server {
         }
         match self.session.try_call(request) {
             Err(
-                Failure::TimedOut { because: None } | Failure::Status { code: Code::Unavailable | Code::DeadlineExceeded, .. },
+                Failure::TimedOut { because: None }
+                | Failure::Status { code: Code::Unavailable | Code::DeadlineExceeded, .. },
             ) => {
                 let response = self.session.try_call(&local)?;
                 self.allow_stale_reads("did not reach a quorum in time");
@@ -64,7 +69,11 @@ impl Server {
 
     /// Whether `key` can no longer be read at `revision`.
     pub(super) fn is_compacted(&mut self, key: &str, revision: i64) -> Result<bool, Exit> {
-        match self.read(&RangeRequest { key: key.to_owned().into(), revision, ..RangeRequest::default() }) {
+        match self.read(&RangeRequest {
+            key: key.to_owned().into(),
+            revision,
+            ..RangeRequest::default()
+        }) {
             Err(failure) if failure.is(Error::Compacted) => Ok(true),
             result => Ok(result.map(|_| false)?),
         }
@@ -77,25 +86,36 @@ impl Server {
             // A learner refuses transactions, and so does a server with a low `--max-txn-ops`.
             None => requests.iter().map(|request| self.range(request)).collect::<Result<_, _>>()?,
         };
-        let values: Option<_> = responses.into_iter().map(|mut response| Some(response.kvs.pop()?.value)).collect();
-        values.ok_or_else(|| Exit::error("the history changed while it was being read: run the command again"))
+        let values: Option<_> =
+            responses.into_iter().map(|mut response| Some(response.kvs.pop()?.value)).collect();
+        values.ok_or_else(|| {
+            Exit::error("the history changed while it was being read: run the command again")
+        })
     }
 
-    /// Reads past revisions in one round trip. They need no quorum, because they are the same on every member.
+    /// Reads past revisions in one round trip. They need no quorum, because they are the same on
+    /// every member.
     fn ranges_in_transaction(&mut self, requests: &[RangeRequest]) -> Option<Vec<RangeResponse>> {
         if requests.is_empty() {
             return Some(Vec::new());
         }
-        let local = requests.iter().map(|request| RangeRequest { serializable: true, ..request.clone() });
-        let success = local.map(|request| RequestOp { request: Some(Request::RequestRange(request)) }).collect();
+        let local =
+            requests.iter().map(|request| RangeRequest { serializable: true, ..request.clone() });
+        let success = local
+            .map(|request| RequestOp { request: Some(Request::RequestRange(request)) })
+            .collect();
         let request = TxnRequest { success, ..TxnRequest::default() };
         let response = self.session.try_call(&request).ok()?;
-        let range = |op: ResponseOp| if let Some(Response::ResponseRange(range)) = op.response { Some(range) } else { None };
+        let range = |op: ResponseOp| {
+            if let Some(Response::ResponseRange(range)) = op.response { Some(range) } else { None }
+        };
         response.responses.into_iter().map(range).collect()
     }
 
     fn allow_stale_reads(&mut self, reason: &str) {
-        eprintln_lossy!("Warning: the member {reason}, so this is its own copy of the data, which may be stale.");
+        eprintln_lossy!(
+            "Warning: the member {reason}, so this is its own copy of the data, which may be stale."
+        );
         self.may_be_stale = true;
     }
 }

@@ -1,7 +1,9 @@
 //! Reads keys and their history from a server or from a backup file, with the same results.
 
 use bramble_core::backup::{Identities, Keyspace, Location};
-use bramble_core::pb::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, WatchCreateRequest};
+use bramble_core::pb::etcdserverpb::{
+    RangeRequest, RangeResponse, ResponseHeader, WatchCreateRequest,
+};
 use bramble_core::pb::mvccpb::KeyValue;
 use bytes::Bytes;
 
@@ -35,7 +37,11 @@ pub struct Keys {
 impl Keys {
     /// The keys that start with `prefix`.
     pub fn under(prefix: &str) -> Keys {
-        Keys { start: prefix.to_owned().into(), end: prefix_end(prefix.as_bytes()).into(), batch: BATCH }
+        Keys {
+            start: prefix.to_owned().into(),
+            end: prefix_end(prefix.as_bytes()).into(),
+            batch: BATCH,
+        }
     }
 
     /// A single key.
@@ -49,7 +55,13 @@ impl Keys {
     }
 
     fn request(&self, revision: i64, limit: i64) -> RangeRequest {
-        RangeRequest { key: self.start.clone(), range_end: self.end.clone(), revision, limit, ..RangeRequest::default() }
+        RangeRequest {
+            key: self.start.clone(),
+            range_end: self.end.clone(),
+            revision,
+            limit,
+            ..RangeRequest::default()
+        }
     }
 }
 
@@ -72,7 +84,10 @@ pub struct Write {
 impl Write {
     /// The handle for loading this put again, at a `revision` that has it.
     pub(super) fn handle(&self, revision: i64) -> Stored {
-        self.location.map_or_else(|| Stored::OnServer { key: self.kv.key.to_vec(), revision }, Stored::InFile)
+        self.location.map_or_else(
+            || Stored::OnServer { key: self.kv.key.to_vec(), revision },
+            Stored::InFile,
+        )
     }
 
     /// A write in a backup.
@@ -87,7 +102,11 @@ pub type Visitor<'a> = &'a mut dyn FnMut(Write) -> Result<(), Exit>;
 impl Source {
     /// Opens a saved state.
     pub fn of_backup(named: &Named, identities: &Identities) -> Result<Source, Exit> {
-        named.inspect(identities, |backup, progress| Keyspace::of(backup, named.source.to_string(), progress)).map(Source::Backup)
+        named
+            .inspect(identities, |backup, progress| {
+                Keyspace::of(backup, named.source.to_string(), progress)
+            })
+            .map(Source::Backup)
     }
 
     /// Connects to the server that the global flags name.
@@ -120,7 +139,11 @@ impl Source {
     pub fn get(&mut self, key: &str, revision: i64) -> Result<RangeResponse, Exit> {
         let current = match self {
             Source::Server(server) => {
-                return server.range(&RangeRequest { key: key.to_owned().into(), revision, ..RangeRequest::default() });
+                return server.range(&RangeRequest {
+                    key: key.to_owned().into(),
+                    revision,
+                    ..RangeRequest::default()
+                });
             }
             Source::Backup(keyspace) => keyspace.revision,
         };
@@ -144,7 +167,9 @@ impl Source {
     /// Visits the last put of each key that exists at `revision` (0: the latest), in key order.
     pub fn list(&mut self, keys: &Keys, revision: i64, visit: Visitor<'_>) -> Result<(), Exit> {
         match self {
-            Source::Server(server) => list_in_batches(server, keys.request(revision, keys.batch), visit),
+            Source::Server(server) => {
+                list_in_batches(server, keys.request(revision, keys.batch), visit)
+            }
             Source::Backup(keyspace) => {
                 for (_, location) in index(keyspace, keys, revision)? {
                     visit(Write::in_file(keyspace.read(location)?, location))?;
@@ -154,9 +179,16 @@ impl Source {
         }
     }
 
-    /// Visits the writes from revision `from` on (0: new writes only). A `from` of 1 means all writes
-    /// since the last compaction. Any other compacted revision is an error.
-    pub fn replay(&mut self, keys: &Keys, from: i64, until: Until, with_previous: bool, visit: Visitor<'_>) -> Result<(), Exit> {
+    /// Visits the writes from revision `from` on (0: new writes only). A `from` of 1 means all
+    /// writes since the last compaction. Any other compacted revision is an error.
+    pub fn replay(
+        &mut self,
+        keys: &Keys,
+        from: i64,
+        until: Until,
+        with_previous: bool,
+        visit: Visitor<'_>,
+    ) -> Result<(), Exit> {
         let mut start = from;
         loop {
             match self.try_replay(keys, start, until, with_previous, visit)? {
@@ -168,7 +200,8 @@ impl Source {
     }
 
     /// Visits every retained write up to revision `last`: first the puts that survived the last
-    /// compaction, in key order, and then the writes since, in revision order. Returns the oldest revision that can be read.
+    /// compaction, in key order, and then the writes since, in revision order. Returns the oldest
+    /// revision that can be read.
     pub fn history(&mut self, keys: &Keys, last: i64, visit: Visitor<'_>) -> Result<i64, Exit> {
         let mut first = 1;
         let until = Until::Revision(last);
@@ -180,19 +213,32 @@ impl Source {
         if let (Outcome::Compacted(oldest), false) = (outcome, has_begun)
             && oldest <= last
         {
-            self.list(keys, oldest, &mut |write| if write.kv.mod_revision < oldest { visit(write) } else { Ok(()) })?;
+            self.list(keys, oldest, &mut |write| {
+                if write.kv.mod_revision < oldest { visit(write) } else { Ok(()) }
+            })?;
             outcome = self.try_replay(keys, oldest, until, false, visit)?;
             first = oldest;
         }
         match outcome {
             Outcome::Complete => Ok(first),
-            Outcome::Compacted(_) => Err(Exit::error("the history was compacted while it was being read: run the command again")),
+            Outcome::Compacted(_) => Err(Exit::error(
+                "the history was compacted while it was being read: run the command again",
+            )),
         }
     }
 
-    fn try_replay(&mut self, keys: &Keys, from: i64, until: Until, prev_kv: bool, visit: Visitor<'_>) -> Result<Outcome, Exit> {
+    fn try_replay(
+        &mut self,
+        keys: &Keys,
+        from: i64,
+        until: Until,
+        prev_kv: bool,
+        visit: Visitor<'_>,
+    ) -> Result<Outcome, Exit> {
         match (self, until) {
-            (Source::Server(server), _) if server.pinned_revision.is_none() || matches!(until, Until::Revision(_)) => {
+            (Source::Server(server), _)
+                if server.pinned_revision.is_none() || matches!(until, Until::Revision(_)) =>
+            {
                 let key = keys.start.clone();
                 let range_end = keys.end.clone();
                 // Without fragments, all events of a revision arrive in one message.
@@ -205,28 +251,41 @@ impl Source {
                     ..WatchCreateRequest::default()
                 };
                 follow(server, create, until, &mut |event| {
-                    visit(Write { kv: event.kv.unwrap_or_default(), location: None, previous: event.prev_kv.map(|kv| kv.value) })
+                    visit(Write {
+                        kv: event.kv.unwrap_or_default(),
+                        location: None,
+                        previous: event.prev_kv.map(|kv| kv.value),
+                    })
                 })
             }
             (Source::Backup(keyspace), Until::Revision(_)) if from < keyspace.compacted => {
                 Ok(Outcome::Compacted(keyspace.compacted))
             }
             (Source::Backup(keyspace), Until::Revision(last)) => {
-                scan(keyspace, keys, last, &mut |write| if write.kv.mod_revision < from { Ok(()) } else { visit(write) })?;
+                scan(keyspace, keys, last, &mut |write| {
+                    if write.kv.mod_revision < from { Ok(()) } else { visit(write) }
+                })?;
                 Ok(Outcome::Complete)
             }
-            _ => Err(Exit::bad_args("a backup receives no new writes: omit --backup and --at to follow a server")),
+            _ => Err(Exit::bad_args(
+                "a backup receives no new writes: omit --backup and --at to follow a server",
+            )),
         }
     }
 
     /// Returns the values behind handles into this source, in their order.
-    pub fn load<'a>(&mut self, handles: impl Iterator<Item = &'a Stored>) -> Result<Vec<Bytes>, Exit> {
+    pub fn load<'a>(
+        &mut self,
+        handles: impl Iterator<Item = &'a Stored>,
+    ) -> Result<Vec<Bytes>, Exit> {
         match self {
             Source::Server(server) => {
                 let request = |handle: &Stored| match handle {
-                    Stored::OnServer { key, revision } => {
-                        RangeRequest { key: key.clone().into(), revision: *revision, ..RangeRequest::default() }
-                    }
+                    Stored::OnServer { key, revision } => RangeRequest {
+                        key: key.clone().into(),
+                        revision: *revision,
+                        ..RangeRequest::default()
+                    },
                     Stored::InFile(_) => unreachable!("a server issues no locations"),
                 };
                 server.values(&handles.map(request).collect::<Vec<_>>())
@@ -234,7 +293,9 @@ impl Source {
             Source::Backup(keyspace) => {
                 let read = |handle: &Stored| match handle {
                     Stored::InFile(location) => Ok(keyspace.read(*location)?.value),
-                    Stored::OnServer { .. } => unreachable!("each write of a backup has a location"),
+                    Stored::OnServer { .. } => {
+                        unreachable!("each write of a backup has a location")
+                    }
                 };
                 handles.map(read).collect()
             }
@@ -243,10 +304,18 @@ impl Source {
 }
 
 /// Reads all batches at the revision of the first one.
-fn list_in_batches(server: &mut Server, mut request: RangeRequest, visit: Visitor<'_>) -> Result<(), Exit> {
+fn list_in_batches(
+    server: &mut Server,
+    mut request: RangeRequest,
+    visit: Visitor<'_>,
+) -> Result<(), Exit> {
     loop {
         let response = server.range(&request)?;
-        let next = response.kvs.last().filter(|_| response.more).map(|last| [&last.key[..], &[0]].concat());
+        let next = response
+            .kvs
+            .last()
+            .filter(|_| response.more)
+            .map(|last| [&last.key[..], &[0]].concat());
         for kv in response.kvs {
             visit(Write { kv, location: None, previous: None })?;
         }
@@ -258,8 +327,14 @@ fn list_in_batches(server: &mut Server, mut request: RangeRequest, visit: Visito
     }
 }
 
-/// Visits all of a backup's writes up to revision `last`, including those that survived a compaction.
-pub(super) fn scan(keyspace: &Keyspace, keys: &Keys, last: i64, visit: Visitor<'_>) -> Result<(), Exit> {
+/// Visits all of a backup's writes up to revision `last`, including those that survived a
+/// compaction.
+pub(super) fn scan(
+    keyspace: &Keyspace,
+    keys: &Keys,
+    last: i64,
+    visit: Visitor<'_>,
+) -> Result<(), Exit> {
     let mut result = Ok(());
     keyspace.scan(&keys.start, &keys.end, &mut |kv, location| {
         if kv.mod_revision > last {
@@ -280,8 +355,13 @@ struct IndexEntry {
     location: Option<Location>,
 }
 
-/// Returns the keys that exist in a backup at `revision` (0: the latest), in order, each with the location of its last put.
-pub(super) fn index(keyspace: &Keyspace, keys: &Keys, revision: i64) -> Result<impl Iterator<Item = (Vec<u8>, Location)>, Exit> {
+/// Returns the keys that exist in a backup at `revision` (0: the latest), in order, each with the
+/// location of its last put.
+pub(super) fn index(
+    keyspace: &Keyspace,
+    keys: &Keys,
+    revision: i64,
+) -> Result<impl Iterator<Item = (Vec<u8>, Location)>, Exit> {
     let revision = if revision > 0 { revision } else { keyspace.revision };
     check_not_future(revision, keyspace.revision)?;
     if revision < keyspace.compacted {
@@ -289,7 +369,8 @@ pub(super) fn index(keyspace: &Keyspace, keys: &Keys, revision: i64) -> Result<i
     }
     let mut sorter = Sorter::by_key(|entry: &IndexEntry| entry.key.clone());
     scan(keyspace, keys, revision, &mut |Write { kv, location, .. }| {
-        sorter.push(IndexEntry { key: kv.key.into(), location: location.filter(|_| kv.version > 0) });
+        sorter
+            .push(IndexEntry { key: kv.key.into(), location: location.filter(|_| kv.version > 0) });
         Ok(())
     })?;
     let mut sorted = sorter.into_sorted().peekable();
@@ -308,11 +389,15 @@ pub(super) fn index(keyspace: &Keyspace, keys: &Keys, revision: i64) -> Result<i
 /// Fails if the store has not reached `revision`.
 pub fn check_not_future(revision: i64, current: i64) -> Result<(), Exit> {
     if revision > current {
-        return Err(Exit::error(format!("revision {revision} is in the future: the current revision is {current}")));
+        return Err(Exit::error(format!(
+            "revision {revision} is in the future: the current revision is {current}"
+        )));
     }
     Ok(())
 }
 
 fn compacted(oldest: i64) -> Exit {
-    Exit::error(format!("etcdserver: mvcc: required revision has been compacted; the oldest available revision is {oldest}"))
+    Exit::error(format!(
+        "etcdserver: mvcc: required revision has been compacted; the oldest available revision is {oldest}"
+    ))
 }

@@ -10,7 +10,8 @@ use super::Exit;
 /// The result of such a command, or of one of its steps.
 pub(crate) type Result<T, E = CommandError> = std::result::Result<T, E>;
 
-/// Why a command has failed, the state that it has left, and the operator's next step. No part has a final full stop.
+/// Why a command has failed, the state that it has left, and the operator's next step. No part has
+/// a final full stop.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CommandError {
     code: u8,
@@ -69,9 +70,11 @@ impl CommandError {
         CommandError { outcome: Outcome::Unchanged, ..self }
     }
 
-    /// Makes this a part of a larger failure, of a command that may have made other changes. `words` precede the cause.
+    /// Makes this a part of a larger failure, of a command that may have made other changes.
+    /// `words` precede the cause.
     pub fn within(self, words: &str) -> CommandError {
-        let outcome = if self.outcome == Outcome::Unchanged { Outcome::Unknown } else { self.outcome };
+        let outcome =
+            if self.outcome == Outcome::Unchanged { Outcome::Unknown } else { self.outcome };
         CommandError { cause: format!("{words} {}", self.cause), outcome, ..self }
     }
 }
@@ -118,10 +121,16 @@ mod tests {
     fn parts_keep_their_places() {
         let full = || failure("the disk is full");
         for (error, expected) in [
-            (full().remedy("Run: df").unchanged(), "the disk is full. Nothing was changed. Run: df"),
+            (
+                full().remedy("Run: df").unchanged(),
+                "the disk is full. Nothing was changed. Run: df",
+            ),
             (full().hint("free it").outcome("k3s runs"), "the disk is full: free it. k3s runs"),
             (full().remedy("k3s can free it"), "the disk is full. k3s can free it"),
-            (full().remedy("Free it").unchanged().within("on a,").remedy("Repeat this"), "on a, the disk is full. Free it"),
+            (
+                full().remedy("Free it").unchanged().within("on a,").remedy("Repeat this"),
+                "on a, the disk is full. Free it",
+            ),
         ] {
             assert_eq!(Exit::from(error), Exit::error(expected));
         }

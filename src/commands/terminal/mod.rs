@@ -23,7 +23,8 @@ macro_rules! println_escaped {
     };
 }
 
-/// Like `println_escaped!`, for a routine step, which a command on many boards would repeat for each.
+/// Like `println_escaped!`, for a routine step, which a command on many boards would repeat for
+/// each.
 macro_rules! println_detail {
     ($($text:tt)*) => {
         if $crate::terminal::progress::shows_details() {
@@ -40,5 +41,8 @@ mod wrap;
 
 pub(crate) use error::{CommandError, Result, failure, misuse};
 pub use exit::Exit;
-pub use prompt::{ADD_YES, Consent, DRY_RUN, Plan, Question, choose, choose_several, is_confirmed, label, print_lines, warn};
+pub use prompt::{
+    ADD_YES, Consent, DRY_RUN, Plan, Question, choose, choose_several, is_confirmed, label,
+    print_lines, warn,
+};
 pub use wrap::{LABEL_WIDTH, wrap_for};

@@ -51,7 +51,8 @@ pub fn with_elapsed<T>(step: &str, work: impl FnOnce() -> T) -> T {
 
 static SHOWS_DETAILS: AtomicBool = AtomicBool::new(true);
 
-/// Leaves the routine steps out from now on. This process is a part of another machine's command, which reports the progress.
+/// Leaves the routine steps out from now on. This process is a part of another machine's command,
+/// which reports the progress.
 pub fn omit_details() {
     SHOWS_DETAILS.store(false, Ordering::Relaxed);
 }
@@ -90,7 +91,8 @@ impl StatusLine {
 }
 
 fn draw(text: &str, started: Instant) {
-    _ = stderr().write_all(format!("{ERASE_LINE}{text} ({} s)", started.elapsed().as_secs()).as_bytes());
+    _ = stderr()
+        .write_all(format!("{ERASE_LINE}{text} ({} s)", started.elapsed().as_secs()).as_bytes());
 }
 
 /// Shows `text` and the elapsed time until `work` returns. Its callback replaces the text.
@@ -98,12 +100,16 @@ fn with_line<T>(text: &str, work: impl FnOnce(&dyn Fn(String)) -> T) -> T {
     let (sender, updates) = mpsc::channel();
     let drawer = spawn_drawer(text.to_owned(), updates);
     let result = work(&move |text| _ = sender.send(text));
-    // The callback has dropped the sender, which ends the thread. If it could not start, only the progress was lost.
+    // The callback has dropped the sender, which ends the thread. If it could not start, only the
+    // progress was lost.
     _ = drawer.map(thread::JoinHandle::join);
     result
 }
 
-fn spawn_drawer(mut text: String, updates: mpsc::Receiver<String>) -> std::io::Result<thread::JoinHandle<()>> {
+fn spawn_drawer(
+    mut text: String,
+    updates: mpsc::Receiver<String>,
+) -> std::io::Result<thread::JoinHandle<()>> {
     let started = Instant::now();
     thread::Builder::new().name("progress".into()).spawn(move || {
         loop {

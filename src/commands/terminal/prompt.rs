@@ -37,7 +37,8 @@ pub enum Question {
     IfAttended,
     /// This question is asked, unless `--yes` has answered it.
     Always(String),
-    /// This question is asked in spite of `--yes`. The sentence after it is the remedy for a script.
+    /// This question is asked in spite of `--yes`. The sentence after it is the remedy for a
+    /// script.
     DespiteYes(&'static str, &'static str),
 }
 
@@ -60,7 +61,8 @@ impl Plan {
 }
 
 impl Consent {
-    /// Prints `plan`, and asks its question. Returns false for a dry run, and fails if the operator declines.
+    /// Prints `plan`, and asks its question. Returns false for a dry run, and fails if the operator
+    /// declines.
     pub fn agree(self, plan: &Plan) -> Result<bool> {
         plan.print();
         match &plan.question {
@@ -91,7 +93,8 @@ pub fn warn(clauses: &[String]) {
     print_lines("Warning: ", clauses.iter().map(|clause| format!("{clause}.")));
 }
 
-/// The label of an item in a list to [`choose`] from: `a` to `z`, then `aa`. A number could be taken for part of the item.
+/// The label of an item in a list to [`choose`] from: `a` to `z`, then `aa`. A number could be
+/// taken for part of the item.
 pub fn label(index: usize) -> String {
     char::from(b'a' + (index % 26) as u8).to_string().repeat(index / 26 + 1)
 }
@@ -99,14 +102,20 @@ pub fn label(index: usize) -> String {
 /// Asks for one of `count` items, and returns its index.
 pub fn choose(count: usize) -> Result<usize> {
     let answer = ask(&format!("Which one? [a-{}] ", label(count - 1)))?;
-    (0..count).find(|index| label(*index).eq_ignore_ascii_case(&answer)).ok_or_else(|| failure("none was chosen").unchanged())
+    (0..count)
+        .find(|index| label(*index).eq_ignore_ascii_case(&answer))
+        .ok_or_else(|| failure("none was chosen").unchanged())
 }
 
 /// Asks for any of `count` items, and returns their indexes.
 pub fn choose_several(count: usize) -> Result<Vec<usize>> {
-    let answer = ask(&format!("Which ones? [a-{}, several with spaces, or all] ", label(count - 1)))?.to_ascii_lowercase();
+    let answer =
+        ask(&format!("Which ones? [a-{}, several with spaces, or all] ", label(count - 1)))?
+            .to_ascii_lowercase();
     let words = Vec::from_iter(answer.split([' ', ',']).filter(|word| !word.is_empty()));
-    let chosen = Vec::from_iter((0..count).filter(|index| words == ["all"] || words.contains(&label(*index).as_str())));
+    let chosen = Vec::from_iter(
+        (0..count).filter(|index| words == ["all"] || words.contains(&label(*index).as_str())),
+    );
     if chosen.len() < words.len().max(1) {
         return Err(failure("the answer is no list of those letters").unchanged());
     }
@@ -118,10 +127,13 @@ fn confirm(question: &str, yes: bool) -> Result<()> {
     if yes { Ok(()) } else { confirm_on_terminal(question, ADD_YES) }
 }
 
-/// Asks `question` on the terminal, and fails unless the answer is yes. Without a terminal, the error names `remedy`.
+/// Asks `question` on the terminal, and fails unless the answer is yes. Without a terminal, the
+/// error names `remedy`.
 fn confirm_on_terminal(question: &str, remedy: &str) -> Result<()> {
     if !stdin().is_terminal() {
-        return Err(failure("there is no terminal on which to confirm this").unchanged().remedy(remedy));
+        return Err(failure("there is no terminal on which to confirm this")
+            .unchanged()
+            .remedy(remedy));
     }
     if is_confirmed(question)? { Ok(()) } else { Err(failure("not confirmed").unchanged()) }
 }
@@ -135,6 +147,8 @@ fn ask(prompt: &str) -> Result<String> {
     // Without the prompt, the answer still decides.
     _ = std::io::Write::write_all(&mut std::io::stderr(), prompt.as_bytes());
     let mut answer = String::new();
-    stdin().read_line(&mut answer).map_err(|error| failure(format!("cannot read the answer: {error}")))?;
+    stdin()
+        .read_line(&mut answer)
+        .map_err(|error| failure(format!("cannot read the answer: {error}")))?;
     Ok(answer.trim().to_owned())
 }

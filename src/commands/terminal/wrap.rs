@@ -1,4 +1,5 @@
-//! Wraps prose at the terminal's width. A command stays on one line, because each part of a pasted one would run by itself.
+//! Wraps prose at the terminal's width. A command stays on one line, because each part of a pasted
+//! one would run by itself.
 
 use std::os::fd::AsFd;
 
@@ -9,13 +10,15 @@ const MIN_WIDTH: usize = 40;
 /// Longer lines are hard to read on any terminal.
 const MAX_WIDTH: usize = 120;
 /// Outside backticks, each of these words begins a command that ends with the line.
-const COMMAND_STARTS: [&str; 9] = ["run:", "Run:", "sudo", "bramble", "curl", "ssh", "scp", "kubectl", "systemctl"];
+const COMMAND_STARTS: [&str; 9] =
+    ["run:", "Run:", "sudo", "bramble", "curl", "ssh", "scp", "kubectl", "systemctl"];
 
 /// Wraps `text` if `stream` is a terminal. Continued lines get `indent` spaces.
 pub fn wrap_for(stream: impl AsFd, text: &str, indent: usize) -> String {
     match rustix::termios::tcgetwinsize(stream).map(|size| usize::from(size.ws_col)) {
         Ok(width @ MIN_WIDTH..) => {
-            Vec::from_iter(text.split('\n').map(|line| wrap(line, width.min(MAX_WIDTH), indent))).join("\n")
+            Vec::from_iter(text.split('\n').map(|line| wrap(line, width.min(MAX_WIDTH), indent)))
+                .join("\n")
         }
         _ => text.to_owned(),
     }
@@ -68,9 +71,18 @@ mod tests {
         for (line, expected) in [
             ("", ""),
             ("note    twenty wide.", "note    twenty wide."),
-            ("- Only root can use the störe at all, ever.", "- Only root can use\n  the störe at all,\n  ever."),
-            ("To go back: sudo bramble k3s leave --yes", "To go back:\n  sudo bramble k3s leave --yes"),
-            ("Try `sudo bramble status -w json`, or not", "Try\n  `sudo bramble status -w json`,\n  or not"),
+            (
+                "- Only root can use the störe at all, ever.",
+                "- Only root can use\n  the störe at all,\n  ever.",
+            ),
+            (
+                "To go back: sudo bramble k3s leave --yes",
+                "To go back:\n  sudo bramble k3s leave --yes",
+            ),
+            (
+                "Try `sudo bramble status -w json`, or not",
+                "Try\n  `sudo bramble status -w json`,\n  or not",
+            ),
             ("    run: df -h /var/lib/bramble", "    run: df -h /var/lib/bramble"),
         ] {
             assert_eq!(wrap(line, 20, 2), expected);

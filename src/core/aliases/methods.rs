@@ -86,7 +86,12 @@ impl crate::http2::Client {
 
 #[doc(hidden)]
 impl<H> crate::http2::Connection<H> {
-    pub fn poll_room(&mut self, id: StreamId, wanted: usize, cx: &Context<'_>) -> Poll<Result<usize, crate::http2::Reason>> {
+    pub fn poll_room(
+        &mut self,
+        id: StreamId,
+        wanted: usize,
+        cx: &Context<'_>,
+    ) -> Poll<Result<usize, crate::http2::Reason>> {
         self.poll_capacity(id, wanted, cx)
     }
 
@@ -360,7 +365,10 @@ impl crate::server::Handle {
         self.range_local(request)
     }
 
-    pub fn read_txn_here(&self, request: &TxnRequest) -> Result<BudgetedResponse<TxnResponse>, Error> {
+    pub fn read_txn_here(
+        &self,
+        request: &TxnRequest,
+    ) -> Result<BudgetedResponse<TxnResponse>, Error> {
         self.read_txn_local(request)
     }
 }
@@ -371,11 +379,19 @@ impl crate::transport::Links {
         self.is_connected(member)
     }
 
-    pub fn ask(&self, to: MemberId, request: Bytes) -> impl Future<Output = Result<Bytes, Unreachable>> + Send + 'static + use<> {
+    pub fn ask(
+        &self,
+        to: MemberId,
+        request: Bytes,
+    ) -> impl Future<Output = Result<Bytes, Unreachable>> + Send + 'static + use<> {
         self.request(to, request)
     }
 
-    pub fn send_copy(&self, announced: Message, source: Box<dyn Read + Send>) -> BoxFuture<Result<(), String>> {
+    pub fn send_copy(
+        &self,
+        announced: Message,
+        source: Box<dyn Read + Send>,
+    ) -> BoxFuture<Result<(), String>> {
         self.send_snapshot(announced, source)
     }
 

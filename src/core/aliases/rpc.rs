@@ -3,7 +3,9 @@
 pub mod allowance {
     use std::sync::Arc;
 
-    pub use crate::rpc::budget::{Budget as Allowance, CapacityWaiter as Room, Reservation as Ticket};
+    pub use crate::rpc::budget::{
+        Budget as Allowance, CapacityWaiter as Room, Reservation as Ticket,
+    };
 
     #[doc(hidden)]
     impl Allowance {
@@ -59,17 +61,21 @@ pub mod frame {
 
 pub mod front {
     pub use crate::rpc::conn::{
-        ConnectionBudgets as Budget, ConnectionContext as Link, ConnectionServer as Front, ExtraProtocol as Besides,
-        ListenerServices as Offer, MarkIdentified as Introduction, ProcessBudgets as Memory, Settings,
-        overloaded_response as no_room, plain_text,
+        ConnectionBudgets as Budget, ConnectionContext as Link, ConnectionServer as Front,
+        ExtraProtocol as Besides, ListenerServices as Offer, MarkIdentified as Introduction,
+        ProcessBudgets as Memory, Settings, overloaded_response as no_room, plain_text,
     };
 }
 
 pub mod grpc {
     use bytes::Bytes;
 
-    pub use crate::rpc::service::{Call, MethodId, Peer, PeerAddr, Route, Services, UnaryResponse as Reply};
-    pub use crate::rpc::stream::{ClientGone as Gone, RequestStream as Requests, ResponseSender as Replies};
+    pub use crate::rpc::service::{
+        Call, MethodId, Peer, PeerAddr, Route, Services, UnaryResponse as Reply,
+    };
+    pub use crate::rpc::stream::{
+        ClientGone as Gone, RequestStream as Requests, ResponseSender as Replies,
+    };
 
     #[doc(hidden)]
     impl Reply {
@@ -102,7 +108,8 @@ pub mod services {
 
     macro_rules! released_methods {
         ($($variant:ident)*) => {
-            /// The methods of release 0.1.0. Callers match on this enum exhaustively, so it cannot grow.
+            /// The methods of release 0.1.0. Callers match on this enum exhaustively, so it cannot
+            /// grow.
             #[derive(Clone, Copy, Debug, PartialEq, Eq)]
             pub enum Method {
                 $($variant = Rpc::$variant as isize,)*
@@ -148,7 +155,8 @@ pub mod services {
             if !Method::ALL.iter().any(|released| released.path().0 == service) {
                 return Route::UnknownService;
             }
-            let is_newer = Rpc::ALL[Method::ALL.len()..].iter().any(|rpc| rpc.path() == (service, method));
+            let is_newer =
+                Rpc::ALL[Method::ALL.len()..].iter().any(|rpc| rpc.path() == (service, method));
             if is_newer { Route::UnknownMethod } else { Rpc::find(service, method) }
         }
     }

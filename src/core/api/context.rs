@@ -24,10 +24,11 @@ pub(crate) struct RequestContext<'a> {
     /// of rows still to send.
     pub retained_budget: &'a Arc<Budget>,
     /// Whether the common name of the client's certificate identifies a caller without a token. The
-    /// JSON gateway clears this, as etcd's does: a browser sends its certificate with cross-site requests.
+    /// JSON gateway clears this, as etcd's does: a browser sends its certificate with cross-site
+    /// requests.
     pub common_name_is_user: bool,
-    /// Whether the transport charges a response's first chunk as soon as the handler returns. The JSON
-    /// gateway does not, because it waits for a reservation before it transcodes.
+    /// Whether the transport charges a response's first chunk as soon as the handler returns. The
+    /// JSON gateway does not, because it waits for a reservation before it transcodes.
     pub charges_first_chunk: bool,
 }
 
@@ -49,7 +50,8 @@ impl<'a> RequestContext<'a> {
         self.peer.common_name.as_deref().filter(|_| self.common_name_is_user)
     }
 
-    /// Names the client in a log field: its address, and its certificate's common name if it has one.
+    /// Names the client in a log field: its address, and its certificate's common name if it has
+    /// one.
     pub fn client(&self) -> impl Display {
         fmt::from_fn(|f| match &self.peer.common_name {
             Some(name) => write!(f, "{} ({name})", self.peer.addr),
@@ -62,7 +64,11 @@ impl<'a> RequestContext<'a> {
 ///
 /// # Errors
 /// The client's API version is not UTF-8, or the client requires a leader and there is none.
-pub fn check_metadata(metadata: &dyn Metadata, call_type: CallType, leader: Option<MemberId>) -> Result<(), Error> {
+pub fn check_metadata(
+    metadata: &dyn Metadata,
+    call_type: CallType,
+    leader: Option<MemberId>,
+) -> Result<(), Error> {
     let version = metadata.get("client-api-version").map_or(Ok("unknown"), std::str::from_utf8);
     metrics::count_client_version(call_type, version.map_err(|_| Error::InvalidClientApiVersion)?);
     if leader.is_none() && requires_leader(metadata) {

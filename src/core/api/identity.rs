@@ -4,11 +4,16 @@ use crate::auth::{AuthError, Caller};
 use crate::grpc::metadata::Metadata;
 use crate::server::Handle;
 
-/// Identifies a caller. `common_name` is that of a verified certificate, if it may stand for a user.
+/// Identifies a caller. `common_name` is that of a verified certificate, if it may stand for a
+/// user.
 ///
 /// # Errors
 /// `InvalidToken`, only while auth is enabled.
-pub(crate) async fn identify(server: &Handle, metadata: &dyn Metadata, common_name: Option<&str>) -> Result<Caller, AuthError> {
+pub(crate) async fn identify(
+    server: &Handle,
+    metadata: &dyn Metadata,
+    common_name: Option<&str>,
+) -> Result<Caller, AuthError> {
     match try_identify(server, metadata, common_name) {
         Some(caller) => caller,
         // Boxed to keep this future small: almost all requests take the fast path.

@@ -1,4 +1,5 @@
-//! The table of gRPC methods. Routing, permissions, dispatch and metric labels are all generated from it.
+//! The table of gRPC methods. Routing, permissions, dispatch and metric labels are all generated
+//! from it.
 
 use crate::rpc::service::{MethodId, Route};
 
@@ -126,8 +127,8 @@ pub enum OnLearner {
     Reject,
 }
 
-/// The permission that a method requires while auth is enabled. Dispatch checks this before it calls the handler. A
-/// row without a permission does not compile.
+/// The permission that a method requires while auth is enabled. Dispatch checks this before it
+/// calls the handler. A row without a permission does not compile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Permission {
     /// Anyone, even without credentials.
@@ -215,7 +216,8 @@ impl Rpc {
                 return match candidate.mode() {
                     Mode::Unary | Mode::UnaryEncoded => Route::Unary(id),
                     Mode::LongUnary | Mode::Download => Route::ServerStream(id),
-                    // A drain ends the streams of this route. One that stayed would keep a relayed connection open forever.
+                    // A drain ends the streams of this route. One that stayed would keep a relayed
+                    // connection open forever.
                     Mode::Subscription | Mode::Bidi => Route::BidiStream(id),
                     Mode::InlineBidi => Route::LightStream(id),
                 };

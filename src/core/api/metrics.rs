@@ -101,8 +101,17 @@ pub fn count_client_version(call_type: CallType, version: &str) {
 }
 
 /// The values of the `type` label of `etcd_server_request_duration_seconds`.
-const REQUEST_TYPES: [&str; 9] =
-    ["Range", "Put", "DeleteRange", "Compaction", "LeaseGrant", "LeaseRevoke", "Alarm", "Txn", "ReadonlyTxn"];
+const REQUEST_TYPES: [&str; 9] = [
+    "Range",
+    "Put",
+    "DeleteRange",
+    "Compaction",
+    "LeaseGrant",
+    "LeaseRevoke",
+    "Alarm",
+    "Txn",
+    "ReadonlyTxn",
+];
 const TXN: usize = 7;
 const READONLY_TXN: usize = 8;
 
@@ -151,7 +160,11 @@ impl Versions {
     }
 
     fn all(&self) -> impl Iterator<Item = (&str, u64)> {
-        let seen = self.seen.iter().map_while(OnceLock::get).map(|(name, counter)| (&**name, counter.get()));
+        let seen = self
+            .seen
+            .iter()
+            .map_while(OnceLock::get)
+            .map(|(name, counter)| (&**name, counter.get()));
         seen.chain([(OTHER, self.others.get())]).filter(|(_, count)| *count > 0)
     }
 }
@@ -160,8 +173,16 @@ impl Versions {
 pub fn families(text: &mut Text) {
     by_method(text);
     requests(text);
-    text.counter("etcd_network_client_grpc_received_bytes_total", "Bytes received from gRPC clients.", &RECEIVED_BYTES);
-    text.counter("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to gRPC clients.", &SENT_BYTES);
+    text.counter(
+        "etcd_network_client_grpc_received_bytes_total",
+        "Bytes received from gRPC clients.",
+        &RECEIVED_BYTES,
+    );
+    text.counter(
+        "etcd_network_client_grpc_sent_bytes_total",
+        "Bytes sent to gRPC clients.",
+        &SENT_BYTES,
+    );
 }
 
 fn by_method(text: &mut Text) {
@@ -170,21 +191,41 @@ fn by_method(text: &mut Text) {
         [("grpc_method", name), ("grpc_service", service), ("grpc_type", method.mode().grpc_type())]
     });
     let each = |counter: fn(&MethodMetrics) -> &Counter| {
-        labels.iter().zip(&BY_METHOD).map(move |(labels, calls)| (&labels[..], counter(calls).get() as f64))
+        labels
+            .iter()
+            .zip(&BY_METHOD)
+            .map(move |(labels, calls)| (&labels[..], counter(calls).get() as f64))
     };
-    text.counters("grpc_server_started_total", "RPCs started, by method.", each(|calls| &calls.started));
-    text.counters("grpc_server_msg_received_total", "Messages received, by method.", each(|calls| &calls.received));
-    text.counters("grpc_server_msg_sent_total", "Messages sent, by method.", each(|calls| &calls.sent));
+    text.counters(
+        "grpc_server_started_total",
+        "RPCs started, by method.",
+        each(|calls| &calls.started),
+    );
+    text.counters(
+        "grpc_server_msg_received_total",
+        "Messages received, by method.",
+        each(|calls| &calls.received),
+    );
+    text.counters(
+        "grpc_server_msg_sent_total",
+        "Messages sent, by method.",
+        each(|calls| &calls.sent),
+    );
     let handled: Vec<([Label<'_>; 4], f64)> = labels
         .iter()
         .zip(&BY_METHOD)
         .flat_map(|([method, service, kind], calls)| {
             let count = |code: Code| calls.handled[code as usize].get() as f64;
-            Code::ALL.map(|code| ([("grpc_code", code.name()), *method, *service, *kind], count(code)))
+            Code::ALL
+                .map(|code| ([("grpc_code", code.name()), *method, *service, *kind], count(code)))
         })
         .collect();
     let handled = handled.iter().map(|(labels, count)| (&labels[..], *count));
-    text.counters("grpc_server_handled_total", "RPCs completed, by method and status code.", handled);
+    text.counters(
+        "grpc_server_handled_total",
+        "RPCs completed, by method and status code.",
+        handled,
+    );
     if TIMED.load(Ordering::Relaxed) {
         let took = labels.iter().zip(&BY_METHOD).map(|(labels, calls)| (&labels[..], &calls.took));
         text.histograms("grpc_server_handling_seconds", "RPC duration, by method.", took);
@@ -194,14 +235,17 @@ fn by_method(text: &mut Text) {
 fn requests(text: &mut Text) {
     let used: Vec<_> = REQUESTS
         .used()
-        .map(|(number, success, histogram)| ([("success", success), ("type", REQUEST_TYPES[number])], histogram))
+        .map(|(number, success, histogram)| {
+            ([("success", success), ("type", REQUEST_TYPES[number])], histogram)
+        })
         .collect();
     text.histograms(
         "etcd_server_request_duration_seconds",
         "Request duration, by type.",
         used.iter().map(|(labels, histogram): &([Label<'_>; 2], _)| (&labels[..], *histogram)),
     );
-    let used: Vec<_> = RANGES.used().map(|(_, success, histogram)| ([("success", success)], histogram)).collect();
+    let used: Vec<_> =
+        RANGES.used().map(|(_, success, histogram)| ([("success", success)], histogram)).collect();
     text.histograms(
         "etcd_server_range_duration_seconds",
         "Duration of range requests.",
@@ -209,9 +253,9 @@ fn requests(text: &mut Text) {
     );
     let mut clients: Vec<([Label<'_>; 2], f64)> = Vec::new();
     for (versions, call_type) in VERSIONS.iter().zip(["unary", "stream"]) {
-        clients.extend(
-            versions.all().map(|(version, count)| ([("client_api_version", version), ("type", call_type)], count as f64)),
-        );
+        clients.extend(versions.all().map(|(version, count)| {
+            ([("client_api_version", version), ("type", call_type)], count as f64)
+        }));
     }
     let clients = clients.iter().map(|(labels, count)| (&labels[..], *count));
     text.counters("etcd_server_client_requests_total", "Requests, by client API version.", clients);
@@ -238,7 +282,8 @@ mod tests {
 
     #[test]
     fn request_types_have_distinct_indexes() {
-        let mut numbers: Vec<usize> = Rpc::ALL.into_iter().filter_map(request_type).chain([TXN, READONLY_TXN]).collect();
+        let mut numbers: Vec<usize> =
+            Rpc::ALL.into_iter().filter_map(request_type).chain([TXN, READONLY_TXN]).collect();
         numbers.sort_unstable();
         assert_eq!(numbers, (0..REQUEST_TYPES.len()).collect::<Vec<_>>());
     }
@@ -250,8 +295,9 @@ mod tests {
         let text = text.finish();
         for method in Rpc::ALL {
             let (service, name) = method.path();
-            let line =
-                format!("grpc_server_handled_total{{grpc_code=\"Aborted\",grpc_method=\"{name}\",grpc_service=\"{service}\"");
+            let line = format!(
+                "grpc_server_handled_total{{grpc_code=\"Aborted\",grpc_method=\"{name}\",grpc_service=\"{service}\""
+            );
             assert!(text.contains(&line), "{line}");
         }
         assert!(text.contains(

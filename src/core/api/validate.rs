@@ -12,7 +12,9 @@ use crate::mvcc::KeyRange;
 use crate::pb::etcdserverpb::compare::CompareTarget;
 use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::pb::etcdserverpb::request_op::Request;
-use crate::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use crate::pb::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
 
 /// Deepest nesting of transactions. etcd is bounded only by its operation limit (128 by default).
 /// Here prost's recursion limit of 100 messages, two per level, comes first, and an accepted
@@ -22,7 +24,9 @@ const MAX_NESTED: usize = 32;
 /// Validates a `Range` request.
 pub fn range(request: &RangeRequest) -> Result<(), Error> {
     key(&request.key)?;
-    if SortOrder::try_from(request.sort_order).is_err() || SortTarget::try_from(request.sort_target).is_err() {
+    if SortOrder::try_from(request.sort_order).is_err()
+        || SortTarget::try_from(request.sort_target).is_err()
+    {
         return Err(Error::InvalidSortOption);
     }
     Ok(())
@@ -31,10 +35,18 @@ pub fn range(request: &RangeRequest) -> Result<(), Error> {
 /// Validates a `RangeStream` request. As in etcd, a sort target is accepted only without an order.
 pub fn range_stream(request: &RangeRequest) -> Result<(), Error> {
     range(request)?;
-    if !matches!((request.sort_target(), request.sort_order()), (_, SortOrder::None) | (SortTarget::Key, SortOrder::Ascend)) {
+    if !matches!(
+        (request.sort_target(), request.sort_order()),
+        (_, SortOrder::None) | (SortTarget::Key, SortOrder::Ascend)
+    ) {
         return Err(Error::StreamSort);
     }
-    let filters = [request.min_mod_revision, request.max_mod_revision, request.min_create_revision, request.max_create_revision];
+    let filters = [
+        request.min_mod_revision,
+        request.max_mod_revision,
+        request.min_create_revision,
+        request.max_create_revision,
+    ];
     if filters != [0; 4] {
         return Err(Error::StreamRevisionFilter);
     }
@@ -111,7 +123,8 @@ fn next_message<'b>(bytes: &mut &'b [u8]) -> Result<Option<(u32, &'b [u8])>, Pre
             let length = decode_length_delimiter(&mut *bytes).or(Err(PrecheckError::Malformed))?;
             return Ok(Some((field, bytes.split_off(..length).ok_or(PrecheckError::Malformed)?)));
         }
-        skip_field(kind, field, bytes, DecodeContext::default()).or(Err(PrecheckError::Malformed))?;
+        skip_field(kind, field, bytes, DecodeContext::default())
+            .or(Err(PrecheckError::Malformed))?;
     }
     Ok(None)
 }
@@ -120,9 +133,16 @@ fn next_message<'b>(bytes: &mut &'b [u8]) -> Result<Option<(u32, &'b [u8])>, Pre
 fn written_once(list: &[RequestOp]) -> Result<(), Error> {
     match list {
         // Most transactions write one key, which needs no sets.
-        [RequestOp { request: Some(Request::RequestPut(_) | Request::RequestRange(_) | Request::RequestDeleteRange(_)) }] => {
-            Ok(())
-        }
+        [
+            RequestOp {
+                request:
+                    Some(
+                        Request::RequestPut(_)
+                        | Request::RequestRange(_)
+                        | Request::RequestDeleteRange(_),
+                    ),
+            },
+        ] => Ok(()),
         _ => Writes::of(list).map(drop),
     }
 }
@@ -146,7 +166,9 @@ pub fn reads_rows_to_select(request: &RangeRequest) -> bool {
 pub fn may_return_many(request: &TxnRequest) -> bool {
     ops(request).any(|op| match &op.request {
         Some(Request::RequestRange(range)) => {
-            !range.range_end.is_empty() && !range.count_only && (range.limit != 1 || reads_rows_to_select(range))
+            !range.range_end.is_empty()
+                && !range.count_only
+                && (range.limit != 1 || reads_rows_to_select(range))
         }
         Some(Request::RequestDeleteRange(delete)) => !delete.range_end.is_empty() && delete.prev_kv,
         Some(Request::RequestTxn(inner)) => may_return_many(inner),
@@ -156,13 +178,16 @@ pub fn may_return_many(request: &TxnRequest) -> bool {
 
 /// Whether the comparisons may read the values of many keys.
 pub fn compares_many(request: &TxnRequest) -> bool {
-    let of_rows = |target| matches!(CompareTarget::try_from(target), Ok(CompareTarget::Value | CompareTarget::Lease));
+    let of_rows = |target| {
+        matches!(CompareTarget::try_from(target), Ok(CompareTarget::Value | CompareTarget::Lease))
+    };
     request.compare.iter().any(|compare| !compare.range_end.is_empty() && of_rows(compare.target))
 }
 
 /// Whether every operation is a serializable read.
 pub fn is_serializable(request: &TxnRequest) -> bool {
-    ops(request).all(|op| matches!(&op.request, Some(Request::RequestRange(range)) if range.serializable))
+    ops(request)
+        .all(|op| matches!(&op.request, Some(Request::RequestRange(range)) if range.serializable))
 }
 
 fn ops(request: &TxnRequest) -> impl Iterator<Item = &RequestOp> {
@@ -181,7 +206,9 @@ fn operations(request: &TxnRequest, max_ops: usize, max_nested: usize) -> Result
         Some(Request::RequestRange(request)) => range(request),
         Some(Request::RequestPut(request)) => put(request),
         Some(Request::RequestDeleteRange(request)) => delete_range(request),
-        Some(Request::RequestTxn(request)) => operations(request, left, max_nested.checked_sub(1).ok_or(Error::TooManyOps)?),
+        Some(Request::RequestTxn(request)) => {
+            operations(request, left, max_nested.checked_sub(1).ok_or(Error::TooManyOps)?)
+        }
         None => Err(Error::KeyNotFound),
     })
 }
@@ -286,7 +313,8 @@ impl<'r> Deletes<'r> {
     }
 
     fn contains(&self, key: &[u8]) -> bool {
-        self.keys.contains(key) || self.intervals.range(..=key).next_back().is_some_and(|(_, end)| key < *end)
+        self.keys.contains(key)
+            || self.intervals.range(..=key).next_back().is_some_and(|(_, end)| key < *end)
     }
 
     fn merge(&mut self, mut other: Deletes<'r>) {

@@ -29,7 +29,8 @@ impl AuthState {
         if self.is_enabled && caller.is_anonymous() { Err(AuthError::UserEmpty) } else { Ok(()) }
     }
 
-    /// Requires the root role. The caller's revision is not checked, so that one JWT can make several changes.
+    /// Requires the root role. The caller's revision is not checked, so that one JWT can make
+    /// several changes.
     pub(crate) fn check_root(&self, caller: &Caller) -> Result<(), AuthError> {
         if !self.is_enabled {
             return Ok(());
@@ -40,7 +41,13 @@ impl AuthState {
     }
 
     /// Requires `access` to every possible key in a range, whether or not it exists.
-    pub(crate) fn check_range(&self, caller: &Caller, access: Access, key: &[u8], range_end: &[u8]) -> Result<(), AuthError> {
+    pub(crate) fn check_range(
+        &self,
+        caller: &Caller,
+        access: Access,
+        key: &[u8],
+        range_end: &[u8],
+    ) -> Result<(), AuthError> {
         if !self.is_enabled {
             return Ok(());
         }
@@ -62,22 +69,38 @@ impl AuthState {
     }
 
     /// The ranges to which the roles of `user` grant `access`.
-    fn granted<'a>(&'a self, user: &'a User, access: Access) -> Union<impl Iterator<Item = &'a RangeSet> + Clone> {
-        Union(user.roles.iter().filter_map(|name| self.roles.get(name)).map(move |role| match access {
-            Access::Read => &role.readable,
-            Access::Write => &role.writable,
-        }))
+    fn granted<'a>(
+        &'a self,
+        user: &'a User,
+        access: Access,
+    ) -> Union<impl Iterator<Item = &'a RangeSet> + Clone> {
+        Union(user.roles.iter().filter_map(|name| self.roles.get(name)).map(
+            move |role| match access {
+                Access::Read => &role.readable,
+                Access::Write => &role.writable,
+            },
+        ))
     }
 
-    /// Requires `access` to every key that is attached to `lease`. The cost is one search per granted range that holds such
-    /// keys, however many they are.
-    pub(crate) fn check_lease(&self, caller: &Caller, access: Access, lease: i64, keys: &dyn LeaseKeys) -> Result<(), AuthError> {
+    /// Requires `access` to every key that is attached to `lease`. The cost is one search per
+    /// granted range that holds such keys, however many they are.
+    pub(crate) fn check_lease(
+        &self,
+        caller: &Caller,
+        access: Access,
+        lease: i64,
+        keys: &dyn LeaseKeys,
+    ) -> Result<(), AuthError> {
         if lease == 0 || self.check_root(caller).is_ok() {
             return Ok(());
         }
         let mut from: &[u8] = b"";
         while let Some(key) = keys.first_key(lease, from) {
-            match self.granted(self.current_user(caller)?, access).end_from(&key).ok_or(AuthError::PermissionDenied)? {
+            match self
+                .granted(self.current_user(caller)?, access)
+                .end_from(&key)
+                .ok_or(AuthError::PermissionDenied)?
+            {
                 End::Before(end) => from = end,
                 End::Unbounded => break,
             }
@@ -85,10 +108,15 @@ impl AuthState {
         Ok(())
     }
 
-    pub(crate) fn check_put(&self, caller: &Caller, put: &PutRequest, keys: &dyn LeaseKeys) -> Result<(), AuthError> {
+    pub(crate) fn check_put(
+        &self,
+        caller: &Caller,
+        put: &PutRequest,
+        keys: &dyn LeaseKeys,
+    ) -> Result<(), AuthError> {
         self.check_put_key(caller, put)?;
-        // A put that uses a lease needs its other keys too. Otherwise it could keep the lease's owner from renewing or
-        // revoking it.
+        // A put that uses a lease needs its other keys too. Otherwise it could keep the lease's
+        // owner from renewing or revoking it.
         self.check_lease(caller, Access::Write, put.lease, keys)
     }
 
@@ -97,23 +125,48 @@ impl AuthState {
         if put.prev_kv { self.check_range(caller, Access::Read, &put.key, b"") } else { Ok(()) }
     }
 
-    pub(crate) fn check_delete(&self, caller: &Caller, delete: &DeleteRangeRequest) -> Result<(), AuthError> {
+    pub(crate) fn check_delete(
+        &self,
+        caller: &Caller,
+        delete: &DeleteRangeRequest,
+    ) -> Result<(), AuthError> {
         self.check_range(caller, Access::Write, &delete.key, &delete.range_end)?;
-        if delete.prev_kv { self.check_range(caller, Access::Read, &delete.key, &delete.range_end) } else { Ok(()) }
+        if delete.prev_kv {
+            self.check_range(caller, Access::Read, &delete.key, &delete.range_end)
+        } else {
+            Ok(())
+        }
     }
 
     /// Checks the compares and both branches, whichever would run, and each of their leases once.
-    pub(crate) fn check_txn(&self, caller: &Caller, txn: &TxnRequest, keys: &dyn LeaseKeys) -> Result<(), AuthError> {
+    pub(crate) fn check_txn(
+        &self,
+        caller: &Caller,
+        txn: &TxnRequest,
+        keys: &dyn LeaseKeys,
+    ) -> Result<(), AuthError> {
         let mut leases = BTreeSet::new();
         self.check_txn_keys(caller, txn, &mut leases)?;
-        leases.into_iter().try_for_each(|lease| self.check_lease(caller, Access::Write, lease, keys))
+        leases
+            .into_iter()
+            .try_for_each(|lease| self.check_lease(caller, Access::Write, lease, keys))
     }
 
-    /// Checks the keys that a transaction names, and collects the leases of its puts. Decoding bounds the recursion.
-    fn check_txn_keys(&self, caller: &Caller, txn: &TxnRequest, leases: &mut BTreeSet<i64>) -> Result<(), AuthError> {
-        txn.compare.iter().try_for_each(|compare| self.check_range(caller, Access::Read, &compare.key, &compare.range_end))?;
+    /// Checks the keys that a transaction names, and collects the leases of its puts. Decoding
+    /// bounds the recursion.
+    fn check_txn_keys(
+        &self,
+        caller: &Caller,
+        txn: &TxnRequest,
+        leases: &mut BTreeSet<i64>,
+    ) -> Result<(), AuthError> {
+        txn.compare.iter().try_for_each(|compare| {
+            self.check_range(caller, Access::Read, &compare.key, &compare.range_end)
+        })?;
         txn.success.iter().chain(&txn.failure).try_for_each(|op| match &op.request {
-            Some(Request::RequestRange(range)) => self.check_range(caller, Access::Read, &range.key, &range.range_end),
+            Some(Request::RequestRange(range)) => {
+                self.check_range(caller, Access::Read, &range.key, &range.range_end)
+            }
             Some(Request::RequestPut(put)) => {
                 if put.lease != 0 {
                     leases.insert(put.lease);

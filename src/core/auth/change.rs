@@ -11,9 +11,10 @@ use super::state::{Role, User};
 use super::{AuthError, AuthState, Caller, ROOT, ranges};
 use crate::pb::authpb::Permission;
 use crate::pb::etcdserverpb::{
-    AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGrantPermissionRequest,
-    AuthRoleRevokePermissionRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest,
-    AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest,
+    AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest,
+    AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest,
+    AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGrantRoleRequest,
+    AuthUserRevokeRoleRequest,
 };
 
 /// An auth command. The tags are the field numbers of etcd's `InternalRaftRequest`.
@@ -67,13 +68,23 @@ impl fmt::Debug for AuthChange {
             AuthChange::Login(login) => write!(f, "authenticate user {:?}", login.name),
             AuthChange::UserAdd(add) => write!(f, "add user {:?}", add.name),
             AuthChange::UserDelete(delete) => write!(f, "delete user {:?}", delete.name),
-            AuthChange::UserChangePassword(change) => write!(f, "change the password of user {:?}", change.name),
-            AuthChange::UserGrantRole(grant) => write!(f, "grant role {:?} to user {:?}", grant.role, grant.user),
-            AuthChange::UserRevokeRole(revoke) => write!(f, "revoke role {:?} from user {:?}", revoke.role, revoke.name),
+            AuthChange::UserChangePassword(change) => {
+                write!(f, "change the password of user {:?}", change.name)
+            }
+            AuthChange::UserGrantRole(grant) => {
+                write!(f, "grant role {:?} to user {:?}", grant.role, grant.user)
+            }
+            AuthChange::UserRevokeRole(revoke) => {
+                write!(f, "revoke role {:?} from user {:?}", revoke.role, revoke.name)
+            }
             AuthChange::RoleAdd(add) => write!(f, "add role {:?}", add.name),
             AuthChange::RoleDelete(delete) => write!(f, "delete role {:?}", delete.role),
-            AuthChange::RoleGrantPermission(grant) => write!(f, "grant a permission to role {:?}", grant.name),
-            AuthChange::RoleRevokePermission(revoke) => write!(f, "revoke a permission from role {:?}", revoke.role),
+            AuthChange::RoleGrantPermission(grant) => {
+                write!(f, "grant a permission to role {:?}", grant.name)
+            }
+            AuthChange::RoleRevokePermission(revoke) => {
+                write!(f, "revoke a permission from role {:?}", revoke.role)
+            }
         }
     }
 }
@@ -106,7 +117,11 @@ impl AuthState {
         }
         let revision = match change {
             AuthChange::Enable(_) => self.enable(),
-            AuthChange::Disable(_) => Ok(if std::mem::take(&mut self.is_enabled) { Revision::Increment } else { Revision::Keep }),
+            AuthChange::Disable(_) => Ok(if std::mem::take(&mut self.is_enabled) {
+                Revision::Increment
+            } else {
+                Revision::Keep
+            }),
             AuthChange::Login(login) => self.check_login(caller, login),
             AuthChange::UserAdd(add) => self.add_user(add),
             AuthChange::UserDelete(delete) => self.delete_user(&delete.name),
@@ -131,7 +146,11 @@ impl AuthState {
     /// The caller's revision is the one at which the password was verified.
     fn check_login(&self, caller: &Caller, login: &Login) -> Outcome {
         self.password_hash(&login.name)?;
-        if caller.revision() < self.revision { Err(AuthError::OldRevision) } else { Ok(Revision::Keep) }
+        if caller.revision() < self.revision {
+            Err(AuthError::OldRevision)
+        } else {
+            Ok(Revision::Keep)
+        }
     }
 
     fn add_user(&mut self, add: &AuthUserAddRequest) -> Outcome {
@@ -167,7 +186,10 @@ impl AuthState {
         if role != ROOT && !self.roles.contains_key(role) {
             return Err(AuthError::RoleNotFound);
         }
-        let Err(position) = user.roles.binary_search_by(|granted| granted.as_str().cmp(role)) else { return Ok(Revision::Keep) };
+        let Err(position) = user.roles.binary_search_by(|granted| granted.as_str().cmp(role))
+        else {
+            return Ok(Revision::Keep);
+        };
         user.roles.insert(position, role.to_owned());
         Ok(Revision::Increment)
     }
@@ -207,14 +229,20 @@ impl AuthState {
     }
 
     fn grant_permission(&mut self, grant: &AuthRoleGrantPermissionRequest) -> Outcome {
-        let Permission { perm_type, key, range_end } = grant.perm.as_ref().ok_or(AuthError::PermissionNotGiven)?;
+        let Permission { perm_type, key, range_end } =
+            grant.perm.as_ref().ok_or(AuthError::PermissionNotGiven)?;
         if !ranges::is_valid(key, range_end) {
             return Err(AuthError::InvalidManagement);
         }
         let role = self.roles.get_mut(&grant.name).ok_or(AuthError::RoleNotFound)?;
         let permissions = &mut role.permissions;
-        // etcd compares only with the first permission for this key, so a role can list a range twice.
-        match permissions.iter_mut().find(|granted| granted.key == key).filter(|granted| granted.range_end == range_end) {
+        // etcd compares only with the first permission for this key, so a role can list a range
+        // twice.
+        match permissions
+            .iter_mut()
+            .find(|granted| granted.key == key)
+            .filter(|granted| granted.range_end == range_end)
+        {
             Some(granted) => granted.perm_type = *perm_type,
             None => {
                 // Copied, because the request's bytes keep a whole receive buffer alive.
@@ -231,7 +259,8 @@ impl AuthState {
         let role = self.roles.get_mut(&revoke.role).ok_or(AuthError::RoleNotFound)?;
         let permissions = &mut role.permissions;
         let before = permissions.len();
-        permissions.retain(|granted| granted.key != revoke.key || granted.range_end != revoke.range_end);
+        permissions
+            .retain(|granted| granted.key != revoke.key || granted.range_end != revoke.range_end);
         if permissions.len() == before {
             return Err(AuthError::PermissionNotGranted);
         }

@@ -1,6 +1,7 @@
 //! The reasons for which a request fails authentication or authorization.
 
-/// An auth error that is returned to a client. The API layer maps it to a gRPC code and etcd's text.
+/// An auth error that is returned to a client. The API layer maps it to a gRPC code and etcd's
+/// text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum AuthError {

@@ -1,7 +1,8 @@
 //! Users, roles and permission checks, with the behaviour of etcd 3.7 (sans-I/O).
 //!
-//! [`AuthState`] is replicated: every member applies the same [`AuthChange`]s, and checks each write
-//! against the [`Caller`] in its log entry. `docs/internals/auth.md` has the design and the formats.
+//! [`AuthState`] is replicated: every member applies the same [`AuthChange`]s, and checks each
+//! write against the [`Caller`] in its log entry. `docs/internals/auth.md` has the design and the
+//! formats.
 
 mod access;
 mod caller;
@@ -18,7 +19,9 @@ pub(crate) use access::{Access, LeaseKeys};
 pub use caller::Caller;
 pub use change::{AuthChange, Login};
 pub use error::AuthError;
-pub(crate) use simple_tokens::{SimpleToken, SimpleTokens, SnapshotTokens, TokenSecret, secrets_are_equal};
+pub(crate) use simple_tokens::{
+    SimpleToken, SimpleTokens, SnapshotTokens, TokenSecret, secrets_are_equal,
+};
 pub use state::AuthState;
 pub(crate) use state::StoredAuth;
 

@@ -30,7 +30,8 @@ impl RangeSet {
             },
         };
         // Old versions of etcd stored invalid ranges, which grant nothing.
-        let mut ranges: Vec<Range> = ranges.filter(|(key, range_end)| is_valid(key, range_end)).map(range).collect();
+        let mut ranges: Vec<Range> =
+            ranges.filter(|(key, range_end)| is_valid(key, range_end)).map(range).collect();
         ranges.sort_unstable_by(|a, b| a.start.cmp(&b.start));
         ranges.dedup_by(|next, merged| {
             let touches = merged.end.as_ref().is_none_or(|end| next.start <= *end);
@@ -59,7 +60,8 @@ pub(super) enum End<'a> {
     Unbounded,
 }
 
-/// The union of several sets. It is never built, because each user would then hold a copy of its roles' ranges.
+/// The union of several sets. It is never built, because each user would then hold a copy of its
+/// roles' ranges.
 pub(super) struct Union<Sets>(pub Sets);
 
 impl<'a, Sets: Iterator<Item = &'a RangeSet> + Clone> Union<Sets> {

@@ -2,7 +2,8 @@
 //!
 //! A token is `SECRET.INDEX`, where the index is that of its log entry. The entry holds only the
 //! secret's digest, so the WAL reveals no token. Each member expires tokens by its own clock and
-//! forgets them at a restart, as in etcd. A Raft snapshot carries the digests, in place of the entries that it covers.
+//! forgets them at a restart, as in etcd. A Raft snapshot carries the digests, in place of the
+//! entries that it covers.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -68,8 +69,8 @@ struct Session {
     used: AtomicU64,
 }
 
-/// The tokens in a Raft snapshot. Its encoding follows that of [`StoredAuth`](super::StoredAuth) in the same row, so the tag is
-/// one that the latter skips.
+/// The tokens in a Raft snapshot. Its encoding follows that of [`StoredAuth`](super::StoredAuth) in
+/// the same row, so the tag is one that the latter skips.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct SnapshotTokens {
     /// By log index.
@@ -79,7 +80,12 @@ pub(crate) struct SnapshotTokens {
 
 impl Session {
     fn new(login: &Login, now: u64) -> Session {
-        Session { user: login.name.as_str().into(), digest: login.digest.clone(), secret: OnceLock::new(), used: now.into() }
+        Session {
+            user: login.name.as_str().into(),
+            digest: login.digest.clone(),
+            secret: OnceLock::new(),
+            used: now.into(),
+        }
     }
 
     /// Whether the token was used within the last `ttl` ticks.
@@ -100,7 +106,10 @@ impl SimpleTokens {
         let ttl = self.ttl;
         self.sessions.retain(|_, session| session.is_live(now, ttl));
         if self.sessions.len() >= MAX_TOKENS {
-            let idlest = self.sessions.iter().min_by_key(|(_, session)| session.used.load(Ordering::Relaxed));
+            let idlest = self
+                .sessions
+                .iter()
+                .min_by_key(|(_, session)| session.used.load(Ordering::Relaxed));
             let idlest = *idlest.expect("the table is full").0;
             self.sessions.remove(&idlest);
         }
@@ -109,13 +118,17 @@ impl SimpleTokens {
 
     /// The tokens that have not expired.
     pub fn to_snapshot(&self, now: Duration) -> SnapshotTokens {
-        let login = |session: &Session| Login { name: session.user.to_string(), digest: session.digest.clone() };
-        let valid = self.sessions.iter().filter(|(_, session)| session.is_live(ticks(now), self.ttl));
+        let login = |session: &Session| Login {
+            name: session.user.to_string(),
+            digest: session.digest.clone(),
+        };
+        let valid =
+            self.sessions.iter().filter(|(_, session)| session.is_live(ticks(now), self.ttl));
         SnapshotTokens { logins: valid.map(|(index, session)| (*index, login(session))).collect() }
     }
 
-    /// Adds the tokens of a Raft snapshot, newest first until the table is full. Their TTLs start now, as if their entries
-    /// were applied.
+    /// Adds the tokens of a Raft snapshot, newest first until the table is full. Their TTLs start
+    /// now, as if their entries were applied.
     pub fn add_snapshot(&mut self, tokens: &SnapshotTokens, now: Duration) {
         for (index, login) in tokens.logins.iter().rev() {
             if self.sessions.len() < MAX_TOKENS {
@@ -124,10 +137,12 @@ impl SimpleTokens {
         }
     }
 
-    /// The token to return to the client, once the entry for `secret` is applied and unless it was revoked since.
+    /// The token to return to the client, once the entry for `secret` is applied and unless it was
+    /// revoked since.
     pub fn token_of(&self, secret: &TokenSecret) -> Option<String> {
         let digest = digest(&SHA256, &secret.0);
-        let (index, _) = self.sessions.iter().rev().find(|(_, session)| session.digest == digest.as_ref())?;
+        let (index, _) =
+            self.sessions.iter().rev().find(|(_, session)| session.digest == digest.as_ref())?;
         Some(format!("{}.{index}", secret.0.escape_ascii()))
     }
 
@@ -162,10 +177,13 @@ impl SimpleTokens {
 
 fn ticks(time: Duration) -> u64 {
     let per_second = u64::from(1000 / TICK_MS);
-    time.as_secs().saturating_mul(per_second).saturating_add(u64::from(time.subsec_millis() / TICK_MS))
+    time.as_secs()
+        .saturating_mul(per_second)
+        .saturating_add(u64::from(time.subsec_millis() / TICK_MS))
 }
 
 /// Compares in a time that does not depend on where the first difference is.
 pub(crate) fn secrets_are_equal(a: &[u8], b: &[u8]) -> bool {
-    a.len() == b.len() && std::hint::black_box(a.iter().zip(b).fold(0, |differs, (a, b)| differs | (a ^ b))) == 0
+    a.len() == b.len()
+        && std::hint::black_box(a.iter().zip(b).fold(0, |differs, (a, b)| differs | (a ^ b))) == 0
 }

@@ -33,8 +33,15 @@ impl Role {
     /// Recomputes the ranges. Call this after a change to the permissions.
     pub fn merge_ranges(&mut self) {
         let granted = |access: Type| {
-            let grants_access = |perm: &&Permission| [access as i32, Type::Readwrite as i32].contains(&perm.perm_type);
-            RangeSet::of(self.permissions.iter().filter(grants_access).map(|perm| (&perm.key, &perm.range_end)))
+            let grants_access = |perm: &&Permission| {
+                [access as i32, Type::Readwrite as i32].contains(&perm.perm_type)
+            };
+            RangeSet::of(
+                self.permissions
+                    .iter()
+                    .filter(grants_access)
+                    .map(|perm| (&perm.key, &perm.range_end)),
+            )
         };
         self.readable = granted(Type::Read);
         self.writable = granted(Type::Write);
@@ -53,7 +60,10 @@ pub(super) struct User {
 /// Omits the password hash.
 impl fmt::Debug for User {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("User").field("roles", &self.roles).field("options", &self.options).finish_non_exhaustive()
+        f.debug_struct("User")
+            .field("roles", &self.roles)
+            .field("options", &self.options)
+            .finish_non_exhaustive()
     }
 }
 
@@ -71,7 +81,8 @@ impl User {
     }
 }
 
-/// The auth state as a checkpoint stores it. Users and roles are in etcd's encoding, sorted by name.
+/// The auth state as a checkpoint stores it. Users and roles are in etcd's encoding, sorted by
+/// name.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct StoredAuth {
     #[prost(bool, tag = "1")]
@@ -113,8 +124,10 @@ impl AuthState {
             roles: user.roles.clone(),
             options: user.options,
         };
-        let role =
-            |(name, role): (&String, &Role)| authpb::Role { name: name.clone().into(), key_permission: role.permissions.clone() };
+        let role = |(name, role): (&String, &Role)| authpb::Role {
+            name: name.clone().into(),
+            key_permission: role.permissions.clone(),
+        };
         let users = self.users.iter().map(user).collect();
         let roles = self.roles.iter().map(role).collect();
         StoredAuth { is_enabled: self.is_enabled, revision: self.revision, users, roles }
@@ -130,7 +143,11 @@ impl AuthState {
         if stored.revision > i64::MAX as u64 {
             return Err("the auth revision is out of range");
         }
-        let mut state = AuthState { is_enabled: stored.is_enabled, revision: stored.revision.max(1), ..AuthState::default() };
+        let mut state = AuthState {
+            is_enabled: stored.is_enabled,
+            revision: stored.revision.max(1),
+            ..AuthState::default()
+        };
         for authpb::Role { name, key_permission } in stored.roles {
             let mut role = Role { permissions: key_permission, ..Role::default() };
             role.merge_ranges();
@@ -154,7 +171,8 @@ impl AuthState {
 
     /// The user `name` at the current revision. The user need not exist.
     pub(crate) fn caller(&self, name: &str) -> Caller {
-        let name = self.users.get_key_value(name).map_or_else(|| name.into(), |(name, _)| name.clone());
+        let name =
+            self.users.get_key_value(name).map_or_else(|| name.into(), |(name, _)| name.clone());
         Caller::user(name, self.revision)
     }
 
@@ -164,7 +182,11 @@ impl AuthState {
             return Err(AuthError::NotEnabled);
         }
         let user = self.users.get(name).ok_or(AuthError::AuthFailed)?;
-        if user.is_passwordless() { Err(AuthError::NoPasswordUser) } else { Ok(user.password.clone()) }
+        if user.is_passwordless() {
+            Err(AuthError::NoPasswordUser)
+        } else {
+            Ok(user.password.clone())
+        }
     }
 
     /// `UserList`, which requires the root role.
@@ -188,12 +210,20 @@ impl AuthState {
     }
 
     /// `RoleGet`. A user may query its own roles.
-    pub(crate) fn permissions_of(&self, caller: &Caller, role: &str) -> Result<Vec<Permission>, AuthError> {
+    pub(crate) fn permissions_of(
+        &self,
+        caller: &Caller,
+        role: &str,
+    ) -> Result<Vec<Permission>, AuthError> {
         if !self.users.get(caller.name()).is_some_and(|user| user.has_role(role)) {
             self.check_root(caller)?;
         }
         let permissions = &self.roles.get(role).ok_or(AuthError::RoleNotFound)?.permissions;
-        let everything = Permission { perm_type: Type::Readwrite.into(), key: Bytes::new(), range_end: Bytes::from_static(&[0]) };
+        let everything = Permission {
+            perm_type: Type::Readwrite.into(),
+            key: Bytes::new(),
+            range_end: Bytes::from_static(&[0]),
+        };
         Ok(if role == ROOT { vec![everything] } else { permissions.clone() })
     }
 }

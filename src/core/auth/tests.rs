@@ -15,7 +15,11 @@ use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::*;
 
 fn add_user(name: &str) -> AuthChange {
-    AuthChange::UserAdd(AuthUserAddRequest { name: name.into(), hashed_password: "aGFzaA==".into(), ..Default::default() })
+    AuthChange::UserAdd(AuthUserAddRequest {
+        name: name.into(),
+        hashed_password: "aGFzaA==".into(),
+        ..Default::default()
+    })
 }
 
 fn add_role(name: &str) -> AuthChange {
@@ -27,7 +31,8 @@ fn grant_role(user: &str, role: &str) -> AuthChange {
 }
 
 fn grant(role: &str, access: Type, key: &'static str, range_end: &'static str) -> AuthChange {
-    let perm = Some(Permission { perm_type: access.into(), key: key.into(), range_end: range_end.into() });
+    let perm =
+        Some(Permission { perm_type: access.into(), key: key.into(), range_end: range_end.into() });
     AuthChange::RoleGrantPermission(AuthRoleGrantPermissionRequest { name: role.into(), perm })
 }
 
@@ -38,8 +43,18 @@ const DISABLE: AuthChange = AuthChange::Disable(AuthDisableRequest {});
 fn state() -> AuthState {
     let mut state = AuthState::default();
     let grants = [(Type::Read, "r", "s"), (Type::Write, "w", "x"), (Type::Readwrite, "b", "c")];
-    let users = [add_user("root"), grant_role("root", "root"), add_user("ann"), add_role("app"), grant_role("ann", "app")];
-    for change in users.into_iter().chain(grants.map(|(access, key, end)| grant("app", access, key, end))).chain([ENABLE]) {
+    let users = [
+        add_user("root"),
+        grant_role("root", "root"),
+        add_user("ann"),
+        add_role("app"),
+        grant_role("ann", "app"),
+    ];
+    for change in users
+        .into_iter()
+        .chain(grants.map(|(access, key, end)| grant("app", access, key, end)))
+        .chain([ENABLE])
+    {
         state.apply(&Caller::anonymous(), &change).unwrap();
     }
     state
@@ -71,9 +86,15 @@ impl LeaseKeys for CountingLease {
 fn lease_check_costs_one_search_per_range_and_misses_no_key() {
     let state = state();
     let put = PutRequest { key: "w".into(), lease: 1, ..Default::default() };
-    let txn =
-        TxnRequest { success: vec![RequestOp { request: Some(Request::RequestPut(put.clone())) }; 100], ..Default::default() };
-    let permitted = || ["b", "w"].into_iter().flat_map(|prefix| (0..100).map(move |n| Bytes::from(format!("{prefix}{n:02}"))));
+    let txn = TxnRequest {
+        success: vec![RequestOp { request: Some(Request::RequestPut(put.clone())) }; 100],
+        ..Default::default()
+    };
+    let permitted = || {
+        ["b", "w"]
+            .into_iter()
+            .flat_map(|prefix| (0..100).map(move |n| Bytes::from(format!("{prefix}{n:02}"))))
+    };
     let lease = CountingLease { keys: permitted().collect(), searches: Cell::new(0) };
     assert_eq!(state.check_put(&state.caller("ann"), &put, &lease), Ok(()));
     assert_eq!(lease.searches.take(), 3);
@@ -83,7 +104,11 @@ fn lease_check_costs_one_search_per_range_and_misses_no_key() {
         let mut keys: Vec<Bytes> = permitted().chain([foreign.into()]).collect();
         keys.sort();
         let lease = CountingLease { keys, searches: Cell::new(0) };
-        assert_eq!(state.check_txn(&state.caller("ann"), &txn, &lease), Err(AuthError::PermissionDenied), "{foreign}");
+        assert_eq!(
+            state.check_txn(&state.caller("ann"), &txn, &lease),
+            Err(AuthError::PermissionDenied),
+            "{foreign}"
+        );
     }
 }
 
@@ -97,20 +122,35 @@ fn range_set_agrees_with_checking_every_key() {
         [0] => probe >= key,
         _ => key <= probe && probe < end,
     };
-    let ranges: Vec<(&[u8], &[u8])> = [b"a", b"b", b"c"].iter().flat_map(|key| ends.map(|end| (&key[..], end))).collect();
-    let valid: Vec<_> = ranges.into_iter().filter(|(key, end)| ranges::is_valid(key, end)).collect();
+    let ranges: Vec<(&[u8], &[u8])> =
+        [b"a", b"b", b"c"].iter().flat_map(|key| ends.map(|end| (&key[..], end))).collect();
+    let valid: Vec<_> =
+        ranges.into_iter().filter(|(key, end)| ranges::is_valid(key, end)).collect();
     for subset in 0_u32..1 << valid.len() {
-        let granted: Vec<_> = valid.iter().enumerate().filter(|(n, _)| subset >> n & 1 == 1).map(|(_, range)| *range).collect();
-        let owned: Vec<_> = granted.iter().map(|(key, end)| (Bytes::copy_from_slice(key), Bytes::copy_from_slice(end))).collect();
-        let set_of =
-            |first: usize, step: usize| RangeSet::of(owned.iter().skip(first).step_by(step).map(|(key, end)| (key, end)));
+        let granted: Vec<_> = valid
+            .iter()
+            .enumerate()
+            .filter(|(n, _)| subset >> n & 1 == 1)
+            .map(|(_, range)| *range)
+            .collect();
+        let owned: Vec<_> = granted
+            .iter()
+            .map(|(key, end)| (Bytes::copy_from_slice(key), Bytes::copy_from_slice(end)))
+            .collect();
+        let set_of = |first: usize, step: usize| {
+            RangeSet::of(owned.iter().skip(first).step_by(step).map(|(key, end)| (key, end)))
+        };
         let one_role = [set_of(0, 1)];
         let three_roles = [0, 1, 2].map(|first| set_of(first, 3));
         for &wanted in &valid {
             let mut keys = universe.iter().filter(|probe| contains(wanted, probe));
             let expected = keys.all(|probe| granted.iter().any(|range| contains(*range, probe)));
             for sets in [&one_role[..], &three_roles] {
-                assert_eq!(Union(sets.iter()).covers(wanted.0, wanted.1), expected, "{wanted:?} in {sets:?}");
+                assert_eq!(
+                    Union(sets.iter()).covers(wanted.0, wanted.1),
+                    expected,
+                    "{wanted:?} in {sets:?}"
+                );
             }
         }
     }
@@ -123,7 +163,14 @@ fn revision_counts_changes_as_in_etcd() {
         let _ = state.apply(&Caller::internal(), &change);
         state.revision()
     };
-    let changes = [ENABLE, DISABLE, add_user("root"), add_user("root"), grant_role("root", "root"), grant_role("root", "root")];
+    let changes = [
+        ENABLE,
+        DISABLE,
+        add_user("root"),
+        add_user("root"),
+        grant_role("root", "root"),
+        grant_role("root", "root"),
+    ];
     assert_eq!(changes.map(&mut revision_after), [1, 1, 2, 2, 3, 3]);
     assert_eq!([ENABLE, ENABLE, DISABLE, DISABLE].map(revision_after), [3, 3, 4, 4]);
 }
@@ -133,13 +180,25 @@ fn failed_changes_have_no_effect() {
     let root = Caller::internal();
     let ann = Caller::user("ann", u64::MAX);
     let revoke_root = AuthUserRevokeRoleRequest { name: "root".into(), role: "root".into() };
-    let bad_hash = AuthUserChangePasswordRequest { name: "ann".into(), hashed_password: "*".into(), ..Default::default() };
+    let bad_hash = AuthUserChangePasswordRequest {
+        name: "ann".into(),
+        hashed_password: "*".into(),
+        ..Default::default()
+    };
     for (caller, change, error) in [
         (&ann, DISABLE, AuthError::PermissionDenied),
         (&Caller::anonymous(), add_role("x"), AuthError::UserEmpty),
         (&Caller::user("nobody", u64::MAX), add_role("x"), AuthError::UserNotFound),
-        (&root, AuthChange::UserDelete(AuthUserDeleteRequest { name: "root".into() }), AuthError::InvalidManagement),
-        (&root, AuthChange::RoleDelete(AuthRoleDeleteRequest { role: "root".into() }), AuthError::InvalidManagement),
+        (
+            &root,
+            AuthChange::UserDelete(AuthUserDeleteRequest { name: "root".into() }),
+            AuthError::InvalidManagement,
+        ),
+        (
+            &root,
+            AuthChange::RoleDelete(AuthRoleDeleteRequest { role: "root".into() }),
+            AuthError::InvalidManagement,
+        ),
         (&root, AuthChange::UserRevokeRole(revoke_root), AuthError::InvalidManagement),
         (&root, AuthChange::UserChangePassword(bad_hash), AuthError::NoPasswordUser),
         (&root, grant("app", Type::Read, "b", "a"), AuthError::InvalidManagement),
@@ -156,12 +215,19 @@ fn failed_changes_have_no_effect() {
 fn changes_reach_the_users_of_a_role_and_outdate_callers() {
     let mut state = state();
     let before = state.caller("ann");
-    let may_read = |state: &AuthState, key: &[u8]| state.check_range(&state.caller("ann"), Access::Read, key, b"").is_ok();
+    let may_read = |state: &AuthState, key: &[u8]| {
+        state.check_range(&state.caller("ann"), Access::Read, key, b"").is_ok()
+    };
     state.apply(&Caller::internal(), &grant("app", Type::Write, "r", "s")).unwrap();
     assert!(!may_read(&state, b"r1") && may_read(&state, b"b1"));
     assert_eq!(state.check_range(&before, Access::Read, b"b1", b""), Err(AuthError::OldRevision));
     assert_eq!(state.check_range(&before.without_revision(), Access::Read, b"b1", b""), Ok(()));
-    state.apply(&Caller::internal(), &AuthChange::RoleDelete(AuthRoleDeleteRequest { role: "app".into() })).unwrap();
+    state
+        .apply(
+            &Caller::internal(),
+            &AuthChange::RoleDelete(AuthRoleDeleteRequest { role: "app".into() }),
+        )
+        .unwrap();
     assert!(!may_read(&state, b"b1"));
     assert_eq!(state.roles_of(&before, "ann"), Ok(Vec::new()));
 }
@@ -172,10 +238,15 @@ fn transactions_are_checked_at_every_depth_and_in_both_branches() {
         Request::RequestPut(PutRequest { key: key.into(), lease, prev_kv, ..Default::default() })
     };
     let delete = |key: &'static str, end: &'static str, prev_kv| {
-        Request::RequestDeleteRange(DeleteRangeRequest { key: key.into(), range_end: end.into(), prev_kv })
+        Request::RequestDeleteRange(DeleteRangeRequest {
+            key: key.into(),
+            range_end: end.into(),
+            prev_kv,
+        })
     };
     let compare = |key: &'static str, end: &'static str| {
-        let compare = vec![Compare { key: key.into(), range_end: end.into(), ..Default::default() }];
+        let compare =
+            vec![Compare { key: key.into(), range_end: end.into(), ..Default::default() }];
         Request::RequestTxn(TxnRequest { compare, ..Default::default() })
     };
     let state = state();
@@ -192,11 +263,24 @@ fn transactions_are_checked_at_every_depth_and_in_both_branches() {
         (compare("r", "t"), false),
         (Request::RequestRange(RangeRequest { key: "w1".into(), ..Default::default() }), false),
     ] {
-        let inner = TxnRequest { success: vec![RequestOp { request: Some(request) }], ..Default::default() };
-        let outer = TxnRequest { failure: vec![RequestOp { request: Some(Request::RequestTxn(inner)) }], ..Default::default() };
-        assert_eq!(state.check_txn(&state.caller("ann"), &outer, &Leases).is_ok(), is_allowed, "{outer:?}");
+        let inner = TxnRequest {
+            success: vec![RequestOp { request: Some(request) }],
+            ..Default::default()
+        };
+        let outer = TxnRequest {
+            failure: vec![RequestOp { request: Some(Request::RequestTxn(inner)) }],
+            ..Default::default()
+        };
+        assert_eq!(
+            state.check_txn(&state.caller("ann"), &outer, &Leases).is_ok(),
+            is_allowed,
+            "{outer:?}"
+        );
         assert_eq!(state.check_txn(&state.caller("root"), &outer, &Leases), Ok(()));
-        assert_eq!(state.check_txn(&Caller::anonymous(), &outer, &Leases), Err(AuthError::UserEmpty));
+        assert_eq!(
+            state.check_txn(&Caller::anonymous(), &outer, &Leases),
+            Err(AuthError::UserEmpty)
+        );
     }
 }
 
@@ -204,18 +288,29 @@ fn transactions_are_checked_at_every_depth_and_in_both_branches() {
 fn stored_form_round_trips_and_is_validated() {
     let mut state = state();
     let options = Some(UserAddOptions { no_password: true });
-    let passwordless = AuthChange::UserAdd(AuthUserAddRequest { name: "cert".into(), options, ..Default::default() });
+    let passwordless = AuthChange::UserAdd(AuthUserAddRequest {
+        name: "cert".into(),
+        options,
+        ..Default::default()
+    });
     state.apply(&Caller::internal(), &passwordless).unwrap();
     assert_eq!(AuthState::from_stored(state.to_stored()).as_ref(), Ok(&state));
     assert_eq!(state.password_hash("cert"), Err(AuthError::NoPasswordUser));
     assert!(!AuthState::from_stored(StoredAuth::default()).unwrap().is_used());
     assert!(AuthState::from_stored(StoredAuth { users: Vec::new(), ..state.to_stored() }).is_err());
-    assert!(AuthState::from_stored(StoredAuth { revision: u64::MAX, ..state.to_stored() }).is_err());
+    assert!(
+        AuthState::from_stored(StoredAuth { revision: u64::MAX, ..state.to_stored() }).is_err()
+    );
 }
 
 #[test]
 fn debug_output_has_no_secrets() {
-    let add = AuthUserAddRequest { name: "ann".into(), password: "plain".into(), hashed_password: "hash".into(), options: None };
+    let add = AuthUserAddRequest {
+        name: "ann".into(),
+        password: "plain".into(),
+        hashed_password: "hash".into(),
+        options: None,
+    };
     let text = format!("{:?} {:?}", AuthChange::UserAdd(add), state());
     assert!(text.contains("ann") && !text.contains("plain") && !text.contains("hash"), "{text}");
 }
@@ -246,14 +341,19 @@ fn issue(tokens: &mut SimpleTokens, index: u64, user: &str, at_secs: u64) -> Str
 }
 
 fn is_valid(tokens: &SimpleTokens, token: &str, at_secs: u64) -> bool {
-    SimpleToken::parse(token.as_bytes()).and_then(|token| tokens.user_of(&token, Duration::from_secs(at_secs))).is_some()
+    SimpleToken::parse(token.as_bytes())
+        .and_then(|token| tokens.user_of(&token, Duration::from_secs(at_secs)))
+        .is_some()
 }
 
 #[test]
 fn simple_token_expires_only_when_unused() {
     let mut tokens = SimpleTokens::new(Duration::from_secs(10));
     let token = issue(&mut tokens, 1, "ann", 0);
-    assert_eq!([10, 20, 31, 32].map(|at| is_valid(&tokens, &token, at)), [true, true, false, false]);
+    assert_eq!(
+        [10, 20, 31, 32].map(|at| is_valid(&tokens, &token, at)),
+        [true, true, false, false]
+    );
 }
 
 #[test]
@@ -277,7 +377,11 @@ fn snapshot_carries_valid_tokens_behind_the_stored_state() {
     let mut sender = SimpleTokens::new(Duration::from_secs(10));
     let expired = issue(&mut sender, 1, "ann", 0);
     let valid = issue(&mut sender, 2, "ann", 5);
-    let row = [state().to_stored().encode_to_vec(), sender.to_snapshot(Duration::from_secs(12)).encode_to_vec()].concat();
+    let row = [
+        state().to_stored().encode_to_vec(),
+        sender.to_snapshot(Duration::from_secs(12)).encode_to_vec(),
+    ]
+    .concat();
     assert_eq!(StoredAuth::decode(&row[..]).unwrap(), state().to_stored());
     let mut receiver = SimpleTokens::new(Duration::from_secs(10));
     receiver.add_snapshot(&SnapshotTokens::decode(&row[..]).unwrap(), Duration::from_secs(100));
@@ -288,7 +392,8 @@ fn snapshot_carries_valid_tokens_behind_the_stored_state() {
 #[test]
 fn full_token_table_drops_the_least_recently_used() {
     let mut tokens = SimpleTokens::new(Duration::MAX);
-    let issued: Vec<String> = (0..MAX_TOKENS as u64).map(|index| issue(&mut tokens, index, "ann", index)).collect();
+    let issued: Vec<String> =
+        (0..MAX_TOKENS as u64).map(|index| issue(&mut tokens, index, "ann", index)).collect();
     assert!(is_valid(&tokens, &issued[0], 500));
     issue(&mut tokens, 1000, "ann", 501);
     assert_eq!([0, 1, 2].map(|n| is_valid(&tokens, &issued[n], 502)), [true, false, true]);

@@ -7,8 +7,8 @@
 //! order of nodes, and that no page is used twice. Plain reads report an unreadable sector as an
 //! error instead of a signal. Startup reads all rows anyway, so verification adds no disk reads.
 //!
-//! A stale page (a write that the disk acknowledged and lost) can be well-formed. `digest.rs` detects
-//! that.
+//! A stale page (a write that the disk acknowledged and lost) can be well-formed. `digest.rs`
+//! detects that.
 //!
 //! It depends on LMDB 0.9's private page layout, as decoded by `meta.rs` and `page.rs`, and on the
 //! format of the free list.
@@ -77,7 +77,10 @@ impl Seen {
         if !(2..self.pages).contains(&page) {
             return false;
         }
-        let Some(word) = usize::try_from(page / 64).ok().and_then(|at| self.bits.get_mut(at)) else { return false };
+        let Some(word) = usize::try_from(page / 64).ok().and_then(|at| self.bits.get_mut(at))
+        else {
+            return false;
+        };
         let bit = 1 << (page % 64);
         let new = *word & bit == 0;
         *word |= bit;
@@ -121,17 +124,37 @@ impl Tree<'_, '_> {
 type Bounds<'k> = (Option<&'k [u8]>, Option<&'k [u8]>);
 
 impl<'p> Walk<'p> {
-    pub fn new(source: Source<'p>, meta: Meta, observer: &'p mut dyn Observer) -> Result<Walk<'p>, Fault> {
+    pub fn new(
+        source: Source<'p>,
+        meta: Meta,
+        observer: &'p mut dyn Observer,
+    ) -> Result<Walk<'p>, Fault> {
         let pages = (source.len()? / meta.page_bytes).min(meta.last_page + 1);
-        let words = usize::try_from(pages.div_ceil(64)).map_err(|_| Fault::new("the checkpoint is larger than memory"))?;
+        let words = usize::try_from(pages.div_ceil(64))
+            .map_err(|_| Fault::new("the checkpoint is larger than memory"))?;
         let seen = Seen { bits: vec![0; words], pages };
-        Ok(Walk { source, meta, observer, is_partial: false, seen, value: Vec::new(), nodes: Vec::new(), pages: Vec::new() })
+        Ok(Walk {
+            source,
+            meta,
+            observer,
+            is_partial: false,
+            seen,
+            value: Vec::new(),
+            nodes: Vec::new(),
+            pages: Vec::new(),
+        })
     }
 
     /// Verifies the main tree, and passes its entries to `each` in key order. Leaves that hold only
     /// keys from `until` on are not read.
     pub fn main_tree(&mut self, until: Option<&[u8]>, each: Visitor<'_>) -> Result<(), Fault> {
-        self.tree(Tree { record: self.meta.main, found: Record::default(), order: Order::Bytes, until, each })
+        self.tree(Tree {
+            record: self.meta.main,
+            found: Record::default(),
+            order: Order::Bytes,
+            until,
+            each,
+        })
     }
 
     /// Verifies the free list, also against the pages that this walk has visited.
@@ -176,16 +199,26 @@ impl<'p> Walk<'p> {
         let Record { flags, depth, root, .. } = tree.record;
         let mut found = Record { flags, depth, root, ..tree.found };
         if tree.until.is_some() {
-            (found.entries, found.overflow_pages) = (tree.record.entries, tree.record.overflow_pages);
+            (found.entries, found.overflow_pages) =
+                (tree.record.entries, tree.record.overflow_pages);
         }
         if found != tree.record && !self.is_partial {
-            return Err(self.corrupt(self.meta.page, "the tree's size does not match the meta page: rows are missing"));
+            return Err(self.corrupt(
+                self.meta.page,
+                "the tree's size does not match the meta page: rows are missing",
+            ));
         }
         Ok(())
     }
 
     /// `height` is the number of levels below the page.
-    fn subtree(&mut self, tree: &mut Tree<'_, '_>, number: u64, height: u16, bounds: Bounds<'_>) -> Result<(), Fault> {
+    fn subtree(
+        &mut self,
+        tree: &mut Tree<'_, '_>,
+        number: u64,
+        height: u16,
+        bounds: Bounds<'_>,
+    ) -> Result<(), Fault> {
         if !self.seen.insert(number) {
             return Err(self.corrupt(number, "the page is used twice, or lies outside the file"));
         }
@@ -197,7 +230,9 @@ impl<'p> Walk<'p> {
             Kind::Leaf => tree.found.leaf_pages += 1,
             Kind::Branch => tree.found.branch_pages += 1,
         }
-        if kind == Kind::Leaf && tree.until.is_some_and(|until| bounds.0.is_some_and(|low| low >= until)) {
+        if kind == Kind::Leaf
+            && tree.until.is_some_and(|until| bounds.0.is_some_and(|low| low >= until))
+        {
             return Ok(());
         }
         let mut bytes = self.pages.pop().unwrap_or_default();
@@ -229,16 +264,25 @@ impl<'p> Walk<'p> {
         let mut from = low;
         for at in 0..page.len() {
             let to = if at + 1 < page.len() { Some(page.key(at + 1)) } else { high };
-            if to.is_some_and(|to| !tree.is_valid_key(to) || from.is_some_and(|from| !tree.is_before(from, to))) {
+            if to.is_some_and(|to| {
+                !tree.is_valid_key(to) || from.is_some_and(|from| !tree.is_before(from, to))
+            }) {
                 return Err(self.corrupt(number, "the branch page's keys are out of order"));
             }
-            self.subtree(tree, page.child(at), height - 1, (from, to)).or_else(|fault| self.skip(fault, height > 1))?;
+            self.subtree(tree, page.child(at), height - 1, (from, to))
+                .or_else(|fault| self.skip(fault, height > 1))?;
             from = to;
         }
         Ok(())
     }
 
-    fn leaf(&mut self, tree: &mut Tree<'_, '_>, number: u64, page: &Page<'_>, (low, high): Bounds<'_>) -> Result<(), Fault> {
+    fn leaf(
+        &mut self,
+        tree: &mut Tree<'_, '_>,
+        number: u64,
+        page: &Page<'_>,
+        (low, high): Bounds<'_>,
+    ) -> Result<(), Fault> {
         let mut last = None;
         for at in 0..page.len() {
             let key = page.key(at);
@@ -258,7 +302,11 @@ impl<'p> Walk<'p> {
                 Value::Overflow { page, bytes } => match self.overflow(page, bytes) {
                     Ok(pages) => {
                         tree.found.overflow_pages += pages;
-                        (tree.each)(key, &self.value[PAGE_HEADER..self.value.len().min(PAGE_HEADER + bytes as usize)])?;
+                        (tree.each)(
+                            key,
+                            &self.value
+                                [PAGE_HEADER..self.value.len().min(PAGE_HEADER + bytes as usize)],
+                        )?;
                     }
                     Err(fault) => self.skip(fault, false)?,
                 },
@@ -271,7 +319,13 @@ impl<'p> Walk<'p> {
     /// Returns how many they are.
     fn overflow(&mut self, number: u64, bytes: u64) -> Result<u64, Fault> {
         let page_bytes = self.meta.page_bytes;
-        let pages = self.source.read_overflow(page_bytes, number, bytes, self.observer.reads_values(), &mut self.value)?;
+        let pages = self.source.read_overflow(
+            page_bytes,
+            number,
+            bytes,
+            self.observer.reads_values(),
+            &mut self.value,
+        )?;
         let mut contents = self.value.chunks_exact(page_bytes as usize);
         for page in number..number + pages {
             if !self.seen.insert(page) {
@@ -291,7 +345,9 @@ impl<'p> Walk<'p> {
             if (self.seen.pages..=self.meta.last_page).contains(&page) {
                 beyond += 1;
             } else if !self.seen.insert(page) {
-                return Err(self.corrupt_free_list(&format!("page {page} is in use or listed twice")));
+                return Err(
+                    self.corrupt_free_list(&format!("page {page} is in use or listed twice"))
+                );
             }
         }
         // The file may end before pages that were never written, but all of those must be free.
@@ -302,7 +358,10 @@ impl<'p> Walk<'p> {
     }
 
     fn corrupt_free_list(&self, what: &str) -> Fault {
-        self.corrupt(self.meta.free.root.min(self.meta.last_page), &format!("the free list is invalid: {what}"))
+        self.corrupt(
+            self.meta.free.root.min(self.meta.last_page),
+            &format!("the free list is invalid: {what}"),
+        )
     }
 
     fn corrupt(&self, page: u64, what: &str) -> Fault {

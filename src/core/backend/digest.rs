@@ -1,8 +1,8 @@
 //! The digest of a commit's entries, and the seal that stores it in the commit.
 //!
-//! LMDB reuses a few pages in turn, so a lost write leaves an older page that is well-formed and has
-//! valid checksums. The digest reveals it. It is a sum, so a batch updates it without reading the
-//! entries that it does not change, and a batch that builds on a stale page cannot hide that.
+//! LMDB reuses a few pages in turn, so a lost write leaves an older page that is well-formed and
+//! has valid checksums. The digest reveals it. It is a sum, so a batch updates it without reading
+//! the entries that it does not change, and a batch that builds on a stale page cannot hide that.
 
 use super::table::{CRC_BYTES, Table};
 
@@ -68,7 +68,10 @@ impl Seal {
     }
 
     pub fn decode(value: &[u8]) -> Option<Seal> {
-        let (&[tables, rows, txn, applied], []) = value.strip_prefix(&[VERSION])?.as_chunks::<8>() else { return None };
+        let (&[tables, rows, txn, applied], []) = value.strip_prefix(&[VERSION])?.as_chunks::<8>()
+        else {
+            return None;
+        };
         let digest = Digest { tables: u64::from_be_bytes(tables), rows: u64::from_be_bytes(rows) };
         Some(Seal { digest, txn: u64::from_be_bytes(txn), applied: u64::from_be_bytes(applied) })
     }

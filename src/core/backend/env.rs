@@ -108,7 +108,9 @@ impl Backend {
         let stat = env.unnamed_database_stat();
         // heed needs a new file descriptor for this, and may not get one. The file ends at its last
         // page unless a commit failed.
-        let file = env.real_disk_size().unwrap_or_else(|_| (env.info().last_page_number as u64 + 1) * u64::from(stat.page_size));
+        let file = env.real_disk_size().unwrap_or_else(|_| {
+            (env.info().last_page_number as u64 + 1) * u64::from(stat.page_size)
+        });
         let pages = 2 + stat.branch_pages + stat.leaf_pages + stat.overflow_pages;
         let in_use = (pages as u64).saturating_mul(u64::from(stat.page_size));
         Ok(Size { file, in_use: in_use.min(file) })
@@ -125,11 +127,19 @@ impl Backend {
 
     /// The file's current path: the staging path, or else the final one.
     fn current_path(&self) -> PathBuf {
-        self.staging_path.lock().expect("a writer panicked").clone().unwrap_or_else(|| self.path.clone())
+        self.staging_path
+            .lock()
+            .expect("a writer panicked")
+            .clone()
+            .unwrap_or_else(|| self.path.clone())
     }
 
     fn generation(&self) -> Result<Arc<Generation>, Fault> {
-        self.current.read().expect("a defragmentation panicked").clone().ok_or_else(|| self.not_open())
+        self.current
+            .read()
+            .expect("a defragmentation panicked")
+            .clone()
+            .ok_or_else(|| self.not_open())
     }
 
     /// The ledger of the current file. Holding it does not delay a reopening.
@@ -146,6 +156,9 @@ impl Backend {
     }
 
     fn not_open(&self) -> Fault {
-        Fault::new(format!("cannot use the checkpoint {}: reopening it failed earlier", self.path.display()))
+        Fault::new(format!(
+            "cannot use the checkpoint {}: reopening it failed earlier",
+            self.path.display()
+        ))
     }
 }

@@ -1,11 +1,12 @@
 //! `db.head`: a copy of the checkpoint file's first pages, written after each commit.
 //!
-//! Every commit rewrites the flash page that holds LMDB's two meta pages, so a power cut can destroy
-//! both, along with the data pages next to them. The two files are never written at the same time, so
-//! one survives. The copy also shows that a commit was made, if the disk loses its meta page.
+//! Every commit rewrites the flash page that holds LMDB's two meta pages, so a power cut can
+//! destroy both, along with the data pages next to them. The two files are never written at the
+//! same time, so one survives. The copy also shows that a commit was made, if the disk loses its
+//! meta page.
 //!
-//! The copy is optional, and is never trusted alone: a commit that is read through it must match its
-//! digest.
+//! The copy is optional, and is never trusted alone: a commit that is read through it must match
+//! its digest.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
@@ -47,23 +48,27 @@ impl Head {
         page_bytes + FLASH_PAGE_BYTES.max(page_bytes)
     }
 
-    /// Reads the copy for the checkpoint at `db`. Returns `None` if it is missing, unreadable or invalid.
+    /// Reads the copy for the checkpoint at `db`. Returns `None` if it is missing, unreadable or
+    /// invalid.
     pub fn read(db: &Path) -> Option<Head> {
         let mut file = Vec::new();
         File::open(Head::path(db)).ok()?.take(MAX_FILE_BYTES).read_to_end(&mut file).ok()?;
         let (contents, crc) = file.split_last_chunk()?;
-        let rest = contents.strip_prefix(&MAGIC).filter(|_| crc32c(contents) == u32::from_le_bytes(*crc))?;
+        let rest = contents
+            .strip_prefix(&MAGIC)
+            .filter(|_| crc32c(contents) == u32::from_le_bytes(*crc))?;
         let (inode, rest) = rest.split_first_chunk()?;
         let (page_bytes, rest) = rest.split_first_chunk()?;
         let (seal, bytes) = rest.split_at_checked(SEAL_BYTES)?;
         let seal = Seal::decode(seal)?;
-        let meta = Meta::in_head(db, bytes, seal.txn % 2, u32::from_be_bytes(*page_bytes).into()).ok()?;
+        let meta =
+            Meta::in_head(db, bytes, seal.txn % 2, u32::from_be_bytes(*page_bytes).into()).ok()?;
         let head = Head { inode: u64::from_be_bytes(*inode), meta, seal, bytes: bytes.to_vec() };
         (meta.txn == seal.txn && meta.defect().is_none()).then_some(head)
     }
 
-    /// Durably writes the copy for the checkpoint at `db`. A failure is logged, and removes the copy:
-    /// a member must be able to start and to compact on a full disk.
+    /// Durably writes the copy for the checkpoint at `db`. A failure is logged, and removes the
+    /// copy: a member must be able to start and to compact on a full disk.
     pub fn save(&self, db: &Path) {
         if check_claim(db).is_err() || Head::read(db).as_ref() == Some(self) {
             return;
@@ -78,13 +83,24 @@ impl Head {
 
     fn write(&self, path: &Path, db: &Path) -> io::Result<()> {
         let page_bytes = self.meta.page_bytes as u32;
-        let mut contents =
-            [&MAGIC[..], &self.inode.to_be_bytes(), &page_bytes.to_be_bytes(), &self.seal.encode(), &self.bytes].concat();
+        let mut contents = [
+            &MAGIC[..],
+            &self.inode.to_be_bytes(),
+            &page_bytes.to_be_bytes(),
+            &self.seal.encode(),
+            &self.bytes,
+        ]
+        .concat();
         contents.extend(crc32c(&contents).to_le_bytes());
         // Overwriting in place needs no free space and no journal commit.
         // An offline command may run as root in the service's directory, so no link is followed.
-        let file =
-            OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).custom_flags(libc::O_NOFOLLOW).open(path)?;
+        let file = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600)
+            .custom_flags(libc::O_NOFOLLOW)
+            .open(path)?;
         let old_len = file.metadata()?.len();
         if old_len == 0 {
             inherit_owner(&file, &fs::metadata(db)?)?;
@@ -94,6 +110,10 @@ impl Head {
             file.set_len(contents.len() as u64)?;
         }
         file.sync_data()?;
-        if old_len == 0 { File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all() } else { Ok(()) }
+        if old_len == 0 {
+            File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
+        } else {
+            Ok(())
+        }
     }
 }

@@ -1,8 +1,8 @@
 //! Finds a checkpoint's leaves without its meta pages and branch pages.
 //!
-//! LMDB does not erase the pages that it frees, so the file also holds stale leaves. A commit's free
-//! list names them. Without one, [`Leaves::merge`] infers which entries are outdated, and only the
-//! digest can prove the result.
+//! LMDB does not erase the pages that it frees, so the file also holds stale leaves. A commit's
+//! free list names them. Without one, [`Leaves::merge`] infers which entries are outdated, and only
+//! the digest can prove the result.
 
 use super::check::{FreeList, Walk};
 use super::digest::{APPLIED_KEY, SEAL_KEY, Seal, applied_index};
@@ -36,7 +36,8 @@ struct Leaf {
 
 /// Receives an entry's raw key and value, and whether the entry seems to have been deleted. The
 /// value is `None` if its overflow pages are gone.
-pub(super) type MergeVisitor<'e> = &'e mut dyn FnMut(&[u8], Option<&[u8]>, bool) -> Result<(), Fault>;
+pub(super) type MergeVisitor<'e> =
+    &'e mut dyn FnMut(&[u8], Option<&[u8]>, bool) -> Result<(), Fault>;
 
 /// A position in one leaf.
 struct Cursor<'l> {
@@ -59,9 +60,13 @@ impl Leaves {
     /// Reads every page. `page_bytes` is inferred if it is unknown.
     pub fn find(source: Source<'_>, page_bytes: Option<u64>) -> Result<Leaves, Fault> {
         let len = source.len()?;
-        let count =
-            |size: &u64| (2..PROBED_PAGES.min(len / size)).filter(|page| read_leaf(source, *size, *page).is_some()).count();
-        let page_bytes = page_bytes.or_else(|| page_sizes().max_by_key(count)).expect("there are page sizes");
+        let count = |size: &u64| {
+            (2..PROBED_PAGES.min(len / size))
+                .filter(|page| read_leaf(source, *size, *page).is_some())
+                .count()
+        };
+        let page_bytes =
+            page_bytes.or_else(|| page_sizes().max_by_key(count)).expect("there are page sizes");
         let mut leaves = Leaves { page_bytes, ..Leaves::default() };
         for number in 2..len / page_bytes {
             if let Some(bytes) = read_leaf(source, page_bytes, number) {
@@ -83,7 +88,9 @@ impl Leaves {
             match key {
                 APPLIED_KEY => age.0 = applied_index(value).unwrap_or(0),
                 SEAL_KEY => age.1 = Seal::decode(value).map_or(0, |seal| seal.txn),
-                _ if key.starts_with(&[Table::Row as u8]) && *key > *self.last_row => key.clone_into(&mut self.last_row),
+                _ if key.starts_with(&[Table::Row as u8]) && *key > *self.last_row => {
+                    key.clone_into(&mut self.last_row)
+                }
                 _ => {}
             }
         }
@@ -96,7 +103,9 @@ impl Leaves {
     fn add_free_list(&mut self, source: Source<'_>, page: &Page<'_>) {
         let mut free = FreeList::default();
         for at in 0..page.len() {
-            let record = self.read_value(source, page.value(at)).filter(|_| page.key(at).len() == size_of::<usize>());
+            let record = self
+                .read_value(source, page.value(at))
+                .filter(|_| page.key(at).len() == size_of::<usize>());
             let Some(record) = record else { return };
             free.add(word_at(page.key(at), 0), &record);
         }
@@ -118,13 +127,21 @@ impl Leaves {
     /// All leaves, except those on a part of the free list that the last sealed commit wrote.
     pub fn not_known_free(&self) -> Leaves {
         let txn = self.list.iter().map(|leaf| leaf.age).max().map_or(0, |age| age.1);
-        self.without(if self.free.txn == txn { self.free.pages.clone() } else { Vec::new() }, u64::MAX)
+        self.without(
+            if self.free.txn == txn { self.free.pages.clone() } else { Vec::new() },
+            u64::MAX,
+        )
     }
 
     fn without(&self, mut free: Vec<u64>, last_page: u64) -> Leaves {
         free.sort_unstable();
-        let is_live = |leaf: &&Leaf| leaf.number <= last_page && free.binary_search(&leaf.number).is_err();
-        Leaves { page_bytes: self.page_bytes, list: self.list.iter().filter(is_live).cloned().collect(), ..Leaves::default() }
+        let is_live =
+            |leaf: &&Leaf| leaf.number <= last_page && free.binary_search(&leaf.number).is_err();
+        Leaves {
+            page_bytes: self.page_bytes,
+            list: self.list.iter().filter(is_live).cloned().collect(),
+            ..Leaves::default()
+        }
     }
 
     /// Visits each key of any leaf once, in order.
@@ -135,15 +152,23 @@ impl Leaves {
         let mut open: Vec<Cursor<'_>> = Vec::new();
         loop {
             let key = open.iter().map(Cursor::key).min().map(<[u8]>::to_vec);
-            if let Some(leaf) = waiting.next_if(|leaf| key.as_ref().is_none_or(|key| leaf.first_key <= *key)) {
-                open.extend(read_leaf(source, self.page_bytes, leaf.number).map(|bytes| Cursor { leaf, bytes, at: 0 }));
+            if let Some(leaf) =
+                waiting.next_if(|leaf| key.as_ref().is_none_or(|key| leaf.first_key <= *key))
+            {
+                open.extend(read_leaf(source, self.page_bytes, leaf.number).map(|bytes| Cursor {
+                    leaf,
+                    bytes,
+                    at: 0,
+                }));
                 continue;
             }
             let Some(key) = key else { return Ok(()) };
             let mut lacking = open.iter().filter(|cursor| cursor.key() != key);
             // Rows are only appended, so a leaf that has rows on both sides of this one was written
             // after its deletion. In the other tables, only the newest leaf is known to be right.
-            let is_deleted = lacking.any(|cursor| key.starts_with(&[Table::Row as u8]) || Some(cursor.leaf.age) == newest);
+            let is_deleted = lacking.any(|cursor| {
+                key.starts_with(&[Table::Row as u8]) || Some(cursor.leaf.age) == newest
+            });
             each(&key, self.best_value(source, &open, &key).as_deref(), is_deleted)?;
             open.retain_mut(|cursor| {
                 cursor.at += usize::from(cursor.key() == key);
@@ -155,9 +180,12 @@ impl Leaves {
     /// The newest intact value of `key` in the `open` leaves, or else a corrupt one.
     fn best_value(&self, source: Source<'_>, open: &[Cursor<'_>], key: &[u8]) -> Option<Vec<u8>> {
         let holders = open.iter().filter(|cursor| cursor.key() == key);
-        let values =
-            holders.filter_map(|cursor| Some((cursor.leaf.age, self.read_value(source, cursor.page().value(cursor.at))?)));
-        values.max_by_key(|(age, stored)| (verify_checksum(key, stored).is_some(), *age)).map(|(_, stored)| stored)
+        let values = holders.filter_map(|cursor| {
+            Some((cursor.leaf.age, self.read_value(source, cursor.page().value(cursor.at))?))
+        });
+        values
+            .max_by_key(|(age, stored)| (verify_checksum(key, stored).is_some(), *age))
+            .map(|(_, stored)| stored)
     }
 
     fn read_value(&self, source: Source<'_>, value: Value<'_>) -> Option<Vec<u8>> {

@@ -32,7 +32,8 @@ use sums::{PageSums, Recorder};
 pub(super) use guard::WriteGuard;
 pub(super) use tree::CheckedTree;
 
-const WRONG_DIGEST: &str = "the entries do not match the commit's digest: the disk has lost a write";
+const WRONG_DIGEST: &str =
+    "the entries do not match the commit's digest: the disk has lost a write";
 const LOST_COMMIT: &str = "the meta page is not that of the last commit: the disk has lost a write";
 
 /// The meta page of the commit that a reader sees. A commit is visible in LMDB shortly before the
@@ -42,7 +43,8 @@ pub(super) type Version = Arc<OnceLock<Option<Meta>>>;
 /// Decides which digest a commit must have, given its tables; see [`Summary::expected`].
 type Expectation<'a> = &'a dyn Fn(&Summary, Meta) -> Result<Option<Digest>, StaleSeal>;
 
-/// The expected contents of one checkpoint file. Only the holder of the backend's write lock changes it.
+/// The expected contents of one checkpoint file. Only the holder of the backend's write lock
+/// changes it.
 pub(super) struct PageLedger {
     /// The file's name in faults.
     path: PathBuf,
@@ -95,7 +97,8 @@ impl PageLedger {
             Ok(())
         })?;
         walk.free_list()?;
-        let digest = expected(&found, meta).map_err(|StaleSeal| meta.corrupt(path, WRONG_DIGEST))?;
+        let digest =
+            expected(&found, meta).map_err(|StaleSeal| meta.corrupt(path, WRONG_DIGEST))?;
         if digest.is_some_and(|digest| digest.tables != found.digest.tables) {
             return Err(meta.corrupt(path, WRONG_DIGEST));
         }
@@ -108,7 +111,12 @@ impl PageLedger {
             is_verified: false,
             free_list_pages: Vec::new(),
         };
-        Ok(PageLedger { path: path.to_owned(), file, last: Mutex::new(last), sums: RwLock::default() })
+        Ok(PageLedger {
+            path: path.to_owned(),
+            file,
+            last: Mutex::new(last),
+            sums: RwLock::default(),
+        })
     }
 
     /// Fails if the file holds the later commit of `head`, but has lost its meta page.
@@ -120,10 +128,14 @@ impl PageLedger {
             return Ok(());
         }
         let mut found = None;
-        let later = CheckedTree { ledger: self, meta: head.meta }.scan(SEAL_KEY, APPLIED_KEY, &mut |key, stored| {
-            found = verify_checksum(key, stored).and_then(Seal::decode);
-            Ok(false)
-        });
+        let later = CheckedTree { ledger: self, meta: head.meta }.scan(
+            SEAL_KEY,
+            APPLIED_KEY,
+            &mut |key, stored| {
+                found = verify_checksum(key, stored).and_then(Seal::decode);
+                Ok(false)
+            },
+        );
         if later.is_ok() && found == Some(head.seal) {
             return Err(head.meta.corrupt(&self.path, LOST_COMMIT));
         }
@@ -137,12 +149,15 @@ impl PageLedger {
     pub fn is_behind(&self, head: &Head) -> Result<bool, Fault> {
         let inode = self.inode()?;
         let last = self.last();
-        // An older release may have replaced the file by one with the same inode, but not gone back in the log.
-        let is_earlier = last.applied < head.seal.applied || last.applied == head.seal.applied && last.digest.is_some();
+        // An older release may have replaced the file by one with the same inode, but not gone back
+        // in the log.
+        let is_earlier = last.applied < head.seal.applied
+            || last.applied == head.seal.applied && last.digest.is_some();
         Ok(head.inode == inode && (1..head.meta.txn).contains(&last.meta.txn) && is_earlier)
     }
 
-    /// Verifies the whole file, and passes its entries to `each` in key order, without their checksums.
+    /// Verifies the whole file, and passes its entries to `each` in key order, without their
+    /// checksums.
     pub fn verify(&self, each: Visitor<'_>) -> Result<(), Fault> {
         let meta = self.check_meta()?;
         let mut digest = Digest::default();
@@ -150,7 +165,8 @@ impl PageLedger {
         let mut observer = Prefetch::new(self.source(), meta.page_bytes, &recorder)?;
         let mut walk = Walk::new(self.source(), meta, &mut observer)?;
         walk.main_tree(None, &mut |key, stored| {
-            let value = verify_checksum(key, stored).ok_or_else(|| checksum_fault(&self.path, key))?;
+            let value =
+                verify_checksum(key, stored).ok_or_else(|| checksum_fault(&self.path, key))?;
             digest.add(key, stored);
             if key == SEAL_KEY { Ok(()) } else { each(key, value) }
         })?;
@@ -187,7 +203,11 @@ impl PageLedger {
     /// Checks that the file's meta pages are valid and lead to the last commit, and returns that.
     pub fn check_meta(&self) -> Result<Meta, Fault> {
         let meta = self.last().meta;
-        if Meta::newest(&self.path, &self.file)? == meta { Ok(meta) } else { Err(meta.corrupt(&self.path, LOST_COMMIT)) }
+        if Meta::newest(&self.path, &self.file)? == meta {
+            Ok(meta)
+        } else {
+            Err(meta.corrupt(&self.path, LOST_COMMIT))
+        }
     }
 
     /// The version for a reader of transaction `txn`, or `None` if that is no longer the last one.
@@ -202,9 +222,16 @@ impl PageLedger {
     }
 
     /// Compares the size of the tree that LMDB has taken from the meta page with that of `version`.
-    pub fn check_size(&self, version: &Version, entries: u64, leaf_pages: u64) -> Result<(), Fault> {
+    pub fn check_size(
+        &self,
+        version: &Version,
+        entries: u64,
+        leaf_pages: u64,
+    ) -> Result<(), Fault> {
         match version.get() {
-            Some(Some(meta)) if (meta.main.entries, meta.main.leaf_pages) != (entries, leaf_pages) => {
+            Some(Some(meta))
+                if (meta.main.entries, meta.main.leaf_pages) != (entries, leaf_pages) =>
+            {
                 Err(meta.corrupt(&self.path, LOST_COMMIT))
             }
             _ => Ok(()),
@@ -250,7 +277,10 @@ impl PageLedger {
     }
 
     fn changed(&self, number: u64, page_bytes: u64) -> Fault {
-        self.source().corrupt(number.saturating_mul(page_bytes), "the page's checksum has changed since it was written")
+        self.source().corrupt(
+            number.saturating_mul(page_bytes),
+            "the page's checksum has changed since it was written",
+        )
     }
 
     pub fn path(&self) -> &Path {

@@ -89,7 +89,9 @@ impl Meta {
         // transaction 0.
         let alternates = newest.txn % 2 == newest.page;
         if second.page_bytes != first.page_bytes || !alternates {
-            return Err(newest.corrupt(path, "the meta pages do not describe two alternating commits"));
+            return Err(
+                newest.corrupt(path, "the meta pages do not describe two alternating commits")
+            );
         }
         if let Some(what) = newest.defect() {
             return Err(newest.corrupt(path, what));
@@ -99,7 +101,9 @@ impl Meta {
 
     /// The meta pages that are valid on their own, newest first.
     pub fn readable(path: &Path, file: &File) -> Vec<Meta> {
-        let second = page_sizes().find_map(|size| Meta::read(path, file, 1, size).ok().filter(|meta| meta.page_bytes == size));
+        let second = page_sizes().find_map(|size| {
+            Meta::read(path, file, 1, size).ok().filter(|meta| meta.page_bytes == size)
+        });
         let both = Meta::read(path, file, 0, 0).into_iter().chain(second);
         let mut metas: Vec<Meta> = both.filter(|meta| meta.defect().is_none()).collect();
         metas.sort_by_key(|meta| std::cmp::Reverse(meta.txn));
@@ -145,14 +149,21 @@ impl Meta {
                 path.display()
             )));
         }
-        if u32_at(bytes, MAGIC_AT) != MAGIC || u16_at(bytes, FLAGS) != IS_META || word_at(bytes, 0) != page {
+        if u32_at(bytes, MAGIC_AT) != MAGIC
+            || u16_at(bytes, FLAGS) != IS_META
+            || word_at(bytes, 0) != page
+        {
             return Err(corrupt(page * page_bytes, "not the meta page of an LMDB file"));
         }
         if u32_at(bytes, VERSION_AT) != VERSION {
-            return Err(corrupt(page * page_bytes, "the meta page is from another version of LMDB"));
+            return Err(corrupt(
+                page * page_bytes,
+                "the meta page is from another version of LMDB",
+            ));
         }
         let page_bytes = u64::from(u32_at(bytes, FREE_AT));
-        if !page_bytes.is_power_of_two() || !(PAGE_BYTES_MIN..=PAGE_BYTES_MAX).contains(&page_bytes) {
+        if !page_bytes.is_power_of_two() || !(PAGE_BYTES_MIN..=PAGE_BYTES_MAX).contains(&page_bytes)
+        {
             return Err(corrupt(page * page_bytes, "the meta page has an invalid page size"));
         }
         Ok(Meta {
@@ -175,11 +186,14 @@ impl Meta {
         if self.mapped_bytes() > FILE_BYTES_MAX {
             return Some("the meta page has an invalid file length");
         }
-        let possible = |tree: &Record| tree.depth <= DEPTH_MAX && (tree.depth == 0) == (tree.root == usize::MAX as u64);
+        let possible = |tree: &Record| {
+            tree.depth <= DEPTH_MAX && (tree.depth == 0) == (tree.root == usize::MAX as u64)
+        };
         // The free list has integer keys (transaction ids), and its flags also hold the
         // environment's. The main tree has byte keys.
         let flags_match = self.free.flags & TREE_FLAGS == INTEGER_KEYS && self.main.flags == 0;
-        (!flags_match || !possible(&self.free) || !possible(&self.main)).then_some("the meta page has an invalid tree record")
+        (!flags_match || !possible(&self.free) || !possible(&self.main))
+            .then_some("the meta page has an invalid tree record")
     }
 
     pub fn corrupt(&self, path: &Path, what: &str) -> Fault {
@@ -213,7 +227,11 @@ pub(super) fn page_sizes() -> impl Iterator<Item = u64> {
 /// file can be valid: pages that were never written are never read. Pages that were truncated read
 /// as zeros, which is reported as corruption.
 pub(super) fn extend_to_mapped_length(path: &Path) -> Result<(), Fault> {
-    let file = OpenOptions::new().read(true).write(true).open(path).map_err(|e| Fault::io("open", path, &e))?;
+    let file = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .open(path)
+        .map_err(|e| Fault::io("open", path, &e))?;
     let needed = Meta::newest(path, &file)?.mapped_bytes();
     let len = file.metadata().map_err(|e| Fault::io("stat", path, &e))?.len();
     if len < needed {

@@ -49,7 +49,12 @@ pub(super) enum Value<'a> {
 impl<'a> Page<'a> {
     /// Validates page `number`, which must be of type `kind`. The error describes the defect.
     /// `nodes` is scratch space.
-    pub fn check(bytes: &'a [u8], number: u64, kind: Kind, nodes: &mut Vec<(usize, usize)>) -> Result<Page<'a>, &'static str> {
+    pub fn check(
+        bytes: &'a [u8],
+        number: u64,
+        kind: Kind,
+        nodes: &mut Vec<(usize, usize)>,
+    ) -> Result<Page<'a>, &'static str> {
         if word_at(bytes, 0) != number {
             return Err("the page has the wrong page number");
         }
@@ -76,7 +81,8 @@ impl<'a> Page<'a> {
         if !nodes.is_sorted() {
             nodes.sort_unstable();
         }
-        let end = nodes.iter().try_fold(upper, |end, (begin, len)| (*begin == end).then_some(end + len));
+        let end =
+            nodes.iter().try_fold(upper, |end, (begin, len)| (*begin == end).then_some(end + len));
         if end != Some(bytes.len()) {
             return Err("the page's nodes overlap or leave gaps");
         }
@@ -101,14 +107,17 @@ impl<'a> Page<'a> {
     /// Bramble never sets.
     fn extent(&self, at: usize) -> Option<(usize, usize)> {
         let begin = self.offset(at);
-        let node = self.bytes.get(begin..begin + NODE_HEADER).filter(|_| begin.is_multiple_of(2))?;
+        let node =
+            self.bytes.get(begin..begin + NODE_HEADER).filter(|_| begin.is_multiple_of(2))?;
         let data = match (self.kind, u16_at(node, 4)) {
             (Kind::Branch, _) => 0,
             (Kind::Leaf, 0) => u32_at(node, 0) as usize,
             (Kind::Leaf, BIG_DATA) => WORD,
             (Kind::Leaf, _) => return None,
         };
-        let len = (NODE_HEADER + usize::from(u16_at(node, 6))).checked_add(data)?.checked_next_multiple_of(2)?;
+        let len = (NODE_HEADER + usize::from(u16_at(node, 6)))
+            .checked_add(data)?
+            .checked_next_multiple_of(2)?;
         (len <= self.bytes.len() - begin).then_some((begin, len))
     }
 
@@ -121,8 +130,8 @@ impl<'a> Page<'a> {
         &node[NODE_HEADER..NODE_HEADER + usize::from(u16_at(node, 6))]
     }
 
-    /// The position of the last node whose key is at most `key`, or 0. In a branch page, that node's
-    /// child covers `key`.
+    /// The position of the last node whose key is at most `key`, or 0. In a branch page, that
+    /// node's child covers `key`.
     pub fn find(&self, key: &[u8]) -> usize {
         let mut range = 0..self.len();
         while range.len() > 1 {

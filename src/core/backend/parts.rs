@@ -59,7 +59,11 @@ impl LastLeaf {
     /// Bytes that a node with these key and value lengths occupies in its leaf.
     fn node_bytes(&self, key: usize, value: usize) -> usize {
         let whole = NODE_HEADER + key + value;
-        let here = if whole > self.longest_node() { NODE_HEADER + key + size_of::<usize>() } else { whole };
+        let here = if whole > self.longest_node() {
+            NODE_HEADER + key + size_of::<usize>()
+        } else {
+            whole
+        };
         (here + 2).next_multiple_of(2)
     }
 
@@ -76,7 +80,8 @@ impl LastLeaf {
         if NODE_HEADER + ROW_KEY + CRC_BYTES + row > self.longest_node() {
             return self.next_part_len(row) == row;
         }
-        self.node_bytes(ROW_KEY, CRC_BYTES + row) <= self.free || self.part_capacity() < MIN_PART_BYTES
+        self.node_bytes(ROW_KEY, CRC_BYTES + row) <= self.free
+            || self.part_capacity() < MIN_PART_BYTES
     }
 
     /// How many of a row's `left` remaining bytes the next part should hold.
@@ -116,7 +121,11 @@ pub(super) struct Joiner {
 impl Joiner {
     /// Accepts the tree's next entry, with its checksum removed. Returns the entry itself, the row
     /// that this part completes, or `None` if more parts must follow.
-    pub fn take<'r>(&'r mut self, key: &'r [u8], value: &'r [u8]) -> Result<Option<Whole<'r>>, Missing> {
+    pub fn take<'r>(
+        &'r mut self,
+        key: &'r [u8],
+        value: &'r [u8],
+    ) -> Result<Option<Whole<'r>>, Missing> {
         if !is_part(key) {
             return self.end().map(|()| Some((key, value)));
         }
@@ -211,8 +220,14 @@ mod tests {
         for len in (1..PAGE).step_by(7).chain([4 * PAGE, 10_000, 100_000, 1_500_000]) {
             let (pages, parts) = pages(len, 300);
             // Allow for each part's overhead, and for gaps too small to fill.
-            let most = 300 * (len + 32) + parts.saturating_sub(300) * 40 + pages * (PAGE_HEADER + MIN_PART_BYTES + 40);
-            assert!((pages - 1) * PAGE <= most, "rows of {len} bytes, {parts} parts: {pages} pages, {} allowed", most / PAGE);
+            let most = 300 * (len + 32)
+                + parts.saturating_sub(300) * 40
+                + pages * (PAGE_HEADER + MIN_PART_BYTES + 40);
+            assert!(
+                (pages - 1) * PAGE <= most,
+                "rows of {len} bytes, {parts} parts: {pages} pages, {} allowed",
+                most / PAGE
+            );
             assert!(parts <= 4 * 300, "rows of {len} bytes are in {parts} parts");
         }
     }
@@ -232,13 +247,23 @@ mod tests {
             let mut joiner = Joiner::default();
             let mut rows = Vec::new();
             let others = [(key(6), b"before".to_vec()), (key(8), b"after".to_vec())];
-            let entries = others[..1].iter().chain(&parts).chain(&others[1..]).enumerate().filter(|(n, _)| *n != missing);
+            let entries = others[..1]
+                .iter()
+                .chain(&parts)
+                .chain(&others[1..])
+                .enumerate()
+                .filter(|(n, _)| *n != missing);
             for (_, (key, value)) in entries {
-                rows.extend(joiner.take(key, value)?.map(|(key, value)| (key.to_vec(), value.to_vec())));
+                rows.extend(
+                    joiner.take(key, value)?.map(|(key, value)| (key.to_vec(), value.to_vec())),
+                );
             }
             joiner.end().map(|()| rows)
         };
-        assert_eq!(join(9).unwrap(), [(key(6), b"before".to_vec()), (key(7), row.clone()), (key(8), b"after".to_vec())]);
+        assert_eq!(
+            join(9).unwrap(),
+            [(key(6), b"before".to_vec()), (key(7), row.clone()), (key(8), b"after".to_vec())]
+        );
         for missing in 1..=3 {
             assert!(join(missing).is_err(), "without part {missing}");
         }

@@ -1,7 +1,8 @@
 //! Reads a checkpoint in large requests, just ahead of a walk over all of its pages.
 //!
-//! Pages mostly lie in the order of the walk, but not strictly enough for the kernel's own read-ahead. Reading the whole file
-//! independently of the walk would evict pages before their use, if the file is larger than the free memory.
+//! Pages mostly lie in the order of the walk, but not strictly enough for the kernel's own
+//! read-ahead. Reading the whole file independently of the walk would evict pages before their use,
+//! if the file is larger than the free memory.
 
 use std::fs::File;
 use std::num::NonZeroU64;
@@ -12,13 +13,15 @@ use super::check::Observer;
 use super::source::Source;
 use crate::error::Fault;
 
-/// Bytes per request. Linux truncates a request to the larger of the device's `read_ahead_kb` and `max_sectors_kb`, and this is
-/// the former's default.
+/// Bytes per request. Linux truncates a request to the larger of the device's `read_ahead_kb` and
+/// `max_sectors_kb`, and this is the former's default.
 const BLOCK_BYTES: u64 = 128 << 10;
-/// Blocks that are requested from the walk's position on. They keep the device busy while the walk decodes.
+/// Blocks that are requested from the walk's position on. They keep the device busy while the walk
+/// decodes.
 const BLOCKS_AHEAD: usize = 16;
 
-/// An observer that requests each block of the file at most once, and leaves all decisions to `inner`.
+/// An observer that requests each block of the file at most once, and leaves all decisions to
+/// `inner`.
 pub(super) struct Prefetch<'f, O> {
     inner: O,
     file: &'f File,

@@ -83,15 +83,28 @@ impl DamagedFile {
         };
         let metas = Meta::readable(path, &file);
         let head = Head::read(path);
-        let page_bytes = metas.first().or(head.as_ref().map(|head| &head.meta)).map(|meta| meta.page_bytes);
+        let page_bytes =
+            metas.first().or(head.as_ref().map(|head| &head.meta)).map(|meta| meta.page_bytes);
         let mut leaves = Leaves::find(Source { path, file: &file, head: &[] }, page_bytes)?;
-        let is_current =
-            |head: &&Head| head.seal.applied >= leaves.applied() && metas.iter().all(|meta| meta.txn <= head.meta.txn);
+        let is_current = |head: &&Head| {
+            head.seal.applied >= leaves.applied()
+                && metas.iter().all(|meta| meta.txn <= head.meta.txn)
+        };
         let current = head.as_ref().filter(is_current);
         if let Some(head) = current {
-            leaves = Leaves::find(Source { path, file: &file, head: &head.bytes }, Some(head.meta.page_bytes))?;
+            leaves = Leaves::find(
+                Source { path, file: &file, head: &head.bytes },
+                Some(head.meta.page_bytes),
+            )?;
         }
-        Ok(Some(DamagedFile { path: path.to_owned(), file, metas, is_head_current: current.is_some(), head, leaves }))
+        Ok(Some(DamagedFile {
+            path: path.to_owned(),
+            file,
+            metas,
+            is_head_current: current.is_some(),
+            head,
+            leaves,
+        }))
     }
 
     /// The highest applied index of which there is a trace. The member had synced its WAL that far.
@@ -107,14 +120,21 @@ impl DamagedFile {
     /// The ways to read the file, the most reliable first.
     pub fn commits(&self) -> Vec<Commit<'_>> {
         let plain = Source { path: &self.path, file: &self.file, head: &[] };
-        let through_head = self.head.as_ref().map(|head| (head.meta, Source { head: &head.bytes, ..plain }));
-        let mut trees: Vec<_> = self.metas.iter().map(|meta| (*meta, plain)).chain(through_head).collect();
+        let through_head =
+            self.head.as_ref().map(|head| (head.meta, Source { head: &head.bytes, ..plain }));
+        let mut trees: Vec<_> =
+            self.metas.iter().map(|meta| (*meta, plain)).chain(through_head).collect();
         trees.sort_by_key(|(meta, _)| std::cmp::Reverse(meta.txn));
         let current = through_head.filter(|_| self.is_head_current);
         let source = current.map_or(plain, |(_, source)| source);
         let newest = current.map(|(meta, _)| meta).or(self.metas.first().copied());
-        let of_leaves = newest.map(Route::LiveLeaves).into_iter().chain([Route::AllLeaves]).map(|route| (route, source));
-        let routes = trees.into_iter().map(|(meta, source)| (Route::Tree(meta), source)).chain(of_leaves);
+        let of_leaves = newest
+            .map(Route::LiveLeaves)
+            .into_iter()
+            .chain([Route::AllLeaves])
+            .map(|route| (route, source));
+        let routes =
+            trees.into_iter().map(|(meta, source)| (Route::Tree(meta), source)).chain(of_leaves);
         routes.map(|(route, source)| Commit { file: self, source, route }).collect()
     }
 }
@@ -123,7 +143,9 @@ impl Commit<'_> {
     /// Where the rows come from, as a phrase.
     pub fn origin(&self) -> String {
         match self.route {
-            Route::Tree(meta) if self.source.head.is_empty() => format!("the commit in its meta page {}", meta.page),
+            Route::Tree(meta) if self.source.head.is_empty() => {
+                format!("the commit in its meta page {}", meta.page)
+            }
             Route::Tree(_) => "the copy of its first pages".to_owned(),
             Route::LiveLeaves(_) | Route::AllLeaves => "its leaf pages".to_owned(),
         }
@@ -133,16 +155,27 @@ impl Commit<'_> {
     ///
     /// # Errors
     /// Any error of `visit`, or corruption that makes this way of reading useless.
-    pub fn scan(&self, visit: &mut dyn FnMut(Salvaged<'_>) -> Result<(), Fault>) -> Result<Proof, Fault> {
+    pub fn scan(
+        &self,
+        visit: &mut dyn FnMut(Salvaged<'_>) -> Result<(), Fault>,
+    ) -> Result<Proof, Fault> {
         let gaps = Gaps::default();
-        let mut rows = Rows { visit, gaps: &gaps, joiner: Joiner::default(), is_corrupt: false, found: Summary::default() };
+        let mut rows = Rows {
+            visit,
+            gaps: &gaps,
+            joiner: Joiner::default(),
+            is_corrupt: false,
+            found: Summary::default(),
+        };
         let leaves = &self.file.leaves;
-        let mut add = |key: &[u8], stored: Option<&[u8]>, is_deleted| rows.add(key, stored, is_deleted);
+        let mut add =
+            |key: &[u8], stored: Option<&[u8]>, is_deleted| rows.add(key, stored, is_deleted);
         match self.route {
-            Route::Tree(meta) => {
-                Walk::new(self.source, meta, &mut &gaps)?.main_tree(None, &mut |key, stored| add(key, Some(stored), false))?
+            Route::Tree(meta) => Walk::new(self.source, meta, &mut &gaps)?
+                .main_tree(None, &mut |key, stored| add(key, Some(stored), false))?,
+            Route::LiveLeaves(meta) => {
+                leaves.of_commit(self.source, meta)?.merge(self.source, &mut add)?
             }
-            Route::LiveLeaves(meta) => leaves.of_commit(self.source, meta)?.merge(self.source, &mut add)?,
             Route::AllLeaves => leaves.not_known_free().merge(self.source, &mut add)?,
         }
         let found = rows.finish()?;
@@ -151,7 +184,12 @@ impl Commit<'_> {
 
     fn proof(&self, found: &Summary, gaps: &Gaps) -> Proof {
         let head = self.file.head.as_ref();
-        if found.seal.into_iter().chain(head.map(|head| head.seal)).any(|seal| seal.digest == found.digest) {
+        if found
+            .seal
+            .into_iter()
+            .chain(head.map(|head| head.seal))
+            .any(|seal| seal.digest == found.digest)
+        {
             return Proof::Complete;
         }
         match self.route {
@@ -160,7 +198,12 @@ impl Commit<'_> {
             Route::Tree(_) if gaps.has_lost_branch.get() => Proof::LostBranch,
             Route::Tree(_) if gaps.has_any.get() => Proof::Gaps,
             // The copy of the head may belong to another file, so only its digest counts.
-            Route::Tree(meta) if self.source.head.is_empty() && matches!(found.expected(meta, head), Ok(None)) => Proof::Complete,
+            Route::Tree(meta)
+                if self.source.head.is_empty()
+                    && matches!(found.expected(meta, head), Ok(None)) =>
+            {
+                Proof::Complete
+            }
             Route::Tree(_) if gaps.has_corrupt_row.get() => Proof::Gaps,
             Route::Tree(_) => Proof::Nothing,
         }
@@ -205,7 +248,8 @@ struct Rows<'a> {
 impl Rows<'_> {
     fn add(&mut self, key: &[u8], stored: Option<&[u8]>, is_deleted: bool) -> Result<(), Fault> {
         let table = key.first().copied().and_then(Table::from_prefix);
-        let Some((table, stored)) = table.zip(stored.filter(|stored| stored.len() >= CRC_BYTES)) else {
+        let Some((table, stored)) = table.zip(stored.filter(|stored| stored.len() >= CRC_BYTES))
+        else {
             if !is_deleted {
                 self.gaps.open();
             }
@@ -220,11 +264,22 @@ impl Rows<'_> {
             }
             (true, _) => return Ok(()),
         }
-        if key == SEAL_KEY { Ok(()) } else { self.join(table, key, &stored[CRC_BYTES..], is_intact) }
+        if key == SEAL_KEY {
+            Ok(())
+        } else {
+            self.join(table, key, &stored[CRC_BYTES..], is_intact)
+        }
     }
 
-    fn join(&mut self, table: Table, key: &[u8], value: &[u8], is_intact: bool) -> Result<(), Fault> {
-        // If the previous row lacks its last part, the second attempt starts a new row with this entry.
+    fn join(
+        &mut self,
+        table: Table,
+        key: &[u8],
+        value: &[u8],
+        is_intact: bool,
+    ) -> Result<(), Fault> {
+        // If the previous row lacks its last part, the second attempt starts a new row with this
+        // entry.
         for _ in 0..2 {
             self.is_corrupt |= !is_intact;
             if let Ok(row) = self.joiner.take(key, value) {

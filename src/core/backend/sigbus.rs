@@ -31,13 +31,13 @@ static MESSAGE: AtomicPtr<String> = AtomicPtr::new(ptr::null_mut());
 static PREVIOUS: [OnceLock<libc::sigaction>; 3] = [const { OnceLock::new() }; 3];
 
 thread_local! {
-    /// Whether the thread is inside [`in_lmdb`]. It has no destructor and no lazy initialization, so
-    /// the handler may read it.
+    /// Whether the thread is inside [`in_lmdb`]. It has no destructor and no lazy initialization,
+    /// so the handler may read it.
     static IS_IN_LMDB: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs `call`, in which LMDB follows the file's pages. A crash of this thread meanwhile is reported
-/// as corruption, at whatever address.
+/// Runs `call`, in which LMDB follows the file's pages. A crash of this thread meanwhile is
+/// reported as corruption, at whatever address.
 pub(super) fn in_lmdb<T>(call: impl FnOnce() -> T) -> T {
     IS_IN_LMDB.set(true);
     let result = call();
@@ -52,7 +52,10 @@ pub(super) fn register(path: &Path) {
     INSTALL.call_once(install);
     unregister();
     let priority = logging::fatal_prefix();
-    let fault = Fault::corrupt(format!("{} is no longer readable, or was corrupted while in use", path.display()));
+    let fault = Fault::corrupt(format!(
+        "{} is no longer readable, or was corrupted while in use",
+        path.display()
+    ));
     let text = format!("{priority}{fault}\n");
     // SAFETY: MESSAGE is null or points to a leaked Box.
     let known = unsafe { MESSAGE.load(Ordering::Acquire).as_ref() };
@@ -75,7 +78,8 @@ fn install() {
     for (signal, previous) in SIGNALS.into_iter().zip(&PREVIOUS) {
         // SAFETY: a sigaction of zeros is a valid value: no flags, an empty mask, the default
         // handler.
-        let (mut action, mut old): (libc::sigaction, libc::sigaction) = unsafe { (std::mem::zeroed(), std::mem::zeroed()) };
+        let (mut action, mut old): (libc::sigaction, libc::sigaction) =
+            unsafe { (std::mem::zeroed(), std::mem::zeroed()) };
         action.sa_sigaction = on_fault as *const () as usize;
         // Use std's alternate signal stack, so that a stack overflow still reaches std's handler.
         action.sa_flags = libc::SA_SIGINFO | libc::SA_ONSTACK;
@@ -95,9 +99,12 @@ extern "C" fn on_fault(signal: c_int, info: *mut libc::siginfo_t, _: *mut c_void
     // SAFETY: with SA_SIGINFO the kernel passes a valid siginfo. For these signals it holds an
     // address if the code is positive.
     let (code, address) = unsafe { ((*info).si_code, (*info).si_addr() as usize) };
-    let in_map = code > 0 && (BEGIN.load(Ordering::Acquire)..END.load(Ordering::Acquire)).contains(&address);
-    // Another process, such as systemd's watchdog, may send SIGABRT to a thread that waits for the disk.
-    // SAFETY: a signal that a process sent carries the sender's id, and getpid is async-signal-safe.
+    let in_map =
+        code > 0 && (BEGIN.load(Ordering::Acquire)..END.load(Ordering::Acquire)).contains(&address);
+    // Another process, such as systemd's watchdog, may send SIGABRT to a thread that waits for the
+    // disk.
+    // SAFETY: a signal that a process sent carries the sender's id, and getpid is
+    // async-signal-safe.
     let is_own = code > 0 || unsafe { (*info).si_pid() == libc::getpid() };
     let is_lmdb_crash = is_own && IS_IN_LMDB.get() && !std::thread::panicking();
     // SAFETY: it is null or points to a String that is never freed nor changed.
@@ -111,7 +118,8 @@ extern "C" fn on_fault(signal: c_int, info: *mut libc::siginfo_t, _: *mut c_void
     }
     // The fault is not in the map, so restore the previous action. The instruction then faults
     // again; a signal sent by a process is raised again.
-    let previous = SIGNALS.iter().position(|known| *known == signal).and_then(|at| PREVIOUS[at].get());
+    let previous =
+        SIGNALS.iter().position(|known| *known == signal).and_then(|at| PREVIOUS[at].get());
     if let Some(previous) = previous {
         // SAFETY: `previous` came from the kernel, and both calls are async-signal-safe.
         unsafe {
@@ -133,7 +141,8 @@ pub(super) fn map_of(path: &Path) -> Option<(usize, usize)> {
         let range = words.next()?;
         let found = words.nth(3)?;
         let (begin, end) = range.split_once('-')?;
-        let matches = found == inode && line.rsplit('/').next().is_some_and(|file| file.starts_with(name));
+        let matches =
+            found == inode && line.rsplit('/').next().is_some_and(|file| file.starts_with(name));
         let number = |text| usize::from_str_radix(text, 16).ok();
         if matches { number(begin).zip(number(end)) } else { None }
     })

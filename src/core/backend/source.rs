@@ -34,13 +34,16 @@ impl Source<'_> {
         let head = usize::try_from(at).ok().and_then(|at| self.head.get(at..)).unwrap_or_default();
         let (start, rest) = bytes.split_at_mut(head.len().min(bytes.len()));
         start.copy_from_slice(&head[..start.len()]);
-        self.file.read_exact_at(rest, at + start.len() as u64).map_err(|error| self.unreadable(at, &error))
+        self.file
+            .read_exact_at(rest, at + start.len() as u64)
+            .map_err(|error| self.unreadable(at, &error))
     }
 
     /// Like [`Source::read_at`], into a new buffer of `len` bytes that is not zeroed first.
     pub fn read_new(&self, at: u64, len: usize) -> Result<Vec<u8>, Fault> {
         let mut bytes = Vec::with_capacity(len);
-        let is_read = self.head.is_empty() && rustix::io::pread(self.file, spare_capacity(&mut bytes), at) == Ok(len);
+        let is_read = self.head.is_empty()
+            && rustix::io::pread(self.file, spare_capacity(&mut bytes), at) == Ok(len);
         if !is_read {
             bytes.resize(len, 0);
             self.read_at(at, &mut bytes)?;
@@ -48,8 +51,8 @@ impl Source<'_> {
         Ok(bytes)
     }
 
-    /// Reads the overflow pages that start at page `number` and hold a value of `bytes` bytes: all of
-    /// them if `is_whole`, otherwise the first. Returns how many they are.
+    /// Reads the overflow pages that start at page `number` and hold a value of `bytes` bytes: all
+    /// of them if `is_whole`, otherwise the first. Returns how many they are.
     pub fn read_overflow(
         &self,
         page_bytes: u64,
@@ -65,7 +68,8 @@ impl Source<'_> {
         }
         into.resize(page_bytes as usize, 0);
         self.read_at(at, into)?;
-        let pages = overflow_pages(into, number).filter(|pages| PAGE_HEADER as u64 + bytes <= pages * page_bytes);
+        let pages = overflow_pages(into, number)
+            .filter(|pages| PAGE_HEADER as u64 + bytes <= pages * page_bytes);
         let pages = pages.ok_or_else(invalid)?;
         if is_whole && pages > 1 {
             if at + pages * page_bytes > self.len()? {
@@ -81,7 +85,9 @@ impl Source<'_> {
     pub fn unreadable(&self, at: u64, error: &io::Error) -> Fault {
         match error.kind() {
             io::ErrorKind::UnexpectedEof => self.corrupt(at, "the file ends here"),
-            _ => Fault::corrupt(format!("cannot read {} at byte {at}: {error}", self.path.display())),
+            _ => {
+                Fault::corrupt(format!("cannot read {} at byte {at}: {error}", self.path.display()))
+            }
         }
     }
 

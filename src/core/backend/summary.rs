@@ -33,15 +33,20 @@ impl Summary {
     /// The digest that the commit of `meta` must have, or `None` if an older release wrote it.
     pub fn expected(&self, meta: Meta, head: Option<&Head>) -> Result<Option<Digest>, StaleSeal> {
         // An older release can arrive at the same meta page by defragmenting, but at a later index.
-        if let Some(head) = head.filter(|head| head.meta == meta && self.applied <= head.seal.applied) {
+        if let Some(head) =
+            head.filter(|head| head.meta == meta && self.applied <= head.seal.applied)
+        {
             return Ok(Some(head.seal.digest));
         }
         // A stale leaf takes the applied index back together with the seal.
-        let Some(seal) = self.seal.filter(|seal| seal.applied >= self.applied) else { return Ok(None) };
+        let Some(seal) = self.seal.filter(|seal| seal.applied >= self.applied) else {
+            return Ok(None);
+        };
         if seal.txn == meta.txn {
             return Ok(Some(seal.digest));
         }
-        // If the seal is the last that this release wrote, an older one has since removed compacted rows.
+        // If the seal is the last that this release wrote, an older one has since removed compacted
+        // rows.
         if head.is_some_and(|head| head.seal.digest == seal.digest) {
             return Ok(None);
         }

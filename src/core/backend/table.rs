@@ -26,7 +26,8 @@ pub enum Table {
 
 impl Table {
     /// Every table, in key order.
-    pub(crate) const ALL: [Table; 5] = [Table::Alarm, Table::Member, Table::Lease, Table::Meta, Table::Row];
+    pub(crate) const ALL: [Table; 5] =
+        [Table::Alarm, Table::Member, Table::Lease, Table::Meta, Table::Row];
 
     /// The table whose keys begin with `prefix`.
     pub(crate) fn from_prefix(prefix: u8) -> Option<Table> {
@@ -66,7 +67,11 @@ pub(super) fn verify_checksum<'a>(tree_key: &[u8], stored: &'a [u8]) -> Option<&
 
 /// The fault for an entry that fails [`verify_checksum`].
 pub(super) fn checksum_fault(path: &Path, tree_key: &[u8]) -> Fault {
-    Fault::corrupt(format!("{} is corrupt: the row {} has a wrong checksum", path.display(), hex(tree_key)))
+    Fault::corrupt(format!(
+        "{} is corrupt: the row {} has a wrong checksum",
+        path.display(),
+        hex(tree_key)
+    ))
 }
 
 pub(super) fn hex(key: &[u8]) -> String {

@@ -83,7 +83,8 @@ fn sample() -> Sample {
         }
     }
     states[1] = rows;
-    let page = usize::from(u16::from_ne_bytes(fs::read(&path).unwrap()[40..42].try_into().unwrap()));
+    let page =
+        usize::from(u16::from_ne_bytes(fs::read(&path).unwrap()[40..42].try_into().unwrap()));
     drop(backend);
     Sample { file: fs::read(&path).unwrap(), older, before, states, page }
 }
@@ -124,7 +125,9 @@ impl Sample {
                 "truncated within the page".to_owned()
             }
             5 => {
-                let Some(stale) = self.older.get(range.clone()) else { return (file, "unchanged".to_owned()) };
+                let Some(stale) = self.older.get(range.clone()) else {
+                    return (file, "unchanged".to_owned());
+                };
                 file[range].copy_from_slice(stale);
                 "stale contents".to_owned()
             }
@@ -156,7 +159,11 @@ fn use_file(path: &Path, states: &[Rows]) -> Result<(), Fault> {
         loaded.insert(key.to_vec(), value.to_vec());
         Ok(())
     })?;
-    assert!(states.contains(&loaded), "{} rows were loaded, and they are not those written", loaded.len());
+    assert!(
+        states.contains(&loaded),
+        "{} rows were loaded, and they are not those written",
+        loaded.len()
+    );
     let mut reader = backend.reader()?;
     for (key, value) in &loaded {
         assert_eq!(reader.get(Table::Row, key)?, Some(&value[..]));
@@ -211,8 +218,11 @@ fn corruption_child() {
     let mut right = 0;
     for page in 0..sample.pages() {
         // The quick test gives each page two of the cases.
-        let shared =
-            if cases == 0 { (0..2).map(|n| (page * 2 + n) % (KINDS + 2)).collect() } else { Vec::from_iter(0..KINDS + cases) };
+        let shared = if cases == 0 {
+            (0..2).map(|n| (page * 2 + n) % (KINDS + 2)).collect()
+        } else {
+            Vec::from_iter(0..KINDS + cases)
+        };
         for case in shared {
             let rng = SimRandom::new(((seed * 1_000_003 + page) * 1009 + case + 1) as u64);
             let (file, what) = sample.corrupted(page, case, &rng);
@@ -226,8 +236,15 @@ fn corruption_child() {
                 Ok(()) => right += 1,
                 Err(fault) => {
                     let fault = fault.to_string();
-                    assert!(fault.contains(path.to_str().unwrap()) && fault.contains("Restore a backup"), "{fault}");
-                    assert!(fault.contains(" at byte ") || fault.contains("the row "), "the fault names no location: {fault}");
+                    assert!(
+                        fault.contains(path.to_str().unwrap())
+                            && fault.contains("Restore a backup"),
+                        "{fault}"
+                    );
+                    assert!(
+                        fault.contains(" at byte ") || fault.contains("the row "),
+                        "the fault names no location: {fault}"
+                    );
                     rejected += 1;
                 }
             }
@@ -290,12 +307,18 @@ fn faulting_child() {
 
 /// Corrupts the root of an open file. Every use must then return the right data or a fault.
 fn use_with_corrupt_branch(backend: &Backend, path: &Path, rng: SimRandom) {
-    backend.write(|writer| (0..300).try_for_each(|n| writer.put(Table::Row, &key(n), &[n as u8; 500]))).unwrap();
+    backend
+        .write(|writer| (0..300).try_for_each(|n| writer.put(Table::Row, &key(n), &[n as u8; 500])))
+        .unwrap();
     let file = fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
     let meta = Meta::newest(path, &file).unwrap();
     // The header and the node offsets are at the start of the page, and the nodes at its end.
     for n in 0..8 {
-        let at = if n % 2 == 0 { 10 + rng.index(100) as u64 } else { meta.page_bytes - 1 - rng.index(900) as u64 };
+        let at = if n % 2 == 0 {
+            10 + rng.index(100) as u64
+        } else {
+            meta.page_bytes - 1 - rng.index(900) as u64
+        };
         file.write_all_at(&[rng.index(256) as u8], meta.main.root * meta.page_bytes + at).unwrap();
     }
     assert!(
@@ -315,14 +338,21 @@ fn branch_page_corrupted_in_use_raises_no_signal() {
     for kind in (1..=30).map(|seed| (seed * 7919).to_string()).chain(["abort".to_owned()]) {
         let output = fault(&kind);
         let stderr = String::from_utf8_lossy(&output.stderr);
-        let is_reported = output.status.code() == Some(1) && stderr.contains("was corrupted while in use");
-        assert!(is_reported || output.status.success() && kind != "abort", "{kind}: {}: {stderr}", output.status);
+        let is_reported =
+            output.status.code() == Some(1) && stderr.contains("was corrupted while in use");
+        assert!(
+            is_reported || output.status.success() && kind != "abort",
+            "{kind}: {}: {stderr}",
+            output.status
+        );
     }
 }
 
 fn fault(kind: &str) -> std::process::Output {
     let mut child = Command::new(std::env::current_exe().unwrap());
-    child.args(["backend::tests::faulting_child", "--exact", "--ignored", "--nocapture"]).env("GUARD_FAULT", kind);
+    child
+        .args(["backend::tests::faulting_child", "--exact", "--ignored", "--nocapture"])
+        .env("GUARD_FAULT", kind);
     // The child may end without cleaning up.
     let dir = tempfile::tempdir().unwrap();
     child.env("GUARD_DIR", dir.path()).stdin(Stdio::null()).output().unwrap()
@@ -333,13 +363,21 @@ fn unreadable_mapped_page_exits_with_message() {
     let output = fault("map");
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{}: {stderr}", output.status);
-    assert!(stderr.contains("/db is no longer readable") && stderr.contains("Restore a backup"), "{stderr}");
+    assert!(
+        stderr.contains("/db is no longer readable") && stderr.contains("Restore a backup"),
+        "{stderr}"
+    );
 }
 
 #[test]
 fn unrelated_segfault_is_not_handled() {
     let output = fault("other");
-    assert_eq!(std::os::unix::process::ExitStatusExt::signal(&output.status), Some(libc::SIGSEGV), "{}", output.status);
+    assert_eq!(
+        std::os::unix::process::ExitStatusExt::signal(&output.status),
+        Some(libc::SIGSEGV),
+        "{}",
+        output.status
+    );
 }
 
 fn run_corruption_child(cases: usize) {
@@ -356,7 +394,12 @@ fn run_corruption_child(cases: usize) {
     let output = child.wait_with_output().unwrap();
     let note = fs::read_to_string(&note).unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "DAMAGE_SEED={}: {note}: {}\n{stderr}", number("DAMAGE_SEED", 1), output.status);
+    assert!(
+        output.status.success(),
+        "DAMAGE_SEED={}: {note}: {}\n{stderr}",
+        number("DAMAGE_SEED", 1),
+        output.status
+    );
     println!("{note}");
 }
 

@@ -42,8 +42,8 @@ pub(super) fn write(
     Err(io::ErrorKind::Interrupted.into())
 }
 
-/// Returns a callback for a sequence of reads. While `has_other_writers` returns true, it sleeps for
-/// as long as has passed since its last call.
+/// Returns a callback for a sequence of reads. While `has_other_writers` returns true, it sleeps
+/// for as long as has passed since its last call.
 pub(super) fn pace(has_other_writers: &dyn Fn() -> bool) -> impl FnMut(usize) -> bool {
     let mut since = Instant::now();
     move |_| {
@@ -63,7 +63,10 @@ const TRUNCATE_STEP: u64 = 16 << 20;
 ///
 /// # Errors
 /// Returns any error from `fstat` or `ftruncate`.
-pub(super) fn truncate_gradually(file: &File, has_other_writers: &dyn Fn() -> bool) -> io::Result<()> {
+pub(super) fn truncate_gradually(
+    file: &File,
+    has_other_writers: &dyn Fn() -> bool,
+) -> io::Result<()> {
     let metadata = file.metadata()?;
     if metadata.nlink() > 0 {
         return Ok(());

@@ -1,7 +1,8 @@
-//! The small files that a backup carries beside its snapshot, such as k3s's token, and their encoding.
+//! The small files that a backup carries beside its snapshot, such as k3s's token, and their
+//! encoding.
 //!
-//! The encoding is described in `docs/internals/storage-formats.md`. Decoded paths and modes are untrusted: every
-//! [`Attachment`] has passed the checks of [`Attachment::new`].
+//! The encoding is described in `docs/internals/storage-formats.md`. Decoded paths and modes are
+//! untrusted: every [`Attachment`] has passed the checks of [`Attachment::new`].
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Read, Write};
@@ -36,11 +37,15 @@ pub struct Attachment {
 }
 
 impl Attachment {
-    /// Keeps only the permission bits of `mode`. Fails unless `path` is absolute, printable and free of `.` and `..`.
+    /// Keeps only the permission bits of `mode`. Fails unless `path` is absolute, printable and
+    /// free of `.` and `..`.
     pub fn new(path: &Path, mode: u32, contents: Vec<u8>) -> Result<Attachment, Fault> {
-        let is_name = |name: &str| !["", ".", ".."].contains(&name) && !name.contains(char::is_control);
-        let is_valid =
-            |path: &&str| path.len() <= MAX_PATH_BYTES && path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_name));
+        let is_name =
+            |name: &str| !["", ".", ".."].contains(&name) && !name.contains(char::is_control);
+        let is_valid = |path: &&str| {
+            path.len() <= MAX_PATH_BYTES
+                && path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_name))
+        };
         let Some(path) = path.to_str().filter(is_valid) else {
             return Err(Fault::new(format!(
                 "the path {path:?} must be absolute, printable, without \"..\" and at most {MAX_PATH_BYTES} bytes long"
@@ -49,7 +54,8 @@ impl Attachment {
         Ok(Attachment { path: path.to_owned(), mode: (mode & 0o777) as u16, contents })
     }
 
-    /// The absolute path that the file had. The author of the backup chose it, and may be anyone who knows the public key.
+    /// The absolute path that the file had. The author of the backup chose it, and may be anyone
+    /// who knows the public key.
     pub fn path(&self) -> &Path {
         Path::new(&self.path)
     }
@@ -63,22 +69,32 @@ impl Attachment {
         &self.contents
     }
 
-    /// Writes the file under its own path below `dir`, and returns the resulting path. Fails if that leads through a link.
+    /// Writes the file under its own path below `dir`, and returns the resulting path. Fails if
+    /// that leads through a link.
     pub fn write_below(&self, dir: &Path) -> Result<PathBuf, Fault> {
         let target = dir.join(&self.path[1..]);
-        if let Some(link) = target.ancestors().take_while(|path| *path != dir).find(|path| path.is_symlink()) {
-            return Err(Fault::new(format!("cannot write {target:?}: {link:?} is a symbolic link. Choose an empty directory")));
+        if let Some(link) =
+            target.ancestors().take_while(|path| *path != dir).find(|path| path.is_symlink())
+        {
+            return Err(Fault::new(format!(
+                "cannot write {target:?}: {link:?} is a symbolic link. Choose an empty directory"
+            )));
         }
         self.write_to(&target).map(|()| target)
     }
 
-    /// Writes the file to `target` atomically, and creates missing directories. An existing file must have the same contents.
+    /// Writes the file to `target` atomically, and creates missing directories. An existing file
+    /// must have the same contents.
     pub fn write_to(&self, target: &Path) -> Result<(), Fault> {
         if target.symlink_metadata().is_ok() {
-            if target.is_file() && read_bounded(target).is_ok_and(|existing| existing == self.contents) {
+            if target.is_file()
+                && read_bounded(target).is_ok_and(|existing| existing == self.contents)
+            {
                 return Ok(());
             }
-            return Err(Fault::new(format!("{target:?} exists with other contents. Move it away, or choose another directory")));
+            return Err(Fault::new(format!(
+                "{target:?} exists with other contents. Move it away, or choose another directory"
+            )));
         }
         let dir = parent(target);
         let created: Vec<&Path> = dir.ancestors().take_while(|dir| !dir.exists()).collect();
@@ -116,13 +132,17 @@ impl Attachments {
         Ok(attachments)
     }
 
-    /// Reads the files at `paths`, and those in and below the directories among them. Links are followed.
+    /// Reads the files at `paths`, and those in and below the directories among them. Links are
+    /// followed.
     pub fn collect(paths: &[PathBuf]) -> Result<Attachments, Fault> {
         let mut attachments = Attachments::default();
         for path in paths {
-            let has_parent_step = path.components().any(|component| component == Component::ParentDir);
-            let absolute = if has_parent_step { path.canonicalize() } else { std::path::absolute(path) };
-            let absolute: PathBuf = absolute.map_err(|error| Fault::io("attach", path, &error))?.components().collect();
+            let has_parent_step =
+                path.components().any(|component| component == Component::ParentDir);
+            let absolute =
+                if has_parent_step { path.canonicalize() } else { std::path::absolute(path) };
+            let absolute: PathBuf =
+                absolute.map_err(|error| Fault::io("attach", path, &error))?.components().collect();
             attachments.add_tree(&absolute, 0)?;
         }
         Ok(attachments)
@@ -133,7 +153,11 @@ impl Attachments {
         let refused = |cause: &str| Fault::new(format!("cannot attach {path:?}: {cause}"));
         let metadata = fs::metadata(path).map_err(unreadable)?;
         if metadata.is_file() {
-            let file = Attachment::new(path, metadata.permissions().mode(), read_bounded(path).map_err(unreadable)?);
+            let file = Attachment::new(
+                path,
+                metadata.permissions().mode(),
+                read_bounded(path).map_err(unreadable)?,
+            );
             return file.and_then(|file| self.add(file)).map_err(|fault| refused(fault.cause()));
         }
         if !metadata.is_dir() {
@@ -142,24 +166,34 @@ impl Attachments {
         if depth == MAX_DEPTH {
             return Err(refused("directories are nested too deeply, or a link forms a cycle"));
         }
-        fs::read_dir(path).map_err(unreadable)?.try_for_each(|entry| self.add_tree(&entry.map_err(unreadable)?.path(), depth + 1))
+        fs::read_dir(path)
+            .map_err(unreadable)?
+            .try_for_each(|entry| self.add_tree(&entry.map_err(unreadable)?.path(), depth + 1))
     }
 
     fn add(&mut self, file: Attachment) -> Result<(), Fault> {
         let index = match self.0.binary_search_by(|other| other.path.cmp(&file.path)) {
             Ok(index) if self.0[index] == file => return Ok(()),
-            Ok(_) => return Err(Fault::new(format!("two different files have the path {:?}", file.path))),
+            Ok(_) => {
+                return Err(Fault::new(format!(
+                    "two different files have the path {:?}",
+                    file.path
+                )));
+            }
             Err(index) => index,
         };
         let bytes: usize = self.iter().chain([&file]).map(|file| file.contents.len()).sum();
         if self.len() == MAX_FILES || bytes > MAX_CONTENT_BYTES {
-            return Err(Fault::new(format!("a backup carries at most {MAX_FILES} files with 1 MiB in all")));
+            return Err(Fault::new(format!(
+                "a backup carries at most {MAX_FILES} files with 1 MiB in all"
+            )));
         }
         self.0.insert(index, file);
         Ok(())
     }
 
-    /// Writes every file below `dir`, as [`Attachment::write_below`] does. Returns the resulting paths.
+    /// Writes every file below `dir`, as [`Attachment::write_below`] does. Returns the resulting
+    /// paths.
     pub fn extract(&self, dir: &Path) -> Result<Vec<PathBuf>, Fault> {
         self.iter().map(|file| file.write_below(dir)).collect()
     }
@@ -173,18 +207,24 @@ impl Attachments {
     pub fn load(path: &Path) -> Result<Attachments, Fault> {
         let mut bytes = Vec::new();
         // Root reads this file from a directory that belongs to the service's user.
-        let file = File::options().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path);
+        let file =
+            File::options().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path);
         match file.and_then(|file| file.take(MAX_ENCODED_BYTES as u64).read_to_end(&mut bytes)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Fault::io("read", path, &error)),
-            _ => Attachments::decode(&bytes).map_err(|fault| Fault::new(format!("cannot read the files in {path:?}: {fault}"))),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                Err(Fault::io("read", path, &error))
+            }
+            _ => Attachments::decode(&bytes)
+                .map_err(|fault| Fault::new(format!("cannot read the files in {path:?}: {fault}"))),
         }
     }
 
-    /// Atomically writes all files into one at `path`, which only the owner of its directory can read.
+    /// Atomically writes all files into one at `path`, which only the owner of its directory can
+    /// read.
     pub fn store(&self, path: &Path) -> Result<(), Fault> {
         let dir = parent(path);
         let write = || -> io::Result<()> {
-            let mut file = NamedTempFile::with_prefix_in(path.file_name().unwrap_or_default(), dir)?;
+            let mut file =
+                NamedTempFile::with_prefix_in(path.file_name().unwrap_or_default(), dir)?;
             file.write_all(&self.encode())?;
             inherit_owner(file.as_file(), &fs::metadata(dir)?)?;
             file.as_file().sync_all()?;
@@ -217,15 +257,20 @@ impl Attachments {
         if bytes.is_empty() {
             return Ok(attachments);
         }
-        let checked = bytes.split_last_chunk().filter(|(body, checksum)| crc32c(body) == u32::from_le_bytes(**checksum));
+        let checked = bytes
+            .split_last_chunk()
+            .filter(|(body, checksum)| crc32c(body) == u32::from_le_bytes(**checksum));
         let Some((&version, mut records)) = checked.and_then(|(body, _)| body.split_first()) else {
             return Err(Fault::new("they do not match their checksum"));
         };
         if version != FORMAT_VERSION {
-            return Err(Fault::new(format!("they have format {version}, which needs a newer release of Bramble")));
+            return Err(Fault::new(format!(
+                "they have format {version}, which needs a newer release of Bramble"
+            )));
         }
         while !records.is_empty() {
-            let (mode, path, contents) = next_record(&mut records).ok_or_else(|| Fault::new("a record is malformed"))?;
+            let (mode, path, contents) =
+                next_record(&mut records).ok_or_else(|| Fault::new("a record is malformed"))?;
             attachments.add(Attachment::new(Path::new(path), mode.into(), contents.to_vec())?)?;
         }
         Ok(attachments)

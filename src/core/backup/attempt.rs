@@ -1,4 +1,5 @@
-//! One attempt at a scheduled backup: find this store's backups, write and verify a new one if it is needed, and prune.
+//! One attempt at a scheduled backup: find this store's backups, write and verify a new one if it
+//! is needed, and prune.
 
 use std::time::{Duration, Instant};
 
@@ -45,7 +46,8 @@ pub struct BackupJob {
     link: Link,
     /// The start of the last backup that was not early, or of this process.
     scheduled_at: Instant,
-    /// Whether the last attempt on the empty store succeeded, so that the next need not probe the destination.
+    /// Whether the last attempt on the empty store succeeded, so that the next need not probe the
+    /// destination.
     is_probed: bool,
     /// Whether the destination has accepted a large test file.
     is_multipart_probed: bool,
@@ -55,10 +57,22 @@ pub struct BackupJob {
 
 impl BackupJob {
     /// Fails if a recipient is invalid. It does not touch the destination.
-    pub fn new(config: &Config, settings: &Backups, server: Handle, watchdog: Watchdog, link: Link) -> Result<BackupJob, Fault> {
-        let recipients = settings.recipients.iter().map(|text| text.parse()).collect::<Result<Vec<Recipient>, _>>();
-        let recipients = recipients.and_then(|recipients| check_recipients(&recipients).map(|()| recipients));
-        let recipients = recipients.map_err(|why| Fault::new(format!("invalid --backup-recipient: {why}")))?;
+    pub fn new(
+        config: &Config,
+        settings: &Backups,
+        server: Handle,
+        watchdog: Watchdog,
+        link: Link,
+    ) -> Result<BackupJob, Fault> {
+        let recipients = settings
+            .recipients
+            .iter()
+            .map(|text| text.parse())
+            .collect::<Result<Vec<Recipient>, _>>();
+        let recipients =
+            recipients.and_then(|recipients| check_recipients(&recipients).map(|()| recipients));
+        let recipients =
+            recipients.map_err(|why| Fault::new(format!("invalid --backup-recipient: {why}")))?;
         let mut destination = Destination::of(settings);
         if let Destination::Bucket(bucket) = &mut destination {
             bucket.idle_timeout = watchdog.timeout;
@@ -90,12 +104,16 @@ impl BackupJob {
         )
     }
 
-    /// Returns the age of this store's newest backup, or `None` if the clock is behind it. The age is [`Duration::MAX`] if the
-    /// destination has none with the current recipients and files.
+    /// Returns the age of this store's newest backup, or `None` if the clock is behind it. The age
+    /// is [`Duration::MAX`] if the destination has none with the current recipients and files.
     pub fn resume(&mut self) -> Result<Option<Duration>, Fault> {
         let survey = self.survey()?;
         let Some(newest) = survey.newest() else { return Ok(Some(Duration::MAX)) };
-        let time = self.transfer.destination.local_path(&newest.name).map_or(newest.time, |path| host::modified_time(&path).ok());
+        let time = self
+            .transfer
+            .destination
+            .local_path(&newest.name)
+            .map_or(newest.time, |path| host::modified_time(&path).ok());
         let age = time.and_then(|time| host::system_time().duration_since(time).ok());
         BACKUPS.succeeded(newest.revision, age);
         self.offer_base(&survey, false);
@@ -105,7 +123,8 @@ impl BackupJob {
         Ok(if self.last_written(&survey).is_some() { age } else { Some(Duration::MAX) })
     }
 
-    /// Takes one backup if it is needed. If it `is_requested`, the destination is written to in any case.
+    /// Takes one backup if it is needed. If it `is_requested`, the destination is written to in any
+    /// case.
     pub fn back_up(&mut self, is_requested: bool) -> Result<Report, Fault> {
         let report = self.attempt(is_requested)?;
         if is_requested && !self.is_multipart_probed {
@@ -123,9 +142,13 @@ impl BackupJob {
             }
             self.is_probed = true;
             BACKUPS.found_empty_store();
-            return Ok(
-                self.report(format!("{} is writable; the store has no keys to back up yet", self.transfer.destination), true)
-            );
+            return Ok(self.report(
+                format!(
+                    "{} is writable; the store has no keys to back up yet",
+                    self.transfer.destination
+                ),
+                true,
+            ));
         }
         let mut survey = self.survey()?;
         self.ledger.abort_upload(&self.transfer.destination);
@@ -153,24 +176,39 @@ impl BackupJob {
         publish_credentials(&survey.encoding);
         if self.settings.log_interval.is_some() && self.settings.retention == 1 {
             // A piece that arrived after the removal of its chain would stay for ever.
-            self.transfer.watchdog.suspended(|| self.link.wait_for_switch(self.transfer.watchdog.timeout));
+            self.transfer
+                .watchdog
+                .suspended(|| self.link.wait_for_switch(self.transfer.watchdog.timeout));
         }
-        for expired in retention::expired(&survey.chains.own, self.settings.retention, self.settings.periods) {
+        for expired in
+            retention::expired(&survey.chains.own, self.settings.retention, self.settings.periods)
+        {
             self.remove(expired)?;
         }
-        Ok(self.report(format!("{} {outcome}", self.transfer.destination.locate(&newest.name)), false))
+        Ok(self
+            .report(format!("{} {outcome}", self.transfer.destination.locate(&newest.name)), false))
     }
 
     fn report(&self, outcome: String, is_empty: bool) -> Report {
-        let warnings = self.surveyor.defects.iter().map(ToString::to_string).chain(self.surveyor.warnings.iter().cloned());
-        Report { summary: warnings.fold(outcome, |summary, warning| format!("{summary}. Warning: {warning}")), is_empty }
+        let warnings = self
+            .surveyor
+            .defects
+            .iter()
+            .map(ToString::to_string)
+            .chain(self.surveyor.warnings.iter().cloned());
+        Report {
+            summary: warnings
+                .fold(outcome, |summary, warning| format!("{summary}. Warning: {warning}")),
+            is_empty,
+        }
     }
 
     fn survey(&mut self) -> Result<Survey, Fault> {
         self.surveyor.survey(&self.transfer, &mut self.ledger, &self.link)
     }
 
-    /// The record of the newest backup, if that has its full size and the current recipients and files.
+    /// The record of the newest backup, if that has its full size and the current recipients and
+    /// files.
     fn last_written(&self, survey: &Survey) -> Option<&Written> {
         let newest = survey.newest()?;
         self.ledger.last.as_ref().filter(|last| {
@@ -180,13 +218,20 @@ impl BackupJob {
         })
     }
 
-    /// Whether the newest backup is intact and equals the state. Leases and compactions change the state but not the revision.
+    /// Whether the newest backup is intact and equals the state. Leases and compactions change the
+    /// state but not the revision.
     fn is_current(&self, survey: &Survey) -> Result<bool, Fault> {
-        let has_revision = survey.newest().is_some_and(|newest| newest.revision == self.server.revision());
-        let Some(last) = self.last_written(survey).filter(|_| has_revision) else { return Ok(false) };
+        let has_revision =
+            survey.newest().is_some_and(|newest| newest.revision == self.server.revision());
+        let Some(last) = self.last_written(survey).filter(|_| has_revision) else {
+            return Ok(false);
+        };
         let view = self.transfer.watchdog.suspended(|| trusted_view(&self.server))?;
         let anchor = self.server.begin_anchor(&view);
-        let snapshot = self.transfer.watchdog.suspended(|| Export::new(view, &mut || Ok(()))?.write(&mut |_| Ok(())));
+        let snapshot = self
+            .transfer
+            .watchdog
+            .suspended(|| Export::new(view, &mut || Ok(()))?.write(&mut |_| Ok(())));
         let snapshot = snapshot.map_err(|fault| self.server.on_read_fault(fault))?;
         if digest_text(&snapshot) != last.snapshot {
             return Ok(false);
@@ -194,7 +239,9 @@ impl BackupJob {
         let verified = self.transfer.check(&last.name, &last.file);
         let path = self.transfer.destination.locate(&last.name);
         match &verified {
-            Ok(()) => log::info!(path:%; "no backup is needed: the newest one is intact and up to date"),
+            Ok(()) => {
+                log::info!(path:%; "no backup is needed: the newest one is intact and up to date")
+            }
             Err(fault) => log::warn!(error:% = fault; "the newest backup is unusable"),
         }
         Ok(verified.inspect(|()| self.set_anchor(anchor)).is_ok())
@@ -213,9 +260,17 @@ impl BackupJob {
 
     /// Lets the log continue the newest backup, if that has the current recipients and files.
     fn offer_base(&self, survey: &Survey, is_fresh: bool) {
-        if let (Some(file), Some(Written { snapshot, mark: Some(mark), .. })) = (survey.newest(), self.last_written(survey)) {
+        if let (Some(file), Some(Written { snapshot, mark: Some(mark), .. })) =
+            (survey.newest(), self.last_written(survey))
+        {
             let reserve = survey.reserve.clone();
-            self.link.set_base(Base { file: file.clone(), digest: snapshot.clone(), mark: *mark, reserve, is_fresh });
+            self.link.set_base(Base {
+                file: file.clone(),
+                digest: snapshot.clone(),
+                mark: *mark,
+                reserve,
+                is_fresh,
+            });
         }
     }
 
@@ -227,20 +282,24 @@ impl BackupJob {
         Ok(())
     }
 
-    /// Deletes older backups if the next one fits only then. The newest intact one stays, with any after it.
+    /// Deletes older backups if the next one fits only then. The newest intact one stays, with any
+    /// after it.
     ///
     /// Fails if the next one would not fit, because the attempt would only wear the card.
     fn make_room(&mut self, survey: &mut Survey, store_bytes: u64) -> Result<(), Fault> {
         let Some(newest) = survey.newest() else { return survey.reserve.check(0) };
         let record = self.ledger.last.as_ref().filter(|last| last.name == newest.name);
-        let estimate = expected_bytes(newest.bytes, record.and_then(|record| record.store_bytes), store_bytes);
+        let estimate =
+            expected_bytes(newest.bytes, record.and_then(|record| record.store_bytes), store_bytes);
         let has_log = self.settings.log_interval.is_some();
-        let with_headroom = |bytes: u64| if has_log { bytes + 2 * log_headroom(bytes) } else { bytes };
+        let with_headroom =
+            |bytes: u64| if has_log { bytes + 2 * log_headroom(bytes) } else { bytes };
         let was_too_low = std::mem::take(&mut self.has_outgrown_estimate);
         if !was_too_low && survey.reserve.shortfall(with_headroom(estimate)) == 0 {
             return Ok(());
         }
-        // The estimate can be several times too high after a burst, so nothing is deleted or refused on its account.
+        // The estimate can be several times too high after a burst, so nothing is deleted or
+        // refused on its account.
         let expected = self.measure(&survey.encoding)?;
         // A file system's own overhead could otherwise fail every attempt.
         let needed = if was_too_low { store_bytes.max(expected) } else { expected };
@@ -248,13 +307,21 @@ impl BackupJob {
         if survey.reserve.shortfall(wanted) == 0 {
             return Ok(());
         }
-        let good = survey.chains.own.iter().rposition(|chain| self.is_intact(&chain.full)).unwrap_or(0);
-        let older: Vec<BackupFile> = retention::by_expendability(&survey.chains.own[..=good]).into_iter().cloned().collect();
-        let log_bytes = |backup| Chain::list(&self.transfer.destination, backup).map_or(0, |chain| chain.log_bytes());
-        if survey.reserve.shortfall(expected) < older.iter().map(|backup| backup.bytes + log_bytes(backup)).sum::<u64>() {
+        let good =
+            survey.chains.own.iter().rposition(|chain| self.is_intact(&chain.full)).unwrap_or(0);
+        let older: Vec<BackupFile> =
+            retention::by_expendability(&survey.chains.own[..=good]).into_iter().cloned().collect();
+        let log_bytes = |backup| {
+            Chain::list(&self.transfer.destination, backup).map_or(0, |chain| chain.log_bytes())
+        };
+        if survey.reserve.shortfall(expected)
+            < older.iter().map(|backup| backup.bytes + log_bytes(backup)).sum::<u64>()
+        {
             for old in &older {
                 // The oldest keeps the span, which is worth more than the log's headroom.
-                if survey.reserve.shortfall(if Some(old) == older.last() { needed } else { wanted }) == 0 {
+                if survey.reserve.shortfall(if Some(old) == older.last() { needed } else { wanted })
+                    == 0
+                {
                     break;
                 }
                 log::warn!(path:% = self.transfer.destination.locate(&old.name); "deleting an old backup to make room for a new one");
@@ -268,10 +335,15 @@ impl BackupJob {
     /// The size of a backup of the present state. This writes nothing.
     fn measure(&self, encoding: &Encoding) -> Result<u64, Fault> {
         self.transfer.watchdog.suspended(|| {
-            let mut stream =
-                SnapshotStream::with_stall_timeout(trusted_view(&self.server)?, self.transfer.destination.stall_timeout())?;
-            let mut next_chunk =
-                || Ok(block_on(stream.next()).map_err(|fault| self.server.on_read_fault(fault))?.map(|chunk| chunk.bytes));
+            let mut stream = SnapshotStream::with_stall_timeout(
+                trusted_view(&self.server)?,
+                self.transfer.destination.stall_timeout(),
+            )?;
+            let mut next_chunk = || {
+                Ok(block_on(stream.next())
+                    .map_err(|fault| self.server.on_read_fault(fault))?
+                    .map(|chunk| chunk.bytes))
+            };
             encoded_bytes(encoding, &mut next_chunk)
         })
     }
@@ -281,13 +353,16 @@ impl BackupJob {
         let Transfer { destination, watchdog } = &self.transfer;
         match self.ledger.file_digest(backup) {
             Some(digest) => self.transfer.check(&backup.name, digest).is_ok(),
-            None => destination.open(&backup.name).is_ok_and(|file| verify_gzip(file, &|_| watchdog.note_progress()).is_ok()),
+            None => destination
+                .open(&backup.name)
+                .is_ok_and(|file| verify_gzip(file, &|_| watchdog.note_progress()).is_ok()),
         }
     }
 
     /// The names of the other members.
     fn peers(&self) -> Vec<String> {
-        let others = self.server.members().into_iter().filter(|member| member.id != self.server.member_id());
+        let others =
+            self.server.members().into_iter().filter(|member| member.id != self.server.member_id());
         others.map(|member| member.name).collect()
     }
 
@@ -299,7 +374,8 @@ impl BackupJob {
         let anchor = self.server.begin_anchor(&view);
         let state = NextState {
             revision,
-            is_empty: is_empty(&mut view.keyspace).map_err(|fault| self.server.on_read_fault(fault))?,
+            is_empty: is_empty(&mut view.keyspace)
+                .map_err(|fault| self.server.on_read_fault(fault))?,
             peers: self.peers(),
             kubernetes: self.server.kubernetes_uid()?.map(Fingerprint::of),
             now: host::system_time(),
@@ -308,18 +384,27 @@ impl BackupJob {
             random: OsRandom::new().next_u64(),
         };
         let (sequence, lineage) = survey.chains.next(&self.ledger, &state);
-        let mut backup = BackupFile::new(&self.member, sequence, state.now, revision, !survey.encoding.recipients.is_empty());
+        let mut backup = BackupFile::new(
+            &self.member,
+            sequence,
+            state.now,
+            revision,
+            !survey.encoding.recipients.is_empty(),
+        );
         let encoding = Encoding { lineage: Some(lineage.clone()), ..survey.encoding.clone() };
-        let summary = self.settings.log_interval.map(|_| Summary::of(&mut view, revision)).transpose();
+        let summary =
+            self.settings.log_interval.map(|_| Summary::of(&mut view, revision)).transpose();
         let summary = summary.map_err(|fault| self.server.on_read_fault(fault))?;
-        let mut stream = SnapshotStream::with_stall_timeout(view, self.transfer.destination.stall_timeout())?;
+        let mut stream =
+            SnapshotStream::with_stall_timeout(view, self.transfer.destination.stall_timeout())?;
         let mut next_chunk = || {
             survey.reserve.check(0).inspect_err(|_| self.has_outgrown_estimate = true)?;
             let chunk = self.transfer.watchdog.suspended(|| block_on(stream.next()));
             Ok(chunk.map_err(|fault| self.server.on_read_fault(fault))?.map(|chunk| chunk.bytes))
         };
         let mut record_upload = |id: &str| self.ledger.begin_upload(&backup.name, id);
-        let encoded = self.transfer.encode(&backup.name, &encoding, &mut next_chunk, &mut record_upload)?;
+        let encoded =
+            self.transfer.encode(&backup.name, &encoding, &mut next_chunk, &mut record_upload)?;
         backup.bytes = encoded.bytes;
         let written = Written {
             name: backup.name.clone(),
@@ -361,18 +446,21 @@ fn is_empty(keyspace: &mut StoreSnapshot) -> Result<bool, Fault> {
 
 /// Tells the health checks which of Kubernetes's credentials the newest backup carries.
 fn publish_credentials(encoding: &Encoding) {
-    let tokens = encoding.attachments.iter().filter(|file| file.path().to_string_lossy().ends_with("token"));
+    let tokens =
+        encoding.attachments.iter().filter(|file| file.path().to_string_lossy().ends_with("token"));
     BACKUPS.set_bootstrap_keys(tokens.map(|file| bootstrap_key(file.contents())).collect());
     BACKUPS.set_has_ca(encoding.attachments.iter().any(|file| file.path().ends_with("ca.key")));
 }
 
 /// The size of a backup of `store_bytes`, if it compresses as well as the last one did.
 fn expected_bytes(last_backup_bytes: u64, last_store_bytes: Option<u64>, store_bytes: u64) -> u64 {
-    let scaled = last_store_bytes.map(|then| (last_backup_bytes as f64 / then as f64 * store_bytes as f64) as u64);
+    let scaled = last_store_bytes
+        .map(|then| (last_backup_bytes as f64 / then as f64 * store_bytes as f64) as u64);
     scaled.unwrap_or(last_backup_bytes).min(store_bytes)
 }
 
-/// A digest of the recipients, the attached files and the mark of a single member. A change to them calls for a new backup.
+/// A digest of the recipients, the attached files and the mark of a single member. A change to them
+/// calls for a new backup.
 fn fingerprint(encoding: &Encoding) -> String {
     let recipients: Vec<String> = encoding.recipients.iter().map(Recipient::to_string).collect();
     let mut bytes = [recipients.join(",").into_bytes(), encoding.attachments.encode()].join(&0);

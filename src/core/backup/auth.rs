@@ -14,7 +14,9 @@ const AUTH_REVISION: &[u8] = b"authRevision";
 pub(crate) fn read(database: &Database) -> Result<AuthState, Fault> {
     let is_enabled = database.get(AUTH, AUTH_ENABLED)?.is_some_and(|flag| flag != [0]);
     let revision = match database.get(AUTH, AUTH_REVISION)? {
-        Some(bytes) => u64::from_be_bytes(bytes[..].try_into().map_err(|_| corrupt("the auth revision is malformed"))?),
+        Some(bytes) => u64::from_be_bytes(
+            bytes[..].try_into().map_err(|_| corrupt("the auth revision is malformed"))?,
+        ),
         None => 0,
     };
     let users = read_bucket(database, AUTH_USERS)?;

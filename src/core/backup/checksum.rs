@@ -9,7 +9,8 @@ use crate::error::Fault;
 /// The SHA-256 of a snapshot's database.
 pub type Checksum = [u8; SHA256_OUTPUT_LEN];
 
-/// Whether a file of this length ends with a checksum. This is etcd's rule: a database is a whole number of sectors.
+/// Whether a file of this length ends with a checksum. This is etcd's rule: a database is a whole
+/// number of sectors.
 pub fn has_trailer(file_bytes: u64) -> bool {
     file_bytes % 512 == SHA256_OUTPUT_LEN as u64
 }
@@ -59,7 +60,12 @@ pub fn verify(mut snapshot: impl Read, progress: &dyn Fn(u64)) -> Result<Checksu
             Ok(0) => return verifier.finish(),
             Ok(count) => verifier.update(&buffer[..count]),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(Fault::new(format!("cannot read at byte {}: {error}", verifier.length))),
+            Err(error) => {
+                return Err(Fault::new(format!(
+                    "cannot read at byte {}: {error}",
+                    verifier.length
+                )));
+            }
         }
         progress(verifier.length);
     }

@@ -1,6 +1,7 @@
 //! Finds the reasons why backups that were written and read back still do not count.
 //!
-//! It looks at the files as they are, because a file system may ignore the owner and the mode that were requested.
+//! It looks at the files as they are, because a file system may ignore the owner and the mode that
+//! were requested.
 
 use std::fmt;
 use std::fs::Metadata;
@@ -21,10 +22,14 @@ pub enum Defect {
     Readable(PathBuf),
 }
 
-/// The defects of `dir`, in which the service's `owner` has written the `plain_files`. Every operation may block.
+/// The defects of `dir`, in which the service's `owner` has written the `plain_files`. Every
+/// operation may block.
 pub fn find(dir: &Path, plain_files: &[PathBuf], owner: Owner) -> Vec<Defect> {
     let mut defects = Vec::from_iter(
-        dir.ancestors().find(|dir| dir.exists()).and_then(volatility).map(|kind| Defect::Volatile(dir.into(), kind)),
+        dir.ancestors()
+            .find(|dir| dir.exists())
+            .and_then(volatility)
+            .map(|kind| Defect::Volatile(dir.into(), kind)),
     );
     if plain_files.iter().any(|file| is_readable(file, owner)) {
         defects.push(Defect::Readable(dir.into()));
@@ -35,14 +40,18 @@ pub fn find(dir: &Path, plain_files: &[PathBuf], owner: Owner) -> Vec<Defect> {
 /// Whether a user other than root and `owner` can reach and read `file`.
 fn is_readable(file: &Path, owner: Owner) -> bool {
     let Ok(file) = file.canonicalize() else { return false };
-    let permits = |path: &Path, access| path.metadata().is_ok_and(|entry| permits_others(&entry, access, owner));
+    let permits = |path: &Path, access| {
+        path.metadata().is_ok_and(|entry| permits_others(&entry, access, owner))
+    };
     permits(&file, READ) && file.ancestors().skip(1).all(|dir| permits(dir, ENTER))
 }
 
 fn permits_others(entry: &Metadata, access: u32, owner: Owner) -> bool {
     let has_other_user = ![0, owner.user].contains(&entry.uid());
     let has_other_group = ![0, owner.group].contains(&entry.gid());
-    entry.mode() & access != 0 || has_other_group && entry.mode() & (access << 3) != 0 || has_other_user
+    entry.mode() & access != 0
+        || has_other_group && entry.mode() & (access << 3) != 0
+        || has_other_user
 }
 
 impl fmt::Display for Defect {
@@ -78,9 +87,12 @@ mod tests {
         let file = dir.path().join("backup");
         fs::write(&file, "").unwrap();
         let owner = Owner::of(&file).unwrap();
-        for (dir_mode, file_mode, expected) in
-            [(0o755, 0o600, false), (0o755, 0o660, false), (0o700, 0o777, false), (0o711, 0o604, true)]
-        {
+        for (dir_mode, file_mode, expected) in [
+            (0o755, 0o600, false),
+            (0o755, 0o660, false),
+            (0o700, 0o777, false),
+            (0o711, 0o604, true),
+        ] {
             fs::set_permissions(dir.path(), Permissions::from_mode(dir_mode)).unwrap();
             fs::set_permissions(&file, Permissions::from_mode(file_mode)).unwrap();
             assert_eq!(is_readable(&file, owner), expected, "{dir_mode:o} {file_mode:o}");

@@ -17,7 +17,8 @@ use crate::pending_file::PendingFile;
 /// Where `bramble backup` puts its files in a directory that has others, such as a mount point.
 pub const SUBDIRECTORY: &str = "bramble";
 
-/// A flat set of named files. Every operation blocks. `Display` gives the path, or the URL without its options.
+/// A flat set of named files. Every operation blocks. `Display` gives the path, or the URL without
+/// its options.
 #[derive(Clone, Debug)]
 pub enum Destination {
     Directory(PathBuf),
@@ -27,7 +28,8 @@ pub enum Destination {
 impl Destination {
     /// Whether `text` starts with a scheme, such as `s3://`.
     pub fn is_url(text: &str) -> bool {
-        text.split_once("://").is_some_and(|(scheme, _)| scheme.bytes().all(|byte| byte.is_ascii_alphanumeric()))
+        text.split_once("://")
+            .is_some_and(|(scheme, _)| scheme.bytes().all(|byte| byte.is_ascii_alphanumeric()))
     }
 
     /// Parses a path or a URL, without any I/O. `env` has the `AWS_*` variables.
@@ -35,7 +37,8 @@ impl Destination {
         if !Destination::is_url(text) {
             return Ok(Destination::Directory(lossless::path(text)));
         }
-        let settings = BucketSettings::parse(text, env).map_err(|why| Fault::new(format!("invalid bucket URL: {why}")))?;
+        let settings = BucketSettings::parse(text, env)
+            .map_err(|why| Fault::new(format!("invalid bucket URL: {why}")))?;
         Ok(Destination::Bucket(Bucket::new(settings)))
     }
 
@@ -72,14 +75,16 @@ impl Destination {
         }
     }
 
-    /// Returns what `select` makes of the name and size of each file. A missing directory is empty, as in a bucket, and so is
-    /// another program's file in its place.
-    pub(super) fn list_if_present<T>(&self, select: impl Fn(&str, u64) -> Option<T>) -> Result<Vec<T>, Fault> {
+    /// Returns what `select` makes of the name and size of each file. A missing directory is empty,
+    /// as in a bucket, and so is another program's file in its place.
+    pub(super) fn list_if_present<T>(
+        &self,
+        select: impl Fn(&str, u64) -> Option<T>,
+    ) -> Result<Vec<T>, Fault> {
         match self {
             Destination::Directory(dir) if dir.is_file() => Ok(Vec::new()),
-            Destination::Directory(dir) => {
-                directory::list(dir, select).or_else(|fault| directory::size(dir)?.map_or(Ok(Vec::new()), |_| Err(fault)))
-            }
+            Destination::Directory(dir) => directory::list(dir, select)
+                .or_else(|fault| directory::size(dir)?.map_or(Ok(Vec::new()), |_| Err(fault))),
             Destination::Bucket(bucket) => bucket.list(select),
         }
     }
@@ -99,7 +104,8 @@ impl Destination {
 
     /// The path or URL of the file called `name`, for messages.
     pub fn locate(&self, name: &str) -> String {
-        self.local_path(name).map_or_else(|| format!("{self}/{name}"), |path| path.display().to_string())
+        self.local_path(name)
+            .map_or_else(|| format!("{self}/{name}"), |path| path.display().to_string())
     }
 
     /// The path of the file called `name`, unless it has to be downloaded.
@@ -118,7 +124,8 @@ impl Destination {
         })
     }
 
-    /// If this is a URL that ends like the name of a snapshot file, returns the prefix that has the file, and its name.
+    /// If this is a URL that ends like the name of a snapshot file, returns the prefix that has the
+    /// file, and its name.
     pub fn split_file(&self) -> Option<(Destination, String)> {
         let Destination::Bucket(bucket) = self else { return None };
         let (parent, name) = bucket.split_last()?;
@@ -126,10 +133,13 @@ impl Destination {
         is_file.then_some((Destination::Bucket(parent), name))
     }
 
-    /// The environment variables that make a server use this destination. For a bucket, they include its secret keys.
+    /// The environment variables that make a server use this destination. For a bucket, they
+    /// include its secret keys.
     pub fn variables(&self) -> Result<Vec<(&'static str, String)>, Fault> {
         match self {
-            Destination::Directory(_) => Ok(vec![("ETCD_BACKUP_DIR", self.to_string()), ("ETCD_BACKUP_URL", String::new())]),
+            Destination::Directory(_) => {
+                Ok(vec![("ETCD_BACKUP_DIR", self.to_string()), ("ETCD_BACKUP_URL", String::new())])
+            }
             Destination::Bucket(bucket) => bucket.variables(),
         }
     }
@@ -149,8 +159,9 @@ impl Destination {
         }
     }
 
-    /// Finishes `file`, which is called `name`, if `verify` accepts what is read back. Otherwise it leaves no file, except
-    /// for an object that could not be read back: that is probably intact, and may be the only backup.
+    /// Finishes `file`, which is called `name`, if `verify` accepts what is read back. Otherwise it
+    /// leaves no file, except for an object that could not be read back: that is probably intact,
+    /// and may be the only backup.
     pub(super) fn commit(
         &self,
         name: &str,
@@ -165,7 +176,8 @@ impl Destination {
             NewFile::Remote(upload) => {
                 // An object cannot be read before it is complete, nor renamed afterwards.
                 upload.finish()?;
-                let kept = |fault| Fault::new(format!("{fault}. The upload is kept, but not verified"));
+                let kept =
+                    |fault| Fault::new(format!("{fault}. The upload is kept, but not verified"));
                 let mut object = self.open(name).map_err(kept)?;
                 let mut download = WatchedReader { reader: &mut object, failure: None };
                 match verify(&mut download) {
@@ -221,14 +233,33 @@ mod tests {
 
     #[test]
     fn url_of_a_file_splits_and_keeps_its_options() {
-        let env = [("AWS_ACCESS_KEY_ID".to_owned(), "id".to_owned()), ("AWS_SECRET_ACCESS_KEY".to_owned(), "secret".to_owned())];
+        let env = [
+            ("AWS_ACCESS_KEY_ID".to_owned(), "id".to_owned()),
+            ("AWS_SECRET_ACCESS_KEY".to_owned(), "secret".to_owned()),
+        ];
         let split = |text| Destination::parse(text, &env).unwrap().split_file();
-        assert!(["s3://b", "s3://b/pi1", "/mnt/a.db", "./odd://a.db"].into_iter().all(|text| split(text).is_none()));
-        assert_eq!(split("s3://b/a.db").map(|(parent, name)| parent.locate(&name)).unwrap(), "s3://b/a.db");
-        let (parent, name) = split("s3://b/x/a.db.gz.age?endpoint=http://nas:1&ca-file=/ca").unwrap();
+        assert!(
+            ["s3://b", "s3://b/pi1", "/mnt/a.db", "./odd://a.db"]
+                .into_iter()
+                .all(|text| split(text).is_none())
+        );
+        assert_eq!(
+            split("s3://b/a.db").map(|(parent, name)| parent.locate(&name)).unwrap(),
+            "s3://b/a.db"
+        );
+        let (parent, name) =
+            split("s3://b/x/a.db.gz.age?endpoint=http://nas:1&ca-file=/ca").unwrap();
         assert_eq!(name, "a.db.gz.age");
-        let variables: Vec<_> = parent.variables().unwrap().iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let variables: Vec<_> = parent
+            .variables()
+            .unwrap()
+            .iter()
+            .map(|(name, value)| format!("{name}={value}"))
+            .collect();
         let url = "ETCD_BACKUP_URL=s3://b/x?endpoint=http://nas:1&region=us-east-1&path-style=true";
-        assert_eq!(variables, [url, "AWS_ACCESS_KEY_ID=id", "AWS_SECRET_ACCESS_KEY=secret", "AWS_CA_BUNDLE=/ca"]);
+        assert_eq!(
+            variables,
+            [url, "AWS_ACCESS_KEY_ID=id", "AWS_SECRET_ACCESS_KEY=secret", "AWS_CA_BUNDLE=/ca"]
+        );
     }
 }

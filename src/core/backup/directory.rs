@@ -11,9 +11,11 @@ use crate::go::format_bytes;
 use crate::host::{Disk, OsDisk, free_bytes, retry_as_owner};
 use crate::pending_file::{PARTIAL_SUFFIX, parent, sync_dir};
 
-/// Free space that a backup leaves on a file system it shares with the member's data, well above the point where writes stop.
+/// Free space that a backup leaves on a file system it shares with the member's data, well above
+/// the point where writes stop.
 const RESERVED_BYTES: u64 = 64 << 20;
-/// Backups in the default directory leave a tenth of that file system free, up to this much. With less, the kubelet evicts pods.
+/// Backups in the default directory leave a tenth of that file system free, up to this much. With
+/// less, the kubelet evicts pods.
 const MAX_DEFAULT_RESERVED_BYTES: u64 = 4 << 30;
 
 /// Returns what `select` makes of the name and size of each file.
@@ -38,7 +40,9 @@ pub fn size(path: &Path) -> Result<Option<u64>, Fault> {
 /// Creates a subdirectory of the destination, unless it exists.
 pub fn create(dir: &Path) -> Result<(), Fault> {
     match fs::create_dir(dir) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(Fault::io("create", dir, &error)),
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
+            Err(Fault::io("create", dir, &error))
+        }
         _ => sync_dir(parent(dir)),
     }
 }
@@ -47,23 +51,31 @@ pub fn create(dir: &Path) -> Result<(), Fault> {
 pub fn remove_partial_files(dir: &Path, member: &str) -> Result<(), Fault> {
     let probe = probe_name(member);
     let is_leftover = |name: &&String| match name.strip_suffix(PARTIAL_SUFFIX) {
-        Some(stem) => stem == probe || BackupFile::parse(stem, 0).is_some_and(|backup| backup.is_of(member)),
+        Some(stem) => {
+            stem == probe || BackupFile::parse(stem, 0).is_some_and(|backup| backup.is_of(member))
+        }
         None => **name == probe,
     };
     names(dir)?.iter().filter(is_leftover).try_for_each(|name| remove(&dir.join(name)))
 }
 
 fn names(dir: &Path) -> Result<Vec<String>, Fault> {
-    // The directory is never created: under a missing mount, backups would land on the disk that they should protect.
+    // The directory is never created: under a missing mount, backups would land on the disk that
+    // they should protect.
     retry_as_owner(dir, || OsDisk.list(dir)).map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => Fault::new(format!("{} does not exist: mount its disk, or correct the path", dir.display())),
+        io::ErrorKind::NotFound => Fault::new(format!(
+            "{} does not exist: mount its disk, or correct the path",
+            dir.display()
+        )),
         _ => Fault::io("list", dir, &error),
     })
 }
 
-/// Opens a file so that reads come from the medium instead of the page cache, where the file system allows it.
+/// Opens a file so that reads come from the medium instead of the page cache, where the file system
+/// allows it.
 pub fn open(path: &Path) -> Result<File, Fault> {
-    let file = retry_as_owner(path, || File::open(path)).map_err(|error| Fault::io("open", path, &error))?;
+    let file = retry_as_owner(path, || File::open(path))
+        .map_err(|error| Fault::io("open", path, &error))?;
     let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
     Ok(file)
 }
@@ -84,9 +96,15 @@ impl Reserve {
         Reserve(Some((dir.to_owned(), tenth.clamp(RESERVED_BYTES, MAX_DEFAULT_RESERVED_BYTES))))
     }
 
-    /// The reserve of a directory on another file system, which backups may fill. Some FUSE file systems report no size at all.
+    /// The reserve of a directory on another file system, which backups may fill. Some FUSE file
+    /// systems report no size at all.
     pub fn none_in(dir: &Path) -> Reserve {
-        Reserve(rustix::fs::statvfs(dir).ok().filter(|size| size.f_blocks > 0).map(|_| (dir.to_owned(), 0)))
+        Reserve(
+            rustix::fs::statvfs(dir)
+                .ok()
+                .filter(|size| size.f_blocks > 0)
+                .map(|_| (dir.to_owned(), 0)),
+        )
     }
 
     /// The space to free before `bytes` more can be written.
@@ -127,7 +145,11 @@ pub struct Placement {
 impl Placement {
     pub fn of(dir: &Path) -> Option<Placement> {
         let file_system = fs::metadata(dir).ok()?.dev();
-        let link = format!("/sys/dev/block/{}:{}", rustix::fs::major(file_system), rustix::fs::minor(file_system));
+        let link = format!(
+            "/sys/dev/block/{}:{}",
+            rustix::fs::major(file_system),
+            rustix::fs::minor(file_system)
+        );
         Some(Placement { file_system, disk: whole_disk(Path::new(&link)) })
     }
 
@@ -158,8 +180,11 @@ mod tests {
     #[test]
     fn only_own_partial_files_are_removed() {
         let dir = tempfile::tempdir().unwrap();
-        let others = ["pi-000001-T-rev2.db.gz", "pi-2-000002-T-rev3.db.gz.part", "pi-manual.db.gz.part"];
-        for name in others.iter().chain(&["pi-000002-T-rev3.db.gz.part", "pi-000003-T-rev3.db.gz.age.part"]) {
+        let others =
+            ["pi-000001-T-rev2.db.gz", "pi-2-000002-T-rev3.db.gz.part", "pi-manual.db.gz.part"];
+        for name in
+            others.iter().chain(&["pi-000002-T-rev3.db.gz.part", "pi-000003-T-rev3.db.gz.age.part"])
+        {
             fs::write(dir.path().join(name), "").unwrap();
         }
         remove_partial_files(dir.path(), "pi").unwrap();
@@ -178,6 +203,9 @@ mod tests {
         let boot = placement(2, "mmcblk0/mmcblk0p1");
         assert!(root.shares_device(&boot) && !root.shares_file_system(&boot));
         assert!(!root.shares_device(&placement(3, "sda/sda1")));
-        assert!(!Placement { file_system: 4, disk: None }.shares_device(&Placement { file_system: 5, disk: None }));
+        assert!(
+            !Placement { file_system: 4, disk: None }
+                .shares_device(&Placement { file_system: 5, disk: None })
+        );
     }
 }

@@ -1,7 +1,8 @@
 //! Decides when the WAL since a single member's last backup calls for an early one.
 //!
-//! A backup rewrites the whole store, and competes with the clients for the disk. It therefore waits until the WAL is as large as
-//! the store, and for the end of a burst, unless the member would lose its ability to repair itself or the room for the backup.
+//! A backup rewrites the whole store, and competes with the clients for the disk. It therefore
+//! waits until the WAL is as large as the store, and for the end of a burst, unless the member
+//! would lose its ability to repair itself or the room for the backup.
 
 use std::time::Duration;
 
@@ -10,7 +11,8 @@ const MIN_WAL_BYTES: u64 = 48 << 20;
 /// A burst lasts while the WAL grows by this much in each `BURST_PERIOD`.
 const BURST_BYTES: u64 = 8 << 20;
 const BURST_PERIOD: Duration = Duration::from_secs(10);
-/// The free space that a waiting backup needs beyond its own size, for the writes that arrive while it runs.
+/// The free space that a waiting backup needs beyond its own size, for the writes that arrive while
+/// it runs.
 const HEADROOM_BYTES: u64 = 512 << 20;
 
 /// The sizes that the decision depends on.
@@ -32,8 +34,14 @@ pub struct EarlyBackup {
 }
 
 impl EarlyBackup {
-    /// Whether a backup should start `now`. `has_space` tells whether the store's disk can spare a number of bytes.
-    pub fn is_due(&mut self, now: Duration, backlog: Backlog, has_space: impl FnOnce(u64) -> bool) -> bool {
+    /// Whether a backup should start `now`. `has_space` tells whether the store's disk can spare a
+    /// number of bytes.
+    pub fn is_due(
+        &mut self,
+        now: Duration,
+        backlog: Backlog,
+        has_space: impl FnOnce(u64) -> bool,
+    ) -> bool {
         let Backlog { wal_bytes, is_nearly_full, store_bytes } = backlog;
         if wal_bytes >= self.burst_bytes + BURST_BYTES {
             self.burst_bytes = wal_bytes;
@@ -56,7 +64,11 @@ mod tests {
         let mut early = EarlyBackup::default();
         (0..1000).find(|second| {
             let mib = wal_mib.min(4 * second);
-            let backlog = Backlog { wal_bytes: mib << 20, is_nearly_full: mib >= 384, store_bytes: store_mib << 20 };
+            let backlog = Backlog {
+                wal_bytes: mib << 20,
+                is_nearly_full: mib >= 384,
+                store_bytes: store_mib << 20,
+            };
             early.is_due(Duration::from_secs(*second), backlog, |_| has_space)
         })
     }

@@ -51,7 +51,8 @@ pub struct Encoding {
     pub lineage: Option<Lineage>,
 }
 
-/// Takes a snapshot with its SHA-256, and writes the backup file to `W`. The file is incomplete until [`Encoder::finish`].
+/// Takes a snapshot with its SHA-256, and writes the backup file to `W`. The file is incomplete
+/// until [`Encoder::finish`].
 pub struct Encoder<W: Write>(Compressor<Encrypter<W>>);
 
 enum Compressor<W: Write> {
@@ -69,16 +70,29 @@ impl<W: Write> Encoder<W> {
     /// Starts the file.
     pub fn new(output: W, encoding: &Encoding) -> io::Result<Encoder<W>> {
         let Encoding { compression, recipients, attachments, is_single_member, lineage } = encoding;
-        assert!(attachments.is_empty() || *compression == Compression::Gzip, "only gzip carries attachments");
-        let output = if recipients.is_empty() { Encrypter::None(output) } else { Encrypter::Age(encrypt(output, recipients)?) };
+        assert!(
+            attachments.is_empty() || *compression == Compression::Gzip,
+            "only gzip carries attachments"
+        );
+        let output = if recipients.is_empty() {
+            Encrypter::None(output)
+        } else {
+            Encrypter::Age(encrypt(output, recipients)?)
+        };
         Ok(Encoder(match compression {
             Compression::None => Compressor::None(output),
-            Compression::Gzip => {
-                Compressor::Gzip(Box::new(gzip::compress(output, attachments, *is_single_member, lineage.as_ref())?))
-            }
+            Compression::Gzip => Compressor::Gzip(Box::new(gzip::compress(
+                output,
+                attachments,
+                *is_single_member,
+                lineage.as_ref(),
+            )?)),
             Compression::Zip => {
                 let mut archive = ZipWriter::new_stream(output);
-                let options = SimpleFileOptions::default().compression_level(Some(1)).large_file(true).unix_permissions(0o600);
+                let options = SimpleFileOptions::default()
+                    .compression_level(Some(1))
+                    .large_file(true)
+                    .unix_permissions(0o600);
                 archive.start_file(ZIP_ENTRY, options)?;
                 Compressor::Zip(Box::new(archive))
             }
@@ -94,7 +108,9 @@ impl<W: Write> Encoder<W> {
         };
         match output {
             Encrypter::None(output) => Ok(output),
-            Encrypter::Age(writer) => writer.finish()?.into_inner().map_err(io::IntoInnerError::into_error),
+            Encrypter::Age(writer) => {
+                writer.finish()?.into_inner().map_err(io::IntoInnerError::into_error)
+            }
         }
     }
 
@@ -134,7 +150,10 @@ impl<W: Write> Write for Encrypter<W> {
 }
 
 /// The size of the file that the chunks of a snapshot would make.
-pub fn encoded_bytes(encoding: &Encoding, next_chunk: &mut dyn FnMut() -> Result<Option<Bytes>, Fault>) -> Result<u64, Fault> {
+pub fn encoded_bytes(
+    encoding: &Encoding,
+    next_chunk: &mut dyn FnMut() -> Result<Option<Bytes>, Fault>,
+) -> Result<u64, Fault> {
     let failed = |error: io::Error| Fault::new(format!("cannot measure the backup: {error}"));
     let mut encoder = Encoder::new(ByteCounter(0), encoding).map_err(failed)?;
     while let Some(chunk) = next_chunk()? {

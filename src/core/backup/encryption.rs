@@ -19,7 +19,8 @@ use crate::error::Fault;
 pub const MAGIC: &[u8] = b"age-encryption.org/";
 /// Longest header that is read. The library's parser has no limit, and takes quadratic time.
 const MAX_HEADER_BYTES: usize = 64 << 10;
-/// Most words and lines of a header, which determine that time. The longest header of X25519 recipients has 2,700.
+/// Most words and lines of a header, which determine that time. The longest header of X25519
+/// recipients has 2,700.
 const MAX_HEADER_WORDS: usize = 3000;
 /// Longest identity file.
 const MAX_IDENTITY_BYTES: u64 = 16 << 20;
@@ -49,12 +50,18 @@ impl FromStr for Recipient {
     /// The error does not repeat `text`, which may be a secret key.
     fn from_str(text: &str) -> Result<Recipient, String> {
         if text.to_ascii_uppercase().contains("AGE-SECRET-KEY-") {
-            return Err("this is a secret key. Give its public key, which `age-keygen -y FILE` prints".to_owned());
+            return Err(
+                "this is a secret key. Give its public key, which `age-keygen -y FILE` prints"
+                    .to_owned(),
+            );
         }
         let recipient = Recipient(text.trim().to_owned());
         match recipient.key() {
             Some(_) => Ok(recipient),
-            None => Err("expected a public key of age (age1...), as `age-keygen -y FILE` prints it".to_owned()),
+            None => {
+                Err("expected a public key of age (age1...), as `age-keygen -y FILE` prints it"
+                    .to_owned())
+            }
         }
     }
 }
@@ -70,8 +77,12 @@ pub fn check_recipients(recipients: &[Recipient]) -> Result<(), String> {
     if recipients.len() > MAX_RECIPIENTS {
         return Err(format!("a backup can have at most {MAX_RECIPIENTS} recipients"));
     }
-    if recipients.iter().any(Recipient::is_post_quantum) && !recipients.iter().all(Recipient::is_post_quantum) {
-        return Err("post-quantum recipients (age1pq1...) cannot be combined with others".to_owned());
+    if recipients.iter().any(Recipient::is_post_quantum)
+        && !recipients.iter().all(Recipient::is_post_quantum)
+    {
+        return Err(
+            "post-quantum recipients (age1pq1...) cannot be combined with others".to_owned()
+        );
     }
     Ok(())
 }
@@ -80,12 +91,21 @@ pub fn check_recipients(recipients: &[Recipient]) -> Result<(), String> {
 const HEADER_BYTES_PER_RECIPIENT: usize = 4096;
 
 /// Writes the header for `recipients`, and returns the writer of the contents.
-pub fn encrypt<W: Write>(output: W, recipients: &[Recipient]) -> io::Result<StreamWriter<BufWriter<W>>> {
+pub fn encrypt<W: Write>(
+    output: W,
+    recipients: &[Recipient],
+) -> io::Result<StreamWriter<BufWriter<W>>> {
     check_recipients(recipients).map_err(io::Error::other)?;
-    let keys: Vec<_> = recipients.iter().map(|recipient| recipient.key().expect("validated when parsed")).collect();
-    // The library would describe a failed write of the header in Rust's debug format, and lose its kind.
+    let keys: Vec<_> = recipients
+        .iter()
+        .map(|recipient| recipient.key().expect("validated when parsed"))
+        .collect();
+    // The library would describe a failed write of the header in Rust's debug format, and lose its
+    // kind.
     let output = BufWriter::with_capacity(HEADER_BYTES_PER_RECIPIENT * (keys.len() + 1), output);
-    Encryptor::with_recipients(keys.iter().map(Box::as_ref)).map_err(io::Error::other)?.wrap_output(output)
+    Encryptor::with_recipients(keys.iter().map(Box::as_ref))
+        .map_err(io::Error::other)?
+        .wrap_output(output)
 }
 
 /// The secret keys with which backups are decrypted.
@@ -101,7 +121,8 @@ impl Identities {
         Ok(Identities::parse(&Identities::read_text(files)?).unwrap_or_default())
     }
 
-    /// Checks `files` as [`Identities::read`] does, and returns their keys for [`Identities::parse`] in another process.
+    /// Checks `files` as [`Identities::read`] does, and returns their keys for
+    /// [`Identities::parse`] in another process.
     pub fn read_text(files: &[PathBuf]) -> Result<String, Fault> {
         files.iter().map(|path| read_identity_file(path)).collect()
     }
@@ -111,7 +132,8 @@ impl Identities {
         let parsed = IdentityFile::from_buffer(text.as_bytes()).ok()?;
         let mut public = Vec::new();
         parsed.write_recipients_file(&mut public).ok()?;
-        let recipients = String::from_utf8_lossy(&public).lines().map(|key| Recipient(key.to_owned())).collect();
+        let recipients =
+            String::from_utf8_lossy(&public).lines().map(|key| Recipient(key.to_owned())).collect();
         Some(Identities { keys: parsed.into_identities().ok()?, recipients })
     }
 
@@ -124,15 +146,22 @@ impl Identities {
         self.keys.is_empty()
     }
 
-    /// Reads the header from `input`, which starts with `head`, and returns the reader of the contents.
-    pub(super) fn decrypt<R: BufRead>(&self, head: &[u8], input: R) -> Result<impl Read + use<R>, OpenError> {
+    /// Reads the header from `input`, which starts with `head`, and returns the reader of the
+    /// contents.
+    pub(super) fn decrypt<R: BufRead>(
+        &self,
+        head: &[u8],
+        input: R,
+    ) -> Result<impl Read + use<R>, OpenError> {
         if !has_bounded_header(head) {
             return Err(corrupt_header(DecryptError::InvalidHeader));
         }
         let decryptor = Decryptor::new_buffered(input).map_err(corrupt_header)?;
         let needs_identity = |cause: &str| OpenError::NeedsIdentity(Fault::new(cause));
         if decryptor.is_scrypt() {
-            return Err(needs_identity("the file is encrypted with a passphrase. Decrypt it with `age -d` first"));
+            return Err(needs_identity(
+                "the file is encrypted with a passphrase. Decrypt it with `age -d` first",
+            ));
         }
         decryptor.decrypt(self.keys.iter().map(|identity| identity.as_ref() as &dyn age::Identity)).map_err(|error| match error {
             DecryptError::NoMatchingKeys if self.keys.is_empty() => {
@@ -147,7 +176,8 @@ impl Identities {
 }
 
 fn has_bounded_header(head: &[u8]) -> bool {
-    let end = head[..head.len().min(MAX_HEADER_BYTES)].windows(4).position(|window| window == b"\n---");
+    let end =
+        head[..head.len().min(MAX_HEADER_BYTES)].windows(4).position(|window| window == b"\n---");
     end.is_some_and(|end| head[..end].split(u8::is_ascii_whitespace).count() <= MAX_HEADER_WORDS)
 }
 
@@ -157,7 +187,9 @@ fn corrupt_header(error: DecryptError) -> OpenError {
 
 fn read_identity_file(path: &Path) -> Result<String, Fault> {
     if path.to_string_lossy().contains("AGE-SECRET-KEY-") {
-        return Err(Fault::new("--identity takes the name of a file that holds the secret key, not the key itself"));
+        return Err(Fault::new(
+            "--identity takes the name of a file that holds the secret key, not the key itself",
+        ));
     }
     let not_identity = || {
         Fault::new(format!(
@@ -170,8 +202,10 @@ fn read_identity_file(path: &Path) -> Result<String, Fault> {
         io::ErrorKind::InvalidData => not_identity(),
         _ => Fault::io("read the identity file", path, &error),
     })?;
-    // An editor or a password manager may have added a byte order mark or spaces, which the library rejects.
-    let trimmed: String = text.trim_start_matches('\u{feff}').lines().flat_map(|line| [line.trim(), "\n"]).collect();
+    // An editor or a password manager may have added a byte order mark or spaces, which the library
+    // rejects.
+    let trimmed: String =
+        text.trim_start_matches('\u{feff}').lines().flat_map(|line| [line.trim(), "\n"]).collect();
     if Identities::parse(&trimmed).is_some() { Ok(trimmed) } else { Err(not_identity()) }
 }
 
@@ -189,7 +223,9 @@ mod tests {
 
     #[test]
     fn header_is_bounded_in_stanzas_and_arguments() {
-        let is_bounded = |stanzas: String| has_bounded_header(format!("age-encryption.org/v1\n{stanzas}--- mac\n").as_bytes());
+        let is_bounded = |stanzas: String| {
+            has_bounded_header(format!("age-encryption.org/v1\n{stanzas}--- mac\n").as_bytes())
+        };
         assert!(is_bounded(format!("-> X25519 {0}\n{0}\n", "A".repeat(43)).repeat(660)));
         assert!(!is_bounded("-> a\n\n".repeat(10_000)));
         assert!(!is_bounded(format!("->{}\n\n", " a".repeat(10_000))));
@@ -198,7 +234,8 @@ mod tests {
     #[test]
     fn identity_file_may_have_a_byte_order_mark_and_spaces() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let text = include_str!("../../../tests/compat/fixtures/age-identity.txt").replace('\n', " \r\n\t");
+        let text = include_str!("../../../tests/compat/fixtures/age-identity.txt")
+            .replace('\n', " \r\n\t");
         std::fs::write(&file, format!("\u{feff}{text}")).unwrap();
         assert_eq!(Identities::read(&[file.path().to_owned()]).unwrap().keys.len(), 1);
     }

@@ -1,4 +1,5 @@
-//! Writes the replicated state as a snapshot. The output depends only on the state, so equal checksums mean equal states.
+//! Writes the replicated state as a snapshot. The output depends only on the state, so equal
+//! checksums mean equal states.
 
 use prost::Message;
 use ring::digest::{Context, SHA256};
@@ -25,11 +26,16 @@ pub struct Export<'a> {
 }
 
 impl<'a> Export<'a> {
-    /// Reads the state once to lay the file out. Both passes call `pause` between batches, holding no lock; an error cancels them.
-    pub fn new(mut view: StateView, pause: &'a mut dyn FnMut() -> Result<(), Fault>) -> Result<Export<'a>, Fault> {
+    /// Reads the state once to lay the file out. Both passes call `pause` between batches, holding
+    /// no lock; an error cancels them.
+    pub fn new(
+        mut view: StateView,
+        pause: &'a mut dyn FnMut() -> Result<(), Fault>,
+    ) -> Result<Export<'a>, Fault> {
         // bbolt compares keys as bytes, so negative ids sort last.
         view.leases.sort_unstable_by_key(|lease| lease.id.0.cast_unsigned());
-        let layout = Layout::measure(PAGE_BYTES, &mut |builder| write_buckets(&mut view, builder, pause))?;
+        let layout =
+            Layout::measure(PAGE_BYTES, &mut |builder| write_buckets(&mut view, builder, pause))?;
         Ok(Export { view, layout, pause })
     }
 
@@ -39,19 +45,28 @@ impl<'a> Export<'a> {
     }
 
     /// Passes the database to `sink` and returns the checksum that must follow it.
-    pub fn write(mut self, sink: &mut dyn FnMut(&[u8]) -> Result<(), Fault>) -> Result<Checksum, Fault> {
+    pub fn write(
+        mut self,
+        sink: &mut dyn FnMut(&[u8]) -> Result<(), Fault>,
+    ) -> Result<Checksum, Fault> {
         let mut context = Context::new(&SHA256);
         let mut hashing = |bytes: &[u8]| {
             context.update(bytes);
             sink(bytes)
         };
-        self.layout.write(&mut hashing, &mut |builder| write_buckets(&mut self.view, builder, self.pause))?;
+        self.layout.write(&mut hashing, &mut |builder| {
+            write_buckets(&mut self.view, builder, self.pause)
+        })?;
         Ok(context.finish().as_ref().try_into().expect("SHA-256 has 32 bytes"))
     }
 }
 
 /// Writes `view` to `writer` and commits it.
-pub fn save(view: StateView, mut writer: SnapshotWriter, progress: Progress<'_>) -> Result<(), Fault> {
+pub fn save(
+    view: StateView,
+    mut writer: SnapshotWriter,
+    progress: Progress<'_>,
+) -> Result<(), Fault> {
     write_snapshot(view, &mut |bytes| writer.write(bytes), progress)?;
     writer.commit()
 }
@@ -82,7 +97,13 @@ fn write_buckets(
     // Membership is omitted: a restore bootstraps a new cluster, and etcd 3.4 would keep the old
     // members beside the new ones. The cluster and storage versions are omitted too, because an
     // older etcd refuses to start on a newer one.
-    let StateView { applied: _, skips: _, keyspace, leases, tables: Tables { alarms, auth, membership: _ } } = view;
+    let StateView {
+        applied: _,
+        skips: _,
+        keyspace,
+        leases,
+        tables: Tables { alarms, auth, membership: _ },
+    } = view;
 
     let mut alarms: Vec<Vec<u8>> = alarms.list().iter().map(Message::encode_to_vec).collect();
     alarms.sort_unstable();
@@ -119,14 +140,16 @@ fn write_rows(
     let mut last_main = 1;
     let mut has_more = true;
     while has_more {
-        // The callback runs under the store's lock and the sink may block, so rows are copied out first.
+        // The callback runs under the store's lock and the sink may block, so rows are copied out
+        // first.
         has_more = keyspace.page(BATCH_BYTES, |revision, row| {
             rows.push((revision, bytes.len()..bytes.len() + row.len()));
             bytes.extend_from_slice(row);
         })?;
         for (revision, range) in rows.drain(..) {
             let row = &bytes[range];
-            let is_tombstone = RowFields::parse(row).expect("the store validates its rows").is_tombstone();
+            let is_tombstone =
+                RowFields::parse(row).expect("the store validates its rows").is_tombstone();
             builder.put(RevisionKey { revision, is_tombstone }.encode(&mut [0; 18]), row)?;
             last_main = revision.main;
         }
@@ -134,8 +157,8 @@ fn write_rows(
         pause()?;
     }
     if last_main < keyspace.revision() {
-        // etcd derives its revision from the last row. After skipped revisions, an empty row carries it, like the one that
-        // `etcdutl snapshot restore --bump-revision` writes.
+        // etcd derives its revision from the last row. After skipped revisions, an empty row
+        // carries it, like the one that `etcdutl snapshot restore --bump-revision` writes.
         builder.put(RevisionKey::first_of(keyspace.revision()).encode(&mut [0; 18]), b"")?;
     }
     Ok(())

@@ -1,7 +1,8 @@
 //! A gzip file (RFC 1952) whose headers carry a backup's attachments and lineage.
 //!
-//! Every gzip reader skips a header's extra field, so it sees only the snapshot. One field holds less than 64 KiB; members with
-//! an empty body supply more. They precede the snapshot, so a file cannot lose them by truncation and still look complete.
+//! Every gzip reader skips a header's extra field, so it sees only the snapshot. One field holds
+//! less than 64 KiB; members with an empty body supply more. They precede the snapshot, so a file
+//! cannot lose them by truncation and still look complete.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 
@@ -31,9 +32,14 @@ pub fn compress<W: Write>(
     is_single_member: bool,
     mut lineage: Option<&Lineage>,
 ) -> io::Result<GzEncoder<W>> {
-    let subfield = |id: [u8; 2], data: &[u8]| [&id[..], &(data.len() as u16).to_le_bytes(), data].concat();
+    let subfield =
+        |id: [u8; 2], data: &[u8]| [&id[..], &(data.len() as u16).to_le_bytes(), data].concat();
     let mut header = |part: Option<&[u8]>| {
-        let header = if is_single_member { GzBuilder::new().comment(SINGLE_MEMBER) } else { GzBuilder::new() };
+        let header = if is_single_member {
+            GzBuilder::new().comment(SINGLE_MEMBER)
+        } else {
+            GzBuilder::new()
+        };
         let mut extra = part.map(|part| subfield(ATTACHMENTS, part)).unwrap_or_default();
         if let Some(lineage) = lineage.take() {
             extra.extend(subfield(LINEAGE, &lineage.encode()));
@@ -61,8 +67,11 @@ impl Headers {
     /// Reads `backup` up to the start of its snapshot. Whatever is damaged counts as absent.
     pub fn read(backup: &mut dyn Read) -> Headers {
         let mut reader = GzipReader::new(BufReader::new(backup));
-        let Some(first) = reader.member.as_ref().and_then(GzDecoder::header) else { return Headers::default() };
-        let lineage = first.extra().and_then(|extra| Lineage::decode(find_subfield(extra, LINEAGE)?));
+        let Some(first) = reader.member.as_ref().and_then(GzDecoder::header) else {
+            return Headers::default();
+        };
+        let lineage =
+            first.extra().and_then(|extra| Lineage::decode(find_subfield(extra, LINEAGE)?));
         let is_single_member = first.comment() == Some(SINGLE_MEMBER);
         // The snapshot's first byte follows the last header.
         if reader.read_exact(&mut [0]).is_ok()
@@ -97,13 +106,15 @@ impl<R: BufRead> GzipReader<R> {
 
     /// Decodes the attachments. The file must have been read to its end.
     pub fn attachments(&self) -> Result<Attachments, Fault> {
-        Attachments::decode(&self.encoded).map_err(|fault| Fault::new(format!("the attached files are unusable: {fault}")))
+        Attachments::decode(&self.encoded)
+            .map_err(|fault| Fault::new(format!("the attached files are unusable: {fault}")))
     }
 
     fn collect_part(&mut self, member: &GzDecoder<R>) {
         let part = member.header().and_then(|header| find_subfield(header.extra()?, ATTACHMENTS));
         // Beyond the limit, the omitted parts make the checksum fail.
-        if let Some(part) = part.filter(|part| self.encoded.len() + part.len() <= MAX_ENCODED_BYTES) {
+        if let Some(part) = part.filter(|part| self.encoded.len() + part.len() <= MAX_ENCODED_BYTES)
+        {
             self.encoded.extend_from_slice(part);
         }
     }
@@ -144,9 +155,12 @@ fn find_subfield(mut extra: &[u8], wanted: [u8; 2]) -> Option<&[u8]> {
     }
 }
 
-/// Reads a gzipped, unencrypted backup to its end, and checks the snapshot and the attachments. `progress` receives the number
-/// of bytes decompressed so far.
-pub fn verify_gzip(backup: impl Read, progress: &dyn Fn(u64)) -> Result<(Checksum, Attachments), Fault> {
+/// Reads a gzipped, unencrypted backup to its end, and checks the snapshot and the attachments.
+/// `progress` receives the number of bytes decompressed so far.
+pub fn verify_gzip(
+    backup: impl Read,
+    progress: &dyn Fn(u64),
+) -> Result<(Checksum, Attachments), Fault> {
     let mut reader = GzipReader::new(BufReader::with_capacity(32 << 10, backup));
     let checksum = checksum::verify(&mut reader, progress)?;
     Ok((checksum, reader.attachments()?))

@@ -18,18 +18,31 @@ pub struct Hashed {
     pub warnings: Vec<String>,
 }
 
-/// Hashes the history up to `revision` of any source that a restore accepts. A member's `snap/db` is read with the WAL beside
-/// it, so that the hash is the one that the member would serve.
-pub fn hash_kv(path: &Path, identities: &Identities, revision: i64, progress: Progress<'_>) -> Result<Hashed, Fault> {
+/// Hashes the history up to `revision` of any source that a restore accepts. A member's `snap/db`
+/// is read with the WAL beside it, so that the hash is the one that the member would serve.
+pub fn hash_kv(
+    path: &Path,
+    identities: &Identities,
+    revision: i64,
+    progress: Progress<'_>,
+) -> Result<Hashed, Fault> {
     let scratch = scratch_dir(path);
     if let Some(dir) = member_with_wal(path) {
         let mut member = StoppedMember::open(&dir, None, &scratch)?;
         let verified = member.verify()?;
-        return Ok(Hashed { hash: verified.view.keyspace.hash_kv(revision)?, warnings: verified.notes });
+        return Ok(Hashed {
+            hash: verified.view.keyspace.hash_kv(revision)?,
+            warnings: verified.notes,
+        });
     }
     Backup::inspect(path, identities, progress, |backup| {
         let mut checkpoint = CheckpointBuilder::unnamed(&scratch, backup.database.size())?;
-        let imported = import_member(&backup.database, Membership::of(Vec::new(), [], None), &mut checkpoint, progress)?;
+        let imported = import_member(
+            &backup.database,
+            Membership::of(Vec::new(), [], None),
+            &mut checkpoint,
+            progress,
+        )?;
         let hash = checkpoint.into_view(imported.state)?.keyspace.hash_kv(revision)?;
         Ok(Hashed { hash, warnings: [backup.warnings, imported.warnings].concat() })
     })
@@ -37,7 +50,8 @@ pub fn hash_kv(path: &Path, identities: &Identities, revision: i64, progress: Pr
 
 /// The `member` directory that holds both `file`, a Bramble checkpoint, and its WAL.
 fn member_with_wal(file: &Path) -> Option<PathBuf> {
-    let member = member_of_checkpoint(file).filter(|member| DataDir::of_member(member).wal.is_dir())?;
+    let member =
+        member_of_checkpoint(file).filter(|member| DataDir::of_member(member).wal.is_dir())?;
     let head = unpack::read_head(&mut File::open(file).ok()?).ok()?;
     unpack::is_checkpoint(&head).then_some(member)
 }

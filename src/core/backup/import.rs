@@ -25,18 +25,25 @@ pub struct Imported {
     pub warnings: Vec<String>,
 }
 
-/// Writes the rows of `database` to `checkpoint`, and returns the rest of the state for a cluster of `members`.
+/// Writes the rows of `database` to `checkpoint`, and returns the rest of the state for a cluster
+/// of `members`.
 pub fn import(
     database: &Database,
     members: Vec<Member>,
     checkpoint: &mut CheckpointBuilder,
     progress: Progress<'_>,
 ) -> Result<Imported, Fault> {
-    let Imported { mut state, mut warnings } = import_member(database, Membership::of(members, [], None), checkpoint, progress)?;
+    let Imported { mut state, mut warnings } =
+        import_member(database, Membership::of(members, [], None), checkpoint, progress)?;
     // Alarms name members of the old cluster and would block writes to the new one.
-    let alarms: BTreeSet<_> = std::mem::take(&mut state.tables.alarms).list().iter().map(AlarmMember::alarm).collect();
-    let describe =
-        |alarm: &AlarmType| format!("the snapshot was taken during a {} alarm, which is not restored", alarm.as_str_name());
+    let alarms: BTreeSet<_> =
+        std::mem::take(&mut state.tables.alarms).list().iter().map(AlarmMember::alarm).collect();
+    let describe = |alarm: &AlarmType| {
+        format!(
+            "the snapshot was taken during a {} alarm, which is not restored",
+            alarm.as_str_name()
+        )
+    };
     warnings.splice(..0, alarms.iter().map(describe));
     Ok(Imported { state, warnings })
 }
@@ -53,11 +60,15 @@ pub fn import_member(
     let leases = read_leases(database)?;
     let rows = copy_rows(database, &leases, checkpoint, progress)?;
     if rows.detached > 0 {
-        warnings.push(format!("restoring {} without a lease, which the snapshot lacks", counted(rows.detached, "key")));
+        warnings.push(format!(
+            "restoring {} without a lease, which the snapshot lacks",
+            counted(rows.detached, "key")
+        ));
     }
     // Loading the checkpoint completes a compaction that etcd had only scheduled.
     let compacted = schema::compacted(database)?;
-    let tables = Tables { alarms: read_alarms(database)?, auth: super::auth::read(database)?, membership };
+    let tables =
+        Tables { alarms: read_alarms(database)?, auth: super::auth::read(database)?, membership };
     let revision = rows.last_main.max(compacted).max(1);
     Ok(Imported { state: InitialState { revision, compacted, leases, tables }, warnings })
 }
@@ -67,7 +78,9 @@ pub fn check_supported(database: &Database) -> Result<(), Fault> {
     if let Some([major, minor, _]) = schema::storage_version(database)?
         && [major, minor] > NEWEST_VERSION
     {
-        return Err(Fault::new(format!("it has storage version {major}.{minor}, and this release reads etcd 3.4 to 3.7")));
+        return Err(Fault::new(format!(
+            "it has storage version {major}.{minor}, and this release reads etcd 3.4 to 3.7"
+        )));
     }
     Ok(())
 }
@@ -84,8 +97,13 @@ pub fn read_alarms(database: &Database) -> Result<Alarms, Fault> {
 pub fn read_leases(database: &Database) -> Result<Vec<LeaseRecord>, Fault> {
     let mut leases = Vec::new();
     database.scan(schema::LEASE, &mut |key, value| {
-        let is_valid = |lease: &schema::Lease| lease.id != 0 && key == lease.id.to_be_bytes() && lease.ttl <= MAX_TTL_SECS;
-        let lease = schema::Lease::decode(value).ok().filter(is_valid).ok_or_else(|| corrupt("a lease is malformed"))?;
+        let is_valid = |lease: &schema::Lease| {
+            lease.id != 0 && key == lease.id.to_be_bytes() && lease.ttl <= MAX_TTL_SECS
+        };
+        let lease = schema::Lease::decode(value)
+            .ok()
+            .filter(is_valid)
+            .ok_or_else(|| corrupt("a lease is malformed"))?;
         leases.push(lease.record());
         Ok(())
     })?;
@@ -106,7 +124,8 @@ fn copy_rows(
     progress: Progress<'_>,
 ) -> Result<CopiedRows, Fault> {
     let leases: BTreeSet<i64> = leases.iter().map(|lease| lease.id.0).collect();
-    // Keys whose newest row so far refers to a missing lease. Usually a later tombstone removes them again.
+    // Keys whose newest row so far refers to a missing lease. Usually a later tombstone removes
+    // them again.
     let mut orphans: BTreeMap<Vec<u8>, Revision> = BTreeMap::new();
     let mut last = Revision::default();
     let mut done = 0;
@@ -120,7 +139,10 @@ fn copy_rows(
             return Ok(());
         }
         if !is_in_order || !row.is_valid(revision.main) || row.is_tombstone() != is_tombstone {
-            return Err(corrupt(&format!("the key-value at revision {} is inconsistent", revision.main)));
+            return Err(corrupt(&format!(
+                "the key-value at revision {} is inconsistent",
+                revision.main
+            )));
         }
         if row.lease != 0 && !leases.contains(&row.lease) {
             orphans.insert(row.key.to_vec(), revision);
@@ -130,7 +152,8 @@ fn copy_rows(
         // Encoded again, because the store relies on the order of the fields.
         checkpoint.append_row(revision, encode_row(&row))
     })?;
-    // etcd keeps such keys forever. The store requires every lease to exist, so it keeps them without one.
+    // etcd keeps such keys forever. The store requires every lease to exist, so it keeps them
+    // without one.
     for revision in orphans.values() {
         checkpoint.rewrite_row(*revision, |row| encode_row(&RowFields { lease: 0, ..row }))?;
     }

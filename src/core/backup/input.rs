@@ -1,4 +1,5 @@
-//! Opens anything that can stand for a snapshot: a backup file, a stream, a stopped member's directory or a copy of its checkpoint.
+//! Opens anything that can stand for a snapshot: a backup file, a stream, a stopped member's
+//! directory or a copy of its checkpoint.
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Seek, Write};
@@ -25,12 +26,17 @@ pub struct Backup {
 
 impl Backup {
     /// Opens the source at `path`, where `-` is standard input.
-    pub fn open(path: &Path, options: ReadOptions<'_>, progress: Progress<'_>) -> Result<Backup, OpenError> {
+    pub fn open(
+        path: &Path,
+        options: ReadOptions<'_>,
+        progress: Progress<'_>,
+    ) -> Result<Backup, OpenError> {
         let unavailable = |error: io::Error| OpenError::Unavailable(Fault::new(error.to_string()));
         if path == Path::new(STANDARD_STREAM) {
             return Backup::from_pipe(io::stdin().lock(), options, progress);
         }
-        let mut file = crate::host::retry_as_owner(path, || File::open(path)).map_err(unavailable)?;
+        let mut file =
+            crate::host::retry_as_owner(path, || File::open(path)).map_err(unavailable)?;
         let metadata = file.metadata().map_err(unavailable)?;
         if metadata.is_dir() {
             return Backup::of_member(path, options.scratch, progress);
@@ -45,11 +51,20 @@ impl Backup {
         if unpack::is_checkpoint(&head) {
             return Backup::of_checkpoint(path, options, progress);
         }
-        Ok(Backup::check(Unpacker::new(options, progress).file(file, &head)?, options.check, progress)?)
+        Ok(Backup::check(
+            Unpacker::new(options, progress).file(file, &head)?,
+            options.check,
+            progress,
+        )?)
     }
 
-    /// Reads a backup file from `reader`. An error of the reader itself is [`OpenError::Unavailable`].
-    pub fn from_reader(reader: &mut dyn Read, options: ReadOptions<'_>, progress: Progress<'_>) -> Result<Backup, OpenError> {
+    /// Reads a backup file from `reader`. An error of the reader itself is
+    /// [`OpenError::Unavailable`].
+    pub fn from_reader(
+        reader: &mut dyn Read,
+        options: ReadOptions<'_>,
+        progress: Progress<'_>,
+    ) -> Result<Backup, OpenError> {
         let mut watched = WatchedReader { reader, failure: None };
         let unpacked = Unpacker::new(options, progress).stream(&mut watched);
         if let Some(fault) = watched.failure {
@@ -64,16 +79,26 @@ impl Backup {
         progress: Progress<'_>,
     ) -> Result<Backup, OpenError> {
         if pipe.is_terminal() {
-            return Err(OpenError::Unavailable(Fault::new("it is a terminal. Name a file, or redirect the input")));
+            return Err(OpenError::Unavailable(Fault::new(
+                "it is a terminal. Name a file, or redirect the input",
+            )));
         }
         Backup::from_reader(&mut pipe, options, progress)
     }
 
     /// Exports `view` to an unnamed file in `scratch`.
-    pub(super) fn of_view(view: StateView, scratch: &Path, progress: Progress<'_>) -> Result<Backup, Fault> {
+    pub(super) fn of_view(
+        view: StateView,
+        scratch: &Path,
+        progress: Progress<'_>,
+    ) -> Result<Backup, Fault> {
         let unwritable = |error| Fault::io("write a temporary file in", scratch, &error);
         let mut file = unpack::scratch_file(scratch).map_err(unwritable)?;
-        export::write_snapshot(view, &mut |bytes| file.write_all(bytes).map_err(unwritable), progress)?;
+        export::write_snapshot(
+            view,
+            &mut |bytes| file.write_all(bytes).map_err(unwritable),
+            progress,
+        )?;
         Backup::check(file.into(), HashCheck::Required, progress)
     }
 
@@ -87,11 +112,16 @@ impl Backup {
             false => fault,
         })?;
         verified.check_has_data()?;
-        let backup = Backup::of_view(verified.view, scratch, progress).map_err(OpenError::Unavailable)?;
+        let backup =
+            Backup::of_view(verified.view, scratch, progress).map_err(OpenError::Unavailable)?;
         Ok(Backup { warnings: verified.notes, ..backup })
     }
 
-    fn of_checkpoint(path: &Path, options: ReadOptions<'_>, progress: Progress<'_>) -> Result<Backup, OpenError> {
+    fn of_checkpoint(
+        path: &Path,
+        options: ReadOptions<'_>,
+        progress: Progress<'_>,
+    ) -> Result<Backup, OpenError> {
         if options.check == HashCheck::Required {
             return Err(OpenError::Unusable(Fault::new(
                 "it is a Bramble checkpoint (member/snap/db), which lacks a SHA-256 and the writes in the WAL. Name the `member` \
@@ -99,13 +129,18 @@ impl Backup {
             )));
         }
         let view = read_checkpoint(path).map_err(|fault| Fault::new(fault.cause()))?;
-        let backup = Backup::of_view(view, options.scratch, progress).map_err(OpenError::Unavailable)?;
+        let backup =
+            Backup::of_view(view, options.scratch, progress).map_err(OpenError::Unavailable)?;
         let warning = "this is a member's checkpoint without its WAL. Unless the member had been stopped cleanly, it lacks up to \
                        the last hour of writes. If you have the whole `member` directory, name that instead";
         Ok(Backup { warnings: vec![warning.to_owned()], ..backup })
     }
 
-    fn check(Unpacked { mut file, attachments }: Unpacked, check: HashCheck, progress: Progress<'_>) -> Result<Backup, Fault> {
+    fn check(
+        Unpacked { mut file, attachments }: Unpacked,
+        check: HashCheck,
+        progress: Progress<'_>,
+    ) -> Result<Backup, Fault> {
         let database = Database::open(file.try_clone().map_err(unreadable)?)?;
         schema::check_buckets(&database)?;
         let length = file.metadata().map_err(unreadable)?.len();
@@ -134,12 +169,18 @@ pub enum BackupOrSqlite {
 
 impl BackupOrSqlite {
     /// Like [`Backup::open`] for a regular file, whose layers may also hold an SQLite database.
-    pub fn open(path: &Path, options: ReadOptions<'_>, progress: Progress<'_>) -> Result<BackupOrSqlite, OpenError> {
+    pub fn open(
+        path: &Path,
+        options: ReadOptions<'_>,
+        progress: Progress<'_>,
+    ) -> Result<BackupOrSqlite, OpenError> {
         let (file, head) = open_with_head(path)?;
         if !unpack::has_layers(&head) {
             return Backup::open(path, options, progress).map(BackupOrSqlite::Backup);
         }
-        let mut unpacked = Unpacker::new(options, progress).expecting(Payload::SnapshotOrSqlite).file(file, &head)?;
+        let mut unpacked = Unpacker::new(options, progress)
+            .expecting(Payload::SnapshotOrSqlite)
+            .file(file, &head)?;
         unpacked.file.rewind().map_err(unreadable)?;
         if unpack::read_head(&mut unpacked.file).map_err(unreadable)?.starts_with(SQLITE_MAGIC) {
             return Ok(BackupOrSqlite::Sqlite(unpacked.file));
@@ -149,7 +190,11 @@ impl BackupOrSqlite {
 }
 
 /// Opens a regular file with any contents, and removes the layers that it has.
-pub fn open_unpacked(path: &Path, options: ReadOptions<'_>, progress: Progress<'_>) -> Result<File, OpenError> {
+pub fn open_unpacked(
+    path: &Path,
+    options: ReadOptions<'_>,
+    progress: Progress<'_>,
+) -> Result<File, OpenError> {
     let (file, head) = open_with_head(path)?;
     Ok(Unpacker::new(options, progress).expecting(Payload::Any).file(file, &head)?.file)
 }

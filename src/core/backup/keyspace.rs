@@ -1,7 +1,8 @@
 //! Reads the keys of a snapshot and their history, without restoring it.
 //!
-//! A snapshot stores its rows in revision order, so each query is a scan. Callers remember the [`Location`] of a value instead
-//! of the value, which keeps their memory use independent of the size of the values.
+//! A snapshot stores its rows in revision order, so each query is a scan. Callers remember the
+//! [`Location`] of a value instead of the value, which keeps their memory use independent of the
+//! size of the values.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -56,7 +57,8 @@ impl Backup {
         Ok(live.into_values().flatten().max())
     }
 
-    /// Checks every row, and counts the keys. Also returns the Unix time at which Kubernetes last renewed a Lease.
+    /// Checks every row, and counts the keys. Also returns the Unix time at which Kubernetes last
+    /// renewed a Lease.
     pub fn contents(&self, progress: Progress<'_>) -> Result<(Contents, Option<Duration>), Fault> {
         let mut live: BTreeSet<Box<[u8]>> = BTreeSet::new();
         let mut last_renewal = None;
@@ -69,7 +71,11 @@ impl Backup {
 }
 
 /// Checks and visits every row, and returns the store's revision.
-pub fn check_rows(database: &Database, progress: Progress<'_>, visit: &mut dyn FnMut(&RowFields<'_>)) -> Result<i64, Fault> {
+pub fn check_rows(
+    database: &Database,
+    progress: Progress<'_>,
+    visit: &mut dyn FnMut(&RowFields<'_>),
+) -> Result<i64, Fault> {
     import::check_supported(database)?;
     let mut revision = schema::compacted(database)?.max(1);
     let mut done = 0;
@@ -94,15 +100,24 @@ pub fn check_rows(database: &Database, progress: Progress<'_>, visit: &mut dyn F
 
 impl Keyspace {
     /// Checks the rows of `backup`. `name` stands for it in errors.
-    pub fn of(Backup { database, .. }: Backup, name: String, progress: Progress<'_>) -> Result<Keyspace, Fault> {
+    pub fn of(
+        Backup { database, .. }: Backup,
+        name: String,
+        progress: Progress<'_>,
+    ) -> Result<Keyspace, Fault> {
         let revision = check_rows(&database, progress, &mut |_| {})?;
         let compacted = schema::compacted(&database)?;
         Ok(Keyspace { database, name, revision, compacted })
     }
 
-    /// Visits the rows of the keys in `start..end`, in revision order, until `visit` returns false. As in a watch event, a
-    /// deletion has version 0.
-    pub fn scan(&self, start: &[u8], end: &[u8], visit: &mut dyn FnMut(KeyValue, Location) -> bool) -> Result<(), Fault> {
+    /// Visits the rows of the keys in `start..end`, in revision order, until `visit` returns false.
+    /// As in a watch event, a deletion has version 0.
+    pub fn scan(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        visit: &mut dyn FnMut(KeyValue, Location) -> bool,
+    ) -> Result<(), Fault> {
         let mut is_stopped = false;
         let result = self.database.scan_with_offsets(schema::KEY, &mut |key, value, offset| {
             let (key, row) = schema::decode_row(key, value)?;
@@ -118,9 +133,12 @@ impl Keyspace {
 
     /// Reads a put that [`scan`](Keyspace::scan) has visited.
     pub fn read(&self, location: Location) -> Result<KeyValue, Fault> {
-        let bytes =
-            self.database.value_at(location.offset, location.length as usize).map_err(|fault| unreadable(&self.name, &fault))?;
-        let changed = || unreadable(&self.name, &Fault::new("the file changed while it was being read"));
+        let bytes = self
+            .database
+            .value_at(location.offset, location.length as usize)
+            .map_err(|fault| unreadable(&self.name, &fault))?;
+        let changed =
+            || unreadable(&self.name, &Fault::new("the file changed while it was being read"));
         RowFields::parse(&bytes).map(|row| key_value(&row)).ok_or_else(changed)
     }
 }

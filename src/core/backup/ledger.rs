@@ -1,7 +1,8 @@
-//! `member/backups.json`: the list of the backups that this store wrote, which are the only ones that it may remove.
+//! `member/backups.json`: the list of the backups that this store wrote, which are the only ones
+//! that it may remove.
 //!
-//! It also has the store's own copy of their lineage, because the member may be unable to decrypt them. The file goes wherever
-//! `member` goes. Without it, old backups are merely kept.
+//! It also has the store's own copy of their lineage, because the member may be unable to decrypt
+//! them. The file goes wherever `member` goes. Without it, old backups are merely kept.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -17,7 +18,8 @@ use crate::pending_file::PendingFile;
 use crate::server::{MAX_SKIPS, Skip};
 
 const FILE: &str = "backups.json";
-/// The same format, for the thread of the backup log. It is written only for a piece of several parts.
+/// The same format, for the thread of the backup log. It is written only for a piece of several
+/// parts.
 const LOG_FILE: &str = "backup-log.json";
 const VERSION: u32 = 1;
 /// Most names kept of backups that the destination lacks. They may be on a disk that comes back.
@@ -29,11 +31,13 @@ pub struct Ledger {
     #[serde(skip)]
     path: PathBuf,
     version: u32,
-    /// File names, oldest first. A name is added before its file appears, so that a crash leaves no backup unclaimed.
+    /// File names, oldest first. A name is added before its file appears, so that a crash leaves no
+    /// backup unclaimed.
     names: Vec<String>,
     /// The backup that was written last.
     pub last: Option<Written>,
-    /// The name and the digest of the backup before it, in case the last never arrives or is damaged.
+    /// The name and the digest of the backup before it, in case the last never arrives or is
+    /// damaged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     previous_file: Option<(String, String)>,
     /// A multipart upload that may be neither complete nor aborted.
@@ -52,7 +56,8 @@ pub struct Ledger {
     pub converted_at: Option<i64>,
 }
 
-/// The SHA-256 digests of a backup, in base64. They stand in for its contents, which the member may be unable to decrypt.
+/// The SHA-256 digests of a backup, in base64. They stand in for its contents, which the member may
+/// be unable to decrypt.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Written {
     pub name: String,
@@ -96,7 +101,9 @@ impl Ledger {
     fn read(path: PathBuf) -> Ledger {
         let read = || match serde_json::from_slice::<Ledger>(&std::fs::read(&path)?)? {
             ledger if ledger.version == VERSION => Ok(ledger),
-            ledger => Err(io::Error::other(format!("it has the unknown version {}", ledger.version))),
+            ledger => {
+                Err(io::Error::other(format!("it has the unknown version {}", ledger.version)))
+            }
         };
         let ledger = read().unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
@@ -115,7 +122,11 @@ impl Ledger {
 
     /// How the store came by its state.
     pub fn origin(&self) -> Origin {
-        self.origin.clone().unwrap_or(if self.last.is_some() { Origin::Unrecorded } else { Origin::Fresh })
+        self.origin.clone().unwrap_or(if self.last.is_some() {
+            Origin::Unrecorded
+        } else {
+            Origin::Fresh
+        })
     }
 
     pub fn set_origin(&mut self, origin: Origin) {
@@ -140,20 +151,36 @@ impl Ledger {
     }
 
     /// The one of `backups` that this store wrote last, under any name.
-    pub fn last_among<'b>(&self, backups: impl Iterator<Item = &'b BackupFile>) -> Option<&'b BackupFile> {
-        let own = backups.filter_map(|backup| Some((self.names.iter().rposition(|name| *name == backup.name)?, backup)));
+    pub fn last_among<'b>(
+        &self,
+        backups: impl Iterator<Item = &'b BackupFile>,
+    ) -> Option<&'b BackupFile> {
+        let own = backups.filter_map(|backup| {
+            Some((self.names.iter().rposition(|name| *name == backup.name)?, backup))
+        });
         own.max().map(|(_, backup)| backup)
     }
 
-    /// The store's last backup to `destination`, which has the backups `present`, if the member had another name then.
-    pub fn last_before_rename(&self, member: &str, destination: &str, present: &[BackupFile]) -> Option<String> {
-        // A store that has gone back has given up its last backups, and does not continue the ones before those either.
+    /// The store's last backup to `destination`, which has the backups `present`, if the member had
+    /// another name then.
+    pub fn last_before_rename(
+        &self,
+        member: &str,
+        destination: &str,
+        present: &[BackupFile],
+    ) -> Option<String> {
+        // A store that has gone back has given up its last backups, and does not continue the ones
+        // before those either.
         let written = self.last.as_ref()?;
         let kept = self.last_among(present.iter());
         let is_here = written.destination.as_deref() == Some(destination);
-        // The backups of an old image of the card may have expired, in which case later ones of their history remain.
-        let has_expired =
-            |last: &BackupFile| present.iter().any(|later| later.is_in_history_of(last) && later.sequence > last.sequence);
+        // The backups of an old image of the card may have expired, in which case later ones of
+        // their history remain.
+        let has_expired = |last: &BackupFile| {
+            present
+                .iter()
+                .any(|later| later.is_in_history_of(last) && later.sequence > last.sequence)
+        };
         let last = match BackupFile::parse(&written.name, 0) {
             Some(last) if is_here && (kept.is_none() || has_expired(&last)) => last,
             _ => kept?.clone(),
@@ -165,7 +192,8 @@ impl Ledger {
     pub fn note_skips(&mut self, skips: &[Skip]) {
         let Some(last) = self.last_file() else { return };
         for skip in skips {
-            if skip.to > last.revision && self.skips.len() < MAX_SKIPS && !self.skips.contains(skip) {
+            if skip.to > last.revision && self.skips.len() < MAX_SKIPS && !self.skips.contains(skip)
+            {
                 self.skips.push(*skip);
             }
         }
@@ -181,11 +209,13 @@ impl Ledger {
         result
     }
 
-    /// Stores the ledger. A failure is only logged: a full or failing data disk is when a backup matters most.
+    /// Stores the ledger. A failure is only logged: a full or failing data disk is when a backup
+    /// matters most.
     pub fn save(&self) {
         let write = || {
             let mut file = PendingFile::create(&self.path)?;
-            file.write_all(crate::json::to_string(self).as_bytes()).map_err(|error| Fault::io("write", &self.path, &error))?;
+            file.write_all(crate::json::to_string(self).as_bytes())
+                .map_err(|error| Fault::io("write", &self.path, &error))?;
             file.commit()
         };
         if let Err(fault) = write() {
@@ -208,10 +238,14 @@ impl Ledger {
 
     /// Discards the parts that a crash or an unreachable server has left behind.
     pub fn abort_upload(&mut self, destination: &Destination) {
-        let (Destination::Bucket(bucket), Some(upload)) = (destination, &self.upload) else { return };
+        let (Destination::Bucket(bucket), Some(upload)) = (destination, &self.upload) else {
+            return;
+        };
         match bucket.abort(&upload.name, &upload.id) {
             Ok(()) => self.upload = None,
-            Err(fault) => log::warn!(error:% = fault; "the parts of an unfinished backup still take space"),
+            Err(fault) => {
+                log::warn!(error:% = fault; "the parts of an unfinished backup still take space")
+            }
         }
     }
 
@@ -222,7 +256,8 @@ impl Ledger {
 
     /// Adds a backup. `present` are the names of this store's others in the destination.
     pub fn add(&mut self, written: Written, lineage: Lineage, present: &[&str]) {
-        let has_just_joined = self.last.is_none() && matches!(lineage.origin, Origin::Replicated { .. });
+        let has_just_joined =
+            self.last.is_none() && matches!(lineage.origin, Origin::Replicated { .. });
         self.origin = Some(if has_just_joined { lineage.origin.clone() } else { self.origin() });
         self.previous_file = self
             .last
@@ -249,7 +284,8 @@ impl Ledger {
     }
 }
 
-/// Short digests of a state, by which a restarted member recognises the end of a log that it cannot decrypt.
+/// Short digests of a state, by which a restarted member recognises the end of a log that it cannot
+/// decrypt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
     /// Of the first row of the state's revision.
@@ -305,7 +341,11 @@ mod tests {
         let mut ledger: Ledger = serde_json::from_str(WITH_LINEAGE).unwrap();
         let lineage = ledger.lineage(&backup(1)).unwrap().clone();
         for sequence in 2..300 {
-            ledger.add(Written { name: backup(sequence).name, ..Written::default() }, lineage.clone(), &[&backup(1).name]);
+            ledger.add(
+                Written { name: backup(sequence).name, ..Written::default() },
+                lineage.clone(),
+                &[&backup(1).name],
+            );
         }
         assert_eq!([ledger.names.len(), ledger.lineages.len()], [MAX_ABSENT + 2; 2]);
         assert!(ledger.has(&backup(1)) && !ledger.has(&backup(2)) && ledger.has(&backup(299)));

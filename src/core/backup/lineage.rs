@@ -1,6 +1,8 @@
-//! The record in each scheduled backup of the store that wrote it, and of the state that it continues.
+//! The record in each scheduled backup of the store that wrote it, and of the state that it
+//! continues.
 //!
-//! It is JSON followed by its CRC-32C, in the first gzip header. So it is encrypted, copied and removed with its backup.
+//! It is JSON followed by its CRC-32C, in the first gzip header. So it is encrypted, copied and
+//! removed with its backup.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +12,8 @@ use serde::{Deserialize, Serialize};
 use crate::host::crc32c::crc32c;
 
 pub const VERSION: u32 = 1;
-/// The most entries in [`Lineage::earlier`]. The record shares a header of 64 KiB with 60 KiB of attachments.
+/// The most entries in [`Lineage::earlier`]. The record shares a header of 64 KiB with 60 KiB of
+/// attachments.
 pub const MAX_EARLIER: usize = 64;
 /// The most entries in [`Lineage::peers`], for the same reason.
 pub const MAX_PEERS: usize = 6;
@@ -26,7 +29,8 @@ pub struct Lineage {
     pub began: u64,
     /// The highest revision of each of the member's earlier histories at that time.
     pub earlier: BTreeMap<u64, i64>,
-    /// The revision of the full backup, or the one from which the store has skipped ahead since its previous backup.
+    /// The revision of the full backup, or the one from which the store has skipped ahead since its
+    /// previous backup.
     pub continues: i64,
     /// The latest date of the states that precede this chain.
     pub follows: u64,
@@ -65,7 +69,8 @@ pub enum Handover {
     Converted {
         revision: i64,
     },
-    /// The member has a new name since `revision`. `last` names its last full backup under the former one.
+    /// The member has a new name since `revision`. `last` names its last full backup under the
+    /// former one.
     Renamed {
         revision: i64,
         last: String,
@@ -85,7 +90,8 @@ pub enum Origin {
     Restored { from: i64, to: i64 },
     /// It has its cluster's state, which was at this revision.
     Replicated { revision: i64 },
-    /// It has gone back to `revision`, as an old image of a card does. `left` names the last full backup of the history that it left.
+    /// It has gone back to `revision`, as an old image of a card does. `left` names the last full
+    /// backup of the history that it left.
     Reverted { revision: i64, left: String },
 }
 
@@ -110,8 +116,12 @@ impl Lineage {
     /// Like [`Origin::describe`], but a handover takes precedence.
     pub fn describe(&self) -> Option<String> {
         match &self.handover {
-            Some(Handover::Converted { revision }) => Some(format!("was converted at revision {revision}")),
-            Some(Handover::Renamed { revision, .. }) => Some(format!("was renamed at revision {revision}")),
+            Some(Handover::Converted { revision }) => {
+                Some(format!("was converted at revision {revision}"))
+            }
+            Some(Handover::Renamed { revision, .. }) => {
+                Some(format!("was renamed at revision {revision}"))
+            }
             Some(Handover::None) | None => self.origin.describe(),
         }
     }
@@ -124,7 +134,8 @@ impl Lineage {
 
     /// A record that is damaged, or of another version, counts as none.
     pub fn decode(bytes: &[u8]) -> Option<Lineage> {
-        let (json, _) = bytes.split_last_chunk().filter(|(json, crc)| crc32c(json).to_be_bytes() == **crc)?;
+        let (json, _) =
+            bytes.split_last_chunk().filter(|(json, crc)| crc32c(json).to_be_bytes() == **crc)?;
         serde_json::from_slice(json).ok().filter(|lineage: &Lineage| lineage.version == VERSION)
     }
 }
@@ -154,8 +165,14 @@ mod tests {
 
     #[test]
     fn optional_fields_are_read_and_written() {
-        for handover in [r#""none""#, r#"{"converted":{"revision":5}}"#, r#"{"renamed":{"revision":5,"last":"n"}}"#] {
-            let fields = format!(r#"false,"handover":{handover},"kubernetes":13436514500253700074,"peers":["pi2"]"#);
+        for handover in [
+            r#""none""#,
+            r#"{"converted":{"revision":5}}"#,
+            r#"{"renamed":{"revision":5,"last":"n"}}"#,
+        ] {
+            let fields = format!(
+                r#"false,"handover":{handover},"kubernetes":13436514500253700074,"peers":["pi2"]"#
+            );
             let json = FORMAT_1.replace("false", &fields);
             let fixture = [json.as_bytes(), &crc32c(json.as_bytes()).to_be_bytes()].concat();
             let lineage = Lineage::decode(&fixture).unwrap();
@@ -166,13 +183,16 @@ mod tests {
 
     #[test]
     fn largest_record_fits_its_header() {
-        let file = BackupFile::new(&"x".repeat(1024), u64::MAX / 2, std::time::UNIX_EPOCH, i64::MIN, true);
+        let file =
+            BackupFile::new(&"x".repeat(1024), u64::MAX / 2, std::time::UNIX_EPOCH, i64::MIN, true);
         let lineage = Lineage {
             version: VERSION,
             store: u64::MAX,
             origin: Origin::Reverted { revision: i64::MAX, left: file.name.clone() },
             began: u64::MAX,
-            earlier: (0..MAX_EARLIER as u64).map(|back| (file.history() - back, i64::MIN)).collect(),
+            earlier: (0..MAX_EARLIER as u64)
+                .map(|back| (file.history() - back, i64::MIN))
+                .collect(),
             continues: i64::MAX,
             follows: u64::MAX,
             is_scheduled: false,

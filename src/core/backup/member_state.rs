@@ -15,7 +15,8 @@ pub struct MemberState {
     pub keys: usize,
     /// The defect that made a salvage necessary; `None` if the files are intact.
     pub corruption: Option<String>,
-    /// The data that is or may be missing, one phrase per loss. Even an intact member may have lost writes at a power cut.
+    /// The data that is or may be missing, one phrase per loss. Even an intact member may have lost
+    /// writes at a power cut.
     pub losses: Vec<String>,
     view: StateView,
     /// Declared last, because it must outlive the view.
@@ -38,7 +39,14 @@ impl MemberState {
             Condition::Corrupt { defect, salvage } => (salvage, Some(defect.diagnosis())),
             Condition::Lost(fault) => return Err(Fault::new(fault.diagnosis())),
         };
-        Ok(MemberState { revision: stats.current, keys: stats.keys, corruption, losses, view, _member: member })
+        Ok(MemberState {
+            revision: stats.current,
+            keys: stats.keys,
+            corruption,
+            losses,
+            view,
+            _member: member,
+        })
     }
 
     /// Exports the state to an unnamed file in `scratch`, and releases the member.

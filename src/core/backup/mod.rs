@@ -22,8 +22,8 @@
 //! | [`changes`] | The log of changes after each of them, and its replay |
 //! | [`destination`], [`directory`], [`s3`], [`mod@prefetch`] | Where they are stored: a directory or a bucket; download many files at once |
 //!
-//! Every file and directory is built under a temporary name, synced and then renamed, so an interruption leaves either the
-//! complete result or the previous state.
+//! Every file and directory is built under a temporary name, synced and then renamed, so an
+//! interruption leaves either the complete result or the previous state.
 
 mod attachments;
 mod attempt;
@@ -92,7 +92,9 @@ pub use lineage::Origin;
 pub use member_state::MemberState;
 pub use names::{BackupFile, format_time, is_foreign_metadata, next_sequence};
 pub use request::{Requests, request_backup};
-pub use restore::{RestoreOptions, Restored, new_cluster, restore, restore_opened, restore_scheduled};
+pub use restore::{
+    RestoreOptions, Restored, new_cluster, restore, restore_opened, restore_scheduled,
+};
 pub use roll_forward::salvage_with_backup;
 pub(crate) use schedule::{WORKER_THREAD, start_schedule};
 pub use source::Source;
@@ -102,11 +104,12 @@ pub use status::{SnapshotStatus, scratch_dir};
 pub(crate) use stream::{STALL_TIMEOUT, SnapshotStream};
 pub use target::{STANDARD_STREAM, SnapshotWriter, Target};
 pub use timeline::{
-    Ancestry, Answer, At, Choice, Chronology, Opened, Requester, Selection, Timeline, follows_restore, is_nearly_empty,
-    read_headers,
+    Ancestry, Answer, At, Choice, Chronology, Opened, Requester, Selection, Timeline,
+    follows_restore, is_nearly_empty, read_headers,
 };
 pub use unpack::scratch_file;
 pub(crate) use unpack::{SQLITE_MAGIC, is_checkpoint};
 
-/// Receives progress reports: the name of the current step, the bytes done, and an upper bound on the step's total.
+/// Receives progress reports: the name of the current step, the bytes done, and an upper bound on
+/// the step's total.
 pub type Progress<'a> = &'a dyn Fn(&'static str, u64, u64);

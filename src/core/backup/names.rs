@@ -1,7 +1,9 @@
-//! The file names of scheduled backups: `MEMBER-SEQUENCE-TIME-revREVISION.db.gz`, and `.age` after that if encrypted.
+//! The file names of scheduled backups: `MEMBER-SEQUENCE-TIME-revREVISION.db.gz`, and `.age` after
+//! that if encrypted.
 //!
-//! Only the sequence number orders a member's backups: the clock may jump, and the revision may fall after a restore. Each
-//! history of a member, that is, each store that has had its name, numbers its backups in a block of its own.
+//! Only the sequence number orders a member's backups: the clock may jump, and the revision may
+//! fall after a restore. Each history of a member, that is, each store that has had its name,
+//! numbers its backups in a block of its own.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -9,7 +11,8 @@ use crate::host::crc32c;
 
 const SUFFIX: &str = ".db.gz";
 const ENCRYPTED_SUFFIX: &str = ".db.gz.age";
-/// The starts of the names of [foreign metadata](is_foreign_metadata). Each can precede the name of a backup.
+/// The starts of the names of [foreign metadata](is_foreign_metadata). Each can precede the name of
+/// a backup.
 const FOREIGN_PREFIXES: [&str; 4] = ["._", ".syncthing.", "~syncthing~", ".Trash"];
 const FOREIGN_NAMES: [&str; 15] = [
     ".DS_Store",
@@ -32,12 +35,15 @@ const FOREIGN_NAMES: [&str; 15] = [
 const MAX_NAME_CHARS: usize = 100;
 /// Sequence numbers per history. Six digits, which sort as text, then suffice for 100 histories.
 const HISTORY_BLOCK: u64 = 10_000;
-/// A store that lacks more revisions of a backup than this is not just a follower that is catching up.
+/// A store that lacks more revisions of a backup than this is not just a follower that is catching
+/// up.
 const FAR_BEHIND: i64 = 1000;
-/// A date that is further ahead of the clock, in seconds, is wrong. A nearer one may show that the clock is behind.
+/// A date that is further ahead of the clock, in seconds, is wrong. A nearer one may show that the
+/// clock is behind.
 pub const MAX_CLOCK_LAG_SECS: u64 = 30 * 24 * 3600;
 
-/// A finished backup, as its name and size describe it. The backups of one member sort oldest first.
+/// A finished backup, as its name and size describe it. The backups of one member sort oldest
+/// first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BackupFile {
     /// The member's name as the file name has it.
@@ -54,12 +60,26 @@ pub struct BackupFile {
 
 impl BackupFile {
     /// Describes a backup that is about to be written.
-    pub fn new(member: &str, sequence: u64, now: SystemTime, revision: i64, is_encrypted: bool) -> BackupFile {
+    pub fn new(
+        member: &str,
+        sequence: u64,
+        now: SystemTime,
+        revision: i64,
+        is_encrypted: bool,
+    ) -> BackupFile {
         let time = compact_time(now);
         let suffix = if is_encrypted { ENCRYPTED_SUFFIX } else { SUFFIX };
         let member = portable(member);
         let name = format!("{member}-{sequence:06}-{time}-rev{revision}{suffix}");
-        BackupFile { member, sequence, name, time: parse_time(&time), revision, bytes: 0, is_encrypted }
+        BackupFile {
+            member,
+            sequence,
+            name,
+            time: parse_time(&time),
+            revision,
+            bytes: 0,
+            is_encrypted,
+        }
     }
 
     /// Returns `None` if `name` is not that of a scheduled backup.
@@ -103,14 +123,18 @@ impl BackupFile {
     }
 }
 
-/// Whether macOS, Windows, a Synology or Syncthing creates an entry with this name beside the files that it stores or copies.
+/// Whether macOS, Windows, a Synology or Syncthing creates an entry with this name beside the files
+/// that it stores or copies.
 pub fn is_foreign_metadata(name: &str) -> bool {
     FOREIGN_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) || FOREIGN_NAMES.contains(&name)
 }
 
-/// The sequence number that follows `previous`, or that starts a new history. `all` are the member's backups, oldest first.
+/// The sequence number that follows `previous`, or that starts a new history. `all` are the
+/// member's backups, oldest first.
 pub fn next_sequence(previous: Option<&BackupFile>, all: &[BackupFile]) -> u64 {
-    let next = previous.map(|previous| previous.sequence + 1).filter(|next| !next.is_multiple_of(HISTORY_BLOCK));
+    let next = previous
+        .map(|previous| previous.sequence + 1)
+        .filter(|next| !next.is_multiple_of(HISTORY_BLOCK));
     next.unwrap_or_else(|| all.last().map_or(0, BackupFile::history) * HISTORY_BLOCK + 1)
 }
 
@@ -141,12 +165,17 @@ pub fn format_time(time: SystemTime) -> String {
 
 /// A time in seconds since 1970; 0 if it is unknown.
 pub fn unix_secs(time: impl Into<Option<SystemTime>>) -> u64 {
-    time.into().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).map_or(0, |time| time.as_secs())
+    time.into()
+        .and_then(|time| time.duration_since(UNIX_EPOCH).ok())
+        .map_or(0, |time| time.as_secs())
 }
 
 /// Names a state in a message.
 pub fn describe_state(revision: i64, time: Option<SystemTime>) -> String {
-    format!("revision {revision} of {}", time.map_or_else(|| "an unknown time".to_owned(), format_time))
+    format!(
+        "revision {revision} of {}",
+        time.map_or_else(|| "an unknown time".to_owned(), format_time)
+    )
 }
 
 /// A time as a file name has it.
@@ -156,7 +185,10 @@ pub fn compact_time(time: SystemTime) -> String {
 
 /// Parses `20261225T120000Z`.
 pub fn parse_time(text: &str) -> Option<SystemTime> {
-    Some(UNIX_EPOCH + Duration::try_from(text.parse::<jiff::Timestamp>().ok()?.as_duration()).ok()?)
+    Some(
+        UNIX_EPOCH
+            + Duration::try_from(text.parse::<jiff::Timestamp>().ok()?.as_duration()).ok()?,
+    )
 }
 
 #[cfg(test)]
@@ -170,15 +202,26 @@ mod tests {
     #[test]
     fn names_round_trip_and_keep_members_apart() {
         let now = UNIX_EPOCH + Duration::from_secs(1_800_000_000);
-        assert_eq!(BackupFile::new("pi", 2, now, 95, true).name, "pi-000002-20270115T080000Z-rev95.db.gz.age");
+        assert_eq!(
+            BackupFile::new("pi", 2, now, 95, true).name,
+            "pi-000002-20270115T080000Z-rev95.db.gz.age"
+        );
         let members = ["pi", "pi-2", "pi2", "../pi", "p/i", "p:i", "é"];
         for member in members {
             let file = BackupFile::new(member, 7, now, 95, false);
-            assert_eq!((BackupFile::parse(&file.name, 0).as_ref(), file.time), (Some(&file), Some(now)));
+            assert_eq!(
+                (BackupFile::parse(&file.name, 0).as_ref(), file.time),
+                (Some(&file), Some(now))
+            );
             assert_eq!(members.iter().filter(|other| file.is_of(other)).count(), 1, "{member}");
         }
-        for other in ["pi-manual.db.gz", "pi-1-T-rev2.db.gz.part", "../pi-1-T-rev2.db.gz", "pi-1-/-rev2.db.gz", "pi-1-T-2.db.gz"]
-        {
+        for other in [
+            "pi-manual.db.gz",
+            "pi-1-T-rev2.db.gz.part",
+            "../pi-1-T-rev2.db.gz",
+            "pi-1-/-rev2.db.gz",
+            "pi-1-T-2.db.gz",
+        ] {
             assert_eq!(BackupFile::parse(other, 0), None, "{other}");
         }
     }
@@ -190,12 +233,24 @@ mod tests {
         assert_eq!(next_sequence(None, &[]), 1);
         assert_eq!(next_sequence(Some(&all[0]), &all), 42);
         assert_eq!(next_sequence(None, &all), 20_001);
-        assert_eq!(next_sequence(Some(&all[1]), &all), 20_001, "a full block must not run into that of another store");
+        assert_eq!(
+            next_sequence(Some(&all[1]), &all),
+            20_001,
+            "a full block must not run into that of another store"
+        );
     }
 
     #[test]
     fn small_lag_is_not_far_behind() {
-        assert!(is_far_behind(1, 3) && is_far_behind(8, 22) && is_far_behind(1_000_000_000, 1_000_002_000));
-        assert!(!is_far_behind(20, 22) && !is_far_behind(90_000, 90_500) && !is_far_behind(1_000_000_000, 22));
+        assert!(
+            is_far_behind(1, 3)
+                && is_far_behind(8, 22)
+                && is_far_behind(1_000_000_000, 1_000_002_000)
+        );
+        assert!(
+            !is_far_behind(20, 22)
+                && !is_far_behind(90_000, 90_500)
+                && !is_far_behind(1_000_000_000, 22)
+        );
     }
 }

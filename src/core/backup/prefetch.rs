@@ -6,7 +6,8 @@ use std::thread;
 use super::destination::Destination;
 use super::s3::MAX_CONNECTIONS;
 
-/// Gives `consume` the result of `fetch` for each of `items`, in their order. Each connection is at most two results ahead.
+/// Gives `consume` the result of `fetch` for each of `items`, in their order. Each connection is at
+/// most two results ahead.
 pub fn prefetch<I: Sync, T: Send, R>(
     destination: &Destination,
     items: &[I],
@@ -18,12 +19,22 @@ pub fn prefetch<I: Sync, T: Send, R>(
         let mut receivers = Vec::new();
         for first in 0..workers {
             let (sender, receiver) = mpsc::sync_channel(1);
-            let work = move || _ = items[first..].iter().step_by(MAX_CONNECTIONS).try_for_each(|item| sender.send(fetch(item)));
+            let work = move || {
+                _ = items[first..]
+                    .iter()
+                    .step_by(MAX_CONNECTIONS)
+                    .try_for_each(|item| sender.send(fetch(item)))
+            };
             // This thread fetches the items of one that cannot start.
             _ = thread::Builder::new().name("backup-fetch".into()).spawn_scoped(scope, work);
             receivers.push(receiver);
         }
         let received = |index: usize| receivers.get(index % MAX_CONNECTIONS)?.recv().ok();
-        consume(&mut items.iter().enumerate().map(|(index, item)| received(index).unwrap_or_else(|| fetch(item))))
+        consume(
+            &mut items
+                .iter()
+                .enumerate()
+                .map(|(index, item)| received(index).unwrap_or_else(|| fetch(item))),
+        )
     })
 }

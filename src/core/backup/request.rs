@@ -1,10 +1,12 @@
-//! Lets a command ask the running member for a backup, so that the member's own user, sandbox and settings are tested.
+//! Lets a command ask the running member for a backup, so that the member's own user, sandbox and
+//! settings are tested.
 //!
 //! The exchange uses files in `member`, so it needs no client URL, certificate or login:
 //!
 //! 1. The command creates an empty `backup-request`.
 //! 2. The member renames it to `backup-result`, which replaces any earlier result.
-//! 3. After the attempt, the member replaces that empty file with the result in JSON, or removes it if it cannot.
+//! 3. After the attempt, the member replaces that empty file with the result in JSON, or removes it
+//!    if it cannot.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -35,13 +37,18 @@ pub struct Requests {
 
 impl Requests {
     pub fn new(member_dir: &Path) -> Requests {
-        Requests { request: member_dir.join("backup-request"), result: member_dir.join("backup-result") }
+        Requests {
+            request: member_dir.join("backup-request"),
+            result: member_dir.join("backup-result"),
+        }
     }
 
     /// Asks for a backup, without waiting for it.
     pub fn submit(&self) -> Result<(), Fault> {
         match File::options().write(true).create_new(true).mode(0o600).open(&self.request) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(Fault::io("create", &self.request, &error)),
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
+                Err(Fault::io("create", &self.request, &error))
+            }
             _ => Ok(()),
         }
     }
@@ -56,7 +63,8 @@ impl Requests {
     pub fn answer(&self, outcome: Result<&str, &Fault>) {
         let json = crate::json::to_string(&outcome.map_err(Fault::to_string));
         let write = |mut file: PendingFile| {
-            file.write_all(json.as_bytes()).map_err(|error| Fault::io("write", &self.result, &error))?;
+            file.write_all(json.as_bytes())
+                .map_err(|error| Fault::io("write", &self.result, &error))?;
             file.commit()
         };
         if let Err(fault) = PendingFile::create(&self.result).and_then(write) {
@@ -73,14 +81,18 @@ impl Requests {
     /// Returns `None` while the attempt is in progress.
     fn outcome(&self) -> io::Result<Option<Outcome>> {
         // Root reads this file from a directory that belongs to the service's user.
-        let file = File::options().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(&self.result)?;
+        let file = File::options()
+            .read(true)
+            .custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK)
+            .open(&self.result)?;
         let json = io::read_to_string(file.take(MAX_RESULT_BYTES))?;
         Ok(if json.is_empty() { None } else { Some(serde_json::from_str(&json)?) })
     }
 }
 
-/// Asks the member that runs on `data_dir` for a backup, and waits for it. Success means that the member wrote to its
-/// destination and read that back. The result is one sentence, which is not escaped for a terminal.
+/// Asks the member that runs on `data_dir` for a backup, and waits for it. Success means that the
+/// member wrote to its destination and read that back. The result is one sentence, which is not
+/// escaped for a terminal.
 ///
 /// # Errors
 /// The member's own error, or that it is stopped or has no backups configured.
@@ -88,7 +100,10 @@ pub fn request_backup(data_dir: &Path) -> Result<String, Fault> {
     let requests = Requests::new(&DataDir::at(data_dir).member);
     let is_running = || check_stopped(data_dir).is_err();
     if !is_running() {
-        return Err(Fault::new(format!("no member is running on {}: start it first", data_dir.display())));
+        return Err(Fault::new(format!(
+            "no member is running on {}: start it first",
+            data_dir.display()
+        )));
     }
     requests.submit()?;
     let deadline = Instant::now() + ACCEPT_TIMEOUT;
@@ -96,14 +111,20 @@ pub fn request_backup(data_dir: &Path) -> Result<String, Fault> {
         thread::sleep(POLL_INTERVAL);
         if requests.request.exists() {
             if Instant::now() >= deadline && fs::remove_file(&requests.request).is_ok() {
-                return Err(Fault::new("the member ignores the request for a backup: check that it has backups turned on"));
+                return Err(Fault::new(
+                    "the member ignores the request for a backup: check that it has backups turned on",
+                ));
             }
             continue;
         }
         match requests.outcome() {
             Ok(Some(outcome)) => return outcome.map_err(Fault::new),
             Ok(None) if is_running() => {}
-            _ => return Err(Fault::new("the member stopped during the backup, or cannot report its result: see its log")),
+            _ => {
+                return Err(Fault::new(
+                    "the member stopped during the backup, or cannot report its result: see its log",
+                ));
+            }
         }
     }
 }
@@ -112,7 +133,8 @@ pub fn request_backup(data_dir: &Path) -> Result<String, Fault> {
 mod tests {
     use super::*;
 
-    /// Runs the command while a stand-in for the member, which holds the member's lock, does `react` with the request.
+    /// Runs the command while a stand-in for the member, which holds the member's lock, does
+    /// `react` with the request.
     fn exchange(react: impl FnOnce(&Requests, File) + Send) -> Result<String, String> {
         let dir = tempfile::tempdir().unwrap();
         let member = dir.path().join("member");
@@ -136,7 +158,10 @@ mod tests {
     #[test]
     fn command_gets_the_result_of_its_own_request() {
         assert_eq!(exchange(|requests, _lock| requests.answer(Ok("saved"))), Ok("saved".into()));
-        assert_eq!(exchange(|requests, _lock| requests.answer(Err(&Fault::new("full")))), Err("full".into()));
+        assert_eq!(
+            exchange(|requests, _lock| requests.answer(Err(&Fault::new("full")))),
+            Err("full".into())
+        );
         assert!(exchange(|_, lock| drop(lock)).unwrap_err().contains("stopped during the backup"));
     }
 }

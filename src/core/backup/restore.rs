@@ -26,7 +26,8 @@ use crate::wal::Identity;
 pub struct RestoreOptions {
     /// Accepts a snapshot whose SHA-256 is missing or wrong.
     pub skip_hash_check: bool,
-    /// If not 0, raises the revision by this much and compacts all history, so that watchers re-list.
+    /// If not 0, raises the revision by this much and compacts all history, so that watchers
+    /// re-list.
     pub bump_revision: u64,
 }
 
@@ -44,16 +45,33 @@ pub struct Restored {
     pub warnings: Vec<String>,
 }
 
-/// Restores `snapshot` into the directories of `config`, as a member of the new cluster that `config` describes.
+/// Restores `snapshot` into the directories of `config`, as a member of the new cluster that
+/// `config` describes.
 ///
 /// # Errors
-/// If the snapshot is unusable, a directory holds data, or the disk fails. Existing data is never changed.
-pub fn restore(snapshot: &Path, config: &Config, options: RestoreOptions, progress: Progress<'_>) -> Result<Restored, Fault> {
-    let open = |options: ReadOptions<'_>| Backup::open(snapshot, options, progress).map_err(OpenError::into_fault);
-    restore_opened(&format!("{snapshot:?}"), &open, &Identities::default(), config, options, progress)
+/// If the snapshot is unusable, a directory holds data, or the disk fails. Existing data is never
+/// changed.
+pub fn restore(
+    snapshot: &Path,
+    config: &Config,
+    options: RestoreOptions,
+    progress: Progress<'_>,
+) -> Result<Restored, Fault> {
+    let open = |options: ReadOptions<'_>| {
+        Backup::open(snapshot, options, progress).map_err(OpenError::into_fault)
+    };
+    restore_opened(
+        &format!("{snapshot:?}"),
+        &open,
+        &Identities::default(),
+        config,
+        options,
+        progress,
+    )
 }
 
-/// Like [`restore`], for the scheduled backups of one member in `dir`. It replays their log up to `revision`, or to its end.
+/// Like [`restore`], for the scheduled backups of one member in `dir`. It replays their log up to
+/// `revision`, or to its end.
 ///
 /// # Errors
 /// As [`restore`]. A missing or damaged piece of the log only ends the replay, with a warning.
@@ -66,7 +84,9 @@ pub fn restore_scheduled(
 ) -> Result<Restored, Fault> {
     let selection = Selection { at: revision.map(At::Revision), ..Selection::default() };
     let source = Source::Scheduled(Destination::Directory(dir.to_owned()));
-    let open = |options: ReadOptions<'_>| Ok(source.open(&selection, &Requester::default(), options, progress)?.0);
+    let open = |options: ReadOptions<'_>| {
+        Ok(source.open(&selection, &Requester::default(), options, progress)?.0)
+    };
     restore_opened(&format!("{dir:?}"), &open, &Identities::default(), config, options, progress)
 }
 
@@ -84,22 +104,31 @@ pub fn restore_opened(
     let check = if options.skip_hash_check { HashCheck::Skip } else { HashCheck::Required };
     let build = || -> Result<Restored, Fault> {
         let backup = open(ReadOptions { identities, scratch: &staging.member, check })?;
-        let mut restored = backup.build(&staging.dirs(), cluster, options.bump_revision, progress)?;
+        let mut restored =
+            backup.build(&staging.dirs(), cluster, options.bump_revision, progress)?;
         restored.warnings.extend(backup.describe_attachments());
         Ok(restored)
     };
-    let restored = build().map_err(|fault| Fault::new(format!("cannot restore {source}: {}", fault.cause())))?;
+    let restored = build()
+        .map_err(|fault| Fault::new(format!("cannot restore {source}: {}", fault.cause())))?;
     staging.commit()?;
     Ok(restored)
 }
 
 impl Backup {
-    /// Like [`restore`], for a backup that is open and checked. The result repeats the backup's warnings.
-    pub fn restore(&self, config: &Config, options: RestoreOptions, progress: Progress<'_>) -> Result<Restored, Fault> {
+    /// Like [`restore`], for a backup that is open and checked. The result repeats the backup's
+    /// warnings.
+    pub fn restore(
+        &self,
+        config: &Config,
+        options: RestoreOptions,
+        progress: Progress<'_>,
+    ) -> Result<Restored, Fault> {
         let cluster = new_cluster(config)?;
         let staging = Staging::create(&config.data_dir, config.wal_dir.as_deref())?;
-        let restored =
-            self.build(&staging.dirs(), cluster, options.bump_revision, progress).map_err(|fault| Fault::new(fault.cause()))?;
+        let restored = self
+            .build(&staging.dirs(), cluster, options.bump_revision, progress)
+            .map_err(|fault| Fault::new(fault.cause()))?;
         staging.commit()?;
         Ok(restored)
     }
@@ -123,20 +152,30 @@ impl Backup {
         progress: Progress<'_>,
     ) -> Result<Restored, Fault> {
         let mut checkpoint = CheckpointBuilder::create(&dirs.db, self.database.size())?;
-        let Imported { mut state, warnings } = import(&self.database, members, &mut checkpoint, progress)?;
+        let Imported { mut state, warnings } =
+            import(&self.database, members, &mut checkpoint, progress)?;
         let from = state.revision;
         if bump_revision > 0 {
             // Half of the range stays free for the writes to come.
-            let bumped = state.revision.checked_add_unsigned(bump_revision).filter(|sum| *sum <= Revision::MAIN_MAX / 2);
-            state.revision =
-                bumped.ok_or_else(|| Fault::new("--bump-revision is too large: the revision must stay below 2^61"))?;
+            let bumped = state
+                .revision
+                .checked_add_unsigned(bump_revision)
+                .filter(|sum| *sum <= Revision::MAIN_MAX / 2);
+            state.revision = bumped.ok_or_else(|| {
+                Fault::new("--bump-revision is too large: the revision must stay below 2^61")
+            })?;
             state.compacted = state.revision;
         }
         let stats = checkpoint.install(state, identity, &dirs.wal)?;
         let mut ledger = Ledger::load(&dirs.member);
         ledger.set_origin(Origin::Restored { from, to: stats.current });
         ledger.save();
-        Ok(Restored { identity, revision: stats.current, keys: stats.keys, warnings: [self.warnings.clone(), warnings].concat() })
+        Ok(Restored {
+            identity,
+            revision: stats.current,
+            keys: stats.keys,
+            warnings: [self.warnings.clone(), warnings].concat(),
+        })
     }
 }
 
@@ -148,6 +187,15 @@ pub fn new_cluster(config: &Config) -> Result<(Identity, Vec<Member>), Fault> {
         ..Member::new(member_id(urls, &config.initial_cluster_token), urls.clone(), false)
     };
     let members: Vec<Member> = config.initial_cluster.iter().map(member).collect();
-    let own = members.iter().find(|member| member.name == config.name).expect("verify_bootstrap found the name");
-    Ok((Identity { cluster_id: cluster_id(members.iter().map(|member| member.id)), member_id: own.id.0 }, members))
+    let own = members
+        .iter()
+        .find(|member| member.name == config.name)
+        .expect("verify_bootstrap found the name");
+    Ok((
+        Identity {
+            cluster_id: cluster_id(members.iter().map(|member| member.id)),
+            member_id: own.id.0,
+        },
+        members,
+    ))
 }

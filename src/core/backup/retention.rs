@@ -1,10 +1,12 @@
 //! Chooses the backups to remove.
 //!
-//! Scheduled backups are at least an interval apart, and only they push each other out. So early backups, as after power cuts,
-//! never shorten the span. The newest backups stay too, whatever their cause, because they have the latest work.
+//! Scheduled backups are at least an interval apart, and only they push each other out. So early
+//! backups, as after power cuts, never shorten the span. The newest backups stay too, whatever
+//! their cause, because they have the latest work.
 //!
-//! The current time plays no part, and only periods that have a backup count. So neither downtime nor a clock that jumps expires
-//! anything: a wrong date costs each rule the one place that its period takes.
+//! The current time plays no part, and only periods that have a backup count. So neither downtime
+//! nor a clock that jumps expires anything: a wrong date costs each rule the one place that its
+//! period takes.
 
 use std::collections::BTreeSet;
 use std::time::UNIX_EPOCH;
@@ -19,7 +21,8 @@ const DAY: u64 = 24 * HOUR;
 /// Weeks start on Monday, and 1970-01-01 was a Thursday.
 const WEEK_OFFSET: u64 = 3 * DAY;
 
-/// Returns those of `chains`, which are sorted oldest first, that neither `count` nor a kept period keeps.
+/// Returns those of `chains`, which are sorted oldest first, that neither `count` nor a kept period
+/// keeps.
 pub fn expired(chains: &[Chain], count: usize, periods: KeptPeriods) -> Vec<&BackupFile> {
     let counted = counted(chains, count);
     let mut rules = [(HOUR, periods.hours), (DAY, periods.days), (7 * DAY, periods.weeks)]
@@ -30,7 +33,8 @@ pub fn expired(chains: &[Chain], count: usize, periods: KeptPeriods) -> Vec<&Bac
         let time = backup.time.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         if let Some(time) = time.filter(|time| *time >= MIN_VALID_UNIX_TIME) {
             for (length, limit, seen) in &mut rules {
-                is_kept |= seen.len() < *limit && seen.insert((time.as_secs() + WEEK_OFFSET) / *length);
+                is_kept |=
+                    seen.len() < *limit && seen.insert((time.as_secs() + WEEK_OFFSET) / *length);
             }
         }
         if !is_kept {
@@ -41,8 +45,8 @@ pub fn expired(chains: &[Chain], count: usize, periods: KeptPeriods) -> Vec<&Bac
     expired
 }
 
-/// The chains that `count` keeps: that many scheduled ones, one fewer of the early ones since the first of those, and that many
-/// of the newest. A chain may appear twice.
+/// The chains that `count` keeps: that many scheduled ones, one fewer of the early ones since the
+/// first of those, and that many of the newest. A chain may appear twice.
 fn counted(chains: &[Chain], count: usize) -> Vec<&Chain> {
     if count == 1 {
         return Vec::from_iter(chains.last());
@@ -58,7 +62,8 @@ fn counted(chains: &[Chain], count: usize) -> Vec<&Chain> {
     kept
 }
 
-/// All of `chains` but the newest, in the order in which they make room: the early ones, the other middle ones, and the oldest.
+/// All of `chains` but the newest, in the order in which they make room: the early ones, the other
+/// middle ones, and the oldest.
 pub fn by_expendability(chains: &[Chain]) -> Vec<&BackupFile> {
     let mut kept: Vec<&Chain> = chains.iter().collect();
     let mut order = Vec::new();
@@ -68,11 +73,13 @@ pub fn by_expendability(chains: &[Chain]) -> Vec<&BackupFile> {
     order
 }
 
-/// The index of the middle chain whose removal loses least: an early one, with the shortest log, and the nearest neighbours.
+/// The index of the middle chain whose removal loses least: an early one, with the shortest log,
+/// and the nearest neighbours.
 fn least_missed(chains: &[&Chain]) -> Option<usize> {
     let time = |at: usize| unix_secs(chains[at].full.time);
-    (1..chains.len().saturating_sub(1))
-        .min_by_key(|&at| (chains[at].is_scheduled(), chains[at].last_number(), time(at + 1).abs_diff(time(at - 1))))
+    (1..chains.len().saturating_sub(1)).min_by_key(|&at| {
+        (chains[at].is_scheduled(), chains[at].last_number(), time(at + 1).abs_diff(time(at - 1)))
+    })
 }
 
 #[cfg(test)]
@@ -84,11 +91,22 @@ mod tests {
     /// Monday, 2027-01-04, 00:00 UTC.
     const MONDAY: u64 = 1_799_020_800;
 
-    /// Takes a backup at each time, prunes after each, and returns the dates and hours of those that remain.
-    fn simulate(times: impl IntoIterator<Item = u64>, count: usize, periods: KeptPeriods) -> Vec<String> {
+    /// Takes a backup at each time, prunes after each, and returns the dates and hours of those
+    /// that remain.
+    fn simulate(
+        times: impl IntoIterator<Item = u64>,
+        count: usize,
+        periods: KeptPeriods,
+    ) -> Vec<String> {
         let mut backups = Vec::new();
         for (sequence, time) in (1..).zip(times) {
-            backups.push(Chain::of(BackupFile::new("pi", sequence, UNIX_EPOCH + Duration::from_secs(time), 2, false)));
+            backups.push(Chain::of(BackupFile::new(
+                "pi",
+                sequence,
+                UNIX_EPOCH + Duration::from_secs(time),
+                2,
+                false,
+            )));
             let expired: Vec<_> = expired(&backups, count, periods).into_iter().cloned().collect();
             backups.retain(|backup| !expired.contains(&backup.full));
         }
@@ -97,22 +115,43 @@ mod tests {
 
     #[test]
     fn middle_makes_room_before_the_oldest() {
-        let chain =
-            |hour| Chain::of(BackupFile::new("pi", hour, UNIX_EPOCH + Duration::from_secs(MONDAY + hour * HOUR), 2, false));
+        let chain = |hour| {
+            Chain::of(BackupFile::new(
+                "pi",
+                hour,
+                UNIX_EPOCH + Duration::from_secs(MONDAY + hour * HOUR),
+                2,
+                false,
+            ))
+        };
         let chains = [0, 12, 24, 25, 26].map(chain);
-        assert_eq!(Vec::from_iter(by_expendability(&chains).iter().map(|backup| backup.sequence)), [25, 24, 12, 0]);
+        assert_eq!(
+            Vec::from_iter(by_expendability(&chains).iter().map(|backup| backup.sequence)),
+            [25, 24, 12, 0]
+        );
     }
 
     #[test]
     fn count_ignores_the_clock() {
-        assert_eq!(simulate([2_000_000_000, 1_800_000_000, 61], 2, KeptPeriods::default()), ["20270115T08", "19700101T00"]);
+        assert_eq!(
+            simulate([2_000_000_000, 1_800_000_000, 61], 2, KeptPeriods::default()),
+            ["20270115T08", "19700101T00"]
+        );
     }
 
     #[test]
     fn last_backup_of_each_period_is_kept() {
         let half_hours = (0..(23 * 24 + 12) * 2).map(|n| MONDAY + n * HOUR / 2);
         let kept = simulate(half_hours, 2, KeptPeriods { hours: 3, days: 2, weeks: 3 });
-        let expected = ["20270117T23", "20270124T23", "20270126T23", "20270127T09", "20270127T10", "20270127T11", "20270127T11"];
+        let expected = [
+            "20270117T23",
+            "20270124T23",
+            "20270126T23",
+            "20270127T09",
+            "20270127T10",
+            "20270127T11",
+            "20270127T11",
+        ];
         assert_eq!(kept, expected);
     }
 
@@ -123,7 +162,8 @@ mod tests {
         let unset = simulate(days().chain([60, DAY, 2 * DAY, 3 * DAY]), 1, periods);
         assert_eq!(unset, ["20270104T00", "20270105T00", "20270106T00", "19700104T00"]);
         let future = MONDAY + 3650 * DAY;
-        let flapping = simulate(days().chain([future, MONDAY + 2 * DAY + HOUR, future + HOUR]), 1, periods);
+        let flapping =
+            simulate(days().chain([future, MONDAY + 2 * DAY + HOUR, future + HOUR]), 1, periods);
         assert_eq!(flapping, ["20270105T00", "20270106T01", "20370101T01"]);
     }
 }

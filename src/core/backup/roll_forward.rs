@@ -1,4 +1,5 @@
-//! Reads the backup that a single member's anchor names, and brings it up to date with that member's WAL.
+//! Reads the backup that a single member's anchor names, and brings it up to date with that
+//! member's WAL.
 
 use std::path::Path;
 
@@ -14,8 +15,8 @@ use crate::error::Fault;
 use crate::server::Anchor;
 use crate::server::offline::{RollForward, RolledForward, Salvage};
 
-/// The newest state of the member in `dirs`, whatever its checkpoint holds. It changes none of the member's files. Returns `None`
-/// if the member has no anchor.
+/// The newest state of the member in `dirs`, whatever its checkpoint holds. It changes none of the
+/// member's files. Returns `None` if the member has no anchor.
 pub fn salvage_with_backup(
     dirs: &DataDir,
     destination: &Destination,
@@ -23,11 +24,13 @@ pub fn salvage_with_backup(
     progress: Progress<'_>,
 ) -> Result<Option<Salvage>, OpenError> {
     let Some(anchor) = Anchor::load(dirs) else { return Ok(None) };
-    let rolled = roll_forward(dirs, &anchor, destination, options, Some(options.scratch), progress)?;
+    let rolled =
+        roll_forward(dirs, &anchor, destination, options, Some(options.scratch), progress)?;
     Ok(Some(rolled.into_salvage()))
 }
 
-/// Returns the member's newest state, in a checkpoint in `scratch` if that is given, and otherwise beside the old one.
+/// Returns the member's newest state, in a checkpoint in `scratch` if that is given, and otherwise
+/// beside the old one.
 pub fn roll_forward(
     dirs: &DataDir,
     anchor: &Anchor,
@@ -38,9 +41,15 @@ pub fn roll_forward(
 ) -> Result<RolledForward, OpenError> {
     let all = destination.backups().map_err(OpenError::Unavailable)?;
     // A copy that the operator has decrypted sorts first.
-    let file = all.iter().find(|file| file.name == anchor.name || Some(&*file.name) == anchor.name.strip_suffix(".age"));
-    let file =
-        file.ok_or_else(|| OpenError::Unavailable(Fault::new(format!("{} is missing", destination.locate(&anchor.name)))))?;
+    let file = all.iter().find(|file| {
+        file.name == anchor.name || Some(&*file.name) == anchor.name.strip_suffix(".age")
+    });
+    let file = file.ok_or_else(|| {
+        OpenError::Unavailable(Fault::new(format!(
+            "{} is missing",
+            destination.locate(&anchor.name)
+        )))
+    })?;
     let chain = Chain::list(destination, file).map_err(OpenError::Unavailable)?;
     let from_full = match RollForward::check(dirs, anchor, anchor.applied()) {
         Err(gap) if chain.piece_count() == 0 => return Err(gap.into()),
@@ -50,14 +59,22 @@ pub fn roll_forward(
     let database = &backup.database;
     // Opening has verified this trailer.
     if digest_text(&database.value_at(database.size(), size_of::<Checksum>())?) != anchor.digest {
-        return Err(Fault::new(format!("{} holds another state than this member saved", destination.locate(&file.name))).into());
+        return Err(Fault::new(format!(
+            "{} holds another state than this member saved",
+            destination.locate(&file.name)
+        ))
+        .into());
     }
     let (plan, backup) = match from_full {
         Ok(plan) => (plan, backup),
         Err(gap) => {
-            // The log bridges the gap, unless the membership, which it lacks, has changed since the anchor.
+            // The log bridges the gap, unless the membership, which it lacks, has changed since the
+            // anchor.
             let end = chain.replay(destination, backup, Stop::End, options, progress)?;
-            let start = end.applied.filter(|_| end.membership == Some(anchor.membership().digest())).ok_or(gap)?;
+            let start = end
+                .applied
+                .filter(|_| end.membership == Some(anchor.membership().digest()))
+                .ok_or(gap)?;
             (RollForward::check(dirs, anchor, start)?, end.backup)
         }
     };
@@ -65,8 +82,12 @@ pub fn roll_forward(
     let state = import_member(&backup.database, anchor.membership(), &mut builder, progress)?.state;
     drop(backup);
     let rolled = plan.replay(builder, state)?;
-    // Only the later backups show that the anchor and the WAL are both from an old image of the card.
-    let history = all.iter().filter(|other| other.member == file.member && other.history() == file.history());
-    rolled.check_reaches(history.map(|other| other.revision).fold(chain.highest_revision(), i64::max))?;
+    // Only the later backups show that the anchor and the WAL are both from an old image of the
+    // card.
+    let history =
+        all.iter().filter(|other| other.member == file.member && other.history() == file.history());
+    rolled.check_reaches(
+        history.map(|other| other.revision).fold(chain.highest_revision(), i64::max),
+    )?;
     Ok(rolled)
 }

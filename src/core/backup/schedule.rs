@@ -1,8 +1,8 @@
 //! Decides when a member takes a backup.
 //!
-//! Only a worker thread touches the destination, and it holds no lock and no view of the store while it does. A scheduler
-//! thread starts one worker at a time and reports it if it hangs. Neither startup nor shutdown waits for them. The backup log
-//! has a worker of its own.
+//! Only a worker thread touches the destination, and it holds no lock and no view of the store
+//! while it does. A scheduler thread starts one worker at a time and reports it if it hangs.
+//! Neither startup nor shutdown waits for them. The backup log has a worker of its own.
 
 use std::path::PathBuf;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -24,18 +24,21 @@ use crate::server::Handle;
 
 /// Name of the thread that may block on the destination.
 pub const WORKER_THREAD: &str = "backup-io";
-/// Delay after the first failure. It doubles up to the interval, because each attempt may wear the destination.
+/// Delay after the first failure. It doubles up to the interval, because each attempt may wear the
+/// destination.
 const FIRST_RETRY: Duration = Duration::from_secs(60);
 /// Shortest time after which a blocked operation counts as hung.
 const MIN_HANG_TIMEOUT: Duration = Duration::from_secs(10);
-/// This many early backups may be taken in a row, and then one per period. A destination that loses files must not get a stream of them.
+/// This many early backups may be taken in a row, and then one per period. A destination that loses
+/// files must not get a stream of them.
 const EARLY_BURST: u32 = 5;
 const EARLY_PERIOD: Duration = Duration::from_secs(300);
 /// How long after startup the first backup waits for a leader, and for the catch-up with one.
 const LEADER_WAIT: Duration = Duration::from_secs(3);
 const CATCH_UP_WAIT: Duration = Duration::from_secs(600);
 
-/// Starts scheduled backups if `config` enables them. If they have a log, returns the handle that flushes it.
+/// Starts scheduled backups if `config` enables them. If they have a log, returns the handle that
+/// flushes it.
 pub fn start_schedule(config: &Config, server: Handle) -> Result<Option<Link>, Fault> {
     let Some(settings) = &config.backups else { return Ok(None) };
     let watchdog = Watchdog::new(settings.interval.clamp(MIN_HANG_TIMEOUT, STALL_TIMEOUT));
@@ -44,10 +47,14 @@ pub fn start_schedule(config: &Config, server: Handle) -> Result<Option<Link>, F
     let destination = Destination::of(settings).to_string();
     log::info!(dir:% = destination, interval:? = settings.interval, retention = settings.retention; "backups are scheduled");
     let member = server.clone();
-    BACKUPS.enable(settings.interval, settings.log_interval, destination, move || server.revision());
+    BACKUPS
+        .enable(settings.interval, settings.log_interval, destination, move || server.revision());
     if let Some(interval) = settings.log_interval {
         let sender = job.log_sender(config);
-        thread::Builder::new().name(format!("{WORKER_THREAD}-log")).spawn(move || sender.run(interval)).map_err(no_thread)?;
+        thread::Builder::new()
+            .name(format!("{WORKER_THREAD}-log"))
+            .spawn(move || sender.run(interval))
+            .map_err(no_thread)?;
     }
     let schedule = Schedule {
         interval: settings.interval,
@@ -60,7 +67,10 @@ pub fn start_schedule(config: &Config, server: Handle) -> Result<Option<Link>, F
         requests: Requests::new(&config.dirs().member),
         is_requested: false,
     };
-    thread::Builder::new().name("backup".into()).spawn(move || schedule.run(job, &member)).map_err(no_thread)?;
+    thread::Builder::new()
+        .name("backup".into())
+        .spawn(move || schedule.run(job, &member))
+        .map_err(no_thread)?;
     Ok(settings.log_interval.map(|_| link))
 }
 
@@ -89,12 +99,17 @@ impl Schedule {
         let mut is_resumed = false;
         let mut is_stuck = false;
         loop {
-            // A log bridges any gap in the WAL, and a failing destination keeps its backoff. A backup that could not
-            // move the anchor is not repeated.
+            // A log bridges any gap in the WAL, and a failing destination keeps its backoff. A
+            // backup that could not move the anchor is not repeated.
             let watches_anchor = !self.has_log && retry == FIRST_RETRY && !is_stuck;
-            let is_for_anchor = self.wait(delay.min(self.interval), watches_anchor.then_some(member));
+            let is_for_anchor =
+                self.wait(delay.min(self.interval), watches_anchor.then_some(member));
             let before = member.pinned_wal();
-            let result = if is_resumed || self.is_requested { self.back_up(&mut job) } else { self.resume(&mut job) };
+            let result = if is_resumed || self.is_requested {
+                self.back_up(&mut job)
+            } else {
+                self.resume(&mut job)
+            };
             is_stuck = is_for_anchor && is_resumed && member.pinned_wal().after == before.after;
             is_resumed |= result.is_ok();
             (delay, retry) = match result {
@@ -107,7 +122,8 @@ impl Schedule {
         }
     }
 
-    /// Waits while the member lacks the cluster's data, unless a command asks. The leader's snapshot would fail a backup.
+    /// Waits while the member lacks the cluster's data, unless a command asks. The leader's
+    /// snapshot would fail a backup.
     fn await_catch_up(&mut self, member: &Handle) {
         let started = Instant::now();
         let limit = || if member.leader().is_some() { CATCH_UP_WAIT } else { LEADER_WAIT };
@@ -117,8 +133,8 @@ impl Schedule {
         }
     }
 
-    /// Returns the delay until the first backup. It continues the previous run's schedule, so that frequent restarts neither
-    /// postpone backups forever nor rotate the old ones out.
+    /// Returns the delay until the first backup. It continues the previous run's schedule, so that
+    /// frequent restarts neither postpone backups forever nor rotate the old ones out.
     fn resume(&mut self, job: &mut BackupJob) -> Result<Duration, Fault> {
         let age = self.supervise(false, || job.resume())?;
         if self.link.needs_full() {
@@ -139,7 +155,8 @@ impl Schedule {
         Ok(if result?.is_empty { FIRST_RETRY } else { self.interval })
     }
 
-    /// Sleeps for `delay`, or until a command, the log or the anchor of `watched` needs a backup. Returns whether the anchor does.
+    /// Sleeps for `delay`, or until a command, the log or the anchor of `watched` needs a backup.
+    /// Returns whether the anchor does.
     fn wait(&mut self, delay: Duration, watched: Option<&Handle>) -> bool {
         let started = Instant::now();
         let mut early = EarlyBackup::default();
@@ -147,7 +164,9 @@ impl Schedule {
             self.is_requested |= self.requests.accept();
             let remaining = delay.saturating_sub(started.elapsed());
             let is_for_anchor = match watched {
-                Some(member) => early.is_due(started.elapsed(), backlog(member), |bytes| self.reserve.shortfall(bytes) == 0),
+                Some(member) => early.is_due(started.elapsed(), backlog(member), |bytes| {
+                    self.reserve.shortfall(bytes) == 0
+                }),
                 None => false,
             };
             if self.take_early_request(is_for_anchor) || self.is_requested || remaining.is_zero() {
@@ -160,16 +179,21 @@ impl Schedule {
     /// Whether an early backup is needed, and may be taken now.
     fn take_early_request(&mut self, is_for_anchor: bool) -> bool {
         let now = Instant::now();
-        let is_due =
-            self.early_refilled_at <= now + EARLY_PERIOD * (EARLY_BURST - 1) && (self.link.take_full_due() || is_for_anchor);
+        let is_due = self.early_refilled_at <= now + EARLY_PERIOD * (EARLY_BURST - 1)
+            && (self.link.take_full_due() || is_for_anchor);
         if is_due {
             self.early_refilled_at = self.early_refilled_at.max(now) + EARLY_PERIOD;
         }
         is_due
     }
 
-    /// Runs `job`, for which a command may be waiting, on a worker thread. A hang is reported and waited out.
-    fn supervise<T: Send>(&mut self, mut is_awaited: bool, job: impl FnOnce() -> Result<T, Fault> + Send) -> Result<T, Fault> {
+    /// Runs `job`, for which a command may be waiting, on a worker thread. A hang is reported and
+    /// waited out.
+    fn supervise<T: Send>(
+        &mut self,
+        mut is_awaited: bool,
+        job: impl FnOnce() -> Result<T, Fault> + Send,
+    ) -> Result<T, Fault> {
         self.watchdog.note_progress();
         thread::scope(|scope| {
             let (sender, result) = mpsc::sync_channel(1);
@@ -197,13 +221,23 @@ impl Schedule {
     fn hang(&self) -> Option<(Instant, Fault)> {
         let dir = self.watched_dir.as_ref()?.display();
         let since = self.watchdog.hung_since()?;
-        Some((since, Fault::new(format!("{dir} has not responded for {:?}: check its mount", self.watchdog.timeout))))
+        Some((
+            since,
+            Fault::new(format!(
+                "{dir} has not responded for {:?}: check its mount",
+                self.watchdog.timeout
+            )),
+        ))
     }
 }
 
 fn backlog(member: &Handle) -> Backlog {
     let pinned = member.pinned_wal();
-    Backlog { wal_bytes: pinned.bytes, is_nearly_full: pinned.is_nearly_full, store_bytes: member.used_bytes() }
+    Backlog {
+        wal_bytes: pinned.bytes,
+        is_nearly_full: pinned.is_nearly_full,
+        store_bytes: member.used_bytes(),
+    }
 }
 
 fn report_failure(fault: &Fault) {

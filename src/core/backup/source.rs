@@ -22,7 +22,8 @@ pub enum Source {
     Scheduled(Destination),
     /// One file in a directory or bucket.
     File(Destination, String),
-    /// A data directory or a `member` directory. It stands for that member, even if it also holds backups.
+    /// A data directory or a `member` directory. It stands for that member, even if it also holds
+    /// backups.
     Store(PathBuf),
     /// Standard input, or another path that names no entry of a directory in UTF-8.
     Stream(PathBuf),
@@ -35,7 +36,9 @@ impl Source {
             return Source::at(&lossless::path(text));
         }
         let destination = Destination::parse(text, env)?;
-        Ok(destination.split_file().map_or(Source::Scheduled(destination), |(within, name)| Source::File(within, name)))
+        Ok(destination
+            .split_file()
+            .map_or(Source::Scheduled(destination), |(within, name)| Source::File(within, name)))
     }
 
     /// Classifies a path. One that does not exist is a file, which fails when it is opened.
@@ -50,7 +53,9 @@ impl Source {
             return Ok(Source::Scheduled(Destination::Directory(path.to_owned()).or_nested()?));
         }
         Ok(match path.file_name().and_then(|name| name.to_str()) {
-            Some(name) => Source::File(Destination::Directory(parent(path).to_owned()), name.to_owned()),
+            Some(name) => {
+                Source::File(Destination::Directory(parent(path).to_owned()), name.to_owned())
+            }
             None => Source::Stream(path.to_owned()),
         })
     }
@@ -63,7 +68,8 @@ impl Source {
         }
     }
 
-    /// Fails, with the text for the operator, if the source has nothing for `selection` to choose from.
+    /// Fails, with the text for the operator, if the source has nothing for `selection` to choose
+    /// from.
     pub fn check(&self, selection: &Selection) -> Result<(), String> {
         let flag = match self {
             Source::Scheduled(_) => return Ok(()),
@@ -84,23 +90,35 @@ impl Source {
         options: ReadOptions<'_>,
         progress: Progress<'_>,
     ) -> Result<(Backup, Vec<String>), Fault> {
-        let single = |opened: Result<Backup, OpenError>| Ok((opened.map_err(OpenError::into_fault)?, Vec::new()));
-        let list = |destination| Timeline::list(destination, selection.member.as_deref(), options.identities);
+        let single = |opened: Result<Backup, OpenError>| {
+            Ok((opened.map_err(OpenError::into_fault)?, Vec::new()))
+        };
+        let list = |destination| {
+            Timeline::list(destination, selection.member.as_deref(), options.identities)
+        };
         let timeline = match self {
             Source::Scheduled(destination) => list(destination)?,
-            Source::File(destination, name) if selection.at.is_some() => {
-                list(destination)?.only(name).ok_or_else(|| Fault::new("there is no such scheduled backup"))?
+            Source::File(destination, name) if selection.at.is_some() => list(destination)?
+                .only(name)
+                .ok_or_else(|| Fault::new("there is no such scheduled backup"))?,
+            Source::File(destination, name) => {
+                return single(destination.open_backup(name, options, progress));
             }
-            Source::File(destination, name) => return single(destination.open_backup(name, options, progress)),
-            Source::Store(path) | Source::Stream(path) => return single(Backup::open(path, options, progress)),
+            Source::Store(path) | Source::Stream(path) => {
+                return single(Backup::open(path, options, progress));
+            }
         };
         if timeline.chains.is_empty() && !timeline.destination.is_remote() {
-            return Err(Fault::new("it has no scheduled backups, and is not a readable data directory"));
+            return Err(Fault::new(
+                "it has no scheduled backups, and is not a readable data directory",
+            ));
         }
         let choice = timeline.choose_or_refuse(selection, requester)?;
-        let Opened { state, damaged } = timeline.open(&choice, options, progress).map_err(OpenError::into_fault)?;
+        let Opened { state, damaged } =
+            timeline.open(&choice, options, progress).map_err(OpenError::into_fault)?;
         let problems: Vec<String> = damaged.iter().map(Fault::to_string).collect();
-        let (chain, mut state) = state.ok_or_else(|| Fault::new(format!("no backup is usable: {}", problems.join("; "))))?;
+        let (chain, mut state) = state
+            .ok_or_else(|| Fault::new(format!("no backup is usable: {}", problems.join("; "))))?;
         state.backup.warnings.extend(problems);
         let location = timeline.destination.locate(&chain.full.name);
         let mut lines = Vec::from_iter(selection.at.and_then(|at| at.describe_miss(state.time)));

@@ -34,11 +34,20 @@ impl<'a> OwnBackups<'a> {
     /// `None` unless backups are scheduled. It does not touch the destination.
     pub fn of(config: &'a Config) -> Option<OwnBackups<'a>> {
         let destination = Destination::of(config.backups.as_ref()?);
-        Some(OwnBackups { config, dirs: config.dirs(), destination, identities: Identities::default() })
+        Some(OwnBackups {
+            config,
+            dirs: config.dirs(),
+            destination,
+            identities: Identities::default(),
+        })
     }
 
     fn options(&self) -> ReadOptions<'_> {
-        ReadOptions { identities: &self.identities, scratch: &self.dirs.member, check: HashCheck::Required }
+        ReadOptions {
+            identities: &self.identities,
+            scratch: &self.dirs.member,
+            check: HashCheck::Required,
+        }
     }
 
     /// Replays `chain`, which must reach the revision `highest`.
@@ -48,8 +57,12 @@ impl<'a> OwnBackups<'a> {
         let end = chain.replay(&self.destination, full, Stop::End, self.options(), NO_PROGRESS)?;
         let why = match end.shortfall {
             Some(shortfall) => shortfall,
-            None if end.revision < highest => format!("the backups lack changes from revision {} to {highest}", end.revision),
-            None if end.members > Some(1) => format!("the log of {} ends as the backup of a cluster", chain.full.name),
+            None if end.revision < highest => {
+                format!("the backups lack changes from revision {} to {highest}", end.revision)
+            }
+            None if end.members > Some(1) => {
+                format!("the log of {} ends as the backup of a cluster", chain.full.name)
+            }
             None => {
                 let time = end.time.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
                 return Ok((end.backup, DatedRevision::new(end.revision, &[time])));
@@ -62,15 +75,20 @@ impl<'a> OwnBackups<'a> {
         let location = self.destination.locate(&file.name);
         match gzip::is_of_single_member(self.destination.open(&file.name)?) {
             Ok(true) => Ok(()),
-            Ok(false) => Err(Fault::new(format!("{location} is the backup of a cluster, or of a release before 0.4"))),
-            Err(error) => Err(Fault::new(format!("{location} is truncated or unreadable: {error}"))),
+            Ok(false) => Err(Fault::new(format!(
+                "{location} is the backup of a cluster, or of a release before 0.4"
+            ))),
+            Err(error) => {
+                Err(Fault::new(format!("{location} is truncated or unreadable: {error}")))
+            }
         }
     }
 }
 
 impl StartupBackups for OwnBackups<'_> {
     fn roll_forward(&self, anchor: &Anchor) -> Result<RolledForward, BackupError> {
-        let rolled = roll_forward(&self.dirs, anchor, &self.destination, self.options(), None, NO_PROGRESS);
+        let rolled =
+            roll_forward(&self.dirs, anchor, &self.destination, self.options(), None, NO_PROGRESS);
         rolled.map_err(|error| match error {
             OpenError::NeedsIdentity(_) => BackupError::Unavailable(Fault::new(format!(
                 "{} is encrypted. Run `sudo bramble restore --identity FILE`, or decrypt it to the same name without .age",
@@ -82,17 +100,24 @@ impl StartupBackups for OwnBackups<'_> {
 
     fn restore_newest(&self) -> Result<(), BackupError> {
         let name = &self.config.name;
-        let timeline = Timeline::list(&self.destination, None, &self.identities).map_err(BackupError::Unavailable)?;
-        let unfit = |why| BackupError::Unavailable(Fault::new(format!("in {}, {why}", self.destination)));
-        let choice = match timeline
-            .choose(&Selection { member: Some(name.clone()), ..Selection::default() }, &Requester::default())
-        {
+        let timeline = Timeline::list(&self.destination, None, &self.identities)
+            .map_err(BackupError::Unavailable)?;
+        let unfit =
+            |why| BackupError::Unavailable(Fault::new(format!("in {}, {why}", self.destination)));
+        let choice = match timeline.choose(
+            &Selection { member: Some(name.clone()), ..Selection::default() },
+            &Requester::default(),
+        ) {
             Answer::Chosen(choice) => choice,
             Answer::Ambiguous(options) => {
                 let newest = options[0].end().name;
-                return Err(unfit(format!("{newest} does not continue the others: move the unwanted history's backups away")));
+                return Err(unfit(format!(
+                    "{newest} does not continue the others: move the unwanted history's backups away"
+                )));
             }
-            Answer::None(_) => return Err(unfit("there is no backup with this member's name".to_owned())),
+            Answer::None(_) => {
+                return Err(unfit("there is no backup with this member's name".to_owned()));
+            }
         };
         if let Some(later) = timeline.related_histories().last_successor(choice.history) {
             let newer = later.end().name;
@@ -106,8 +131,14 @@ impl StartupBackups for OwnBackups<'_> {
             return Err(unfit(format!("{} is encrypted", newest.name)));
         }
         let (backup, state) = self.replay(chain, choice.history.highest_revision())?;
-        let revision = state.after_restore(DatedRevision::of_last_restore(&self.dirs.root), host::unix_time());
-        let restored = backup.build(&self.dirs, new_cluster(self.config)?, revision.abs_diff(state.revision), NO_PROGRESS)?;
+        let revision =
+            state.after_restore(DatedRevision::of_last_restore(&self.dirs.root), host::unix_time());
+        let restored = backup.build(
+            &self.dirs,
+            new_cluster(self.config)?,
+            revision.abs_diff(state.revision),
+            NO_PROGRESS,
+        )?;
         record_restore(&self.dirs.root, restored.revision);
         // A store in RAM would otherwise leave a history behind at every boot, and never prune it.
         let mut ledger = Ledger::load(&self.dirs.member);
@@ -126,7 +157,9 @@ impl StartupBackups for OwnBackups<'_> {
 impl From<OpenError> for BackupError {
     fn from(error: OpenError) -> BackupError {
         match error {
-            OpenError::NeedsIdentity(fault) | OpenError::Unavailable(fault) => BackupError::Unavailable(fault),
+            OpenError::NeedsIdentity(fault) | OpenError::Unavailable(fault) => {
+                BackupError::Unavailable(fault)
+            }
             OpenError::Unusable(fault) => BackupError::Failed(fault),
         }
     }

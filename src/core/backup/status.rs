@@ -28,7 +28,8 @@ pub struct SnapshotStatus {
 }
 
 impl SnapshotStatus {
-    /// Reads the whole snapshot at `path`. Unlike etcdutl, this also checks the SHA-256 if there is one.
+    /// Reads the whole snapshot at `path`. Unlike etcdutl, this also checks the SHA-256 if there is
+    /// one.
     ///
     /// # Errors
     /// If the file is unreadable, truncated, corrupt or of another format.
@@ -38,15 +39,18 @@ impl SnapshotStatus {
 }
 
 impl Backup {
-    /// Opens `path` for a command that only reads it, and runs `read`. An error of either step names the path.
+    /// Opens `path` for a command that only reads it, and runs `read`. An error of either step
+    /// names the path.
     pub fn inspect<T>(
         path: &Path,
         identities: &Identities,
         progress: Progress<'_>,
         read: impl FnOnce(Backup) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
-        let options = ReadOptions { identities, scratch: &scratch_dir(path), check: HashCheck::IfPresent };
-        let result = Backup::open(path, options, progress).map_err(OpenError::into_fault).and_then(read);
+        let options =
+            ReadOptions { identities, scratch: &scratch_dir(path), check: HashCheck::IfPresent };
+        let result =
+            Backup::open(path, options, progress).map_err(OpenError::into_fault).and_then(read);
         result.map_err(|fault| Fault::new(format!("cannot read snapshot {path:?}: {fault}")))
     }
 
@@ -58,7 +62,8 @@ impl Backup {
 
 /// `/tmp` is often in memory, and a container may have no temporary directory at all.
 pub fn scratch_dir(snapshot: &Path) -> PathBuf {
-    let mut candidates = std::env::var_os("TMPDIR").into_iter().chain(["/var/tmp".into()]).map(PathBuf::from);
+    let mut candidates =
+        std::env::var_os("TMPDIR").into_iter().chain(["/var/tmp".into()]).map(PathBuf::from);
     candidates.find(|dir| dir.is_dir()).unwrap_or_else(|| parent(snapshot).to_owned())
 }
 
@@ -85,6 +90,13 @@ fn summarise(database: &Database, progress: Progress<'_>) -> Result<SnapshotStat
             Ok(())
         })?;
     }
-    let version = schema::storage_version(database)?.map(|[major, minor, patch]| format!("{major}.{minor}.{patch}"));
-    Ok(SnapshotStatus { hash, revision, keys: live.len() as u64, size: database.size(), version: version.unwrap_or_default() })
+    let version = schema::storage_version(database)?
+        .map(|[major, minor, patch]| format!("{major}.{minor}.{patch}"));
+    Ok(SnapshotStatus {
+        hash,
+        revision,
+        keys: live.len() as u64,
+        size: database.size(),
+        version: version.unwrap_or_default(),
+    })
 }

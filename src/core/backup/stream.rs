@@ -1,7 +1,7 @@
 //! Exports a running member's state on a separate thread.
 //!
-//! That thread owns the [`StateView`] and gives it up when the consumer stalls, so neither a dead client nor a hung mount can
-//! suspend compaction for long.
+//! That thread owns the [`StateView`] and gives it up when the consumer stalls, so neither a dead
+//! client nor a hung mount can suspend compaction for long.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -48,7 +48,8 @@ impl SnapshotStream {
         })
     }
 
-    /// Starts exporting `view` in the background, for a consumer that may take `timeout` for one [`Chunk`].
+    /// Starts exporting `view` in the background, for a consumer that may take `timeout` for one
+    /// [`Chunk`].
     pub fn with_stall_timeout(view: StateView, timeout: Duration) -> Result<SnapshotStream, Fault> {
         SnapshotStream::of(timeout, move |producer| export(view, producer, Pace::Background))
     }
@@ -66,7 +67,8 @@ impl SnapshotStream {
             let _ = send(&producer.sender, result.map(|()| None), timeout);
         };
         let spawned = thread::Builder::new().name("snapshot".into()).spawn(run);
-        spawned.map_err(|error| Fault::new(format!("cannot start the snapshot thread: {error}")))?;
+        spawned
+            .map_err(|error| Fault::new(format!("cannot start the snapshot thread: {error}")))?;
         Ok(SnapshotStream { receiver, timeout })
     }
 
@@ -88,8 +90,13 @@ impl Producer {
         send(&self.sender, Ok(Some(chunk)), self.timeout)
     }
 
-    /// Returns the function to call between two batches of `keyspace`. It fails once the consumer is gone.
-    pub fn throttle<'a>(&'a self, keyspace: &StoreSnapshot, pace: Pace) -> impl FnMut() -> Result<(), Fault> + use<'a> {
+    /// Returns the function to call between two batches of `keyspace`. It fails once the consumer
+    /// is gone.
+    pub fn throttle<'a>(
+        &'a self,
+        keyspace: &StoreSnapshot,
+        pace: Pace,
+    ) -> impl FnMut() -> Result<(), Fault> + use<'a> {
         let store_revision = keyspace.store_revision();
         let mut throttle = Throttle::new(pace, keyspace.revision());
         move || {
@@ -128,19 +135,33 @@ fn send(sender: &Sender<Item>, item: Item, timeout: Duration) -> Result<(), Faul
         sender.close();
         Err(abandoned(timeout))
     };
-    future::block_on(future::or(async { sender.send(item).await.map_err(|_| abandoned(timeout)) }, expiry))
+    future::block_on(future::or(
+        async { sender.send(item).await.map_err(|_| abandoned(timeout)) },
+        expiry,
+    ))
 }
 
 fn abandoned(timeout: Duration) -> Fault {
-    Fault::new(format!("the snapshot was abandoned because its destination accepted no data for {timeout:?}"))
+    Fault::new(format!(
+        "the snapshot was abandoned because its destination accepted no data for {timeout:?}"
+    ))
 }
 
 /// Takes a view of the store for a backup.
 pub fn trusted_view(server: &Handle) -> Result<StateView, Fault> {
-    let view = smol::block_on(server.state_view()).map_err(|_| Fault::new("the member is stopping or has no data yet"))?;
+    let view = smol::block_on(server.state_view())
+        .map_err(|_| Fault::new("the member is stopping or has no data yet"))?;
     let own = server.header(0).member_id;
-    if view.tables.alarms.list().iter().any(|alarm| alarm.alarm() == AlarmType::Corrupt && alarm.member_id == own) {
-        return Err(Fault::new("this member has a CORRUPT alarm, so its data must not replace the existing backups"));
+    if view
+        .tables
+        .alarms
+        .list()
+        .iter()
+        .any(|alarm| alarm.alarm() == AlarmType::Corrupt && alarm.member_id == own)
+    {
+        return Err(Fault::new(
+            "this member has a CORRUPT alarm, so its data must not replace the existing backups",
+        ));
     }
     Ok(view)
 }

@@ -1,4 +1,5 @@
-//! Decides whether a store still continues its backups, and what its next one records. This module does no I/O.
+//! Decides whether a store still continues its backups, and what its next one records. This module
+//! does no I/O.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -47,8 +48,9 @@ pub struct Succession {
 }
 
 impl Succession {
-    /// Finds this store's chains among `all`. If the store lacks writes that they have, it gives them up in `ledger`. It then never
-    /// removes them, and begins a new history. So does a member that returns to an earlier name, so that no history has a hole.
+    /// Finds this store's chains among `all`. If the store lacks writes that they have, it gives
+    /// them up in `ledger`. It then never removes them, and begins a new history. So does a member
+    /// that returns to an earlier name, so that no history has a hole.
     pub fn claim(ledger: &mut Ledger, all: Vec<Chain>, store: &Standing<'_>) -> Succession {
         let is_renamed = store.last_before_rename.is_some();
         let reverted = if is_renamed { None } else { reversion(ledger, &all, store) };
@@ -61,17 +63,20 @@ impl Succession {
             ledger.set_origin(origin);
             ledger.last = None;
         }
-        let (mut own, others): (Vec<Chain>, _) = all.into_iter().partition(|chain| ledger.has(&chain.full));
+        let (mut own, others): (Vec<Chain>, _) =
+            all.into_iter().partition(|chain| ledger.has(&chain.full));
         for chain in &mut own {
             chain.lineage = ledger.lineage(&chain.full).cloned();
         }
         Succession { own, others, last_before_rename: store.last_before_rename.clone() }
     }
 
-    /// The revision to which the store has gone back, and the chain with the later writes, while the destination has that.
+    /// The revision to which the store has gone back, and the chain with the later writes, while
+    /// the destination has that.
     pub fn abandoned(&self, ledger: &Ledger) -> Option<(i64, &Chain)> {
         let recorded = self.own.last().and_then(|chain| chain.lineage.as_ref());
-        let Origin::Reverted { revision, left } = recorded.map_or_else(|| ledger.origin(), |lineage| lineage.origin.clone())
+        let Origin::Reverted { revision, left } =
+            recorded.map_or_else(|| ledger.origin(), |lineage| lineage.origin.clone())
         else {
             return None;
         };
@@ -82,12 +87,14 @@ impl Succession {
     pub fn next(&self, ledger: &Ledger, state: &NextState) -> (u64, Lineage) {
         let previous = self.own.last();
         let recorded = previous.and_then(|chain| chain.lineage.as_ref());
-        let last = self.others.last().into_iter().chain(previous).map(|chain| chain.full.clone()).max();
+        let last =
+            self.others.last().into_iter().chain(previous).map(|chain| chain.full.clone()).max();
         let sequence = next_sequence(previous.map(|chain| &chain.full), last.as_slice());
         let now = unix_secs(state.now);
         // A clock that is unset or behind must not use up the places, nor keep them from rotating.
         let is_due = |last: &Chain| {
-            let date = unix_secs(last.full.time).max(last.lineage.as_ref().map_or(0, |lineage| lineage.follows));
+            let date = unix_secs(last.full.time)
+                .max(last.lineage.as_ref().map_or(0, |lineage| lineage.follows));
             state.waited >= state.interval || now.saturating_sub(date) >= state.interval.as_secs()
         };
         let is_scheduled = self.own.iter().rfind(|chain| chain.is_scheduled()).is_none_or(is_due);
@@ -96,13 +103,30 @@ impl Succession {
         let inherited = recorded.filter(|_| !is_scheduled).map_or(0, |lineage| lineage.follows);
         let follows = latest_date(preceding, now).max(inherited);
         let continues = ledger.skips.first().map_or(state.revision, |skip| skip.from);
-        let history = recorded.cloned().unwrap_or_else(|| self.begin_history(ledger, state, now.max(follows), continues));
-        let peers = state.peers.iter().filter(|name| !name.is_empty()).take(MAX_PEERS).map(|name| portable(name)).collect();
+        let history = recorded
+            .cloned()
+            .unwrap_or_else(|| self.begin_history(ledger, state, now.max(follows), continues));
+        let peers = state
+            .peers
+            .iter()
+            .filter(|name| !name.is_empty())
+            .take(MAX_PEERS)
+            .map(|name| portable(name))
+            .collect();
         let NextState { is_empty, kubernetes, .. } = *state;
-        (sequence, Lineage { continues, follows, is_scheduled, is_empty, kubernetes, peers, ..history })
+        (
+            sequence,
+            Lineage { continues, follows, is_scheduled, is_empty, kubernetes, peers, ..history },
+        )
     }
 
-    fn begin_history(&self, ledger: &Ledger, state: &NextState, began: u64, continues: i64) -> Lineage {
+    fn begin_history(
+        &self,
+        ledger: &Ledger,
+        state: &NextState,
+        began: u64,
+        continues: i64,
+    ) -> Lineage {
         let mut earlier = BTreeMap::new();
         for chain in &self.others {
             let highest = earlier.entry(chain.full.history()).or_default();
@@ -111,8 +135,11 @@ impl Succession {
         let earlier = earlier.into_iter().rev().take(MAX_EARLIER).collect();
         let (origin, began) = match self.own.first() {
             Some(oldest) => (Origin::Unrecorded, unix_secs(oldest.full.time)),
-            // Only a store that has just got its state. A cluster that began afresh may have overtaken the lost one since.
-            None if !state.peers.is_empty() && ledger.last.is_none() => (Origin::Replicated { revision: state.revision }, began),
+            // Only a store that has just got its state. A cluster that began afresh may have
+            // overtaken the lost one since.
+            None if !state.peers.is_empty() && ledger.last.is_none() => {
+                (Origin::Replicated { revision: state.revision }, began)
+            }
             None => (ledger.origin(), began),
         };
         let handover = match (self.last_before_rename.clone(), ledger.converted_at) {
@@ -137,12 +164,15 @@ impl Succession {
     }
 }
 
-/// The latest date in `chains`, apart from those far beyond both the clock and most others. A new card's clock may be years behind.
+/// The latest date in `chains`, apart from those far beyond both the clock and most others. A new
+/// card's clock may be years behind.
 fn latest_date(chains: &[Chain], now: u64) -> u64 {
     let dates = chains.iter().flat_map(Chain::states).map(|state| unix_secs(state.time));
     let mut dates = Vec::from_iter(dates.filter(|date| *date >= MIN_VALID_UNIX_TIME.as_secs()));
     dates.sort_unstable();
-    let horizon = dates.get(dates.len().saturating_sub(1) / 2).map_or(now, |median| now.max(*median)) + MAX_CLOCK_LAG_SECS;
+    let horizon =
+        dates.get(dates.len().saturating_sub(1) / 2).map_or(now, |median| now.max(*median))
+            + MAX_CLOCK_LAG_SECS;
     dates.into_iter().rfind(|date| *date <= horizon).unwrap_or(0)
 }
 
@@ -150,21 +180,32 @@ fn latest_date(chains: &[Chain], now: u64) -> u64 {
 fn reversion(ledger: &Ledger, all: &[Chain], store: &Standing<'_>) -> Option<Origin> {
     let present = all.iter().map(|chain| &chain.full).rfind(|full| ledger.has(full));
     // The image of a card may be so old that all its backups have expired.
-    let last = ledger.last.as_ref().filter(|last| last.destination.as_deref() == Some(store.destination));
+    let last =
+        ledger.last.as_ref().filter(|last| last.destination.as_deref() == Some(store.destination));
     let known = present.cloned().or_else(|| BackupFile::parse(&last?.name, 0))?;
     let is_later = |full: &BackupFile| {
-        full.history() == known.history() && full.sequence >= known.sequence && full.revision >= known.revision
+        full.history() == known.history()
+            && full.sequence >= known.sequence
+            && full.revision >= known.revision
     };
     let later: Vec<&Chain> = all.iter().filter(|chain| is_later(&chain.full)).collect();
     let newest = *later.last()?;
     let highest = newest.highest_revision();
     let is_continued = newest.full.sequence > known.sequence;
-    let skip = ledger.skips.iter().find(|skip| skip.hides(highest) || is_continued && skip.to > known.revision);
-    // The owner has agreed that a power cut takes the last relaxed writes, some of which the log may have.
+    let skip = ledger
+        .skips
+        .iter()
+        .find(|skip| skip.hides(highest) || is_continued && skip.to > known.revision);
+    // The owner has agreed that a power cut takes the last relaxed writes, some of which the log
+    // may have.
     let is_expected = skip.zip(store.relaxed).is_some_and(|(skip, relaxed)| {
-        let lost: Vec<u64> =
-            newest.states().filter(|state| state.revision > skip.from).map(|state| unix_secs(state.time)).collect();
-        highest - skip.from <= MAX_UNSYNCED.into() && lost.iter().all(|time| time.abs_diff(lost[0]) <= relaxed.as_secs() + 1)
+        let lost: Vec<u64> = newest
+            .states()
+            .filter(|state| state.revision > skip.from)
+            .map(|state| unix_secs(state.time))
+            .collect();
+        highest - skip.from <= MAX_UNSYNCED.into()
+            && lost.iter().all(|time| time.abs_diff(lost[0]) <= relaxed.as_secs() + 1)
     });
     let is_behind = match (is_continued, present.is_some()) {
         (true, _) => true,

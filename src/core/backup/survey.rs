@@ -54,13 +54,19 @@ pub struct Surveyor {
     /// The member gets its data from a cluster, so it may start far behind its old backups.
     is_joining: bool,
     relaxed: Option<Duration>,
-    /// A single member's revision at the first survey. Its writes may overtake a newer log before the destination appears.
+    /// A single member's revision at the first survey. Its writes may overtake a newer log before
+    /// the destination appears.
     first_revision: Option<i64>,
     has_claimed: bool,
 }
 
 impl Surveyor {
-    pub fn new(config: &Config, settings: &Backups, recipients: Vec<Recipient>, server: Handle) -> Surveyor {
+    pub fn new(
+        config: &Config,
+        settings: &Backups,
+        recipients: Vec<Recipient>,
+        server: Handle,
+    ) -> Surveyor {
         Surveyor {
             settings: settings.clone(),
             member: config.name.clone(),
@@ -77,18 +83,26 @@ impl Surveyor {
         }
     }
 
-    /// Lists the destination, reads the included files, and publishes what the operator should know about them.
-    pub fn survey(&mut self, transfer: &Transfer, ledger: &mut Ledger, link: &Link) -> Result<Survey, Fault> {
+    /// Lists the destination, reads the included files, and publishes what the operator should know
+    /// about them.
+    pub fn survey(
+        &mut self,
+        transfer: &Transfer,
+        ledger: &mut Ledger,
+        link: &Link,
+    ) -> Result<Survey, Fault> {
         let destination = &transfer.destination;
         let is_single_member = self.server.members().len() == 1;
         if is_single_member && !self.has_claimed && self.first_revision.is_none() {
-            self.first_revision = transfer.watchdog.suspended(|| confirmed_revision(&self.server)).ok();
+            self.first_revision =
+                transfer.watchdog.suspended(|| confirmed_revision(&self.server)).ok();
         }
         ledger.update(|ledger| ledger.note_skips(&self.server.skips()));
         let reserve = self.prepare_directory(destination)?;
         let fulls = destination.backups()?;
         self.check_destination(destination, &fulls);
-        let last_before_rename = ledger.last_before_rename(&self.member, &destination.to_string(), &fulls);
+        let last_before_rename =
+            ledger.last_before_rename(&self.member, &destination.to_string(), &fulls);
         let all = self.list(fulls, transfer, ledger)?;
         let mut revision = self.server.revision();
         if all.iter().any(|chain| ledger.has(&chain.full) && chain.highest_revision() > revision) {
@@ -103,7 +117,8 @@ impl Surveyor {
         };
         self.has_claimed = true;
         let chains = ledger.update(|ledger| Succession::claim(ledger, all, &standing));
-        let (attachments, mut warnings) = includes::read(&self.carried_files, &self.settings.includes);
+        let (attachments, mut warnings) =
+            includes::read(&self.carried_files, &self.settings.includes);
         let abandoned = chains
             .abandoned(ledger)
             .filter(|_| is_single_member)
@@ -115,18 +130,31 @@ impl Surveyor {
         BACKUPS.set_warnings(warnings.clone());
         self.warnings = warnings;
         let recipients = self.recipients.clone();
-        let encoding = Encoding { compression: Compression::Gzip, recipients, attachments, is_single_member, lineage: None };
+        let encoding = Encoding {
+            compression: Compression::Gzip,
+            recipients,
+            attachments,
+            is_single_member,
+            lineage: None,
+        };
         Ok(Survey { chains, encoding, reserve })
     }
 
     /// Publishes the defects of a destination that has these `backups`. Each member checks its own.
     pub fn check_destination(&mut self, destination: &Destination, backups: &[BackupFile]) {
         let Destination::Directory(dir) = destination else { return };
-        let plain = backups.iter().filter(|backup| backup.is_of(&self.member) && !backup.is_encrypted);
-        let owner = Owner { user: rustix::process::geteuid().as_raw(), group: rustix::process::getegid().as_raw() };
-        let mut found = defects::find(dir, &Vec::from_iter(plain.map(|backup| dir.join(&backup.name))), owner);
+        let plain =
+            backups.iter().filter(|backup| backup.is_of(&self.member) && !backup.is_encrypted);
+        let owner = Owner {
+            user: rustix::process::geteuid().as_raw(),
+            group: rustix::process::getegid().as_raw(),
+        };
+        let mut found =
+            defects::find(dir, &Vec::from_iter(plain.map(|backup| dir.join(&backup.name))), owner);
         // The store has a finding of its own, and nobody has chosen this directory.
-        if self.settings.is_default_dir && self.store_dirs.iter().any(|dir| volatility(dir).is_some()) {
+        if self.settings.is_default_dir
+            && self.store_dirs.iter().any(|dir| volatility(dir).is_some())
+        {
             found.retain(|defect| !matches!(defect, Defect::Volatile(..)));
         }
         for defect in found.iter().filter(|defect| !self.defects.contains(defect)) {
@@ -138,19 +166,29 @@ impl Surveyor {
         self.defects = found;
     }
 
-    /// The member's chains. Listing a log can take thousands of operations, so it is left out where no decision needs it.
-    fn list(&self, mut fulls: Vec<BackupFile>, transfer: &Transfer, ledger: &Ledger) -> Result<Vec<Chain>, Fault> {
+    /// The member's chains. Listing a log can take thousands of operations, so it is left out where
+    /// no decision needs it.
+    fn list(
+        &self,
+        mut fulls: Vec<BackupFile>,
+        transfer: &Transfer,
+        ledger: &Ledger,
+    ) -> Result<Vec<Chain>, Fault> {
         fulls.retain(|backup| backup.is_of(&self.member));
         let newest_own = fulls.iter().rposition(|full| ledger.has(full));
         let mut chains = Vec::new();
         for (at, full) in fulls.iter().enumerate() {
             // Logs overlap, so either of a history's last two may reach furthest.
-            let may_end_history = fulls.get(at + 2).is_none_or(|later| later.history() != full.history());
+            let may_end_history =
+                fulls.get(at + 2).is_none_or(|later| later.history() != full.history());
             let is_early = ledger.lineage(full).is_some_and(|lineage| !lineage.is_scheduled);
-            let mut chain = match (may_end_history || is_early).then(|| Chain::list(&transfer.destination, full)) {
+            let mut chain = match (may_end_history || is_early)
+                .then(|| Chain::list(&transfer.destination, full))
+            {
                 Some(Ok(chain)) => chain,
                 Some(Err(fault)) if transfer.destination.is_remote() => return Err(fault),
-                // A log that cannot be listed cannot be restored either, and must not stop backups for good.
+                // A log that cannot be listed cannot be restored either, and must not stop backups
+                // for good.
                 Some(Err(_)) | None => Chain::of(full.clone()),
             };
             if Some(at) != newest_own {
@@ -162,11 +200,19 @@ impl Surveyor {
         Ok(chains)
     }
 
-    fn describe_lag(&self, chains: &Succession, revision: i64, destination: &Destination) -> Option<String> {
-        let mut ahead = Vec::from_iter(chains.others.iter().filter(|chain| is_far_behind(revision, chain.highest_revision())));
+    fn describe_lag(
+        &self,
+        chains: &Succession,
+        revision: i64,
+        destination: &Destination,
+    ) -> Option<String> {
+        let mut ahead = Vec::from_iter(
+            chains.others.iter().filter(|chain| is_far_behind(revision, chain.highest_revision())),
+        );
         ahead.sort_by_key(|chain| chain.highest_revision());
         let ahead = ahead.into_iter().rfind(|chain| {
-            let headers = read_headers(destination, &chain.full, &Identities::default()).unwrap_or_default();
+            let headers =
+                read_headers(destination, &chain.full, &Identities::default()).unwrap_or_default();
             !Chain { lineage: headers.lineage, ..Chain::clone(chain) }.is_blank()
         })?;
         (!self.is_joining || revision > 1).then(|| {
@@ -183,17 +229,25 @@ impl Surveyor {
         let Destination::Directory(dir) = destination else { return Ok(Reserve::default()) };
         directory::remove_partial_files(dir, &self.member)?;
         let Some(placement) = Placement::of(dir) else { return Ok(Reserve::default()) };
-        let store: Vec<Placement> = self.store_dirs.iter().filter_map(|dir| Placement::of(dir)).collect();
+        let store: Vec<Placement> =
+            self.store_dirs.iter().filter_map(|dir| Placement::of(dir)).collect();
         BACKUPS.set_shares_device(store.iter().any(|store| store.shares_device(&placement)));
-        BACKUPS.set_is_on_system_device(Placement::of("/".as_ref()).is_some_and(|system| system.shares_device(&placement)));
+        BACKUPS.set_is_on_system_device(
+            Placement::of("/".as_ref()).is_some_and(|system| system.shares_device(&placement)),
+        );
         let is_shared = store.iter().any(|store| store.shares_file_system(&placement));
-        Ok(if is_shared { Reserve::new(dir, self.settings.is_default_dir) } else { Reserve::none_in(dir) })
+        Ok(if is_shared {
+            Reserve::new(dir, self.settings.is_default_dir)
+        } else {
+            Reserve::none_in(dir)
+        })
     }
 }
 
 /// A restarted member applies the end of its WAL only once a leader has committed it again.
 fn confirmed_revision(server: &Handle) -> Result<i64, Fault> {
-    block_on(server.read_index()).map_err(|_| Fault::new("the member has yet to catch up with a leader"))?;
+    block_on(server.read_index())
+        .map_err(|_| Fault::new("the member has yet to catch up with a leader"))?;
     Ok(server.revision())
 }
 

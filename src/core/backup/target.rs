@@ -1,7 +1,8 @@
 //! The target of `snapshot save`: a file that is replaced atomically, or a stream.
 //!
-//! etcdctl renames its file over whatever has the name. So does this module for files and links to files, which keeps the older
-//! backup behind a link such as `latest.db`. Pipes, character devices and open descriptors are written to instead.
+//! etcdctl renames its file over whatever has the name. So does this module for files and links to
+//! files, which keeps the older backup behind a link such as `latest.db`. Pipes, character devices
+//! and open descriptors are written to instead.
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, IsTerminal, Write};
@@ -27,26 +28,36 @@ pub enum Target {
 }
 
 impl Target {
-    /// Whether `path` names a pipe, a character device or a descriptor, as opposed to a file that is replaced.
+    /// Whether `path` names a pipe, a character device or a descriptor, as opposed to a file that
+    /// is replaced.
     pub fn is_stream(path: &Path) -> bool {
-        let is_special = fs::metadata(path).is_ok_and(|file| file.file_type().is_fifo() || file.file_type().is_char_device());
+        let is_special = fs::metadata(path)
+            .is_ok_and(|file| file.file_type().is_fifo() || file.file_type().is_char_device());
         is_special || path == Path::new(STANDARD_STREAM) || is_descriptor(path)
     }
 
     /// Opens `path`. Opening a FIFO waits for its reader.
     pub fn open(path: &Path) -> Result<Target, Fault> {
-        let refused = |cause: &str| Fault::new(format!("cannot write a snapshot to {path:?}: {cause}"));
+        let refused =
+            |cause: &str| Fault::new(format!("cannot write a snapshot to {path:?}: {cause}"));
         let unopenable = |error| Fault::io("open", path, &error);
         let stdout = File::from(io::stdout().as_fd().try_clone_to_owned().map_err(unopenable)?);
         let existing = fs::metadata(path).ok();
         let inode = |metadata: &Metadata| (metadata.dev(), metadata.ino());
-        let is_stdout = is_descriptor(path) && existing.as_ref().map(inode) == stdout.metadata().ok().as_ref().map(inode);
+        let is_stdout = is_descriptor(path)
+            && existing.as_ref().map(inode) == stdout.metadata().ok().as_ref().map(inode);
         let target = match existing.map(|metadata| metadata.file_type()) {
             _ if is_stdout || path == Path::new(STANDARD_STREAM) => Target::Stdout(stdout),
-            Some(kind) if kind.is_block_device() => return Err(refused("it is a disk. Mount it, and name a file there")),
-            _ if Target::is_stream(path) => Target::Stream(File::options().append(true).open(path).map_err(unopenable)?),
+            Some(kind) if kind.is_block_device() => {
+                return Err(refused("it is a disk. Mount it, and name a file there"));
+            }
+            _ if Target::is_stream(path) => {
+                Target::Stream(File::options().append(true).open(path).map_err(unopenable)?)
+            }
             Some(_) if member_of_checkpoint(path).is_some() => {
-                return Err(refused("it is a member's database. `bramble snapshot restore` creates a store from a snapshot"));
+                return Err(refused(
+                    "it is a member's database. `bramble snapshot restore` creates a store from a snapshot",
+                ));
             }
             _ => Target::File(PendingFile::replace(path)?),
         };
@@ -69,7 +80,9 @@ impl Target {
         match self {
             Target::File(file) => file.commit(),
             // The shell may have redirected the stream to a file.
-            Target::Stdout(file) | Target::Stream(file) if file.metadata().is_ok_and(|metadata| metadata.is_file()) => {
+            Target::Stdout(file) | Target::Stream(file)
+                if file.metadata().is_ok_and(|metadata| metadata.is_file()) =>
+            {
                 file.sync_all().map_err(|error| Fault::io("sync", path, &error))
             }
             Target::Stdout(_) | Target::Stream(_) => Ok(()),
@@ -90,12 +103,16 @@ impl Write for Target {
 /// Whether `path` leads through `/proc/PID/fd`, as `/dev/stdout` and `/dev/fd/3` do.
 fn is_descriptor(path: &Path) -> bool {
     let follow = |link: &PathBuf| fs::read_link(link).ok().map(|next| parent(link).join(next));
-    let is_in_proc =
-        |link: PathBuf| parent(&link).canonicalize().is_ok_and(|dir| dir.starts_with("/proc") && dir.ends_with("fd"));
+    let is_in_proc = |link: PathBuf| {
+        parent(&link)
+            .canonicalize()
+            .is_ok_and(|dir| dir.starts_with("/proc") && dir.ends_with("fd"))
+    };
     std::iter::successors(Some(path.to_owned()), follow).take(MAX_LINKS).any(is_in_proc)
 }
 
-/// Writes a snapshot to a [`Target`]. Dropping it before [`SnapshotWriter::commit`] leaves an existing file unchanged.
+/// Writes a snapshot to a [`Target`]. Dropping it before [`SnapshotWriter::commit`] leaves an
+/// existing file unchanged.
 pub struct SnapshotWriter {
     encoder: Encoder<Target>,
     path: PathBuf,
@@ -104,7 +121,8 @@ pub struct SnapshotWriter {
 impl SnapshotWriter {
     /// Starts writing to `target`, which was opened from `path`.
     pub fn new(target: Target, path: &Path, encoding: &Encoding) -> Result<SnapshotWriter, Fault> {
-        let encoder = Encoder::new(target, encoding).map_err(|error| Fault::io("write", path, &error))?;
+        let encoder =
+            Encoder::new(target, encoding).map_err(|error| Fault::io("write", path, &error))?;
         Ok(SnapshotWriter { encoder, path: path.to_owned() })
     }
 
@@ -115,6 +133,9 @@ impl SnapshotWriter {
 
     /// Completes the output. A file becomes durable under its final name.
     pub fn commit(self) -> Result<(), Fault> {
-        self.encoder.finish().map_err(|error| Fault::io("write", &self.path, &error))?.commit(&self.path)
+        self.encoder
+            .finish()
+            .map_err(|error| Fault::io("write", &self.path, &error))?
+            .commit(&self.path)
     }
 }

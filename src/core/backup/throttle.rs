@@ -21,8 +21,9 @@ pub enum Pace {
 }
 
 impl Pace {
-    /// How many times its CPU time the export sleeps while clients write. The consumer needs several
-    /// times that CPU time too; with a factor of 4, put p99 still more than doubles on two cores.
+    /// How many times its CPU time the export sleeps while clients write. The consumer needs
+    /// several times that CPU time too; with a factor of 4, put p99 still more than doubles on two
+    /// cores.
     fn sleep_factor(self) -> u32 {
         match self {
             Pace::Foreground => 1,

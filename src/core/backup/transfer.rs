@@ -1,7 +1,7 @@
 //! Writes a file to a destination and proves it by reading it back.
 //!
-//! The member cannot decrypt its backups, so the proof is the SHA-256 of the stored bytes. A backup that is not encrypted is
-//! also decompressed and checked as a snapshot.
+//! The member cannot decrypt its backups, so the proof is the SHA-256 of the stored bytes. A backup
+//! that is not encrypted is also decompressed and checked as a snapshot.
 
 use std::fmt::Display;
 use std::io::{self, Read, Write};
@@ -37,8 +37,9 @@ pub struct Encoded {
 }
 
 impl Transfer {
-    /// Encodes the chunks of a snapshot or piece, the last of which is its checksum, into the file called `name`. `on_upload` receives
-    /// the id of a multipart upload before its first part is sent.
+    /// Encodes the chunks of a snapshot or piece, the last of which is its checksum, into the file
+    /// called `name`. `on_upload` receives the id of a multipart upload before its first part is
+    /// sent.
     pub fn encode(
         &self,
         name: &str,
@@ -47,23 +48,33 @@ impl Transfer {
         on_upload: &mut dyn FnMut(&str),
     ) -> Result<Encoded, Fault> {
         let unwritable = |error| self.unwritable(name, &error);
-        let output = Hashing::new(ObservedFile { file: self.destination.create(name)?, bytes: 0, on_upload });
+        let output = Hashing::new(ObservedFile {
+            file: self.destination.create(name)?,
+            bytes: 0,
+            on_upload,
+        });
         let mut encoder = Encoder::new(output, encoding).map_err(unwritable)?;
         let mut last_chunk = Bytes::new();
         while let Some(chunk) = next_chunk()? {
             encoder.write_all(&chunk).map_err(unwritable)?;
             last_chunk = chunk;
         }
-        let (ObservedFile { file, bytes, .. }, file_digest) = encoder.finish().map_err(unwritable)?.finish();
+        let (ObservedFile { file, bytes, .. }, file_digest) =
+            encoder.finish().map_err(unwritable)?.finish();
         Ok(Encoded { file, file_digest, snapshot_digest: digest_text(&last_chunk), bytes })
     }
 
     /// Verifies the file and gives it its `name`.
-    pub fn commit(&self, name: &str, Encoded { file, file_digest, .. }: Encoded) -> Result<(), Fault> {
+    pub fn commit(
+        &self,
+        name: &str,
+        Encoded { file, file_digest, .. }: Encoded,
+    ) -> Result<(), Fault> {
         self.destination.commit(name, file, &|stored| self.verify(name, stored, &file_digest))
     }
 
-    /// Like [`Transfer::commit`], but leaves the check of an upload to the server, which has its MD5. Buckets charge for downloads.
+    /// Like [`Transfer::commit`], but leaves the check of an upload to the server, which has its
+    /// MD5. Buckets charge for downloads.
     pub fn commit_without_download(&self, name: &str, encoded: Encoded) -> Result<(), Fault> {
         match encoded.file {
             NewFile::Remote(upload) => upload.finish(),
@@ -85,20 +96,25 @@ impl Transfer {
     pub fn probe_multipart(&self, member: &str) -> Result<(), Fault> {
         let Destination::Bucket(_) = self.destination else { return Ok(()) };
         let probed = self.probe_with(member, super::s3::PART_BYTES / PROBE.len() + 1);
-        probed.map_err(|fault| Fault::new(format!("a backup of more than 5 MiB would fail: {fault}")))
+        probed
+            .map_err(|fault| Fault::new(format!("a backup of more than 5 MiB would fail: {fault}")))
     }
 
     fn probe_with(&self, member: &str, lines: usize) -> Result<(), Fault> {
         let name = probe_name(member);
         let mut file = Hashing::new(self.destination.create(&name)?);
-        (0..lines).try_for_each(|_| file.write_all(PROBE)).map_err(|error| self.unwritable(&name, &error))?;
+        (0..lines)
+            .try_for_each(|_| file.write_all(PROBE))
+            .map_err(|error| self.unwritable(&name, &error))?;
         let (file, digest) = file.finish();
         self.destination.commit(&name, file, &|stored| self.verify(&name, stored, &digest))?;
         self.destination.remove(&name)
     }
 
     fn verify(&self, name: &str, stored: &mut dyn Read, digest: &str) -> Result<(), Fault> {
-        let failed = |why: &dyn Display| Fault::new(format!("{} failed verification: {why}", self.destination.locate(name)));
+        let failed = |why: &dyn Display| {
+            Fault::new(format!("{} failed verification: {why}", self.destination.locate(name)))
+        };
         let mut stored = Hashing::new(self.watchdog.watch(stored));
         if name.ends_with(".db.gz") {
             verify_gzip(&mut stored, &|_| {}).map_err(|fault| failed(&fault))?;

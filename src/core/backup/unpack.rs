@@ -1,5 +1,5 @@
-//! Decrypts and decompresses a backup into a scratch file, because bbolt needs random access. Each layer is detected from its
-//! contents, not from a file name.
+//! Decrypts and decompresses a backup into a scratch file, because bbolt needs random access. Each
+//! layer is detected from its contents, not from a file name.
 //!
 //! Scratch files have no name, so nothing remains of them when the process ends in any way.
 
@@ -21,7 +21,8 @@ use crate::host::free_bytes;
 
 /// How far a file may extend past its database. etcd grows its own `db` file 16 MiB ahead.
 const MAX_SLACK_BYTES: u64 = 64 << 20;
-/// Largest decrypted snapshot that is kept in memory, so that its plaintext does not reach the free blocks of a disk.
+/// Largest decrypted snapshot that is kept in memory, so that its plaintext does not reach the free
+/// blocks of a disk.
 const MAX_IN_MEMORY_BYTES: u64 = 64 << 20;
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 const ZIP_MAGIC: &[u8] = b"PK\x03\x04";
@@ -119,7 +120,8 @@ impl<'a> Unpacker<'a> {
         }
         if head.starts_with(ZIP_MAGIC) {
             // The directory of an archive is at its end.
-            let mut archive = scratch_file(self.options.scratch).map_err(|error| self.unwritable(&error))?;
+            let mut archive =
+                scratch_file(self.options.scratch).map_err(|error| self.unwritable(&error))?;
             self.copy(&mut source, &mut archive, "input", &|_| Ok(()))?;
             return self.unzip(archive);
         }
@@ -127,11 +129,16 @@ impl<'a> Unpacker<'a> {
     }
 
     fn unzip(self, file: File) -> Result<Unpacked, OpenError> {
-        let invalid = |error| Fault::new(format!("the zip archive is truncated, corrupt or unsupported: {error}"));
+        let invalid = |error| {
+            Fault::new(format!("the zip archive is truncated, corrupt or unsupported: {error}"))
+        };
         let mut archive = zip::ZipArchive::new(BufReader::new(file)).map_err(invalid)?;
         if archive.len() != 1 {
             let entries = archive.len();
-            return Err(Fault::new(format!("the zip archive has {entries} entries instead of one. Extract it first")).into());
+            return Err(Fault::new(format!(
+                "the zip archive has {entries} entries instead of one. Extract it first"
+            ))
+            .into());
         }
         Ok(self.copy_payload(&mut archive.by_index(0).map_err(invalid)?, "compressed")?.into())
     }
@@ -145,13 +152,19 @@ impl<'a> Unpacker<'a> {
         }
     }
 
-    /// A snapshot's header is checked before anything is written, and the size it declares bounds the output. SQLite's header
-    /// gives no bound, because it is outdated after an interrupted checkpoint.
+    /// A snapshot's header is checked before anything is written, and the size it declares bounds
+    /// the output. SQLite's header gives no bound, because it is outdated after an interrupted
+    /// checkpoint.
     fn copy_payload(self, source: &mut dyn Read, layer: &str) -> Result<File, OpenError> {
         let head = read_head(source).map_err(|error| self.invalid(layer, &error))?;
         let is_snapshot = self.needs_snapshot(&head);
-        let total = if is_snapshot { identify(&head)?.database_bytes() } else { sqlite_bytes(&head).unwrap_or(0) };
-        let mut file = if is_snapshot { self.create_file(total)? } else { self.create_on_disk(total)? };
+        let total = if is_snapshot {
+            identify(&head)?.database_bytes()
+        } else {
+            sqlite_bytes(&head).unwrap_or(0)
+        };
+        let mut file =
+            if is_snapshot { self.create_file(total)? } else { self.create_on_disk(total)? };
         self.copy(&mut head.as_slice().chain(source), &mut file, layer, &|done| {
             (self.progress)("Unpacking", done, total);
             if is_snapshot { check_length(done, total) } else { Ok(()) }
@@ -192,7 +205,10 @@ impl<'a> Unpacker<'a> {
     fn create_on_disk(self, bytes: u64) -> Result<File, OpenError> {
         let scratch = self.options.scratch;
         if let Some(free) = free_bytes(scratch).ok().filter(|free| *free < bytes) {
-            let cause = format!("unpacking needs {bytes} bytes in {}, but {free} are free", scratch.display());
+            let cause = format!(
+                "unpacking needs {bytes} bytes in {}, but {free} are free",
+                scratch.display()
+            );
             return Err(OpenError::Unavailable(Fault::new(cause)));
         }
         scratch_file(scratch).map_err(|error| self.unwritable(&error))
@@ -208,7 +224,8 @@ impl<'a> Unpacker<'a> {
     }
 }
 
-/// Whether a file that starts with `head` is compressed or encrypted in a form that [`Unpacker`] reads.
+/// Whether a file that starts with `head` is compressed or encrypted in a form that [`Unpacker`]
+/// reads.
 pub fn has_layers(head: &[u8]) -> bool {
     [ZIP_MAGIC, GZIP_MAGIC, encryption::MAGIC].iter().any(|magic| head.starts_with(magic))
 }
@@ -240,7 +257,9 @@ pub fn read_head(source: &mut dyn Read) -> io::Result<Vec<u8>> {
 
 /// Whether a file that starts with `head` has LMDB's magic number, with 32-bit or 64-bit words.
 pub fn is_checkpoint(head: &[u8]) -> bool {
-    [12, 16].iter().any(|offset| head.get(*offset..).is_some_and(|rest| rest.starts_with(b"\xde\xc0\xef\xbe")))
+    [12, 16]
+        .iter()
+        .any(|offset| head.get(*offset..).is_some_and(|rest| rest.starts_with(b"\xde\xc0\xef\xbe")))
 }
 
 /// Reads the bbolt header, or names the kind of file that was given by mistake.
@@ -251,17 +270,28 @@ fn identify(head: &[u8]) -> Result<Meta, Fault> {
         (0, b"\x28\xb5\x2f\xfd", "compressed with zstd. Decompress it first"),
         (0, b"BZh", "compressed with bzip2. Decompress it first"),
         (257, b"ustar", "a tar archive. Extract it first"),
-        (0, b"-----BEGIN AGE ENCRYPTED FILE", "encrypted in age's text format. Decrypt it with `age -d` first"),
+        (
+            0,
+            b"-----BEGIN AGE ENCRYPTED FILE",
+            "encrypted in age's text format. Decrypt it with `age -d` first",
+        ),
         (0, encryption::MAGIC, "encrypted inside another layer. Remove the outer layer first"),
     ];
     if head.is_empty() {
         return Err(Fault::new("the file is empty"));
     }
     if is_checkpoint(head) {
-        return Err(Fault::new("it is a Bramble checkpoint, which can only be read from a plain file. Unpack it to one first"));
+        return Err(Fault::new(
+            "it is a Bramble checkpoint, which can only be read from a plain file. Unpack it to one first",
+        ));
     }
-    match SIGNATURES.iter().find(|(offset, magic, _)| head.get(*offset..).is_some_and(|rest| rest.starts_with(magic))) {
-        Some((_, _, kind)) => Err(Fault::new(format!("the file is not an etcd snapshot: it is {kind}"))),
+    match SIGNATURES
+        .iter()
+        .find(|(offset, magic, _)| head.get(*offset..).is_some_and(|rest| rest.starts_with(magic)))
+    {
+        Some((_, _, kind)) => {
+            Err(Fault::new(format!("the file is not an etcd snapshot: it is {kind}")))
+        }
         None => Meta::newest(head),
     }
 }

@@ -1,4 +1,5 @@
-//! Detects a backup directory that has stopped responding. A blocked system call can be neither cancelled nor given a timeout.
+//! Detects a backup directory that has stopped responding. A blocked system call can be neither
+//! cancelled nor given a timeout.
 
 use std::io::{self, Read};
 use std::sync::{Arc, Mutex, MutexGuard};

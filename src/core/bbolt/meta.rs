@@ -12,7 +12,8 @@ const FIELD_BYTES: usize = 56;
 /// Freelist page id meaning "not stored": bbolt then treats every unreachable page as free.
 const NO_FREELIST: u64 = u64::MAX;
 /// bbolt uses the page size of the machine that created the file.
-pub(super) const PAGE_SIZES: [usize; 7] = [1 << 10, 2 << 10, 4 << 10, 8 << 10, 16 << 10, 32 << 10, 64 << 10];
+pub(super) const PAGE_SIZES: [usize; 7] =
+    [1 << 10, 2 << 10, 4 << 10, 8 << 10, 16 << 10, 32 << 10, 64 << 10];
 /// Largest database that is read. etcd recommends at most 8 GiB.
 const MAX_DATABASE_BYTES: u64 = 64 << 30;
 /// Length of a file prefix that holds both meta pages at any page size.
@@ -32,19 +33,26 @@ pub(crate) fn has_magic(head: &[u8]) -> bool {
 }
 
 impl Meta {
-    /// Finds the valid meta page with the highest transaction id in the first [`HEAD_BYTES`] of a file.
+    /// Finds the valid meta page with the highest transaction id in the first [`HEAD_BYTES`] of a
+    /// file.
     pub fn newest(head: &[u8]) -> Result<Meta, Fault> {
         let first = Meta::decode(head);
-        let second =
-            PAGE_SIZES.into_iter().find_map(|size| Meta::decode(head.get(size..)?).filter(|(_, meta)| meta.page_bytes == size));
-        let Some((_, meta)) = first.into_iter().chain(second).max_by_key(|(transaction, _)| *transaction) else {
+        let second = PAGE_SIZES.into_iter().find_map(|size| {
+            Meta::decode(head.get(size..)?).filter(|(_, meta)| meta.page_bytes == size)
+        });
+        let Some((_, meta)) =
+            first.into_iter().chain(second).max_by_key(|(transaction, _)| *transaction)
+        else {
             return Err(Fault::new(match has_magic(head) {
                 true => "the file is truncated or corrupt: neither of its meta pages is valid",
                 false => "the file is not an etcd snapshot: it has no bbolt header",
             }));
         };
         if meta.database_bytes() > MAX_DATABASE_BYTES {
-            return Err(Fault::new(format!("the database claims {} bytes, above the limit of 64 GiB", meta.database_bytes())));
+            return Err(Fault::new(format!(
+                "the database claims {} bytes, above the limit of 64 GiB",
+                meta.database_bytes()
+            )));
         }
         Ok(meta)
     }
@@ -56,13 +64,19 @@ impl Meta {
 
     /// Returns the transaction id and contents of a valid meta page.
     fn decode(page: &[u8]) -> Option<(u64, Meta)> {
-        let (mut fields, mut checksum) = page.get(HEADER_BYTES..HEADER_BYTES + FIELD_BYTES + 8)?.split_at(FIELD_BYTES);
-        if checksum.get_u64_le() != fnv1a(fields) || fields.get_u32_le() != MAGIC || fields.get_u32_le() != VERSION {
+        let (mut fields, mut checksum) =
+            page.get(HEADER_BYTES..HEADER_BYTES + FIELD_BYTES + 8)?.split_at(FIELD_BYTES);
+        if checksum.get_u64_le() != fnv1a(fields)
+            || fields.get_u32_le() != MAGIC
+            || fields.get_u32_le() != VERSION
+        {
             return None;
         }
         let [page_bytes, _flags] = [(); 2].map(|()| fields.get_u32_le() as usize);
-        let [root, _sequence, _freelist, pages, transaction] = [(); 5].map(|()| fields.get_u64_le());
-        (PAGE_SIZES.contains(&page_bytes) && pages > FIRST_DATA_PAGE).then_some((transaction, Meta { page_bytes, root, pages }))
+        let [root, _sequence, _freelist, pages, transaction] =
+            [(); 5].map(|()| fields.get_u64_le());
+        (PAGE_SIZES.contains(&page_bytes) && pages > FIRST_DATA_PAGE)
+            .then_some((transaction, Meta { page_bytes, root, pages }))
     }
 
     /// Encodes meta page `id`, which is also used as the transaction id.

@@ -1,7 +1,8 @@
 //! Reads a database that may be corrupt or hostile.
 //!
-//! A scan visits each page at most once, and entries may not overlap, so its time is linear in the file size. It holds one
-//! entry and one node prefix per tree level in memory. The file is never mapped, so 32-bit boards can read any size.
+//! A scan visits each page at most once, and entries may not overlap, so its time is linear in the
+//! file size. It holds one entry and one node prefix per tree level in memory. The file is never
+//! mapped, so 32-bit boards can read any size.
 
 use std::borrow::Cow;
 use std::fs::File;
@@ -10,7 +11,9 @@ use std::os::unix::fs::FileExt;
 use bytes::Buf;
 
 use super::meta::{HEAD_BYTES, Meta};
-use super::{BRANCH_PAGE, BUCKET_BYTES, BUCKET_FLAG, ELEMENT_BYTES, FIRST_DATA_PAGE, HEADER_BYTES, LEAF_PAGE};
+use super::{
+    BRANCH_PAGE, BUCKET_BYTES, BUCKET_FLAG, ELEMENT_BYTES, FIRST_DATA_PAGE, HEADER_BYTES, LEAF_PAGE,
+};
 use crate::error::Fault;
 
 /// Deepest tree that is followed. A 64 GiB database of etcd has six levels.
@@ -21,7 +24,8 @@ const MAX_BUCKETS: usize = 64;
 const MAX_KEY_BYTES: u64 = 32 << 10;
 /// Largest value that is read. etcd recommends requests of at most 10 MiB.
 const MAX_VALUE_BYTES: u64 = 256 << 20;
-/// How much of a node is read at once: enough for the largest element table. Entries beyond it are read one by one.
+/// How much of a node is read at once: enough for the largest element table. Entries beyond it are
+/// read one by one.
 const NODE_PREFIX_BYTES: u64 = (HEADER_BYTES + u16::MAX as usize * ELEMENT_BYTES) as u64;
 
 /// Receives each key and value of a bucket.
@@ -43,16 +47,24 @@ impl Database {
     /// # Errors
     /// If the file is unreadable, truncated, corrupt or of another format.
     pub fn open(file: File) -> Result<Database, Fault> {
-        let length = file.metadata().map_err(|error| Fault::new(format!("cannot read the file size: {error}")))?.len();
+        let length = file
+            .metadata()
+            .map_err(|error| Fault::new(format!("cannot read the file size: {error}")))?
+            .len();
         let meta = Meta::newest(&read(&file, 0, length.min(HEAD_BYTES as u64))?)?;
         if length < meta.database_bytes() {
-            return Err(Fault::new(format!("the file is truncated: it has {length} of {} bytes", meta.database_bytes())));
+            return Err(Fault::new(format!(
+                "the file is truncated: it has {length} of {} bytes",
+                meta.database_bytes()
+            )));
         }
         let database = Database { file, meta, buckets: Vec::new() };
         let mut buckets = Vec::new();
         let mut collect = |name: &[u8], value: &[u8], offset| {
             if buckets.len() == MAX_BUCKETS {
-                return Err(Fault::new(format!("the file is not an etcd snapshot: it has more than {MAX_BUCKETS} buckets")));
+                return Err(Fault::new(format!(
+                    "the file is not an etcd snapshot: it has more than {MAX_BUCKETS} buckets"
+                )));
             }
             if !(BUCKET_BYTES..=meta.page_bytes).contains(&value.len()) {
                 return Err(corrupt(meta.root, "a bucket header has an impossible length"));
@@ -79,7 +91,8 @@ impl Database {
         self.buckets.iter().map(|(name, ..)| &name[..])
     }
 
-    /// Calls `visit(key, value)` for each entry of `bucket` in key order. A missing bucket counts as empty.
+    /// Calls `visit(key, value)` for each entry of `bucket` in key order. A missing bucket counts
+    /// as empty.
     ///
     /// # Errors
     /// Any error of `visit`, or if the bucket is unreadable or corrupt.
@@ -87,14 +100,24 @@ impl Database {
         self.scan_with_offsets(bucket, &mut |key, value, _| visit(key, value))
     }
 
-    /// Like [`scan`](Database::scan), and also passes the offset at which [`value_at`](Database::value_at) finds each value.
-    pub(crate) fn scan_with_offsets(&self, bucket: &[u8], visit: OffsetVisitor<'_>) -> Result<(), Fault> {
-        let Some((_, value, offset)) = self.buckets.iter().find(|(name, ..)| name == bucket) else { return Ok(()) };
+    /// Like [`scan`](Database::scan), and also passes the offset at which
+    /// [`value_at`](Database::value_at) finds each value.
+    pub(crate) fn scan_with_offsets(
+        &self,
+        bucket: &[u8],
+        visit: OffsetVisitor<'_>,
+    ) -> Result<(), Fault> {
+        let Some((_, value, offset)) = self.buckets.iter().find(|(name, ..)| name == bucket) else {
+            return Ok(());
+        };
         let offset = offset + BUCKET_BYTES as u64;
         let (mut header, inline) = value.split_at(BUCKET_BYTES);
         let mut scan = Scan::new(self, 0, visit);
         match header.get_u64_le() {
-            0 => scan.node(&Node { page: self.meta.root, offset, prefix: inline, length: inline.len() as u64 }, MAX_DEPTH),
+            0 => scan.node(
+                &Node { page: self.meta.root, offset, prefix: inline, length: inline.len() as u64 },
+                MAX_DEPTH,
+            ),
             root => scan.subtree(root, 1),
         }
     }
@@ -139,7 +162,13 @@ struct Scan<'a> {
 
 impl<'a> Scan<'a> {
     fn new(database: &'a Database, flags: u32, visit: OffsetVisitor<'a>) -> Scan<'a> {
-        Scan { database, flags, visit, visited: vec![0; database.meta.pages.div_ceil(8) as usize], last_key: Vec::new() }
+        Scan {
+            database,
+            flags,
+            visit,
+            visited: vec![0; database.meta.pages.div_ceil(8) as usize],
+            last_key: Vec::new(),
+        }
     }
 
     fn subtree(&mut self, page: u64, depth: usize) -> Result<(), Fault> {
@@ -177,13 +206,14 @@ impl<'a> Scan<'a> {
         let mut header = node.prefix.get(8..HEADER_BYTES).ok_or_else(too_short)?;
         let kind = header.get_u16_le();
         let count = usize::from(header.get_u16_le());
-        let table = node.prefix[HEADER_BYTES..].get(..count * ELEMENT_BYTES).ok_or_else(too_short)?;
+        let table =
+            node.prefix[HEADER_BYTES..].get(..count * ELEMENT_BYTES).ok_or_else(too_short)?;
         match kind {
             LEAF_PAGE => self.leaf(node, table),
             BRANCH_PAGE if depth == MAX_DEPTH => Err(corrupt(node.page, "the tree is too deep")),
-            BRANCH_PAGE if count > 0 => {
-                table.chunks(ELEMENT_BYTES).try_for_each(|element| self.subtree((&element[8..]).get_u64_le(), depth + 1))
-            }
+            BRANCH_PAGE if count > 0 => table
+                .chunks(ELEMENT_BYTES)
+                .try_for_each(|element| self.subtree((&element[8..]).get_u64_le(), depth + 1)),
             _ => Err(corrupt(node.page, "the page is neither a leaf nor a branch")),
         }
     }
@@ -194,14 +224,21 @@ impl<'a> Scan<'a> {
             if element.get_u32_le() != self.flags {
                 return Err(corrupt(node.page, "an entry has flags that etcd does not use there"));
             }
-            let [offset, key_bytes, value_bytes] = [(); 3].map(|()| u64::from(element.get_u32_le()));
+            let [offset, key_bytes, value_bytes] =
+                [(); 3].map(|()| u64::from(element.get_u32_le()));
             let start = (HEADER_BYTES + index * ELEMENT_BYTES) as u64 + offset;
             let end = start + key_bytes + value_bytes;
             if start < previous_end || end > node.length {
-                return Err(corrupt(node.page, "an entry overlaps another or lies outside the page"));
+                return Err(corrupt(
+                    node.page,
+                    "an entry overlaps another or lies outside the page",
+                ));
             }
             if key_bytes > MAX_KEY_BYTES || value_bytes > MAX_VALUE_BYTES {
-                return Err(corrupt(node.page, "an entry exceeds the limit of 32 KiB per key and 256 MiB per value"));
+                return Err(corrupt(
+                    node.page,
+                    "an entry exceeds the limit of 32 KiB per key and 256 MiB per value",
+                ));
             }
             previous_end = end;
             let entry = if end <= node.prefix.len() as u64 {
@@ -223,7 +260,8 @@ impl<'a> Scan<'a> {
 /// The caller has bounded `length`.
 fn read(file: &File, offset: u64, length: u64) -> Result<Vec<u8>, Fault> {
     let mut bytes = vec![0; length as usize];
-    file.read_exact_at(&mut bytes, offset).map_err(|error| Fault::new(format!("cannot read at byte {offset}: {error}")))?;
+    file.read_exact_at(&mut bytes, offset)
+        .map_err(|error| Fault::new(format!("cannot read at byte {offset}: {error}")))?;
     Ok(bytes)
 }
 

@@ -58,14 +58,19 @@ fn entries_round_trip_at_each_page_size() {
     for page_bytes in [1 << 10, 4 << 10, 16 << 10, 64 << 10] {
         for (count, value_bytes) in [(0, 0), (1, 0), (5000, 0), (130, 20_000), (2, 1_572_864)] {
             let entries = entries(count, value_bytes);
-            assert!(decode(&encode(page_bytes, &entries)).unwrap() == entries, "{count} of {value_bytes} in {page_bytes}");
+            assert!(
+                decode(&encode(page_bytes, &entries)).unwrap() == entries,
+                "{count} of {value_bytes} in {page_bytes}"
+            );
         }
     }
 }
 
 #[test]
 fn no_branch_has_a_single_child() {
-    for (leaves, expected) in [(1, &[][..]), (2, &[2]), (120, &[120]), (121, &[60, 61, 2]), (241, &[80, 80, 81, 3])] {
+    for (leaves, expected) in
+        [(1, &[][..]), (2, &[2]), (120, &[120]), (121, &[60, 61, 2]), (241, &[80, 80, 81, 3])]
+    {
         let found = branches(&encode(4096, &entries(leaves, 20_000)));
         assert_eq!(found.iter().map(|(_, count)| *count).collect::<Vec<_>>(), expected);
     }
@@ -74,7 +79,9 @@ fn no_branch_has_a_single_child() {
 #[test]
 fn contents_that_change_between_the_passes_are_an_error() {
     let layout = Layout::measure(4096, &mut |builder| fill(builder, &entries(1, 5000))).unwrap();
-    assert!(layout.write(&mut |_| Ok(()), &mut |builder| fill(builder, &entries(2, 5000))).is_err());
+    assert!(
+        layout.write(&mut |_| Ok(()), &mut |builder| fill(builder, &entries(2, 5000))).is_err()
+    );
 }
 
 #[test]

@@ -1,15 +1,19 @@
 //! Writes a database as a stream, without seeking.
 //!
-//! The meta pages come first but name the root page, which comes last. The caller therefore supplies the same contents twice:
-//! [`Layout::measure`] only counts pages, and [`Layout::write`] emits them. Memory use is one node, plus one key per leaf.
+//! The meta pages come first but name the root page, which comes last. The caller therefore
+//! supplies the same contents twice: [`Layout::measure`] only counts pages, and [`Layout::write`]
+//! emits them. Memory use is one node, plus one key per leaf.
 
 use bytes::BufMut;
 
 use super::meta::{Meta, PAGE_SIZES};
-use super::{BRANCH_PAGE, BUCKET_BYTES, BUCKET_FLAG, ELEMENT_BYTES, FIRST_DATA_PAGE, HEADER_BYTES, LEAF_PAGE};
+use super::{
+    BRANCH_PAGE, BUCKET_BYTES, BUCKET_FLAG, ELEMENT_BYTES, FIRST_DATA_PAGE, HEADER_BYTES, LEAF_PAGE,
+};
 use crate::error::Fault;
 
-/// Target size of a leaf. Single-page leaves would be half empty with 2 KB values. bbolt splits a leaf when it first changes it.
+/// Target size of a leaf. Single-page leaves would be half empty with 2 KB values. bbolt splits a
+/// leaf when it first changes it.
 const LEAF_BYTES: usize = 32 << 10;
 /// Most children of a branch. With etcd's 18-byte keys, this many fit a 4 KiB page.
 const FANOUT: usize = 120;
@@ -70,11 +74,26 @@ pub struct Builder<'a> {
 }
 
 impl<'a> Builder<'a> {
-    fn run(page_bytes: usize, sink: Option<Sink<'a>>, contents: Contents<'_>) -> Result<Meta, Fault> {
+    fn run(
+        page_bytes: usize,
+        sink: Option<Sink<'a>>,
+        contents: Contents<'_>,
+    ) -> Result<Meta, Fault> {
         let (lengths, data, leaves, buckets) = Default::default();
-        let mut builder = Builder { page_bytes, sink, next_page: FIRST_DATA_PAGE, lengths, data, leaves, buckets };
+        let mut builder = Builder {
+            page_bytes,
+            sink,
+            next_page: FIRST_DATA_PAGE,
+            lengths,
+            data,
+            leaves,
+            buckets,
+        };
         contents(&mut builder)?;
-        assert!(builder.lengths.is_empty() && builder.leaves.is_empty(), "the last bucket was not ended");
+        assert!(
+            builder.lengths.is_empty() && builder.leaves.is_empty(),
+            "the last bucket was not ended"
+        );
         for (name, root) in std::mem::take(&mut builder.buckets) {
             let mut value = [0; BUCKET_BYTES];
             value[..8].copy_from_slice(&root.to_le_bytes());
@@ -89,7 +108,11 @@ impl<'a> Builder<'a> {
     /// # Errors
     /// Any error of the sink.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), Fault> {
-        let size = HEADER_BYTES + (self.lengths.len() + 1) * ELEMENT_BYTES + self.data.len() + key.len() + value.len();
+        let size = HEADER_BYTES
+            + (self.lengths.len() + 1) * ELEMENT_BYTES
+            + self.data.len()
+            + key.len()
+            + value.len();
         if size > LEAF_BYTES.max(self.page_bytes) && !self.lengths.is_empty() {
             let leaf = self.write_leaf(0)?;
             self.leaves.push(leaf);
@@ -103,11 +126,15 @@ impl<'a> Builder<'a> {
     /// # Errors
     /// Any error of the sink.
     pub fn end_bucket(&mut self, name: &[u8]) -> Result<(), Fault> {
-        assert!(self.buckets.last().is_none_or(|(last, _)| &last[..] < name), "buckets must be in name order");
+        assert!(
+            self.buckets.last().is_none_or(|(last, _)| &last[..] < name),
+            "buckets must be in name order"
+        );
         let mut level = std::mem::take(&mut self.leaves);
         level.push(self.write_leaf(0)?);
         while level.len() > 1 {
-            // Children are spread evenly, because bbolt panics when it rebalances a branch that has only one.
+            // Children are spread evenly, because bbolt panics when it rebalances a branch that has
+            // only one.
             let mut rest = &level[..];
             let mut parents = Vec::new();
             for branches_left in (1..=level.len().div_ceil(FANOUT)).rev() {
@@ -163,7 +190,10 @@ impl<'a> Builder<'a> {
             let mut header = Vec::with_capacity(HEADER_BYTES);
             header.put_u64_le(id);
             header.put_u16_le(kind);
-            header.put_u16_le(u16::try_from(elements.len() / ELEMENT_BYTES).expect("the node size limits the element count"));
+            header.put_u16_le(
+                u16::try_from(elements.len() / ELEMENT_BYTES)
+                    .expect("the node size limits the element count"),
+            );
             header.put_u32_le(narrow(pages - 1));
             self.data.resize(pages * self.page_bytes - table_end, 0);
             [&header[..], elements, &self.data].into_iter().try_for_each(sink)?;

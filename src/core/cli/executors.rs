@@ -1,7 +1,8 @@
 //! The threads that serve connections, and their replacement when a read of the disk blocks one.
 //!
-//! Small reads run on the connection's thread, because a switch of threads costs more than the read. If the kernel has evicted
-//! the page and the disk stalls, a new thread takes over the other tasks.
+//! Small reads run on the connection's thread, because a switch of threads costs more than the
+//! read. If the kernel has evicted the page and the disk stalls, a new thread takes over the other
+//! tasks.
 
 use std::io;
 use std::num::NonZero;
@@ -17,11 +18,12 @@ use crate::net::poller::Poller;
 /// Maximum number of client executor threads. On a small board, the event loop and the disk cannot
 /// keep more of them busy.
 const MAX_EXECUTORS: usize = 4;
-/// Most threads of one executor, of which all but one are blocked. Once a read hangs, further ones use the blocking pool.
+/// Most threads of one executor, of which all but one are blocked. Once a read hangs, further ones
+/// use the blocking pool.
 const MAX_THREADS: usize = 8;
 
-/// The executors of a server, each on a thread of its own. On a shared executor, a thread that finds work wakes another one,
-/// which dominates the cost of sequential requests.
+/// The executors of a server, each on a thread of its own. On a shared executor, a thread that
+/// finds work wakes another one, which dominates the cost of sequential requests.
 pub(super) struct Executors {
     pub peers: Arc<Executor<'static>>,
     pub clients: Vec<Arc<Executor<'static>>>,
@@ -29,7 +31,8 @@ pub(super) struct Executors {
 
 impl Executors {
     pub fn start() -> Result<Executors, Fault> {
-        Executors::try_start().map_err(|e| Fault::new(format!("cannot start an executor thread: {e}")))
+        Executors::try_start()
+            .map_err(|e| Fault::new(format!("cannot start an executor thread: {e}")))
     }
 
     fn try_start() -> io::Result<Executors> {
@@ -67,13 +70,21 @@ struct Worker {
 
 impl Worker {
     fn start(name: String) -> io::Result<Worker> {
-        let mut worker =
-            Worker { name, executor: Arc::default(), poller: Poller::new()?, threads: Vec::new(), sampled_turn: None };
+        let mut worker = Worker {
+            name,
+            executor: Arc::default(),
+            poller: Poller::new()?,
+            threads: Vec::new(),
+            sampled_turn: None,
+        };
         worker.spawn(|poller, executor| poller.run_until_replaced(executor))?;
         Ok(worker)
     }
 
-    fn spawn(&mut self, run: impl FnOnce(Arc<Poller>, &Executor<'static>) + Send + 'static) -> io::Result<()> {
+    fn spawn(
+        &mut self,
+        run: impl FnOnce(Arc<Poller>, &Executor<'static>) + Send + 'static,
+    ) -> io::Result<()> {
         let poller = self.poller.clone();
         let executor = self.executor.clone();
         let work = move || {

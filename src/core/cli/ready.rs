@@ -1,4 +1,5 @@
-//! The log lines that announce a ready member. Start scripts wait for them, so they have etcd's texts.
+//! The log lines that announce a ready member. Start scripts wait for them, so they have etcd's
+//! texts.
 
 use crate::config::Config;
 

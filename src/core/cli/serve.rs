@@ -29,7 +29,8 @@ use crate::net::resolver::Resolver;
 use crate::net::timers::{SystemTimers, Timers};
 use crate::net::tls::{TlsAcceptor, monitor_expiry, with_auto_certificate};
 use crate::rpc::conn::{
-    ConnectionServer, ExtraProtocol, Listener, ListenerServices, MarkIdentified, ProcessBudgets, Settings, raise_file_limit,
+    ConnectionServer, ExtraProtocol, Listener, ListenerServices, MarkIdentified, ProcessBudgets,
+    Settings, raise_file_limit,
 };
 use crate::server::{Handle, MAX_PEER_RESPONSE_BYTES, Server, Setup, StartupHooks, progress};
 use crate::transport::{Links, Network, PREFACE, TransportContext, refuse_and_observe};
@@ -41,10 +42,12 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// default of 500 would exhaust it.
 const BLOCKING_THREADS_32_BIT: NonZero<usize> = NonZero::new(32).unwrap();
 
-/// Finds the initial members for the `--discovery-*` flags. That needs a gRPC client, which the server lacks.
+/// Finds the initial members for the `--discovery-*` flags. That needs a gRPC client, which the
+/// server lacks.
 pub type Discover = fn(&Config, &MemberSource) -> Result<Config, Fault>;
 
-/// Serves until SIGTERM or SIGINT, and then terminates the process with that signal. As PID 1 of a container it returns instead.
+/// Serves until SIGTERM or SIGINT, and then terminates the process with that signal. As PID 1 of a
+/// container it returns instead.
 ///
 /// # Errors
 /// The fault that prevented startup or stopped the server.
@@ -62,8 +65,8 @@ fn run(config: &Config, extra: ExtraConfig, discover: Discover) -> Result<(), Fa
     ignore_stray_signals()?;
     let host = Host::real();
     // From here on, signals are queued until the stream is polled.
-    let mut signals =
-        Signals::new([Signal::Term, Signal::Int]).map_err(|e| Fault::new(format!("cannot install signal handlers: {e}")))?;
+    let mut signals = Signals::new([Signal::Term, Signal::Int])
+        .map_err(|e| Fault::new(format!("cannot install signal handlers: {e}")))?;
     let is_new = !config.dirs().member.exists();
     if is_new && extra.member_source.is_none() {
         config.verify_bootstrap(reach::addresses)?;
@@ -71,28 +74,48 @@ fn run(config: &Config, extra: ExtraConfig, discover: Discover) -> Result<(), Fa
     monitor_expiry();
     // Bind first, so that an address in use is reported before the slow opening of the store.
     let sockets = Sockets::bind(config)?;
-    progress::report(if is_new && config.initial_cluster.len() > 1 { "waiting for other members" } else { "opening the store" });
+    progress::report(if is_new && config.initial_cluster.len() > 1 {
+        "waiting for other members"
+    } else {
+        "opening the store"
+    });
     progress::observe(systemd::status);
     let timers: Arc<dyn Timers> = Arc::new(SystemTimers::new(host.clock.clone()));
     let Executors { peers: executor, clients: executors } = Executors::start()?;
     let budgets = ProcessBudgets::for_limit(config.memory_limit);
-    let members =
-        ConnectionServer::with_budgets(Settings::for_peers(config), budgets.clone(), vec![executor.clone()], timers.clone());
+    let members = ConnectionServer::with_budgets(
+        Settings::for_peers(config),
+        budgets.clone(),
+        vec![executor.clone()],
+        timers.clone(),
+    );
     let acceptor = PeerAcceptor::new(sockets.peers, &members, executor.clone(), timers.clone());
-    let connection_server = ConnectionServer::with_budgets(Settings::of(config), budgets, executors.clone(), timers.clone());
+    let connection_server = ConnectionServer::with_budgets(
+        Settings::of(config),
+        budgets,
+        executors.clone(),
+        timers.clone(),
+    );
     let monitors = connection_server.for_monitors();
     let metrics = Arc::new(MetricsEndpoints::default());
     for listener in sockets.metrics {
-        let services = ListenerServices { services: None, endpoints: Some(metrics.clone()), besides: None };
+        let services =
+            ListenerServices { services: None, endpoints: Some(metrics.clone()), besides: None };
         executors[0].spawn(monitors.clone().accept(listener, services)).detach();
     }
     let transport = acceptor.transport_context(config, &extra)?;
-    let mut clients = ClientListeners::new(sockets.clients, connection_server.clone(), &transport, acceptor.endpoints.clone());
+    let mut clients = ClientListeners::new(
+        sockets.clients,
+        connection_server.clone(),
+        &transport,
+        acceptor.endpoints.clone(),
+    );
     let started = start(config, extra, discover, &host, &mut signals, acceptor, transport);
     progress::finish();
     let Some(server) = started? else { return Ok(()) };
     let api = Api::new(server.handle(), Limits::of(config), timers.clone(), &host);
-    let endpoints = HttpEndpoints::clients_with_gateway(config, server.handle(), timers.clone(), api.clone());
+    let endpoints =
+        HttpEndpoints::clients_with_gateway(config, server.handle(), timers.clone(), api.clone());
     metrics.open(HttpEndpoints::metrics(config, server.handle(), timers));
     clients.open(&server.handle(), api, endpoints, &executors[0]);
     let backup_log = backup::start_schedule(config, server.handle())?;
@@ -112,7 +135,10 @@ fn run(config: &Config, extra: ExtraConfig, discover: Discover) -> Result<(), Fa
     server.transfer_leadership();
     clients.begin_stop();
     server.begin_stop();
-    future::block_on(future::zip(connection_server.shutdown(DRAIN_TIMEOUT), monitors.shutdown(DRAIN_TIMEOUT)));
+    future::block_on(future::zip(
+        connection_server.shutdown(DRAIN_TIMEOUT),
+        monitors.shutdown(DRAIN_TIMEOUT),
+    ));
     if let Some(log) = backup_log.filter(|_| signal.is_some()) {
         log.flush();
     }
@@ -144,7 +170,8 @@ fn start(
     let endpoints = acceptor.endpoints.clone();
     let work = move || {
         let owned_config = &owned_config;
-        let discover = extra.member_source.as_ref().map(|source| move || discover(owned_config, source));
+        let discover =
+            extra.member_source.as_ref().map(|source| move || discover(owned_config, source));
         let endpoints = acceptor.endpoints.clone();
         let backups = backup::OwnBackups::of(owned_config);
         let hooks = StartupHooks {
@@ -153,12 +180,23 @@ fn start(
             backups: backups.as_ref().map(|backups| backups as _),
         };
         let started = migrate::prepare_data_dir(owned_config).and_then(|()| {
-            Server::start_with_extra(owned_config, &extra, hooks, host, Arc::new(Metered), &transport_context, |own, links| {
-                // The data directory is locked by now.
-                host::claim_directories(&owned_config.data_dir, owned_config.wal_dir.as_deref());
-                Resolver::global().persist_in(&owned_config.dirs().member);
-                acceptor.open(own, links)
-            })
+            Server::start_with_extra(
+                owned_config,
+                &extra,
+                hooks,
+                host,
+                Arc::new(Metered),
+                &transport_context,
+                |own, links| {
+                    // The data directory is locked by now.
+                    host::claim_directories(
+                        &owned_config.data_dir,
+                        owned_config.wal_dir.as_deref(),
+                    );
+                    Resolver::global().persist_in(&owned_config.dirs().member);
+                    acceptor.open(own, links)
+                },
+            )
         });
         // The receiver is gone if a signal arrived first.
         let _ = result_sender.send_blocking(started);
@@ -186,8 +224,12 @@ fn start(
 /// Words the remedy for this installation, and adds the command that salvages a corrupt store.
 fn explain(fault: &Fault, config: &Config) -> Fault {
     let installation = Setup::of(config).installation();
-    // On a single board, one command chooses between a salvage and the backups. Only this result keeps the fault's kind.
-    if fault.needs_new_store() && installation == Installation::Service && config.initial_cluster.len() <= 1 {
+    // On a single board, one command chooses between a salvage and the backups. Only this result
+    // keeps the fault's kind.
+    if fault.needs_new_store()
+        && installation == Installation::Service
+        && config.initial_cluster.len() <= 1
+    {
         let remedy = "Unless this board has peers, salvage the store or restore a backup (`sudo bramble restore`)";
         return Fault::corrupt(fault.cause()).with_remedy(Remedy::Text(remedy.into()));
     }
@@ -195,7 +237,11 @@ fn explain(fault: &Fault, config: &Config) -> Fault {
     if !fault.is_corruption() {
         return fault.leading_to(text);
     }
-    let wal_dir = config.wal_dir.as_ref().map(|dir| format!(" --wal-dir {}", dir.display())).unwrap_or_default();
+    let wal_dir = config
+        .wal_dir
+        .as_ref()
+        .map(|dir| format!(" --wal-dir {}", dir.display()))
+        .unwrap_or_default();
     let data_dir = config.data_dir.display();
     fault.leading_to(format!(
         "{text}. To save what is readable, run `bramble verify --data-dir {data_dir}{wal_dir} --salvage FILE`"
@@ -264,22 +310,38 @@ impl PeerAcceptor {
                     None => {
                         let endpoints = endpoints.clone();
                         let on_dialed = move |identity| endpoints.wait_status().on_dialed(identity);
-                        Box::pin(refuse_and_observe(stream, timers.clone(), is_new.load(Ordering::Relaxed), on_dialed))
+                        Box::pin(refuse_and_observe(
+                            stream,
+                            timers.clone(),
+                            is_new.load(Ordering::Relaxed),
+                            on_dialed,
+                        ))
                     }
                 }
             }
         };
         let besides = ExtraProtocol { preface: PREFACE, serve: Arc::new(serve) };
         for listener in listeners {
-            let listener_services =
-                ListenerServices { services: None, endpoints: Some(endpoints.clone()), besides: Some(besides.clone()) };
+            let listener_services = ListenerServices {
+                services: None,
+                endpoints: Some(endpoints.clone()),
+                besides: Some(besides.clone()),
+            };
             executor.spawn(connection_server.clone().accept(listener, listener_services)).detach();
         }
         PeerAcceptor { executor, timers, endpoints, links, is_new }
     }
 
-    fn transport_context(&self, config: &Config, extra: &ExtraConfig) -> Result<TransportContext, Fault> {
-        let own_urls = if extra.sets_member_local_addr { &config.initial_advertise_peer_urls[..] } else { &[] };
+    fn transport_context(
+        &self,
+        config: &Config,
+        extra: &ExtraConfig,
+    ) -> Result<TransportContext, Fault> {
+        let own_urls = if extra.sets_member_local_addr {
+            &config.initial_advertise_peer_urls[..]
+        } else {
+            &[]
+        };
         Ok(TransportContext {
             executor: self.executor.clone(),
             timers: self.timers.clone(),
@@ -299,28 +361,38 @@ impl PeerAcceptor {
 
 impl Sockets {
     fn bind(config: &Config) -> Result<Sockets, Fault> {
-        let groups = [&config.listen_client_urls, &config.listen_client_http_urls, &config.listen_metrics_urls];
+        let groups = [
+            &config.listen_client_urls,
+            &config.listen_client_http_urls,
+            &config.listen_metrics_urls,
+        ];
         // All client listeners share one acceptor, so that a certificate reload is logged once.
         let tls = match groups.into_iter().flatten().any(|url| url.tls) {
             true => Some(TlsAcceptor::new(&client_tls(config)?)?),
             false => None,
         };
-        let bind = |urls: &[ListenUrl]| Listener::bind_all(urls, tls.as_ref(), config.socket_reuse_port);
+        let bind =
+            |urls: &[ListenUrl]| Listener::bind_all(urls, tls.as_ref(), config.socket_reuse_port);
         let grpc = bind(&config.listen_client_urls)?;
         let http = bind(&config.listen_client_http_urls)?;
-        let metrics = bind(&config.listen_metrics_urls)?.into_iter().map(|listener| listener.for_metrics(true)).collect();
+        let metrics = bind(&config.listen_metrics_urls)?
+            .into_iter()
+            .map(|listener| listener.for_metrics(true))
+            .collect();
         let clients = ClientSockets { grpc, http, tls };
         let tls = match config.listen_peer_urls.iter().any(|url| url.tls) {
             true => Some(TlsAcceptor::for_peers(&peer_tls(config)?)?),
             false => None,
         };
-        let peers = Listener::bind_all(&config.listen_peer_urls, tls.as_ref(), config.socket_reuse_port)?;
+        let peers =
+            Listener::bind_all(&config.listen_peer_urls, tls.as_ref(), config.socket_reuse_port)?;
         Ok(Sockets { clients, metrics, peers })
     }
 }
 
 fn client_tls(config: &Config) -> Result<Tls, Fault> {
-    let urls = [&config.listen_client_urls, &config.listen_client_http_urls, &config.listen_metrics_urls];
+    let urls =
+        [&config.listen_client_urls, &config.listen_client_http_urls, &config.listen_metrics_urls];
     tls_for(config, &config.client_tls, &urls.map(Vec::as_slice).concat(), "client")
 }
 
@@ -330,7 +402,8 @@ fn peer_tls(config: &Config) -> Result<Tls, Fault> {
 
 /// Returns `tls`, with a generated certificate for `urls` if auto TLS is enabled.
 fn tls_for(config: &Config, tls: &Tls, urls: &[ListenUrl], subdir: &str) -> Result<Tls, Fault> {
-    let hosts: Vec<String> = urls.iter().flat_map(hosts_of).collect::<BTreeSet<_>>().into_iter().collect();
+    let hosts: Vec<String> =
+        urls.iter().flat_map(hosts_of).collect::<BTreeSet<_>>().into_iter().collect();
     with_auto_certificate(tls, &config.data_dir.join(FIXTURES).join(subdir), &hosts)
 }
 
@@ -338,7 +411,9 @@ fn tls_for(config: &Config, tls: &Tls, urls: &[ListenUrl], subdir: &str) -> Resu
 fn hosts_of(url: &ListenUrl) -> Vec<String> {
     let localhost = || "localhost".to_owned();
     match &url.addr {
-        ListenAddr::Tcp(addr) if addr.ip().is_loopback() => vec![localhost(), addr.ip().to_string()],
+        ListenAddr::Tcp(addr) if addr.ip().is_loopback() => {
+            vec![localhost(), addr.ip().to_string()]
+        }
         ListenAddr::Tcp(addr) => vec![addr.ip().to_string()],
         ListenAddr::Unix(_) => vec![localhost()],
     }

@@ -35,10 +35,13 @@ fn one_line(text: &str) -> String {
     text[..text.floor_char_boundary(MAX_STATUS_BYTES)].to_owned()
 }
 
-/// Reports why the process is about to exit. systemd keeps the text until the next start, and shows it to every user, so
-/// `bramble status` needs no journal. `command` is the one to run next.
+/// Reports why the process is about to exit. systemd keeps the text until the next start, and shows
+/// it to every user, so `bramble status` needs no journal. `command` is the one to run next.
 pub fn failed(cause: &str, command: &str) {
-    notify(&[NotifyState::Status(&format!("{FAILED_STATUS}{}{COMMAND_SEPARATOR}{command}", one_line(cause)))]);
+    notify(&[NotifyState::Status(&format!(
+        "{FAILED_STATUS}{}{COMMAND_SEPARATOR}{command}",
+        one_line(cause)
+    ))]);
 }
 
 /// Like [`failed`], with the command that suits `fault`.
@@ -57,10 +60,12 @@ pub(super) fn ready() {
     notify(&[NotifyState::Ready, NotifyState::Status(SERVING)]);
 }
 
-/// Completes the unit's start job once the member has waited for some time, and feeds the watchdog from then on. Never resolves.
+/// Completes the unit's start job once the member has waited for some time, and feeds the watchdog
+/// from then on. Never resolves.
 ///
-/// The wait may last until an operator comes. Meanwhile k3s on this board could use the other members, but it starts only after
-/// this unit, and `systemctl start` and package upgrades would hang.
+/// The wait may last until an operator comes. Meanwhile k3s on this board could use the other
+/// members, but it starts only after this unit, and `systemctl start` and package upgrades would
+/// hang.
 pub(super) async fn release_dependents_while_waiting<T>(waiting: &WaitStatus) -> T {
     let mut seconds = Timer::interval(Duration::from_secs(1));
     (&mut seconds).filter(|_| waiting.report().is_some()).nth(MAX_WAIT_SECS).await;
@@ -78,14 +83,17 @@ pub(super) fn stopping() {
 }
 
 fn notify(states: &[NotifyState<'_>]) {
-    let Some(socket) = env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else { return };
+    let Some(socket) = env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else {
+        return;
+    };
     // A failed notification is no reason to stop serving.
     if let Err(error) = send(&socket, states) {
         log::warn!(socket:% = socket.display(), error:% = error; "cannot notify systemd");
     }
 }
 
-/// Sends to a path, or to the abstract socket that follows an `@`, which `sd_notify::notify` cannot.
+/// Sends to a path, or to the abstract socket that follows an `@`, which `sd_notify::notify`
+/// cannot.
 fn send(socket: &OsStr, states: &[NotifyState<'_>]) -> io::Result<()> {
     let address = match socket.as_encoded_bytes().strip_prefix(b"@") {
         Some(name) => SocketAddr::from_abstract_name(name)?,
@@ -102,16 +110,22 @@ fn send(socket: &OsStr, states: &[NotifyState<'_>]) -> io::Result<()> {
 ///
 /// # Errors
 /// The thread cannot be started.
-pub(super) fn start_watchdog(handle: Handle, executors: Vec<Arc<Executor<'static>>>) -> Result<(), Fault> {
+pub(super) fn start_watchdog(
+    handle: Handle,
+    executors: Vec<Arc<Executor<'static>>>,
+) -> Result<(), Fault> {
     let Some(period) = sd_notify::watchdog_enabled() else { return Ok(()) };
     let watch = move || {
         let mut is_healthy = true;
         loop {
             // With a timeout of a third of the period, two checks can fail before systemd acts.
-            let stalled = find_stalled_thread(&handle, &executors, period / 3).filter(|_| !waits_for_disk());
+            let stalled =
+                find_stalled_thread(&handle, &executors, period / 3).filter(|_| !waits_for_disk());
             match stalled {
                 Some(thread) => {
-                    log::error!("{thread} is not responding: systemd will restart the server if this persists");
+                    log::error!(
+                        "{thread} is not responding: systemd will restart the server if this persists"
+                    );
                     status(&format!("stalled: {thread} is not responding"));
                 }
                 None if is_healthy => notify(&[NotifyState::Watchdog]),
@@ -126,7 +140,11 @@ pub(super) fn start_watchdog(handle: Handle, executors: Vec<Arc<Executor<'static
 }
 
 /// Describes the first thread that does not respond within `timeout`, if any.
-fn find_stalled_thread(handle: &Handle, executors: &[Arc<Executor<'static>>], timeout: Duration) -> Option<&'static str> {
+fn find_stalled_thread(
+    handle: &Handle,
+    executors: &[Arc<Executor<'static>>],
+    timeout: Duration,
+) -> Option<&'static str> {
     future::block_on(async {
         if !completes_within(timeout, handle.ping()).await {
             return Some("the event loop");
@@ -156,8 +174,10 @@ async fn completes_within(timeout: Duration, probe: impl Future<Output = ()>) ->
 /// does not cure a stalled SD card, and any thread may block on reading from one.
 fn waits_for_disk() -> bool {
     let tasks = fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
-    // No request waits for the backup directory, so a hung backup mount must not disable the watchdog.
-    let is_blocked = |stat: String| state(&stat) == Some('D') && !stat.contains(crate::backup::WORKER_THREAD);
+    // No request waits for the backup directory, so a hung backup mount must not disable the
+    // watchdog.
+    let is_blocked =
+        |stat: String| state(&stat) == Some('D') && !stat.contains(crate::backup::WORKER_THREAD);
     tasks.into_iter().any(|task| fs::read_to_string(task.path().join("stat")).is_ok_and(is_blocked))
 }
 
@@ -180,6 +200,9 @@ mod tests {
 
     #[test]
     fn running_thread_is_not_in_disk_wait() {
-        assert!(fs::read_to_string("/proc/thread-self/stat").is_ok_and(|stat| state(&stat) == Some('R')));
+        assert!(
+            fs::read_to_string("/proc/thread-self/stat")
+                .is_ok_and(|stat| state(&stat) == Some('R'))
+        );
     }
 }

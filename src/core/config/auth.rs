@@ -37,7 +37,8 @@ pub enum TokenType {
     Jwt(JwtOptions),
 }
 
-/// The options after `--auth-token=jwt`. The server validates the method and the keys when it starts.
+/// The options after `--auth-token=jwt`. The server validates the method and the keys when it
+/// starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JwtOptions {
@@ -59,13 +60,21 @@ impl Auth {
             notices.push(Notice::warn(&format!("--auth-token {cause}")));
             "auth: invalid auth options".to_owned()
         })?;
-        let token_ttl = raw.auth_token_ttl.filter(|secs| *secs > 0).map_or(DEFAULT_TOKEN_TTL, Duration::from_secs);
+        let token_ttl = raw
+            .auth_token_ttl
+            .filter(|secs| *secs > 0)
+            .map_or(DEFAULT_TOKEN_TTL, Duration::from_secs);
         let given = raw.bcrypt_cost.unwrap_or(DEFAULT_BCRYPT_COST.into());
-        let bcrypt_cost = u32::try_from(given).ok().filter(|cost| BCRYPT_COSTS.contains(cost)).unwrap_or_else(|| {
-            notices
-                .push(Notice::warn("--bcrypt-cost must be 4 to 31: using the default of 10").with("given", &given.to_string()));
-            DEFAULT_BCRYPT_COST
-        });
+        let bcrypt_cost = u32::try_from(given)
+            .ok()
+            .filter(|cost| BCRYPT_COSTS.contains(cost))
+            .unwrap_or_else(|| {
+                notices.push(
+                    Notice::warn("--bcrypt-cost must be 4 to 31: using the default of 10")
+                        .with("given", &given.to_string()),
+                );
+                DEFAULT_BCRYPT_COST
+            });
         Ok(Auth { tokens, token_ttl, bcrypt_cost })
     }
 }
@@ -78,7 +87,9 @@ impl TokenType {
         let mut options = BTreeMap::new();
         for part in parts {
             let option = part.split_once('=').filter(|(_, value)| !value.contains('='));
-            let (name, value) = option.ok_or_else(|| format!("has the option {}, which is not NAME=VALUE", quote(part)))?;
+            let (name, value) = option.ok_or_else(|| {
+                format!("has the option {}, which is not NAME=VALUE", quote(part))
+            })?;
             if options.insert(name, value).is_some() {
                 return Err(format!("has the option {} twice", quote(name)));
             }
@@ -93,17 +104,24 @@ impl TokenType {
 }
 
 impl JwtOptions {
-    fn parse(mut options: BTreeMap<&str, &str>, notices: &mut Vec<Notice>) -> Result<JwtOptions, String> {
+    fn parse(
+        mut options: BTreeMap<&str, &str>,
+        notices: &mut Vec<Notice>,
+    ) -> Result<JwtOptions, String> {
         let mut take = |name: &str| options.remove(name).filter(|value| !value.is_empty());
-        let ttl = take("ttl").map(parse_duration).transpose().map_err(|cause| format!("has an invalid ttl: {cause}"))?;
+        let ttl = take("ttl")
+            .map(parse_duration)
+            .transpose()
+            .map_err(|cause| format!("has an invalid ttl: {cause}"))?;
         let parsed = JwtOptions {
             sign_method: take("sign-method").unwrap_or_default().to_owned(),
             private_key: take("priv-key").map(lossless::path),
             public_key: take("pub-key").map(lossless::path),
             ttl: ttl.map_or(DEFAULT_TOKEN_TTL, |ttl| ttl.to_duration()),
         };
-        notices
-            .extend(options.keys().map(|name| Notice::warn("ignoring an unknown option of --auth-token").with("option", name)));
+        notices.extend(options.keys().map(|name| {
+            Notice::warn("ignoring an unknown option of --auth-token").with("option", name)
+        }));
         Ok(parsed)
     }
 }

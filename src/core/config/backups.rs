@@ -57,14 +57,27 @@ pub struct Include {
 
 impl Backups {
     /// Validates the flags without touching the directory, whose mount may hang.
-    pub(super) fn from_flags(raw: &RawArgs, env: &Env, notices: &mut Vec<Notice>) -> Result<Option<Backups>, String> {
+    pub(super) fn from_flags(
+        raw: &RawArgs,
+        env: &Env,
+        notices: &mut Vec<Notice>,
+    ) -> Result<Option<Backups>, String> {
         let interval = raw.backup_interval.map_or(DEFAULT_INTERVAL, |interval| interval.0);
         if interval.to_duration() < Duration::from_secs(1) {
-            return Err(format!("--backup-interval must be at least 1s (set to {})", format_duration(interval)));
+            return Err(format!(
+                "--backup-interval must be at least 1s (set to {})",
+                format_duration(interval)
+            ));
         }
-        let log_interval = raw.backup_log_interval.map(|interval| interval.0).filter(|interval| interval.0 != 0);
-        if let Some(short) = log_interval.filter(|interval| interval.to_duration() < Duration::from_secs(1)) {
-            return Err(format!("--backup-log-interval must be 0 or at least 1s (set to {})", format_duration(short)));
+        let log_interval =
+            raw.backup_log_interval.map(|interval| interval.0).filter(|interval| interval.0 != 0);
+        if let Some(short) =
+            log_interval.filter(|interval| interval.to_duration() < Duration::from_secs(1))
+        {
+            return Err(format!(
+                "--backup-log-interval must be 0 or at least 1s (set to {})",
+                format_duration(short)
+            ));
         }
         let retention = raw.backup_retention.unwrap_or(DEFAULT_RETENTION);
         if retention == 0 {
@@ -75,11 +88,15 @@ impl Backups {
         let bucket = bucket.map_err(|why| format!("invalid --backup-url: {why}"))?;
         let given_dir = path(&raw.backup_dir);
         if bucket.is_some() && given_dir.is_some() {
-            notices.push(Notice::warn("--backup-dir is not used, because --backup-url replaces it"));
+            notices
+                .push(Notice::warn("--backup-dir is not used, because --backup-url replaces it"));
         }
         let backups = Backups {
             is_default_dir: bucket.is_none() && given_dir.is_none(),
-            dir: given_dir.or_else(|| path(&raw.backup_default_dir)).filter(|_| bucket.is_none()).unwrap_or_default(),
+            dir: given_dir
+                .or_else(|| path(&raw.backup_default_dir))
+                .filter(|_| bucket.is_none())
+                .unwrap_or_default(),
             bucket,
             interval: interval.to_duration(),
             log_interval: log_interval.map(Nanos::to_duration),
@@ -90,15 +107,21 @@ impl Backups {
                 weeks: count(raw.backup_keep_weekly),
             },
             recipients: items(&raw.backup_recipient).map(recipient).collect::<Result<_, _>>()?,
-            includes: items(&raw.backup_include).map(|text| include(text, env)).collect::<Result<_, _>>()?,
+            includes: items(&raw.backup_include)
+                .map(|text| include(text, env))
+                .collect::<Result<_, _>>()?,
         };
         if backups.bucket.is_some() || !backups.dir.as_os_str().is_empty() {
             return Ok(Some(backups));
         }
         let has_contents = !backups.recipients.is_empty() || !backups.includes.is_empty();
-        let has_schedule = interval != DEFAULT_INTERVAL || retention != DEFAULT_RETENTION || log_interval.is_some();
+        let has_schedule = interval != DEFAULT_INTERVAL
+            || retention != DEFAULT_RETENTION
+            || log_interval.is_some();
         if has_contents || has_schedule || backups.periods != KeptPeriods::default() {
-            notices.push(Notice::warn("no backups are taken: the other --backup flags need --backup-dir or --backup-url"));
+            notices.push(Notice::warn(
+                "no backups are taken: the other --backup flags need --backup-dir or --backup-url",
+            ));
         }
         Ok(None)
     }
@@ -131,7 +154,8 @@ fn include(text: &str, env: &Env) -> Result<Include, String> {
     if source.starts_with('/') {
         return Ok(Include { path, source: source.into() });
     }
-    // A command that reads the service's settings lacks the variable, so its absence is reported only when the file is read.
+    // A command that reads the service's settings lacks the variable, so its absence is reported
+    // only when the file is read.
     let credentials = env::get(env, "CREDENTIALS_DIRECTORY").unwrap_or("$CREDENTIALS_DIRECTORY");
     match source {
         "" => Err(invalid("a file or the name of a systemd credential must follow =")),

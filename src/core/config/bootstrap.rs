@@ -15,7 +15,9 @@ pub fn members(text: &str) -> Result<Vec<(String, Vec<String>)>, String> {
         let (name, url) = pair.split_once('=').unwrap_or((pair, ""));
         members.entry(name).or_default().push(url);
     }
-    let urls = |urls: Vec<&str>| Url::list(&urls.join(",")).map(|urls| urls.into_iter().map(|url| url.text).collect());
+    let urls = |urls: Vec<&str>| {
+        Url::list(&urls.join(",")).map(|urls| urls.into_iter().map(|url| url.text).collect())
+    };
     members.into_iter().map(|(name, given)| Ok((name.to_owned(), urls(given)?))).collect()
 }
 
@@ -25,23 +27,36 @@ impl Config {
     ///
     /// URLs that differ as strings are compared by the addresses from `resolve`. `localhost` equals
     /// 127.0.0.1.
-    pub fn verify_bootstrap(&self, resolve: impl Fn(&str) -> Result<Vec<String>, String>) -> Result<(), Fault> {
-        let local = self.initial_cluster.iter().find(|(name, _)| *name == self.name).map(|(_, urls)| urls);
+    pub fn verify_bootstrap(
+        &self,
+        resolve: impl Fn(&str) -> Result<Vec<String>, String>,
+    ) -> Result<(), Fault> {
+        let local =
+            self.initial_cluster.iter().find(|(name, _)| *name == self.name).map(|(_, urls)| urls);
         let Some(local) = local else {
             let name = quote(&self.name);
-            return Err(Fault::new(format!("couldn't find local name {name} in the initial cluster configuration")));
+            return Err(Fault::new(format!(
+                "couldn't find local name {name} in the initial cluster configuration"
+            )));
         };
         if !self.join_existing {
             self.verify_advertised(local, resolve)?;
         }
         let mut seen = BTreeSet::new();
         if !self.initial_cluster.iter().flat_map(|(_, urls)| urls).all(|url| seen.insert(url)) {
-            return Err(Fault::new(format!("initial cluster {} has duplicate url", self.initial_cluster_text())));
+            return Err(Fault::new(format!(
+                "initial cluster {} has duplicate url",
+                self.initial_cluster_text()
+            )));
         }
         Ok(())
     }
 
-    fn verify_advertised(&self, local: &[String], resolve: impl Fn(&str) -> Result<Vec<String>, String>) -> Result<(), Fault> {
+    fn verify_advertised(
+        &self,
+        local: &[String],
+        resolve: impl Fn(&str) -> Result<Vec<String>, String>,
+    ) -> Result<(), Fault> {
         let mut advertised = self.initial_advertise_peer_urls.clone();
         advertised.sort_unstable();
         let Err(why) = same_urls(&advertised, local, resolve) else {
@@ -49,22 +64,33 @@ impl Config {
         };
         let advertised_text = advertised.join(",");
         let name = &self.name;
-        let missing: Vec<String> =
-            local.iter().filter(|url| !advertised.contains(url)).map(|url| format!("{name}={url}")).collect();
+        let missing: Vec<String> = local
+            .iter()
+            .filter(|url| !advertised.contains(url))
+            .map(|url| format!("{name}={url}"))
+            .collect();
         if !missing.is_empty() {
             let missing = missing.join(",");
             let text = "but missing from --initial-advertise-peer-urls";
-            return Err(Fault::new(format!("--initial-cluster has {missing} {text}={advertised_text} ({why})")));
+            return Err(Fault::new(format!(
+                "--initial-cluster has {missing} {text}={advertised_text} ({why})"
+            )));
         }
         let own: Vec<String> = advertised.iter().map(|url| format!("{name}={url}")).collect();
-        let missing: Vec<&str> = advertised.iter().filter(|url| !local.contains(url)).map(String::as_str).collect();
+        let missing: Vec<&str> =
+            advertised.iter().filter(|url| !local.contains(url)).map(String::as_str).collect();
         let missing = missing.join(",");
         let own = own.join(",");
-        Err(Fault::new(format!("--initial-advertise-peer-urls has {missing} but missing from --initial-cluster={own}")))
+        Err(Fault::new(format!(
+            "--initial-advertise-peer-urls has {missing} but missing from --initial-cluster={own}"
+        )))
     }
 
     fn initial_cluster_text(&self) -> String {
-        let pairs = self.initial_cluster.iter().flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")));
+        let pairs = self
+            .initial_cluster
+            .iter()
+            .flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")));
         let mut pairs: Vec<String> = pairs.collect();
         pairs.sort_unstable();
         pairs.join(",")
@@ -81,7 +107,9 @@ pub fn same_urls(
     theirs: &[String],
     resolve: impl Fn(&str) -> Result<Vec<String>, String>,
 ) -> Result<(), String> {
-    let list = |urls: &[String]| format!("[{}]", urls.iter().map(|url| quote(url)).collect::<Vec<_>>().join(" "));
+    let list = |urls: &[String]| {
+        format!("[{}]", urls.iter().map(|url| quote(url)).collect::<Vec<_>>().join(" "))
+    };
     if ours.len() != theirs.len() {
         return Err(format!("len({}) != len({})", list(ours), list(theirs)));
     }
@@ -92,11 +120,13 @@ pub fn same_urls(
         let mut resolved = Vec::new();
         for text in urls {
             let url = Url::parse(&local(text))?;
-            let host = match url.scheme.unix() || url.hostname().parse::<std::net::IpAddr>().is_ok() {
+            let host = match url.scheme.unix() || url.hostname().parse::<std::net::IpAddr>().is_ok()
+            {
                 true => url.host.clone(),
-                false => {
-                    resolve(&url.host)?.into_iter().next().ok_or_else(|| format!("failed to resolve {}: no address", url.host))?
-                }
+                false => resolve(&url.host)?
+                    .into_iter()
+                    .next()
+                    .ok_or_else(|| format!("failed to resolve {}: no address", url.host))?,
             };
             resolved.push((url.scheme, host, url.path, text.clone()));
         }

@@ -1,4 +1,5 @@
-//! The settings of an S3 bucket: `s3://BUCKET/PREFIX?OPTION=VALUE&...`, completed by the `AWS_*` variables.
+//! The settings of an S3 bucket: `s3://BUCKET/PREFIX?OPTION=VALUE&...`, completed by the `AWS_*`
+//! variables.
 //!
 //! No error repeats the URL, because a user may have put a key into it.
 
@@ -11,7 +12,8 @@ use super::variables::{Env, get};
 
 const OPTIONS: [&str; 5] = ["endpoint", "region", "path-style", "ca-file", "credentials-file"];
 const DEFAULT_REGION: &str = "us-east-1";
-const NO_KEYS_IN_URL: &str = "keys belong in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or in a credentials file";
+const NO_KEYS_IN_URL: &str =
+    "keys belong in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or in a credentials file";
 
 /// A prefix in a bucket, and how to reach it. `Display` gives the URL without its options.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,15 +58,21 @@ impl BucketSettings {
         let (location, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (name, prefix) = split_location(location)?;
         let options = options(query)?;
-        let setting =
-            |option, variables: &[&str]| get(&options, option).or_else(|| variables.iter().find_map(|name| get(env, name)));
-        let region = setting("region", &["AWS_REGION", "AWS_DEFAULT_REGION"]).unwrap_or(DEFAULT_REGION);
+        let setting = |option, variables: &[&str]| {
+            get(&options, option).or_else(|| variables.iter().find_map(|name| get(env, name)))
+        };
+        let region =
+            setting("region", &["AWS_REGION", "AWS_DEFAULT_REGION"]).unwrap_or(DEFAULT_REGION);
         if !is_plain_name(region) {
-            return Err("its region may contain only letters, digits and the characters - _ .".into());
+            return Err(
+                "its region may contain only letters, digits and the characters - _ .".into()
+            );
         }
         let endpoint = setting("endpoint", &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]);
-        // AWS's wildcard certificate does not cover a name with dots, and old names need not be valid in a host name.
-        let fits_host_name = name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
+        // AWS's wildcard certificate does not cover a name with dots, and old names need not be
+        // valid in a host name.
+        let fits_host_name =
+            name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
         let is_path_style = match setting("path-style", &[]) {
             Some(text) => bool::parse(text).map_err(|_| "its path-style must be true or false")?,
             None => endpoint.is_some() || !fits_host_name,
@@ -82,7 +90,10 @@ impl BucketSettings {
 
     /// The URL with every option that names no file.
     pub fn url(&self) -> String {
-        format!("{self}?endpoint={}&region={}&path-style={}", self.endpoint, self.region, self.is_path_style)
+        format!(
+            "{self}?endpoint={}&region={}&path-style={}",
+            self.endpoint, self.region, self.is_path_style
+        )
     }
 }
 
@@ -90,11 +101,16 @@ impl BucketSettings {
 fn split_location(location: &str) -> Result<(&str, String), String> {
     let (name, path) = location.split_once('/').unwrap_or((location, ""));
     if !is_plain_name(name) || name.starts_with('.') {
-        return Err(format!("s3:// must be followed by a bucket's name; a server goes into ?endpoint=URL, and {NO_KEYS_IN_URL}"));
+        return Err(format!(
+            "s3:// must be followed by a bucket's name; a server goes into ?endpoint=URL, and {NO_KEYS_IN_URL}"
+        ));
     }
     let segments = || path.split('/').filter(|segment| !segment.is_empty());
-    if segments().any(|segment| matches!(segment, "." | "..") || segment.contains(char::is_control)) {
-        return Err("its prefix must not contain . or .. as a directory, or a control character".into());
+    if segments().any(|segment| matches!(segment, "." | "..") || segment.contains(char::is_control))
+    {
+        return Err(
+            "its prefix must not contain . or .. as a directory, or a control character".into()
+        );
     }
     Ok((name, segments().flat_map(|segment| [segment, "/"]).collect()))
 }
@@ -102,17 +118,24 @@ fn split_location(location: &str) -> Result<(&str, String), String> {
 fn options(query: &str) -> Result<Vec<(String, String)>, String> {
     let parse = |option: &str| match option.split_once('=') {
         Some((name, value)) if OPTIONS.contains(&name) => Ok((name.to_owned(), value.to_owned())),
-        _ => Err(format!("its options must be NAME=VALUE with one of the names {}; {NO_KEYS_IN_URL}", OPTIONS.join(", "))),
+        _ => Err(format!(
+            "its options must be NAME=VALUE with one of the names {}; {NO_KEYS_IN_URL}",
+            OPTIONS.join(", ")
+        )),
     };
     query.split('&').filter(|option| !option.is_empty()).map(parse).collect()
 }
 
 fn is_plain_name(name: &str) -> bool {
-    !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+    !name.is_empty()
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
 
 fn aws_endpoint(region: &str) -> String {
-    format!("https://s3.{region}.amazonaws.com{}", if region.starts_with("cn-") { ".cn" } else { "" })
+    format!(
+        "https://s3.{region}.amazonaws.com{}",
+        if region.starts_with("cn-") { ".cn" } else { "" }
+    )
 }
 
 fn check_endpoint(endpoint: &str) -> Result<String, String> {
@@ -127,16 +150,29 @@ fn check_endpoint(endpoint: &str) -> Result<String, String> {
 }
 
 fn key_source(given_file: Option<&str>, env: &Env) -> KeySource {
-    let file = |path| KeySource::File { path, profile: get(env, "AWS_PROFILE").unwrap_or("default").to_owned() };
+    let file = |path| KeySource::File {
+        path,
+        profile: get(env, "AWS_PROFILE").unwrap_or("default").to_owned(),
+    };
     if let Some(path) = given_file {
         return file(lossless::path(path));
     }
-    if let (Some(id), Some(secret)) = (get(env, "AWS_ACCESS_KEY_ID"), get(env, "AWS_SECRET_ACCESS_KEY")) {
+    if let (Some(id), Some(secret)) =
+        (get(env, "AWS_ACCESS_KEY_ID"), get(env, "AWS_SECRET_ACCESS_KEY"))
+    {
         let session_token = get(env, "AWS_SESSION_TOKEN").map(str::to_owned);
-        return KeySource::Variables(AccessKeys { id: id.to_owned(), secret: secret.to_owned(), session_token });
+        return KeySource::Variables(AccessKeys {
+            id: id.to_owned(),
+            secret: secret.to_owned(),
+            session_token,
+        });
     }
-    let in_home = || get(env, "HOME").map(|home| lossless::path(home).join(Path::new(".aws/credentials")));
-    get(env, "AWS_SHARED_CREDENTIALS_FILE").map(lossless::path).or_else(in_home).map_or(KeySource::Missing, file)
+    let in_home =
+        || get(env, "HOME").map(|home| lossless::path(home).join(Path::new(".aws/credentials")));
+    get(env, "AWS_SHARED_CREDENTIALS_FILE")
+        .map(lossless::path)
+        .or_else(in_home)
+        .map_or(KeySource::Missing, file)
 }
 
 impl fmt::Display for BucketSettings {
@@ -156,20 +192,31 @@ mod tests {
     use super::*;
 
     fn parse(url: &str, env: &[(&str, &str)]) -> Result<BucketSettings, String> {
-        let env: Vec<_> = env.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+        let env: Vec<_> =
+            env.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
         BucketSettings::parse(url, &env)
     }
 
     #[test]
     fn aws_is_the_default_and_options_override_variables() {
         let url = |url, env| parse(url, env).unwrap().url();
-        assert_eq!(url("s3://b", &[]), "s3://b?endpoint=https://s3.us-east-1.amazonaws.com&region=us-east-1&path-style=false");
+        assert_eq!(
+            url("s3://b", &[]),
+            "s3://b?endpoint=https://s3.us-east-1.amazonaws.com&region=us-east-1&path-style=false"
+        );
         assert_eq!(
             url("s3://b.c//x/y/", &[("AWS_DEFAULT_REGION", "cn-north-1")]),
             "s3://b.c/x/y?endpoint=https://s3.cn-north-1.amazonaws.com.cn&region=cn-north-1&path-style=true"
         );
-        let env = [("AWS_ENDPOINT_URL", "http://all:1/"), ("AWS_ENDPOINT_URL_S3", ""), ("AWS_REGION", "here")];
-        assert_eq!(url("s3://b/x", &env), "s3://b/x?endpoint=http://all:1&region=here&path-style=true");
+        let env = [
+            ("AWS_ENDPOINT_URL", "http://all:1/"),
+            ("AWS_ENDPOINT_URL_S3", ""),
+            ("AWS_REGION", "here"),
+        ];
+        assert_eq!(
+            url("s3://b/x", &env),
+            "s3://b/x?endpoint=http://all:1&region=here&path-style=true"
+        );
         let given = "s3://b/x?endpoint=https://nas.local&region=there&path-style=false";
         assert_eq!(url(given, &env), given);
     }

@@ -10,7 +10,10 @@ use std::time::Duration;
 use super::table::RawArgs;
 use super::url::{AllUrls, Origins, Url, Urls};
 use super::value::{ClusterState, FallbackProxy, Gates, List, Set, path};
-use super::{AutoCompaction, Config, ListenUrl, Log, LogRotation, MemberSource, Notice, Relaxed, bootstrap, memory, tls};
+use super::{
+    AutoCompaction, Config, ListenUrl, Log, LogRotation, MemberSource, Notice, Relaxed, bootstrap,
+    memory, tls,
+};
 use crate::go::{Nanos, format_duration, parse_duration, quote};
 
 /// Inputs of the validation besides the flag values.
@@ -38,10 +41,18 @@ const LARGE_REQUEST: usize = 10 << 20;
 const MAX_ELECTION_MS: u64 = 50_000;
 
 /// Validates all flags other than the logging flags.
-pub fn config(raw: RawArgs, log: Log, context: &Context, notices: &mut Vec<Notice>) -> Result<Config, String> {
+pub fn config(
+    raw: RawArgs,
+    log: Log,
+    context: &Context,
+    notices: &mut Vec<Notice>,
+) -> Result<Config, String> {
     // etcd skips this check for files, and its own sample file has this value.
     if !context.from_file && raw.discovery_fallback == Some(FallbackProxy(true)) {
-        return Err("v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"".into());
+        return Err(
+            "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\""
+                .into(),
+        );
     }
     let urls = AllUrls::of(&raw, context)?;
     let listen_peer_urls = bind(&urls.listen_peer)?;
@@ -52,16 +63,24 @@ pub fn config(raw: RawArgs, log: Log, context: &Context, notices: &mut Vec<Notic
     check_single_bootstrap_method(&raw)?;
     let timeouts = Timeouts::of(&raw)?;
     if urls.advertise_client.is_empty() {
-        return Err("--advertise-client-urls is required when --listen-client-urls is set explicitly".into());
+        return Err(
+            "--advertise-client-urls is required when --listen-client-urls is set explicitly"
+                .into(),
+        );
     }
     let auto_compaction_mode = compaction_mode(&raw)?;
-    if raw.enable_distributed_tracing == Some(true) && raw.distributed_tracing_sampling_rate.is_some_and(|rate| rate < 0) {
+    if raw.enable_distributed_tracing == Some(true)
+        && raw.distributed_tracing_sampling_rate.is_some_and(|rate| rate < 0)
+    {
         return Err("distributed tracing configurition is not valid: (tracing sampling rate must be positive)".into());
     }
     let gates = raw.feature_gates.clone().unwrap_or_default();
     check_gates(&gates, notices)?;
     if let Some(time) = raw.compact_hash_check_time.filter(|time| time.0 <= 0) {
-        return Err(format!("--compact-hash-check-time must be >0 (set to {})", format_duration(time)));
+        return Err(format!(
+            "--compact-hash-check-time must be >0 (set to {})",
+            format_duration(time)
+        ));
     }
     let name = raw.name.clone().unwrap_or_else(|| DEFAULT_NAME.into());
     if name == DEFAULT_NAME {
@@ -78,7 +97,8 @@ pub fn config(raw: RawArgs, log: Log, context: &Context, notices: &mut Vec<Notic
     let initial_cluster = match &raw.initial_cluster {
         // The default would let a caller that skips discovery bootstrap a cluster of one.
         _ if MemberSource::from_flags(&raw).is_some() => Vec::new(),
-        Some(text) => bootstrap::members(text).map_err(|why| format!("error setting up initial cluster: {why}"))?,
+        Some(text) => bootstrap::members(text)
+            .map_err(|why| format!("error setting up initial cluster: {why}"))?,
         None => vec![(cluster_name(&name), texts(&urls.advertise_peer))],
     };
     if is_set(&raw.discovery) {
@@ -97,7 +117,10 @@ pub fn config(raw: RawArgs, log: Log, context: &Context, notices: &mut Vec<Notic
         advertise_client_urls: texts(&urls.advertise_client),
         initial_advertise_peer_urls: texts(&urls.advertise_peer),
         initial_cluster,
-        initial_cluster_token: raw.initial_cluster_token.clone().unwrap_or_else(|| "etcd-cluster".into()),
+        initial_cluster_token: raw
+            .initial_cluster_token
+            .clone()
+            .unwrap_or_else(|| "etcd-cluster".into()),
         join_existing: raw.initial_cluster_state == Some(ClusterState::Existing),
         force_new_cluster: raw.force_new_cluster.unwrap_or(false),
         strict_reconfig_check: raw.strict_reconfig_check.unwrap_or(true),
@@ -121,28 +144,50 @@ pub fn config(raw: RawArgs, log: Log, context: &Context, notices: &mut Vec<Notic
         keepalive_interval: keepalive_interval(&raw),
         keepalive_timeout: span(raw.grpc_keepalive_timeout, Duration::from_secs(20)),
         auto_compaction,
-        compaction_batch_limit: size("compaction-batch-limit", positive(raw.compaction_batch_limit, 1000))?,
-        compaction_sleep_interval: positive_duration(raw.compaction_sleep_interval, Duration::from_millis(10)),
+        compaction_batch_limit: size(
+            "compaction-batch-limit",
+            positive(raw.compaction_batch_limit, 1000),
+        )?,
+        compaction_sleep_interval: positive_duration(
+            raw.compaction_sleep_interval,
+            Duration::from_millis(10),
+        ),
         watch_progress_notify_interval: progress_interval(&raw, notices),
         warning_apply_duration: span(raw.warning_apply_duration, Duration::from_millis(100)),
-        warning_unary_request_duration: positive_duration(raw.warning_unary_request_duration, Duration::from_millis(300)),
+        warning_unary_request_duration: positive_duration(
+            raw.warning_unary_request_duration,
+            Duration::from_millis(300),
+        ),
         client_tls,
         peer_tls,
         cors: raw.cors.clone().map_or_else(|| vec!["*".into()], |Origins(origins)| origins),
-        host_whitelist: raw.host_whitelist.clone().map(|Set(hosts)| hosts).filter(|h| !h.is_empty()).unwrap_or(vec!["*".into()]),
+        host_whitelist: raw
+            .host_whitelist
+            .clone()
+            .map(|Set(hosts)| hosts)
+            .filter(|h| !h.is_empty())
+            .unwrap_or(vec!["*".into()]),
         socket_reuse_port: raw.socket_reuse_port.unwrap_or(false),
         socket_reuse_address: raw.socket_reuse_address.unwrap_or(false),
         extensive_metrics: raw.metrics.as_deref() == Some("extensive"),
-        initial_corrupt_check: raw.initial_corrupt_check.unwrap_or(false) || gates.enabled("InitialCorruptCheck"),
+        initial_corrupt_check: raw.initial_corrupt_check.unwrap_or(false)
+            || gates.enabled("InitialCorruptCheck"),
         corrupt_check_time: span(raw.corrupt_check_time, Duration::ZERO),
-        compact_hash_check_time: match raw.compact_hash_check_enabled.unwrap_or(false) || gates.enabled("CompactHashCheck") {
+        compact_hash_check_time: match raw.compact_hash_check_enabled.unwrap_or(false)
+            || gates.enabled("CompactHashCheck")
+        {
             true => span(raw.compact_hash_check_time, Duration::from_secs(60)),
             false => Duration::ZERO,
         },
         unsafe_no_fsync: raw.unsafe_no_fsync.unwrap_or(false),
         relaxed: relaxed(&raw, notices)?,
-        wal_page_size: raw.wal_page_size.map_or(Ok(super::AUTO_WAL_PAGE_SIZE), |size| wal_page_size(size.0))?,
-        max_learners: size("max-learners", raw.max_learners.map_or(1, |n| u64::try_from(n).unwrap_or(0)))?,
+        wal_page_size: raw
+            .wal_page_size
+            .map_or(Ok(super::AUTO_WAL_PAGE_SIZE), |size| wal_page_size(size.0))?,
+        max_learners: size(
+            "max-learners",
+            raw.max_learners.map_or(1, |n| u64::try_from(n).unwrap_or(0)),
+        )?,
         name,
         log,
         log_rotation: LogRotation::from_flags(&raw, notices),
@@ -158,14 +203,19 @@ impl AllUrls {
             _ => Url::list(default),
         };
         // Advertising localhost while listening elsewhere would misdirect clients.
-        let required = !context.from_file && raw.listen_client_urls.is_some() && raw.advertise_client_urls.is_none();
+        let required = !context.from_file
+            && raw.listen_client_urls.is_some()
+            && raw.advertise_client_urls.is_none();
         Ok(AllUrls {
             listen_peer: or(&raw.listen_peer_urls, PEER_DEFAULT)?,
             listen_client: or(&raw.listen_client_urls, CLIENT_DEFAULT)?,
             listen_client_http: or(&raw.listen_client_http_urls, "")?,
             listen_metrics: or(&raw.listen_metrics_urls, "")?,
             advertise_peer: or(&raw.initial_advertise_peer_urls, PEER_DEFAULT)?,
-            advertise_client: or(&raw.advertise_client_urls, if required { "" } else { CLIENT_DEFAULT })?,
+            advertise_client: or(
+                &raw.advertise_client_urls,
+                if required { "" } else { CLIENT_DEFAULT },
+            )?,
         })
     }
 
@@ -187,9 +237,10 @@ impl AllUrls {
         let grpc: Vec<String> = self.listen_client.iter().map(address).collect();
         match self.listen_client_http.iter().find(|url| grpc.contains(&address(url))) {
             None => Ok(()),
-            Some(url) => {
-                Err(format!("cannot bind both --listen-client-urls and --listen-client-http-urls on the same url {}", url.text))
-            }
+            Some(url) => Err(format!(
+                "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url {}",
+                url.text
+            )),
         }
     }
 
@@ -205,14 +256,17 @@ impl AllUrls {
             if let Some(listen) = wildcard
                 && matches!(advertise.as_slice(), [only] if only.text == default)
                 && let Some(host) = detected.or_else(|| (context.default_host)())
-                && let Ok(urls) = Url::list(&format!("http://{}:{}", bracketed(host), listen.port()))
+                && let Ok(urls) =
+                    Url::list(&format!("http://{}:{}", bracketed(host), listen.port()))
             {
                 *advertise = urls;
                 detected = Some(host);
             }
         }
         if let Some(host) = detected {
-            notices.push(Notice::info("detected default host for advertise").with("host", &host.to_string()));
+            notices.push(
+                Notice::info("detected default host for advertise").with("host", &host.to_string()),
+            );
         }
         self
     }
@@ -239,7 +293,8 @@ fn endpoints(raw: &RawArgs) -> &[String] {
 }
 
 fn check_single_bootstrap_method(raw: &RawArgs) -> Result<(), String> {
-    let methods = [is_set(&raw.initial_cluster), is_set(&raw.discovery_srv), !endpoints(raw).is_empty()];
+    let methods =
+        [is_set(&raw.initial_cluster), is_set(&raw.discovery_srv), !endpoints(raw).is_empty()];
     if methods.iter().filter(|method| **method).count() > 1 {
         return Err("multiple discovery or bootstrap flags are set. \
                     Choose one of \"initial-cluster\", \"discovery-endpoints\" or \"discovery-srv\""
@@ -279,7 +334,9 @@ impl Timeouts {
             ));
         }
         if election > MAX_ELECTION_MS {
-            return Err(format!("--election-timeout[{election}ms] is too long, and should be set less than {MAX_ELECTION_MS}ms"));
+            return Err(format!(
+                "--election-timeout[{election}ms] is too long, and should be set less than {MAX_ELECTION_MS}ms"
+            ));
         }
         let etcd_heartbeat = raw.heartbeat_interval.unwrap_or(100);
         let etcd_election = raw.election_timeout.unwrap_or(1000.max(5 * etcd_heartbeat));
@@ -307,16 +364,28 @@ fn compaction_mode(raw: &RawArgs) -> Result<CompactionMode, String> {
     }
 }
 
-fn auto_compaction(raw: &RawArgs, mode: CompactionMode, notices: &mut Vec<Notice>) -> Result<AutoCompaction, String> {
-    let text = raw.auto_compaction_retention.as_deref().filter(|text| !text.is_empty()).unwrap_or("0");
+fn auto_compaction(
+    raw: &RawArgs,
+    mode: CompactionMode,
+    notices: &mut Vec<Notice>,
+) -> Result<AutoCompaction, String> {
+    let text =
+        raw.auto_compaction_retention.as_deref().filter(|text| !text.is_empty()).unwrap_or("0");
     let digits = text.strip_prefix('+').unwrap_or(text);
-    let number = digits.bytes().all(|b| b.is_ascii_digit()).then(|| digits.parse::<i64>().ok()).flatten();
+    let number =
+        digits.bytes().all(|b| b.is_ascii_digit()).then(|| digits.parse::<i64>().ok()).flatten();
     let amount = match number {
-        Some(hours) if mode == CompactionMode::Periodic => hours
-            .checked_mul(3_600_000_000_000)
-            .ok_or_else(|| format!("error parsing CompactionRetention: {} hours is out of range", quote(text)))?,
+        Some(hours) if mode == CompactionMode::Periodic => {
+            hours.checked_mul(3_600_000_000_000).ok_or_else(|| {
+                format!("error parsing CompactionRetention: {} hours is out of range", quote(text))
+            })?
+        }
         Some(revisions) => revisions,
-        None => parse_duration(text).map_err(|why| format!("error parsing CompactionRetention: {why}"))?.0,
+        None => {
+            parse_duration(text)
+                .map_err(|why| format!("error parsing CompactionRetention: {why}"))?
+                .0
+        }
     };
     if number.is_none() && mode == CompactionMode::Revision {
         let text = "--auto-compaction-retention is a duration, but --auto-compaction-mode is revision: its value in \
@@ -337,8 +406,11 @@ fn check_gates(gates: &Gates, notices: &mut Vec<Notice>) -> Result<(), String> {
     if persist && !checkpoint {
         return Err("enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint".into());
     }
-    for gate in gates.changed().filter(|gate| !["InitialCorruptCheck", "CompactHashCheck", "SetMemberLocalAddr"].contains(gate)) {
-        notices.push(Notice::info("feature gate has no effect in Bramble").with("feature-gate", gate));
+    for gate in gates.changed().filter(|gate| {
+        !["InitialCorruptCheck", "CompactHashCheck", "SetMemberLocalAddr"].contains(gate)
+    }) {
+        notices
+            .push(Notice::info("feature gate has no effect in Bramble").with("feature-gate", gate));
     }
     Ok(())
 }
@@ -351,7 +423,8 @@ fn cluster_name(name: &str) -> String {
 fn data_dir(raw: &RawArgs, name: &str, notices: &mut Vec<Notice>) -> PathBuf {
     path(&raw.data_dir).unwrap_or_else(|| {
         let default = format!("{name}.etcd");
-        notices.push(Notice::warn("'data-dir' was empty; using default").with("data-dir", &default));
+        notices
+            .push(Notice::warn("'data-dir' was empty; using default").with("data-dir", &default));
         PathBuf::from(default)
     })
 }
@@ -363,15 +436,21 @@ fn warn_unsafe_flags(raw: &RawArgs, notices: &mut Vec<Notice>) {
 }
 
 fn wal_page_size(bytes: i64) -> Result<u32, String> {
-    let is_valid = |bytes: &u32| *bytes == 0 || bytes.is_power_of_two() && (4096..=65536).contains(bytes);
+    let is_valid =
+        |bytes: &u32| *bytes == 0 || bytes.is_power_of_two() && (4096..=65536).contains(bytes);
     let size = u32::try_from(bytes).ok().filter(is_valid);
-    size.ok_or_else(|| format!("--wal-page-size must be 0 or a power of two from 4096 to 65536 (set to {bytes})"))
+    size.ok_or_else(|| {
+        format!("--wal-page-size must be 0 or a power of two from 4096 to 65536 (set to {bytes})")
+    })
 }
 
 fn relaxed(raw: &RawArgs, notices: &mut Vec<Notice>) -> Result<Option<Relaxed>, String> {
     let interval = raw.relaxed_interval.map_or(DEFAULT_RELAXED_INTERVAL, |interval| interval.0);
     if interval.0 <= 0 {
-        return Err(format!("--relaxed-interval must be >0 (set to {})", format_duration(interval)));
+        return Err(format!(
+            "--relaxed-interval must be >0 (set to {})",
+            format_duration(interval)
+        ));
     }
     let prefixes = raw.relaxed_prefixes.clone().map_or_else(Vec::new, |List(prefixes)| prefixes);
     let leases = raw.relaxed_leases.unwrap_or(false);
@@ -384,7 +463,9 @@ fn relaxed(raw: &RawArgs, notices: &mut Vec<Notice>) -> Result<Option<Relaxed>, 
     let notice = Notice::warn(
         "writes under these prefixes are acknowledged before they are synced; a power cut may lose the most recent ones",
     );
-    let notice = notice.with("relaxed-prefixes", &prefixes.join(",")).with("relaxed-leases", &leases.to_string());
+    let notice = notice
+        .with("relaxed-prefixes", &prefixes.join(","))
+        .with("relaxed-leases", &leases.to_string());
     notices.push(notice.with("relaxed-interval", &format_duration(interval)));
     Ok(Some(Relaxed { prefixes, leases, interval: interval.to_duration() }))
 }
@@ -403,7 +484,8 @@ fn memory_limit(bytes: i64, available: fn() -> Option<u64>) -> Result<Option<u64
 fn quota(bytes: i64, notices: &mut Vec<Notice>) -> Option<u64> {
     let bytes = u64::try_from(bytes).ok()?;
     if bytes > LARGE_QUOTA {
-        let notice = Notice::warn("quota exceeds the maximum value").with("quota-size-bytes", &bytes.to_string());
+        let notice = Notice::warn("quota exceeds the maximum value")
+            .with("quota-size-bytes", &bytes.to_string());
         notices.push(notice.with("quota-maximum-size-bytes", &LARGE_QUOTA.to_string()));
     }
     Some(if bytes == 0 { DEFAULT_QUOTA } else { bytes })
@@ -421,7 +503,8 @@ fn max_request_bytes(raw: &RawArgs, notices: &mut Vec<Notice>) -> Result<usize, 
         return Err(format!("--max-request-bytes must be below 4 GiB (set to {bytes})"));
     }
     if bytes > LARGE_REQUEST {
-        let notice = Notice::warn("exceeded recommended request limit").with("max-request-bytes", &bytes.to_string());
+        let notice = Notice::warn("exceeded recommended request limit")
+            .with("max-request-bytes", &bytes.to_string());
         notices.push(notice.with("recommended-request-bytes", &LARGE_REQUEST.to_string()));
     }
     Ok(bytes)
@@ -456,5 +539,6 @@ fn positive(given: Option<i64>, default: u64) -> u64 {
 }
 
 fn size(flag: &str, n: u64) -> Result<usize, String> {
-    usize::try_from(n).map_err(|_| format!("--{flag} exceeds this machine's address space (set to {n})"))
+    usize::try_from(n)
+        .map_err(|_| format!("--{flag} exceeds this machine's address space (set to {n})"))
 }

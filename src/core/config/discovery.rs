@@ -1,4 +1,5 @@
-//! The `--discovery-*` flags, which name a source for the initial members instead of `--initial-cluster`.
+//! The `--discovery-*` flags, which name a source for the initial members instead of
+//! `--initial-cluster`.
 
 use std::time::Duration;
 
@@ -36,11 +37,18 @@ pub struct DiscoveryService {
 impl MemberSource {
     /// The source that the flags select, if any.
     pub(super) fn from_flags(raw: &RawArgs) -> Option<MemberSource> {
-        if let Some(Set(endpoints)) = raw.discovery_endpoints.as_ref().filter(|Set(endpoints)| !endpoints.is_empty()) {
-            return Some(MemberSource::Service(Box::new(DiscoveryService::from_flags(raw, endpoints))));
+        if let Some(Set(endpoints)) =
+            raw.discovery_endpoints.as_ref().filter(|Set(endpoints)| !endpoints.is_empty())
+        {
+            return Some(MemberSource::Service(Box::new(DiscoveryService::from_flags(
+                raw, endpoints,
+            ))));
         }
         let domain = raw.discovery_srv.clone().filter(|domain| !domain.is_empty())?;
-        Some(MemberSource::Srv { domain, suffix: raw.discovery_srv_name.clone().unwrap_or_default() })
+        Some(MemberSource::Srv {
+            domain,
+            suffix: raw.discovery_srv_name.clone().unwrap_or_default(),
+        })
     }
 }
 

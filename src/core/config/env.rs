@@ -22,10 +22,15 @@ pub enum EnvError {
 }
 
 /// Appends the settings from the environment to those from the command line.
-pub fn read(env: &Env, settings: &mut Vec<Setting>, notices: &mut Vec<Notice>) -> Result<(), EnvError> {
+pub fn read(
+    env: &Env,
+    settings: &mut Vec<Setting>,
+    notices: &mut Vec<Notice>,
+) -> Result<(), EnvError> {
     let from_flags: Vec<&str> = settings.iter().map(|setting| setting.flag.name).collect();
     let mut malformed = None;
-    let mut sorted: Vec<&(String, String)> = env.iter().filter(|(key, _)| key.starts_with("ETCD_")).collect();
+    let mut sorted: Vec<&(String, String)> =
+        env.iter().filter(|(key, _)| key.starts_with("ETCD_")).collect();
     sorted.sort_unstable();
     for (key, value) in sorted {
         if key == "ETCD_VERSION" {
@@ -57,11 +62,15 @@ pub fn read(env: &Env, settings: &mut Vec<Setting>, notices: &mut Vec<Notice>) -
         match setting(found, &name, &replace_invalid_utf8(found, value), notices) {
             Ok(Some(setting)) => {
                 let notice = Notice::info("recognized and used environment variable");
-                notices.push(notice.with("variable-name", key).with("variable-value", redact(key, value)));
+                notices.push(
+                    notice.with("variable-name", key).with("variable-value", redact(key, value)),
+                );
                 settings.push(setting);
             }
             Ok(None) => {}
-            Err(why) => malformed = Some(format!("invalid value {} for {key}: {why}", quote(value))),
+            Err(why) => {
+                malformed = Some(format!("invalid value {} for {key}: {why}", quote(value)))
+            }
         }
     }
     malformed.map_or(Ok(()), |text| Err(EnvError::Value(text)))
@@ -78,7 +87,8 @@ fn replace_invalid_utf8(found: Lookup, value: &str) -> String {
 }
 
 fn unrecognized(key: &str, value: &str) -> Notice {
-    Notice::warn("unrecognized environment variable").with("environment-variable", &format!("{key}={}", redact(key, value)))
+    Notice::warn("unrecognized environment variable")
+        .with("environment-variable", &format!("{key}={}", redact(key, value)))
 }
 
 /// Redacts passwords and secrets, which containers often receive in variables.

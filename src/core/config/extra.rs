@@ -1,5 +1,5 @@
-//! The settings that [`Config`] has no field for. Its fields are public and released, so a new one would break the programs
-//! that construct it.
+//! The settings that [`Config`] has no field for. Its fields are public and released, so a new one
+//! would break the programs that construct it.
 
 use std::time::Duration;
 
@@ -40,7 +40,11 @@ fn restore_if_empty(raw: &RawArgs) -> Result<bool, String> {
     if raw.restore_if_empty != Some(true) {
         return Ok(false);
     }
-    if [&raw.backup_dir, &raw.backup_url, &raw.backup_default_dir].into_iter().flatten().all(String::is_empty) {
+    if [&raw.backup_dir, &raw.backup_url, &raw.backup_default_dir]
+        .into_iter()
+        .flatten()
+        .all(String::is_empty)
+    {
         return Err("--restore-if-empty needs --backup-dir or --backup-url".into());
     }
     if raw.backup_recipient.as_ref().is_some_and(|recipients| !recipients.0.is_empty()) {
@@ -71,16 +75,23 @@ impl ExtraConfig {
 
     pub(super) fn from_flags(raw: &RawArgs) -> Result<ExtraConfig, String> {
         let scrub_interval = raw.scrub_interval.map(|interval| interval.0);
-        if let Some(interval) = scrub_interval.filter(|time| time.0 != 0 && time.to_duration() < Duration::from_secs(1)) {
-            return Err(format!("--scrub-interval must be 0 or at least 1s (set to {})", format_duration(interval)));
+        if let Some(interval) =
+            scrub_interval.filter(|time| time.0 != 0 && time.to_duration() < Duration::from_secs(1))
+        {
+            return Err(format!(
+                "--scrub-interval must be 0 or at least 1s (set to {})",
+                format_duration(interval)
+            ));
         }
         let on_corruption = raw.on_corruption.unwrap_or(OnCorruption::Repair);
         let default_hash_check = match on_corruption {
             OnCorruption::Repair => DEFAULT_HASH_CHECK_INTERVAL,
-            // A mismatch then raises the CORRUPT alarm, which stops all members, so the operator has to ask for the check.
+            // A mismatch then raises the CORRUPT alarm, which stops all members, so the operator
+            // has to ask for the check.
             OnCorruption::Stop => Duration::ZERO,
         };
-        let local_addr_gate = raw.feature_gates.as_ref().and_then(|gates| gates.setting("SetMemberLocalAddr"));
+        let local_addr_gate =
+            raw.feature_gates.as_ref().and_then(|gates| gates.setting("SetMemberLocalAddr"));
         Ok(ExtraConfig {
             on_corruption,
             auto_disarm_nospace: raw.auto_disarm_nospace.unwrap_or(false),
@@ -88,13 +99,18 @@ impl ExtraConfig {
             restore_if_empty: restore_if_empty(raw)?,
             scrub_interval: scrub_interval.map_or(DEFAULT_SCRUB_INTERVAL, Nanos::to_duration),
             dial_initial_cluster: raw.dial_initial_cluster.unwrap_or(false),
-            sets_member_local_addr: local_addr_gate.or(raw.default_member_local_addr).unwrap_or(false),
+            sets_member_local_addr: local_addr_gate
+                .or(raw.default_member_local_addr)
+                .unwrap_or(false),
             member_source: MemberSource::from_flags(raw),
-            hash_check_interval: raw.corrupt_check_time.map_or(default_hash_check, Nanos::to_duration),
+            hash_check_interval: raw
+                .corrupt_check_time
+                .map_or(default_hash_check, Nanos::to_duration),
         })
     }
 
-    /// Warns in `config` if these settings are not the defaults, because the caller is about to drop them.
+    /// Warns in `config` if these settings are not the defaults, because the caller is about to
+    /// drop them.
     pub fn discard(self, config: &mut Config) {
         if self != ExtraConfig::of(config) {
             let message = "this program ignores --on-corruption, --scrub-interval, --auto-disarm-nospace, --auto-defrag, \

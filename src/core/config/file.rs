@@ -2,9 +2,9 @@
 //! and discovery, as in the files of kubeadm, k3s and etcd's sample.
 //!
 //! A file yields the same [`Setting`]s as a command line. Unknown keys are ignored, as in etcd, but
-//! with a warning. So is an unusable value under a key that etcd does not read. Errors name the file
-//! and line. Booleans and numbers must have their YAML type. A
-//! duration is integer nanoseconds (the only form that etcd accepts) or a string such as `5s`.
+//! with a warning. So is an unusable value under a key that etcd does not read. Errors name the
+//! file and line. Booleans and numbers must have their YAML type. A duration is integer nanoseconds
+//! (the only form that etcd accepts) or a string such as `5s`.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -28,7 +28,8 @@ const BLOCKS: [(&str, &str); 4] = [
 ];
 
 /// The blocks inside other blocks. [`KEYS`] lists their keys.
-const INNER_BLOCKS: [&str; 3] = ["discovery-config.client", "discovery-config.client.secure", "discovery-config.client.auth"];
+const INNER_BLOCKS: [&str; 3] =
+    ["discovery-config.client", "discovery-config.client.secure", "discovery-config.client.auth"];
 
 /// Keys in blocks that do not follow the prefix rule, each with its flag.
 const KEYS: [(&str, &str); 29] = [
@@ -54,7 +55,10 @@ const KEYS: [(&str, &str); 29] = [
     ("discovery-config.client.secure.key", "discovery-key"),
     ("discovery-config.client.secure.cacert", "discovery-cacert"),
     ("discovery-config.client.secure.insecure-transport", "discovery-insecure-transport"),
-    ("discovery-config.client.secure.insecure-skip-tls-verify", "discovery-insecure-skip-tls-verify"),
+    (
+        "discovery-config.client.secure.insecure-skip-tls-verify",
+        "discovery-insecure-skip-tls-verify",
+    ),
     ("discovery-config.client.auth.username", "discovery-user"),
     ("discovery-config.client.auth.password", "discovery-password"),
     ("discovery-config.dial-timeout", "discovery-dial-timeout"),
@@ -64,9 +68,11 @@ const KEYS: [(&str, &str); 29] = [
 ];
 
 /// Flags that etcd does not recognize at the top level of a file.
-const NOT_AT_TOP_LEVEL: [&str; 4] = ["config-file", "version", "socket-reuse-port", "socket-reuse-address"];
+const NOT_AT_TOP_LEVEL: [&str; 4] =
+    ["config-file", "version", "socket-reuse-port", "socket-reuse-address"];
 
-/// Top-level keys that etcd no longer reads. As flags they would prevent startup, or start discovery.
+/// Top-level keys that etcd no longer reads. As flags they would prevent startup, or start
+/// discovery.
 const RETIRED: [&str; 3] = ["discovery", "discovery-endpoints", "discovery-token"];
 
 /// Reads and parses the file. An error names the path and, where known, the line.
@@ -81,9 +87,14 @@ fn read_text(path: &Path) -> Result<String, (&'static str, io::Error)> {
     let mut bytes = Vec::new();
     let read = file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(|e| ("read", e))?;
     if read as u64 > MAX_FILE_BYTES {
-        return Err(("read", io::Error::other("the file is larger than 1 MiB, the limit for a configuration file")));
+        return Err((
+            "read",
+            io::Error::other("the file is larger than 1 MiB, the limit for a configuration file"),
+        ));
     }
-    decode(bytes).ok_or_else(|| ("read", io::Error::other("the file is neither UTF-8 nor UTF-16: save it as UTF-8")))
+    decode(bytes).ok_or_else(|| {
+        ("read", io::Error::other("the file is neither UTF-8 nor UTF-16: save it as UTF-8"))
+    })
 }
 
 /// Decodes UTF-8, or UTF-16 with a byte order mark.
@@ -108,10 +119,13 @@ fn go_error_text(error: &io::Error) -> String {
 
 /// Parses the contents of a file. `path` is used only in error messages.
 pub fn parse(path: &str, text: &str, notices: &mut Vec<Notice>) -> Result<Vec<Setting>, String> {
-    let (document, has_more) =
-        yaml::parse(text).map_err(|(line, why)| format!("{path}:{}: not valid YAML: {}", line.max(1), why.replace('\n', " ")))?;
+    let (document, has_more) = yaml::parse(text).map_err(|(line, why)| {
+        format!("{path}:{}: not valid YAML: {}", line.max(1), why.replace('\n', " "))
+    })?;
     if has_more {
-        notices.push(Notice::warn("the configuration file has more than one document - ignoring all but the first"));
+        notices.push(Notice::warn(
+            "the configuration file has more than one document - ignoring all but the first",
+        ));
     }
     let mut settings = Settings { path, notices, settings: Vec::new() };
     match &document {
@@ -137,11 +151,14 @@ impl Settings<'_> {
         for Entry { key, line, value } in entries {
             // Go's decoder matches keys case-insensitively.
             let key = format!("{block}{}", key.to_ascii_lowercase());
-            let is_block = INNER_BLOCKS.contains(&key.as_str()) || BLOCKS.iter().any(|(block, _)| *block == key);
+            let is_block = INNER_BLOCKS.contains(&key.as_str())
+                || BLOCKS.iter().any(|(block, _)| *block == key);
             match value {
                 Node::Null => {}
                 Node::Map(inner) if is_block => self.entries(&format!("{key}."), inner)?,
-                _ if is_block => return Err(self.error(*line, &format!("{key}: expected a block of keys"))),
+                _ if is_block => {
+                    return Err(self.error(*line, &format!("{key}: expected a block of keys")));
+                }
                 _ => self.entry(&key, *line, value)?,
             }
         }
@@ -150,7 +167,9 @@ impl Settings<'_> {
 
     fn entry(&mut self, key: &str, line: usize, node: &Node) -> Result<(), String> {
         let Some((name, found)) = flag_of(key) else {
-            self.notices.push(Notice::warn("unknown key in the configuration file - ignoring").with("key", key));
+            self.notices.push(
+                Notice::warn("unknown key in the configuration file - ignoring").with("key", key),
+            );
             if is_tls_key(key) {
                 let text = "TLS setting is not in force: move it into client-transport-security or peer-transport-security";
                 self.notices.push(Notice::warn(text).with("key", key));
@@ -165,7 +184,9 @@ impl Settings<'_> {
         match self.setting(&name, found, node) {
             Ok(setting) => self.settings.extend(setting),
             Err(why) if matches!(found, Lookup::Deprecated(_)) || is_unchecked_by_etcd(key) => {
-                let notice = Notice::warn("unusable value of an obsolete key in the configuration file - ignoring");
+                let notice = Notice::warn(
+                    "unusable value of an obsolete key in the configuration file - ignoring",
+                );
                 self.notices.push(notice.with("key", key).with("error", &self.error(line, &why)));
             }
             Err(why) => return Err(self.error(line, &format!("{key}: {why}"))),
@@ -174,8 +195,15 @@ impl Settings<'_> {
     }
 
     /// Converts the value of the flag `name`. Returns `None` if it leaves the default in place.
-    fn setting(&mut self, name: &str, found: Lookup, node: &Node) -> Result<Option<Setting>, String> {
-        let (Lookup::Flag(flag) | Lookup::Deprecated(flag)) = found else { return setting(found, name, "", self.notices) };
+    fn setting(
+        &mut self,
+        name: &str,
+        found: Lookup,
+        node: &Node,
+    ) -> Result<Option<Setting>, String> {
+        let (Lookup::Flag(flag) | Lookup::Deprecated(flag)) = found else {
+            return setting(found, name, "", self.notices);
+        };
         let value = match node {
             // Tools that follow YAML 1.1 rewrite `proxy: off` like this.
             Node::Bool(false) if name == "proxy" => "off".to_owned(),
@@ -206,10 +234,13 @@ fn is_unchecked_by_etcd(key: &str) -> bool {
         "raft-write-timeout",
         "v2-deprecation",
     ];
-    const IN_TLS_BLOCKS: [&str; 3] = ["allowed-cn", "allowed-hostname", "skip-client-san-verification"];
+    const IN_TLS_BLOCKS: [&str; 3] =
+        ["allowed-cn", "allowed-hostname", "skip-client-san-verification"];
     match key.split_once('.') {
         None => {
-            TOP_LEVEL.contains(&key) || key.ends_with("-crl-file") || (key.starts_with("discovery-") && key != "discovery-srv")
+            TOP_LEVEL.contains(&key)
+                || key.ends_with("-crl-file")
+                || (key.starts_with("discovery-") && key != "discovery-srv")
         }
         Some(("discovery-config", key)) => key != "token" && !key.ends_with("endpoints"),
         Some(("socket-options", _)) => false,
@@ -221,7 +252,9 @@ fn is_unchecked_by_etcd(key: &str) -> bool {
 fn flag_of(key: &str) -> Option<(String, Lookup)> {
     let name = match (KEYS.iter().find(|(full, _)| *full == key), key.split_once('.')) {
         (Some((_, flag)), _) => (*flag).to_owned(),
-        (None, Some((block, key))) => format!("{}{key}", BLOCKS.iter().find(|(name, _)| *name == block)?.1),
+        (None, Some((block, key))) => {
+            format!("{}{key}", BLOCKS.iter().find(|(name, _)| *name == block)?.1)
+        }
         (None, None) if NOT_AT_TOP_LEVEL.contains(&key) || is_tls_key(key) => return None,
         (None, None) => key.to_owned(),
     };
@@ -265,8 +298,15 @@ fn text_as(form: Form, node: &Node) -> Result<String, &'static str> {
             .iter()
             .map(|item| match item {
                 Node::Text(text) => Ok(text.replace(',', lossless::COMMA)),
-                // Without another item, an allow list would admit everyone, whereas etcd admits no one.
-                Node::Null if items.iter().any(|item| matches!(item, Node::Text(text) if !text.is_empty())) => Ok(String::new()),
+                // Without another item, an allow list would admit everyone, whereas etcd admits no
+                // one.
+                Node::Null
+                    if items
+                        .iter()
+                        .any(|item| matches!(item, Node::Text(text) if !text.is_empty())) =>
+                {
+                    Ok(String::new())
+                }
                 _ => Err("a list of strings"),
             })
             .collect::<Result<Vec<_>, _>>()

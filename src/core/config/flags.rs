@@ -96,14 +96,25 @@ fn flag_body(arg: &str) -> Result<Option<&str>, String> {
 
 /// Validates one value. Returns `None` for a removed flag, and adds a notice for a removed or
 /// deprecated name.
-pub fn setting(found: Lookup, name: &str, value: &str, notices: &mut Vec<Notice>) -> Result<Option<Setting>, String> {
+pub fn setting(
+    found: Lookup,
+    name: &str,
+    value: &str,
+    notices: &mut Vec<Notice>,
+) -> Result<Option<Setting>, String> {
     let flag = match found {
         Lookup::Removed { .. } => {
-            notices.push(Notice::warn("flag is no longer supported - ignoring").with("flag-name", name));
+            notices.push(
+                Notice::warn("flag is no longer supported - ignoring").with("flag-name", name),
+            );
             return Ok(None);
         }
         Lookup::Deprecated(flag) => {
-            notices.push(Notice::warn("flag has a new name").with("flag-name", name).with("new-name", flag.name));
+            notices.push(
+                Notice::warn("flag has a new name")
+                    .with("flag-name", name)
+                    .with("new-name", flag.name),
+            );
             flag
         }
         Lookup::Flag(flag) => flag,
@@ -112,14 +123,21 @@ pub fn setting(found: Lookup, name: &str, value: &str, notices: &mut Vec<Notice>
     Ok(Some(Setting { flag, value: value.to_owned() }))
 }
 
-/// Collects the settings into typed values. The last of a repeated flag wins, unless it is [`CUMULATIVE`].
+/// Collects the settings into typed values. The last of a repeated flag wins, unless it is
+/// [`CUMULATIVE`].
 pub fn raw_args(settings: &[Setting]) -> Result<RawArgs, String> {
     let mut args = Vec::with_capacity(2 * settings.len());
     let value = |flag: &Flag| {
-        let given = settings.iter().filter(|setting| setting.flag.name == flag.name).map(|setting| setting.value.clone());
-        given.reduce(|earlier, later| if CUMULATIVE.contains(&flag.name) { format!("{earlier},{later}") } else { later })
+        let given = settings
+            .iter()
+            .filter(|setting| setting.flag.name == flag.name)
+            .map(|setting| setting.value.clone());
+        given.reduce(|earlier, later| {
+            if CUMULATIVE.contains(&flag.name) { format!("{earlier},{later}") } else { later }
+        })
     };
-    let long: Vec<(String, String)> = FLAGS.iter().filter_map(|flag| Some((format!("--{}", flag.name), value(flag)?))).collect();
+    let long: Vec<(String, String)> =
+        FLAGS.iter().filter_map(|flag| Some((format!("--{}", flag.name), value(flag)?))).collect();
     for (name, value) in &long {
         args.push(name.as_str());
         args.push(value);

@@ -63,8 +63,10 @@ pub fn help_for(program: Program) -> String {
 
 /// The flags under their headings: the table's groups, and then [`WITHOUT_EFFECT`].
 pub(super) fn sections() -> Vec<(&'static str, Vec<&'static Flag>)> {
-    let (working, without_effect): (Vec<&Flag>, Vec<&Flag>) = FLAGS.iter().partition(|flag| flag.no_effect.is_none());
-    let groups = working.chunk_by(|a, b| a.group == b.group).map(|flags| (flags[0].group, flags.to_vec()));
+    let (working, without_effect): (Vec<&Flag>, Vec<&Flag>) =
+        FLAGS.iter().partition(|flag| flag.no_effect.is_none());
+    let groups =
+        working.chunk_by(|a, b| a.group == b.group).map(|flags| (flags[0].group, flags.to_vec()));
     groups.chain([(WITHOUT_EFFECT, without_effect)]).collect()
 }
 

@@ -9,7 +9,10 @@ use super::value::Value as _;
 
 /// The value of a flag. The last of a repeated flag wins.
 fn value<'a>(settings: &'a [Setting], flag: &Flag) -> Option<&'a str> {
-    settings.iter().rfind(|setting| setting.flag.name == flag.name).map(|setting| setting.value.as_str())
+    settings
+        .iter()
+        .rfind(|setting| setting.flag.name == flag.name)
+        .map(|setting| setting.value.as_str())
 }
 
 /// Adds one notice for each flag that is set but has no effect.
@@ -17,9 +20,13 @@ pub fn no_effect(settings: &[Setting], notices: &mut Vec<Notice>) {
     for flag in FLAGS {
         let Some(value) = value(settings, flag) else { continue };
         let notice = if flag.name == "memory-mlock" && bool::parse(value) == Ok(true) {
-            Notice::warn("memory is not locked, so keys and values may be written to swap: disable swap for this service")
+            Notice::warn(
+                "memory is not locked, so keys and values may be written to swap: disable swap for this service",
+            )
         } else if flag.name.contains("-cert-allowed-") && value.split(',').all(str::is_empty) {
-            Notice::warn("the list of allowed names is empty, so it restricts nothing: list the names, or remove the flag")
+            Notice::warn(
+                "the list of allowed names is empty, so it restricts nothing: list the names, or remove the flag",
+            )
         } else if flag.no_effect.is_some() {
             Notice::info("flag has no effect in Bramble")
         } else {
@@ -33,11 +40,18 @@ pub fn no_effect(settings: &[Setting], notices: &mut Vec<Notice>) {
 
 /// Warns about each security flag that is set on the command line or in the environment, but not in
 /// the configuration file, which replaces both.
-pub fn replaced_by_file(command_line: &[Setting], env: &Env, file: &[Setting], notices: &mut Vec<Notice>) {
-    for flag in FLAGS.iter().filter(|flag| matches!(flag.group, "Security" | "Auth") && value(file, flag).is_none()) {
+pub fn replaced_by_file(
+    command_line: &[Setting],
+    env: &Env,
+    file: &[Setting],
+    notices: &mut Vec<Notice>,
+) {
+    for flag in FLAGS
+        .iter()
+        .filter(|flag| matches!(flag.group, "Security" | "Auth") && value(file, flag).is_none())
+    {
         if value(command_line, flag).is_some() || env::get(env, &variable(flag.name)).is_some() {
-            let text =
-                "security setting is not in force, because --config-file replaces flags and variables: move it to the file";
+            let text = "security setting is not in force, because --config-file replaces flags and variables: move it to the file";
             notices.push(Notice::warn(text).with("flag-name", flag.name));
         }
     }

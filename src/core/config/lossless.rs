@@ -1,10 +1,10 @@
 //! Carries arbitrary bytes through the parsers of flags, which work on strings.
 //!
-//! Keys, values and paths need not be UTF-8. [`encode`] writes each byte that is not UTF-8, and each
-//! NUL, as a NUL followed by two hexadecimal digits. Arguments and environment variables cannot
-//! contain a NUL, so those that are UTF-8 stay unchanged. Code that uses an argument as a key, a
-//! value or a path decodes it. A path that was not decoded cannot name the wrong file, because the
-//! operating system rejects a NUL.
+//! Keys, values and paths need not be UTF-8. [`encode`] writes each byte that is not UTF-8, and
+//! each NUL, as a NUL followed by two hexadecimal digits. Arguments and environment variables
+//! cannot contain a NUL, so those that are UTF-8 stay unchanged. Code that uses an argument as a
+//! key, a value or a path decodes it. A path that was not decoded cannot name the wrong file,
+//! because the operating system rejects a NUL.
 
 use std::ffi::OsString;
 use std::fmt::Write as _;
@@ -31,7 +31,8 @@ pub fn bytes(text: &str) -> Vec<u8> {
     unescape(text, 0)
 }
 
-/// Replaces each `marker` that is followed by two hexadecimal digits with the byte that they denote.
+/// Replaces each `marker` that is followed by two hexadecimal digits with the byte that they
+/// denote.
 fn unescape(text: &str, marker: u8) -> Vec<u8> {
     let digit = |byte: &u8| char::from(*byte).to_digit(16);
     let mut bytes = Vec::with_capacity(text.len());

@@ -30,8 +30,9 @@ pub fn default_limit(total: u64, address_bits: u32) -> u64 {
 pub fn available() -> Option<u64> {
     let meminfo = fs::read_to_string("/proc/meminfo").ok()?;
     let machine = kib(&meminfo, "MemTotal:")?;
-    let group =
-        fs::read_to_string("/proc/self/cgroup").ok().and_then(|groups| cgroup_limit(&groups, Path::new("/sys/fs/cgroup")));
+    let group = fs::read_to_string("/proc/self/cgroup")
+        .ok()
+        .and_then(|groups| cgroup_limit(&groups, Path::new("/sys/fs/cgroup")));
     Some(group.map_or(machine, |limit| limit.min(machine)))
 }
 
@@ -55,7 +56,10 @@ mod tests {
 
     #[test]
     fn meminfo_is_parsed() {
-        assert_eq!(kib("MemTotal:         498180 kB\nMemFree: 1 kB\n", "MemTotal:"), Some(498_180 * 1024));
+        assert_eq!(
+            kib("MemTotal:         498180 kB\nMemFree: 1 kB\n", "MemTotal:"),
+            Some(498_180 * 1024)
+        );
         assert_eq!(kib("MemFree: 1 kB\n", "MemTotal:"), None);
         assert!(available().unwrap() > 64 << 20);
     }
@@ -71,7 +75,8 @@ mod tests {
         let mount = tempfile::tempdir().unwrap();
         let service = mount.path().join("system.slice/bramble.service");
         fs::create_dir_all(&service).unwrap();
-        let limit = || cgroup_limit("1:cpu:/other\n0::/system.slice/bramble.service\n", mount.path());
+        let limit =
+            || cgroup_limit("1:cpu:/other\n0::/system.slice/bramble.service\n", mount.path());
         assert_eq!(limit(), None);
         fs::write(service.join("memory.max"), "max\n").unwrap();
         assert_eq!(limit(), None);

@@ -66,13 +66,16 @@ pub const CLUSTER_DIR: &str = "/etc/bramble-cluster";
 /// The directory of the certificates that `bramble k3s switch --tls` issues.
 pub const LOOPBACK_TLS_DIR: &str = "/etc/bramble-k3s";
 
-/// Whether a command has installed this certificate or key, so that `sudo bramble` finds it without flags.
+/// Whether a command has installed this certificate or key, so that `sudo bramble` finds it without
+/// flags.
 pub fn is_board_certificate(path: impl AsRef<std::path::Path>) -> bool {
     [CLUSTER_DIR, LOOPBACK_TLS_DIR].iter().any(|dir| path.as_ref().starts_with(dir))
 }
 
-/// The files in [`CLUSTER_DIR`] that boards read from each other: the roster, the issued and revoked keys, and the history.
-pub const CLUSTER_RECORD_FILES: [&str; 4] = ["boards.txt", "issued.txt", "revoked.txt", "history.txt"];
+/// The files in [`CLUSTER_DIR`] that boards read from each other: the roster, the issued and
+/// revoked keys, and the history.
+pub const CLUSTER_RECORD_FILES: [&str; 4] =
+    ["boards.txt", "issued.txt", "revoked.txt", "history.txt"];
 
 /// The name under which the binary runs. It selects the log format and the `--version` output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,7 +97,11 @@ impl Program {
 
     /// The log settings that apply without flags.
     pub fn default_log(self) -> Log {
-        Log { json: self == Program::Etcd, level: LevelFilter::Info, outputs: vec!["stderr".into()] }
+        Log {
+            json: self == Program::Etcd,
+            level: LevelFilter::Info,
+            outputs: vec!["stderr".into()],
+        }
     }
 }
 
@@ -179,7 +186,11 @@ type ReadResult = Result<(Command, Option<ExtraConfig>), Box<ConfigError>>;
 fn default_host() -> Option<IpAddr> {
     let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
     socket.connect("192.0.2.1:9").ok()?; // TEST-NET-1, RFC 5737
-    socket.local_addr().ok().map(|addr| addr.ip()).filter(|ip| !ip.is_loopback() && !ip.is_unspecified())
+    socket
+        .local_addr()
+        .ok()
+        .map(|addr| addr.ip())
+        .filter(|ip| !ip.is_loopback() && !ip.is_unspecified())
 }
 
 /// Reads the configuration. The functions that query the host are fields so that tests can replace
@@ -193,19 +204,24 @@ struct Reader {
 impl Reader {
     fn read(&self, args: &[String], env: &Env) -> ReadResult {
         let default_log = self.program.default_log();
-        let refuse =
-            |cause, log: &Log, notices: &[Notice]| Box::new(ConfigError { cause, log: log.clone(), notices: notices.to_vec() });
-        let command_line = flags::read(args).map_err(|text| refuse(ConfigErrorKind::Usage(text), &default_log, &[]))?;
+        let refuse = |cause, log: &Log, notices: &[Notice]| {
+            Box::new(ConfigError { cause, log: log.clone(), notices: notices.to_vec() })
+        };
+        let command_line = flags::read(args)
+            .map_err(|text| refuse(ConfigErrorKind::Usage(text), &default_log, &[]))?;
         let (mut settings, mut notices) = match command_line {
             flags::CommandLine::Help => return Ok((Command::Help, None)),
             flags::CommandLine::Flags { positional: Some(positional), .. } => {
                 let text = format!("{} is not a valid flag", crate::go::quote(&positional));
                 return Err(refuse(ConfigErrorKind::Flags(text), &default_log, &[]));
             }
-            flags::CommandLine::Flags { settings, notices, positional: None } => (settings, notices),
+            flags::CommandLine::Flags { settings, notices, positional: None } => {
+                (settings, notices)
+            }
         };
         let raw = |settings: &[flags::Setting]| {
-            flags::raw_args(settings).map_err(|text| refuse(ConfigErrorKind::Flags(text), &default_log, &[]))
+            flags::raw_args(settings)
+                .map_err(|text| refuse(ConfigErrorKind::Flags(text), &default_log, &[]))
         };
         let typed = raw(&settings)?;
         if typed.version == Some(true) {
@@ -216,7 +232,8 @@ impl Reader {
         if let Some(path) = &file {
             notices.clear();
             let read = file::read(path, &mut notices);
-            let from_file = read.map_err(|text| refuse(ConfigErrorKind::Flags(text), &default_log, &notices))?;
+            let from_file =
+                read.map_err(|text| refuse(ConfigErrorKind::Flags(text), &default_log, &notices))?;
             ignored::replaced_by_file(&settings, env, &from_file, &mut notices);
             settings = from_file;
             let loaded = "loaded server configuration, other configuration command line flags and environment variables will be ignored if provided";
@@ -234,9 +251,16 @@ impl Reader {
         let raw = raw(&settings)?;
         let log = logs::log(&raw, self.program, &mut notices)
             .map_err(|text| refuse(ConfigErrorKind::Flags(text), &default_log, &notices))?;
-        let context = check::Context { env, from_file: file.is_some(), default_host: self.default_host, memory: self.memory };
+        let context = check::Context {
+            env,
+            from_file: file.is_some(),
+            default_host: self.default_host,
+            memory: self.memory,
+        };
         let extra = ExtraConfig::from_flags(&raw);
-        match check::config(raw, log.clone(), &context, &mut notices).and_then(|config| Ok((config, extra?))) {
+        match check::config(raw, log.clone(), &context, &mut notices)
+            .and_then(|config| Ok((config, extra?)))
+        {
             Ok((mut config, extra)) => {
                 config.notices = notices;
                 Ok((Command::Serve(Box::new(config)), Some(extra)))
@@ -251,8 +275,8 @@ pub(crate) const AUTO_WAL_PAGE_SIZE: u32 = u32::MAX;
 
 /// The validated configuration of a server. Get one from [`read`].
 ///
-/// Programs may construct it, so its fields are final. Settings that are newer than release 0.2.0 have no field, and take effect
-/// only through `cli::main`.
+/// Programs may construct it, so its fields are final. Settings that are newer than release 0.2.0
+/// have no field, and take effect only through `cli::main`.
 // A new setting goes into `ExtraConfig`. `make check-api` refuses another field here.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -264,7 +288,8 @@ pub struct Config {
     pub wal_dir: Option<PathBuf>,
     /// `--listen-client-urls`: gRPC, and HTTP too unless `listen_client_http_urls` is set.
     pub listen_client_urls: Vec<ListenUrl>,
-    /// `--listen-client-http-urls`: if not empty, HTTP moves here and `listen_client_urls` serves gRPC only.
+    /// `--listen-client-http-urls`: if not empty, HTTP moves here and `listen_client_urls` serves
+    /// gRPC only.
     pub listen_client_http_urls: Vec<ListenUrl>,
     /// `--listen-metrics-urls`
     pub listen_metrics_urls: Vec<ListenUrl>,
@@ -359,7 +384,8 @@ pub struct Config {
     pub max_learners: usize,
     /// Relaxed durability. With `None`, every write is synced before it is acknowledged.
     pub relaxed: Option<Relaxed>,
-    /// `--wal-page-size` in bytes: 0, or a power of two from 4096 to 65536. `u32::MAX` if the flag is not given.
+    /// `--wal-page-size` in bytes: 0, or a power of two from 4096 to 65536. `u32::MAX` if the flag
+    /// is not given.
     pub wal_page_size: u32,
     /// Tokens and password hashing.
     pub auth: Auth,
@@ -421,8 +447,8 @@ pub struct Tls {
     pub client_key_file: Option<PathBuf>,
     /// The CAs that must have signed the remote side's certificate, PEM.
     pub trusted_ca_file: Option<PathBuf>,
-    /// Whether the common name of a client's certificate identifies a user. As in etcd, `trusted_ca_file` alone
-    /// already makes the certificate mandatory.
+    /// Whether the common name of a client's certificate identifies a user. As in etcd,
+    /// `trusted_ca_file` alone already makes the certificate mandatory.
     pub client_cert_auth: bool,
     /// The revocation list for client certificates, PEM or DER.
     pub crl_file: Option<PathBuf>,

@@ -1,12 +1,16 @@
 //! The flag table, from which the parser, the environment variables, the configuration file's keys
-//! and `--help` are derived. After a change, `make bless` rewrites `docs/flags.md` and the man page.
+//! and `--help` are derived. After a change, `make bless` rewrites `docs/flags.md` and the man
+//! page.
 
 use argh::FromArgs;
 
 use super::Program;
 use super::units::{Interval, Size};
 use super::url::{Origins, Urls};
-use super::value::{ClusterState, FallbackProxy, Form, Gates, List, OnCorruption, ProxyOff, Set, V2Deprecation, Value};
+use super::value::{
+    ClusterState, FallbackProxy, Form, Gates, List, OnCorruption, ProxyOff, Set, V2Deprecation,
+    Value,
+};
 use crate::go::Nanos;
 
 /// The definition of one flag.
@@ -16,7 +20,8 @@ pub struct Flag {
     pub name: &'static str,
     /// The heading under which `--help` lists the flag, if it has an effect.
     pub group: &'static str,
-    /// The default as shown in `--help`, or empty for "not set". `check.rs` applies the actual default, and a test compares the two.
+    /// The default as shown in `--help`, or empty for "not set". `check.rs` applies the actual
+    /// default, and a test compares the two.
     pub default: &'static str,
     /// The description in `--help`.
     pub help: &'static str,
@@ -83,7 +88,11 @@ pub fn lookup(name: &str) -> Option<Lookup> {
     if let Some((_, takes_value)) = REMOVED.iter().find(|(gone, _)| *gone == name) {
         return Some(Lookup::Removed { takes_value: *takes_value });
     }
-    let new = RENAMED.iter().find(|(old, _)| *old == name).map(|(_, new)| *new).or_else(|| name.strip_prefix("experimental-"))?;
+    let new = RENAMED
+        .iter()
+        .find(|(old, _)| *old == name)
+        .map(|(_, new)| *new)
+        .or_else(|| name.strip_prefix("experimental-"))?;
     flag(new).filter(|flag| WAS_EXPERIMENTAL.contains(&flag.name)).map(Lookup::Deprecated)
 }
 
@@ -113,7 +122,8 @@ const WAS_EXPERIMENTAL: [&str; 21] = [
 ];
 
 /// Deprecated names that differ in more than that prefix, with their current names.
-const RENAMED: [(&str, &str); 1] = [("experimental-snapshot-catch-up-entries", "snapshot-catchup-entries")];
+const RENAMED: [(&str, &str); 1] =
+    [("experimental-snapshot-catch-up-entries", "snapshot-catchup-entries")];
 
 /// Removed flags without a successor, and whether each took a value.
 const REMOVED: [(&str, bool); 30] = [

@@ -59,7 +59,9 @@ fn version(text: &str) -> Result<Option<TlsVersion>, String> {
         "" => Ok(None),
         "TLS1.2" => Ok(Some(TlsVersion::Tls12)),
         "TLS1.3" => Ok(Some(TlsVersion::Tls13)),
-        _ => Err(format!("unexpected TLS version {} (must be one of: TLS1.2, TLS1.3)", quote(text))),
+        _ => {
+            Err(format!("unexpected TLS version {} (must be one of: TLS1.2, TLS1.3)", quote(text)))
+        }
     }
 }
 
@@ -72,14 +74,17 @@ fn cipher_suites(raw: &RawArgs, notices: &mut Vec<Notice>) -> Result<Vec<String>
     let mut supported = Vec::new();
     for given in suites(raw) {
         let name = match given.as_str() {
-            "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305" | "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305" => format!("{given}_SHA256"),
+            "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305" | "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305" => {
+                format!("{given}_SHA256")
+            }
             _ => given.clone(),
         };
         if SUPPORTED_SUITES.contains(&name.as_str()) {
             supported.push(name);
         } else if IGNORED_SUITES.contains(&name.as_str()) {
             notices.push(
-                Notice::warn("ignoring TLS cipher suite that is unsupported or not configurable").with("cipher-suite", &name),
+                Notice::warn("ignoring TLS cipher suite that is unsupported or not configurable")
+                    .with("cipher-suite", &name),
             );
         } else {
             return Err(format!("unexpected TLS cipher suite {}", quote(given)));
@@ -89,7 +94,11 @@ fn cipher_suites(raw: &RawArgs, notices: &mut Vec<Notice>) -> Result<Vec<String>
 }
 
 /// Builds the TLS settings for client and for peer connections, in that order.
-pub fn both(raw: &RawArgs, versions: (TlsVersion, TlsVersion), notices: &mut Vec<Notice>) -> Result<(Tls, Tls), String> {
+pub fn both(
+    raw: &RawArgs,
+    versions: (TlsVersion, TlsVersion),
+    notices: &mut Vec<Notice>,
+) -> Result<(Tls, Tls), String> {
     let names = |list: &Option<List>| list.clone().unwrap_or_default().0;
     let years = raw.self_signed_cert_validity.filter(|years| *years > 0).unwrap_or(1);
     let years = u32::try_from(years).ok().filter(|years| *years <= 1000);
@@ -97,14 +106,23 @@ pub fn both(raw: &RawArgs, versions: (TlsVersion, TlsVersion), notices: &mut Vec
     let cipher_suites = cipher_suites(raw, notices)?;
     let mut min_version = versions.0;
     if cipher_suites.is_empty() && !suites(raw).is_empty() {
-        let problem = format!("--cipher-suites lists no supported suite; choose from {}", SUPPORTED_SUITES.join(", "));
+        let problem = format!(
+            "--cipher-suites lists no supported suite; choose from {}",
+            SUPPORTED_SUITES.join(", ")
+        );
         if versions.1 == TlsVersion::Tls12 {
             return Err(problem);
         }
         notices.push(Notice::warn(&format!("TLS 1.2 is disabled: {problem}")));
         min_version = TlsVersion::Tls13;
     }
-    let common = Tls { self_signed_validity_years: years, cipher_suites, min_version, max_version: versions.1, ..Tls::default() };
+    let common = Tls {
+        self_signed_validity_years: years,
+        cipher_suites,
+        min_version,
+        max_version: versions.1,
+        ..Tls::default()
+    };
     let client = Tls {
         cert_file: path(&raw.cert_file),
         key_file: path(&raw.key_file),
@@ -132,7 +150,10 @@ pub fn both(raw: &RawArgs, versions: (TlsVersion, TlsVersion), notices: &mut Vec
         skip_client_san_verification: raw.peer_skip_client_san_verification.unwrap_or(false),
         ..common
     };
-    Ok((apply_implied_settings(client, "client", notices), apply_implied_settings(peer, "peer", notices)))
+    Ok((
+        apply_implied_settings(client, "client", notices),
+        apply_implied_settings(peer, "peer", notices),
+    ))
 }
 
 /// Applies etcd's implicit rules: certificate files override auto TLS, and the flags that restrict
@@ -145,7 +166,11 @@ fn apply_implied_settings(mut tls: Tls, side: &str, notices: &mut Vec<Notice>) -
     if tls.auto_tls {
         tls = without_unused_by_auto_tls(tls, side, notices);
     }
-    let (prefix, ca_flag) = if side == "peer" { ("peer", "--peer-trusted-ca-file") } else { ("client", "--trusted-ca-file") };
+    let (prefix, ca_flag) = if side == "peer" {
+        ("peer", "--peer-trusted-ca-file")
+    } else {
+        ("client", "--trusted-ca-file")
+    };
     let flags = [
         ("crl-file", tls.crl_file.is_some()),
         ("cert-allowed-hostname", !tls.allowed_hostnames.is_empty()),
@@ -154,7 +179,9 @@ fn apply_implied_settings(mut tls: Tls, side: &str, notices: &mut Vec<Notice>) -
     // etcd ignores these flags silently, but an operator who sets one expects access to be
     // restricted.
     for (flag, _) in flags.iter().filter(|(_, given)| *given && tls.trusted_ca_file.is_none()) {
-        let text = format!("--{prefix}-{flag} has no effect: client certificates are not requested without {ca_flag}");
+        let text = format!(
+            "--{prefix}-{flag} has no effect: client certificates are not requested without {ca_flag}"
+        );
         notices.push(Notice::warn(&text));
     }
     tls
@@ -186,9 +213,16 @@ fn without_unused_by_auto_tls(mut tls: Tls, side: &str, notices: &mut Vec<Notice
         // Neither list has an effect without a CA, so the two do not conflict.
         tls.allowed_hostnames.clear();
     }
-    let given: Vec<_> = flags.iter().filter(|(_, given)| *given).map(|(flag, _)| format!("--{prefix}{flag}")).collect();
+    let given: Vec<_> = flags
+        .iter()
+        .filter(|(_, given)| *given)
+        .map(|(flag, _)| format!("--{prefix}{flag}"))
+        .collect();
     if !given.is_empty() {
-        notices.push(Notice::warn(&format!("ignoring {} because of --{prefix}auto-tls{consequence}", given.join(", "))));
+        notices.push(Notice::warn(&format!(
+            "ignoring {} because of --{prefix}auto-tls{consequence}",
+            given.join(", ")
+        )));
     }
     tls
 }
@@ -203,14 +237,36 @@ fn has_certificate(tls: &Tls) -> bool {
 }
 
 /// Checks the flags against the URLs they are for, in etcd's order.
-pub fn check_urls(raw: &RawArgs, client: &Tls, peer: &Tls, urls: &AllUrls, notices: &mut Vec<Notice>) -> Result<(), String> {
-    let client_urls: Vec<&Url> = urls.listen_client.iter().chain(&urls.listen_client_http).collect();
+pub fn check_urls(
+    raw: &RawArgs,
+    client: &Tls,
+    peer: &Tls,
+    urls: &AllUrls,
+    notices: &mut Vec<Notice>,
+) -> Result<(), String> {
+    let client_urls: Vec<&Url> =
+        urls.listen_client.iter().chain(&urls.listen_client_http).collect();
     let peer_urls: Vec<&Url> = urls.listen_peer.iter().collect();
-    warn_ignored_flags(&client_urls, client, raw.client_cert_auth == Some(true), ("client-url", "http or unix", ""), notices);
-    warn_ignored_flags(&peer_urls, peer, raw.peer_client_cert_auth == Some(true), ("peer-url", "HTTP", "peer-"), notices);
+    warn_ignored_flags(
+        &client_urls,
+        client,
+        raw.client_cert_auth == Some(true),
+        ("client-url", "http or unix", ""),
+        notices,
+    );
+    warn_ignored_flags(
+        &peer_urls,
+        peer,
+        raw.peer_client_cert_auth == Some(true),
+        ("peer-url", "HTTP", "peer-"),
+        notices,
+    );
     if let Some(url) = peer_urls.iter().find(|url| url.scheme.tls()) {
         if !has_certificate(peer) {
-            return Err(format!("cannot listen on TLS for {}: KeyFile and CertFile are not presented", url.host));
+            return Err(format!(
+                "cannot listen on TLS for {}: KeyFile and CertFile are not presented",
+                url.host
+            ));
         }
         check_files(peer, "peer-")?;
     }
@@ -240,19 +296,24 @@ fn warn_ignored_flags(
 ) {
     for url in urls.iter().filter(|url| !url.scheme.tls()) {
         if has_files(tls) {
-            let text = format!("scheme is {plain} while key and cert files are present; ignoring key and cert files");
+            let text = format!(
+                "scheme is {plain} while key and cert files are present; ignoring key and cert files"
+            );
             notices.push(Notice::warn(&text).with(key, &url.text));
         }
         if auth {
-            let text =
-                format!("scheme is {plain} while --{prefix}client-cert-auth is enabled; ignoring client cert auth for this URL");
+            let text = format!(
+                "scheme is {plain} while --{prefix}client-cert-auth is enabled; ignoring client cert auth for this URL"
+            );
             notices.push(Notice::warn(&text).with(key, &url.text));
         }
     }
 }
 
 fn check_files(tls: &Tls, prefix: &str) -> Result<(), String> {
-    let shown = |file: &Option<std::path::PathBuf>| file.as_ref().map(|file| file.display().to_string()).unwrap_or_default();
+    let shown = |file: &Option<std::path::PathBuf>| {
+        file.as_ref().map(|file| file.display().to_string()).unwrap_or_default()
+    };
     if !tls.auto_tls && (tls.cert_file.is_none() || tls.key_file.is_none()) {
         let key = shown(&tls.key_file);
         let cert = shown(&tls.cert_file);
@@ -261,15 +322,21 @@ fn check_files(tls: &Tls, prefix: &str) -> Result<(), String> {
     if tls.client_cert_file.is_some() != tls.client_key_file.is_some() {
         let key = shown(&tls.client_key_file);
         let cert = shown(&tls.client_cert_file);
-        return Err(format!("ClientKeyFile and ClientCertFile must both be present or both absent: key: {key}, cert: {cert}]"));
+        return Err(format!(
+            "ClientKeyFile and ClientCertFile must both be present or both absent: key: {key}, cert: {cert}]"
+        ));
     }
     if !tls.allowed_cns.is_empty() && !tls.allowed_hostnames.is_empty() {
         let cns = list(&tls.allowed_cns);
         let hosts = list(&tls.allowed_hostnames);
-        return Err(format!("AllowedCNs and AllowedHostnames are mutually exclusive (cns={cns}, hostnames={hosts})"));
+        return Err(format!(
+            "AllowedCNs and AllowedHostnames are mutually exclusive (cns={cns}, hostnames={hosts})"
+        ));
     }
     if tls.client_cert_auth && tls.trusted_ca_file.is_none() {
-        return Err(format!("--{prefix}client-cert-auth needs --{prefix}trusted-ca-file to verify certificates"));
+        return Err(format!(
+            "--{prefix}client-cert-auth needs --{prefix}trusted-ca-file to verify certificates"
+        ));
     }
     Ok(())
 }

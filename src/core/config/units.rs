@@ -1,4 +1,5 @@
-//! Durations and sizes with units, for Bramble's own flags. They also accept every value that Go's syntax does.
+//! Durations and sizes with units, for Bramble's own flags. They also accept every value that Go's
+//! syntax does.
 
 use super::value::{Form, Value};
 use crate::go::{Nanos, parse_duration_with_units, time_unit};
@@ -31,7 +32,11 @@ impl Value for Size {
     fn parse(text: &str) -> Result<Size, String> {
         let expected = "expected a size below 8 EiB, such as 268435456, 256M or 1.5GiB; K, M, G, T and KiB to TiB are powers \
                         of 1024, and kB to TB are powers of 1000";
-        i64::parse(text).ok().or_else(|| size_with_unit(text)).map(Size).ok_or_else(|| expected.to_owned())
+        i64::parse(text)
+            .ok()
+            .or_else(|| size_with_unit(text))
+            .map(Size)
+            .ok_or_else(|| expected.to_owned())
     }
 }
 
@@ -63,8 +68,19 @@ mod tests {
 
     #[test]
     fn intervals_may_have_days_and_weeks() {
-        for (text, seconds) in [("0", 0), ("90s", 90), ("1d", 86_400), ("1d12h", 129_600), ("0.5d", 43_200), ("2w", 1_209_600)] {
-            assert_eq!(Interval::parse(text), Ok(Interval(Nanos(seconds * 1_000_000_000))), "{text}");
+        for (text, seconds) in [
+            ("0", 0),
+            ("90s", 90),
+            ("1d", 86_400),
+            ("1d12h", 129_600),
+            ("0.5d", 43_200),
+            ("2w", 1_209_600),
+        ] {
+            assert_eq!(
+                Interval::parse(text),
+                Ok(Interval(Nanos(seconds * 1_000_000_000))),
+                "{text}"
+            );
         }
         for text in ["", "5", "d", "1day", "1y", "1 d", "99999w"] {
             assert!(Interval::parse(text).unwrap_err().contains("such as 90s"), "{text}");
@@ -73,12 +89,40 @@ mod tests {
 
     #[test]
     fn sizes_may_have_units() {
-        for text in ["268435456", "0x10000000", "256M", "256m", "256Mi", "256MiB", "256 MiB", "0.25G", "262144K", "268435456B"] {
+        for text in [
+            "268435456",
+            "0x10000000",
+            "256M",
+            "256m",
+            "256Mi",
+            "256MiB",
+            "256 MiB",
+            "0.25G",
+            "262144K",
+            "268435456B",
+        ] {
             assert_eq!(Size::parse(text), Ok(Size(256 << 20)), "{text}");
         }
-        assert_eq!(["256MB", "1.5kB", "-1", "0x1B"].map(|text| Size::parse(text).unwrap().0), [256_000_000, 1500, -1, 27]);
+        assert_eq!(
+            ["256MB", "1.5kB", "-1", "0x1B"].map(|text| Size::parse(text).unwrap().0),
+            [256_000_000, 1500, -1, 27]
+        );
         let too_precise = format!("0.{}1G", "0".repeat(50));
-        for text in ["", "M", ".M", "1.5", "1.2.3M", "-1G", "1X", "1MM", "1iB", "1 ", "1é", "8388608T", &too_precise] {
+        for text in [
+            "",
+            "M",
+            ".M",
+            "1.5",
+            "1.2.3M",
+            "-1G",
+            "1X",
+            "1MM",
+            "1iB",
+            "1 ",
+            "1é",
+            "8388608T",
+            &too_precise,
+        ] {
             assert!(Size::parse(text).unwrap_err().contains("such as 268435456"), "{text}");
         }
     }

@@ -125,14 +125,18 @@ impl Url {
     fn bind_ip(&self) -> Result<IpAddr, String> {
         match self.hostname() {
             "localhost" => Ok(IpAddr::V4(Ipv4Addr::LOCALHOST)),
-            host => host.parse().map_err(|_| format!("expected IP in URL for binding ({})", self.text)),
+            host => {
+                host.parse().map_err(|_| format!("expected IP in URL for binding ({})", self.text))
+            }
         }
     }
 
     fn bind_port(&self) -> Result<u16, String> {
         match self.port() {
             "" => Ok(0), // any free port, as in Go
-            port => port.parse().map_err(|_| format!("invalid port {} in URL for binding ({})", quote(port), self.text)),
+            port => port.parse().map_err(|_| {
+                format!("invalid port {} in URL for binding ({})", quote(port), self.text)
+            }),
         }
     }
 
@@ -212,15 +216,22 @@ fn check_authority(authority: &str) -> Result<(), String> {
             Some(at) => &rest[at + 1..],
         },
     };
-    let port = after_host.strip_prefix(':').is_some_and(|port| port.bytes().all(|b| b.is_ascii_digit()));
+    let port =
+        after_host.strip_prefix(':').is_some_and(|port| port.bytes().all(|b| b.is_ascii_digit()));
     if !after_host.is_empty() && !port {
         return Err(format!("invalid port {} after host", quote(after_host)));
     }
-    if let Some((at, _)) = authority.match_indices('%').find(|(at, _)| !authority[*at..].starts_with("%25")) {
+    if let Some((at, _)) =
+        authority.match_indices('%').find(|(at, _)| !authority[*at..].starts_with("%25"))
+    {
         let escape: String = authority[at..].chars().take(3).collect();
         return Err(format!("invalid URL escape {}", quote(&escape)));
     }
-    if authority.strip_prefix('[').and_then(|rest| rest.split_once(']')).is_some_and(|(address, _)| !is_ipv6(address)) {
+    if authority
+        .strip_prefix('[')
+        .and_then(|rest| rest.split_once(']'))
+        .is_some_and(|(address, _)| !is_ipv6(address))
+    {
         return Err("invalid IP-literal".into());
     }
     match authority.chars().find(|c| c.is_whitespace() || "<>\"{}|\\^`".contains(*c)) {
@@ -251,7 +262,10 @@ mod tests {
     #[test]
     fn valid_urls_are_parsed() {
         let url = Url::parse(" HTTP://127.0.0.1:2379 ").unwrap();
-        assert_eq!((url.text.as_str(), url.hostname(), url.port()), ("http://127.0.0.1:2379", "127.0.0.1", "2379"));
+        assert_eq!(
+            (url.text.as_str(), url.hostname(), url.port()),
+            ("http://127.0.0.1:2379", "127.0.0.1", "2379")
+        );
         let six = Url::parse("https://[::1]:2380").unwrap();
         assert_eq!((six.hostname(), six.port(), six.scheme.tls()), ("::1", "2380", true));
         let socket = Url::parse("unix:///run/x.sock").unwrap().listen().unwrap();
@@ -268,9 +282,15 @@ mod tests {
             ("foo", "URL scheme must be http, https, unix, or unixs: foo"),
             ("", "URL scheme must be http, https, unix, or unixs: "),
             ("localhost:2379", "URL scheme must be http, https, unix, or unixs: localhost:2379"),
-            ("127.0.0.1:2379", "parse \"127.0.0.1:2379\": first path segment in URL cannot contain colon"),
+            (
+                "127.0.0.1:2379",
+                "parse \"127.0.0.1:2379\": first path segment in URL cannot contain colon",
+            ),
             ("://x", "parse \"://x\": missing protocol scheme"),
-            ("http://127.0.0.1", "URL address does not have the form \"host:port\": http://127.0.0.1"),
+            (
+                "http://127.0.0.1",
+                "URL address does not have the form \"host:port\": http://127.0.0.1",
+            ),
             ("http://::1:2379", "parse \"http://::1:2379\": invalid port \"::1:2379\" after host"),
             ("http://a b:1", "parse \"http://a b:1\": invalid character \" \" in host name"),
             ("http://127.0.0.1:1/x", "URL must not contain a path: http://127.0.0.1:1/x"),
@@ -280,7 +300,10 @@ mod tests {
             ("http://[10.0.0.1]:1", "parse \"http://[10.0.0.1]:1\": invalid IP-literal"),
             ("http://a[:1", "parse \"http://a[:1\": invalid IP-literal"),
             ("http://a]:1", "URL address does not have the form \"host:port\": http://a]:1"),
-            ("http://a\x01:1", "parse \"http://a\\x01:1\": net/url: invalid control character in URL"),
+            (
+                "http://a\x01:1",
+                "parse \"http://a\\x01:1\": net/url: invalid control character in URL",
+            ),
         ];
         for (text, error) in cases {
             assert_eq!(Url::parse(text).unwrap_err(), error, "{text}");
@@ -291,16 +314,28 @@ mod tests {
     fn only_addresses_and_localhost_can_be_bound() {
         for host in ["example.com:1", ":2380", "[fe80::1%25eth0]:1"] {
             let url = Url::parse(&format!("http://{host}")).unwrap();
-            assert_eq!(url.listen().unwrap_err(), format!("expected IP in URL for binding (http://{host})"));
+            assert_eq!(
+                url.listen().unwrap_err(),
+                format!("expected IP in URL for binding (http://{host})")
+            );
         }
-        assert!(Url::parse("http://127.0.0.1:65536").unwrap().listen().unwrap_err().contains("invalid port"));
+        assert!(
+            Url::parse("http://127.0.0.1:65536")
+                .unwrap()
+                .listen()
+                .unwrap_err()
+                .contains("invalid port")
+        );
         assert!(Url::parse("unix://").unwrap().listen().is_err());
     }
 
     #[test]
     fn url_lists_are_sorted_and_deduplicated() {
         let Urls(urls) = Urls::parse("http://b:2, http://a:1,http://b:2").unwrap();
-        assert_eq!(urls.iter().map(|u| u.text.as_str()).collect::<Vec<_>>(), ["http://a:1", "http://b:2"]);
+        assert_eq!(
+            urls.iter().map(|u| u.text.as_str()).collect::<Vec<_>>(),
+            ["http://a:1", "http://b:2"]
+        );
         assert_eq!(Urls::parse("").unwrap(), Urls::default());
         assert!(Urls::parse("http://a:1,").is_err());
         assert_eq!(Origins::parse("*").unwrap().0, ["*"]);

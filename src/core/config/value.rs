@@ -10,8 +10,8 @@ use crate::go::{IntError, parse_bool, parse_duration, parse_int, parse_uint};
 // Released paths of items that are now in `go`.
 #[doc(hidden)]
 pub use crate::go::{
-    Nanos, format_bytes, format_bytes as show_bytes, format_duration, format_duration as show_duration,
-    parse_duration as duration, quote, quote_bytes,
+    Nanos, format_bytes, format_bytes as show_bytes, format_duration,
+    format_duration as show_duration, parse_duration as duration, quote, quote_bytes,
 };
 
 /// The YAML type of a flag's value in a configuration file.
@@ -68,8 +68,11 @@ impl Value for i64 {
 impl Value for u32 {
     const FORM: Form = Form::Number;
     fn parse(text: &str) -> Result<u32, String> {
-        let number = parse_uint(text).and_then(|n| u32::try_from(n).map_err(|_| IntError::OutOfRange));
-        number.map_err(|e| format!("strconv.ParseUint: parsing {}: {}", quote(text), e.strconv_message()))
+        let number =
+            parse_uint(text).and_then(|n| u32::try_from(n).map_err(|_| IntError::OutOfRange));
+        number.map_err(|e| {
+            format!("strconv.ParseUint: parsing {}: {}", quote(text), e.strconv_message())
+        })
     }
 }
 
@@ -80,7 +83,12 @@ pub struct List(pub Vec<String>);
 impl Value for List {
     const FORM: Form = Form::List;
     fn parse(text: &str) -> Result<List, String> {
-        Ok(List(text.split(',').filter(|part| !part.is_empty()).map(|part| part.replace(lossless::COMMA, ",")).collect()))
+        Ok(List(
+            text.split(',')
+                .filter(|part| !part.is_empty())
+                .map(|part| part.replace(lossless::COMMA, ","))
+                .collect(),
+        ))
     }
 }
 
@@ -140,7 +148,8 @@ pub struct V2Deprecation;
 impl Value for V2Deprecation {
     const FORM: Form = Form::Text;
     fn parse(text: &str) -> Result<V2Deprecation, String> {
-        const STAGES: [&str; 5] = ["not-yet", "write-only", "write-only-skip-check", "write-only-drop-data", "gone"];
+        const STAGES: [&str; 5] =
+            ["not-yet", "write-only", "write-only-skip-check", "write-only-drop-data", "gone"];
         match text.split(',').find(|stage| !STAGES.contains(stage)) {
             None => Ok(V2Deprecation),
             Some(stage) => Err(format!("invalid value {}", quote(stage))),
@@ -184,12 +193,14 @@ impl Gates {
     /// Whether a gate is enabled: by its own setting, else by `AllAlpha` or `AllBeta`, else by
     /// default. Panics if `name` is not one of etcd's gates.
     pub fn enabled(&self, name: &str) -> bool {
-        self.setting(name).unwrap_or_else(|| GATES.iter().any(|&(gate, default, _)| gate == name && default))
+        self.setting(name)
+            .unwrap_or_else(|| GATES.iter().any(|&(gate, default, _)| gate == name && default))
     }
 
     /// Like [`Gates::enabled`], without the default.
     pub(super) fn setting(&self, name: &str) -> Option<bool> {
-        let (_, _, alpha) = GATES.iter().find(|gate| gate.0 == name).copied().expect("the gate is listed in GATES");
+        let (_, _, alpha) =
+            GATES.iter().find(|gate| gate.0 == name).copied().expect("the gate is listed in GATES");
         let class = if alpha { "AllAlpha" } else { "AllBeta" };
         self.0.get(name).or_else(|| self.0.get(class)).copied()
     }
@@ -260,13 +271,23 @@ mod tests {
 
     #[test]
     fn integers_parse_as_in_go() {
-        let good = [("0", 0), ("10000", 10000), ("0x10", 16), ("0X1F", 31), ("0b11", 3), ("0o17", 15), ("017", 15)];
+        let good = [
+            ("0", 0),
+            ("10000", 10000),
+            ("0x10", 16),
+            ("0X1F", 31),
+            ("0b11", 3),
+            ("0o17", 15),
+            ("017", 15),
+        ];
         for (text, value) in good {
             assert_eq!(u64::parse(text), Ok(value), "{text}");
         }
         assert_eq!(u64::parse("1_000"), Ok(1000));
         assert_eq!(u64::parse("0x_ff"), Ok(255));
-        for bad in ["", "-1", "+1", "x", "1.5", "1e4", "0x", "_1", "1_", "1__0", "08", "0b2", " 1", "1 "] {
+        for bad in
+            ["", "-1", "+1", "x", "1.5", "1e4", "0x", "_1", "1_", "1__0", "08", "0b2", " 1", "1 "]
+        {
             assert_eq!(u64::parse(bad), Err("parse error".into()), "{bad}");
         }
         assert_eq!(u64::parse("99999999999999999999"), Err("value out of range".into()));
@@ -293,11 +314,23 @@ mod tests {
     #[test]
     fn gates_are_set_by_name_or_class() {
         let gates = Gates::parse("InitialCorruptCheck=true, LeaseCheckpoint = f").unwrap();
-        assert!(gates.enabled("InitialCorruptCheck") && !gates.enabled("LeaseCheckpoint") && gates.enabled("FastLeaseKeepAlive"));
+        assert!(
+            gates.enabled("InitialCorruptCheck")
+                && !gates.enabled("LeaseCheckpoint")
+                && gates.enabled("FastLeaseKeepAlive")
+        );
         let all = Gates::parse("AllAlpha=true,LeaseCheckpoint=false,AllBeta=false").unwrap();
-        assert!(all.enabled("CompactHashCheck") && !all.enabled("LeaseCheckpoint") && !all.enabled("FastLeaseKeepAlive"));
+        assert!(
+            all.enabled("CompactHashCheck")
+                && !all.enabled("LeaseCheckpoint")
+                && !all.enabled("FastLeaseKeepAlive")
+        );
         assert_eq!(Gates::parse("x").unwrap_err(), "missing bool value for x");
         assert_eq!(Gates::parse("X=true").unwrap_err(), "unrecognized feature gate: X");
-        assert!(Gates::parse("LeaseCheckpoint=yes").unwrap_err().ends_with("parsing \"yes\": invalid syntax"));
+        assert!(
+            Gates::parse("LeaseCheckpoint=yes")
+                .unwrap_err()
+                .ends_with("parsing \"yes\": invalid syntax")
+        );
     }
 }

@@ -43,13 +43,15 @@ pub fn parse(text: &str) -> Result<(Node, bool), ParseError> {
     parse_with(text, plain)
 }
 
-/// Like [`parse`], for a reader that does not know its values' types. It takes an unquoted `yes` or `off` for a boolean too.
+/// Like [`parse`], for a reader that does not know its values' types. It takes an unquoted `yes` or
+/// `off` for a boolean too.
 pub fn parse_version_1_1(text: &str) -> Result<(Node, bool), ParseError> {
     parse_with(text, |word| plain(boolean(word).as_deref().unwrap_or(word)))
 }
 
 fn parse_with(text: &str, resolve: fn(&str) -> Node) -> Result<(Node, bool), ParseError> {
-    let mut reader = Reader { events: Parser::new_from_str(text), resolve, anchors: BTreeMap::new(), copied: 0 };
+    let mut reader =
+        Reader { events: Parser::new_from_str(text), resolve, anchors: BTreeMap::new(), copied: 0 };
     let first = reader.document()?.unwrap_or(Node::Null);
     loop {
         match reader.document() {
@@ -110,12 +112,16 @@ impl<'a> Reader<'a> {
                     Some(tag) if tag.is_yaml_core_schema() => !tag.is_yaml_core_schema_tag("str"),
                     _ => style == ScalarStyle::Plain,
                 };
-                (if is_plain { (self.resolve)(&text) } else { Node::Text(text.into_owned()) }, anchor)
+                (
+                    if is_plain { (self.resolve)(&text) } else { Node::Text(text.into_owned()) },
+                    anchor,
+                )
             }
             Event::SequenceStart(_, anchor, _) => (Node::List(self.items()?), anchor),
             Event::MappingStart(_, anchor, _) => (Node::Map(self.entries()?), anchor),
             Event::Alias(anchor) => {
-                let node = self.anchors.remove(&anchor).ok_or((line, "recursive alias".to_owned()))?;
+                let node =
+                    self.anchors.remove(&anchor).ok_or((line, "recursive alias".to_owned()))?;
                 (node, anchor)
             }
             other => return Err((line, format!("expected a value, found {other:?}"))),
@@ -158,13 +164,18 @@ impl<'a> Reader<'a> {
             };
             let (event, line) = self.next()?;
             match self.node(event, line)? {
-                value if key == "<<" => merged.extend(to_merge(value).ok_or((line, "only maps can be merged".to_owned()))?),
+                value if key == "<<" => merged
+                    .extend(to_merge(value).ok_or((line, "only maps can be merged".to_owned()))?),
                 value => own.push(Entry { key, line, value }),
             }
         }
         let mut later = BTreeSet::new();
-        let mut entries: Vec<Entry> =
-            merged.into_iter().chain(own).rev().filter(|entry| later.insert(entry.key.clone())).collect();
+        let mut entries: Vec<Entry> = merged
+            .into_iter()
+            .chain(own)
+            .rev()
+            .filter(|entry| later.insert(entry.key.clone()))
+            .collect();
         entries.reverse();
         Ok(entries)
     }
@@ -174,7 +185,9 @@ impl<'a> Reader<'a> {
 fn to_merge(node: Node) -> Option<Vec<Entry>> {
     match node {
         Node::Map(entries) => Some(entries),
-        Node::List(maps) => Some(maps.into_iter().rev().map(to_merge).collect::<Option<Vec<_>>>()?.concat()),
+        Node::List(maps) => {
+            Some(maps.into_iter().rev().map(to_merge).collect::<Option<Vec<_>>>()?.concat())
+        }
         _ => None,
     }
 }
@@ -184,7 +197,9 @@ impl Node {
     fn size(&self) -> usize {
         match self {
             Node::List(items) => items.iter().map(Node::size).sum::<usize>() + 1,
-            Node::Map(entries) => entries.iter().map(|entry| entry.key.len() + entry.value.size()).sum::<usize>() + 1,
+            Node::Map(entries) => {
+                entries.iter().map(|entry| entry.key.len() + entry.value.size()).sum::<usize>() + 1
+            }
             Node::Text(text) => text.len() + 1,
             _ => 1,
         }
@@ -197,9 +212,8 @@ fn plain(text: &str) -> Node {
         "" | "~" | "null" | "Null" | "NULL" => Node::Null,
         "true" | "True" | "TRUE" => Node::Bool(true),
         "false" | "False" | "FALSE" => Node::Bool(false),
-        ".inf" | ".Inf" | ".INF" | "+.inf" | "+.Inf" | "+.INF" | "-.inf" | "-.Inf" | "-.INF" | ".nan" | ".NaN" | ".NAN" => {
-            Node::Float
-        }
+        ".inf" | ".Inf" | ".INF" | "+.inf" | "+.Inf" | "+.INF" | "-.inf" | "-.Inf" | "-.INF"
+        | ".nan" | ".NaN" | ".NAN" => Node::Float,
         _ if text.starts_with('_') => Node::Text(text.into()),
         _ => number(&text.replace('_', "")).unwrap_or_else(|| Node::Text(text.into())),
     }

@@ -51,7 +51,9 @@ impl Remedy {
         let recover = installation.recover();
         match self {
             Remedy::Text(text) => text.clone(),
-            Remedy::RestoreOrRejoin => format!("Restore a backup ({restore}), or in a cluster {rejoin}"),
+            Remedy::RestoreOrRejoin => {
+                format!("Restore a backup ({restore}), or in a cluster {rejoin}")
+            }
             Remedy::Rejoin => format!("To continue with the cluster's data, {rejoin}"),
             Remedy::Restart => "Start the member again to repair it".into(),
             Remedy::MountDisk => format!(
@@ -62,7 +64,9 @@ impl Remedy {
                 "Start the other members. If they are lost for good, go to the intact member with the newest data and {recover}; \
                  without one, restore a backup ({restore})"
             ),
-            Remedy::RejoinOrRecover => format!("If the other members are still running, {rejoin}; otherwise {recover}"),
+            Remedy::RejoinOrRecover => {
+                format!("If the other members are still running, {rejoin}; otherwise {recover}")
+            }
             Remedy::ReplaceDisk(name) if installation == Installation::ClusterService => {
                 format!("Install a new disk and run `bramble cluster replace {name} --ssh`")
             }
@@ -93,9 +97,13 @@ impl Installation {
     fn restore(self) -> &'static str {
         match self {
             Installation::ClusterService | Installation::Service => "`sudo bramble restore`",
-            Installation::StaticPod => "`etcdutl snapshot restore`, with etcd.yaml moved out of /etc/kubernetes/manifests",
+            Installation::StaticPod => {
+                "`etcdutl snapshot restore`, with etcd.yaml moved out of /etc/kubernetes/manifests"
+            }
             Installation::BareBinary => "`bramble snapshot restore`",
-            Installation::Unknown => "`sudo bramble restore`, or `bramble snapshot restore` without the package",
+            Installation::Unknown => {
+                "`sudo bramble restore`, or `bramble snapshot restore` without the package"
+            }
         }
     }
 
@@ -114,9 +122,13 @@ impl Installation {
 
     fn recover(self) -> &'static str {
         match self {
-            Installation::ClusterService | Installation::Service => "run `sudo bramble cluster recover`",
+            Installation::ClusterService | Installation::Service => {
+                "run `sudo bramble cluster recover`"
+            }
             Installation::StaticPod => "add --force-new-cluster to its etcd.yaml for one start",
-            Installation::BareBinary | Installation::Unknown => "start it once with --force-new-cluster",
+            Installation::BareBinary | Installation::Unknown => {
+                "start it once with --force-new-cluster"
+            }
         }
     }
 }
@@ -142,11 +154,16 @@ mod tests {
             let has = |installation, text: &str| remedy.describe(installation).contains(text);
             assert!(has(Installation::ClusterService, "bramble cluster "), "{remedy:?}");
             assert!(
-                !has(Installation::Service, "cluster rejoin") && !has(Installation::Service, "cluster replace"),
+                !has(Installation::Service, "cluster rejoin")
+                    && !has(Installation::Service, "cluster replace"),
                 "{remedy:?}"
             );
             assert!(!has(Installation::StaticPod, "bramble "), "{remedy:?}");
-            assert!(!has(Installation::BareBinary, "sudo") && !has(Installation::BareBinary, "bramble cluster"), "{remedy:?}");
+            assert!(
+                !has(Installation::BareBinary, "sudo")
+                    && !has(Installation::BareBinary, "bramble cluster"),
+                "{remedy:?}"
+            );
         }
     }
 }

@@ -35,7 +35,10 @@ pub(crate) fn time_unit(name: &str) -> Option<u128> {
 }
 
 /// Like [`parse_duration`], with the units that `unit_nanos` knows.
-pub(crate) fn parse_duration_with_units(text: &str, unit_nanos: fn(&str) -> Option<u128>) -> Result<Nanos, String> {
+pub(crate) fn parse_duration_with_units(
+    text: &str,
+    unit_nanos: fn(&str) -> Option<u128>,
+) -> Result<Nanos, String> {
     let invalid = || format!("time: invalid duration {}", quote(text));
     let (negative, mut rest) = match text.as_bytes().first() {
         Some(b'-') => (true, &text[1..]),
@@ -65,11 +68,14 @@ pub(crate) fn parse_duration_with_units(text: &str, unit_nanos: fn(&str) -> Opti
         if unit.is_empty() {
             return Err(format!("time: missing unit in duration {}", quote(text)));
         }
-        let nanos = unit_nanos(unit).ok_or_else(|| format!("time: unknown unit {} in duration {}", quote(unit), quote(text)))?;
+        let nanos = unit_nanos(unit).ok_or_else(|| {
+            format!("time: unknown unit {} in duration {}", quote(unit), quote(text))
+        })?;
         let whole: u64 = if whole.is_empty() { 0 } else { whole.parse().map_err(|_| invalid())? };
         // Digits beyond the 18th are below a nanosecond in every unit.
         let fraction = &fraction[..fraction.len().min(18)];
-        let part: u128 = if fraction.is_empty() { 0 } else { fraction.parse().map_err(|_| invalid())? };
+        let part: u128 =
+            if fraction.is_empty() { 0 } else { fraction.parse().map_err(|_| invalid())? };
         total += u128::from(whole) * nanos + part * nanos / 10u128.pow(fraction.len() as u32);
         if total > 1 << 63 {
             return Err(invalid());

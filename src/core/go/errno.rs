@@ -1,6 +1,8 @@
-//! The texts of system errors. Go has glibc's, in lower case. musl words many differently, such as "I/O error".
+//! The texts of system errors. Go has glibc's, in lower case. musl words many differently, such as
+//! "I/O error".
 
-/// Indexed by Linux's generic error numbers, which x86, ARM and RISC-V share. Unused numbers are empty.
+/// Indexed by Linux's generic error numbers, which x86, ARM and RISC-V share. Unused numbers are
+/// empty.
 #[rustfmt::skip]
 const TEXTS: [&str; libc::EHWPOISON as usize + 1] = [
     "", "operation not permitted", "no such file or directory", "no such process", "interrupted system call",
@@ -51,7 +53,10 @@ mod tests {
     fn texts_are_those_of_glibc() {
         for errno in (1..=libc::EHWPOISON).chain([-1, 4000]) {
             let expected = std::io::Error::from_raw_os_error(errno).to_string().to_lowercase();
-            assert!(expected.starts_with(&format!("{} ", errno_text(errno).to_lowercase())), "{expected}");
+            assert!(
+                expected.starts_with(&format!("{} ", errno_text(errno).to_lowercase())),
+                "{expected}"
+            );
         }
     }
 }

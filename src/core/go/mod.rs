@@ -1,4 +1,5 @@
-//! Parses and prints values as Go does, so that input, output and errors match those of etcd and etcdctl.
+//! Parses and prints values as Go does, so that input, output and errors match those of etcd and
+//! etcdctl.
 
 mod duration;
 mod errno;

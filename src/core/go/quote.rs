@@ -43,9 +43,13 @@ fn escape(text: &str, out: &mut String) {
     }
 }
 
-/// Go's `unicode.IsPrint`, for a character outside ASCII: a letter, mark, number, punctuation or symbol.
+/// Go's `unicode.IsPrint`, for a character outside ASCII: a letter, mark, number, punctuation or
+/// symbol.
 fn is_printable(c: char) -> bool {
-    !matches!(c.general_category_group(), GeneralCategoryGroup::Separator | GeneralCategoryGroup::Other)
+    !matches!(
+        c.general_category_group(),
+        GeneralCategoryGroup::Separator | GeneralCategoryGroup::Other
+    )
 }
 
 #[cfg(test)]
@@ -55,7 +59,10 @@ mod tests {
     #[test]
     fn quoting_matches_go() {
         assert_eq!(quote("a\"\\\n\t\x01é\u{85}\u{a0}"), r#""a\"\\\n\t\x01é\u0085\u00a0""#);
-        assert_eq!(quote("e\u{301}\u{202e}\u{feff}\u{e0001}🍓"), "\"e\u{301}\\u202e\\ufeff\\U000e0001🍓\"");
+        assert_eq!(
+            quote("e\u{301}\u{202e}\u{feff}\u{e0001}🍓"),
+            "\"e\u{301}\\u202e\\ufeff\\U000e0001🍓\""
+        );
         assert_eq!(quote_bytes(b"k8s\0\xff\xc3a"), r#""k8s\x00\xff\xc3a""#);
     }
 }

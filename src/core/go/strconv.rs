@@ -34,7 +34,8 @@ impl IntError {
     }
 }
 
-/// An unsigned Go integer literal: decimal, `0x`, `0o`, `0b`, a leading `0` for octal, `_` between digits.
+/// An unsigned Go integer literal: decimal, `0x`, `0o`, `0b`, a leading `0` for octal, `_` between
+/// digits.
 pub(crate) fn parse_uint(text: &str) -> Result<u64, IntError> {
     let lower = text.to_ascii_lowercase();
     let (base, digits) = match lower.as_bytes() {

@@ -30,7 +30,10 @@ impl Encoding {
             Some(b"gzip") => Ok(Encoding::Gzip),
             Some(other) => Err(Status::new(
                 Code::Unimplemented,
-                format!("grpc: Decompressor is not installed for grpc-encoding {:?}", String::from_utf8_lossy(other)),
+                format!(
+                    "grpc: Decompressor is not installed for grpc-encoding {:?}",
+                    String::from_utf8_lossy(other)
+                ),
             )),
         }
     }
@@ -108,11 +111,15 @@ impl Reader {
     /// The message whose prefix has arrived and whose payload is incomplete, if there is one.
     pub(crate) fn partial(&self) -> Option<Partial> {
         let Part::Body { compressed, length, body } = &self.part else { return None };
-        Some(Partial { length: *length, received: body.len(), max_decoded: if *compressed { self.limit } else { *length } })
+        Some(Partial {
+            length: *length,
+            received: body.len(),
+            max_decoded: if *compressed { self.limit } else { *length },
+        })
     }
 
-    /// Allocates the whole payload of the incomplete message. Without this call, the buffer grows as
-    /// data arrives, so a prefix alone allocates nothing.
+    /// Allocates the whole payload of the incomplete message. Without this call, the buffer grows
+    /// as data arrives, so a prefix alone allocates nothing.
     pub(crate) fn allocate(&mut self) {
         if let Part::Body { length, body, .. } = &mut self.part
             && body.capacity() < *length
@@ -137,7 +144,9 @@ impl Reader {
                     self.start_body(flags, u32::from_be_bytes(length))?;
                 }
                 Part::Body { compressed, length, body } => {
-                    let Some(bytes) = fill(body, *length, &mut self.unread) else { return Ok(None) };
+                    let Some(bytes) = fill(body, *length, &mut self.unread) else {
+                        return Ok(None);
+                    };
                     let compressed = *compressed;
                     self.part = EMPTY_PREFIX;
                     return Ok(Some(Payload { compressed, bytes }));
@@ -155,16 +164,25 @@ impl Reader {
     fn start_body(&mut self, flags: u8, length: u32) -> Result<(), Status> {
         let length = length as usize;
         if length > self.limit {
-            let text = format!("grpc: received message larger than max ({length} vs. {})", self.limit);
+            let text =
+                format!("grpc: received message larger than max ({length} vs. {})", self.limit);
             return Err(Status::new(Code::ResourceExhausted, text));
         }
         let compressed = match (flags, self.encoding) {
             (0, _) => false,
             (1, Encoding::Gzip) => true,
             (1, Encoding::Identity) => {
-                return Err(Status::new(Code::Internal, "grpc: compressed flag set with identity or empty encoding"));
+                return Err(Status::new(
+                    Code::Internal,
+                    "grpc: compressed flag set with identity or empty encoding",
+                ));
             }
-            _ => return Err(Status::new(Code::Internal, format!("grpc: received unexpected payload format {flags}"))),
+            _ => {
+                return Err(Status::new(
+                    Code::Internal,
+                    format!("grpc: received unexpected payload format {flags}"),
+                ));
+            }
         };
         self.part = Part::Body { compressed, length, body: BytesMut::new() };
         Ok(())
@@ -190,10 +208,17 @@ fn fill(body: &mut BytesMut, length: usize, unread: &mut Bytes) -> Option<Bytes>
 fn gunzip(message: &[u8], limit: usize) -> Result<Bytes, Status> {
     let decoder = MultiGzDecoder::new(message);
     // grpc-go reads the gzip header first and reports a failure there with a different text.
-    let failing_at = if decoder.header().is_some() { "read decompressed data" } else { "decompress the message" };
+    let failing_at = if decoder.header().is_some() {
+        "read decompressed data"
+    } else {
+        "decompress the message"
+    };
     let mut inflated = Vec::new();
     decoder.take(limit as u64 + 1).read_to_end(&mut inflated).map_err(|error| {
-        Status::new(Code::Internal, format!("grpc: failed to {failing_at}: {}", go_error_text(&error, message)))
+        Status::new(
+            Code::Internal,
+            format!("grpc: failed to {failing_at}: {}", go_error_text(&error, message)),
+        )
     })?;
     if inflated.len() > limit {
         let text = format!("grpc: received message after decompression larger than max {limit}");
@@ -228,8 +253,10 @@ mod tests {
 
     #[test]
     fn messages_survive_any_fragmentation() {
-        let messages: Vec<Vec<u8>> =
-            [0, 1, 4, 5, 6, 300, 70_000, 200_000, 0].iter().map(|size| vec![*size as u8; *size]).collect();
+        let messages: Vec<Vec<u8>> = [0, 1, 4, 5, 6, 300, 70_000, 200_000, 0]
+            .iter()
+            .map(|size| vec![*size as u8; *size])
+            .collect();
         let bytes = Bytes::from(framed(&messages));
         for step in [1, 2, 3, 5, 7, 1000, 16_384, usize::MAX] {
             let mut reader = Reader::new(200_000, Encoding::Identity);
@@ -258,7 +285,9 @@ mod tests {
 
     #[test]
     fn stream_may_end_only_between_messages() {
-        for (bytes, may_end) in [(&[][..], true), (&[0], true), (&[0, 0, 0, 0, 1], false), (&[0, 0, 0, 0, 1, 7], true)] {
+        for (bytes, may_end) in
+            [(&[][..], true), (&[0], true), (&[0, 0, 0, 0, 1], false), (&[0, 0, 0, 0, 1, 7], true)]
+        {
             let mut reader = Reader::new(10, Encoding::Identity);
             reader.push(Bytes::copy_from_slice(bytes));
             while reader.next_message().unwrap().is_some() {}

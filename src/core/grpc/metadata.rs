@@ -59,7 +59,9 @@ pub fn percent_encode(message: &str) -> String {
 pub fn decode_binary(value: &[u8]) -> Option<Vec<u8>> {
     use base64::engine::DecodePaddingMode::{RequireCanonical, RequireNone};
     let padding = if value.len().is_multiple_of(4) { RequireCanonical } else { RequireNone };
-    let config = GeneralPurposeConfig::new().with_decode_padding_mode(padding).with_decode_allow_trailing_bits(true);
+    let config = GeneralPurposeConfig::new()
+        .with_decode_padding_mode(padding)
+        .with_decode_allow_trailing_bits(true);
     GeneralPurpose::new(&base64::alphabet::STANDARD, config).decode(value).ok()
 }
 
@@ -99,7 +101,10 @@ mod tests {
 
     #[test]
     fn messages_are_percent_encoded() {
-        assert_eq!(percent_encode("etcdserver: key is not provided"), "etcdserver: key is not provided");
+        assert_eq!(
+            percent_encode("etcdserver: key is not provided"),
+            "etcdserver: key is not provided"
+        );
         assert_eq!(percent_encode("100%\nä"), "100%25%0A%C3%A4");
     }
 

@@ -48,7 +48,10 @@ impl Code {
 
     /// The value of the `grpc-status` trailer.
     pub fn digits(self) -> &'static str {
-        const DIGITS: [&str; 17] = ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12", "13", "14", "15", "16"];
+        const DIGITS: [&str; 17] = [
+            "0", "1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12", "13", "14", "15",
+            "16",
+        ];
         DIGITS[self as usize]
     }
 

@@ -3,7 +3,8 @@
 
 use std::cmp::Ordering;
 
-/// Compares two slices of equal length a word at a time. It must not compare slices itself, which would call `memcmp`.
+/// Compares two slices of equal length a word at a time. It must not compare slices itself, which
+/// would call `memcmp`.
 #[inline]
 fn compare(left: &[u8], right: &[u8]) -> Ordering {
     const WORD: usize = size_of::<usize>();
@@ -14,7 +15,11 @@ fn compare(left: &[u8], right: &[u8]) -> Ordering {
             return usize::from_be_bytes(*left).cmp(&usize::from_be_bytes(*right));
         }
     }
-    left_rest.iter().zip(right_rest).find(|(left, right)| left != right).map_or(Ordering::Equal, |(left, right)| left.cmp(right))
+    left_rest
+        .iter()
+        .zip(right_rest)
+        .find(|(left, right)| left != right)
+        .map_or(Ordering::Equal, |(left, right)| left.cmp(right))
 }
 
 /// C's `memcmp`.
@@ -23,14 +28,22 @@ fn compare(left: &[u8], right: &[u8]) -> Ordering {
 /// Both pointers must be valid for reads of `length` bytes.
 #[cfg(target_env = "musl")]
 #[unsafe(no_mangle)]
-unsafe extern "C" fn memcmp(left: *const libc::c_void, right: *const libc::c_void, length: usize) -> libc::c_int {
+unsafe extern "C" fn memcmp(
+    left: *const libc::c_void,
+    right: *const libc::c_void,
+    length: usize,
+) -> libc::c_int {
     // C callers may pass null with a length of 0, which a slice must not have.
     if length == 0 {
         return 0;
     }
-    // SAFETY: the caller guarantees `length` readable bytes behind each pointer, so neither is null.
+    // SAFETY: the caller guarantees `length` readable bytes behind each pointer, so neither is
+    // null.
     unsafe {
-        compare(std::slice::from_raw_parts(left.cast(), length), std::slice::from_raw_parts(right.cast(), length)) as libc::c_int
+        compare(
+            std::slice::from_raw_parts(left.cast(), length),
+            std::slice::from_raw_parts(right.cast(), length),
+        ) as libc::c_int
     }
 }
 
@@ -40,7 +53,11 @@ unsafe extern "C" fn memcmp(left: *const libc::c_void, right: *const libc::c_voi
 /// As for [`memcmp`].
 #[cfg(target_env = "musl")]
 #[unsafe(no_mangle)]
-unsafe extern "C" fn bcmp(left: *const libc::c_void, right: *const libc::c_void, length: usize) -> libc::c_int {
+unsafe extern "C" fn bcmp(
+    left: *const libc::c_void,
+    right: *const libc::c_void,
+    length: usize,
+) -> libc::c_int {
     // SAFETY: the caller's guarantee is the same.
     unsafe { memcmp(left, right, length) }
 }
@@ -58,7 +75,11 @@ mod tests {
                 let mut high = low.clone();
                 high[at] = 0x80;
                 high[at + 1..].fill(0);
-                assert_eq!((compare(&low, &high), compare(&high, &low)), (Ordering::Less, Ordering::Greater), "{length} {at}");
+                assert_eq!(
+                    (compare(&low, &high), compare(&high, &low)),
+                    (Ordering::Less, Ordering::Greater),
+                    "{length} {at}"
+                );
             }
         }
     }

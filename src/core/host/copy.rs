@@ -1,8 +1,9 @@
 //! `memcpy` for static binaries on 32-bit ARM.
 //!
-//! That of Zig's libc stores one word at a time on ARMv7 and one byte at a time on ARMv6. This one copies 32
-//! bytes at a time, with NEON if the processor has it, or else if both pointers are word-aligned. It is
-//! assembly because the compiler would turn a copy loop into a call to `memcpy`.
+//! That of Zig's libc stores one word at a time on ARMv7 and one byte at a time on ARMv6. This one
+//! copies 32 bytes at a time, with NEON if the processor has it, or else if both pointers are
+//! word-aligned. It is assembly because the compiler would turn a copy loop into a call to
+//! `memcpy`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -21,11 +22,13 @@ static DETECT_NEON: extern "C" fn() = {
     detect
 };
 
-// SAFETY: each loop runs only while the remaining length, r2, is at least its block size. The routine returns
-// r0 unchanged and restores r4 to r10; the calling convention lets it change r1 to r3, ip and d0 to d3. Every
-// hard-float target is at least an ARMv6, on which Linux allows unaligned `ldr` and `str`.
+// SAFETY: each loop runs only while the remaining length, r2, is at least its block size. The
+// routine returns r0 unchanged and restores r4 to r10; the calling convention lets it change r1 to
+// r3, ip and d0 to d3. Every hard-float target is at least an ARMv6, on which Linux allows
+// unaligned `ldr` and `str`.
 //
-// `bx` is given as a number: for LTO, LLVM parses the assembly of an `arm-*` target as ARMv4, which lacks it.
+// `bx` is given as a number: for LTO, LLVM parses the assembly of an `arm-*` target as ARMv4, which
+// lacks it.
 std::arch::global_asm!(
     ".pushsection .text.memcpy, \"ax\", %progbits",
     ".arm",

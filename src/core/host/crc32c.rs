@@ -36,7 +36,9 @@ mod x86 {
     #[target_feature(enable = "sse4.2")]
     pub fn append(crc: u32, data: &[u8]) -> u32 {
         let (words, rest) = data.as_chunks::<8>();
-        let crc = words.iter().fold(u64::from(!crc), |crc, word| _mm_crc32_u64(crc, u64::from_le_bytes(*word)));
+        let crc = words
+            .iter()
+            .fold(u64::from(!crc), |crc, word| _mm_crc32_u64(crc, u64::from_le_bytes(*word)));
         !rest.iter().fold(crc as u32, |crc, byte| _mm_crc32_u8(crc, *byte))
     }
 }
@@ -69,7 +71,11 @@ mod tests {
         let data: Vec<u8> = (0..=255).collect();
         for start in 0..8 {
             for end in start..64 {
-                assert_eq!(crc32c_append(7, &data[start..end]), ::crc32c::crc32c_append(7, &data[start..end]), "{start}..{end}");
+                assert_eq!(
+                    crc32c_append(7, &data[start..end]),
+                    ::crc32c::crc32c_append(7, &data[start..end]),
+                    "{start}..{end}"
+                );
             }
         }
     }

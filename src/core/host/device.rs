@@ -1,5 +1,5 @@
-//! The block device under a directory: its write counter and the mount option that it needs, from `/sys` and
-//! `/proc`.
+//! The block device under a directory: its write counter and the mount option that it needs, from
+//! `/sys` and `/proc`.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -31,11 +31,15 @@ pub(crate) struct DeviceWear {
 }
 
 impl DeviceMeter {
-    /// Starts counting. Returns `None` if `dir` is not directly on a block device (tmpfs, overlayfs,
-    /// btrfs, NFS), or if `/sys` is missing.
+    /// Starts counting. Returns `None` if `dir` is not directly on a block device (tmpfs,
+    /// overlayfs, btrfs, NFS), or if `/sys` is missing.
     pub fn start(dir: &Path) -> Option<DeviceMeter> {
         let device = fs::metadata(dir).ok()?.dev();
-        Some(DeviceMeter { device, started: Instant::now(), sectors_at_start: sectors_written(device)? })
+        Some(DeviceMeter {
+            device,
+            started: Instant::now(),
+            sectors_at_start: sectors_written(device)?,
+        })
     }
 
     pub fn is_same_device(&self, other: &DeviceMeter) -> bool {
@@ -54,7 +58,9 @@ impl DeviceMeter {
             name: name(self.device)?,
             bytes: self.bytes()?,
             time: self.started.elapsed(),
-            needed_option: Ext4Options::of_device(self.device).is_some_and(|ext4| ext4.needs(option)).then_some(option),
+            needed_option: Ext4Options::of_device(self.device)
+                .is_some_and(|ext4| ext4.needs(option))
+                .then_some(option),
         })
     }
 }

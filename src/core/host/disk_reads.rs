@@ -1,6 +1,8 @@
-//! Detects a read of the disk that hangs. A page fault has no timeout, so each thread marks its reads, and a monitor samples the marks.
+//! Detects a read of the disk that hangs. A page fault has no timeout, so each thread marks its
+//! reads, and a monitor samples the marks.
 //!
-//! Samples are counted rather than timed, so a pause of the whole process is no stall. Without a monitor, no read ever hangs.
+//! Samples are counted rather than timed, so a pause of the whole process is no stall. Without a
+//! monitor, no read ever hangs.
 
 use std::cell::OnceCell;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -17,7 +19,8 @@ static THREADS: Mutex<Vec<Sampled>> = Mutex::new(Vec::new());
 static HUNG_INTERVALS: AtomicU32 = AtomicU32::new(0);
 
 thread_local! {
-    /// Changes at the start and the end of each read, and is odd in between. Only its own thread writes it.
+    /// Changes at the start and the end of each read, and is odd in between. Only its own thread
+    /// writes it.
     static MARK: Arc<AtomicU32> = register();
     /// The executor that this thread runs, if another thread takes it over when a read hangs.
     static EXECUTOR: OnceCell<Arc<Executor<'static>>> = const { OnceCell::new() };
@@ -28,10 +31,13 @@ pub(crate) fn set_executor(executor: Arc<Executor<'static>>) {
     EXECUTOR.with(|own| _ = own.set(executor));
 }
 
-/// Runs a short read where it cannot block the calling task. Unless a read hangs already, that costs no switch of threads.
+/// Runs a short read where it cannot block the calling task. Unless a read hangs already, that
+/// costs no switch of threads.
 pub(crate) fn spawn<T: Send + 'static>(read: impl FnOnce() -> T + Send + 'static) -> Task<T> {
     EXECUTOR.with(|executor| match executor.get() {
-        Some(executor) => executor.spawn(async { if is_hung() { smol::unblock(read).await } else { read() } }),
+        Some(executor) => {
+            executor.spawn(async { if is_hung() { smol::unblock(read).await } else { read() } })
+        }
         None => smol::unblock(read),
     })
 }
@@ -101,7 +107,11 @@ struct Sampled {
 impl Sampled {
     fn sample(&mut self) -> u32 {
         let mark = self.mark.upgrade().map_or(0, |mark| mark.load(Ordering::Relaxed));
-        self.hung_intervals = if mark == self.seen && mark % 2 == 1 { self.hung_intervals.saturating_add(1) } else { 0 };
+        self.hung_intervals = if mark == self.seen && mark % 2 == 1 {
+            self.hung_intervals.saturating_add(1)
+        } else {
+            0
+        };
         self.seen = mark;
         self.hung_intervals
     }

@@ -66,7 +66,9 @@ impl fmt::Display for Volatility {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Volatility::Memory => "in memory (tmpfs), so a reboot loses it",
-            Volatility::Overlay => "on an overlay file system, so a reboot or a new container loses its writes",
+            Volatility::Overlay => {
+                "on an overlay file system, so a reboot or a new container loses its writes"
+            }
         })
     }
 }
@@ -75,7 +77,8 @@ fn has_nocow(path: &Path) -> io::Result<bool> {
     Ok(ioctl_getflags(File::open(path)?)?.contains(IFlags::NOCOW))
 }
 
-/// Selects the files that the caller writes, by name. A directory may also hold those of other programs.
+/// Selects the files that the caller writes, by name. A directory may also hold those of other
+/// programs.
 pub(crate) type IsOwn = fn(&str) -> bool;
 
 /// The caller's regular files in `dir`.
@@ -108,11 +111,16 @@ impl WritePath {
             "btrfs" => files.iter().any(|file| has_nocow(file).is_ok_and(|nocow| !nocow)),
             other => matches!(other, "bcachefs" | "zfs"),
         };
-        WritePath { file_system, is_direct: files.first().is_some_and(|file| open_direct(file).is_some()), is_copy_on_write }
+        WritePath {
+            file_system,
+            is_direct: files.first().is_some_and(|file| open_direct(file).is_some()),
+            is_copy_on_write,
+        }
     }
 }
 
-/// Turns off copy-on-write for files that are created in `dir` later. Returns false if `dir` is not on btrfs.
+/// Turns off copy-on-write for files that are created in `dir` later. Returns false if `dir` is not
+/// on btrfs.
 pub(super) fn set_nocow(dir: &Path) -> io::Result<bool> {
     if name(dir) != "btrfs" {
         return Ok(false);
@@ -125,9 +133,9 @@ pub(super) fn set_nocow(dir: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// On btrfs, turns off copy-on-write in `dir`, and replaces each own file that still has it by a copy.
-/// No process may have the files open for writing. Returns false if `dir` is not on btrfs; otherwise,
-/// and after an error, the caller must sync `dir` before it writes to the files.
+/// On btrfs, turns off copy-on-write in `dir`, and replaces each own file that still has it by a
+/// copy. No process may have the files open for writing. Returns false if `dir` is not on btrfs;
+/// otherwise, and after an error, the caller must sync `dir` before it writes to the files.
 ///
 /// # Errors
 /// Returns the first error. Every file then has its old contents, with or without copy-on-write.
@@ -154,7 +162,11 @@ fn rewrite(path: &Path, copy: &Path) -> io::Result<()> {
     let mut from = File::open(path)?;
     let metadata = from.metadata()?;
     if free_bytes(path)? < metadata.len().saturating_add(MIN_FREE_BYTES) {
-        let why = format!("not enough free disk space to rewrite {} ({} bytes)", path.display(), metadata.len());
+        let why = format!(
+            "not enough free disk space to rewrite {} ({} bytes)",
+            path.display(),
+            metadata.len()
+        );
         return Err(io::Error::new(io::ErrorKind::StorageFull, why));
     }
     log::info!(path:% = path.display(), bytes = metadata.len(); "rewriting a file once, to turn off copy-on-write");
@@ -178,15 +190,21 @@ fn rewrite(path: &Path, copy: &Path) -> io::Result<()> {
 pub(super) fn open_direct(path: &Path) -> Option<File> {
     // rustix defines `DSYNC` as `O_SYNC`, with which ext4 commits its journal for every timestamp
     // change, so use libc's flags.
-    let file = fs::OpenOptions::new().write(true).custom_flags(libc::O_DIRECT | libc::O_DSYNC).open(path).ok()?;
+    let file = fs::OpenOptions::new()
+        .write(true)
+        .custom_flags(libc::O_DIRECT | libc::O_DSYNC)
+        .open(path)
+        .ok()?;
     let stat = statx(&file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).ok()?;
     let whole_sectors = (1..=SECTOR as u32).contains(&stat.stx_dio_offset_align);
-    (stat.stx_mask & StatxFlags::DIOALIGN.bits() != 0 && whole_sectors && stat.stx_dio_mem_align <= DIRECT_ALIGN as u32)
+    (stat.stx_mask & StatxFlags::DIOALIGN.bits() != 0
+        && whole_sectors
+        && stat.stx_dio_mem_align <= DIRECT_ALIGN as u32)
         .then_some(file)
 }
 
-/// [`Disk::free_bytes`](super::Disk::free_bytes) on the real system. Returns `u64::MAX` if the file system reports no size,
-/// as an in-memory one may.
+/// [`Disk::free_bytes`](super::Disk::free_bytes) on the real system. Returns `u64::MAX` if the file
+/// system reports no size, as an in-memory one may.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
     let stat = rustix::fs::statvfs(path)?;
     Ok(if stat.f_blocks == 0 { u64::MAX } else { stat.f_bavail.saturating_mul(stat.f_frsize) })

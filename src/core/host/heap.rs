@@ -1,8 +1,8 @@
 //! The heap of static builds: dlmalloc, with a way to return free pages to the kernel.
 //!
-//! Zig's libc, which `cross/build.sh` links for 32-bit ARM, never frees blocks under 32 KiB and keeps each size
-//! class separate, so a burst would hold its memory forever. LMDB is written in C and still uses
-//! that allocator; it retains at most the dirty pages that Cargo.toml allows it.
+//! Zig's libc, which `cross/build.sh` links for 32-bit ARM, never frees blocks under 32 KiB and
+//! keeps each size class separate, so a burst would hold its memory forever. LMDB is written in C
+//! and still uses that allocator; it retains at most the dirty pages that Cargo.toml allows it.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::ptr;
@@ -31,7 +31,10 @@ impl Heap {
     pub fn allocate_batch(&self, size: usize, count: usize, receive: impl FnMut(*mut u8)) {
         let mut heap = self.lock();
         // SAFETY: any size is valid.
-        (0..count).map(|_| unsafe { heap.c_malloc(size) }).take_while(|block| !block.is_null()).for_each(receive);
+        (0..count)
+            .map(|_| unsafe { heap.c_malloc(size) })
+            .take_while(|block| !block.is_null())
+            .for_each(receive);
     }
 
     /// Frees blocks under one lock. The iterator must not allocate.
@@ -139,7 +142,14 @@ unsafe impl Allocator for Pages {
             return (ptr::null_mut(), 0, 0);
         }
         // SAFETY: with a null address, the kernel chooses an unused range.
-        match unsafe { mmap_anonymous(ptr::null_mut(), size, ProtFlags::READ | ProtFlags::WRITE, MapFlags::PRIVATE) } {
+        match unsafe {
+            mmap_anonymous(
+                ptr::null_mut(),
+                size,
+                ProtFlags::READ | ProtFlags::WRITE,
+                MapFlags::PRIVATE,
+            )
+        } {
             Ok(base) => (base.cast(), size, 0),
             Err(_) => (ptr::null_mut(), 0, 0),
         }
@@ -222,7 +232,12 @@ pub(super) mod tests {
     unsafe impl Send for Block {}
 
     /// Allocates, resizes and frees at random, checks the contents, and returns the live blocks.
-    pub fn churn(heap: &impl GlobalAlloc, mut blocks: Vec<Block>, seed: u64, trim: impl Fn()) -> Vec<Block> {
+    pub fn churn(
+        heap: &impl GlobalAlloc,
+        mut blocks: Vec<Block>,
+        seed: u64,
+        trim: impl Fn(),
+    ) -> Vec<Block> {
         let random = SimRandom::new(seed);
         for n in 0..5000 {
             if n % 500 == 0 {
@@ -234,7 +249,11 @@ pub(super) mod tests {
             match random.below(4) {
                 0 if !blocks.is_empty() => blocks.swap_remove(any).free(heap),
                 1 if !blocks.is_empty() => blocks[any].resize(heap, size),
-                _ => blocks.push(Block::new(heap, Layout::from_size_align(size, align).unwrap(), n as u8)),
+                _ => blocks.push(Block::new(
+                    heap,
+                    Layout::from_size_align(size, align).unwrap(),
+                    n as u8,
+                )),
             }
         }
         blocks
@@ -252,7 +271,9 @@ pub(super) mod tests {
         let begin = from.addr().next_multiple_of(page) - from.addr();
         let mut pages = vec![0; (len - begin) / page];
         // SAFETY: the vector has one byte per page. The byte for an unmapped page stays 0.
-        unsafe { libc::mincore(from.wrapping_add(begin).cast(), pages.len() * page, pages.as_mut_ptr()) };
+        unsafe {
+            libc::mincore(from.wrapping_add(begin).cast(), pages.len() * page, pages.as_mut_ptr())
+        };
         pages.iter().filter(|page| **page & 1 == 1).count()
     }
 
@@ -261,7 +282,8 @@ pub(super) mod tests {
         static HEAP: Heap = Heap::new();
         let layout = Layout::from_size_align(100_000, 1).unwrap();
         let blocks: Vec<Block> = (0..200).map(|n| Block::new(&HEAP, layout, n)).collect();
-        let (stay, go): (Vec<Block>, Vec<Block>) = blocks.into_iter().partition(|block| block.byte.is_multiple_of(4));
+        let (stay, go): (Vec<Block>, Vec<Block>) =
+            blocks.into_iter().partition(|block| block.byte.is_multiple_of(4));
         let left: Vec<*mut u8> = go.iter().map(|block| block.at).collect();
         go.into_iter().for_each(|block| block.free(&HEAP));
         let in_memory = || left.iter().map(|at| resident(*at, layout.size())).sum::<usize>();

@@ -59,12 +59,16 @@ mod tests {
     #[test]
     fn swap_is_counted() {
         let status = "VmRSS:\t   50000 kB\nRssAnon:\t   40000 kB\nRssFile:\t   10000 kB\nVmSwap:\t     300 kB\nThreads:\t9\n";
-        assert_eq!((parse_anonymous(status), parse_anonymous("Threads:\t9\n")), (Some(40_300 * 1024), None));
+        assert_eq!(
+            (parse_anonymous(status), parse_anonymous("Threads:\t9\n")),
+            (Some(40_300 * 1024), None)
+        );
     }
 
     #[test]
     fn allocation_is_counted() {
-        // Other tests free memory concurrently, so only the total has a lower bound, not its growth.
+        // Other tests free memory concurrently, so only the total has a lower bound, not its
+        // growth.
         let buffer = std::hint::black_box(vec![1_u8; 64 << 20]);
         let counted = anonymous_memory().unwrap();
         drop(std::hint::black_box(buffer));

@@ -52,7 +52,10 @@ use std::time::Duration;
 
 // Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{MIN_VALID_UNIX_TIME as CERTAINLY_PAST, anonymous_memory as own_memory, trim_heap as give_back_memory};
+pub use self::{
+    MIN_VALID_UNIX_TIME as CERTAINLY_PAST, anonymous_memory as own_memory,
+    trim_heap as give_back_memory,
+};
 
 /// The I/O implementations that a server uses. Cheap to clone.
 #[derive(Clone)]
@@ -68,7 +71,11 @@ pub struct Host {
 impl Host {
     /// The real operating system.
     pub fn real() -> Host {
-        Host { disk: Arc::new(OsDisk), clock: Arc::new(BootClock::new()), random: Arc::new(OsRandom::new()) }
+        Host {
+            disk: Arc::new(OsDisk),
+            clock: Arc::new(BootClock::new()),
+            random: Arc::new(OsRandom::new()),
+        }
     }
 }
 
@@ -80,7 +87,9 @@ pub const DIRECT_ALIGN: usize = 4096;
 /// Whether the buffer and offset are aligned for a direct write.
 fn suits_direct(buf: &[u8], offset: u64) -> bool {
     let address = buf.as_ptr().addr();
-    address.is_multiple_of(DIRECT_ALIGN) && buf.len().is_multiple_of(SECTOR) && offset.is_multiple_of(SECTOR as u64)
+    address.is_multiple_of(DIRECT_ALIGN)
+        && buf.len().is_multiple_of(SECTOR)
+        && offset.is_multiple_of(SECTOR as u64)
 }
 
 /// The file system operations that the WAL needs. Every method blocks.

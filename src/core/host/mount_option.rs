@@ -1,7 +1,7 @@
 //! Chooses the ext4 mount option that reduces flash wear on the running kernel.
 //!
-//! Every write changes the WAL's modification time, and ext4 commits that to its journal every five seconds. The package's units,
-//! the commands' plans and the status all take the remedy from here.
+//! Every write changes the WAL's modification time, and ext4 commits that to its journal every five
+//! seconds. The package's units, the commands' plans and the status all take the remedy from here.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -18,8 +18,9 @@ pub const KERNEL_RELEASE: &str = "/proc/sys/kernel/osrelease";
 /// The commit interval of [`MountOption::LongCommit`], in seconds.
 const LONG_COMMIT_INTERVAL: u32 = 30;
 
-/// The Linux versions in which a new timestamp increments the inode's `i_version`, which ext4 journals in spite of `lazytime`.
-/// Linux's commit 541d4c798a59 began that, and 834e98acb748 ended it.
+/// The Linux versions in which a new timestamp increments the inode's `i_version`, which ext4
+/// journals in spite of `lazytime`. Linux's commit 541d4c798a59 began that, and 834e98acb748 ended
+/// it.
 const LAZYTIME_IS_INEFFECTIVE: Range<[u32; 3]> = [6, 6, 0]..[7, 0, 12];
 
 /// A mount option with which timestamps cause fewer journal commits.
@@ -37,7 +38,8 @@ impl MountOption {
         MountOption::for_kernel(&fs::read_to_string(KERNEL_RELEASE).unwrap_or_default())
     }
 
-    /// The option that helps on the kernel whose `uname -r` is `release`. An unknown kernel gets the one that helps on all.
+    /// The option that helps on the kernel whose `uname -r` is `release`. An unknown kernel gets
+    /// the one that helps on all.
     pub fn for_kernel(release: &str) -> MountOption {
         match parse_release(release) {
             Some(version) if !LAZYTIME_IS_INEFFECTIVE.contains(&version) => MountOption::Lazytime,
@@ -53,7 +55,8 @@ impl MountOption {
         }
     }
 
-    /// Describes the option's risk of data loss at a power cut, as a clause for plans and the status.
+    /// Describes the option's risk of data loss at a power cut, as a clause for plans and the
+    /// status.
     pub fn cost(self) -> &'static str {
         match self {
             MountOption::Lazytime => "a power cut can lose recent file times",
@@ -77,25 +80,33 @@ impl fmt::Display for MountOption {
 /// The current options of a mounted ext4 file system.
 #[derive(Clone, Copy, Debug)]
 pub struct Ext4Options {
-    /// In seconds. `None` if timestamps alone cause no commits: there is no journal, or every write is journaled.
+    /// In seconds. `None` if timestamps alone cause no commits: there is no journal, or every write
+    /// is journaled.
     commit_interval: Option<u32>,
     has_lazytime: bool,
 }
 
 impl Ext4Options {
-    /// Reads the options of the file system that holds `path`. Returns `None` unless that is ext4, and `/sys` and `/proc` show it.
+    /// Reads the options of the file system that holds `path`. Returns `None` unless that is ext4,
+    /// and `/sys` and `/proc` show it.
     pub fn of(path: &Path) -> Option<Ext4Options> {
         Ext4Options::of_device(fs::metadata(path).ok()?.dev())
     }
 
     pub(super) fn of_device(device: u64) -> Option<Ext4Options> {
-        let options = fs::read_to_string(format!("/proc/fs/ext4/{}/options", name(device)?)).ok()?;
-        Some(Ext4Options { commit_interval: commit_interval(&options), has_lazytime: has_lazytime(device) })
+        let options =
+            fs::read_to_string(format!("/proc/fs/ext4/{}/options", name(device)?)).ok()?;
+        Some(Ext4Options {
+            commit_interval: commit_interval(&options),
+            has_lazytime: has_lazytime(device),
+        })
     }
 
-    /// Whether `option` suits this file system, which may have it already. `commit=30` must not shorten a longer interval.
+    /// Whether `option` suits this file system, which may have it already. `commit=30` must not
+    /// shorten a longer interval.
     pub fn suits(self, option: MountOption) -> bool {
-        option == MountOption::Lazytime || self.commit_interval.is_some_and(|seconds| seconds <= LONG_COMMIT_INTERVAL)
+        option == MountOption::Lazytime
+            || self.commit_interval.is_some_and(|seconds| seconds <= LONG_COMMIT_INTERVAL)
     }
 
     /// Whether a remount with `option` would add anything.
@@ -106,7 +117,8 @@ impl Ext4Options {
         }
     }
 
-    /// Whether `option` would save enough to be advised. With a long commit interval, `lazytime` saves little more.
+    /// Whether `option` would save enough to be advised. With a long commit interval, `lazytime`
+    /// saves little more.
     pub(super) fn needs(self, option: MountOption) -> bool {
         self.commits_often() && self.lacks(option)
     }
@@ -123,15 +135,22 @@ fn parse_release(release: &str) -> Option<[u32; 3]> {
     Some([numbers.next()??, numbers.next()??, numbers.next().flatten().unwrap_or(0)])
 }
 
-/// Finds [`Ext4Options::commit_interval`] in ext4's options, one per line. Without a journal there is no `data=` option.
+/// Finds [`Ext4Options::commit_interval`] in ext4's options, one per line. Without a journal there
+/// is no `data=` option.
 fn commit_interval(options: &str) -> Option<u32> {
     let value = |name: &str| options.lines().find_map(|line| line.strip_prefix(name));
-    if matches!(value("data="), Some("ordered" | "writeback")) { value("commit=")?.parse().ok() } else { None }
+    if matches!(value("data="), Some("ordered" | "writeback")) {
+        value("commit=")?.parse().ok()
+    } else {
+        None
+    }
 }
 
-/// Whether the file system on `device` is mounted with `lazytime`, which `statvfs(3)` does not report.
+/// Whether the file system on `device` is mounted with `lazytime`, which `statvfs(3)` does not
+/// report.
 pub(super) fn has_lazytime(device: u64) -> bool {
-    File::open("/proc/self/mountinfo").is_ok_and(|mounts| lists_lazytime(&mut BufReader::new(mounts), &number(device)))
+    File::open("/proc/self/mountinfo")
+        .is_ok_and(|mounts| lists_lazytime(&mut BufReader::new(mounts), &number(device)))
 }
 
 /// Searches proc_pid_mountinfo(5), in which the third field is the device and the last has the
@@ -142,7 +161,9 @@ fn lists_lazytime(mounts: &mut dyn BufRead, device: &str) -> bool {
         let text = String::from_utf8_lossy(&line);
         let mut fields = text.split_ascii_whitespace();
         if fields.nth(2) == Some(device) {
-            return fields.next_back().is_some_and(|options| options.split(',').any(|option| option == "lazytime"));
+            return fields
+                .next_back()
+                .is_some_and(|options| options.split(',').any(|option| option == "lazytime"));
         }
         line.clear();
     }
@@ -156,11 +177,28 @@ mod tests {
 
     #[test]
     fn lazytime_is_chosen_only_where_it_is_known_to_work() {
-        for release in ["5.15.84-v8+", "6.1.0-rpi7-rpi-v8", "6.5.13", "7.0.12+deb14-arm64", "7.1-rc2", "7.3.11\n", "10.0.0"] {
+        for release in [
+            "5.15.84-v8+",
+            "6.1.0-rpi7-rpi-v8",
+            "6.5.13",
+            "7.0.12+deb14-arm64",
+            "7.1-rc2",
+            "7.3.11\n",
+            "10.0.0",
+        ] {
             assert_eq!(MountOption::for_kernel(release), Lazytime, "{release}");
         }
-        for release in ["6.6.0", "6.12.47+rpt-rpi-2712", "6.18.15-v8-16k+", "7.0.0-14-raspi", "7.0.11", "7.0-12", "", "7", "x.1"]
-        {
+        for release in [
+            "6.6.0",
+            "6.12.47+rpt-rpi-2712",
+            "6.18.15-v8-16k+",
+            "7.0.0-14-raspi",
+            "7.0.11",
+            "7.0-12",
+            "",
+            "7",
+            "x.1",
+        ] {
             assert_eq!(MountOption::for_kernel(release), LongCommit, "{release}");
         }
     }
@@ -169,28 +207,46 @@ mod tests {
     fn lazytime_is_found_by_device() {
         let mounts = b"50 32 7:0 / /mnt/\xff,lazytime rw,noatime - ext4 /dev/loop0 rw\n\
             52 32 7:2 / /data rw,noatime shared:1 - ext4 /dev/loop2 rw,lazytime,commit=9\n";
-        assert_eq!(["7:0", "7:2", "7:20"].map(|device| lists_lazytime(&mut &mounts[..], device)), [false, true, false]);
+        assert_eq!(
+            ["7:0", "7:2", "7:20"].map(|device| lists_lazytime(&mut &mounts[..], device)),
+            [false, true, false]
+        );
     }
 
     #[test]
     fn only_a_metadata_journal_with_frequent_commits_needs_an_option() {
-        let ext4 = |options, has_lazytime| Ext4Options { commit_interval: commit_interval(options), has_lazytime };
+        let ext4 = |options, has_lazytime| Ext4Options {
+            commit_interval: commit_interval(options),
+            has_lazytime,
+        };
         let needs = |ext4: Ext4Options| [Lazytime, LongCommit].map(|option| ext4.needs(option));
         assert_eq!(needs(ext4("rw\ncommit=5\ndata=ordered\n", false)), [true, true]);
         assert_eq!(needs(ext4("rw\ncommit=5\ndata=ordered\n", true)), [false, true]);
-        for options in ["commit=30\ndata=writeback\n", "commit=60\ndata=ordered\n", "commit=5\ndata=journal\n", "commit=5\n", ""]
-        {
+        for options in [
+            "commit=30\ndata=writeback\n",
+            "commit=60\ndata=ordered\n",
+            "commit=5\ndata=journal\n",
+            "commit=5\n",
+            "",
+        ] {
             assert_eq!(needs(ext4(options, false)), [false, false], "{options}");
         }
     }
 
     #[test]
     fn long_commit_never_shortens_an_interval() {
-        for (commit_interval, suits, lacks) in
-            [(Some(5), true, true), (Some(30), true, false), (Some(120), false, false), (None, false, false)]
-        {
+        for (commit_interval, suits, lacks) in [
+            (Some(5), true, true),
+            (Some(30), true, false),
+            (Some(120), false, false),
+            (None, false, false),
+        ] {
             let ext4 = Ext4Options { commit_interval, has_lazytime: false };
-            assert_eq!((ext4.suits(LongCommit), ext4.lacks(LongCommit)), (suits, lacks), "{commit_interval:?}");
+            assert_eq!(
+                (ext4.suits(LongCommit), ext4.lacks(LongCommit)),
+                (suits, lacks),
+                "{commit_interval:?}"
+            );
         }
     }
 }

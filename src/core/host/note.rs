@@ -2,10 +2,10 @@
 //! a sync.
 //!
 //! On ext4, an extended attribute joins the journal commit that the file's timestamps need anyway.
-//! With the `lazytime` mount option there is no such commit, and the attribute would cause one every
-//! five seconds. The note then goes to a side file, whose one page the kernel writes back every 30
-//! seconds. The files of a directory share it, so it holds only the latest note, with the inode
-//! number of its file.
+//! With the `lazytime` mount option there is no such commit, and the attribute would cause one
+//! every five seconds. The note then goes to a side file, whose one page the kernel writes back
+//! every 30 seconds. The files of a directory share it, so it holds only the latest note, with the
+//! inode number of its file.
 
 use std::cell::OnceCell;
 use std::ffi::CStr;
@@ -52,11 +52,14 @@ impl Note {
         Note { place: Place::Nowhere.into(), ..Note::of(path) }
     }
 
-    /// Changes the note of `file`. Errors are ignored: an outdated note proves less, but is still true.
+    /// Changes the note of `file`. Errors are ignored: an outdated note proves less, but is still
+    /// true.
     pub fn set(&self, file: &File, note: u128) {
         match self.place.get_or_init(|| self.choose_place(file, note)) {
             Place::Nowhere => {}
-            Place::Attribute => _ = fsetxattr(file, ATTRIBUTE, &note.to_le_bytes(), XattrFlags::empty()),
+            Place::Attribute => {
+                _ = fsetxattr(file, ATTRIBUTE, &note.to_le_bytes(), XattrFlags::empty())
+            }
             Place::SideFile { side, inode } => _ = side.write_all_at(&encode(note, *inode), 0),
         }
     }
@@ -66,7 +69,10 @@ impl Note {
     pub fn get(&self, file: &File) -> Option<u128> {
         let mut bytes = [0; NOTE_AT + NOTE_BYTES];
         if fgetxattr(file, ATTRIBUTE, &mut bytes[NOTE_AT..]) != Ok(NOTE_BYTES) {
-            self.open_side_file(File::options().read(true)).ok()?.read_exact_at(&mut bytes, 0).ok()?;
+            self.open_side_file(File::options().read(true))
+                .ok()?
+                .read_exact_at(&mut bytes, 0)
+                .ok()?;
             if bytes[..NOTE_AT] != encode(0, file.metadata().ok()?.ino())[..NOTE_AT] {
                 return None;
             }
@@ -92,7 +98,8 @@ impl Note {
 
     fn move_to_side_file(&self, file: &File, note: u128) -> io::Result<Place> {
         check_claim(&self.side_path)?;
-        let side = self.open_side_file(File::options().write(true).create(true).truncate(false).mode(0o600))?;
+        let side = self
+            .open_side_file(File::options().write(true).create(true).truncate(false).mode(0o600))?;
         let inode = file.metadata()?.ino();
         side.write_all_at(&encode(note, inode), 0)?;
         match fremovexattr(file, ATTRIBUTE) {
@@ -128,8 +135,10 @@ mod tests {
         let path = dir.path().join("file");
         let file = File::create(&path).unwrap();
         let inode = file.metadata().unwrap().ino();
-        let fixture =
-            |magic: &[u8], inode: u64| [magic, &inode.to_le_bytes(), &[0, 2, 0, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8]].concat();
+        let fixture = |magic: &[u8], inode: u64| {
+            [magic, &inode.to_le_bytes(), &[0, 2, 0, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8]]
+                .concat()
+        };
         let read = |bytes: &[u8]| {
             std::fs::write(dir.path().join("synced.note"), bytes).unwrap();
             Note::read_only(&path).get(&file)

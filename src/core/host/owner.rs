@@ -28,15 +28,25 @@ impl Owner {
 
     /// Returns the previous ids.
     fn assume(self) -> Owner {
-        // SAFETY: these calls take no pointer, and change only the ids with which the calling thread accesses files.
-        unsafe { Owner { group: libc::setfsgid(self.group).cast_unsigned(), user: libc::setfsuid(self.user).cast_unsigned() } }
+        // SAFETY: these calls take no pointer, and change only the ids with which the calling
+        // thread accesses files.
+        unsafe {
+            Owner {
+                group: libc::setfsgid(self.group).cast_unsigned(),
+                user: libc::setfsuid(self.user).cast_unsigned(),
+            }
+        }
     }
 }
 
-/// Runs `read`. If root is denied, as by NFS's `root_squash`, runs it again as the owner of `path` or of the directory that hides it.
+/// Runs `read`. If root is denied, as by NFS's `root_squash`, runs it again as the owner of `path`
+/// or of the directory that hides it.
 pub fn retry_as_owner<T>(path: &Path, read: impl Fn() -> io::Result<T>) -> io::Result<T> {
     match read() {
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied && rustix::process::geteuid().is_root() => {
+        Err(error)
+            if error.kind() == io::ErrorKind::PermissionDenied
+                && rustix::process::geteuid().is_root() =>
+        {
             path.ancestors().find_map(Owner::of).ok_or(error)?.act(read)
         }
         result => result,

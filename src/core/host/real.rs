@@ -38,7 +38,15 @@ impl Disk for OsDisk {
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn File>> {
         check_claim(path)?;
-        Ok(OsFile::boxed(fs::OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path)?, path))
+        Ok(OsFile::boxed(
+            fs::OpenOptions::new()
+                .read(true)
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(path)?,
+            path,
+        ))
     }
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
@@ -89,7 +97,11 @@ pub(crate) struct ReadOnlyDisk;
 
 impl Disk for ReadOnlyDisk {
     fn open(&self, path: &Path) -> io::Result<Box<dyn File>> {
-        Ok(Box::new(OsFile { file: fs::File::open(path)?, direct: None, note: Note::read_only(path) }))
+        Ok(Box::new(OsFile {
+            file: fs::File::open(path)?,
+            direct: None,
+            note: Note::read_only(path),
+        }))
     }
 
     fn create(&self, _: &Path) -> io::Result<Box<dyn File>> {
@@ -145,7 +157,12 @@ impl File for OsFile {
             // After a short or rejected direct write, repeat the whole write through the page
             // cache.
             Ok(_) => self.write_at(buf, offset).map(|()| false),
-            Err(error) if matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::Interrupted) => {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::InvalidInput | io::ErrorKind::Interrupted
+                ) =>
+            {
                 self.write_at(buf, offset).map(|()| false)
             }
             Err(error) => Err(error),
@@ -250,7 +267,10 @@ mod tests {
     use crate::host::{DIRECT_ALIGN, SECTOR};
 
     fn skip_without_direct_writes(dir: &Path) {
-        crate::testing::skipped(&format!("the file system of {} does not support sector-aligned direct writes", dir.display()));
+        crate::testing::skipped(&format!(
+            "the file system of {} does not support sector-aligned direct writes",
+            dir.display()
+        ));
     }
 
     /// The kernel rejects a sync of these special files, which proves that the system call was
@@ -296,8 +316,16 @@ mod tests {
         if !durable {
             skip_without_direct_writes(dir.path());
         }
-        assert!(!file.write_through_at(&bytes[start + 1..start + 1 + SECTOR], 2 * SECTOR as u64).unwrap(), "an unaligned buffer");
-        assert!(!file.write_through_at(&bytes[start..start + 10], 3 * SECTOR as u64).unwrap(), "a part of a sector");
+        assert!(
+            !file
+                .write_through_at(&bytes[start + 1..start + 1 + SECTOR], 2 * SECTOR as u64)
+                .unwrap(),
+            "an unaligned buffer"
+        );
+        assert!(
+            !file.write_through_at(&bytes[start..start + 10], 3 * SECTOR as u64).unwrap(),
+            "a part of a sector"
+        );
         file.read_at(&mut read, 0).unwrap();
         let expected = [vec![1; SECTOR], vec![2; 2 * SECTOR + 10], vec![1; SECTOR - 10]].concat();
         assert_eq!(read[..], expected);

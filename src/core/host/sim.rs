@@ -12,7 +12,8 @@ use super::{Clock, Host, Random};
 pub use content::FlashPages;
 pub use disk::{Counts, SimDisk};
 
-/// Random numbers from a seed (SplitMix64). Every seeded test draws from it, so a change alters the meaning of recorded seeds.
+/// Random numbers from a seed (SplitMix64). Every seeded test draws from it, so a change alters the
+/// meaning of recorded seeds.
 pub struct SimRandom(Mutex<u64>);
 
 impl SimRandom {
@@ -35,7 +36,9 @@ impl SimRandom {
 
 /// The seeds of a random test: `RUNS` of them, from `SEED` on.
 pub fn seeds(default_runs: u64) -> std::ops::Range<u64> {
-    let variable = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
+    let variable = |name: &str, default: u64| {
+        std::env::var(name).map_or(default, |text| text.parse().unwrap())
+    };
     let first = variable("SEED", 1);
     first..first + variable("RUNS", default_runs)
 }

@@ -1,7 +1,9 @@
-//! The global allocator of static builds: a per-thread cache of free blocks in front of the [`Heap`].
+//! The global allocator of static builds: a per-thread cache of free blocks in front of the
+//! [`Heap`].
 //!
-//! A request allocates on its connection's thread and frees on the event loop's, or the reverse. Each
-//! thread reuses the blocks that it frees, and moves the excess in batches, so that most calls do not take the heap's lock.
+//! A request allocates on its connection's thread and frees on the event loop's, or the reverse.
+//! Each thread reuses the blocks that it frees, and moves the excess in batches, so that most calls
+//! do not take the heap's lock.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
@@ -16,7 +18,8 @@ const WORD: usize = size_of::<usize>();
 const GRANULE: usize = 2 * WORD;
 /// Small classes, of up to 1 KiB, are one granule apart.
 const SMALL_CLASSES: usize = 1024 / GRANULE;
-/// The step between large classes. They hold most Kubernetes objects, for which dlmalloc searches a tree.
+/// The step between large classes. They hold most Kubernetes objects, for which dlmalloc searches a
+/// tree.
 const LARGE_STEP: usize = 128;
 /// The number of size classes. Blocks of up to 4 KiB are cached.
 const CLASSES: usize = SMALL_CLASSES + 3072 / LARGE_STEP;
@@ -29,14 +32,20 @@ const LARGE_BYTES: usize = 192 << 10;
 #[inline]
 fn class_of(size: usize, align: usize) -> Option<usize> {
     let last = size + WORD - 1;
-    let class = if last < 1024 { last / GRANULE } else { SMALL_CLASSES + (last - 1024) / LARGE_STEP };
+    let class =
+        if last < 1024 { last / GRANULE } else { SMALL_CLASSES + (last - 1024) / LARGE_STEP };
     (class < CLASSES && align <= GRANULE).then_some(class)
 }
 
-/// The size of a class's blocks, without dlmalloc's one-word header. A small class wastes no memory.
+/// The size of a class's blocks, without dlmalloc's one-word header. A small class wastes no
+/// memory.
 #[inline]
 const fn block_size(class: usize) -> usize {
-    if class < SMALL_CLASSES { (class + 1) * GRANULE - WORD } else { 1024 + (class - SMALL_CLASSES + 1) * LARGE_STEP - WORD }
+    if class < SMALL_CLASSES {
+        (class + 1) * GRANULE - WORD
+    } else {
+        1024 + (class - SMALL_CLASSES + 1) * LARGE_STEP - WORD
+    }
 }
 
 /// The free blocks of one size class. The first word of each points to the next.
@@ -68,7 +77,9 @@ impl Bin {
     #[cold]
     fn refill(&self, size: usize) -> *mut u8 {
         // SAFETY: each block is new, and has this bin's size.
-        HEAP.allocate_batch(size, (SMALL_BIN_BYTES / 2 / size).max(1), |block| unsafe { self.push(block, size) });
+        HEAP.allocate_batch(size, (SMALL_BIN_BYTES / 2 / size).max(1), |block| unsafe {
+            self.push(block, size)
+        });
         self.pop(size).unwrap_or(ptr::null_mut())
     }
 
@@ -76,7 +87,11 @@ impl Bin {
     #[cold]
     fn drain(&self, size: usize, keep: usize) {
         // SAFETY: the bin owned these blocks of the heap, and `pop` has unlinked them.
-        unsafe { HEAP.free_batch(iter::from_fn(|| if self.bytes.get() > keep { self.pop(size) } else { None })) };
+        unsafe {
+            HEAP.free_batch(iter::from_fn(|| {
+                if self.bytes.get() > keep { self.pop(size) } else { None }
+            }))
+        };
     }
 }
 
@@ -151,9 +166,9 @@ impl CachedHeap {
     }
 }
 
-// SAFETY: a layout with a size class always gets a block of that class's size from the heap, which is
-// large enough and aligned for every layout of the class. All other layouts go to the heap unchanged.
-// `try_with` fails only while a thread exits, and then the heap is used directly.
+// SAFETY: a layout with a size class always gets a block of that class's size from the heap, which
+// is large enough and aligned for every layout of the class. All other layouts go to the heap
+// unchanged. `try_with` fails only while a thread exits, and then the heap is used directly.
 unsafe impl GlobalAlloc for CachedHeap {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let Some(class) = class_of(layout.size(), layout.align()) else {
@@ -172,7 +187,8 @@ unsafe impl GlobalAlloc for CachedHeap {
             // SAFETY: a block with this layout came directly from the heap.
             return unsafe { HEAP.dealloc(block, layout) };
         };
-        // SAFETY: the caller gives up the block, which `alloc` took from the heap with the size of this class.
+        // SAFETY: the caller gives up the block, which `alloc` took from the heap with the size of
+        // this class.
         if CACHE.try_with(|cache| unsafe { cache.put(class, block) }).is_err() {
             // SAFETY: the caller gives up the block, which came from the heap.
             unsafe { HEAP.free_batch(iter::once(block)) };
@@ -184,8 +200,8 @@ unsafe impl GlobalAlloc for CachedHeap {
             // SAFETY: the block came directly from the heap, and stays outside the size classes.
             (None, None) => unsafe { HEAP.realloc(block, layout, size) },
             (old, new) if old == new => block,
-            // SAFETY: the caller guarantees that the new size is valid for the alignment and that the
-            // block has `layout`. The two blocks are distinct, and each holds the bytes copied.
+            // SAFETY: the caller guarantees that the new size is valid for the alignment and that
+            // the block has `layout`. The two blocks are distinct, and each holds the bytes copied.
             _ => unsafe {
                 let new = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
                 if !new.is_null() {
@@ -207,25 +223,40 @@ mod tests {
     fn each_size_gets_the_smallest_class_that_holds_it() {
         for size in 1..=block_size(CLASSES - 1) {
             let class = class_of(size, 1).unwrap();
-            assert!(block_size(class) >= size && (class == 0 || block_size(class - 1) < size), "{size}");
+            assert!(
+                block_size(class) >= size && (class == 0 || block_size(class - 1) < size),
+                "{size}"
+            );
         }
-        assert_eq!((class_of(block_size(CLASSES - 1) + 1, 1), class_of(8, 2 * GRANULE)), (None, None));
+        assert_eq!(
+            (class_of(block_size(CLASSES - 1) + 1, 1), class_of(8, 2 * GRANULE)),
+            (None, None)
+        );
     }
 
     #[test]
     fn blocks_keep_their_contents_across_threads() {
-        let spawn = |seed, blocks| std::thread::spawn(move || churn(&CachedHeap, blocks, seed, || CachedHeap.trim()));
+        let spawn = |seed, blocks| {
+            std::thread::spawn(move || churn(&CachedHeap, blocks, seed, || CachedHeap.trim()))
+        };
         let first = [1, 2].map(|seed| spawn(seed, Vec::new()));
         let second = first.map(|thread| spawn(3, thread.join().unwrap()));
-        second.into_iter().flat_map(|thread| thread.join().unwrap()).for_each(|block| block.free(&CachedHeap));
+        second
+            .into_iter()
+            .flat_map(|thread| thread.join().unwrap())
+            .for_each(|block| block.free(&CachedHeap));
     }
 
     #[test]
     fn cache_is_bounded_and_trim_empties_it() {
-        let cached = || CACHE.with(|cache| cache.bins.iter().map(|bin| bin.bytes.get()).sum::<usize>());
-        for (size, limit) in [(100, SMALL_BIN_BYTES), (block_size(SMALL_CLASSES), LARGE_BYTES), (3000, LARGE_BYTES)] {
+        let cached =
+            || CACHE.with(|cache| cache.bins.iter().map(|bin| bin.bytes.get()).sum::<usize>());
+        for (size, limit) in
+            [(100, SMALL_BIN_BYTES), (block_size(SMALL_CLASSES), LARGE_BYTES), (3000, LARGE_BYTES)]
+        {
             let layout = Layout::from_size_align(size, 1).unwrap();
-            let blocks: Vec<Block> = (0..1000).map(|_| Block::new(&CachedHeap, layout, 1)).collect();
+            let blocks: Vec<Block> =
+                (0..1000).map(|_| Block::new(&CachedHeap, layout, 1)).collect();
             blocks.into_iter().for_each(|block| block.free(&CachedHeap));
             assert!((1..=limit).contains(&cached()), "{size}: {}", cached());
             CachedHeap.trim();

@@ -99,9 +99,14 @@ impl Client {
         let pairs = [(setting::ENABLE_PUSH, 0), (setting::INITIAL_WINDOW_SIZE, RECEIVE_WINDOW)];
         let payload: Vec<u8> = pairs
             .iter()
-            .flat_map(|(name, value): &(u16, u32)| name.to_be_bytes().into_iter().chain(value.to_be_bytes()))
+            .flat_map(|(name, value): &(u16, u32)| {
+                name.to_be_bytes().into_iter().chain(value.to_be_bytes())
+            })
             .collect();
-        outgoing.put(&FrameHeader { length: payload.len(), kind: kind::SETTINGS, flags: 0, stream: 0 }.bytes());
+        outgoing.put(
+            &FrameHeader { length: payload.len(), kind: kind::SETTINGS, flags: 0, stream: 0 }
+                .bytes(),
+        );
         outgoing.put(&payload);
         let mut client = Client {
             partial: Vec::new(),
@@ -135,7 +140,8 @@ impl Client {
         loop {
             let (now, later) = rest.split_at(rest.len().min(MAX_FRAME_SIZE));
             let flags = if later.is_empty() { flag::END_HEADERS } else { 0 };
-            self.outgoing.put(&FrameHeader { length: now.len(), kind, flags, stream: number }.bytes());
+            self.outgoing
+                .put(&FrameHeader { length: now.len(), kind, flags, stream: number }.bytes());
             self.outgoing.put(now);
             if later.is_empty() {
                 break;
@@ -166,7 +172,8 @@ impl Client {
     /// Resets a stream with CANCEL, if it is open.
     pub fn cancel(&mut self, stream: u32) {
         if self.streams.remove(&stream).is_some() {
-            self.outgoing.put(&FrameHeader { length: 4, kind: kind::RST_STREAM, flags: 0, stream }.bytes());
+            self.outgoing
+                .put(&FrameHeader { length: 4, kind: kind::RST_STREAM, flags: 0, stream }.bytes());
             self.outgoing.put(&Reason::CANCEL.0.to_be_bytes());
         }
     }
@@ -207,8 +214,8 @@ impl Client {
             let count = bytes.len().min(wanted - self.partial.len());
             self.partial.extend_from_slice(&bytes[..count]);
             bytes = &bytes[count..];
-            if let Some(header) =
-                parse_frame_header(&self.partial)?.filter(|header| self.partial.len() == frame::HEADER_LEN + header.length)
+            if let Some(header) = parse_frame_header(&self.partial)?
+                .filter(|header| self.partial.len() == frame::HEADER_LEN + header.length)
             {
                 let whole = std::mem::take(&mut self.partial);
                 self.handle_frame(header, &whole[frame::HEADER_LEN..], each)?;
@@ -219,9 +226,17 @@ impl Client {
         Ok(())
     }
 
-    fn handle_frame(&mut self, header: FrameHeader, payload: &[u8], each: &mut dyn FnMut(Event)) -> Outcome {
+    fn handle_frame(
+        &mut self,
+        header: FrameHeader,
+        payload: &[u8],
+        each: &mut dyn FnMut(Event),
+    ) -> Outcome {
         if self.block.is_some() && header.kind != kind::CONTINUATION {
-            return connection_error(Reason::PROTOCOL_ERROR, "header block interrupted by another frame");
+            return connection_error(
+                Reason::PROTOCOL_ERROR,
+                "header block interrupted by another frame",
+            );
         }
         match header.kind {
             kind::DATA => self.handle_data(header, payload, each),
@@ -236,15 +251,24 @@ impl Client {
                 self.handle_header_block(header, header.has(flag::END_STREAM), bytes.to_vec(), each)
             }
             kind::CONTINUATION => match self.block.take() {
-                Some((stream, ends, mut bytes)) if stream == header.stream && bytes.len() + payload.len() <= MAX_HEADER_BLOCK => {
+                Some((stream, ends, mut bytes))
+                    if stream == header.stream
+                        && bytes.len() + payload.len() <= MAX_HEADER_BLOCK =>
+                {
                     bytes.extend_from_slice(payload);
                     self.handle_header_block(header, ends, bytes, each)
                 }
-                _ => connection_error(Reason::PROTOCOL_ERROR, "unexpected CONTINUATION frame or header block too large"),
+                _ => connection_error(
+                    Reason::PROTOCOL_ERROR,
+                    "unexpected CONTINUATION frame or header block too large",
+                ),
             },
             kind::RST_STREAM if payload.len() == 4 => {
                 if self.streams.remove(&header.stream).is_some() {
-                    each(Event::Reset { stream: header.stream, reason: Reason(u32_at(payload, 0)) });
+                    each(Event::Reset {
+                        stream: header.stream,
+                        reason: Reason(u32_at(payload, 0)),
+                    });
                 }
                 Ok(())
             }
@@ -264,19 +288,29 @@ impl Client {
                 Ok(())
             }
             kind::WINDOW_UPDATE if payload.len() == 4 => {
-                self.handle_window_update(header.stream, i64::from(u32_at(payload, 0) & 0x7fff_ffff));
+                self.handle_window_update(
+                    header.stream,
+                    i64::from(u32_at(payload, 0) & 0x7fff_ffff),
+                );
                 Ok(())
             }
             kind::RST_STREAM | kind::SETTINGS | kind::PING | kind::GOAWAY | kind::WINDOW_UPDATE => {
                 connection_error(Reason::FRAME_SIZE_ERROR, "invalid frame length")
             }
-            kind::PUSH_PROMISE => connection_error(Reason::PROTOCOL_ERROR, "PUSH_PROMISE although push is disabled"),
+            kind::PUSH_PROMISE => {
+                connection_error(Reason::PROTOCOL_ERROR, "PUSH_PROMISE although push is disabled")
+            }
             // Unknown frame types are ignored (RFC 9113 §5.5).
             _ => Ok(()),
         }
     }
 
-    fn handle_data(&mut self, header: FrameHeader, payload: &[u8], each: &mut dyn FnMut(Event)) -> Outcome {
+    fn handle_data(
+        &mut self,
+        header: FrameHeader,
+        payload: &[u8],
+        each: &mut dyn FnMut(Event),
+    ) -> Outcome {
         let data = unpadded(header, payload)?;
         // Padding counts against both flow-control windows (RFC 9113 §6.1).
         let length = payload.len() as u32;
@@ -299,14 +333,23 @@ impl Client {
     }
 
     /// Decodes a complete header block, or stores an incomplete one until END_HEADERS.
-    fn handle_header_block(&mut self, header: FrameHeader, ends: bool, bytes: Vec<u8>, each: &mut dyn FnMut(Event)) -> Outcome {
+    fn handle_header_block(
+        &mut self,
+        header: FrameHeader,
+        ends: bool,
+        bytes: Vec<u8>,
+        each: &mut dyn FnMut(Event),
+    ) -> Outcome {
         if !header.has(flag::END_HEADERS) {
             self.block = Some((header.stream, ends, bytes));
             return Ok(());
         }
         let mut fields = Vec::new();
         let read = self.decoder.decode(&bytes, |field| fields.push(field));
-        read.map_err(|_| ConnectionError { reason: Reason::COMPRESSION_ERROR, why: "HPACK decoding failed" })?;
+        read.map_err(|_| ConnectionError {
+            reason: Reason::COMPRESSION_ERROR,
+            why: "HPACK decoding failed",
+        })?;
         if self.streams.contains_key(&header.stream) {
             self.close_if_ended(header.stream, ends);
             each(Event::Fields { stream: header.stream, fields, ends });
@@ -340,7 +383,9 @@ impl Client {
                 _ => {}
             }
         }
-        self.outgoing.put(&FrameHeader { length: 0, kind: kind::SETTINGS, flags: flag::ACK, stream: 0 }.bytes());
+        self.outgoing.put(
+            &FrameHeader { length: 0, kind: kind::SETTINGS, flags: flag::ACK, stream: 0 }.bytes(),
+        );
         self.flush_streams();
     }
 
@@ -376,7 +421,8 @@ impl Client {
     fn flush_stream(&mut self, number: u32) {
         let Some(stream) = self.streams.get_mut(&number) else { return };
         while let Some(next) = stream.pending.front_mut() {
-            let capacity = stream.send_window.min(self.send_window).clamp(0, MAX_FRAME_SIZE as i64) as usize;
+            let capacity =
+                stream.send_window.min(self.send_window).clamp(0, MAX_FRAME_SIZE as i64) as usize;
             if capacity == 0 && !next.is_empty() {
                 return;
             }
@@ -388,13 +434,16 @@ impl Client {
             self.send_window -= now.len() as i64;
             stream.is_local_closed = stream.ends && stream.pending.is_empty();
             let flags = if stream.is_local_closed { flag::END_STREAM } else { 0 };
-            self.outgoing.put(&FrameHeader { length: now.len(), kind: kind::DATA, flags, stream: number }.bytes());
+            self.outgoing.put(
+                &FrameHeader { length: now.len(), kind: kind::DATA, flags, stream: number }.bytes(),
+            );
             self.outgoing.put_body(now);
         }
     }
 
     fn put_window_update(&mut self, stream: u32, more: u32) {
-        self.outgoing.put(&FrameHeader { length: 4, kind: kind::WINDOW_UPDATE, flags: 0, stream }.bytes());
+        self.outgoing
+            .put(&FrameHeader { length: 4, kind: kind::WINDOW_UPDATE, flags: 0, stream }.bytes());
         self.outgoing.put(&more.to_be_bytes());
     }
 
@@ -433,7 +482,12 @@ mod tests {
                 stream_window: window,
                 connection_window: 65_535,
             };
-            Pair { client: Client::new(), server: Connection::new(settings), step, events: Vec::new() }
+            Pair {
+                client: Client::new(),
+                server: Connection::new(settings),
+                step,
+                events: Vec::new(),
+            }
         }
 
         /// Exchanges bytes until neither side has any pending.
@@ -456,7 +510,8 @@ mod tests {
         slices[..filled].iter().flat_map(|slice| slice.iter().copied()).take(limit).collect()
     }
 
-    const REQUEST: [(&str, &str); 4] = [(":method", "POST"), (":scheme", "http"), (":path", "/a"), ("x", "y")];
+    const REQUEST: [(&str, &str); 4] =
+        [(":method", "POST"), (":scheme", "http"), (":path", "/a"), ("x", "y")];
 
     #[test]
     fn round_trip_at_any_chunk_size() {
@@ -493,7 +548,10 @@ mod tests {
             else {
                 panic!("{:?}", pair.events)
             };
-            assert_eq!((&**bytes, &*fields[0].name, &*fields[0].value), (&b"response"[..], &b"grpc-status"[..], &b"0"[..]));
+            assert_eq!(
+                (&**bytes, &*fields[0].name, &*fields[0].value),
+                (&b"response"[..], &b"grpc-status"[..], &b"0"[..])
+            );
             assert!(pair.client.streams.is_empty());
         }
     }
@@ -516,8 +574,11 @@ mod tests {
             left -= capacity;
             pair.exchange();
         }
-        let came: usize =
-            pair.events.iter().map(|event| if let Event::Data { bytes, .. } = event { bytes.len() } else { 0 }).sum();
+        let came: usize = pair
+            .events
+            .iter()
+            .map(|event| if let Event::Data { bytes, .. } = event { bytes.len() } else { 0 })
+            .sum();
         assert_eq!(came, 5 * RECEIVE_WINDOW as usize);
     }
 
@@ -543,7 +604,10 @@ mod tests {
             (b"HTTP/1.1 400 Bad Request\r\n", "frame larger than 16384 bytes"),
             (&[0, 0, 1, 1, 4, 0, 0, 0, 1, 0xff], "HPACK decoding failed"),
             (&[0, 0, 1, 6, 0, 0, 0, 0, 0, 0], "invalid frame length"),
-            (&[0, 0, 0, 9, 4, 0, 0, 0, 1], "unexpected CONTINUATION frame or header block too large"),
+            (
+                &[0, 0, 0, 9, 4, 0, 0, 0, 1],
+                "unexpected CONTINUATION frame or header block too large",
+            ),
         ];
         for (bytes, why) in cases {
             assert_eq!(Client::new().receive(bytes, &mut |_| {}).unwrap_err().why, why);

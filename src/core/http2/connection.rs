@@ -207,7 +207,9 @@ impl<H> Connection<H> {
             (setting::INITIAL_WINDOW_SIZE, settings.stream_window),
             (setting::MAX_HEADER_LIST_SIZE, settings.max_header_list_size),
         ]);
-        if let Some(more) = settings.connection_window.checked_sub(DEFAULT_WINDOW).filter(|more| *more > 0) {
+        if let Some(more) =
+            settings.connection_window.checked_sub(DEFAULT_WINDOW).filter(|more| *more > 0)
+        {
             connection.put_window_update(0, more);
         }
         connection
@@ -309,7 +311,11 @@ impl<H> Connection<H> {
 
     /// Takes the request data received so far. Yields `None` at the end of the body, or the error
     /// code if the stream was reset.
-    pub fn poll_body(&mut self, id: StreamId, cx: &Context<'_>) -> Poll<Option<Result<Bytes, Reason>>> {
+    pub fn poll_body(
+        &mut self,
+        id: StreamId,
+        cx: &Context<'_>,
+    ) -> Poll<Option<Result<Bytes, Reason>>> {
         let stream = &self.streams[id.slot];
         if stream.reset.is_none() {
             self.release_stream_window(id.slot, stream.body.len() as u32);
@@ -376,7 +382,10 @@ impl<H> Connection<H> {
             .filter(|(_, value)| *value != u32::MAX)
             .flat_map(|(name, value)| name.to_be_bytes().into_iter().chain(value.to_be_bytes()))
             .collect();
-        self.outgoing.put(&FrameHeader { length: payload.len(), kind: kind::SETTINGS, flags: 0, stream: 0 }.bytes());
+        self.outgoing.put(
+            &FrameHeader { length: payload.len(), kind: kind::SETTINGS, flags: 0, stream: 0 }
+                .bytes(),
+        );
         self.outgoing.put(&payload);
         self.unacknowledged_settings += 1;
     }
@@ -444,13 +453,17 @@ impl<H> Connection<H> {
     /// Whether the socket can be closed: either side has completed its GOAWAY and no stream
     /// remains.
     pub fn is_finished(&self) -> bool {
-        (matches!(self.phase, Phase::Draining(_)) || self.received_goaway) && self.streams.is_empty()
+        (matches!(self.phase, Phase::Draining(_)) || self.received_goaway)
+            && self.streams.is_empty()
     }
 
     /// Bytes received but not yet consumed: request data and any incomplete header block.
     pub fn unconsumed_bytes(&self) -> usize {
-        let missing = i64::from(self.settings.connection_window) - self.receive_window - i64::from(self.consumed);
-        usize::try_from(missing).unwrap_or(0) + self.block.as_ref().map_or(0, |block| block.bytes.len())
+        let missing = i64::from(self.settings.connection_window)
+            - self.receive_window
+            - i64::from(self.consumed);
+        usize::try_from(missing).unwrap_or(0)
+            + self.block.as_ref().map_or(0, |block| block.bytes.len())
     }
 
     /// Returns the activity since the previous call.

@@ -80,7 +80,8 @@ impl FrameHeader {
 
     /// Encodes the frame header.
     pub fn bytes(self) -> [u8; HEADER_LEN] {
-        let [_, a, b, c] = u32::try_from(self.length).expect("the frame length fits in u32").to_be_bytes();
+        let [_, a, b, c] =
+            u32::try_from(self.length).expect("the frame length fits in u32").to_be_bytes();
         let [e, f, g, h] = self.stream.to_be_bytes();
         [a, b, c, self.kind, self.flags, e, f, g, h]
     }

@@ -94,12 +94,16 @@ impl HeadersBuilder {
         let Field { name, value } = &field;
         let is_valid = match &**name {
             // Connection-specific fields are forbidden (RFC 9113 §8.2.2).
-            b"connection" | b"keep-alive" | b"proxy-connection" | b"transfer-encoding" | b"upgrade" => false,
+            b"connection" | b"keep-alive" | b"proxy-connection" | b"transfer-encoding"
+            | b"upgrade" => false,
             b"te" => value == "trailers",
             b"content-length" => {
-                let length = std::str::from_utf8(value).ok().filter(|text| text.bytes().all(|digit| digit.is_ascii_digit()));
+                let length = std::str::from_utf8(value)
+                    .ok()
+                    .filter(|text| text.bytes().all(|digit| digit.is_ascii_digit()));
                 let length = length.and_then(|text| text.parse().ok());
-                let is_first = self.headers.content_length.is_none() || self.headers.content_length == length;
+                let is_first =
+                    self.headers.content_length.is_none() || self.headers.content_length == length;
                 self.headers.content_length = length;
                 length.is_some() && is_first
             }

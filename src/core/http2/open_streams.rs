@@ -85,7 +85,11 @@ mod tests {
                     open_streams.remove(victim);
                 }
                 for probe in number.saturating_sub(300)..number + 2 {
-                    assert_eq!(open_streams.get(probe), model.get(&probe).copied(), "{probe}, step {step}");
+                    assert_eq!(
+                        open_streams.get(probe),
+                        model.get(&probe).copied(),
+                        "{probe}, step {step}"
+                    );
                 }
                 assert_eq!(open_streams.len(), model.len());
                 assert!(

@@ -10,8 +10,12 @@ use super::frame::{FrameHeader, flag, kind};
 use super::hpack::Encoder;
 use super::*;
 
-const SETTINGS: Settings =
-    Settings { max_concurrent_streams: 4, max_header_list_size: 4096, stream_window: 100_000, connection_window: 200_000 };
+const SETTINGS: Settings = Settings {
+    max_concurrent_streams: 4,
+    max_header_list_size: 4096,
+    stream_window: 100_000,
+    connection_window: 200_000,
+};
 
 /// A server connection and the HPACK encoder of its client.
 struct Pair {
@@ -101,8 +105,13 @@ impl Pair {
     }
 }
 
-const REQUEST: [(&str, &str); 5] =
-    [(":method", "POST"), (":scheme", "http"), (":path", "/a/b"), (":authority", "/run/some.sock"), ("te", "trailers")];
+const REQUEST: [(&str, &str); 5] = [
+    (":method", "POST"),
+    (":scheme", "http"),
+    (":path", "/a/b"),
+    (":authority", "/run/some.sock"),
+    ("te", "trailers"),
+];
 
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&FrameHeader { length: payload.len(), kind, flags, stream }.bytes()[..], payload].concat()
@@ -129,14 +138,24 @@ fn requests_parse_at_any_chunk_size() {
         }
         let mut all_headers = Vec::new();
         while let Some(Request { id, head }) = pair.server.accept() {
-            assert_eq!(pair.body(id), Poll::Ready(Some(Ok(Bytes::from_static(b"some more.")))), "in steps of {step}");
+            assert_eq!(
+                pair.body(id),
+                Poll::Ready(Some(Ok(Bytes::from_static(b"some more.")))),
+                "in steps of {step}"
+            );
             assert_eq!(pair.body(id), Poll::Ready(None));
             all_headers.push(head);
         }
         assert_eq!(all_headers.len(), 3);
-        assert_eq!((&*all_headers[0].path, all_headers[0].authority.as_deref()), (&b"/a/b"[..], Some(&b"/run/some.sock"[..])));
+        assert_eq!(
+            (&*all_headers[0].path, all_headers[0].authority.as_deref()),
+            (&b"/a/b"[..], Some(&b"/run/some.sock"[..]))
+        );
         assert!(all_headers.iter().all(|head| *head == all_headers[0]));
-        assert!(Arc::ptr_eq(&all_headers[1], &all_headers[2]), "a repeated block comes from the cache");
+        assert!(
+            Arc::ptr_eq(&all_headers[1], &all_headers[2]),
+            "a repeated block comes from the cache"
+        );
     }
 }
 
@@ -168,26 +187,82 @@ fn connection_errors_send_goaway() {
     let violations: [Violation<'_>; 22] = [
         ("DATA on stream 0", kind::DATA, 0, 0, b"x", Reason::PROTOCOL_ERROR),
         ("DATA on an idle stream", kind::DATA, 0, 9, b"x", Reason::PROTOCOL_ERROR),
-        ("more padding than frame", kind::DATA, flag::PADDED, 1, &[4, 0, 0], Reason::PROTOCOL_ERROR),
+        (
+            "more padding than frame",
+            kind::DATA,
+            flag::PADDED,
+            1,
+            &[4, 0, 0],
+            Reason::PROTOCOL_ERROR,
+        ),
         ("a frame that is too long", kind::DATA, 0, 1, &long, Reason::FRAME_SIZE_ERROR),
-        ("even stream identifier", kind::HEADERS, flag::END_HEADERS, 2, &[0x82], Reason::PROTOCOL_ERROR),
-        ("invalid HPACK", kind::HEADERS, flag::END_HEADERS, 3, &[0xff; 9], Reason::COMPRESSION_ERROR),
-        ("stream depends on itself", kind::HEADERS, flag::PRIORITY, 3, &[0, 0, 0, 3, 0], Reason::PROTOCOL_ERROR),
+        (
+            "even stream identifier",
+            kind::HEADERS,
+            flag::END_HEADERS,
+            2,
+            &[0x82],
+            Reason::PROTOCOL_ERROR,
+        ),
+        (
+            "invalid HPACK",
+            kind::HEADERS,
+            flag::END_HEADERS,
+            3,
+            &[0xff; 9],
+            Reason::COMPRESSION_ERROR,
+        ),
+        (
+            "stream depends on itself",
+            kind::HEADERS,
+            flag::PRIORITY,
+            3,
+            &[0, 0, 0, 3, 0],
+            Reason::PROTOCOL_ERROR,
+        ),
         ("truncated priority", kind::HEADERS, flag::PRIORITY, 3, &[0, 0], Reason::FRAME_SIZE_ERROR),
         ("unexpected CONTINUATION", kind::CONTINUATION, 0, 1, &[], Reason::PROTOCOL_ERROR),
         ("RST_STREAM on an idle stream", kind::RST_STREAM, 0, 9, &[0; 4], Reason::PROTOCOL_ERROR),
         ("a short RST_STREAM", kind::RST_STREAM, 0, 1, &[0; 3], Reason::FRAME_SIZE_ERROR),
         ("SETTINGS on a stream", kind::SETTINGS, 0, 1, &[], Reason::PROTOCOL_ERROR),
         ("truncated SETTINGS", kind::SETTINGS, 0, 0, &[0; 5], Reason::FRAME_SIZE_ERROR),
-        ("SETTINGS ACK with a payload", kind::SETTINGS, flag::ACK, 0, &[0; 6], Reason::FRAME_SIZE_ERROR),
+        (
+            "SETTINGS ACK with a payload",
+            kind::SETTINGS,
+            flag::ACK,
+            0,
+            &[0; 6],
+            Reason::FRAME_SIZE_ERROR,
+        ),
         ("ENABLE_PUSH of 2", kind::SETTINGS, 0, 0, &[0, 2, 0, 0, 0, 2], Reason::PROTOCOL_ERROR),
-        ("INITIAL_WINDOW_SIZE too large", kind::SETTINGS, 0, 0, &[0, 4, 0x80, 0, 0, 0], Reason::FLOW_CONTROL_ERROR),
-        ("MAX_FRAME_SIZE too small", kind::SETTINGS, 0, 0, &[0, 5, 0, 0, 0x3f, 0xff], Reason::PROTOCOL_ERROR),
+        (
+            "INITIAL_WINDOW_SIZE too large",
+            kind::SETTINGS,
+            0,
+            0,
+            &[0, 4, 0x80, 0, 0, 0],
+            Reason::FLOW_CONTROL_ERROR,
+        ),
+        (
+            "MAX_FRAME_SIZE too small",
+            kind::SETTINGS,
+            0,
+            0,
+            &[0, 5, 0, 0, 0x3f, 0xff],
+            Reason::PROTOCOL_ERROR,
+        ),
         ("a push", kind::PUSH_PROMISE, flag::END_HEADERS, 1, &[0, 0, 0, 2], Reason::PROTOCOL_ERROR),
         ("a short PING", kind::PING, 0, 0, &[0; 7], Reason::FRAME_SIZE_ERROR),
         ("PING on a stream", kind::PING, 0, 1, &[0; 8], Reason::PROTOCOL_ERROR),
         ("zero window increment", kind::WINDOW_UPDATE, 0, 0, &[0; 4], Reason::PROTOCOL_ERROR),
-        ("window overflow", kind::WINDOW_UPDATE, 0, 0, &[0x7f, 0xff, 0xff, 0xff], Reason::FLOW_CONTROL_ERROR),
+        (
+            "window overflow",
+            kind::WINDOW_UPDATE,
+            0,
+            0,
+            &[0x7f, 0xff, 0xff, 0xff],
+            Reason::FLOW_CONTROL_ERROR,
+        ),
     ];
     for (what, kind, flags, stream, payload, reason) in violations {
         let mut pair = Pair::established();
@@ -196,7 +271,10 @@ fn connection_errors_send_goaway() {
         assert_eq!(error.reason, reason, "{what}: {error}");
         let (kind, _, _, payload) = pair.frames_sent().pop().unwrap();
         assert_eq!((kind, frame::u32_at(&payload, 4)), (kind::GOAWAY, reason.0), "{what}");
-        assert!(matches!(pair.body(id), Poll::Ready(Some(Err(_)))), "{what}: the body reader gets an error");
+        assert!(
+            matches!(pair.body(id), Poll::Ready(Some(Err(_)))),
+            "{what}: the body reader gets an error"
+        );
     }
 }
 
@@ -212,13 +290,19 @@ fn closed_stream_ignores_trailers_and_rejects_requests() {
 #[test]
 fn invalid_preface_is_rejected() {
     let mut pair = Pair::new();
-    assert_eq!(pair.server.receive(b"PRI * HTTP/2.0\r\n\r\nXX").unwrap_err().reason, Reason::PROTOCOL_ERROR);
+    assert_eq!(
+        pair.server.receive(b"PRI * HTTP/2.0\r\n\r\nXX").unwrap_err().reason,
+        Reason::PROTOCOL_ERROR
+    );
     let mut pair = Pair::new();
     pair.server.receive(PREFACE).unwrap();
     assert_eq!(pair.send(kind::PING, 0, 0, &[0; 8]).unwrap_err().reason, Reason::PROTOCOL_ERROR);
     let mut pair = Pair::new();
     pair.server.receive(PREFACE).unwrap();
-    assert_eq!(pair.send(kind::SETTINGS, flag::ACK, 0, &[]).unwrap_err().reason, Reason::PROTOCOL_ERROR);
+    assert_eq!(
+        pair.send(kind::SETTINGS, flag::ACK, 0, &[]).unwrap_err().reason,
+        Reason::PROTOCOL_ERROR
+    );
 }
 
 #[test]
@@ -255,8 +339,20 @@ fn stream_errors_send_rst_stream() {
         ("less than content-length", kind::DATA, flag::END_STREAM, b"ab", Reason::PROTOCOL_ERROR),
         ("more than content-length", kind::DATA, 0, b"abcd", Reason::PROTOCOL_ERROR),
         ("zero window increment", kind::WINDOW_UPDATE, 0, &[0; 4], Reason::PROTOCOL_ERROR),
-        ("window overflow", kind::WINDOW_UPDATE, 0, &[0x7f, 0xff, 0xff, 0xff], Reason::FLOW_CONTROL_ERROR),
-        ("trailers without END_STREAM", kind::HEADERS, flag::END_HEADERS, &[0x82], Reason::PROTOCOL_ERROR),
+        (
+            "window overflow",
+            kind::WINDOW_UPDATE,
+            0,
+            &[0x7f, 0xff, 0xff, 0xff],
+            Reason::FLOW_CONTROL_ERROR,
+        ),
+        (
+            "trailers without END_STREAM",
+            kind::HEADERS,
+            flag::END_HEADERS,
+            &[0x82],
+            Reason::PROTOCOL_ERROR,
+        ),
         ("truncated priority", kind::PRIORITY, 0, &[0; 4], Reason::FRAME_SIZE_ERROR),
     ];
     for (what, kind, flags, payload, reason) in violations {
@@ -302,7 +398,10 @@ fn oversized_headers_are_rejected() {
     // A header block that never ends is a connection error.
     let mut pair = Pair::established();
     pair.send(kind::HEADERS, 0, 1, &[0; 4000]).unwrap();
-    assert_eq!(pair.send(kind::CONTINUATION, 0, 1, &[0; 4000]).unwrap_err().reason, Reason::ENHANCE_YOUR_CALM);
+    assert_eq!(
+        pair.send(kind::CONTINUATION, 0, 1, &[0; 4000]).unwrap_err().reason,
+        Reason::ENHANCE_YOUR_CALM
+    );
     let mut pair = Pair::established();
     pair.send(kind::HEADERS, 0, 1, &[]).unwrap();
     let end = (0..10_000).find_map(|_| pair.send(kind::CONTINUATION, 0, 1, &[]).err());
@@ -320,8 +419,11 @@ fn receive_windows_are_enforced() {
     assert_eq!(pair.frames_sent(), [], "no WINDOW_UPDATE before the body is read");
     let Poll::Ready(Some(Ok(body))) = pair.body(id) else { panic!("the body is here") };
     assert_eq!(body.len(), 100_000);
-    let updates: Vec<(u32, u32)> =
-        pair.frames_sent().iter().map(|(_, _, stream, more)| (*stream, frame::u32_at(more, 0))).collect();
+    let updates: Vec<(u32, u32)> = pair
+        .frames_sent()
+        .iter()
+        .map(|(_, _, stream, more)| (*stream, frame::u32_at(more, 0)))
+        .collect();
     assert_eq!(updates, [(1, 100_000), (0, 100_000)]);
     for _ in 0..10 {
         pair.send(kind::DATA, 0, 1, &chunk).unwrap();
@@ -339,21 +441,32 @@ fn receive_windows_are_enforced() {
     for stream in [1, 3, 5] {
         pair.open(stream);
     }
-    let end = [1, 3, 5].into_iter().cycle().take(30).find_map(|stream| pair.send(kind::DATA, 0, stream, &chunk).err());
+    let end = [1, 3, 5]
+        .into_iter()
+        .cycle()
+        .take(30)
+        .find_map(|stream| pair.send(kind::DATA, 0, stream, &chunk).err());
     assert_eq!(end.map(|error| error.reason), Some(Reason::FLOW_CONTROL_ERROR));
 }
 
 #[test]
 fn small_stream_window_binds_once_acknowledged() {
-    let mut pair = Pair { server: Connection::new(Settings { stream_window: 100, ..SETTINGS }), encoder: Encoder::new() };
+    let mut pair = Pair {
+        server: Connection::new(Settings { stream_window: 100, ..SETTINGS }),
+        encoder: Encoder::new(),
+    };
     pair.server.receive(PREFACE).unwrap();
     pair.send(kind::SETTINGS, 0, 0, &[]).unwrap();
     let id = pair.open(1);
     pair.send(kind::DATA, 0, 1, &[0; 1000]).unwrap();
     pair.send(kind::SETTINGS, flag::ACK, 0, &[]).unwrap();
     pair.frames_sent();
-    assert!(matches!(pair.server.poll_body_within(id, 0, &cx()), Poll::Ready(Some(Ok(body))) if body.len() == 1000));
-    assert!(pair.server.poll_body_within(id, 0, &cx()).is_pending() && pair.frames_sent().is_empty());
+    assert!(
+        matches!(pair.server.poll_body_within(id, 0, &cx()), Poll::Ready(Some(Ok(body))) if body.len() == 1000)
+    );
+    assert!(
+        pair.server.poll_body_within(id, 0, &cx()).is_pending() && pair.frames_sent().is_empty()
+    );
     // The client's window is 900 bytes below zero (RFC 9113 §6.9.2).
     assert!(pair.server.poll_body_within(id, 500, &cx()).is_pending());
     assert_eq!(pair.frames_sent(), [(kind::WINDOW_UPDATE, 0, 1, 1400_u32.to_be_bytes().to_vec())]);
@@ -370,8 +483,12 @@ fn small_stream_window_binds_once_acknowledged() {
 
 #[test]
 fn stream_window_changes_apply_to_open_streams() {
-    let mut pair = Pair { server: Connection::new(Settings { stream_window: 100, ..SETTINGS }), encoder: Encoder::new() };
-    let announcement = |window: u32| [(kind::SETTINGS, 0, 0, [&[0, 4][..], &window.to_be_bytes()].concat())];
+    let mut pair = Pair {
+        server: Connection::new(Settings { stream_window: 100, ..SETTINGS }),
+        encoder: Encoder::new(),
+    };
+    let announcement =
+        |window: u32| [(kind::SETTINGS, 0, 0, [&[0, 4][..], &window.to_be_bytes()].concat())];
     pair.server.receive(PREFACE).unwrap();
     pair.send(kind::SETTINGS, 0, 0, &[]).unwrap();
     pair.frames_sent();
@@ -428,7 +545,11 @@ fn send_windows_are_respected() {
     pair.send(kind::WINDOW_UPDATE, 0, 1, &[0, 0, 0, 93]).unwrap();
     assert_eq!(pair.capacity(id, 1000), Poll::Pending);
     pair.send(kind::SETTINGS, 0, 0, &[0, 4, 0, 1, 0, 0]).unwrap();
-    assert_eq!(pair.capacity(id, 100_000), Poll::Ready(Ok(65_435)), "the connection window is now the smaller one");
+    assert_eq!(
+        pair.capacity(id, 100_000),
+        Poll::Ready(Ok(65_435)),
+        "the connection window is now the smaller one"
+    );
 }
 
 #[test]
@@ -438,7 +559,10 @@ fn initial_window_changes_are_limited() {
     let window = |size: u8| [0, 4, 0, 0, 0, size];
     pair.send(kind::SETTINGS, 0, 0, &[window(1), window(2)].concat().repeat(1000)).unwrap();
     assert_eq!(pair.capacity(id, 100), Poll::Ready(Ok(2)));
-    assert!((0..1000).all(|_| pair.send(kind::SETTINGS, 0, 0, &window(2)).is_ok()), "an unchanged value is not counted");
+    assert!(
+        (0..1000).all(|_| pair.send(kind::SETTINGS, 0, 0, &window(2)).is_ok()),
+        "an unchanged value is not counted"
+    );
     let end = (0..1000).find_map(|at| pair.send(kind::SETTINGS, 0, 0, &window(at as u8 % 2)).err());
     assert_eq!(end.map(|error| error.reason), Some(Reason::ENHANCE_YOUR_CALM));
 }
@@ -538,7 +662,11 @@ fn graceful_shutdown_serves_open_streams() {
     assert_eq!((frames[0].0, frame::u32_at(&frames[0].3, 0)), (kind::GOAWAY, u32::MAX >> 1));
     let second = pair.open(3);
     pair.send(kind::PING, flag::ACK, 0, &frames[1].3).unwrap();
-    assert_eq!(frame::u32_at(&pair.frames_sent()[0].3, 0), 3, "stream 3 was in flight and is served");
+    assert_eq!(
+        frame::u32_at(&pair.frames_sent()[0].3, 0),
+        3,
+        "stream 3 was in flight and is served"
+    );
     pair.request(5, 0).unwrap();
     assert!(pair.server.accept().is_none() && !pair.server.is_finished());
     for id in [first, second] {
@@ -565,7 +693,8 @@ fn stream_errors_and_empty_frames_are_limited() {
     let end = (0..1000).find_map(|_| pair.send(kind::DATA, 0, 1, &[]).err());
     assert_eq!(end.map(|error| error.reason), Some(Reason::ENHANCE_YOUR_CALM));
     let mut pair = Pair::established();
-    let end = (0..5000).find_map(|at| pair.send(kind::HEADERS, flag::END_HEADERS, 2 * at + 1, &[0x82]).err());
+    let end = (0..5000)
+        .find_map(|at| pair.send(kind::HEADERS, flag::END_HEADERS, 2 * at + 1, &[0x82]).err());
     assert_eq!(end.map(|error| error.reason), Some(Reason::ENHANCE_YOUR_CALM));
     assert_eq!(pair.server.streams(), 0);
 }
@@ -577,9 +706,15 @@ fn large_header_block_uses_continuation_frames() {
     let id = pair.server.accept().unwrap().id;
     let message = vec![b'm'; 40_000];
     pair.server.send_headers(id, 200, [(&b"grpc-message"[..], &message[..], false)], true);
-    let frames: Vec<(u8, u8, usize)> =
-        pair.frames_sent().iter().map(|(kind, flags, _, block)| (*kind, *flags, block.len())).collect();
+    let frames: Vec<(u8, u8, usize)> = pair
+        .frames_sent()
+        .iter()
+        .map(|(kind, flags, _, block)| (*kind, *flags, block.len()))
+        .collect();
     assert_eq!(frames[0], (kind::HEADERS, flag::END_STREAM, 16_384));
     assert_eq!(frames[1], (kind::CONTINUATION, 0, 16_384));
-    assert_eq!((frames[2].0, frames[2].1, frames.len()), (kind::CONTINUATION, flag::END_HEADERS, 3));
+    assert_eq!(
+        (frames[2].0, frames[2].1, frames.len()),
+        (kind::CONTINUATION, flag::END_HEADERS, 3)
+    );
 }

@@ -129,9 +129,16 @@ impl Lessor {
             checkpoint_interval: config.checkpoint_interval.max(MIN_INTERVAL),
             ..config
         };
-        let lease = |record: LeaseRecord| (record.id, Lease::new(record.ttl_secs, record.remaining_secs));
+        let lease =
+            |record: LeaseRecord| (record.id, Lease::new(record.ttl_secs, record.remaining_secs));
         let leases = stored.into_iter().map(lease).collect();
-        Lessor { config, leases, by_key: BTreeMap::new(), changed: BTreeSet::new(), role: Role::Follower }
+        Lessor {
+            config,
+            leases,
+            by_key: BTreeMap::new(),
+            changed: BTreeSet::new(),
+            role: Role::Follower,
+        }
     }
 
     /// The lessor's settings.
@@ -239,7 +246,11 @@ impl Lessor {
 
     /// The first key of a lease at or after `from`.
     pub(crate) fn first_key(&self, id: LeaseId, from: &[u8]) -> Option<&Bytes> {
-        self.leases.get(&id)?.keys.range::<[u8], _>((Bound::Included(from), Bound::Unbounded)).next()
+        self.leases
+            .get(&id)?
+            .keys
+            .range::<[u8], _>((Bound::Included(from), Bound::Unbounded))
+            .next()
     }
 
     /// The lease that `key` is attached to.
@@ -258,7 +269,8 @@ impl Lessor {
     /// All leases, in order of expiry. A follower has no deadlines and sorts by the last recorded
     /// remaining TTL.
     pub fn leases(&self) -> Vec<LeaseId> {
-        let mut leases: Vec<_> = self.leases.iter().map(|(&id, lease)| (self.expiry(lease), id)).collect();
+        let mut leases: Vec<_> =
+            self.leases.iter().map(|(&id, lease)| (self.expiry(lease), id)).collect();
         leases.sort_unstable();
         leases.into_iter().map(|(_, id)| id).collect()
     }
@@ -314,7 +326,8 @@ impl Lessor {
     /// The leader's no-op entry must be applied first, or an older leader's lease checkpoint could
     /// undo a renewal.
     pub fn promote(&mut self, now: Duration, extend: Duration) {
-        let mut order: Vec<_> = self.leases.iter().map(|(&id, lease)| (now + extend + lease.promised(), id)).collect();
+        let mut order: Vec<_> =
+            self.leases.iter().map(|(&id, lease)| (now + extend + lease.promised(), id)).collect();
         order.sort_unstable();
         let gap = Duration::from_secs(1) / EXPIRIES_PER_SECOND;
         let mut leader = Leader::default();
@@ -343,7 +356,8 @@ impl Lessor {
         let interval = self.config.checkpoint_interval;
         let Role::Leader(leader) = &mut self.role else { return Vec::new() };
         let mut due = Vec::new();
-        let is_due = leader.checkpoints.first().is_some_and(|(queued, _)| *queued + interval <= now);
+        let is_due =
+            leader.checkpoints.first().is_some_and(|(queued, _)| *queued + interval <= now);
         let half_interval = interval / 2;
         while is_due
             && due.len() < limit
@@ -373,7 +387,8 @@ impl Lessor {
     /// more accurate.
     pub fn apply_checkpoint(&mut self, id: LeaseId, remaining_secs: i64) {
         if let Some(lease) = self.leases.get_mut(&id) {
-            lease.remaining_secs = (remaining_secs > 0).then_some(remaining_secs.min(lease.ttl_secs));
+            lease.remaining_secs =
+                (remaining_secs > 0).then_some(remaining_secs.min(lease.ttl_secs));
             lease.clock.checkpointing = false;
             self.changed.insert(id);
         }
@@ -410,7 +425,8 @@ impl Lease {
 
     /// The TTL that a new leader must honour: the checkpointed remainder, or else the full TTL.
     fn promised(&self) -> Duration {
-        self.remaining_secs.map_or(self.full_ttl(), |secs| Duration::from_secs(secs.max(0).unsigned_abs()))
+        self.remaining_secs
+            .map_or(self.full_ttl(), |secs| Duration::from_secs(secs.max(0).unsigned_abs()))
     }
 
     fn record(&self, id: LeaseId) -> LeaseRecord {
@@ -419,9 +435,22 @@ impl Lease {
 }
 
 impl Leader {
-    fn enqueue(&mut self, id: LeaseId, lease: &mut Lease, deadline: Duration, now: Duration, checkpoint_interval: Duration) {
+    fn enqueue(
+        &mut self,
+        id: LeaseId,
+        lease: &mut Lease,
+        deadline: Duration,
+        now: Duration,
+        checkpoint_interval: Duration,
+    ) {
         let checkpoint_queued = (lease.full_ttl() > checkpoint_interval).then_some(now);
-        lease.clock = Clock { deadline, queued: deadline, refreshed: now, checkpoint_queued, checkpointing: false };
+        lease.clock = Clock {
+            deadline,
+            queued: deadline,
+            refreshed: now,
+            checkpoint_queued,
+            checkpointing: false,
+        };
         self.expiries.insert((deadline, id));
         self.checkpoints.extend(checkpoint_queued.map(|queued| (queued, id)));
     }

@@ -39,9 +39,16 @@ pub(super) struct Backups {
 impl Backups {
     pub(super) fn new(log_file: &Path, settings: &LogRotation) -> Backups {
         let name = log_file.file_name().unwrap_or_default().as_bytes();
-        let (stem, extension) = name.split_at(name.iter().rposition(|byte| *byte == b'.').unwrap_or(name.len()));
-        let dir = log_file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        Backups { dir: dir.to_owned(), prefix: [stem, b"-"].concat(), extension: extension.to_vec(), settings: settings.clone() }
+        let (stem, extension) =
+            name.split_at(name.iter().rposition(|byte| *byte == b'.').unwrap_or(name.len()));
+        let dir =
+            log_file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        Backups {
+            dir: dir.to_owned(),
+            prefix: [stem, b"-"].concat(),
+            extension: extension.to_vec(),
+            settings: settings.clone(),
+        }
     }
 
     pub(super) fn dir(&self) -> &Path {
@@ -60,15 +67,23 @@ impl Backups {
         }
     }
 
-    /// Deletes the backups beyond `maxbackups` and `maxage`, and compresses the others if `compress`
-    /// is set. It calls `between_chunks` regularly during compression.
+    /// Deletes the backups beyond `maxbackups` and `maxage`, and compresses the others if
+    /// `compress` is set. It calls `between_chunks` regularly during compression.
     ///
     /// # Errors
     /// The first failure. The other backups are still processed.
-    pub(super) fn clean_up(&self, now: SystemTime, between_chunks: &mut dyn FnMut()) -> Result<(), Fault> {
+    pub(super) fn clean_up(
+        &self,
+        now: SystemTime,
+        between_chunks: &mut dyn FnMut(),
+    ) -> Result<(), Fault> {
         let LogRotation { max_age_days, max_backups, compress, .. } = self.settings;
-        let cutoff = now.checked_sub(Duration::from_secs(max_age_days.saturating_mul(SECONDS_PER_DAY)));
-        let cutoff = cutoff.filter(|_| max_age_days > 0).map(|cutoff| self.timestamp(cutoff)).unwrap_or_default();
+        let cutoff =
+            now.checked_sub(Duration::from_secs(max_age_days.saturating_mul(SECONDS_PER_DAY)));
+        let cutoff = cutoff
+            .filter(|_| max_age_days > 0)
+            .map(|cutoff| self.timestamp(cutoff))
+            .unwrap_or_default();
         let times = self.list().map_err(|error| Fault::io("list", &self.dir, &error))?;
         let mut outcome = Ok(());
         // Oldest first, so that deletion frees the space that compression needs.
@@ -78,7 +93,8 @@ impl Backups {
             if *time < cutoff || (max_backups > 0 && (times.len() - at) as u64 > max_backups) {
                 outcome = outcome.and(remove(&plain)).and(remove(&gzip));
             } else if compress && plain.exists() {
-                let compressed = write_gzip(&plain, &gzip, between_chunks).inspect_err(|_| _ = fs::remove_file(&gzip));
+                let compressed = write_gzip(&plain, &gzip, between_chunks)
+                    .inspect_err(|_| _ = fs::remove_file(&gzip));
                 let compressed = compressed.map_err(|error| Fault::io("compress", &plain, &error));
                 outcome = outcome.and(compressed.and_then(|()| remove(&plain)));
             }
@@ -104,14 +120,20 @@ impl Backups {
 
     /// The timestamp in `name`, if that is the name of a backup.
     fn parse<'a>(&self, name: &'a [u8]) -> Option<&'a str> {
-        let (time, rest) = name.strip_prefix(&self.prefix[..])?.split_at_checked(TIMESTAMP.len())?;
+        let (time, rest) =
+            name.strip_prefix(&self.prefix[..])?.split_at_checked(TIMESTAMP.len())?;
         let suffix = rest.strip_prefix(&self.extension[..])?;
-        let is_time = time.iter().zip(TIMESTAMP).all(|(byte, shape)| byte == shape || (*shape == b'0' && byte.is_ascii_digit()));
+        let is_time = time
+            .iter()
+            .zip(TIMESTAMP)
+            .all(|(byte, shape)| byte == shape || (*shape == b'0' && byte.is_ascii_digit()));
         str::from_utf8(time).ok().filter(|_| is_time && (suffix.is_empty() || suffix == GZIP))
     }
 
     fn path(&self, time: &str, suffix: &[u8]) -> PathBuf {
-        self.dir.join(OsStr::from_bytes(&[&self.prefix[..], time.as_bytes(), &self.extension, suffix].concat()))
+        self.dir.join(OsStr::from_bytes(
+            &[&self.prefix[..], time.as_bytes(), &self.extension, suffix].concat(),
+        ))
     }
 
     fn timestamp(&self, time: SystemTime) -> String {
@@ -125,7 +147,8 @@ fn to_local(time: SystemTime) -> Option<SystemTime> {
     let seconds = time.duration_since(UNIX_EPOCH).ok()?.as_secs().try_into().ok()?;
     let mut fields = MaybeUninit::<libc::tm>::zeroed();
     // SAFETY: both pointers are valid during the call. localtime_r(3) returns null or its second
-    // argument, which is initialised. It reads `TZ`, and this program never changes its environment.
+    // argument, which is initialised. It reads `TZ`, and this program never changes its
+    // environment.
     let offset = unsafe { libc::localtime_r(&seconds, fields.as_mut_ptr()).as_ref() }?.tm_gmtoff;
     let shift = Duration::from_secs(u32::try_from(offset.abs()).ok()?.into());
     if offset < 0 { time.checked_sub(shift) } else { time.checked_add(shift) }
@@ -134,7 +157,9 @@ fn to_local(time: SystemTime) -> Option<SystemTime> {
 /// Deletes a file if it exists.
 fn remove(path: &Path) -> Result<(), Fault> {
     match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Fault::io("delete", path, &error)),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(Fault::io("delete", path, &error))
+        }
         _ => Ok(()),
     }
 }
@@ -156,8 +181,8 @@ fn write_gzip(from: &Path, to: &Path, between_chunks: &mut dyn FnMut()) -> io::R
     }
 }
 
-/// Opens a file for appending. It gets the permissions of `model` and, if the process may set it, the
-/// owner.
+/// Opens a file for appending. It gets the permissions of `model` and, if the process may set it,
+/// the owner.
 pub(super) fn create_like(path: &Path, model: &Metadata) -> io::Result<File> {
     let file = OpenOptions::new().create(true).append(true).mode(model.mode()).open(path)?;
     _ = fchown(&file, Some(model.uid()), Some(model.gid()));

@@ -67,15 +67,22 @@ impl Console {
         if !self.filter.enabled(record.metadata()) {
             return;
         }
-        let line = Line { level: record.level(), target: record.target().to_owned(), message: console_message(record) };
+        let line = Line {
+            level: record.level(),
+            target: record.target().to_owned(),
+            message: console_message(record),
+        };
         let priority = if self.is_journal { journal::prefix(record) } else { "" };
         let mut slot = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(thread) = &*slot else {
-            _ = io::stderr().write_all(format!("{priority}{}", console_line(record, now)).as_bytes());
+            _ = io::stderr()
+                .write_all(format!("{priority}{}", console_line(record, now)).as_bytes());
             return;
         };
         let prefix = format!("{priority}{}", console_prefix(now));
-        if io::stderr().write_all(prefix.as_bytes()).is_ok() && thread.write(line) == Outcome::Panicked {
+        if io::stderr().write_all(prefix.as_bytes()).is_ok()
+            && thread.write(line) == Outcome::Panicked
+        {
             *slot = None;
         }
     }
@@ -88,17 +95,29 @@ impl ConsoleThread {
         let report_panic = report.clone();
         let run = move || {
             for Line { level, target, message } in pending {
-                logger.log(&Record::builder().level(level).target(&target).args(format_args!("{message}")).build());
+                logger.log(
+                    &Record::builder()
+                        .level(level)
+                        .target(&target)
+                        .args(format_args!("{message}"))
+                        .build(),
+                );
                 _ = report.send(Outcome::Written);
             }
         };
-        let id = thread::Builder::new().name("console".into()).stack_size(STACK_SIZE).spawn(run)?.thread().id();
+        let id = thread::Builder::new()
+            .name("console".into())
+            .stack_size(STACK_SIZE)
+            .spawn(run)?
+            .thread()
+            .id();
         let previous_hook = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
             if thread::current().id() != id {
                 return previous_hook(info);
             }
-            // `eprintln!` releases the stderr lock before it panics, so other threads can still write.
+            // `eprintln!` releases the stderr lock before it panics, so other threads can still
+            // write.
             _ = report_panic.send(Outcome::Panicked);
             loop {
                 thread::park();
@@ -109,6 +128,10 @@ impl ConsoleThread {
 
     /// Passes `line` to `simple_logger` and waits for the outcome.
     fn write(&self, line: Line) -> Outcome {
-        self.lines.send(line).ok().and_then(|()| self.outcomes.recv().ok()).unwrap_or(Outcome::Panicked)
+        self.lines
+            .send(line)
+            .ok()
+            .and_then(|()| self.outcomes.recv().ok())
+            .unwrap_or(Outcome::Panicked)
     }
 }

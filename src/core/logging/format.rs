@@ -30,13 +30,21 @@ pub(super) fn json_line(record: &Record<'_>, now: SystemTime) -> String {
     _ = record.key_values().visit(&mut fields);
     let mut line = Vec::with_capacity(160);
     let entries = fields.0.iter().map(|(key, value)| (key.as_str(), value));
-    (&mut serde_json::Serializer::new(&mut line)).collect_map(entries).expect("the keys are strings");
+    (&mut serde_json::Serializer::new(&mut line))
+        .collect_map(entries)
+        .expect("the keys are strings");
     escape::json(str::from_utf8(&line).expect("serde_json writes UTF-8")) + "\n"
 }
 
 /// Formats a record in `simple_logger`'s layout, for the outputs that it cannot write to.
 pub(super) fn console_line(record: &Record<'_>, now: SystemTime) -> String {
-    format!("{}{:<5} [{}] {}\n", console_prefix(now), record.level(), record.target(), console_message(record))
+    format!(
+        "{}{:<5} [{}] {}\n",
+        console_prefix(now),
+        record.level(),
+        record.target(),
+        console_message(record)
+    )
 }
 
 /// The start of a console line: the time in milliseconds, and a space.
@@ -127,7 +135,9 @@ struct ConsoleFields<'a>(&'a mut String);
 impl<'kvs> VisitSource<'kvs> for ConsoleFields<'_> {
     fn visit_pair(&mut self, key: Key<'kvs>, value: Value<'kvs>) -> Result<(), kv::Error> {
         let value = value.to_string();
-        _ = if value.is_empty() || value.contains(|c: char| c == ' ' || c == '"' || escape::is_unsafe(c)) {
+        _ = if value.is_empty()
+            || value.contains(|c: char| c == ' ' || c == '"' || escape::is_unsafe(c))
+        {
             write!(self.0, " {key}={value:?}")
         } else {
             write!(self.0, " {key}={value}")
@@ -147,6 +157,8 @@ pub fn json_string(out: &mut String, text: &str) {
 /// Times outside the years 1970 to 9999 are clamped to that range.
 pub fn timestamp(now: SystemTime, digits: usize) -> String {
     let since = now.duration_since(UNIX_EPOCH).unwrap_or_default();
-    let utc = time::Duration::try_from(since).ok().and_then(|since| OffsetDateTime::UNIX_EPOCH.checked_add(since));
+    let utc = time::Duration::try_from(since)
+        .ok()
+        .and_then(|since| OffsetDateTime::UNIX_EPOCH.checked_add(since));
     format_utc(utc.unwrap_or(PrimitiveDateTime::MAX.assume_utc()), digits)
 }

@@ -1,5 +1,5 @@
-//! Priority prefixes for lines that go to systemd's journal (sd-daemon(3)). The journal removes them, and would otherwise file
-//! every line as `info`.
+//! Priority prefixes for lines that go to systemd's journal (sd-daemon(3)). The journal removes
+//! them, and would otherwise file every line as `info`.
 
 use std::os::fd::AsFd;
 use std::{env, io};
@@ -10,11 +10,12 @@ use super::FATAL;
 
 const CRITICAL: &str = "<2>";
 
-/// Whether `stream` is connected to the journal. The variable alone does not prove it, because a process may inherit the
-/// variable and have its output redirected (systemd.exec(5)).
+/// Whether `stream` is connected to the journal. The variable alone does not prove it, because a
+/// process may inherit the variable and have its output redirected (systemd.exec(5)).
 pub(super) fn is_journal(stream: impl AsFd) -> bool {
     let Ok(expected) = env::var("JOURNAL_STREAM") else { return false };
-    rustix::fs::fstat(stream).is_ok_and(|stat| expected == format!("{}:{}", stat.st_dev, stat.st_ino))
+    rustix::fs::fstat(stream)
+        .is_ok_and(|stat| expected == format!("{}:{}", stat.st_dev, stat.st_ino))
 }
 
 /// The prefix of `record`'s line.
@@ -28,7 +29,8 @@ pub(super) fn prefix(record: &Record<'_>) -> &'static str {
     }
 }
 
-/// The prefix of a fatal error that is written to stderr without the logger. It is empty unless stderr is the journal.
+/// The prefix of a fatal error that is written to stderr without the logger. It is empty unless
+/// stderr is the journal.
 pub fn fatal_prefix() -> &'static str {
     if is_journal(io::stderr()) { CRITICAL } else { "" }
 }

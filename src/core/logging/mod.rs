@@ -45,16 +45,22 @@ pub fn install(log: &config::Log) -> Result<(), Fault> {
 ///
 /// # Errors
 /// As [`install`], or the thread cannot be started.
-pub fn install_with_rotation(log: &config::Log, rotation: Option<&LogRotation>) -> Result<(), Fault> {
+pub fn install_with_rotation(
+    log: &config::Log,
+    rotation: Option<&LogRotation>,
+) -> Result<(), Fault> {
     let logger = Logger::open(log, rotation)?;
     let rotating = logger.outputs.iter().find_map(|output| match output {
         Output::Rotating(file) => Some(file.clone()),
         _ => None,
     });
-    log::set_boxed_logger(Box::new(logger)).map_err(|e| Fault::new(format!("cannot start logging: {e}")))?;
+    log::set_boxed_logger(Box::new(logger))
+        .map_err(|e| Fault::new(format!("cannot start logging: {e}")))?;
     log::set_max_level(log.level);
     // The thread logs its failures, so it starts after the logger.
-    rotating.map_or(Ok(()), RotatingFile::start).map_err(|e| Fault::new(format!("cannot start the log rotation thread: {e}")))
+    rotating
+        .map_or(Ok(()), RotatingFile::start)
+        .map_err(|e| Fault::new(format!("cannot start the log rotation thread: {e}")))
 }
 
 struct Logger {
@@ -77,8 +83,12 @@ impl Logger {
         // As in etcd, /dev/null among the outputs silences all of them.
         let silent = log.outputs.iter().any(|output| output == "/dev/null");
         let names = log.outputs.iter().filter(|_| !silent);
-        let (console, others): (Vec<_>, Vec<_>) = names.partition(|name| !log.json && *name == "stderr");
-        let outputs = others.into_iter().map(|name| Output::open(name, rotation)).collect::<Result<_, _>>()?;
+        let (console, others): (Vec<_>, Vec<_>) =
+            names.partition(|name| !log.json && *name == "stderr");
+        let outputs = others
+            .into_iter()
+            .map(|name| Output::open(name, rotation))
+            .collect::<Result<_, _>>()?;
         let console = (!console.is_empty()).then(|| Console::start(log.level));
         Ok(Logger { json: log.json, level: log.level, console, outputs })
     }
@@ -92,8 +102,13 @@ impl Output {
             path => {
                 let path = lossless::path(path);
                 let output = match rotation.filter(|_| RotatingFile::is_suitable(&path)) {
-                    Some(rotation) => RotatingFile::open(&path, rotation).map(|file| Output::Rotating(Arc::new(file))),
-                    None => OpenOptions::new().create(true).append(true).open(&path).map(|file| Output::File(Mutex::new(file))),
+                    Some(rotation) => RotatingFile::open(&path, rotation)
+                        .map(|file| Output::Rotating(Arc::new(file))),
+                    None => OpenOptions::new()
+                        .create(true)
+                        .append(true)
+                        .open(&path)
+                        .map(|file| Output::File(Mutex::new(file))),
                 };
                 output.map_err(|e| Fault::io("open the log file", &path, &e))
             }
@@ -102,14 +117,19 @@ impl Output {
 
     /// Writes the line with one system call, so that lines of several processes do not interleave.
     fn write(&self, record: &Record<'_>, line: &[u8]) {
-        let is_journal = matches!(self, Output::Stderr { is_journal: true } | Output::Stdout { is_journal: true });
+        let is_journal = matches!(
+            self,
+            Output::Stderr { is_journal: true } | Output::Stdout { is_journal: true }
+        );
         let prefixed = is_journal.then(|| [journal::prefix(record).as_bytes(), line].concat());
         let line = prefixed.as_deref().unwrap_or(line);
         // There is nowhere to report a failure.
         _ = match self {
             Output::Stderr { .. } => io::stderr().lock().write_all(line),
             Output::Stdout { .. } => io::stdout().lock().write_all(line),
-            Output::File(file) => file.lock().unwrap_or_else(PoisonError::into_inner).write_all(line),
+            Output::File(file) => {
+                file.lock().unwrap_or_else(PoisonError::into_inner).write_all(line)
+            }
             Output::Rotating(file) => file.write(line),
         };
     }
@@ -130,7 +150,11 @@ impl log::Log for Logger {
             console.log(record, now);
         }
         if !self.outputs.is_empty() && self.enabled(record.metadata()) {
-            let line = if self.json { format::json_line(record, now) } else { format::console_line(record, now) };
+            let line = if self.json {
+                format::json_line(record, now)
+            } else {
+                format::console_line(record, now)
+            };
             for output in &self.outputs {
                 output.write(record, line.as_bytes());
             }

@@ -40,10 +40,12 @@ struct Current {
 }
 
 impl RotatingFile {
-    /// Whether `path` can be renamed without harm: it is missing or a regular file, and not an alias
-    /// of a file descriptor.
+    /// Whether `path` can be renamed without harm: it is missing or a regular file, and not an
+    /// alias of a file descriptor.
     pub(super) fn is_suitable(path: &Path) -> bool {
-        let is_descriptor = ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc"].iter().any(|prefix| path.starts_with(prefix));
+        let is_descriptor = ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc"]
+            .iter()
+            .any(|prefix| path.starts_with(prefix));
         !is_descriptor && fs::metadata(path).ok().is_none_or(|metadata| metadata.is_file())
     }
 
@@ -53,8 +55,15 @@ impl RotatingFile {
         DirBuilder::new().recursive(true).mode(0o755).create(backups.dir())?;
         let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
         let threshold = settings.max_bytes.saturating_sub(HEADROOM).max(1);
-        let current = Mutex::new(Current { room: threshold.saturating_sub(file.metadata()?.len()), file });
-        let rotating = RotatingFile { path: path.to_owned(), backups, threshold, current, full: Condvar::new() };
+        let current =
+            Mutex::new(Current { room: threshold.saturating_sub(file.metadata()?.len()), file });
+        let rotating = RotatingFile {
+            path: path.to_owned(),
+            backups,
+            threshold,
+            current,
+            full: Condvar::new(),
+        };
         if rotating.current().room == 0 {
             // After a failure, the rotation thread tries again and logs the error.
             _ = rotating.rotate();
@@ -70,7 +79,11 @@ impl RotatingFile {
                 drop(self.full.wait_while(self.current(), |current| current.room > 0));
             }
         };
-        thread::Builder::new().name("log-rotation".into()).stack_size(STACK_SIZE).spawn(run).map(drop)
+        thread::Builder::new()
+            .name("log-rotation".into())
+            .stack_size(STACK_SIZE)
+            .spawn(run)
+            .map(drop)
     }
 
     /// Appends a line. It never waits for a rotation.
@@ -88,13 +101,16 @@ impl RotatingFile {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Rotates the file if it is full, and then deletes and compresses backups. Compression is slow,
-    /// so the file may be rotated again meanwhile.
+    /// Rotates the file if it is full, and then deletes and compresses backups. Compression is
+    /// slow, so the file may be rotated again meanwhile.
     pub(super) fn maintain(&self) {
         self.rotate_if_full();
         loop {
             let mut has_rotated = false;
-            if let Err(fault) = self.backups.clean_up(host::system_time(), &mut || has_rotated |= self.rotate_if_full()) {
+            if let Err(fault) = self
+                .backups
+                .clean_up(host::system_time(), &mut || has_rotated |= self.rotate_if_full())
+            {
                 log::warn!(error:% = fault; "cannot clean up rotated log files");
             }
             if !has_rotated {
@@ -125,8 +141,10 @@ impl RotatingFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             renamed => renamed?,
         }
-        // The open file must not keep a backup's name, under which it would be compressed and deleted.
-        let file = create_like(&self.path, &metadata).inspect_err(|_| _ = fs::rename(&backup, &self.path))?;
+        // The open file must not keep a backup's name, under which it would be compressed and
+        // deleted.
+        let file = create_like(&self.path, &metadata)
+            .inspect_err(|_| _ = fs::rename(&backup, &self.path))?;
         let previous = mem::replace(&mut *self.current(), Current { file, room: self.threshold });
         // Closing a file can block, so it happens after the lock is released.
         drop(previous);

@@ -38,7 +38,10 @@ fn backups_have_etcds_names() {
         ("a.b.c", "./a.b-2026-01-02T15-04-05.123.c"),
         ("a.d/log", "a.d/log-2026-01-02T15-04-05.123"),
     ] {
-        assert_eq!(Backups::new(Path::new(log), &LogRotation::default()).unused_path(now()), Path::new(backup));
+        assert_eq!(
+            Backups::new(Path::new(log), &LogRotation::default()).unused_path(now()),
+            Path::new(backup)
+        );
     }
 }
 
@@ -53,7 +56,9 @@ fn old_and_surplus_backups_are_deleted() {
         "a-yyyy-mm-ddThh-mm-ss.000.log",
         "a.log",
     ];
-    for (max_age_days, max_backups, deleted) in [(0, 0, 0), (u64::MAX, 3, 0), (3, 0, 1), (0, 2, 1), (3, 1, 2), (1, 9, 4)] {
+    for (max_age_days, max_backups, deleted) in
+        [(0, 0, 0), (u64::MAX, 3, 0), (3, 0, 1), (0, 2, 1), (3, 1, 2), (1, 9, 4)]
+    {
         let dir = tempfile::tempdir().unwrap();
         let paths = names.map(|name| dir.path().join(name));
         paths.iter().for_each(|path| fs::write(path, "").unwrap());
@@ -66,7 +71,10 @@ fn old_and_surplus_backups_are_deleted() {
 #[test]
 fn interrupted_compression_is_repeated() {
     let dir = tempfile::tempdir().unwrap();
-    let backups = Backups::new(&dir.path().join("a.log"), &LogRotation { compress: true, ..LogRotation::default() });
+    let backups = Backups::new(
+        &dir.path().join("a.log"),
+        &LogRotation { compress: true, ..LogRotation::default() },
+    );
     let plain = backups.unused_path(now());
     let gzip = plain.with_extension("log.gz");
     fs::write(&plain, "line\n").unwrap();
@@ -86,7 +94,8 @@ fn rotation_loses_no_line_and_keeps_permissions() {
     let lines: Vec<String> = (0..9000).map(|n| format!("line {n}\n")).collect();
     for batch in lines.chunks(3000) {
         thread::scope(|scope| {
-            let writer = scope.spawn(|| batch.iter().for_each(|line| file.write(line.as_bytes()).unwrap()));
+            let writer =
+                scope.spawn(|| batch.iter().for_each(|line| file.write(line.as_bytes()).unwrap()));
             while !writer.is_finished() {
                 file.maintain();
             }
@@ -94,7 +103,12 @@ fn rotation_loses_no_line_and_keeps_permissions() {
         file.maintain();
     }
     let files = files(&dir.path().join("logs"));
-    assert!(files.len() > 3 && files.iter().all(|file| file.metadata().unwrap().permissions().mode() & 0o777 == 0o640));
+    assert!(
+        files.len() > 3
+            && files
+                .iter()
+                .all(|file| file.metadata().unwrap().permissions().mode() & 0o777 == 0o640)
+    );
     assert!(files.iter().map(|file| read(file)).collect::<String>() == lines.concat());
 }
 
@@ -102,7 +116,8 @@ fn rotation_loses_no_line_and_keeps_permissions() {
 fn deleted_log_is_recreated() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("a.log");
-    let file = RotatingFile::open(&path, &LogRotation { max_bytes: 1, ..LogRotation::default() }).unwrap();
+    let file =
+        RotatingFile::open(&path, &LogRotation { max_bytes: 1, ..LogRotation::default() }).unwrap();
     fs::remove_file(&path).unwrap();
     file.write(b"first\n").unwrap();
     file.maintain();
@@ -112,5 +127,9 @@ fn deleted_log_is_recreated() {
 
 #[test]
 fn devices_are_not_rotated() {
-    assert!(["/dev/stdout", "/dev/full", "/proc/self/fd/1"].iter().all(|path| !RotatingFile::is_suitable(Path::new(path))));
+    assert!(
+        ["/dev/stdout", "/dev/full", "/proc/self/fd/1"]
+            .iter()
+            .all(|path| !RotatingFile::is_suitable(Path::new(path)))
+    );
 }

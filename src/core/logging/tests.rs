@@ -15,7 +15,12 @@ fn now() -> SystemTime {
 
 fn record<'a>(level: Level, target: &'a str, fields: &'a dyn kv::Source) -> log::RecordBuilder<'a> {
     let mut builder = Record::builder();
-    builder.level(level).target(target).file(Some("/src/bramble/src/server/run.rs")).line(Some(123)).key_values(fields);
+    builder
+        .level(level)
+        .target(target)
+        .file(Some("/src/bramble/src/server/run.rs"))
+        .line(Some(123))
+        .key_values(fields);
     builder
 }
 
@@ -30,7 +35,9 @@ fn json_line_matches_etcd() {
         ("error", Value::from_display(&"went wrong")),
     ];
     let line = json_line(
-        &record(Level::Info, "bramble", &&fields[..]).args(format_args!("ready to serve client requests")).build(),
+        &record(Level::Info, "bramble", &&fields[..])
+            .args(format_args!("ready to serve client requests"))
+            .build(),
         now(),
     );
     assert_eq!(
@@ -43,15 +50,26 @@ fn json_line_matches_etcd() {
         )
     );
     let nan = [("x", Value::from(f64::NAN)), ("y", Value::from(0.5))];
-    let line = json_line(&record(Level::Warn, FATAL, &&nan[..]).args(format_args!("")).build(), now());
-    assert!(line.starts_with(r#"{"level":"fatal""#) && line.ends_with("\"x\":\"NaN\",\"y\":0.5}\n"), "{line}");
+    let line =
+        json_line(&record(Level::Warn, FATAL, &&nan[..]).args(format_args!("")).build(), now());
+    assert!(
+        line.starts_with(r#"{"level":"fatal""#) && line.ends_with("\"x\":\"NaN\",\"y\":0.5}\n"),
+        "{line}"
+    );
 }
 
 #[test]
 fn console_line_includes_fields() {
-    let fields = [("key", Value::from("two words")), ("n", Value::from(7)), ("empty", Value::from(""))];
-    let line = console_line(&record(Level::Warn, "bramble::wal", &&fields[..]).args(format_args!("slow disk")).build(), now());
-    assert_eq!(line, "2026-01-02T15:04:05.123Z WARN  [bramble::wal] slow disk key=\"two words\" n=7 empty=\"\"\n");
+    let fields =
+        [("key", Value::from("two words")), ("n", Value::from(7)), ("empty", Value::from(""))];
+    let line = console_line(
+        &record(Level::Warn, "bramble::wal", &&fields[..]).args(format_args!("slow disk")).build(),
+        now(),
+    );
+    assert_eq!(
+        line,
+        "2026-01-02T15:04:05.123Z WARN  [bramble::wal] slow disk key=\"two words\" n=7 empty=\"\"\n"
+    );
 }
 
 #[test]
@@ -65,7 +83,10 @@ fn timestamps_handle_leap_years_and_extremes() {
         (47_540, "2100-02-28"),
         (47_541, "2100-03-01"),
     ] {
-        assert_eq!(timestamp(UNIX_EPOCH + Duration::from_secs(days * 86_400), 0), format!("{date}T00:00:00Z"));
+        assert_eq!(
+            timestamp(UNIX_EPOCH + Duration::from_secs(days * 86_400), 0),
+            format!("{date}T00:00:00Z")
+        );
     }
     assert_eq!(timestamp(UNIX_EPOCH + Duration::from_secs(1 << 62), 3), "9999-12-31T23:59:59.999Z");
     assert_eq!(timestamp(UNIX_EPOCH - Duration::from_secs(5), 6), "1970-01-01T00:00:00.000000Z");
@@ -79,24 +100,36 @@ fn file_output_appends_and_filters() {
     let log = config::Log { json: true, level: LevelFilter::Warn, outputs: vec![path.clone()] };
     let logger = Logger::open(&log, None).unwrap();
     for level in [Level::Debug, Level::Info, Level::Warn, Level::Error] {
-        log::Log::log(&logger, &record(level, "bramble", &&NONE[..]).args(format_args!("said")).build());
+        log::Log::log(
+            &logger,
+            &record(level, "bramble", &&NONE[..]).args(format_args!("said")).build(),
+        );
     }
     let text = std::fs::read_to_string(&path).unwrap();
-    let levels: Vec<&str> = text.lines().skip(1).map(|line| line.split('"').nth(3).unwrap()).collect();
+    let levels: Vec<&str> =
+        text.lines().skip(1).map(|line| line.split('"').nth(3).unwrap()).collect();
     assert_eq!(levels, ["warn", "error"]);
     assert!(text.starts_with("before\n"));
 }
 
 #[test]
 fn unwritable_line_is_dropped() {
-    let log = config::Log { json: false, level: LevelFilter::Info, outputs: vec!["/dev/full".into()] };
+    let log =
+        config::Log { json: false, level: LevelFilter::Info, outputs: vec!["/dev/full".into()] };
     let logger = Logger::open(&log, None).unwrap();
-    log::Log::log(&logger, &record(Level::Error, "bramble", &&NONE[..]).args(format_args!("lost")).build());
+    log::Log::log(
+        &logger,
+        &record(Level::Error, "bramble", &&NONE[..]).args(format_args!("lost")).build(),
+    );
 }
 
 #[test]
 fn open_error_names_the_log_file() {
-    let log = config::Log { json: false, level: LevelFilter::Info, outputs: vec!["/nonexistent/log".into()] };
+    let log = config::Log {
+        json: false,
+        level: LevelFilter::Info,
+        outputs: vec!["/nonexistent/log".into()],
+    };
     let fault = Logger::open(&log, None).err().unwrap().to_string();
     assert!(fault.starts_with("cannot open the log file /nonexistent/log: "), "{fault}");
 }
@@ -112,6 +145,9 @@ fn dev_null_silences_all_outputs() {
 #[test]
 fn console_line_escapes_control_characters() {
     let fields = [("key", Value::from("\x1b[2J"))];
-    let line = console_line(&record(Level::Info, "t", &&fields[..]).args(format_args!("a\nb\x1b \"é\"")).build(), now());
+    let line = console_line(
+        &record(Level::Info, "t", &&fields[..]).args(format_args!("a\nb\x1b \"é\"")).build(),
+        now(),
+    );
     assert!(line.ends_with(" a\\nb\\u{1b} \"é\" key=\"\\u{1b}[2J\"\n"), "{line}");
 }

@@ -38,7 +38,10 @@ impl Budget {
 
     /// Like [`Budget::new`]. The budget notifies `on_exhausted` whenever it reaches its limit.
     pub(crate) fn notifying(limit: usize, on_exhausted: &Arc<Event>) -> Arc<Budget> {
-        Arc::new(Budget { on_exhausted: Some(on_exhausted.clone()), ..Budget::with(limit, limit, None) })
+        Arc::new(Budget {
+            on_exhausted: Some(on_exhausted.clone()),
+            ..Budget::with(limit, limit, None)
+        })
     }
 
     /// Creates a child budget of `limit` bytes, of which `floor` are available even if this budget
@@ -48,7 +51,14 @@ impl Budget {
     }
 
     fn with(limit: usize, floor: usize, parent: Option<Arc<Budget>>) -> Budget {
-        Budget { limit, floor: floor.min(limit), held: AtomicUsize::new(0), parent, freed: Event::new(), on_exhausted: None }
+        Budget {
+            limit,
+            floor: floor.min(limit),
+            held: AtomicUsize::new(0),
+            parent,
+            freed: Event::new(),
+            on_exhausted: None,
+        }
     }
 
     /// The limit in bytes.
@@ -106,7 +116,8 @@ impl Budget {
     /// Whether `more` bytes fit whole.
     pub(crate) fn fits(&self, more: usize) -> bool {
         let total = self.held().saturating_add(more);
-        total <= self.floor || (total <= self.limit && self.parent.as_ref().is_none_or(|parent| parent.fits(more)))
+        total <= self.floor
+            || (total <= self.limit && self.parent.as_ref().is_none_or(|parent| parent.fits(more)))
     }
 
     /// Whether `more` bytes fit within the floor.
@@ -198,7 +209,10 @@ impl CapacityWaiter {
                 continue;
             }
             // Poll every listener, so that each one registers the waker.
-            let freed = self.listeners.iter_mut().filter_map(|listener| Pin::new(listener).poll(cx).is_ready().then_some(()));
+            let freed = self
+                .listeners
+                .iter_mut()
+                .filter_map(|listener| Pin::new(listener).poll(cx).is_ready().then_some(()));
             if freed.count() == 0 {
                 return Poll::Pending;
             }
@@ -299,7 +313,11 @@ mod tests {
         let mut small = modest.charge(0);
         assert!(small.grow(10), "the floor");
         assert!(!small.grow(1), "and no more");
-        assert_eq!((modest.chunk_size(2 * SCARCE_CHUNK_BYTES), greedy.chunk_size(5)), (SCARCE_CHUNK_BYTES, 5), "chunks shrink");
+        assert_eq!(
+            (modest.chunk_size(2 * SCARCE_CHUNK_BYTES), greedy.chunk_size(5)),
+            (SCARCE_CHUNK_BYTES, 5),
+            "chunks shrink"
+        );
     }
 
     #[test]
@@ -348,7 +366,9 @@ mod tests {
         let waker = Waker::from(woken.clone());
         let mut cx = Context::from_waker(&waker);
         let mut waiter = CapacityWaiter::of(&stream);
-        for (times, (budget, bytes)) in [(&stream, 20), (&connection, 50), (&process, 100)].into_iter().enumerate() {
+        for (times, (budget, bytes)) in
+            [(&stream, 20), (&connection, 50), (&process, 100)].into_iter().enumerate()
+        {
             let above_floor = connection.charge(10);
             let full = budget.charge(bytes);
             assert!(waiter.poll(&mut cx).is_pending());

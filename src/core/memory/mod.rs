@@ -1,7 +1,7 @@
 //! Memory accounting. `docs/internals/memory.md` describes the design.
 //!
-//! [`BudgetKind`] is the table that divides `--memory-limit`. A [`Budget`] counts the bytes that are
-//! held against one of its rows, and a [`Reservation`] returns them on drop.
+//! [`BudgetKind`] is the table that divides `--memory-limit`. A [`Budget`] counts the bytes that
+//! are held against one of its rows, and a [`Reservation`] returns them on drop.
 
 mod budget;
 mod table;

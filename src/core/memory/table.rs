@@ -99,7 +99,10 @@ mod tests {
         let page = include_str!("../../../docs/internals/memory.md");
         for kind in BudgetKind::ALL {
             let (shares, max_mib) = kind.row();
-            let row = format!("| `{kind:?}` | {shares} | {} | {max_mib} |", kind.bytes(Some(256 * MIB)) >> 20);
+            let row = format!(
+                "| `{kind:?}` | {shares} | {} | {max_mib} |",
+                kind.bytes(Some(256 * MIB)) >> 20
+            );
             assert!(page.contains(&row), "docs/internals/memory.md lacks {row}");
         }
     }

@@ -60,7 +60,8 @@ pub struct BackupStatus {
     pub(crate) shares_device: bool,
     /// Whether it is on the disk or card that holds the operating system.
     pub(crate) is_on_system_device: bool,
-    /// The keys of k3s's bootstrap data that the tokens in the last good backup can decrypt. `None` until that backup is known.
+    /// The keys of k3s's bootstrap data that the tokens in the last good backup can decrypt. `None`
+    /// until that backup is known.
     pub(crate) bootstrap_keys: Option<Vec<String>>,
     /// Whether that backup carries the key of a CA.
     pub(crate) has_ca: Option<bool>,
@@ -85,7 +86,8 @@ pub struct BackupStatus {
 }
 
 impl BackupStatus {
-    /// Whether the destination has not shown how much the backups lack, as after a boot without its disk.
+    /// Whether the destination has not shown how much the backups lack, as after a boot without its
+    /// disk.
     pub(crate) fn is_loss_unknown(&self) -> bool {
         self.revision.is_none() && self.error.is_some()
     }
@@ -215,13 +217,19 @@ impl BackupMetrics {
         let mut status = tracked.status.clone();
         status.age += tracked.at.elapsed();
         status.saved_revision = tracked.log_revision.or(status.revision).unwrap_or(1);
-        status.unsaved_revisions = (tracked.store_revision)().saturating_sub(status.saved_revision).max(0).unsigned_abs();
+        status.unsaved_revisions =
+            (tracked.store_revision)().saturating_sub(status.saved_revision).max(0).unsigned_abs();
         if status.unsaved_revisions > 0 {
             status.unsaved_for = tracked.log_current_at.map_or(status.age, |at| at.elapsed());
         }
         if let Some(log) = &mut status.log {
-            log.is_deferring = tracked.log_current_at.is_some() && tracked.log_deferred_at > tracked.log_current_at;
-            log.lag = tracked.log_current_at.max(tracked.log_deferred_at).unwrap_or(tracked.started).elapsed();
+            log.is_deferring = tracked.log_current_at.is_some()
+                && tracked.log_deferred_at > tracked.log_current_at;
+            log.lag = tracked
+                .log_current_at
+                .max(tracked.log_deferred_at)
+                .unwrap_or(tracked.started)
+                .elapsed();
         }
         Some(status)
     }
@@ -232,30 +240,72 @@ impl BackupMetrics {
 }
 
 pub(super) fn families(text: &mut Text) {
-    let Some(BackupStatus { interval, revision, age, failures, error, log, unsaved_revisions, unsaved_for, .. }) =
-        BACKUPS.status()
+    let Some(BackupStatus {
+        interval,
+        revision,
+        age,
+        failures,
+        error,
+        log,
+        unsaved_revisions,
+        unsaved_for,
+        ..
+    }) = BACKUPS.status()
     else {
         return;
     };
-    text.value("bramble_backup_interval_seconds", "Configured time between backups.", interval.as_secs_f64());
-    text.value("bramble_backup_age_seconds", "Time since the last good backup; without one, since startup.", age.as_secs_f64());
-    text.value("bramble_backup_revision", "Revision of the last good backup; 0 without one.", revision.unwrap_or(0) as f64);
-    text.value("bramble_backup_failing", "1 if the last backup attempt failed.", f64::from(u8::from(error.is_some())));
-    text.counters("bramble_backup_failures_total", "Failed backup attempts.", [(&[][..], failures as f64)]);
-    text.value("bramble_backup_unsaved_revisions", "Revisions that a restore would lack now.", unsaved_revisions as f64);
+    text.value(
+        "bramble_backup_interval_seconds",
+        "Configured time between backups.",
+        interval.as_secs_f64(),
+    );
+    text.value(
+        "bramble_backup_age_seconds",
+        "Time since the last good backup; without one, since startup.",
+        age.as_secs_f64(),
+    );
+    text.value(
+        "bramble_backup_revision",
+        "Revision of the last good backup; 0 without one.",
+        revision.unwrap_or(0) as f64,
+    );
+    text.value(
+        "bramble_backup_failing",
+        "1 if the last backup attempt failed.",
+        f64::from(u8::from(error.is_some())),
+    );
+    text.counters(
+        "bramble_backup_failures_total",
+        "Failed backup attempts.",
+        [(&[][..], failures as f64)],
+    );
+    text.value(
+        "bramble_backup_unsaved_revisions",
+        "Revisions that a restore would lack now.",
+        unsaved_revisions as f64,
+    );
     // Alerts compare this with the log's interval, for which Leases and Events do not count.
-    let unsaved_for = log.as_ref().filter(|log| log.is_deferring).map_or(unsaved_for, |log| log.lag);
+    let unsaved_for =
+        log.as_ref().filter(|log| log.is_deferring).map_or(unsaved_for, |log| log.lag);
     text.value(
         "bramble_backup_unsaved_seconds",
         "Time since the backups had every revision that is due.",
         unsaved_for.as_secs_f64(),
     );
     let Some(LogStatus { interval, failures, error, .. }) = log else { return };
-    text.value("bramble_backup_log_interval_seconds", "Configured time between pieces of the log.", interval.as_secs_f64());
+    text.value(
+        "bramble_backup_log_interval_seconds",
+        "Configured time between pieces of the log.",
+        interval.as_secs_f64(),
+    );
     text.value(
         "bramble_backup_log_failing",
         "1 if the last attempt to write the log failed.",
         f64::from(u8::from(error.is_some())),
     );
-    text.counters("bramble_backup_log_failures_total", "Failed attempts to write the log.", [(&[][..], failures as f64)]);
+    text.counters(
+        "bramble_backup_log_failures_total",
+        "Failed attempts to write the log.",
+        [(&[][..], failures as f64)],
+    );
 }

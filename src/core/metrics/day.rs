@@ -1,8 +1,8 @@
 //! Hourly write statistics for the last 24 hours: bytes that the process wrote, and writes per
 //! key prefix.
 //!
-//! The store counts a key when its row leaves memory, so requests pay nothing. A reader supplies the
-//! keys of the rows that are still in memory.
+//! The store counts a key when its row leaves memory, so requests pay nothing. A reader supplies
+//! the keys of the rows that are still in memory.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -25,7 +25,8 @@ type DeviceBytes = Box<dyn Fn() -> Option<u64> + Send>;
 
 /// Counts the bytes that the process has written since the window started.
 struct ByteCounter {
-    /// The kernel's total survives exec, so it includes the writes of a launcher such as `cargo run`.
+    /// The kernel's total survives exec, so it includes the writes of a launcher such as
+    /// `cargo run`.
     at_start: u64,
     device: DeviceBytes,
 }
@@ -35,8 +36,8 @@ impl ByteCounter {
         ByteCounter { at_start: process::written_bytes().unwrap_or(0), device }
     }
 
-    /// The kernel charges a process for a whole page cache folio, of up to 2 MiB, although it writes only the changed blocks.
-    /// The device's count is then the better upper bound.
+    /// The kernel charges a process for a whole page cache folio, of up to 2 MiB, although it
+    /// writes only the changed blocks. The device's count is then the better upper bound.
     fn total(&self) -> u64 {
         let charged = process::written_bytes().unwrap_or(0).saturating_sub(self.at_start);
         (self.device)().map_or(charged, |device| charged.min(device))
@@ -79,7 +80,8 @@ impl DailyWrites {
 
     /// Starts a new window now. Its bytes never exceed those that `device` reports.
     pub(crate) fn restart(&self, device: DeviceBytes) {
-        *self.0.lock().expect("a panic aborts the process") = Some((Hours::new(Instant::now()), ByteCounter::start(device)));
+        *self.0.lock().expect("a panic aborts the process") =
+            Some((Hours::new(Instant::now()), ByteCounter::start(device)));
     }
 
     /// Records one write for each key.
@@ -104,7 +106,8 @@ impl DailyWrites {
 
     fn with<T>(&self, now: Instant, act: impl FnOnce(&mut Hours) -> T) -> T {
         let mut window = self.0.lock().expect("a panic aborts the process");
-        let (hours, counter) = window.get_or_insert_with(|| (Hours::new(now), ByteCounter::start(Box::new(|| None))));
+        let (hours, counter) =
+            window.get_or_insert_with(|| (Hours::new(now), ByteCounter::start(Box::new(|| None))));
         hours.advance(now);
         hours.record_total(counter.total());
         act(hours)
@@ -124,7 +127,8 @@ impl Hours {
 
     /// Clears the slots of the hours that have started since the last call.
     fn advance(&mut self, now: Instant) {
-        let hour = (now.saturating_duration_since(self.started).as_secs() / HOUR.as_secs()) as usize;
+        let hour =
+            (now.saturating_duration_since(self.started).as_secs() / HOUR.as_secs()) as usize;
         for started in (self.hour + 1..=hour).take(HOURS) {
             self.bytes[started % HOURS] = 0;
             for counts in self.writes.values_mut() {
@@ -174,7 +178,10 @@ impl Hours {
             .writes
             .iter()
             .map(|(prefix, counts)| {
-                (String::from_utf8_lossy(prefix).into_owned(), counts.iter().map(|count| u64::from(*count)).sum())
+                (
+                    String::from_utf8_lossy(prefix).into_owned(),
+                    counts.iter().map(|count| u64::from(*count)).sum(),
+                )
             })
             .collect();
         writes.sort_unstable_by(|(a, more), (b, less)| less.cmp(more).then_with(|| a.cmp(b)));
@@ -193,7 +200,8 @@ const MAX_PREFIX_LEN: usize = 100;
 /// prefix with control characters is not fit for display and counts as [`OTHERS`].
 pub(crate) fn prefix(key: &[u8]) -> &[u8] {
     let from = usize::from(key.first() == Some(&b'/'));
-    let slashes = key.iter().take(MAX_PREFIX_LEN).enumerate().skip(from).filter(|(_, byte)| **byte == b'/');
+    let slashes =
+        key.iter().take(MAX_PREFIX_LEN).enumerate().skip(from).filter(|(_, byte)| **byte == b'/');
     let prefix = slashes.take(2).last().map_or(OTHERS, |(at, _)| &key[..=at]);
     if prefix.iter().any(u8::is_ascii_control) { OTHERS } else { prefix }
 }
@@ -232,11 +240,20 @@ mod tests {
         hours.count([&b"b/1"[..], b"b/1"].into_iter());
         let written = hours.written(at(90));
         assert_eq!((written.time, written.bytes), (Duration::from_secs(5400), vec![1000, 500]));
-        assert_eq!(written.writes, [("b/".to_owned(), 3), ("a/".to_owned(), 2), (String::new(), 1)]);
+        assert_eq!(
+            written.writes,
+            [("b/".to_owned(), 3), ("a/".to_owned(), 2), (String::new(), 1)]
+        );
         hours.advance(at(24 * 60 + 30));
         let written = hours.written(at(24 * 60 + 30));
-        assert_eq!((written.time, written.bytes.len()), (Duration::from_secs(23 * 3600 + 1800), 24));
-        assert_eq!((written.bytes.iter().sum::<u64>(), written.writes), (500, vec![("b/".to_owned(), 2)]));
+        assert_eq!(
+            (written.time, written.bytes.len()),
+            (Duration::from_secs(23 * 3600 + 1800), 24)
+        );
+        assert_eq!(
+            (written.bytes.iter().sum::<u64>(), written.writes),
+            (500, vec![("b/".to_owned(), 2)])
+        );
         hours.advance(at(100 * 60));
         assert_eq!(hours.written(at(100 * 60)).bytes, vec![0; 24]);
         assert!(hours.writes.is_empty());
@@ -248,6 +265,9 @@ mod tests {
         let keys: Vec<String> = (0..1000).map(|n| format!("{n}/a")).collect();
         hours.count(keys.iter().map(String::as_bytes));
         assert!(hours.writes.len() <= MAX_PREFIXES + 1);
-        assert_eq!(hours.written(hours.started).writes.iter().map(|(_, count)| count).sum::<u64>(), 1000);
+        assert_eq!(
+            hours.written(hours.started).writes.iter().map(|(_, count)| count).sum::<u64>(),
+            1000
+        );
     }
 }

@@ -145,7 +145,8 @@ impl Scale {
             Bounds::Doubling { first, count } => {
                 // The least k with value <= first * 2^k.
                 let times = value.div_ceil(first);
-                let doublings = if times <= 1 { 0 } else { u64::BITS - (times - 1).leading_zeros() };
+                let doublings =
+                    if times <= 1 { 0 } else { u64::BITS - (times - 1).leading_zeros() };
                 count.min(doublings as usize)
             }
             Bounds::Listed(bounds) => bounds.partition_point(|bound| *bound < value),
@@ -180,7 +181,11 @@ impl HistogramValues {
 impl Histogram {
     /// Creates an empty histogram.
     pub const fn new(scale: Scale) -> Histogram {
-        Histogram { scale, buckets: [const { AtomicU64::new(0) }; MAX_BUCKETS], sum: AtomicU64::new(0) }
+        Histogram {
+            scale,
+            buckets: [const { AtomicU64::new(0) }; MAX_BUCKETS],
+            sum: AtomicU64::new(0),
+        }
     }
 
     /// Creates `N` empty histograms with the same scale.
@@ -228,8 +233,8 @@ impl Histogram {
     }
 }
 
-/// A number as Go's `strconv` prints it with `'g', -1`: the shortest digits that read back as the same number, with an exponent
-/// of two digits or more below 1e-4 and from 1e6 on.
+/// A number as Go's `strconv` prints it with `'g', -1`: the shortest digits that read back as the
+/// same number, with an exponent of two digits or more below 1e-4 and from 1e6 on.
 pub fn go_float(value: f64) -> String {
     if value.is_nan() {
         return "NaN".to_owned();
@@ -238,7 +243,8 @@ pub fn go_float(value: f64) -> String {
         return if value > 0.0 { "+Inf" } else { "-Inf" }.to_owned();
     }
     let scientific = format!("{value:e}");
-    let (digits, exponent) = scientific.split_once('e').expect("scientific notation has an exponent");
+    let (digits, exponent) =
+        scientific.split_once('e').expect("scientific notation has an exponent");
     let exponent: i32 = exponent.parse().expect("an exponent is a number");
     if value != 0.0 && !(-4..PLAIN_DIGITS).contains(&exponent) {
         let sign = if exponent < 0 { '-' } else { '+' };
@@ -256,7 +262,12 @@ mod tests {
 
     fn counts(histogram: &Histogram) -> Vec<u64> {
         let mut before = 0;
-        histogram.values().buckets.iter().map(|(_, count)| count - std::mem::replace(&mut before, *count)).collect()
+        histogram
+            .values()
+            .buckets
+            .iter()
+            .map(|(_, count)| count - std::mem::replace(&mut before, *count))
+            .collect()
     }
 
     #[test]
@@ -290,8 +301,15 @@ mod tests {
 
     #[test]
     fn bound_labels_match_etcd() {
-        let bounds =
-            |scale| Histogram::new(scale).values().buckets.into_iter().map(|(bound, _)| bound).collect::<Vec<_>>().join(" ");
+        let bounds = |scale| {
+            Histogram::new(scale)
+                .values()
+                .buckets
+                .into_iter()
+                .map(|(bound, _)| bound)
+                .collect::<Vec<_>>()
+                .join(" ")
+        };
         assert_eq!(
             bounds(Scale::seconds(1000, 14)),
             "0.001 0.002 0.004 0.008 0.016 0.032 0.064 0.128 0.256 0.512 1.024 2.048 4.096 8.192 +Inf"
@@ -301,11 +319,19 @@ mod tests {
             "0.0001 0.0002 0.0004 0.0008 0.0016 0.0032 0.0064 0.0128 0.0256 0.0512 0.1024 0.2048 0.4096 0.8192 1.6384 3.2768 \
              6.5536 13.1072 26.2144 52.4288 +Inf"
         );
-        assert_eq!(bounds(Scale::millis(500, 14)), "0.5 1 2 4 8 16 32 64 128 256 512 1024 2048 4096 +Inf");
-        assert!(
-            bounds(Scale::powers_of_two(24)).ends_with("262144 524288 1.048576e+06 2.097152e+06 4.194304e+06 8.388608e+06 +Inf")
+        assert_eq!(
+            bounds(Scale::millis(500, 14)),
+            "0.5 1 2 4 8 16 32 64 128 256 512 1024 2048 4096 +Inf"
         );
-        assert_eq!(bounds(Scale::default_seconds()), "0.005 0.01 0.025 0.05 0.1 0.25 0.5 1 2.5 5 10 +Inf");
+        assert!(
+            bounds(Scale::powers_of_two(24)).ends_with(
+                "262144 524288 1.048576e+06 2.097152e+06 4.194304e+06 8.388608e+06 +Inf"
+            )
+        );
+        assert_eq!(
+            bounds(Scale::default_seconds()),
+            "0.005 0.01 0.025 0.05 0.1 0.25 0.5 1 2.5 5 10 +Inf"
+        );
     }
 
     #[test]

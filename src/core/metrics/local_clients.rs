@@ -1,9 +1,11 @@
-//! Notices a client on this machine that keeps failing its TLS handshake, as Kubernetes does with outdated settings.
+//! Notices a client on this machine that keeps failing its TLS handshake, as Kubernetes does with
+//! outdated settings.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// Fewest rejections that are reported. A mistyped command causes fewer, or gives up before [`MIN_SPAN`].
+/// Fewest rejections that are reported. A mistyped command causes fewer, or gives up before
+/// [`MIN_SPAN`].
 const MIN_REJECTIONS: u64 = 5;
 /// The least time over which they are spread, and the least silence that ends the report.
 const MIN_SPAN: Duration = Duration::from_secs(10);
@@ -30,10 +32,20 @@ impl LocalClients {
     pub fn on_rejected(&self, error: String, now: Instant) {
         let mut series = self.0.lock().expect("a panic aborts the process");
         *series = Some(match series.take().filter(|series| now - series.last < MAX_PAUSE) {
-            Some(RejectedClient { count, first, last, longest_pause, .. }) => {
-                RejectedClient { count: count + 1, error, first, last: now, longest_pause: longest_pause.max(now - last) }
-            }
-            None => RejectedClient { count: 1, error, first: now, last: now, longest_pause: Duration::ZERO },
+            Some(RejectedClient { count, first, last, longest_pause, .. }) => RejectedClient {
+                count: count + 1,
+                error,
+                first,
+                last: now,
+                longest_pause: longest_pause.max(now - last),
+            },
+            None => RejectedClient {
+                count: 1,
+                error,
+                first: now,
+                last: now,
+                longest_pause: Duration::ZERO,
+            },
         });
     }
 
@@ -41,7 +53,8 @@ impl LocalClients {
     pub fn rejected(&self, now: Instant) -> Option<RejectedClient> {
         let series = self.0.lock().expect("a panic aborts the process").clone()?;
         let has_lasted = series.count >= MIN_REJECTIONS && series.last - series.first >= MIN_SPAN;
-        (has_lasted && now - series.last < (3 * series.longest_pause).clamp(MIN_SPAN, MAX_PAUSE)).then_some(series)
+        (has_lasted && now - series.last < (3 * series.longest_pause).clamp(MIN_SPAN, MAX_PAUSE))
+            .then_some(series)
     }
 }
 
@@ -62,8 +75,14 @@ mod tests {
             (&[0, 30, 80, 160, 280], 430, false),
         ] {
             let clients = LocalClients(Mutex::default());
-            attempts.iter().for_each(|second| clients.on_rejected(String::new(), start + Duration::from_secs(*second)));
-            assert_eq!(clients.rejected(start + Duration::from_secs(now)).is_some(), expected, "{attempts:?} at {now}");
+            attempts.iter().for_each(|second| {
+                clients.on_rejected(String::new(), start + Duration::from_secs(*second))
+            });
+            assert_eq!(
+                clients.rejected(start + Duration::from_secs(now)).is_some(),
+                expected,
+                "{attempts:?} at {now}"
+            );
         }
     }
 }

@@ -179,8 +179,10 @@ impl<const N: usize> ByOutcome<N> {
 
     /// The non-empty histograms, each with its index and its value of the `success` label.
     pub fn used(&self) -> impl Iterator<Item = (usize, &'static str, &Histogram)> {
-        let failed = self.failed.iter().enumerate().map(|(index, histogram)| (index, "false", histogram));
-        let succeeded = self.succeeded.iter().enumerate().map(|(index, histogram)| (index, "true", histogram));
+        let failed =
+            self.failed.iter().enumerate().map(|(index, histogram)| (index, "false", histogram));
+        let succeeded =
+            self.succeeded.iter().enumerate().map(|(index, histogram)| (index, "true", histogram));
         failed.chain(succeeded).filter(|(.., histogram)| !histogram.is_empty())
     }
 }
@@ -198,58 +200,132 @@ pub fn families(text: &mut Text) {
 }
 
 fn disk(text: &mut Text) {
-    text.histogram("etcd_disk_backend_snapshot_duration_seconds", "Time taken to export a snapshot.", &SNAPSHOT_EXPORT);
+    text.histogram(
+        "etcd_disk_backend_snapshot_duration_seconds",
+        "Time taken to export a snapshot.",
+        &SNAPSHOT_EXPORT,
+    );
     text.histogram("etcd_disk_wal_fsync_duration_seconds", "Latency of WAL syncs.", &WAL_FSYNC);
-    text.histogram("etcd_disk_wal_write_duration_seconds", "Latency of WAL writes, excluding the sync.", &WAL_WRITE);
-    text.value("etcd_disk_wal_write_bytes_total", "Bytes written to the WAL.", WAL_BYTES.get() as f64);
+    text.histogram(
+        "etcd_disk_wal_write_duration_seconds",
+        "Latency of WAL writes, excluding the sync.",
+        &WAL_WRITE,
+    );
+    text.value(
+        "etcd_disk_wal_write_bytes_total",
+        "Bytes written to the WAL.",
+        WAL_BYTES.get() as f64,
+    );
     text.gauge(
         "bramble_wal_tail_suspect",
         "1 if a power cut or disk fault before this start may have destroyed the last writes in the WAL, else 0.",
         &WAL_TAIL_SUSPECT,
     );
-    text.counter("bramble_scrub_read_bytes_total", "Bytes that scrubs have read from the device.", &SCRUB_BYTES);
+    text.counter(
+        "bramble_scrub_read_bytes_total",
+        "Bytes that scrubs have read from the device.",
+        &SCRUB_BYTES,
+    );
     let help = "When the last scrub found the files intact, in Unix time; 0 before the first one since startup.";
     text.gauge("bramble_scrub_last_passed_timestamp_seconds", help, &SCRUB_LAST_PASSED);
-    text.histogram("etcd_disk_backend_commit_duration_seconds", "Latency of checkpoint commits to the backend.", &BACKEND_COMMIT);
-    text.histogram("etcd_disk_backend_defrag_duration_seconds", "Time taken to defragment the backend.", &DEFRAG);
-    text.gauge("etcd_disk_defrag_inflight", "1 while the backend is being defragmented, else 0.", &DEFRAGS_INFLIGHT);
-    text.gauge("etcd_mvcc_db_open_read_transactions", "Open backend read transactions.", &READ_TRANSACTIONS);
+    text.histogram(
+        "etcd_disk_backend_commit_duration_seconds",
+        "Latency of checkpoint commits to the backend.",
+        &BACKEND_COMMIT,
+    );
+    text.histogram(
+        "etcd_disk_backend_defrag_duration_seconds",
+        "Time taken to defragment the backend.",
+        &DEFRAG,
+    );
+    text.gauge(
+        "etcd_disk_defrag_inflight",
+        "1 while the backend is being defragmented, else 0.",
+        &DEFRAGS_INFLIGHT,
+    );
+    text.gauge(
+        "etcd_mvcc_db_open_read_transactions",
+        "Open backend read transactions.",
+        &READ_TRANSACTIONS,
+    );
 }
 
 fn snapshots(text: &mut Text) {
-    text.histogram("etcd_debugging_snap_save_total_duration_seconds", "Time taken to write a checkpoint.", &CHECKPOINT_TOTAL);
+    text.histogram(
+        "etcd_debugging_snap_save_total_duration_seconds",
+        "Time taken to write a checkpoint.",
+        &CHECKPOINT_TOTAL,
+    );
     let help = "Time taken to prepare a checkpoint's transaction.";
-    text.histogram("etcd_debugging_snap_save_marshalling_duration_seconds", help, &CHECKPOINT_ENCODE);
-    text.histogram("etcd_snap_fsync_duration_seconds", "Time taken to commit and sync a checkpoint.", &CHECKPOINT_SYNC);
-    text.histogram("etcd_snap_db_save_total_duration_seconds", "Time taken to receive and save a Raft snapshot.", &SNAPSHOT_SAVE);
-    text.histogram("etcd_snap_db_fsync_duration_seconds", "Time taken to sync a received Raft snapshot.", &SNAPSHOT_SYNC);
+    text.histogram(
+        "etcd_debugging_snap_save_marshalling_duration_seconds",
+        help,
+        &CHECKPOINT_ENCODE,
+    );
+    text.histogram(
+        "etcd_snap_fsync_duration_seconds",
+        "Time taken to commit and sync a checkpoint.",
+        &CHECKPOINT_SYNC,
+    );
+    text.histogram(
+        "etcd_snap_db_save_total_duration_seconds",
+        "Time taken to receive and save a Raft snapshot.",
+        &SNAPSHOT_SAVE,
+    );
+    text.histogram(
+        "etcd_snap_db_fsync_duration_seconds",
+        "Time taken to sync a received Raft snapshot.",
+        &SNAPSHOT_SYNC,
+    );
 }
 
 fn server(text: &mut Text) {
-    text.counter("etcd_server_leader_changes_seen_total", "Leader changes seen by this member.", &LEADER_CHANGES);
+    text.counter(
+        "etcd_server_leader_changes_seen_total",
+        "Leader changes seen by this member.",
+        &LEADER_CHANGES,
+    );
     text.counter(
         "etcd_server_heartbeat_send_failures_total",
         "Heartbeats that this member sent late as leader.",
         &LATE_HEARTBEATS,
     );
-    text.counter("etcd_server_learner_promote_successes", "Learners promoted while this member was leader.", &LEARNERS_PROMOTED);
+    text.counter(
+        "etcd_server_learner_promote_successes",
+        "Learners promoted while this member was leader.",
+        &LEARNERS_PROMOTED,
+    );
     text.gauge(
         "etcd_server_snapshot_apply_in_progress_total",
         "1 while a snapshot is being installed, else 0.",
         &SNAPSHOTS_INSTALLING,
     );
-    text.gauge("etcd_server_proposals_pending", "Proposals waiting to be committed and applied.", &PROPOSALS_PENDING);
+    text.gauge(
+        "etcd_server_proposals_pending",
+        "Proposals waiting to be committed and applied.",
+        &PROPOSALS_PENDING,
+    );
     text.counter("etcd_server_proposals_failed_total", "Proposals that failed.", &PROPOSALS_FAILED);
-    text.counter("etcd_server_slow_apply_total", "Applies that took longer than --warning-apply-duration.", &SLOW_APPLY);
+    text.counter(
+        "etcd_server_slow_apply_total",
+        "Applies that took longer than --warning-apply-duration.",
+        &SLOW_APPLY,
+    );
     text.counter(
         "etcd_server_slow_read_indexes_total",
         "Linearizable reads that were not confirmed in time.",
         &SLOW_READ_INDEXES,
     );
-    text.counter("etcd_server_read_indexes_failed_total", "Linearizable reads that failed.", &READ_INDEXES_FAILED);
+    text.counter(
+        "etcd_server_read_indexes_failed_total",
+        "Linearizable reads that failed.",
+        &READ_INDEXES_FAILED,
+    );
     let used: Vec<_> = APPLY
         .used()
-        .map(|(op, success, histogram)| ([("op", Op::ALL[op].name()), ("success", success), ("version", "v3")], histogram))
+        .map(|(op, success, histogram)| {
+            ([("op", Op::ALL[op].name()), ("success", success), ("version", "v3")], histogram)
+        })
         .collect();
     text.histograms(
         "etcd_server_apply_duration_seconds",
@@ -260,17 +336,33 @@ fn server(text: &mut Text) {
 
 fn mvcc(text: &mut Text) {
     text.counter("etcd_mvcc_put_total", "Puts applied by this member.", &MVCC_PUTS);
-    text.counter("etcd_mvcc_delete_total", "Range deletions applied by this member.", &MVCC_DELETES);
+    text.counter(
+        "etcd_mvcc_delete_total",
+        "Range deletions applied by this member.",
+        &MVCC_DELETES,
+    );
     text.counter("etcd_mvcc_range_total", "Ranges read by this member.", &MVCC_RANGES);
-    text.counter("etcd_mvcc_txn_total", "Transactions of more than one operation run by this member.", &MVCC_TXNS);
+    text.counter(
+        "etcd_mvcc_txn_total",
+        "Transactions of more than one operation run by this member.",
+        &MVCC_TXNS,
+    );
     text.value(
         "etcd_debugging_mvcc_total_put_size_in_bytes",
         "Bytes of keys and values put at this member.",
         MVCC_PUT_BYTES.get() as f64,
     );
     text.histogram("etcd_mvcc_hash_duration_seconds", "Time taken to hash the store.", &HASH);
-    text.histogram("etcd_mvcc_hash_rev_duration_seconds", "Time taken to hash the store up to a revision.", &HASH_REV);
-    text.counter("etcd_debugging_mvcc_db_compaction_keys_total", "Revisions that compactions removed.", &COMPACTED_KEYS);
+    text.histogram(
+        "etcd_mvcc_hash_rev_duration_seconds",
+        "Time taken to hash the store up to a revision.",
+        &HASH_REV,
+    );
+    text.counter(
+        "etcd_debugging_mvcc_db_compaction_keys_total",
+        "Revisions that compactions removed.",
+        &COMPACTED_KEYS,
+    );
     text.gauge(
         "etcd_debugging_mvcc_db_compaction_last",
         "Unix time of the last compaction; 0 if there was none since startup.",
@@ -295,8 +387,20 @@ fn mvcc(text: &mut Text) {
 
 fn leases(text: &mut Text) {
     text.counter("etcd_debugging_lease_granted_total", "Leases granted.", &LEASES_GRANTED);
-    text.counter("etcd_debugging_lease_renewed_total", "Leases renewed at the leader.", &LEASES_RENEWED);
+    text.counter(
+        "etcd_debugging_lease_renewed_total",
+        "Leases renewed at the leader.",
+        &LEASES_RENEWED,
+    );
     text.counter("etcd_debugging_lease_revoked_total", "Leases revoked.", &LEASES_REVOKED);
-    text.counter("etcd_debugging_server_lease_expired_total", "Leases that expired.", &LEASES_EXPIRED);
-    text.histogram("etcd_debugging_lease_ttl_total", "TTLs of granted leases, in seconds.", &LEASE_TTL);
+    text.counter(
+        "etcd_debugging_server_lease_expired_total",
+        "Leases that expired.",
+        &LEASES_EXPIRED,
+    );
+    text.histogram(
+        "etcd_debugging_lease_ttl_total",
+        "TTLs of granted leases, in seconds.",
+        &LEASE_TTL,
+    );
 }

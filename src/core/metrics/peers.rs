@@ -74,7 +74,11 @@ impl SnapshotCounts {
     }
 
     fn new() -> SnapshotCounts {
-        SnapshotCounts { begun: Counter::new(), failures: Counter::new(), took: Histogram::new(Scale::seconds(100_000, 10)) }
+        SnapshotCounts {
+            begun: Counter::new(),
+            failures: Counter::new(),
+            took: Histogram::new(Scale::seconds(100_000, 10)),
+        }
     }
 }
 
@@ -100,41 +104,106 @@ pub fn peer(local: u64, remote: u64) -> Arc<PeerCounts> {
 
 /// Writes the metric families of all peers.
 pub fn families(text: &mut Text) {
-    let all: Vec<(Ids, Arc<PeerCounts>)> = peers().iter().map(|(ids, counts)| (ids.clone(), counts.clone())).collect();
-    let pairs: Vec<_> = all.iter().map(|((local, remote), _)| [("Local", &**local), ("Remote", &**remote)]).collect();
+    let all: Vec<(Ids, Arc<PeerCounts>)> =
+        peers().iter().map(|(ids, counts)| (ids.clone(), counts.clone())).collect();
+    let pairs: Vec<_> = all
+        .iter()
+        .map(|((local, remote), _)| [("Local", &**local), ("Remote", &**remote)])
+        .collect();
     let tos: Vec<_> = all.iter().map(|((_, remote), _)| [("To", &**remote)]).collect();
     let froms: Vec<_> = all.iter().map(|((_, remote), _)| [("From", &**remote)]).collect();
     let counts = || all.iter().map(|(_, counts)| &**counts);
-    let pairs = |of: fn(&PeerCounts) -> u64| pairs.iter().map(|labels| &labels[..]).zip(counts().map(of).map(|n| n as f64));
-    let to = |of: fn(&PeerCounts) -> u64| tos.iter().map(|labels| &labels[..]).zip(counts().map(of).map(|n| n as f64));
-    let from = |of: fn(&PeerCounts) -> u64| froms.iter().map(|labels| &labels[..]).zip(counts().map(of).map(|n| n as f64));
-    text.values("etcd_network_active_peers", "1 while the peer is connected.", pairs(|peer| peer.active.get()));
+    let pairs = |of: fn(&PeerCounts) -> u64| {
+        pairs.iter().map(|labels| &labels[..]).zip(counts().map(of).map(|n| n as f64))
+    };
+    let to = |of: fn(&PeerCounts) -> u64| {
+        tos.iter().map(|labels| &labels[..]).zip(counts().map(of).map(|n| n as f64))
+    };
+    let from = |of: fn(&PeerCounts) -> u64| {
+        froms.iter().map(|labels| &labels[..]).zip(counts().map(of).map(|n| n as f64))
+    };
+    text.values(
+        "etcd_network_active_peers",
+        "1 while the peer is connected.",
+        pairs(|peer| peer.active.get()),
+    );
     let lost = pairs(|peer| peer.disconnected.get());
     text.counters("etcd_network_disconnected_peers_total", "Disconnections from the peer.", lost);
-    text.counters("etcd_network_peer_sent_bytes_total", "Bytes sent to the peer.", to(|peer| peer.sent_bytes.get()));
+    text.counters(
+        "etcd_network_peer_sent_bytes_total",
+        "Bytes sent to the peer.",
+        to(|peer| peer.sent_bytes.get()),
+    );
     let received = from(|peer| peer.received_bytes.get());
-    text.counters("etcd_network_peer_received_bytes_total", "Bytes received from the peer.", received);
+    text.counters(
+        "etcd_network_peer_received_bytes_total",
+        "Bytes received from the peer.",
+        received,
+    );
     let failed = to(|peer| peer.sent_failures.get());
-    text.counters("etcd_network_peer_sent_failures_total", "Messages that could not be sent to the peer.", failed);
+    text.counters(
+        "etcd_network_peer_sent_failures_total",
+        "Messages that could not be sent to the peer.",
+        failed,
+    );
     let failed = from(|peer| peer.received_failures.get());
-    text.counters("etcd_network_peer_received_failures_total", "Connections from the peer that failed.", failed);
-    let round_trips = tos.iter().map(|labels| &labels[..]).zip(counts().map(|peer| &peer.round_trip));
-    text.histograms("etcd_network_peer_round_trip_time_seconds", "Round-trip time to the peer.", round_trips);
+    text.counters(
+        "etcd_network_peer_received_failures_total",
+        "Connections from the peer that failed.",
+        failed,
+    );
+    let round_trips =
+        tos.iter().map(|labels| &labels[..]).zip(counts().map(|peer| &peer.round_trip));
+    text.histograms(
+        "etcd_network_peer_round_trip_time_seconds",
+        "Round-trip time to the peer.",
+        round_trips,
+    );
 
     let sent = to(|peer| peer.copies_sent.took.values().count());
     text.counters("etcd_network_snapshot_send_success", "Snapshots sent to the peer.", sent);
     let failed = to(|peer| peer.copies_sent.failures.get());
-    text.counters("etcd_network_snapshot_send_failures", "Snapshots that could not be sent to the peer.", failed);
+    text.counters(
+        "etcd_network_snapshot_send_failures",
+        "Snapshots that could not be sent to the peer.",
+        failed,
+    );
     let inflight = to(|peer| peer.copies_sent.inflight());
-    text.values("etcd_network_snapshot_send_inflights_total", "Snapshots being sent to the peer.", inflight);
-    let took = tos.iter().map(|labels| &labels[..]).zip(counts().map(|peer| &peer.copies_sent.took));
-    text.histograms("etcd_network_snapshot_send_total_duration_seconds", "Time taken to send a snapshot.", took);
+    text.values(
+        "etcd_network_snapshot_send_inflights_total",
+        "Snapshots being sent to the peer.",
+        inflight,
+    );
+    let took =
+        tos.iter().map(|labels| &labels[..]).zip(counts().map(|peer| &peer.copies_sent.took));
+    text.histograms(
+        "etcd_network_snapshot_send_total_duration_seconds",
+        "Time taken to send a snapshot.",
+        took,
+    );
     let received = from(|peer| peer.copies_received.took.values().count());
-    text.counters("etcd_network_snapshot_receive_success", "Snapshots received from the peer.", received);
+    text.counters(
+        "etcd_network_snapshot_receive_success",
+        "Snapshots received from the peer.",
+        received,
+    );
     let failed = from(|peer| peer.copies_received.failures.get());
-    text.counters("etcd_network_snapshot_receive_failures", "Snapshots that could not be received from the peer.", failed);
+    text.counters(
+        "etcd_network_snapshot_receive_failures",
+        "Snapshots that could not be received from the peer.",
+        failed,
+    );
     let inflight = from(|peer| peer.copies_received.inflight());
-    text.values("etcd_network_snapshot_receive_inflights_total", "Snapshots being received from the peer.", inflight);
-    let took = froms.iter().map(|labels| &labels[..]).zip(counts().map(|peer| &peer.copies_received.took));
-    text.histograms("etcd_network_snapshot_receive_total_duration_seconds", "Time taken to receive a snapshot.", took);
+    text.values(
+        "etcd_network_snapshot_receive_inflights_total",
+        "Snapshots being received from the peer.",
+        inflight,
+    );
+    let took =
+        froms.iter().map(|labels| &labels[..]).zip(counts().map(|peer| &peer.copies_received.took));
+    text.histograms(
+        "etcd_network_snapshot_receive_total_duration_seconds",
+        "Time taken to receive a snapshot.",
+        took,
+    );
 }

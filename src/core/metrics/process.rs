@@ -10,7 +10,8 @@ use super::text::Text;
 
 /// Writes the process's metric families. Reading `/proc` may block.
 pub fn families(text: &mut Text) {
-    if let Some(stat) = fs::read_to_string("/proc/self/stat").ok().as_deref().and_then(Stat::parse) {
+    if let Some(stat) = fs::read_to_string("/proc/self/stat").ok().as_deref().and_then(Stat::parse)
+    {
         let ticks = clock_ticks_per_second() as f64;
         text.counters(
             "process_cpu_seconds_total",
@@ -19,9 +20,17 @@ pub fn families(text: &mut Text) {
         );
         if let Some(boot) = fs::read_to_string("/proc/stat").ok().as_deref().and_then(boot_time) {
             let started = boot as f64 + stat.start_ticks as f64 / ticks;
-            text.value("process_start_time_seconds", "Unix time at which the process started.", started);
+            text.value(
+                "process_start_time_seconds",
+                "Unix time at which the process started.",
+                started,
+            );
         }
-        text.value("process_virtual_memory_bytes", "Virtual memory size, in bytes.", stat.virtual_bytes as f64);
+        text.value(
+            "process_virtual_memory_bytes",
+            "Virtual memory size, in bytes.",
+            stat.virtual_bytes as f64,
+        );
         let resident = stat.resident_pages as f64 * page_size() as f64;
         text.value("process_resident_memory_bytes", "Resident memory size, in bytes.", resident);
     }
@@ -36,10 +45,20 @@ pub fn families(text: &mut Text) {
         text.value("process_open_fds", "Open file descriptors.", open);
         text.value("os_fd_used", "Open file descriptors.", open);
     }
-    if let Some((received, sent)) = fs::read_to_string("/proc/self/net/netstat").ok().as_deref().and_then(network) {
+    if let Some((received, sent)) =
+        fs::read_to_string("/proc/self/net/netstat").ok().as_deref().and_then(network)
+    {
         let scope = "by all processes in the network namespace";
-        text.counters("process_network_receive_bytes_total", &format!("Bytes received {scope}."), [(&[][..], received as f64)]);
-        text.counters("process_network_transmit_bytes_total", &format!("Bytes sent {scope}."), [(&[][..], sent as f64)]);
+        text.counters(
+            "process_network_receive_bytes_total",
+            &format!("Bytes received {scope}."),
+            [(&[][..], received as f64)],
+        );
+        text.counters(
+            "process_network_transmit_bytes_total",
+            &format!("Bytes sent {scope}."),
+            [(&[][..], sent as f64)],
+        );
     }
 }
 
@@ -101,7 +120,8 @@ mod tests {
     #[test]
     fn stat_is_parsed_after_any_program_name() {
         let line = "7 (a b) c) S 1 7 7 0 -1 4194560 1 2 3 4 11 31 5 6 20 0 4 0 8070 9000 77 18446744073709551615 1";
-        let stat = Stat { cpu_ticks: 42, start_ticks: 8070, virtual_bytes: 9000, resident_pages: 77 };
+        let stat =
+            Stat { cpu_ticks: 42, start_ticks: 8070, virtual_bytes: 9000, resident_pages: 77 };
         assert_eq!(Stat::parse(line), Some(stat));
         assert_eq!(Stat::parse("7 (short) S 1"), None);
         assert_eq!(Stat::parse(""), None);
@@ -111,7 +131,8 @@ mod tests {
     fn proc_tables_are_parsed_by_name() {
         assert_eq!(boot_time("cpu 1 2\nbtime 1795446000\nprocesses 5\n"), Some(1_795_446_000));
         assert_eq!(boot_time("cpu 1 2\n"), None);
-        let netstat = "TcpExt: A InOctets\nTcpExt: 1 2\nIpExt: X InOctets OutOctets\nIpExt: 9 10 11\n";
+        let netstat =
+            "TcpExt: A InOctets\nTcpExt: 1 2\nIpExt: X InOctets OutOctets\nIpExt: 9 10 11\n";
         assert_eq!(network(netstat), Some((10, 11)));
         assert_eq!(network("IpExt: X\nIpExt: 9\n"), None);
     }
@@ -121,8 +142,15 @@ mod tests {
         let mut text = Text::new();
         families(&mut text);
         let text = text.finish();
-        for name in ["process_cpu_seconds_total", "process_resident_memory_bytes", "process_open_fds", "os_fd_limit"] {
-            let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse::<f64>().ok());
+        for name in [
+            "process_cpu_seconds_total",
+            "process_resident_memory_bytes",
+            "process_open_fds",
+            "os_fd_limit",
+        ] {
+            let value = text
+                .lines()
+                .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse::<f64>().ok());
             assert!(value.is_some_and(|value| value >= 0.0), "{name} in {text}");
         }
     }

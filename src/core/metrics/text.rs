@@ -51,7 +51,12 @@ impl Text {
     }
 
     /// Writes a family of labelled counters.
-    pub fn counters<'a>(&mut self, name: &str, help: &str, samples: impl IntoIterator<Item = (&'a [Label<'a>], f64)>) {
+    pub fn counters<'a>(
+        &mut self,
+        name: &str,
+        help: &str,
+        samples: impl IntoIterator<Item = (&'a [Label<'a>], f64)>,
+    ) {
         self.family(name, help, Kind::Counter, samples);
     }
 
@@ -66,7 +71,12 @@ impl Text {
     }
 
     /// Writes a family of labelled gauges.
-    pub fn values<'a>(&mut self, name: &str, help: &str, samples: impl IntoIterator<Item = (&'a [Label<'a>], f64)>) {
+    pub fn values<'a>(
+        &mut self,
+        name: &str,
+        help: &str,
+        samples: impl IntoIterator<Item = (&'a [Label<'a>], f64)>,
+    ) {
         self.family(name, help, Kind::Gauge, samples);
     }
 
@@ -96,7 +106,13 @@ impl Text {
         }
     }
 
-    fn family<'a>(&mut self, name: &str, help: &str, kind: Kind, samples: impl IntoIterator<Item = (&'a [Label<'a>], f64)>) {
+    fn family<'a>(
+        &mut self,
+        name: &str,
+        help: &str,
+        kind: Kind,
+        samples: impl IntoIterator<Item = (&'a [Label<'a>], f64)>,
+    ) {
         let mut header_is_written = false;
         for (labels, value) in samples {
             if !std::mem::replace(&mut header_is_written, true) {
@@ -112,7 +128,14 @@ impl Text {
         self.push(&["\n# TYPE ", name, " ", kind.name(), "\n"]);
     }
 
-    fn sample(&mut self, name: &str, suffix: &str, labels: &[Label<'_>], last: Option<Label<'_>>, value: f64) {
+    fn sample(
+        &mut self,
+        name: &str,
+        suffix: &str,
+        labels: &[Label<'_>],
+        last: Option<Label<'_>>,
+        value: f64,
+    ) {
         self.push(&[name, suffix]);
         let mut before = "{";
         for (name, value) in labels.iter().chain(&last) {
@@ -178,7 +201,11 @@ mod tests {
     #[test]
     fn help_and_type_precede_samples_once() {
         let mut text = Text::new();
-        text.counters("c_total", "What it is.", [(&[("a", "1"), ("b", "x")][..], 1.0), (&[][..], 2.0)]);
+        text.counters(
+            "c_total",
+            "What it is.",
+            [(&[("a", "1"), ("b", "x")][..], 1.0), (&[][..], 2.0)],
+        );
         text.value("g", "Another.", 0.5);
         let expected = "# HELP c_total What it is.\n# TYPE c_total counter\nc_total{a=\"1\",b=\"x\"} 1\nc_total 2\n\
                         # HELP g Another.\n# TYPE g gauge\ng 0.5\n";

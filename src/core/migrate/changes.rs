@@ -9,8 +9,8 @@ use crate::server::offline::Verified;
 /// Bytes of rows that are read from the store at a time.
 const BATCH_BYTES: usize = 128 << 10;
 
-/// Whether a client may have changed a key of `store` after `revision`. The deletion of a key with a lease does not count,
-/// because the source lets that key expire too.
+/// Whether a client may have changed a key of `store` after `revision`. The deletion of a key with
+/// a lease does not count, because the source lets that key expire too.
 pub fn has_writes_after(store: &mut Verified, revision: i64) -> Result<bool, Fault> {
     // A compaction may have removed the evidence.
     let mut has_writes = store.stats.compacted > revision;

@@ -1,7 +1,8 @@
-//! The steps of `bramble migrate`: read the source, check the space, convert, compare, and commit with one rename.
+//! The steps of `bramble migrate`: read the source, check the space, convert, compare, and commit
+//! with one rename.
 //!
-//! The staging directory is created before the source is read. From then until the rename, the server refuses to start on the
-//! target, and a second run starts over.
+//! The staging directory is created before the source is read. From then until the rename, the
+//! server refuses to start on the target, and a second run starts over.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -61,13 +62,17 @@ pub enum Outcome {
     },
 }
 
-/// Creates the directories of `config` from another store's data. A source without members founds the cluster that `config`
-/// describes.
+/// Creates the directories of `config` from another store's data. A source without members founds
+/// the cluster that `config` describes.
 ///
 /// # Errors
-/// If the source is in use, corrupt or unknown, if the target holds data or lacks space, or if the disk fails. Neither the
-/// source nor existing data is ever changed.
-pub fn migrate(options: &Options, config: &Config, progress: Progress<'_>) -> Result<Report, Fault> {
+/// If the source is in use, corrupt or unknown, if the target holds data or lacks space, or if the
+/// disk fails. Neither the source nor existing data is ever changed.
+pub fn migrate(
+    options: &Options,
+    config: &Config,
+    progress: Progress<'_>,
+) -> Result<Report, Fault> {
     migrate_with(options, &Identities::default(), History::Keep, config, progress)
 }
 
@@ -75,7 +80,11 @@ pub fn migrate(options: &Options, config: &Config, progress: Progress<'_>) -> Re
 ///
 /// # Errors
 /// As for [`migrate`], and for any other kind of source.
-pub fn migrate_current_state(options: &Options, config: &Config, progress: Progress<'_>) -> Result<Report, Fault> {
+pub fn migrate_current_state(
+    options: &Options,
+    config: &Config,
+    progress: Progress<'_>,
+) -> Result<Report, Fault> {
     migrate_with(options, &Identities::default(), History::Drop, config, progress)
 }
 
@@ -87,8 +96,9 @@ pub fn migrate_with(
     config: &Config,
     progress: Progress<'_>,
 ) -> Result<Report, Fault> {
-    run(options, identities, history, config, progress)
-        .map_err(|fault| Fault::new(format!("cannot migrate {:?}: {}", options.from, fault.cause())))
+    run(options, identities, history, config, progress).map_err(|fault| {
+        Fault::new(format!("cannot migrate {:?}: {}", options.from, fault.cause()))
+    })
 }
 
 fn run(
@@ -104,11 +114,20 @@ fn run(
     let earlier_origin = fs::read(config.dirs().migration_origin()).ok();
     let staging = match (&earlier_origin, options.dry_run) {
         (Some(_), _) => None,
-        (None, true) => Staging::check_target(&config.data_dir, config.wal_dir.as_deref()).map(|()| None)?,
+        (None, true) => {
+            Staging::check_target(&config.data_dir, config.wal_dir.as_deref()).map(|()| None)?
+        }
         (None, false) => Some(Staging::create(&config.data_dir, config.wal_dir.as_deref())?),
     };
-    let scratch = staging.as_ref().map_or_else(|| scratch_dir(location.path()), |staging| staging.member.clone());
-    let reading = Reading { wal_dir: options.from_wal_dir.as_deref(), identities, history, scratch: &scratch };
+    let scratch = staging
+        .as_ref()
+        .map_or_else(|| scratch_dir(location.path()), |staging| staging.member.clone());
+    let reading = Reading {
+        wal_dir: options.from_wal_dir.as_deref(),
+        identities,
+        history,
+        scratch: &scratch,
+    };
     let (source, mut summary) = Source::open(&location, reading, config, progress)?;
     let origin = describe_origin(location.path(), &source, &summary, history);
     let outcome = if let Some(earlier_origin) = earlier_origin {
@@ -118,7 +137,12 @@ fn run(
         match staging {
             None => Outcome::Checked,
             Some(staging) => {
-                summary.notes.extend(source.convert(config, &staging, summary.store_bytes, progress)?);
+                summary.notes.extend(source.convert(
+                    config,
+                    &staging,
+                    summary.store_bytes,
+                    progress,
+                )?);
                 verify_and_commit(&source, staging, &origin, progress)?
             }
         }
@@ -129,9 +153,13 @@ fn run(
 /// Finds mistakes in the flags before the source is read, which may take minutes.
 fn check_flags(location: &Location, config: &Config) -> Result<(), Fault> {
     match location {
-        Location::EtcdDirectory(dir) if config.data_dir.canonicalize().is_ok_and(|target| target == *dir) => Err(Fault::new(
-            "--data-dir is the source itself. Name a new directory, or start the server on this one, which converts it in place",
-        )),
+        Location::EtcdDirectory(dir)
+            if config.data_dir.canonicalize().is_ok_and(|target| target == *dir) =>
+        {
+            Err(Fault::new(
+                "--data-dir is the source itself. Name a new directory, or start the server on this one, which converts it in place",
+            ))
+        }
         Location::EtcdDirectory(_) => Ok(()),
         Location::Backup(_) | Location::Sqlite(_) => new_cluster(config).map(drop),
     }
@@ -140,8 +168,12 @@ fn check_flags(location: &Location, config: &Config) -> Result<(), Fault> {
 fn check_space(source: &Source, store_bytes: u64, config: &Config) -> Result<(), Fault> {
     let quota = config.quota_backend_bytes;
     match source {
-        Source::Etcd(_) | Source::Snapshot(..) => space::check(&config.data_dir, store_bytes, quota),
-        Source::Kine(kine, _) => space::check_kine(&config.data_dir, store_bytes, kine.current_bytes, quota),
+        Source::Etcd(_) | Source::Snapshot(..) => {
+            space::check(&config.data_dir, store_bytes, quota)
+        }
+        Source::Kine(kine, _) => {
+            space::check_kine(&config.data_dir, store_bytes, kine.current_bytes, quota)
+        }
     }
 }
 
@@ -169,7 +201,12 @@ fn confirm_earlier_run(data_dir: &Path, is_same_source: bool) -> Result<Outcome,
     Ok(Outcome::AlreadyMigrated)
 }
 
-fn verify_and_commit(source: &Source, staging: Staging, origin: &[u8], progress: Progress<'_>) -> Result<Outcome, Fault> {
+fn verify_and_commit(
+    source: &Source,
+    staging: Staging,
+    origin: &[u8],
+    progress: Progress<'_>,
+) -> Result<Outcome, Fault> {
     let outcome = {
         let mut member = StoppedMember::staged(&staging.member, &staging.wal);
         let mut converted = member.verify()?;
@@ -177,10 +214,16 @@ fn verify_and_commit(source: &Source, staging: Staging, origin: &[u8], progress:
         let identity = converted.identity;
         let stats = converted.stats;
         Ledger::load(&staging.member).update(|ledger| ledger.converted_at = Some(stats.current));
-        Outcome::Migrated { identity, revision: stats.current, keys: stats.keys, leases: converted.view.leases.len() }
+        Outcome::Migrated {
+            identity,
+            revision: stats.current,
+            keys: stats.keys,
+            leases: converted.view.leases.len(),
+        }
     };
     let path = DataDir::of_member(&staging.member).migration_origin();
-    let written = File::create(&path).and_then(|mut file| file.write_all(origin).and_then(|()| file.sync_all()));
+    let written = File::create(&path)
+        .and_then(|mut file| file.write_all(origin).and_then(|()| file.sync_all()));
     written.map_err(|error| Fault::io("write", &path, &error))?;
     staging.commit()?;
     Ok(outcome)

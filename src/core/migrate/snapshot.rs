@@ -32,7 +32,11 @@ impl Snapshot {
         }
         let mut leases = BTreeSet::new();
         self.backup.database.scan(schema::LEASE, &mut |_, value| {
-            leases.insert(schema::Lease::decode(value).map_err(|_| schema::corrupt("a lease is malformed"))?.id);
+            leases.insert(
+                schema::Lease::decode(value)
+                    .map_err(|_| schema::corrupt("a lease is malformed"))?
+                    .id,
+            );
             Ok(())
         })?;
         let mut last = 0;
@@ -50,13 +54,16 @@ impl Snapshot {
         Ok(survey.at_least(last))
     }
 
-    /// Writes the rows to `checkpoint`, and returns the rest of the state for a cluster of `members`.
+    /// Writes the rows to `checkpoint`, and returns the rest of the state for a cluster of
+    /// `members`.
     pub fn import(
         &self,
         members: Vec<Member>,
         checkpoint: &mut CheckpointBuilder,
         progress: Progress<'_>,
     ) -> Result<Imported, Fault> {
-        import(&self.backup.database, members, checkpoint, &|_, done, total| progress("Converting", done, total))
+        import(&self.backup.database, members, checkpoint, &|_, done, total| {
+            progress("Converting", done, total)
+        })
     }
 }

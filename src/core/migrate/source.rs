@@ -9,8 +9,8 @@ use super::snapshot::Snapshot;
 use super::survey::Survey;
 use super::{Summary, etcd, sqlite};
 use crate::backup::{
-    BackupOrSqlite, HashCheck, Identities, Imported, OpenError, Progress, ReadOptions, Staging, is_checkpoint, new_cluster,
-    open_unpacked,
+    BackupOrSqlite, HashCheck, Identities, Imported, OpenError, Progress, ReadOptions, Staging,
+    is_checkpoint, new_cluster, open_unpacked,
 };
 use crate::config::Config;
 use crate::data_dir::{DataDir, MEMBER};
@@ -21,7 +21,8 @@ use crate::server::offline::{CheckpointBuilder, Verified, check_stopped};
 /// Where k3s keeps `state.db` and `etcd`, relative to the directories that an operator may name.
 const K3S_DIRS: [&str; 3] = ["", "db", "server/db"];
 
-/// Writes a source's rows to a checkpoint, and returns the rest of the state for a cluster of the given members.
+/// Writes a source's rows to a checkpoint, and returns the rest of the state for a cluster of the
+/// given members.
 type Import<'a> = &'a dyn Fn(Vec<Member>, &mut CheckpointBuilder) -> Result<Imported, Fault>;
 
 /// The kind of a source, and its path.
@@ -48,13 +49,18 @@ impl Location {
             return Err(Fault::new("it is neither a regular file nor a directory"));
         }
         let mut head = Vec::new();
-        File::open(&path).and_then(|file| file.take(sqlite::MAGIC.len() as u64).read_to_end(&mut head)).map_err(unreadable)?;
+        File::open(&path)
+            .and_then(|file| file.take(sqlite::MAGIC.len() as u64).read_to_end(&mut head))
+            .map_err(unreadable)?;
         Ok(if head == sqlite::MAGIC { Location::Sqlite(path) } else { Location::Backup(path) })
     }
 
     fn in_directory(dir: &Path) -> Result<Location, Fault> {
         let is_etcd = |dir: &Path| DataDir::at(dir).snap.is_dir();
-        if let Some(dir) = [Some(dir), dir.parent().filter(|_| dir.ends_with(MEMBER))].into_iter().flatten().find(|d| is_etcd(d))
+        if let Some(dir) = [Some(dir), dir.parent().filter(|_| dir.ends_with(MEMBER))]
+            .into_iter()
+            .flatten()
+            .find(|d| is_etcd(d))
         {
             return Ok(Location::EtcdDirectory(dir.to_owned()));
         }
@@ -88,7 +94,11 @@ impl Location {
 /// An unreadable database is left for etcd's reader to report.
 fn check_not_bramble(member: &Path) -> Result<(), Fault> {
     let mut head = [0; 32];
-    if File::open(DataDir::of_member(member).db).and_then(|mut file| file.read_exact(&mut head)).is_ok() && is_checkpoint(&head) {
+    if File::open(DataDir::of_member(member).db)
+        .and_then(|mut file| file.read_exact(&mut head))
+        .is_ok()
+        && is_checkpoint(&head)
+    {
         return Err(Fault::new(
             "it already is a store of Bramble. Start the server on it, or give it to `bramble snapshot restore`",
         ));
@@ -111,11 +121,14 @@ pub(super) struct Reading<'a> {
 fn check_keeps_history(history: History) -> Result<(), Fault> {
     match history {
         History::Keep => Ok(()),
-        History::Drop => Err(Fault::new("--drop-history applies only to kine's SQLite file. For etcd, use `etcdctl compact`")),
+        History::Drop => Err(Fault::new(
+            "--drop-history applies only to kine's SQLite file. For etcd, use `etcdctl compact`",
+        )),
     }
 }
 
-/// The remedy of `snapshot restore` for a missing hash, to skip the check, would lose writes in a migration.
+/// The remedy of `snapshot restore` for a missing hash, to skip the check, would lose writes in a
+/// migration.
 fn explain_unreadable(error: OpenError) -> Fault {
     let fault = error.into_fault();
     if fault.kind() != FaultKind::MissingHash {
@@ -152,18 +165,36 @@ impl Source {
                 let summary = etcd.inspect(progress)?;
                 Ok((Source::Etcd(Box::new(etcd)), summary))
             }
-            _ if reading.wal_dir.is_some() => Err(Fault::new("--from-wal-dir applies only to a data directory of etcd")),
+            _ if reading.wal_dir.is_some() => {
+                Err(Fault::new("--from-wal-dir applies only to a data directory of etcd"))
+            }
             Location::Backup(path) => Source::open_backup(path, reading, progress),
-            Location::Sqlite(path) => Source::open_kine(sqlite::Database::open(path)?, reading.history, progress),
+            Location::Sqlite(path) => {
+                Source::open_kine(sqlite::Database::open(path)?, reading.history, progress)
+            }
         }
     }
 
-    fn open_backup(path: &Path, reading: Reading<'_>, progress: Progress<'_>) -> Result<(Source, Summary), Fault> {
-        let options = ReadOptions { identities: reading.identities, scratch: reading.scratch, check: HashCheck::Required };
+    fn open_backup(
+        path: &Path,
+        reading: Reading<'_>,
+        progress: Progress<'_>,
+    ) -> Result<(Source, Summary), Fault> {
+        let options = ReadOptions {
+            identities: reading.identities,
+            scratch: reading.scratch,
+            check: HashCheck::Required,
+        };
         match BackupOrSqlite::open(path, options, progress).map_err(explain_unreadable)? {
             BackupOrSqlite::Sqlite(file) => {
-                let unpack = |path: &Path| open_unpacked(path, options, progress).map_err(OpenError::into_fault);
-                Source::open_kine(sqlite::Database::open_packed(path, file, &unpack)?, reading.history, progress)
+                let unpack = |path: &Path| {
+                    open_unpacked(path, options, progress).map_err(OpenError::into_fault)
+                };
+                Source::open_kine(
+                    sqlite::Database::open_packed(path, file, &unpack)?,
+                    reading.history,
+                    progress,
+                )
             }
             BackupOrSqlite::Backup(backup) => {
                 check_keeps_history(reading.history)?;
@@ -171,13 +202,20 @@ impl Source {
                 let survey = snapshot.survey(progress)?;
                 let note = "a snapshot lacks the writes made after it was taken. If clients have seen any, use \
                             `bramble snapshot restore --bump-revision` instead, or they will miss changes";
-                let summary = survey.summary("etcd snapshot", [note.to_owned()].into_iter().chain(snapshot.notes()).collect());
+                let summary = survey.summary(
+                    "etcd snapshot",
+                    [note.to_owned()].into_iter().chain(snapshot.notes()).collect(),
+                );
                 Ok((Source::Snapshot(snapshot, survey), summary))
             }
         }
     }
 
-    fn open_kine(database: sqlite::Database, history: History, progress: Progress<'_>) -> Result<(Source, Summary), Fault> {
+    fn open_kine(
+        database: sqlite::Database,
+        history: History,
+        progress: Progress<'_>,
+    ) -> Result<(Source, Summary), Fault> {
         let kine = Kine::open(database, history, progress)?;
         let survey = kine.survey(progress)?;
         kine.check_unchanged()?;
@@ -185,7 +223,8 @@ impl Source {
         Ok((Source::Kine(Box::new(kine), survey), summary))
     }
 
-    /// Writes the checkpoint and the WAL into `staging`. Returns one sentence for each part that was not carried over.
+    /// Writes the checkpoint and the WAL into `staging`. Returns one sentence for each part that
+    /// was not carried over.
     pub fn convert(
         &self,
         config: &Config,
@@ -202,8 +241,12 @@ impl Source {
         };
         match self {
             Source::Etcd(etcd) => etcd.convert(&db, &staging.wal, progress),
-            Source::Snapshot(snapshot, _) => found_cluster(&|members, checkpoint| snapshot.import(members, checkpoint, progress)),
-            Source::Kine(kine, _) => found_cluster(&|members, checkpoint| kine.import(members, checkpoint, progress)),
+            Source::Snapshot(snapshot, _) => {
+                found_cluster(&|members, checkpoint| snapshot.import(members, checkpoint, progress))
+            }
+            Source::Kine(kine, _) => {
+                found_cluster(&|members, checkpoint| kine.import(members, checkpoint, progress))
+            }
         }
     }
 
@@ -213,7 +256,9 @@ impl Source {
             // Its conversion includes the comparison.
             Source::Etcd(_) => Ok(()),
             Source::Snapshot(_, survey) => survey.compare(converted, progress),
-            Source::Kine(kine, survey) => survey.compare(converted, progress).and_then(|()| kine.check_unchanged()),
+            Source::Kine(kine, survey) => {
+                survey.compare(converted, progress).and_then(|()| kine.check_unchanged())
+            }
         }
     }
 }

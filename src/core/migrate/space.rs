@@ -7,7 +7,8 @@ use crate::go::format_bytes;
 use crate::host::free_bytes;
 use crate::server::MAX_32_BIT_QUOTA;
 
-/// Disk space needed beside the checkpoint: the WAL's segments, and the reserve below which the server rejects writes.
+/// Disk space needed beside the checkpoint: the WAL's segments, and the reserve below which the
+/// server rejects writes.
 const EXTRA_BYTES: u64 = 32 << 20;
 /// The checkpoint's cost per row: LMDB's node, the key and the checksum.
 const ROW_OVERHEAD_BYTES: u64 = 28;
@@ -24,7 +25,8 @@ impl Footprint {
         self.row_bytes += row_bytes as u64 + ROW_OVERHEAD_BYTES;
     }
 
-    /// The backend splits rows to fill its pages, so page headers, parts and branch pages add only about 4%.
+    /// The backend splits rows to fill its pages, so page headers, parts and branch pages add only
+    /// about 4%.
     pub fn bytes(&self) -> u64 {
         self.row_bytes + self.row_bytes / 25
     }
@@ -37,15 +39,25 @@ struct Shortage {
     remedy: &'static str,
 }
 
-/// Fails unless a checkpoint of `store_bytes` fits within `quota` and on the file system of `dir`, which need not exist.
+/// Fails unless a checkpoint of `store_bytes` fits within `quota` and on the file system of `dir`,
+/// which need not exist.
 pub fn check(dir: &Path, store_bytes: u64, quota: Option<u64>) -> Result<(), Fault> {
-    let Some(Shortage { cause, remedy }) = find_shortage(dir, store_bytes, quota)? else { return Ok(()) };
+    let Some(Shortage { cause, remedy }) = find_shortage(dir, store_bytes, quota)? else {
+        return Ok(());
+    };
     Err(Fault::new(format!("{cause}. {remedy}. Or compact the source's history with etcd first")))
 }
 
 /// Like [`check`], for kine's data, which takes `current_bytes` without its history.
-pub(super) fn check_kine(dir: &Path, store_bytes: u64, current_bytes: u64, quota: Option<u64>) -> Result<(), Fault> {
-    let Some(Shortage { cause, remedy }) = find_shortage(dir, store_bytes, quota)? else { return Ok(()) };
+pub(super) fn check_kine(
+    dir: &Path,
+    store_bytes: u64,
+    current_bytes: u64,
+    quota: Option<u64>,
+) -> Result<(), Fault> {
+    let Some(Shortage { cause, remedy }) = find_shortage(dir, store_bytes, quota)? else {
+        return Ok(());
+    };
     if find_shortage(dir, current_bytes, quota)?.is_some() {
         return Err(Fault::new(format!("{cause}. {remedy}")));
     }
@@ -55,13 +67,18 @@ pub(super) fn check_kine(dir: &Path, store_bytes: u64, current_bytes: u64, quota
     )))
 }
 
-fn find_shortage(dir: &Path, store_bytes: u64, quota: Option<u64>) -> Result<Option<Shortage>, Fault> {
+fn find_shortage(
+    dir: &Path,
+    store_bytes: u64,
+    quota: Option<u64>,
+) -> Result<Option<Shortage>, Fault> {
     if let Some(shortage) = exceeded_quota(store_bytes, quota, usize::BITS) {
         return Ok(Some(shortage));
     }
     let absolute = std::path::absolute(dir).map_err(|error| Fault::io("resolve", dir, &error))?;
     let existing = absolute.ancestors().find(|dir| dir.exists()).unwrap_or(&absolute);
-    let free = free_bytes(existing).map_err(|error| Fault::io("read the free space of", existing, &error))?;
+    let free = free_bytes(existing)
+        .map_err(|error| Fault::io("read the free space of", existing, &error))?;
     let needed = store_bytes.saturating_add(EXTRA_BYTES);
     Ok((free < needed).then(|| Shortage {
         cause: format!(
@@ -73,15 +90,24 @@ fn find_shortage(dir: &Path, store_bytes: u64, quota: Option<u64>) -> Result<Opt
     }))
 }
 
-/// Compares `store_bytes` with the quota that a server with `address_bits` enforces when it is configured with `quota`.
+/// Compares `store_bytes` with the quota that a server with `address_bits` enforces when it is
+/// configured with `quota`.
 fn exceeded_quota(store_bytes: u64, quota: Option<u64>, address_bits: u32) -> Option<Shortage> {
     let (limit, remedy) = if address_bits == 32 && store_bytes > MAX_32_BIT_QUOTA {
-        (format!("{}, the highest on a 32-bit system", format_bytes(MAX_32_BIT_QUOTA)), "Use a 64-bit system")
+        (
+            format!("{}, the highest on a 32-bit system", format_bytes(MAX_32_BIT_QUOTA)),
+            "Use a 64-bit system",
+        )
     } else {
-        (format_bytes(quota.filter(|quota| store_bytes > *quota)?), "Raise --quota-backend-bytes, also for the server")
+        (
+            format_bytes(quota.filter(|quota| store_bytes > *quota)?),
+            "Raise --quota-backend-bytes, also for the server",
+        )
     };
     let size = format_bytes(store_bytes);
-    let cause = format!("its data takes about {size}, which exceeds the quota of {limit}, so the server would reject writes");
+    let cause = format!(
+        "its data takes about {size}, which exceeds the quota of {limit}, so the server would reject writes"
+    );
     Some(Shortage { cause, remedy })
 }
 
@@ -102,7 +128,15 @@ mod tests {
             let shortage = exceeded_quota(700 << 20, quota, 32).unwrap();
             assert!(shortage.cause.contains("32-bit") && shortage.remedy.contains("64-bit"));
         }
-        assert!(exceeded_quota(600 << 20, Some(2 << 30), 32).is_none() && exceeded_quota(700 << 20, Some(2 << 30), 64).is_none());
-        assert!(exceeded_quota(600 << 20, Some(100 << 20), 32).unwrap().remedy.contains("--quota-backend-bytes"));
+        assert!(
+            exceeded_quota(600 << 20, Some(2 << 30), 32).is_none()
+                && exceeded_quota(700 << 20, Some(2 << 30), 64).is_none()
+        );
+        assert!(
+            exceeded_quota(600 << 20, Some(100 << 20), 32)
+                .unwrap()
+                .remedy
+                .contains("--quota-backend-bytes")
+        );
     }
 }

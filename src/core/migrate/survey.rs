@@ -16,8 +16,9 @@ const BATCH_BYTES: usize = 128 << 10;
 /// Receives rows in revision order.
 pub(super) type RowVisitor<'a> = &'a mut dyn FnMut(Revision, RowFields<'_>) -> Result<(), Fault>;
 
-/// The number and the summed checksums of the rows that clients can read: those above the compacted revision, and the
-/// puts that are visible at it. Each checksum covers the row's revision, so the sum need not depend on their order.
+/// The number and the summed checksums of the rows that clients can read: those above the compacted
+/// revision, and the puts that are visible at it. Each checksum covers the row's revision, so the
+/// sum need not depend on their order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Digest {
     rows: u64,
@@ -139,6 +140,9 @@ impl Survey {
 /// A missing lease counts as none, because the conversion detaches a live key from it.
 fn checksum(revision: Revision, row: RowFields<'_>, leases: &BTreeSet<i64>) -> u32 {
     let lease = if leases.contains(&row.lease) { row.lease } else { 0 };
-    let numbers = [row.create_revision, row.mod_revision, row.version, lease, row.key.len() as i64].map(i64::to_be_bytes);
-    [numbers.as_flattened(), row.key, row.value].into_iter().fold(crc32c(&revision.to_key()), crc32c_append)
+    let numbers = [row.create_revision, row.mod_revision, row.version, lease, row.key.len() as i64]
+        .map(i64::to_be_bytes);
+    [numbers.as_flattened(), row.key, row.value]
+        .into_iter()
+        .fold(crc32c(&revision.to_key()), crc32c_append)
 }

@@ -51,7 +51,12 @@ pub(super) struct ResponseMeter<'a> {
 impl<'a> ResponseMeter<'a> {
     /// Starts metering a new response.
     pub fn new(budget: &'a Arc<Budget>) -> ResponseMeter<'a> {
-        ResponseMeter { budget, held: ResponseReservation::default(), available: UNMETERED_BYTES, is_exceeded: false }
+        ResponseMeter {
+            budget,
+            held: ResponseReservation::default(),
+            available: UNMETERED_BYTES,
+            is_exceeded: false,
+        }
     }
 
     /// The size of the whole budget in bytes.
@@ -113,7 +118,11 @@ mod tests {
         assert_eq!((taken, first.check_fits()), (3, Ok(())));
         let held = first.into_reservation();
         let (taken, mut second) = rows(3);
-        assert_eq!((taken, second.check_fits()), (1, Err(Error::AnswerTooLarge)), "the first response still holds 3 of 4 MiB");
+        assert_eq!(
+            (taken, second.check_fits()),
+            (1, Err(Error::AnswerTooLarge)),
+            "the first response still holds 3 of 4 MiB"
+        );
         assert!(!second.try_charge(b""), "every row fails once the budget is exceeded");
         drop(held);
         assert_eq!(rows(9).0, 4);

@@ -1,7 +1,9 @@
-//! Reads the events of a *bulk deletion*: a transaction that deletes too many keys to hold their events in memory.
+//! Reads the events of a *bulk deletion*: a transaction that deletes too many keys to hold their
+//! events in memory.
 //!
-//! The events come from the key index, so a watcher pays only for the keys that it watches. A reader holds back no compaction,
-//! because that is how a full store recovers. It fails if one overtakes it.
+//! The events come from the key index, so a watcher pays only for the keys that it watches. A
+//! reader holds back no compaction, because that is how a full store recovers. It fails if one
+//! overtakes it.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, RwLockReadGuard};
@@ -17,7 +19,8 @@ use super::state::State;
 use super::store::Store;
 use super::stored::STEP_ROWS;
 
-/// A deletion is a bulk deletion if its events take more bytes than this: about 2,500 Kubernetes keys.
+/// A deletion is a bulk deletion if its events take more bytes than this: about 2,500 Kubernetes
+/// keys.
 pub(super) const BULK_BYTES: usize = 1 << 20;
 /// The memory of one page of events, in bytes.
 const PAGE_BYTES: usize = 64 << 10;
@@ -31,7 +34,8 @@ pub(crate) struct BulkEvents {
     start: Option<Vec<u8>>,
     /// The exclusive end of the range, if it has one.
     end: Option<Vec<u8>>,
-    /// The remaining events, in revision order. Each operation of the transaction adds at most two runs.
+    /// The remaining events, in revision order. Each operation of the transaction adds at most two
+    /// runs.
     runs: VecDeque<Run>,
 }
 
@@ -44,7 +48,12 @@ struct Run {
 }
 
 impl BulkEvents {
-    pub(super) fn new(store: Arc<Store>, main: i64, start: Vec<u8>, end: Option<Vec<u8>>) -> BulkEvents {
+    pub(super) fn new(
+        store: Arc<Store>,
+        main: i64,
+        start: Vec<u8>,
+        end: Option<Vec<u8>>,
+    ) -> BulkEvents {
         BulkEvents { store, main, start: Some(start), end, runs: VecDeque::new() }
     }
 
@@ -76,7 +85,9 @@ impl BulkEvents {
     /// Visits a bounded number of keys, and returns the one at which to continue.
     fn find_runs(&mut self, from: &[u8]) -> Result<Option<Vec<u8>>, HistoryError> {
         let state = lock(&self.store, self.main)?;
-        let mut keys = state.keys(&self.end.as_ref().map_or(KeyRange::From(from), |end| KeyRange::Between(from, end)));
+        let mut keys = state.keys(
+            &self.end.as_ref().map_or(KeyRange::From(from), |end| KeyRange::Between(from, end)),
+        );
         for (key, index) in keys.by_ref().take(STEP_ROWS) {
             for sub in index.written_at(self.main).iter().map(|entry| entry.revision().sub) {
                 match self.runs.back_mut().filter(|run| run.subs.end == sub) {
@@ -102,7 +113,10 @@ impl BulkEvents {
             for entry in index.written_at(self.main) {
                 if entry.revision().sub == run.subs.start && run.subs.next().is_some() {
                     bytes += key.len() + EVENT_BYTES;
-                    writes.push((entry.revision(), entry.is_tombstone().then(|| encode_tombstone(&key.to_vec()))));
+                    writes.push((
+                        entry.revision(),
+                        entry.is_tombstone().then(|| encode_tombstone(&key.to_vec())),
+                    ));
                 }
             }
             if run.subs.is_empty() {

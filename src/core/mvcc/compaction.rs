@@ -1,4 +1,5 @@
-//! The work in memory that follows a compaction: hashing the history that it removes, and then pruning the key index.
+//! The work in memory that follows a compaction: hashing the history that it removes, and then
+//! pruning the key index.
 
 use std::sync::MutexGuard;
 use std::time::Instant;
@@ -10,8 +11,8 @@ use super::store::{PRUNE_STEP, Store};
 use crate::error::Fault;
 use crate::metrics;
 
-/// Largest store, in bytes in use, that a compaction hashes. After many changes, that reads every row, which for a larger
-/// store would occupy an SD card for too long.
+/// Largest store, in bytes in use, that a compaction hashes. After many changes, that reads every
+/// row, which for a larger store would occupy an SD card for too long.
 const MAX_HASHED_BYTES: u64 = 64 << 20;
 
 impl Store {
@@ -64,8 +65,8 @@ impl Store {
         self.state().pruning != Pruning::Done && !self.has_open_snapshot()
     }
 
-    /// Like [`Store::hash_kv`], but at the revision of a recent compaction it returns the hash from before
-    /// that compaction.
+    /// Like [`Store::hash_kv`], but at the revision of a recent compaction it returns the hash from
+    /// before that compaction.
     ///
     /// # Errors
     /// As [`Store::hash_kv`].
@@ -101,9 +102,13 @@ impl Store {
         }
     }
 
-    /// Caches the hash at a compaction's revision as it was before that compaction, unless the store is too
-    /// large, or a snapshot has replaced its history.
-    fn cache_hash(&self, compaction: UnhashedCompaction, cache: &mut HashCache) -> Result<(), Fault> {
+    /// Caches the hash at a compaction's revision as it was before that compaction, unless the
+    /// store is too large, or a snapshot has replaced its history.
+    fn cache_hash(
+        &self,
+        compaction: UnhashedCompaction,
+        cache: &mut HashCache,
+    ) -> Result<(), Fault> {
         let UnhashedCompaction { previous, revision } = compaction;
         if cache.deferred.back().is_some_and(|last| last.compaction.revision != previous) {
             // The compactions in between have removed rows without recording them.
@@ -113,7 +118,11 @@ impl Store {
             return self.defer_hash(compaction, cache);
         }
         self.complete_hashes(cache)?;
-        let hash = cache.requested.iter().find(|hash| (hash.compact_revision, hash.revision) == (previous, revision)).copied();
+        let hash = cache
+            .requested
+            .iter()
+            .find(|hash| (hash.compact_revision, hash.revision) == (previous, revision))
+            .copied();
         cache.compactions.extend(hash);
         Ok(())
     }

@@ -76,7 +76,12 @@ pub trait History: Send + Sync {
 
     /// Reads one page of events with a main revision of at least `from`, for the keys that `wanted`
     /// accepts. Scans a bounded number of rows, and stops early after about `max_bytes` of events.
-    fn page(&self, from: i64, max_bytes: usize, wanted: &dyn Fn(&[u8]) -> bool) -> Result<HistoryPage, HistoryError>;
+    fn page(
+        &self,
+        from: i64,
+        max_bytes: usize,
+        wanted: &dyn Fn(&[u8]) -> bool,
+    ) -> Result<HistoryPage, HistoryError>;
 
     /// Returns the event's `prev_kv` row; `None` if the key did not exist or the row has been
     /// compacted.
@@ -84,7 +89,11 @@ pub trait History: Send + Sync {
 
     /// Passes the [`History::prev_row`] of each event to `each`, until that returns false. `each`
     /// must not block, because a read transaction may be open.
-    fn each_prev_row(&self, events: &[Arc<Event>], each: &mut dyn FnMut(Option<Bytes>) -> bool) -> Result<(), Fault> {
+    fn each_prev_row(
+        &self,
+        events: &[Arc<Event>],
+        each: &mut dyn FnMut(Option<Bytes>) -> bool,
+    ) -> Result<(), Fault> {
         for event in events {
             if !each(self.prev_row(event)?) {
                 break;

@@ -50,20 +50,31 @@ impl Store {
         let seen_at = if state.is_empty_at(upto) { compacted } else { upto };
         drop(state);
         let mut checksum = Checksum::of_bucket_name();
-        // An installed snapshot may never have had the rows, and a later compaction prunes their index entries.
-        let is_valid = |state: &State| state.snapshots_installed == snapshots_installed && state.compacted <= seen_at;
+        // An installed snapshot may never have had the rows, and a later compaction prunes their
+        // index entries.
+        let is_valid = |state: &State| {
+            state.snapshots_installed == snapshots_installed && state.compacted <= seen_at
+        };
         // etcd accepts a negative revision and hashes no rows for it.
         let scanned = self.scan_rows(0..=upto, is_valid, |state, revision, row| {
-            // The result must not depend on how far this member has got with removing compacted rows.
-            if revision.main > compacted || state.is_visible(parse_row(row).key, revision, seen_at) {
+            // The result must not depend on how far this member has got with removing compacted
+            // rows.
+            if revision.main > compacted || state.is_visible(parse_row(row).key, revision, seen_at)
+            {
                 checksum.add_row(revision, row);
             }
         })?;
-        Ok(scanned.map(|()| HashKv { hash: checksum.crc, compact_revision: compacted, revision: upto, current }))
+        Ok(scanned.map(|()| HashKv {
+            hash: checksum.crc,
+            compact_revision: compacted,
+            revision: upto,
+            current,
+        }))
     }
 
-    /// Calls `each` for the rows of the main revisions `mains` in order, including compacted rows that are not deleted yet.
-    /// Releases the lock between short steps. The result is `Compacted` unless `is_valid` holds in each step.
+    /// Calls `each` for the rows of the main revisions `mains` in order, including compacted rows
+    /// that are not deleted yet. Releases the lock between short steps. The result is `Compacted`
+    /// unless `is_valid` holds in each step.
     pub(super) fn scan_rows(
         &self,
         mains: RangeInclusive<i64>,
@@ -78,7 +89,8 @@ impl Store {
                 return Ok(Err(Error::Compacted));
             }
             if state.recent.covers(at) {
-                let mut rows = state.recent.from(at).take_while(|(revision, _)| is_wanted(revision));
+                let mut rows =
+                    state.recent.from(at).take_while(|(revision, _)| is_wanted(revision));
                 for (revision, row) in rows.by_ref().take(STEP_ROWS) {
                     each(&state, revision, &row);
                 }
@@ -89,7 +101,8 @@ impl Store {
             let boundary = state.recent.first();
             // Do not hold the lock during disk I/O.
             drop(state);
-            let StoredRows { rows, next } = StoredRows::read(backend.reader()?, at, boundary, STEP_BYTES)?;
+            let StoredRows { rows, next } =
+                StoredRows::read(backend.reader()?, at, boundary, STEP_BYTES)?;
             let state = self.state();
             if !is_valid(&state) {
                 return Ok(Err(Error::Compacted));

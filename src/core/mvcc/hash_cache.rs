@@ -1,9 +1,9 @@
 //! Keeps the HashKV result of recent compaction revisions, as etcd does.
 //!
-//! A compaction at R removes rows that the hash at R included. The store therefore hashes those rows
-//! before it prunes the index, and returns the hash to clients afterwards, together with the previous compacted
-//! revision. The cache is not persistent. The corruption check between members does not use it, because
-//! members restart at different times and older releases have no cache.
+//! A compaction at R removes rows that the hash at R included. The store therefore hashes those
+//! rows before it prunes the index, and returns the hash to clients afterwards, together with the
+//! previous compacted revision. The cache is not persistent. The corruption check between members
+//! does not use it, because members restart at different times and older releases have no cache.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -67,7 +67,8 @@ impl Checksum {
     }
 }
 
-/// The hash of a compaction, except for the older rows that the store still holds (`deferred_hash.rs`).
+/// The hash of a compaction, except for the older rows that the store still holds
+/// (`deferred_hash.rs`).
 pub(super) struct DeferredHash {
     pub compaction: UnhashedCompaction,
     /// The rows after the previous compacted revision.
@@ -82,8 +83,8 @@ pub(super) struct HashCache {
     pub compactions: VecDeque<HashKv>,
     /// The hashes of the consecutive compactions after those.
     pub deferred: VecDeque<DeferredHash>,
-    /// The hashes most recently returned to clients. A compaction at one of their revisions reuses it
-    /// if the store is too large to hash.
+    /// The hashes most recently returned to clients. A compaction at one of their revisions reuses
+    /// it if the store is too large to hash.
     pub requested: VecDeque<HashKv>,
 }
 

@@ -39,8 +39,9 @@ struct Page<'a> {
 impl Page<'_> {
     /// Scans one row and keeps it if its key is wanted. Returns false if the page has ended.
     fn scan_row(&mut self, revision: Revision, row: &[u8], copy: impl FnOnce() -> Bytes) -> bool {
-        let full =
-            self.bytes >= self.max_bytes || self.scanned_rows >= MAX_SCANNED_ROWS || self.scanned_bytes >= MAX_SCANNED_BYTES;
+        let full = self.bytes >= self.max_bytes
+            || self.scanned_rows >= MAX_SCANNED_ROWS
+            || self.scanned_bytes >= MAX_SCANNED_BYTES;
         if revision.main != self.last_main {
             if full {
                 return false;
@@ -52,7 +53,8 @@ impl Page<'_> {
         self.scanned_bytes += row.len();
         let fields = parse_row(row);
         if (self.wanted)(fields.key) {
-            self.deleted_bytes += if fields.is_tombstone() { fields.key.len() + EVENT_BYTES } else { 0 };
+            self.deleted_bytes +=
+                if fields.is_tombstone() { fields.key.len() + EVENT_BYTES } else { 0 };
             self.bytes += row.len();
             self.found.push((revision, copy()));
         }
@@ -70,7 +72,12 @@ impl History for Store {
         Store::current(self)
     }
 
-    fn page(&self, from: i64, max_bytes: usize, wanted: &dyn Fn(&[u8]) -> bool) -> Result<HistoryPage, HistoryError> {
+    fn page(
+        &self,
+        from: i64,
+        max_bytes: usize,
+        wanted: &dyn Fn(&[u8]) -> bool,
+    ) -> Result<HistoryPage, HistoryError> {
         self.bounded_page(from, max_bytes, usize::MAX, wanted).map(|(page, _)| page)
     }
 
@@ -78,7 +85,11 @@ impl History for Store {
         self.read_prev_row(event, &mut None)
     }
 
-    fn each_prev_row(&self, events: &[Arc<Event>], each: &mut dyn FnMut(Option<Bytes>) -> bool) -> Result<(), Fault> {
+    fn each_prev_row(
+        &self,
+        events: &[Arc<Event>],
+        each: &mut dyn FnMut(Option<Bytes>) -> bool,
+    ) -> Result<(), Fault> {
         // Defragmentation waits for open readers, so each serves a bounded number of rows.
         for step in events.chunks(STEP_ROWS) {
             let mut reader = None;
@@ -93,8 +104,9 @@ impl History for Store {
 }
 
 impl Store {
-    /// Like [`History::page`], but the page ends with the first transaction whose delete events would exceed `max_deleted_bytes`.
-    /// It then lacks the events of that transaction, whose revision is returned.
+    /// Like [`History::page`], but the page ends with the first transaction whose delete events
+    /// would exceed `max_deleted_bytes`. It then lacks the events of that transaction, whose
+    /// revision is returned.
     pub(super) fn bounded_page(
         &self,
         from: i64,
@@ -159,7 +171,11 @@ impl Store {
     }
 
     /// Reads the event's previous row. `reader` keeps a read transaction open between calls.
-    fn read_prev_row(&self, event: &Event, reader: &mut Option<Reader>) -> Result<Option<Bytes>, Fault> {
+    fn read_prev_row(
+        &self,
+        event: &Event,
+        reader: &mut Option<Reader>,
+    ) -> Result<Option<Bytes>, Fault> {
         let Some(revision) = event.prev.revision else { return Ok(None) };
         if let Some(row) = &event.prev.row {
             return Ok(Some(row.clone()));
@@ -168,8 +184,14 @@ impl Store {
     }
 
     /// Reads a put. Returns `None` if a compaction has deleted it.
-    pub(super) fn read_row(&self, revision: Revision, reader: &mut Option<Reader>) -> Result<Option<Bytes>, Fault> {
-        let read = |reader: &mut Reader| Ok(reader.get(Table::Row, &revision.to_key())?.map(Bytes::copy_from_slice));
+    pub(super) fn read_row(
+        &self,
+        revision: Revision,
+        reader: &mut Option<Reader>,
+    ) -> Result<Option<Bytes>, Fault> {
+        let read = |reader: &mut Reader| {
+            Ok(reader.get(Table::Row, &revision.to_key())?.map(Bytes::copy_from_slice))
+        };
         if let Some(open) = reader
             && let Some(row) = read(open)?
         {

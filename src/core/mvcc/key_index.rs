@@ -18,7 +18,10 @@ const TOMBSTONE: u32 = Revision::SUB_END;
 impl IndexEntry {
     fn new(revision: Revision, tombstone: bool) -> IndexEntry {
         assert!(revision.sub < TOMBSTONE, "more than 2^31 writes in one transaction");
-        IndexEntry { main: revision.main, sub_and_kind: revision.sub | if tombstone { TOMBSTONE } else { 0 } }
+        IndexEntry {
+            main: revision.main,
+            sub_and_kind: revision.sub | if tombstone { TOMBSTONE } else { 0 },
+        }
     }
 
     /// The revision of the row.
@@ -122,7 +125,11 @@ impl KeyIndex {
         let entries = self.entries();
         let newest = self.newest();
         // Fast path: most reads are at the current revision.
-        let seen = if newest.main <= main { newest } else { *entries[..self.older_than(main + 1)].last()? };
+        let seen = if newest.main <= main {
+            newest
+        } else {
+            *entries[..self.older_than(main + 1)].last()?
+        };
         (!seen.is_tombstone()).then(|| seen.revision())
     }
 
@@ -152,7 +159,11 @@ impl KeyIndex {
         let mut version = self.version;
         for (newer, entry) in self.entries().iter().rev().enumerate() {
             if entry.revision() == revision {
-                return Some(KeyMetadata { revision, create_revision: self.create_revision, version });
+                return Some(KeyMetadata {
+                    revision,
+                    create_revision: self.create_revision,
+                    version,
+                });
             }
             match entry.is_tombstone() {
                 false => version -= 1,
@@ -233,7 +244,9 @@ mod tests {
 
     #[test]
     fn describes_only_the_newest_generation() {
-        let described = |index: &KeyIndex, main| index.describe(revision(main)).map(|d| (d.create_revision, d.version));
+        let described = |index: &KeyIndex, main| {
+            index.describe(revision(main)).map(|d| (d.create_revision, d.version))
+        };
         assert_eq!(described(&index(), 8), Some((8, 1)));
         assert_eq!(described(&index(), 4), None);
         let mut deleted = KeyIndex::new(put(revision(2), 2, 1));
@@ -250,7 +263,11 @@ mod tests {
             let mut dropped = Vec::new();
             assert!(compacted.compact(main, &mut dropped));
             for later in main..=9 {
-                assert_eq!(compacted.at(later), index().at(later), "compacted at {main}, read at {later}");
+                assert_eq!(
+                    compacted.at(later),
+                    index().at(later),
+                    "compacted at {main}, read at {later}"
+                );
             }
             assert_eq!(dropped.len() + compacted.entries().len(), 4);
         }

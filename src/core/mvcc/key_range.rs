@@ -55,11 +55,15 @@ mod tests {
     #[test]
     fn range_end_is_interpreted_as_in_etcd() {
         assert_eq!(KeyRange::new(b"a", b""), KeyRange::One(b"a"));
-        assert!(KeyRange::new(b"a", b"").contains(b"a") && !KeyRange::new(b"a", b"").contains(b"b"));
+        assert!(
+            KeyRange::new(b"a", b"").contains(b"a") && !KeyRange::new(b"a", b"").contains(b"b")
+        );
         assert!(KeyRange::new(b"a", b"\0").contains(b"zz"));
         assert!(KeyRange::new(b"\0", b"\0").contains(b"\0"));
         assert!(!KeyRange::new(b"b", b"\0").contains(b"a"));
-        assert!(KeyRange::new(b"b", b"d").contains(b"c") && !KeyRange::new(b"b", b"d").contains(b"d"));
+        assert!(
+            KeyRange::new(b"b", b"d").contains(b"c") && !KeyRange::new(b"b", b"d").contains(b"d")
+        );
         assert!(KeyRange::new(b"b", b"b").is_empty() && KeyRange::new(b"b", b"a").is_empty());
     }
 }

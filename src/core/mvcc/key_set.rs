@@ -1,4 +1,5 @@
-//! The keys of a large deletion. They share the key tree's buffers, so their length costs no memory.
+//! The keys of a large deletion. They share the key tree's buffers, so their length costs no
+//! memory.
 
 use std::sync::Arc;
 
@@ -32,7 +33,9 @@ impl KeySet {
         let mut sets = Vec::new();
         while keys.peek().is_some() {
             let mut list = SortedKeys::default();
-            while let Some(key) = keys.next_if(|_| list.len() < KeySet::CAPACITY && list.size() < PACKED_BYTES) {
+            while let Some(key) =
+                keys.next_if(|_| list.len() < KeySet::CAPACITY && list.size() < PACKED_BYTES)
+            {
                 list.push(&key);
             }
             let positions = 0..list.len();

@@ -1,11 +1,14 @@
-//! The map from keys to their [`KeyIndex`]: an in-memory B+tree. The counterpart of etcd's `treeIndex`.
+//! The map from keys to their [`KeyIndex`]: an in-memory B+tree. The counterpart of etcd's
+//! `treeIndex`.
 //!
-//! Unlike a `BTreeMap`, it makes no allocation per key, stores shared prefixes once per node, and counts
-//! the keys of a range without visiting them.
+//! Unlike a `BTreeMap`, it makes no allocation per key, stores shared prefixes once per node, and
+//! counts the keys of a range without visiting them.
 //!
 //! Invariants:
-//! - All leaves are at the same depth. A branch has at least two children, and only the root can be an empty leaf.
-//! - A branch has one key between each two children: above all keys to its left, and at most the first to its right.
+//! - All leaves are at the same depth. A branch has at least two children, and only the root can be
+//!   an empty leaf.
+//! - A branch has one key between each two children: above all keys to its left, and at most the
+//!   first to its right.
 
 use std::ops::{ControlFlow, Range};
 use std::slice;
@@ -22,8 +25,8 @@ const MAX_KEYS: usize = KeySet::CAPACITY;
 const MAX_BYTES: usize = 16 << 10;
 /// Fewest keys of a node that is split. Each half of a branch then has a key and two children.
 const MIN_SPLIT_KEYS: usize = 3;
-/// Memory per key in bytes, besides the key itself: its slot, its index with one revision, and its share of
-/// spare capacity and of the nodes.
+/// Memory per key in bytes, besides the key itself: its slot, its index with one revision, and its
+/// share of spare capacity and of the nodes.
 const KEY_OVERHEAD: u64 = 70;
 
 /// Returns the metadata of a key's new row, given the key's index if it has one.
@@ -73,8 +76,8 @@ impl KeyTree {
         self.root.live
     }
 
-    /// Estimated memory use in bytes of the keys at the current revision, if none shared a prefix and each
-    /// had one revision.
+    /// Estimated memory use in bytes of the keys at the current revision, if none shared a prefix
+    /// and each had one revision.
     pub fn estimated_bytes(&self) -> u64 {
         self.live_keys() as u64 * KEY_OVERHEAD + self.live_key_bytes
     }
@@ -89,7 +92,10 @@ impl KeyTree {
         let mut sets = Vec::new();
         let mut iter = self.range(range);
         while let Some(first) = iter.positions.next().or_else(|| iter.next_leaf()) {
-            let live = [first].into_iter().chain(&mut iter.positions).filter(|at| iter.indexes[*at].live().is_some());
+            let live = [first]
+                .into_iter()
+                .chain(&mut iter.positions)
+                .filter(|at| iter.indexes[*at].live().is_some());
             sets.extend(Some(KeySet::new(iter.keys.clone(), live)).filter(|set| set.len() > 0));
         }
         sets
@@ -112,16 +118,19 @@ impl KeyTree {
             KeyRange::From(first) => (first, None),
             KeyRange::Between(first, end) => (first, Some(end)),
         };
-        let mut iter = Iter { keys: &self.root.keys, indexes: &[], positions: 0..0, later: Vec::new(), end };
+        let mut iter =
+            Iter { keys: &self.root.keys, indexes: &[], positions: 0..0, later: Vec::new(), end };
         iter.descend(&self.root, Some(first));
         iter
     }
 
-    /// The number of keys in `range` that exist at main revision `main`. It visits only the leaves at
-    /// both ends of the range and those written after `main`.
+    /// The number of keys in `range` that exist at main revision `main`. It visits only the leaves
+    /// at both ends of the range and those written after `main`.
     pub fn count(&self, range: &KeyRange<'_>, main: i64) -> usize {
         match *range {
-            KeyRange::One(key) => usize::from(self.get(key).is_some_and(|index| index.at(main).is_some())),
+            KeyRange::One(key) => {
+                usize::from(self.get(key).is_some_and(|index| index.at(main).is_some()))
+            }
             KeyRange::From(first) => self.root.count(Some(first), None, main),
             KeyRange::Between(..) if range.is_empty() => 0,
             KeyRange::Between(first, end) => self.root.count(Some(first), Some(end), main),
@@ -137,26 +146,36 @@ impl KeyTree {
             && let Items::Branch(children) = &node.items
         {
             let at = child_for(&node.keys, key);
-            (node, first, width) = (&children[at], first + at * width / children.len(), width / children.len());
+            (node, first, width) =
+                (&children[at], first + at * width / children.len(), width / children.len());
         }
         first
     }
 
-    /// Appends a row, whose metadata `next_row` returns, to the index of `key`. Adds the key if it is new.
+    /// Appends a row, whose metadata `next_row` returns, to the index of `key`. Adds the key if it
+    /// is new.
     pub fn append(&mut self, key: &[u8], next_row: NextRow<'_>) {
         let Appended { is_new, was_live, row } = self.root.append(key, next_row);
         self.len += usize::from(is_new);
         self.live_key_bytes += u64::from(!row.is_tombstone()) * key.len() as u64;
         self.live_key_bytes -= u64::from(was_live) * key.len() as u64;
         if self.root.is_overfull() {
-            let mut root = Node::new(SortedKeys::default(), Items::Branch(vec![std::mem::take(&mut self.root)]));
+            let mut root = Node::new(
+                SortedKeys::default(),
+                Items::Branch(vec![std::mem::take(&mut self.root)]),
+            );
             root.split_child(0);
             self.root = root;
         }
     }
 
-    /// Passes the keys from `first` on to `each` until it breaks. `each` may compact an index, but not append to it.
-    pub fn visit_from(&mut self, first: &[u8], each: &mut dyn FnMut(Key<'_>, &mut KeyIndex) -> ControlFlow<()>) {
+    /// Passes the keys from `first` on to `each` until it breaks. `each` may compact an index, but
+    /// not append to it.
+    pub fn visit_from(
+        &mut self,
+        first: &[u8],
+        each: &mut dyn FnMut(Key<'_>, &mut KeyIndex) -> ControlFlow<()>,
+    ) {
         let _ = self.root.visit_from(first, each);
     }
 
@@ -193,12 +212,15 @@ impl Node {
                 .iter()
                 .map(|index| (usize::from(index.live().is_some()), index.newest().revision().main))
                 .fold((0, 0), add),
-            Items::Branch(children) => children.iter().map(|child| (child.live, child.newest)).fold((0, 0), add),
+            Items::Branch(children) => {
+                children.iter().map(|child| (child.live, child.newest)).fold((0, 0), add)
+            }
         };
     }
 
     fn is_overfull(&self) -> bool {
-        self.keys.len() > MAX_KEYS || self.keys.size() > MAX_BYTES && self.keys.len() >= MIN_SPLIT_KEYS
+        self.keys.len() > MAX_KEYS
+            || self.keys.size() > MAX_BYTES && self.keys.len() >= MIN_SPLIT_KEYS
     }
 
     fn is_underfull(&self) -> bool {
@@ -215,7 +237,8 @@ impl Node {
         }
     }
 
-    /// Counts the keys in `[first, end)` that exist at `main`. A bound is `None` if it lies outside the subtree.
+    /// Counts the keys in `[first, end)` that exist at `main`. A bound is `None` if it lies outside
+    /// the subtree.
     fn count(&self, first: Option<&[u8]>, end: Option<&[u8]>, main: i64) -> usize {
         if first.is_none() && end.is_none() && self.newest <= main {
             return self.live;
@@ -228,7 +251,15 @@ impl Node {
             }
             Items::Branch(children) => {
                 let from = first.map_or(0, |first| child_for(&self.keys, first));
-                (from..=to).map(|at| children[at].count(first.filter(|_| at == from), end.filter(|_| at == to), main)).sum()
+                (from..=to)
+                    .map(|at| {
+                        children[at].count(
+                            first.filter(|_| at == from),
+                            end.filter(|_| at == to),
+                            main,
+                        )
+                    })
+                    .sum()
             }
         }
     }
@@ -261,19 +292,23 @@ impl Node {
                 appended
             }
         };
-        self.live = self.live + usize::from(!appended.row.is_tombstone()) - usize::from(appended.was_live);
+        self.live =
+            self.live + usize::from(!appended.row.is_tombstone()) - usize::from(appended.was_live);
         self.newest = self.newest.max(appended.row.revision.main);
         appended
     }
 
-    fn visit_from(&mut self, first: &[u8], each: &mut dyn FnMut(Key<'_>, &mut KeyIndex) -> ControlFlow<()>) -> ControlFlow<()> {
+    fn visit_from(
+        &mut self,
+        first: &[u8],
+        each: &mut dyn FnMut(Key<'_>, &mut KeyIndex) -> ControlFlow<()>,
+    ) -> ControlFlow<()> {
         match &mut self.items {
-            Items::Leaf(indexes) => {
-                (self.keys.count_below(first)..indexes.len()).try_for_each(|at| each(self.keys.get(at), &mut indexes[at]))
-            }
-            Items::Branch(children) => {
-                children[child_for(&self.keys, first)..].iter_mut().try_for_each(|child| child.visit_from(first, each))
-            }
+            Items::Leaf(indexes) => (self.keys.count_below(first)..indexes.len())
+                .try_for_each(|at| each(self.keys.get(at), &mut indexes[at])),
+            Items::Branch(children) => children[child_for(&self.keys, first)..]
+                .iter_mut()
+                .try_for_each(|child| child.visit_from(first, each)),
         }
     }
 
@@ -297,12 +332,14 @@ impl Node {
     }
 
     fn children(&mut self) -> &mut Vec<Node> {
-        let Items::Branch(children) = &mut self.items else { unreachable!("only a branch splits and merges its children") };
+        let Items::Branch(children) = &mut self.items else {
+            unreachable!("only a branch splits and merges its children")
+        };
         children
     }
 
-    /// Splits child `at` in the middle. Neither half keeps spare capacity, because keys that arrive in
-    /// order never return to one of them.
+    /// Splits child `at` in the middle. Neither half keeps spare capacity, because keys that arrive
+    /// in order never return to one of them.
     fn split_child(&mut self, at: usize) {
         let children = self.children();
         let left = &mut children[at];
@@ -314,7 +351,10 @@ impl Node {
                 separator.truncate(left.keys.shared_len(middle - 1, middle) + 1);
                 Node::new(left.keys.copy(middle..len), Items::Leaf(split_off(indexes, middle)))
             }
-            Items::Branch(children) => Node::new(left.keys.copy(middle + 1..len), Items::Branch(split_off(children, middle + 1))),
+            Items::Branch(children) => Node::new(
+                left.keys.copy(middle + 1..len),
+                Items::Branch(split_off(children, middle + 1)),
+            ),
         };
         left.keys = Arc::new(left.keys.copy(0..middle));
         left.recount();
@@ -392,14 +432,15 @@ impl<'t> Iter<'t, '_> {
         };
         let keys = &node.keys;
         self.keys = keys;
-        self.positions =
-            first.map_or(0, |first| keys.count_below(first))..self.end.map_or(keys.len(), |end| keys.count_below(end));
+        self.positions = first.map_or(0, |first| keys.count_below(first))
+            ..self.end.map_or(keys.len(), |end| keys.count_below(end));
         if self.positions.end < keys.len() {
             self.later.clear();
         }
     }
 
-    /// Moves to the next leaf and returns the position of its first key; `None` after the range's last key.
+    /// Moves to the next leaf and returns the position of its first key; `None` after the range's
+    /// last key.
     fn next_leaf(&mut self) -> Option<usize> {
         loop {
             match self.later.last_mut()?.next() {

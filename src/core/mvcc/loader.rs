@@ -1,15 +1,18 @@
 //! Builds the key tree at startup, from rows that arrive in revision order.
 //!
-//! Consecutive rows lie far apart in a large tree, so each insertion would wait for several cache misses.
-//! The loader therefore distributes a batch of rows over buckets of neighbouring keys, and inserts one
-//! bucket after another. That is cheaper than sorting the batch, and gives nearly the same locality.
+//! Consecutive rows lie far apart in a large tree, so each insertion would wait for several cache
+//! misses. The loader therefore distributes a batch of rows over buckets of neighbouring keys, and
+//! inserts one bucket after another. That is cheaper than sorting the batch, and gives nearly the
+//! same locality.
 
 use super::key_index::KeyMetadata;
 use super::key_tree::KeyTree;
 
-/// With a million keys, a bucket's part of the tree is about 300 KB, which fits a Raspberry Pi's L2 cache.
+/// With a million keys, a bucket's part of the tree is about 300 KB, which fits a Raspberry Pi's L2
+/// cache.
 const BUCKETS: usize = 256;
-/// The size of a batch in bytes per key in the tree: several rows for each leaf, and a quarter of the tree's memory.
+/// The size of a batch in bytes per key in the tree: several rows for each leaf, and a quarter of
+/// the tree's memory.
 const BATCH_BYTES_PER_KEY: usize = 16;
 /// A tree with fewer keys fits the cache, so rows go straight into it.
 const MIN_BATCHED_KEYS: usize = 4096;
@@ -18,7 +21,8 @@ const MIN_BATCHED_KEYS: usize = 4096;
 #[derive(Default)]
 pub struct Loader {
     tree: KeyTree,
-    /// The current batch. The tree does not change while it fills, so all rows of a key share a bucket and stay in order.
+    /// The current batch. The tree does not change while it fills, so all rows of a key share a
+    /// bucket and stay in order.
     buckets: Vec<Bucket>,
     batch_bytes: usize,
 }
@@ -92,7 +96,12 @@ mod tests {
         assert!(tree.len() > 2 * MIN_BATCHED_KEYS);
         let loaded = tree.range(&KeyRange::From(b""));
         assert!(
-            loaded.map(|(key, index)| (key.to_vec(), index.entries().iter().map(|entry| entry.revision()).collect())).eq(model)
+            loaded
+                .map(|(key, index)| (
+                    key.to_vec(),
+                    index.entries().iter().map(|entry| entry.revision()).collect()
+                ))
+                .eq(model)
         );
     }
 }

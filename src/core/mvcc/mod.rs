@@ -62,8 +62,9 @@ pub use write::{Batch, WriteResult};
 // Names from release 0.1.0.
 #[doc(hidden)]
 pub use self::{
-    BudgetedResponse as Answered, DEFAULT_RESPONSE_BUDGET as MOST_HELD, RangeResult as RangeAnswer, ResponseReservation as Held,
-    RowFields as RowHead, StoreResult as Answer, StoreSnapshot as StoreCopy, WriteResult as Written,
+    BudgetedResponse as Answered, DEFAULT_RESPONSE_BUDGET as MOST_HELD, RangeResult as RangeAnswer,
+    ResponseReservation as Held, RowFields as RowHead, StoreResult as Answer,
+    StoreSnapshot as StoreCopy, WriteResult as Written,
 };
 
 #[cfg(test)]

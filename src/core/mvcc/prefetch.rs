@@ -1,4 +1,5 @@
-//! Finds the stored rows that a write will read, so that the writer can wait for the disk before it takes the store's lock.
+//! Finds the stored rows that a write will read, so that the writer can wait for the disk before it
+//! takes the store's lock.
 //!
 //! This is only a hint. A row that it misses is read under the lock.
 
@@ -24,7 +25,9 @@ pub(super) struct Prefetch<'s> {
 impl Prefetch<'_> {
     pub fn add_compares(&mut self, compares: &[Compare]) {
         for compare in compares {
-            if compare.target == CompareTarget::Value as i32 || compare.target == CompareTarget::Lease as i32 {
+            if compare.target == CompareTarget::Value as i32
+                || compare.target == CompareTarget::Lease as i32
+            {
                 self.add_keys(&compare.key, &compare.range_end, STEP_ROWS);
             }
         }
@@ -35,7 +38,9 @@ impl Prefetch<'_> {
             match step {
                 Step::Op(Request::RequestPut(put)) => self.add_put(put),
                 Step::Op(Request::RequestDeleteRange(delete)) => self.add_delete(delete),
-                Step::Op(Request::RequestRange(range)) if self.is_heard && !range.count_only && !range.keys_only => {
+                Step::Op(Request::RequestRange(range))
+                    if self.is_heard && !range.count_only && !range.keys_only =>
+                {
                     let limit = usize::try_from(range.limit).ok().filter(|limit| *limit > 0);
                     self.add_keys(&range.key, &range.range_end, limit.unwrap_or(STEP_ROWS));
                 }
@@ -60,8 +65,14 @@ impl Prefetch<'_> {
 
     fn add_keys(&mut self, key: &[u8], range_end: &[u8], limit: usize) {
         let range = KeyRange::new(key, range_end);
-        let live = self.state.keys(&range).filter_map(|(_, index)| index.live()).take(limit.min(STEP_ROWS - self.rows.len()));
-        self.rows.extend(live.map(|live| live.revision).filter(|revision| !self.state.recent.covers(*revision)));
+        let live = self
+            .state
+            .keys(&range)
+            .filter_map(|(_, index)| index.live())
+            .take(limit.min(STEP_ROWS - self.rows.len()));
+        self.rows.extend(
+            live.map(|live| live.revision).filter(|revision| !self.state.recent.covers(*revision)),
+        );
     }
 }
 

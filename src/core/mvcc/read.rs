@@ -48,7 +48,9 @@ impl SelectedRow {
     /// Applies the projection to an in-memory row. Stored rows are projected when read.
     fn project(self, projection: Projection) -> SelectedRow {
         match self {
-            SelectedRow::InMemory(row) => SelectedRow::InMemory(projection.project(&row).unwrap_or(row)),
+            SelectedRow::InMemory(row) => {
+                SelectedRow::InMemory(projection.project(&row).unwrap_or(row))
+            }
             SelectedRow::Stored(revision) => SelectedRow::Stored(revision),
         }
     }
@@ -77,8 +79,12 @@ impl Projection {
     fn project(self, row: &[u8]) -> Option<Bytes> {
         match self {
             Projection::Whole => None,
-            Projection::KeysOnly => Some(encode_row(&RowFields { value: b"", lease: 0, ..parse_row(row) })),
-            Projection::KeysOnlyWithLease => Some(encode_row(&RowFields { value: b"", ..parse_row(row) })),
+            Projection::KeysOnly => {
+                Some(encode_row(&RowFields { value: b"", lease: 0, ..parse_row(row) }))
+            }
+            Projection::KeysOnlyWithLease => {
+                Some(encode_row(&RowFields { value: b"", ..parse_row(row) }))
+            }
         }
     }
 }
@@ -114,8 +120,14 @@ impl Rows {
     /// Bytes of memory that the remaining rows retain: the list itself and the rows that are not
     /// read from the checkpoint.
     pub fn retained_bytes(&self) -> usize {
-        let in_memory = |selected: &SelectedRow| if let SelectedRow::InMemory(row) = selected { row.len() } else { 0 };
-        self.first.iter().chain(self.rest.as_slice()).map(|selected| size_of::<SelectedRow>() + in_memory(selected)).sum()
+        let in_memory = |selected: &SelectedRow| {
+            if let SelectedRow::InMemory(row) = selected { row.len() } else { 0 }
+        };
+        self.first
+            .iter()
+            .chain(self.rest.as_slice())
+            .map(|selected| size_of::<SelectedRow>() + in_memory(selected))
+            .sum()
     }
 
     /// Passes each encoded row to `each` until it returns false or no row remains. The row for
@@ -150,10 +162,13 @@ impl Rows {
         for (nth, selected) in (1..).zip(self.first.iter().chain(self.rest.as_slice())) {
             each(match selected {
                 SelectedRow::InMemory(row) => row.len(),
-                SelectedRow::Stored(revision) if self.projection == Projection::Whole => source.stored_len(*revision)?,
-                SelectedRow::Stored(revision) => {
-                    self.projection.project(source.stored_ref(*revision)?).map_or(0, |row| row.len())
+                SelectedRow::Stored(revision) if self.projection == Projection::Whole => {
+                    source.stored_len(*revision)?
                 }
+                SelectedRow::Stored(revision) => self
+                    .projection
+                    .project(source.stored_ref(*revision)?)
+                    .map_or(0, |row| row.len()),
             });
             source.on_row_read(nth);
         }
@@ -195,7 +210,8 @@ impl Store {
         let pin = selection.pin(self);
         drop(state);
         let mut meter = ResponseMeter::new(&self.budget);
-        selection.filter_and_sort(&mut RowSource { backend: &backend, reader: &mut None }, &mut meter)?;
+        selection
+            .filter_and_sort(&mut RowSource { backend: &backend, reader: &mut None }, &mut meter)?;
         if let Err(error) = meter.check_fits() {
             return Ok(Err(error));
         }
@@ -248,7 +264,11 @@ impl Selection {
 
     /// Filters, sorts and limits the rows that the key index alone could not. This may read many
     /// rows from a slow disk, so the caller should release the lock first if it can.
-    fn filter_and_sort(&mut self, source: &mut RowSource<'_>, meter: &mut ResponseMeter<'_>) -> Result<(), Fault> {
+    fn filter_and_sort(
+        &mut self,
+        source: &mut RowSource<'_>,
+        meter: &mut ResponseMeter<'_>,
+    ) -> Result<(), Fault> {
         let Some(sorter) = self.sorter.take() else { return Ok(()) };
         let mut best = BTreeMap::new();
         let mut passed = 0;
@@ -304,7 +324,12 @@ impl Selection {
             }
             kvs.push(key_value(row));
         }
-        Ok(RangeResponse { header: revision_header(revision), kvs, more: self.more, count: as_count(self.count) })
+        Ok(RangeResponse {
+            header: revision_header(revision),
+            kvs,
+            more: self.more,
+            count: as_count(self.count),
+        })
     }
 }
 
@@ -347,7 +372,11 @@ impl RowSorter {
             SortTarget::Value => (0, row.value),
         };
         let value = value.into();
-        Some(if self.descend { Rank::Descending(Reverse(number), Reverse(value)) } else { Rank::Ascending(number, value) })
+        Some(if self.descend {
+            Rank::Descending(Reverse(number), Reverse(value))
+        } else {
+            Rank::Ascending(number, value)
+        })
     }
 }
 
@@ -386,15 +415,33 @@ impl Found<'_> {
 
 /// Selects the rows of a range from the key index alone, so that no disk I/O happens under the
 /// lock. `revision` is the highest revision visible to the request.
-pub(super) fn select_rows(state: &State, request: &RangeRequest, revision: i64) -> Result<Selection, Error> {
+pub(super) fn select_rows(
+    state: &State,
+    request: &RangeRequest,
+    revision: i64,
+) -> Result<Selection, Error> {
     let at = state.readable(request.revision, revision)?;
-    let (Ok(order), Ok(target)) = (SortOrder::try_from(request.sort_order), SortTarget::try_from(request.sort_target)) else {
+    let (Ok(order), Ok(target)) =
+        (SortOrder::try_from(request.sort_order), SortTarget::try_from(request.sort_target))
+    else {
         return Err(Error::InvalidSortOption);
     };
     let range = KeyRange::new(&request.key, &request.range_end);
     let projection = Projection::of(request, target);
-    let mut selection = Selection { at, first: None, rest: Vec::new(), projection, count: 0, more: false, sorter: None };
-    let found = || state.keys(&range).filter_map(move |(key, index)| Some(Found { key, index, revision: index.at(at)? }));
+    let mut selection = Selection {
+        at,
+        first: None,
+        rest: Vec::new(),
+        projection,
+        count: 0,
+        more: false,
+        sorter: None,
+    };
+    let found = || {
+        state
+            .keys(&range)
+            .filter_map(move |(key, index)| Some(Found { key, index, revision: index.at(at)? }))
+    };
     if request.count_only {
         selection.count = state.index.count(&range, at);
         return Ok(selection);
@@ -403,7 +450,8 @@ pub(super) fn select_rows(state: &State, request: &RangeRequest, revision: i64) 
     if filter.is_unset()
         && let KeyRange::One(_) = range
     {
-        selection.first = found().next().map(|found| select_row(state, projection, &found, &mut Vec::new()));
+        selection.first =
+            found().next().map(|found| select_row(state, projection, &found, &mut Vec::new()));
         selection.count = usize::from(selection.first.is_some());
         return Ok(selection);
     }
@@ -413,13 +461,18 @@ pub(super) fn select_rows(state: &State, request: &RangeRequest, revision: i64) 
     // all rows before the limit applies.
     let sorted = target != SortTarget::Key || order == SortOrder::Descend;
     let truncate_first = !sorted || (order == SortOrder::None && filter.is_unset());
-    let needed = limit.filter(|_| truncate_first).map_or(usize::MAX, |limit| limit.saturating_add(1));
+    let needed =
+        limit.filter(|_| truncate_first).map_or(usize::MAX, |limit| limit.saturating_add(1));
     let descend = order == SortOrder::Descend;
-    let by_creation = filter.is_by_creation() || matches!(target, SortTarget::Create | SortTarget::Version);
+    let by_creation =
+        filter.is_by_creation() || matches!(target, SortTarget::Create | SortTarget::Version);
     let mut index_filter = filter;
     let mut index_needed = needed;
-    if target == SortTarget::Value || by_creation && found().any(|found| found.described().is_none()) {
-        selection.sorter = Some(RowSorter { filter, target, descend, needed, limit: limit.unwrap_or(usize::MAX) });
+    if target == SortTarget::Value
+        || by_creation && found().any(|found| found.described().is_none())
+    {
+        selection.sorter =
+            Some(RowSorter { filter, target, descend, needed, limit: limit.unwrap_or(usize::MAX) });
         if !filter.is_unset() {
             (index_filter, index_needed) = (filter.without_creation(), usize::MAX);
         }
@@ -437,7 +490,10 @@ pub(super) fn select_rows(state: &State, request: &RangeRequest, revision: i64) 
     }
     let mut scratch = Vec::new();
     if selection.sorter.is_some() {
-        selection.rest = wanted.iter().map(|found| select_row(state, Projection::Whole, found, &mut scratch)).collect();
+        selection.rest = wanted
+            .iter()
+            .map(|found| select_row(state, Projection::Whole, found, &mut scratch))
+            .collect();
         return Ok(selection);
     }
     if sorted {
@@ -447,12 +503,18 @@ pub(super) fn select_rows(state: &State, request: &RangeRequest, revision: i64) 
         selection.more = wanted.len() > limit;
         wanted.truncate(limit);
     }
-    selection.rest = wanted.iter().map(|found| select_row(state, projection, found, &mut scratch)).collect();
+    selection.rest =
+        wanted.iter().map(|found| select_row(state, projection, found, &mut scratch)).collect();
     Ok(selection)
 }
 
 /// Selects the row of a key. `scratch` is a reusable buffer for the key.
-fn select_row(state: &State, projection: Projection, found: &Found<'_>, scratch: &mut Vec<u8>) -> SelectedRow {
+fn select_row(
+    state: &State,
+    projection: Projection,
+    found: &Found<'_>,
+    scratch: &mut Vec<u8>,
+) -> SelectedRow {
     if projection == Projection::KeysOnly
         && let Some(metadata) = found.described()
     {
@@ -504,9 +566,12 @@ impl Filter {
     }
 
     fn passes(&self, mod_revision: i64, create_revision: impl FnOnce() -> i64) -> bool {
-        let within = |number: i64, min: i64, max: i64| (min == 0 || number >= min) && (max == 0 || number <= max);
+        let within = |number: i64, min: i64, max: i64| {
+            (min == 0 || number >= min) && (max == 0 || number <= max)
+        };
         within(mod_revision, self.min_mod, self.max_mod)
-            && (!self.is_by_creation() || within(create_revision(), self.min_create, self.max_create))
+            && (!self.is_by_creation()
+                || within(create_revision(), self.min_create, self.max_create))
     }
 }
 
@@ -516,7 +581,9 @@ fn sort(found: &mut [Found<'_>], descend: bool, target: SortTarget) {
         SortTarget::Mod => found.revision.main,
         SortTarget::Create => found.metadata().create_revision,
         SortTarget::Version => found.metadata().version,
-        SortTarget::Key | SortTarget::Value => unreachable!("keys are already sorted, and RowSorter sorts values"),
+        SortTarget::Key | SortTarget::Value => {
+            unreachable!("keys are already sorted, and RowSorter sorts values")
+        }
     };
     if target == SortTarget::Key {
         found.reverse();

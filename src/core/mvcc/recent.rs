@@ -44,7 +44,10 @@ impl Tombstones {
 impl Recent {
     /// Appends a row. `revision` must be higher than all existing ones.
     pub fn push(&mut self, revision: Revision, row: Bytes) {
-        assert!(self.rows.back().is_none_or(|(last, _)| *last < revision), "revisions must increase");
+        assert!(
+            self.rows.back().is_none_or(|(last, _)| *last < revision),
+            "revisions must increase"
+        );
         self.bytes += row.len() + ROW_OVERHEAD;
         self.rows.push_back((revision, row));
     }
@@ -90,10 +93,13 @@ impl Recent {
         let at = self.rows.partition_point(|(row, _)| *row < revision);
         let mut rows = self.rows.range(at..).filter(|(_, row)| !row.is_empty()).peekable();
         let runs = self.tombstones.range(self.find_tombstones(revision)..);
-        let mut tombstones = runs.flat_map(Tombstones::rows).skip_while(move |(at, _)| *at < revision).peekable();
-        std::iter::from_fn(move || match tombstones.next_if(|(at, _)| rows.peek().is_none_or(|(next, _)| at < next)) {
-            Some((at, row)) => Some((at, Cow::Owned(row))),
-            None => rows.next().map(|(at, row)| (*at, Cow::Borrowed(row))),
+        let mut tombstones =
+            runs.flat_map(Tombstones::rows).skip_while(move |(at, _)| *at < revision).peekable();
+        std::iter::from_fn(move || {
+            match tombstones.next_if(|(at, _)| rows.peek().is_none_or(|(next, _)| at < next)) {
+                Some((at, row)) => Some((at, Cow::Owned(row))),
+                None => rows.next().map(|(at, row)| (*at, Cow::Borrowed(row))),
+            }
         })
     }
 
@@ -126,7 +132,8 @@ impl Recent {
     #[must_use]
     pub fn split_through(&mut self, revision: Revision) -> Recent {
         let rows = self.rows.split_off(self.rows.partition_point(|(row, _)| *row <= revision));
-        let tombstones = self.tombstones.split_off(self.tombstones.partition_point(|run| run.first <= revision));
+        let tombstones =
+            self.tombstones.split_off(self.tombstones.partition_point(|run| run.first <= revision));
         let bytes = rows
             .iter()
             .map(|(_, row)| row.len() + ROW_OVERHEAD)
@@ -154,14 +161,16 @@ mod tests {
     fn lookup_handles_multi_row_transactions_and_gaps() {
         const FAR: i64 = 1 << 40;
         let mut recent = Recent::default();
-        let written = [(2, 0), (3, 0), (3, 1), (4, 0), (6, 0), (6, 1), (9, 0), (FAR, 0)].map(|(main, sub)| revision(main, sub));
+        let written = [(2, 0), (3, 0), (3, 1), (4, 0), (6, 0), (6, 1), (9, 0), (FAR, 0)]
+            .map(|(main, sub)| revision(main, sub));
         for revision in written {
             recent.push(revision, Bytes::from(format!("{revision:?}")));
         }
         for main in (1..11).chain([FAR - 1, FAR, FAR + 1]) {
             for sub in 0..3 {
                 let sought = revision(main, sub);
-                let expected = written.contains(&sought).then(|| Bytes::from(format!("{sought:?}")));
+                let expected =
+                    written.contains(&sought).then(|| Bytes::from(format!("{sought:?}")));
                 assert_eq!(recent.get(sought).cloned(), expected, "{sought:?}");
             }
         }

@@ -1,7 +1,7 @@
 //! Revisions, and their encoding as checkpoint keys.
 
-/// A point in the store's history. `main` counts writing transactions, `sub` the writes within one. The first revision of an
-/// empty store is 1, so the first write is 2.
+/// A point in the store's history. `main` counts writing transactions, `sub` the writes within one.
+/// The first revision of an empty store is 1, so the first write is 2.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Revision {
     /// The revision of the transaction, as clients see it.
@@ -47,8 +47,14 @@ impl Revision {
     /// write.
     pub fn from_key(key: &[u8]) -> Option<Revision> {
         let (main, sub) = key.split_first_chunk::<8>()?;
-        let revision = Revision { main: i64::from_be_bytes(*main), sub: u32::from_be_bytes(sub.try_into().ok()?) };
-        (1..=Revision::MAIN_MAX).contains(&revision.main).then_some(revision).filter(|r| r.sub < Revision::SUB_END)
+        let revision = Revision {
+            main: i64::from_be_bytes(*main),
+            sub: u32::from_be_bytes(sub.try_into().ok()?),
+        };
+        (1..=Revision::MAIN_MAX)
+            .contains(&revision.main)
+            .then_some(revision)
+            .filter(|r| r.sub < Revision::SUB_END)
     }
 }
 

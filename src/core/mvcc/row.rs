@@ -5,7 +5,9 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, encoded_len_varint, skip_field};
+use prost::encoding::{
+    DecodeContext, WireType, decode_key, decode_varint, encoded_len_varint, skip_field,
+};
 
 use crate::pb::field;
 
@@ -70,8 +72,9 @@ impl<'a> RowFields<'a> {
     /// Whether these fields are a valid put or tombstone for main revision `main`. Used on rows
     /// read from disk.
     pub fn is_valid(&self, main: i64) -> bool {
-        let is_put =
-            self.mod_revision == main && (1..=main).contains(&self.create_revision) && (1..=main).contains(&self.version);
+        let is_put = self.mod_revision == main
+            && (1..=main).contains(&self.create_revision)
+            && (1..=main).contains(&self.version);
         let is_tombstone = *self == RowFields { key: self.key, ..RowFields::default() };
         !self.key.is_empty() && (is_put || is_tombstone)
     }
@@ -87,8 +90,8 @@ pub(super) fn parse_row(row: &[u8]) -> RowFields<'_> {
     RowFields::parse(row).expect("rows are validated when written and when loaded")
 }
 
-/// Encodes a row (or, with the zeros of a tombstone, the key alone). Field order and omitted zeros are those of etcd's encoder, so
-/// that equal stores have equal hashes.
+/// Encodes a row (or, with the zeros of a tombstone, the key alone). Field order and omitted zeros
+/// are those of etcd's encoder, so that equal stores have equal hashes.
 pub fn encode_row(fields: &RowFields<'_>) -> Bytes {
     let mut row = Vec::with_capacity(encoded_len(fields));
     put_bytes(&mut row, KEY, fields.key);
@@ -129,7 +132,8 @@ pub fn key_in_row(key: &[u8]) -> Range<usize> {
 }
 
 fn encoded_len(fields: &RowFields<'_>) -> usize {
-    let bytes = |b: &[u8]| if b.is_empty() { 0 } else { 1 + encoded_len_varint(b.len() as u64) + b.len() };
+    let bytes =
+        |b: &[u8]| if b.is_empty() { 0 } else { 1 + encoded_len_varint(b.len() as u64) + b.len() };
     let number = |n: i64| if n == 0 { 0 } else { 1 + encoded_len_varint(n.cast_unsigned()) };
     bytes(fields.key)
         + number(fields.create_revision)
@@ -160,12 +164,22 @@ mod tests {
 
     #[test]
     fn row_is_an_encoded_key_value() {
-        let row = encode_row(&RowFields { key: b"k", create_revision: 2, mod_revision: 300, version: 4, value: b"v", lease: -5 });
+        let row = encode_row(&RowFields {
+            key: b"k",
+            create_revision: 2,
+            mod_revision: 300,
+            version: 4,
+            value: b"v",
+            lease: -5,
+        });
         let kv = KeyValue::decode(row.clone()).unwrap();
         assert_eq!(kv.encode_to_vec(), row);
         assert_eq!((kv.create_revision, kv.mod_revision, kv.version, kv.lease), (2, 300, 4, -5));
         let fields = RowFields::parse(&row).unwrap();
-        assert_eq!((fields.key, fields.value, fields.lease, fields.is_tombstone()), (&b"k"[..], &b"v"[..], -5, false));
+        assert_eq!(
+            (fields.key, fields.value, fields.lease, fields.is_tombstone()),
+            (&b"k"[..], &b"v"[..], -5, false)
+        );
         assert_eq!((key_of(&row), key_of(b""), key_of(b"\n\xff")), (&b"k"[..], &b""[..], &b""[..]));
     }
 
@@ -180,15 +194,22 @@ mod tests {
     fn key_in_row_locates_the_key() {
         for length in [0, 1, 127, 128, 20_000] {
             let key = vec![b'k'; length];
-            let row = encode_row(&RowFields { key: &key, create_revision: 1, ..RowFields::default() });
+            let row =
+                encode_row(&RowFields { key: &key, create_revision: 1, ..RowFields::default() });
             assert_eq!(row[key_in_row(&key)], key);
         }
     }
 
     #[test]
     fn malformed_row_is_rejected() {
-        let row =
-            encode_row(&RowFields { key: b"key", create_revision: 1, mod_revision: 1, version: 1, value: b"value", lease: 0 });
+        let row = encode_row(&RowFields {
+            key: b"key",
+            create_revision: 1,
+            mod_revision: 1,
+            version: 1,
+            value: b"value",
+            lease: 0,
+        });
         assert_eq!(RowFields::parse(&row[..row.len() - 1]), None);
         assert_eq!(RowFields::parse(&row[..3]), None);
         // prost also rejects a known field with the wrong wire type.
@@ -197,7 +218,14 @@ mod tests {
 
     #[test]
     fn inconsistent_row_is_invalid() {
-        let put = RowFields { key: b"k", create_revision: 2, mod_revision: 5, version: 3, value: b"v", lease: 1 };
+        let put = RowFields {
+            key: b"k",
+            create_revision: 2,
+            mod_revision: 5,
+            version: 3,
+            value: b"v",
+            lease: 1,
+        };
         let delete = RowFields { key: b"k", ..RowFields::default() };
         assert!(put.is_valid(5) && delete.is_valid(5));
         assert!(!put.is_valid(6));

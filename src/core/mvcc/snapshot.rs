@@ -107,13 +107,22 @@ impl StoreSnapshot {
     /// # Errors
     /// A fault if the checkpoint cannot be read, or if another snapshot has been installed in the
     /// store, which invalidates this one.
-    pub fn page(&mut self, max_bytes: usize, mut each: impl FnMut(Revision, &[u8])) -> Result<bool, Fault> {
+    pub fn page(
+        &mut self,
+        max_bytes: usize,
+        mut each: impl FnMut(Revision, &[u8]),
+    ) -> Result<bool, Fault> {
         let mut is_empty = true;
         // Keep reading if every row was skipped, so that only the last page can be empty.
         while is_empty && let Some(from) = self.next.take() {
             let mut emit = |state: &State, revision: Revision, row: &[u8]| {
                 // Only compaction removes rows from the index, so newer rows need no lookup.
-                let is_indexed = || state.index.get(super::row::parse_row(row).key).is_some_and(|index| index.contains(revision));
+                let is_indexed = || {
+                    state
+                        .index
+                        .get(super::row::parse_row(row).key)
+                        .is_some_and(|index| index.contains(revision))
+                };
                 if revision.main > self.compacted || self.is_fully_compacted || is_indexed() {
                     is_empty = false;
                     each(revision, row);
@@ -138,7 +147,8 @@ impl StoreSnapshot {
                 // Release the lock before opening a reader. Defragmentation waits for open readers
                 // and blocks new ones, so holding the lock would stall the whole store.
                 drop(state);
-                let StoredRows { rows, next } = StoredRows::read(backend.reader()?, from, boundary, max_bytes)?;
+                let StoredRows { rows, next } =
+                    StoredRows::read(backend.reader()?, from, boundary, max_bytes)?;
                 let state = lock_state(&self.store, self.snapshots_installed)?;
                 rows.iter()
                     .filter(|(revision, _)| revision.main <= self.at)
@@ -159,10 +169,15 @@ impl StoreSnapshot {
 
 /// Locks the store's state for reading. Fails if a snapshot was installed after this one was
 /// opened.
-fn lock_state(store: &Store, snapshots_installed: u64) -> Result<RwLockReadGuard<'_, State>, Fault> {
+fn lock_state(
+    store: &Store,
+    snapshots_installed: u64,
+) -> Result<RwLockReadGuard<'_, State>, Fault> {
     let state = store.state();
     if state.snapshots_installed != snapshots_installed {
-        return Err(Fault::new("cannot read the store snapshot: a newer snapshot was installed while it was open"));
+        return Err(Fault::new(
+            "cannot read the store snapshot: a newer snapshot was installed while it was open",
+        ));
     }
     Ok(state)
 }

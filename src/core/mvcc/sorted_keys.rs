@@ -1,13 +1,13 @@
 //! The keys of one [tree](super::key_tree) node, packed into one buffer.
 //!
-//! Neighbouring keys share long prefixes, such as `/registry/pods/team-007/web-`. The prefix is stored
-//! and compared once per node, and most other comparisons are of integers.
+//! Neighbouring keys share long prefixes, such as `/registry/pods/team-007/web-`. The prefix is
+//! stored and compared once per node, and most other comparisons are of integers.
 
 use std::cmp::Ordering;
 use std::ops::Range;
 
-/// Longest shared prefix in bytes. An unrelated key makes every key of the node store the prefix again,
-/// so this bounds the memory that one insertion can add.
+/// Longest shared prefix in bytes. An unrelated key makes every key of the node store the prefix
+/// again, so this bounds the memory that one insertion can add.
 const MAX_PREFIX: usize = 256;
 
 /// A short list of distinct keys in ascending order.
@@ -159,18 +159,22 @@ impl SortedKeys {
         release(&mut self.slots);
     }
 
-    /// Copies the keys at `positions`, which must not be empty, with the longest prefix that they share.
+    /// Copies the keys at `positions`, which must not be empty, with the longest prefix that they
+    /// share.
     pub fn copy(&self, positions: Range<usize>) -> SortedKeys {
         let prefix_len = self.shared_len(positions.start, positions.end - 1).min(MAX_PREFIX);
         self.copy_with_prefix(positions, prefix_len)
     }
 
     fn copy_with_prefix(&self, positions: Range<usize>, prefix_len: usize) -> SortedKeys {
-        // Either the old prefix's tail moves into each suffix, or each suffix's start moves into the prefix.
+        // Either the old prefix's tail moves into each suffix, or each suffix's start moves into
+        // the prefix.
         let (kept, tail) = self.prefix().split_at(prefix_len.min(self.prefix_len));
         let gained = prefix_len - kept.len();
         let suffixes = self.start(positions.end) - self.start(positions.start);
-        let mut bytes = Vec::with_capacity(prefix_len + suffixes + positions.len() * tail.len() - positions.len() * gained);
+        let mut bytes = Vec::with_capacity(
+            prefix_len + suffixes + positions.len() * tail.len() - positions.len() * gained,
+        );
         bytes.extend_from_slice(kept);
         bytes.extend_from_slice(&self.suffix(positions.start)[..gained]);
         let mut slots = Vec::with_capacity(positions.len());
@@ -184,7 +188,8 @@ impl SortedKeys {
     }
 }
 
-/// The first four bytes, padded with zeros, as a number. If the heads of two suffixes differ, they order the suffixes.
+/// The first four bytes, padded with zeros, as a number. If the heads of two suffixes differ, they
+/// order the suffixes.
 fn head(suffix: &[u8]) -> u32 {
     match suffix.first_chunk() {
         Some(first) => u32::from_be_bytes(*first),
@@ -200,7 +205,8 @@ fn offset(bytes: usize) -> u32 {
     u32::try_from(bytes).expect("a node is split long before its keys reach 4 GiB")
 }
 
-/// Makes room for `more` items. The list grows by a quarter, because doubling would leave much of the index unused.
+/// Makes room for `more` items. The list grows by a quarter, because doubling would leave much of
+/// the index unused.
 pub fn reserve<T>(list: &mut Vec<T>, more: usize) {
     if list.capacity() - list.len() < more {
         list.reserve_exact(more + list.len() / 4);

@@ -152,7 +152,8 @@ impl State {
         self.keys(&KeyRange::From(b"")).all(|(_, index)| index.at(at).is_none())
     }
 
-    /// Whether a read of `key` at main revision `at` returns the row at `revision`. A tombstone is never visible.
+    /// Whether a read of `key` at main revision `at` returns the row at `revision`. A tombstone is
+    /// never visible.
     pub fn is_visible(&self, key: &[u8], revision: Revision, at: i64) -> bool {
         self.index.get(key).is_some_and(|index| index.at(at) == Some(revision))
     }
@@ -171,15 +172,24 @@ impl State {
         let mut create_revision = revision.main;
         let mut version = 1;
         self.index.append(key, &mut |index| {
-            // A put after a delete in the same transaction starts a new generation and has no prev_kv.
+            // A put after a delete in the same transaction starts a new generation and has no
+            // prev_kv.
             if let Some(index) = index
                 && let Some(live) = index.live()
             {
-                (prev, create_revision, version) = (index.before(revision.main), live.create_revision, live.version + 1);
+                (prev, create_revision, version) =
+                    (index.before(revision.main), live.create_revision, live.version + 1);
             }
             KeyMetadata { revision, create_revision, version }
         });
-        let row = encode_row(&RowFields { key, create_revision, mod_revision: revision.main, version, value, lease });
+        let row = encode_row(&RowFields {
+            key,
+            create_revision,
+            mod_revision: revision.main,
+            version,
+            value,
+            lease,
+        });
         self.recent.push(revision, row.clone());
         Change { revision, key: key_of(&row, key), row, lease, deleted: false, prev }
     }
@@ -191,8 +201,14 @@ impl State {
         change
     }
 
-    /// Deletes `keys`, which must exist, from revision `first` on. Appends the changes to `changes`, if they are wanted.
-    pub fn delete_set(&mut self, first: Revision, keys: &KeySet, mut changes: Option<&mut Vec<Change>>) {
+    /// Deletes `keys`, which must exist, from revision `first` on. Appends the changes to
+    /// `changes`, if they are wanted.
+    pub fn delete_set(
+        &mut self,
+        first: Revision,
+        keys: &KeySet,
+        mut changes: Option<&mut Vec<Change>>,
+    ) {
         for (sub, key) in (first.sub..).zip(keys.keys()) {
             let revision = Revision { sub, ..first };
             let prev = self.index_tombstone(revision, &key);
@@ -207,7 +223,10 @@ impl State {
     fn index_tombstone(&mut self, revision: Revision, key: &[u8]) -> Option<Revision> {
         let mut prev = None;
         self.index.append(key, &mut |index| {
-            prev = index.filter(|index| index.live().is_some()).expect("the key to delete must exist").before(revision.main);
+            prev = index
+                .filter(|index| index.live().is_some())
+                .expect("the key to delete must exist")
+                .before(revision.main);
             KeyMetadata::tombstone(revision)
         });
         prev
@@ -216,7 +235,10 @@ impl State {
     /// Records that the store is about to be compacted at `revision`.
     pub fn schedule_compaction_hash(&mut self, revision: i64) {
         if revision > 0 {
-            push_bounded(&mut self.unhashed, UnhashedCompaction { previous: self.compacted, revision });
+            push_bounded(
+                &mut self.unhashed,
+                UnhashedCompaction { previous: self.compacted, revision },
+            );
         }
     }
 

@@ -137,13 +137,17 @@ impl Store {
     ///
     /// # Errors
     /// A fault if the checkpoint is corrupt.
-    pub fn open(backend: Arc<Backend>, mut each_leased: impl FnMut(&[u8], i64)) -> Result<Store, Fault> {
+    pub fn open(
+        backend: Arc<Backend>,
+        mut each_leased: impl FnMut(&[u8], i64),
+    ) -> Result<Store, Fault> {
         let mut loader = Loader::default();
         // The rows that have a lease, in revision order.
         let mut leased = Vec::new();
         let mut reader = backend.reader()?;
         let newest = meta_number(&mut reader, REVISION, 1..=Revision::MAIN_MAX)?;
-        let compacted = meta_number(&mut reader, COMPACTED, -1..=newest.unwrap_or(Revision::MAIN_MAX))?;
+        let compacted =
+            meta_number(&mut reader, COMPACTED, -1..=newest.unwrap_or(Revision::MAIN_MAX))?;
         let mut last = Revision::default();
         backend.load(Table::Row, |key, row| {
             let (revision, fields) = validate_row(key, row)?;
@@ -154,7 +158,14 @@ impl Store {
                 )));
             }
             last = revision;
-            loader.add(fields.key, KeyMetadata { revision, create_revision: fields.create_revision, version: fields.version });
+            loader.add(
+                fields.key,
+                KeyMetadata {
+                    revision,
+                    create_revision: fields.create_revision,
+                    version: fields.version,
+                },
+            );
             if fields.lease != 0 {
                 leased.push((revision, fields.lease));
             }
@@ -245,17 +256,23 @@ impl Store {
         }
     }
 
-    /// Estimated memory use of the key index in bytes, with one revision per key. Deleted keys do not count:
-    /// a compaction keeps the tombstones at its own revision, and only a further write lets the next one remove them.
+    /// Estimated memory use of the key index in bytes, with one revision per key. Deleted keys do
+    /// not count: a compaction keeps the tombstones at its own revision, and only a further write
+    /// lets the next one remove them.
     pub(crate) fn index_bytes(&self) -> u64 {
         self.state().index.estimated_bytes()
     }
 
-    /// [`Stats::recent_bytes`], and an upper bound on the checkpoint space that deleting every key would add.
+    /// [`Stats::recent_bytes`], and an upper bound on the checkpoint space that deleting every key
+    /// would add.
     pub(crate) fn unwritten_bytes(&self) -> (u64, u64) {
         let state = self.state();
         // The eighth covers partly filled pages and branch pages.
-        (state.recent.bytes() as u64, state.index.live_key_bytes() / 8 * 9 + state.index.live_keys() as u64 * ROW_OVERHEAD as u64)
+        (
+            state.recent.bytes() as u64,
+            state.index.live_key_bytes() / 8 * 9
+                + state.index.live_keys() as u64 * ROW_OVERHEAD as u64,
+        )
     }
 
     /// Write statistics for the last 24 hours, including rows that are not yet checkpointed.
@@ -270,10 +287,16 @@ impl Store {
         self.counted_after.store(revision, Ordering::Relaxed);
     }
 
-    /// The keys of the `rows` that count as writes. A compacted row is empty, and was counted when it was released.
-    fn counted_keys<'r>(&self, rows: impl IntoIterator<Item = &'r (Revision, Bytes)>) -> impl Iterator<Item = &'r [u8]> {
+    /// The keys of the `rows` that count as writes. A compacted row is empty, and was counted when
+    /// it was released.
+    fn counted_keys<'r>(
+        &self,
+        rows: impl IntoIterator<Item = &'r (Revision, Bytes)>,
+    ) -> impl Iterator<Item = &'r [u8]> {
         let after = self.counted_after.load(Ordering::Relaxed);
-        rows.into_iter().filter(move |(at, row)| at.main > after && !row.is_empty()).map(|(_, row)| key_of(row))
+        rows.into_iter()
+            .filter(move |(at, row)| at.main > after && !row.is_empty())
+            .map(|(_, row)| key_of(row))
     }
 
     /// Adds rows that no checkpoint will write to the statistics of writes by key prefix.
@@ -309,7 +332,8 @@ impl Store {
     /// Whether all rows compacted up to `revision` have been deleted from disk.
     pub fn is_compaction_finished(&self, revision: i64) -> bool {
         let state = self.state();
-        state.pruning == Pruning::Done && state.garbage.front().is_none_or(|garbage| garbage.compacted > revision)
+        state.pruning == Pruning::Done
+            && state.garbage.front().is_none_or(|garbage| garbage.compacted > revision)
     }
 
     /// Whether so many compacted rows await deletion that a checkpoint should run soon.
@@ -317,8 +341,9 @@ impl Store {
         self.state().garbage_len() > MAX_GARBAGE_ROWS
     }
 
-    /// The bytes of compacted rows that the file still holds. A [backlog](Store::has_compaction_backlog) is deleted whatever its
-    /// size, so it is not read, and gives 0. Blocks on the disk.
+    /// The bytes of compacted rows that the file still holds. A
+    /// [backlog](Store::has_compaction_backlog) is deleted whatever its size, so it is not read,
+    /// and gives 0. Blocks on the disk.
     ///
     /// # Errors
     /// A fault if the checkpoint cannot be read.
@@ -328,14 +353,17 @@ impl Store {
             return Ok(0);
         }
         let compacted = state.garbage.iter().flat_map(Garbage::left);
-        let stored: Vec<Revision> = compacted.filter(|row| !state.recent.covers(**row)).copied().collect();
+        let stored: Vec<Revision> =
+            compacted.filter(|row| !state.recent.covers(**row)).copied().collect();
         let backend = state.backend.clone();
         drop(state);
         let mut bytes = 0;
         for step in stored.chunks(STEP_ROWS) {
             let mut reader = backend.reader()?;
             for revision in step {
-                bytes += reader.value_len(Table::Row, &revision.to_key())?.map_or(0, |len| (len + ROW_OVERHEAD) as u64);
+                bytes += reader
+                    .value_len(Table::Row, &revision.to_key())?
+                    .map_or(0, |len| (len + ROW_OVERHEAD) as u64);
             }
         }
         Ok(bytes)
@@ -352,7 +380,8 @@ impl Store {
         self.count_released(&released);
         Checkpoint {
             rows: state.recent.clone(),
-            leaves_garbage: removed.len() < state.garbage_len() || state.pruning != Pruning::Done && self.has_open_snapshot(),
+            leaves_garbage: removed.len() < state.garbage_len()
+                || state.pruning != Pruning::Done && self.has_open_snapshot(),
             removed,
             current: state.current,
             compacted: state.compacted,
@@ -363,8 +392,8 @@ impl Store {
 
     /// Frees the compacted rows that are only in memory, so that they do not make a checkpoint due.
     ///
-    /// Does nothing while a checkpoint is in progress. Its rows would use up the next one's quota of
-    /// deletes, which could then leave a put on disk whose tombstone was freed here.
+    /// Does nothing while a checkpoint is in progress. Its rows would use up the next one's quota
+    /// of deletes, which could then leave a put on disk whose tombstone was freed here.
     pub(crate) fn release_compacted(&self) {
         let mut state = self.state_mut();
         if state.has_pending_checkpoint {
@@ -375,19 +404,21 @@ impl Store {
         self.count_released(&released);
     }
 
-    /// Returns the compacted revisions that the next checkpoint deletes, and takes those of their rows
-    /// that are in memory.
+    /// Returns the compacted revisions that the next checkpoint deletes, and takes those of their
+    /// rows that are in memory.
     fn take_compacted(&self, state: &mut State) -> (Vec<Revision>, Vec<(Revision, Bytes)>) {
         // A reader selects and pins its rows under one lock acquisition, so no pin can appear
         // between this check and the choice of rows to delete.
-        let oldest_pin = self.pins.lock().expect("pin lock poisoned").keys().next().copied().unwrap_or(i64::MAX);
+        let oldest_pin =
+            self.pins.lock().expect("pin lock poisoned").keys().next().copied().unwrap_or(i64::MAX);
         let old = state.garbage.iter().take_while(|garbage| garbage.compacted <= oldest_pin);
         let mut stored = 0;
         let fits = |revision: &Revision| {
             stored += usize::from(!state.recent.covers(*revision));
             stored <= MAX_DELETES_PER_CHECKPOINT
         };
-        let removed: Vec<Revision> = old.flat_map(Garbage::left).copied().take_while(fits).collect();
+        let removed: Vec<Revision> =
+            old.flat_map(Garbage::left).copied().take_while(fits).collect();
         let mut released = Vec::new();
         for revision in &removed {
             // A compacted row that is still in memory need not be written. Delete it from disk
@@ -404,7 +435,8 @@ impl Store {
         if state.snapshots_installed != checkpoint.snapshots_installed {
             return;
         }
-        let written = state.recent.split_through(Revision { main: checkpoint.current, sub: u32::MAX });
+        let written =
+            state.recent.split_through(Revision { main: checkpoint.current, sub: u32::MAX });
         let finished_passes = state.drop_garbage(checkpoint.removed.len());
         state.checkpointed = Some((checkpoint.current, checkpoint.compacted));
         state.has_pending_checkpoint = false;
@@ -416,22 +448,32 @@ impl Store {
     }
 }
 
-/// Calls `each(key, lease)`, in key order, for the keys whose current row is among the `leased` rows.
+/// Calls `each(key, lease)`, in key order, for the keys whose current row is among the `leased`
+/// rows.
 fn report_leased_keys(state: &State, leased: &[(Revision, i64)], each: &mut dyn FnMut(&[u8], i64)) {
     if leased.is_empty() {
         return;
     }
     for (key, index) in state.keys(&KeyRange::From(b"")) {
-        if let Ok(at) = leased.binary_search_by_key(&index.newest().revision(), |(revision, _)| *revision) {
+        if let Ok(at) =
+            leased.binary_search_by_key(&index.newest().revision(), |(revision, _)| *revision)
+        {
             each(&key.to_vec(), leased[at].1);
         }
     }
 }
 
-fn meta_number(reader: &mut Reader, name: &[u8], legal: RangeInclusive<i64>) -> Result<Option<i64>, Fault> {
+fn meta_number(
+    reader: &mut Reader,
+    name: &[u8],
+    legal: RangeInclusive<i64>,
+) -> Result<Option<i64>, Fault> {
     let Some(bytes) = reader.get(Table::Meta, name)? else { return Ok(None) };
     match bytes.try_into().map(i64::from_be_bytes) {
         Ok(number) if legal.contains(&number) => Ok(Some(number)),
-        _ => Err(Fault::corrupt(format!("checkpoint metadata entry {} is invalid: {bytes:02x?}", String::from_utf8_lossy(name)))),
+        _ => Err(Fault::corrupt(format!(
+            "checkpoint metadata entry {} is invalid: {bytes:02x?}",
+            String::from_utf8_lossy(name)
+        ))),
     }
 }

@@ -50,7 +50,10 @@ impl RowSource<'_> {
 }
 
 fn missing(revision: Revision) -> Fault {
-    Fault::corrupt(format!("revision {}/{} is in the key index but missing from the checkpoint", revision.main, revision.sub))
+    Fault::corrupt(format!(
+        "revision {}/{} is in the key index but missing from the checkpoint",
+        revision.main, revision.sub
+    ))
 }
 
 /// A batch of rows read from the checkpoint without the store's lock.
@@ -66,7 +69,12 @@ impl StoredRows {
     ///
     /// # Errors
     /// A fault if the checkpoint cannot be read.
-    pub fn read(reader: Reader, from: Revision, end: Option<Revision>, max_bytes: usize) -> Result<StoredRows, Fault> {
+    pub fn read(
+        reader: Reader,
+        from: Revision,
+        end: Option<Revision>,
+        max_bytes: usize,
+    ) -> Result<StoredRows, Fault> {
         let mut read = StoredRows { rows: Vec::new(), next: None };
         let mut bytes = 0;
         reader.scan(Table::Row, &from.to_key(), |key, row| {
@@ -87,7 +95,10 @@ impl StoredRows {
 }
 
 /// Decodes and validates a key and row from the checkpoint. An invalid one is a corruption fault.
-pub(super) fn validate_row<'r>(key: &[u8], row: &'r [u8]) -> Result<(Revision, RowFields<'r>), Fault> {
+pub(super) fn validate_row<'r>(
+    key: &[u8],
+    row: &'r [u8],
+) -> Result<(Revision, RowFields<'r>), Fault> {
     let revision = Revision::from_key(key);
     let fields = RowFields::parse(row);
     match revision.zip(fields).filter(|(revision, fields)| fields.is_valid(revision.main)) {

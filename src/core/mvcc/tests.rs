@@ -26,8 +26,8 @@ use crate::pb::etcdserverpb::range_request::SortTarget;
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::response_op::Response;
 use crate::pb::etcdserverpb::{
-    Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
-    ResponseHeader, TxnRequest, TxnResponse,
+    Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,
+    RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
 };
 use crate::pb::mvccpb::KeyValue;
 
@@ -52,7 +52,11 @@ fn lease_exists(id: i64) -> bool {
 }
 
 fn put(key: &[u8], value: &[u8]) -> PutRequest {
-    PutRequest { key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value), ..PutRequest::default() }
+    PutRequest {
+        key: Bytes::copy_from_slice(key),
+        value: Bytes::copy_from_slice(value),
+        ..PutRequest::default()
+    }
 }
 
 fn write_put(store: &Store, key: &str, value: &str) {
@@ -62,11 +66,20 @@ fn write_put(store: &Store, key: &str, value: &str) {
 fn write_delete(store: &Store, key: &str, range_end: &str) {
     let key = key.as_bytes().to_vec().into();
     let range_end = range_end.as_bytes().to_vec().into();
-    store.batch().delete_range(&DeleteRangeRequest { key, range_end, prev_kv: false }).unwrap().unwrap();
+    store
+        .batch()
+        .delete_range(&DeleteRangeRequest { key, range_end, prev_kv: false })
+        .unwrap()
+        .unwrap();
 }
 
 fn everything(revision: i64) -> RangeRequest {
-    RangeRequest { key: vec![0].into(), range_end: vec![0].into(), revision, ..RangeRequest::default() }
+    RangeRequest {
+        key: vec![0].into(),
+        range_end: vec![0].into(),
+        revision,
+        ..RangeRequest::default()
+    }
 }
 
 fn drain(rows: &mut Rows) -> Vec<KeyValue> {
@@ -108,7 +121,12 @@ fn run_range(store: &Store, request: &RangeRequest) -> Result<RangeResponse, Err
     let mut result = store.range(request).unwrap()?;
     let kvs = drain(&mut result.rows);
     let header = Some(ResponseHeader { revision: result.revision, ..ResponseHeader::default() });
-    Ok(RangeResponse { header, kvs: kvs.into_iter().collect(), more: result.more, count: result.count })
+    Ok(RangeResponse {
+        header,
+        kvs: kvs.into_iter().collect(),
+        more: result.more,
+        count: result.count,
+    })
 }
 
 /// The main revisions of all events starting at `from`, and the `next` of the last page.
@@ -127,7 +145,9 @@ fn page_revisions(store: &Store, from: i64) -> (Vec<i64>, i64) {
 
 /// Puts many keys in one transaction.
 fn write_many(store: &Store, keys: std::ops::Range<usize>, value: &str) {
-    let op = |n| RequestOp { request: Some(Request::RequestPut(put(format!("key{n:05}").as_bytes(), value.as_bytes()))) };
+    let op = |n| RequestOp {
+        request: Some(Request::RequestPut(put(format!("key{n:05}").as_bytes(), value.as_bytes()))),
+    };
     let request = TxnRequest { success: keys.map(op).collect(), ..TxnRequest::default() };
     store.batch().txn(&request, &lease_exists).unwrap().unwrap();
 }

@@ -1,4 +1,5 @@
-//! Transactions: evaluating the compares, validating the chosen branch, and executing a read-only one.
+//! Transactions: evaluating the compares, validating the chosen branch, and executing a read-only
+//! one.
 
 use std::cmp::Ordering;
 
@@ -16,7 +17,9 @@ use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion
 use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::response_op::Response;
-use crate::pb::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse};
+use crate::pb::etcdserverpb::{
+    Compare, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse,
+};
 
 /// The number of keys that a transaction's ranges may cover in total, unless the store is larger
 /// than half of this: about 128 ranges of 1,000 keys.
@@ -45,15 +48,16 @@ fn ranges(request: &TxnRequest) -> Vec<KeyRange<'_>> {
     let mut left = vec![request];
     while let Some(txn) = left.pop() {
         let from_compares = txn.compare.iter().map(|compare| (&compare.key, &compare.range_end));
-        let from_ops = txn.success.iter().chain(&txn.failure).filter_map(|op| match op.request.as_ref()? {
-            Request::RequestRange(range) => Some((&range.key, &range.range_end)),
-            Request::RequestDeleteRange(delete) => Some((&delete.key, &delete.range_end)),
-            Request::RequestTxn(nested) => {
-                left.push(nested);
-                None
-            }
-            Request::RequestPut(_) => None,
-        });
+        let from_ops =
+            txn.success.iter().chain(&txn.failure).filter_map(|op| match op.request.as_ref()? {
+                Request::RequestRange(range) => Some((&range.key, &range.range_end)),
+                Request::RequestDeleteRange(delete) => Some((&delete.key, &delete.range_end)),
+                Request::RequestTxn(nested) => {
+                    left.push(nested);
+                    None
+                }
+                Request::RequestPut(_) => None,
+            });
         let all = from_compares.chain(from_ops).filter(|(_, range_end)| !range_end.is_empty());
         ranges.extend(all.map(|(key, range_end)| KeyRange::new(key, range_end)));
     }
@@ -72,7 +76,11 @@ pub(super) enum Step<'r> {
     Nested(Path<'r>),
 }
 
-pub(super) fn choose_path<'r>(state: &State, request: &'r TxnRequest, source: &mut RowSource<'_>) -> Result<Path<'r>, Fault> {
+pub(super) fn choose_path<'r>(
+    state: &State,
+    request: &'r TxnRequest,
+    source: &mut RowSource<'_>,
+) -> Result<Path<'r>, Fault> {
     let mut succeeded = true;
     for compare in &request.compare {
         if !holds(state, compare, source)? {
@@ -122,13 +130,15 @@ fn compare_in_memory(state: &State, compare: &Compare) -> CompareOutcome {
             ..RowFields::default()
         };
         let seen = match CompareTarget::try_from(compare.target) {
-            Ok(CompareTarget::Value | CompareTarget::Lease) => match state.recent.get(live.revision) {
-                Some(row) => parse_row(row),
-                None => {
-                    unread.push(live.revision);
-                    continue;
+            Ok(CompareTarget::Value | CompareTarget::Lease) => {
+                match state.recent.get(live.revision) {
+                    Some(row) => parse_row(row),
+                    None => {
+                        unread.push(live.revision);
+                        continue;
+                    }
                 }
-            },
+            }
             _ => from_index,
         };
         if !holds_for(compare, &seen) {
@@ -139,11 +149,16 @@ fn compare_in_memory(state: &State, compare: &Compare) -> CompareOutcome {
         return CompareOutcome::Unread(unread);
     }
     // A missing key has no value, so every value compare on it fails, even `NotEqual`.
-    let absent = CompareTarget::try_from(compare.target) != Ok(CompareTarget::Value) && holds_for(compare, &RowFields::default());
+    let absent = CompareTarget::try_from(compare.target) != Ok(CompareTarget::Value)
+        && holds_for(compare, &RowFields::default());
     CompareOutcome::Known(any || absent)
 }
 
-fn holds_for_rows(compare: &Compare, rows: &[Revision], source: &mut RowSource<'_>) -> Result<bool, Fault> {
+fn holds_for_rows(
+    compare: &Compare,
+    rows: &[Revision],
+    source: &mut RowSource<'_>,
+) -> Result<bool, Fault> {
     for (nth, row) in (1..).zip(rows) {
         if !holds_for(compare, &parse_row(source.stored_ref(*row)?)) {
             return Ok(false);
@@ -159,18 +174,23 @@ fn holds_for(compare: &Compare, row: &RowFields<'_>) -> bool {
     // An operand whose type does not match the target counts as zero. An unknown target compares as
     // equal.
     let ordering = match CompareTarget::try_from(compare.target) {
-        Ok(CompareTarget::Version) => {
-            number(union.and_then(|u| if let TargetUnion::Version(n) = u { Some(*n) } else { None }), row.version)
-        }
-        Ok(CompareTarget::Create) => {
-            number(union.and_then(|u| if let TargetUnion::CreateRevision(n) = u { Some(*n) } else { None }), row.create_revision)
-        }
-        Ok(CompareTarget::Mod) => {
-            number(union.and_then(|u| if let TargetUnion::ModRevision(n) = u { Some(*n) } else { None }), row.mod_revision)
-        }
-        Ok(CompareTarget::Lease) => {
-            number(union.and_then(|u| if let TargetUnion::Lease(n) = u { Some(*n) } else { None }), row.lease)
-        }
+        Ok(CompareTarget::Version) => number(
+            union.and_then(|u| if let TargetUnion::Version(n) = u { Some(*n) } else { None }),
+            row.version,
+        ),
+        Ok(CompareTarget::Create) => number(
+            union
+                .and_then(|u| if let TargetUnion::CreateRevision(n) = u { Some(*n) } else { None }),
+            row.create_revision,
+        ),
+        Ok(CompareTarget::Mod) => number(
+            union.and_then(|u| if let TargetUnion::ModRevision(n) = u { Some(*n) } else { None }),
+            row.mod_revision,
+        ),
+        Ok(CompareTarget::Lease) => number(
+            union.and_then(|u| if let TargetUnion::Lease(n) = u { Some(*n) } else { None }),
+            row.lease,
+        ),
         Ok(CompareTarget::Value) => match union {
             Some(TargetUnion::Value(value)) => row.value.cmp(&value[..]),
             _ => row.value.cmp(&[][..]),
@@ -189,7 +209,11 @@ fn holds_for(compare: &Compare, row: &RowFields<'_>) -> bool {
 
 /// Validates every operation on the path, in order, before the first write. A transaction is
 /// therefore never rejected halfway.
-pub(super) fn check(state: &State, path: &Path<'_>, lease_exists: LeaseExists<'_>) -> Result<(), Error> {
+pub(super) fn check(
+    state: &State,
+    path: &Path<'_>,
+    lease_exists: LeaseExists<'_>,
+) -> Result<(), Error> {
     check_steps(state, path, lease_exists, &mut Vec::new())
 }
 
@@ -204,13 +228,19 @@ fn check_steps<'r>(
             Step::Op(Request::RequestPut(put)) => {
                 check_put(state, put, lease_exists)?;
                 // The key exists now, but an earlier operation deletes it. etcd crashes on this.
-                if (put.ignore_value || put.ignore_lease) && deleted.iter().any(|range| range.contains(&put.key)) {
+                if (put.ignore_value || put.ignore_lease)
+                    && deleted.iter().any(|range| range.contains(&put.key))
+                {
                     return Err(Error::KeyNotFound);
                 }
             }
             Step::Op(Request::RequestRange(range)) => check_range(state, range)?,
-            Step::Op(Request::RequestDeleteRange(delete)) => deleted.push(KeyRange::new(&delete.key, &delete.range_end)),
-            Step::Op(Request::RequestTxn(_)) => unreachable!("nested transactions are Step::Nested"),
+            Step::Op(Request::RequestDeleteRange(delete)) => {
+                deleted.push(KeyRange::new(&delete.key, &delete.range_end))
+            }
+            Step::Op(Request::RequestTxn(_)) => {
+                unreachable!("nested transactions are Step::Nested")
+            }
             Step::Nested(nested) => check_steps(state, nested, lease_exists, deleted)?,
         }
     }
@@ -218,7 +248,11 @@ fn check_steps<'r>(
 }
 
 /// Validates a put. The lease is checked first, as in etcd.
-pub(super) fn check_put(state: &State, put: &PutRequest, lease_exists: LeaseExists<'_>) -> Result<(), Error> {
+pub(super) fn check_put(
+    state: &State,
+    put: &PutRequest,
+    lease_exists: LeaseExists<'_>,
+) -> Result<(), Error> {
     if put.lease != 0 && !lease_exists(put.lease) {
         return Err(Error::LeaseNotFound);
     }
@@ -231,7 +265,9 @@ pub(super) fn check_put(state: &State, put: &PutRequest, lease_exists: LeaseExis
 /// Validates a range inside a transaction. Unlike a standalone range, it fails with `Compacted` for
 /// a negative revision below the compacted one.
 fn check_range(state: &State, range: &RangeRequest) -> Result<(), Error> {
-    if SortOrder::try_from(range.sort_order).is_err() || SortTarget::try_from(range.sort_target).is_err() {
+    if SortOrder::try_from(range.sort_order).is_err()
+        || SortTarget::try_from(range.sort_target).is_err()
+    {
         return Err(Error::InvalidSortOption);
     }
     if range.revision == 0 {
@@ -254,14 +290,20 @@ impl Store {
     pub fn admit_txn(&self, request: &TxnRequest) -> Result<(), Error> {
         let ranges = ranges(request);
         // Most transactions have no multi-key range and skip the lock.
-        if ranges.is_empty() || is_within_key_limit(&self.state(), &ranges) { Ok(()) } else { Err(Error::TooManyOps) }
+        if ranges.is_empty() || is_within_key_limit(&self.state(), &ranges) {
+            Ok(())
+        } else {
+            Err(Error::TooManyOps)
+        }
     }
 
     /// The total size of the current rows of `keys`, in bytes. May wait for the disk.
     pub(crate) fn row_bytes(&self, keys: &[&[u8]]) -> Result<usize, Fault> {
         let mut bytes = 0_usize;
         for key in keys {
-            if let Ok(mut found) = self.range(&RangeRequest { key: key.to_vec().into(), ..RangeRequest::default() })? {
+            if let Ok(mut found) =
+                self.range(&RangeRequest { key: key.to_vec().into(), ..RangeRequest::default() })?
+            {
                 found.rows.lengths(|length| bytes = bytes.saturating_add(length))?;
             }
         }
@@ -297,7 +339,8 @@ impl Store {
         let is_undecided = !unread.is_empty();
         let _pin = is_undecided.then(|| self.pin(revision));
         let then = succeeded.then(|| self.select_branch(&state, &request.success));
-        let otherwise = (is_undecided || !succeeded).then(|| self.select_branch(&state, &request.failure));
+        let otherwise =
+            (is_undecided || !succeeded).then(|| self.select_branch(&state, &request.failure));
         drop(state);
         let mut source = RowSource { backend: &backend, reader: &mut None };
         for (compare, rows) in &unread {
@@ -329,12 +372,21 @@ impl Store {
     }
 
     /// Selects and pins the rows of every range in a read-only branch.
-    fn select_branch(&self, state: &State, branch: &[RequestOp]) -> Result<Vec<(Option<Pin>, Selection)>, Error> {
+    fn select_branch(
+        &self,
+        state: &State,
+        branch: &[RequestOp],
+    ) -> Result<Vec<(Option<Pin>, Selection)>, Error> {
         let ranges = branch.iter().filter_map(|op| match op.request.as_ref()? {
             Request::RequestRange(range) => Some(range),
             _ => unreachable!("a read-only transaction contains only ranges"),
         });
         ranges.clone().try_for_each(|range| check_range(state, range))?;
-        ranges.map(|range| select_rows(state, range, state.current).map(|selection| (selection.pin(self), selection))).collect()
+        ranges
+            .map(|range| {
+                select_rows(state, range, state.current)
+                    .map(|selection| (selection.pin(self), selection))
+            })
+            .collect()
     }
 }

@@ -1,5 +1,5 @@
-//! Estimates the space that each key prefix uses. The key index gives the number of rows, and a sample gives their size, so
-//! that a large store is not read from a slow card in full.
+//! Estimates the space that each key prefix uses. The key index gives the number of rows, and a
+//! sample gives their size, so that a large store is not read from a slow card in full.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,8 @@ pub(crate) struct Usage {
     pub prefixes: Vec<(String, u64)>,
     /// The part that a compaction at the current revision would free, in percent.
     pub history_percent: u64,
-    /// The largest directory of current keys under the largest prefix, and its bytes. For Kubernetes, it is a namespace.
+    /// The largest directory of current keys under the largest prefix, and its bytes. For
+    /// Kubernetes, it is a namespace.
     pub largest_directory: Option<(String, u64)>,
 }
 
@@ -67,14 +68,16 @@ impl PrefixRows {
     /// Skips tombstones, which are small and would alternate with the puts in the sample.
     fn add(&mut self, index: &KeyIndex) {
         for entry in index.entries().iter().filter(|entry| !entry.is_tombstone()) {
-            let sample = if *entry == index.newest() { &mut self.current } else { &mut self.history };
+            let sample =
+                if *entry == index.newest() { &mut self.current } else { &mut self.history };
             sample.add(entry.revision());
         }
     }
 }
 
 impl Store {
-    /// Estimates the space by key prefix. Blocks on the disk, but not while it holds the store's lock.
+    /// Estimates the space by key prefix. Blocks on the disk, but not while it holds the store's
+    /// lock.
     ///
     /// # Errors
     /// A fault if the checkpoint cannot be read.
@@ -84,12 +87,20 @@ impl Store {
         for (prefix, rows) in self.rows_by_group(b"", key_prefix) {
             let history = self.estimate_bytes(&rows.history)?;
             history_bytes += history;
-            prefixes.push((String::from_utf8_lossy(&prefix).into_owned(), history + self.estimate_bytes(&rows.current)?));
+            prefixes.push((
+                String::from_utf8_lossy(&prefix).into_owned(),
+                history + self.estimate_bytes(&rows.current)?,
+            ));
         }
         prefixes.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
         let all_bytes: u64 = prefixes.iter().map(|(_, bytes)| bytes).sum();
-        let largest_directory = self.largest_directory(prefixes.first().map_or(b"", |(prefix, _)| prefix.as_bytes()))?;
-        Ok(Usage { prefixes, history_percent: history_bytes * 100 / all_bytes.max(1), largest_directory })
+        let largest_directory =
+            self.largest_directory(prefixes.first().map_or(b"", |(prefix, _)| prefix.as_bytes()))?;
+        Ok(Usage {
+            prefixes,
+            history_percent: history_bytes * 100 / all_bytes.max(1),
+            largest_directory,
+        })
     }
 
     fn largest_directory(&self, prefix: &[u8]) -> Result<Option<(String, u64)>, Fault> {
@@ -98,21 +109,29 @@ impl Store {
             largest = largest.max((self.estimate_bytes(&rows.current)?, directory));
         }
         let (bytes, directory) = largest;
-        Ok(String::from_utf8(directory).ok().filter(|directory| bytes > 0 && !directory.is_empty()).zip(Some(bytes)))
+        Ok(String::from_utf8(directory)
+            .ok()
+            .filter(|directory| bytes > 0 && !directory.is_empty())
+            .zip(Some(bytes)))
     }
 
-    /// The key, or else the directory or the prefix, that has received most of the recently written bytes. Blocks on the disk.
+    /// The key, or else the directory or the prefix, that has received most of the recently written
+    /// bytes. Blocks on the disk.
     ///
     /// # Errors
     /// A fault if the checkpoint cannot be read.
     pub(crate) fn busiest_writer(&self) -> Result<Option<String>, Fault> {
         let stats = self.stats();
-        let events =
-            match self.bounded_page((stats.current - RECENT_REVISIONS).max(stats.compacted), usize::MAX, BULK_BYTES, &|_| true) {
-                Ok((page, _)) => page.events,
-                Err(HistoryError::Compacted(_)) => return Ok(None),
-                Err(HistoryError::Fault(fault)) => return Err(fault),
-            };
+        let events = match self.bounded_page(
+            (stats.current - RECENT_REVISIONS).max(stats.compacted),
+            usize::MAX,
+            BULK_BYTES,
+            &|_| true,
+        ) {
+            Ok((page, _)) => page.events,
+            Err(HistoryError::Compacted(_)) => return Ok(None),
+            Err(HistoryError::Fault(fault)) => return Err(fault),
+        };
         let total: usize = events.iter().map(|event| event.kv.len()).sum();
         let groupings: [Grouping; 3] = [|key| key, directory_of, key_prefix];
         Ok(groupings.into_iter().find_map(|group_of| {
@@ -120,8 +139,9 @@ impl Store {
             for event in &events {
                 *groups.entry(group_of(&event.key)).or_default() += event.kv.len();
             }
-            let (name, _) =
-                groups.into_iter().find(|(name, bytes)| *bytes > total / 2 && (1..=MAX_NAME_BYTES).contains(&name.len()))?;
+            let (name, _) = groups.into_iter().find(|(name, bytes)| {
+                *bytes > total / 2 && (1..=MAX_NAME_BYTES).contains(&name.len())
+            })?;
             String::from_utf8(name.to_vec()).ok()
         }))
     }
@@ -140,7 +160,10 @@ impl Store {
                 }
                 let prefix = group_of(&key);
                 let is_measured = prefixes.len() < MAX_PREFIXES || prefixes.contains_key(prefix);
-                prefixes.entry(if is_measured { prefix.to_vec() } else { Vec::new() }).or_default().add(index);
+                prefixes
+                    .entry(if is_measured { prefix.to_vec() } else { Vec::new() })
+                    .or_default()
+                    .add(index);
             }
             next = keys.next().map(|(key, _)| key.to_vec());
         }
@@ -154,7 +177,9 @@ impl Store {
             let in_memory = self.state().recent.get(*revision).map(|row| row.len());
             bytes += match in_memory {
                 Some(len) => len,
-                None => self.backend().reader()?.value_len(Table::Row, &revision.to_key())?.unwrap_or(0),
+                None => {
+                    self.backend().reader()?.value_len(Table::Row, &revision.to_key())?.unwrap_or(0)
+                }
             } as u64;
         }
         Ok(bytes * sample.rows / sample.kept.len().max(1) as u64)

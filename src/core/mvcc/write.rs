@@ -26,17 +26,19 @@ use crate::metrics;
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::response_op::Response;
 use crate::pb::etcdserverpb::{
-    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, ResponseOp,
-    TxnRequest, TxnResponse,
+    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 
-/// A deletion whose events take fewer bytes copies its keys. Sharing a leaf of the key tree makes the next insertion copy that leaf.
+/// A deletion whose events take fewer bytes copies its keys. Sharing a leaf of the key tree makes
+/// the next insertion copy that leaf.
 const MIN_SHARED_BYTES: usize = if cfg!(test) { 2 * EVENT_BYTES } else { 32 * EVENT_BYTES };
 
 /// Exclusive access to the store. Dropping the batch releases the write lock.
 pub struct Batch<'s> {
     state: WriteLock<'s>,
-    /// Whether the lock is released between two transactions while the second one's rows are read from the disk.
+    /// Whether the lock is released between two transactions while the second one's rows are read
+    /// from the disk.
     prefetches: bool,
     store: &'s Store,
     deletions: Deletions,
@@ -92,14 +94,26 @@ impl Store {
     pub fn batch(&self) -> Batch<'_> {
         let state = WriteLock(Some(self.state_mut()));
         let backend = state.backend.clone();
-        Batch { state, prefetches: false, store: self, deletions: Deletions::default(), backend, reader: None, is_heard: true }
+        Batch {
+            state,
+            prefetches: false,
+            store: self,
+            deletions: Deletions::default(),
+            backend,
+            reader: None,
+            is_heard: true,
+        }
     }
 
-    /// Like [`Store::batch`], but the changes of a [bulk deletion](super::bulk) are incomplete. The caller must end the batch once
-    /// it [is full](Batch::is_full), and take the other keys from [`Batch::take_unlisted`]. Readers may see the state between
-    /// two transactions.
+    /// Like [`Store::batch`], but the changes of a [bulk deletion](super::bulk) are incomplete. The
+    /// caller must end the batch once it [is full](Batch::is_full), and take the other keys from
+    /// [`Batch::take_unlisted`]. Readers may see the state between two transactions.
     pub(crate) fn bounded_batch(&self) -> Batch<'_> {
-        Batch { deletions: Deletions { is_bounded: true, ..Deletions::default() }, prefetches: true, ..self.batch() }
+        Batch {
+            deletions: Deletions { is_bounded: true, ..Deletions::default() },
+            prefetches: true,
+            ..self.batch()
+        }
     }
 }
 
@@ -118,8 +132,9 @@ impl Batch<'_> {
         self.state.live(key).is_some()
     }
 
-    /// Reads the rows that `collect` adds without the lock, so that a stalled disk blocks no reader. Call it before a
-    /// transaction's first write. No other thread changes a key meanwhile, so earlier checks stay valid.
+    /// Reads the rows that `collect` adds without the lock, so that a stalled disk blocks no
+    /// reader. Call it before a transaction's first write. No other thread changes a key meanwhile,
+    /// so earlier checks stay valid.
     #[inline]
     fn prefetch(&mut self, collect: impl FnOnce(&mut Prefetch<'_>)) -> Result<(), Fault> {
         let mut wanted = Prefetch { state: &self.state, is_heard: self.is_heard, rows: Vec::new() };
@@ -151,7 +166,11 @@ impl Batch<'_> {
     ///
     /// # Errors
     /// `LeaseNotFound` or `KeyNotFound` to the client; a fault if the checkpoint cannot be read.
-    pub fn put(&mut self, request: &PutRequest, lease_exists: LeaseExists<'_>) -> StoreResult<WriteResult<PutResponse>> {
+    pub fn put(
+        &mut self,
+        request: &PutRequest,
+        lease_exists: LeaseExists<'_>,
+    ) -> StoreResult<WriteResult<PutResponse>> {
         if let Err(error) = txn::check_put(&self.state, request, lease_exists) {
             return Ok(Err(error));
         }
@@ -163,7 +182,10 @@ impl Batch<'_> {
     ///
     /// # Errors
     /// A fault if the checkpoint cannot be read.
-    pub fn delete_range(&mut self, request: &DeleteRangeRequest) -> StoreResult<WriteResult<DeleteRangeResponse>> {
+    pub fn delete_range(
+        &mut self,
+        request: &DeleteRangeRequest,
+    ) -> StoreResult<WriteResult<DeleteRangeResponse>> {
         self.prefetch(|rows| rows.add_delete(request))?;
         self.transaction(|tx| tx.delete_range(request))
     }
@@ -182,11 +204,17 @@ impl Batch<'_> {
     /// Like [`Batch::delete_keys`] for distinct keys in ascending order, whose memory it reuses.
     pub(crate) fn delete_sorted(&mut self, keys: Vec<Bytes>) -> Vec<Change> {
         self.delete_many(keys.len(), |tx| {
-            tx.delete_sets(KeySet::pack(keys.into_iter().filter(|key| tx.state.live(key).is_some())))
+            tx.delete_sets(KeySet::pack(
+                keys.into_iter().filter(|key| tx.state.live(key).is_some()),
+            ))
         })
     }
 
-    fn delete_many(&mut self, count: usize, delete: impl FnOnce(&mut Transaction<'_>)) -> Vec<Change> {
+    fn delete_many(
+        &mut self,
+        count: usize,
+        delete: impl FnOnce(&mut Transaction<'_>),
+    ) -> Vec<Change> {
         metrics::MVCC_DELETES.add(count as u64);
         let written = self.transaction(|tx| {
             tx.ops = count;
@@ -227,7 +255,11 @@ impl Batch<'_> {
     /// # Errors
     /// For the client: the error of the first invalid operation in the chosen branch, in which case
     /// nothing is changed. A fault if the checkpoint cannot be read.
-    pub fn txn(&mut self, request: &TxnRequest, lease_exists: LeaseExists<'_>) -> StoreResult<WriteResult<TxnResponse>> {
+    pub fn txn(
+        &mut self,
+        request: &TxnRequest,
+        lease_exists: LeaseExists<'_>,
+    ) -> StoreResult<WriteResult<TxnResponse>> {
         self.prefetch(|rows| rows.add_compares(&request.compare))?;
         let path = {
             let mut source = RowSource { backend: &self.backend, reader: &mut self.reader };
@@ -253,11 +285,17 @@ impl Batch<'_> {
             false => (EventKind::Put, change.row.clone()),
             true => (EventKind::Delete, encode_delete(&change.key, change.revision.main)),
         };
-        let prev = Prev { revision: change.prev, row: change.prev.and_then(|prev| self.state.recent.get(prev)).cloned() };
+        let prev = Prev {
+            revision: change.prev,
+            row: change.prev.and_then(|prev| self.state.recent.get(prev)).cloned(),
+        };
         Arc::new(Event { revision: change.revision, kind, key: change.key.clone(), kv, prev })
     }
 
-    fn transaction<R>(&mut self, run: impl FnOnce(&mut Transaction<'_>) -> StoreResult<R>) -> StoreResult<WriteResult<R>> {
+    fn transaction<R>(
+        &mut self,
+        run: impl FnOnce(&mut Transaction<'_>) -> StoreResult<R>,
+    ) -> StoreResult<WriteResult<R>> {
         let source = RowSource { backend: &self.backend, reader: &mut self.reader };
         let start_revision = self.state.current;
         let is_heard = self.is_heard;
@@ -325,7 +363,8 @@ impl Transaction<'_> {
     }
 
     fn next(&self) -> Revision {
-        let sub = u32::try_from(self.changes.len() + self.unlisted).expect("a transaction's write count fits in u32");
+        let sub = u32::try_from(self.changes.len() + self.unlisted)
+            .expect("a transaction's write count fits in u32");
         Revision { main: self.start_revision + 1, sub }
     }
 
@@ -334,10 +373,18 @@ impl Transaction<'_> {
         let mut responses = Vec::with_capacity(path.steps.len());
         for step in &path.steps {
             let response = match step {
-                Step::Op(Request::RequestRange(request)) => self.range(request)?.map(Response::ResponseRange),
-                Step::Op(Request::RequestPut(request)) => self.put(request)?.map(Response::ResponsePut),
-                Step::Op(Request::RequestDeleteRange(request)) => self.delete_range(request)?.map(Response::ResponseDeleteRange),
-                Step::Op(Request::RequestTxn(_)) => unreachable!("nested transactions are Step::Nested"),
+                Step::Op(Request::RequestRange(request)) => {
+                    self.range(request)?.map(Response::ResponseRange)
+                }
+                Step::Op(Request::RequestPut(request)) => {
+                    self.put(request)?.map(Response::ResponsePut)
+                }
+                Step::Op(Request::RequestDeleteRange(request)) => {
+                    self.delete_range(request)?.map(Response::ResponseDeleteRange)
+                }
+                Step::Op(Request::RequestTxn(_)) => {
+                    unreachable!("nested transactions are Step::Nested")
+                }
                 Step::Nested(nested) => self.run(nested)?.map(Response::ResponseTxn),
             };
             match response {
@@ -345,7 +392,11 @@ impl Transaction<'_> {
                 Err(error) => return Ok(Err(error)),
             }
         }
-        Ok(Ok(TxnResponse { header: Some(ResponseHeader::default()), succeeded: path.succeeded, responses }))
+        Ok(Ok(TxnResponse {
+            header: Some(ResponseHeader::default()),
+            succeeded: path.succeeded,
+            responses,
+        }))
     }
 
     fn put(&mut self, request: &PutRequest) -> StoreResult<PutResponse> {
@@ -357,14 +408,23 @@ impl Transaction<'_> {
         if (request.ignore_value || request.ignore_lease) && old.is_none() {
             return Ok(Err(Error::KeyNotFound));
         }
-        let value = if request.ignore_value { old_fields.map_or(&[][..], |old| old.value) } else { &request.value };
-        let lease = if request.ignore_lease { old_fields.map_or(0, |old| old.lease) } else { request.lease };
+        let value = if request.ignore_value {
+            old_fields.map_or(&[][..], |old| old.value)
+        } else {
+            &request.value
+        };
+        let lease = if request.ignore_lease {
+            old_fields.map_or(0, |old| old.lease)
+        } else {
+            request.lease
+        };
         self.ops += 1;
         metrics::MVCC_PUTS.inc();
         metrics::MVCC_PUT_BYTES.add((request.key.len() + value.len()) as u64);
         let change = self.state.put(self.next(), &request.key, value, lease);
         self.changes.push(change);
-        let prev_kv = old.filter(|old| returns_prev_kv && self.meter.try_charge(old)).map(key_value);
+        let prev_kv =
+            old.filter(|old| returns_prev_kv && self.meter.try_charge(old)).map(key_value);
         Ok(Ok(PutResponse { header: revision_header(self.start_revision + 1), prev_kv }))
     }
 
@@ -419,7 +479,9 @@ impl Transaction<'_> {
         }
         let revision = self.revision();
         match select_rows(self.state, request, revision) {
-            Ok(selection) => selection.into_response(revision, &mut self.source, &mut self.meter).map(Ok),
+            Ok(selection) => {
+                selection.into_response(revision, &mut self.source, &mut self.meter).map(Ok)
+            }
             Err(error) => Ok(Err(error)),
         }
     }

@@ -1,6 +1,7 @@
 //! This machine's own addresses, and the one from which it dials a peer.
 //!
-//! With Ethernet and Wi-Fi both up, the kernel may choose a source address that the member's certificate lacks.
+//! With Ethernet and Wi-Fi both up, the kernel may choose a source address that the member's
+//! certificate lacks.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -17,24 +18,31 @@ use crate::config::Url;
 #[derive(Default)]
 pub struct AdvertisedHosts {
     hosts: Vec<Host>,
-    /// Their absolute forms, which bypass `/etc/hosts`. Debian lists a board's own name there as 127.0.1.1, whereas its peers get
-    /// its real address from DNS.
+    /// Their absolute forms, which bypass `/etc/hosts`. Debian lists a board's own name there as
+    /// 127.0.1.1, whereas its peers get its real address from DNS.
     absolute_names: Vec<Host>,
 }
 
 impl AdvertisedHosts {
     /// Blocks on `/etc/resolv.conf`.
     pub fn of(urls: &[String]) -> AdvertisedHosts {
-        let urls = urls.iter().filter_map(|url| Url::parse(url).ok()).filter(|url| !url.scheme.unix());
-        let hosts: Vec<Host> = urls.filter_map(|url| Some(split_host_port(&url.host).ok()?.0)).collect();
+        let urls =
+            urls.iter().filter_map(|url| Url::parse(url).ok()).filter(|url| !url.scheme.unix());
+        let hosts: Vec<Host> =
+            urls.filter_map(|url| Some(split_host_port(&url.host).ok()?.0)).collect();
         let settings = Settings::load();
-        let names = hosts.iter().filter(|host| matches!(host, Host::Name(name) if name != "localhost" && !name.ends_with('.')));
-        let absolute_names =
-            names.flat_map(|name| settings.candidates(name)).map(|name| Host::Name(format!("{name}."))).collect();
+        let names = hosts.iter().filter(
+            |host| matches!(host, Host::Name(name) if name != "localhost" && !name.ends_with('.')),
+        );
+        let absolute_names = names
+            .flat_map(|name| settings.candidates(name))
+            .map(|name| Host::Name(format!("{name}.")))
+            .collect();
         AdvertisedHosts { hosts, absolute_names }
     }
 
-    /// Their addresses that this machine has now. A slow lookup is not awaited, and serves a later call.
+    /// Their addresses that this machine has now. A slow lookup is not awaited, and serves a later
+    /// call.
     pub(crate) async fn addresses(&self, resolver: &Resolver) -> Vec<IpAddr> {
         let mut found = prompt_addresses(resolver, &self.hosts).await;
         if !found.is_empty() && found.iter().all(IpAddr::is_loopback) {
@@ -52,24 +60,35 @@ async fn prompt_addresses(resolver: &Resolver, hosts: &[Host]) -> Vec<IpAddr> {
     for (host, _) in answered {
         resolver.mark_as_peer(host);
     }
-    answers.iter().flat_map(|answer| &answer.last_known).filter_map(|host| Some(host.with_port(0)?.ip())).collect()
+    answers
+        .iter()
+        .flat_map(|answer| &answer.last_known)
+        .filter_map(|host| Some(host.with_port(0)?.ip()))
+        .collect()
 }
 
-/// The one of `sources` to bind for a connection to `destination`. `None` leaves the choice to the kernel.
+/// The one of `sources` to bind for a connection to `destination`. `None` leaves the choice to the
+/// kernel.
 pub(super) fn choose_source(sources: &[IpAddr], destination: SocketAddr) -> Option<IpAddr> {
-    let source = sources.iter().find(|source| source.is_ipv4() == destination.is_ipv4() && is_routable(destination.ip()))?;
-    let is_default_right = source_address(&Host::Address(destination.ip(), 0)).is_some_and(|default| sources.contains(&default));
+    let source = sources.iter().find(|source| {
+        source.is_ipv4() == destination.is_ipv4() && is_routable(destination.ip())
+    })?;
+    let is_default_right = source_address(&Host::Address(destination.ip(), 0))
+        .is_some_and(|default| sources.contains(&default));
     (!is_default_right).then_some(*source)
 }
 
 /// Whether this machine has `address`. In doubt, it has.
 pub fn is_local(address: IpAddr) -> bool {
-    !UdpSocket::bind((address, 0)).is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
+    !UdpSocket::bind((address, 0))
+        .is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
 }
 
-/// The address that has most likely taken the place of `lost`: the one on the route to it, or else that of the first interface.
+/// The address that has most likely taken the place of `lost`: the one on the route to it, or else
+/// that of the first interface.
 pub fn successor_of(lost: IpAddr) -> Option<IpAddr> {
-    let listed = interfaces::list().unwrap_or_default().into_iter().map(|interface| interface.address);
+    let listed =
+        interfaces::list().unwrap_or_default().into_iter().map(|interface| interface.address);
     let mut candidates = source_address(&Host::Address(lost, 0)).into_iter().chain(listed);
     candidates.find(|address| address.is_ipv4() == lost.is_ipv4() && is_routable(*address))
 }
@@ -84,6 +103,12 @@ fn is_routable(address: IpAddr) -> bool {
 pub(crate) fn split_host_port(text: &str) -> io::Result<(Host, u16)> {
     // In a URL, %25 precedes the zone of an IPv6 address (RFC 6874).
     let plain = text.replace("%25", "%").replace(['[', ']'], "");
-    let parsed = plain.rsplit_once(':').and_then(|(host, port)| Host::parse(host).zip(port.parse().ok()));
-    parsed.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, format!("{text:?} is not a valid host and port")))
+    let parsed =
+        plain.rsplit_once(':').and_then(|(host, port)| Host::parse(host).zip(port.parse().ok()));
+    parsed.ok_or_else(|| {
+        io::Error::new(
+            io::ErrorKind::InvalidInput,
+            format!("{text:?} is not a valid host and port"),
+        )
+    })
 }

@@ -52,7 +52,8 @@ pub struct Poller {
     epoll: OwnedFd,
     waker: Arc<EventFdWaker>,
     sockets: Mutex<Slab<Arc<Readiness>>>,
-    /// Odd while the thread runs tasks. The thread that makes it even goes on to wait for the sockets, so only one ever does.
+    /// Odd while the thread runs tasks. The thread that makes it even goes on to wait for the
+    /// sockets, so only one ever does.
     turn: AtomicU32,
 }
 
@@ -93,9 +94,23 @@ impl Poller {
     pub fn new() -> io::Result<Arc<Poller>> {
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         let event = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
-        epoll::add(&epoll, &event, EventData::new_u64(WAKER_TOKEN), EventFlags::IN | EventFlags::ET)?;
-        let waker = EventFdWaker { event, notified: AtomicBool::new(false), asleep: AtomicBool::new(false) };
-        Ok(Arc::new(Poller { epoll, waker: Arc::new(waker), sockets: Mutex::default(), turn: AtomicU32::new(0) }))
+        epoll::add(
+            &epoll,
+            &event,
+            EventData::new_u64(WAKER_TOKEN),
+            EventFlags::IN | EventFlags::ET,
+        )?;
+        let waker = EventFdWaker {
+            event,
+            notified: AtomicBool::new(false),
+            asleep: AtomicBool::new(false),
+        };
+        Ok(Arc::new(Poller {
+            epoll,
+            waker: Arc::new(waker),
+            sockets: Mutex::default(),
+            turn: AtomicU32::new(0),
+        }))
     }
 
     /// Runs the executor's tasks on the calling thread, forever.
@@ -109,7 +124,8 @@ impl Poller {
         Some(self.turn.load(Ordering::Acquire)).filter(|turn| turn % 2 == 1)
     }
 
-    /// Takes the place of the thread that is still in `turn`, if it is. That thread keeps the task that blocks it.
+    /// Takes the place of the thread that is still in `turn`, if it is. That thread keeps the task
+    /// that blocks it.
     pub(crate) fn take_over(self: Arc<Poller>, turn: u32, executor: &Executor<'_>) {
         if self.end_turn(turn) {
             self.run_until_replaced(executor);
@@ -117,12 +133,16 @@ impl Poller {
     }
 
     fn end_turn(&self, turn: u32) -> bool {
-        self.turn.compare_exchange(turn, turn.wrapping_add(1), Ordering::AcqRel, Ordering::Relaxed).is_ok()
+        self.turn
+            .compare_exchange(turn, turn.wrapping_add(1), Ordering::AcqRel, Ordering::Relaxed)
+            .is_ok()
     }
 
     /// Like [`Poller::run`], but returns once another thread has called [`Poller::take_over`].
     pub(crate) fn run_until_replaced(self: Arc<Poller>, executor: &Executor<'_>) {
-        CURRENT.with(|current| current.set(self.clone()).unwrap_or_else(|_| panic!("a thread has one poller")));
+        CURRENT.with(|current| {
+            current.set(self.clone()).unwrap_or_else(|_| panic!("a thread has one poller"))
+        });
         let waker = Waker::from(self.waker.clone());
         let mut tasks = pin!(executor.run(pending::<Infallible>()));
         let mut events = Vec::with_capacity(MAX_EVENTS);
@@ -152,7 +172,8 @@ impl Poller {
             let flags = event.flags;
             let index = event.data.u64();
             // The index may have been reused by a new socket, which then sees one spurious wakeup.
-            let socket = usize::try_from(index).ok().and_then(|index| self.sockets().get(index).cloned());
+            let socket =
+                usize::try_from(index).ok().and_then(|index| self.sockets().get(index).cloned());
             if let Some(socket) = socket {
                 socket.set_ready(flags);
             }
@@ -269,7 +290,11 @@ fn attempt(
 }
 
 impl AsyncRead for PolledSocket {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut [u8],
+    ) -> Poll<io::Result<usize>> {
         let Readiness { readable, reader, is_closed, .. } = &*self.readiness;
         let requested = buffer.len();
         // epoll(7): on a stream socket, a short read means that no more data is available.
@@ -279,14 +304,28 @@ impl AsyncRead for PolledSocket {
 }
 
 impl AsyncWrite for PolledSocket {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
     }
 
-    fn poll_write_vectored(self: Pin<&mut Self>, cx: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         let Readiness { writable, writer, .. } = &*self.readiness;
         let length = slices.iter().map(|slice| slice.len()).sum::<usize>();
-        attempt(writable, writer, cx, || rustix::io::writev(&self.socket, slices), |count| count < length)
+        attempt(
+            writable,
+            writer,
+            cx,
+            || rustix::io::writev(&self.socket, slices),
+            |count| count < length,
+        )
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -364,7 +403,8 @@ mod tests {
         let (ours, theirs) = UnixStream::pair().unwrap();
         theirs.set_nonblocking(true).unwrap();
         let task = async move {
-            let adopted = adopt(theirs.into()).unwrap().unwrap_or_else(|_| panic!("the thread has a poller"));
+            let adopted =
+                adopt(theirs.into()).unwrap().unwrap_or_else(|_| panic!("the thread has a poller"));
             serve(adopted).await;
         };
         executor.spawn(task).detach();

@@ -19,7 +19,8 @@ use super::resolver::{Host, LookupError, Resolver};
 #[doc(hidden)]
 pub use self::lookup_with_timeout as in_time;
 
-/// How long a caller that does not retry waits for a lookup. It covers slow responses in two search domains.
+/// How long a caller that does not retry waits for a lookup. It covers slow responses in two search
+/// domains.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Resolves a `host:port` to at least one address.
@@ -30,13 +31,18 @@ pub async fn resolve(host: &str) -> io::Result<Vec<SocketAddr>> {
     resolve_within(host, RESOLVE_TIMEOUT).await
 }
 
-/// Like [`resolve`], for a caller that retries. The lookup continues after `wait`, and the next call gets its result.
+/// Like [`resolve`], for a caller that retries. The lookup continues after `wait`, and the next
+/// call gets its result.
 pub async fn resolve_within(host: &str, wait: Duration) -> io::Result<Vec<SocketAddr>> {
     let (host, port) = split_host_port(host)?;
     let answer = Resolver::global().addresses(&host, wait).await;
-    let mut found: Vec<SocketAddr> = answer.valid().iter().filter_map(|host| host.with_port(port)).collect();
+    let mut found: Vec<SocketAddr> =
+        answer.valid().iter().filter_map(|host| host.with_port(port)).collect();
     if found.is_empty() {
-        return Err(io::Error::other(format!("cannot look up {host}: {}", answer.error.unwrap_or(LookupError::NotFound))));
+        return Err(io::Error::other(format!(
+            "cannot look up {host}: {}",
+            answer.error.unwrap_or(LookupError::NotFound)
+        )));
     }
     // As in Go, `[::]` also reaches a local server that listens only on IPv4.
     if host == Host::Address(Ipv6Addr::UNSPECIFIED.into(), 0) {
@@ -50,8 +56,14 @@ pub async fn resolve_within(host: &str, wait: Duration) -> io::Result<Vec<Socket
 /// # Errors
 /// As [`resolve`].
 pub fn addresses(host: &str) -> Result<Vec<String>, String> {
-    let found = smol::block_on(resolve(host)).map_err(|error| format!("failed to resolve {host}: {error}"))?;
-    Ok(found.into_iter().map(|addr| addr.to_string()).collect::<BTreeSet<_>>().into_iter().collect())
+    let found = smol::block_on(resolve(host))
+        .map_err(|error| format!("failed to resolve {host}: {error}"))?;
+    Ok(found
+        .into_iter()
+        .map(|addr| addr.to_string())
+        .collect::<BTreeSet<_>>()
+        .into_iter()
+        .collect())
 }
 
 /// Tries the addresses in order, within `time` in total, and returns the first connection.
@@ -63,12 +75,17 @@ pub async fn connect(addresses: &[SocketAddr], time: Duration) -> io::Result<Tcp
 }
 
 /// Like [`connect`], from one of the local addresses `sources` if possible.
-pub(crate) async fn connect_from(sources: &[IpAddr], addresses: &[SocketAddr], time: Duration) -> io::Result<TcpStream> {
+pub(crate) async fn connect_from(
+    sources: &[IpAddr],
+    addresses: &[SocketAddr],
+    time: Duration,
+) -> io::Result<TcpStream> {
     let end = Instant::now() + time;
     let mut last = io::Error::new(io::ErrorKind::NotFound, "no address to connect to");
     for (tried, addr) in addresses.iter().enumerate() {
         // Split the remaining time, so that an address that drops packets cannot use all of it.
-        let share = end.saturating_duration_since(Instant::now()) / (addresses.len() - tried) as u32;
+        let share =
+            end.saturating_duration_since(Instant::now()) / (addresses.len() - tried) as u32;
         match within(share, connect_one(choose_source(sources, *addr), *addr, share / 2)).await {
             Ok(stream) => return Ok(stream),
             Err(error) => last = error,
@@ -77,8 +94,13 @@ pub(crate) async fn connect_from(sources: &[IpAddr], addresses: &[SocketAddr], t
     Err(last)
 }
 
-/// Tries `source` for `patience`, and then lets the kernel choose, because the peer may have no route back to `source`.
-async fn connect_one(source: Option<IpAddr>, destination: SocketAddr, patience: Duration) -> io::Result<TcpStream> {
+/// Tries `source` for `patience`, and then lets the kernel choose, because the peer may have no
+/// route back to `source`.
+async fn connect_one(
+    source: Option<IpAddr>,
+    destination: SocketAddr,
+    patience: Duration,
+) -> io::Result<TcpStream> {
     if let Some(source) = source {
         match within(patience, connect_bound(source, destination)).await {
             Err(error) if error.kind() != io::ErrorKind::ConnectionRefused => {
@@ -92,7 +114,12 @@ async fn connect_one(source: Option<IpAddr>, destination: SocketAddr, patience: 
 
 async fn connect_bound(source: IpAddr, destination: SocketAddr) -> io::Result<TcpStream> {
     let family = if source.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
-    let socket = rustix::net::socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)?;
+    let socket = rustix::net::socket_with(
+        family,
+        SocketType::STREAM,
+        SocketFlags::CLOEXEC | SocketFlags::NONBLOCK,
+        None,
+    )?;
     rustix::net::bind(&socket, &SocketAddr::new(source, 0))?;
     match rustix::net::connect(&socket, &destination) {
         Ok(()) | Err(Errno::INPROGRESS) => {}
@@ -103,7 +130,10 @@ async fn connect_bound(source: IpAddr, destination: SocketAddr) -> io::Result<Tc
     stream.get_ref().take_error()?.map_or(Ok(stream.into()), Err)
 }
 
-async fn within(time: Duration, connecting: impl Future<Output = io::Result<TcpStream>>) -> io::Result<TcpStream> {
+async fn within(
+    time: Duration,
+    connecting: impl Future<Output = io::Result<TcpStream>>,
+) -> io::Result<TcpStream> {
     let timeout = async {
         Timer::after(time).await;
         Err(io::ErrorKind::TimedOut.into())
@@ -111,10 +141,12 @@ async fn within(time: Duration, connecting: impl Future<Output = io::Result<TcpS
     future::or(connecting, timeout).await
 }
 
-/// Runs a blocking function on the thread pool. After one second, returns `None` and leaves it running. Only the
-/// API of release 0.1.0 needs this.
+/// Runs a blocking function on the thread pool. After one second, returns `None` and leaves it
+/// running. Only the API of release 0.1.0 needs this.
 #[doc(hidden)]
-pub async fn lookup_with_timeout<T: Send + 'static>(lookup: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+pub async fn lookup_with_timeout<T: Send + 'static>(
+    lookup: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
     let timeout = async {
         Timer::after(Duration::from_secs(1)).await;
         None
@@ -134,9 +166,15 @@ mod tests {
         assert_eq!(found("[::1]:7").unwrap(), "[::1]:7".parse().unwrap());
         assert_eq!(block_on(resolve("[::]:7")).unwrap()[1], "0.0.0.0:7".parse().unwrap());
         // The zone names an interface, which becomes the address's scope id.
-        assert!(matches!(found("[fe80::1%25lo]:7").unwrap(), SocketAddr::V6(addr) if addr.scope_id() != 0));
+        assert!(
+            matches!(found("[fe80::1%25lo]:7").unwrap(), SocketAddr::V6(addr) if addr.scope_id() != 0)
+        );
         for invalid in ["localhost", "localhost:x", ":7", "local host:7", "local\0host:7"] {
-            assert_eq!(found(invalid).unwrap_err().kind(), io::ErrorKind::InvalidInput, "{invalid:?}");
+            assert_eq!(
+                found(invalid).unwrap_err().kind(),
+                io::ErrorKind::InvalidInput,
+                "{invalid:?}"
+            );
         }
     }
 }

@@ -52,7 +52,11 @@ impl Stream {
 }
 
 impl AsyncRead for Stream {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut [u8],
+    ) -> Poll<io::Result<usize>> {
         if self.unread.is_empty() {
             return Pin::new(&mut self.io).poll_read(cx, buffer);
         }
@@ -63,7 +67,11 @@ impl AsyncRead for Stream {
 }
 
 impl AsyncWrite for Stream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.io).poll_write(cx, bytes)
     }
 
@@ -146,7 +154,11 @@ impl Socket {
     }
 
     /// Reads once and passes the bytes to `take`. A count of zero means end of stream.
-    pub fn poll_read(&mut self, cx: &mut Context<'_>, take: impl FnOnce(&[u8])) -> Poll<io::Result<usize>> {
+    pub fn poll_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        take: impl FnOnce(&[u8]),
+    ) -> Poll<io::Result<usize>> {
         if self.turn_left == 0 {
             cx.waker().wake_by_ref();
             return Poll::Pending;
@@ -157,7 +169,8 @@ impl Socket {
             return Poll::Pending;
         }
         let mut context = Context::from_waker(&self.gate_waker);
-        let result = ready!(poll_read_scratch(&mut self.stream, &mut context, self.turn_left, take));
+        let result =
+            ready!(poll_read_scratch(&mut self.stream, &mut context, self.turn_left, take));
         self.gate.open.store(true, Ordering::Release);
         let count = result?;
         self.turn_left -= count;
@@ -166,7 +179,11 @@ impl Socket {
     }
 
     /// Writes once.
-    pub fn poll_write(&mut self, cx: &mut Context<'_>, slices: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    pub fn poll_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
     }
 

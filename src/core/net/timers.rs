@@ -15,7 +15,9 @@ use crate::host::Clock;
 
 // Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{ArmedTimer as Armed, DeadlineFuture as Alarm, DeadlineQueue as Alarms, with_timeout as within};
+pub use self::{
+    ArmedTimer as Armed, DeadlineFuture as Alarm, DeadlineQueue as Alarms, with_timeout as within,
+};
 
 /// A monotonic clock with timers.
 pub trait Timers: Send + Sync + 'static {
@@ -52,7 +54,11 @@ impl Timers for SystemTimers {
 }
 
 /// Runs `work` with a timeout. Returns `None` if `limit` elapses first.
-pub async fn with_timeout<T>(timers: &dyn Timers, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
+pub async fn with_timeout<T>(
+    timers: &dyn Timers,
+    limit: Duration,
+    work: impl Future<Output = T>,
+) -> Option<T> {
     let timeout = timers.sleep(limit);
     futures_lite::future::or(async { Some(work.await) }, async {
         timeout.await;
@@ -128,7 +134,9 @@ impl Future for DeadlineFuture {
             return Poll::Ready(());
         }
         let mut set = self.queue.set.lock().expect("a panic aborts the process");
-        set.entry(self.key).and_modify(|waker| waker.clone_from(cx.waker())).or_insert_with(|| cx.waker().clone());
+        set.entry(self.key)
+            .and_modify(|waker| waker.clone_from(cx.waker()))
+            .or_insert_with(|| cx.waker().clone());
         drop(set);
         self.is_queued = true;
         Poll::Pending

@@ -1,7 +1,8 @@
-//! Writes varints and protobuf fields, for the hand-written encoders of rows, log entries and responses.
+//! Writes varints and protobuf fields, for the hand-written encoders of rows, log entries and
+//! responses.
 //!
-//! prost's functions append each byte as a slice, which takes several times more instructions. Field numbers must be below
-//! 16, so that a tag takes one byte.
+//! prost's functions append each byte as a slice, which takes several times more instructions.
+//! Field numbers must be below 16, so that a tag takes one byte.
 
 use prost::encoding::WireType;
 

@@ -1,5 +1,5 @@
-//! etcd's protobuf messages, which `make bless` generates from the `.proto` files in this directory.
-//! This module has no dependencies within the crate, so any module may use it.
+//! etcd's protobuf messages, which `make bless` generates from the `.proto` files in this
+//! directory. This module has no dependencies within the crate, so any module may use it.
 
 pub(crate) mod field;
 

@@ -15,7 +15,8 @@ impl ConfState {
         self.voters.binary_search(&member).is_ok()
     }
 
-    /// Whether `member` is the only voter and there are no learners, so that no other member has its log.
+    /// Whether `member` is the only voter and there are no learners, so that no other member has
+    /// its log.
     pub(crate) fn is_single_member(&self, member: MemberId) -> bool {
         self.voters == [member] && self.learners.is_empty()
     }
@@ -35,7 +36,11 @@ impl ConfState {
             && self.members().all(|member| member.0 != 0)
             && !self.learners.iter().any(|&learner| self.is_voter(learner))
             && (self.learners.is_empty() || !self.voters.is_empty());
-        if valid { Ok(()) } else { Err(Fault::new(format!("raft: the configuration {self:?} is invalid"))) }
+        if valid {
+            Ok(())
+        } else {
+            Err(Fault::new(format!("raft: the configuration {self:?} is invalid")))
+        }
     }
 
     /// Checks that `next` adds or removes at most one voter and keeps at least one. Any majority of
@@ -47,7 +52,9 @@ impl ConfState {
         let added = next.voters.iter().filter(|&&member| !self.is_voter(member)).count();
         let removed = self.voters.iter().filter(|&&member| !next.is_voter(member)).count();
         if next.voters.is_empty() || (!self.voters.is_empty() && added + removed > 1) {
-            return Err(Fault::new(format!("raft: a configuration cannot go from {self:?} to {next:?} in one step")));
+            return Err(Fault::new(format!(
+                "raft: a configuration cannot go from {self:?} to {next:?} in one step"
+            )));
         }
         Ok(())
     }
@@ -66,7 +73,13 @@ mod tests {
     fn invalid_configurations_are_rejected() {
         assert!(conf(&[1, 2], &[3]).check().is_ok());
         assert!(conf(&[], &[]).check().is_ok());
-        for invalid in [conf(&[2, 1], &[]), conf(&[1, 1], &[]), conf(&[0], &[]), conf(&[1], &[1]), conf(&[], &[1])] {
+        for invalid in [
+            conf(&[2, 1], &[]),
+            conf(&[1, 1], &[]),
+            conf(&[0], &[]),
+            conf(&[1], &[1]),
+            conf(&[], &[1]),
+        ] {
             assert!(invalid.check().is_err(), "{invalid:?}");
         }
     }

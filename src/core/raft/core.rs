@@ -14,7 +14,8 @@ use super::quorum::Votes;
 use super::read_only::{Forwarded, ReadOnly};
 use super::timer::{Failover, Timer};
 use super::types::{
-    ConfState, Entry, EntryKind, HardState, Index, Leadership, LogId, MemberId, PersistSeq, ReadState, Term, Unsynced,
+    ConfState, Entry, EntryKind, HardState, Index, Leadership, LogId, MemberId, PersistSeq,
+    ReadState, Term, Unsynced,
 };
 
 /// Settings of a [`Core`], fixed at startup.
@@ -114,8 +115,19 @@ pub struct Effects {
 impl Effects {
     /// Whether there is nothing to do.
     pub(crate) fn is_empty(&self) -> bool {
-        let Effects { install, persist, seq: _, commit, reads, lost_reads, leadership, send_now, send_then, snapshots, removed } =
-            self;
+        let Effects {
+            install,
+            persist,
+            seq: _,
+            commit,
+            reads,
+            lost_reads,
+            leadership,
+            send_now,
+            send_then,
+            snapshots,
+            removed,
+        } = self;
         install.is_none()
             && persist.is_none()
             && commit.is_empty()
@@ -227,7 +239,8 @@ impl Core {
             )));
         }
         let log = Log::new(base, entries, hard_state.commit)?;
-        let mut timer = Timer::new(config.seed ^ config.id.0.rotate_left(32), config.election_ticks);
+        let mut timer =
+            Timer::new(config.seed ^ config.id.0.rotate_left(32), config.election_ticks);
         let forwarded = Forwarded::new(timer.next_random());
         Ok(Core {
             term: hard_state.term,
@@ -284,7 +297,9 @@ impl Core {
         let id = LogId { term: self.term, index: Index(self.log.last().index.0 + 1) };
         let entry = Entry { id, kind, data };
         let bytes = footprint(&entry);
-        if leader.uncommitted_bytes > 0 && leader.uncommitted_bytes + bytes > self.config.max_uncommitted_bytes {
+        if leader.uncommitted_bytes > 0
+            && leader.uncommitted_bytes + bytes > self.config.max_uncommitted_bytes
+        {
             return Err(ProposeError::TooMuchUncommitted);
         }
         leader.uncommitted_bytes += bytes;
@@ -330,8 +345,8 @@ impl Core {
         self.log.restore_applied(index);
     }
 
-    /// Lets committed entries be applied before they are durable here, while less than `max_bytes` of entries are unsynced. The caller
-    /// must not persist the state machine ahead of the WAL.
+    /// Lets committed entries be applied before they are durable here, while less than `max_bytes`
+    /// of entries are unsynced. The caller must not persist the state machine ahead of the WAL.
     pub(crate) fn apply_ahead(&mut self, max_bytes: usize) {
         self.log.set_max_lead_bytes(max_bytes);
     }
@@ -408,7 +423,8 @@ impl Core {
         self.log.applied()
     }
 
-    /// Whether an entry of the current leader has been applied, and with it every entry of earlier terms that will ever commit.
+    /// Whether an entry of the current leader has been applied, and with it every entry of earlier
+    /// terms that will ever commit.
     pub(crate) fn has_applied_current_term(&self) -> bool {
         self.leader().is_some() && self.log.term_at(self.applied()) == Some(self.term)
     }
@@ -447,7 +463,11 @@ impl Core {
     /// §10.2.1).
     pub(super) fn send(&mut self, to: MemberId, body: Body) {
         let message = Message { from: self.config.id, to, term: self.term, body };
-        if self.term_is_durable() { self.out.send_now.push(message) } else { self.out.send_then.push(message) }
+        if self.term_is_durable() {
+            self.out.send_now.push(message)
+        } else {
+            self.out.send_then.push(message)
+        }
     }
 
     /// Sends a message once all current state is durable. Votes and acknowledgements use this,
@@ -463,12 +483,13 @@ impl Core {
 
     pub(super) fn term_is_durable(&self) -> bool {
         let submitted = &self.submitted_hard_state;
-        (submitted.term, submitted.vote) == (self.term, self.vote) && self.hard_state_seq <= self.log.durable_seq()
+        (submitted.term, submitted.vote) == (self.term, self.vote)
+            && self.hard_state_seq <= self.log.durable_seq()
     }
 
     /// Starts a persist if the term, vote or log changed, a snapshot is being installed, or a
-    /// configuration change was committed (see [`Log::safe_commit`](super::log::Log::safe_commit)). Any
-    /// other advance of the commit index is not worth an fsync.
+    /// configuration change was committed (see [`Log::safe_commit`](super::log::Log::safe_commit)).
+    /// Any other advance of the commit index is not worth an fsync.
     ///
     /// Safety: every persist includes the commit index. A leader appends a configuration change
     /// only after the previous one is committed, and the append carries the leader's commit index.
@@ -477,7 +498,8 @@ impl Core {
     /// configurations that are two changes apart, which thesis §4.1 requires.
     fn take_unsynced(&mut self) -> Option<Unsynced> {
         let now = self.hard_state();
-        let term_or_vote_changed = (now.term, now.vote) != (self.submitted_hard_state.term, self.submitted_hard_state.vote);
+        let term_or_vote_changed = (now.term, now.vote)
+            != (self.submitted_hard_state.term, self.submitted_hard_state.vote);
         if !term_or_vote_changed
             && !self.log.has_unsubmitted()
             && self.out.install.is_none()

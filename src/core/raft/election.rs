@@ -62,19 +62,23 @@ impl Core {
     }
 
     /// CheckQuorum, run once per election timeout (thesis §6.2). The leader steps down if no
-    /// majority has responded, or if its stalled disk holds entries up and another voter could lead. An
-    /// unfinished leadership transfer is aborted (thesis §3.10).
+    /// majority has responded, or if its stalled disk holds entries up and another voter could
+    /// lead. An unfinished leadership transfer is aborted (thesis §3.10).
     fn check_quorum(&mut self) {
         let id = self.config.id;
         let Role::Leader(leader) = &mut self.role else { return };
         leader.transferee = None;
-        let active = |voter: &&MemberId| **voter == id || leader.progress.get(voter).is_some_and(|progress| progress.active);
-        let reachable = self.conf.voters.iter().filter(active).count() >= majority(self.conf.voters.len());
+        let active = |voter: &&MemberId| {
+            **voter == id || leader.progress.get(voter).is_some_and(|progress| progress.active)
+        };
+        let reachable =
+            self.conf.voters.iter().filter(active).count() >= majority(self.conf.voters.len());
         for progress in leader.progress.values_mut() {
             progress.active = false;
         }
         let oldest = self.log.oldest_outstanding();
-        let serves_ahead = self.log.applied() > self.log.durable() && self.log.applied() >= leader.checked;
+        let serves_ahead =
+            self.log.applied() > self.log.durable() && self.log.applied() >= leader.checked;
         let stalled = oldest.is_some() && oldest == leader.slow_persist && !serves_ahead;
         leader.slow_persist = oldest;
         leader.checked = self.log.last().index;
@@ -85,7 +89,11 @@ impl Core {
 
     /// Validates a message, applies the term rules (paper §5.1) and dispatches it by type.
     pub(super) fn receive(&mut self, message: Message) -> Result<(), Fault> {
-        if message.to != self.config.id || message.from == self.config.id || message.from.0 == 0 || !message.term.is_in_range() {
+        if message.to != self.config.id
+            || message.from == self.config.id
+            || message.from.0 == 0
+            || !message.term.is_in_range()
+        {
             return Ok(());
         }
         let Message { from, term, body, .. } = message;
@@ -103,10 +111,14 @@ impl Core {
         }
         match body {
             Body::PreVote { last, .. } => self.handle_prevote(from, term, last),
-            Body::PreVoteResponse { granted, .. } => self.handle_prevote_response(from, term, granted),
+            Body::PreVoteResponse { granted, .. } => {
+                self.handle_prevote_response(from, term, granted)
+            }
             Body::Vote { last, .. } => self.handle_vote(from, last),
             Body::VoteResponse { granted, .. } => self.handle_vote_response(from, granted),
-            Body::Append { prev, entries, commit } => self.handle_append_entries(from, prev, entries, commit)?,
+            Body::Append { prev, entries, commit } => {
+                self.handle_append_entries(from, prev, entries, commit)?
+            }
             Body::Appended { matched } => self.handle_append_response(from, matched),
             Body::AppendRejected { prev, hint } => self.handle_append_rejected(from, prev, hint),
             Body::Heartbeat { commit, round } => self.handle_heartbeat(from, commit, round)?,
@@ -114,7 +126,9 @@ impl Core {
             Body::TimeoutNow => self.handle_timeout_now(from),
             Body::Snapshot { last, conf } => self.handle_snapshot(from, last, conf)?,
             Body::ReadIndex { number } => self.handle_read_index(from, number),
-            Body::ReadIndexResponse { number, index } => self.handle_read_index_response(from, number, index)?,
+            Body::ReadIndexResponse { number, index } => {
+                self.handle_read_index_response(from, number, index)?
+            }
             Body::Removed { .. } => {}
         }
         Ok(())
@@ -130,7 +144,9 @@ impl Core {
     fn handle_removal(&mut self, from: MemberId, body: &Body) -> bool {
         match body {
             Body::PreVote { commit, .. } | Body::Vote { commit, .. } => {
-                let removed = !self.conf.voters.is_empty() && !self.conf.contains(from) && commit.index <= self.log.applied();
+                let removed = !self.conf.voters.is_empty()
+                    && !self.conf.contains(from)
+                    && commit.index <= self.log.applied();
                 if removed {
                     let applied = self.log.applied();
                     self.send_then(from, Body::Removed { applied });
@@ -138,7 +154,11 @@ impl Core {
                 removed
             }
             Body::Removed { applied } => {
-                if !self.is_leader() && !self.removed && *applied >= self.log.committed() && self.conf.is_voter(self.config.id) {
+                if !self.is_leader()
+                    && !self.removed
+                    && *applied >= self.log.committed()
+                    && self.conf.is_voter(self.config.id)
+                {
                     self.removed = true;
                     self.out.removed = true;
                     self.set_role(Role::Follower { leader: None });
@@ -166,12 +186,18 @@ impl Core {
         self.adopt_commit(*commit);
     }
 
-    /// Commits the log up to `commit`, which another member knows to be committed, if the log holds that very entry.
+    /// Commits the log up to `commit`, which another member knows to be committed, if the log holds
+    /// that very entry.
     pub(crate) fn adopt_commit(&mut self, commit: LogId) {
-        if self.is_leader() || self.log.term_at(commit.index) != Some(commit.term) || !self.log.commit_to(commit.index) {
+        if self.is_leader()
+            || self.log.term_at(commit.index) != Some(commit.term)
+            || !self.log.commit_to(commit.index)
+        {
             return;
         }
-        if matches!(self.role, Role::PreCandidate { .. } | Role::Candidate { .. }) && !self.may_campaign() {
+        if matches!(self.role, Role::PreCandidate { .. } | Role::Candidate { .. })
+            && !self.may_campaign()
+        {
             self.set_role(Role::Follower { leader: None });
         }
     }
@@ -205,7 +231,9 @@ impl Core {
             Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot { .. } => {
                 self.send(from, Body::HeartbeatResponse { round: 0 });
             }
-            Body::PreVote { .. } => self.send(from, Body::PreVoteResponse { granted: false, commit }),
+            Body::PreVote { .. } => {
+                self.send(from, Body::PreVoteResponse { granted: false, commit })
+            }
             Body::Vote { .. } => self.send(from, Body::VoteResponse { granted: false, commit }),
             _ => {}
         }
@@ -223,7 +251,9 @@ impl Core {
     /// majorities need not overlap those of the newest one (thesis §4.1). See also `take_unsynced`.
     pub(super) fn may_campaign(&self) -> bool {
         let mut unapplied = self.log.between(self.log.applied(), self.log.committed());
-        self.conf.is_voter(self.config.id) && !self.removed && !unapplied.any(|entry| entry.kind == EntryKind::ConfChange)
+        self.conf.is_voter(self.config.id)
+            && !self.removed
+            && !unapplied.any(|entry| entry.kind == EntryKind::ConfChange)
     }
 
     /// Elects a sole voter at once: no other member can lead, so there is no reason to wait.
@@ -274,9 +304,11 @@ impl Core {
         }
     }
 
-    /// Handles a PreVote request. Changes neither the term, the vote nor the election timer (thesis §9.6).
+    /// Handles a PreVote request. Changes neither the term, the vote nor the election timer (thesis
+    /// §9.6).
     fn handle_prevote(&mut self, from: MemberId, term: Term, last: LogId) {
-        // A leader asks for the next term only after it has stepped down. Its heartbeats may have waited in a queue since then.
+        // A leader asks for the next term only after it has stepped down. Its heartbeats may have
+        // waited in a queue since then.
         if self.leader() == Some(from) && term > self.term {
             self.set_role(Role::Follower { leader: None });
         }
@@ -285,7 +317,11 @@ impl Core {
         }
         let granted = term > self.term && last >= self.log.last();
         let response_term = if granted { term } else { self.term };
-        self.send_then_in(response_term, from, Body::PreVoteResponse { granted, commit: self.log.safe_commit_id() });
+        self.send_then_in(
+            response_term,
+            from,
+            Body::PreVoteResponse { granted, commit: self.log.safe_commit_id() },
+        );
         if granted && !self.outranks(from, last) {
             self.yield_to_candidate();
         }
@@ -363,7 +399,10 @@ impl Core {
     /// cost it a vote.
     pub(super) fn maybe_send_timeout_now(&mut self, to: MemberId) {
         let Role::Leader(leader) = &self.role else { return };
-        let caught_up = leader.progress.get(&to).is_some_and(|progress| progress.matched == self.log.last().index);
+        let caught_up = leader
+            .progress
+            .get(&to)
+            .is_some_and(|progress| progress.matched == self.log.last().index);
         if leader.transferee == Some(to) && caught_up {
             self.send(to, Body::TimeoutNow);
         }

@@ -27,8 +27,8 @@ impl Core {
         }
     }
 
-    /// Undoes [`Core::suspect_leader`], unless the term has changed or the election timer has expired.
-    /// It does not reset that timer: only the leader's Raft messages do.
+    /// Undoes [`Core::suspect_leader`], unless the term has changed or the election timer has
+    /// expired. It does not reset that timer: only the leader's Raft messages do.
     pub fn trust_leader(&mut self) {
         if self.failover.is_suspected && self.failover.last.term == self.term {
             self.failover = Failover { last: self.failover.last, ..Failover::default() };
@@ -42,9 +42,9 @@ impl Core {
         self.failover.gives_way = true;
     }
 
-    /// Advances an early election; does nothing while a leader is known. Call it at a short interval.
-    /// It starts a PreVote, or repeats the requests that have no response, since a voter ignores them
-    /// until it suspects the leader too.
+    /// Advances an early election; does nothing while a leader is known. Call it at a short
+    /// interval. It starts a PreVote, or repeats the requests that have no response, since a voter
+    /// ignores them until it suspects the leader too.
     pub fn hasten_election(&mut self) {
         if self.leader().is_some() || !self.may_campaign() {
             return;
@@ -55,7 +55,8 @@ impl Core {
         }
         let (Role::PreCandidate { votes } | Role::Candidate { votes, .. }) = &self.role else {
             // The candidate that has this member's vote may be waiting for a slow disk.
-            let awaits_candidate = self.failover.last.term < self.term && self.vote.is_some_and(|vote| vote != self.config.id);
+            let awaits_candidate = self.failover.last.term < self.term
+                && self.vote.is_some_and(|vote| vote != self.config.id);
             if !awaits_candidate {
                 self.pre_campaign_early();
             }
@@ -72,7 +73,8 @@ impl Core {
         } else if self.term_is_durable() {
             let last = self.log.last();
             let commit = self.log.safe_commit_id();
-            // A voter that still follows the former leader ignores any other request of a transfer's target.
+            // A voter that still follows the former leader ignores any other request of a
+            // transfer's target.
             let forced = matches!(self.role, Role::Candidate { forced: true, .. });
             for voter in silent {
                 self.send_then(voter, Body::Vote { last, forced, commit });
@@ -85,16 +87,19 @@ impl Core {
         self.pre_campaign();
     }
 
-    /// Whether a candidate could only win with the vote of the lost leader, after all others responded.
-    /// With two voters there are no others, and that vote is worth waiting for.
+    /// Whether a candidate could only win with the vote of the lost leader, after all others
+    /// responded. With two voters there are no others, and that vote is worth waiting for.
     fn is_split(&self, silent: &[MemberId]) -> bool {
-        self.conf.voters.len() > 2 && silent.iter().all(|&voter| Some(voter) == self.failover.last.leader)
+        self.conf.voters.len() > 2
+            && silent.iter().all(|&voter| Some(voter) == self.failover.last.leader)
     }
 
-    /// Breaks the tie between two pre-candidates with equal logs whose requests have crossed. Each grants the other's, so the vote
-    /// would be split if both went on. Returns true if this member goes on, because it has the lower id.
+    /// Breaks the tie between two pre-candidates with equal logs whose requests have crossed. Each
+    /// grants the other's, so the vote would be split if both went on. Returns true if this member
+    /// goes on, because it has the lower id.
     ///
-    /// The rival receives this member's request before the grant, and gives way. If it has lost or ignored that request, it campaigns instead.
+    /// The rival receives this member's request before the grant, and gives way. If it has lost or
+    /// ignored that request, it campaigns instead.
     pub(super) fn outranks(&self, rival: MemberId, last: LogId) -> bool {
         let Role::PreCandidate { votes } = &self.role else { return false };
         self.config.id < rival && last == self.log.last() && !votes.has_responded(rival)

@@ -1,7 +1,8 @@
 //! The in-memory Raft log, with its submitted, durable, committed and applied positions.
 //!
-//! Invariants: `base <= applied <= emitted <= committed <= last`, `emitted <= submitted` and `durable <= submitted <= last`.
-//! `emitted` passes `durable` only under the conditions of [`Log::apply_limit`], or from [`Log::restore`] until the snapshot is persisted.
+//! Invariants: `base <= applied <= emitted <= committed <= last`, `emitted <=
+//! submitted` and `durable <= submitted <= last`. `emitted` passes `durable` only under the
+//! conditions of [`Log::apply_limit`], or from [`Log::restore`] until the snapshot is persisted.
 
 use std::collections::VecDeque;
 
@@ -105,7 +106,8 @@ impl Log {
     /// [`Log::safe_commit`] with its term.
     pub(super) fn safe_commit_id(&self) -> LogId {
         let index = self.safe_commit();
-        let term = self.term_at(index).expect("the log reaches from its base to beyond the commit index");
+        let term =
+            self.term_at(index).expect("the log reaches from its base to beyond the commit index");
         LogId { term, index }
     }
 
@@ -147,7 +149,8 @@ impl Log {
     /// The last entry with an index of at most `index` and a term of at most `term`, or else the
     /// base. Terms never decrease along the log, so a binary search works.
     pub(super) fn find_conflict_by_term(&self, index: Index, term: Term) -> LogId {
-        let count = self.entries.partition_point(|entry| entry.id.index <= index && entry.id.term <= term);
+        let count =
+            self.entries.partition_point(|entry| entry.id.index <= index && entry.id.term <= term);
         if count == 0 { self.base } else { self.entries[count - 1].id }
     }
 
@@ -185,7 +188,10 @@ impl Log {
     /// AppendEntries step 3). A delayed, shorter request must not remove entries that were
     /// acknowledged since.
     pub(super) fn merge(&mut self, entries: Vec<Entry>) {
-        let known = entries.iter().take_while(|entry| self.term_at(entry.id.index) == Some(entry.id.term)).count();
+        let known = entries
+            .iter()
+            .take_while(|entry| self.term_at(entry.id.index) == Some(entry.id.term))
+            .count();
         let mut new = entries.into_iter().skip(known).peekable();
         let Some(first) = new.peek().map(|entry| entry.id.index) else { return };
         if first <= self.last().index {
@@ -199,14 +205,22 @@ impl Log {
     /// holds every committed entry (Leader Completeness, paper §5.4.3), so a conflict means that
     /// Raft's assumptions were violated.
     pub(super) fn check_history(&self, prev: LogId, entries: &[Entry]) -> Result<(), Fault> {
-        let committed_term = self.term_at(self.committed).expect("the log reaches from its base to beyond the commit index");
-        // Terms never decrease along a log, which also shows a conflict outside the entries that are held.
+        let committed_term = self
+            .term_at(self.committed)
+            .expect("the log reaches from its base to beyond the commit index");
+        // Terms never decrease along a log, which also shows a conflict outside the entries that
+        // are held.
         let differs = |id: &LogId| match id.index > self.committed {
             true => id.term < committed_term,
-            false => self.term_at(id.index).map_or(id.term > self.base.term, |term| term != id.term),
+            false => {
+                self.term_at(id.index).map_or(id.term > self.base.term, |term| term != id.term)
+            }
         };
         let ids = entries.iter().map(|entry| entry.id).take_while(|id| id.index <= self.committed);
-        std::iter::once(prev).chain(ids).find(differs).map_or(Ok(()), |id| Err(self.conflict(&format!("entry {id}"))))
+        std::iter::once(prev)
+            .chain(ids)
+            .find(differs)
+            .map_or(Ok(()), |id| Err(self.conflict(&format!("entry {id}"))))
     }
 
     /// The fault for a leader whose `evidence` shows that it lacks a committed entry.
@@ -227,7 +241,11 @@ impl Log {
     /// Removes the entries from `first` on, which must be uncommitted. Outstanding persists are
     /// capped too, so that their completion does not mark the replacement entries as durable.
     fn truncate(&mut self, first: Index) {
-        assert!(first > self.committed, "cannot truncate at entry {first}: the commit index is {}", self.committed);
+        assert!(
+            first > self.committed,
+            "cannot truncate at entry {first}: the commit index is {}",
+            self.committed
+        );
         let keep = Index(first.0 - 1);
         let cut = self.entries.drain((keep.0 - self.base.index.0) as usize..);
         self.bytes -= cut.map(|entry| footprint(&entry)).sum::<usize>();
@@ -242,10 +260,15 @@ impl Log {
     /// Replaces the whole log with a snapshot that ends at `last`. Nothing counts as durable until
     /// the next persist completes, because the outstanding ones belong to the old log.
     pub(super) fn restore(&mut self, last: LogId) {
-        assert!(last.index > self.committed, "the snapshot at {last} is not beyond the commit index {}", self.committed);
+        assert!(
+            last.index > self.committed,
+            "the snapshot at {last} is not beyond the commit index {}",
+            self.committed
+        );
         (self.entries, self.bytes) = (VecDeque::new(), 0);
         self.base = last;
-        (self.submitted, self.committed, self.emitted, self.applied) = (last.index, last.index, last.index, last.index);
+        (self.submitted, self.committed, self.emitted, self.applied) =
+            (last.index, last.index, last.index, last.index);
         self.durable = Index(0);
         self.volatile_conf_commits.clear();
         for persist in &mut self.outstanding {
@@ -260,7 +283,8 @@ impl Log {
         if index <= self.committed {
             return false;
         }
-        let changes = self.between(self.committed, index).filter(|entry| entry.kind == EntryKind::ConfChange);
+        let changes =
+            self.between(self.committed, index).filter(|entry| entry.kind == EntryKind::ConfChange);
         let changes: Vec<Index> = changes.map(|entry| entry.id.index).collect();
         self.volatile_conf_commits.extend(changes);
         self.committed = index;
@@ -278,21 +302,32 @@ impl Log {
         entries
     }
 
-    /// Registers a persist that covers all submitted entries, of which `entries` are new, and the commit index `commit`.
+    /// Registers a persist that covers all submitted entries, of which `entries` are new, and the
+    /// commit index `commit`.
     pub(super) fn begin_persist(&mut self, entries: &[Entry], commit: Index) -> PersistSeq {
         self.submitted_seq.0 += 1;
         let bytes = entries.iter().map(footprint).sum();
         self.unsynced_bytes += bytes;
-        self.outstanding.push_back(Persist { seq: self.submitted_seq, last: self.submitted, commit, bytes });
+        self.outstanding.push_back(Persist {
+            seq: self.submitted_seq,
+            last: self.submitted,
+            commit,
+            bytes,
+        });
         self.submitted_seq
     }
 
     /// Records that all persists up to `seq` are durable.
     pub(super) fn persisted(&mut self, seq: PersistSeq) -> Result<(), Fault> {
         if seq > self.submitted_seq {
-            return Err(Fault::new(format!("raft: persist {} was reported but only {} were made", seq.0, self.submitted_seq.0)));
+            return Err(Fault::new(format!(
+                "raft: persist {} was reported but only {} were made",
+                seq.0, self.submitted_seq.0
+            )));
         }
-        while let Some(Persist { seq, last, commit, bytes }) = self.outstanding.pop_front_if(|persist| persist.seq <= seq) {
+        while let Some(Persist { seq, last, commit, bytes }) =
+            self.outstanding.pop_front_if(|persist| persist.seq <= seq)
+        {
             self.durable = self.durable.max(last);
             self.durable_seq = seq;
             self.unsynced_bytes -= bytes;
@@ -311,10 +346,12 @@ impl Log {
 
     /// The last index that may be applied.
     ///
-    /// Safety: a committed entry is durable on a majority, so it outlives this member's copy. The state machine leads the WAL only
-    /// while the WAL is a prefix of this log. An index then suffices to tell whether the WAL covers a checkpoint.
+    /// Safety: a committed entry is durable on a majority, so it outlives this member's copy. The
+    /// state machine leads the WAL only while the WAL is a prefix of this log. An index then
+    /// suffices to tell whether the WAL covers a checkpoint.
     fn apply_limit(&self) -> Index {
-        let may_lead = self.unsynced_bytes < self.max_lead_bytes && self.rewrite_seq <= self.durable_seq;
+        let may_lead =
+            self.unsynced_bytes < self.max_lead_bytes && self.rewrite_seq <= self.durable_seq;
         if may_lead { self.safe_commit() } else { self.safe_commit().min(self.durable) }
     }
 
@@ -326,7 +363,10 @@ impl Log {
     /// Safety, paper §5.4.3).
     pub(super) fn take_committed(&mut self) -> Vec<Entry> {
         let to = self.apply_limit();
-        assert!(to <= self.committed && to.max(self.durable) <= self.submitted, "the log's indexes are out of order at {to}");
+        assert!(
+            to <= self.committed && to.max(self.durable) <= self.submitted,
+            "the log's indexes are out of order at {to}"
+        );
         let entries = self.between(self.emitted, to).cloned().collect();
         self.emitted = self.emitted.max(to);
         entries
@@ -335,7 +375,10 @@ impl Log {
     /// Records that the state machine has applied everything up to `index`.
     pub(super) fn applied_to(&mut self, index: Index) -> Result<(), Fault> {
         if index > self.emitted {
-            return Err(Fault::new(format!("raft: {index} was applied, but only {} was committed and durable", self.emitted)));
+            return Err(Fault::new(format!(
+                "raft: {index} was applied, but only {} was committed and durable",
+                self.emitted
+            )));
         }
         self.applied = self.applied.max(index);
         Ok(())
@@ -343,19 +386,29 @@ impl Log {
 
     /// Records that everything up to `index` was applied before the restart.
     pub(super) fn restore_applied(&mut self, index: Index) {
-        assert!(index <= self.last().index, "{index} was applied, and the log ends at {}", self.last());
+        assert!(
+            index <= self.last().index,
+            "{index} was applied, and the log ends at {}",
+            self.last()
+        );
         self.committed = self.committed.max(index);
         (self.emitted, self.applied) = (self.emitted.max(index), self.applied.max(index));
     }
 
     /// Discards the entries up to `index`, which a checkpoint covers.
     pub(super) fn compact(&mut self, index: Index) {
-        assert!(index <= self.applied, "compaction to {index}, but only {} is applied", self.applied);
+        assert!(
+            index <= self.applied,
+            "compaction to {index}, but only {} is applied",
+            self.applied
+        );
         let Some(term) = self.term_at(index) else { return };
         let discarded = self.entries.drain(..(index.0 - self.base.index.0) as usize);
         self.bytes -= discarded.map(|entry| footprint(&entry)).sum::<usize>();
         self.base = LogId { term, index };
-        if self.entries.capacity() > SHRINK_ABOVE && self.entries.len() < self.entries.capacity() / 4 {
+        if self.entries.capacity() > SHRINK_ABOVE
+            && self.entries.len() < self.entries.capacity() / 4
+        {
             self.entries.shrink_to(self.entries.len() * 2);
         }
     }
@@ -372,12 +425,19 @@ impl Log {
             bytes -= footprint(entry);
             too_many
         };
-        self.entries.iter().take_while(must_go).last().map_or(self.base.index, |entry| entry.id.index)
+        self.entries
+            .iter()
+            .take_while(must_go)
+            .last()
+            .map_or(self.base.index, |entry| entry.id.index)
     }
 
     /// The offset that `index` has, or would have, in `entries`. `None` at or below the base.
     fn position(&self, index: Index) -> Option<usize> {
-        index.0.checked_sub(self.base.index.0 + 1).and_then(|position| usize::try_from(position).ok())
+        index
+            .0
+            .checked_sub(self.base.index.0 + 1)
+            .and_then(|position| usize::try_from(position).ok())
     }
 }
 
@@ -391,7 +451,8 @@ pub(super) fn footprint(entry: &Entry) -> usize {
 pub(super) fn is_contiguous(prev: LogId, entries: &[Entry]) -> bool {
     let mut before = prev;
     entries.iter().all(|entry| {
-        let fits = before.index.0.checked_add(1) == Some(entry.id.index.0) && entry.id.term >= before.term;
+        let fits =
+            before.index.0.checked_add(1) == Some(entry.id.index.0) && entry.id.term >= before.term;
         before = entry.id;
         fits
     })
@@ -407,7 +468,9 @@ fn check_sequence(base: LogId, entries: &[Entry]) -> Result<(), Fault> {
         .zip(ids)
         .find(|(before, after)| after.index.0 != before.index.0 + 1 || after.term < before.term)
         .expect("a non-contiguous sequence has a break");
-    Err(Fault::new(format!("raft: the log goes from {before} to {after}: entries are missing or out of order in the WAL")))
+    Err(Fault::new(format!(
+        "raft: the log goes from {before} to {after}: entries are missing or out of order in the WAL"
+    )))
 }
 
 #[cfg(test)]

@@ -9,10 +9,19 @@ pub(super) fn majority(voters: usize) -> usize {
 
 /// The highest value that a majority of `voters` has reached. Quadratic to avoid an allocation;
 /// clusters have few voters.
-pub(super) fn reached<T: Copy + Ord + Default>(voters: &[MemberId], value: impl Fn(MemberId) -> T) -> T {
+pub(super) fn reached<T: Copy + Ord + Default>(
+    voters: &[MemberId],
+    value: impl Fn(MemberId) -> T,
+) -> T {
     let needed = majority(voters.len());
-    let by_majority = |candidate: T| voters.iter().filter(|&&voter| value(voter) >= candidate).count() >= needed;
-    voters.iter().map(|&voter| value(voter)).filter(|&candidate| by_majority(candidate)).max().unwrap_or_default()
+    let by_majority =
+        |candidate: T| voters.iter().filter(|&&voter| value(voter) >= candidate).count() >= needed;
+    voters
+        .iter()
+        .map(|&voter| value(voter))
+        .filter(|&candidate| by_majority(candidate))
+        .max()
+        .unwrap_or_default()
 }
 
 /// The votes received in one election.
@@ -45,7 +54,9 @@ impl Votes {
     }
 
     pub(super) fn outcome(&self, voters: &[MemberId]) -> Outcome {
-        let count = |granted| self.cast.iter().filter(|&&(m, vote)| vote == granted && voters.contains(&m)).count();
+        let count = |granted| {
+            self.cast.iter().filter(|&&(m, vote)| vote == granted && voters.contains(&m)).count()
+        };
         let needed = majority(voters.len());
         if count(true) >= needed {
             Outcome::Won
@@ -67,8 +78,11 @@ mod tests {
 
     #[test]
     fn majority_value_for_any_cluster_size() {
-        let reached_by =
-            |values: &[u64]| reached(&members(&(0..values.len() as u64).collect::<Vec<_>>()), |m| values[m.0 as usize]);
+        let reached_by = |values: &[u64]| {
+            reached(&members(&(0..values.len() as u64).collect::<Vec<_>>()), |m| {
+                values[m.0 as usize]
+            })
+        };
         assert_eq!(reached_by(&[7]), 7);
         assert_eq!(reached_by(&[7, 3]), 3);
         assert_eq!(reached_by(&[7, 3, 5]), 5);

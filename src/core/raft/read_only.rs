@@ -72,14 +72,20 @@ impl ReadOnly {
     /// Moves the pending reads into a new round with read index `index`.
     pub(super) fn begin_round(&mut self, index: Index) {
         self.round += 1;
-        self.rounds.push_back(Round { number: self.round, index, readers: std::mem::take(&mut self.pending) });
+        self.rounds.push_back(Round {
+            number: self.round,
+            index,
+            readers: std::mem::take(&mut self.pending),
+        });
     }
 
     /// Completes all rounds up to `number`, and returns their readers with their read indexes.
     pub(super) fn confirm(&mut self, number: u64) -> Vec<(Reader, Index)> {
         let confirmed = self.rounds.partition_point(|round| round.number <= number);
         let rounds = self.rounds.drain(..confirmed);
-        rounds.flat_map(|round| round.readers.into_iter().map(move |reader| (reader, round.index))).collect()
+        rounds
+            .flat_map(|round| round.readers.into_iter().map(move |reader| (reader, round.index)))
+            .collect()
     }
 
     /// The ids of unconfirmed local reads, after leadership is lost. Followers fail their own reads
@@ -111,7 +117,13 @@ pub(super) struct Forwarded {
 impl Forwarded {
     /// `start` must be random, so that request numbers differ between restarts.
     pub(super) fn new(start: u64) -> Forwarded {
-        Forwarded { number: start, in_flight: Vec::new(), committed: Index(0), ticks_since_sent: 0, pending: Vec::new() }
+        Forwarded {
+            number: start,
+            in_flight: Vec::new(),
+            committed: Index(0),
+            ticks_since_sent: 0,
+            pending: Vec::new(),
+        }
     }
 
     pub(super) fn add(&mut self, id: u64) {
@@ -141,7 +153,8 @@ impl Forwarded {
         Some(self.number)
     }
 
-    /// Whether `index`, the response to request `number`, omits an entry that was committed before the request was sent.
+    /// Whether `index`, the response to request `number`, omits an entry that was committed before
+    /// the request was sent.
     pub(super) fn omits_committed(&self, number: u64, index: Index) -> bool {
         number == self.number && !self.in_flight.is_empty() && index < self.committed
     }

@@ -68,7 +68,11 @@ impl Core {
             self.out.snapshots.push(member);
             return None;
         };
-        let entries = if has_entries { self.log.slice(progress.next, self.config.max_append_bytes) } else { Vec::new() };
+        let entries = if has_entries {
+            self.log.slice(progress.next, self.config.max_append_bytes)
+        } else {
+            Vec::new()
+        };
         record_sent(progress, &entries, commit);
         Some(Body::Append { prev: LogId { term, index: prev }, entries, commit })
     }
@@ -81,7 +85,8 @@ impl Core {
         // Safety: a heartbeat has no consistency check, and a follower may hold a conflicting tail.
         // Only the prefix known to match may be reported as committed.
         let commit = |progress: &Progress| committed.min(progress.matched);
-        let heartbeats: Vec<_> = leader.progress.iter().map(|(&member, progress)| (member, commit(progress))).collect();
+        let heartbeats: Vec<_> =
+            leader.progress.iter().map(|(&member, progress)| (member, commit(progress))).collect();
         for (member, commit) in heartbeats {
             self.send(member, Body::Heartbeat { commit, round });
         }
@@ -168,7 +173,10 @@ impl Core {
     /// Adapts the role and the replication state to a newly applied configuration. A leader that is
     /// no longer a voter steps down (thesis §4.2.2).
     pub(super) fn reconfigure(&mut self) {
-        if self.leader().is_some_and(|leader| leader != self.config.id && !self.conf.is_voter(leader)) {
+        if self
+            .leader()
+            .is_some_and(|leader| leader != self.config.id && !self.conf.is_voter(leader))
+        {
             // The leader was removed or demoted and will step down, so skip the election timeout.
             return self.expect_election();
         }
@@ -235,9 +243,15 @@ impl Core {
         }
     }
 
-    /// A leader that a quorum has confirmed knows every earlier commit (thesis §6.4). One that does not has another history,
-    /// even if its terms are the same, and this member must not serve the read from its own.
-    pub(super) fn handle_read_index_response(&mut self, from: MemberId, number: u64, index: Index) -> Result<(), Fault> {
+    /// A leader that a quorum has confirmed knows every earlier commit (thesis §6.4). One that does
+    /// not has another history, even if its terms are the same, and this member must not serve the
+    /// read from its own.
+    pub(super) fn handle_read_index_response(
+        &mut self,
+        from: MemberId,
+        number: u64,
+        index: Index,
+    ) -> Result<(), Fault> {
         if self.leader() == Some(from) {
             if self.forwarded.omits_committed(number, index) {
                 return Err(self.log.conflict(&format!("read index {index}")));
@@ -270,13 +284,20 @@ impl Core {
         let id = self.config.id;
         let Role::Leader(leader) = &mut self.role else { return };
         let newest = leader.reads.round();
-        let acked_round =
-            |voter| if voter == id { newest } else { leader.progress.get(&voter).map_or(0, |progress| progress.round) };
+        let acked_round = |voter| {
+            if voter == id {
+                newest
+            } else {
+                leader.progress.get(&voter).map_or(0, |progress| progress.round)
+            }
+        };
         let round = quorum::reached(&self.conf.voters, acked_round);
         for (reader, index) in leader.reads.confirm(round) {
             match reader {
                 Reader::Local(id) => self.out.reads.push(ReadState { id, index }),
-                Reader::Remote(member, number) => self.send(member, Body::ReadIndexResponse { number, index }),
+                Reader::Remote(member, number) => {
+                    self.send(member, Body::ReadIndexResponse { number, index })
+                }
             }
         }
     }
@@ -308,7 +329,8 @@ impl Core {
             // nevertheless, because they are the only evidence if it has another history.
             let own = self.log.committed();
             let is_known = commit >= own || self.log.term_at(own) == Some(self.term);
-            let matched = if is_known { own } else { own.min(Index(prev.index.0 + entries.len() as u64)) };
+            let matched =
+                if is_known { own } else { own.min(Index(prev.index.0 + entries.len() as u64)) };
             self.send_then(from, Body::Appended { matched });
         } else if self.log.term_at(prev.index) == Some(prev.term) {
             let matched = Index(prev.index.0 + entries.len() as u64);
@@ -322,7 +344,12 @@ impl Core {
         Ok(())
     }
 
-    pub(super) fn handle_heartbeat(&mut self, from: MemberId, commit: Index, round: u64) -> Result<(), Fault> {
+    pub(super) fn handle_heartbeat(
+        &mut self,
+        from: MemberId,
+        commit: Index,
+        round: u64,
+    ) -> Result<(), Fault> {
         if self.accept_leader(from) {
             self.check_log_not_lost(commit)?;
             self.commit_to(commit);
@@ -354,9 +381,13 @@ impl Core {
     pub(super) fn accept_leader(&mut self, from: MemberId) -> bool {
         match &mut self.role {
             Role::Leader(_) => return false,
-            Role::Follower { leader } if leader.is_some_and(|leader| leader != from) => return false,
+            Role::Follower { leader } if leader.is_some_and(|leader| leader != from) => {
+                return false;
+            }
             Role::Follower { leader } => *leader = Some(from),
-            Role::PreCandidate { .. } | Role::Candidate { .. } => self.become_follower(self.term, Some(from)),
+            Role::PreCandidate { .. } | Role::Candidate { .. } => {
+                self.become_follower(self.term, Some(from))
+            }
         }
         self.timer.reset();
         self.failover = Failover::led_by(from, self.term);

@@ -22,8 +22,16 @@ impl Core {
     /// equal, and advancing the commit index is enough. Otherwise a snapshot beyond the commit
     /// index replaces the log. It brings its own configuration, because the entries that built it
     /// are compacted. The acknowledgement waits until the installation is durable.
-    pub(super) fn handle_snapshot(&mut self, from: MemberId, last: LogId, conf: ConfState) -> Result<(), Fault> {
-        let valid = conf.check().is_ok() && !conf.voters.is_empty() && last.index > Index(0) && last.term <= self.term;
+    pub(super) fn handle_snapshot(
+        &mut self,
+        from: MemberId,
+        last: LogId,
+        conf: ConfState,
+    ) -> Result<(), Fault> {
+        let valid = conf.check().is_ok()
+            && !conf.voters.is_empty()
+            && last.index > Index(0)
+            && last.term <= self.term;
         if !valid || !self.accept_leader(from) {
             return Ok(());
         }

@@ -18,7 +18,14 @@ pub(super) struct Timer {
 
 impl Timer {
     pub(super) fn new(seed: u64, election_ticks: u32) -> Timer {
-        let mut timer = Timer { elapsed: 0, timeout: 0, random: seed, election_ticks, short_timeouts_left: 0, short_timeout: 0 };
+        let mut timer = Timer {
+            elapsed: 0,
+            timeout: 0,
+            random: seed,
+            election_ticks,
+            short_timeouts_left: 0,
+            short_timeout: 0,
+        };
         timer.restart();
         timer
     }
@@ -32,7 +39,8 @@ impl Timer {
             self.timeout = self.short_timeout;
             return;
         }
-        self.timeout = self.election_ticks + (self.next_random() % u64::from(self.election_ticks)) as u32;
+        self.timeout =
+            self.election_ticks + (self.next_random() % u64::from(self.election_ticks)) as u32;
     }
 
     /// Resets the timer and returns to normal timeouts. Called on contact with a leader, on
@@ -49,7 +57,13 @@ impl Timer {
     pub(super) fn expedite(&mut self, rank: u32, voters: u32) {
         // Each round uses two timeouts: one for the PreVote, one for the election.
         const ROUNDS: u32 = 3;
-        *self = Timer { elapsed: 0, timeout: rank + 1, short_timeouts_left: 2 * ROUNDS, short_timeout: voters, ..*self };
+        *self = Timer {
+            elapsed: 0,
+            timeout: rank + 1,
+            short_timeouts_left: 2 * ROUNDS,
+            short_timeout: voters,
+            ..*self
+        };
     }
 
     /// SplitMix64.
@@ -70,8 +84,9 @@ pub(super) struct Failover {
     /// The leader was forgotten through `Core::suspect_leader`, and the election timer has not
     /// expired since.
     pub(super) is_suspected: bool,
-    /// The current PreVote belongs to an early election, and ends when this member grants a rival's. One that the election timer
-    /// starts goes on, so that a rival which cannot win holds up no election.
+    /// The current PreVote belongs to an early election, and ends when this member grants a
+    /// rival's. One that the election timer starts goes on, so that a rival which cannot win holds
+    /// up no election.
     pub(super) gives_way: bool,
     /// Calls of `Core::hasten_election` left to skip.
     pub(super) yield_steps: u32,
@@ -82,7 +97,8 @@ impl Failover {
         Failover { last: Leadership { term, leader: Some(leader) }, ..Failover::default() }
     }
 
-    /// The state after a restart in `term`. A vote from before the restart is no reason to wait for its candidate.
+    /// The state after a restart in `term`. A vote from before the restart is no reason to wait for
+    /// its candidate.
     pub(super) fn restarted(term: Term) -> Failover {
         Failover { last: Leadership { term, leader: None }, ..Failover::default() }
     }

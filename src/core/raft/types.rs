@@ -79,7 +79,8 @@ pub struct Unsynced {
     pub entries: Vec<Entry>,
 }
 
-/// Sequence number of a persist (one [`Effects::persist`](super::Effects::persist) batch). The first is 1.
+/// Sequence number of a persist (one [`Effects::persist`](super::Effects::persist) batch). The
+/// first is 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PersistSeq(pub u64);
 
@@ -125,7 +126,8 @@ impl fmt::Display for LogId {
     }
 }
 
-/// The highest term or index that is accepted from a peer. No cluster reaches it, and it keeps an increment from overflowing.
+/// The highest term or index that is accepted from a peer. No cluster reaches it, and it keeps an
+/// increment from overflowing.
 const MAX_COUNTER: u64 = u64::MAX >> 1;
 
 impl Term {

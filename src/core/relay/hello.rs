@@ -10,18 +10,23 @@ use crate::net::tls::NO_RELAY_PROTOCOL;
 
 /// A longer ClientHello is not relayed. One with post-quantum keys has about 2 KiB.
 const MAX_HELLO_BYTES: usize = 8 << 10;
-/// The wait for the rest of a ClientHello. Peeked bytes keep the socket readable, so there is no event to wait for.
+/// The wait for the rest of a ClientHello. Peeked bytes keep the socket readable, so there is no
+/// event to wait for.
 const PARTIAL_HELLO_DELAY: Duration = Duration::from_millis(20);
 
-/// Whether a connection to `address` may be relayed. No target has such an address, so none relays a connection again.
+/// Whether a connection to `address` may be relayed. No target has such an address, so none relays
+/// a connection again.
 pub(super) fn is_relayed_address(address: IpAddr) -> bool {
-    [IpAddr::from(Ipv4Addr::LOCALHOST), IpAddr::from(Ipv6Addr::LOCALHOST)].contains(&address.to_canonical())
+    [IpAddr::from(Ipv4Addr::LOCALHOST), IpAddr::from(Ipv6Addr::LOCALHOST)]
+        .contains(&address.to_canonical())
 }
 
-/// Whether `socket` is that of a gRPC client on this host, which uses TLS and does not insist on this member.
+/// Whether `socket` is that of a gRPC client on this host, which uses TLS and does not insist on
+/// this member.
 pub(super) async fn may_be_relayed(socket: &TcpStream) -> bool {
     let is_to_loopback = socket.local_addr().is_ok_and(|own| is_relayed_address(own.ip()));
-    let is_from_loopback = socket.peer_addr().is_ok_and(|client| client.ip().to_canonical().is_loopback());
+    let is_from_loopback =
+        socket.peer_addr().is_ok_and(|client| client.ip().to_canonical().is_loopback());
     if !is_to_loopback || !is_from_loopback {
         return false;
     }
@@ -57,7 +62,8 @@ fn classify(mut bytes: &[u8]) -> Option<bool> {
 
 /// Probes, scrapers and browsers also offer HTTP/1.1, or no protocol. They ask about this member.
 fn is_relayable(hello: &ClientHello<'_>) -> bool {
-    let offers = |wanted: &[u8]| hello.alpn().into_iter().flatten().any(|protocol| protocol == wanted);
+    let offers =
+        |wanted: &[u8]| hello.alpn().into_iter().flatten().any(|protocol| protocol == wanted);
     // Another member's certificate lacks any other name of this host.
     let has_loopback_name = hello.server_name().is_none_or(|name| name == "localhost");
     has_loopback_name && offers(b"h2") && !offers(b"http/1.1") && !offers(NO_RELAY_PROTOCOL)
@@ -70,10 +76,14 @@ mod tests {
     use crate::net::tls::client_config;
 
     fn hello(host: &'static str, protocols: &str) -> Vec<u8> {
-        let mut config = (*client_config(&Tls { auto_tls: true, ..Tls::default() }).unwrap()).clone();
+        let mut config =
+            (*client_config(&Tls { auto_tls: true, ..Tls::default() }).unwrap()).clone();
         config.alpn_protocols = protocols.split_whitespace().map(Vec::from).collect();
         let mut bytes = Vec::new();
-        rustls::ClientConnection::new(config.into(), host.try_into().unwrap()).unwrap().write_tls(&mut bytes).unwrap();
+        rustls::ClientConnection::new(config.into(), host.try_into().unwrap())
+            .unwrap()
+            .write_tls(&mut bytes)
+            .unwrap();
         bytes
     }
 

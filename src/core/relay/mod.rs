@@ -1,7 +1,8 @@
-//! Relays the gRPC clients of this host to another member while this one cannot serve, so that an API server needs only its own
-//! board's endpoint.
+//! Relays the gRPC clients of this host to another member while this one cannot serve, so that an
+//! API server needs only its own board's endpoint.
 //!
-//! The [`Relay`] accepts the connections of the client listeners that have TLS. While the member serves, it passes them straight on.
+//! The [`Relay`] accepts the connections of the client listeners that have TLS. While the member
+//! serves, it passes them straight on.
 //!
 //! # Invariants
 //!
@@ -33,12 +34,14 @@ use crate::transport::TransportContext;
 use search::{POLL_INTERVAL, Targets};
 use target::Target;
 
-/// After an absence, relayed connections stay until the member has served for this long. A card that pauses again and again
-/// thus moves its clients only once.
+/// After an absence, relayed connections stay until the member has served for this long. A card
+/// that pauses again and again thus moves its clients only once.
 const PROBATION: Duration = Duration::from_secs(30);
-/// A connection that nothing has served for this long is closed. gRPC's clients have given it up by then.
+/// A connection that nothing has served for this long is closed. gRPC's clients have given it up by
+/// then.
 const MAX_WAIT: Duration = Duration::from_secs(30);
-/// A relayed connection would be cut at the exit, so a shutdown relays only once it has taken this long.
+/// A relayed connection would be cut at the exit, so a shutdown relays only once it has taken this
+/// long.
 const STOP_DELAY: Duration = Duration::from_millis(700);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 
@@ -71,7 +74,8 @@ fn route(phase: Phase, expects_target: bool) -> Route {
     }
 }
 
-/// Decides for each connection whether this member or another serves it. Its tasks run on the transport's thread.
+/// Decides for each connection whether this member or another serves it. Its tasks run on the
+/// transport's thread.
 pub(crate) struct Relay {
     context: TransportContext,
     tls: Arc<TlsAcceptor>,
@@ -87,8 +91,8 @@ pub(crate) struct Relay {
 }
 
 impl Relay {
-    /// Takes over `listeners`, which use `tls`. `peers` lists the other members, and must not block. The relay runs until the
-    /// returned tasks are dropped.
+    /// Takes over `listeners`, which use `tls`. `peers` lists the other members, and must not
+    /// block. The relay runs until the returned tasks are dropped.
     pub fn start(
         listeners: Vec<Listener>,
         tls: Arc<TlsAcceptor>,
@@ -107,7 +111,10 @@ impl Relay {
             phase: Mutex::new(Phase::Starting),
             phase_changed: Event::new(),
         });
-        let mut tasks = vec![context.executor.spawn(relay.clone().search()), context.executor.spawn(relay.clone().report())];
+        let mut tasks = vec![
+            context.executor.spawn(relay.clone().search()),
+            context.executor.spawn(relay.clone().report()),
+        ];
         for listener in listeners {
             tasks.push(context.executor.spawn(relay.clone().accept(listener)));
         }
@@ -144,7 +151,12 @@ impl Relay {
 
     /// Waits for the next answer of the members, or until the phase is no longer `seen`.
     async fn pause(&self, seen: Phase) {
-        with_timeout(&*self.context.timers, POLL_INTERVAL * 5 / 4, self.until(|phase| phase != seen)).await;
+        with_timeout(
+            &*self.context.timers,
+            POLL_INTERVAL * 5 / 4,
+            self.until(|phase| phase != seen),
+        )
+        .await;
     }
 
     /// The members to ask. There are none if no listener could stand in for this one.
@@ -177,8 +189,8 @@ impl Relay {
         }
     }
 
-    /// Does the work that may block: publishes each change of the target, and keeps the access policy current. Only this
-    /// member's own handshakes would reload that.
+    /// Does the work that may block: publishes each change of the target, and keeps the access
+    /// policy current. Only this member's own handshakes would reload that.
     async fn report(self: Arc<Self>) {
         let mut reported = None;
         loop {
@@ -211,27 +223,36 @@ impl Relay {
                 future::yield_now().await;
             }
         };
-        future::or(self.until(|phase| phase == Phase::Stopping && self.candidates().peer_urls.is_empty()), accept_all).await;
+        future::or(
+            self.until(|phase| phase == Phase::Stopping && self.candidates().peer_urls.is_empty()),
+            accept_all,
+        )
+        .await;
     }
 
     fn serve_locally(&self, incoming: Incoming) {
-        self.connections.spawn(incoming, self.services.get().expect("the member has started").clone());
+        self.connections
+            .spawn(incoming, self.services.get().expect("the member has started").clone());
     }
 
     /// Holds a connection until this member or a target can take it.
     async fn dispatch(self: Arc<Self>, incoming: Incoming) {
         let Some(socket) = incoming.tcp() else { return };
         let accepted = Instant::now();
-        let is_relayable = with_timeout(&*self.context.timers, MAX_WAIT, hello::may_be_relayed(socket)).await == Some(true);
+        let is_relayable =
+            with_timeout(&*self.context.timers, MAX_WAIT, hello::may_be_relayed(socket)).await
+                == Some(true);
         while accepted.elapsed() < MAX_WAIT {
             let phase = self.phase();
-            let expects_target = is_relayable && (phase == Phase::Stopping || self.targets.is_expected());
+            let expects_target =
+                is_relayable && (phase == Phase::Stopping || self.targets.is_expected());
             match route(phase, expects_target) {
                 Route::Local => return self.serve_locally(incoming),
                 Route::Close => return,
                 Route::Wait => self.pause(phase).await,
                 Route::Relay => {
-                    // The client may be here because the target has just sent it away, which only its next answer shows.
+                    // The client may be here because the target has just sent it away, which only
+                    // its next answer shows.
                     self.pause(phase).await;
                     if self.phase() == phase
                         && let Some(target) = self.targets.current()

@@ -1,6 +1,7 @@
 //! Copies a connection's bytes to and from its target.
 //!
-//! Bytes leave one socket only once the other has taken them, so a connection has no buffer outside the kernel.
+//! Bytes leave one socket only once the other has taken them, so a connection has no buffer outside
+//! the kernel.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -10,11 +11,17 @@ use futures_lite::future;
 use rustix::net::sockopt;
 
 const CHUNK_BYTES: usize = 32 << 10;
-/// The kernel's buffer in each direction. It would grow to megabytes, which count towards a container's memory limit.
+/// The kernel's buffer in each direction. It would grow to megabytes, which count towards a
+/// container's memory limit.
 const SOCKET_BUFFER_BYTES: usize = 128 << 10;
 
-/// Copies until both sides have closed. Calls `on_response` whenever bytes have come from the target.
-pub(super) async fn copy(client: &TcpStream, target: &TcpStream, on_response: impl Fn()) -> io::Result<()> {
+/// Copies until both sides have closed. Calls `on_response` whenever bytes have come from the
+/// target.
+pub(super) async fn copy(
+    client: &TcpStream,
+    target: &TcpStream,
+    on_response: impl Fn(),
+) -> io::Result<()> {
     target.set_nodelay(true)?;
     for socket in [client, target] {
         sockopt::set_socket_recv_buffer_size(socket, SOCKET_BUFFER_BYTES)?;
@@ -22,10 +29,16 @@ pub(super) async fn copy(client: &TcpStream, target: &TcpStream, on_response: im
     }
     let client = Async::new(client)?;
     let target = Async::new(target)?;
-    future::try_zip(forward(&client, &target, || {}), forward(&target, &client, on_response)).await.map(drop)
+    future::try_zip(forward(&client, &target, || {}), forward(&target, &client, on_response))
+        .await
+        .map(drop)
 }
 
-async fn forward(from: &Async<&TcpStream>, to: &Async<&TcpStream>, on_moved: impl Fn()) -> io::Result<()> {
+async fn forward(
+    from: &Async<&TcpStream>,
+    to: &Async<&TcpStream>,
+    on_moved: impl Fn(),
+) -> io::Result<()> {
     loop {
         match transfer(from.get_ref(), to.get_ref())? {
             Transfer::Moved => {

@@ -39,7 +39,8 @@ enum Verdict {
 }
 
 fn judge(offer: &RelayOffer, cluster_id: u64, policy: Option<AccessPolicy>) -> Verdict {
-    let is_compatible = offer.cluster_id == cluster_id && policy.is_some_and(|policy| offer.policy == policy);
+    let is_compatible =
+        offer.cluster_id == cluster_id && policy.is_some_and(|policy| offer.policy == policy);
     match (is_compatible, offer.is_serving, offer.has_leader) {
         (false, ..) => Verdict::Incompatible,
         (true, false, _) => Verdict::OutOfService,
@@ -59,7 +60,8 @@ pub(super) struct Targets {
 struct State {
     /// The task that polls each peer URL. Dropping a task cancels it.
     polls: BTreeMap<String, smol::Task<()>>,
-    /// The targets for new connections, with their peer URLs. The oldest comes first, so that the choice rarely changes.
+    /// The targets for new connections, with their peer URLs. The oldest comes first, so that the
+    /// choice rarely changes.
     found: Vec<(String, Arc<Target>)>,
     /// This member takes its clients back.
     is_recalling: bool,
@@ -75,7 +77,8 @@ impl Targets {
         Arc::new(Targets { context, tls, state: Mutex::default() })
     }
 
-    /// Polls exactly `peers` from now on. While it `is_recalling`, the targets are asked to drain the relayed connections.
+    /// Polls exactly `peers` from now on. While it `is_recalling`, the targets are asked to drain
+    /// the relayed connections.
     pub fn watch(self: &Arc<Self>, peers: RelayPeers, is_recalling: bool) {
         let mut state = self.lock();
         state.polls.retain(|url, _| peers.peer_urls.contains(url));
@@ -86,7 +89,10 @@ impl Targets {
             state.since = Some(Instant::now());
         }
         for url in &peers.peer_urls {
-            state.polls.entry(url.clone()).or_insert_with(|| self.context.executor.spawn(self.clone().poll(url.clone())));
+            state
+                .polls
+                .entry(url.clone())
+                .or_insert_with(|| self.context.executor.spawn(self.clone().poll(url.clone())));
         }
         state.peers = peers;
     }
@@ -104,8 +110,8 @@ impl Targets {
     /// Whether a target is worth waiting for.
     pub fn is_expected(&self) -> bool {
         let state = self.lock();
-        let awaits_answer =
-            state.is_suitable.len() < state.polls.len() && state.since.is_some_and(|since| since.elapsed() < SEARCH_TIME);
+        let awaits_answer = state.is_suitable.len() < state.polls.len()
+            && state.since.is_some_and(|since| since.elapsed() < SEARCH_TIME);
         awaits_answer || state.is_suitable.values().any(|is_suitable| *is_suitable)
     }
 
@@ -123,14 +129,21 @@ impl Targets {
         }
     }
 
-    /// Returns once the member is silent. `known` outlasts this call, as the relayed connections may.
-    async fn poll_connection(&self, url: &str, mut connection: DiscoveryConnection, known: &mut Option<Arc<Target>>) {
+    /// Returns once the member is silent. `known` outlasts this call, as the relayed connections
+    /// may.
+    async fn poll_connection(
+        &self,
+        url: &str,
+        mut connection: DiscoveryConnection,
+        known: &mut Option<Arc<Target>>,
+    ) {
         let mut question = RelayQuestion::default();
         let mut leaderless_answers = 0;
         while let Some(offer) = self.ask(&mut connection, std::mem::take(&mut question)).await {
             let cluster_id = self.lock().peers.cluster_id;
             let verdict = judge(&offer, cluster_id, self.tls.policy());
-            leaderless_answers = if verdict == Verdict::Leaderless { leaderless_answers + 1 } else { 0 };
+            leaderless_answers =
+                if verdict == Verdict::Leaderless { leaderless_answers + 1 } else { 0 };
             let is_stranded = leaderless_answers > MAX_LEADERLESS_ANSWERS;
             let is_unusable = is_stranded || verdict == Verdict::OutOfService;
             let must_cut = verdict == Verdict::Incompatible || is_stranded && !offer.can_drain;
@@ -153,24 +166,43 @@ impl Targets {
         }
     }
 
-    async fn ask(&self, connection: &mut DiscoveryConnection, question: RelayQuestion) -> Option<RelayOffer> {
-        let response = with_timeout(&*self.context.timers, PATIENCE, connection.request(question.to_request())).await;
+    async fn ask(
+        &self,
+        connection: &mut DiscoveryConnection,
+        question: RelayQuestion,
+    ) -> Option<RelayOffer> {
+        let response = with_timeout(
+            &*self.context.timers,
+            PATIENCE,
+            connection.request(question.to_request()),
+        )
+        .await;
         RelayOffer::decode(response?.ok()?).ok()
     }
 
-    /// Makes a compatible member a target, if it serves at a suitable address. It must count this member among its own,
-    /// though not from then on: a repair removes the member, and adds it under a new id.
-    async fn consider(&self, url: &str, offer: RelayOffer, verdict: Verdict, known: &mut Option<Arc<Target>>) {
+    /// Makes a compatible member a target, if it serves at a suitable address. It must count this
+    /// member among its own, though not from then on: a repair removes the member, and adds it
+    /// under a new id.
+    async fn consider(
+        &self,
+        url: &str,
+        offer: RelayOffer,
+        verdict: Verdict,
+        known: &mut Option<Arc<Target>>,
+    ) {
         let addresses = addresses(&offer.client_urls).await;
         let mut state = self.lock();
         let has_same_history = offer.member_ids.contains(&state.peers.member_id);
-        let is_suitable = verdict != Verdict::Incompatible && has_same_history && !addresses.is_empty();
+        let is_suitable =
+            verdict != Verdict::Incompatible && has_same_history && !addresses.is_empty();
         state.is_suitable.insert(url.to_owned(), is_suitable);
         if !is_suitable || verdict != Verdict::Serving {
             return;
         }
         let target = match known.take() {
-            Some(target) if target.addresses.iter().any(|address| addresses.contains(address)) => target,
+            Some(target) if target.addresses.iter().any(|address| addresses.contains(address)) => {
+                target
+            }
             _ => Arc::new(Target::new(offer.name, addresses)),
         };
         state.found.push((url.to_owned(), target.clone()));
@@ -182,18 +214,25 @@ impl Targets {
     }
 }
 
-/// The addresses of the `https` URLs among `urls`, without those at which the connection could be relayed again.
+/// The addresses of the `https` URLs among `urls`, without those at which the connection could be
+/// relayed again.
 async fn addresses(urls: &[String]) -> Vec<SocketAddr> {
-    let urls = urls.iter().filter_map(|url| Url::parse(url).ok()).filter(|url| url.scheme.tls() && !url.scheme.unix());
+    let urls = urls
+        .iter()
+        .filter_map(|url| Url::parse(url).ok())
+        .filter(|url| url.scheme.tls() && !url.scheme.unix());
     let hosts: Vec<_> = urls.filter_map(|url| split_host_port(&url.host).ok()).collect();
     let mut found = Vec::new();
     for (host, port) in hosts {
-        // The name server may run in this cluster. An outdated address is harmless, because the client verifies the certificate.
+        // The name server may run in this cluster. An outdated address is harmless, because the
+        // client verifies the certificate.
         let answer = Resolver::global().addresses(&host, LOOKUP_WAIT).await;
         found.extend(answer.last_known.iter().filter_map(|host| host.with_port(port)));
     }
     // A connection to the unspecified address arrives on loopback.
-    found.retain(|address| !is_relayed_address(address.ip()) && !address.ip().to_canonical().is_unspecified());
+    found.retain(|address| {
+        !is_relayed_address(address.ip()) && !address.ip().to_canonical().is_unspecified()
+    });
     found
 }
 
@@ -203,7 +242,13 @@ mod tests {
 
     #[test]
     fn target_has_the_same_cluster_and_policy() {
-        let good = RelayOffer { cluster_id: 7, policy: vec![1; 32], is_serving: true, has_leader: true, ..RelayOffer::default() };
+        let good = RelayOffer {
+            cluster_id: 7,
+            policy: vec![1; 32],
+            is_serving: true,
+            has_leader: true,
+            ..RelayOffer::default()
+        };
         for (offer, expected) in [
             (good.clone(), Verdict::Serving),
             (RelayOffer { has_leader: false, ..good.clone() }, Verdict::Leaderless),
@@ -214,7 +259,10 @@ mod tests {
         ] {
             assert_eq!(judge(&offer, 7, Some([1; 32])), expected, "{offer:?}");
         }
-        assert_eq!(judge(&RelayOffer { policy: Vec::new(), ..good }, 7, None), Verdict::Incompatible);
+        assert_eq!(
+            judge(&RelayOffer { policy: Vec::new(), ..good }, 7, None),
+            Verdict::Incompatible
+        );
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! A member that takes relayed connections, and the two ways in which those end.
 //!
-//! The bytes are encrypted, so the relay can neither see a request nor send a GOAWAY. It therefore asks the target to drain a
-//! connection, and cuts one only if the target is lost.
+//! The bytes are encrypted, so the relay can neither see a request nor send a GOAWAY. It therefore
+//! asks the target to drain a connection, and cuts one only if the target is lost.
 
 use std::collections::VecDeque;
 use std::net::{SocketAddr, TcpStream};
@@ -15,9 +15,11 @@ use smol::lock::OnceCell;
 use super::pipe;
 use crate::server::PATIENCE;
 
-/// Most connections to drain with one question. Dozens of handshakes at once would pause an API server.
+/// Most connections to drain with one question. Dozens of handshakes at once would pause an API
+/// server.
 const DRAINS_PER_QUESTION: usize = 2;
-/// Silence is counted in this many parts of [`PATIENCE`], so that a pause of this process is not the target's.
+/// Silence is counted in this many parts of [`PATIENCE`], so that a pause of this process is not
+/// the target's.
 const SILENT_INTERVALS: u32 = 8;
 
 pub(super) struct Target {
@@ -32,7 +34,13 @@ pub(super) struct Target {
 
 impl Target {
     pub fn new(name: String, addresses: Vec<SocketAddr>) -> Target {
-        Target { name, addresses, connections: Mutex::default(), signs_of_life: AtomicUsize::new(0), cut: OnceCell::new() }
+        Target {
+            name,
+            addresses,
+            connections: Mutex::default(),
+            signs_of_life: AtomicUsize::new(0),
+            cut: OnceCell::new(),
+        }
     }
 
     /// Relays `client` over `dialed`, until either closes or this target is lost.
@@ -54,10 +62,12 @@ impl Target {
         _ = self.cut.set_blocking(());
     }
 
-    /// The connections to name in the next question. Each gets another turn, because its handshake may not have ended yet.
+    /// The connections to name in the next question. Each gets another turn, because its handshake
+    /// may not have ended yet.
     pub fn next_to_drain(&self) -> Vec<String> {
         let mut connections = self.connections();
-        let next: Vec<String> = connections.iter().take(DRAINS_PER_QUESTION).map(SocketAddr::to_string).collect();
+        let next: Vec<String> =
+            connections.iter().take(DRAINS_PER_QUESTION).map(SocketAddr::to_string).collect();
         connections.rotate_left(next.len());
         next
     }
@@ -67,7 +77,11 @@ impl Target {
         while intervals < SILENT_INTERVALS {
             let earlier = self.signs_of_life.load(Ordering::Relaxed);
             Timer::after(PATIENCE / SILENT_INTERVALS).await;
-            intervals = if self.signs_of_life.load(Ordering::Relaxed) == earlier { intervals + 1 } else { 0 };
+            intervals = if self.signs_of_life.load(Ordering::Relaxed) == earlier {
+                intervals + 1
+            } else {
+                0
+            };
         }
     }
 

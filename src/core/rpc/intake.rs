@@ -5,8 +5,8 @@
 //! flow-control window, or its socket is not read. An admitted request needs no further memory to
 //! arrive, so partly received requests cannot deadlock. Requests are admitted in order of arrival.
 //!
-//! That costs a round trip. While the queue is short, a few connections that have sent a large request
-//! therefore get a [wide window](Intake::stream_window).
+//! That costs a round trip. While the queue is short, a few connections that have sent a large
+//! request therefore get a [wide window](Intake::stream_window).
 //!
 //! Small requests have another budget and never wait here.
 
@@ -28,10 +28,11 @@ use crate::net::timers::Timers;
 /// window of an HTTP/2 stream. Each waiting request holds this much.
 pub const STREAM_WINDOW: usize = 16 * 1024;
 
-/// The initial window of a stream while memory is plentiful: the size limit of a Secret or ConfigMap.
+/// The initial window of a stream while memory is plentiful: the size limit of a Secret or
+/// ConfigMap.
 const WIDE_STREAM_WINDOW: usize = 1024 * 1024;
-/// The flow-control window of an HTTP/2 connection, in bytes. After a wide window has ended, its client can
-/// send at most this much that was not admitted.
+/// The flow-control window of an HTTP/2 connection, in bytes. After a wide window has ended, its
+/// client can send at most this much that was not admitted.
 pub const CONNECTION_WINDOW: usize = 4 * 1024 * 1024;
 
 /// How often a request that waits or arrives is checked for progress.
@@ -39,7 +40,8 @@ const TICK: Duration = Duration::from_secs(1);
 /// While others wait, an admitted request fails after this many ticks in which its connection has
 /// delivered less than [`STREAM_WINDOW`] bytes.
 const STALL_TICKS: u32 = 3;
-/// The queue counts as stuck after this many ticks in which no admitted request has arrived in full.
+/// The queue counts as stuck after this many ticks in which no admitted request has arrived in
+/// full.
 const STUCK_TICKS: u32 = 10;
 /// Most ticks for which an admitted request may be arriving while others wait, and for which a
 /// request waits in a queue that is stuck.
@@ -47,8 +49,10 @@ const MAX_TICKS: u32 = 60;
 
 /// The status of a request that exceeds a memory budget. Code and text are etcd's, because clients
 /// match on them to decide whether to retry.
-pub const OVERLOADED: Status =
-    Status { code: Code::Unknown, message: std::borrow::Cow::Borrowed("etcdserver: too many requests") };
+pub const OVERLOADED: Status = Status {
+    code: Code::Unknown,
+    message: std::borrow::Cow::Borrowed("etcdserver: too many requests"),
+};
 
 /// Counts and logs a rejection, and returns its status.
 pub fn reject(reason: Rejection) -> Status {
@@ -83,7 +87,13 @@ impl RequestQueue {
     /// Wide windows may add up to `unadmitted` bytes of waiting requests.
     pub fn new(limit: usize, unadmitted: usize, on_stuck: Arc<Event>) -> Arc<RequestQueue> {
         let wide_windows = Budget::new(unadmitted);
-        Arc::new(RequestQueue { limit, state: Mutex::default(), wide_windows, is_stuck: AtomicBool::new(false), on_stuck })
+        Arc::new(RequestQueue {
+            limit,
+            state: Mutex::default(),
+            wide_windows,
+            is_stuck: AtomicBool::new(false),
+            on_stuck,
+        })
     }
 
     /// Whether requests have been waiting for long, while none has arrived. Memory then counts as
@@ -126,12 +136,17 @@ pub struct Intake {
 }
 
 impl Intake {
-    pub(super) fn new(queue: Arc<RequestQueue>, waiting: Arc<Budget>, timers: Arc<dyn Timers>) -> Arc<Intake> {
+    pub(super) fn new(
+        queue: Arc<RequestQueue>,
+        waiting: Arc<Budget>,
+        timers: Arc<dyn Timers>,
+    ) -> Arc<Intake> {
         let wide_window = Mutex::new(queue.wide_windows.charge(0));
         Arc::new(Intake { queue, waiting, timers, received: AtomicUsize::new(0), wide_window })
     }
 
-    /// The initial window that the connection's streams should have from now on. Call it after [`Intake::enqueue`].
+    /// The initial window that the connection's streams should have from now on. Call it after
+    /// [`Intake::enqueue`].
     ///
     /// A wide window starts while the queue is at most half full, and ends when a request waits.
     pub fn stream_window(&self) -> usize {
@@ -149,7 +164,11 @@ impl Intake {
     ///
     /// # Errors
     /// [`OVERLOADED`] if the request must wait and too many others do.
-    pub fn enqueue(self: &Arc<Intake>, bytes: usize, buffered: usize) -> Result<Box<Admission>, Status> {
+    pub fn enqueue(
+        self: &Arc<Intake>,
+        bytes: usize,
+        buffered: usize,
+    ) -> Result<Box<Admission>, Status> {
         let mut state = self.queue.lock();
         state.tickets += 1;
         let ticket = state.tickets;
@@ -159,8 +178,14 @@ impl Intake {
         let seen = state.arrivals;
         drop(state);
         let progress = Progress { seen, ..Progress::default() };
-        let mut admission =
-            Box::new(Admission { intake: self.clone(), ticket, bytes, buffer: self.waiting.charge(0), is_waiting, progress });
+        let mut admission = Box::new(Admission {
+            intake: self.clone(),
+            ticket,
+            bytes,
+            buffer: self.waiting.charge(0),
+            is_waiting,
+            progress,
+        });
         if !is_waiting {
             admission.start_arrival();
         } else if self.waiting.fits_floor(bytes) {
@@ -200,7 +225,8 @@ struct Progress {
 impl Progress {
     /// Returns whether a tick has passed. If not, the task is woken at the next one.
     fn poll_tick(&mut self, timers: &dyn Timers, cx: &mut Context<'_>) -> bool {
-        let has_passed = self.timer.get_or_insert_with(|| timers.sleep(TICK)).as_mut().poll(cx).is_ready();
+        let has_passed =
+            self.timer.get_or_insert_with(|| timers.sleep(TICK)).as_mut().poll(cx).is_ready();
         if has_passed {
             self.timer = None;
         }
@@ -242,7 +268,9 @@ impl Admission {
         *waker = Some(cx.waker().clone());
         while self.progress.poll_tick(&*self.intake.timers, cx) {
             self.progress.record(state.arrivals, 1);
-            if self.progress.idle_ticks >= STUCK_TICKS && !queue.is_stuck.swap(true, Ordering::SeqCst) {
+            if self.progress.idle_ticks >= STUCK_TICKS
+                && !queue.is_stuck.swap(true, Ordering::SeqCst)
+            {
                 queue.on_stuck.notify(usize::MAX);
             }
             if self.progress.ticks >= MAX_TICKS && queue.is_stuck() {
@@ -255,7 +283,8 @@ impl Admission {
 
     fn start_arrival(&mut self) {
         self.is_waiting = false;
-        self.progress = Progress { seen: self.intake.received.load(Ordering::Relaxed), ..Progress::default() };
+        self.progress =
+            Progress { seen: self.intake.received.load(Ordering::Relaxed), ..Progress::default() };
     }
 
     /// Accounts for `bytes` of the request that have arrived.
@@ -271,14 +300,19 @@ impl Admission {
         if self.buffer.grow(bytes) { Ok(()) } else { Err(reject(Rejection::RequestQueue)) }
     }
 
-    /// Call this whenever the next bytes of the request are pending. It wakes the task for the next check.
+    /// Call this whenever the next bytes of the request are pending. It wakes the task for the next
+    /// check.
     ///
     /// # Errors
     /// [`OVERLOADED`] if the client has stalled while other requests wait for its reservation.
     pub fn check_arrival(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
-        while !self.is_waiting && self.bytes > 0 && self.progress.poll_tick(&*self.intake.timers, cx) {
+        while !self.is_waiting
+            && self.bytes > 0
+            && self.progress.poll_tick(&*self.intake.timers, cx)
+        {
             self.progress.record(self.intake.received.load(Ordering::Relaxed), STREAM_WINDOW);
-            let is_late = self.progress.idle_ticks >= STALL_TICKS || self.progress.ticks >= MAX_TICKS;
+            let is_late =
+                self.progress.idle_ticks >= STALL_TICKS || self.progress.ticks >= MAX_TICKS;
             if is_late && !self.intake.queue.lock().waiting.is_empty() {
                 return Err(reject(Rejection::StalledSender));
             }
@@ -286,8 +320,8 @@ impl Admission {
         Ok(())
     }
 
-    /// Call this while a request has arrived but its transport retains `bytes` indefinitely. After a
-    /// tick they move to the budget for waiting requests, so that they do not block the queue.
+    /// Call this while a request has arrived but its transport retains `bytes` indefinitely. After
+    /// a tick they move to the budget for waiting requests, so that they do not block the queue.
     ///
     /// # Errors
     /// [`OVERLOADED`] if they do not fit there, and the queue is stuck.
@@ -303,7 +337,8 @@ impl Admission {
     }
 
     /// Call this once the request has arrived. Returns all but `bytes` of the reservation to the
-    /// queue. A request that arrived without admission leaves the queue, and its buffer stays charged.
+    /// queue. A request that arrived without admission leaves the queue, and its buffer stays
+    /// charged.
     pub fn shrink_to(&mut self, bytes: usize) {
         let mut state = self.intake.queue.lock();
         if state.waiting.remove(&self.ticket).is_some() {

@@ -47,7 +47,12 @@ pub trait Services: Send + Sync + 'static {
     ///
     /// If `message` arrived in one read, it is a slice of the connection's read buffer. Copy any
     /// part that is kept for long, or it keeps the whole buffer alive.
-    fn unary(self: Arc<Self>, method: MethodId, call: Call, message: Bytes) -> BoxFuture<Result<UnaryResponse, Status>>;
+    fn unary(
+        self: Arc<Self>,
+        method: MethodId,
+        call: Call,
+        message: Bytes,
+    ) -> BoxFuture<Result<UnaryResponse, Status>>;
 
     /// Handles a streaming call. The call ends when the future does, after its queued responses are
     /// sent.
@@ -146,7 +151,10 @@ impl Call {
     pub fn binary(&self, key: &str) -> Option<Result<Vec<u8>, Status>> {
         let value = self.head.get(key)?;
         Some(metadata::decode_binary(value).ok_or_else(|| {
-            Status::new(Code::Internal, format!("malformed binary metadata in header {key:?}: illegal base64 data"))
+            Status::new(
+                Code::Internal,
+                format!("malformed binary metadata in header {key:?}: illegal base64 data"),
+            )
         }))
     }
 }
@@ -200,7 +208,11 @@ impl std::fmt::Display for PeerAddr {
 pub trait Endpoints: Send + Sync + 'static {
     /// Handles one request, whose body has been read in full. The server strips the response body
     /// for `HEAD`. The host is in the URI's authority over HTTP/2, and in `Host` over HTTP/1.1.
-    fn answer(self: Arc<Self>, peer: Arc<Peer>, request: Request<Bytes>) -> BoxFuture<Response<Body>>;
+    fn answer(
+        self: Arc<Self>,
+        peer: Arc<Peer>,
+        request: Request<Bytes>,
+    ) -> BoxFuture<Response<Body>>;
 
     /// Whether the response to a request may be far larger than 16 KiB. Such a request waits while
     /// memory is scarce.
@@ -294,7 +306,8 @@ pub struct ExchangeResources {
     pub streamed_lists: Arc<Budget>,
 }
 
-/// The body of a response, or a protocol upgrade. The connection charges each chunk until it is written.
+/// The body of a response, or a protocol upgrade. The connection charges each chunk until it is
+/// written.
 pub enum Payload {
     /// A body that is complete in memory.
     Whole(Bytes),

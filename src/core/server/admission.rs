@@ -1,8 +1,8 @@
 //! Admission control: rejects commands that grow the store when the quota, disk space or memory is
 //! exhausted, and applies backpressure when checkpoints fall behind.
 //!
-//! Deletions and compactions are always admitted, because they are how an operator frees space. The puts
-//! with which Kubernetes frees space may use a bounded reserve.
+//! Deletions and compactions are always admitted, because they are how an operator frees space. The
+//! puts with which Kubernetes frees space may use a bounded reserve.
 
 mod cleanup;
 mod forecast;
@@ -19,21 +19,22 @@ use crate::host::{self, Clock, Host};
 use crate::memory::{Budget, BudgetKind, Reservation};
 use crate::mvcc::Store;
 
-/// Free space reserved on the checkpoint's disk, besides a tombstone for every key. Deleting and compacting need space before they
-/// release any.
+/// Free space reserved on the checkpoint's disk, besides a tombstone for every key. Deleting and
+/// compacting need space before they release any.
 const RESERVED_BYTES: u64 = 16 << 20;
 /// Free space reserved on the WAL's disk. Segments are recycled, so this only has to cover one more
 /// segment and one oversized segment.
 const WAL_RESERVED_BYTES: u64 = 6 << 20;
-/// The free space that the WAL's disk needs for entries to be applied ahead of it. A full WAL is freed by a checkpoint, which would
-/// wait for the WAL if it were ahead.
+/// The free space that the WAL's disk needs for entries to be applied ahead of it. A full WAL is
+/// freed by a checkpoint, which would wait for the WAL if it were ahead.
 const APPLY_AHEAD_FREE_BYTES: u64 = 32 << 20;
-/// The unclaimed space from which a member may stand in for a full one. It stops at two thirds of that.
+/// The unclaimed space from which a member may stand in for a full one. It stops at two thirds of
+/// that.
 const HEADROOM_BYTES: u64 = 3 * RESERVED_BYTES;
 /// The bytes per health round that an exhausted member admits because the others have headroom.
 const PASS_THROUGH_BYTES: u64 = 4 << 20;
-/// A command above this size needs free space of its own, once in the WAL and once in the checkpoint.
-/// If it were admitted without, it would block every later entry.
+/// A command above this size needs free space of its own, once in the WAL and once in the
+/// checkpoint. If it were admitted without, it would block every later entry.
 const LARGE_COMMAND_BYTES: u64 = 1 << 20;
 /// A row above this size needs adjacent pages, which the file's free pages may not offer.
 const MULTI_PAGE_BYTES: u64 = 8 << 10;
@@ -85,7 +86,8 @@ pub(super) struct Admission {
 #[derive(Default)]
 struct DiskState {
     check: Throttle,
-    /// Bytes that checkpoints can use: free disk space plus free pages in the file. Zero if the WAL is short of space.
+    /// Bytes that checkpoints can use: free disk space plus free pages in the file. Zero if the WAL
+    /// is short of space.
     available_bytes: AtomicU64,
     /// The part of it that is outside the checkpoint file.
     free_bytes: AtomicU64,
@@ -120,7 +122,8 @@ impl Throttle {
         let now = u64::try_from(clock.now().as_millis()).unwrap_or(u64::MAX);
         let due = self.0.load(Ordering::Relaxed);
         let next = now.saturating_add(CHECK_INTERVAL.as_millis() as u64);
-        now >= due && self.0.compare_exchange(due, next, Ordering::Relaxed, Ordering::Relaxed).is_ok()
+        now >= due
+            && self.0.compare_exchange(due, next, Ordering::Relaxed, Ordering::Relaxed).is_ok()
     }
 
     fn reset(&self) {
@@ -130,10 +133,20 @@ impl Throttle {
 
 impl Admission {
     /// `size` is that of the checkpoint.
-    pub fn new(limits: Limits, host: Host, storage: Arc<Storage>, store: Arc<Store>, size: Size) -> Admission {
+    pub fn new(
+        limits: Limits,
+        host: Host,
+        storage: Arc<Storage>,
+        store: Arc<Store>,
+        size: Size,
+    ) -> Admission {
         Admission {
             max_recent_bytes: BudgetKind::RecentRows.bytes(limits.memory_bytes) as u64,
-            copies: Budget::new(BudgetKind::RecentRows.bytes(limits.memory_bytes).max(limits.request_bytes.saturating_mul(2))),
+            copies: Budget::new(
+                BudgetKind::RecentRows
+                    .bytes(limits.memory_bytes)
+                    .max(limits.request_bytes.saturating_mul(2)),
+            ),
             limits,
             host,
             storage,
@@ -144,7 +157,11 @@ impl Admission {
             alarm_proposal: Throttle::default(),
             cleanup_bytes: AtomicU64::new(0),
             pass_through_bytes: AtomicU64::new(0),
-            disk: DiskState { available_bytes: u64::MAX.into(), free_bytes: u64::MAX.into(), ..DiskState::default() },
+            disk: DiskState {
+                available_bytes: u64::MAX.into(),
+                free_bytes: u64::MAX.into(),
+                ..DiskState::default()
+            },
             memory: MemoryState::default(),
         }
     }
@@ -171,7 +188,8 @@ impl Admission {
         self.disk.free_bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether a copy of the checkpoint would leave writes as possible as they are now. May wait for the disk.
+    /// Whether a copy of the checkpoint would leave writes as possible as they are now. May wait
+    /// for the disk.
     pub fn has_space_for_copy(&self) -> bool {
         self.is_disk_full()
             || self.free_disk_bytes() < WAL_RESERVED_BYTES
@@ -184,46 +202,69 @@ impl Admission {
 
     /// Whether adding `cost` bytes would reach the quota.
     pub fn exceeds_quota(&self, cost: u64) -> bool {
-        self.limits.quota_bytes.is_some_and(|quota| self.used_bytes.load(Ordering::Relaxed).saturating_add(cost) >= quota)
+        self.limits.quota_bytes.is_some_and(|quota| {
+            self.used_bytes.load(Ordering::Relaxed).saturating_add(cost) >= quota
+        })
     }
 
     pub fn exceeds_half_of_quota(&self) -> bool {
-        self.limits.quota_bytes.is_some_and(|quota| self.used_bytes.load(Ordering::Relaxed) > quota / 2)
+        self.limits
+            .quota_bytes
+            .is_some_and(|quota| self.used_bytes.load(Ordering::Relaxed) > quota / 2)
     }
 
     /// Checks disk space, memory and checkpoint backlog for a command that may add `cost` bytes.
     ///
     /// # Errors
     /// `NoSpace` if disk space or memory is exhausted, `TooManyRequests` if checkpoints are behind.
-    pub fn check_resources(&self, cost: u64, is_leader: impl FnOnce() -> bool) -> Result<(), Error> {
+    pub fn check_resources(
+        &self,
+        cost: u64,
+        is_leader: impl FnOnce() -> bool,
+    ) -> Result<(), Error> {
         match self.check_own_resources(cost, is_leader) {
             Err(Error::NoSpace) if self.pass_through(cost) => Ok(()),
             checked => checked,
         }
     }
 
-    /// Charges a command that the other members will store. This bridges the time until clients and leadership have moved.
+    /// Charges a command that the other members will store. This bridges the time until clients and
+    /// leadership have moved.
     fn pass_through(&self, cost: u64) -> bool {
         !self.disk.quorum_full.load(Ordering::Relaxed)
             && !self.is_backlogged()
-            && self.pass_through_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(cost)).is_ok()
+            && self
+                .pass_through_bytes
+                .try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(cost))
+                .is_ok()
     }
 
     /// Records, once per health round, whether the other voters with headroom are a quorum.
     pub fn set_spare_quorum(&self, exists: bool) {
-        self.pass_through_bytes.store(if exists { PASS_THROUGH_BYTES } else { 0 }, Ordering::Relaxed);
+        self.pass_through_bytes
+            .store(if exists { PASS_THROUGH_BYTES } else { 0 }, Ordering::Relaxed);
     }
 
-    fn check_own_resources(&self, cost: u64, is_leader: impl FnOnce() -> bool) -> Result<(), Error> {
+    fn check_own_resources(
+        &self,
+        cost: u64,
+        is_leader: impl FnOnce() -> bool,
+    ) -> Result<(), Error> {
         if cost > LARGE_COMMAND_BYTES
-            && self.host.disk.free_bytes(self.storage.wal_root()).is_ok_and(|free| free < 2 * cost + WAL_RESERVED_BYTES)
+            && self
+                .host
+                .disk
+                .free_bytes(self.storage.wal_root())
+                .is_ok_and(|free| free < 2 * cost + WAL_RESERVED_BYTES)
         {
             return Err(Error::NoSpace);
         }
         // The leader decides for the cluster, because it knows which members have space. A follower
-        // rejects only if its own WAL is full: it might never apply the entry, and so never respond.
+        // rejects only if its own WAL is full: it might never apply the entry, and so never
+        // respond.
         let is_leader = is_leader();
-        let cluster_is_full = is_leader && (self.disk.quorum_full.load(Ordering::Relaxed) || self.is_disk_full());
+        let cluster_is_full =
+            is_leader && (self.disk.quorum_full.load(Ordering::Relaxed) || self.is_disk_full());
         if cluster_is_full || self.disk.wal_full.load(Ordering::Relaxed) || self.is_memory_low() {
             return Err(Error::NoSpace);
         }
@@ -242,7 +283,8 @@ impl Admission {
         if reservation.grow(bytes) { Ok(reservation) } else { Err(Error::TooManyRequests) }
     }
 
-    /// Whether this member, as the leader, rejects writes for lack of disk space or memory. It never waits for the disk.
+    /// Whether this member, as the leader, rejects writes for lack of disk space or memory. It
+    /// never waits for the disk.
     pub fn was_exhausted(&self) -> bool {
         self.was_short() || self.disk.quorum_full.load(Ordering::Relaxed)
     }
@@ -261,42 +303,58 @@ impl Admission {
         !self.was_short() && self.disk.had_headroom.load(Ordering::Relaxed)
     }
 
-    /// Whether rows may wait beyond a checkpoint's size without causing a refusal, by the last samples. Free pages in the file do not
-    /// help, because neither a large value nor the WAL can count on them.
+    /// Whether rows may wait beyond a checkpoint's size without causing a refusal, by the last
+    /// samples. Free pages in the file do not help, because neither a large value nor the WAL can
+    /// count on them.
     pub fn may_defer_checkpoint(&self) -> bool {
-        let has_free_disk = self.free_disk_bytes() >= HEADROOM_BYTES && self.had_space_to_apply_ahead();
+        let has_free_disk =
+            self.free_disk_bytes() >= HEADROOM_BYTES && self.had_space_to_apply_ahead();
         self.had_headroom() && has_free_disk && !self.exceeds_quota(RESERVED_BYTES)
     }
 
     /// Whether the WAL had space for applying ahead at the last sample.
     pub fn had_space_to_apply_ahead(&self) -> bool {
-        !self.disk.is_wal_tight.load(Ordering::Relaxed) && !self.disk.wal_full.load(Ordering::Relaxed)
+        !self.disk.is_wal_tight.load(Ordering::Relaxed)
+            && !self.disk.wal_full.load(Ordering::Relaxed)
     }
 
     /// Whether a new sample of the memory could have another result than the last.
     pub fn needs_memory_sample(&self) -> bool {
-        self.was_memory_low() || self.limits.memory_bytes.is_some_and(|limit| self.index_bytes() > limit / 2)
+        self.was_memory_low()
+            || self.limits.memory_bytes.is_some_and(|limit| self.index_bytes() > limit / 2)
     }
 
     /// Checks that the next checkpoint can take `cost` more bytes.
     fn check_checkpoint(&self, cost: u64, is_leader: bool) -> Result<(), Error> {
         let recent = self.recent_bytes();
-        if is_leader && cost > MULTI_PAGE_BYTES && self.disk.free_bytes.load(Ordering::Relaxed) < recent + cost {
-            // The file may have to grow by all these rows. If a checkpoint is due, it will show whether it does.
-            return Err(if recent >= self.limits.checkpoint_bytes { Error::TooManyRequests } else { Error::NoSpace });
+        if is_leader
+            && cost > MULTI_PAGE_BYTES
+            && self.disk.free_bytes.load(Ordering::Relaxed) < recent + cost
+        {
+            // The file may have to grow by all these rows. If a checkpoint is due, it will show
+            // whether it does.
+            return Err(if recent >= self.limits.checkpoint_bytes {
+                Error::TooManyRequests
+            } else {
+                Error::NoSpace
+            });
         }
         if self.is_backlogged() { Err(Error::TooManyRequests) } else { Ok(()) }
     }
 
     /// Whether this member's disk has no space for commands that grow the store.
     pub fn is_disk_full(&self) -> bool {
-        // Sample first: a member whose WAL or checkpoint is full decides from the free space how to make room.
+        // Sample first: a member whose WAL or checkpoint is full decides from the free space how to
+        // make room.
         self.is_disk_low() || self.was_disk_full()
     }
 
-    /// Like [`Admission::is_disk_full`], but from the last sample, so that it never waits for the disk.
+    /// Like [`Admission::is_disk_full`], but from the last sample, so that it never waits for the
+    /// disk.
     pub fn was_disk_full(&self) -> bool {
-        self.disk.wal_full.load(Ordering::Relaxed) || self.is_checkpoint_full() || self.disk.is_low.load(Ordering::Relaxed)
+        self.disk.wal_full.load(Ordering::Relaxed)
+            || self.is_checkpoint_full()
+            || self.disk.is_low.load(Ordering::Relaxed)
     }
 
     /// Describes the exhausted resource, if any, for `StatusResponse.errors`.
@@ -325,8 +383,8 @@ impl Admission {
         self.recent_bytes() > self.max_recent_bytes / 4 * 3
     }
 
-    /// Whether checkpoint work should yield the disk to WAL syncs: clients have written recently, but
-    /// not so much that the next checkpoint is urgent.
+    /// Whether checkpoint work should yield the disk to WAL syncs: clients have written recently,
+    /// but not so much that the next checkpoint is urgent.
     pub fn should_yield_to_writes(&self) -> bool {
         (1..self.max_recent_bytes / 4).contains(&self.recent_bytes())
     }
@@ -336,7 +394,10 @@ impl Admission {
         let (recent, tombstones) = self.store.unwritten_bytes();
         self.disk.tombstone_bytes.store(tombstones, Ordering::Relaxed);
         let before = self.recent_bytes.swap(recent, Ordering::Relaxed);
-        self.used_bytes.store((self.used_bytes.load(Ordering::Relaxed) + recent).saturating_sub(before), Ordering::Relaxed);
+        self.used_bytes.store(
+            (self.used_bytes.load(Ordering::Relaxed) + recent).saturating_sub(before),
+            Ordering::Relaxed,
+        );
     }
 
     /// Restarts the accounting from the checkpoint's size. Only the event loop may call this.
@@ -385,7 +446,9 @@ impl Admission {
             self.sample_disk();
         }
         let low = self.unclaimed_disk_bytes() < RESERVED_BYTES;
-        if self.disk.is_low.load(Ordering::Relaxed) != low && self.disk.is_low.swap(low, Ordering::Relaxed) != low {
+        if self.disk.is_low.load(Ordering::Relaxed) != low
+            && self.disk.is_low.swap(low, Ordering::Relaxed) != low
+        {
             let path = self.storage.data_dir().display();
             match low {
                 true => {
@@ -397,7 +460,8 @@ impl Admission {
         low
     }
 
-    /// The space that remains once the admitted rows, and a tombstone for every key, are in the checkpoint.
+    /// The space that remains once the admitted rows, and a tombstone for every key, are in the
+    /// checkpoint.
     fn unclaimed_disk_bytes(&self) -> u64 {
         let claimed = self.recent_bytes() + self.disk.tombstone_bytes.load(Ordering::Relaxed);
         self.disk.available_bytes.load(Ordering::Relaxed).saturating_sub(claimed)
@@ -407,27 +471,38 @@ impl Admission {
     fn sample_disk(&self) {
         let free = |dir: &Path| self.host.disk.free_bytes(dir).unwrap_or(u64::MAX);
         let free_bytes = free(self.storage.data_dir());
-        // Asking LMDB would read a page, on which a stalled disk would block the caller's whole connection.
+        // Asking LMDB would read a page, on which a stalled disk would block the caller's whole
+        // connection.
         let free_pages = self.free_page_bytes();
         let wal_free_bytes = free(self.storage.wal_root());
         self.disk.is_wal_tight.store(wal_free_bytes < APPLY_AHEAD_FREE_BYTES, Ordering::Relaxed);
-        let wal_has_space =
-            wal_free_bytes >= WAL_RESERVED_BYTES || free_pages >= RESERVED_BYTES && self.storage.can_recycle_wal();
+        let wal_has_space = wal_free_bytes >= WAL_RESERVED_BYTES
+            || free_pages >= RESERVED_BYTES && self.storage.can_recycle_wal();
         self.disk.free_bytes.store(free_bytes, Ordering::Relaxed);
-        self.disk.available_bytes.store(if wal_has_space { free_bytes.saturating_add(free_pages) } else { 0 }, Ordering::Relaxed);
-        let headroom = if self.disk.had_headroom.load(Ordering::Relaxed) { HEADROOM_BYTES / 3 * 2 } else { HEADROOM_BYTES };
+        self.disk.available_bytes.store(
+            if wal_has_space { free_bytes.saturating_add(free_pages) } else { 0 },
+            Ordering::Relaxed,
+        );
+        let headroom = if self.disk.had_headroom.load(Ordering::Relaxed) {
+            HEADROOM_BYTES / 3 * 2
+        } else {
+            HEADROOM_BYTES
+        };
         self.disk.had_headroom.store(self.unclaimed_disk_bytes() >= headroom, Ordering::Relaxed);
     }
 
-    /// Whether the process is over its memory limit because of the key index. If the index uses less
-    /// than half of the limit, rejecting writes would not help: the rest belongs to a burst of client
-    /// requests and is freed when the burst ends.
+    /// Whether the process is over its memory limit because of the key index. If the index uses
+    /// less than half of the limit, rejecting writes would not help: the rest belongs to a burst of
+    /// client requests and is freed when the burst ends.
     pub fn is_memory_low(&self) -> bool {
         let Some(limit) = self.limits.memory_bytes else { return false };
         if !self.memory.check.try_claim(&*self.host.clock) {
             return self.memory.is_low.load(Ordering::Relaxed);
         }
-        let is_over = || self.index_bytes() > limit / 2 && host::anonymous_memory().is_some_and(|bytes| bytes > limit);
+        let is_over = || {
+            self.index_bytes() > limit / 2
+                && host::anonymous_memory().is_some_and(|bytes| bytes > limit)
+        };
         let low = is_over() && {
             // Free heap memory left by a burst does not count.
             host::trim_heap();

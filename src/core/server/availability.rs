@@ -1,5 +1,5 @@
-//! Decides whether this member takes clients. It does while it makes progress. Otherwise it *leaves service*, for as long as
-//! other members can serve them.
+//! Decides whether this member takes clients. It does while it makes progress. Otherwise it *leaves
+//! service*, for as long as other members can serve them.
 //!
 //! The network thread takes the decision, so it needs neither the event loop nor the disk.
 
@@ -9,10 +9,11 @@ use std::time::Duration;
 use super::health::Contact;
 use super::status::Latch;
 
-/// The time between two decisions. Steps are counted rather than timed, so that a pause of the process is no lack of progress.
+/// The time between two decisions. Steps are counted rather than timed, so that a pause of the
+/// process is no lack of progress.
 pub(super) const STEP: Duration = Duration::from_millis(200);
-/// How long any stall may last before it counts as a fault. A Kubernetes component repeats a hung renewal of its election after
-/// 5 s, only once, and that attempt must reach another member.
+/// How long any stall may last before it counts as a fault. A Kubernetes component repeats a hung
+/// renewal of its election after 5 s, only once, and that attempt must reach another member.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(4);
 /// A change that has lasted this long is more than jitter.
 const SETTLE: Duration = Duration::from_secs(1);
@@ -33,8 +34,13 @@ pub(crate) enum Absence {
 }
 
 impl Absence {
-    const ALL: [Absence; 5] =
-        [Absence::ReadStalled, Absence::CatchingUp, Absence::Behind, Absence::Exhausted, Absence::CannotDialLeader];
+    const ALL: [Absence; 5] = [
+        Absence::ReadStalled,
+        Absence::CatchingUp,
+        Absence::Behind,
+        Absence::Exhausted,
+        Absence::CannotDialLeader,
+    ];
 
     /// A predicate for "this member".
     pub fn describe(self) -> &'static str {
@@ -52,7 +58,8 @@ impl Absence {
         matches!(self, Absence::CatchingUp | Absence::Behind)
     }
 
-    /// How long the symptom must last before the member leaves. A catch-up is no stall, and would serve old data meanwhile.
+    /// How long the symptom must last before the member leaves. A catch-up is no stall, and would
+    /// serve old data meanwhile.
     fn patience(self) -> Duration {
         if self == Absence::CatchingUp { SETTLE } else { PATIENCE }
     }
@@ -74,7 +81,11 @@ pub(super) struct Facts {
 impl Facts {
     /// Whether the other members can serve in place of one with this absence.
     fn is_covered(self, absence: Absence) -> bool {
-        if absence == Absence::Exhausted { self.peers.have_spare_quorum } else { self.peers.applied.is_some() }
+        if absence == Absence::Exhausted {
+            self.peers.have_spare_quorum
+        } else {
+            self.peers.applied.is_some()
+        }
     }
 
     fn trails_peers(self) -> bool {
@@ -94,8 +105,12 @@ pub(super) struct Peers {
 impl Peers {
     pub fn of(other_voters: &[Contact]) -> Peers {
         let serving = || other_voters.iter().filter(|contact| contact.is_serving());
-        let spare = serving().filter(|contact| contact.is_working() && contact.has_headroom).count();
-        Peers { applied: serving().map(|contact| contact.applied).max(), have_spare_quorum: 2 * spare > other_voters.len() + 1 }
+        let spare =
+            serving().filter(|contact| contact.is_working() && contact.has_headroom).count();
+        Peers {
+            applied: serving().map(|contact| contact.applied).max(),
+            have_spare_quorum: 2 * spare > other_voters.len() + 1,
+        }
     }
 }
 
@@ -125,16 +140,24 @@ impl State {
                 Absence::ReadStalled => facts.read_pending,
                 Absence::CatchingUp => prolong(lasted, facts.is_catching_up),
                 // The peers' silence ends no standstill.
-                Absence::Behind => {
-                    prolong(lasted, facts.applied == self.facts.applied && (facts.trails_peers() || !lasted.is_zero()))
-                }
+                Absence::Behind => prolong(
+                    lasted,
+                    facts.applied == self.facts.applied
+                        && (facts.trails_peers() || !lasted.is_zero()),
+                ),
                 Absence::Exhausted => prolong(lasted, facts.is_exhausted),
                 Absence::CannotDialLeader => prolong(lasted, facts.cannot_dial_leader),
             }
         });
-        let recovered = prolong(self.recovered, self.absence.is_some_and(|cause| symptoms[cause as usize] <= STEP));
-        let uncovered = prolong(self.uncovered, self.absence.is_some_and(|cause| !facts.is_covered(cause)));
-        let is_cause = |cause: &Absence| symptoms[*cause as usize] >= cause.patience() && facts.is_covered(*cause);
+        let recovered = prolong(
+            self.recovered,
+            self.absence.is_some_and(|cause| symptoms[cause as usize] <= STEP),
+        );
+        let uncovered =
+            prolong(self.uncovered, self.absence.is_some_and(|cause| !facts.is_covered(cause)));
+        let is_cause = |cause: &Absence| {
+            symptoms[*cause as usize] >= cause.patience() && facts.is_covered(*cause)
+        };
         let absence = match Absence::ALL.into_iter().find(is_cause) {
             Some(cause) => Some(cause),
             // A catch-up is no fault that could return.
@@ -165,7 +188,11 @@ impl Availability {
         *state = state.next(facts);
         let has_changed = was_absent != state.absence.is_some();
         if has_changed {
-            let (ended, begun) = if was_absent { (&self.left, &self.returned) } else { (&self.returned, &self.left) };
+            let (ended, begun) = if was_absent {
+                (&self.left, &self.returned)
+            } else {
+                (&self.returned, &self.left)
+            };
             ended.reset();
             begun.notify();
         }
@@ -195,9 +222,10 @@ impl Availability {
 mod tests {
     use super::*;
 
-    /// Each character is a second in which the peers apply entries: `.` is healthy, `s` applies nothing, `l` lags by two
-    /// seconds, `n` has just started, `r` hangs in a read, `f` is full, and `d` cannot dial the leader. In upper case, the peers
-    /// have the same fault. The result has the letter of the absence at the end of each second.
+    /// Each character is a second in which the peers apply entries: `.` is healthy, `s` applies
+    /// nothing, `l` lags by two seconds, `n` has just started, `r` hangs in a read, `f` is full,
+    /// and `d` cannot dial the leader. In upper case, the peers have the same fault. The result has
+    /// the letter of the absence at the end of each second.
     fn absences(seconds: &str) -> String {
         let mut state = State::default();
         let mut result = String::new();
@@ -222,7 +250,8 @@ mod tests {
                     },
                 });
             }
-            result.push(state.absence.map_or('.', |absence| char::from(b"rnsfd"[absence as usize])));
+            result
+                .push(state.absence.map_or('.', |absence| char::from(b"rnsfd"[absence as usize])));
         }
         result
     }
@@ -250,9 +279,14 @@ mod tests {
     #[test]
     fn spare_quorum_excludes_this_member() {
         let good = Contact { has_answered: true, has_headroom: true, ..Contact::default() };
-        let has_quorum = |others: &[&Contact]| Peers::of(&others.iter().copied().cloned().collect::<Vec<_>>()).have_spare_quorum;
+        let has_quorum = |others: &[&Contact]| {
+            Peers::of(&others.iter().copied().cloned().collect::<Vec<_>>()).have_spare_quorum
+        };
         assert!(has_quorum(&[&good, &good]) && !has_quorum(&[&good]) && !has_quorum(&[]));
-        for bad in [Contact { has_headroom: false, ..good.clone() }, Contact { is_unavailable: true, ..good.clone() }] {
+        for bad in [
+            Contact { has_headroom: false, ..good.clone() },
+            Contact { is_unavailable: true, ..good.clone() },
+        ] {
             assert!(!has_quorum(&[&good, &bad]) && has_quorum(&[&good, &good, &good, &bad]));
         }
     }

@@ -29,16 +29,23 @@ pub(super) struct Checkpointer {
 impl Checkpointer {
     pub fn start(shared: Arc<Shared>) -> Result<Checkpointer, Fault> {
         let (jobs, todo) = channel();
-        let work = move || thread::scope(|scope| todo.into_iter().for_each(|job| dispatch(scope, &shared, job)));
+        let work = move || {
+            thread::scope(|scope| todo.into_iter().for_each(|job| dispatch(scope, &shared, job)))
+        };
         let thread = thread::Builder::new().name("checkpoint".into()).spawn(work);
-        let thread = thread.map_err(|e| Fault::new(format!("cannot start the checkpoint thread: {e}")))?;
+        let thread =
+            thread.map_err(|e| Fault::new(format!("cannot start the checkpoint thread: {e}")))?;
         Ok(Checkpointer { jobs: Some(jobs), thread: Some(thread) })
     }
 }
 
 impl CheckpointIo for Checkpointer {
     fn submit(&self, job: Job) {
-        self.jobs.as_ref().expect("the sender is set until drop").send(job).expect("a panic aborts the process");
+        self.jobs
+            .as_ref()
+            .expect("the sender is set until drop")
+            .send(job)
+            .expect("a panic aborts the process");
     }
 }
 
@@ -66,13 +73,17 @@ fn dispatch<'s>(scope: &'s Scope<'s, '_>, shared: &'s Shared, job: Job) {
 pub(super) fn run_job(shared: &Shared, job: Job) {
     let outcome = match job {
         Job::Checkpoint(batch) => write_checkpoint(shared, batch),
-        Job::Prune => {
-            prune(shared).and_then(|()| shared.state.store.measure_compacted()).map(|bytes| Some(Outcome::Pruned(bytes)))
-        }
+        Job::Prune => prune(shared)
+            .and_then(|()| shared.state.store.measure_compacted())
+            .map(|bytes| Some(Outcome::Pruned(bytes))),
         Job::Hash(revision, responder) => hash(shared, revision, responder),
-        Job::CommitSnapshot(commit) => commit.run(&shared.storage).map(|applied| Some(Outcome::SnapshotCommitted(applied))),
+        Job::CommitSnapshot(commit) => {
+            commit.run(&shared.storage).map(|applied| Some(Outcome::SnapshotCommitted(applied)))
+        }
         Job::Defragment(responders) => return defragment(shared, responders),
-        Job::AutoDefragment => auto_defragment(shared).map(|is_done| Some(Outcome::AutoDefragmented(is_done))),
+        Job::AutoDefragment => {
+            auto_defragment(shared).map(|is_done| Some(Outcome::AutoDefragmented(is_done)))
+        }
         Job::TrimHeap => return host::trim_heap(),
         Job::SampleMemory => {
             shared.admission.is_memory_low();
@@ -81,7 +92,10 @@ pub(super) fn run_job(shared: &Shared, job: Job) {
         Job::Scrub(kept) => Ok(Some(Outcome::Scrubbed(scrub(shared, kept, &mut |_| true)))),
         Job::Rewrite => Ok(Some(Outcome::Rewritten(rewrite(shared)))),
         Job::ReadChunk(snapshot, offset, responder) => {
-            return respond(responder, snapshot.lock().expect("a panic aborts the process").read(offset));
+            return respond(
+                responder,
+                snapshot.lock().expect("a panic aborts the process").read(offset),
+            );
         }
         Job::DiscardDamaged => return discard_damaged(shared),
         Job::DiscardCheckpoint(expiry) if shared.host.clock.now() > expiry => Ok(None),
@@ -101,13 +115,15 @@ fn discard_damaged(shared: &Shared) {
     }
 }
 
-/// The WAL, which holds Raft's promises, stays. A failure changes nothing, and the member keeps running.
+/// The WAL, which holds Raft's promises, stays. A failure changes nothing, and the member keeps
+/// running.
 fn discard_checkpoint(shared: &Shared) -> Result<(), Fault> {
     let dirs = shared.storage.dirs();
     if dirs.is_wal_separate() && shared.storage.check_space_for_wal().is_err() {
         return Ok(());
     }
-    let remove = |()| std::fs::remove_file(&dirs.db).map_err(|error| Fault::io("remove", &dirs.db, &error));
+    let remove =
+        |()| std::fs::remove_file(&dirs.db).map_err(|error| Fault::io("remove", &dirs.db, &error));
     if let Err(fault) = dirs.set(Marker::Discarded).and_then(remove) {
         log::warn!(error:% = fault; "cannot delete the checkpoint to make room");
         return dirs.clear(Marker::Discarded).map(drop);
@@ -116,7 +132,10 @@ fn discard_checkpoint(shared: &Shared) -> Result<(), Fault> {
     Err(Fault::new(cause).with_remedy(Remedy::Restart))
 }
 
-fn write_checkpoint(shared: &Shared, batch: Box<CheckpointBatch>) -> Result<Option<Outcome>, Fault> {
+fn write_checkpoint(
+    shared: &Shared,
+    batch: Box<CheckpointBatch>,
+) -> Result<Option<Outcome>, Fault> {
     let started = shared.host.clock.now();
     // A batch is obsolete if a snapshot has been installed since it was taken.
     let Some(backend) = shared.state.store.backend_for(&batch.rows) else { return Ok(None) };
@@ -132,7 +151,11 @@ fn write_checkpoint(shared: &Shared, batch: Box<CheckpointBatch>) -> Result<Opti
             Ok(Some(Outcome::Written { applied, took, blocked, compacted_bytes }))
         }
         Err(WriteError::Full(error)) => {
-            let level = if shared.admission.is_checkpoint_full() { log::Level::Debug } else { log::Level::Error };
+            let level = if shared.admission.is_checkpoint_full() {
+                log::Level::Debug
+            } else {
+                log::Level::Error
+            };
             log::log!(level, error:% = error; "cannot write the checkpoint: out of space; will retry");
             Ok(Some(Outcome::Full(batch)))
         }
@@ -154,7 +177,11 @@ fn write_timed(backend: &Backend, batch: &CheckpointBatch) -> Result<(), WriteEr
     Ok(())
 }
 
-fn hash(shared: &Shared, revision: i64, responder: Option<Responder<mvcc::HashKv>>) -> Result<Option<Outcome>, Fault> {
+fn hash(
+    shared: &Shared,
+    revision: i64,
+    responder: Option<Responder<mvcc::HashKv>>,
+) -> Result<Option<Outcome>, Fault> {
     match (shared.state.store.hash_kv(revision)?, responder) {
         (result, Some(responder)) => {
             respond(responder, result);
@@ -167,7 +194,12 @@ fn hash(shared: &Shared, revision: i64, responder: Option<Responder<mvcc::HashKv
 }
 
 fn defragment(shared: &Shared, responders: Vec<Responder<()>>) {
-    let result = match shared.state.store.backend().defragment(&|| shared.admission.should_yield_to_writes()) {
+    let result = match shared
+        .state
+        .store
+        .backend()
+        .defragment(&|| shared.admission.should_yield_to_writes())
+    {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => {
             let path = shared.storage.db_path().display();
@@ -199,7 +231,11 @@ fn auto_defragment(shared: &Shared) -> Result<bool, Fault> {
     log::info!(free_bytes = admission.free_page_bytes(); "defragmenting: most of the checkpoint file is free");
     record(true);
     let must_cancel = || admission.is_nearly_backlogged() || shared.inbox.is_closed();
-    let result = shared.state.store.backend().defragment_unless(&|| admission.should_yield_to_writes(), &must_cancel)?;
+    let result = shared
+        .state
+        .store
+        .backend()
+        .defragment_unless(&|| admission.should_yield_to_writes(), &must_cancel)?;
     record(false);
     match &result {
         Ok(()) => log::info!("finished defragmenting"),
@@ -213,7 +249,8 @@ fn auto_defragment(shared: &Shared) -> Result<bool, Fault> {
 
 /// Rewrites the checkpoint from the page cache. Returns false if that has to be tried again later.
 fn rewrite(shared: &Shared) -> Result<bool, Fault> {
-    let rewritten = shared.state.store.backend().defragment(&|| shared.admission.should_yield_to_writes())?;
+    let rewritten =
+        shared.state.store.backend().defragment(&|| shared.admission.should_yield_to_writes())?;
     if let Err(error) = &rewritten {
         log::error!(path:% = shared.storage.db_path().display(), error:% = error; "cannot rewrite the corrupt checkpoint; will retry");
     }

@@ -1,4 +1,5 @@
-//! Asks the other members for their health, on the transport's thread. The event loop takes no part.
+//! Asks the other members for their health, on the transport's thread. The event loop takes no
+//! part.
 
 use std::sync::Arc;
 

@@ -87,7 +87,10 @@ impl Inbox {
     /// Queues a Raft message, or drops it if the queue is full.
     pub fn receive(&self, message: Message) {
         let mut queues = self.lock();
-        if queues.closed || queues.messages >= MAX_MESSAGES || queues.message_bytes >= self.max_message_bytes {
+        if queues.closed
+            || queues.messages >= MAX_MESSAGES
+            || queues.message_bytes >= self.max_message_bytes
+        {
             return;
         }
         queues.messages += 1;
@@ -127,7 +130,12 @@ impl Inbox {
         let mut queues = self.lock();
         if queues.proposals.is_empty() && queues.inputs.is_empty() && !timeout.is_zero() {
             queues.is_waiting = true;
-            queues = self.channel.arrived.wait_timeout(queues, timeout).expect("a panic aborts the process").0;
+            queues = self
+                .channel
+                .arrived
+                .wait_timeout(queues, timeout)
+                .expect("a panic aborts the process")
+                .0;
             queues.is_waiting = false;
         }
         std::mem::swap(&mut queues.proposals, &mut into.proposals);
@@ -178,12 +186,18 @@ mod tests {
     /// drain.
     fn capacity(bytes: usize) -> usize {
         let inbox = Inbox::new(None);
-        let fill = || (0..).find(|_| inbox.propose(proposal(bytes)) == Err(Error::TooManyRequests)).unwrap();
+        let fill = || {
+            (0..).find(|_| inbox.propose(proposal(bytes)) == Err(Error::TooManyRequests)).unwrap()
+        };
         let first = fill();
         inbox.push(Input::Stop);
         let mut queues = Queues::default();
         inbox.take(Duration::ZERO, &mut queues);
-        assert_eq!((queues.proposals.len(), queues.inputs.len()), (first, 1), "other inputs are never rejected");
+        assert_eq!(
+            (queues.proposals.len(), queues.inputs.len()),
+            (first, 1),
+            "other inputs are never rejected"
+        );
         assert_eq!(fill(), first);
         first
     }
@@ -202,7 +216,9 @@ mod tests {
             let body = Body::Append { prev: LogId::default(), entries, commit: Index(0) };
             Message { from: MemberId(1), to: MemberId(2), term: Term(1), body }
         };
-        for (bytes, most) in [(0, MAX_MESSAGES), (1 << 20, BudgetKind::PeerMessages.bytes(None) >> 20)] {
+        for (bytes, most) in
+            [(0, MAX_MESSAGES), (1 << 20, BudgetKind::PeerMessages.bytes(None) >> 20)]
+        {
             let inbox = Inbox::new(None);
             let mut queues = Queues::default();
             for _ in 0..2 {

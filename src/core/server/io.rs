@@ -21,12 +21,14 @@ pub(super) struct Io {
     pub wal: Box<dyn WalIo>,
     pub checkpointer: Box<dyn CheckpointIo>,
     pub peers: Box<dyn PeerIo>,
-    /// Locks on the data and WAL directories, held until every thread that may write there has exited.
+    /// Locks on the data and WAL directories, held until every thread that may write there has
+    /// exited.
     pub locks: Vec<File>,
 }
 
 impl Io {
-    /// Closes the WAL, writes `last` if the WAL then covers it, and waits for the checkpoint thread.
+    /// Closes the WAL, writes `last` if the WAL then covers it, and waits for the checkpoint
+    /// thread.
     ///
     /// Returns after `timeout` even if the disk has stalled. The unfinished writes were never
     /// acknowledged as durable.
@@ -47,7 +49,9 @@ impl Io {
         if let Err(error) = thread::Builder::new().name("leave".into()).spawn(finish) {
             log::warn!(error:% = error; "cannot start the shutdown thread: exiting without waiting for the disk");
         } else if is_done.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
-            log::warn!("timed out waiting for the disk during shutdown: acknowledged writes are safe");
+            log::warn!(
+                "timed out waiting for the disk during shutdown: acknowledged writes are safe"
+            );
         }
     }
 }
@@ -144,7 +148,8 @@ pub(super) trait PeerIo: Send {
     fn send(&mut self, messages: Vec<Message>);
     /// Sets the members and their peer URLs. Called at startup and after each change.
     fn set_members(&mut self, members: &Membership);
-    /// How long this member has been connected to a peer, if it can send requests to it. A connection may work in only one direction.
+    /// How long this member has been connected to a peer, if it can send requests to it. A
+    /// connection may work in only one direction.
     fn connected_for(&self, member: MemberId) -> Option<Duration>;
     /// Whether this member can send requests to a peer.
     fn can_reach(&self, member: MemberId) -> bool {
@@ -160,8 +165,9 @@ pub(super) trait PeerIo: Send {
     fn received_bytes(&self, _: MemberId) -> u64 {
         0
     }
-    /// Starts to stream a snapshot to the recipient of `message`, which handles that message once it has
-    /// all the data. The outcome arrives as `Input::SnapshotSent`. Reading `snapshot` blocks on the disk.
+    /// Starts to stream a snapshot to the recipient of `message`, which handles that message once
+    /// it has all the data. The outcome arrives as `Input::SnapshotSent`. Reading `snapshot` blocks
+    /// on the disk.
     fn send_snapshot(&mut self, message: Message, snapshot: Box<SnapshotReader>);
 }
 

@@ -1,4 +1,5 @@
-//! Reads the few fields of Kubernetes's objects that the server itself uses. An encrypted or malformed object is ignored.
+//! Reads the few fields of Kubernetes's objects that the server itself uses. An encrypted or
+//! malformed object is ignored.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +21,8 @@ const LEASES: &[u8] = b"/registry/leases/";
 /// The key that kube-apiserver writes before each compaction. Its value is a revision.
 pub(super) const COMPACTION_KEY: &[u8] = b"compact_rev_key";
 const MAX_REVISION_DIGITS: usize = 19;
-/// The largest Lease whose renewal counts as [`Cleanup`]. Those of Kubernetes's own components take under 1 kB.
+/// The largest Lease whose renewal counts as [`Cleanup`]. Those of Kubernetes's own components take
+/// under 1 kB.
 const MAX_LEASE_BYTES: usize = 4 << 10;
 const API_SERVERS: &[u8] = b"/registry/masterleases/";
 const NODES: &[u8] = b"/registry/minions/";
@@ -34,7 +36,8 @@ const MAX_OBJECTS: i64 = 500;
 /// A piece of this size is worth the writes that its file costs.
 const MAX_DEFERRED_BYTES: usize = 1 << 20;
 
-/// The lowest revision that kube-apiserver 1.31 to 1.36 cannot parse on a 32-bit system, because it uses Go's `int`.
+/// The lowest revision that kube-apiserver 1.31 to 1.36 cannot parse on a 32-bit system, because it
+/// uses Go's `int`.
 pub const REVISION_LIMIT_32_BIT: i64 = 1 << 31;
 
 /// Whether an idle Kubernetes keeps writing `key`, and loses nothing with its last writes.
@@ -44,7 +47,10 @@ fn is_ephemeral(key: &[u8]) -> bool {
 }
 
 /// Whether the changes after `revision` are few, and are all Kubernetes's Leases and Events.
-pub(crate) fn has_only_ephemeral_rows(keyspace: &mut StoreSnapshot, revision: i64) -> Result<bool, Fault> {
+pub(crate) fn has_only_ephemeral_rows(
+    keyspace: &mut StoreSnapshot,
+    revision: i64,
+) -> Result<bool, Fault> {
     // A compaction may have removed a deletion.
     let mut can_wait = keyspace.compacted() <= revision;
     let mut bytes = 0;
@@ -53,7 +59,8 @@ pub(crate) fn has_only_ephemeral_rows(keyspace: &mut StoreSnapshot, revision: i6
     while can_wait && has_more {
         has_more = keyspace.page(MAX_DEFERRED_BYTES / 8, |_, row| {
             bytes += row.len();
-            can_wait &= bytes <= MAX_DEFERRED_BYTES && RowFields::parse(row).is_some_and(|row| is_ephemeral(row.key));
+            can_wait &= bytes <= MAX_DEFERRED_BYTES
+                && RowFields::parse(row).is_some_and(|row| is_ephemeral(row.key));
         })?;
     }
     Ok(can_wait)
@@ -166,15 +173,20 @@ pub(super) enum Cleanup {
     Compaction,
     /// It updates an object that is being deleted, such as a Pod in its grace period.
     Deletion,
-    /// It renews a Lease. The controllers that delete dependent objects exit without theirs, and so does k3s.
+    /// It renews a Lease. The controllers that delete dependent objects exit without theirs, and so
+    /// does k3s.
     Renewal,
 }
 
 impl Cleanup {
     /// Classifies a transaction. Only that of the compaction can create a key.
     pub fn of(txn: &TxnRequest) -> Option<Cleanup> {
-        let [RequestOp { request: Some(Request::RequestPut(put)) }] = &txn.success[..] else { return None };
-        if put.ignore_value || !txn.failure.iter().all(|op| matches!(op.request, Some(Request::RequestRange(_)))) {
+        let [RequestOp { request: Some(Request::RequestPut(put)) }] = &txn.success[..] else {
+            return None;
+        };
+        if put.ignore_value
+            || !txn.failure.iter().all(|op| matches!(op.request, Some(Request::RequestRange(_))))
+        {
             return None;
         }
         if put.key == COMPACTION_KEY {
@@ -200,13 +212,15 @@ impl Cleanup {
 fn is_being_deleted(value: &[u8]) -> bool {
     match decode::<Object>(value) {
         Some(object) => object.metadata.deletion_timestamp.is_some(),
-        None => serde_json::from_slice::<CustomObject>(value).is_ok_and(|object| object.metadata.deletion_timestamp.is_some()),
+        None => serde_json::from_slice::<CustomObject>(value)
+            .is_ok_and(|object| object.metadata.deletion_timestamp.is_some()),
     }
 }
 
 /// The Unix time at which the Lease in `row` was renewed. `None` for any other row.
 ///
-/// Kubernetes renews Leases every few seconds, so the last renewal dates a state, however its files were copied.
+/// Kubernetes renews Leases every few seconds, so the last renewal dates a state, however its files
+/// were copied.
 pub(crate) fn lease_renewal(row: &RowFields<'_>) -> Option<Duration> {
     let lease: Lease = row.key.starts_with(LEASES).then(|| decode(row.value))??;
     lease.spec.renew_time?.seconds.try_into().ok().map(Duration::from_secs)
@@ -217,28 +231,37 @@ pub(super) fn last_lease_renewal(store: &Store) -> Result<Option<Duration>, Faul
     max_under(store, LEASES, lease_renewal)
 }
 
-/// Whether a control plane node is subject to [`REVISION_LIMIT_32_BIT`]. `None` if `store` has no such node.
+/// Whether a control plane node is subject to [`REVISION_LIMIT_32_BIT`]. `None` if `store` has no
+/// such node.
 pub(super) fn has_revision_limit(store: &Store) -> Result<Option<bool>, Fault> {
     max_under(store, NODES, |row| {
         let Node { metadata, status: NodeStatus { info } } = decode(row.value)?;
-        // The API server's version is not stored. Its node's kubelet has the same, except during an upgrade.
+        // The API server's version is not stored. Its node's kubelet has the same, except during an
+        // upgrade.
         let minor: u32 = info.kubelet_version.split('.').nth(1)?.parse().ok()?;
-        let has_limit = matches!(info.architecture.as_str(), "arm" | "386") && (31..=36).contains(&minor);
+        let has_limit =
+            matches!(info.architecture.as_str(), "arm" | "386") && (31..=36).contains(&minor);
         metadata.labels.contains_key("node-role.kubernetes.io/control-plane").then_some(has_limit)
     })
 }
 
-/// The key whose value k3s can decrypt with `token`, which is `K10HASH::USER:PASSWORD` or only the password.
+/// The key whose value k3s can decrypt with `token`, which is `K10HASH::USER:PASSWORD` or only the
+/// password.
 pub fn bootstrap_key(token: &[u8]) -> String {
     let token = String::from_utf8_lossy(token.trim_ascii());
-    let credentials = token.strip_prefix("K10").map(|rest| rest.split_once("::").map_or(rest, |(_, credentials)| credentials));
-    let password = credentials.and_then(|text| text.split_once(':')).map_or(&*token, |(_, password)| password);
+    let credentials = token
+        .strip_prefix("K10")
+        .map(|rest| rest.split_once("::").map_or(rest, |(_, credentials)| credentials));
+    let password =
+        credentials.and_then(|text| text.split_once(':')).map_or(&*token, |(_, password)| password);
     let hash = digest(&SHA256, password.as_bytes());
-    let digits: String = hash.as_ref()[..BOOTSTRAP_DIGITS / 2].iter().map(|byte| format!("{byte:02x}")).collect();
+    let digits: String =
+        hash.as_ref()[..BOOTSTRAP_DIGITS / 2].iter().map(|byte| format!("{byte:02x}")).collect();
     format!("{BOOTSTRAP}{digits}")
 }
 
-/// k3s's bootstrap data: its CAs, passwords and encryption keys. Of several, the greatest is the one that was written last.
+/// k3s's bootstrap data: its CAs, passwords and encryption keys. Of several, the greatest is the
+/// one that was written last.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Bootstrap {
     pub mod_revision: i64,
@@ -252,17 +275,25 @@ impl Bootstrap {
     /// `None` for any other key.
     pub fn parse(key: &[u8], value: &[u8], mod_revision: i64) -> Option<Bootstrap> {
         let digits = key.strip_prefix(BOOTSTRAP.as_bytes())?;
-        let is_of_k3s = digits.len() == BOOTSTRAP_DIGITS && digits.iter().all(u8::is_ascii_hexdigit);
-        is_of_k3s.then(|| Bootstrap { mod_revision, key: String::from_utf8_lossy(key).into_owned(), checksum: crc32c(value) })
+        let is_of_k3s =
+            digits.len() == BOOTSTRAP_DIGITS && digits.iter().all(u8::is_ascii_hexdigit);
+        is_of_k3s.then(|| Bootstrap {
+            mod_revision,
+            key: String::from_utf8_lossy(key).into_owned(),
+            checksum: crc32c(value),
+        })
     }
 }
 
 /// The bootstrap data in `store`, if k3s uses the store.
 pub(super) fn stored_bootstrap(store: &Store) -> Result<Option<Bootstrap>, Fault> {
-    max_under(store, BOOTSTRAP.as_bytes(), |row| Bootstrap::parse(row.key, row.value, row.mod_revision))
+    max_under(store, BOOTSTRAP.as_bytes(), |row| {
+        Bootstrap::parse(row.key, row.value, row.mod_revision)
+    })
 }
 
-/// The UID of the namespace `kube-system`, which identifies a Kubernetes cluster for its whole life.
+/// The UID of the namespace `kube-system`, which identifies a Kubernetes cluster for its whole
+/// life.
 pub(super) fn cluster_uid(store: &Store) -> Result<Option<String>, Fault> {
     max_under(store, SYSTEM_NAMESPACE, |row| {
         let uid = decode::<Namespace>(row.value)?.metadata.uid;
@@ -275,9 +306,18 @@ fn decode<M: Message + Default>(value: &[u8]) -> Option<M> {
 }
 
 /// The greatest result of `read` for the keys under `prefix`.
-fn max_under<T: Ord>(store: &Store, prefix: &'static [u8], read: fn(&RowFields<'_>) -> Option<T>) -> Result<Option<T>, Fault> {
+fn max_under<T: Ord>(
+    store: &Store,
+    prefix: &'static [u8],
+    read: fn(&RowFields<'_>) -> Option<T>,
+) -> Result<Option<T>, Fault> {
     let range_end = [prefix, b"\xff"].concat().into();
-    let request = RangeRequest { key: prefix.into(), range_end, limit: MAX_OBJECTS, ..RangeRequest::default() };
+    let request = RangeRequest {
+        key: prefix.into(),
+        range_end,
+        limit: MAX_OBJECTS,
+        ..RangeRequest::default()
+    };
     let Ok(mut result) = store.range(&request)? else { return Ok(None) };
     let mut max = None;
     result.rows.take_while(|row| {

@@ -27,7 +27,11 @@ pub(super) struct PeerLinks {
 }
 
 impl PeerLinks {
-    pub fn new(own: &Handle, context: TransportContext, configured: Vec<(String, Vec<String>)>) -> PeerLinks {
+    pub fn new(
+        own: &Handle,
+        context: TransportContext,
+        configured: Vec<(String, Vec<String>)>,
+    ) -> PeerLinks {
         let header = own.header(0);
         let identity = Identity { cluster: header.cluster_id, member: own.member_id() };
         let timers = context.timers.clone();
@@ -45,7 +49,11 @@ impl PeerLinks {
     }
 
     /// Passes the outcome of a request to the event loop.
-    fn report(&self, number: u64, response: impl Future<Output = Result<Bytes, Unreachable>> + Send + 'static) {
+    fn report(
+        &self,
+        number: u64,
+        response: impl Future<Output = Result<Bytes, Unreachable>> + Send + 'static,
+    ) {
         let own = self.own.clone();
         let report = async move {
             own.on_peer_response(
@@ -65,11 +73,17 @@ impl PeerLinks {
     }
 }
 
-/// The URLs at which to dial `member`: the stored ones, then the configured ones. A configured URL that is outdated does
-/// no harm, because the handshake checks the receiver's id.
+/// The URLs at which to dial `member`: the stored ones, then the configured ones. A configured URL
+/// that is outdated does no harm, because the handshake checks the receiver's id.
 pub(super) fn dial_urls(member: &Member, configured: &[(String, Vec<String>)]) -> Vec<String> {
-    let configured = configured.iter().filter(|(name, _)| *name == member.name).flat_map(|(_, urls)| urls);
-    member.peer_urls.iter().chain(configured.filter(|url| !member.peer_urls.contains(url))).cloned().collect()
+    let configured =
+        configured.iter().filter(|(name, _)| *name == member.name).flat_map(|(_, urls)| urls);
+    member
+        .peer_urls
+        .iter()
+        .chain(configured.filter(|url| !member.peer_urls.contains(url)))
+        .cloned()
+        .collect()
 }
 
 impl PeerIo for PeerLinks {
@@ -78,8 +92,11 @@ impl PeerIo for PeerLinks {
     }
 
     fn set_members(&mut self, members: &Membership) {
-        let urls: Vec<(MemberId, Vec<String>)> =
-            members.list().iter().map(|member| (member.id, dial_urls(member, &self.configured))).collect();
+        let urls: Vec<(MemberId, Vec<String>)> = members
+            .list()
+            .iter()
+            .map(|member| (member.id, dial_urls(member, &self.configured)))
+            .collect();
         self.links.set_members(&urls, &members.removed().collect::<Vec<_>>());
     }
 

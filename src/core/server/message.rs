@@ -63,7 +63,8 @@ impl Proposal {
 pub(super) enum Input {
     /// Respond once the local state includes every write committed before this request.
     ReadIndex(Responder<()>),
-    /// Respond once a quorum has confirmed the leader. Unlike `ReadIndex`, this does not wait for the disk.
+    /// Respond once a quorum has confirmed the leader. Unlike `ReadIndex`, this does not wait for
+    /// the disk.
     ConfirmLeader(Responder<()>),
     /// A Raft message from another member.
     Raft(Message),
@@ -81,7 +82,8 @@ pub(super) enum Input {
     AwaitLeadership(Responder<()>),
     /// Another member reports that its disk is full.
     PeerDiskFull(MemberId),
-    /// Respond once this expired lease is revoked, or with `NotLeader` if this member is not the leader.
+    /// Respond once this expired lease is revoked, or with `NotLeader` if this member is not the
+    /// leader.
     AwaitRevoke(LeaseId, Responder<()>),
     /// The outcome of the peer request with this number.
     PeerResponse(u64, Result<Bytes, NoResponse>),
@@ -132,8 +134,8 @@ pub(super) enum Job {
     AutoDefragment,
     /// Replace the checkpoint and the WAL with those of an installed snapshot.
     CommitSnapshot(SnapshotCommit),
-    /// Hash the history up to this revision (0 for the current one). Without a responder, the result
-    /// goes to the event loop.
+    /// Hash the history up to this revision (0 for the current one). Without a responder, the
+    /// result goes to the event loop.
     Hash(i64, Option<Responder<HashKv>>),
     /// Read the chunk at this offset.
     ReadChunk(Arc<Mutex<ChunkedSnapshot>>, u64, Responder<Chunk>),
@@ -141,13 +143,15 @@ pub(super) enum Job {
     TrimHeap,
     /// Compare the memory use with its limit, which may trim the heap too.
     SampleMemory,
-    /// Verify the checkpoint, and the WAL after this entry. It runs beside the other jobs, because it takes minutes.
+    /// Verify the checkpoint, and the WAL after this entry. It runs beside the other jobs, because
+    /// it takes minutes.
     Scrub(Index),
     /// Rewrite the checkpoint from the page cache, because the device's copy is corrupt.
     Rewrite,
     /// Delete the files that an earlier repair has kept.
     DiscardDamaged,
-    /// Delete the checkpoint and end the process, so that the next start fetches a peer's state. The decision expires at this time.
+    /// Delete the checkpoint and end the process, so that the next start fetches a peer's state.
+    /// The decision expires at this time.
     DiscardCheckpoint(Duration),
     /// Write the repair log if it has changed.
     SaveRepairLog,
@@ -168,8 +172,9 @@ pub(super) enum Part {
 
 /// The result of a [`Job`].
 pub(super) enum Outcome {
-    /// The checkpoint now covers `applied`. `blocked` means that compacted rows remain and none could
-    /// be deleted, because reads in progress still need them. `compacted_bytes` is as for [`Outcome::Pruned`].
+    /// The checkpoint now covers `applied`. `blocked` means that compacted rows remain and none
+    /// could be deleted, because reads in progress still need them. `compacted_bytes` is as for
+    /// [`Outcome::Pruned`].
     Written { applied: LogId, took: Duration, blocked: bool, compacted_bytes: u64 },
     /// The disk is full. The next checkpoint has to include this batch's changes.
     Full(Box<CheckpointBatch>),
@@ -185,6 +190,7 @@ pub(super) enum Outcome {
     SnapshotCommitted(LogId),
     /// The corruption that a scrub found, or the reason why it could not run.
     Scrubbed(Result<Option<Damage>, Fault>),
-    /// A rewrite has finished; `false` if it lacked disk space or another resource. It fails if memory has no good copy.
+    /// A rewrite has finished; `false` if it lacked disk space or another resource. It fails if
+    /// memory has no good copy.
     Rewritten(Result<bool, Fault>),
 }

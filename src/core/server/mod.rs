@@ -1,15 +1,17 @@
 //! The server: joins Raft, the WAL, the store and the peer transport. This is the only module that
 //! decides the order between disk writes, network messages and state changes.
 //!
-//! Callers on any thread use a [`Handle`]. One thread runs the event loop. The WAL and the checkpoint
-//! each have their own thread, so a stalled disk stops neither reads nor watches. The simulator runs
-//! the same code without threads through [`stepped`].
+//! Callers on any thread use a [`Handle`]. One thread runs the event loop. The WAL and the
+//! checkpoint each have their own thread, so a stalled disk stops neither reads nor watches. The
+//! simulator runs the same code without threads through [`stepped`].
 //!
 //! # Invariants
 //!
-//! - A write is acknowledged only after its entry is durable on a majority (or written, under relaxed durability),
-//!   committed and applied, and after its events have been published to the watch hub.
-//! - A checkpoint holds the complete state at one applied index and is never ahead of the durable WAL.
+//! - A write is acknowledged only after its entry is durable on a majority (or written, under
+//!   relaxed durability), committed and applied, and after its events have been published to the
+//!   watch hub.
+//! - A checkpoint holds the complete state at one applied index and is never ahead of the durable
+//!   WAL.
 //! - The WAL releases only entries that a durable checkpoint covers.
 //!
 //! # Layout
@@ -73,7 +75,9 @@ mod wal_progress;
 pub(crate) use availability::PATIENCE;
 pub use handle::{Handle, LeaseTimes, MAX_PEER_RESPONSE_BYTES, RequestError, Status};
 pub(crate) use handle::{Health, MemberHealth};
-pub(crate) use health::{BackupPlace, Contact, Exposure, Figures, HIGH_REVISION, Setup, SyncCounts, VolatileStore};
+pub(crate) use health::{
+    BackupPlace, Contact, Exposure, Figures, HIGH_REVISION, Setup, SyncCounts, VolatileStore,
+};
 pub use health::{InstalledRoster, K3sReport, UNFINISHED_COMMANDS};
 pub use kubernetes::{BOOTSTRAP, Bootstrap, REVISION_LIMIT_32_BIT, bootstrap_key};
 pub(crate) use kubernetes::{has_only_ephemeral_rows, lease_renewal};
@@ -101,5 +105,6 @@ pub(crate) use waiting::{WaitState, WaitStatus};
 // Names from release 0.1.0.
 #[doc(hidden)]
 pub use self::{
-    MAX_PEER_RESPONSE_BYTES as LONGEST_ANSWER, NoResponse as Unanswered, SnapshotReader as Outgoing, SnapshotReceiver as Incoming,
+    MAX_PEER_RESPONSE_BYTES as LONGEST_ANSWER, NoResponse as Unanswered,
+    SnapshotReader as Outgoing, SnapshotReceiver as Incoming,
 };

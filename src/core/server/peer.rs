@@ -21,13 +21,14 @@ pub enum NoResponse {
 /// Appended to a `PeerAnswer` that carries a hash. An earlier release neither sends nor reads it.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct HashOrigin {
-    /// The responder's state is a copy of another member's, and has not yet matched that of all voters.
+    /// The responder's state is a copy of another member's, and has not yet matched that of all
+    /// voters.
     #[prost(bool, tag = "110")]
     pub is_copy: bool,
 }
 
-/// Defines both directions of the mapping from one list. The match on `Error` is exhaustive, so a new
-/// variant does not compile until it is listed here.
+/// Defines both directions of the mapping from one list. The match on `Error` is exhaustive, so a
+/// new variant does not compile until it is listed here.
 macro_rules! error_codes {
     ($($code:literal => $error:ident,)* local: $($local:ident),* $(,)?) => {
         /// The wire code of an error.
@@ -99,19 +100,26 @@ pub(super) fn unless_denied<T>(
 ) -> Option<Result<T, AuthError>> {
     match response.denial {
         0 => extract(response).map(Ok),
-        code => Some(Err(DENIALS.into_iter().find(|(known, _)| *known == code).unwrap_or(DENIALS[0]).1)),
+        code => {
+            Some(Err(DENIALS.into_iter().find(|(known, _)| *known == code).unwrap_or(DENIALS[0]).1))
+        }
     }
 }
 
-/// An empty request on behalf of `caller`. The sender has checked the caller's revision, so only the name is sent.
+/// An empty request on behalf of `caller`. The sender has checked the caller's revision, so only
+/// the name is sent.
 pub(super) fn request_of(caller: &Caller) -> PeerQuestion {
-    let header = || RequestHeader { username: caller.name().to_owned(), ..RequestHeader::default() };
+    let header =
+        || RequestHeader { username: caller.name().to_owned(), ..RequestHeader::default() };
     PeerQuestion { caller: (!caller.is_anonymous()).then(header), ..PeerQuestion::default() }
 }
 
 /// The client on whose behalf a request was sent.
 pub(super) fn caller_of(request: &PeerQuestion) -> Caller {
-    request.caller.as_ref().map_or_else(Caller::anonymous, |header| Caller::from_header(&header.username, u64::MAX))
+    request
+        .caller
+        .as_ref()
+        .map_or_else(Caller::anonymous, |header| Caller::from_header(&header.username, u64::MAX))
 }
 
 /// The ids of a cluster's voters.
@@ -124,11 +132,15 @@ pub(super) fn encode_request(request: &PeerQuestion) -> Bytes {
 }
 
 pub(super) fn encode_response(result: Result<PeerAnswer, Error>) -> Bytes {
-    let response = result.unwrap_or_else(|error| PeerAnswer { refusal: error_code(&error), ..PeerAnswer::default() });
+    let response = result.unwrap_or_else(|error| PeerAnswer {
+        refusal: error_code(&error),
+        ..PeerAnswer::default()
+    });
     response.encode_to_vec().into()
 }
 
-/// Decodes a response or its error. Malformed input becomes `Timeout`, as if there were no response.
+/// Decodes a response or its error. Malformed input becomes `Timeout`, as if there were no
+/// response.
 pub(super) fn decode_response(bytes: Bytes) -> Result<PeerAnswer, Error> {
     let response = PeerAnswer::decode(bytes).map_err(|error| {
         log::warn!(error:% = error; "cannot decode peer response");
@@ -156,7 +168,10 @@ mod tests {
         assert_eq!(error_code(&Error::EmptyKey), 9);
         assert_eq!(error_from_code(0), None);
         assert_eq!(error_from_code(9999), Some(Error::Timeout), "a code from a newer version");
-        assert_eq!(decode_response(encode_response(Ok(PeerAnswer::default()))), Ok(PeerAnswer::default()));
+        assert_eq!(
+            decode_response(encode_response(Ok(PeerAnswer::default()))),
+            Ok(PeerAnswer::default())
+        );
         assert_eq!(decode_response(Bytes::from_static(b"\xff")), Err(Error::Timeout));
     }
 }

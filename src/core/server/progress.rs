@@ -1,10 +1,12 @@
-//! The phase of this process's startup and the target of its relay, for the service manager and the metrics listener.
+//! The phase of this process's startup and the target of its relay, for the service manager and the
+//! metrics listener.
 
 use std::sync::{Mutex, MutexGuard};
 
 use crate::escape;
 
-static PROGRESS: Mutex<Progress> = Mutex::new(Progress { phase: String::new(), relay_target: None, observer: None });
+static PROGRESS: Mutex<Progress> =
+    Mutex::new(Progress { phase: String::new(), relay_target: None, observer: None });
 
 struct Progress {
     phase: String,

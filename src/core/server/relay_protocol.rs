@@ -1,6 +1,7 @@
 //! The peer request by which a member that cannot serve finds another for the clients of its host.
 //!
-//! The field numbers are unused in `PeerQuestion` and `PeerAnswer`, so a release before 0.6 responds with no fields.
+//! The field numbers are unused in `PeerQuestion` and `PeerAnswer`, so a release before 0.6
+//! responds with no fields.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,13 +11,15 @@ use prost::Message;
 
 use crate::net::tls::TlsAcceptor;
 
-/// Field 130, set to true, with which every [`RelayQuestion`] starts. Release 0.6 recognises only these exact bytes.
+/// Field 130, set to true, with which every [`RelayQuestion`] starts. Release 0.6 recognises only
+/// these exact bytes.
 const QUESTION_PREFIX: &[u8] = &[0x90, 0x08, 0x01];
 
 /// Asks a member whether it takes relayed connections.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct RelayQuestion {
-    /// The source addresses of relayed connections that the member should drain. Empty unless [`RelayOffer::can_drain`].
+    /// The source addresses of relayed connections that the member should drain. Empty unless
+    /// [`RelayOffer::can_drain`].
     #[prost(string, repeated, tag = "131")]
     pub drain: Vec<String>,
 }
@@ -48,7 +51,8 @@ pub(crate) struct RelayOffer {
     pub name: String,
     #[prost(string, repeated, tag = "132")]
     pub client_urls: Vec<String>,
-    /// The [`AccessPolicy`](crate::net::tls::AccessPolicy) of its client listeners; empty if they take no relayed connections.
+    /// The [`AccessPolicy`](crate::net::tls::AccessPolicy) of its client listeners; empty if they
+    /// take no relayed connections.
     #[prost(bytes = "vec", tag = "133")]
     pub policy: Vec<u8>,
     /// It is a voter that has caught up, is in service, and is not shutting down.

@@ -1,8 +1,10 @@
-//! The repair log, `member/repair.json`: the facts that a repair needs and that must outlive a corrupt checkpoint and WAL.
+//! The repair log, `member/repair.json`: the facts that a repair needs and that must outlive a
+//! corrupt checkpoint and WAL.
 //!
-//! It names the other members and those that a forced new cluster has abandoned, lists the corruption found so far, and tracks
-//! a replacement in progress. It also keeps the member's [`History`]. It is written rarely: when the membership changes, when
-//! corruption is found or repaired, and about once a day for the history. A missing or invalid file counts as empty.
+//! It names the other members and those that a forced new cluster has abandoned, lists the
+//! corruption found so far, and tracks a replacement in progress. It also keeps the member's
+//! [`History`]. It is written rarely: when the membership changes, when corruption is found or
+//! repaired, and about once a day for the history. A missing or invalid file counts as empty.
 
 mod history;
 
@@ -43,7 +45,8 @@ pub(crate) struct Record {
     pub incident_count: u64,
     /// The latest incidents, oldest first.
     pub incidents: Vec<Incident>,
-    /// The form in which release 0.3.0 records [`Verdict::Diverged`](crate::error::Verdict::Diverged).
+    /// The form in which release 0.3.0 records
+    /// [`Verdict::Diverged`](crate::error::Verdict::Diverged).
     pub is_diverged: bool,
     pub replacement: Option<Replacement>,
     /// When the recent repairs from the peers or a backup happened, in Unix seconds.
@@ -53,7 +56,8 @@ pub(crate) struct Record {
     pub is_guarded: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub abandoned: Vec<Abandoned>,
-    /// The state was copied from another member, and its hash has not matched that of all voters since.
+    /// The state was copied from another member, and its hash has not matched that of all voters
+    /// since.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_copy: bool,
     /// An automatic defragmentation has begun and not ended.
@@ -82,7 +86,8 @@ pub(crate) struct Abandoned {
 /// A repair that has failed, and the circumstances in which it would fail again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FailedRepair {
-    /// A checksum of the release, the boot id, the corruption and the metadata of the store's files.
+    /// A checksum of the release, the boot id, the corruption and the metadata of the store's
+    /// files.
     pub circumstances: u32,
     /// The free disk space in bytes, if that was too little.
     pub free_bytes: Option<u64>,
@@ -120,7 +125,8 @@ pub(crate) enum Stage {
     CatchingUp,
 }
 
-/// Whether Unix time `time` is recent at `now`. A board without a clock battery may boot at an earlier date.
+/// Whether Unix time `time` is recent at `now`. A board without a clock battery may boot at an
+/// earlier date.
 pub(crate) fn is_recent(time: u64, now: Duration) -> bool {
     now.as_secs().abs_diff(time) < RECENT_SECS
 }
@@ -144,20 +150,26 @@ impl Record {
         self.incidents.last().filter(|incident| incident.repair.is_none())
     }
 
-    /// Logs and records corruption. Until it is repaired, further findings belong to the same incident, so a member that
-    /// keeps failing to start does not keep writing to its disk.
+    /// Logs and records corruption. Until it is repaired, further findings belong to the same
+    /// incident, so a member that keeps failing to start does not keep writing to its disk.
     pub fn on_detected(&mut self, cause: &str, now: Duration) {
         log::error!(cause = cause; "found corrupt data");
         if self.unrepaired().is_none() {
             self.incident_count += 1;
-            self.incidents.push(Incident { time: now.as_secs(), cause: cause.to_owned(), repair: None });
+            self.incidents.push(Incident {
+                time: now.as_secs(),
+                cause: cause.to_owned(),
+                repair: None,
+            });
             self.incidents.drain(..self.incidents.len().saturating_sub(MAX_INCIDENTS));
         }
     }
 
     /// Logs and records how the latest incident was repaired, unless it already was.
     pub fn on_repaired(&mut self, repair: &str) {
-        if let Some(incident) = self.incidents.last_mut().filter(|incident| incident.repair.is_none()) {
+        if let Some(incident) =
+            self.incidents.last_mut().filter(|incident| incident.repair.is_none())
+        {
             log::warn!(repair = repair; "repaired corrupt data; if this happens again, replace the disk");
             incident.repair = Some(repair.to_owned());
         }
@@ -169,7 +181,8 @@ pub(crate) struct RepairLog {
     path: PathBuf,
     no_fsync: bool,
     current: Mutex<Record>,
-    /// The file's contents. This lock is held while the file is written, so only [`RepairLog::save`] takes it.
+    /// The file's contents. This lock is held while the file is written, so only
+    /// [`RepairLog::save`] takes it.
     saved: Mutex<Record>,
 }
 
@@ -207,7 +220,8 @@ impl RepairLog {
         Ok(())
     }
 
-    /// Like [`RepairLog::save`], for a change that the member can run without. A full disk must not stop it.
+    /// Like [`RepairLog::save`], for a change that the member can run without. A full disk must not
+    /// stop it.
     pub fn save_or_warn(&self) {
         if let Err(fault) = self.save() {
             log::warn!(error:% = fault; "cannot save the repair log");
@@ -215,7 +229,8 @@ impl RepairLog {
     }
 
     fn write(&self, record: &Record) -> Result<(), Fault> {
-        let json = serde_json::to_vec_pretty(record).map_err(|error| Fault::io("write", &self.path, &error.into()))?;
+        let json = serde_json::to_vec_pretty(record)
+            .map_err(|error| Fault::io("write", &self.path, &error.into()))?;
         let file = PendingFile::with_contents(&self.path, &json, 0o600)?;
         if self.no_fsync { file.commit_unsynced() } else { file.commit() }
     }
@@ -224,7 +239,10 @@ impl RepairLog {
 fn read(path: &Path) -> io::Result<Record> {
     let record: Record = serde_json::from_slice(&fs::read(path)?)?;
     if record.version != VERSION {
-        return Err(io::Error::other(format!("it has format {}, and this bramble supports format {VERSION}", record.version)));
+        return Err(io::Error::other(format!(
+            "it has format {}, and this bramble supports format {VERSION}",
+            record.version
+        )));
     }
     Ok(record)
 }
@@ -235,24 +253,39 @@ mod tests {
 
     #[test]
     fn format_1_is_read() {
-        let record = read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compat/fixtures/repair-log1.json")).unwrap();
-        assert_eq!(record.identity(), Identity { cluster_id: 17237436991929493444, member_id: 9372538179322589801 });
+        let record = read(
+            &Path::new(env!("CARGO_MANIFEST_DIR"))
+                .join("../../tests/compat/fixtures/repair-log1.json"),
+        )
+        .unwrap();
+        assert_eq!(
+            record.identity(),
+            Identity { cluster_id: 17237436991929493444, member_id: 9372538179322589801 }
+        );
         assert_eq!(record.peer_urls, ["https://10.0.0.2:2380", "https://10.0.0.3:2380"]);
         assert_eq!(record.stage(), Some(Stage::CatchingUp));
         assert_eq!((record.incident_count, record.unrepaired().unwrap().time), (2, 1798290000));
         assert!(record.is_guarded);
-        assert_eq!(record.abandoned, [Abandoned { id: 77, peer_urls: vec!["https://10.0.0.4:2380".into()] }]);
+        assert_eq!(
+            record.abandoned,
+            [Abandoned { id: 77, peer_urls: vec!["https://10.0.0.4:2380".into()] }]
+        );
         assert_eq!((record.is_diverged, record.replaced_at), (false, vec![1798290002]));
     }
 
     #[test]
     fn format_1_with_a_history_is_read() {
-        let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compat/fixtures/repair-log1-history.json");
+        let fixture = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("../../tests/compat/fixtures/repair-log1-history.json");
         let history = read(&fixture).unwrap().history;
         assert_eq!((history.power_cut_count, history.last_scrub), (3, Some(1798280000)));
         assert_eq!(
             history.last_power_cut,
-            Some(PowerCut { time: 1798100000, skipped_revisions: 1_000_000, has_lost_writes: false })
+            Some(PowerCut {
+                time: 1798100000,
+                skipped_revisions: 1_000_000,
+                has_lost_writes: false
+            })
         );
         let trend = history.sync_trend().unwrap();
         assert_eq!((trend.earlier.as_millis(), trend.recent.as_millis()), (4, 6));
@@ -260,10 +293,16 @@ mod tests {
 
     #[test]
     fn format_1_with_failed_repairs_is_read() {
-        let record =
-            read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compat/fixtures/repair-log1-failures.json")).unwrap();
+        let record = read(
+            &Path::new(env!("CARGO_MANIFEST_DIR"))
+                .join("../../tests/compat/fixtures/repair-log1-failures.json"),
+        )
+        .unwrap();
         assert!(record.is_copy && record.has_separate_wal);
-        assert_eq!(record.failed_rebuild, Some(FailedRepair { circumstances: 3054189619, free_bytes: None, error: None }));
+        assert_eq!(
+            record.failed_rebuild,
+            Some(FailedRepair { circumstances: 3054189619, free_bytes: None, error: None })
+        );
         assert_eq!(record.failed_transfer.unwrap().free_bytes, Some(9 << 20));
     }
 
@@ -276,7 +315,9 @@ mod tests {
         log.record().on_detected("bad page", Duration::from_secs(7));
         log.save().unwrap();
         assert_eq!(*RepairLog::load(&dirs, false).record(), *log.record());
-        for invalid in ["", "{\"version\": 1, \"member_id\": ", "{\"version\": 2, \"member_id\": 5}"] {
+        for invalid in
+            ["", "{\"version\": 1, \"member_id\": ", "{\"version\": 2, \"member_id\": 5}"]
+        {
             fs::write(dirs.repair_log(), invalid).unwrap();
             assert_eq!(*RepairLog::load(&dirs, false).record(), empty, "{invalid}");
         }
@@ -290,7 +331,13 @@ mod tests {
             record.on_detected("again", Duration::from_secs(second));
             record.on_repaired("rewrote it");
         }
-        assert_eq!((record.incident_count, record.incidents.len(), record.unrepaired()), (30, MAX_INCIDENTS, None));
-        assert_eq!(record.incidents[0], Incident { time: 10, cause: "first".into(), repair: Some("rewrote it".into()) });
+        assert_eq!(
+            (record.incident_count, record.incidents.len(), record.unrepaired()),
+            (30, MAX_INCIDENTS, None)
+        );
+        assert_eq!(
+            record.incidents[0],
+            Incident { time: 10, cause: "first".into(), repair: Some("rewrote it".into()) }
+        );
     }
 }

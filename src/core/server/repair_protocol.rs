@@ -1,6 +1,8 @@
-//! The peer requests of a member that waits at startup: it compares logs, and fetches a peer's state.
+//! The peer requests of a member that waits at startup: it compares logs, and fetches a peer's
+//! state.
 //!
-//! The field numbers are unused in `PeerQuestion` and `PeerAnswer`, so a release before 0.4 responds with no fields.
+//! The field numbers are unused in `PeerQuestion` and `PeerAnswer`, so a release before 0.4
+//! responds with no fields.
 
 use bytes::Bytes;
 use prost::Message;
@@ -34,7 +36,8 @@ pub(super) struct LogQuery {
     pub last_index: u64,
     #[prost(uint64, tag = "3")]
     pub commit_index: u64,
-    /// The committed entry after which the sender's WAL begins. Without a leader, the recipient may hold it unapplied.
+    /// The committed entry after which the sender's WAL begins. Without a leader, the recipient may
+    /// hold it unapplied.
     #[prost(message, optional, tag = "4")]
     pub base: Option<EntryDigest>,
 }
@@ -59,7 +62,9 @@ pub(super) struct LogReport {
 impl LogReport {
     /// Whether a member may have such a log.
     pub fn is_in_range(&self) -> bool {
-        Term(self.term).is_in_range() && self.last.id().is_in_range() && self.applied.id().is_in_range()
+        Term(self.term).is_in_range()
+            && self.last.id().is_in_range()
+            && self.applied.id().is_in_range()
     }
 }
 
@@ -109,7 +114,8 @@ impl EntryDigest {
     }
 
     pub fn matches(self, other: EntryDigest) -> bool {
-        self.id() == other.id() && self.checksum.zip(other.checksum).is_none_or(|(own, other)| own == other)
+        self.id() == other.id()
+            && self.checksum.zip(other.checksum).is_none_or(|(own, other)| own == other)
     }
 }
 
@@ -122,11 +128,20 @@ mod tests {
     fn encoding_is_fixed_and_empty_to_an_earlier_release() {
         let entry = EntryDigest { term: 1, index: 2, checksum: Some(3) };
         let log = LogQuery { state: "clone".into(), last_index: 4, commit_index: 5, base: None };
-        let request = RepairRequest { log: Some(log), chunk: Some(ChunkRequest { transfer: 6, offset: 7 }) }.encode_to_vec();
-        assert_eq!(request, b"\xc2\x07\x0b\x0a\x05clone\x10\x04\x18\x05\xca\x07\x04\x08\x06\x10\x07");
+        let request =
+            RepairRequest { log: Some(log), chunk: Some(ChunkRequest { transfer: 6, offset: 7 }) }
+                .encode_to_vec();
+        assert_eq!(
+            request,
+            b"\xc2\x07\x0b\x0a\x05clone\x10\x04\x18\x05\xca\x07\x04\x08\x06\x10\x07"
+        );
         assert_eq!(PeerQuestion::decode(&request[..]), Ok(PeerQuestion::default()));
         let log = LogReport { term: 8, ..LogReport::default() };
-        let response = RepairResponse { log: Some(log), chunk: Some(Chunk { applied: entry, data: "x".into() }) }.encode_to_vec();
+        let response = RepairResponse {
+            log: Some(log),
+            chunk: Some(Chunk { applied: entry, data: "x".into() }),
+        }
+        .encode_to_vec();
         assert_eq!(response, b"\xc2\x07\x06\x08\x08\x12\0\x1a\0\xca\x07\x0e\x0a\x09\x08\x01\x10\x02\x1d\x03\0\0\0\x12\x01x");
         assert_eq!(PeerAnswer::decode(&response[..]), Ok(PeerAnswer::default()));
     }

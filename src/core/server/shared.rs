@@ -99,23 +99,29 @@ impl Shared {
         self.admission.check_resources(cost, || self.is_leader())
     }
 
-    /// Like [`Shared::admit`], but a [`Cleanup`] put may use the reserve. Returns [`Request::bypasses_alarm`].
+    /// Like [`Shared::admit`], but a [`Cleanup`] put may use the reserve. Returns
+    /// [`Request::bypasses_alarm`].
     pub fn admit_command(&self, command: &Command) -> Result<bool, Error> {
         let growth = command.growth();
         let admitted = self.admit(growth);
         if self.admission.admits_cleanup()
             && let (Command::Txn(txn), Some(cost)) = (command, growth)
-            && let meets_alarm = (self.admission.exceeds_quota(cost) || self.state.alarms().is_active(AlarmType::Nospace))
+            && let meets_alarm = (self.admission.exceeds_quota(cost)
+                || self.state.alarms().is_active(AlarmType::Nospace))
             && (meets_alarm || admitted == Err(Error::NoSpace))
             && let Some(cleanup) = Cleanup::of(txn)
             && (!meets_alarm || self.peer_contacts().iter().all(|(_, peer)| peer.applies_cleanup))
         {
-            return self.admission.charge_cleanup(cleanup, cost, self.is_leader()).map(|()| meets_alarm);
+            return self
+                .admission
+                .charge_cleanup(cleanup, cost, self.is_leader())
+                .map(|()| meets_alarm);
         }
         admitted.map(|()| false)
     }
 
-    /// Admits the values that `command` copies with `ignore_value`. Keep the result until it is applied.
+    /// Admits the values that `command` copies with `ignore_value`. Keep the result until it is
+    /// applied.
     pub fn admit_copies(&self, command: &Command) -> Result<Option<Reservation>, Error> {
         let keys = command.copied_keys();
         if keys.is_empty() {
@@ -135,20 +141,30 @@ impl Shared {
     pub fn peer_contacts(&self) -> Vec<(MemberId, Contact)> {
         let conf = self.state.members().conf_state();
         let now = self.host.clock.now();
-        conf.members().filter(|id| *id != self.member_id()).map(|id| (id, self.health.members.contact(id, now))).collect()
+        conf.members()
+            .filter(|id| *id != self.member_id())
+            .map(|id| (id, self.health.members.contact(id, now)))
+            .collect()
     }
 
     /// The last report of every other voter.
     pub fn other_voters(&self) -> Vec<Contact> {
         let conf = self.state.members().conf_state();
-        self.peer_contacts().into_iter().filter(|(id, _)| conf.is_voter(*id)).map(|(_, contact)| contact).collect()
+        self.peer_contacts()
+            .into_iter()
+            .filter(|(id, _)| conf.is_voter(*id))
+            .map(|(_, contact)| contact)
+            .collect()
     }
 
     fn is_leader(&self) -> bool {
-        self.raft.leader().map_or_else(|| self.is_single_member(), |leader| leader == self.member_id())
+        self.raft
+            .leader()
+            .map_or_else(|| self.is_single_member(), |leader| leader == self.member_id())
     }
 
-    /// Stops the member if `fault`, from a read of its store, is corruption. Returns it for the caller's own error.
+    /// Stops the member if `fault`, from a read of its store, is corruption. Returns it for the
+    /// caller's own error.
     pub fn on_read_fault(&self, fault: Fault) -> Fault {
         if fault.is_corruption() {
             self.inbox.push(Input::Fail(fault.leading_to(fault.cause()).into_corruption()));
@@ -160,12 +176,18 @@ impl Shared {
     pub fn snapshot_reader(self: &Arc<Self>, applied: LogId) -> SnapshotReader {
         let shared = self.clone();
         let tokens = self.state.auth.read().tokens.to_snapshot(self.host.clock.now());
-        SnapshotReader::new(self.state.view(applied), &tokens, Box::new(move |fault| shared.on_read_fault(fault)))
+        SnapshotReader::new(
+            self.state.view(applied),
+            &tokens,
+            Box::new(move |fault| shared.on_read_fault(fault)),
+        )
     }
 
     /// Proposes the NOSPACE alarm for this member.
     fn raise_no_space(&self) {
-        if self.state.alarms().is_active(AlarmType::Nospace) || !self.admission.claim_alarm_proposal() {
+        if self.state.alarms().is_active(AlarmType::Nospace)
+            || !self.admission.claim_alarm_proposal()
+        {
             return;
         }
         log::warn!(quota_bytes = self.admission.quota_bytes().unwrap_or(0); "store exceeds its quota: raising the NOSPACE alarm");
@@ -181,7 +203,9 @@ impl Shared {
         let id = self.request_ids.next();
         let request = Request::internal(command);
         let data = request.encode(id);
-        if let Err(error) = self.inbox.propose(Proposal { id, request, data, responder: None, accepted: None }) {
+        if let Err(error) =
+            self.inbox.propose(Proposal { id, request, data, responder: None, accepted: None })
+        {
             log::debug!(error:? = error; "internal proposal dropped");
         }
     }
@@ -189,8 +213,8 @@ impl Shared {
 
 /// The fault of a removed member. It starts with etcd's wording.
 pub(super) fn removal_fault(member: MemberId, dirs: &DataDir) -> Fault {
-    // Name the subdirectory: under systemd the data directory is a symlink, and deleting that leaves
-    // the data in place.
+    // Name the subdirectory: under systemd the data directory is a symlink, and deleting that
+    // leaves the data in place.
     let cause = format!(
         "member {member} has been permanently removed from the cluster. The data-dir used by this member must be removed: \
          its store is {}",

@@ -56,7 +56,9 @@ impl RaftStatus {
     /// Publishes the term and its leader. Returns the previous leader.
     pub fn set_leader(&self, term: Term, leader: Option<MemberId>) -> Option<MemberId> {
         self.term.store(term.0, Ordering::Relaxed);
-        Some(self.leader.swap(leader.map_or(0, |id| id.0), Ordering::Relaxed)).filter(|id| *id != 0).map(MemberId)
+        Some(self.leader.swap(leader.map_or(0, |id| id.0), Ordering::Relaxed))
+            .filter(|id| *id != 0)
+            .map(MemberId)
     }
 
     pub fn committed(&self) -> Index {
@@ -93,15 +95,17 @@ impl RaftStatus {
         self.local_reads.store(linearizable, Ordering::Release);
     }
 
-    /// Whether this member, if it is the leader, may acknowledge a lease renewal on its own: it is the
-    /// only voter, or a quorum has confirmed it so recently that any successor's lease extension covers
-    /// the renewal.
+    /// Whether this member, if it is the leader, may acknowledge a lease renewal on its own: it is
+    /// the only voter, or a quorum has confirmed it so recently that any successor's lease
+    /// extension covers the renewal.
     pub fn is_fresh(&self, now: Duration) -> bool {
-        self.local_reads_are_linearizable() || now.as_millis() < u128::from(self.fresh_until.load(Ordering::Relaxed))
+        self.local_reads_are_linearizable()
+            || now.as_millis() < u128::from(self.fresh_until.load(Ordering::Relaxed))
     }
 
     pub fn extend_fresh_until(&self, deadline: Duration) {
-        self.fresh_until.fetch_max(u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.fresh_until
+            .fetch_max(u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
     /// Set when the member has had no leader for too long.
@@ -148,7 +152,8 @@ impl Latch {
     }
 }
 
-/// Whether the member is still starting, disagrees with the others, has been removed, or is shutting down.
+/// Whether the member is still starting, disagrees with the others, has been removed, or is
+/// shutting down.
 pub(super) struct Lifecycle {
     has_caught_up: AtomicBool,
     in_initial_check: AtomicBool,

@@ -37,8 +37,8 @@ pub use network::StartupNetwork;
 // Names from release 0.1.0.
 #[doc(hidden)]
 pub use self::{
-    Discovery as Outside, NoResponse as Unanswered, PeerRequest as Question, SnapshotReader as Outgoing,
-    SnapshotReceiver as Incoming, merge_cluster_views as put_together,
+    Discovery as Outside, NoResponse as Unanswered, PeerRequest as Question,
+    SnapshotReader as Outgoing, SnapshotReceiver as Incoming, merge_cluster_views as put_together,
 };
 
 /// A member that runs one step at a time. Dropping it simulates a crash: no queued work reaches the
@@ -61,7 +61,8 @@ struct PendingIo {
     snapshots: Mutex<Vec<(Message, Box<SnapshotReader>)>>,
     /// The removed members, as far as this member knows.
     removed: Mutex<Vec<MemberId>>,
-    /// Since when each member has been connected, if it is. A member counts as connected from its addition until [`set_connected`].
+    /// Since when each member has been connected, if it is. A member counts as connected from its
+    /// addition until [`set_connected`].
     connected_since: Mutex<BTreeMap<MemberId, Option<Duration>>>,
     shared: Arc<Shared>,
     /// Set during a clean shutdown, which still runs the queued jobs.
@@ -83,12 +84,17 @@ impl Stepped {
     ///
     /// # Errors
     /// As [`super::Server::start`].
-    pub fn start(config: &Config, host: &Host, tuning: Tuning, discovery: Discovery<'_>) -> Result<Stepped, Fault> {
+    pub fn start(
+        config: &Config,
+        host: &Host,
+        tuning: Tuning,
+        discovery: Discovery<'_>,
+    ) -> Result<Stepped, Fault> {
         Stepped::start_observed(config, host, tuning, discovery, |_| ()).map(|(server, ())| server)
     }
 
-    /// Like [`Stepped::start`], and calls `observe` before the WAL is replayed. A watch that it opens
-    /// receives the replayed events, even if recovery then compacts them.
+    /// Like [`Stepped::start`], and calls `observe` before the WAL is replayed. A watch that it
+    /// opens receives the replayed events, even if recovery then compacts them.
     ///
     /// # Errors
     /// As for [`Stepped::start`].
@@ -99,13 +105,22 @@ impl Stepped {
         discovery: Discovery<'_>,
         observe: impl FnOnce(&Handle) -> T,
     ) -> Result<(Stepped, T), Fault> {
-        Stepped::start_with(config, &ExtraConfig::of(config), host, tuning, discovery.into(), observe)
+        Stepped::start_with(
+            config,
+            &ExtraConfig::of(config),
+            host,
+            tuning,
+            discovery.into(),
+            observe,
+        )
     }
 
-    /// Like [`Stepped::start_observed`], for a member that scrubs every `scrub_interval` and can be repaired from its peers.
+    /// Like [`Stepped::start_observed`], for a member that scrubs every `scrub_interval` and can be
+    /// repaired from its peers.
     ///
-    /// Such a repair takes several starts. Each asks `discovery` for the cluster's state, and may pass a request to `send`,
-    /// with the id to send it as, before it fails. The request needs no response.
+    /// Such a repair takes several starts. Each asks `discovery` for the cluster's state, and may
+    /// pass a request to `send`, with the id to send it as, before it fails. The request needs no
+    /// response.
     ///
     /// # Errors
     /// As for [`Stepped::start`].
@@ -119,10 +134,19 @@ impl Stepped {
         send: &dyn Fn(MemberId, PeerRequest),
         observe: impl FnOnce(&Handle) -> T,
     ) -> Result<(Stepped, T), Fault> {
-        Stepped::start_networked(config, host, tuning, scrub_interval, discovery, &ChangesOnly { discovery, send }, observe)
+        Stepped::start_networked(
+            config,
+            host,
+            tuning,
+            scrub_interval,
+            discovery,
+            &ChangesOnly { discovery, send },
+            observe,
+        )
     }
 
-    /// Like [`Stepped::start_repairing`], with every step of a real start. Where that would wait for the peers, this fails.
+    /// Like [`Stepped::start_repairing`], with every step of a real start. Where that would wait
+    /// for the peers, this fails.
     ///
     /// # Errors
     /// As for [`Stepped::start`].
@@ -181,7 +205,17 @@ impl Stepped {
         });
         let observer = observe(&Handle::new(shared.clone()));
         run.start().map_err(|fault| run.on_fault(fault))?;
-        Ok((Stepped { run: Some(run), queues: Queues::default(), shared, pending, guard, _stopping: stopping }, observer))
+        Ok((
+            Stepped {
+                run: Some(run),
+                queues: Queues::default(),
+                shared,
+                pending,
+                guard,
+                _stopping: stopping,
+            },
+            observer,
+        ))
     }
 
     /// The member's request API.
@@ -211,13 +245,15 @@ impl Stepped {
         Ok(false)
     }
 
-    /// Whether this member was restored or forced, and so needs [`Stepped::check_rivals`] about every second.
+    /// Whether this member was restored or forced, and so needs [`Stepped::check_rivals`] about
+    /// every second.
     #[doc(hidden)]
     pub fn is_guarded(&self) -> bool {
         self.guard.is_some()
     }
 
-    /// Makes the next turn fail if the other members' `views` show that this member's former cluster has a quorum.
+    /// Makes the next turn fail if the other members' `views` show that this member's former
+    /// cluster has a quorum.
     #[doc(hidden)]
     pub fn check_rivals(&mut self, views: &[ClusterState]) {
         self.guard.take_if(|guard| !guard.on_views(&self.shared, views));
@@ -243,8 +279,8 @@ impl Stepped {
         lock(&self.pending.log).step();
     }
 
-    /// Like [`Stepped::step_wal`], with the group commit of a disk whose syncs take `sync_time`. Returns false if the writer only
-    /// waits for more entries.
+    /// Like [`Stepped::step_wal`], with the group commit of a disk whose syncs take `sync_time`.
+    /// Returns false if the writer only waits for more entries.
     #[doc(hidden)]
     pub fn step_wal_grouped(&self, sync_time: Duration) -> bool {
         lock(&self.pending.log).step_grouped(sync_time)
@@ -433,7 +469,9 @@ impl PeerIo for Outbox {
     fn set_members(&mut self, members: &Membership) {
         *lock(&self.0.removed) = members.removed().collect();
         for member in members.list() {
-            lock(&self.0.connected_since).entry(member.id).or_insert(Some(self.0.shared.host.clock.now()));
+            lock(&self.0.connected_since)
+                .entry(member.id)
+                .or_insert(Some(self.0.shared.host.clock.now()));
         }
     }
 

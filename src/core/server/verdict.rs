@@ -17,14 +17,22 @@ pub(super) fn record(dirs: &DataDir, fault: Fault) -> Fault {
 
 /// The fault for `verdict`, without the evidence that led to it.
 pub(super) fn fault(verdict: Verdict) -> Fault {
-    Fault::of(FaultKind::Verdict(verdict), format!("this member does not serve, because {}", verdict.reason()))
+    Fault::of(
+        FaultKind::Verdict(verdict),
+        format!("this member does not serve, because {}", verdict.reason()),
+    )
 }
 
 pub(super) fn remedy(dirs: &DataDir, verdict: Verdict) -> Remedy {
     match verdict {
-        Verdict::Rival | Verdict::SecondCluster => Remedy::LiftVerdict(dirs.marker(Marker::Verdict(verdict))),
+        Verdict::Rival | Verdict::SecondCluster => {
+            Remedy::LiftVerdict(dirs.marker(Marker::Verdict(verdict)))
+        }
         Verdict::Conflict => Remedy::ChooseHistory,
-        Verdict::Clone => Remedy::Text(format!("To use this machine as a new member, move {} away", dirs.member.display())),
+        Verdict::Clone => Remedy::Text(format!(
+            "To use this machine as a new member, move {} away",
+            dirs.member.display()
+        )),
         Verdict::Diverged | Verdict::Outdated => Remedy::Rejoin,
     }
 }

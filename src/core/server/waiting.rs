@@ -1,4 +1,5 @@
-//! The state of a member that waits at startup, as its peers, the status and the board commands see it.
+//! The state of a member that waits at startup, as its peers, the status and the board commands see
+//! it.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -8,7 +9,8 @@ use super::relay_protocol::RelayPeers;
 use crate::error::Verdict;
 use crate::transport::Identity;
 
-/// Most identities to remember from the peers' connection attempts. A lagging peer may still dial a former id.
+/// Most identities to remember from the peers' connection attempts. A lagging peer may still dial a
+/// former id.
 const MAX_DIALED: usize = 8;
 
 /// Why a member waits.
@@ -18,7 +20,8 @@ pub(crate) enum WaitState {
     CorruptCheckpoint,
     /// It needs a majority that replaces it.
     CorruptWal,
-    /// It is empty, and needs a backup that `--restore-if-empty` can use. No peer learns of this state.
+    /// It is empty, and needs a backup that `--restore-if-empty` can use. No peer learns of this
+    /// state.
     Empty,
     /// Its disk is read-only, full or failing. No peer learns of this state.
     UnusableDisk,
@@ -38,8 +41,9 @@ impl WaitState {
     }
 
     pub fn parse(name: &str) -> Option<WaitState> {
-        let mut all =
-            [WaitState::CorruptCheckpoint, WaitState::CorruptWal].into_iter().chain(Verdict::ALL.map(WaitState::Verdict));
+        let mut all = [WaitState::CorruptCheckpoint, WaitState::CorruptWal]
+            .into_iter()
+            .chain(Verdict::ALL.map(WaitState::Verdict));
         all.find(|state| state.name() == name)
     }
 }
@@ -107,10 +111,12 @@ impl WaitStatus {
         self.lock().dialed.contains(&identity)
     }
 
-    /// Records that the operator has chosen this member's data over its rival's. Returns false if it awaits no such choice.
+    /// Records that the operator has chosen this member's data over its rival's. Returns false if
+    /// it awaits no such choice.
     pub fn choose(&self) -> bool {
         let mut status = self.lock();
-        status.is_chosen = status.report.is_some_and(|report| report.state == WaitState::Verdict(Verdict::Rival));
+        status.is_chosen =
+            status.report.is_some_and(|report| report.state == WaitState::Verdict(Verdict::Rival));
         status.is_chosen
     }
 

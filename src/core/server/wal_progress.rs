@@ -1,4 +1,5 @@
-//! Publishes whether log entries are being written and committed, for the event loop and for request handlers.
+//! Publishes whether log entries are being written and committed, for the event loop and for
+//! request handlers.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -19,9 +20,11 @@ struct Watched {
 }
 
 impl WalProgress {
-    /// Follows `timer` from now on. A write that is pending for `request_timeout` counts as a stall.
+    /// Follows `timer` from now on. A write that is pending for `request_timeout` counts as a
+    /// stall.
     pub fn watch(&self, timer: Arc<SyncTimer>, request_timeout: Duration) {
-        self.watched.get_or_init(|| Watched { timer, stall_threshold: request_timeout.max(SLOW_SYNC) });
+        self.watched
+            .get_or_init(|| Watched { timer, stall_threshold: request_timeout.max(SLOW_SYNC) });
     }
 
     /// How long the current write or sync has been pending, or zero if there is none.
@@ -35,7 +38,8 @@ impl WalProgress {
         Some(watched.timer.pending_for()).filter(|pending| *pending >= watched.stall_threshold)
     }
 
-    /// Whether the next entry has waited for longer than the request timeout to be committed, although there is a leader.
+    /// Whether the next entry has waited for longer than the request timeout to be committed,
+    /// although there is a leader.
     pub fn is_commit_stalled(&self) -> bool {
         self.is_commit_stalled.load(Ordering::Relaxed)
     }

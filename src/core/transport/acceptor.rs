@@ -36,7 +36,8 @@ pub async fn refuse_while_starting(stream: Stream, timers: Arc<dyn Timers>, is_n
     refuse_and_observe(stream, timers, is_new, drop).await;
 }
 
-/// Like [`refuse_while_starting`]. `on_dialed` receives the member that the peer expects at this address.
+/// Like [`refuse_while_starting`]. `on_dialed` receives the member that the peer expects at this
+/// address.
 pub(crate) async fn refuse_and_observe(
     mut stream: Stream,
     timers: Arc<dyn Timers>,
@@ -55,12 +56,21 @@ pub(crate) async fn refuse_and_observe(
 
 impl Shared {
     /// Performs the handshake, then serves the connection until it closes.
-    pub async fn accept(self: Arc<Self>, mut stream: Stream, address: String, on_admitted: impl FnOnce()) {
-        let hello = match with_timeout(&*self.context.timers, HELLO_TIMEOUT, read_hello(&mut stream)).await {
-            Some(Ok(hello)) => hello,
-            Some(Err(why)) => return self.warn_throttled(&address, &format!("peer handshake failed: {why}")),
-            None => return log::debug!(address:% = address; "peer handshake timed out"),
-        };
+    pub async fn accept(
+        self: Arc<Self>,
+        mut stream: Stream,
+        address: String,
+        on_admitted: impl FnOnce(),
+    ) {
+        let hello =
+            match with_timeout(&*self.context.timers, HELLO_TIMEOUT, read_hello(&mut stream)).await
+            {
+                Some(Ok(hello)) => hello,
+                Some(Err(why)) => {
+                    return self.warn_throttled(&address, &format!("peer handshake failed: {why}"));
+                }
+                None => return log::debug!(address:% = address; "peer handshake timed out"),
+            };
         let checked = self.check(&hello);
         if hello.lane == Lane::Urgent
             && hello.from.cluster == self.own.cluster
@@ -70,7 +80,10 @@ impl Shared {
         }
         if let Err(refusal) = checked {
             let reason = self.describe_refusal(&hello, refusal);
-            self.warn_throttled(&address, &format!("refused a connection from member {}: {reason}", hello.from.member));
+            self.warn_throttled(
+                &address,
+                &format!("refused a connection from member {}: {reason}", hello.from.member),
+            );
             let _ = write_frame(&mut stream, handshake::REFUSED, &refusal).await;
             return;
         }
@@ -80,9 +93,11 @@ impl Shared {
         if write_frame(&mut stream, handshake::WELCOME, &Bytes::new()).await.is_err() {
             return;
         }
-        let end = future::or(self.serve(&hello, stream), self.until_removed(hello.from.member)).await;
+        let end =
+            future::or(self.serve(&hello, stream), self.until_removed(hello.from.member)).await;
         let text = format!("the connection from member {} closed: {end}", hello.from.member);
-        // An oversized frame blocks replication to this member until the operator corrects the limit.
+        // An oversized frame blocks replication to this member until the operator corrects the
+        // limit.
         if matches!(&end, CloseReason::Broken(why) if why == frame::TOO_LONG) {
             self.warn_throttled(&address, &text);
         } else {
@@ -132,7 +147,11 @@ impl Shared {
     }
 
     fn warn_throttled(&self, address: &str, text: &str) {
-        if self.throttle.should_log(&format!("{address} {text}"), WARN_INTERVAL, self.context.timers.now()) {
+        if self.throttle.should_log(
+            &format!("{address} {text}"),
+            WARN_INTERVAL,
+            self.context.timers.now(),
+        ) {
             log::warn!(address:% = address; "{text}");
         }
     }
@@ -159,7 +178,8 @@ impl Shared {
             Lane::Urgent => Outbox::new(ENTRIES_QUEUE_BYTES, Overflow::DropOldest),
             _ => Outbox::new(RESPONSE_QUEUE_BYTES, Overflow::Refuse),
         });
-        let mut params = self.params(&counts, if hello.lane == Lane::Urgent { None } else { Some(kind::BEAT) });
+        let mut params =
+            self.params(&counts, if hello.lane == Lane::Urgent { None } else { Some(kind::BEAT) });
         if hello.lane == Lane::Discovery {
             params.frame_limit = DISCOVERY_FRAME_LIMIT;
         }
@@ -187,7 +207,12 @@ impl Shared {
     }
 
     fn params<'a>(&'a self, counts: &'a PeerCounts, keepalive: Option<u8>) -> Params<'a> {
-        Params { timers: &*self.context.timers, counts, frame_limit: self.context.frame_limit, keepalive }
+        Params {
+            timers: &*self.context.timers,
+            counts,
+            frame_limit: self.context.frame_limit,
+            keepalive,
+        }
     }
 
     /// Registers an inbound connection as the return route to `member`, and retries the outbound
@@ -215,7 +240,11 @@ async fn read_hello(stream: &mut Stream) -> Result<Hello, String> {
     Ok(Hello::read(frame.body)?)
 }
 
-async fn write_frame(stream: &mut Stream, kind: u8, body: &impl frame::Body) -> std::io::Result<()> {
+async fn write_frame(
+    stream: &mut Stream,
+    kind: u8,
+    body: &impl frame::Body,
+) -> std::io::Result<()> {
     let mut out = Outgoing::new();
     frame::put(&mut out, kind, body);
     write_all(stream, &mut out).await

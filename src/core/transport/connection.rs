@@ -71,7 +71,10 @@ impl From<&'static str> for CloseReason {
 /// Handles all incoming frames except keepalives.
 pub trait FrameHandler: Send {
     /// Handles one frame. The next is not read until this resolves. An `Err` closes the connection.
-    fn handle_frame(&mut self, frame: Frame) -> impl Future<Output = Result<(), CloseReason>> + Send;
+    fn handle_frame(
+        &mut self,
+        frame: Frame,
+    ) -> impl Future<Output = Result<(), CloseReason>> + Send;
 }
 
 /// Parameters of a connection.
@@ -90,12 +93,18 @@ pub struct Params<'a> {
 }
 
 /// Drives the connection until it ends.
-pub async fn drive(stream: Stream, outbox: &Outbox, params: Params<'_>, handler: &mut impl FrameHandler) -> CloseReason {
+pub async fn drive(
+    stream: Stream,
+    outbox: &Outbox,
+    params: Params<'_>,
+    handler: &mut impl FrameHandler,
+) -> CloseReason {
     let (reader, writer) = futures_lite::io::split(stream);
     let liveness = Liveness::default();
     let reading = read_loop(reader, outbox, params, &liveness, handler);
     let writing = write_loop(writer, outbox, params.counts);
-    let ended = future::or(reading, future::or(writing, keepalive_loop(outbox, params, &liveness))).await;
+    let ended =
+        future::or(reading, future::or(writing, keepalive_loop(outbox, params, &liveness))).await;
     ended.unwrap_or_else(|end| end)
 }
 
@@ -158,11 +167,17 @@ async fn read(
 }
 
 fn time_of(frame: &Frame) -> Result<u64, CloseReason> {
-    let bytes = frame.body[..].try_into().map_err(|_| CloseReason::from("a keepalive has no valid timestamp"))?;
+    let bytes = frame.body[..]
+        .try_into()
+        .map_err(|_| CloseReason::from("a keepalive has no valid timestamp"))?;
     Ok(u64::from_le_bytes(bytes))
 }
 
-async fn write_loop(mut writer: WriteHalf<Stream>, outbox: &Outbox, counts: &PeerCounts) -> Result<CloseReason, CloseReason> {
+async fn write_loop(
+    mut writer: WriteHalf<Stream>,
+    outbox: &Outbox,
+    counts: &PeerCounts,
+) -> Result<CloseReason, CloseReason> {
     let mut out = Outgoing::new();
     loop {
         outbox.wait_nonempty().await;
@@ -173,7 +188,10 @@ async fn write_loop(mut writer: WriteHalf<Stream>, outbox: &Outbox, counts: &Pee
 }
 
 /// Writes and flushes all of `out`.
-pub async fn write_all(writer: &mut (impl AsyncWrite + Unpin), out: &mut Outgoing<()>) -> io::Result<()> {
+pub async fn write_all(
+    writer: &mut (impl AsyncWrite + Unpin),
+    out: &mut Outgoing<()>,
+) -> io::Result<()> {
     while !out.is_empty() {
         let count = poll_fn(|cx| {
             let mut slices = [IoSlice::new(&[]); SLICES];
@@ -202,7 +220,11 @@ struct Liveness {
 /// Sends keepalives, and fails when no input has arrived for too long. It counts intervals rather
 /// than elapsed time: after this process was paused, the peer's keepalives may still be waiting in
 /// the socket.
-async fn keepalive_loop(outbox: &Outbox, params: Params<'_>, liveness: &Liveness) -> Result<CloseReason, CloseReason> {
+async fn keepalive_loop(
+    outbox: &Outbox,
+    params: Params<'_>,
+    liveness: &Liveness,
+) -> Result<CloseReason, CloseReason> {
     let mut silent = 0;
     let mut before = 0;
     while silent < MAX_MISSED {
@@ -215,7 +237,10 @@ async fn keepalive_loop(outbox: &Outbox, params: Params<'_>, liveness: &Liveness
         silent = if alive { 0 } else { silent + 1 };
         before = reads;
     }
-    Err(CloseReason::Broken(format!("nothing received from the peer for {:?}", KEEPALIVE_INTERVAL * MAX_MISSED)))
+    Err(CloseReason::Broken(format!(
+        "nothing received from the peer for {:?}",
+        KEEPALIVE_INTERVAL * MAX_MISSED
+    )))
 }
 
 fn nanos(time: Duration) -> u64 {

@@ -54,9 +54,12 @@ impl Network {
         Network::with_sources(tls, AdvertisedHosts::default())
     }
 
-    /// Like [`Network::new`], for connections that come from an address of `sources` whenever possible.
+    /// Like [`Network::new`], for connections that come from an address of `sources` whenever
+    /// possible.
     pub(crate) fn with_sources(tls: &Tls, sources: AdvertisedHosts) -> Result<Arc<Network>, Fault> {
-        let has_files = tls.cert_file.is_some() || tls.client_cert_file.is_some() || tls.trusted_ca_file.is_some();
+        let has_files = tls.cert_file.is_some()
+            || tls.client_cert_file.is_some()
+            || tls.trusted_ca_file.is_some();
         let connector = if has_files { Some(TlsConnector::new(tls)?) } else { None };
         Ok(Arc::new(Network { tls: tls.clone(), sources, connector: Mutex::new(connector) }))
     }
@@ -85,7 +88,11 @@ impl Network {
         }
         // The zone of a link-local address names a local interface and is not part of the server
         // name.
-        let host = if url.scheme.unix() { "localhost" } else { url.hostname().split('%').next().unwrap_or_default() };
+        let host = if url.scheme.unix() {
+            "localhost"
+        } else {
+            url.hostname().split('%').next().unwrap_or_default()
+        };
         self.connector()?.connect(plain, host).await.map_err(|error| explain_connect_error(&error))
     }
 }
@@ -96,15 +103,24 @@ impl Dial for Network {
     }
 }
 
-/// Connects to a peer's `host:port`. Even addresses that DNS has withdrawn are tried, because a restarted router
-/// forgets the names of its DHCP clients, and the handshake checks the peer's identity.
-async fn open_tcp(resolver: &Resolver, sources: &AdvertisedHosts, host: &str) -> Result<TcpStream, String> {
+/// Connects to a peer's `host:port`. Even addresses that DNS has withdrawn are tried, because a
+/// restarted router forgets the names of its DHCP clients, and the handshake checks the peer's
+/// identity.
+async fn open_tcp(
+    resolver: &Resolver,
+    sources: &AdvertisedHosts,
+    host: &str,
+) -> Result<TcpStream, String> {
     let deadline = Instant::now() + CONNECT_TIMEOUT;
     let (host, port) = split_host_port(host).map_err(|error| error.to_string())?;
-    let (answer, sources) = future::zip(resolver.addresses(&host, LOOKUP_WAIT), sources.addresses(resolver)).await;
+    let (answer, sources) =
+        future::zip(resolver.addresses(&host, LOOKUP_WAIT), sources.addresses(resolver)).await;
     resolver.mark_as_peer(&host);
-    let addresses: Vec<SocketAddr> = answer.last_known.iter().filter_map(|host| host.with_port(port)).collect();
-    let connected = connect_from(&sources, &addresses, deadline.saturating_duration_since(Instant::now())).await;
+    let addresses: Vec<SocketAddr> =
+        answer.last_known.iter().filter_map(|host| host.with_port(port)).collect();
+    let connected =
+        connect_from(&sources, &addresses, deadline.saturating_duration_since(Instant::now()))
+            .await;
     connected.inspect(set_socket_options).map_err(|error| match answer.error {
         Some(why) if addresses.is_empty() => format!("cannot look up {host}: {why}"),
         Some(why) => format!("cannot look up {host}: {why}; at its last address: {error}"),
@@ -114,7 +130,8 @@ async fn open_tcp(resolver: &Resolver, sources: &AdvertisedHosts, host: &str) ->
 
 /// Registers the socket with the current thread's poller, if it has one.
 fn register_with_poller(stream: TcpStream) -> io::Result<Stream> {
-    let socket = Arc::into_inner(Arc::<Async<StdTcpStream>>::from(stream)).expect("a new connection has one owner");
+    let socket = Arc::into_inner(Arc::<Async<StdTcpStream>>::from(stream))
+        .expect("a new connection has one owner");
     Ok(match adopt(socket.into_inner()?.into())? {
         Ok(adopted) => Stream::new(adopted),
         Err(socket) => Stream::new(TcpStream::try_from(StdTcpStream::from(socket))?),
@@ -156,8 +173,12 @@ mod tests {
         let dial = |result| {
             mock.set(Source::Dns, "pi2", result);
             mock.expire();
-            smol::block_on(open_tcp(&mock.resolver, &AdvertisedHosts::default(), &format!("pi2:{}", listening.port())))
-                .map(|stream| stream.peer_addr().unwrap())
+            smol::block_on(open_tcp(
+                &mock.resolver,
+                &AdvertisedHosts::default(),
+                &format!("pi2:{}", listening.port()),
+            ))
+            .map(|stream| stream.peer_addr().unwrap())
         };
         assert_eq!(dial(Err(down())), Err("cannot look up pi2: DNS is down".into()));
         for result in [Ok("127.0.0.1"), Err(down()), Err(LookupError::NotFound)] {

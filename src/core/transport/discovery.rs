@@ -51,7 +51,12 @@ pub async fn query_cluster<'a>(
     let hello = anonymous_hello();
     let query = |url: &'a String| {
         let result = query_peer(dial, timers, url, &hello, request.clone(), frame_limit);
-        async move { result.await.map_err(|failure| DiscoveryFailure { why: format!("{url}: {}", failure.why), ..failure }) }
+        async move {
+            result.await.map_err(|failure| DiscoveryFailure {
+                why: format!("{url}: {}", failure.why),
+                ..failure
+            })
+        }
     };
     let mut results: FuturesUnordered<_> = urls.iter().map(query).collect();
     let mut responses = Vec::new();
@@ -81,15 +86,23 @@ fn anonymous_hello() -> Hello {
     Hello::new(Lane::Discovery, Identity { cluster: 0, member: MemberId(0) }, MemberId(0))
 }
 
-/// A connection for a series of short requests from member 0. It sends no keepalives, so the peer closes it after some idle seconds.
+/// A connection for a series of short requests from member 0. It sends no keepalives, so the peer
+/// closes it after some idle seconds.
 pub(crate) struct DiscoveryConnection(Stream);
 
 impl DiscoveryConnection {
     const MAX_RESPONSE_BYTES: usize = 64 << 10;
 
-    pub async fn open(context: &TransportContext, url: &str) -> Result<DiscoveryConnection, String> {
-        let opened =
-            with_timeout(&*context.timers, OPEN_TIMEOUT, dial_and_handshake(&context.dial, url, &anonymous_hello())).await;
+    pub async fn open(
+        context: &TransportContext,
+        url: &str,
+    ) -> Result<DiscoveryConnection, String> {
+        let opened = with_timeout(
+            &*context.timers,
+            OPEN_TIMEOUT,
+            dial_and_handshake(&context.dial, url, &anonymous_hello()),
+        )
+        .await;
         let answer = opened.ok_or_else(|| format!("no response in {OPEN_TIMEOUT:?}"))??;
         answer.map(DiscoveryConnection).map_err(|refusal| refusal.to_string())
     }
@@ -112,8 +125,8 @@ impl DiscoveryConnection {
     }
 }
 
-/// Sends `request` to member `to` as the member `from`, on a connection of its own. Tries `urls` in turn, so the request may
-/// be handled more than once.
+/// Sends `request` to member `to` as the member `from`, on a connection of its own. Tries `urls` in
+/// turn, so the request may be handled more than once.
 pub(crate) async fn request_as(
     context: &TransportContext,
     from: Identity,
@@ -124,7 +137,16 @@ pub(crate) async fn request_as(
     let hello = Hello::new(Lane::Requests, from, to);
     let mut failures = Vec::new();
     for url in urls {
-        match query_peer(&context.dial, &*context.timers, url, &hello, request.clone(), context.frame_limit).await {
+        match query_peer(
+            &context.dial,
+            &*context.timers,
+            url,
+            &hello,
+            request.clone(),
+            context.frame_limit,
+        )
+        .await
+        {
             Ok(response) => return Ok(response),
             Err(failure) => failures.push(format!("{url}: {}", failure.why)),
         }
@@ -146,13 +168,20 @@ async fn query_peer(
         is_new: refusal == Refusal::Starting(true),
     };
     let late = || format!("no response in {OPEN_TIMEOUT:?}");
-    let stream =
-        with_timeout(timers, OPEN_TIMEOUT, dial_and_handshake(dial, url, hello)).await.ok_or_else(late)??.map_err(refused)?;
+    let stream = with_timeout(timers, OPEN_TIMEOUT, dial_and_handshake(dial, url, hello))
+        .await
+        .ok_or_else(late)??
+        .map_err(refused)?;
     let outbox = Outbox::new(usize::MAX, Overflow::Refuse);
     outbox.push(Outbound::Request(0, request));
     let mut response = FirstResponse(None);
     let counts = PeerCounts::new();
-    let exchange = drive(stream, &outbox, Params { timers, counts: &counts, frame_limit, keepalive: None }, &mut response);
+    let exchange = drive(
+        stream,
+        &outbox,
+        Params { timers, counts: &counts, frame_limit, keepalive: None },
+        &mut response,
+    );
     match with_timeout(timers, OPEN_TIMEOUT, exchange).await {
         Some(end) => response.0.ok_or_else(|| end.to_string().into()),
         // The peer is probably waiting for its leader, which may have lost its quorum without

@@ -16,7 +16,8 @@ use crate::outgoing::Outgoing;
 const HEADER_LEN: usize = 5;
 const CRC: usize = 4;
 /// The error for a frame that exceeds this member's limit.
-pub const TOO_LONG: &str = "the peer sent a frame that is too large: --max-request-bytes must be the same on all members";
+pub const TOO_LONG: &str =
+    "the peer sent a frame that is too large: --max-request-bytes must be the same on all members";
 /// The most that is allocated for a frame before its bytes arrive.
 const INITIAL_CAPACITY: usize = 64 * 1024;
 
@@ -169,7 +170,9 @@ mod tests {
 
     fn frames(kinds: &[(u8, usize)]) -> (Vec<Frame>, Vec<u8>) {
         let mut out = Outgoing::new();
-        let frames = kinds.iter().map(|(kind, length)| Frame { kind: *kind, body: vec![*kind; *length].into() });
+        let frames = kinds
+            .iter()
+            .map(|(kind, length)| Frame { kind: *kind, body: vec![*kind; *length].into() });
         let frames: Vec<Frame> = frames.collect();
         frames.iter().for_each(|frame| put(&mut out, frame.kind, &frame.body));
         (frames, sent(&mut out))

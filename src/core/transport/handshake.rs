@@ -45,7 +45,8 @@ pub enum Lane {
 
 impl Lane {
     /// A lane's position here is its number on the wire.
-    const ALL: [Lane; 5] = [Lane::Urgent, Lane::Entries, Lane::Requests, Lane::Snapshot, Lane::Discovery];
+    const ALL: [Lane; 5] =
+        [Lane::Urgent, Lane::Entries, Lane::Requests, Lane::Snapshot, Lane::Discovery];
 }
 
 /// The dialer's first frame.
@@ -102,7 +103,10 @@ impl frame::Body for Hello {
     fn write(&self, to: &mut impl Put) {
         to.put(&self.versions.0.to_le_bytes());
         to.put(&self.versions.1.to_le_bytes());
-        to.put(&[Lane::ALL.iter().position(|lane| *lane == self.lane).expect("ALL lists every lane") as u8]);
+        to.put(&[
+            Lane::ALL.iter().position(|lane| *lane == self.lane).expect("ALL lists every lane")
+                as u8,
+        ]);
         for number in [self.from.cluster, self.from.member.0, self.to.0] {
             to.put(&number.to_le_bytes());
         }
@@ -122,8 +126,8 @@ pub enum Refusal {
     SameMember,
     /// The dialer was removed from the cluster.
     Removed,
-    /// The acceptor was forced into a new cluster without the dialer. It is sent as another cluster with id 0, which
-    /// earlier releases understand, and survive.
+    /// The acceptor was forced into a new cluster without the dialer. It is sent as another cluster
+    /// with id 0, which earlier releases understand, and survive.
     Abandoned,
     /// The acceptor is still starting. True if it has no state and is itself querying its peers to
     /// bootstrap.
@@ -204,7 +208,9 @@ mod tests {
 
     #[test]
     fn hello_checks_version_cluster_and_member_ids() {
-        let hello = |cluster, from, to| Hello::new(Lane::Urgent, Identity { cluster, member: MemberId(from) }, MemberId(to));
+        let hello = |cluster, from, to| {
+            Hello::new(Lane::Urgent, Identity { cluster, member: MemberId(from) }, MemberId(to))
+        };
         assert_eq!(hello(7, 2, 1).check(OWN), Ok(()));
         assert_eq!(hello(8, 2, 1).check(OWN), Err(Refusal::OtherCluster(7)));
         assert_eq!(hello(7, 1, 1).check(OWN), Err(Refusal::SameMember));
@@ -212,6 +218,10 @@ mod tests {
         let later = Hello { versions: (9, 12), ..hello(7, 2, 1) };
         assert_eq!(later.check(OWN), Err(Refusal::OtherVersion(1)));
         // A joining member knows neither the cluster id nor its own.
-        assert_eq!(Hello::new(Lane::Discovery, Identity { cluster: 0, member: MemberId(0) }, MemberId(0)).check(OWN), Ok(()));
+        assert_eq!(
+            Hello::new(Lane::Discovery, Identity { cluster: 0, member: MemberId(0) }, MemberId(0))
+                .check(OWN),
+            Ok(())
+        );
     }
 }

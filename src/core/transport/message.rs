@@ -138,7 +138,9 @@ pub fn read(body: Bytes) -> Result<Message, &'static str> {
 fn read_body(fields: &mut Fields) -> Result<Body, &'static str> {
     Ok(match fields.byte()? {
         PRE_VOTE => Body::PreVote { last: fields.id()?, commit: fields.id()? },
-        PRE_VOTE_RESPONSE => Body::PreVoteResponse { granted: fields.flag()?, commit: fields.id()? },
+        PRE_VOTE_RESPONSE => {
+            Body::PreVoteResponse { granted: fields.flag()?, commit: fields.id()? }
+        }
         VOTE => Body::Vote { last: fields.id()?, forced: fields.flag()?, commit: fields.id()? },
         VOTE_RESPONSE => Body::VoteResponse { granted: fields.flag()?, commit: fields.id()? },
         APPEND => {
@@ -147,13 +149,17 @@ fn read_body(fields: &mut Fields) -> Result<Body, &'static str> {
             Body::Append { prev, entries: read_entries(fields, prev.index)?, commit }
         }
         APPENDED => Body::Appended { matched: Index(fields.number()?) },
-        APPEND_REJECTED => Body::AppendRejected { prev: Index(fields.number()?), hint: fields.id()? },
+        APPEND_REJECTED => {
+            Body::AppendRejected { prev: Index(fields.number()?), hint: fields.id()? }
+        }
         HEARTBEAT => Body::Heartbeat { commit: Index(fields.number()?), round: fields.number()? },
         HEARTBEAT_RESPONSE => Body::HeartbeatResponse { round: fields.number()? },
         TIMEOUT_NOW => Body::TimeoutNow,
         SNAPSHOT => Body::Snapshot { last: fields.id()?, conf: read_conf(fields)? },
         READ_INDEX => Body::ReadIndex { number: fields.number()? },
-        READ_INDEX_RESPONSE => Body::ReadIndexResponse { number: fields.number()?, index: Index(fields.number()?) },
+        READ_INDEX_RESPONSE => {
+            Body::ReadIndexResponse { number: fields.number()?, index: Index(fields.number()?) }
+        }
         REMOVED => Body::Removed { applied: Index(fields.number()?) },
         _ => return Err("the message has an unknown type"),
     })
@@ -249,9 +255,15 @@ mod tests {
         let id = |term, index| LogId { term: Term(term), index: Index(index) };
         let last = id(7, 1 << 40);
         let commit = id(6, 99);
-        let entry = |index, kind, data: &'static [u8]| Entry { id: id(3, index), kind, data: Bytes::from_static(data) };
-        let entries = vec![entry(100, EntryKind::Normal, b""), entry(101, EntryKind::ConfChange, b"change")];
-        let conf = ConfState { voters: vec![MemberId(1), MemberId(2)], learners: vec![MemberId(3)] };
+        let entry = |index, kind, data: &'static [u8]| Entry {
+            id: id(3, index),
+            kind,
+            data: Bytes::from_static(data),
+        };
+        let entries =
+            vec![entry(100, EntryKind::Normal, b""), entry(101, EntryKind::ConfChange, b"change")];
+        let conf =
+            ConfState { voters: vec![MemberId(1), MemberId(2)], learners: vec![MemberId(3)] };
         let bodies = vec![
             Body::PreVote { last, commit },
             Body::PreVoteResponse { granted: true, commit },
@@ -270,7 +282,10 @@ mod tests {
             Body::ReadIndexResponse { number: 3, index: Index(9) },
             Body::Removed { applied: Index(12) },
         ];
-        bodies.into_iter().map(|body| Message { from: MemberId(1), to: MemberId(2), term: Term(7), body }).collect()
+        bodies
+            .into_iter()
+            .map(|body| Message { from: MemberId(1), to: MemberId(2), term: Term(7), body })
+            .collect()
     }
 
     fn written(message: &Message) -> Vec<u8> {

@@ -68,8 +68,9 @@ use peer::Link;
 // Names from release 0.1.0.
 #[doc(hidden)]
 pub use self::{
-    DiscoveryFailure as Silence, LogThrottle as Complaints, PeerHandler as Owner, SnapshotSink as CopySink,
-    TransportContext as Surroundings, query_cluster as ask_cluster, refuse_while_starting as put_off,
+    DiscoveryFailure as Silence, LogThrottle as Complaints, PeerHandler as Owner,
+    SnapshotSink as CopySink, TransportContext as Surroundings, query_cluster as ask_cluster,
+    refuse_while_starting as put_off,
 };
 
 /// Identifies a member and its cluster.
@@ -180,14 +181,24 @@ impl Links {
     /// Creates a transport without peers. Add them with [`Links::set_members`].
     pub fn new(own: Identity, context: TransportContext, handler: Arc<dyn PeerHandler>) -> Links {
         let (members, removal, throttle) = Default::default();
-        Links(Arc::new(Shared { own, handler, context, members, removal, throttle, dial_observer: OnceLock::new() }))
+        Links(Arc::new(Shared {
+            own,
+            handler,
+            context,
+            members,
+            removal,
+            throttle,
+            dial_observer: OnceLock::new(),
+        }))
     }
 
     /// Sets the members with their peer URLs, and the ids of removed members, and opens and closes
     /// links to match. This member's own entry is ignored.
     pub fn set_members(&self, members: &[(MemberId, Vec<String>)], removed: &[MemberId]) {
         let mut now = self.0.members();
-        now.links.retain(|id, link| members.iter().any(|(member, urls)| member == id && link.has_urls(urls)));
+        now.links.retain(|id, link| {
+            members.iter().any(|(member, urls)| member == id && link.has_urls(urls))
+        });
         for (id, urls) in members {
             if *id != self.0.own.member && !now.abandoned.contains(id) {
                 now.links.entry(*id).or_insert_with(|| Link::open(&self.0, *id, urls.clone()));
@@ -198,13 +209,15 @@ impl Links {
         self.0.removal.notify(usize::MAX);
     }
 
-    /// Sets the members that this one has removed without their cluster's consent. They are neither dialed nor admitted, and
-    /// are not told that they were removed, because they may be a majority with newer data. Call it before any other method.
+    /// Sets the members that this one has removed without their cluster's consent. They are neither
+    /// dialed nor admitted, and are not told that they were removed, because they may be a majority
+    /// with newer data. Call it before any other method.
     pub(crate) fn set_abandoned(&self, abandoned: &[MemberId]) {
         self.0.members().abandoned = abandoned.iter().copied().collect();
     }
 
-    /// Passes each member of this cluster that opens its urgent lane to `observer`, and whether the handshake admits it.
+    /// Passes each member of this cluster that opens its urgent lane to `observer`, and whether the
+    /// handshake admits it.
     pub(crate) fn observe_dials(&self, observer: DialObserver) {
         self.0.dial_observer.get_or_init(|| observer);
     }
@@ -215,11 +228,18 @@ impl Links {
         let members = self.0.members();
         for message in messages {
             let connected = members.has_connection(message.to);
-            match (members.links.get(&message.to), members.return_routes.get(&message.to).and_then(Weak::upgrade)) {
+            match (
+                members.links.get(&message.to),
+                members.return_routes.get(&message.to).and_then(Weak::upgrade),
+            ) {
                 (Some(link), _) if connected => link.send(message),
-                (_, Some(return_route)) => drop(return_route.push(outbox::Outbound::Message(message))),
+                (_, Some(return_route)) => {
+                    drop(return_route.push(outbox::Outbound::Message(message)))
+                }
                 (Some(link), None) => link.send(message),
-                (None, None) => log::debug!(member:% = message.to; "dropped a Raft message: no route to the member"),
+                (None, None) => {
+                    log::debug!(member:% = message.to; "dropped a Raft message: no route to the member")
+                }
             }
         }
     }
@@ -242,23 +262,40 @@ impl Links {
         to: MemberId,
         request: Bytes,
     ) -> impl Future<Output = Result<Bytes, Unreachable>> + Send + 'static + use<> {
-        requests::outcome(self.0.members().links.get(&to).and_then(|link| link.peer().requests.send(request)))
+        requests::outcome(
+            self.0.members().links.get(&to).and_then(|link| link.peer().requests.send(request)),
+        )
     }
 
-    /// Like [`Links::request`], for a small request that the peer answers at once. It waits behind no other kind.
-    pub(crate) fn probe(&self, to: MemberId, request: Bytes) -> impl Future<Output = Result<Bytes, Unreachable>> + Send + use<> {
-        requests::outcome(self.0.members().links.get(&to).and_then(|link| link.peer().probes.send(request)))
+    /// Like [`Links::request`], for a small request that the peer answers at once. It waits behind
+    /// no other kind.
+    pub(crate) fn probe(
+        &self,
+        to: MemberId,
+        request: Bytes,
+    ) -> impl Future<Output = Result<Bytes, Unreachable>> + Send + use<> {
+        requests::outcome(
+            self.0.members().links.get(&to).and_then(|link| link.peer().probes.send(request)),
+        )
     }
 
     /// The bytes that have arrived from `member` on any connection, including incomplete frames.
     pub(crate) fn received_bytes(&self, member: MemberId) -> u64 {
-        self.0.members().links.get(&member).map_or(0, |link| link.peer().counts.received_bytes.get())
+        self.0
+            .members()
+            .links
+            .get(&member)
+            .map_or(0, |link| link.peer().counts.received_bytes.get())
     }
 
     /// Sends the snapshot in `source` to the recipient of `announced`, a
     /// [`crate::raft::Body::Snapshot`]. Resolves once the recipient has it on disk, or with the
     /// reason for the failure. `source` is read on the blocking pool.
-    pub fn send_snapshot(&self, announced: Message, source: Box<dyn Read + Send>) -> BoxFuture<Result<(), String>> {
+    pub fn send_snapshot(
+        &self,
+        announced: Message,
+        source: Box<dyn Read + Send>,
+    ) -> BoxFuture<Result<(), String>> {
         let link = self.0.members().links.get(&announced.to).map(Link::peer);
         let shared = self.0.clone();
         Box::pin(async move {

@@ -75,7 +75,9 @@ impl Outbound {
                 Outbound::Message(Message { body: Body::Append { entries, .. }, .. }) => {
                     entries.iter().map(|entry| OVERHEAD + entry.data.len()).sum()
                 }
-                Outbound::Request(_, bytes) | Outbound::Response(_, bytes) | Outbound::Raw(_, bytes) => bytes.len(),
+                Outbound::Request(_, bytes)
+                | Outbound::Response(_, bytes)
+                | Outbound::Raw(_, bytes) => bytes.len(),
                 Outbound::Message(_) | Outbound::Keepalive(..) => 0,
             }
     }
@@ -127,7 +129,13 @@ struct Queue {
 impl Outbox {
     /// Creates a queue that holds up to `limit` bytes.
     pub fn new(limit: usize, overflow: Overflow) -> Outbox {
-        Outbox { limit, overflow, queue: Mutex::default(), sender: AtomicWaker::new(), space_freed: Event::new() }
+        Outbox {
+            limit,
+            overflow,
+            queue: Mutex::default(),
+            sender: AtomicWaker::new(),
+            space_freed: Event::new(),
+        }
     }
 
     /// Queues a message. Returns false if it was rejected or older messages were dropped for it. A

@@ -29,7 +29,8 @@ use crate::raft::{Body, MemberId, Message};
 pub const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Initial and maximum delay before reconnecting. The delay doubles after each failure.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
-/// How much earlier than the outbound connection the peer's own connection may have arrived, for both to count as one.
+/// How much earlier than the outbound connection the peer's own connection may have arrived, for
+/// both to count as one.
 const DIAL_BACK_WINDOW: Duration = Duration::from_secs(1);
 /// Capacity of the urgent queue, in bytes: several hundred messages.
 const URGENT_QUEUE_BYTES: usize = 64 * 1024;
@@ -60,7 +61,8 @@ pub struct Peer {
 struct ConnectionTimes {
     /// When the peer last connected to this member.
     dialed_in: Option<Duration>,
-    /// When the two members last became connected. As in etcd, the first of the two directions counts.
+    /// When the two members last became connected. As in etcd, the first of the two directions
+    /// counts.
     connected: Duration,
 }
 
@@ -70,7 +72,8 @@ enum Channel {
     Urgent,
     Entries,
     Requests,
-    /// A second connection of the request lane, for the small requests that must not queue behind data.
+    /// A second connection of the request lane, for the small requests that must not queue behind
+    /// data.
     Probes,
 }
 
@@ -108,7 +111,9 @@ impl Link {
         });
         let channels = [Channel::Urgent, Channel::Entries, Channel::Requests, Channel::Probes];
         Link {
-            tasks: channels.map(|channel| shared.context.executor.spawn(maintain(shared.clone(), peer.clone(), channel))),
+            tasks: channels.map(|channel| {
+                shared.context.executor.spawn(maintain(shared.clone(), peer.clone(), channel))
+            }),
             peer,
         }
     }
@@ -173,7 +178,12 @@ impl Peer {
         match channel {
             // Raft resends the entries once the peer reports its log position.
             Channel::Entries => {
-                let lost = self.entries.clear().iter().filter(|outbound| matches!(outbound, Outbound::Message(_))).count();
+                let lost = self
+                    .entries
+                    .clear()
+                    .iter()
+                    .filter(|outbound| matches!(outbound, Outbound::Message(_)))
+                    .count();
                 self.counts.sent_failures.add(lost as u64);
             }
             Channel::Requests => self.requests.fail_all(),
@@ -208,11 +218,19 @@ async fn maintain(shared: Arc<Shared>, peer: Arc<Peer>, channel: Channel) {
             Err(why) => {
                 let text = format!("cannot connect to member {} at {}: {why}", peer.id, peer.url());
                 // The other channels fail for the same reason.
-                if channel == Channel::Urgent && shared.throttle.should_log(&text, WARN_INTERVAL, timers.now()) {
+                if channel == Channel::Urgent
+                    && shared.throttle.should_log(&text, WARN_INTERVAL, timers.now())
+                {
                     log::warn!(member:% = peer.id, url:% = peer.url(); "cannot connect to peer, retrying: {why}");
                 }
-                // Advance once for all channels that tried this URL: two steps could lead back to it.
-                let _ = peer.url.compare_exchange(tried, tried.wrapping_add(1), Ordering::Relaxed, Ordering::Relaxed);
+                // Advance once for all channels that tried this URL: two steps could lead back to
+                // it.
+                let _ = peer.url.compare_exchange(
+                    tried,
+                    tried.wrapping_add(1),
+                    Ordering::Relaxed,
+                    Ordering::Relaxed,
+                );
             }
         }
         peer.on_disconnect(channel);
@@ -230,14 +248,21 @@ async fn run_connection(shared: &Arc<Shared>, peer: &Peer, channel: Channel, str
         keepalive: Some(if channel == Channel::Urgent { kind::PING } else { kind::BEAT }),
     };
     if channel != Channel::Urgent {
-        let end = drive(stream, peer.outbox(channel), params, &mut ResponseHandler { shared, peer, channel }).await;
+        let end = drive(
+            stream,
+            peer.outbox(channel),
+            params,
+            &mut ResponseHandler { shared, peer, channel },
+        )
+        .await;
         return log::debug!(member:% = peer.id, lane:? = channel; "lost a connection to peer: {end}");
     }
     log::info!(member:% = peer.id, url:% = peer.url(); "connected to peer");
     // Start scripts conclude from etcd's text that the cluster still accepts this member.
     log::info!("local-member-id":% = shared.own.member, "remote-peer-id":% = peer.id; "established TCP streaming connection with remote peer");
     let active = Active::new(peer, params.timers.now());
-    let end = drive(stream, &peer.urgent, params, &mut ResponseHandler { shared, peer, channel }).await;
+    let end =
+        drive(stream, &peer.urgent, params, &mut ResponseHandler { shared, peer, channel }).await;
     drop(active);
     peer.counts.disconnected.inc();
     log::warn!(member:% = peer.id, url:% = peer.url(); "lost the connection to peer: {end}");
@@ -253,7 +278,8 @@ struct Active<'a>(&'a Peer);
 impl Active<'_> {
     fn new(peer: &Peer, now: Duration) -> Active<'_> {
         let mut times = peer.times();
-        times.connected = times.dialed_in.take().filter(|at| now <= *at + DIAL_BACK_WINDOW).unwrap_or(now);
+        times.connected =
+            times.dialed_in.take().filter(|at| now <= *at + DIAL_BACK_WINDOW).unwrap_or(now);
         peer.is_connected.store(true, Ordering::Relaxed);
         peer.counts.active.set(1);
         Active(peer)
@@ -281,7 +307,11 @@ impl FrameHandler for ResponseHandler<'_> {
             kind::RESPONSE => {
                 let mut fields = Fields(frame.body);
                 let number = fields.number()?;
-                let requests = if self.channel == Channel::Probes { &self.peer.probes } else { &self.peer.requests };
+                let requests = if self.channel == Channel::Probes {
+                    &self.peer.probes
+                } else {
+                    &self.peer.requests
+                };
                 requests.complete(number, fields.0);
                 Ok(())
             }
@@ -321,10 +351,14 @@ pub async fn open(shared: &Shared, peer: &Peer, lane: Lane) -> Result<Stream, St
     }
 }
 
-/// Logs etcd's line, whose `error` field start scripts look for. [`Refusal::Abandoned`] must not cause it, because
-/// such a script would delete what may be the newest data.
+/// Logs etcd's line, whose `error` field start scripts look for. [`Refusal::Abandoned`] must not
+/// cause it, because such a script would delete what may be the newest data.
 fn log_cluster_mismatch(shared: &Shared, peer: &Peer) {
-    if shared.throttle.should_log(&format!("cluster of {}", peer.id), WARN_INTERVAL, shared.context.timers.now()) {
+    if shared.throttle.should_log(
+        &format!("cluster of {}", peer.id),
+        WARN_INTERVAL,
+        shared.context.timers.now(),
+    ) {
         log::warn!(
             "remote-peer-id":% = peer.id, error = "cluster ID mismatch";
             "request sent was ignored by remote peer due to cluster ID mismatch"
@@ -334,7 +368,11 @@ fn log_cluster_mismatch(shared: &Shared, peer: &Peer) {
 
 /// Dials `url` and performs the handshake. The outer error is a connection failure, the inner one
 /// the peer's refusal.
-pub async fn dial_and_handshake(dial: &Arc<dyn Dial>, url: &str, hello: &Hello) -> Result<Result<Stream, Refusal>, String> {
+pub async fn dial_and_handshake(
+    dial: &Arc<dyn Dial>,
+    url: &str,
+    hello: &Hello,
+) -> Result<Result<Stream, Refusal>, String> {
     let mut stream = dial.clone().dial(url.to_owned()).await?;
     let mut out = Outgoing::new();
     out.put(PREFACE);
@@ -357,14 +395,20 @@ pub async fn read_frame(stream: &mut Stream) -> Result<Frame, String> {
 pub(super) async fn read_frame_within(stream: &mut Stream, limit: usize) -> Result<Frame, String> {
     const HEADER_LEN: usize = 5;
     let mut bytes = vec![0; HEADER_LEN];
-    let lost = |error: std::io::Error| format!("the connection closed during the handshake: {}", explain_connect_error(&error));
+    let lost = |error: std::io::Error| {
+        format!("the connection closed during the handshake: {}", explain_connect_error(&error))
+    };
     stream.read_exact(&mut bytes).await.map_err(lost)?;
     if bytes == b"HTTP/" {
-        return Err("it speaks HTTP only: the URL belongs to an etcd member or is a client URL".into());
+        return Err(
+            "it speaks HTTP only: the URL belongs to an etcd member or is a client URL".into()
+        );
     }
     // The header of a TLS alert record (RFC 8446 §5.1).
     if bytes.starts_with(&[21, 3]) && bytes[3..] == [0, 2] {
-        return Err("the peer expects TLS, but its URL starts with http: change the URL to https".into());
+        return Err(
+            "the peer expects TLS, but its URL starts with http: change the URL to https".into()
+        );
     }
     let length = u32::from_le_bytes(bytes[..4].try_into().expect("four bytes")) as usize;
     if length > limit {

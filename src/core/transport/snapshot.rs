@@ -72,13 +72,23 @@ impl Drop for TransferMetrics<'_> {
 }
 
 /// Sends a snapshot to `peer`. The error text is meant for logging.
-pub async fn send(shared: &Shared, peer: &Peer, announced: Message, source: Box<dyn Read + Send>) -> Result<(), String> {
+pub async fn send(
+    shared: &Shared,
+    peer: &Peer,
+    announced: Message,
+    source: Box<dyn Read + Send>,
+) -> Result<(), String> {
     let timers = &*shared.context.timers;
     let mut metrics = TransferMetrics::start(&peer.counts.copies_sent, timers);
     let stream = open(shared, peer, Lane::Snapshot).await?;
     let outbox = Outbox::new(QUEUE_BYTES, Overflow::Refuse);
     outbox.push(Outbound::Message(announced));
-    let params = Params { timers, counts: &peer.counts, frame_limit: shared.context.frame_limit, keepalive: Some(kind::BEAT) };
+    let params = Params {
+        timers,
+        counts: &peer.counts,
+        frame_limit: shared.context.frame_limit,
+        keepalive: Some(kind::BEAT),
+    };
     let mut handler = ResultHandler;
     let sending = async { send_chunks(source, &outbox, timers).await.unwrap_or_else(|end| end) };
     match future::or(drive(stream, &outbox, params, &mut handler), sending).await {
@@ -91,7 +101,11 @@ pub async fn send(shared: &Shared, peer: &Peer, announced: Message, source: Box<
 }
 
 /// Queues all of `source`, with backpressure, followed by the end frame. Resolves only on an error.
-async fn send_chunks(mut source: Box<dyn Read + Send>, outbox: &Outbox, timers: &dyn Timers) -> Result<CloseReason, CloseReason> {
+async fn send_chunks(
+    mut source: Box<dyn Read + Send>,
+    outbox: &Outbox,
+    timers: &dyn Timers,
+) -> Result<CloseReason, CloseReason> {
     let mut digest = Digest::default();
     loop {
         let chunk;
@@ -101,13 +115,17 @@ async fn send_chunks(mut source: Box<dyn Read + Send>, outbox: &Outbox, timers: 
             (source, read.map(|_| chunk))
         })
         .await;
-        let chunk = chunk.map_err(|error| CloseReason::Broken(format!("cannot read the snapshot: {error}")))?;
+        let chunk = chunk
+            .map_err(|error| CloseReason::Broken(format!("cannot read the snapshot: {error}")))?;
         if chunk.is_empty() {
             break;
         }
         digest.add(&chunk);
-        let ready = with_timeout(timers, STALL_TIMEOUT, outbox.wait_for_capacity(chunk.len())).await;
-        ready.ok_or_else(|| CloseReason::Broken(format!("the peer accepted no snapshot data for {STALL_TIMEOUT:?}")))?;
+        let ready =
+            with_timeout(timers, STALL_TIMEOUT, outbox.wait_for_capacity(chunk.len())).await;
+        ready.ok_or_else(|| {
+            CloseReason::Broken(format!("the peer accepted no snapshot data for {STALL_TIMEOUT:?}"))
+        })?;
         outbox.push(Outbound::Raw(kind::CHUNK, chunk.into()));
     }
     drop(source);
@@ -123,21 +141,33 @@ impl FrameHandler for ResultHandler {
     async fn handle_frame(&mut self, frame: Frame) -> Result<(), CloseReason> {
         Err(match frame.kind {
             kind::DONE => CloseReason::Done,
-            kind::FAILED => {
-                CloseReason::Refused(format!("the peer rejected the snapshot: {}", String::from_utf8_lossy(&frame.body)))
-            }
+            kind::FAILED => CloseReason::Refused(format!(
+                "the peer rejected the snapshot: {}",
+                String::from_utf8_lossy(&frame.body)
+            )),
             _ => UNEXPECTED_FRAME.into(),
         })
     }
 }
 
 /// Receives a snapshot from member `from`.
-pub async fn receive(shared: &Arc<Shared>, from: MemberId, stream: Stream, params: Params<'_>) -> CloseReason {
+pub async fn receive(
+    shared: &Arc<Shared>,
+    from: MemberId,
+    stream: Stream,
+    params: Params<'_>,
+) -> CloseReason {
     let outbox = Outbox::new(QUEUE_BYTES, Overflow::Refuse);
     let counts: &PeerCounts = params.counts;
     let metrics = TransferMetrics::start(&counts.copies_received, params.timers);
-    let mut receiver =
-        Receiver { shared, from, outbox: &outbox, digest: Digest::default(), state: State::AwaitingHeader, metrics };
+    let mut receiver = Receiver {
+        shared,
+        from,
+        outbox: &outbox,
+        digest: Digest::default(),
+        state: State::AwaitingHeader,
+        metrics,
+    };
     drive(stream, &outbox, params, &mut receiver).await
 }
 
@@ -183,19 +213,30 @@ impl Receiver<'_> {
             || announced.to != self.shared.own.member
             || !matches!(announced.body, Body::Snapshot { .. })
         {
-            return Err("the first message does not announce a snapshot from that peer to this member".into());
+            return Err(
+                "the first message does not announce a snapshot from that peer to this member"
+                    .into(),
+            );
         }
         let shared = self.shared.clone();
         Ok(State::Streaming(smol::unblock(move || shared.handler.copy(announced)).await?))
     }
 
-    async fn write(&mut self, mut sink: Box<dyn SnapshotSink>, chunk: Bytes) -> Result<State, String> {
+    async fn write(
+        &mut self,
+        mut sink: Box<dyn SnapshotSink>,
+        chunk: Bytes,
+    ) -> Result<State, String> {
         self.digest.add(&chunk);
         let written = smol::unblock(move || sink.write(&chunk).map(|()| sink)).await;
         written.map(State::Streaming).map_err(write_error)
     }
 
-    async fn finish(&mut self, sink: Box<dyn SnapshotSink>, digest: Bytes) -> Result<State, String> {
+    async fn finish(
+        &mut self,
+        sink: Box<dyn SnapshotSink>,
+        digest: Bytes,
+    ) -> Result<State, String> {
         if digest != self.digest.encode() {
             return Err(format!("length or CRC-32C mismatch after {} bytes", self.digest.bytes));
         }

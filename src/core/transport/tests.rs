@@ -39,14 +39,20 @@ impl PeerHandler for Recorder {
     fn question(&self, from: MemberId, request: Bytes) -> BoxFuture<Bytes> {
         let response = [format!("{from}:").as_bytes(), &request].concat().into();
         let silent = self.silent;
-        Box::pin(async move { if silent { futures_lite::future::pending().await } else { response } })
+        Box::pin(
+            async move { if silent { futures_lite::future::pending().await } else { response } },
+        )
     }
 
     fn copy(&self, announced: Message) -> Result<Box<dyn SnapshotSink>, String> {
         assert!(matches!(announced.body, Body::Snapshot { .. }));
         match self.reject_snapshots {
             Some(why) => Err(why.into()),
-            None => Ok(Box::new(Sink { bytes: Vec::new(), snapshots: self.snapshots.clone(), dropped: self.dropped.clone() })),
+            None => Ok(Box::new(Sink {
+                bytes: Vec::new(),
+                snapshots: self.snapshots.clone(),
+                dropped: self.dropped.clone(),
+            })),
         }
     }
 
@@ -105,7 +111,10 @@ impl Dial for FakeNetwork {
                 let on_admitted = move || {
                     known.fetch_add(1, Ordering::Relaxed);
                 };
-                links.executor().spawn(links.serve_connection(Stream::new(far), "a pipe".into(), on_admitted)).detach();
+                links
+                    .executor()
+                    .spawn(links.serve_connection(Stream::new(far), "a pipe".into(), on_admitted))
+                    .detach();
             }
             None if url == "manual" => self.dialled.lock().unwrap().push(Stream::new(far)),
             None => {
@@ -131,16 +140,32 @@ impl World {
     fn context(&self) -> TransportContext {
         let timers = Arc::new(self.timers.clone());
         let dial = self.network.clone();
-        TransportContext { executor: self.executor.clone(), timers, dial, frame_limit: 1 << 20, is_new: Arc::default() }
+        TransportContext {
+            executor: self.executor.clone(),
+            timers,
+            dial,
+            frame_limit: 1 << 20,
+            is_new: Arc::default(),
+        }
     }
 
     fn member(&self, id: u64, recorder: Recorder) -> (Links, Arc<Recorder>) {
         self.member_of(CLUSTER, id, &format!("url-{id}"), recorder)
     }
 
-    fn member_of(&self, cluster: u64, id: u64, url: &str, recorder: Recorder) -> (Links, Arc<Recorder>) {
+    fn member_of(
+        &self,
+        cluster: u64,
+        id: u64,
+        url: &str,
+        recorder: Recorder,
+    ) -> (Links, Arc<Recorder>) {
         let recorder = Arc::new(recorder);
-        let links = Links::new(Identity { cluster, member: MemberId(id) }, self.context(), recorder.clone());
+        let links = Links::new(
+            Identity { cluster, member: MemberId(id) },
+            self.context(),
+            recorder.clone(),
+        );
         self.network.members.lock().unwrap().insert(url.to_owned(), links.clone());
         (links, recorder)
     }
@@ -220,7 +245,11 @@ fn heartbeat_is_not_blocked_by_entries() {
     let mut urgent = None;
     for mut stream in std::mem::take(&mut *world.network.dialled.lock().unwrap()) {
         let lane = world.run(acceptor::accept_any_handshake(&mut stream));
-        if lane == handshake::Lane::Urgent { urgent = Some(stream) } else { std::mem::forget(stream) }
+        if lane == handshake::Lane::Urgent {
+            urgent = Some(stream)
+        } else {
+            std::mem::forget(stream)
+        }
     }
     world.settle();
     one.send((1..20).map(|index| append(1, 2, index, 100_000)).collect());
@@ -228,7 +257,8 @@ fn heartbeat_is_not_blocked_by_entries() {
     one.send(vec![heartbeat(1, 2, 9)]);
     world.settle();
     let mut bytes = [0; 4096];
-    let count = smol::block_on(poll_once(urgent.unwrap().read(&mut bytes))).expect("it is there").unwrap();
+    let count =
+        smol::block_on(poll_once(urgent.unwrap().read(&mut bytes))).expect("it is there").unwrap();
     let mut rest = &bytes[..count];
     let mut decoder = frame::Decoder::new(1000);
     let mut seen = Vec::new();
@@ -236,7 +266,10 @@ fn heartbeat_is_not_blocked_by_entries() {
         seen.push(frame);
     }
     let last = seen.last().unwrap();
-    assert_eq!((last.kind, message::read(last.body.clone())), (outbox::kind::MESSAGE, Ok(heartbeat(1, 2, 9))));
+    assert_eq!(
+        (last.kind, message::read(last.body.clone())),
+        (outbox::kind::MESSAGE, Ok(heartbeat(1, 2, 9)))
+    );
 }
 
 #[test]
@@ -341,7 +374,12 @@ fn reconnect_tries_every_url() {
     world.advance(Duration::from_secs(10));
     // The backoff grows to one second.
     let dials = std::mem::take(&mut *world.network.dials.lock().unwrap());
-    assert!((16..40).contains(&dials.len()) && dials.contains(&"gone".into()) && dials.contains(&"url-2".into()), "{dials:?}");
+    assert!(
+        (16..40).contains(&dials.len())
+            && dials.contains(&"gone".into())
+            && dials.contains(&"url-2".into()),
+        "{dials:?}"
+    );
 
     // The latest urgent message is delivered once the peer is up.
     one.send(vec![heartbeat(1, 2, 5)]);
@@ -372,7 +410,9 @@ fn close_is_reported_but_timeout_is_not() {
     let connect = || {
         world.advance(Duration::from_secs(2));
         let mut connections = std::mem::take(&mut *world.network.dialled.lock().unwrap());
-        connections.iter_mut().for_each(|stream| _ = world.run(acceptor::accept_any_handshake(stream)));
+        connections
+            .iter_mut()
+            .for_each(|stream| _ = world.run(acceptor::accept_any_handshake(stream)));
         connections
     };
     let silent = connect();
@@ -447,13 +487,26 @@ fn discovery_stops_at_a_sufficient_response() {
     let context = world.context();
     let query = |urls: &[&str], suffices: bool| {
         let urls: Vec<String> = urls.iter().map(|url| url.to_string()).collect();
-        world.run(query_cluster(&context.dial, &*context.timers, &urls, "who?".into(), 1000, |_| suffices))
+        world.run(query_cluster(
+            &context.dial,
+            &*context.timers,
+            &urls,
+            "who?".into(),
+            1000,
+            |_| suffices,
+        ))
     };
     let (responses, failure) = query(&["gone", "url-1", "url-1"], false);
-    assert_eq!((responses, failure), (vec!["0:who?".into(); 2], "gone: connection refused".to_owned().into()));
+    assert_eq!(
+        (responses, failure),
+        (vec!["0:who?".into(); 2], "gone: connection refused".to_owned().into())
+    );
     assert_eq!(query(&["url-1", "url-1"], true).0.len(), 1);
     let (responses, failure) = query(&["gone", "lost"], false);
-    assert_eq!((responses, failure), (Vec::new(), "gone: connection refused; lost: connection refused".to_owned().into()));
+    assert_eq!(
+        (responses, failure),
+        (Vec::new(), "gone: connection refused; lost: connection refused".to_owned().into())
+    );
 }
 
 /// The peer may have just lost its quorum without noticing.
@@ -463,14 +516,24 @@ fn slow_discovery_peer_may_know_the_cluster() {
     let (_, _) = world.member(1, Recorder { silent: true, ..Recorder::default() });
     let context = world.context();
     let urls = ["url-1".to_owned()];
-    let mut query = Box::pin(query_cluster(&context.dial, &*context.timers, &urls, "who?".into(), 1000, |_| true));
+    let mut query = Box::pin(query_cluster(
+        &context.dial,
+        &*context.timers,
+        &urls,
+        "who?".into(),
+        1000,
+        |_| true,
+    ));
     let (responses, failure) = loop {
         if let Some(result) = smol::block_on(poll_once(&mut query)) {
             break result;
         }
         world.advance(Duration::from_secs(1));
     };
-    assert!(responses.is_empty() && failure.may_know && failure.why.contains("no response in"), "{failure:?}");
+    assert!(
+        responses.is_empty() && failure.may_know && failure.why.contains("no response in"),
+        "{failure:?}"
+    );
 }
 
 #[test]
@@ -496,8 +559,11 @@ fn snapshot_transfer_is_atomic() {
     }
     assert_eq!(two_recorder.snapshots.lock().unwrap().len(), 1);
 
-    let (_, _) = world.member(2, Recorder { reject_snapshots: Some("disk full"), ..Recorder::default() });
-    let why = world.run(one.send_snapshot(snapshot(1, 2), Box::new(Cursor::new(vec![1; 10])))).unwrap_err();
+    let (_, _) =
+        world.member(2, Recorder { reject_snapshots: Some("disk full"), ..Recorder::default() });
+    let why = world
+        .run(one.send_snapshot(snapshot(1, 2), Box::new(Cursor::new(vec![1; 10]))))
+        .unwrap_err();
     assert!(why.contains("disk full"), "{why}");
 }
 
@@ -505,10 +571,18 @@ fn snapshot_transfer_is_atomic() {
 fn malformed_input_closes_only_its_connection() {
     let world = World::default();
     let [(one, one_recorder), (two, _)] = world.pair();
-    for bytes in [&b"BRAMBLE MEMBER\r\n\r\n\xff\xff\xff\xff\x01"[..], b"GET / HTTP/1.1\r\n\r\n        ", &[0; 100]] {
+    for bytes in [
+        &b"BRAMBLE MEMBER\r\n\r\n\xff\xff\xff\xff\x01"[..],
+        b"GET / HTTP/1.1\r\n\r\n        ",
+        &[0; 100],
+    ] {
         let (mut near, far) = pipe();
         let on_admitted = move || panic!("{bytes:?} was admitted as a member");
-        let served = world.executor.spawn(one.serve_connection(Stream::new(far), "a pipe".into(), on_admitted));
+        let served = world.executor.spawn(one.serve_connection(
+            Stream::new(far),
+            "a pipe".into(),
+            on_admitted,
+        ));
         world.run(futures_lite::AsyncWriteExt::write_all(&mut near, bytes)).unwrap();
         world.settle();
         assert!(served.is_finished());

@@ -58,8 +58,8 @@ pub(crate) struct BootMarker {
 }
 
 impl LastExit {
-    /// Reads the marker in `dir`, for a reader that does not know the server's flags. A corrupt marker counts as the worst
-    /// kind of power cut, because a power cut can destroy it.
+    /// Reads the marker in `dir`, for a reader that does not know the server's flags. A corrupt
+    /// marker counts as the worst kind of power cut, because a power cut can destroy it.
     pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<LastExit, Fault> {
         LastExit::read_or(disk, dir, LastExit::UntrustedPowerCut)
     }
@@ -74,15 +74,23 @@ impl LastExit {
             return Ok(LastExit::Harmless);
         }
         let mut bytes = [0; LEN];
-        if file.read_at(&mut bytes, 0).is_err() || u32_at(&bytes, CRC_AT) != crc32c::crc32c(&bytes[..CRC_AT]) {
+        if file.read_at(&mut bytes, 0).is_err()
+            || u32_at(&bytes, CRC_AT) != crc32c::crc32c(&bytes[..CRC_AT])
+        {
             return Ok(if_corrupt);
         }
-        let is_running = |id| [Phase::Running, Phase::RunningUntrusted].into_iter().any(|phase| bytes == encode(phase, id));
+        let is_running = |id| {
+            [Phase::Running, Phase::RunningUntrusted]
+                .into_iter()
+                .any(|phase| bytes == encode(phase, id))
+        };
         let same_boot = disk.boot_id().is_some_and(is_running);
         Ok(match bytes {
             _ if same_boot || bytes == encode(Phase::Stopped, 0) => LastExit::Harmless,
             _ if bytes == encode(Phase::Recovering, 0) => LastExit::Recovering,
-            _ if u32_at(&bytes, MAGIC.len()) == Phase::RunningUntrusted as u32 => LastExit::UntrustedPowerCut,
+            _ if u32_at(&bytes, MAGIC.len()) == Phase::RunningUntrusted as u32 => {
+                LastExit::UntrustedPowerCut
+            }
             _ => LastExit::PowerCut,
         })
     }
@@ -101,7 +109,8 @@ impl BootMarker {
 
     /// Reads what the previous process recorded.
     pub(super) fn last_exit(&self) -> Result<LastExit, Fault> {
-        let if_corrupt = if self.trusts_syncs { LastExit::PowerCut } else { LastExit::UntrustedPowerCut };
+        let if_corrupt =
+            if self.trusts_syncs { LastExit::PowerCut } else { LastExit::UntrustedPowerCut };
         LastExit::read_or(&*self.disk, &self.dir, if_corrupt)
     }
 
@@ -117,8 +126,12 @@ impl BootMarker {
             Err(error) if is_no_space(&error) => {
                 log::warn!(path:% = path.display(); "cannot write the boot marker: the disk is full");
                 if phase != Phase::Stopped {
-                    // Best effort: a one-byte marker is corrupt, and so does not claim a clean shutdown.
-                    let _ = self.disk.open(&path).and_then(|file| file.set_len(file.len()?.min(1)).and(file.sync_data()));
+                    // Best effort: a one-byte marker is corrupt, and so does not claim a clean
+                    // shutdown.
+                    let _ = self
+                        .disk
+                        .open(&path)
+                        .and_then(|file| file.set_len(file.len()?.min(1)).and(file.sync_data()));
                 }
             }
             Err(error) => return Err(Fault::io("write", &path, &error)),
@@ -126,8 +139,8 @@ impl BootMarker {
         Ok(())
     }
 
-    /// Records [`Phase::Running`] if the disk was too full for that at startup. Until this succeeds,
-    /// the marker cannot tell a power cut from a kill.
+    /// Records [`Phase::Running`] if the disk was too full for that at startup. Until this
+    /// succeeds, the marker cannot tell a power cut from a kill.
     pub(super) fn retry_running(&mut self) -> Result<(), Fault> {
         if self.recorded == Some(Phase::Running) {
             return Ok(());
@@ -143,8 +156,11 @@ impl BootMarker {
 
     fn write(&self, path: &Path, phase: Phase) -> io::Result<()> {
         let file = match self.disk.open(path) {
-            // The directory may have been emptied, and must stay so. No marker means the same as this phase.
-            Err(error) if error.kind() == io::ErrorKind::NotFound && phase == Phase::Stopped => return Ok(()),
+            // The directory may have been emptied, and must stay so. No marker means the same as
+            // this phase.
+            Err(error) if error.kind() == io::ErrorKind::NotFound && phase == Phase::Stopped => {
+                return Ok(());
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 self.disk.create_dir(&self.dir)?;
                 self.disk.create(path)?
@@ -152,7 +168,11 @@ impl BootMarker {
             opened => opened?,
         };
         let boot_id = if phase == Phase::Running { self.disk.boot_id().unwrap_or(0) } else { 0 };
-        let phase = if phase == Phase::Running && !self.trusts_syncs { Phase::RunningUntrusted } else { phase };
+        let phase = if phase == Phase::Running && !self.trusts_syncs {
+            Phase::RunningUntrusted
+        } else {
+            phase
+        };
         file.write_at(&encode(phase, boot_id), 0)?;
         if self.no_fsync {
             return Ok(());

@@ -1,8 +1,8 @@
 //! Folded segments: compressed copies of sparse segments, whose files can then be recycled.
 //!
 //! A segment of format 3 is mostly gaps if its runs are short. Keeping it until the next checkpoint
-//! would make the WAL large, and an uncompressed copy would nearly double the bytes written. A folded
-//! segment reads like the original with zeros in the gaps, so recovery treats both alike.
+//! would make the WAL large, and an uncompressed copy would nearly double the bytes written. A
+//! folded segment reads like the original with zeros in the gaps, so recovery treats both alike.
 //!
 //! The copy is written under its final name, and is durable before the original is recycled. If a
 //! crash leaves both names, the copy counts if its CRC matches, and otherwise the original.
@@ -25,7 +25,8 @@ use super::{AppendError, failed};
 
 /// The last byte is the format version.
 const MAGIC: [u8; 8] = *b"BRMBLFD1";
-/// The next level takes three times the instructions, and saves little of what a fold costs the file system.
+/// The next level takes three times the instructions, and saves little of what a fold costs the
+/// file system.
 const COMPRESSION_LEVEL: u32 = 1;
 /// Bytes that are passed to the compressor at a time.
 const WRITE_BYTES: usize = 32 << 10;
@@ -47,11 +48,18 @@ pub(super) fn is_sparse(used: u64, len: u64) -> bool {
 
 /// Durably writes a folded copy of a segment, and returns its length. Returns `None` unless the
 /// segment is sparse, sealed and intact.
-pub(super) fn write(disk: &dyn Disk, dir: &Path, sequence: u64, no_fsync: bool) -> Result<Option<u64>, AppendError> {
+pub(super) fn write(
+    disk: &dyn Disk,
+    dir: &Path,
+    sequence: u64,
+    no_fsync: bool,
+) -> Result<Option<u64>, AppendError> {
     let original = Name::Segment(sequence).path(dir);
     let file = disk.open(&original).map_err(|error| failed("open", &original, &error))?;
     let encoded = encode(&*file).and_then(|encoded| file.drop_cache().map(|()| encoded));
-    let Some(bytes) = encoded.map_err(|error| failed("read", &original, &error))? else { return Ok(None) };
+    let Some(bytes) = encoded.map_err(|error| failed("read", &original, &error))? else {
+        return Ok(None);
+    };
     let path = Name::Folded(sequence).path(dir);
     let written = disk.create(&path).and_then(|file| {
         file.write_at(&bytes, 0)?;
@@ -71,18 +79,24 @@ fn encode(file: &dyn File) -> io::Result<Option<Vec<u8>>> {
     file.read_at(&mut sector, 0)?;
     let Ok(header) = Header::decode(&sector) else { return Ok(None) };
     // The encoder clears its 32 KiB of output buffer at every write.
-    let mut encoder =
-        BufWriter::with_capacity(WRITE_BYTES, DeflateEncoder::new(MAGIC.to_vec(), Compression::new(COMPRESSION_LEVEL)));
+    let mut encoder = BufWriter::with_capacity(
+        WRITE_BYTES,
+        DeflateEncoder::new(MAGIC.to_vec(), Compression::new(COMPRESSION_LEVEL)),
+    );
     let mut put = |at: u64, bytes: &[u8]| {
         let len = u32::try_from(bytes.len()).expect("a frame is far smaller than 4 GiB");
-        [&at.to_le_bytes()[..], &len.to_le_bytes(), bytes].into_iter().try_for_each(|part| encoder.write_all(part))
+        [&at.to_le_bytes()[..], &len.to_le_bytes(), bytes]
+            .into_iter()
+            .try_for_each(|part| encoder.write_all(part))
     };
     put(0, &sector)?;
     let mut window = Window::new(file, &header);
     let mut end = SECTOR as u64;
     let mut chain = header.chain();
     let mut used = 0;
-    while let Some((at, frame)) = window.following(end, chain)?.filter(|(_, frame)| frame.header.kind == Kind::Records) {
+    while let Some((at, frame)) =
+        window.following(end, chain)?.filter(|(_, frame)| frame.header.kind == Kind::Records)
+    {
         used += frame.end - at;
         if !is_sparse(used, header.len) {
             return Ok(None);
@@ -105,7 +119,10 @@ fn encode(file: &dyn File) -> io::Result<Option<Vec<u8>>> {
 }
 
 /// Opens the segment whose original is at `path`. Returns the path of the file that holds it.
-pub(super) fn open_either(disk: &dyn Disk, path: PathBuf) -> Result<(PathBuf, Box<dyn File>), Fault> {
+pub(super) fn open_either(
+    disk: &dyn Disk,
+    path: PathBuf,
+) -> Result<(PathBuf, Box<dyn File>), Fault> {
     let folded_path = Name::folded_path(&path);
     let defect = match Folded::read(disk, &folded_path) {
         Ok(Some(folded)) => return Ok((folded_path, Box::new(folded))),
@@ -126,7 +143,8 @@ pub(super) fn settle(disk: &dyn Disk, dir: &Path, sequence: u64) -> Result<Optio
     let file = disk.open(&path).map_err(|error| Fault::io("open", &path, &error))?;
     if disk.open(&original).is_ok() {
         // A killed process may have left the copy in the page cache only.
-        let synced = file.sync_data().and_then(|()| file.drop_cache()).and_then(|()| disk.sync_dir(dir));
+        let synced =
+            file.sync_data().and_then(|()| file.drop_cache()).and_then(|()| disk.sync_dir(dir));
         synced.map_err(|error| Fault::io("sync", &path, &error))?;
         match Folded::read(disk, &path) {
             Ok(_) => remove(&original)?,
@@ -139,7 +157,8 @@ pub(super) fn settle(disk: &dyn Disk, dir: &Path, sequence: u64) -> Result<Optio
 
 /// A folded segment in memory: a read-only file with the original's length.
 ///
-/// It is decompressed by the first read beyond its header, because a search may open hundreds of pinned segments.
+/// It is decompressed by the first read beyond its header, because a search may open hundreds of
+/// pinned segments.
 struct Folded {
     compressed: Vec<u8>,
     /// The first extent alone, which is the header.
@@ -160,13 +179,19 @@ impl Folded {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             opened => opened.map_err(unreadable)?,
         };
-        let mut bytes = vec![0; usize::try_from(file.len().map_err(unreadable)?.min(MAX_BYTES)).expect("at most 8 MiB")];
+        let mut bytes = vec![
+            0;
+            usize::try_from(file.len().map_err(unreadable)?.min(MAX_BYTES))
+                .expect("at most 8 MiB")
+        ];
         for (chunk, at) in bytes.chunks_mut(WINDOW).zip((0..).step_by(WINDOW)) {
             file.read_at(chunk, at).map_err(unreadable)?;
         }
         let corrupt = |what| Fault::corrupt_file(path, 0, what);
         let (content, _) = (bytes.split_last_chunk::<CRC_BYTES>())
-            .filter(|(content, crc)| content.len() > MAGIC.len() && crc32c::crc32c(content).to_le_bytes() == **crc)
+            .filter(|(content, crc)| {
+                content.len() > MAGIC.len() && crc32c::crc32c(content).to_le_bytes() == **crc
+            })
             .ok_or_else(|| corrupt("the folded segment's CRC does not match"))?;
         let Some(compressed) = content.strip_prefix(&MAGIC) else {
             return Err(Fault::new(format!(
@@ -175,7 +200,8 @@ impl Folded {
             )));
         };
         let head = Folded::decode(compressed, (EXTENT_HEADER + SECTOR) as u64).unwrap_or_default();
-        let sector = head.first().and_then(|(_, content)| <&[u8; SECTOR]>::try_from(&content[..]).ok());
+        let sector =
+            head.first().and_then(|(_, content)| <&[u8; SECTOR]>::try_from(&content[..]).ok());
         let sector = sector.ok_or_else(|| corrupt("the folded segment's extents are invalid"))?;
         // The caller reports an invalid header.
         let len = Header::decode(sector).map_or(SECTOR as u64, |header| header.len);
@@ -207,14 +233,18 @@ impl File for Folded {
         if end > self.len()? {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        let all = || self.extents.get_or_init(|| Folded::decode(&self.compressed, MAX_BYTES)).as_ref();
+        let all =
+            || self.extents.get_or_init(|| Folded::decode(&self.compressed, MAX_BYTES)).as_ref();
         // Invalid extents read like an unreadable sector, which counts as corruption.
-        let extents = if end <= SECTOR as u64 { &self.head } else { all().ok_or(rustix::io::Errno::IO)? };
+        let extents =
+            if end <= SECTOR as u64 { &self.head } else { all().ok_or(rustix::io::Errno::IO)? };
         buf.fill(0);
         let first = extents.partition_point(|(at, content)| at + content.len() as u64 <= offset);
         for (at, content) in extents[first..].iter().take_while(|(at, _)| *at < end) {
-            let source = &content[usize::try_from(offset.saturating_sub(*at)).expect("within the extent")..];
-            let target = &mut buf[usize::try_from(at.saturating_sub(offset)).expect("within the buffer")..];
+            let source =
+                &content[usize::try_from(offset.saturating_sub(*at)).expect("within the extent")..];
+            let target =
+                &mut buf[usize::try_from(at.saturating_sub(offset)).expect("within the buffer")..];
             let count = source.len().min(target.len());
             target[..count].copy_from_slice(&source[..count]);
         }

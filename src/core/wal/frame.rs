@@ -68,7 +68,12 @@ impl Header {
     /// this nonce. Does not check the CRC.
     pub(super) fn decode(bytes: &[u8], nonce: u64) -> Option<Header> {
         let kind = Kind::of(bytes)?;
-        let header = Header { kind, payload: u32_at(bytes, 4), nonce: u64_at(bytes, 8), previous: u32_at(bytes, 16) };
+        let header = Header {
+            kind,
+            payload: u32_at(bytes, 4),
+            nonce: u64_at(bytes, 8),
+            previous: u32_at(bytes, 16),
+        };
         (header.nonce == nonce).then_some(header)
     }
 }
@@ -123,7 +128,14 @@ impl Buffer {
         let total = total(header.payload as usize, unit);
         self.fit(usize::try_from(total).unwrap_or(usize::MAX));
         let begin = header.encode();
-        let mut writer = FrameWriter { file, begin: at, at, buffer: self, crc: crc32c::crc32c(&begin), first_sector: None };
+        let mut writer = FrameWriter {
+            file,
+            begin: at,
+            at,
+            buffer: self,
+            crc: crc32c::crc32c(&begin),
+            first_sector: None,
+        };
         writer.buffer.bytes.extend_from_slice(&begin);
         writer.buffer.bytes.extend_from_slice(&[0; HEADER - CRC_AT]);
         payload.encode(|chunk| writer.put(chunk))?;

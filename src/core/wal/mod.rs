@@ -2,8 +2,8 @@
 //! startup.
 //!
 //! The WAL assumes this of the disk: a synced write persists; an unsynced write may be lost,
-//! reordered or torn; a rename is atomic. A power cut may also destroy the flash pages being written,
-//! and the synced frames in them. `page_loss.rs` bounds that loss, and format 3 avoids it.
+//! reordered or torn; a rename is atomic. A power cut may also destroy the flash pages being
+//! written, and the synced frames in them. `page_loss.rs` bounds that loss, and format 3 avoids it.
 //!
 //! Invariants:
 //!
@@ -19,9 +19,8 @@
 //!   skips it only if that provably loses nothing.
 //! - A failed sync is never retried, because the kernel may have marked the unwritten pages clean.
 //!
-//! `segment.rs`, `frame.rs` and `record.rs` define the format, and `fold.rs` that of compressed segments.
-//! [`Writer`] runs a [`Wal`] on its own
-//! thread.
+//! `segment.rs`, `frame.rs` and `record.rs` define the format, and `fold.rs` that of compressed
+//! segments. [`Writer`] runs a [`Wal`] on its own thread.
 
 mod boot;
 mod fold;
@@ -110,7 +109,13 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Options {
-        Options { segment_bytes: 4 << 20, max_spares: 4, buffer_bytes: 1 << 20, no_fsync: false, max_unsynced: 0 }
+        Options {
+            segment_bytes: 4 << 20,
+            max_spares: 4,
+            buffer_bytes: 1 << 20,
+            no_fsync: false,
+            max_unsynced: 0,
+        }
     }
 }
 
@@ -149,12 +154,16 @@ impl From<Fault> for AppendError {
 }
 
 impl AppendError {
-    /// Converts the error for a caller that cannot wait for space in the WAL's `dir`, such as a start.
+    /// Converts the error for a caller that cannot wait for space in the WAL's `dir`, such as a
+    /// start.
     pub(crate) fn into_fault(self, dir: &Path) -> Fault {
         match self {
             AppendError::Full => Fault::of(
                 FaultKind::NoSpace,
-                format!("cannot write the WAL in {}: no space left on the disk. Free some space", dir.display()),
+                format!(
+                    "cannot write the WAL in {}: no space left on the disk. Free some space",
+                    dir.display()
+                ),
             ),
             AppendError::Fault(fault) => fault,
         }
@@ -163,7 +172,11 @@ impl AppendError {
 
 /// Classifies an I/O error: a full disk can be retried, and everything else is fatal.
 fn failed(operation: &str, path: &Path, error: &io::Error) -> AppendError {
-    if is_no_space(error) { AppendError::Full } else { AppendError::Fault(Fault::io(operation, path, error)) }
+    if is_no_space(error) {
+        AppendError::Full
+    } else {
+        AppendError::Fault(Fault::io(operation, path, error))
+    }
 }
 
 /// When an appended frame is synced.
@@ -253,9 +266,12 @@ impl Wal {
         let unfinished = listing.unfinished.iter().map(|number| Name::Unfinished(*number));
         let note = listing.has_note_file.then(|| dir.join(NOTE_FILE));
         let mut others = spares.chain(unfinished).map(|name| name.path(dir)).chain(note);
-        let remove =
-            |path: PathBuf| spare::remove_if_exists(&*host.disk, &path).map_err(|error| Fault::io("remove", &path, &error));
-        // The newest segment goes last. Older ones alone would look like a WAL that has lost its end, to a member without a checkpoint.
+        let remove = |path: PathBuf| {
+            spare::remove_if_exists(&*host.disk, &path)
+                .map_err(|error| Fault::io("remove", &path, &error))
+        };
+        // The newest segment goes last. Older ones alone would look like a WAL that has lost its
+        // end, to a member without a checkpoint.
         for segments in [older, newest].into_iter().filter(|segments| !segments.is_empty()) {
             segments.iter().flat_map(files_of).map(|name| name.path(dir)).try_for_each(remove)?;
             host.disk.sync_dir(dir).map_err(|error| Fault::io("sync", dir, &error))?;
@@ -283,11 +299,20 @@ impl Wal {
     ///
     /// # Panics
     /// If the entries leave a gap or replace a committed entry, or if the term decreases.
-    pub fn append(&mut self, hard_state: Option<HardState>, entries: &[Entry]) -> Result<Appended, AppendError> {
+    pub fn append(
+        &mut self,
+        hard_state: Option<HardState>,
+        entries: &[Entry],
+    ) -> Result<Appended, AppendError> {
         self.append_with(SyncMode::Immediate, hard_state, entries)
     }
 
-    fn append_with(&mut self, mode: SyncMode, hard_state: Option<HardState>, entries: &[Entry]) -> Result<Appended, AppendError> {
+    fn append_with(
+        &mut self,
+        mode: SyncMode,
+        hard_state: Option<HardState>,
+        entries: &[Entry],
+    ) -> Result<Appended, AppendError> {
         let last = self.check(hard_state, entries);
         let hard_state = hard_state
             .map(|state| HardState { commit: state.commit.min(last.index), ..state })
@@ -299,11 +324,17 @@ impl Wal {
         self.write_batch(mode, hard_state, entries, last)
     }
 
-    /// Writes and syncs a frame with `hard_state`, even if that is unchanged. Recovery ignores a new WAL until it has a frame.
+    /// Writes and syncs a frame with `hard_state`, even if that is unchanged. Recovery ignores a
+    /// new WAL until it has a frame.
     pub(crate) fn activate(&mut self, hard_state: HardState) -> Result<Appended, Fault> {
         let last = self.check(Some(hard_state), &[]);
-        assert!(hard_state.commit <= last.index, "commit {} is beyond entry {last}", hard_state.commit);
-        self.write_batch(SyncMode::Immediate, Some(hard_state), &[], last).map_err(|error| error.into_fault(&self.dir))
+        assert!(
+            hard_state.commit <= last.index,
+            "commit {} is beyond entry {last}",
+            hard_state.commit
+        );
+        self.write_batch(SyncMode::Immediate, Some(hard_state), &[], last)
+            .map_err(|error| error.into_fault(&self.dir))
     }
 
     /// Writes a checked batch, after which the log ends at `last`.
@@ -315,7 +346,11 @@ impl Wal {
         last: LogId,
     ) -> Result<Appended, AppendError> {
         if self.failed {
-            return Err(Fault::new(format!("cannot write to the WAL in {}: an earlier write failed", self.dir.display())).into());
+            return Err(Fault::new(format!(
+                "cannot write to the WAL in {}: an earlier write failed",
+                self.dir.display()
+            ))
+            .into());
         }
         let mut appended = self.append_frame(mode, Payload::new(hard_state, entries));
         match &mut appended {
@@ -324,7 +359,9 @@ impl Wal {
                 self.clean = false;
                 self.last = last;
                 self.hard_state = hard_state.unwrap_or(self.hard_state);
-                if page_loss::is_term_jump(term, self.hard_state.term) || entries.iter().any(is_conf_change) {
+                if page_loss::is_term_jump(term, self.hard_state.term)
+                    || entries.iter().any(is_conf_change)
+                {
                     appended.bytes += self.pad()?;
                 }
             }
@@ -340,8 +377,14 @@ impl Wal {
         let mut last = self.last;
         for (at, entry) in entries.iter().enumerate() {
             let follows = entry.id.index.0 == last.index.0 + 1;
-            let replaces = at == 0 && entry.id.index > self.hard_state.commit && entry.id.index <= last.index;
-            assert!(follows || replaces, "entry {} cannot follow {last}, commit {}", entry.id, self.hard_state.commit);
+            let replaces =
+                at == 0 && entry.id.index > self.hard_state.commit && entry.id.index <= last.index;
+            assert!(
+                follows || replaces,
+                "entry {} cannot follow {last}, commit {}",
+                entry.id,
+                self.hard_state.commit
+            );
             last = entry.id;
         }
         if let Some(state) = hard_state {
@@ -355,7 +398,11 @@ impl Wal {
         last
     }
 
-    fn append_frame(&mut self, mode: SyncMode, payload: Payload<'_>) -> Result<Appended, AppendError> {
+    fn append_frame(
+        &mut self,
+        mode: SyncMode,
+        payload: Payload<'_>,
+    ) -> Result<Appended, AppendError> {
         let payload = Payload { in_run: self.in_run(), ..payload };
         let bytes = frame::total(payload.size(), self.current.header.unit());
         let fits = bytes <= self.usable_bytes();
@@ -364,10 +411,15 @@ impl Wal {
             match self.rotate(payload) {
                 // The disk has no space for a segment in the new format, so continue in the current
                 // one.
-                Err(AppendError::Full) if needs_new_format => return self.append_frame(mode, payload),
+                Err(AppendError::Full) if needs_new_format => {
+                    return self.append_frame(mode, payload);
+                }
                 rotated => {
                     let sync = rotated?;
-                    return Ok(Appended { bytes: if self.folds { self.used_bytes } else { self.current.end }, sync });
+                    return Ok(Appended {
+                        bytes: if self.folds { self.used_bytes } else { self.current.end },
+                        sync,
+                    });
                 }
             }
         }
@@ -420,7 +472,10 @@ impl Wal {
             self.pool.end_hold();
         }
         for _ in 0..self.releasable(up_to) {
-            let Some(segment) = self.closed.pop_front_if(|segment| segment.form != Form::Folding) else { break };
+            let Some(segment) = self.closed.pop_front_if(|segment| segment.form != Form::Folding)
+            else {
+                break;
+            };
             self.pool.release(segment, self.host.clock.now());
             // Only the pin has kept this segment, and the next checkpoint may be an hour away.
             if segment.until < self.previously_released_to {
@@ -487,7 +542,9 @@ impl Wal {
     pub fn awaits_file_job(&self, hard_state: Option<HardState>, entries: &[Entry]) -> bool {
         let payload = Payload { in_run: self.in_run(), ..Payload::new(hard_state, entries) };
         let bytes = frame::total(payload.size(), SECTOR);
-        self.pool.has_outstanding_job() && bytes > self.usable_bytes() && !self.pool.has(segment::len_for(bytes, self.page_bytes))
+        self.pool.has_outstanding_job()
+            && bytes > self.usable_bytes()
+            && !self.pool.has(segment::len_for(bytes, self.page_bytes))
     }
 
     /// Bytes of frames that fit in the current segment and the spares, and so can be appended even
@@ -508,10 +565,16 @@ impl Wal {
 }
 
 /// Writes a frame of records at the segment's end. `through` requests a synchronous direct write.
-fn write_frame(buffer: &mut Buffer, segment: &Segment, through: bool, payload: &Payload<'_>) -> Result<Written, AppendError> {
+fn write_frame(
+    buffer: &mut Buffer,
+    segment: &Segment,
+    through: bool,
+    payload: &Payload<'_>,
+) -> Result<Written, AppendError> {
     let Segment { header: Header { nonce, .. }, chain: previous, .. } = *segment;
     let bytes = u32::try_from(payload.size()).expect("a frame is far smaller than 4 GiB");
     let header = frame::Header { kind: Kind::Records, payload: bytes, nonce, previous };
-    let written = buffer.write(&*segment.file, segment.end, through, header, segment.header.unit(), payload);
+    let written =
+        buffer.write(&*segment.file, segment.end, through, header, segment.header.unit(), payload);
     written.map_err(|error| failed("write", &segment.path, &error))
 }

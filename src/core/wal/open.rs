@@ -80,8 +80,8 @@ impl<'a> Unopened<'a> {
         &self.replayed.recovery
     }
 
-    /// Prepares the WAL for the next append. If the tail is suspect, it stays so on every start until
-    /// the caller calls [`Wal::start_running`].
+    /// Prepares the WAL for the next append. If the tail is suspect, it stays so on every start
+    /// until the caller calls [`Wal::start_running`].
     pub(crate) fn open(self, marker: Option<&mut BootMarker>) -> Result<(Wal, Recovery), Fault> {
         let Unopened { host, dir, checkpoint, layout, listing, replayed, pin } = self;
         let dir = dir.as_path();
@@ -100,25 +100,42 @@ impl<'a> Unopened<'a> {
             clean,
         } = replayed;
         if let Some(marker) = marker {
-            marker.record(if recovery.is_tail_suspect { Phase::Recovering } else { Phase::Running })?;
+            marker.record(if recovery.is_tail_suspect {
+                Phase::Recovering
+            } else {
+                Phase::Running
+            })?;
         }
         for path in stale {
             host.disk.remove(&path).map_err(|error| Fault::io("remove", &path, &error))?;
         }
-        for segment in closed.iter_mut().filter(|segment| listing.folded.contains(&segment.sequence)) {
+        for segment in
+            closed.iter_mut().filter(|segment| listing.folded.contains(&segment.sequence))
+        {
             if let Some(len) = fold::settle(&*host.disk, dir, segment.sequence)? {
                 *segment = Closed { len, form: Form::Folded, ..*segment };
             }
         }
         // Older releases can open the WAL only if it needs no folded segment.
-        let needs_folded = |base: &LogId| closed.iter().any(|segment| segment.form == Form::Folded && segment.until > base.index);
-        let rewrite_after = base.filter(|base| recovery.repaired.is_some() || !layout.folds && needs_folded(base));
+        let needs_folded = |base: &LogId| {
+            closed.iter().any(|segment| segment.form == Form::Folded && segment.until > base.index)
+        };
+        let rewrite_after =
+            base.filter(|base| recovery.repaired.is_some() || !layout.folds && needs_folded(base));
         let pool = open_pool(host, dir, &listing, layout.options)?;
         let Recovered { last, hard_state, .. } = recovery.log;
-        let mut wal =
-            Wal { unsealed, closed: closed.into(), last, hard_state, clean, pin, ..Wal::new(host, dir, layout, pool, current) };
+        let mut wal = Wal {
+            unsealed,
+            closed: closed.into(),
+            last,
+            hard_state,
+            clean,
+            pin,
+            ..Wal::new(host, dir, layout, pool, current)
+        };
         missing_header.into_iter().try_for_each(|at| wal.restore_header(at))?;
-        let is_rewritten = rewrite_after.map_or(Ok(false), |base| wal.rewrite_after(base, &recovery.log.entries))?;
+        let is_rewritten = rewrite_after
+            .map_or(Ok(false), |base| wal.rewrite_after(base, &recovery.log.entries))?;
         if !(is_rewritten || recovery.is_tail_suspect && wal.leave_suspect_segment(restart)?) {
             wal.make_durable(last_run, wipe_to)?;
             if needs_padding {
@@ -137,7 +154,8 @@ impl Layout {
         Layout { options, page_bytes: 0, folds: false }
     }
 
-    /// The layout that isolates pages of the usual size, and folds the segments that this leaves sparse.
+    /// The layout that isolates pages of the usual size, and folds the segments that this leaves
+    /// sparse.
     pub(crate) fn folding(options: Options) -> Layout {
         Layout { options, page_bytes: FLASH_PAGE as u32, folds: true }
     }
@@ -155,19 +173,34 @@ impl Wal {
     ///
     /// # Errors
     /// Fails if `dir` already contains a WAL, or on an I/O error, including a full disk.
-    pub fn create(host: &Host, dir: &Path, identity: Identity, base: LogId, options: Options) -> Result<Wal, Fault> {
+    pub fn create(
+        host: &Host,
+        dir: &Path,
+        identity: Identity,
+        base: LogId,
+        options: Options,
+    ) -> Result<Wal, Fault> {
         Wal::create_with(host, dir, identity, base, Layout::packed(options))
     }
 
     /// Like [`Wal::create`], with a page size.
-    pub(crate) fn create_with(host: &Host, dir: &Path, identity: Identity, base: LogId, layout: Layout) -> Result<Wal, Fault> {
+    pub(crate) fn create_with(
+        host: &Host,
+        dir: &Path,
+        identity: Identity,
+        base: LogId,
+        layout: Layout,
+    ) -> Result<Wal, Fault> {
         let layout = layout.normalized();
         let disk = &*host.disk;
         disk.create_dir(dir).map_err(|error| Fault::io("create", dir, &error))?;
         let listing = Listing::read(disk, dir).map_err(|error| Fault::io("list", dir, &error))?;
         if let Some(&sequence) = listing.segments.first() {
             let path = Name::Segment(sequence).path(dir);
-            return Err(Fault::new(format!("cannot create a WAL: {} already exists", path.display())));
+            return Err(Fault::new(format!(
+                "cannot create a WAL: {} already exists",
+                path.display()
+            )));
         }
         let pool = open_pool(host, dir, &listing, layout.options)?;
         let header = Header {
@@ -185,7 +218,13 @@ impl Wal {
     }
 
     /// A WAL that consists of `current`, in the state of that segment's header.
-    fn new(host: &Host, dir: &Path, Layout { options, page_bytes, folds }: Layout, pool: Pool, current: Segment) -> Wal {
+    fn new(
+        host: &Host,
+        dir: &Path,
+        Layout { options, page_bytes, folds }: Layout,
+        pool: Pool,
+        current: Segment,
+    ) -> Wal {
         let header = current.header;
         Wal {
             host: host.clone(),
@@ -207,7 +246,8 @@ impl Wal {
             last: header.base,
             hard_state: header.hard_state,
             clean: false,
-            needs_new_format: (header.max_unsynced, header.page_bytes) != (options.max_unsynced, page_bytes),
+            needs_new_format: (header.max_unsynced, header.page_bytes)
+                != (options.max_unsynced, page_bytes),
             may_use_reserve: false,
             failed: false,
             marker: None,
@@ -226,7 +266,11 @@ impl Wal {
         after: Index,
         options: Options,
     ) -> Result<(Wal, Recovered), Fault> {
-        let checkpoint = Checkpointed { identity: expected, kept: after, applied: LogId { index: after, ..LogId::default() } };
+        let checkpoint = Checkpointed {
+            identity: expected,
+            kept: after,
+            applied: LogId { index: after, ..LogId::default() },
+        };
         let (wal, recovery) = Wal::recover(host, dir, checkpoint, Layout::packed(options), None)?;
         Ok((wal, recovery.log))
     }
@@ -247,7 +291,11 @@ impl Wal {
     fn rewrite_after(&mut self, base: LogId, entries: &[Entry]) -> Result<bool, Fault> {
         self.sync_file(&self.current)?;
         self.sync_dir()?;
-        let start = Start { previous: 0, base, hard_state: HardState { commit: base.index, ..self.hard_state } };
+        let start = Start {
+            previous: 0,
+            base,
+            hard_state: HardState { commit: base.index, ..self.hard_state },
+        };
         match self.rotate_from(start, Payload::new(Some(self.hard_state), entries)) {
             Ok(_) => self.pad().map(|_| true),
             Err(AppendError::Full) => Ok(false),
@@ -274,13 +322,15 @@ impl Wal {
     fn make_durable(&mut self, last_run: Option<u64>, wipe_to: u64) -> Result<(), Fault> {
         let wipe_to = wipe_to.max(self.current.next_run());
         let Segment { header, path, file, end, .. } = &self.current;
-        let mut at = if header.page_bytes > 0 { self.current.next_run() } else { last_run.unwrap_or(*end) };
+        let mut at =
+            if header.page_bytes > 0 { self.current.next_run() } else { last_run.unwrap_or(*end) };
         let mut chunk = vec![0; self.options.buffer_bytes.clamp(SECTOR, 64 * 1024)];
         while at < wipe_to {
             let until = if at < *end { *end } else { wipe_to };
             let now = chunk.len().min(usize::try_from(until - at).unwrap_or(usize::MAX));
             if at < *end {
-                file.read_at(&mut chunk[..now], at).map_err(|error| Fault::io("read", path, &error))?;
+                file.read_at(&mut chunk[..now], at)
+                    .map_err(|error| Fault::io("read", path, &error))?;
             } else {
                 chunk[..now].fill(0);
             }

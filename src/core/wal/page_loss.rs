@@ -2,8 +2,9 @@
 //! synced frames that those pages hold.
 //!
 //! Such a loss cannot be seen: a destroyed page may look like one that was never written. Unless
-//! each run has its own pages (format 3) and the disk is trusted to honour syncs, recovery therefore
-//! *suspects* the tail after every power cut. The caller must then skip [`MAX_LOST_ENTRIES`] revisions and [`MAX_LOST_TERMS`] terms.
+//! each run has its own pages (format 3) and the disk is trusted to honour syncs, recovery
+//! therefore *suspects* the tail after every power cut. The caller must then skip
+//! [`MAX_LOST_ENTRIES`] revisions and [`MAX_LOST_TERMS`] terms.
 //!
 //! The loss stays within those bounds, however often the power fails:
 //!
@@ -34,7 +35,8 @@ pub(crate) const MAX_LOST_TERMS: u64 = 1000;
 /// The largest rise of the term that is not followed by padding.
 const MAX_UNPADDED_TERM_STEP: u64 = 16;
 
-/// With the default layout, this fraction of a segment is reserved for recovery: four runs in 4 MiB.
+/// With the default layout, this fraction of a segment is reserved for recovery: four runs in 4
+/// MiB.
 const PAGED_RESERVE_DIVISOR: u64 = 64;
 
 /// Whether a frame that changes the term like this must be followed by padding.
@@ -55,14 +57,21 @@ impl Wal {
         let remaining = self.current.remaining_bytes();
         match (header.page_bytes, self.may_use_reserve) {
             (0, true) => header.trailer_at().saturating_sub(*end),
-            (1.., false) if self.folds => remaining.saturating_sub(header.len / PAGED_RESERVE_DIVISOR),
+            (1.., false) if self.folds => {
+                remaining.saturating_sub(header.len / PAGED_RESERVE_DIVISOR)
+            }
             _ => remaining,
         }
     }
 
-    /// Like [`Wal::append`], but on a full disk it may use a reserve at the segment's end. In formats 1
-    /// and 2, that is the page before the trailer, and the segment then stays unsealed. A member must start, because only then can it free space.
-    pub(crate) fn append_in_recovery(&mut self, hard_state: HardState, entries: &[Entry]) -> Result<Appended, Fault> {
+    /// Like [`Wal::append`], but on a full disk it may use a reserve at the segment's end. In
+    /// formats 1 and 2, that is the page before the trailer, and the segment then stays unsealed. A
+    /// member must start, because only then can it free space.
+    pub(crate) fn append_in_recovery(
+        &mut self,
+        hard_state: HardState,
+        entries: &[Entry],
+    ) -> Result<Appended, Fault> {
         let mut appended = self.append(Some(hard_state), entries);
         if matches!(appended, Err(AppendError::Full)) {
             self.may_use_reserve = true;
@@ -73,7 +82,8 @@ impl Wal {
     }
 
     /// Appends a page of padding, so that a power cut cannot destroy the frames before it. Does
-    /// nothing if the format needs no padding, or the disk has no space for it. Returns the bytes added.
+    /// nothing if the format needs no padding, or the disk has no space for it. Returns the bytes
+    /// added.
     pub(super) fn pad(&mut self) -> Result<u64, Fault> {
         let header = &self.current.header;
         if header.page_bytes > 0 || !header.has_trailer() {
@@ -121,7 +131,10 @@ impl Wal {
     /// older release did not write the other.
     pub(super) fn restore_header(&self, at: u64) -> Result<(), Fault> {
         let segment = &self.current;
-        segment.file.write_at(&segment.header.encode(), at).map_err(|error| Fault::io("write", &segment.path, &error))?;
+        segment
+            .file
+            .write_at(&segment.header.encode(), at)
+            .map_err(|error| Fault::io("write", &segment.path, &error))?;
         self.sync_file(segment).map(drop)
     }
 }

@@ -1,7 +1,8 @@
 //! Keeps segments that the checkpoint no longer needs, so that a backup can be brought up to date.
 //!
-//! A pinned segment stays among the closed ones, and is folded like them. The pin never endangers a write: the oldest segments
-//! go once the limit is reached, and all of them when the disk is nearly full.
+//! A pinned segment stays among the closed ones, and is folded like them. The pin never endangers a
+//! write: the oldest segments go once the limit is reached, and all of them when the disk is nearly
+//! full.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -12,7 +13,8 @@ use crate::raft::Index;
 
 /// Maximum space for pinned segments, in segments of the configured length.
 pub(super) const PINNED_SEGMENTS: u64 = 16;
-/// The same for a [`Pin::growing`], which takes at most one part in `GROWTH_DIVISOR` of the free space.
+/// The same for a [`Pin::growing`], which takes at most one part in `GROWTH_DIVISOR` of the free
+/// space.
 const GROWN_SEGMENTS: u64 = 128;
 const GROWTH_DIVISOR: u64 = 8;
 /// Maximum number of pinned files, however small.
@@ -22,7 +24,8 @@ const MIN_FREE_SEGMENTS: u64 = 16;
 /// How often the pin and the free space are read between two checkpoints.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The index after which a WAL keeps its entries. Clones share it, so any thread can move it. The default keeps none.
+/// The index after which a WAL keeps its entries. Clones share it, so any thread can move it. The
+/// default keeps none.
 #[derive(Clone, Default)]
 pub(crate) struct Pin {
     state: Arc<Mutex<Pinned>>,
@@ -33,15 +36,17 @@ pub(crate) struct Pin {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Pinned {
     pub after: Option<Index>,
-    /// The segments' size after folding. A light load cycles through the files that a burst has left, and folds each only at
-    /// its reuse, so their full size would call for one early backup after another.
+    /// The segments' size after folding. A light load cycles through the files that a burst has
+    /// left, and folds each only at its reuse, so their full size would call for one early backup
+    /// after another.
     pub bytes: u64,
     /// Whether the segments take three quarters of their limit.
     pub is_nearly_full: bool,
 }
 
 impl Pin {
-    /// A pin whose limit grows with the disk's free space, so that a backup can wait for the end of a burst.
+    /// A pin whose limit grows with the disk's free space, so that a backup can wait for the end of
+    /// a burst.
     pub fn growing() -> Pin {
         Pin { is_growing: true, ..Pin::default() }
     }
@@ -60,9 +65,14 @@ impl Pin {
         state.after = Some(state.after.map_or(after, |kept| kept.min(after)));
     }
 
-    /// The space for pinned segments, given the disk's `free` space. Both are in segments of the configured length.
+    /// The space for pinned segments, given the disk's `free` space. Both are in segments of the
+    /// configured length.
     fn limit(&self, free: u64) -> u64 {
-        if self.is_growing { (free / GROWTH_DIVISOR).clamp(PINNED_SEGMENTS, GROWN_SEGMENTS) } else { PINNED_SEGMENTS }
+        if self.is_growing {
+            (free / GROWTH_DIVISOR).clamp(PINNED_SEGMENTS, GROWN_SEGMENTS)
+        } else {
+            PINNED_SEGMENTS
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Pinned> {
@@ -93,7 +103,8 @@ impl Wal {
         if free < MIN_FREE_SEGMENTS { covered } else { covered - pinned.count() }
     }
 
-    /// Releases the segments that have ceased to be pinned. A full disk allows no checkpoint that would.
+    /// Releases the segments that have ceased to be pinned. A full disk allows no checkpoint that
+    /// would.
     pub(super) fn review_pin(&mut self, now: Duration) {
         if now < self.pin_review_at {
             return;
@@ -108,11 +119,15 @@ impl Wal {
         if state.after == Some(after) {
             let taken: u64 = pinned().map(|segment| segment.len).sum();
             state.bytes = pinned().map(Closed::folded_len).sum();
-            state.is_nearly_full = taken >= limit / 4 * 3 || pinned().count() >= PINNED_FILES / 4 * 3;
+            state.is_nearly_full =
+                taken >= limit / 4 * 3 || pinned().count() >= PINNED_FILES / 4 * 3;
         }
     }
 
     fn free_segments(&self) -> u64 {
-        self.host.disk.free_bytes(&self.dir).map_or(u64::MAX, |free| free / self.options.segment_bytes)
+        self.host
+            .disk
+            .free_bytes(&self.dir)
+            .map_or(u64::MAX, |free| free / self.options.segment_bytes)
     }
 }

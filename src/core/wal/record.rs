@@ -70,7 +70,11 @@ impl<'a> Payload<'a> {
 
     /// A payload of more than `bytes` bytes that only repeats the current hard state.
     pub(super) fn padding(current: HardState, bytes: usize) -> Payload<'a> {
-        Payload { hard_state: Some(current), repeats: bytes / HARD_STATE_BYTES, ..Payload::default() }
+        Payload {
+            hard_state: Some(current),
+            repeats: bytes / HARD_STATE_BYTES,
+            ..Payload::default()
+        }
     }
 
     /// The encoded size in bytes.
@@ -97,7 +101,9 @@ impl<'a> Payload<'a> {
             (0..=self.repeats).try_for_each(|_| put(&bytes))?;
         }
         for (before, entry) in pairs(self.entries) {
-            let len = u32::try_from(entry.data.len()).expect("an entry is far smaller than 4 GiB").to_le_bytes();
+            let len = u32::try_from(entry.data.len())
+                .expect("an entry is far smaller than 4 GiB")
+                .to_le_bytes();
             if follows(before, entry) {
                 let mut bytes = [NEXT; NEXT_BYTES];
                 bytes[1..5].copy_from_slice(&len);
@@ -168,13 +174,17 @@ fn split_record(bytes: &[u8], last: Option<LogId>) -> Result<(Record<'_>, &[u8])
         }
         IN_RUN => {
             let (fixed, rest) = bytes.split_at_checked(IN_RUN_BYTES).ok_or(SHORT)?;
-            return Ok((Record::InRun(InRun { back: u32_at(fixed, 1), chain: u32_at(fixed, 5) }), rest));
+            return Ok((
+                Record::InRun(InRun { back: u32_at(fixed, 1), chain: u32_at(fixed, 5) }),
+                rest,
+            ));
         }
         CLEAN_SHUTDOWN => return Ok((Record::CleanShutdown, &bytes[CLEAN_SHUTDOWN_BYTES..])),
         NEXT => {
             let (fixed, rest) = bytes.split_at_checked(NEXT_BYTES).ok_or(SHORT)?;
             let (data, rest) = rest.split_at_checked(u32_at(fixed, 1) as usize).ok_or(SHORT)?;
-            let id = next(last.ok_or("an entry with an implied index has no predecessor in its frame")?);
+            let id =
+                next(last.ok_or("an entry with an implied index has no predecessor in its frame")?);
             return Ok((Record::Entry { id, kind: EntryKind::Normal, data }, rest));
         }
         NORMAL => EntryKind::Normal,
@@ -196,8 +206,8 @@ mod tests {
     fn records_round_trip() {
         let state = HardState { term: Term(3), vote: Some(MemberId(4)), commit: Index(5) };
         let id = LogId { term: Term(3), index: Index(6) };
-        let [second, third, later] =
-            [(3, 7), (3, 8), (4, 9)].map(|(term, index)| LogId { term: Term(term), index: Index(index) });
+        let [second, third, later] = [(3, 7), (3, 8), (4, 9)]
+            .map(|(term, index)| LogId { term: Term(term), index: Index(index) });
         let entries = [
             Entry { id, kind: EntryKind::Normal, data: Bytes::from_static(b"put") },
             Entry { id: second, kind: EntryKind::Normal, data: Bytes::from_static(b"the next") },
@@ -205,8 +215,13 @@ mod tests {
             Entry { id: later, kind: EntryKind::Normal, data: Bytes::new() },
         ];
         let in_run = InRun { back: 4096, chain: 0x0102_0304 };
-        let written =
-            Payload { in_run: Some(in_run), hard_state: Some(state), entries: &entries, clean_shutdown: true, repeats: 0 };
+        let written = Payload {
+            in_run: Some(in_run),
+            hard_state: Some(state),
+            entries: &entries,
+            clean_shutdown: true,
+            repeats: 0,
+        };
         let mut payload = Vec::new();
         written
             .encode(|chunk| {

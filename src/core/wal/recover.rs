@@ -105,8 +105,14 @@ impl Listing {
     }
 
     /// Opens the spares of length `len`. Removes other spares and unfinished files.
-    pub(super) fn spares(&self, disk: &dyn Disk, dir: &Path, len: u64) -> Result<Vec<Spare>, Fault> {
-        let remove = |path: &Path| disk.remove(path).map_err(|error| Fault::io("remove", path, &error));
+    pub(super) fn spares(
+        &self,
+        disk: &dyn Disk,
+        dir: &Path,
+        len: u64,
+    ) -> Result<Vec<Spare>, Fault> {
+        let remove =
+            |path: &Path| disk.remove(path).map_err(|error| Fault::io("remove", path, &error));
         for &number in &self.unfinished {
             remove(&Name::Unfinished(number).path(dir))?;
         }
@@ -159,23 +165,38 @@ pub(super) struct Replayed {
     pub clean: bool,
 }
 
-/// Makes reads of the newest segment come from the disk, if it has format 3. After a failed sync, the
-/// page cache may hold frames that the disk lacks, and that format does not allow rewriting them.
-pub(super) fn bypass_cache_if_paged(disk: &dyn Disk, dir: &Path, listing: &Listing) -> Result<(), Fault> {
-    let open = |&sequence: &u64| open_segment(disk, Name::Segment(sequence).path(dir), sequence, None, HeaderAt::Start).ok();
+/// Makes reads of the newest segment come from the disk, if it has format 3. After a failed sync,
+/// the page cache may hold frames that the disk lacks, and that format does not allow rewriting
+/// them.
+pub(super) fn bypass_cache_if_paged(
+    disk: &dyn Disk,
+    dir: &Path,
+    listing: &Listing,
+) -> Result<(), Fault> {
+    let open = |&sequence: &u64| {
+        open_segment(disk, Name::Segment(sequence).path(dir), sequence, None, HeaderAt::Start).ok()
+    };
     match listing.segments.last().and_then(open) {
-        Some(Segment { header, path, file, .. }) if header.page_bytes > 0 => {
-            file.sync_data().and_then(|()| file.drop_cache()).map_err(|error| Fault::io("sync", &path, &error))
-        }
+        Some(Segment { header, path, file, .. }) if header.page_bytes > 0 => file
+            .sync_data()
+            .and_then(|()| file.drop_cache())
+            .map_err(|error| Fault::io("sync", &path, &error)),
         _ => Ok(()),
     }
 }
 
 /// Like [`replay_intact`], but skips corruption if that provably loses nothing.
-pub(super) fn replay(disk: &dyn Disk, dir: &Path, listing: &Listing, wanted: Wanted) -> Result<Replayed, Fault> {
+pub(super) fn replay(
+    disk: &dyn Disk,
+    dir: &Path,
+    listing: &Listing,
+    wanted: Wanted,
+) -> Result<Replayed, Fault> {
     match replay_intact(disk, dir, listing, wanted) {
         Err(fault) if fault.is_corruption() => {
-            let Some(mut replayed) = covered::replay(disk, dir, listing, wanted) else { return Err(fault) };
+            let Some(mut replayed) = covered::replay(disk, dir, listing, wanted) else {
+                return Err(fault);
+            };
             replayed.recovery.repaired = Some(fault.cause().to_owned());
             Ok(replayed)
         }
@@ -184,7 +205,12 @@ pub(super) fn replay(disk: &dyn Disk, dir: &Path, listing: &Listing, wanted: Wan
 }
 
 /// Reads the entries that the checkpoint wants, starting at the segment that contains the first.
-pub(super) fn replay_intact(disk: &dyn Disk, dir: &Path, listing: &Listing, wanted: Wanted) -> Result<Replayed, Fault> {
+pub(super) fn replay_intact(
+    disk: &dyn Disk,
+    dir: &Path,
+    listing: &Listing,
+    wanted: Wanted,
+) -> Result<Replayed, Fault> {
     let (mut current, header_at) = open_newest(disk, dir, listing, wanted)?;
     let earlier = open_earlier(disk, dir, listing, &current, wanted.checkpoint)?;
     let first = earlier.first().unwrap_or(&current).header;
@@ -217,8 +243,10 @@ fn finish(
         return Err(missing_successor(&current));
     }
     let has_lost_first_page = header_at == HeaderAt::Trailer && last_run.is_none();
-    let has_lost_synced_frames = has_lost_first_page || wanted.last_exit.is_some() && current.was_synced_further();
-    let is_tail_suspect = has_lost_synced_frames || wanted.last_exit.is_some_and(|exit| is_suspect(&current, exit));
+    let has_lost_synced_frames =
+        has_lost_first_page || wanted.last_exit.is_some() && current.was_synced_further();
+    let is_tail_suspect =
+        has_lost_synced_frames || wanted.last_exit.is_some_and(|exit| is_suspect(&current, exit));
     let Tail { torn, wipe_to } = Tail::scan(&current, is_tail_suspect)?;
     let restart = is_tail_suspect && log.restart_if_behind(applied);
     let missing_header = match header_at {
@@ -226,7 +254,8 @@ fn finish(
         // Next to frames, the write could destroy them.
         HeaderAt::Trailer => has_lost_first_page.then_some(0),
     };
-    let needs_padding = pad_after.zip(last_run).is_some_and(|(end, run)| run < end + FLASH_PAGE as u64);
+    let needs_padding =
+        pad_after.zip(last_run).is_some_and(|(end, run)| run < end + FLASH_PAGE as u64);
     let clean = log.clean && !torn;
     let base = log.base;
     let log = Recovered {
@@ -277,7 +306,8 @@ fn is_suspect(newest: &Segment, last_exit: LastExit) -> bool {
 fn lacks_copy(newest: &Segment) -> bool {
     let Segment { header, file, .. } = newest;
     let mut sector = [0; SECTOR];
-    newest.may_write_trailer() && (file.read_at(&mut sector, header.trailer_at()).is_err() || sector != header.encode())
+    newest.may_write_trailer()
+        && (file.read_at(&mut sector, header.trailer_at()).is_err() || sector != header.encode())
 }
 
 /// Where a segment's header is read from.
@@ -288,12 +318,24 @@ enum HeaderAt {
 }
 
 /// Opens the newest segment, by the copy of its header if its whole first page is destroyed.
-fn open_newest(disk: &dyn Disk, dir: &Path, listing: &Listing, wanted: Wanted) -> Result<(Segment, HeaderAt), Fault> {
-    let sequence = *listing
-        .segments
-        .last()
-        .ok_or_else(|| Fault::corrupt(format!("{} holds no WAL (is --wal-dir right?)", dir.display())))?;
-    let open = |at| open_segment(disk, Name::Segment(sequence).path(dir), sequence, wanted.checkpoint.identity, at);
+fn open_newest(
+    disk: &dyn Disk,
+    dir: &Path,
+    listing: &Listing,
+    wanted: Wanted,
+) -> Result<(Segment, HeaderAt), Fault> {
+    let sequence = *listing.segments.last().ok_or_else(|| {
+        Fault::corrupt(format!("{} holds no WAL (is --wal-dir right?)", dir.display()))
+    })?;
+    let open = |at| {
+        open_segment(
+            disk,
+            Name::Segment(sequence).path(dir),
+            sequence,
+            wanted.checkpoint.identity,
+            at,
+        )
+    };
     let has_no_frames = |segment: &Segment| {
         let mut window = Window::new(&*segment.file, &segment.header);
         window.following(segment.end, segment.chain).is_ok_and(|first| first.is_none())
@@ -301,7 +343,11 @@ fn open_newest(disk: &dyn Disk, dir: &Path, listing: &Listing, wanted: Wanted) -
     match open(HeaderAt::Start) {
         Ok(segment) => Ok((segment, HeaderAt::Start)),
         Err(fault) if wanted.last_exit.is_some() && fault.is_corruption() => {
-            open(HeaderAt::Trailer).ok().filter(has_no_frames).map(|segment| (segment, HeaderAt::Trailer)).ok_or(fault)
+            open(HeaderAt::Trailer)
+                .ok()
+                .filter(has_no_frames)
+                .map(|segment| (segment, HeaderAt::Trailer))
+                .ok_or(fault)
         }
         Err(fault) => Err(fault),
     }
@@ -354,18 +400,30 @@ fn open_segment(
     let offset = if at == HeaderAt::Start { 0 } else { len - SECTOR as u64 };
     file.read_at(&mut sector, offset).map_err(|error| Fault::unreadable(&path, &error))?;
     let header = Header::decode(&sector).map_err(|what| match Header::is_intact(&sector) {
-        true => Fault::new(format!("cannot read {}: {what}. Start the release that wrote it", path.display())),
+        true => Fault::new(format!(
+            "cannot read {}: {what}. Start the release that wrote it",
+            path.display()
+        )),
         false => corrupt(0, &what),
     })?;
     if header.sequence != sequence {
-        return Err(corrupt(32, &format!("the file is segment {:016x} under another name", header.sequence)));
+        return Err(corrupt(
+            32,
+            &format!("the file is segment {:016x} under another name", header.sequence),
+        ));
     }
     if let Some(expected) = expected.filter(|&expected| expected != header.identity) {
-        let what = format!("it belongs to {}, but this is {expected}: it comes from another data directory", header.identity);
+        let what = format!(
+            "it belongs to {}, but this is {expected}: it comes from another data directory",
+            header.identity
+        );
         return Err(corrupt(16, &what));
     }
     if header.len != len {
-        return Err(corrupt(len.min(header.len), &format!("the file has {len} bytes, its header says {}", header.len)));
+        return Err(corrupt(
+            len.min(header.len),
+            &format!("the file has {len} bytes, its header says {}", header.len),
+        ));
     }
     if header.hard_state.commit > header.base.index {
         return Err(corrupt(88, "the commit index in the header is beyond the log's end there"));
@@ -384,9 +442,14 @@ struct Older {
 impl Older {
     /// Lists the segments before `first`, without reading their frames.
     ///
-    /// Their numbers may have gaps after a crash during recycling. A crash may also leave a recycled
-    /// file with both its old and its new name.
-    fn before(disk: &dyn Disk, dir: &Path, listing: &Listing, first: &Header) -> Result<Older, Fault> {
+    /// Their numbers may have gaps after a crash during recycling. A crash may also leave a
+    /// recycled file with both its old and its new name.
+    fn before(
+        disk: &dyn Disk,
+        dir: &Path,
+        listing: &Listing,
+        first: &Header,
+    ) -> Result<Older, Fault> {
         let mut older = Older::default();
         for &sequence in listing.segments.iter().filter(|&&sequence| sequence < first.sequence) {
             let closed = Closed { sequence, len: 0, until: first.base.index, form: Form::Plain };
@@ -400,8 +463,11 @@ impl Older {
             let mut sector = [0; SECTOR];
             match file.read_at(&mut sector, 0).ok().and_then(|()| Header::decode(&sector).ok()) {
                 Some(header) if header.sequence != sequence => older.stale.push(path),
-                // A pinned segment may still be worth folding. Each attempt delays a spare, so only the newest are tried.
-                Some(header) if header.len == len && first.sequence - sequence <= PINNED_SEGMENTS => {
+                // A pinned segment may still be worth folding. Each attempt delays a spare, so only
+                // the newest are tried.
+                Some(header)
+                    if header.len == len && first.sequence - sequence <= PINNED_SEGMENTS =>
+                {
                     older.closed.push(Closed::of(&header, closed.until))
                 }
                 _ => older.closed.push(Closed { len, ..closed }),
@@ -439,20 +505,37 @@ impl Log {
     /// The log at the start of the segment with this header.
     fn new(first: &Header, after: Index) -> Log {
         let base = (first.base.index == after).then_some(first.base);
-        Log { after, base, last: first.base, hard_state: first.hard_state, entries: Vec::new(), clean: false, gap: None }
+        Log {
+            after,
+            base,
+            last: first.base,
+            hard_state: first.hard_state,
+            entries: Vec::new(),
+            clean: false,
+            gap: None,
+        }
     }
 
     /// Makes the log continue from the checkpoint if it has lost the checkpoint's last entry, and
     /// returns whether it did. It may instead hold an entry that a lost one had replaced.
     fn restart_if_behind(&mut self, applied: LogId) -> bool {
         let has_applied = self.last.index >= applied.index
-            && self.base.into_iter().chain(self.entries.iter().map(|entry| entry.id)).any(|id| id == applied);
-        if has_applied || applied.index.0.saturating_sub(self.last.index.0) > MAX_LOST_ENTRIES.into() {
+            && self
+                .base
+                .into_iter()
+                .chain(self.entries.iter().map(|entry| entry.id))
+                .any(|id| id == applied);
+        if has_applied
+            || applied.index.0.saturating_sub(self.last.index.0) > MAX_LOST_ENTRIES.into()
+        {
             return false;
         }
         let HardState { term, vote, .. } = self.hard_state;
-        self.hard_state =
-            HardState { term: term.max(applied.term), vote: vote.filter(|_| term >= applied.term), commit: applied.index };
+        self.hard_state = HardState {
+            term: term.max(applied.term),
+            vote: vote.filter(|_| term >= applied.term),
+            commit: applied.index,
+        };
         (self.after, self.base, self.last) = (applied.index, Some(applied), applied);
         self.entries.clear();
         true
@@ -466,14 +549,20 @@ impl Log {
     /// Like [`Log::read`]. The first frame may continue `run`: an offset, and the CRC chain there.
     fn read_in_run(&mut self, segment: &mut Segment, mut run: (u64, u32)) -> Result<End, Fault> {
         let Segment { header, path, file, end, chain } = segment;
-        let mut window =
-            if self.gap.is_some() { Window::skipping_unreadable(&**file, header) } else { Window::new(&**file, header) };
+        let mut window = if self.gap.is_some() {
+            Window::skipping_unreadable(&**file, header)
+        } else {
+            Window::new(&**file, header)
+        };
         let mut last_run = None;
         let mut pad_after = None;
         loop {
-            let next = window.following(*end, *chain).map_err(|error| Fault::unreadable(path, &error))?;
-            let Some((offset, Frame { header: frame, crc, payload, end: frame_end, .. })) = next else {
-                let sealed = window.is_trailer_sealed().map_err(|error| Fault::unreadable(path, &error))?;
+            let next =
+                window.following(*end, *chain).map_err(|error| Fault::unreadable(path, &error))?;
+            let Some((offset, Frame { header: frame, crc, payload, end: frame_end, .. })) = next
+            else {
+                let sealed =
+                    window.is_trailer_sealed().map_err(|error| Fault::unreadable(path, &error))?;
                 return Ok(End { last_run, sealed, pad_after });
             };
             let corrupt = |what: &str| Fault::corrupt_file(path, offset, what);
@@ -491,7 +580,8 @@ impl Log {
             let term = self.hard_state.term;
             let mut has_conf_change = false;
             for record in records {
-                has_conf_change |= matches!(record, Ok(Record::Entry { kind: EntryKind::ConfChange, .. }));
+                has_conf_change |=
+                    matches!(record, Ok(Record::Entry { kind: EntryKind::ConfChange, .. }));
                 record.and_then(|record| self.add(record)).map_err(corrupt)?;
             }
             if self.hard_state.commit > self.last.index && self.is_complete() {
@@ -562,5 +652,9 @@ fn check_chain(segment: &Segment, next: &Header) -> Result<(), Fault> {
 fn missing_successor(segment: &Segment) -> Fault {
     let Segment { header, path, .. } = segment;
     let next = path.with_file_name(format!("{:016x}.wal", header.sequence + 1));
-    Fault::corrupt(format!("{} is missing, but the seal of {} shows that it existed", next.display(), path.display()))
+    Fault::corrupt(format!(
+        "{} is missing, but the seal of {} shows that it existed",
+        next.display(),
+        path.display()
+    ))
 }

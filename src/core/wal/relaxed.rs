@@ -52,7 +52,11 @@ impl Wal {
     ///
     /// A new term or vote, entries that replace others, and a batch that exceeds the limits on
     /// unsynced data are still synced at once. [`Wal::is_synced`] shows which happened.
-    pub fn append_relaxed(&mut self, hard_state: Option<HardState>, entries: &[Entry]) -> Result<Appended, AppendError> {
+    pub fn append_relaxed(
+        &mut self,
+        hard_state: Option<HardState>,
+        entries: &[Entry],
+    ) -> Result<Appended, AppendError> {
         self.append_with(SyncMode::Deferred, hard_state, entries)
     }
 
@@ -65,7 +69,10 @@ impl Wal {
             return Ok(Duration::ZERO);
         }
         if self.failed {
-            return Err(Fault::new(format!("cannot write to the WAL in {}: an earlier write failed", self.dir.display())));
+            return Err(Fault::new(format!(
+                "cannot write to the WAL in {}: an earlier write failed",
+                self.dir.display()
+            )));
         }
         let took = self.sync_file(&self.current).inspect_err(|_| self.failed = true)?;
         self.end_run();
@@ -86,7 +93,11 @@ impl Wal {
         self.sync()?;
         let payload = Payload { clean_shutdown: true, ..Payload::default() };
         let bytes = frame::total(payload.size(), self.current.header.unit());
-        if self.current.header.max_unsynced == 0 || self.clean || self.failed || bytes > self.current.remaining_bytes() {
+        if self.current.header.max_unsynced == 0
+            || self.clean
+            || self.failed
+            || bytes > self.current.remaining_bytes()
+        {
             return Ok(());
         }
         let through = !self.options.no_fsync;
@@ -111,8 +122,11 @@ impl Wal {
 
     /// Whether the sync of a frame of `bytes` bytes may be deferred.
     pub(super) fn may_defer_sync(&self, payload: &Payload<'_>, bytes: u64) -> bool {
-        let changes_term_or_vote = |state: HardState| (state.term, state.vote) != (self.hard_state.term, self.hard_state.vote);
-        let replaces = payload.entries.first().is_some_and(|entry| entry.id.index <= self.last.index);
+        let changes_term_or_vote = |state: HardState| {
+            (state.term, state.vote) != (self.hard_state.term, self.hard_state.vote)
+        };
+        let replaces =
+            payload.entries.first().is_some_and(|entry| entry.id.index <= self.last.index);
         let entries = self.run.entries + payload.entries.len();
         let limit = usize::try_from(self.current.header.max_unsynced).unwrap_or(usize::MAX);
         limit > 0
@@ -127,11 +141,13 @@ impl Wal {
     /// The run record for the next frame, or `None` if that frame starts a run.
     pub(super) fn in_run(&self) -> Option<InRun> {
         let Run { start, chain, .. } = self.run;
-        let back = u32::try_from(self.current.end - start).expect("a run is far shorter than 4 GiB");
+        let back =
+            u32::try_from(self.current.end - start).expect("a run is far shorter than 4 GiB");
         (back > 0).then_some(InRun { back, chain })
     }
 
-    /// Records that all frames are durable. The next frame starts a new run in a new sector or page.
+    /// Records that all frames are durable. The next frame starts a new run in a new sector or
+    /// page.
     pub(super) fn end_run(&mut self) {
         self.current.end = self.current.next_run();
         self.current.note_synced();

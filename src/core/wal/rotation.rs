@@ -39,16 +39,25 @@ impl Wal {
     /// Starts a new segment with `payload` as its first frame. The rename commits both; if a step
     /// before it fails, the file stays a spare.
     pub(super) fn rotate(&mut self, payload: Payload<'_>) -> Result<Duration, AppendError> {
-        self.rotate_from(Start { previous: self.current.chain, base: self.last, hard_state: self.hard_state }, payload)
+        self.rotate_from(
+            Start { previous: self.current.chain, base: self.last, hard_state: self.hard_state },
+            payload,
+        )
     }
 
     /// Like [`Wal::rotate`], for a segment that need not continue the current one.
-    pub(super) fn rotate_from(&mut self, start: Start, payload: Payload<'_>) -> Result<Duration, AppendError> {
+    pub(super) fn rotate_from(
+        &mut self,
+        start: Start,
+        payload: Payload<'_>,
+    ) -> Result<Duration, AppendError> {
         // Only the newest segment may hold unsynced frames.
         self.sync()?;
         self.seal()?;
         let payload = Payload { in_run: None, ..payload };
-        let spare = self.pool.take(segment::len_for(frame::total(payload.size(), SECTOR), self.page_bytes))?;
+        let spare = self
+            .pool
+            .take(segment::len_for(frame::total(payload.size(), SECTOR), self.page_bytes))?;
         let header = Header {
             sequence: self.current.header.sequence + 1,
             len: spare.len,
@@ -79,7 +88,11 @@ impl Wal {
         self.end_run();
         let closed = Closed::of(&old.header, header.base.index);
         let used = std::mem::replace(&mut self.used_bytes, frame::total(payload.size(), SECTOR));
-        self.closed.push_back(if fold::is_sparse(used, closed.len) { closed } else { Closed { form: Form::Plain, ..closed } });
+        self.closed.push_back(if fold::is_sparse(used, closed.len) {
+            closed
+        } else {
+            Closed { form: Form::Plain, ..closed }
+        });
         self.unsealed = Some(old);
         self.needs_new_format = false;
         self.clean = false;
@@ -96,14 +109,18 @@ impl Wal {
     ) -> Result<(Segment, Duration), (Spare, AppendError)> {
         let Spare { path, file, .. } = spare;
         let mut segment = Segment::empty(header, path, file);
-        let written = segment.write_header().map_err(|error| failed("write", &segment.path, &error));
-        let written = written.and_then(|()| write_frame(&mut self.buffer, &segment, false, payload));
+        let written =
+            segment.write_header().map_err(|error| failed("write", &segment.path, &error));
+        let written =
+            written.and_then(|()| write_frame(&mut self.buffer, &segment, false, payload));
         match written.and_then(|written| Ok((written, self.sync_file(&segment)?))) {
             Ok((written, sync)) => {
                 segment.chain = written.crc;
                 Ok((segment, sync))
             }
-            Err(error) => Err((Spare { path: segment.path, file: segment.file, len: header.len }, error)),
+            Err(error) => {
+                Err((Spare { path: segment.path, file: segment.file, len: header.len }, error))
+            }
         }
     }
 
@@ -125,14 +142,26 @@ impl Wal {
     }
 
     fn write_seal(&mut self, segment: &Segment) -> Result<(), AppendError> {
-        let header = frame::Header { kind: Kind::Seal, payload: 0, nonce: segment.header.nonce, previous: segment.chain };
+        let header = frame::Header {
+            kind: Kind::Seal,
+            payload: 0,
+            nonce: segment.header.nonce,
+            previous: segment.chain,
+        };
         let (at, through) = match (segment.header.has_trailer(), segment.may_write_trailer()) {
             (true, true) => (segment.header.trailer_at(), !self.options.no_fsync),
             (true, false) => return Ok(()),
             // The seal gets its own sector, because a synced sector is never rewritten.
             (false, _) => (segment.next_run(), false),
         };
-        let written = self.buffer.write(&*segment.file, at, through, header, segment.header.unit(), &Payload::default());
+        let written = self.buffer.write(
+            &*segment.file,
+            at,
+            through,
+            header,
+            segment.header.unit(),
+            &Payload::default(),
+        );
         if !written.map_err(|error| failed("write", &segment.path, &error))?.durable {
             self.sync_file(segment)?;
         }
@@ -142,15 +171,21 @@ impl Wal {
 
 /// Creates the first segment: writes and syncs it, renames it, and syncs the directory and its
 /// parent.
-pub(super) fn first_segment(host: &Host, dir: &Path, header: Header, options: Options) -> Result<Segment, Fault> {
+pub(super) fn first_segment(
+    host: &Host,
+    dir: &Path,
+    header: Header,
+    options: Options,
+) -> Result<Segment, Fault> {
     let disk = &*host.disk;
     let unfinished = Name::Unfinished(0).path(dir);
     let path = Name::Segment(header.sequence).path(dir);
-    let file = spare::write_zeros(disk, &unfinished, header.len, true, &mut || ()).map_err(|error| {
-        // Best effort: the next attempt also removes the file.
-        let _ = disk.remove(&unfinished);
-        error.into_fault(dir)
-    })?;
+    let file =
+        spare::write_zeros(disk, &unfinished, header.len, true, &mut || ()).map_err(|error| {
+            // Best effort: the next attempt also removes the file.
+            let _ = disk.remove(&unfinished);
+            error.into_fault(dir)
+        })?;
     let segment = Segment::empty(header, path.clone(), file);
     segment.write_header().map_err(|error| Fault::io("write", &unfinished, &error))?;
     if !options.no_fsync {
@@ -158,7 +193,8 @@ pub(super) fn first_segment(host: &Host, dir: &Path, header: Header, options: Op
     }
     disk.rename(&unfinished, &path).map_err(|error| Fault::io("rename", &unfinished, &error))?;
     if !options.no_fsync {
-        let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let parent =
+            dir.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
         for dir in [dir, parent] {
             disk.sync_dir(dir).map_err(|error| Fault::io("sync", dir, &error))?;
         }

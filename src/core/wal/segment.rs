@@ -104,7 +104,8 @@ impl Header {
         let version = u32_at(sector, 8);
         let max_unsynced = u32_at(sector, MAX_UNSYNCED_AT);
         let page_bytes = u32_at(sector, PAGE_BYTES_AT);
-        let known = version == format_version(max_unsynced, page_bytes) && u64::from(page_bytes).is_multiple_of(BLOCK);
+        let known = version == format_version(max_unsynced, page_bytes)
+            && u64::from(page_bytes).is_multiple_of(BLOCK);
         if !known || sector[PAGE_BYTES_AT + 4..CRC_AT].iter().any(|&byte| byte != 0) {
             return Err(format!(
                 "the segment has format version {version} or a newer feature, and this build reads only versions {STRICT} to {PAGED}"
@@ -128,7 +129,8 @@ impl Header {
         })
     }
 
-    /// Whether `sector` is a header as some release wrote it, whether or not this one can decode it.
+    /// Whether `sector` is a header as some release wrote it, whether or not this one can decode
+    /// it.
     pub(super) fn is_intact(sector: &[u8; SECTOR]) -> bool {
         sector[..8] == MAGIC && u32_at(sector, CRC_AT) == crc32c::crc32c(&sector[..CRC_AT])
     }
@@ -215,7 +217,11 @@ impl Segment {
     pub(super) fn write_header(&self) -> io::Result<()> {
         let sector = self.header.encode();
         self.file.write_at(&sector, 0)?;
-        if self.header.has_trailer() { self.file.write_at(&sector, self.header.trailer_at()) } else { Ok(()) }
+        if self.header.has_trailer() {
+            self.file.write_at(&sector, self.header.trailer_at())
+        } else {
+            Ok(())
+        }
     }
 
     /// The offset that frames must end by.
@@ -247,7 +253,9 @@ impl Segment {
     /// `end`.
     pub(super) fn was_synced_further(&self) -> bool {
         let start = u128::from(self.header.nonce) << 64;
-        self.file.note().is_some_and(|note| note >> 64 == start >> 64 && note > start | u128::from(self.next_run()))
+        self.file.note().is_some_and(|note| {
+            note >> 64 == start >> 64 && note > start | u128::from(self.next_run())
+        })
     }
 }
 
@@ -273,10 +281,13 @@ impl Name {
     /// Parses a file name. Returns `None` for a file that does not belong to the WAL.
     pub(super) fn parse(name: &str) -> Option<Name> {
         let (number, kind) = name.split_once('.')?;
-        if number.len() != 16 || !number.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f')) {
+        if number.len() != 16
+            || !number.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
+        {
             return None;
         }
-        let number = u64::from_str_radix(number, 16).ok().filter(|&number| number <= MAX_FILE_NUMBER)?;
+        let number =
+            u64::from_str_radix(number, 16).ok().filter(|&number| number <= MAX_FILE_NUMBER)?;
         match kind {
             "wal" => Some(Name::Segment(number)),
             "fold" => Some(Name::Folded(number)),

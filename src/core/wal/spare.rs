@@ -32,7 +32,8 @@ const RETRY_AFTER_FAULT: Duration = Duration::from_secs(60);
 /// limits) for each frame of a few hundred bytes that falls into it.
 static ZEROS: [u8; 4 * 1024] = [0; 4 * 1024];
 
-/// The spares that an idle WAL keeps for the next burst, besides one that it will soon need. With the current segment, they make a new data directory 17 MB.
+/// The spares that an idle WAL keeps for the next burst, besides one that it will soon need. With
+/// the current segment, they make a new data directory 17 MB.
 const READY_SPARES: usize = 3;
 
 /// How long a released segment is retained: enough to copy a 2 GB checkpoint at 10 MB/s.
@@ -44,8 +45,9 @@ const MIN_FREE_SEGMENTS: u64 = 32;
 /// Free space below which the WAL also reuses the segments of the previous checkpoint, in the same
 /// unit. It is just above the reserve at which the server rejects writes.
 const FULL_DISK_SEGMENTS: u64 = 6;
-/// Space that a start holds for the previous checkpoint, whose position it does not know, in the same
-/// unit. A checkpoint is due after three. Without a limit, runs too short for one would pile them up.
+/// Space that a start holds for the previous checkpoint, whose position it does not know, in the
+/// same unit. A checkpoint is due after three. Without a limit, runs too short for one would pile
+/// them up.
 const HELD_AT_START: u64 = 16;
 
 /// A file that is ready to become a segment. Its contents are irrelevant, because the segment gets
@@ -132,10 +134,12 @@ impl FileJob {
             Task::Recycle { segment, number } => self.recycle(segment, number),
             Task::Remove { segment } => self.remove(segment).map(|()| None),
             Task::Fold { segment, number } => {
-                fold::write(&*self.disk, &self.dir, segment.sequence, self.no_fsync).and_then(|len| {
-                    folded_len = len;
-                    if len.is_some() { self.recycle(segment, number) } else { Ok(None) }
-                })
+                fold::write(&*self.disk, &self.dir, segment.sequence, self.no_fsync).and_then(
+                    |len| {
+                        folded_len = len;
+                        if len.is_some() { self.recycle(segment, number) } else { Ok(None) }
+                    },
+                )
             }
         };
         FileJobResult { task: self.task, result, folded_len }
@@ -144,14 +148,18 @@ impl FileJob {
     fn prepare(&self, number: u64, len: u64, rest: &mut dyn FnMut()) -> Result<Spare, AppendError> {
         let unfinished = Name::Unfinished(number).path(&self.dir);
         let path = Name::Spare(number).path(&self.dir);
-        let written = write_zeros(&*self.disk, &unfinished, len, self.no_fsync, rest).and_then(|file| {
-            self.disk.rename(&unfinished, &path).map_err(|error| failed("rename", &unfinished, &error))?;
-            Ok(Spare { path, file, len })
-        });
+        let written =
+            write_zeros(&*self.disk, &unfinished, len, self.no_fsync, rest).and_then(|file| {
+                self.disk
+                    .rename(&unfinished, &path)
+                    .map_err(|error| failed("rename", &unfinished, &error))?;
+                Ok(Spare { path, file, len })
+            });
         if written.is_err() {
             // Free the partial file, which holds no data. It may not exist if even its creation
             // failed.
-            remove_if_exists(&*self.disk, &unfinished).map_err(|error| Fault::io("remove", &unfinished, &error))?;
+            remove_if_exists(&*self.disk, &unfinished)
+                .map_err(|error| Fault::io("remove", &unfinished, &error))?;
         }
         written
     }
@@ -160,7 +168,11 @@ impl FileJob {
     fn recycle(&self, segment: Closed, number: u64) -> Result<Option<Spare>, AppendError> {
         let from = Name::Segment(segment.sequence).path(&self.dir);
         let path = Name::Spare(number).path(&self.dir);
-        let intact = self.disk.open(&from).ok().filter(|file| file.len().is_ok_and(|len| len == segment.len));
+        let intact = self
+            .disk
+            .open(&from)
+            .ok()
+            .filter(|file| file.len().is_ok_and(|len| len == segment.len));
         let Some(file) = intact else { return self.remove(segment).map(|()| None) };
         self.disk.rename(&from, &path).map_err(|error| failed("rename", &from, &error))?;
         Ok(Some(Spare { path, file, len: segment.len }))
@@ -176,7 +188,8 @@ impl FileJob {
 }
 
 pub(super) fn remove_if_exists(disk: &dyn Disk, path: &Path) -> io::Result<()> {
-    disk.remove(path).or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    disk.remove(path)
+        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
 /// Creates a file of `len` zeros, written and synced. Merely reserving the blocks would make later
@@ -220,7 +233,8 @@ pub(super) struct Pool {
     /// Newer released segments that keep their names for now, with the time of their release.
     /// `None` if retention is off.
     retained: Option<VecDeque<(Closed, Duration)>>,
-    /// The newest released segments, which the previous checkpoint needs, and the time of their release.
+    /// The newest released segments, which the previous checkpoint needs, and the time of their
+    /// release.
     held: VecDeque<(Closed, Duration)>,
     next_number: u64,
     /// Whether a file job is outstanding.
@@ -231,7 +245,13 @@ pub(super) struct Pool {
 
 impl Pool {
     /// Creates a pool. `next_number` must exceed the number of every existing spare.
-    pub(super) fn new(disk: Arc<dyn Disk>, dir: PathBuf, options: Options, spares: Vec<Spare>, next_number: u64) -> Pool {
+    pub(super) fn new(
+        disk: Arc<dyn Disk>,
+        dir: PathBuf,
+        options: Options,
+        spares: Vec<Spare>,
+        next_number: u64,
+    ) -> Pool {
         let released = VecDeque::new();
         Pool {
             disk,
@@ -263,12 +283,14 @@ impl Pool {
         self.end_retention_if_disk_is_low();
     }
 
-    /// Lets the segments that were released so far expire: no checkpoint on disk needs them any more,
-    /// or the disk is full.
+    /// Lets the segments that were released so far expire: no checkpoint on disk needs them any
+    /// more, or the disk is full.
     pub(super) fn end_hold(&mut self) {
         let Some(retained) = &mut self.retained else { return };
         retained.append(&mut self.held);
-        while retained.iter().map(|(segment, _)| segment.len).sum::<u64>() > RETAINED_SEGMENTS * self.options.segment_bytes {
+        while retained.iter().map(|(segment, _)| segment.len).sum::<u64>()
+            > RETAINED_SEGMENTS * self.options.segment_bytes
+        {
             self.released.extend(retained.pop_front().map(|(segment, _)| segment));
         }
     }
@@ -296,7 +318,12 @@ impl Pool {
             self.end_hold();
         }
         if free < MIN_FREE_SEGMENTS {
-            self.released.extend(self.retained.iter_mut().flat_map(|retained| retained.drain(..)).map(|(segment, _)| segment));
+            self.released.extend(
+                self.retained
+                    .iter_mut()
+                    .flat_map(|retained| retained.drain(..))
+                    .map(|(segment, _)| segment),
+            );
         }
     }
 
@@ -307,7 +334,10 @@ impl Pool {
 
     /// Makes the oldest retained segment recyclable if it was released at `latest` or before.
     fn end_oldest_retention(&mut self, latest: Duration) {
-        let oldest = self.retained.as_mut().and_then(|retained| retained.pop_front_if(|(_, released)| *released <= latest));
+        let oldest = self
+            .retained
+            .as_mut()
+            .and_then(|retained| retained.pop_front_if(|(_, released)| *released <= latest));
         self.released.extend(oldest.map(|(segment, _)| segment));
     }
 
@@ -338,7 +368,8 @@ impl Pool {
             return None;
         }
         let is_needed = wanted && self.spares.is_empty();
-        let is_useful = self.spares.len() < self.ready + usize::from(wanted) && self.free_segments() >= MIN_FREE_SEGMENTS;
+        let is_useful = self.spares.len() < self.ready + usize::from(wanted)
+            && self.free_segments() >= MIN_FREE_SEGMENTS;
         // An expired segment stays until its file is needed. Removing it would only mean writing a
         // new one in the next burst.
         if (self.spares.is_empty() || is_useful) && self.released.is_empty() {
@@ -355,7 +386,8 @@ impl Pool {
                 let is_full = self.free_segments() == 0;
                 match foldable.and_then(|closed| self.fold(closed)) {
                     Some(task) => task,
-                    // The attempt would fail, and would fill the disk for other processes meanwhile.
+                    // The attempt would fail, and would fill the disk for other processes
+                    // meanwhile.
                     None if is_full => {
                         self.retry_at = now + RETRY_AFTER;
                         return None;
@@ -371,14 +403,20 @@ impl Pool {
 
     /// Chooses the oldest sparse segment for folding, which writes far less than a new spare would.
     fn fold(&mut self, closed: &mut VecDeque<Closed>) -> Option<Task> {
-        let segment =
-            closed.iter_mut().find(|segment| segment.form == Form::Sparse && segment.len == self.options.segment_bytes)?;
+        let segment = closed.iter_mut().find(|segment| {
+            segment.form == Form::Sparse && segment.len == self.options.segment_bytes
+        })?;
         segment.form = Form::Folding;
         Some(Task::Fold { segment: *segment, number: self.number() })
     }
 
     /// Accepts the result of the outstanding file job, and records a fold in `closed`.
-    pub(super) fn finish(&mut self, done: FileJobResult, closed: &mut VecDeque<Closed>, now: Duration) -> Result<(), Fault> {
+    pub(super) fn finish(
+        &mut self,
+        done: FileJobResult,
+        closed: &mut VecDeque<Closed>,
+        now: Duration,
+    ) -> Result<(), Fault> {
         self.job_outstanding = false;
         if let Some(segment) = closed.iter_mut().find(|segment| segment.form == Form::Folding) {
             *segment = match (done.folded_len, &done.result) {
@@ -389,7 +427,9 @@ impl Pool {
         }
         match done.result {
             Ok(spare) => self.spares.extend(spare),
-            Err(AppendError::Fault(fault)) if matches!(done.task, Task::Prepare { .. } | Task::Fold { .. }) => {
+            Err(AppendError::Fault(fault))
+                if matches!(done.task, Task::Prepare { .. } | Task::Fold { .. }) =>
+            {
                 // Nothing depends on this spare yet. A rotation that needs one creates it
                 // synchronously, and fails if that does.
                 log::error!(error:% = fault; "cannot preallocate a WAL segment; will retry");
@@ -413,7 +453,10 @@ impl Pool {
             // retention.
             self.end_oldest_retention(Duration::MAX);
         }
-        while !self.job_outstanding && !self.has(len) && self.released.front().is_some_and(|segment| segment.len >= len) {
+        while !self.job_outstanding
+            && !self.has(len)
+            && self.released.front().is_some_and(|segment| segment.len >= len)
+        {
             let segment = self.released.pop_front().expect("the loop condition checked the front");
             let task = self.task_for(segment);
             let done = self.job(task).run();
@@ -442,7 +485,12 @@ impl Pool {
     }
 
     fn job(&self, task: Task) -> FileJob {
-        FileJob { disk: self.disk.clone(), dir: self.dir.clone(), no_fsync: self.options.no_fsync, task }
+        FileJob {
+            disk: self.disk.clone(),
+            dir: self.dir.clone(),
+            no_fsync: self.options.no_fsync,
+            task,
+        }
     }
 
     fn prepare(&mut self, len: u64) -> Task {

@@ -41,7 +41,11 @@ impl Tail {
     }
 
     /// Like [`Tail::scan`], reading through `window`.
-    pub(super) fn scan_through(window: &mut Window<'_>, segment: &Segment, is_suspect: bool) -> Result<Tail, Fault> {
+    pub(super) fn scan_through(
+        window: &mut Window<'_>,
+        segment: &Segment,
+        is_suspect: bool,
+    ) -> Result<Tail, Fault> {
         let Segment { header, path, end, .. } = segment;
         let io = |error| Fault::unreadable(path, &error);
         let mut tail = Tail { torn: false, wipe_to: *end };
@@ -53,7 +57,8 @@ impl Tail {
         while let Some((offset, frame)) = window.next_from(at).map_err(io)? {
             let continues_damaged_run = is_suspect
                 && header.page_bytes == 0
-                && run_of(offset, &frame).is_some_and(|(start, _)| start == *damaged_run.get_or_insert(start));
+                && run_of(offset, &frame)
+                    .is_some_and(|(start, _)| start == *damaged_run.get_or_insert(start));
             if !continues_damaged_run && !may_be_truncated(segment, offset, &frame) {
                 let what = match offset == segment.next_run() {
                     true => "a frame does not follow the one before it".to_owned(),
@@ -76,11 +81,13 @@ fn may_be_truncated(segment: &Segment, offset: u64, frame: &Frame<'_>) -> bool {
     synced < segment.next_run() || (synced == segment.next_run() && chain == segment.chain)
 }
 
-/// The start of the run that the frame at `offset` continues, and the CRC chain there. `None` if the
-/// frame starts a run.
+/// The start of the run that the frame at `offset` continues, and the CRC chain there. `None` if
+/// the frame starts a run.
 pub(super) fn run_of(offset: u64, frame: &Frame<'_>) -> Option<(u64, u32)> {
     match record::decode(frame.payload).next() {
-        Some(Ok(Record::InRun(InRun { back, chain }))) => Some((offset.saturating_sub(back.into()), chain)),
+        Some(Ok(Record::InRun(InRun { back, chain }))) => {
+            Some((offset.saturating_sub(back.into()), chain))
+        }
         _ => None,
     }
 }
@@ -112,7 +119,10 @@ impl<'a> Window<'a> {
         Window::reading_with(header, |bytes, at| file.read_at(bytes, at))
     }
 
-    pub(super) fn reading_with(header: &Header, read_at: impl FnMut(&mut [u8], u64) -> io::Result<()> + 'a) -> Window<'a> {
+    pub(super) fn reading_with(
+        header: &Header,
+        read_at: impl FnMut(&mut [u8], u64) -> io::Result<()> + 'a,
+    ) -> Window<'a> {
         Window { read_at: Box::new(read_at), segment: *header, start: 0, bytes: Vec::new() }
     }
 
@@ -147,7 +157,11 @@ impl<'a> Window<'a> {
     /// The successor is at `at`, or at the next run if a sync came between them. A write that a
     /// full disk cut short may also have left a header at `at`; that frame was then rewritten at
     /// the next run.
-    pub(super) fn following(&mut self, at: u64, chain: u32) -> io::Result<Option<(u64, Frame<'_>)>> {
+    pub(super) fn following(
+        &mut self,
+        at: u64,
+        chain: u32,
+    ) -> io::Result<Option<(u64, Frame<'_>)>> {
         let mut offset = self.segment.run_after(at);
         if at != offset && self.frame(at)?.is_some_and(|frame| frame.header.previous == chain) {
             offset = at;
@@ -158,7 +172,9 @@ impl<'a> Window<'a> {
 
     /// Whether the trailer holds the seal.
     pub(super) fn is_trailer_sealed(&mut self) -> io::Result<bool> {
-        Ok(self.frame(self.segment.trailer_at())?.is_some_and(|frame| frame.header.kind == Kind::Seal))
+        Ok(self
+            .frame(self.segment.trailer_at())?
+            .is_some_and(|frame| frame.header.kind == Kind::Seal))
     }
 
     /// The frame header at `at`, if it has this segment's nonce. The frame itself may be invalid.
@@ -205,7 +221,8 @@ impl<'a> Window<'a> {
             let left = usize::try_from(self.segment.len - at).unwrap_or(usize::MAX);
             let chunk = self.get(at, SECTOR.min(left))?;
             let starts = (0..chunk.len()).step_by(unit).filter(|from| from + 4 <= chunk.len());
-            if let Some(from) = starts.into_iter().find(|from| Kind::of(&chunk[*from..]).is_some()) {
+            if let Some(from) = starts.into_iter().find(|from| Kind::of(&chunk[*from..]).is_some())
+            {
                 return Ok(Some(at + from as u64));
             }
             at += chunk.len().next_multiple_of(unit) as u64;

@@ -98,7 +98,11 @@ pub struct Writer {
 impl Writer {
     /// Starts the WAL thread and its file job thread. `report` is called on the WAL thread and must
     /// not block.
-    pub fn start(wal: Wal, observer: Arc<dyn Observer>, report: Box<dyn FnMut(Report) + Send>) -> Result<Writer, Fault> {
+    pub fn start(
+        wal: Wal,
+        observer: Arc<dyn Observer>,
+        report: Box<dyn FnMut(Report) + Send>,
+    ) -> Result<Writer, Fault> {
         let (worker, jobs_rx) = Worker::new(wal, observer, report);
         let shared = worker.shared.clone();
         let for_helper = shared.clone();
@@ -119,7 +123,11 @@ impl Writer {
 
     /// Creates a writer without threads, for simulation. The caller drives its I/O through the
     /// returned [`Stepped`].
-    pub fn stepped(wal: Wal, observer: Arc<dyn Observer>, report: Box<dyn FnMut(Report) + Send>) -> (Writer, Stepped) {
+    pub fn stepped(
+        wal: Wal,
+        observer: Arc<dyn Observer>,
+        report: Box<dyn FnMut(Report) + Send>,
+    ) -> (Writer, Stepped) {
         let (worker, jobs) = Worker::new(wal, observer, report);
         (Writer { shared: worker.shared.clone(), thread: None }, Stepped::new(worker, jobs))
     }
@@ -160,7 +168,8 @@ impl Writer {
         let mut state = self.shared.lock();
         assert!(state.next.is_none(), "a WAL switch is already pending");
         let sequence = state.queue.sequence;
-        state.next = Some(Box::new(NextLog { wal: log, queue: Queue { sequence, ..Queue::default() } }));
+        state.next =
+            Some(Box::new(NextLog { wal: log, queue: Queue { sequence, ..Queue::default() } }));
         drop(state);
         self.submit(batch)
     }
@@ -184,8 +193,9 @@ impl Writer {
         self.shared.wake.notify_all();
     }
 
-    /// Continues in a new segment, unless the disk is full. No batch that is submitted after this call
-    /// goes to the current segment, so a checkpoint of the entries submitted so far makes it unnecessary.
+    /// Continues in a new segment, unless the disk is full. No batch that is submitted after this
+    /// call goes to the current segment, so a checkpoint of the entries submitted so far makes it
+    /// unnecessary.
     pub(crate) fn rotate(&self) {
         self.shared.lock().rotate = true;
         self.shared.wake.notify_all();
@@ -302,7 +312,8 @@ impl Queue {
     fn add(&mut self, batch: Unsynced, bytes: u64) -> u64 {
         self.hard_state = batch.hard_state.or(self.hard_state);
         if let Some(first) = batch.entries.first() {
-            self.entries.truncate(self.entries.partition_point(|entry| entry.id.index < first.id.index));
+            self.entries
+                .truncate(self.entries.partition_point(|entry| entry.id.index < first.id.index));
         }
         if self.entries.is_empty() {
             self.entries = batch.entries;

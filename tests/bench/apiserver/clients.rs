@@ -16,7 +16,8 @@ const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const CREATED: u16 = 201;
 /// The size of a large Helm release, which is compressed already.
 const SECRET_BYTES: usize = 100_000;
-/// The Deployments of a short burst, for which Bramble puts its checkpoint off. A fast machine creates more in the time of a task.
+/// The Deployments of a short burst, for which Bramble puts its checkpoint off. A fast machine
+/// creates more in the time of a task.
 const SHORT_BURST: usize = 4000;
 
 /// Creates Deployments for `time`. The figures' names start with `task`.
@@ -35,7 +36,8 @@ pub fn create_deployments(api: &Api, task: &str, clients: usize, time: Duration)
         requests
     };
     let mut requests = std::thread::scope(|scope| {
-        let threads = Vec::from_iter((0..clients).map(|client| scope.spawn(move || run_client(client))));
+        let threads =
+            Vec::from_iter((0..clients).map(|client| scope.spawn(move || run_client(client))));
         Vec::from_iter(threads.into_iter().flat_map(|thread| thread.join().unwrap()))
     });
     requests.sort();
@@ -45,7 +47,12 @@ pub fn create_deployments(api: &Api, task: &str, clients: usize, time: Duration)
     let rate = created as f64 / begin.elapsed().as_secs_f64();
     let figures = [
         ("rate", rate),
-        ("first_rate", created_at.get(SHORT_BURST - 1).map_or(rate, |at| SHORT_BURST as f64 / at.as_secs_f64())),
+        (
+            "first_rate",
+            created_at
+                .get(SHORT_BURST - 1)
+                .map_or(rate, |at| SHORT_BURST as f64 / at.as_secs_f64()),
+        ),
         ("median_s", requests[requests.len() / 2].0.as_secs_f64()),
         ("slowest_s", requests[requests.len() - 1].0.as_secs_f64()),
         ("failures", (requests.len() - created) as f64),
@@ -60,7 +67,9 @@ pub fn create_secrets(api: &Api, megabytes: Range<usize>) {
     let count = |megabytes| megabytes * 1_000_000 / SECRET_BYTES;
     for number in count(megabytes.start)..count(megabytes.end) {
         let release = BASE64_STANDARD.encode(random.bytes(SECRET_BYTES));
-        let response = create(&format!(r#"{{"metadata": {{"name": "release-{number}"}}, "data": {{"release": "{release}"}}}}"#));
+        let response = create(&format!(
+            r#"{{"metadata": {{"name": "release-{number}"}}, "data": {{"release": "{release}"}}}}"#
+        ));
         assert_eq!(response.status, CREATED, "{}", response.body);
     }
 }

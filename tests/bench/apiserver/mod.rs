@@ -27,7 +27,8 @@ pub const NAME: &str = "apiserver";
 pub const CREATE: &str = "create";
 /// The same with Bramble's data in memory, so that kube-apiserver is the limit.
 pub const LIMIT: &str = "limit";
-/// The same with only Bramble's WAL on the card, and enough spares for it, so that a request waits only for its own sync.
+/// The same with only Bramble's WAL on the card, and enough spares for it, so that a request waits
+/// only for its own sync.
 pub const CARD_LIMIT: &str = "card-limit";
 /// The load that creates Deployments on the card for [`LONG_TIME`].
 pub const LONG: &str = "long";
@@ -57,7 +58,13 @@ pub fn run() -> Missed {
         let mut measure = |load: &str, setup: Setup, task: fn(Setup) -> Figures| {
             let server = setup.store();
             if wanted(&format!("{load}-{server:?}")) {
-                samples.add(Sample { load: load.into(), by: Generator::Kube, server, round, figures: task(setup) });
+                samples.add(Sample {
+                    load: load.into(),
+                    by: Generator::Kube,
+                    server,
+                    round,
+                    figures: task(setup),
+                });
             }
         };
         measure(LIMIT, Setup::LowWear, create_in_memory);
@@ -74,19 +81,45 @@ pub fn run() -> Missed {
 }
 
 fn missed_targets(samples: &Samples) -> Missed {
-    let median = |load, store: Store, figure: &str| samples.median(load, Generator::Kube, store, figure);
-    let versus = |load, store, figure: &str| ratio(median(load, Store::Bramble, figure), median(load, store, figure));
-    let share = |figure| ratio(median(CREATE, Store::Bramble, figure), median(CARD_LIMIT, Store::Bramble, figure));
+    let median =
+        |load, store: Store, figure: &str| samples.median(load, Generator::Kube, store, figure);
+    let versus = |load, store, figure: &str| {
+        ratio(median(load, Store::Bramble, figure), median(load, store, figure))
+    };
+    let share = |figure| {
+        ratio(median(CREATE, Store::Bramble, figure), median(CARD_LIMIT, Store::Bramble, figure))
+    };
     let mut missed = vec![
-        at_least("a short burst, share of the card's limit", share("many_first_rate"), targets::SHARE_OF_CARD_LIMIT),
-        at_most("their slowest request, times etcd's", versus(CREATE, Store::Etcd, "many_slowest_s"), targets::SLOWEST_FACTOR),
-        at_least("one client, share of the card's limit", share("one_rate"), targets::SHARE_OF_CARD_LIMIT),
-        at_least("one client beside a pull, times etcd's rate", versus(PULL, Store::Etcd, "pull_rate"), targets::PULL_FACTOR),
+        at_least(
+            "a short burst, share of the card's limit",
+            share("many_first_rate"),
+            targets::SHARE_OF_CARD_LIMIT,
+        ),
+        at_most(
+            "their slowest request, times etcd's",
+            versus(CREATE, Store::Etcd, "many_slowest_s"),
+            targets::SLOWEST_FACTOR,
+        ),
+        at_least(
+            "one client, share of the card's limit",
+            share("one_rate"),
+            targets::SHARE_OF_CARD_LIMIT,
+        ),
+        at_least(
+            "one client beside a pull, times etcd's rate",
+            versus(PULL, Store::Etcd, "pull_rate"),
+            targets::PULL_FACTOR,
+        ),
     ];
     for megabytes in STORED_MEGABYTES {
-        for (store, factor) in [(Store::Etcd, 1.0), (Store::Kine, targets::START_FACTOR_OF_SQLITE)] {
+        for (store, factor) in [(Store::Etcd, 1.0), (Store::Kine, targets::START_FACTOR_OF_SQLITE)]
+        {
             let title = format!("start with {megabytes} MB, times that of {}", store.name());
-            missed.push(at_most(&title, versus(START, store, &format!("ready_{megabytes}_s")), factor));
+            missed.push(at_most(
+                &title,
+                versus(START, store, &format!("ready_{megabytes}_s")),
+                factor,
+            ));
         }
     }
     missed.into_iter().flatten().collect()
@@ -128,7 +161,10 @@ fn create_at_card_limit(setup: Setup) -> Figures {
     let card = Card::mount(setup.mount_options());
     let dir = tempfile::tempdir_in("/dev/shm").unwrap();
     let wal_dir = card.path().join("wal");
-    let mut server = setup.start_server_with(Server::builder().flag(format!("--wal-dir={}", wal_dir.display())), dir.path());
+    let mut server = setup.start_server_with(
+        Server::builder().flag(format!("--wal-dir={}", wal_dir.display())),
+        dir.path(),
+    );
     server.terminate();
     let zeros = vec![0; usize::try_from(wal::Options::default().segment_bytes).unwrap()];
     for number in 1..=PREPARED_SPARES {
@@ -160,7 +196,9 @@ fn create_during_pull(setup: Setup) -> Figures {
     let (_server, plane) = start(setup, card.path());
     let api = plane.api();
     clients::create_deployments(&api, "warm-up", 1, WARM_UP);
-    card.at_its_speed(|| card.during_image_pull(|| clients::create_deployments(&api, "pull", 1, PULL_TIME)))
+    card.at_its_speed(|| {
+        card.during_image_pull(|| clients::create_deployments(&api, "pull", 1, PULL_TIME))
+    })
 }
 
 fn start_after_power_cut(setup: Setup) -> Figures {
@@ -188,7 +226,8 @@ fn start_after_power_cut(setup: Setup) -> Figures {
             // k3s defragments its embedded etcd at each start.
             if setup == Setup::Etcd {
                 server.client().call(&DefragmentRequest {});
-                figures.insert(format!("defragmented_{megabytes}_s"), begin.elapsed().as_secs_f64());
+                figures
+                    .insert(format!("defragmented_{megabytes}_s"), begin.elapsed().as_secs_f64());
             }
             plane.start_apiserver(&setup.endpoint(&server), &[]);
             figures.insert(format!("ready_{megabytes}_s"), begin.elapsed().as_secs_f64());

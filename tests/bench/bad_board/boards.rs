@@ -45,21 +45,27 @@ const GENERATED: [(&str, &str); 4] = [
     ("ETCD_MAX_REQUEST_BYTES", "2101248"),
 ];
 /// The timings that it generates for those elections.
-const GENERATED_TIMINGS: [&str; 3] =
-    ["--leader-elect-lease-duration=30s", "--leader-elect-renew-deadline=24s", "--leader-elect-retry-period=5s"];
+const GENERATED_TIMINGS: [&str; 3] = [
+    "--leader-elect-lease-duration=30s",
+    "--leader-elect-renew-deadline=24s",
+    "--leader-elect-retry-period=5s",
+];
 
 const STALL: Duration = Duration::from_secs(60);
-/// How long a board is silent or a card is unusable: long enough to lose an election with either timings.
+/// How long a board is silent or a card is unusable: long enough to lose an election with either
+/// timings.
 const OUTAGE: Duration = Duration::from_secs(30);
 /// The time between a leadership transfer and the event.
 pub const SETTLE: Duration = Duration::from_secs(2);
-/// The least time between the short events of all clusters. An API server that reconnects takes a core for a second or two.
+/// The least time between the short events of all clusters. An API server that reconnects takes a
+/// core for a second or two.
 const SPACING: Duration = Duration::from_secs(6);
 /// How long the requests continue once all members serve, and no client is relayed.
 const AFTERMATH: Duration = Duration::from_secs(3);
 const MISSED_WRITES: usize = 20_000;
 
-/// Held during the parts of a round that use all cores, so that they do not overlap those of another cluster.
+/// Held during the parts of a round that use all cores, so that they do not overlap those of
+/// another cluster.
 static CPU: Mutex<()> = Mutex::new(());
 /// Held for [`SPACING`] before a short event.
 static TURN: Mutex<()> = Mutex::new(());
@@ -75,7 +81,12 @@ impl fmt::Display for Round {
         let Requests { sent, slowest, slowest_at, outage, errors } = &self.requests;
         write!(f, "outage {:.3} s, ", outage.as_secs_f64())?;
         write!(f, "slowest {:.3} s at {:.1} s, ", slowest.as_secs_f64(), slowest_at.as_secs_f64())?;
-        write!(f, "{} of {sent} requests failed, {} elections lost", errors.len(), self.lost_elections)?;
+        write!(
+            f,
+            "{} of {sent} requests failed, {} elections lost",
+            errors.len(),
+            self.lost_elections
+        )?;
         errors.first().map_or(Ok(()), |error| write!(f, "; first error {error:.250}"))
     }
 }
@@ -96,16 +107,24 @@ impl Boards {
     /// Starts the members and the control plane, and stores the data that the event needs.
     pub fn start(case: Case, side: Side) -> Boards {
         let dir = tempfile::Builder::new().prefix("bramble-boards-").tempdir().unwrap();
-        let card =
-            case.event.needs_card().then(|| SlowVolume::mount().expect("this benchmark needs root, FUSE and loop devices"));
-        let mut cluster = Cluster::of_boards(&[(); 3].map(|()| Address::direct()), |member, builder| match &card {
-            Some(card) if member == LOCAL => configure(builder, side, card.volume.path()),
-            _ => configure(builder, side, &dir.path().join(name(member))),
+        let card = case.event.needs_card().then(|| {
+            SlowVolume::mount().expect("this benchmark needs root, FUSE and loop devices")
         });
+        let mut cluster = Cluster::of_boards(
+            &[(); 3].map(|()| Address::direct()),
+            |member, builder| match &card {
+                Some(card) if member == LOCAL => configure(builder, side, card.volume.path()),
+                _ => configure(builder, side, &dir.path().join(name(member))),
+            },
+        );
         if case.event == Event::Repair {
             store_100_megabytes(&mut cluster);
         }
-        let timings = if side == Side::Bramble { GENERATED_TIMINGS.map(String::from).into() } else { Vec::new() };
+        let timings = if side == Side::Bramble {
+            GENERATED_TIMINGS.map(String::from).into()
+        } else {
+            Vec::new()
+        };
         let plane = start_control_plane(&cluster, &timings);
         Boards { case, timings, plane, cluster, card, _dir: dir }
     }
@@ -143,7 +162,10 @@ impl Boards {
             drop(cpu);
             await_aftermath(&self.cluster);
         });
-        Round { requests, lost_elections: self.plane.restart_lost_elections(&ELECTIONS, &self.timings) }
+        Round {
+            requests,
+            lost_elections: self.plane.restart_lost_elections(&ELECTIONS, &self.timings),
+        }
     }
 
     /// Saves the logs of the members and the control plane below `target/tmp`.
@@ -184,7 +206,9 @@ impl Boards {
 
     fn write_while_away(&self) {
         let value = filler(256);
-        let puts: Vec<_> = (0..MISSED_WRITES).map(|number| put(format!("/missed/{}", number % 1000), &value)).collect();
+        let puts: Vec<_> = (0..MISSED_WRITES)
+            .map(|number| put(format!("/missed/{}", number % 1000), &value))
+            .collect();
         for result in self.cluster.server(self.cluster.leader()).client().call_all(&puts, 200) {
             result.expect("two members accept writes");
         }
@@ -196,12 +220,16 @@ impl Boards {
         evict_mapped(server, &db_path(server.data_dir()));
         sleep(STALL);
         // etcd may wait for a write before it gets to any read.
-        assert!(server.is_etcd() || self.card().volume.has_pending_read(), "no read has reached the stalled card");
+        assert!(
+            server.is_etcd() || self.card().volume.has_pending_read(),
+            "no read has reached the stalled card"
+        );
     }
 
     fn fill_card(&self) {
         let volume = &self.card().volume;
-        // Reserving most of the space takes no CPU time from the other clusters, as writing it would.
+        // Reserving most of the space takes no CPU time from the other clusters, as writing it
+        // would.
         let ballast = tempfile::tempfile_in(volume.path()).unwrap();
         let space = statvfs(volume.path()).unwrap();
         _ = fallocate(&ballast, FallocateFlags::empty(), 0, space.f_bavail * space.f_frsize);
@@ -210,7 +238,8 @@ impl Boards {
         fs::remove_file(filler).unwrap();
     }
 
-    /// Either server exits at its first failed write. The kill stands for that, because a remount needs the files closed.
+    /// Either server exits at its first failed write. The kill stands for that, because a remount
+    /// needs the files closed.
     fn restart_read_only(&mut self) {
         self.cluster.kill(LOCAL);
         self.card().volume.set_read_only(true);
@@ -224,7 +253,11 @@ impl Boards {
     fn corrupt_and_repair(&mut self) {
         let data_dir = self.cluster.server(LOCAL).data_dir().to_owned();
         let db = File::options().write(true).open(db_path(&data_dir)).unwrap();
-        db.write_all_at(&vec![0xa5; 256 << 10], (db.metadata().unwrap().len() / 2).next_multiple_of(4096)).unwrap();
+        db.write_all_at(
+            &vec![0xa5; 256 << 10],
+            (db.metadata().unwrap().len() / 2).next_multiple_of(4096),
+        )
+        .unwrap();
         // A hash reads every row, so the member finds the corruption and exits.
         _ = self.cluster.server(LOCAL).client().try_call(&HashKvRequest { revision: 0 });
         self.cluster.wait_exited(LOCAL);
@@ -238,7 +271,11 @@ impl Boards {
 
         sleep(restart_delay());
         self.recover(LOCAL);
-        assert_ne!(read_record()["replaced_at"], json!([]), "the member was not repaired from its peers");
+        assert_ne!(
+            read_record()["replaced_at"],
+            json!([]),
+            "the member was not repaired from its peers"
+        );
     }
 }
 
@@ -256,7 +293,9 @@ pub fn start_control_plane(cluster: &Cluster, timings: &[String]) -> ControlPlan
 pub fn await_aftermath(cluster: &Cluster) {
     until_within("the relay to end", 2 * DEADLINE, Duration::from_millis(500), || {
         let log = cluster.server(LOCAL).log();
-        let last = log.lines().rfind(|line| line.contains("relaying this host's clients") || line.contains("stopped"));
+        let last = log.lines().rfind(|line| {
+            line.contains("relaying this host's clients") || line.contains("stopped")
+        });
         last.is_none_or(|line| !line.contains("to another member")).then_some(())
     });
     sleep(AFTERMATH);
@@ -266,21 +305,30 @@ pub fn await_aftermath(cluster: &Cluster) {
 pub fn configure(builder: Builder, side: Side, dir: &Path) -> Builder {
     let builder = builder.binary(side.binary()).peer_tls().data_dir(dir.join("data"));
     match side {
-        Side::Bramble => GENERATED.into_iter().fold(builder.installed(), |builder, (name, value)| builder.env(name, value)),
+        Side::Bramble => GENERATED
+            .into_iter()
+            .fold(builder.installed(), |builder, (name, value)| builder.env(name, value)),
         Side::Etcd => {
-            let builder = builder.flag(format!("--listen-client-http-urls=https://127.0.0.1:{}", free_port()));
-            K3S_ETCD_TIMEOUTS.into_iter().fold(builder, Builder::flag).flag("--watch-progress-notify-interval=5s")
+            let builder = builder
+                .flag(format!("--listen-client-http-urls=https://127.0.0.1:{}", free_port()));
+            K3S_ETCD_TIMEOUTS
+                .into_iter()
+                .fold(builder, Builder::flag)
+                .flag("--watch-progress-notify-interval=5s")
         }
     }
 }
 
-/// The local member gets the data as a Raft snapshot. Otherwise its young WAL could rebuild the store without the peers.
+/// The local member gets the data as a Raft snapshot. Otherwise its young WAL could rebuild the
+/// store without the peers.
 fn store_100_megabytes(cluster: &mut Cluster) {
     cluster.move_leader(HEALTHY);
     cluster.kill(LOCAL);
     let value = filler(2000);
     let client = cluster.server(HEALTHY).client();
-    let batch = |batch| then((0..5).map(|number| put(format!("/bulk/{batch}/{number}"), &value).op()).collect());
+    let batch = |batch| {
+        then((0..5).map(|number| put(format!("/bulk/{batch}/{number}"), &value).op()).collect())
+    };
     for result in client.call_all(&(0..10_000).map(batch).collect::<Vec<_>>(), 50) {
         result.expect("two members accept writes");
     }
@@ -294,6 +342,8 @@ fn store_100_megabytes(cluster: &mut Cluster) {
 /// The packaged unit's `RestartSec`.
 fn restart_delay() -> Duration {
     let unit = include_str!("../../../systemd/bramble.service");
-    let seconds = unit.lines().find_map(|line| line.strip_prefix("RestartSec=")?.strip_suffix('s')?.parse().ok());
+    let seconds = unit
+        .lines()
+        .find_map(|line| line.strip_prefix("RestartSec=")?.strip_suffix('s')?.parse().ok());
     Duration::from_secs(seconds.expect("the unit has a RestartSec in whole seconds"))
 }

@@ -3,7 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
-/// The injected fault. `Silent` and `Returns` affect a remote member, and the others affect the API server's local member.
+/// The injected fault. `Silent` and `Returns` affect a remote member, and the others affect the API
+/// server's local member.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Event {
     Silent,
@@ -34,7 +35,11 @@ impl Event {
         match self {
             Event::StalledWrites => Duration::from_millis(100),
             Event::Silent | Event::Returns => Duration::from_secs(1),
-            Event::StalledReads | Event::Full | Event::ReadOnly | Event::Upgrade | Event::Repair => Duration::from_secs(8),
+            Event::StalledReads
+            | Event::Full
+            | Event::ReadOnly
+            | Event::Upgrade
+            | Event::Repair => Duration::from_secs(8),
         }
     }
 
@@ -56,7 +61,9 @@ pub struct Case {
 impl Case {
     /// All cases, in the order of the table.
     pub fn all() -> impl Iterator<Item = Case> {
-        EVENTS.into_iter().flat_map(|(event, name, title)| [false, true].map(|is_leader| Case { event, is_leader, name, title }))
+        EVENTS.into_iter().flat_map(|(event, name, title)| {
+            [false, true].map(|is_leader| Case { event, is_leader, name, title })
+        })
     }
 
     /// The title of the case's row on the page.

@@ -1,7 +1,9 @@
-//! Measures what the kube-apiserver of one board sees when that board's member, or another of the three, fails.
+//! Measures what the kube-apiserver of one board sees when that board's member, or another of the
+//! three, fails.
 //!
-//! `LOADS` selects by the start of a name such as `stalled-reads-leader-bramble`. Each such trial has its own cluster for all its
-//! rounds. The trials mostly wait, so they run side by side, in two stages.
+//! `LOADS` selects by the start of a name such as `stalled-reads-leader-bramble`. Each such trial
+//! has its own cluster for all its rounds. The trials mostly wait, so they run side by side, in two
+//! stages.
 
 mod boards;
 mod case;
@@ -23,7 +25,8 @@ use case::Event;
 /// The benchmark's name.
 pub const NAME: &str = "bad-board";
 /// The report's rows for each case.
-pub const FIGURES: [&str; 4] = ["outage, s", "slowest request, s", "failed requests", "lost elections"];
+pub const FIGURES: [&str; 4] =
+    ["outage, s", "slowest request, s", "failed requests", "lost elections"];
 /// The start of the report's note that gives the number of rounds.
 pub const ROUNDS_NOTE: &str = "maxima and sums of";
 
@@ -43,15 +46,19 @@ struct Trial {
 }
 
 impl Trial {
-    /// Whether the trial needs much CPU time. With a bad card, etcd loses elections, whose holders must start again.
+    /// Whether the trial needs much CPU time. With a bad card, etcd loses elections, whose holders
+    /// must start again.
     fn is_heavy(&self) -> bool {
-        matches!(self.case.event, Event::Returns | Event::Repair) || self.side == Side::Etcd && self.case.event.needs_card()
+        matches!(self.case.event, Event::Returns | Event::Repair)
+            || self.side == Side::Etcd && self.case.event.needs_card()
     }
 
     fn start(&self) -> Boards {
         if self.case.event == Event::StalledWrites && !self.is_heavy() {
-            // On Linux, this applies to the calling thread, and to the threads and processes that it starts.
-            rustix::process::setpriority_process(None, PREFERRED_NICE).expect("this benchmark needs root");
+            // On Linux, this applies to the calling thread, and to the threads and processes that
+            // it starts.
+            rustix::process::setpriority_process(None, PREFERRED_NICE)
+                .expect("this benchmark needs root");
         }
         Boards::start(self.case, self.side)
     }
@@ -63,7 +70,8 @@ impl Trial {
         for number in 1..=rounds {
             let round = boards.run_round();
             println!("{self} {number}: {round}");
-            let is_missed = round.requests.outage > self.case.event.target() || round.lost_elections > 0;
+            let is_missed =
+                round.requests.outage > self.case.event.target() || round.lost_elections > 0;
             if self.side == Side::Bramble && (is_missed || !round.requests.errors.is_empty()) {
                 boards.save_logs(&self.to_string());
             }
@@ -90,17 +98,23 @@ impl fmt::Display for Trial {
 /// Runs the `bad-board` benchmark.
 pub fn run() -> Missed {
     let rounds = crate::samples::rounds();
-    let mut trials: Vec<Trial> =
-        Case::all().flat_map(|case| Side::ALL.map(|side| Trial { case, side, rounds: Vec::new() })).collect();
+    let mut trials: Vec<Trial> = Case::all()
+        .flat_map(|case| Side::ALL.map(|side| Trial { case, side, rounds: Vec::new() }))
+        .collect();
     // etcd does not repair a member.
-    trials.retain(|trial| wanted(&trial.to_string()) && (trial.side, trial.case.event) != (Side::Etcd, Event::Repair));
+    trials.retain(|trial| {
+        wanted(&trial.to_string()) && (trial.side, trial.case.event) != (Side::Etcd, Event::Repair)
+    });
     let (heavy, light) = trials.iter_mut().partition(|trial| trial.is_heavy());
     for stage in [light, heavy] {
         run_side_by_side(stage, rounds);
     }
     let mut missed = report(&trials, rounds);
     let incomplete = trials.iter().filter(|trial| trial.rounds.len() < rounds);
-    missed.extend(incomplete.map(|trial| format!("{trial} completed {} of {rounds} rounds", trial.rounds.len())));
+    missed.extend(
+        incomplete
+            .map(|trial| format!("{trial} completed {} of {rounds} rounds", trial.rounds.len())),
+    );
     missed
 }
 
@@ -126,21 +140,34 @@ fn run_side_by_side(trials: Vec<&mut Trial>, rounds: usize) {
 }
 
 fn report(trials: &[Trial], rounds: usize) -> Missed {
-    let mut report = Report::new(NAME, "ext4 on a loop device for a bad card; otherwise shared by all members");
+    let mut report =
+        Report::new(NAME, "ext4 on a loop device for a bad card; otherwise shared by all members");
     for case in Case::all().filter(|case| trials.iter().any(|trial| trial.case == *case)) {
-        let figures = Pair::from_fn(|side| trials.iter().find(|trial| trial.case == case && trial.side == side)?.figures());
+        let figures = Pair::from_fn(|side| {
+            trials.iter().find(|trial| trial.case == case && trial.side == side)?.figures()
+        });
         let targets = [Some(case.event.target().as_secs_f64()), None, None, Some(0.0)];
         for (index, title) in FIGURES.iter().enumerate() {
-            report.row(&format!("{case}: {title}"), figures.map(|all| all.map_or(f64::NAN, |all| all[index])), targets[index]);
+            report.row(
+                &format!("{case}: {title}"),
+                figures.map(|all| all.map_or(f64::NAN, |all| all[index])),
+                targets[index],
+            );
         }
     }
     let fewest = trials.iter().map(|trial| trial.rounds.len()).min().unwrap_or(rounds);
     let counts = if fewest < rounds { format!("{fewest} to {rounds}") } else { rounds.to_string() };
-    report.note(&format!("{ROUNDS_NOTE} {counts} rounds, with {}", machine::describe()["kubernetes"]));
+    report.note(&format!(
+        "{ROUNDS_NOTE} {counts} rounds, with {}",
+        machine::describe()["kubernetes"]
+    ));
     for trial in trials {
         let sent: usize = trial.rounds.iter().map(|round| round.requests.sent).sum();
-        let slowest: Vec<f64> = trial.rounds.iter().map(|round| round.requests.slowest.as_secs_f64()).collect();
-        report.note(&format!("{trial}: {sent} requests; the slowest of each round, s: {slowest:.3?}"));
+        let slowest: Vec<f64> =
+            trial.rounds.iter().map(|round| round.requests.slowest.as_secs_f64()).collect();
+        report.note(&format!(
+            "{trial}: {sent} requests; the slowest of each round, s: {slowest:.3?}"
+        ));
     }
     report.finish()
 }

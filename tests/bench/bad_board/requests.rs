@@ -1,4 +1,5 @@
-//! An open-loop load on kube-apiserver: each request starts on schedule, without waiting for earlier ones.
+//! An open-loop load on kube-apiserver: each request starts on schedule, without waiting for
+//! earlier ones.
 
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread::{self, ScopedJoinHandle};
@@ -13,7 +14,8 @@ const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const INTERVAL: Duration = Duration::from_millis(250);
 /// Most pauses begin with the event, so the first requests follow each other closely.
 const FIRST_INTERVALS: [Duration; 8] = [Duration::from_millis(40); 8];
-/// Bounds the threads and sockets. When so many requests wait, the oldest has already missed every target.
+/// Bounds the threads and sockets. When so many requests wait, the oldest has already missed every
+/// target.
 const MAX_PENDING: usize = 64;
 /// The kinds of request, which take turns.
 const KINDS: usize = 4;
@@ -40,8 +42,13 @@ pub struct Requests {
 pub fn create_old_objects(api: &Api) {
     until_slowly("the default namespace", || api.get("/api/v1/namespaces/default").ok());
     for number in 0..OLD_OBJECTS {
-        let metadata = json!({"name": format!("old-{number}"), "labels": {"number": number.to_string()}});
-        api.create(CONFIG_MAPS, &json!({"metadata": metadata, "data": {"text": "x".repeat(OLD_OBJECT_BYTES)}})).unwrap();
+        let metadata =
+            json!({"name": format!("old-{number}"), "labels": {"number": number.to_string()}});
+        api.create(
+            CONFIG_MAPS,
+            &json!({"metadata": metadata, "data": {"text": "x".repeat(OLD_OBJECT_BYTES)}}),
+        )
+        .unwrap();
     }
 }
 
@@ -49,10 +56,13 @@ pub fn create_old_objects(api: &Api) {
 pub fn burst(api: &Api, count: u64) -> Vec<String> {
     let secret = json!({"metadata": {"generateName": "large-"}, "stringData": {"text": "x".repeat(LARGE_OBJECT_BYTES)}});
     thread::scope(|scope| {
-        let threads: Vec<_> =
-            (0..count).map(|_| scope.spawn(|| api.create("/api/v1/namespaces/default/secrets", &secret))).collect();
+        let threads: Vec<_> = (0..count)
+            .map(|_| scope.spawn(|| api.create("/api/v1/namespaces/default/secrets", &secret)))
+            .collect();
         let errors = threads.into_iter().filter_map(|thread| thread.join().unwrap().err());
-        errors.map(|response| format!("in a burst: {}", response.lines().last().unwrap_or_default())).collect()
+        errors
+            .map(|response| format!("in a burst: {}", response.lines().last().unwrap_or_default()))
+            .collect()
     })
 }
 
@@ -71,7 +81,9 @@ fn send_until(api: &Api, ended: &Receiver<()>) -> Requests {
     let started = Instant::now();
     thread::scope(|scope| {
         let mut threads: Vec<ScopedJoinHandle<_>> = Vec::new();
-        while ended.recv_timeout(*FIRST_INTERVALS.get(threads.len()).unwrap_or(&INTERVAL)) == Err(RecvTimeoutError::Timeout) {
+        while ended.recv_timeout(*FIRST_INTERVALS.get(threads.len()).unwrap_or(&INTERVAL))
+            == Err(RecvTimeoutError::Timeout)
+        {
             if threads.iter().filter(|thread| !thread.is_finished()).count() < MAX_PENDING {
                 let number = threads.len();
                 let sent = Instant::now();
@@ -94,7 +106,11 @@ fn send_until(api: &Api, ended: &Receiver<()>) -> Requests {
                 requests.slowest_at = sent - started;
             }
             if let Some(response) = error {
-                requests.errors.push(format!("at {:.1?}: {}", sent - started, response.lines().last().unwrap_or_default()));
+                requests.errors.push(format!(
+                    "at {:.1?}: {}",
+                    sent - started,
+                    response.lines().last().unwrap_or_default()
+                ));
             }
         }
         requests

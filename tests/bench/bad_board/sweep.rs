@@ -1,5 +1,6 @@
-//! Sweeps through pauses of the card and slow links, which are no failures. Wherever etcd fails no request and loses no election,
-//! Bramble must not either. Both have Kubernetes's default elections.
+//! Sweeps through pauses of the card and slow links, which are no failures. Wherever etcd fails no
+//! request and loses no election, Bramble must not either. Both have Kubernetes's default
+//! elections.
 //!
 //! `LOADS` selects by the start of a name such as `pause-5000-leader-busy`.
 
@@ -10,7 +11,10 @@ use std::{fmt, hint};
 
 use bramble::pb::etcdserverpb::DefragmentRequest;
 
-use super::boards::{ELECTIONS, HEALTHY, LOCAL, REMOTE, Round, SETTLE, await_aftermath, configure, start_control_plane};
+use super::boards::{
+    ELECTIONS, HEALTHY, LOCAL, REMOTE, Round, SETTLE, await_aftermath, configure,
+    start_control_plane,
+};
 use super::requests;
 use crate::report::Report;
 use crate::support::cluster::members::{Address, Cluster};
@@ -89,7 +93,8 @@ impl fmt::Display for Point {
     }
 }
 
-/// Three members with a card each, and the control plane of the first. The fields are in drop order.
+/// Three members with a card each, and the control plane of the first. The fields are in drop
+/// order.
 struct Site {
     plane: ControlPlane,
     cluster: Cluster,
@@ -98,9 +103,13 @@ struct Site {
 
 impl Site {
     fn start(side: Side) -> Site {
-        let cards = [(); 3].map(|()| SlowVolume::mount().expect("this benchmark needs root, FUSE and loop devices"));
+        let cards = [(); 3].map(|()| {
+            SlowVolume::mount().expect("this benchmark needs root, FUSE and loop devices")
+        });
         let addresses = [(); 3].map(|()| Address::free());
-        let cluster = Cluster::of_boards(&addresses, |member, builder| configure(builder, side, cards[member].volume.path()));
+        let cluster = Cluster::of_boards(&addresses, |member, builder| {
+            configure(builder, side, cards[member].volume.path())
+        });
         Site { plane: start_control_plane(&cluster, &[]), cluster, cards }
     }
 
@@ -120,20 +129,28 @@ impl Site {
         let mut errors = Vec::new();
         let mut requests = requests::during(&api, || {
             match point.slowness {
-                Slowness::Pause(ms) | Slowness::PauseAll(ms) => self.pause_repeatedly(paused, Duration::from_millis(ms)),
+                Slowness::Pause(ms) | Slowness::PauseAll(ms) => {
+                    self.pause_repeatedly(paused, Duration::from_millis(ms))
+                }
                 Slowness::Delay(ms) => self.delay(Duration::from_millis(ms)),
                 Slowness::Link(megabits) => {
                     self.cluster.limit_bandwidth(LOCAL, megabits);
-                    // Either burst fills the link for 7.7 s, because a leader sends each object twice.
-                    errors = requests::burst(&api, megabits * if point.is_leader { 4 } else { 8 } / 5);
+                    // Either burst fills the link for 7.7 s, because a leader sends each object
+                    // twice.
+                    errors =
+                        requests::burst(&api, megabits * if point.is_leader { 4 } else { 8 } / 5);
                 }
             }
             await_aftermath(&self.cluster);
             self.cluster.heal();
         });
         requests.errors.extend(errors);
-        let round = Round { requests, lost_elections: self.plane.restart_lost_elections(&ELECTIONS, &[]) };
-        println!("{point}, {}: {round}", if self.cluster.server(LOCAL).is_etcd() { "etcd" } else { "Bramble" });
+        let round =
+            Round { requests, lost_elections: self.plane.restart_lost_elections(&ELECTIONS, &[]) };
+        println!(
+            "{point}, {}: {round}",
+            if self.cluster.server(LOCAL).is_etcd() { "etcd" } else { "Bramble" }
+        );
         if !is_harmless(&round) {
             self.cluster.save_logs();
         }
@@ -167,7 +184,11 @@ pub fn run() -> Missed {
     let mut missed = Missed::new();
     for (point, rounds) in measured {
         let figures = |round: &Round| {
-            [round.requests.slowest.as_secs_f64(), round.requests.errors.len() as f64, round.lost_elections as f64]
+            [
+                round.requests.slowest.as_secs_f64(),
+                round.requests.errors.len() as f64,
+                round.lost_elections as f64,
+            ]
         };
         for (index, title) in FIGURES.iter().enumerate() {
             report.row(
@@ -187,10 +208,16 @@ pub fn run() -> Missed {
 
 /// Measures both roles of both servers side by side, each in a cluster of its own.
 fn sweep(is_busy: bool) -> Vec<(Point, Pair<Round>)> {
-    let of_role = |is_leader| Slowness::all().map(move |slowness| Point { slowness, is_leader, is_busy });
-    let roles = [false, true].map(|is_leader| Vec::from_iter(of_role(is_leader).filter(|point| wanted(&point.to_string()))));
-    let roles: Vec<_> =
-        roles.iter().filter(|points| !points.is_empty()).map(|points| (points, Pair::from_fn(Site::start))).collect();
+    let of_role =
+        |is_leader| Slowness::all().map(move |slowness| Point { slowness, is_leader, is_busy });
+    let roles = [false, true].map(|is_leader| {
+        Vec::from_iter(of_role(is_leader).filter(|point| wanted(&point.to_string())))
+    });
+    let roles: Vec<_> = roles
+        .iter()
+        .filter(|points| !points.is_empty())
+        .map(|points| (points, Pair::from_fn(Site::start)))
+        .collect();
     let has_ended = AtomicBool::new(!is_busy);
     thread::scope(|scope| {
         for _ in 0..BUSY_LOOPS {
@@ -198,14 +225,23 @@ fn sweep(is_busy: bool) -> Vec<(Point, Pair<Round>)> {
         }
         let mut threads = Vec::new();
         for (points, Pair { ours, etcd }) in roles {
-            let spawn = |mut site: Site| scope.spawn(move || Vec::from_iter(points.iter().map(|point| site.measure(*point))));
+            let spawn = |mut site: Site| {
+                scope.spawn(move || Vec::from_iter(points.iter().map(|point| site.measure(*point))))
+            };
             threads.push((points, spawn(ours), spawn(etcd)));
         }
-        let ended: Vec<_> = threads.into_iter().map(|(points, ours, etcd)| (points, ours.join(), etcd.join())).collect();
+        let ended: Vec<_> = threads
+            .into_iter()
+            .map(|(points, ours, etcd)| (points, ours.join(), etcd.join()))
+            .collect();
         has_ended.store(true, Ordering::Relaxed);
         let mut measured = Vec::new();
         for (points, ours, etcd) in ended {
-            let rounds = ours.unwrap().into_iter().zip(etcd.unwrap()).map(|(ours, etcd)| Pair { ours, etcd });
+            let rounds = ours
+                .unwrap()
+                .into_iter()
+                .zip(etcd.unwrap())
+                .map(|(ours, etcd)| Pair { ours, etcd });
             measured.extend(points.iter().copied().zip(rounds));
         }
         measured

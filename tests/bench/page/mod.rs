@@ -73,7 +73,8 @@ fn rewrite(text: &str, measured: &Measured) -> String {
     let mut new = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let (name, rest) = part.split_once(" -->\n").expect("a block starts with its name");
-        let (_, after) = rest.split_once(END).unwrap_or_else(|| panic!("the block {name} has no end"));
+        let (_, after) =
+            rest.split_once(END).unwrap_or_else(|| panic!("the block {name} has no end"));
         let block = block(name, measured).unwrap_or_else(|| {
             eprintln!("the results for the block {name} are missing or incomplete");
             "Not measured.\n".to_owned()
@@ -108,19 +109,30 @@ fn block(name: &str, measured: &Measured) -> Option<String> {
 /// Formats a Markdown table. The first `text_columns` columns are left-aligned.
 fn markdown(header: &[&str], text_columns: usize, rows: &[Vec<String>]) -> String {
     let mut table = format!("| {} |\n|", header.join(" | ")).replacen("|  |", "| |", 1);
-    table.extend((0..header.len()).map(|column| if column < text_columns { "---|" } else { "--:|" }));
+    table.extend(
+        (0..header.len()).map(|column| if column < text_columns { "---|" } else { "--:|" }),
+    );
     table.extend(rows.iter().map(|row| format!("\n| {} |", row.join(" | "))));
     table + "\n"
 }
 
 /// A sentence that says which build was measured, where and how often.
-fn provenance(benchmark: &str, machine: &BTreeMap<String, String>, rounds: usize) -> Option<String> {
-    let rounds = if rounds == 1 { "one round".to_owned() } else { format!("medians of {rounds} rounds") };
+fn provenance(
+    benchmark: &str,
+    machine: &BTreeMap<String, String>,
+    rounds: usize,
+) -> Option<String> {
+    let rounds =
+        if rounds == 1 { "one round".to_owned() } else { format!("medians of {rounds} rounds") };
     provenance_with(benchmark, machine, &rounds)
 }
 
 /// Like [`provenance`], with any description of the rounds.
-fn provenance_with(benchmark: &str, machine: &BTreeMap<String, String>, rounds: &str) -> Option<String> {
+fn provenance_with(
+    benchmark: &str,
+    machine: &BTreeMap<String, String>,
+    rounds: &str,
+) -> Option<String> {
     let build = machine.get("build")?;
     let commit = machine.get("commit")?;
     let cpu = machine.get("cpu")?;

@@ -13,17 +13,28 @@ use crate::wear::switch::{self, Setup};
 
 /// The rates and latencies at kube-apiserver.
 pub fn requests(measured: &Measured) -> Option<String> {
-    let task = |title, load, figure| by_setup(title, &apiserver::SETUPS, |setup| measured.apiserver(load, setup.store(), figure));
-    let limit =
-        |label, load, figure| Some(Bar { label, value: measured.apiserver(load, Store::Bramble, figure)?, is_bramble: false });
+    let task = |title, load, figure| {
+        by_setup(title, &apiserver::SETUPS, |setup| measured.apiserver(load, setup.store(), figure))
+    };
+    let limit = |label, load, figure| {
+        Some(Bar {
+            label,
+            value: measured.apiserver(load, Store::Bramble, figure)?,
+            is_bramble: false,
+        })
+    };
     let with_limits = |title, figure| {
         let mut panel = task(title, CREATE, figure)?;
-        panel.bars.extend([limit("The card's limit", CARD_LIMIT, figure)?, limit("No card", LIMIT, figure)?]);
+        panel.bars.extend([
+            limit("The card's limit", CARD_LIMIT, figure)?,
+            limit("No card", LIMIT, figure)?,
+        ]);
         Some(panel)
     };
-    let mut short_burst = by_setup("Their rate for the first 4,000 Deployments", &[Setup::LowWear], |setup| {
-        measured.apiserver(CREATE, setup.store(), "many_first_rate")
-    })?;
+    let mut short_burst =
+        by_setup("Their rate for the first 4,000 Deployments", &[Setup::LowWear], |setup| {
+            measured.apiserver(CREATE, setup.store(), "many_first_rate")
+        })?;
     short_burst.bars.push(limit("The card's limit", CARD_LIMIT, "many_first_rate")?);
     let panels = [
         with_limits("16 clients for 10 s: Deployments a second (more is better)", "many_rate")?,
@@ -35,12 +46,20 @@ pub fn requests(measured: &Measured) -> Option<String> {
         task("One client during an image pull: Deployments a second", PULL, "pull_rate")?,
         task("Its slowest request, in seconds", PULL, "pull_slowest_s")?,
     ];
-    with_provenance(&image("requests", &panels, Scale::PerPanel), apiserver::NAME, &measured.apiserver)
+    with_provenance(
+        &image("requests", &panels, Scale::PerPanel),
+        apiserver::NAME,
+        &measured.apiserver,
+    )
 }
 
 /// The time from a power cut to a ready kube-apiserver.
 pub fn start(measured: &Measured) -> Option<String> {
-    let task = |title, figure| by_setup(title, &apiserver::SETUPS, |setup| measured.apiserver(START, setup.store(), figure));
+    let task = |title, figure| {
+        by_setup(title, &apiserver::SETUPS, |setup| {
+            measured.apiserver(START, setup.store(), figure)
+        })
+    };
     let panels = [
         task("Seconds until kube-apiserver is ready, with 30 MB (less is better)", "ready_30_s")?,
         task("With 300 MB", "ready_300_s")?,
@@ -51,7 +70,12 @@ pub fn start(measured: &Measured) -> Option<String> {
 pub fn idle_wear(samples: &Samples) -> Option<String> {
     let setups = switch::measured(samples);
     let panels = [
-        idle(samples, &setups, "GB a day when idle, with the settings for Linux 6.12 (less is better)", "gb_per_day")?,
+        idle(
+            samples,
+            &setups,
+            "GB a day when idle, with the settings for Linux 6.12 (less is better)",
+            "gb_per_day",
+        )?,
         idle(samples, &setups, "Flushes a minute", "flushes_per_minute")?,
     ];
     let text = with_provenance(&image("switch", &panels, Scale::PerPanel), switch::NAME, samples)?;
@@ -63,7 +87,12 @@ pub fn idle_memory(samples: &Samples) -> Option<String> {
     setups.retain(|setup| *setup != Setup::BeforeWithLongCommit);
     let panels = [
         idle(samples, &setups, "The store's resident memory, in MB (less is better)", "rss_mb")?,
-        idle(samples, &setups, "The part that the kernel cannot evict (anonymous memory)", "anonymous_mb")?,
+        idle(
+            samples,
+            &setups,
+            "The part that the kernel cannot evict (anonymous memory)",
+            "anonymous_mb",
+        )?,
     ];
     with_provenance(&image("memory", &panels, Scale::Shared), switch::NAME, samples)
 }
@@ -74,32 +103,57 @@ pub fn outages() -> Option<String> {
     let mut panels = Vec::new();
     for follower in Case::all().filter(|case| !case.is_leader) {
         let bar = |(column, store): (usize, Store)| {
-            let outage = |case| reports::bad_board_cells(&report, case, bad_board::FIGURES[0])?.nth(column)?.parse().ok();
-            let value = Case::all().filter(|case| case.event == follower.event).filter_map(outage).reduce(f64::max)?;
+            let outage = |case| {
+                reports::bad_board_cells(&report, case, bad_board::FIGURES[0])?
+                    .nth(column)?
+                    .parse()
+                    .ok()
+            };
+            let value = Case::all()
+                .filter(|case| case.event == follower.event)
+                .filter_map(outage)
+                .reduce(f64::max)?;
             Some(Bar { label: store.name(), value, is_bramble: store == Store::Bramble })
         };
         let bars = [Store::Bramble, Store::Etcd].into_iter().enumerate().filter_map(bar).collect();
         panels.push(Panel { title: follower.title(), bars });
     }
-    Some(format!("{}\n{}", image("bad-board", &panels, Scale::Shared), reports::bad_board_provenance(&report)?))
+    Some(format!(
+        "{}\n{}",
+        image("bad-board", &panels, Scale::Shared),
+        reports::bad_board_provenance(&report)?
+    ))
 }
 
 fn idle(samples: &Samples, setups: &[Setup], title: &'static str, figure: &str) -> Option<Panel> {
     by_setup(title, setups, |setup| switch::figure(samples, setup, figure))
 }
 
-fn by_setup(title: &'static str, setups: &[Setup], figure: impl Fn(Setup) -> Option<f64>) -> Option<Panel> {
-    let bar =
-        |setup: &Setup| Some(Bar { label: setup.title(), value: figure(*setup)?, is_bramble: setup.store() == Store::Bramble });
+fn by_setup(
+    title: &'static str,
+    setups: &[Setup],
+    figure: impl Fn(Setup) -> Option<f64>,
+) -> Option<Panel> {
+    let bar = |setup: &Setup| {
+        Some(Bar {
+            label: setup.title(),
+            value: figure(*setup)?,
+            is_bramble: setup.store() == Store::Bramble,
+        })
+    };
     Some(Panel { title, bars: setups.iter().map(bar).collect::<Option<_>>()? })
 }
 
-/// Writes the chart, and returns its Markdown. The alternative text has the figures, for those who read the page in a terminal.
+/// Writes the chart, and returns its Markdown. The alternative text has the figures, for those who
+/// read the page in a terminal.
 fn image(name: &str, panels: &[Panel], scale: Scale) -> String {
     let path = results::document(&format!("docs/img/{name}.svg"));
-    chart::draw(&path, panels, scale).unwrap_or_else(|error| panic!("cannot draw {}: {error}", path.display()));
+    chart::draw(&path, panels, scale)
+        .unwrap_or_else(|error| panic!("cannot draw {}: {error}", path.display()));
     let describe = |panel: &Panel| {
-        let bars = Vec::from_iter(panel.bars.iter().map(|bar| format!("{} {}", bar.label, show(bar.value))));
+        let bars = Vec::from_iter(
+            panel.bars.iter().map(|bar| format!("{} {}", bar.label, show(bar.value))),
+        );
         format!("{}: {}.", panel.title, bars.join("; "))
     };
     format!("![{}](img/{name}.svg)\n", Vec::from_iter(panels.iter().map(describe)).join("\n"))

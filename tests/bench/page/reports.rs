@@ -7,8 +7,8 @@ use crate::bad_board::{self, Case};
 use crate::results;
 use crate::table::show;
 
-/// The title of a row on the page, and the path to the report's row: each text is searched for in the
-/// lines after the previous match.
+/// The title of a row on the page, and the path to the report's row: each text is searched for in
+/// the lines after the previous match.
 type Quote = (&'static str, &'static [&'static str]);
 
 const BOTH: &[&str] = &["", "Bramble", "etcd"];
@@ -49,14 +49,38 @@ const TABLES: &[(&str, &[&str], &[Quote])] = &[
         "failover",
         BOTH,
         &[
-            ("Silent leader (SIGSTOP), client retries every 100 ms: pause, ms", &["SIGSTOP to the next put, retried"]),
-            ("The same, client waits for the server's response", &["SIGSTOP to the next put, waiting"]),
-            ("Killed leader (SIGKILL), client retries every 100 ms: pause, ms", &["SIGKILL to the next put, retried"]),
-            ("The same, client waits for the server's response", &["SIGKILL to the next put, waiting"]),
-            ("One of two followers returns after 16 s: its start to the next put, ms", &["dead followers starts"]),
-            ("All boards lose power, and return 20 s apart: the same for the second", &["after a power cut"]),
-            ("Silent leader to a new one when each sync takes 2 s, one run of at most 60 s", &["with 2 s syncs"]),
-            ("Elections in five minutes of 3 s disk stalls, busy CPUs and 200 ms of jitter", &["elections in 5 min"]),
+            (
+                "Silent leader (SIGSTOP), client retries every 100 ms: pause, ms",
+                &["SIGSTOP to the next put, retried"],
+            ),
+            (
+                "The same, client waits for the server's response",
+                &["SIGSTOP to the next put, waiting"],
+            ),
+            (
+                "Killed leader (SIGKILL), client retries every 100 ms: pause, ms",
+                &["SIGKILL to the next put, retried"],
+            ),
+            (
+                "The same, client waits for the server's response",
+                &["SIGKILL to the next put, waiting"],
+            ),
+            (
+                "One of two followers returns after 16 s: its start to the next put, ms",
+                &["dead followers starts"],
+            ),
+            (
+                "All boards lose power, and return 20 s apart: the same for the second",
+                &["after a power cut"],
+            ),
+            (
+                "Silent leader to a new one when each sync takes 2 s, one run of at most 60 s",
+                &["with 2 s syncs"],
+            ),
+            (
+                "Elections in five minutes of 3 s disk stalls, busy CPUs and 200 ms of jitter",
+                &["elections in 5 min"],
+            ),
             ("Puts that one client completed meanwhile", &["puts acknowledged"]),
             ("CPU time of three idle members, ms a second", &["idle members"]),
         ],
@@ -65,7 +89,10 @@ const TABLES: &[(&str, &[&str], &[Quote])] = &[
         "bad-card",
         BOTH,
         &[
-            ("A follower's card is ten times slower: factor on the put latency, at the worst member", &["slow follower"]),
+            (
+                "A follower's card is ten times slower: factor on the put latency, at the worst member",
+                &["slow follower"],
+            ),
             ("The same for the leader", &["slow leader"]),
         ],
     ),
@@ -91,8 +118,14 @@ const TABLES: &[(&str, &[&str], &[Quote])] = &[
             ("Save to tmpfs under 2000 puts a second, s", &["500 MB of", "to tmpfs"]),
             ("Put p99 before that save, ms", &["500 MB of", "to tmpfs", "before"]),
             ("Put p99 during it, ms", &["500 MB of", "to tmpfs", "meanwhile"]),
-            ("Put p99 during a save to the store's disk, ms", &["500 MB of", "etcdctl to the store", "meanwhile"]),
-            ("The same with `bramble snapshot save`", &["500 MB of", "bramble to the store", "meanwhile"]),
+            (
+                "Put p99 during a save to the store's disk, ms",
+                &["500 MB of", "etcdctl to the store", "meanwhile"],
+            ),
+            (
+                "The same with `bramble snapshot save`",
+                &["500 MB of", "bramble to the store", "meanwhile"],
+            ),
         ],
     ),
     (
@@ -103,8 +136,14 @@ const TABLES: &[(&str, &[&str], &[Quote])] = &[
             ("More heap at the peak with the log, MB", &["more heap"]),
             ("More writes to the card under an idle Kubernetes, %", &["more idle writes"]),
             ("Restore of twelve idle hours from a directory, s", &["twelve idle hours"]),
-            ("The same from a mock bucket, with a piece a minute and a round trip of 40 ms, s", &["from a bucket"]),
-            ("The log's writes to an ext4 stick under an idle Kubernetes, MB a day", &["to a stick"]),
+            (
+                "The same from a mock bucket, with a piece a minute and a round trip of 40 ms, s",
+                &["from a bucket"],
+            ),
+            (
+                "The log's writes to an ext4 stick under an idle Kubernetes, MB a day",
+                &["to a stick"],
+            ),
             ("GETs and listings of three members, per day", &["bucket reads"]),
         ],
     ),
@@ -117,17 +156,31 @@ pub fn bad_board() -> Option<String> {
     for case in Case::all() {
         let mut row = vec![case.title().to_owned()];
         for figure in &bad_board::FIGURES[1..] {
-            row.extend(bad_board_cells(&report, case, figure)?.map(|cell| cell.trim_end_matches(".00").to_owned()));
+            row.extend(
+                bad_board_cells(&report, case, figure)?
+                    .map(|cell| cell.trim_end_matches(".00").to_owned()),
+            );
         }
         rows.push(row);
     }
-    let header =
-        ["", "Slowest request, s: Bramble", "etcd", "Failed requests: Bramble", "etcd", "Lost elections: Bramble", "etcd"];
+    let header = [
+        "",
+        "Slowest request, s: Bramble",
+        "etcd",
+        "Failed requests: Bramble",
+        "etcd",
+        "Lost elections: Bramble",
+        "etcd",
+    ];
     Some(format!("{}\n{}", markdown(&header, 1, &rows), bad_board_provenance(&report)?))
 }
 
 /// Bramble's and etcd's value of a figure.
-pub fn bad_board_cells<'a>(report: &'a str, case: Case, figure: &str) -> Option<impl Iterator<Item = &'a str>> {
+pub fn bad_board_cells<'a>(
+    report: &'a str,
+    case: Case,
+    figure: &str,
+) -> Option<impl Iterator<Item = &'a str>> {
     let line = report.lines().find(|line| line.starts_with(&format!("| {case}: {figure}")))?;
     Some(line.split('|').skip(2).take(2).map(str::trim))
 }
@@ -149,9 +202,14 @@ pub fn read(benchmark: &str) -> Option<String> {
 
 fn row(report: &str, (title, path): &Quote, header: &[&str]) -> Option<Vec<String>> {
     let mut lines = report.lines();
-    let matches = path.iter().map(|text| lines.find(|line| line.contains(text))).collect::<Option<Vec<_>>>()?;
-    let figure = |cell: &str| if cell == "-" { Some(cell.to_owned()) } else { cell.parse().ok().map(show) };
-    let figures = matches.last()?.split('|').skip(2).take(header.len() - 1).map(str::trim).map(figure);
+    let matches = path
+        .iter()
+        .map(|text| lines.find(|line| line.contains(text)))
+        .collect::<Option<Vec<_>>>()?;
+    let figure =
+        |cell: &str| if cell == "-" { Some(cell.to_owned()) } else { cell.parse().ok().map(show) };
+    let figures =
+        matches.last()?.split('|').skip(2).take(header.len() - 1).map(str::trim).map(figure);
     std::iter::once(Some((*title).to_owned())).chain(figures).collect()
 }
 
@@ -161,7 +219,16 @@ pub fn table(benchmark: &str) -> Option<String> {
         panic!("unknown block {benchmark:?}")
     };
     let report = read(benchmark)?;
-    let rows = quotes.iter().map(|quote| row(&report, quote, header)).collect::<Option<Vec<_>>>()?;
-    let rounds = report.to_lowercase().split("medians of ").nth(1).and_then(|rest| rest.split(' ').next()?.parse().ok());
-    Some(format!("{}\n{}", markdown(header, 1, &rows), provenance(benchmark, &machine(&report), rounds.unwrap_or(1))?))
+    let rows =
+        quotes.iter().map(|quote| row(&report, quote, header)).collect::<Option<Vec<_>>>()?;
+    let rounds = report
+        .to_lowercase()
+        .split("medians of ")
+        .nth(1)
+        .and_then(|rest| rest.split(' ').next()?.parse().ok());
+    Some(format!(
+        "{}\n{}",
+        markdown(header, 1, &rows),
+        provenance(benchmark, &machine(&report), rounds.unwrap_or(1))?
+    ))
 }

@@ -12,8 +12,12 @@ use crate::results;
 
 const HARM_COLOUR: RGBColor = RGBColor(0xb9, 0x1c, 0x1c);
 /// Each column's title, and whether it has the leader and the busy loops.
-const COLUMNS: [(&str, bool, bool); 4] =
-    [("Follower", false, false), ("Leader", true, false), ("Follower, busy", false, true), ("Leader, busy", true, true)];
+const COLUMNS: [(&str, bool, bool); 4] = [
+    ("Follower", false, false),
+    ("Leader", true, false),
+    ("Follower, busy", false, true),
+    ("Leader, busy", true, true),
+];
 /// Longer requests get the bar of this many seconds.
 const MAX_SECONDS: f64 = 15.0;
 
@@ -31,7 +35,9 @@ pub fn block() -> Option<String> {
     let report = reports::read(NAME)?;
     draw(&report).unwrap_or_else(|error| panic!("cannot draw the sweep: {error}"));
     let provenance = provenance_with(NAME, &reports::machine(&report), report.lines().last()?)?;
-    Some(format!("![The slowest request, failed requests and lost elections at each point](img/sweep.svg)\n\n{provenance}"))
+    Some(format!(
+        "![The slowest request, failed requests and lost elections at each point](img/sweep.svg)\n\n{provenance}"
+    ))
 }
 
 /// The [`FIGURES`] of a point: Bramble's for `side` 0, and etcd's for 1.
@@ -49,8 +55,13 @@ fn draw(report: &str) -> Result<(), Box<dyn Error>> {
     let height = FIRST_ROW + ROW_PITCH * Slowness::all().count() as i32;
     let area = SVGBackend::new(&path, (width as u32, height as u32)).into_drawing_area();
     area.fill(&WHITE)?;
-    let style = |size: u32| TextStyle::from(("sans-serif", size)).pos(Pos::new(HPos::Left, VPos::Center));
-    area.draw_text("The slowest request at kube-apiserver, in seconds (less is better)", &style(21), (MARGIN, 22))?;
+    let style =
+        |size: u32| TextStyle::from(("sans-serif", size)).pos(Pos::new(HPos::Left, VPos::Center));
+    area.draw_text(
+        "The slowest request at kube-apiserver, in seconds (less is better)",
+        &style(21),
+        (MARGIN, 22),
+    )?;
     let legend = "Bramble is the upper, green bar, and etcd the lower. Red text adds failed requests and lost elections.";
     area.draw_text(legend, &style(16), (MARGIN, 46))?;
     let columns = || COLUMNS.into_iter().zip((0..).map(|n| FIRST_COLUMN + n * COLUMN_PITCH));
@@ -60,16 +71,30 @@ fn draw(report: &str) -> Result<(), Box<dyn Error>> {
     for (slowness, y) in Slowness::all().zip((0..).map(|n| FIRST_ROW + n * ROW_PITCH)) {
         area.draw_text(&slowness.title(), &style(16), (MARGIN, y))?;
         for ((_, is_leader, is_busy), x) in columns() {
-            for (side, (colour, top)) in [(BRAMBLE_COLOUR, y - BAR_HEIGHT), (OTHER_COLOUR, y)].into_iter().enumerate() {
-                let Some([slowest, failed, lost]) = figures(report, Point { slowness, is_leader, is_busy }, side) else {
+            for (side, (colour, top)) in
+                [(BRAMBLE_COLOUR, y - BAR_HEIGHT), (OTHER_COLOUR, y)].into_iter().enumerate()
+            {
+                let Some([slowest, failed, lost]) =
+                    figures(report, Point { slowness, is_leader, is_busy }, side)
+                else {
                     continue;
                 };
                 let end = x + (slowest.min(MAX_SECONDS) / MAX_SECONDS * LONGEST_BAR).ceil() as i32;
-                area.draw(&Rectangle::new([(x, top + 1), (end, top + BAR_HEIGHT)], colour.filled()))?;
-                let counts = [(failed, "failed"), (lost, "lost")].into_iter().filter(|(count, _)| *count > 0.0);
-                let harm: String = counts.map(|(count, noun)| format!(", {count} {noun}")).collect();
+                area.draw(&Rectangle::new(
+                    [(x, top + 1), (end, top + BAR_HEIGHT)],
+                    colour.filled(),
+                ))?;
+                let counts = [(failed, "failed"), (lost, "lost")]
+                    .into_iter()
+                    .filter(|(count, _)| *count > 0.0);
+                let harm: String =
+                    counts.map(|(count, noun)| format!(", {count} {noun}")).collect();
                 let style = style(14).color(if harm.is_empty() { &BLACK } else { &HARM_COLOUR });
-                area.draw_text(&format!("{slowest:.1}{harm}"), &style, (end + 4, top + BAR_HEIGHT / 2))?;
+                area.draw_text(
+                    &format!("{slowest:.1}{harm}"),
+                    &style,
+                    (end + 4, top + BAR_HEIGHT / 2),
+                )?;
             }
         }
     }

@@ -12,13 +12,23 @@ use crate::{kubernetes, one_member, wear};
 const BOTH: [Store; 2] = [Store::Bramble, Store::Etcd];
 
 /// A row with one figure per store.
-fn row(title: &str, stores: &[Store], figure: impl Fn(Store) -> Option<f64>) -> Option<Vec<String>> {
-    std::iter::once(Some(title.to_owned())).chain(stores.iter().map(|store| figure(*store).map(show))).collect()
+fn row(
+    title: &str,
+    stores: &[Store],
+    figure: impl Fn(Store) -> Option<f64>,
+) -> Option<Vec<String>> {
+    std::iter::once(Some(title.to_owned()))
+        .chain(stores.iter().map(|store| figure(*store).map(show)))
+        .collect()
 }
 
 /// A table with one column per store.
-fn by_store(stores: &[Store], rows: impl IntoIterator<Item = Option<Vec<String>>>) -> Option<String> {
-    let header: Vec<&str> = std::iter::once("").chain(stores.iter().map(|store| store.name())).collect();
+fn by_store(
+    stores: &[Store],
+    rows: impl IntoIterator<Item = Option<Vec<String>>>,
+) -> Option<String> {
+    let header: Vec<&str> =
+        std::iter::once("").chain(stores.iter().map(|store| store.name())).collect();
     Some(markdown(&header, 1, &rows.into_iter().collect::<Option<Vec<_>>>()?))
 }
 
@@ -42,7 +52,12 @@ pub fn headline(measured: &Measured) -> Option<String> {
         ("From a power cut to a ready API server, with 30 MB, s", START, "ready_30_s"),
     ];
     let stores = &SETUPS.map(Setup::store);
-    by_store(stores, rows.map(|(title, load, figure)| row(title, stores, |store| measured.apiserver(load, store, figure))))
+    by_store(
+        stores,
+        rows.map(|(title, load, figure)| {
+            row(title, stores, |store| measured.apiserver(load, store, figure))
+        }),
+    )
 }
 
 pub fn kubernetes(measured: &Measured) -> Option<String> {
@@ -58,24 +73,39 @@ pub fn kubernetes(measured: &Measured) -> Option<String> {
         ("Peak RSS with mapped file pages, MB", "peak_mb"),
     ];
     let stores = &kubernetes::STORES;
-    let table = by_store(stores, rows.map(|(title, figure)| row(title, stores, |store| measured.kubernetes(store, figure))))?;
+    let table = by_store(
+        stores,
+        rows.map(|(title, figure)| row(title, stores, |store| measured.kubernetes(store, figure))),
+    )?;
     with_provenance(&table, kubernetes::NAME, &measured.kubernetes)
 }
 
 pub fn card(measured: &Measured) -> Option<String> {
-    let scenarios =
-        [(Scenario::OneMember, "One member"), (Scenario::Burst, "A burst of 200 MB"), (Scenario::ThreeMembers, "Three members")];
+    let scenarios = [
+        (Scenario::OneMember, "One member"),
+        (Scenario::Burst, "A burst of 200 MB"),
+        (Scenario::ThreeMembers, "Three members"),
+    ];
     let mut rows = Vec::new();
     for (scenario, load) in scenarios {
         for (index, store) in scenario.stores().iter().enumerate() {
-            let mut row = vec![if index == 0 { load } else { "" }.to_owned(), store.name().to_owned()];
-            for name in ["update_rate", "update_per_flush", "update_max_ms", "update_amplification"] {
+            let mut row =
+                vec![if index == 0 { load } else { "" }.to_owned(), store.name().to_owned()];
+            for name in ["update_rate", "update_per_flush", "update_max_ms", "update_amplification"]
+            {
                 row.push(show(measured.card(scenario.name(), *store, name)?));
             }
             rows.push(row);
         }
     }
-    let header = ["Load", "Store", "Updates a second", "Updates per flush", "Slowest, ms", "Device bytes per value byte"];
+    let header = [
+        "Load",
+        "Store",
+        "Updates a second",
+        "Updates per flush",
+        "Slowest, ms",
+        "Device bytes per value byte",
+    ];
     with_provenance(&markdown(&header, 2, &rows), card::NAME, &measured.card)
 }
 
@@ -83,7 +113,12 @@ pub fn one_member(measured: &Measured) -> Option<String> {
     use Generator::{Benchmark, Light};
     let rows = [
         ("Puts a second, 1000 clients of etcd's `benchmark`", "put-1000", Benchmark, "per_second"),
-        ("The same with our own load generator, which leaves the server more CPU", "put-1000", Light, "per_second"),
+        (
+            "The same with our own load generator, which leaves the server more CPU",
+            "put-1000",
+            Light,
+            "per_second",
+        ),
         ("Puts a second, 1 client", "put-1", Light, "per_second"),
         ("Linearizable reads a second, 1 client", "range-1", Light, "per_second"),
         ("Linearizable reads a second, 1000 clients", "range-1000", Light, "per_second"),
@@ -93,12 +128,19 @@ pub fn one_member(measured: &Measured) -> Option<String> {
         ("Events a second to 10,000 watchers", "watch", Light, "per_second"),
         ("RSS, idle, MB", PROCESS, Light, "idle_mb"),
         ("Peak RSS, 1000 clients putting 1 KiB, MB", "put-1k", Light, "peak_mb"),
-        ("SIGKILL to the first linearizable read, 10,000 keys, warm cache, ms", PROCESS, Light, "start_10k_keys_ms"),
+        (
+            "SIGKILL to the first linearizable read, 10,000 keys, warm cache, ms",
+            PROCESS,
+            Light,
+            "start_10k_keys_ms",
+        ),
         ("Fresh data directory, MB", PROCESS, Light, "fresh_mb"),
         ("Binary, MB", PROCESS, Light, "binary_mb"),
     ];
     let samples = &measured.one_member;
-    let rows = rows.map(|(title, load, by, figure)| row(title, &BOTH, |store| samples.median(load, by, store, figure)));
+    let rows = rows.map(|(title, load, by, figure)| {
+        row(title, &BOTH, |store| samples.median(load, by, store, figure))
+    });
     with_provenance(&by_store(&BOTH, rows)?, one_member::NAME, samples)
 }
 
@@ -118,24 +160,36 @@ pub fn wear_table(measured: &Measured, cases: wear::Cases) -> Option<String> {
     let mut rows = Vec::new();
     for (mount, setups) in cases {
         for (index, setup) in setups.iter().enumerate() {
-            let condition = if *mount == wear::LAZYTIME { ", not on Linux 6.6 to 7.0.11" } else { "" };
+            let condition =
+                if *mount == wear::LAZYTIME { ", not on Linux 6.6 to 7.0.11" } else { "" };
             let options = if index == 0 { format!("`{mount}`{condition}") } else { String::new() };
             let mut row = vec![options, format!("{}{}", setup.store.name(), setup.suffix)];
-            for figure in ["gb_per_day", "flushes_per_minute", "pages_per_flush", "page_gb_per_day"] {
+            for figure in ["gb_per_day", "flushes_per_minute", "pages_per_flush", "page_gb_per_day"]
+            {
                 row.push(show(measured.wear(setup, mount, figure)?));
             }
             rows.push(row);
         }
     }
-    let header = ["Mount options", "Store", "GB a day", "Flushes a minute", "Pages per flush", "GB a day in whole pages"];
+    let header = [
+        "Mount options",
+        "Store",
+        "GB a day",
+        "Flushes a minute",
+        "Pages per flush",
+        "GB a day in whole pages",
+    ];
     Some(markdown(&header, 2, &rows))
 }
 
 pub fn wear(measured: &Measured) -> Option<String> {
-    let text = with_provenance(&wear_table(measured, wear::SIMULATED_CASES)?, wear::NAME, &measured.wear)?;
+    let text =
+        with_provenance(&wear_table(measured, wear::SIMULATED_CASES)?, wear::NAME, &measured.wear)?;
     let minutes = measured.wear(&wear::DURABLE, wear::NOATIME, "minutes")?;
     let kernel = kernel(&measured.wear)?;
-    Some(format!("{text}All servers ran at once on {kernel}, and were measured for {minutes} minutes.\n"))
+    Some(format!(
+        "{text}All servers ran at once on {kernel}, and were measured for {minutes} minutes.\n"
+    ))
 }
 
 /// A k3s server before and after a switch, with one column per setup.
@@ -154,9 +208,12 @@ pub fn k3s_switch(samples: &Samples) -> Option<String> {
         row("Idle: Kubernetes' writes a minute", "revisions_per_minute", show)?,
         row("Idle: GB a day in whole 16 KiB pages", "page_gb_per_day", show)?,
     ];
-    let header: Vec<&str> = std::iter::once("").chain(setups.iter().map(|setup| setup.title())).collect();
+    let header: Vec<&str> =
+        std::iter::once("").chain(setups.iter().map(|setup| setup.title())).collect();
     let text = with_provenance(&markdown(&header, 1, &rows), switch::NAME, samples)?;
     let minutes = switch::figure(samples, Setup::Before, "minutes")?;
     let version = samples.machine.get("kubernetes")?;
-    Some(format!("{text}All columns ran at once with {version}, and their wear was measured for {minutes} minutes.\n"))
+    Some(format!(
+        "{text}All columns ran at once with {version}, and their wear was measured for {minutes} minutes.\n"
+    ))
 }

@@ -9,12 +9,16 @@ use std::time::{Duration, Instant};
 
 use bramble::pb::etcdserverpb::compare::{CompareResult, TargetUnion};
 use bramble::pb::etcdserverpb::response_op::Response;
-use bramble::pb::etcdserverpb::{CompactionRequest, LeaseGrantRequest, PutRequest, WatchCreateRequest};
+use bramble::pb::etcdserverpb::{
+    CompactionRequest, LeaseGrantRequest, PutRequest, WatchCreateRequest,
+};
 use bytes::Bytes;
 
 use super::periodic::Periodic;
 use crate::support::kubernetes::resources::{RESOURCES, Resource};
-use crate::support::requests::{IntoOp, Revision, Watch, cmp, key, prefix, put, put_leased, txn, watch_prefix};
+use crate::support::requests::{
+    IntoOp, Revision, Watch, cmp, key, prefix, put, put_leased, txn, watch_prefix,
+};
 use crate::support::{Client, Server};
 
 /// TTL in seconds of the apiserver's peer entries.
@@ -33,13 +37,19 @@ pub fn fill(server: &Server, nodes: usize) {
     let filler = Bytes::from(vec![b'x'; 1 << 20]);
     let mut puts: Vec<PutRequest> = Vec::new();
     for resource in &RESOURCES {
-        puts.extend((0..resource.count).map(|n| put(resource.key(n), filler.slice(..resource.size))));
+        puts.extend(
+            (0..resource.count).map(|n| put(resource.key(n), filler.slice(..resource.size))),
+        );
     }
     let minions = Resource::named("minions");
-    puts.extend((0..nodes).map(|node| put(minions.key_of(&format!("node-{node}")), filler.slice(..minions.size))));
+    puts.extend(
+        (0..nodes)
+            .map(|node| put(minions.key_of(&format!("node-{node}")), filler.slice(..minions.size))),
+    );
     assert!(server.client().call_all(&puts, 8).iter().all(Result::is_ok));
     let leases = Resource::named("leases");
-    let mut lease = Object::new(server, leases.key_in("kube-system", "kube-scheduler"), leases.size);
+    let mut lease =
+        Object::new(server, leases.key_in("kube-system", "kube-scheduler"), leases.size);
     (0..HISTORY).for_each(|_| lease.write(0));
 }
 
@@ -48,7 +58,10 @@ pub fn play(server: &Server, nodes: usize, length: Duration, renewal: Duration) 
     let end = Instant::now() + length;
     let every = |seconds: f64, offset: f64, action: &mut dyn FnMut()| {
         let started = Instant::now() + Duration::from_secs_f64(offset);
-        for next in (0..).map(|n| started + Duration::from_secs_f64(seconds * f64::from(n))).take_while(|next| *next < end) {
+        for next in (0..)
+            .map(|n| started + Duration::from_secs_f64(seconds * f64::from(n)))
+            .take_while(|next| *next < end)
+        {
             std::thread::sleep(next.saturating_duration_since(Instant::now()));
             action();
         }
@@ -75,12 +88,15 @@ pub fn play(server: &Server, nodes: usize, length: Duration, renewal: Duration) 
             let mut object = Object::new(server, leases.key_in("kube-system", name), size);
             scope.spawn(move || every(seconds, offset, &mut || object.write(0)));
         }
-        for (name, size, offset) in [("masterleases/10.0.0.1", 63, 1.1), ("peerserverleases/apiserver-1", 140, 5.4)] {
+        for (name, size, offset) in
+            [("masterleases/10.0.0.1", 63, 1.1), ("peerserverleases/apiserver-1", 140, 5.4)]
+        {
             let mut object = Object::new(server, format!("/registry/{name}").into(), size);
             scope.spawn(move || {
                 every(10.0, offset, &mut || {
                     object.client.call(&key(&object.key));
-                    let lease = object.client.call(&LeaseGrantRequest { ttl: MASTER_LEASE_TTL, id: 0 }).id;
+                    let lease =
+                        object.client.call(&LeaseGrantRequest { ttl: MASTER_LEASE_TTL, id: 0 }).id;
                     object.write(lease);
                 });
             });
@@ -88,8 +104,13 @@ pub fn play(server: &Server, nodes: usize, length: Duration, renewal: Duration) 
         for node in 0..nodes {
             let name = format!("node-{node}");
             let offset = 10.0 / nodes as f64 * node as f64;
-            let mut lease = Object::new(server, leases.key_in("kube-node-lease", &name), leases.size);
-            let mut status = Object::new(server, Resource::named("minions").key_of(&name), Resource::named("minions").size);
+            let mut lease =
+                Object::new(server, leases.key_in("kube-node-lease", &name), leases.size);
+            let mut status = Object::new(
+                server,
+                Resource::named("minions").key_of(&name),
+                Resource::named("minions").size,
+            );
             scope.spawn(move || every(10.0, offset, &mut || lease.write(0)));
             scope.spawn(move || every(300.0, 30.0 * offset, &mut || status.write(0)));
         }
@@ -100,9 +121,14 @@ pub fn play(server: &Server, nodes: usize, length: Duration, renewal: Duration) 
         let mut seen = 0_i64;
         scope.spawn(move || {
             every(COMPACTION, 1.5, &mut || {
-                let guard = cmp(COMPACTION_LOCK, CompareResult::Equal, TargetUnion::Version(compactions));
+                let guard =
+                    cmp(COMPACTION_LOCK, CompareResult::Equal, TargetUnion::Version(compactions));
                 let claim = put(COMPACTION_LOCK, seen.to_string());
-                let response = client.call(&txn(vec![guard], vec![claim.op()], vec![key(COMPACTION_LOCK).op()]));
+                let response = client.call(&txn(
+                    vec![guard],
+                    vec![claim.op()],
+                    vec![key(COMPACTION_LOCK).op()],
+                ));
                 assert!(response.succeeded, "no other client takes the compaction lock");
                 if seen > 0 {
                     client.call(&CompactionRequest { revision: seen, physical: false });
@@ -160,18 +186,31 @@ impl Object {
     fn new(server: &Server, key: Bytes, size: usize) -> Object {
         let client = server.client();
         let kvs = client.call(&crate::support::requests::key(&key)).kvs;
-        Object { client, key, value: vec![b'x'; size].into(), modified: kvs.first().map_or(0, |kv| kv.mod_revision) }
+        Object {
+            client,
+            key,
+            value: vec![b'x'; size].into(),
+            modified: kvs.first().map_or(0, |kv| kv.mod_revision),
+        }
     }
 
     /// Writes the object as the apiserver does: in a transaction that compares its mod revision.
     fn write(&mut self, lease: i64) {
         let guard = cmp(&self.key, CompareResult::Equal, TargetUnion::ModRevision(self.modified));
         let read = key(&self.key).op();
-        let response = self.client.call(&txn(vec![guard], vec![put_leased(&self.key, &self.value, lease).op()], vec![read]));
+        let response = self.client.call(&txn(
+            vec![guard],
+            vec![put_leased(&self.key, &self.value, lease).op()],
+            vec![read],
+        ));
         self.modified = match response.responses.into_iter().next().and_then(|op| op.response) {
-            Some(Response::ResponsePut(_)) if response.succeeded => response.header.expect("a header").revision,
+            Some(Response::ResponsePut(_)) if response.succeeded => {
+                response.header.expect("a header").revision
+            }
             // The object's lease has expired since the last write.
-            Some(Response::ResponseRange(range)) => range.kvs.first().map_or(0, |kv| kv.mod_revision),
+            Some(Response::ResponseRange(range)) => {
+                range.kvs.first().map_or(0, |kv| kv.mod_revision)
+            }
             other => panic!("{other:?}"),
         };
     }

@@ -1,4 +1,5 @@
-//! Keeps the kernel from evicting a file's pages, which would lower the RSS of a server that maps them.
+//! Keeps the kernel from evicting a file's pages, which would lower the RSS of a server that maps
+//! them.
 
 use std::ffi::c_void;
 use std::fs::File;
@@ -17,7 +18,16 @@ impl LockedFile {
         let file = File::open(path).unwrap();
         let len = file.metadata().unwrap().len() as usize;
         // SAFETY: the kernel chooses an unused range, which nothing reads.
-        let address = unsafe { mmap(std::ptr::null_mut(), len, ProtFlags::READ, MapFlags::SHARED | MapFlags::LOCKED, file, 0) };
+        let address = unsafe {
+            mmap(
+                std::ptr::null_mut(),
+                len,
+                ProtFlags::READ,
+                MapFlags::SHARED | MapFlags::LOCKED,
+                file,
+                0,
+            )
+        };
         LockedFile { address: address.expect("lock a file in memory"), len }
     }
 }

@@ -1,12 +1,15 @@
-//! Measures the steady-state flash wear of Bramble and etcd under an idle Kubernetes: a real control plane, or a simulated one ([`idle`]).
+//! Measures the steady-state flash wear of Bramble and etcd under an idle Kubernetes: a real
+//! control plane, or a simulated one ([`idle`]).
 //!
-//! Each server has its own ext4 file system on its own loop device, which counts bytes, flushes, and
-//! the flash pages that are written between two flushes. The load is light, so all cases run at once.
-//! The rounds take turns, because together they can starve a small machine until leases expire.
+//! Each server has its own ext4 file system on its own loop device, which counts bytes, flushes,
+//! and the flash pages that are written between two flushes. The load is light, so all cases run at
+//! once. The rounds take turns, because together they can starve a small machine until leases
+//! expire.
 //!
 //! The counters are read while the load runs, after a lead-in, and nothing is synced for them. Work
 //! that a store defers for longer is measured by a clean shutdown, and counted once an hour: the
-//! interval of an idle Bramble's checkpoints. A backup is measured likewise, and counted twice a day.
+//! interval of an idle Bramble's checkpoints. A backup is measured likewise, and counted twice a
+//! day.
 
 pub mod idle;
 mod locked;
@@ -37,7 +40,8 @@ use crate::support::server::Builder;
 /// The benchmark's name.
 pub const NAME: &str = "wear";
 
-/// The time until the first compaction, and until Bramble may reuse the WAL segments of its warm-up.
+/// The time until the first compaction, and until Bramble may reuse the WAL segments of its
+/// warm-up.
 const LEAD_IN: Duration = Duration::from_secs(300);
 
 /// The relaxed durability flags that the documentation suggests for Kubernetes.
@@ -76,7 +80,8 @@ pub const fn defaults(store: Store) -> Setup {
     Setup { store, name: "default", suffix: "", flags: &[], load: Load::Simulated }
 }
 
-/// A store under a real control plane. Bramble has the package's settings, and so writes backups to the same device.
+/// A store under a real control plane. Bramble has the package's settings, and so writes backups to
+/// the same device.
 pub const fn real(store: Store) -> Setup {
     Setup { store, name: "real", suffix: "", flags: &[], load: Load::Real }
 }
@@ -86,7 +91,11 @@ const fn member(store: Store) -> Setup {
     Setup { store, name: "member", suffix: "", flags: &[], load: Load::Cluster }
 }
 
-const fn bramble(name: &'static str, suffix: &'static str, flags: &'static [&'static str]) -> Setup {
+const fn bramble(
+    name: &'static str,
+    suffix: &'static str,
+    flags: &'static [&'static str],
+) -> Setup {
     Setup { store: Store::Bramble, name, suffix, flags, load: Load::Simulated }
 }
 
@@ -97,9 +106,11 @@ const WITH_PAGES: Setup = bramble("paged", ", `--wal-page-size=16384`", &[PAGED]
 const ETCD: Setup = defaults(Store::Etcd);
 
 pub const NOATIME: &str = "noatime";
-/// The mount options of low wear on Raspberry Pi OS's Linux 6.12. Their effect does not depend on the kernel.
+/// The mount options of low wear on Raspberry Pi OS's Linux 6.12. Their effect does not depend on
+/// the kernel.
 const LONG_COMMIT: &str = "noatime,commit=30";
-/// The mount options of low wear on kernels where `lazytime` works. On others, they give the figures of `noatime` alone.
+/// The mount options of low wear on kernels where `lazytime` works. On others, they give the
+/// figures of `noatime` alone.
 pub const LAZYTIME: &str = "noatime,lazytime";
 
 /// Mount options, each with the setups that are measured on them.
@@ -137,7 +148,8 @@ pub fn run() -> Missed {
     let nodes = env_number("NODES").unwrap_or(0);
     // Each server has about 70 connections.
     let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("raise the limit on open files");
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
+        .expect("raise the limit on open files");
     let mut samples = Samples::create(NAME);
     let _binaries = [Store::Bramble, Store::Etcd].map(|store| LockedFile::new(&store.binary()));
     for round in 0..rounds() {
@@ -159,11 +171,19 @@ fn measure_round(round: usize, length: Duration, nodes: usize, samples: &mut Sam
         let spawn = |(setup, mount, case): (&'static Setup, &'static &str, Case)| {
             scope.spawn(move || {
                 let figures = case.measure(length);
-                Sample { load: setup.load(mount), by: Generator::Light, server: setup.store, round, figures }
+                Sample {
+                    load: setup.load(mount),
+                    by: Generator::Light,
+                    server: setup.store,
+                    round,
+                    figures,
+                }
             })
         };
         let threads: Vec<_> = cases.into_iter().map(spawn).collect();
-        threads.into_iter().for_each(|thread| samples.add(thread.join().expect("the load has failed")));
+        threads
+            .into_iter()
+            .for_each(|thread| samples.add(thread.join().expect("the load has failed")));
     });
 }
 
@@ -172,11 +192,19 @@ fn missed_targets(samples: &Samples) -> Missed {
         (DURABLE.load(NOATIME), "gb_per_day", targets::IDLE_GB_PER_DAY),
         (DURABLE.load(NOATIME), "page_gb_per_day", targets::IDLE_PAGE_GB_PER_DAY),
         (member(Store::Bramble).load(NOATIME), "gb_per_day", targets::MEMBER_GB_PER_DAY),
-        (member(Store::Bramble).load(LONG_COMMIT), "gb_per_day", targets::MEMBER_LONG_COMMIT_GB_PER_DAY),
+        (
+            member(Store::Bramble).load(LONG_COMMIT),
+            "gb_per_day",
+            targets::MEMBER_LONG_COMMIT_GB_PER_DAY,
+        ),
         (real(Store::Bramble).load(NOATIME), "rss_mb", targets::IDLE_KUBERNETES_RSS_MB),
     ];
     let check = |(load, figure, max): (String, &str, f64)| {
-        at_most(&format!("{load}, {figure}"), samples.median(&load, Generator::Light, Store::Bramble, figure), max)
+        at_most(
+            &format!("{load}, {figure}"),
+            samples.median(&load, Generator::Light, Store::Bramble, figure),
+            max,
+        )
     };
     limits.into_iter().filter_map(check).collect()
 }
@@ -220,22 +248,31 @@ struct Window {
 impl Case {
     /// Starts a server that has the objects of a fresh cluster and their recent history on disk.
     fn start(setup: &Setup, mount: &str, nodes: usize) -> Case {
-        let device = SlowVolume::mount_with(mount).expect("this benchmark needs root, FUSE and loop devices");
-        let mut builder = Server::builder().binary(setup.store.binary()).kubeadm().data_dir(device.volume.path().join("data"));
+        let device = SlowVolume::mount_with(mount)
+            .expect("this benchmark needs root, FUSE and loop devices");
+        let mut builder = Server::builder()
+            .binary(setup.store.binary())
+            .kubeadm()
+            .data_dir(device.volume.path().join("data"));
         let has_backups = setup.load != Load::Simulated && setup.store == Store::Bramble;
         if has_backups {
             builder = builder.installed();
         }
         let builder = setup.flags.iter().fold(builder, |builder, flag| builder.flag(*flag));
         let nodes = if setup.load == Load::Cluster { MEMBERS } else { nodes };
-        let mut peers = if setup.load == Load::Cluster { start_cluster(builder, setup.store) } else { vec![builder.start()] };
+        let mut peers = if setup.load == Load::Cluster {
+            start_cluster(builder, setup.store)
+        } else {
+            vec![builder.start()]
+        };
         let mut server = peers.remove(0);
         let control_plane = (setup.load == Load::Real).then(|| ControlPlane::start(&server));
         if control_plane.is_some() {
             // This writes a checkpoint. A restart would disturb the control plane.
             server.client().call(&DefragmentRequest {});
         } else {
-            // The default layout creates its WAL segments during the fill, and would fold none while it had more.
+            // The default layout creates its WAL segments during the fill, and would fold none
+            // while it had more.
             if !setup.flags.is_empty() {
                 warm_up(&server);
             }
@@ -247,19 +284,28 @@ impl Case {
             back_up(&server);
         }
         device.volume.settle();
-        Case { control_plane, instance: Instance { store: setup.store, has_backups, server, device }, peers, nodes }
+        Case {
+            control_plane,
+            instance: Instance { store: setup.store, has_backups, server, device },
+            peers,
+            nodes,
+        }
     }
 
     fn measure(mut self, length: Duration) -> Figures {
         let lead_in = LEAD_IN.min(length);
         let has_generated_timings = self.instance.store == Store::Bramble && !self.peers.is_empty();
-        let renewal = if has_generated_timings { Duration::from_secs(5) } else { idle::DEFAULT_RENEWAL };
+        let renewal =
+            if has_generated_timings { Duration::from_secs(5) } else { idle::DEFAULT_RENEWAL };
         let window = std::thread::scope(|scope| {
             let _database = LockedFile::new(&db_path(self.instance.server.data_dir()));
             let _writeback = writeback::start(&self.instance.device.volume);
-            let _elections = (!self.peers.is_empty()).then(|| idle::start_k3s_elections(&self.instance.server, renewal));
+            let _elections = (!self.peers.is_empty())
+                .then(|| idle::start_k3s_elections(&self.instance.server, renewal));
             if self.control_plane.is_none() {
-                scope.spawn(|| idle::play(&self.instance.server, self.nodes, lead_in + length, renewal));
+                scope.spawn(|| {
+                    idle::play(&self.instance.server, self.nodes, lead_in + length, renewal)
+                });
             }
             std::thread::sleep(lead_in);
             self.instance.count(length)
@@ -276,7 +322,10 @@ fn start_cluster(first: Builder, store: Store) -> Vec<Server> {
     let mut members = vec![first.prepare()];
     let certs = members[0].certs().expect("kubeadm uses TLS").clone();
     members.extend((1..MEMBERS).map(|_| store.for_kubernetes().certs(certs.clone()).prepare()));
-    let urls = members.iter().enumerate().map(|(n, member)| format!("m{n}=https://127.0.0.1:{}", member.ports().peer));
+    let urls = members
+        .iter()
+        .enumerate()
+        .map(|(n, member)| format!("m{n}=https://127.0.0.1:{}", member.ports().peer));
     let initial = Vec::from_iter(urls).join(",");
     for (n, member) in members.iter_mut().enumerate() {
         member.add_flag(format!("--name=m{n}"));
@@ -292,7 +341,11 @@ fn start_cluster(first: Builder, store: Store) -> Vec<Server> {
 impl Instance {
     fn counters(&self) -> Counters {
         let written = self.device.volume.written();
-        Counters { bytes: written.bytes, flushes: written.flushes, pages: self.device.flushed_pages() }
+        Counters {
+            bytes: written.bytes,
+            flushes: written.flushes,
+            pages: self.device.flushed_pages(),
+        }
     }
 
     fn synced_counters(&self) -> Counters {
@@ -305,10 +358,17 @@ impl Instance {
         let start = self.counters();
         let started = Instant::now();
         std::thread::sleep(length);
-        Window { start, end: self.counters(), length, took: started.elapsed(), memory: Memory::of(&self.server) }
+        Window {
+            start,
+            end: self.counters(),
+            length,
+            took: started.elapsed(),
+            memory: Memory::of(&self.server),
+        }
     }
 
-    /// Measures a backup and a clean shutdown, and extrapolates them and `window` to a day. The load must have ended.
+    /// Measures a backup and a clean shutdown, and extrapolates them and `window` to a day. The
+    /// load must have ended.
     fn finish(mut self, window: &Window) -> Figures {
         let Window { start, end, length, took, memory } = *window;
         let before_backup = self.synced_counters();
@@ -317,9 +377,13 @@ impl Instance {
         }
         let running = self.synced_counters();
         self.server.terminate();
-        // kine checkpoints SQLite's WAL after every compaction, so the window includes all its deferred writes.
-        // t4 has no hourly checkpoint that a shutdown could stand for.
-        let stopped = if matches!(self.store, Store::Kine | Store::T4) { running } else { self.synced_counters() };
+        // kine checkpoints SQLite's WAL after every compaction, so the window includes all its
+        // deferred writes. t4 has no hourly checkpoint that a shutdown could stand for.
+        let stopped = if matches!(self.store, Store::Kine | Store::T4) {
+            running
+        } else {
+            self.synced_counters()
+        };
 
         let daily = |of: fn(Counters) -> u64| {
             let backups = BACKUPS_PER_DAY * (of(running) - of(before_backup)) as f64;

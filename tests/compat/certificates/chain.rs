@@ -74,7 +74,8 @@ pub enum Shape {
     GarbagePresented,
     /// An unrelated certificate, `{name} extra`, is presented too, with this patch.
     ExtraPresented(Patch),
-    /// This many self-signed certificates with the subject of the leaf's issuer precede that issuer.
+    /// This many self-signed certificates with the subject of the leaf's issuer precede that
+    /// issuer.
     Decoys(usize),
     /// Only the leaf is trusted.
     LeafTrusted,
@@ -141,12 +142,17 @@ impl Chain {
 
     /// Generates the keys and signs the certificates.
     pub fn issue(&self) -> Issued {
-        let params: Vec<_> = [&self.root].into_iter().chain(&self.intermediates).chain([&self.leaf]).collect();
+        let params: Vec<_> =
+            [&self.root].into_iter().chain(&self.intermediates).chain([&self.leaf]).collect();
         let leaf = params.len() - 1;
         let key_types = (0..leaf).map(|_| self.ca_key).chain([self.leaf_key]);
         let keys: Vec<_> = key_types.map(|(kind, scheme)| Key::new(kind, scheme)).collect();
         let issue = |index: usize, has_wrong_key: bool| {
-            let issuer = if matches!(self.shape, Shape::SelfSigned) { index } else { index.saturating_sub(1) };
+            let issuer = if matches!(self.shape, Shape::SelfSigned) {
+                index
+            } else {
+                index.saturating_sub(1)
+            };
             let patch = match index {
                 0 => self.root_patch,
                 _ if index == leaf => self.leaf_patch,
@@ -160,20 +166,37 @@ impl Chain {
             })
         };
         // From the root to the leaf.
-        let mut all: Vec<_> = (0..=leaf).map(|index| issue(index, index == leaf && self.has_wrong_leaf_key)).collect();
+        let mut all: Vec<_> = (0..=leaf)
+            .map(|index| issue(index, index == leaf && self.has_wrong_leaf_key))
+            .collect();
         let anchor = match self.shape {
             Shape::LeafTrusted | Shape::SelfSigned => leaf,
             Shape::IssuerTrusted => leaf - 1,
             _ => 0,
         };
-        let mut trusted = vec![if self.has_wrong_signer { issue(anchor, true) } else { all[anchor].clone() }];
-        trusted.extend(self.renewals.iter().map(|renewal| sign((renewal, &keys[0]), (renewal, &keys[0]), |_| {})));
+        let mut trusted =
+            vec![if self.has_wrong_signer { issue(anchor, true) } else { all[anchor].clone() }];
+        trusted.extend(
+            self.renewals
+                .iter()
+                .map(|renewal| sign((renewal, &keys[0]), (renewal, &keys[0]), |_| {})),
+        );
         all.reverse();
         let presented = self.arrange(all, params[leaf - 1]);
-        let to_pem = |certificates: &[Vec<u8>]| certificates.iter().map(|der| pem("CERTIFICATE", der)).collect::<String>();
+        let to_pem = |certificates: &[Vec<u8>]| {
+            certificates.iter().map(|der| pem("CERTIFICATE", der)).collect::<String>()
+        };
         let identity_pem = to_pem(&presented) + &pem("PRIVATE KEY", &keys[leaf].pkcs8);
-        let identity = CertifiedKey::new(presented.into_iter().map(Into::into).collect(), Arc::new(keys[leaf].clone()));
-        Issued { trusted_pem: to_pem(&trusted), identity_pem, identity: Arc::new(identity.into()), version: self.version }
+        let identity = CertifiedKey::new(
+            presented.into_iter().map(Into::into).collect(),
+            Arc::new(keys[leaf].clone()),
+        );
+        Issued {
+            trusted_pem: to_pem(&trusted),
+            identity_pem,
+            identity: Arc::new(identity.into()),
+            version: self.version,
+        }
     }
 
     /// The certificates to present, given all from the leaf to the root.
@@ -192,10 +215,13 @@ impl Chain {
             }
             Shape::Incomplete => chain.truncate(1),
             Shape::GarbagePresented => chain.push(root[..100].to_vec()),
-            Shape::ExtraPresented(patch) => chain.push(self_signed(&ca(&self.name, "extra"), patch)),
+            Shape::ExtraPresented(patch) => {
+                chain.push(self_signed(&ca(&self.name, "extra"), patch))
+            }
             Shape::Decoys(count) => {
                 // An unknown issuer ends the search below each decoy.
-                let decoys = (0..count).map(|_| self_signed(leafs_issuer, |fields| fields.issuer = sequence(&[])));
+                let decoys = (0..count)
+                    .map(|_| self_signed(leafs_issuer, |fields| fields.issuer = sequence(&[])));
                 chain.splice(1..1, decoys);
             }
         }
@@ -216,7 +242,11 @@ fn ca(name: &str, role: &str) -> CertificateParams {
     params
 }
 
-fn sign((params, key): Entity<'_>, (issuer, issuer_key): Entity<'_>, patch: impl FnOnce(&mut Fields)) -> Vec<u8> {
+fn sign(
+    (params, key): Entity<'_>,
+    (issuer, issuer_key): Entity<'_>,
+    patch: impl FnOnce(&mut Fields),
+) -> Vec<u8> {
     let draft = params.signed_by(key, &Issuer::from_params(issuer, issuer_key)).unwrap();
     let draft = children(children(draft.der())[0]);
     let field = |index: usize| draft.get(index).copied().unwrap_or_default().to_vec();
@@ -232,7 +262,18 @@ fn sign((params, key): Entity<'_>, (issuer, issuer_key): Entity<'_>, patch: impl
         outer_algorithm: issuer_key.algorithm_identifier(),
     };
     patch(&mut fields);
-    let Fields { version, serial, algorithm, issuer, validity, subject, key, extensions, outer_algorithm } = fields;
-    let signed = sequence(&[&version, &serial, &algorithm, &issuer, &validity, &subject, &key, &extensions]);
+    let Fields {
+        version,
+        serial,
+        algorithm,
+        issuer,
+        validity,
+        subject,
+        key,
+        extensions,
+        outer_algorithm,
+    } = fields;
+    let signed =
+        sequence(&[&version, &serial, &algorithm, &issuer, &validity, &subject, &key, &extensions]);
     sequence(&[&signed, &outer_algorithm, &bit_string(&issuer_key.signature(&signed))])
 }

@@ -104,22 +104,33 @@ impl Key {
         let private = content(children(&self.pkcs8)[2]);
         macro_rules! ecdsa {
             ($curve:ident) => {{
-                let key = $curve::ecdsa::SigningKey::from_slice(content(children(private)[1])).unwrap();
+                let key =
+                    $curve::ecdsa::SigningKey::from_slice(content(children(private)[1])).unwrap();
                 let digest = digest::digest(hash(self.scheme).0, message);
-                let signature: $curve::ecdsa::Signature = key.sign_prehash(digest.as_ref()).unwrap();
+                let signature: $curve::ecdsa::Signature =
+                    key.sign_prehash(digest.as_ref()).unwrap();
                 signature.to_der().as_bytes().to_vec()
             }};
         }
         match self.kind {
             // Most rows use this pair, and ring is much faster.
             KeyType::P256 if self.scheme == Scheme::ECDSA_NISTP256_SHA256 => {
-                let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &self.pkcs8, &SystemRandom::new()).unwrap();
+                let key = EcdsaKeyPair::from_pkcs8(
+                    &ECDSA_P256_SHA256_ASN1_SIGNING,
+                    &self.pkcs8,
+                    &SystemRandom::new(),
+                )
+                .unwrap();
                 key.sign(&SystemRandom::new(), message).unwrap().as_ref().to_vec()
             }
             KeyType::P256 => ecdsa!(p256),
             KeyType::P384 => ecdsa!(p384),
             KeyType::P521 => ecdsa!(p521),
-            KeyType::Ed25519 => Ed25519KeyPair::from_seed_unchecked(content(private)).unwrap().sign(message).as_ref().to_vec(),
+            KeyType::Ed25519 => Ed25519KeyPair::from_seed_unchecked(content(private))
+                .unwrap()
+                .sign(message)
+                .as_ref()
+                .to_vec(),
             KeyType::Rsa(_) => sign_rsa(private, self.scheme, message),
         }
     }
@@ -131,7 +142,11 @@ impl SigningKey for Key {
     }
 
     fn algorithm(&self) -> SignatureAlgorithm {
-        if matches!(self.kind, KeyType::Rsa(_)) { SignatureAlgorithm::RSA } else { SignatureAlgorithm::ECDSA }
+        if matches!(self.kind, KeyType::Rsa(_)) {
+            SignatureAlgorithm::RSA
+        } else {
+            SignatureAlgorithm::ECDSA
+        }
     }
 }
 
@@ -172,17 +187,32 @@ pub fn pkcs1_oid(last_arc: u64) -> Vec<u8> {
 pub fn pss_identifier(scheme: Scheme, hash_parameters: &[u8], salt_bytes: u8) -> Vec<u8> {
     let hash = sequence(&[&hash(scheme).1, hash_parameters]);
     let mask = sequence(&[&pkcs1_oid(8), &hash]);
-    sequence(&[&pkcs1_oid(10), &sequence(&[&der(0xa0, &[&hash]), &der(0xa1, &[&mask]), &der(0xa2, &[&[2, 1, salt_bytes]])])])
+    sequence(&[
+        &pkcs1_oid(10),
+        &sequence(&[
+            &der(0xa0, &[&hash]),
+            &der(0xa1, &[&mask]),
+            &der(0xa2, &[&[2, 1, salt_bytes]]),
+        ]),
+    ])
 }
 
 /// The hash function of a scheme, and its OID.
 fn hash(scheme: Scheme) -> (&'static digest::Algorithm, Vec<u8>) {
     let sha2 = |last_arc| oid(&[2, 16, 840, 1, 101, 3, 4, 2, last_arc]);
     match scheme {
-        Scheme::ECDSA_SHA1_Legacy | Scheme::RSA_PKCS1_SHA1 => (&digest::SHA1_FOR_LEGACY_USE_ONLY, oid(&[1, 3, 14, 3, 2, 26])),
-        Scheme::ECDSA_NISTP256_SHA256 | Scheme::RSA_PKCS1_SHA256 | Scheme::RSA_PSS_SHA256 => (&digest::SHA256, sha2(1)),
-        Scheme::ECDSA_NISTP384_SHA384 | Scheme::RSA_PKCS1_SHA384 | Scheme::RSA_PSS_SHA384 => (&digest::SHA384, sha2(2)),
-        Scheme::ECDSA_NISTP521_SHA512 | Scheme::RSA_PKCS1_SHA512 | Scheme::RSA_PSS_SHA512 => (&digest::SHA512, sha2(3)),
+        Scheme::ECDSA_SHA1_Legacy | Scheme::RSA_PKCS1_SHA1 => {
+            (&digest::SHA1_FOR_LEGACY_USE_ONLY, oid(&[1, 3, 14, 3, 2, 26]))
+        }
+        Scheme::ECDSA_NISTP256_SHA256 | Scheme::RSA_PKCS1_SHA256 | Scheme::RSA_PSS_SHA256 => {
+            (&digest::SHA256, sha2(1))
+        }
+        Scheme::ECDSA_NISTP384_SHA384 | Scheme::RSA_PKCS1_SHA384 | Scheme::RSA_PSS_SHA384 => {
+            (&digest::SHA384, sha2(2))
+        }
+        Scheme::ECDSA_NISTP521_SHA512 | Scheme::RSA_PKCS1_SHA512 | Scheme::RSA_PSS_SHA512 => {
+            (&digest::SHA512, sha2(3))
+        }
         other => panic!("{other:?} has no separate hash"),
     }
 }
@@ -197,17 +227,22 @@ fn generate_p521() -> (Vec<u8>, Vec<u8>) {
     // The leading zero keeps the scalar below the order of the curve.
     let mut scalar = [0; 66];
     SystemRandom::new().fill(&mut scalar[1..]).unwrap();
-    let point = p521::ecdsa::SigningKey::from_slice(&scalar).unwrap().verifying_key().to_sec1_point(false);
+    let point =
+        p521::ecdsa::SigningKey::from_slice(&scalar).unwrap().verifying_key().to_sec1_point(false);
     let algorithm = sequence(&[&oid(&[1, 2, 840, 10045, 2, 1]), &oid(&[1, 3, 132, 0, 35])]);
     let private = sequence(&[&[2, 1, 1], &der(0x04, &[&scalar])]);
-    (sequence(&[&[2, 1, 0], &algorithm, &der(0x04, &[&private])]), sequence(&[&algorithm, &bit_string(point.as_bytes())]))
+    (
+        sequence(&[&[2, 1, 0], &algorithm, &der(0x04, &[&private])]),
+        sequence(&[&algorithm, &bit_string(point.as_bytes())]),
+    )
 }
 
 fn load_rsa(bits: u32) -> (Vec<u8>, Vec<u8>) {
     let path = format!("{}/compat/certificates/rsa_keys/rsa{bits}.pem", env!("CARGO_MANIFEST_DIR"));
     let pkcs8 = PrivatePkcs8KeyDer::from_pem_file(path).unwrap().secret_pkcs8_der().to_vec();
     let fields = children(&pkcs8);
-    let public = sequence(&[fields[1], &bit_string(&sequence(&children(content(fields[2]))[1..3]))]);
+    let public =
+        sequence(&[fields[1], &bit_string(&sequence(&children(content(fields[2]))[1..3]))]);
     (pkcs8, public)
 }
 
@@ -218,14 +253,23 @@ fn sign_rsa(private: &[u8], scheme: Scheme, message: &[u8]) -> Vec<u8> {
         let bytes = content(fields[index]);
         BoxedUint::from_be_slice_vartime(bytes.strip_prefix(&[0]).unwrap_or(bytes))
     };
-    let key = rsa::PrivateKey::from_components(number(1), number(2), number(3), vec![number(4), number(5)]).unwrap();
+    let key = rsa::PrivateKey::from_components(
+        number(1),
+        number(2),
+        number(3),
+        vec![number(4), number(5)],
+    )
+    .unwrap();
     let signature = match scheme {
         Scheme::RSA_PSS_SHA256 => key.pss_sign_with_rng::<Sha256, _>(&mut Salt, message),
         Scheme::RSA_PSS_SHA384 => key.pss_sign_with_rng::<Sha384, _>(&mut Salt, message),
         Scheme::RSA_PSS_SHA512 => key.pss_sign_with_rng::<Sha512, _>(&mut Salt, message),
         _ => {
             let (hash, oid) = hash(scheme);
-            let digest_info = sequence(&[&sequence(&[&oid, NULL]), &der(0x04, &[digest::digest(hash, message).as_ref()])]);
+            let digest_info = sequence(&[
+                &sequence(&[&oid, NULL]),
+                &der(0x04, &[digest::digest(hash, message).as_ref()]),
+            ]);
             key.sign_with_rng(&mut Salt, Pkcs1v15Sign::new_unprefixed(), &digest_info)
         }
     };

@@ -28,10 +28,15 @@ fn assert_verdicts(server: PathBuf, client: PathBuf, roles: fn(&Case) -> &[Role]
     let verifier = Verifier::start(server, client, &chains);
     let mut differences = Vec::new();
     for role in Role::ALL {
-        let (cases, chains): (Vec<_>, Vec<_>) = cases.iter().zip(&chains).filter(|(case, _)| roles(case).contains(&role)).unzip();
+        let (cases, chains): (Vec<_>, Vec<_>) =
+            cases.iter().zip(&chains).filter(|(case, _)| roles(case).contains(&role)).unzip();
         for (case, is_accepted) in cases.iter().zip(verifier.verdicts(role, &chains)) {
             if is_accepted != case.valid_as.contains(&role) {
-                differences.push(format!("{} as {role:?}: {}", case.name, if is_accepted { "accepted" } else { "rejected" }));
+                differences.push(format!(
+                    "{} as {role:?}: {}",
+                    case.name,
+                    if is_accepted { "accepted" } else { "rejected" }
+                ));
             }
         }
     }
@@ -65,7 +70,9 @@ fn bramble_gives_the_verdicts_of_the_table_and_logs_the_cause() {
     for case in cases::all() {
         let Some(logged) = case.logged else { continue };
         let in_json = format!("certificate \"CN={} {logged}", case.name).replace('"', "\\\"");
-        until(&format!("the log to contain {in_json}"), || bramble.member.log().contains(&in_json).then_some(()));
+        until(&format!("the log to contain {in_json}"), || {
+            bramble.member.log().contains(&in_json).then_some(())
+        });
     }
 }
 

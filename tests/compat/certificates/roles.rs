@@ -48,7 +48,8 @@ pub struct Verifier {
 impl Verifier {
     /// Starts the member.
     pub fn start(server_binary: PathBuf, client_binary: PathBuf, chains: &[Issued]) -> Verifier {
-        let mut member = Server::builder().binary(server_binary.clone()).security(Security::Mutual).prepare();
+        let mut member =
+            Server::builder().binary(server_binary.clone()).security(Security::Mutual).prepare();
         let certs = member.certs().unwrap().clone();
         let trusted: String = chains.iter().map(|chain| &*chain.trusted_pem).collect();
         fs::write(certs.ca(), fs::read_to_string(certs.ca()).unwrap() + &trusted).unwrap();
@@ -62,14 +63,19 @@ impl Verifier {
         let ports = self.member.ports();
         match role {
             Role::Client => chains.iter().map(|chain| self.responds(ports.client, chain)).collect(),
-            Role::InboundPeer => chains.iter().map(|chain| self.responds(ports.peer, chain)).collect(),
+            Role::InboundPeer => {
+                chains.iter().map(|chain| self.responds(ports.peer, chain)).collect()
+            }
             Role::Server => chains.iter().map(|chain| self.client_accepts(chain)).collect(),
-            Role::OutboundPeer => chains.chunks(MAX_PEERS).flat_map(|chains| self.dialled_peers(chains)).collect(),
+            Role::OutboundPeer => {
+                chains.chunks(MAX_PEERS).flat_map(|chains| self.dialled_peers(chains)).collect()
+            }
         }
     }
 
-    /// Asserts that the client reads a key from the member while it uses `chain` as its own, and, if
-    /// `is_servers_too`, while the member does. Both servers reload their files in each handshake.
+    /// Asserts that the client reads a key from the member while it uses `chain` as its own, and,
+    /// if `is_servers_too`, while the member does. Both servers reload their files in each
+    /// handshake.
     pub fn assert_loads(&self, name: &str, chain: &Issued, is_servers_too: bool) {
         let own = self.write("own.pem", &chain.identity_pem);
         let mut ca = self.certs().ca();
@@ -78,8 +84,10 @@ impl Verifier {
             self.write("server.crt", &chain.identity_pem);
             self.write("server.key", &chain.identity_pem);
         }
-        let mut command = self.get(&format!("https://127.0.0.1:{}", self.member.ports().client), &ca);
-        let output = command.args([path_flag("cert", &own), path_flag("key", &own)]).output().unwrap();
+        let mut command =
+            self.get(&format!("https://127.0.0.1:{}", self.member.ports().client), &ca);
+        let output =
+            command.args([path_flag("cert", &own), path_flag("key", &own)]).output().unwrap();
         assert!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));
     }
 
@@ -104,14 +112,18 @@ impl Verifier {
 
     /// Sends a request, because with TLS 1.3 a client learns of a rejection only on its first read.
     fn responds(&self, port: u16, chain: &Issued) -> bool {
-        let mut config = ClientConfig::clone(&self.certs().client_config_of(&[chain.version], false, &[]));
+        let mut config =
+            ClientConfig::clone(&self.certs().client_config_of(&[chain.version], false, &[]));
         config.client_auth_cert_resolver = chain.identity.clone();
-        let connection = ClientConnection::new(Arc::new(config), ServerName::try_from("127.0.0.1").unwrap()).unwrap();
+        let connection =
+            ClientConnection::new(Arc::new(config), ServerName::try_from("127.0.0.1").unwrap())
+                .unwrap();
         let socket = TcpStream::connect(("127.0.0.1", port)).unwrap();
         socket.set_read_timeout(Some(DEADLINE)).unwrap();
         socket.set_nodelay(true).unwrap();
         let mut stream = StreamOwned::new(connection, socket);
-        let sent = stream.write_all(b"GET /version HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n");
+        let sent = stream
+            .write_all(b"GET /version HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n");
         sent.and_then(|()| stream.read_exact(&mut [0])).is_ok()
     }
 
@@ -130,7 +142,9 @@ impl Verifier {
         member.spawn();
         thread::scope(|scope| {
             let peers = listeners.iter().zip(chains);
-            let peers: Vec<_> = peers.map(|(listener, chain)| scope.spawn(|| is_accepted_as_server(listener, chain))).collect();
+            let peers: Vec<_> = peers
+                .map(|(listener, chain)| scope.spawn(|| is_accepted_as_server(listener, chain)))
+                .collect();
             peers.into_iter().map(|peer| peer.join().unwrap()).collect()
         })
     }
@@ -139,7 +153,11 @@ impl Verifier {
 /// Enables mutual TLS between peers, and adds `others` to the initial cluster.
 fn secure_peers(member: &mut Server, certs: &Certs, others: &[TcpListener]) {
     let own = format!("https://127.0.0.1:{}", member.ports().peer);
-    let others: Vec<_> = others.iter().enumerate().map(|(n, listener)| format!(",peer{n}={}", url(listener))).collect();
+    let others: Vec<_> = others
+        .iter()
+        .enumerate()
+        .map(|(n, listener)| format!(",peer{n}={}", url(listener)))
+        .collect();
     let (cert, key) = certs.pair("server");
     member.add_flag(format!("--listen-peer-urls={own}"));
     member.add_flag(format!("--initial-advertise-peer-urls={own}"));
@@ -167,7 +185,8 @@ fn url(listener: &TcpListener) -> String {
 /// verdict, and connects again.
 fn is_accepted_as_server(listener: &TcpListener, chain: &Issued) -> bool {
     #[allow(deprecated, reason = "the product uses ring too")]
-    let builder = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder =
+        ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
     let builder = builder.with_protocol_versions(&[chain.version]).unwrap().with_no_client_auth();
     let mut config = builder.with_cert_resolver(chain.identity.clone());
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
@@ -175,7 +194,10 @@ fn is_accepted_as_server(listener: &TcpListener, chain: &Issued) -> bool {
     config.send_tls13_tickets = 0;
     let config = Arc::new(config);
     until("a verdict on the server's chain", || {
-        let (mut socket, _) = until_within("a connection", DEADLINE, Duration::from_millis(10), || listener.accept().ok());
+        let (mut socket, _) =
+            until_within("a connection", DEADLINE, Duration::from_millis(10), || {
+                listener.accept().ok()
+            });
         socket.set_read_timeout(Some(DEADLINE)).unwrap();
         match ServerConnection::new(config.clone()).unwrap().complete_io(&mut socket) {
             Ok(_) => Some(true),

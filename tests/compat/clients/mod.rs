@@ -22,7 +22,11 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The path of an installed file.
 fn installed(name: &str) -> PathBuf {
-    PathBuf::from(std::env::var_os("CLIENTS_DIR").expect("CLIENTS_DIR is not set: run make soak SUITE=clients")).join(name)
+    PathBuf::from(
+        std::env::var_os("CLIENTS_DIR")
+            .expect("CLIENTS_DIR is not set: run make soak SUITE=clients"),
+    )
+    .join(name)
 }
 
 /// Starts a cluster whose first member leads, and whose user `app` may use the keys under `/app/`.
@@ -45,7 +49,9 @@ fn run(mut command: Command, cluster: &Cluster) -> String {
 
 /// The clients would send their loopback traffic to a configured HTTP proxy.
 fn without_proxies(mut command: Command) -> Command {
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().to_lowercase().ends_with("_proxy")) {
+    for (name, _) in std::env::vars_os()
+        .filter(|(name, _)| name.to_string_lossy().to_lowercase().ends_with("_proxy"))
+    {
         command.env_remove(name);
     }
     command

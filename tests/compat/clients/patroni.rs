@@ -25,8 +25,13 @@ const NOBODY: u32 = 65_534;
 
 /// The programs of the newest PostgreSQL that Debian's packages have installed.
 fn postgres_bin() -> PathBuf {
-    let versions = fs::read_dir("/usr/lib/postgresql").expect("install the Debian package postgresql");
-    versions.map(|version| version.unwrap().path().join("bin")).filter(|bin| bin.join("postgres").exists()).max().unwrap()
+    let versions =
+        fs::read_dir("/usr/lib/postgresql").expect("install the Debian package postgresql");
+    versions
+        .map(|version| version.unwrap().path().join("bin"))
+        .filter(|bin| bin.join("postgres").exists())
+        .max()
+        .unwrap()
 }
 
 /// A directory with a copy of Patroni, since `nobody` may be unable to reach the original.
@@ -51,11 +56,17 @@ struct Node<'a> {
 
 impl<'a> Node<'a> {
     /// Writes the configuration of a node that keeps its keys under `namespace`.
-    fn configure(home: &'a Path, name: &'static str, namespace: &str, cluster: &Cluster) -> Node<'a> {
+    fn configure(
+        home: &'a Path,
+        name: &'static str,
+        namespace: &str,
+        cluster: &Cluster,
+    ) -> Node<'a> {
         let node = Node { home, name, port: free_port(), patroni: None };
         let address = format!("127.0.0.1:{}", node.port);
         let api = format!("127.0.0.1:{}", free_port());
-        let hosts: Vec<String> = (0..cluster.size()).map(|member| cluster.server(member).addr().to_string()).collect();
+        let hosts: Vec<String> =
+            (0..cluster.size()).map(|member| cluster.server(member).addr().to_string()).collect();
         let config = json!({
             "scope": "db",
             "namespace": namespace,
@@ -93,7 +104,11 @@ impl<'a> Node<'a> {
     fn spawn(&self, program: &str, args: &[&str]) -> Running {
         let mut command = Command::new(PYTHON);
         command.arg(self.home.join("python/bin").join(program)).args(args).current_dir(self.home);
-        command.env_clear().env("PATH", "/usr/bin:/bin").env("HOME", self.home).env("PYTHONPATH", self.home.join("python"));
+        command
+            .env_clear()
+            .env("PATH", "/usr/bin:/bin")
+            .env("HOME", self.home)
+            .env("PYTHONPATH", self.home.join("python"));
         if geteuid().is_root() {
             command.uid(NOBODY).gid(NOBODY);
         }
@@ -116,8 +131,10 @@ impl<'a> Node<'a> {
     /// Stops the node as a power cut would: Patroni does not give up its leader key.
     fn crash(&mut self) {
         self.patroni = None;
-        let pid_file = fs::read_to_string(self.home.join(self.name).join("postmaster.pid")).unwrap_or_default();
-        if let Some(pid) = pid_file.lines().next().and_then(|pid| Pid::from_raw(pid.parse().ok()?)) {
+        let pid_file = fs::read_to_string(self.home.join(self.name).join("postmaster.pid"))
+            .unwrap_or_default();
+        if let Some(pid) = pid_file.lines().next().and_then(|pid| Pid::from_raw(pid.parse().ok()?))
+        {
             // PostgreSQL's immediate shutdown, which also ends the server's child processes.
             _ = kill_process(pid, Signal::QUIT);
         }
@@ -125,12 +142,17 @@ impl<'a> Node<'a> {
 
     fn sql(&self, statement: &str) -> Output {
         let target = format!("host=127.0.0.1 port={} user=postgres", self.port);
-        run(&postgres_bin().join("psql"), &["--no-psqlrc", "--tuples-only", "--no-align", "--command", statement, &target])
+        run(
+            &postgres_bin().join("psql"),
+            &["--no-psqlrc", "--tuples-only", "--no-align", "--command", statement, &target],
+        )
     }
 
     #[track_caller]
     fn wait_for(&self, query: &str, expected: &str) {
-        poll(&format!("{query:?} to return {expected:?} on {}", self.name), || self.sql(query).text().trim() == expected);
+        poll(&format!("{query:?} to return {expected:?} on {}", self.name), || {
+            self.sql(query).text().trim() == expected
+        });
     }
 }
 
@@ -150,7 +172,10 @@ fn poll(what: &str, mut condition: impl FnMut() -> bool) {
 
 /// The value of one of Patroni's keys, or the empty string.
 fn value(root: &Client, name: &str) -> String {
-    let found = root.try_call(&prefix(format!("/app/db/{name}"))).map(|response| response.kvs).unwrap_or_default();
+    let found = root
+        .try_call(&prefix(format!("/app/db/{name}")))
+        .map(|response| response.kvs)
+        .unwrap_or_default();
     found.first().map(|kv| String::from_utf8_lossy(&kv.value).into_owned()).unwrap_or_default()
 }
 
@@ -161,12 +186,15 @@ fn soak_patroni_fails_over_and_keeps_committed_rows() {
     const ROWS: &str = "select count(*), sum(n) from numbers";
     let (mut cluster, root) = start_cluster();
     let home = home();
-    let [mut first, mut second] = ["first", "second"].map(|name| Node::configure(home.path(), name, "/app/", &cluster));
+    let [mut first, mut second] =
+        ["first", "second"].map(|name| Node::configure(home.path(), name, "/app/", &cluster));
 
     first.start();
     poll("the first node to lead", || value(&root, "leader") == "first");
     second.start();
-    poll("the second node to be the synchronous standby", || value(&root, "sync").contains("second"));
+    poll("the second node to be the synchronous standby", || {
+        value(&root, "sync").contains("second")
+    });
     first.sql("create table numbers as select generate_series(1, 1000) as n").success();
     let listed = second.list().success();
     assert!(listed.contains("Leader") && listed.contains("Sync Standby"), "{listed}");
@@ -176,7 +204,12 @@ fn soak_patroni_fails_over_and_keeps_committed_rows() {
     }
 
     let denied = Node::configure(home.path(), "outsider", "/other/", &cluster).list();
-    assert!(denied.code != Some(0) && denied.stderr.contains("permission denied"), "{}{}", denied.text(), denied.stderr);
+    assert!(
+        denied.code != Some(0) && denied.stderr.contains("permission denied"),
+        "{}{}",
+        denied.text(),
+        denied.stderr
+    );
 
     // The new Raft leader must expire a lease that the old one granted.
     cluster.kill(0);

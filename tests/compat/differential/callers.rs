@@ -14,8 +14,8 @@ use crate::support::requests::{grant_role, user_add};
 /// makes its own calls as this user.
 pub const ADMIN: &str = "admin";
 
-/// A well-formed simple token that no server has issued. Its index is 1, because etcd waits until it
-/// has applied a token's index.
+/// A well-formed simple token that no server has issued. Its index is 1, because etcd waits until
+/// it has applied a token's index.
 pub const UNKNOWN_TOKEN: &str = "abcdefghijklmnop.1";
 
 /// The auth state of one side of a case.
@@ -56,20 +56,26 @@ impl Callers {
             "Auth/AuthEnable" => self.is_enabled = true,
             "Auth/AuthDisable" => self.is_enabled = false,
             "Auth/Authenticate" => {
-                let user = AuthenticateRequest::decode(request.clone()).expect("it was accepted").name;
-                let token = AuthenticateResponse::decode(responses[0].clone()).expect("the response decodes").token;
+                let user =
+                    AuthenticateRequest::decode(request.clone()).expect("it was accepted").name;
+                let token = AuthenticateResponse::decode(responses[0].clone())
+                    .expect("the response decodes")
+                    .token;
                 self.tokens.insert(user, token);
             }
             // This took the role from every user. It is only possible while auth is disabled.
-            "Auth/RoleDelete" if AuthRoleDeleteRequest::decode(request.clone()).is_ok_and(|request| request.role == "root") => {
+            "Auth/RoleDelete"
+                if AuthRoleDeleteRequest::decode(request.clone())
+                    .is_ok_and(|request| request.role == "root") =>
+            {
                 client.call(&grant_role(ADMIN, "root"));
             }
             _ => {}
         }
     }
 
-    /// Forgets the simple tokens after a restart. etcd keeps those that it replays from its WAL, which
-    /// depends on when it last committed its backend. A JWT, which has two dots, stays valid.
+    /// Forgets the simple tokens after a restart. etcd keeps those that it replays from its WAL,
+    /// which depends on when it last committed its backend. A JWT, which has two dots, stays valid.
     pub fn forget_simple_tokens(&mut self) {
         self.tokens.retain(|_, token| token.matches('.').count() == 2);
     }

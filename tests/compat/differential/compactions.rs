@@ -1,8 +1,8 @@
 //! Tracks the compactions of a case, to know when etcd's `HashKV` does not depend on timing.
 //!
-//! At the revision of a recent compaction, both servers return the hash from before that compaction.
-//! etcd caches it when the compaction finishes, and only if the previous one had finished before it
-//! began. Only a physical compaction is known to have finished.
+//! At the revision of a recent compaction, both servers return the hash from before that
+//! compaction. etcd caches it when the compaction finishes, and only if the previous one had
+//! finished before it began. Only a physical compaction is known to have finished.
 
 use std::collections::BTreeMap;
 
@@ -22,8 +22,11 @@ pub struct Compactions {
 impl Compactions {
     /// Records a successful compaction.
     pub fn record(&mut self, request: CompactionRequest) {
-        // After a compaction at 0, etcd takes a request for the latest revision as one for the cached hash.
-        let is_cached = request.physical && request.revision > 0 && self.latest.is_none_or(|previous| previous.physical);
+        // After a compaction at 0, etcd takes a request for the latest revision as one for the
+        // cached hash.
+        let is_cached = request.physical
+            && request.revision > 0
+            && self.latest.is_none_or(|previous| previous.physical);
         self.is_cached.insert(request.revision, is_cached);
         self.latest = Some(request);
     }
@@ -40,6 +43,8 @@ impl Compactions {
 
     /// Whether etcd may or may not have cached the hash at `revision`.
     pub fn has_uncertain_hash(&self, revision: i64) -> bool {
-        self.is_cached.get(&revision).is_some_and(|is_cached| !is_cached || self.is_cached.len() > CACHED_HASHES)
+        self.is_cached
+            .get(&revision)
+            .is_some_and(|is_cached| !is_cached || self.is_cached.len() > CACHED_HASHES)
     }
 }

@@ -23,8 +23,12 @@ impl Deployment {
         cluster.move_leader(cluster.size() - 1);
         until_slowly("the follower to learn the leader and the members' attributes", || {
             let leader = cluster.try_call(0, &StatusRequest {}).ok()?.leader;
-            let members = cluster.try_call(0, &MemberListRequest { linearizable: true }).ok()?.members;
-            (leader != 0 && leader != cluster.id(0) && members.iter().all(|member| !member.name.is_empty())).then_some(())
+            let members =
+                cluster.try_call(0, &MemberListRequest { linearizable: true }).ok()?.members;
+            (leader != 0
+                && leader != cluster.id(0)
+                && members.iter().all(|member| !member.name.is_empty()))
+            .then_some(())
         });
         Deployment::Follower(cluster, 0)
     }
@@ -58,13 +62,16 @@ impl Deployment {
         }
     }
 
-    /// Waits until the cluster and storage versions equal the server's minor version. After a start,
-    /// etcd raises one and then the other in the background, which can take seconds.
+    /// Waits until the cluster and storage versions equal the server's minor version. After a
+    /// start, etcd raises one and then the other in the background, which can take seconds.
     pub fn wait_for_versions(&self) {
         until_slowly("the cluster and storage versions to be raised", || {
-            let versions: serde_json::Value = serde_json::from_str(&http::get(self.server(), "/version").body).ok()?;
+            let versions: serde_json::Value =
+                serde_json::from_str(&http::get(self.server(), "/version").body).ok()?;
             let minor = |field: &str| Some(versions[field].as_str()?.rsplit_once('.')?.0);
-            (minor("etcdcluster")? == minor("etcdserver")? && minor("storage")? == minor("etcdserver")?).then_some(())
+            (minor("etcdcluster")? == minor("etcdserver")?
+                && minor("storage")? == minor("etcdserver")?)
+            .then_some(())
         });
     }
 
@@ -73,7 +80,9 @@ impl Deployment {
     pub fn wait_applied(&self) {
         if let Deployment::Follower(cluster, _) = self {
             for member in cluster.running() {
-                until("a member to serve a linearizable read", || cluster.server(member).is_serving().then_some(()));
+                until("a member to serve a linearizable read", || {
+                    cluster.server(member).is_serving().then_some(())
+                });
             }
         }
     }

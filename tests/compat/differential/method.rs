@@ -1,13 +1,16 @@
 //! The gRPC methods under test, and the text form of their requests.
 
 use bramble::pb::etcdserverpb::{
-    AlarmRequest, AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest,
-    AuthRoleGrantPermissionRequest, AuthRoleListRequest, AuthRoleRevokePermissionRequest, AuthStatusRequest, AuthUserAddRequest,
-    AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest, AuthUserGrantRoleRequest, AuthUserListRequest,
-    AuthUserRevokeRoleRequest, AuthenticateRequest, CompactionRequest, DefragmentRequest, DeleteRangeRequest, DowngradeRequest,
-    HashKvRequest, HashRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,
-    LeaseTimeToLiveRequest, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
-    MoveLeaderRequest, PutRequest, RangeRequest, StatusRequest, TxnRequest, WatchRequest,
+    AlarmRequest, AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest,
+    AuthRoleGetRequest, AuthRoleGrantPermissionRequest, AuthRoleListRequest,
+    AuthRoleRevokePermissionRequest, AuthStatusRequest, AuthUserAddRequest,
+    AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,
+    AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest, AuthenticateRequest,
+    CompactionRequest, DefragmentRequest, DeleteRangeRequest, DowngradeRequest, HashKvRequest,
+    HashRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,
+    LeaseTimeToLiveRequest, MemberAddRequest, MemberListRequest, MemberPromoteRequest,
+    MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest, PutRequest, RangeRequest,
+    StatusRequest, TxnRequest, WatchRequest,
 };
 use bramble::pb::health::HealthCheckRequest;
 use bramble::pb::v3electionpb::{CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest};
@@ -103,7 +106,10 @@ methods! {
 /// # Panics
 /// If the name is unknown.
 pub fn method(name: &str) -> &'static Method {
-    METHODS.iter().find(|method| method.name == name).unwrap_or_else(|| panic!("no method {name:?}"))
+    METHODS
+        .iter()
+        .find(|method| method.name == name)
+        .unwrap_or_else(|| panic!("no method {name:?}"))
 }
 
 impl PartialEq for Method {
@@ -127,8 +133,11 @@ impl Method {
     /// Formats a request in protobuf's text format if that round-trips, and in hexadecimal
     /// otherwise.
     pub fn text(&self, message: &Bytes) -> String {
-        let Ok(dynamic) = DynamicMessage::decode(self.request(), message.clone()) else { return hex(message) };
-        let text = dynamic.to_text_format_with_options(&FormatOptions::new().skip_unknown_fields(true));
+        let Ok(dynamic) = DynamicMessage::decode(self.request(), message.clone()) else {
+            return hex(message);
+        };
+        let text =
+            dynamic.to_text_format_with_options(&FormatOptions::new().skip_unknown_fields(true));
         match DynamicMessage::parse_text_format(self.request(), &text) {
             Ok(again) if again.encode_to_vec() == message[..] => text,
             _ => hex(message),
@@ -161,6 +170,9 @@ pub fn hex(bytes: &[u8]) -> String {
 /// If `text` is not hexadecimal.
 pub fn unhex(text: &str) -> Bytes {
     let digits = text.strip_prefix("0x").unwrap_or_else(|| panic!("no hexadecimal digits: {text}"));
-    let byte = |at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap_or_else(|_| panic!("no hexadecimal digits: {text}"));
+    let byte = |at| {
+        u8::from_str_radix(&digits[at..at + 2], 16)
+            .unwrap_or_else(|_| panic!("no hexadecimal digits: {text}"))
+    };
     (0..digits.len()).step_by(2).map(byte).collect()
 }

@@ -91,10 +91,13 @@ impl Pair {
     fn of_followers(profile: Profile) -> Pair {
         // Long timeouts prevent spurious elections when six members share a busy machine.
         let timeouts = ["--heartbeat-interval=100", "--election-timeout=3000"];
-        let flags = [&["--advertise-client-urls=http://127.0.0.1:2"], profile.flags(), &timeouts].concat();
+        let flags =
+            [&["--advertise-client-urls=http://127.0.0.1:2"], profile.flags(), &timeouts].concat();
         let ours = Cluster::of(under_test(), 3, &flags);
         let etcd = ours.twin(oracle("etcd"), &[&flags[..], &["--unsafe-no-fsync=true"]].concat());
-        let side = |implementation, cluster| Side::new(implementation, Deployment::follower_of(cluster), profile);
+        let side = |implementation, cluster| {
+            Side::new(implementation, Deployment::follower_of(cluster), profile)
+        };
         Pair { etcd: side(Implementation::Etcd, etcd), ours: side(Implementation::Ours, ours) }
     }
 
@@ -114,7 +117,8 @@ impl Pair {
         };
         // Durability is not compared here, so etcd may skip fsync.
         let mut etcd = prepare(oracle("etcd")).flag("--unsafe-no-fsync=true").prepare();
-        let mut ours = flags.iter().fold(prepare(under_test()), |ours, flag| ours.flag(*flag)).prepare();
+        let mut ours =
+            flags.iter().fold(prepare(under_test()), |ours, flag| ours.flag(*flag)).prepare();
         etcd.spawn();
         ours.spawn();
         etcd.wait_ready();
@@ -148,7 +152,10 @@ const PANIC: &str = "step panicked: ";
 /// Runs a step and returns its outcome. A failed assertion or a timeout becomes an outcome too.
 fn run_step(side: &mut Side, step: &Step) -> String {
     catch_unwind(AssertUnwindSafe(|| side.run(step))).unwrap_or_else(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
+        let text = panic
+            .downcast_ref::<String>()
+            .map(String::as_str)
+            .or_else(|| panic.downcast_ref::<&str>().copied());
         format!("{PANIC}{}", text.unwrap_or("no message"))
     })
 }
@@ -163,7 +170,11 @@ struct Failure {
 }
 
 /// Runs the steps that `next` yields, until it ends or the servers differ.
-fn run(profile: Profile, topology: Topology, mut next: impl FnMut(&Side, usize) -> Option<Step>) -> (Tally, Option<Failure>) {
+fn run(
+    profile: Profile,
+    topology: Topology,
+    mut next: impl FnMut(&Side, usize) -> Option<Step>,
+) -> (Tally, Option<Failure>) {
     let mut pair = Pair::start(profile, topology);
     let mut steps = Vec::new();
     let mut failure = None;
@@ -184,15 +195,24 @@ fn run(profile: Profile, topology: Topology, mut next: impl FnMut(&Side, usize) 
     (pair.etcd.tally, failure)
 }
 
-fn run_seed(seed: u64, profile: Profile, count: usize, topology: Topology) -> (Tally, Option<Failure>) {
+fn run_seed(
+    seed: u64,
+    profile: Profile,
+    count: usize,
+    topology: Topology,
+) -> (Tally, Option<Failure>) {
     let mut generator = Generator::new(Random::from_seed(seed), profile);
     run(profile, topology, |etcd, at| match at.cmp(&count) {
         std::cmp::Ordering::Less => Some(match generator.next(etcd) {
             // With relaxed durability the revision jumps after a crash, by design: the server
             // cannot know which writes were lost.
-            Step::Restart(End::Kill) if topology == Topology::Single(RELAXED) => Step::Restart(End::Terminate),
+            Step::Restart(End::Kill) if topology == Topology::Single(RELAXED) => {
+                Step::Restart(End::Terminate)
+            }
             // Skip the steps that could change the membership or the leader.
-            step if topology == Topology::Follower && step.changes_membership_or_leader() => Step::EndWatches,
+            step if topology == Topology::Follower && step.changes_membership_or_leader() => {
+                Step::EndWatches
+            }
             step => step,
         }),
         std::cmp::Ordering::Equal => Some(Step::EndWatches),
@@ -202,14 +222,20 @@ fn run_seed(seed: u64, profile: Profile, count: usize, topology: Topology) -> (T
 
 fn replay(profile: Profile, topology: Topology, steps: &[Step]) -> (Tally, Option<Failure>) {
     // End each case by comparing the events that its watches received.
-    run(profile, topology, |_, at| if at == steps.len() { Some(Step::EndWatches) } else { steps.get(at).cloned() })
+    run(profile, topology, |_, at| {
+        if at == steps.len() { Some(Step::EndWatches) } else { steps.get(at).cloned() }
+    })
 }
 
 fn minimise(failure: Failure, replays: usize) -> Failure {
     let mut last = None;
     let Failure { profile, topology, steps, .. } = &failure;
     // A step that hangs would cost a full timeout in every replay.
-    let replays = if failure.etcd.starts_with(PANIC) || failure.ours.starts_with(PANIC) { replays / 20 } else { replays };
+    let replays = if failure.etcd.starts_with(PANIC) || failure.ours.starts_with(PANIC) {
+        replays / 20
+    } else {
+        replays
+    };
     shrink::minimise(steps.clone(), replays, |steps| {
         let failure = replay(*profile, *topology, steps).1?;
         let steps = failure.steps.clone();
@@ -228,13 +254,18 @@ impl Failure {
     }
 
     fn report(&self, case: &str) -> String {
-        format!("the servers differ in the last step of {case}:\n{:.20000}{}", self.to_case_file(), self.difference())
+        format!(
+            "the servers differ in the last step of {case}:\n{:.20000}{}",
+            self.to_case_file(),
+            self.difference()
+        )
     }
 
     /// Formats the last step, both outcomes and their differing lines.
     fn difference(&self) -> String {
         let step = self.steps.last().map(Step::to_string).unwrap_or_default();
-        let mut text = format!("{step:.2000}\netcd:\n{:.10000}\nours:\n{:.10000}\n", self.etcd, self.ours);
+        let mut text =
+            format!("{step:.2000}\netcd:\n{:.10000}\nours:\n{:.10000}\n", self.etcd, self.ours);
         let lines = self.etcd.lines().zip(self.ours.lines());
         for (etcd, ours) in lines.filter(|(etcd, ours)| etcd != ours).take(20) {
             let _ = writeln!(text, "etcd {etcd:.4000}\nours {ours:.4000}");
@@ -245,7 +276,8 @@ impl Failure {
 
 fn kept_cases() -> Vec<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("compat/differential/kept");
-    let mut files: Vec<PathBuf> = std::fs::read_dir(folder).expect("kept cases").map(|entry| entry.unwrap().path()).collect();
+    let mut files: Vec<PathBuf> =
+        std::fs::read_dir(folder).expect("kept cases").map(|entry| entry.unwrap().path()).collect();
     files.sort();
     files
 }
@@ -268,7 +300,9 @@ fn regression_cases_match_etcd() {
 #[test]
 fn random_requests_match_etcd() {
     for seed in 0..Profile::BASIC.len() as u64 {
-        if let (_, Some(failure)) = run_seed(seed, Profile::of(seed), STEPS / 2, Topology::Single(&[])) {
+        if let (_, Some(failure)) =
+            run_seed(seed, Profile::of(seed), STEPS / 2, Topology::Single(&[]))
+        {
             panic!("{}", failure.report(&format!("the case with SEED={seed}")));
         }
     }
@@ -277,7 +311,9 @@ fn random_requests_match_etcd() {
 #[test]
 fn relaxed_durability_matches_etcd() {
     for seed in 100..102 + Profile::BASIC.len() as u64 {
-        if let (_, Some(failure)) = run_seed(seed, Profile::of(seed), STEPS / 2, Topology::Single(RELAXED)) {
+        if let (_, Some(failure)) =
+            run_seed(seed, Profile::of(seed), STEPS / 2, Topology::Single(RELAXED))
+        {
             panic!("{}", failure.report(&format!("the case with SEED={seed} and {RELAXED:?}")));
         }
     }
@@ -286,10 +322,15 @@ fn relaxed_durability_matches_etcd() {
 #[test]
 fn follower_matches_etcd_follower() {
     // The other profiles test request validation, which is the same on every member.
-    let depends =
-        |seed: &u64| matches!(Profile::of(*seed), Profile::Plain | Profile::Restarts | Profile::Leases | Profile::Operator);
+    let depends = |seed: &u64| {
+        matches!(
+            Profile::of(*seed),
+            Profile::Plain | Profile::Restarts | Profile::Leases | Profile::Operator
+        )
+    };
     for seed in (200..200 + Profile::BASIC.len() as u64).filter(depends) {
-        if let (_, Some(failure)) = run_seed(seed, Profile::of(seed), STEPS / 2, Topology::Follower) {
+        if let (_, Some(failure)) = run_seed(seed, Profile::of(seed), STEPS / 2, Topology::Follower)
+        {
             panic!("{}", failure.report(&format!("the case with SEED={seed} at followers")));
         }
     }
@@ -345,7 +386,9 @@ fn soak_auth_and_gateway_match_etcd() {
 
 /// `case` gives each seed's profile and topology. `REPLAYS` overrides the budget for shrinking.
 fn soak(case: fn(u64) -> (Profile, Topology)) {
-    let number = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
+    let number = |name: &str, default: u64| {
+        std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
+    };
     let first = number("SEED", 1);
     let total = number("N", 200_000);
     let mut failed = Vec::new();
@@ -355,7 +398,11 @@ fn soak(case: fn(u64) -> (Profile, Topology)) {
         let (tally, failure) = run_seed(seed, profile, STEPS, topology);
         all = all + tally;
         if let Some(failure) = failure {
-            println!("SEED={seed} differs after {} steps; shrinking\n{}", failure.steps.len(), failure.difference());
+            println!(
+                "SEED={seed} differs after {} steps; shrinking\n{}",
+                failure.steps.len(),
+                failure.difference()
+            );
             let small = minimise(failure, number("REPLAYS", REPLAYS) as usize);
             let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("differs-{seed}.txt"));
             std::fs::write(&file, small.to_case_file()).expect("the case file is writable");

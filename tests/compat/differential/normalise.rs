@@ -13,13 +13,16 @@ use bramble::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use bramble::pb::etcdserverpb::request_op::Request;
 use bramble::pb::etcdserverpb::response_op::Response;
 use bramble::pb::etcdserverpb::{
-    AlarmRequest, AlarmResponse, AlarmType, CompactionRequest, CompactionResponse, DefragmentRequest, DefragmentResponse,
-    DeleteRangeRequest, DeleteRangeResponse, DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest,
-    HashResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
-    LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-    MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest, MemberPromoteResponse,
-    MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse, MoveLeaderRequest, MoveLeaderResponse,
-    PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest, StatusResponse, TxnRequest, TxnResponse,
+    AlarmRequest, AlarmResponse, AlarmType, CompactionRequest, CompactionResponse,
+    DefragmentRequest, DefragmentResponse, DeleteRangeRequest, DeleteRangeResponse,
+    DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, MemberAddRequest, MemberAddResponse,
+    MemberListRequest, MemberListResponse, MemberPromoteRequest, MemberPromoteResponse,
+    MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
+    MoveLeaderRequest, MoveLeaderResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    StatusRequest, StatusResponse, TxnRequest, TxnResponse,
 };
 use bramble::pb::mvccpb::KeyValue;
 use bytes::Bytes;
@@ -38,7 +41,10 @@ pub fn message(status: &Status) -> &str {
         "grpc: failed to unmarshal the received message",
         "grpc: failed to read decompressed data",
     ];
-    match prefixes.into_iter().find(|prefix| status.code == Code::Internal && status.message.starts_with(prefix)) {
+    match prefixes
+        .into_iter()
+        .find(|prefix| status.code == Code::Internal && status.message.starts_with(prefix))
+    {
         Some(prefix) => prefix,
         None => &status.message,
     }
@@ -54,7 +60,9 @@ pub fn is_known_crash(etcd: &str, ours: &str) -> bool {
 /// Whether an election in etcd's cluster left the request's result unknown.
 pub fn is_lost_in_election(etcd: &str) -> bool {
     let messages = ["leader changed", "no leader", "request timed out"];
-    messages.iter().any(|message| etcd.contains(&format!("refused: Unavailable \"etcdserver: {message}")))
+    messages
+        .iter()
+        .any(|message| etcd.contains(&format!("refused: Unavailable \"etcdserver: {message}")))
 }
 
 /// etcd's log message when it crashes on a missing row. If a transaction deletes a key and puts it
@@ -78,10 +86,14 @@ pub fn is_undecodable(status: &Status) -> bool {
     status.code == Code::Internal && message(status) != status.message
 }
 
-/// Whether etcd would lose its position in a `RangeStream` with a sort target but no order. It sorts
-/// each chunk by the target and then continues after the chunk's last key, so it is right only if
-/// its first chunk holds the whole range. `count` returns the number of keys in a range.
-pub fn is_misordered_stream(method: &Method, request: &Bytes, count: impl FnOnce(RangeRequest) -> i64) -> bool {
+/// Whether etcd would lose its position in a `RangeStream` with a sort target but no order. It
+/// sorts each chunk by the target and then continues after the chunk's last key, so it is right
+/// only if its first chunk holds the whole range. `count` returns the number of keys in a range.
+pub fn is_misordered_stream(
+    method: &Method,
+    request: &Bytes,
+    count: impl FnOnce(RangeRequest) -> i64,
+) -> bool {
     const FIRST_CHUNK: i64 = 10;
     let is_affected = |request: RangeRequest| {
         let chunk = if request.limit > 0 { request.limit.min(FIRST_CHUNK) } else { FIRST_CHUNK };
@@ -92,15 +104,16 @@ pub fn is_misordered_stream(method: &Method, request: &Bytes, count: impl FnOnce
     method.name == "KV/RangeStream" && RangeRequest::decode(request.clone()).is_ok_and(is_affected)
 }
 
-/// Whether the servers may give a caller different auth errors, although neither lets it read or change
-/// anything. The suite sends such a request as its administrator.
+/// Whether the servers may give a caller different auth errors, although neither lets it read or
+/// change anything. The suite sends such a request as its administrator.
 pub fn verdict_may_differ(method: &Method, request: &Bytes) -> bool {
     match method.name {
         // etcd validates the peer URLs before it checks the caller.
         "Cluster/MemberAdd" | "Cluster/MemberUpdate" => true,
         // etcd takes an anonymous query for the empty name as a user's query for itself.
         "Auth/UserGet" => request.is_empty(),
-        // In a transaction that needs no permission, etcd rejects a stale JWT, but accepts an anonymous caller.
+        // In a transaction that needs no permission, etcd rejects a stale JWT, but accepts an
+        // anonymous caller.
         "KV/Txn" if TxnRequest::decode(request.clone()).is_ok_and(|txn| has_no_keys(&txn)) => true,
         _ => has_inverted_range(method, request),
     }
@@ -108,7 +121,10 @@ pub fn verdict_may_differ(method: &Method, request: &Bytes) -> bool {
 
 fn has_no_keys(txn: &TxnRequest) -> bool {
     let mut ops = txn.success.iter().chain(&txn.failure);
-    txn.compare.is_empty() && ops.all(|op| matches!(&op.request, Some(Request::RequestTxn(nested)) if has_no_keys(nested)))
+    txn.compare.is_empty()
+        && ops.all(
+            |op| matches!(&op.request, Some(Request::RequestTxn(nested)) if has_no_keys(nested)),
+        )
 }
 
 /// Whether a request has a range that ends before it begins. Such a range holds no keys. Bramble
@@ -116,17 +132,22 @@ fn has_no_keys(txn: &TxnRequest) -> bool {
 /// shape of its interval tree.
 pub fn has_inverted_range(method: &Method, request: &Bytes) -> bool {
     fn within(value: &Value) -> bool {
-        let Value::Message(message) = value else { return value.as_list().is_some_and(|list| list.iter().any(within)) };
+        let Value::Message(message) = value else {
+            return value.as_list().is_some_and(|list| list.iter().any(within));
+        };
         let field = |name| message.get_field_by_name(name)?.as_bytes().cloned();
         let is_inverted = |(key, end): (Bytes, Bytes)| !matches!(end[..], [] | [0]) && end < key;
-        field("key").zip(field("range_end")).is_some_and(is_inverted) || message.fields().any(|(_, value)| within(value))
+        field("key").zip(field("range_end")).is_some_and(is_inverted)
+            || message.fields().any(|(_, value)| within(value))
     }
-    DynamicMessage::decode(method.request(), request.clone()).is_ok_and(|request| within(&Value::Message(request)))
+    DynamicMessage::decode(method.request(), request.clone())
+        .is_ok_and(|request| within(&Value::Message(request)))
 }
 
 /// Masks the leader and the term, which depend on election timing.
 pub fn elections(text: &str) -> String {
-    static PATTERN: LazyLock<Regex> = LazyLock::new(|| Regex::new(r#"(\b(raft_?term|leader)"?: ?"?)[0-9]+"#).expect("a pattern"));
+    static PATTERN: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r#"(\b(raft_?term|leader)"?: ?"?)[0-9]+"#).expect("a pattern"));
     PATTERN.replace_all(text, "$1<any>").into_owned()
 }
 
@@ -141,17 +162,30 @@ pub fn http(method: &str, target: &str, response: http::Response) -> String {
         headers.retain(|name, _| !["content-length", "transfer-encoding"].contains(&name.as_str()));
     }
     // The checks in a verbose response have no defined order.
-    let body = if response.body.starts_with("[") { sorted_lines(&response.body) } else { response.body.clone() };
-    let body = if is_measured { format!("{}", response.body.contains("# TYPE etcd_server_has_leader gauge")) } else { body };
+    let body = if response.body.starts_with("[") {
+        sorted_lines(&response.body)
+    } else {
+        response.body.clone()
+    };
+    let body = if is_measured {
+        format!("{}", response.body.contains("# TYPE etcd_server_has_leader gauge"))
+    } else {
+        body
+    };
     format!("{} {headers:?}\n{body}\n", response.status)
 }
 
 /// If both alarms are active and not excluded, etcd reports whichever its map yields first.
 pub fn named_alarm(text: String, target: &str, active: &AlarmResponse) -> String {
     let counts = |kind: AlarmType| {
-        active.alarms.iter().any(|alarm| alarm.alarm() == kind) && !target.contains(&format!("exclude={}", kind.as_str_name()))
+        active.alarms.iter().any(|alarm| alarm.alarm() == kind)
+            && !target.contains(&format!("exclude={}", kind.as_str_name()))
     };
-    if counts(AlarmType::Corrupt) && counts(AlarmType::Nospace) { text.replace("ALARM CORRUPT", "ALARM NOSPACE") } else { text }
+    if counts(AlarmType::Corrupt) && counts(AlarmType::Nospace) {
+        text.replace("ALARM CORRUPT", "ALARM NOSPACE")
+    } else {
+        text
+    }
 }
 
 fn sorted_lines(text: &str) -> String {
@@ -227,7 +261,9 @@ fn range(response: &mut RangeResponse, request: &RangeRequest) {
     // for few rows.
     if target == SortTarget::Value && request.keys_only {
         if response.count > MAX_STABLE_SORT && response.more {
-            response.kvs.iter_mut().for_each(|row| *row = KeyValue { value: row.value.clone(), ..KeyValue::default() });
+            response.kvs.iter_mut().for_each(|row| {
+                *row = KeyValue { value: row.value.clone(), ..KeyValue::default() }
+            });
         } else if response.count > MAX_STABLE_SORT {
             response.kvs.sort_by(|a, b| a.key.cmp(&b.key));
         }
@@ -241,7 +277,9 @@ fn range(response: &mut RangeResponse, request: &RangeRequest) {
         SortTarget::Mod => a.mod_revision.cmp(&b.mod_revision),
         SortTarget::Value => a.value.cmp(&b.value),
     };
-    let sorted = response.kvs.is_sorted_by(|a, b| by_target(a, b) != if descending { Ordering::Less } else { Ordering::Greater });
+    let sorted = response.kvs.is_sorted_by(|a, b| {
+        by_target(a, b) != if descending { Ordering::Less } else { Ordering::Greater }
+    });
     assert!(sorted, "the response to {request:?} is out of order: {:?}", response.kvs);
     if response.count <= MAX_STABLE_SORT {
         return;
@@ -253,8 +291,12 @@ fn range(response: &mut RangeResponse, request: &RangeRequest) {
             *row = match target {
                 SortTarget::Key => unreachable!("sorting by key returned above"),
                 SortTarget::Version => KeyValue { version: row.version, ..KeyValue::default() },
-                SortTarget::Create => KeyValue { create_revision: row.create_revision, ..KeyValue::default() },
-                SortTarget::Mod => KeyValue { mod_revision: row.mod_revision, ..KeyValue::default() },
+                SortTarget::Create => {
+                    KeyValue { create_revision: row.create_revision, ..KeyValue::default() }
+                }
+                SortTarget::Mod => {
+                    KeyValue { mod_revision: row.mod_revision, ..KeyValue::default() }
+                }
                 SortTarget::Value => KeyValue { value: row.value.clone(), ..KeyValue::default() },
             };
         }
@@ -269,8 +311,12 @@ fn txn(response: &mut TxnResponse, request: &TxnRequest) {
     let branch = if response.succeeded { &request.success } else { &request.failure };
     for (response, op) in response.responses.iter_mut().zip(branch) {
         match (&mut response.response, &op.request) {
-            (Some(Response::ResponseRange(response)), Some(Request::RequestRange(request))) => range(response, request),
-            (Some(Response::ResponseTxn(response)), Some(Request::RequestTxn(request))) => txn(response, request),
+            (Some(Response::ResponseRange(response)), Some(Request::RequestRange(request))) => {
+                range(response, request)
+            }
+            (Some(Response::ResponseTxn(response)), Some(Request::RequestTxn(request))) => {
+                txn(response, request)
+            }
             _ => {}
         }
     }
@@ -287,7 +333,8 @@ pub fn compaction_survives_kill(compacted: i64) -> bool {
 /// Election services also renew a lease in the background.
 pub fn sort_leases(messages: &[Bytes]) -> Vec<Bytes> {
     let ordered = |message: &Bytes| {
-        let mut response = LeaseLeasesResponse::decode(message.clone()).expect("the response decodes");
+        let mut response =
+            LeaseLeasesResponse::decode(message.clone()).expect("the response decodes");
         response.leases.sort_by_key(|lease| lease.id);
         response.encode_to_vec().into()
     };
@@ -319,8 +366,13 @@ fn alarms(response: &mut AlarmResponse) {
 /// Database sizes depend on the storage engine, and Raft indexes on entries other than client
 /// requests.
 fn status(response: &mut StatusResponse) {
-    assert!(response.db_size >= response.db_size_in_use && response.raft_index >= response.raft_applied_index, "{response:?}");
-    (response.db_size, response.db_size_in_use, response.raft_index, response.raft_applied_index) = (0, 0, 0, 0);
+    assert!(
+        response.db_size >= response.db_size_in_use
+            && response.raft_index >= response.raft_applied_index,
+        "{response:?}"
+    );
+    (response.db_size, response.db_size_in_use, response.raft_index, response.raft_applied_index) =
+        (0, 0, 0, 0);
     // etcd sets its storage version some time after it starts.
     response.storage_version.clear();
     // Go's protobuf text format uses one or two spaces between fields, depending on the build.

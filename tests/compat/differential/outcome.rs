@@ -1,8 +1,8 @@
 //! Renders responses as normalised text.
 
 use bramble::pb::etcdserverpb::{
-    AuthenticateResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest, RangeResponse, RangeStreamResponse,
-    WatchResponse,
+    AuthenticateResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest,
+    RangeResponse, RangeStreamResponse, WatchResponse,
 };
 use bramble::pb::health::HealthCheckResponse;
 use bytes::Bytes;
@@ -24,15 +24,24 @@ pub struct Outcome {
 fn read<A: Message + Default>(message: &Bytes, text: &mut String) -> A {
     let response = A::decode(message.clone()).expect("the response decodes");
     if response.encoded_len() != message.len() {
-        *text += &format!("of {} bytes only {} are known: {message:x?}\n", message.len(), response.encoded_len());
+        *text += &format!(
+            "of {} bytes only {} are known: {message:x?}\n",
+            message.len(),
+            response.encoded_len()
+        );
     }
     response
 }
 
 /// Renders the single response of a unary method.
-pub fn unary<Q: Unary<Response: Normalise<Q>> + Default>(request: &Bytes, messages: &[Bytes]) -> Outcome {
+pub fn unary<Q: Unary<Response: Normalise<Q>> + Default>(
+    request: &Bytes,
+    messages: &[Bytes],
+) -> Outcome {
     let mut text = String::new();
-    let [message] = messages else { return Outcome { text: format!("{} messages\n", messages.len()), revision: 0 } };
+    let [message] = messages else {
+        return Outcome { text: format!("{} messages\n", messages.len()), revision: 0 };
+    };
     let mut response = read::<Q::Response>(message, &mut text);
     let revision = response.revision();
     response.normalise(Q::decode(request.clone()).ok().as_ref());
@@ -42,7 +51,8 @@ pub fn unary<Q: Unary<Response: Normalise<Q>> + Default>(request: &Bytes, messag
 /// Renders the responses of a method in which no field may differ.
 pub fn verbatim<Q: Unary>(_: &Bytes, messages: &[Bytes]) -> Outcome {
     let mut text = String::new();
-    let responses: Vec<Q::Response> = messages.iter().map(|message| read(message, &mut text)).collect();
+    let responses: Vec<Q::Response> =
+        messages.iter().map(|message| read(message, &mut text)).collect();
     Outcome { text: text + &format!("{responses:#?}\n"), revision: 0 }
 }
 
@@ -62,7 +72,8 @@ pub fn range_stream(request: &Bytes, messages: &[Bytes]) -> Outcome {
     let mut text = String::new();
     let mut whole = RangeResponse::default();
     for message in messages {
-        let chunk = read::<RangeStreamResponse>(message, &mut text).range_response.expect("a range");
+        let chunk =
+            read::<RangeStreamResponse>(message, &mut text).range_response.expect("a range");
         if whole.header.is_some() {
             text += "a chunk after the final one\n";
         }
@@ -70,7 +81,10 @@ pub fn range_stream(request: &Bytes, messages: &[Bytes]) -> Outcome {
         whole = RangeResponse { kvs: whole.kvs, ..chunk };
     }
     whole.normalise(RangeRequest::decode(request.clone()).ok().as_ref());
-    Outcome { revision: Normalise::<RangeRequest>::revision(&whole), text: text + &format!("{whole:#?}\n") }
+    Outcome {
+        revision: Normalise::<RangeRequest>::revision(&whole),
+        text: text + &format!("{whole:#?}\n"),
+    }
 }
 
 /// Renders lease keep-alive responses in order.
@@ -78,7 +92,8 @@ pub fn keep_alive(_: &Bytes, messages: &[Bytes]) -> Outcome {
     let mut outcome = Outcome::default();
     for message in messages {
         let mut response = read::<LeaseKeepAliveResponse>(message, &mut outcome.text);
-        outcome.revision = outcome.revision.max(Normalise::<LeaseKeepAliveRequest>::revision(&response));
+        outcome.revision =
+            outcome.revision.max(Normalise::<LeaseKeepAliveRequest>::revision(&response));
         response.normalise(None::<&LeaseKeepAliveRequest>);
         outcome.text += &format!("{response:?}\n");
     }
@@ -88,7 +103,8 @@ pub fn keep_alive(_: &Bytes, messages: &[Bytes]) -> Outcome {
 /// `Health/Check`.
 pub fn health(_: &Bytes, messages: &[Bytes]) -> Outcome {
     let mut text = String::new();
-    let responses: Vec<HealthCheckResponse> = messages.iter().map(|message| read(message, &mut text)).collect();
+    let responses: Vec<HealthCheckResponse> =
+        messages.iter().map(|message| read(message, &mut text)).collect();
     Outcome { text: text + &format!("{responses:?}\n"), revision: 0 }
 }
 

@@ -17,7 +17,11 @@ pub struct Shrinker<F> {
 
 /// Shrinks a case with at most `replays` calls of `fails`, which returns the steps up to the first
 /// difference, if there is one.
-pub fn minimise(steps: Vec<Step>, replays: usize, fails: impl FnMut(&[Step]) -> Option<Vec<Step>>) -> Vec<Step> {
+pub fn minimise(
+    steps: Vec<Step>,
+    replays: usize,
+    fails: impl FnMut(&[Step]) -> Option<Vec<Step>>,
+) -> Vec<Step> {
     let mut shrinker = Shrinker { steps, fails, replays };
     shrinker.drop_steps();
     while shrinker.simplify() {
@@ -90,22 +94,34 @@ fn simpler(step: &Step) -> Vec<Step> {
             }
             all
         }
-        Step::Json(method, request) => {
-            simpler_message(method.request(), request).into_iter().map(|request| Step::Json(method, request)).collect()
-        }
-        Step::PutOf(length, put) => {
-            simpler_message(method("KV/Put").request(), put).into_iter().map(|put| Step::PutOf(*length, put)).collect()
-        }
-        Step::Watch(request) => simpler_message(method("Watch/Watch").request(), request).into_iter().map(Step::Watch).collect(),
+        Step::Json(method, request) => simpler_message(method.request(), request)
+            .into_iter()
+            .map(|request| Step::Json(method, request))
+            .collect(),
+        Step::PutOf(length, put) => simpler_message(method("KV/Put").request(), put)
+            .into_iter()
+            .map(|put| Step::PutOf(*length, put))
+            .collect(),
+        Step::Watch(request) => simpler_message(method("Watch/Watch").request(), request)
+            .into_iter()
+            .map(Step::Watch)
+            .collect(),
         Step::Body { path, body, fields } => {
             let step = |body, fields| Step::Body { path: path.clone(), body, fields };
-            let fewer = (0..fields.len()).map(|at| step(body.clone(), [&fields[..at], &fields[at + 1..]].concat()));
+            let fewer = (0..fields.len())
+                .map(|at| step(body.clone(), [&fields[..at], &fields[at + 1..]].concat()));
             fewer.chain(shorter(body).into_iter().map(|body| step(body, fields.clone()))).collect()
         }
-        Step::LeaseAndExpiry(keys, request) => {
-            keys.checked_sub(1).map(|fewer| Step::LeaseAndExpiry(fewer, request.clone())).into_iter().collect()
-        }
-        Step::As(_) | Step::EndWatches | Step::Http { .. } | Step::LeaseAndRevoke(_) | Step::Restart(_) => Vec::new(),
+        Step::LeaseAndExpiry(keys, request) => keys
+            .checked_sub(1)
+            .map(|fewer| Step::LeaseAndExpiry(fewer, request.clone()))
+            .into_iter()
+            .collect(),
+        Step::As(_)
+        | Step::EndWatches
+        | Step::Http { .. }
+        | Step::LeaseAndRevoke(_)
+        | Step::Restart(_) => Vec::new(),
     }
 }
 
@@ -144,7 +160,10 @@ fn simpler_values(value: &Value) -> Vec<Value> {
     match value {
         Value::Message(message) => without(message).into_iter().map(Value::Message).collect(),
         Value::List(list) => {
-            let mut all = vec![Value::List(list[..list.len() / 2].to_vec()), Value::List(list[list.len() / 2..].to_vec())];
+            let mut all = vec![
+                Value::List(list[..list.len() / 2].to_vec()),
+                Value::List(list[list.len() / 2..].to_vec()),
+            ];
             all.retain(|half| half != value);
             for (at, element) in list.iter().enumerate().take(12) {
                 all.push(Value::List([&list[..at], &list[at + 1..]].concat()));

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use bramble::pb::etcdserverpb::alarm_request::AlarmAction;
 use bramble::pb::etcdserverpb::{
-    AlarmRequest, CompactionRequest, HashKvRequest, LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, PutRequest,
-    RangeRequest, StatusRequest, WatchCreateRequest, WatchRequest, WatchResponse, watch_request,
+    AlarmRequest, CompactionRequest, HashKvRequest, LeaseGrantRequest, LeaseLeasesRequest,
+    LeaseRevokeRequest, PutRequest, RangeRequest, StatusRequest, WatchCreateRequest, WatchRequest,
+    WatchResponse, watch_request,
 };
 use bytes::Bytes;
 use http::HeaderMap;
@@ -118,8 +119,11 @@ impl Side {
 
     fn run_step(&mut self, step: &Step) -> String {
         match step {
-            // Once auth is enabled, Bramble ends the watches that were never checked. etcd keeps them.
-            Step::Call(method, _) | Step::Json(method, _) if method.name == "Auth/AuthEnable" && self.watches.is_some() => {
+            // Once auth is enabled, Bramble ends the watches that were never checked. etcd keeps
+            // them.
+            Step::Call(method, _) | Step::Json(method, _)
+                if method.name == "Auth/AuthEnable" && self.watches.is_some() =>
+            {
                 self.end_watches() + &self.run_step(step)
             }
             Step::Call(method, messages) => self.call(method, messages),
@@ -128,7 +132,9 @@ impl Side {
                 self.callers.current = caller.clone();
                 String::new()
             }
-            Step::PutOf(length, put) => self.call(method("KV/Put"), &[Step::put_of(*length, put).encode_to_vec().into()]),
+            Step::PutOf(length, put) => {
+                self.call(method("KV/Put"), &[Step::put_of(*length, put).encode_to_vec().into()])
+            }
             Step::Body { path, body, fields } => self.body(path, body, fields),
             Step::Watch(request) => self.watch(request),
             Step::EndWatches => self.end_watches(),
@@ -146,7 +152,11 @@ impl Side {
 
     /// The client that sends a request: the current caller's, unless the verdicts may differ.
     fn caller_of(&self, method: &Method, request: &Bytes) -> Client {
-        if self.callers.is_enabled && normalise::verdict_may_differ(method, request) { self.admin() } else { self.caller() }
+        if self.callers.is_enabled && normalise::verdict_may_differ(method, request) {
+            self.admin()
+        } else {
+            self.caller()
+        }
     }
 
     /// A client for the suite's own calls, which must succeed.
@@ -172,7 +182,10 @@ impl Side {
         let range = method("KV/Range");
         let request = Bytes::from(request.encode_to_vec());
         let response = self.admin().raw(range.path, &[], frame(false, &request));
-        response.map_or_else(|status| refused(&status), |response| self.render(range, &request, &response))
+        response.map_or_else(
+            |status| refused(&status),
+            |response| self.render(range, &request, &response),
+        )
     }
 
     fn call(&mut self, method: &'static Method, messages: &[Bytes]) -> String {
@@ -210,7 +223,12 @@ impl Side {
         self.render(method, request, &response)
     }
 
-    fn render(&mut self, method: &'static Method, request: &Bytes, response: &RawResponse) -> String {
+    fn render(
+        &mut self,
+        method: &'static Method,
+        request: &Bytes,
+        response: &RawResponse,
+    ) -> String {
         let mut text = wire(response);
         if response.status.code != Code::Ok {
             text += &refused(&response.status);
@@ -218,9 +236,13 @@ impl Side {
         // Compare the messages that a stream delivered before it failed, too.
         if response.status.code == Code::Ok || !response.messages.is_empty() {
             let is_follower = matches!(self.deployment, Deployment::Follower(..));
-            let is_unordered =
-                method.name == "Lease/LeaseLeases" && (is_follower || self.tally.restarts > 0 || self.profile.has_auth());
-            let messages = if is_unordered { normalise::sort_leases(&response.messages) } else { response.messages.clone() };
+            let is_unordered = method.name == "Lease/LeaseLeases"
+                && (is_follower || self.tally.restarts > 0 || self.profile.has_auth());
+            let messages = if is_unordered {
+                normalise::sort_leases(&response.messages)
+            } else {
+                response.messages.clone()
+            };
             let outcome = (method.render)(request, &messages);
             self.revision = self.revision.max(outcome.revision);
             text += &outcome.text;
@@ -235,7 +257,9 @@ impl Side {
     /// Tracks the effects of an accepted request that matter to later steps.
     fn track(&mut self, method: &Method, request: &Bytes) {
         match method.name {
-            "KV/Compact" => self.compactions.record(CompactionRequest::decode(request.clone()).expect("it was accepted")),
+            "KV/Compact" => self
+                .compactions
+                .record(CompactionRequest::decode(request.clone()).expect("it was accepted")),
             "Maintenance/Alarm" => {
                 let request = AlarmRequest::decode(request.clone()).expect("it was accepted");
                 self.alarmed |= request.action == AlarmAction::Activate as i32;
@@ -245,13 +269,16 @@ impl Side {
     }
 
     fn is_misordered_stream(&self, method: &Method, request: &Bytes) -> bool {
-        normalise::is_misordered_stream(method, request, |range| self.admin().try_call(&range).map_or(0, |found| found.count))
+        normalise::is_misordered_stream(method, request, |range| {
+            self.admin().try_call(&range).map_or(0, |found| found.count)
+        })
     }
 
     /// Whether this is a `HashKV` whose result in etcd depends on timing, which is not compared.
     fn is_uncertain_hash(&self, method: &Method, request: &Bytes) -> bool {
         method.name == "Maintenance/HashKV"
-            && HashKvRequest::decode(request.clone()).is_ok_and(|request| self.compactions.has_uncertain_hash(request.revision))
+            && HashKvRequest::decode(request.clone())
+                .is_ok_and(|request| self.compactions.has_uncertain_hash(request.revision))
     }
 
     /// Checks that the server under test rejects the messages as undecodable. etcd is skipped,
@@ -265,7 +292,11 @@ impl Side {
             Ok(response) => response.status,
             Err(status) => status,
         };
-        if normalise::is_undecodable(&status) { String::new() } else { format!("not rejected as undecodable: {status:?}\n") }
+        if normalise::is_undecodable(&status) {
+            String::new()
+        } else {
+            format!("not rejected as undecodable: {status:?}\n")
+        }
     }
 
     fn body(&mut self, path: &str, body: &Bytes, fields: &[(String, String)]) -> String {
@@ -283,7 +314,8 @@ impl Side {
             self.prepare(method);
         }
         self.tally.requests += 1;
-        let fields: Vec<(&str, &str)> = fields.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+        let fields: Vec<(&str, &str)> =
+            fields.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         let client = known.map_or_else(|| self.caller(), |method| self.caller_of(method, &first));
         match client.raw(path, &fields, body.clone()) {
             Ok(response) => match known {
@@ -303,14 +335,24 @@ impl Side {
         let mut responses: Vec<Bytes> = Vec::new();
         for (at, message) in (MARKERS..).zip(messages) {
             self.tally.requests += 1;
-            let create = WatchCreateRequest { key: "~marker".into(), watch_id: at, ..WatchCreateRequest::default() };
-            let marker = WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(create)) };
-            stream.send_bytes([frame(false, message), frame(false, &marker.encode_to_vec())].concat().into());
+            let create = WatchCreateRequest {
+                key: "~marker".into(),
+                watch_id: at,
+                ..WatchCreateRequest::default()
+            };
+            let marker = WatchRequest {
+                request_union: Some(watch_request::RequestUnion::CreateRequest(create)),
+            };
+            stream.send_bytes(
+                [frame(false, message), frame(false, &marker.encode_to_vec())].concat().into(),
+            );
             loop {
                 match stream.try_recv() {
                     Ok(response) if response.created && response.watch_id == at => break,
                     Ok(response) => responses.push(response.encode_to_vec().into()),
-                    Err(status) => return (method.render)(message, &responses).text + &refused(&status),
+                    Err(status) => {
+                        return (method.render)(message, &responses).text + &refused(&status);
+                    }
                 }
             }
         }
@@ -319,11 +361,13 @@ impl Side {
     }
 
     fn watch(&mut self, request: &Bytes) -> String {
-        if self.callers.is_enabled && normalise::has_inverted_range(method("Watch/Watch"), request) {
+        if self.callers.is_enabled && normalise::has_inverted_range(method("Watch/Watch"), request)
+        {
             return self.watch_exchange(method("Watch/Watch"), std::slice::from_ref(request));
         }
         self.tally.requests += 1;
-        let request = WatchRequest::decode(request.clone()).expect("the step holds a valid message");
+        let request =
+            WatchRequest::decode(request.clone()).expect("the step holds a valid message");
         if let Some(watch_request::RequestUnion::CancelRequest(_)) = request.request_union {
             self.settle();
         }
@@ -377,37 +421,56 @@ impl Side {
         if target.contains("version") {
             self.deployment.wait_for_versions();
         }
-        let text = normalise::http(method, target, http1::request(self.deployment.server(), method, target, &[]));
-        if self.alarmed { normalise::named_alarm(text, target, &self.admin().call(&AlarmRequest::default())) } else { text }
+        let text = normalise::http(
+            method,
+            target,
+            http1::request(self.deployment.server(), method, target, &[]),
+        );
+        if self.alarmed {
+            normalise::named_alarm(text, target, &self.admin().call(&AlarmRequest::default()))
+        } else {
+            text
+        }
     }
 
     fn lease_and_revoke(&mut self, request: &Bytes) -> String {
-        let id = LeaseGrantRequest::decode(request.clone()).expect("the step holds a valid message").id;
+        let id =
+            LeaseGrantRequest::decode(request.clone()).expect("the step holds a valid message").id;
         let leases = |side: &Side| side.admin().call(&LeaseLeasesRequest {}).leases;
         let before = leases(self);
         let granted = self.call(method("Lease/LeaseGrant"), std::slice::from_ref(request));
         // With id 0 the server chooses the id.
-        let id = leases(self).into_iter().find(|lease| id == 0 && !before.contains(lease)).map_or(id, |lease| lease.id);
-        granted + &self.call(method("Lease/LeaseRevoke"), &[LeaseRevokeRequest { id }.encode_to_vec().into()])
+        let id = leases(self)
+            .into_iter()
+            .find(|lease| id == 0 && !before.contains(lease))
+            .map_or(id, |lease| lease.id);
+        granted
+            + &self.call(
+                method("Lease/LeaseRevoke"),
+                &[LeaseRevokeRequest { id }.encode_to_vec().into()],
+            )
     }
 
     /// Grants a lease, attaches the first `keys` of [`KEYS`] to it, and waits for it to expire.
     fn lease_and_expiry(&mut self, keys: usize, request: &Bytes) -> String {
-        let id = LeaseGrantRequest::decode(request.clone()).expect("the step holds a valid message").id;
+        let id =
+            LeaseGrantRequest::decode(request.clone()).expect("the step holds a valid message").id;
         let mut text = self.call(method("Lease/LeaseGrant"), std::slice::from_ref(request));
         // The id may belong to an existing lease with a long TTL.
         if text.contains("refused: ") {
             return text;
         }
         for name in &KEYS[..keys] {
-            let put = PutRequest { key: Bytes::from_static(name), lease: id, ..PutRequest::default() };
+            let put =
+                PutRequest { key: Bytes::from_static(name), lease: id, ..PutRequest::default() };
             text += &self.call(method("KV/Put"), &[put.encode_to_vec().into()]);
         }
         self.tally.expiries += 1;
         let client = self.admin();
         let attached = |name: &&[u8]| client.call(&key(name)).kvs.iter().any(|row| row.lease == id);
         until_within("a lease to expire", DEADLINE, Duration::from_millis(20), || {
-            let listed = client.call(&LeaseLeasesRequest {}).leases.iter().any(|lease| lease.id == id);
+            let listed =
+                client.call(&LeaseLeasesRequest {}).leases.iter().any(|lease| lease.id == id);
             (!listed && !KEYS[..keys].iter().any(attached)).then_some(())
         });
         let all = RangeRequest { keys_only: true, ..everything() };
@@ -417,7 +480,9 @@ impl Side {
     fn restart(&mut self, end: End) -> String {
         let events = self.end_watches();
         match end {
-            End::Kill if normalise::compaction_survives_kill(self.compacted()) => self.deployment.restart(End::Kill),
+            End::Kill if normalise::compaction_survives_kill(self.compacted()) => {
+                self.deployment.restart(End::Kill)
+            }
             End::Kill | End::Terminate => self.deployment.restart(End::Terminate),
         }
         self.client = self.deployment.server().client();
@@ -440,13 +505,20 @@ fn wire(response: &RawResponse) -> String {
     let render = |fields: &HeaderMap| -> Vec<String> {
         let mut lines: Vec<String> = fields
             .iter()
-            .filter(|(name, _)| *name != "grpc-message" && !normalise::IGNORED_HEADERS.contains(&name.as_str()))
+            .filter(|(name, _)| {
+                *name != "grpc-message" && !normalise::IGNORED_HEADERS.contains(&name.as_str())
+            })
             .map(|(name, value)| format!("{name}: {}", String::from_utf8_lossy(value.as_bytes())))
             .collect();
         lines.sort();
         lines
     };
-    format!("{} {:?} {:?}\n", response.http_status, render(&response.headers), render(&response.trailers))
+    format!(
+        "{} {:?} {:?}\n",
+        response.http_status,
+        render(&response.headers),
+        render(&response.trailers)
+    )
 }
 
 fn refused(status: &Status) -> String {

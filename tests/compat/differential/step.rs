@@ -86,17 +86,25 @@ impl Step {
             Step::Body { path, .. } => path,
             _ => return false,
         };
-        path.contains("Cluster/Member") && !path.ends_with("MemberList") || path.ends_with("MoveLeader")
+        path.contains("Cluster/Member") && !path.ends_with("MemberList")
+            || path.ends_with("MoveLeader")
     }
 
     /// The same call through the JSON gateway, if it is a well-formed unary call that has a route.
     pub fn through_gateway(self) -> Step {
-        let is_unary = |method: &Method| !["Watch/Watch", "Lease/LeaseKeepAlive"].contains(&method.name);
+        let is_unary =
+            |method: &Method| !["Watch/Watch", "Lease/LeaseKeepAlive"].contains(&method.name);
         match &self {
-            Step::Call(method, messages) if is_unary(method) && Route::of(method.path).is_some() => match &messages[..] {
-                [message] if !method.text(message).starts_with("0x") => Step::Json(method, message.clone()),
-                _ => self,
-            },
+            Step::Call(method, messages)
+                if is_unary(method) && Route::of(method.path).is_some() =>
+            {
+                match &messages[..] {
+                    [message] if !method.text(message).starts_with("0x") => {
+                        Step::Json(method, message.clone())
+                    }
+                    _ => self,
+                }
+            }
             _ => self,
         }
     }
@@ -136,13 +144,16 @@ impl Step {
                 let mut words = rest.split(' ');
                 let path = words.next().unwrap_or_default().to_owned();
                 let body = unhex(words.next().unwrap_or_default());
-                let field = |field: &str| field.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
+                let field = |field: &str| {
+                    field.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()))
+                };
                 Step::Body { path, body, fields: words.filter_map(field).collect() }
             }
             "watch" => Step::Watch(method("Watch/Watch").parse(rest)),
             "end-watches" => Step::EndWatches,
             "http" => {
-                let (method, target) = rest.split_once(' ').unwrap_or_else(|| panic!("no target: {line}"));
+                let (method, target) =
+                    rest.split_once(' ').unwrap_or_else(|| panic!("no target: {line}"));
                 Step::Http { method: method.to_owned(), target: target.to_owned() }
             }
             "lease-and-revoke" => Step::LeaseAndRevoke(method("Lease/LeaseGrant").parse(rest)),
@@ -152,7 +163,9 @@ impl Step {
             }
             "restart" if rest == "kill" => Step::Restart(End::Kill),
             "restart" if rest == "terminate" => Step::Restart(End::Terminate),
-            name if rest.starts_with("0x") => Step::Call(method(name), rest.split(' ').map(unhex).collect()),
+            name if rest.starts_with("0x") => {
+                Step::Call(method(name), rest.split(' ').map(unhex).collect())
+            }
             name if rest == "nothing" => Step::Call(method(name), Vec::new()),
             name => Step::Call(method(name), vec![method(name).parse(rest)]),
         }
@@ -166,22 +179,32 @@ impl fmt::Display for Step {
             Step::Call(method, messages) => match &messages[..] {
                 [] => write!(f, "{} nothing", method.name),
                 [one] => write!(f, "{} {}", method.name, method.text(one)),
-                all => write!(f, "{} {}", method.name, all.iter().map(|one| hex(one)).collect::<Vec<_>>().join(" ")),
+                all => write!(
+                    f,
+                    "{} {}",
+                    method.name,
+                    all.iter().map(|one| hex(one)).collect::<Vec<_>>().join(" ")
+                ),
             },
-            Step::Json(method, request) => write!(f, "json {} {}", method.name, method.text(request)),
+            Step::Json(method, request) => {
+                write!(f, "json {} {}", method.name, method.text(request))
+            }
             Step::As(Caller::Anonymous) => f.write_str("as anonymous"),
             Step::As(Caller::User(name)) => write!(f, "as user {name}"),
             Step::As(Caller::Token(token)) => write!(f, "as token {token}"),
             Step::PutOf(length, put) => write!(f, "put-of {length} {}", method("KV/Put").text(put)),
             Step::Body { path, body, fields } => {
-                let fields: String = fields.iter().map(|(name, value)| format!(" {name}={value}")).collect();
+                let fields: String =
+                    fields.iter().map(|(name, value)| format!(" {name}={value}")).collect();
                 write!(f, "body {path} {}{fields}", hex(body))
             }
             Step::Watch(request) => write!(f, "watch {}", method("Watch/Watch").text(request)),
             Step::EndWatches => f.write_str("end-watches"),
             Step::Http { method, target } => write!(f, "http {method} {target}"),
             Step::LeaseAndRevoke(request) => write!(f, "lease-and-revoke {}", grant(request)),
-            Step::LeaseAndExpiry(keys, request) => write!(f, "lease-and-expiry {keys} {}", grant(request)),
+            Step::LeaseAndExpiry(keys, request) => {
+                write!(f, "lease-and-expiry {keys} {}", grant(request))
+            }
             Step::Restart(End::Kill) => f.write_str("restart kill"),
             Step::Restart(End::Terminate) => f.write_str("restart terminate"),
         }
@@ -190,7 +213,8 @@ impl fmt::Display for Step {
 
 /// Parses a case, skipping empty lines and `#` comments.
 pub fn parse(text: &str) -> Vec<Step> {
-    let lines = text.lines().map(str::trim_end).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let lines =
+        text.lines().map(str::trim_end).filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines.map(Step::parse).collect()
 }
 

@@ -152,7 +152,11 @@ impl Watches {
     fn record(&mut self, response: WatchResponse) {
         let length = response.encoded_len();
         let is_whole = !self.fragmented.contains(&response.watch_id) || response.events.len() < 2;
-        assert!(is_whole || length <= MAX_FRAGMENT_BYTES, "a fragment of {length} bytes and {} events", response.events.len());
+        assert!(
+            is_whole || length <= MAX_FRAGMENT_BYTES,
+            "a fragment of {length} bytes and {} events",
+            response.events.len()
+        );
         assert!(
             !response.fragment || self.fragmented.contains(&response.watch_id),
             "a fragment for a watch without fragmentation"
@@ -174,10 +178,17 @@ impl Watches {
             .filter(|response| !response.events.is_empty())
             .map(|response| (response.watch_id, response.fragment))
             .collect();
-        assert!(!last_events.values().any(|fragment| *fragment), "a fragmented response is incomplete: {last_events:?}");
+        assert!(
+            !last_events.values().any(|fragment| *fragment),
+            "a fragmented response is incomplete: {last_events:?}"
+        );
         let headers = || self.received.iter().map(|response| response.header.unwrap_or_default());
-        let senders: BTreeSet<_> = headers().map(|header| (header.cluster_id, header.member_id)).collect();
-        let summary = format!("from {senders:?}, raft_term: {}\n", headers().map(|header| header.raft_term).min().unwrap_or(0));
+        let senders: BTreeSet<_> =
+            headers().map(|header| (header.cluster_id, header.member_id)).collect();
+        let summary = format!(
+            "from {senders:?}, raft_term: {}\n",
+            headers().map(|header| header.raft_term).min().unwrap_or(0)
+        );
         // Rejected creations carry id -1, which a client may also choose for a watch.
         let mut by_watch: BTreeMap<(i64, bool), String> = BTreeMap::new();
         let mut last_revision: BTreeMap<i64, i64> = BTreeMap::new();
@@ -187,7 +198,9 @@ impl Watches {
                 continue;
             }
             let header = response.revision();
-            let lines = by_watch.entry((response.watch_id, response.created && response.canceled)).or_default();
+            let lines = by_watch
+                .entry((response.watch_id, response.created && response.canceled))
+                .or_default();
             if response.events.is_empty() {
                 // Another watch may follow under the same id.
                 if !(response.created && response.canceled) {
@@ -199,9 +212,13 @@ impl Watches {
             let first = revision_of(&response, 0);
             let last = revision_of(&response, response.events.len() - 1);
             let before = last_revision.remove(&response.watch_id);
-            assert!(before.is_none_or(|before| before < first), "one revision is split across responses: {response:?}");
+            assert!(
+                before.is_none_or(|before| before < first),
+                "one revision is split across responses: {response:?}"
+            );
             // Only a fragment may end in the middle of a revision.
-            last_revision.insert(response.watch_id, if response.fragment { last - 1 } else { last });
+            last_revision
+                .insert(response.watch_id, if response.fragment { last - 1 } else { last });
             assert!(header >= last, "an event is newer than the header: {response:?}");
             assert!(
                 !response.created && !response.canceled && response.compact_revision == 0,
@@ -212,7 +229,14 @@ impl Watches {
                 *lines += &format!("{event:?}\n");
             }
         }
-        (summary + &by_watch.iter().map(|((id, _), lines)| format!("watch {id}\n{lines}")).collect::<String>(), events)
+        (
+            summary
+                + &by_watch
+                    .iter()
+                    .map(|((id, _), lines)| format!("watch {id}\n{lines}"))
+                    .collect::<String>(),
+            events,
+        )
     }
 
     /// Asserts that no watch receives an event at or below a revision already reported as its
@@ -228,7 +252,10 @@ impl Watches {
                 progress.insert(response.watch_id, response.revision());
             } else if !response.events.is_empty() {
                 let progress = progress.get(&response.watch_id).copied().unwrap_or(0);
-                assert!(revision_of(response, 0) > progress, "an event after progress up to {progress}: {response:?}");
+                assert!(
+                    revision_of(response, 0) > progress,
+                    "an event after progress up to {progress}: {response:?}"
+                );
             }
         }
     }

@@ -54,7 +54,8 @@ fn hash(server: &Server) -> u32 {
 /// Every file and directory in `dir`, sorted.
 fn tree(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().path());
-    let mut paths: Vec<PathBuf> = entries.flat_map(|path| [tree(&path), vec![path]].concat()).collect();
+    let mut paths: Vec<PathBuf> =
+        entries.flat_map(|path| [tree(&path), vec![path]].concat()).collect();
     paths.sort();
     paths
 }
@@ -79,18 +80,36 @@ fn hashkv_matches_for_databases_and_snapshots() {
     etcd.terminate();
     bramble.kill();
     let formats = ["-wjson", "-wfields", "-wtable", "-wprotobuf", "-wnonsense"];
-    for flag in ["--rev=0", "--rev=4", "--rev=5", "--rev=9", "--rev=99", "--rev=-1", "--rev=x", "surplus"].iter().chain(&formats)
+    for flag in
+        ["--rev=0", "--rev=4", "--rev=5", "--rev=9", "--rev=99", "--rev=-1", "--rev=x", "surplus"]
+            .iter()
+            .chain(&formats)
     {
         let expected = run(&oracle("etcdutl"), &["hashkv", &db(etcd), flag]);
         for file in [&db(etcd), &db(bramble), &snapshots[0].path, &snapshots[1].path] {
             let actual = own.run(&["hashkv", file, flag]);
-            assert_eq!((actual.code, actual.text()), (expected.code, expected.text()), "{file} {flag}: {}", actual.stderr);
-            assert!(!expected.stderr.contains("mvcc") || actual.stderr == expected.stderr, "{}", actual.stderr);
+            assert_eq!(
+                (actual.code, actual.text()),
+                (expected.code, expected.text()),
+                "{file} {flag}: {}",
+                actual.stderr
+            );
+            assert!(
+                !expected.stderr.contains("mvcc") || actual.stderr == expected.stderr,
+                "{}",
+                actual.stderr
+            );
         }
     }
     let missing = format!("{}/missing", data_dir(etcd));
-    for args in [&["hashkv"][..], &["hashkv", &missing], &["defrag"], &["defrag", "--data-dir", &missing]] {
-        assert_eq!([own.run(args).code, run(&oracle("etcdutl"), args).code], [Some(1); 2], "{args:?}");
+    for args in
+        [&["hashkv"][..], &["hashkv", &missing], &["defrag"], &["defrag", "--data-dir", &missing]]
+    {
+        assert_eq!(
+            [own.run(args).code, run(&oracle("etcdutl"), args).code],
+            [Some(1); 2],
+            "{args:?}"
+        );
     }
     let before = tree(etcd.data_dir());
     own.run(&["defrag", "--data-dir", data_dir(etcd)]).failure(1, "etcd");
@@ -102,17 +121,21 @@ fn defrag_shrinks_a_stopped_member_and_survives_interruptions() {
     let own = Etcdutl::new();
     let mut server = Server::start();
     let client = server.client();
-    let revisions = (0..40).map(|number| client.call(&put(format!("key{}", number % 8), vec![number; 200_000])));
+    let revisions = (0..40)
+        .map(|number| client.call(&put(format!("key{}", number % 8), vec![number; 200_000])));
     let revision = revisions.map(|response| response.header.unwrap().revision).max().unwrap();
     client.call(&CompactionRequest { physical: true, ..compact(revision) });
     client.call(&put("last", "only in the WAL"));
     let expected = hash(&server);
-    own.run(&["defrag", "--data-dir", data_dir(&server), "--timeout=1ms"]).failure(1, "in use by a running member");
+    own.run(&["defrag", "--data-dir", data_dir(&server), "--timeout=1ms"])
+        .failure(1, "in use by a running member");
     let size = |server: &Server| fs::metadata(db(server)).unwrap().len();
     let before = size(&server);
 
     let waiting = own.start_defrag(&server);
-    until("the command to wait", || waiting.output_so_far().stderr.contains("Waiting").then_some(()));
+    until("the command to wait", || {
+        waiting.output_so_far().stderr.contains("Waiting").then_some(())
+    });
     server.kill();
     assert_eq!(waiting.finish().success(), "");
     assert!(size(&server) < before, "{} of {before} bytes", size(&server));
@@ -120,8 +143,14 @@ fn defrag_shrinks_a_stopped_member_and_survives_interruptions() {
     let files = tree(server.data_dir());
     let inode = fs::metadata(db(&server)).unwrap().ino();
     let interrupted = own.start_defrag(&server);
-    let has_copy = || tree(server.data_dir()).iter().any(|path| path.extension().is_some_and(|end| end == "compact"));
-    until("the copy", || (has_copy() || fs::metadata(db(&server)).unwrap().ino() != inode).then_some(()));
+    let has_copy = || {
+        tree(server.data_dir())
+            .iter()
+            .any(|path| path.extension().is_some_and(|end| end == "compact"))
+    };
+    until("the copy", || {
+        (has_copy() || fs::metadata(db(&server)).unwrap().ino() != inode).then_some(())
+    });
     interrupted.kill();
     own.start_defrag(&server).finish().success();
     assert_eq!(tree(server.data_dir()), files);

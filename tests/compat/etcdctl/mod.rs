@@ -37,23 +37,33 @@ enum Target {
 }
 
 impl Target {
-    fn start(script: &Script, binary: PathBuf, security: Security, addresses: &[Address]) -> Target {
+    fn start(
+        script: &Script,
+        binary: PathBuf,
+        security: Security,
+        addresses: &[Address],
+    ) -> Target {
         if script.members > 1 {
             let flags: Vec<&str> = script.flags.iter().map(String::as_str).collect();
             let is_bramble = binary != oracle("etcd");
             let mut cluster = Cluster::at(addresses, binary, &flags);
             if is_bramble {
-                // A blank member that finds its peers running withholds votes at first, which could fail a `move-leader`.
+                // A blank member that finds its peers running withholds votes at first, which could
+                // fail a `move-leader`.
                 cluster.kill_all();
             }
             cluster.move_leader(0);
             // etcd reports an older one for up to some seconds after its first start.
-            let has_version = |member| cluster.call_with_retry(member, &StatusRequest {}).storage_version == "3.7.0";
+            let has_version = |member| {
+                cluster.call_with_retry(member, &StatusRequest {}).storage_version == "3.7.0"
+            };
             until("the storage version", || (0..cluster.size()).all(has_version).then_some(()));
             return Target::Cluster(cluster);
         }
         let builder = Server::builder().binary(binary).security(security).ports(addresses[0].ports);
-        Target::Single(script.flags.iter().fold(builder, |builder, flag| builder.flag(flag)).start())
+        Target::Single(
+            script.flags.iter().fold(builder, |builder, flag| builder.flag(flag)).start(),
+        )
     }
 
     /// Returns a server by its number, counting from 1.
@@ -88,7 +98,13 @@ impl Target {
     }
 }
 
-fn run_script(script: &Script, binary: PathBuf, version: Version, security: Security, addresses: &[Address]) -> Transcript {
+fn run_script(
+    script: &Script,
+    binary: PathBuf,
+    version: Version,
+    security: Security,
+    addresses: &[Address],
+) -> Transcript {
     let mut target = Target::start(script, binary, security, addresses);
     let mut variables = target.variables();
     let mut transcript = Vec::new();
@@ -103,14 +119,17 @@ fn run_script(script: &Script, binary: PathBuf, version: Version, security: Secu
                     match end {
                         None => running.finish_within(*timeout),
                         Some(end) => {
-                            let reached = running.wait_for(*timeout, |stdout| end.beyond(stdout).is_some());
+                            let reached =
+                                running.wait_for(*timeout, |stdout| end.beyond(stdout).is_some());
                             (running.kill(), reached)
                         }
                     }
                 };
                 let succeeded = || Some(run()).filter(|(output, _)| output.code == Some(0));
-                let (output, reached) = if *again { until("etcdctl to succeed", succeeded) } else { run() };
-                let overran = end.as_ref().is_some_and(|end| end.beyond(&output.text()) != Some(""));
+                let (output, reached) =
+                    if *again { until("etcdctl to succeed", succeeded) } else { run() };
+                let overran =
+                    end.as_ref().is_some_and(|end| end.beyond(&output.text()) != Some(""));
                 let note = if reached && !overran { "" } else { UNEXPECTED_END };
                 if let Some(name) = bind {
                     variables.bind(name, &output.text());
@@ -119,12 +138,23 @@ fn run_script(script: &Script, binary: PathBuf, version: Version, security: Secu
                 if *sorted { normalise::sorted(&outcome) } else { outcome }
             }
             Action::Grant { id, ttl } => {
-                format!("{:?}", target.server(1).client().try_call(&grant(*ttl, *id)).map(|reply| reply.ttl))
+                format!(
+                    "{:?}",
+                    target.server(1).client().try_call(&grant(*ttl, *id)).map(|reply| reply.ttl)
+                )
             }
             Action::Alarm(alarm) => {
-                let member_id = target.server(1).client().call(&grant(60, 0)).header.unwrap().member_id;
-                let request = AlarmRequest { action: AlarmAction::Activate as i32, member_id, alarm: *alarm as i32 };
-                format!("{:?}", target.server(1).client().try_call(&request).map(|reply| reply.alarms.len()))
+                let member_id =
+                    target.server(1).client().call(&grant(60, 0)).header.unwrap().member_id;
+                let request = AlarmRequest {
+                    action: AlarmAction::Activate as i32,
+                    member_id,
+                    alarm: *alarm as i32,
+                };
+                format!(
+                    "{:?}",
+                    target.server(1).client().try_call(&request).map(|reply| reply.alarms.len())
+                )
             }
             Action::Kill => {
                 target.kill();
@@ -159,10 +189,17 @@ fn compare_clients(name: &str, text: &str, server: &Path, security: Security) {
     let addresses: Vec<Address> = (0..script.members).map(|_| Address::free()).collect();
     let [expected, actual] = [Version::V37, Version::Own].map(|version| {
         let transcript = run_script(&script, server.to_owned(), version, security, &addresses);
-        transcript.into_iter().map(|(source, outcome)| (source, normalise::client_output(&outcome))).collect::<Transcript>()
+        transcript
+            .into_iter()
+            .map(|(source, outcome)| (source, normalise::client_output(&outcome)))
+            .collect::<Transcript>()
     });
     // Skip the steps on which etcdctl panics.
-    let (expected, actual) = expected.into_iter().zip(actual).filter(|(expected, _)| !expected.1.contains("\npanic: ")).unzip();
+    let (expected, actual) = expected
+        .into_iter()
+        .zip(actual)
+        .filter(|(expected, _)| !expected.1.contains("\npanic: "))
+        .unzip();
     assert_same(&format!("{name}-clients-{security:?}"), &expected, &actual);
 }
 
@@ -184,9 +221,17 @@ fn assert_same(name: &str, expected: &Transcript, actual: &Transcript) {
         .iter()
         .zip(actual)
         .filter(|(expected, actual)| expected != actual)
-        .map(|((source, expected), (_, actual))| format!("{source}\n--- etcd\n{expected}\n--- tested\n{actual}\n"))
+        .map(|((source, expected), (_, actual))| {
+            format!("{source}\n--- etcd\n{expected}\n--- tested\n{actual}\n")
+        })
         .collect();
-    assert!(differing.is_empty(), "{name}: {} of {} steps differ\n\n{}", differing.len(), expected.len(), differing.join("\n"));
+    assert!(
+        differing.is_empty(),
+        "{name}: {} of {} steps differ\n\n{}",
+        differing.len(),
+        expected.len(),
+        differing.join("\n")
+    );
 }
 
 /// Defines one test per script, etcdctl version and transport.
@@ -225,7 +270,8 @@ scripts! {
     members_with_etcdctl_3_7: "members", V37, Plain;
 }
 
-/// `check perf` always takes a minute, at a low rate. All four runs share that minute, each on its own ports.
+/// `check perf` always takes a minute, at a low rate. All four runs share that minute, each on its
+/// own ports.
 #[test]
 fn check_perf_with_etcdctl_3_4_and_3_7() {
     let script = Script::parse("perf", include_str!("perf.txt"));

@@ -84,7 +84,9 @@ impl End {
     /// Returns the part of `stdout` after this end, or `None` if the end has not been reached.
     pub fn beyond<'a>(&self, stdout: &'a str) -> Option<&'a str> {
         match self {
-            End::Text(text) => stdout.split_once(text).map(|(_, rest)| rest.split_once('\n').unwrap_or_default().1),
+            End::Text(text) => {
+                stdout.split_once(text).map(|(_, rest)| rest.split_once('\n').unwrap_or_default().1)
+            }
             End::Lines(count) => stdout.splitn(count + 1, '\n').nth(*count),
         }
     }
@@ -107,12 +109,14 @@ impl Script {
                     continue;
                 }
                 "members" => {
-                    script.members = rest.parse().unwrap_or_else(|_| panic!("{location}: expected a number"));
+                    script.members =
+                        rest.parse().unwrap_or_else(|_| panic!("{location}: expected a number"));
                     continue;
                 }
                 "<" | "again" | "at" | "bind" | "until" | "lines" | "sorted" | "patience" => {
-                    amend(script.steps.last_mut(), word, rest)
-                        .unwrap_or_else(|| panic!("{location}: invalid value, or no preceding command"));
+                    amend(script.steps.last_mut(), word, rest).unwrap_or_else(|| {
+                        panic!("{location}: invalid value, or no preceding command")
+                    });
                     continue;
                 }
                 "$" => Action::Etcdctl {
@@ -126,12 +130,18 @@ impl Script {
                     again: false,
                 },
                 "grant" => {
-                    let (id, ttl) = rest.split_once(' ').unwrap_or_else(|| panic!("{location}: expected an id and a TTL"));
-                    Action::Grant { id: i64::from_str_radix(id, 16).unwrap(), ttl: ttl.parse().unwrap() }
+                    let (id, ttl) = rest
+                        .split_once(' ')
+                        .unwrap_or_else(|| panic!("{location}: expected an id and a TTL"));
+                    Action::Grant {
+                        id: i64::from_str_radix(id, 16).unwrap(),
+                        ttl: ttl.parse().unwrap(),
+                    }
                 }
-                "alarm" => {
-                    Action::Alarm(AlarmType::from_str_name(rest).unwrap_or_else(|| panic!("{location}: unknown alarm type")))
-                }
+                "alarm" => Action::Alarm(
+                    AlarmType::from_str_name(rest)
+                        .unwrap_or_else(|| panic!("{location}: unknown alarm type")),
+                ),
                 "kill" => Action::Kill,
                 _ => panic!("{location}: unknown directive"),
             };
@@ -142,7 +152,10 @@ impl Script {
 }
 
 fn amend(step: Option<&mut Step>, word: &str, rest: &str) -> Option<()> {
-    let Action::Etcdctl { stdin, end, bind, sorted, timeout, at, again, .. } = &mut step?.action else { return None };
+    let Action::Etcdctl { stdin, end, bind, sorted, timeout, at, again, .. } = &mut step?.action
+    else {
+        return None;
+    };
     match word {
         "<" => {
             stdin.push_str(rest);

@@ -36,14 +36,26 @@ impl Transport {
             Transport::Http2 => {
                 let client = server.client();
                 let (request, response) = client.start_plain("POST", path, headers);
-                Box::new(Http2Call { _client: client, request, response, started: None, unread: Vec::new() })
+                Box::new(Http2Call {
+                    _client: client,
+                    request,
+                    response,
+                    started: None,
+                    unread: Vec::new(),
+                })
             }
             Transport::WebSocket => Box::new(WebSocketCall::open(server, path, headers)),
         }
     }
 
     /// Starts a call and sends its whole body.
-    pub fn start(self, server: &Server, path: &str, headers: &[(&str, &str)], body: &str) -> Box<dyn Call> {
+    pub fn start(
+        self,
+        server: &Server,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &str,
+    ) -> Box<dyn Call> {
         let mut call = self.open(server, path, headers);
         if !body.is_empty() {
             call.send(body);
@@ -53,7 +65,13 @@ impl Transport {
     }
 
     /// Makes a call and reads the whole response.
-    pub fn post(self, server: &Server, path: &str, headers: &[(&str, &str)], body: &str) -> Response {
+    pub fn post(
+        self,
+        server: &Server,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &str,
+    ) -> Response {
         let mut call = self.start(server, path, headers, body);
         let body = std::iter::from_fn(|| call.line()).collect::<Vec<_>>().join("\n");
         Response { body, ..call.head() }
@@ -110,9 +128,20 @@ impl Call for Http2Call {
 
     fn head(&mut self) -> Response {
         let (head, _) = self.started.get_or_insert_with(|| {
-            let (parts, body) = block_on("the response headers", &mut self.response).unwrap().into_parts();
-            let headers = parts.headers.iter().map(|(name, value)| (name.to_string(), value.to_str().unwrap().to_owned()));
-            (Response { status: parts.status.as_u16(), headers: headers.collect(), body: String::new() }, body)
+            let (parts, body) =
+                block_on("the response headers", &mut self.response).unwrap().into_parts();
+            let headers = parts
+                .headers
+                .iter()
+                .map(|(name, value)| (name.to_string(), value.to_str().unwrap().to_owned()));
+            (
+                Response {
+                    status: parts.status.as_u16(),
+                    headers: headers.collect(),
+                    body: String::new(),
+                },
+                body,
+            )
         });
         head.clone()
     }
@@ -144,7 +173,10 @@ impl WebSocketCall {
         let head = handshake.head();
         assert_eq!(head.status, 101, "{head:?}");
         let (socket, buffered) = handshake.into_socket();
-        WebSocketCall { head, socket: WebSocket::from_partially_read(socket, buffered, Role::Client, None) }
+        WebSocketCall {
+            head,
+            socket: WebSocket::from_partially_read(socket, buffered, Role::Client, None),
+        }
     }
 }
 

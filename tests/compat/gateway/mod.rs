@@ -21,7 +21,8 @@ use crate::support::http::Response;
 use crate::support::{Security, Server, oracle};
 
 /// Fields whose values differ between any two servers. Only their JSON types are compared.
-const VARIABLE_FIELDS: &[&str] = &["cluster_id", "member_id", "raft_term", "token", "hash", "peerURLs", "clientURLs"];
+const VARIABLE_FIELDS: &[&str] =
+    &["cluster_id", "member_id", "raft_term", "token", "hash", "peerURLs", "clientURLs"];
 /// The headers that are compared. The framing of the body may differ.
 const HEADERS: &[&str] = &[
     "access-control-allow-headers",
@@ -43,7 +44,11 @@ struct Pair([Server; 2]);
 
 impl Pair {
     fn start(security: Security, flags: &[&str]) -> Pair {
-        let builder = || flags.iter().fold(Server::builder().security(security), |builder, flag| builder.flag(*flag));
+        let builder = || {
+            flags
+                .iter()
+                .fold(Server::builder().security(security), |builder, flag| builder.flag(*flag))
+        };
         Pair([builder().binary(oracle("etcd")).start(), builder().start()])
     }
 
@@ -54,8 +59,11 @@ impl Pair {
         let [etcd, bramble] = self.0.each_ref().map(scenario);
         let shorten = |item: &T| format!("{item:?}").chars().take(900).collect::<String>();
         let different = etcd.iter().zip(&bramble).filter(|(etcd, bramble)| etcd != bramble);
-        let report: Vec<_> =
-            different.map(|(etcd, bramble)| format!("etcd:    {}\nbramble: {}", shorten(etcd), shorten(bramble))).collect();
+        let report: Vec<_> = different
+            .map(|(etcd, bramble)| {
+                format!("etcd:    {}\nbramble: {}", shorten(etcd), shorten(bramble))
+            })
+            .collect();
         assert!(report.is_empty(), "{} differences:\n{}", report.len(), report.join("\n\n"));
         assert_eq!(etcd.len(), bramble.len());
         assert!(!bramble.is_empty());
@@ -66,7 +74,8 @@ impl Pair {
 /// The comparable part of a response, as JSON text.
 fn observe(response: &Response) -> String {
     let headers = response.headers.iter().filter(|(name, _)| HEADERS.contains(&name.as_str()));
-    let mut headers: serde_json::Map<_, _> = headers.map(|(name, value)| (name.clone(), json!(value))).collect();
+    let mut headers: serde_json::Map<_, _> =
+        headers.map(|(name, value)| (name.clone(), json!(value))).collect();
     if response.status != 200 {
         // etcd adds this header to errors only with TLS, where another HTTP/2 server runs its gRPC.
         headers.remove("grpc-metadata-content-type");
@@ -79,7 +88,10 @@ fn normalise(body: &str) -> String {
     let Ok(mut json) = serde_json::from_str::<Value>(body) else { return body.to_owned() };
     mask(&mut json, VARIABLE_FIELDS);
     // etcd quotes Go's JSON parser, whose text varies from build to build on purpose.
-    if json["code"] == 3 && json["message"].as_str().is_some_and(|text| !text.starts_with("etcdserver: ") && is_about_json(text))
+    if json["code"] == 3
+        && json["message"]
+            .as_str()
+            .is_some_and(|text| !text.starts_with("etcdserver: ") && is_about_json(text))
     {
         json["message"] = json!("malformed JSON");
     }
@@ -87,7 +99,9 @@ fn normalise(body: &str) -> String {
 }
 
 fn is_about_json(message: &str) -> bool {
-    ["cannot decode the request", "proto:", "invalid character", "unexpected EOF"].iter().any(|start| message.starts_with(start))
+    ["cannot decode the request", "proto:", "invalid character", "unexpected EOF"]
+        .iter()
+        .any(|start| message.starts_with(start))
 }
 
 /// Replaces the values of the fields `names`, at any depth, by the name of their type.

@@ -51,7 +51,11 @@ fn requests_and_responses_interleave() {
         let mut seen = Vec::new();
         for transport in [Transport::Http2, Transport::WebSocket] {
             let mut watch = transport.open(server, "/v3/watch", &[]);
-            for request in [r#"{"create_request":{"key":"YQ=="}}"#, r#"{"progress_request":{}}"#, r#"{"cancel_request":{}}"#] {
+            for request in [
+                r#"{"create_request":{"key":"YQ=="}}"#,
+                r#"{"progress_request":{}}"#,
+                r#"{"cancel_request":{}}"#,
+            ] {
                 watch.send(request);
                 seen.push(next(&mut *watch));
             }
@@ -73,12 +77,15 @@ fn finite_streams_match() {
         server.client().call(&put("a", vec![b'x'; 100_000]));
         let mut seen = Vec::new();
         for transport in [Transport::Http1, Transport::Http2] {
-            let mut keep_alive = transport.start(server, "/v3/lease/keepalive", &[], "{\"ID\":5}\n{\"ID\":6}{}");
+            let mut keep_alive =
+                transport.start(server, "/v3/lease/keepalive", &[], "{\"ID\":5}\n{\"ID\":6}{}");
             seen.extend([(); 4].map(|()| next(&mut *keep_alive)));
             seen.push(observe(&keep_alive.head()));
 
             let snapshot = transport.post(server, "/v3/maintenance/snapshot", &[], "{}");
-            let blob = |line| BASE64_STANDARD.decode(parse(line)["result"]["blob"].as_str().unwrap()).unwrap();
+            let blob = |line| {
+                BASE64_STANDARD.decode(parse(line)["result"]["blob"].as_str().unwrap()).unwrap()
+            };
             let file: Vec<u8> = snapshot.body.lines().flat_map(blob).collect();
             let (database, checksum) = file.split_at(file.len() - 32);
             assert_eq!(ring::digest::digest(&ring::digest::SHA256, database).as_ref(), checksum);
@@ -93,13 +100,24 @@ fn finite_streams_match() {
 fn observing_an_election_matches() {
     Pair::start(Security::Tls, &[]).compare(|server| {
         server.client().call(&grant(600, 5));
-        let campaign = post(server, "/v3/election/campaign", &[], r#"{"name":"ZQ==","lease":5,"value":"MQ=="}"#);
+        let campaign = post(
+            server,
+            "/v3/election/campaign",
+            &[],
+            r#"{"name":"ZQ==","lease":5,"value":"MQ=="}"#,
+        );
         let leader = parse(&campaign.body)["leader"].clone();
         let mut seen = Vec::new();
         for transport in [Transport::Http1, Transport::Http2] {
-            let mut observer = transport.start(server, "/v3/election/observe", &[], r#"{"name":"ZQ=="}"#);
+            let mut observer =
+                transport.start(server, "/v3/election/observe", &[], r#"{"name":"ZQ=="}"#);
             seen.extend([next(&mut *observer), observe(&observer.head())]);
-            post(server, "/v3/election/proclaim", &[], &json!({"leader": leader, "value": "Mg=="}).to_string());
+            post(
+                server,
+                "/v3/election/proclaim",
+                &[],
+                &json!({"leader": leader, "value": "Mg=="}).to_string(),
+            );
             seen.push(next(&mut *observer));
         }
         seen
@@ -114,11 +132,25 @@ fn websocket_handshakes_match() {
         let mut seen = vec![
             observe(&request(server, "POST", "/v3/watch", &[connection, upgrade, version, key])),
             observe(&request(server, "GET", "/v3/watch", &[connection, upgrade, version])),
-            observe(&request(server, "GET", "/v3/watch", &[connection, upgrade, version, (key.0, "c2hvcnQ=")])),
-            observe(&request(server, "GET", "/v3/watch", &[connection, upgrade, (version.0, "8"), key])),
+            observe(&request(
+                server,
+                "GET",
+                "/v3/watch",
+                &[connection, upgrade, version, (key.0, "c2hvcnQ=")],
+            )),
+            observe(&request(
+                server,
+                "GET",
+                "/v3/watch",
+                &[connection, upgrade, (version.0, "8"), key],
+            )),
             observe(&request(server, "GET", "/v3/watch", &[upgrade, version, key])),
         ];
-        let mut unknown = Transport::WebSocket.open(server, "/v3/nonsense", &[("Sec-WebSocket-Protocol", "chat")]);
+        let mut unknown = Transport::WebSocket.open(
+            server,
+            "/v3/nonsense",
+            &[("Sec-WebSocket-Protocol", "chat")],
+        );
         seen.extend([observe(&unknown.head()), next(&mut *unknown), next(&mut *unknown)]);
         seen
     });
@@ -143,7 +175,12 @@ fn streams_take_tokens() {
             (Transport::Http1, ("Authorization", "wrong.1")),
             (Transport::WebSocket, ("Sec-WebSocket-Protocol", "Bearer, wrong.1")),
         ] {
-            let mut watch = transport.start(server, "/v3/watch", &[header], r#"{"create_request":{"key":"YQ=="}}"#);
+            let mut watch = transport.start(
+                server,
+                "/v3/watch",
+                &[header],
+                r#"{"create_request":{"key":"YQ=="}}"#,
+            );
             seen.push(format!("{} {}", next(&mut *watch), observe(&watch.head())));
         }
         seen.push(observe(&post(server, "/v3/maintenance/snapshot", &[], "")));

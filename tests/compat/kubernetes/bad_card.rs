@@ -33,11 +33,16 @@ fn exercise(plane: &ControlPlane, length: Duration) -> Vec<String> {
     let started = Instant::now();
     let mut failures = Vec::new();
     for cache in CACHES.iter().cycle().take_while(|_| started.elapsed() < length) {
-        let change = json!({"metadata": {"annotations": {"time": format!("{:?}", started.elapsed())}}});
+        let change =
+            json!({"metadata": {"annotations": {"time": format!("{:?}", started.elapsed())}}});
         let listed = api.patch("/api/v1/namespaces/default", &change).and_then(|written| {
-            // A consistent list asks the cache's watch for progress. The second list is served from the cache alone.
+            // A consistent list asks the cache's watch for progress. The second list is served from
+            // the cache alone.
             api.get(&format!("/api/v1/{cache}"))?;
-            api.get(&format!("/api/v1/{cache}?resourceVersion={}&resourceVersionMatch=NotOlderThan", revision(&written)))
+            api.get(&format!(
+                "/api/v1/{cache}?resourceVersion={}&resourceVersionMatch=NotOlderThan",
+                revision(&written)
+            ))
         });
         failures.extend(listed.err());
         std::thread::sleep(Duration::from_millis(100));
@@ -61,11 +66,19 @@ fn kubernetes_does_not_notice_one_bad_card() {
         cluster.heal();
         cluster.fill_disk(member);
         let while_full = exercise(&plane, FULL);
-        println!("{} as {role}: failures while stalled {while_stalled:?}, while full {while_full:?}", name(member));
-        assert!(while_stalled.is_empty() && while_full.len() <= 1, "only a request in flight at the hand-over may fail");
+        println!(
+            "{} as {role}: failures while stalled {while_stalled:?}, while full {while_full:?}",
+            name(member)
+        );
+        assert!(
+            while_stalled.is_empty() && while_full.len() <= 1,
+            "only a request in flight at the hand-over may fail"
+        );
         assert_eq!(http::get(cluster.server(member), "/readyz").status, 503);
         cluster.heal();
-        until_slowly("the member to return", || (http::get(cluster.server(member), "/readyz").status == 200).then_some(()));
+        until_slowly("the member to return", || {
+            (http::get(cluster.server(member), "/readyz").status == 200).then_some(())
+        });
         // A component exits when it loses its election.
         plane.assert_running();
     }

@@ -50,17 +50,22 @@ pub fn assert_no_store_errors_except_no_leader(plane: &ControlPlane) {
 fn assert_no_store_errors_except(plane: &ControlPlane, allowed: Option<&str>) {
     let logs = plane.logs();
     let is_allowed = |line: &str| allowed.is_some_and(|allowed| line.contains(allowed));
-    let is_store_error = |line: &&str| STORE_ERRORS.iter().any(|word| line.contains(word)) && !is_allowed(line);
+    let is_store_error =
+        |line: &&str| STORE_ERRORS.iter().any(|word| line.contains(word)) && !is_allowed(line);
     let found: Vec<String> = logs
         .iter()
-        .flat_map(|(name, log)| log.lines().filter(is_store_error).map(move |line| format!("{name}: {line}")))
+        .flat_map(|(name, log)| {
+            log.lines().filter(is_store_error).map(move |line| format!("{name}: {line}"))
+        })
         .collect();
     assert!(found.is_empty(), "Kubernetes logged store errors:\n{}", found.join("\n"));
 }
 
 /// Warnings that etcd also logs at every start with kubeadm's flags.
-const EXPECTED_WARNINGS: &[&str] =
-    &["Running http and grpc server on single port.", "simple token is not cryptographically signed"];
+const EXPECTED_WARNINGS: &[&str] = &[
+    "Running http and grpc server on single port.",
+    "simple token is not cryptographically signed",
+];
 
 /// Asserts that the server has logged only at level `info`, apart from [`EXPECTED_WARNINGS`].
 #[track_caller]
@@ -68,7 +73,9 @@ pub fn assert_no_warnings(server: &Server) {
     let log = server.log();
     let is_unexpected = |line: &&str| {
         let entry: Value = serde_json::from_str(line).unwrap_or_default();
-        let known = entry["msg"].as_str().is_some_and(|text| EXPECTED_WARNINGS.iter().any(|known| text.starts_with(known)));
+        let known = entry["msg"]
+            .as_str()
+            .is_some_and(|text| EXPECTED_WARNINGS.iter().any(|known| text.starts_with(known)));
         entry["level"] != "info" && !known
     };
     let found: Vec<&str> = log.lines().filter(is_unexpected).collect();
@@ -80,21 +87,27 @@ pub fn assert_no_warnings(server: &Server) {
 ///
 /// The apiserver runs the check 5 to 7.5 minutes after it creates a cache.
 pub fn wait_for_consistency_checks(plane: &mut ControlPlane) -> usize {
-    until_within("every cache to be checked", Duration::from_secs(540), Duration::from_secs(2), || {
-        plane.assert_running();
-        assert_no_store_errors(plane);
-        let metrics = plane.kubectl().raw("/metrics");
-        let resources = |name: &str, label: &str| -> BTreeSet<(String, String)> {
-            samples(&metrics, name)
-                .filter(|(labels, value)| labels.contains(label) && *value > 0.0)
-                .map(|(labels, _)| (label_of(labels, "group"), label_of(labels, "resource")))
-                .collect()
-        };
-        let caches = resources("apiserver_watch_cache_initializations_total", "");
-        assert!(caches.len() > 40, "caches: {caches:?}");
-        let checked = resources("apiserver_storage_consistency_checks_total", "status=\"success\"");
-        (caches.difference(&checked).count() == 0).then_some(checked.len())
-    })
+    until_within(
+        "every cache to be checked",
+        Duration::from_secs(540),
+        Duration::from_secs(2),
+        || {
+            plane.assert_running();
+            assert_no_store_errors(plane);
+            let metrics = plane.kubectl().raw("/metrics");
+            let resources = |name: &str, label: &str| -> BTreeSet<(String, String)> {
+                samples(&metrics, name)
+                    .filter(|(labels, value)| labels.contains(label) && *value > 0.0)
+                    .map(|(labels, _)| (label_of(labels, "group"), label_of(labels, "resource")))
+                    .collect()
+            };
+            let caches = resources("apiserver_watch_cache_initializations_total", "");
+            assert!(caches.len() > 40, "caches: {caches:?}");
+            let checked =
+                resources("apiserver_storage_consistency_checks_total", "status=\"success\"");
+            (caches.difference(&checked).count() == 0).then_some(checked.len())
+        },
+    )
 }
 
 /// Prints and returns the server's call counts since its start. Asserts that every call succeeded
@@ -103,7 +116,10 @@ pub fn wait_for_consistency_checks(plane: &mut ControlPlane) -> usize {
 pub fn assert_no_failed_calls(server: &Server, when: &str) -> BTreeMap<String, u64> {
     let calls = calls(server);
     println!("calls {when}: {calls:#?}");
-    let failed: Vec<_> = calls.keys().filter(|call| !call.ends_with(" OK") && !call.ends_with(" Canceled")).collect();
+    let failed: Vec<_> = calls
+        .keys()
+        .filter(|call| !call.ends_with(" OK") && !call.ends_with(" Canceled"))
+        .collect();
     assert!(failed.is_empty(), "calls that failed {when}: {failed:?}");
     calls
 }
@@ -116,7 +132,9 @@ fn calls(server: &Server) -> BTreeMap<String, u64> {
         format!("{}/{} {}", label("grpc_service"), label("grpc_method"), label("grpc_code"))
     };
     let mut calls = BTreeMap::new();
-    for (labels, value) in samples(&metrics, "grpc_server_handled_total").filter(|(_, value)| *value > 0.0) {
+    for (labels, value) in
+        samples(&metrics, "grpc_server_handled_total").filter(|(_, value)| *value > 0.0)
+    {
         *calls.entry(call(labels)).or_default() += value as u64;
     }
     calls

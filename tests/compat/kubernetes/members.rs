@@ -27,7 +27,9 @@ fn kubernetes_survives_leader_failures() {
     for (round, (description, inject_fault)) in faults.into_iter().enumerate() {
         let leader = cluster.leader();
         println!("leader {} {description}", name(leader));
-        assert_survives(&kubectl, round, &acknowledged, &seen, || inject_fault(&mut cluster, leader));
+        assert_survives(&kubectl, round, &acknowledged, &seen, || {
+            inject_fault(&mut cluster, leader)
+        });
         println!("{} objects so far", acknowledged.lock().unwrap().len());
         cluster.heal();
         cluster.wait_ready();

@@ -1,5 +1,5 @@
-//! Runs the Kubernetes 1.37 control plane against the server, with kubeadm's flags or the package's settings:
-//! `make soak SUITE=kube`.
+//! Runs the Kubernetes 1.37 control plane against the server, with kubeadm's flags or the package's
+//! settings: `make soak SUITE=kube`.
 //!
 //! The apiserver has both of its self-checks enabled. It panics if a watch cache differs from the
 //! store (`KUBE_WATCHCACHE_CONSISTENCY_CHECKER`) or if it cannot decode an event
@@ -50,7 +50,14 @@ fn write(kubectl: &Kubectl, round: usize, acknowledged: &Mutex<Acknowledged>, st
             return;
         }
         let name = format!("r{round}-{n}");
-        if let Some(object) = kubectl.try_json(&["create", "configmap", &name, "-n", KEPT_NAMESPACE, "--from-literal=a=b"]) {
+        if let Some(object) = kubectl.try_json(&[
+            "create",
+            "configmap",
+            &name,
+            "-n",
+            KEPT_NAMESPACE,
+            "--from-literal=a=b",
+        ]) {
             acknowledged.lock().unwrap().extend([identity(&object)]);
         }
     }
@@ -72,14 +79,19 @@ fn assert_monotonic(seen: &Mutex<u64>, now: u64) {
     *seen = now;
 }
 
-/// Writes a key, waits until the backup log has it, and returns its revision. Later Leases may stay unsaved for minutes.
+/// Writes a key, waits until the backup log has it, and returns its revision. Later Leases may stay
+/// unsaved for minutes.
 fn advance_backup_log(server: &Server) -> i64 {
     let client = server.client();
     let written = client.call(&put("tick", "")).revision();
     until("the log", || {
         // In this order, the difference is at most the saved revision.
         let current = client.call(&key("tick")).revision();
-        let (_, unsaved) = checks::samples(&http::get(server, "/metrics").body, "bramble_backup_unsaved_revisions").next()?;
+        let (_, unsaved) = checks::samples(
+            &http::get(server, "/metrics").body,
+            "bramble_backup_unsaved_revisions",
+        )
+        .next()?;
         (current - unsaved as i64 >= written).then_some(written)
     })
 }
@@ -108,7 +120,9 @@ fn assert_survives(
     let count = || acknowledged.lock().unwrap().len();
     let ten_more = |what: &str| {
         let before = count();
-        until_within(what, RECOVERY_TIMEOUT, Duration::from_millis(100), || (count() >= before + 10).then_some(()));
+        until_within(what, RECOVERY_TIMEOUT, Duration::from_millis(100), || {
+            (count() >= before + 10).then_some(())
+        });
     };
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -117,14 +131,22 @@ fn assert_survives(
         let _stop = StopOnDrop(&stop);
         ten_more("ten objects");
         inject_fault();
-        until_within("the apiserver to be ready again", RECOVERY_TIMEOUT, Duration::from_millis(100), || {
-            kubectl.try_raw("/readyz")
-        });
+        until_within(
+            "the apiserver to be ready again",
+            RECOVERY_TIMEOUT,
+            Duration::from_millis(100),
+            || kubectl.try_raw("/readyz"),
+        );
         let expected = acknowledged.lock().unwrap().clone();
-        let list = until("a list", || kubectl.try_json(&["get", "configmaps", "-n", KEPT_NAMESPACE]));
+        let list =
+            until("a list", || kubectl.try_json(&["get", "configmaps", "-n", KEPT_NAMESPACE]));
         let found: Acknowledged = items(&list).iter().map(identity).collect();
         for (name, object) in &expected {
-            assert_eq!(found.get(name), Some(object), "{name} was acknowledged before the list of round {round}");
+            assert_eq!(
+                found.get(name),
+                Some(object),
+                "{name} was acknowledged before the list of round {round}"
+            );
         }
         ten_more("ten objects afterwards");
     });
@@ -151,7 +173,11 @@ fn crash(
 #[track_caller]
 fn assert_delivered(watch: &mut Watch, acknowledged: &Acknowledged) {
     let added = |events: &[scenario::Event]| -> Acknowledged {
-        events.iter().filter(|event| event.kind == "ADDED").map(|event| identity(&event.object)).collect()
+        events
+            .iter()
+            .filter(|event| event.kind == "ADDED")
+            .map(|event| identity(&event.object))
+            .collect()
     };
     let events = watch.wait_for("every object", |events| {
         let added = added(events);
@@ -174,12 +200,27 @@ impl Drop for StopOnDrop<'_> {
 /// Waits until `namespace` is deleted, and asserts that none of its keys remain in the store.
 fn assert_gone(server: &Server, kubectl: &Kubectl, namespace: &str) {
     until(&format!("namespace {namespace} to be deleted"), || {
-        kubectl.stdout(&["get", "namespace", namespace, "--ignore-not-found"]).is_empty().then_some(())
+        kubectl
+            .stdout(&["get", "namespace", namespace, "--ignore-not-found"])
+            .is_empty()
+            .then_some(())
     });
-    for resource in ["configmaps", "pods", "secrets", "serviceaccounts", "deployments", "replicasets", "bramble.example"] {
+    for resource in [
+        "configmaps",
+        "pods",
+        "secrets",
+        "serviceaccounts",
+        "deployments",
+        "replicasets",
+        "bramble.example",
+    ] {
         let all = server.client().call(&prefix(format!("/registry/{resource}/")));
         let inside = format!("/{namespace}/");
-        let left: Vec<_> = all.kvs.iter().filter(|kv| String::from_utf8_lossy(&kv.key).contains(&inside)).collect();
+        let left: Vec<_> = all
+            .kvs
+            .iter()
+            .filter(|kv| String::from_utf8_lossy(&kv.key).contains(&inside))
+            .collect();
         assert!(left.is_empty(), "left behind: {left:?}");
     }
 }
@@ -195,7 +236,10 @@ fn control_plane_runs_and_survives_crashes() {
 
     scenario::run_in(&kubectl, "first");
     let calls = checks::assert_no_failed_calls(&server, "in the first namespace");
-    assert!(calls.contains_key("etcdserverpb.KV/RangeStream OK"), "the apiserver must fill its caches with RangeStream");
+    assert!(
+        calls.contains_key("etcdserverpb.KV/RangeStream OK"),
+        "the apiserver must fill its caches with RangeStream"
+    );
     kubectl.stdout(&["create", "namespace", KEPT_NAMESPACE]);
     let mut watch = Watch::open(&kubectl, KEPT_NAMESPACE, "configmaps");
 
@@ -204,7 +248,9 @@ fn control_plane_runs_and_survives_crashes() {
     // The server crashes during a namespace deletion and stays down until the apiserver notices.
     kubectl.stdout(&["delete", "namespace", "first", "--wait=false"]);
     crash(&mut server, &kubectl, 2, &acknowledged, &seen, || {
-        until("the apiserver to become unready", || kubectl.try_raw("/readyz").is_none().then_some(()));
+        until("the apiserver to become unready", || {
+            kubectl.try_raw("/readyz").is_none().then_some(())
+        });
     });
     assert_gone(&server, &kubectl, "first");
 
@@ -219,7 +265,10 @@ fn control_plane_runs_and_survives_crashes() {
 
     let checked = checks::wait_for_consistency_checks(&mut plane);
     println!("{checked} caches match the store");
-    assert_monotonic(&seen, revision(&serde_json::from_str(&kubectl.raw("/api/v1/configmaps?limit=1")).unwrap()));
+    assert_monotonic(
+        &seen,
+        revision(&serde_json::from_str(&kubectl.raw("/api/v1/configmaps?limit=1")).unwrap()),
+    );
     println!("{}", kubectl.raw("/readyz?verbose"));
     checks::assert_no_failed_calls(&server, "since crash 2");
     plane.assert_running();

@@ -13,7 +13,8 @@ fn registry_diff_shows_new_pod() {
     kubectl.wait_for_defaults("default");
     let bramble = Etcdctl::new(Version::Own, &server);
     let revision = || {
-        let json: serde_json::Value = serde_json::from_str(&bramble.stdout(&["get", "none", "-w", "json"])).unwrap();
+        let json: serde_json::Value =
+            serde_json::from_str(&bramble.stdout(&["get", "none", "-w", "json"])).unwrap();
         json["header"]["revision"].to_string()
     };
     let before = revision();
@@ -28,17 +29,24 @@ fn registry_diff_shows_new_pod() {
     });
     let diff = bramble.stdout(&["registry", "diff", &before, &revision(), "-n", "default"]);
     println!("$ bramble registry diff {before}\n{diff}");
-    let created: Vec<&str> = diff.lines().filter_map(|line| line.strip_prefix("created")?.split_whitespace().next()).collect();
+    let created: Vec<&str> = diff
+        .lines()
+        .filter_map(|line| line.strip_prefix("created")?.split_whitespace().next())
+        .collect();
     assert!(
-        created.contains(&"pods/default/web") && created.iter().any(|name| name.starts_with("events/default/web.")),
+        created.contains(&"pods/default/web")
+            && created.iter().any(|name| name.starts_with("events/default/web.")),
         "{diff}"
     );
     assert_eq!(created.len(), 2, "{diff}");
 
     let pod = bramble.stdout(&["registry", "get", "pod", "default/web"]);
     println!("$ bramble registry get pod default/web\n{pod}");
-    for part in ["pods/default/web: v1 Pod", "metadata.labels[app]: \"web\"", "metadata.managedFields: manager: \"kubectl-run\""]
-    {
+    for part in [
+        "pods/default/web: v1 Pod",
+        "metadata.labels[app]: \"web\"",
+        "metadata.managedFields: manager: \"kubectl-run\"",
+    ] {
         assert!(pod.contains(part), "{part} is not in {pod}");
     }
     let api_service = bramble.stdout(&["registry", "get", "apiservices/v1.apps"]);

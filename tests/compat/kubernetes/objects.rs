@@ -18,13 +18,21 @@ use crate::support::wait::until;
 use crate::support::{Etcdctl, Security, Server, Version};
 
 /// Enables every API, and keeps every revision readable.
-const APISERVER_FLAGS: [&str; 3] =
-    ["--runtime-config=api/all=true", "--feature-gates=AllAlpha=true,AllBeta=true", "--etcd-compaction-interval=0"];
+const APISERVER_FLAGS: [&str; 3] = [
+    "--runtime-config=api/all=true",
+    "--feature-gates=AllAlpha=true,AllBeta=true",
+    "--etcd-compaction-interval=0",
+];
 /// The API server's own records, which it does not serve.
 const UNSERVED: [&str; 3] = ["masterleases/", "peerserverleases/", "ranges/"];
 /// The API groups that are never stored, and the version that is converted after decoding.
-const SKIPPED_FIXTURES: [&str; 5] =
-    ["authentication.", "authorization.", "imagepolicy.", "apidiscovery.", "apiextensions.k8s.io.v1beta1."];
+const SKIPPED_FIXTURES: [&str; 5] = [
+    "authentication.",
+    "authorization.",
+    "imagepolicy.",
+    "apidiscovery.",
+    "apiextensions.k8s.io.v1beta1.",
+];
 
 #[test]
 #[ignore = "takes two minutes and needs the Kubernetes binaries: make soak SUITE=kube"]
@@ -37,7 +45,9 @@ fn soak_every_stored_object_prints_as_in_kubectl() {
     plane.stop_controllers();
 
     let bramble = Etcdctl::new(Version::Own, &server);
-    let get = |name: &str, flags: &[&str]| bramble.stdout(&[&["registry", "get", name, "--show-secrets"], flags].concat());
+    let get = |name: &str, flags: &[&str]| {
+        bramble.stdout(&[&["registry", "get", name, "--show-secrets"], flags].concat())
+    };
     let mut names = BTreeMap::new();
     let mut types = BTreeSet::new();
     for name in stored_names(&server, &bramble) {
@@ -53,16 +63,37 @@ fn soak_every_stored_object_prints_as_in_kubectl() {
     }
     for line in kubectl.stdout(&["api-resources", "--verbs=watch", "--no-headers"]).lines() {
         let kind = line.split_whitespace().last().unwrap();
-        assert!(types.iter().any(|stored| stored.starts_with(&format!("{kind}."))), "samples.yaml lacks a {kind}");
+        assert!(
+            types.iter().any(|stored| stored.starts_with(&format!("{kind}."))),
+            "samples.yaml lacks a {kind}"
+        );
     }
 
-    let mut list = kubectl.json(&["get", &Vec::from_iter(types.clone()).join(","), "-A", "--show-managed-fields"]);
+    let mut list = kubectl.json(&[
+        "get",
+        &Vec::from_iter(types.clone()).join(","),
+        "-A",
+        "--show-managed-fields",
+    ]);
     // The API server may have created an object since the names were read.
-    list["items"].as_array_mut().unwrap().retain(|object| names.contains_key(&object["metadata"]["uid"].to_string()));
+    list["items"]
+        .as_array_mut()
+        .unwrap()
+        .retain(|object| names.contains_key(&object["metadata"]["uid"].to_string()));
     assert_eq!(items(&list).len(), names.len(), "the API server must list every stored object");
     for format in ["json", "yaml"] {
-        // An empty local patch makes kubectl print one item after another, which saves hundreds of runs of `kubectl get`.
-        let patch = ["patch", "--local", "-f-", "--type=json", "-p=[]", "--show-managed-fields", "-o", format];
+        // An empty local patch makes kubectl print one item after another, which saves hundreds of
+        // runs of `kubectl get`.
+        let patch = [
+            "patch",
+            "--local",
+            "-f-",
+            "--type=json",
+            "-p=[]",
+            "--show-managed-fields",
+            "-o",
+            format,
+        ];
         let printed = kubectl.run(&patch, &list.to_string()).success();
         let mut expected = printed.lines();
         for object in items(&list) {
@@ -71,7 +102,9 @@ fn soak_every_stored_object_prints_as_in_kubectl() {
             if format == "json" {
                 assert_eq!(serde_json::from_str::<Value>(&own).unwrap(), *object, "{name}");
             }
-            own.lines().for_each(|line| assert_eq!(Some(line), expected.next(), "{name} was printed as\n{own}"));
+            own.lines().for_each(|line| {
+                assert_eq!(Some(line), expected.next(), "{name} was printed as\n{own}")
+            });
         }
         assert_eq!(expected.next(), None);
     }
@@ -100,28 +133,48 @@ fn create_samples(kubectl: &Kubectl) {
         "two\nlines": ["a", "b"],
     });
     kubectl.create(&json!({"apiVersion": "example.com/v1", "kind": "Backup", "metadata": {"name": "sample"}, "spec": spec}));
-    for (object, field) in [("deployment/sample", "conditions"), ("pod/sample", "conditions"), ("job/sample", "startTime")] {
-        until(&format!("the status of {object}"), || kubectl.try_json(&["get", object])?["status"].get(field).map(drop));
+    for (object, field) in [
+        ("deployment/sample", "conditions"),
+        ("pod/sample", "conditions"),
+        ("job/sample", "startTime"),
+    ] {
+        until(&format!("the status of {object}"), || {
+            kubectl.try_json(&["get", object])?["status"].get(field).map(drop)
+        });
     }
 }
 
 /// Returns the name of each key under `/registry`, as the `registry` commands print it.
 fn stored_names(server: &Server, bramble: &Etcdctl) -> Vec<String> {
     let keys = server.client().call(&prefix("/registry/"));
-    let diff = bramble.stdout(&["registry", "diff", "0", &keys.header.unwrap().revision.to_string()]);
-    let names: Vec<String> =
-        diff.lines().filter_map(|line| Some(line.strip_prefix("created")?.split_whitespace().next()?.to_owned())).collect();
+    let diff =
+        bramble.stdout(&["registry", "diff", "0", &keys.header.unwrap().revision.to_string()]);
+    let names: Vec<String> = diff
+        .lines()
+        .filter_map(|line| {
+            Some(line.strip_prefix("created")?.split_whitespace().next()?.to_owned())
+        })
+        .collect();
     assert_eq!(names.len(), keys.kvs.len(), "{diff}");
     names
 }
 
-/// Runs Go in the module that pins Kubernetes, and returns its output. The settings are those of `tests/oracle/build.sh`, so
-/// that its compiled packages are reused.
+/// Runs Go in the module that pins Kubernetes, and returns its output. The settings are those of
+/// `tests/oracle/build.sh`, so that its compiled packages are reused.
 fn go(args: &[&str]) -> String {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("oracle/kube");
-    let output = Command::new("go").args(args).current_dir(dir).env("CGO_ENABLED", "0").env("GOFLAGS", "-trimpath").output();
+    let output = Command::new("go")
+        .args(args)
+        .current_dir(dir)
+        .env("CGO_ENABLED", "0")
+        .env("GOFLAGS", "-trimpath")
+        .output();
     let output = output.expect("go is installed");
-    assert!(output.status.success(), "go {args:?} failed: {}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "go {args:?} failed: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     String::from_utf8(output.stdout).unwrap()
 }
 
@@ -132,23 +185,31 @@ fn soak_schema_table_is_current() {
     go(&["run", "./schema", "-check", "../../../src/commands/registry/schema.gz"]);
 }
 
-/// Kubernetes' Go modules hold an object of each kind and version, with every field set, as protobuf and as YAML.
+/// Kubernetes' Go modules hold an object of each kind and version, with every field set, as
+/// protobuf and as YAML.
 #[test]
 #[ignore = "needs Go and the Kubernetes modules: make soak SUITE=kube"]
 fn soak_every_field_decodes_as_in_kubernetes_fixtures() {
     let mut compared = 0;
-    for (module, dir) in [("k8s.io/api", "testdata/HEAD"), ("k8s.io/apiextensions-apiserver", "pkg/apis/testdata/HEAD")] {
+    for (module, dir) in [
+        ("k8s.io/api", "testdata/HEAD"),
+        ("k8s.io/apiextensions-apiserver", "pkg/apis/testdata/HEAD"),
+    ] {
         let dir = PathBuf::from(go(&["list", "-m", "-f={{.Dir}}", module]).trim_end()).join(dir);
         for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
             let name = path.file_name().unwrap().to_str().unwrap();
-            if !name.ends_with(".pb") || SKIPPED_FIXTURES.iter().any(|skipped| name.starts_with(skipped)) {
+            if !name.ends_with(".pb")
+                || SKIPPED_FIXTURES.iter().any(|skipped| name.starts_with(skipped))
+            {
                 continue;
             }
             let expected = fs::read_to_string(path.with_extension("yaml")).unwrap();
             // Only kinds with object metadata are stored.
             if expected.contains("\nmetadata:\n  annotations:") {
                 let mut yaml = String::new();
-                render::yaml(&decode::decode(&fs::read(&path).unwrap()).unwrap(), &mut |line| yaml.extend([line, "\n"]));
+                render::yaml(&decode::decode(&fs::read(&path).unwrap()).unwrap(), &mut |line| {
+                    yaml.extend([line, "\n"])
+                });
                 assert_eq!(yaml, expected, "{name}");
                 compared += 1;
             }

@@ -29,11 +29,14 @@ fn kubernetes_recovers_from_backup() {
     plane.stop_components();
     server.kill();
     std::fs::remove_dir_all(server.data_dir()).unwrap();
-    snapshot.restore_with(&under_test(), &server, &["--bump-revision=50000000", "--mark-compacted"]).success();
+    snapshot
+        .restore_with(&under_test(), &server, &["--bump-revision=50000000", "--mark-compacted"])
+        .success();
     server.restart();
     plane.start_components(&(&server).into());
 
-    // Every backed-up object has its uid and resource version, and resource versions of lists never go back.
+    // Every backed-up object has its uid and resource version, and resource versions of lists never
+    // go back.
     assert_survives(&kubectl, 2, &Mutex::new(backed_up), &seen, || {});
     assert!(
         items(&kubectl.json(&["get", "configmaps", "-n", KEPT_NAMESPACE]))

@@ -1,4 +1,5 @@
-//! A runaway writer fills the quota, then the disk, then the memory. Kubernetes alone gets the store going again. Needs root.
+//! A runaway writer fills the quota, then the disk, then the memory. Kubernetes alone gets the
+//! store going again. Needs root.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +15,8 @@ use crate::support::requests::{keep_alive, key, prefix};
 use crate::support::wait::{until, until_within};
 use crate::support::{http, under_test};
 
-/// The package's settings with etcd's timeouts, and the limit that Bramble derives from [`MEMORY_CAP`].
+/// The package's settings with etcd's timeouts, and the limit that Bramble derives from
+/// [`MEMORY_CAP`].
 const FLAGS: [&str; 6] = [
     "--auto-disarm-nospace",
     "--auto-defrag",
@@ -27,7 +29,8 @@ const MEMORY_CAP: u64 = 128 << 20;
 const DISK_BYTES: u64 = 320 << 20;
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Keeps Events from expiring. Otherwise, whether they fill the store would depend on the machine's speed.
+/// Keeps Events from expiring. Otherwise, whether they fill the store would depend on the machine's
+/// speed.
 fn renew_leases(cluster: &Cluster) {
     let client = cluster.server(cluster.leader()).client();
     let mut renewals = keep_alive(&client);
@@ -37,13 +40,24 @@ fn renew_leases(cluster: &Cluster) {
     }
 }
 
-/// Creates objects, `batch` at a time, until the store is full. Calls `before_round` before each round of writes.
-fn fill(kubectl: &Kubectl, batch: usize, mut object: impl FnMut() -> Value, before_round: impl Fn()) {
+/// Creates objects, `batch` at a time, until the store is full. Calls `before_round` before each
+/// round of writes.
+fn fill(
+    kubectl: &Kubectl,
+    batch: usize,
+    mut object: impl FnMut() -> Value,
+    before_round: impl Fn(),
+) {
     until_within("the store to be full", TIMEOUT, Duration::ZERO, || {
         before_round();
         let mut list = || json!({"apiVersion": "v1", "kind": "List", "items": (0..batch).map(|_| object()).collect::<Vec<_>>()});
-        let writers = [(); 4].map(|()| kubectl.spawn(&["create", "--validate=false", "-f", "-"], &list().to_string()));
-        let refused: usize = writers.map(|writer| writer.finish().stderr.matches("database space exceeded").count()).iter().sum();
+        let writers = [(); 4].map(|()| {
+            kubectl.spawn(&["create", "--validate=false", "-f", "-"], &list().to_string())
+        });
+        let refused: usize = writers
+            .map(|writer| writer.finish().stderr.matches("database space exceeded").count())
+            .iter()
+            .sum();
         (refused == 4 * batch).then_some(())
     });
 }
@@ -59,16 +73,24 @@ fn event(random: &mut Random) -> Value {
 }
 
 fn recovers(size: usize) {
-    let Some(cgroups) = (0..size).map(|member| Cgroup::create(&name(member))).collect::<Option<Vec<_>>>() else { return };
-    let addresses: Vec<_> = (0..size).map(|_| Address { disk: Some(DISK_BYTES), ..Address::direct() }).collect();
+    let Some(cgroups) =
+        (0..size).map(|member| Cgroup::create(&name(member))).collect::<Option<Vec<_>>>()
+    else {
+        return;
+    };
+    let addresses: Vec<_> =
+        (0..size).map(|_| Address { disk: Some(DISK_BYTES), ..Address::direct() }).collect();
     let mut cluster = Cluster::at(&addresses, under_test(), &FLAGS);
-    let flags = ["--etcd-compaction-interval=15s", "--event-ttl=90s", "--lease-reuse-duration-seconds=5"];
+    let flags =
+        ["--etcd-compaction-interval=15s", "--event-ttl=90s", "--lease-reuse-duration-seconds=5"];
     let mut plane = ControlPlane::start_apiserver_only(&(&cluster).into(), &flags);
     let kubectl = plane.kubectl().clone();
     kubectl.stdout(&["create", "namespace", "runaway"]);
     until("a service account", || kubectl.try_json(&["create", "serviceaccount", "default"]));
     let mut random = Random::from_seed(1);
-    for (finding, quota) in [("alarm-nospace", Some(32 << 20)), ("disk-space", Some(1 << 30)), ("memory-limit", None)] {
+    for (finding, quota) in
+        [("alarm-nospace", Some(32 << 20)), ("disk-space", Some(1 << 30)), ("memory-limit", None)]
+    {
         for (member, quota) in (0..size).filter_map(|member| Some(member).zip(quota)) {
             cluster.terminate(member);
             cluster.add_flag(member, &format!("--quota-backend-bytes={quota}"));
@@ -77,7 +99,12 @@ fn recovers(size: usize) {
             cluster.wait_ready();
         }
         until("a scheduled Pod", || {
-            kubectl.try_json(&["run", finding, "--image=web", r#"--overrides={"spec": {"nodeName": "pi"}}"#])
+            kubectl.try_json(&[
+                "run",
+                finding,
+                "--image=web",
+                r#"--overrides={"spec": {"nodeName": "pi"}}"#,
+            ])
         });
         let kept = || cluster.call_with_retry(0, &prefix("/registry/cluster")).kvs;
         let before = kept();
@@ -86,7 +113,9 @@ fn recovers(size: usize) {
         } else {
             fill(&kubectl, 200, || event(&mut random), || renew_leases(&cluster))
         }
-        let metrics = (0..size).map(|member| http::get(cluster.server(member), "/metrics").body).collect::<String>();
+        let metrics = (0..size)
+            .map(|member| http::get(cluster.server(member), "/metrics").body)
+            .collect::<String>();
         assert!(
             metrics.contains(&format!(r#"id="{finding}",severity="critical""#)),
             "{}",
@@ -101,13 +130,23 @@ fn recovers(size: usize) {
         until_within("the Events to expire", TIMEOUT, Duration::from_secs(1), || {
             (cluster.call_with_retry(0, &events).count == 0).then_some(())
         });
-        let intervals = || cluster.call_with_retry(0, &key("compact_rev_key")).kvs.first().map_or(0, |kv| kv.version);
+        let intervals = || {
+            cluster
+                .call_with_retry(0, &key("compact_rev_key"))
+                .kvs
+                .first()
+                .map_or(0, |kv| kv.version)
+        };
         let deleted_in = intervals();
         let deleted_at = Instant::now();
         until("writes to resume", || {
-            (kubectl.run(&["create", "-f", "-"], &config_map().to_string()).code == Some(0)).then_some(())
+            (kubectl.run(&["create", "-f", "-"], &config_map().to_string()).code == Some(0))
+                .then_some(())
         });
-        println!("{size} members, {finding}: writes resumed {:.1?} after the last deletion", deleted_at.elapsed());
+        println!(
+            "{size} members, {finding}: writes resumed {:.1?} after the last deletion",
+            deleted_at.elapsed()
+        );
         assert!(intervals() <= deleted_in + 2);
         assert!(!before.is_empty() && kept() == before);
         // Nothing restarts a member that the kernel has killed.

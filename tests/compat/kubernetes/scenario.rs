@@ -29,7 +29,9 @@ fn create_maps(kubectl: &Kubectl, namespace: &str) {
     let maps: Vec<Value> = (0..MAPS).map(map).collect();
     kubectl.create(&json!({"apiVersion": "v1", "kind": "List", "items": maps}));
     // The controller manager adds the cluster's CA certificate to every namespace.
-    until("kube-root-ca.crt", || kubectl.try_json(&["get", "configmap", "kube-root-ca.crt", "-n", namespace]));
+    until("kube-root-ca.crt", || {
+        kubectl.try_json(&["get", "configmap", "kube-root-ca.crt", "-n", namespace])
+    });
 }
 
 /// Asserts that the pages of a list share one resource version, report the remaining count and
@@ -45,25 +47,35 @@ fn list_in_chunks(kubectl: &Kubectl, namespace: &str) {
         found.extend(items(&page).iter().map(name));
         revisions.insert(revision(&page));
         left -= items(&page).len();
-        assert_eq!(page["metadata"]["remainingItemCount"].as_u64().unwrap_or(0), left as u64, "{path}{from}");
+        assert_eq!(
+            page["metadata"]["remainingItemCount"].as_u64().unwrap_or(0),
+            left as u64,
+            "{path}{from}"
+        );
         match page["metadata"]["continue"].as_str() {
             Some(token) => from = format!("&continue={token}"),
             None => break,
         }
     }
     assert_eq!(revisions.len(), 1, "all pages must have the same resource version");
-    let expected: Vec<String> =
-        std::iter::once("kube-root-ca.crt".to_owned()).chain((0..MAPS).map(|n| format!("map-{n:02}"))).collect();
+    let expected: Vec<String> = std::iter::once("kube-root-ca.crt".to_owned())
+        .chain((0..MAPS).map(|n| format!("map-{n:02}")))
+        .collect();
     assert_eq!(found, expected);
-    let whole = kubectl.stdout(&["get", "configmaps", "-n", namespace, "--chunk-size=7", "-o", "name"]);
+    let whole =
+        kubectl.stdout(&["get", "configmaps", "-n", namespace, "--chunk-size=7", "-o", "name"]);
     assert_eq!(whole.lines().count(), MAPS + 1);
 }
 
 fn label_under_watch(kubectl: &Kubectl, namespace: &str) {
     let mut watch = Watch::open(kubectl, namespace, "configmaps");
     kubectl.stdout(&["label", "configmaps", "-n", namespace, "--all", "step=labelled"]);
-    let labelled = |event: &Event| event.kind == "MODIFIED" && event.object["metadata"]["labels"]["step"] == "labelled";
-    let events = watch.wait_for("every label", |events| events.iter().filter(|event| labelled(event)).count() == MAPS + 1);
+    let labelled = |event: &Event| {
+        event.kind == "MODIFIED" && event.object["metadata"]["labels"]["step"] == "labelled"
+    };
+    let events = watch.wait_for("every label", |events| {
+        events.iter().filter(|event| labelled(event)).count() == MAPS + 1
+    });
     assert!(events.iter().all(labelled), "unexpected events: {events:?}");
     assert_in_order(&events);
     let names: BTreeSet<String> = events.iter().map(|event| name(&event.object)).collect();
@@ -80,12 +92,21 @@ pub fn assert_in_order(events: &[Event]) {
 /// Creates a Deployment. The cluster has no node, so its pods stay pending and are marked
 /// unschedulable.
 fn deploy(kubectl: &Kubectl, namespace: &str) {
-    kubectl.stdout(&["create", "deployment", "web", "-n", namespace, "--image=registry.example/web", "--replicas=3"]);
+    kubectl.stdout(&[
+        "create",
+        "deployment",
+        "web",
+        "-n",
+        namespace,
+        "--image=registry.example/web",
+        "--replicas=3",
+    ]);
     until("three pods that cannot be scheduled", || {
         let pods = kubectl.json(&["get", "pods", "-n", namespace, "-l", "app=web"]);
         let unschedulable = |pod: &Value| {
             let conditions = pod["status"]["conditions"].as_array();
-            let has_reason = conditions.is_some_and(|all| all.iter().any(|one| one["reason"] == "Unschedulable"));
+            let has_reason = conditions
+                .is_some_and(|all| all.iter().any(|one| one["reason"] == "Unschedulable"));
             has_reason && pod["status"]["phase"] == "Pending"
         };
         (items(&pods).len() == 3 && items(&pods).iter().all(unschedulable)).then_some(())
@@ -113,7 +134,12 @@ fn create_custom_resource(kubectl: &Kubectl, namespace: &str) {
             }],
         },
     }));
-    kubectl.stdout(&["wait", "--for=condition=Established", "--timeout=60s", &format!("crd/{crd}")]);
+    kubectl.stdout(&[
+        "wait",
+        "--for=condition=Established",
+        "--timeout=60s",
+        &format!("crd/{crd}"),
+    ]);
     let thorn = json!({
         "apiVersion": format!("{GROUP}/v1"), "kind": kind,
         "metadata": {"name": "sharp", "namespace": namespace}, "spec": {"length": 7},
@@ -144,7 +170,8 @@ impl Watch {
     pub fn open(kubectl: &Kubectl, namespace: &str, resource: &str) -> Watch {
         let path = format!("/api/v1/namespaces/{namespace}/{resource}");
         let list: Value = serde_json::from_str(&kubectl.raw(&path)).unwrap();
-        let path = format!("{path}?watch=1&timeoutSeconds=3600&resourceVersion={}", revision(&list));
+        let path =
+            format!("{path}?watch=1&timeoutSeconds=3600&resourceVersion={}", revision(&list));
         Watch { running: kubectl.spawn(&["get", "--raw", &path], "") }
     }
 
@@ -163,8 +190,12 @@ impl Watch {
 fn events(text: &str) -> Vec<Event> {
     let whole = text.rfind('\n').map_or("", |end| &text[..end]);
     let event = |line: &str| {
-        let mut event: Value = serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"));
-        Event { kind: event["type"].as_str().expect("a type").to_owned(), object: event["object"].take() }
+        let mut event: Value =
+            serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"));
+        Event {
+            kind: event["type"].as_str().expect("a type").to_owned(),
+            object: event["object"].take(),
+        }
     };
     whole.lines().map(event).collect()
 }

@@ -1,4 +1,5 @@
-//! Replaces the store of a running apiserver with the steps of `docs/migration.md`: `make soak SUITE=migrate`.
+//! Replaces the store of a running apiserver with the steps of `docs/migration.md`:
+//! `make soak SUITE=migrate`.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -18,7 +19,8 @@ use crate::support::wait::{DEADLINE, until_within};
 use crate::support::{Client, Code, Server, oracle, under_test};
 
 /// Keys that the apiserver itself rewrites.
-const VOLATILE: [&str; 3] = ["/registry/leases/", "/registry/masterleases/", "/registry/peerserverleases/"];
+const VOLATILE: [&str; 3] =
+    ["/registry/leases/", "/registry/masterleases/", "/registry/peerserverleases/"];
 
 #[test]
 #[ignore = "soak test: make soak SUITE=migrate"]
@@ -45,7 +47,11 @@ fn soak_apiserver_switches_from_kine() {
     assert_switches(plane, &old, || {
         kine.kill();
         let from = format!("--from={}", kine.database().display());
-        print!("{}", run(&under_test(), &[&["migrate", &from], &server.restore_flags()[..]].concat()).success());
+        print!(
+            "{}",
+            run(&under_test(), &[&["migrate", &from], &server.restore_flags()[..]].concat())
+                .success()
+        );
         server.restart();
         server.client()
     });
@@ -62,7 +68,8 @@ fn assert_switches(mut plane: ControlPlane, old: &Client, switch: impl FnOnce() 
     kubectl.stdout(&["create", "namespace", KEPT_NAMESPACE]);
     let mut first = kubectl.json(&["create", "configmap", "first", "-n", KEPT_NAMESPACE]);
     let format = r#"-o=jsonpath={.metadata.name} {.metadata.resourceVersion}{"\n"}"#;
-    let mut watch = kubectl.spawn(&["get", "configmaps", "-n", KEPT_NAMESPACE, "--watch", format], "");
+    let mut watch =
+        kubectl.spawn(&["get", "configmaps", "-n", KEPT_NAMESPACE, "--watch", format], "");
     assert!(watch.wait_for(DEADLINE, |text| text.starts_with("first ")));
     wait_for_compaction(old);
 
@@ -76,15 +83,24 @@ fn assert_switches(mut plane: ControlPlane, old: &Client, switch: impl FnOnce() 
     });
     let new = new.unwrap();
     let after = stable_keys(&new);
-    assert!(before.len() > 100 && before.iter().any(|kv| kv.key == BOOTSTRAP_KEY) && before.iter().any(|kv| kv.lease != 0));
+    assert!(
+        before.len() > 100
+            && before.iter().any(|kv| kv.key == BOOTSTRAP_KEY)
+            && before.iter().any(|kv| kv.lease != 0)
+    );
     before.iter().for_each(|kv| assert!(after.contains(kv), "{:?} has changed", kv.key));
 
-    // The apiserver reuses the lease of the first event for a minute, and accepts a resource version from the old store.
+    // The apiserver reuses the lease of the first event for a minute, and accepts a resource
+    // version from the old store.
     create_event(&kubectl, "after");
     first["data"] = json!({"switched": "yes"});
     let replaced = kubectl.run(&["replace", "-f", "-", "-o", "json"], &first.to_string()).success();
     let last = format!("first {}\n", revision(&serde_json::from_str(&replaced).unwrap()));
-    assert!(watch.wait_for(DEADLINE, |text| text.ends_with(&last)), "the watch has ended: {:?}", watch.output_so_far());
+    assert!(
+        watch.wait_for(DEADLINE, |text| text.ends_with(&last)),
+        "the watch has ended: {:?}",
+        watch.output_so_far()
+    );
     assert_watched_once_and_in_order(&watch.kill().text(), &acknowledged.into_inner().unwrap());
 
     wait_for_compaction(&new);
@@ -94,15 +110,27 @@ fn assert_switches(mut plane: ControlPlane, old: &Client, switch: impl FnOnce() 
 
 /// Waits until the apiserver has compacted the store beyond its current revision.
 fn wait_for_compaction(store: &Client) {
-    let request = RangeRequest { revision: store.call(&key(BOOTSTRAP_KEY)).revision(), ..prefix("/bootstrap/") };
-    let refusal = until_within("a compaction", DEADLINE, Duration::from_millis(200), || store.try_call(&request).err());
+    let request = RangeRequest {
+        revision: store.call(&key(BOOTSTRAP_KEY)).revision(),
+        ..prefix("/bootstrap/")
+    };
+    let refusal = until_within("a compaction", DEADLINE, Duration::from_millis(200), || {
+        store.try_call(&request).err()
+    });
     assert_eq!(refusal.code, Code::OutOfRange, "{refusal:?}");
 }
 
 /// The key-values that nothing rewrites, without their versions, which kine lacks.
 fn stable_keys(store: &Client) -> Vec<KeyValue> {
-    let is_stable = |kv: &KeyValue| !VOLATILE.iter().any(|prefix| kv.key.starts_with(prefix.as_bytes()));
-    store.call(&prefix("/")).kvs.into_iter().filter(is_stable).map(|kv| KeyValue { version: 0, ..kv }).collect()
+    let is_stable =
+        |kv: &KeyValue| !VOLATILE.iter().any(|prefix| kv.key.starts_with(prefix.as_bytes()));
+    store
+        .call(&prefix("/"))
+        .kvs
+        .into_iter()
+        .filter(is_stable)
+        .map(|kv| KeyValue { version: 0, ..kv })
+        .collect()
 }
 
 /// Creates an Event, which the apiserver attaches to a lease.

@@ -44,7 +44,9 @@ impl<'a> Apiserver<'a> {
     pub fn new(run: &'a Run) -> Apiserver<'a> {
         let pages = |at: usize| at.is_multiple_of(3).then_some(10_000);
         let caches = RESOURCES.iter().enumerate();
-        let caches = caches.map(|(at, resource)| WatchCache::new(run, &resource.prefix(), pages(at))).collect();
+        let caches = caches
+            .map(|(at, resource)| WatchCache::new(run, &resource.prefix(), pages(at)))
+            .collect();
         Apiserver { run, caches, other: Store::new(run), event_lease: Mutex::default() }
     }
 
@@ -86,8 +88,21 @@ impl<'a> Apiserver<'a> {
     }
 
     /// Writes an object of a watched resource, without a lease.
-    pub fn put_object(&self, resource: &Resource, key: &Bytes, expected_revision: i64, random: &mut Random) -> i64 {
-        self.put(&self.cache(resource.path).store, key, expected_revision, resource.size, || 0, random)
+    pub fn put_object(
+        &self,
+        resource: &Resource,
+        key: &Bytes,
+        expected_revision: i64,
+        random: &mut Random,
+    ) -> i64 {
+        self.put(
+            &self.cache(resource.path).store,
+            key,
+            expected_revision,
+            resource.size,
+            || 0,
+            random,
+        )
     }
 
     /// Deletes an object conditionally, and retries until it is gone.
@@ -108,8 +123,14 @@ impl<'a> Apiserver<'a> {
         let mut lease = self.event_lease.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let ttl = self.run.settings.event_ttl;
         let reuse = Duration::from_secs_f64(ttl as f64 / 20.0);
-        if lease.granted.is_none_or(|granted| granted.elapsed() > reuse) || lease.events >= MAX_EVENTS_PER_LEASE {
-            *lease = EventLease { id: self.cache("events").store.grant(ttl), granted: Some(Instant::now()), events: 0 };
+        if lease.granted.is_none_or(|granted| granted.elapsed() > reuse)
+            || lease.events >= MAX_EVENTS_PER_LEASE
+        {
+            *lease = EventLease {
+                id: self.cache("events").store.grant(ttl),
+                granted: Some(Instant::now()),
+                events: 0,
+            };
         }
         lease.events += 1;
         lease.id
@@ -127,7 +148,8 @@ impl<'a> Apiserver<'a> {
         let mut random = self.run.random("compactor");
         self.run.every(self.run.settings.compaction, &mut random, |_| {
             let seen = store.current_revision("/registry/compaction");
-            let written = store.update_version(&COMPACTION_LOCK, version, &revision.to_string().into());
+            let written =
+                store.update_version(&COMPACTION_LOCK, version, &revision.to_string().into());
             match written {
                 Written::At(_) => {
                     version += 1;
@@ -150,16 +172,28 @@ impl<'a> Apiserver<'a> {
         let mut checker: Option<WatchChecker> = None;
         while self.run.is_loading() {
             let checker = checker.get_or_insert_with(|| {
-                let listed = store.pages(&span, 0, 0, Duration::ZERO).expect("the current revision is not compacted");
-                WatchChecker::new("write to event: compaction lock", span.clone(), listed.revision, listed.cache)
+                let listed = store
+                    .pages(&span, 0, 0, Duration::ZERO)
+                    .expect("the current revision is not compacted");
+                WatchChecker::new(
+                    "write to event: compaction lock",
+                    span.clone(),
+                    listed.revision,
+                    listed.cache,
+                )
             });
-            let ended = WatchStream::open(&store.client(), checker, false).and_then(|mut stream| {
-                while self.run.is_loading() {
-                    let handle = |response| checker.on_response(response, &self.run.model, &self.run.stats);
-                    stream.receive(self.run, Duration::from_millis(500), handle).unwrap_or(Ok(()))?;
-                }
-                Ok(())
-            });
+            let ended =
+                WatchStream::open(&store.client(), checker, false).and_then(|mut stream| {
+                    while self.run.is_loading() {
+                        let handle = |response| {
+                            checker.on_response(response, &self.run.model, &self.run.stats)
+                        };
+                        stream
+                            .receive(self.run, Duration::from_millis(500), handle)
+                            .unwrap_or(Ok(()))?;
+                    }
+                    Ok(())
+                });
             if let Err(WatchEnd::Lost(status)) = ended {
                 store.disconnect();
                 self.run.expect_loss("the compaction lock watch", &status);
@@ -170,7 +204,9 @@ impl<'a> Apiserver<'a> {
     /// Issues API users' consistent lists, which the watch caches serve.
     pub fn list_consistently(&self) {
         let mut random = self.run.random("consistent lists");
-        self.run.every(self.run.period(1.0), &mut random, |random| self.random_cache(random).consistent_list());
+        self.run.every(self.run.period(1.0), &mut random, |random| {
+            self.random_cache(random).consistent_list()
+        });
     }
 
     /// Issues API users' paginated lists against the store. Writes and compactions can happen
@@ -178,11 +214,14 @@ impl<'a> Apiserver<'a> {
     pub fn list_in_pages(&self) {
         let mut random = self.run.random("paged lists");
         self.run.every(self.run.period(5.0), &mut random, |random| {
-            let path = ["pods", "events", "configmaps", "clusterroles", "leases"][random.below(5) as usize];
+            let path = ["pods", "events", "configmaps", "clusterroles", "leases"]
+                [random.below(5) as usize];
             let cache = self.cache(path);
             // Limits near the key count test the boundary at which `more` changes.
             let all = cache.len() as i64;
-            let limit = [1 + random.below(20) as i64, 500, all, all - 1, all / 2][random.below(5) as usize].max(1);
+            let limit = [1 + random.below(20) as i64, 500, all, all - 1, all / 2]
+                [random.below(5) as usize]
+                .max(1);
             let pause = self.run.period(0.002 * random.below(500) as f64);
             let _ = cache.store.pages(&Span::prefix(cache.prefix.clone()), limit, 0, pause);
         });
@@ -193,7 +232,8 @@ impl<'a> Apiserver<'a> {
     pub fn read_old_revisions(&self) {
         let mut random = self.run.random("the past");
         self.run.every(self.run.period(2.0), &mut random, |random| {
-            let cache = self.cache(["pods", "leases", "minions", "events"][random.below(4) as usize]);
+            let cache =
+                self.cache(["pods", "leases", "minions", "events"][random.below(4) as usize]);
             let now = cache.store.current_revision(&cache.prefix);
             let revision = (now - random.below(now as u64 / 2 + 1) as i64).max(1);
             let span = Span::prefix(cache.prefix.clone());
@@ -250,7 +290,8 @@ fn revision_of(kv: Option<KeyValue>) -> i64 {
 /// no response accounts for, which are lease expiries and lost writes.
 pub fn audit(run: &Run) {
     let store = Store::new(run);
-    let mut checker = WatchChecker::new("write to event: audit watch", Span::everything(), 1, Cache::new());
+    let mut checker =
+        WatchChecker::new("write to event: audit watch", Span::everything(), 1, Cache::new());
     loop {
         match audit_once(run, &store, &mut checker) {
             Ok(()) => break,

@@ -9,7 +9,8 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bramble::pb::etcdserverpb::{
-    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
+    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+    watch_request::RequestUnion,
 };
 
 use super::checker::{Cache, WatchChecker};
@@ -46,9 +47,14 @@ pub struct WatchStream {
 
 impl WatchStream {
     /// Opens a watch that starts after the last revision that `checker` has received.
-    pub fn open(client: &Client, checker: &mut WatchChecker, fragment: bool) -> Result<WatchStream, WatchEnd> {
+    pub fn open(
+        client: &Client,
+        checker: &mut WatchChecker,
+        fragment: bool,
+    ) -> Result<WatchStream, WatchEnd> {
         checker.discard_fragments();
-        let mut stream: Stream<WatchRequest, WatchResponse> = client.try_open(WATCH, METADATA).map_err(lost)?;
+        let mut stream: Stream<WatchRequest, WatchResponse> =
+            client.try_open(WATCH, METADATA).map_err(lost)?;
         let create = WatchCreateRequest {
             key: checker.span().key.clone(),
             range_end: checker.span().end.clone(),
@@ -58,7 +64,9 @@ impl WatchStream {
             fragment,
             ..Default::default()
         };
-        stream.try_send(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).map_err(lost)?;
+        stream
+            .try_send(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) })
+            .map_err(lost)?;
         let created = stream.try_recv().map_err(lost)?;
         assert!(
             created.created && !created.canceled && created.events.is_empty(),
@@ -72,11 +80,17 @@ impl WatchStream {
     ///
     /// # Panics
     /// If the watch ends for a reason that no compaction or lost connection explains.
-    pub fn receive(&mut self, run: &Run, timeout: Duration, handle: impl FnOnce(WatchResponse)) -> Option<Result<(), WatchEnd>> {
+    pub fn receive(
+        &mut self,
+        run: &Run,
+        timeout: Duration,
+        handle: impl FnOnce(WatchResponse),
+    ) -> Option<Result<(), WatchEnd>> {
         Some(match self.stream.recv_within(timeout)? {
             Ok(response) if response.canceled => {
                 let known = run.model.compacted();
-                let is_expected_reason = response.cancel_reason.is_empty() || response.cancel_reason == COMPACTED;
+                let is_expected_reason =
+                    response.cancel_reason.is_empty() || response.cancel_reason == COMPACTED;
                 let revision = response.compact_revision;
                 assert!(
                     is_expected_reason && revision > 0 && revision <= known.requested,
@@ -107,7 +121,9 @@ impl WatchStream {
             return Ok(());
         }
         self.requested = Some(Instant::now());
-        let request = WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) };
+        let request = WatchRequest {
+            request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})),
+        };
         self.stream.try_send(&request).map_err(lost)
     }
 }
@@ -137,7 +153,8 @@ pub struct WatchCache<'a> {
 impl<'a> WatchCache<'a> {
     /// Creates an empty cache.
     pub fn new(run: &'a Run, prefix: &str, pages: Option<i64>) -> WatchCache<'a> {
-        let checker = WatchChecker::new("write to event", Span::prefix(prefix.to_owned()), 0, Cache::new());
+        let checker =
+            WatchChecker::new("write to event", Span::prefix(prefix.to_owned()), 0, Cache::new());
         WatchCache {
             run,
             store: Store::new(run),
@@ -242,13 +259,18 @@ impl<'a> WatchCache<'a> {
                 "the cache of {} did not reach revision {revision} in {DEADLINE:?}",
                 self.prefix
             );
-            checker = self.advanced.wait_timeout(checker, PROGRESS_INTERVAL).unwrap_or_else(PoisonError::into_inner).0;
+            checker = self
+                .advanced
+                .wait_timeout(checker, PROGRESS_INTERVAL)
+                .unwrap_or_else(PoisonError::into_inner)
+                .0;
         }
         self.run.stats.latency("consistent list from the cache", started.elapsed());
         let reached = checker.reached();
         let cache = checker.cache().clone();
         drop(checker);
-        let stored = self.run.model.check(reached, |history| Ok(history.cache(&self.span(), reached)));
+        let stored =
+            self.run.model.check(reached, |history| Ok(history.cache(&self.span(), reached)));
         assert_equal(&self.prefix, reached, &cache, &stored);
     }
 
@@ -271,8 +293,15 @@ impl<'a> WatchCache<'a> {
 /// Asserts that the cache of `checker` equals a list from the store at the same revision.
 #[track_caller]
 pub fn assert_matches_store(store: &Store, checker: &WatchChecker) {
-    let listed = store.pages(checker.span(), 500, checker.reached(), Duration::ZERO).expect("the last revision is readable");
-    assert_equal(&format!("{:?}", checker.span()), checker.reached(), checker.cache(), &listed.cache);
+    let listed = store
+        .pages(checker.span(), 500, checker.reached(), Duration::ZERO)
+        .expect("the last revision is readable");
+    assert_equal(
+        &format!("{:?}", checker.span()),
+        checker.reached(),
+        checker.cache(),
+        &listed.cache,
+    );
 }
 
 /// Asserts that `cache` equals `listed`, and reports the keys that differ.
@@ -280,7 +309,10 @@ pub fn assert_matches_store(store: &Store, checker: &WatchChecker) {
 pub fn assert_equal(what: &str, revision: i64, cache: &Cache, listed: &Cache) {
     if cache != listed {
         let only = |one: &Cache, other: &Cache| -> Vec<_> {
-            one.iter().filter(|(key, value)| other.get(*key) != Some(value)).map(|(key, (at, _))| (key.clone(), *at)).collect()
+            one.iter()
+                .filter(|(key, value)| other.get(*key) != Some(value))
+                .map(|(key, (at, _))| (key.clone(), *at))
+                .collect()
         };
         let cached = only(cache, listed);
         let stored = only(listed, cache);

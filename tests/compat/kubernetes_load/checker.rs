@@ -86,7 +86,9 @@ impl WatchChecker {
         stats.events(events.len());
         model.check(last, |history| {
             if revision < last {
-                return Err(format!("events of revision {last} in a response with revision {revision}"));
+                return Err(format!(
+                    "events of revision {last} in a response with revision {revision}"
+                ));
             }
             for events in events.chunk_by(|one, other| revision_of(one) == revision_of(other)) {
                 self.apply_revision(history, events, model)?;
@@ -100,28 +102,45 @@ impl WatchChecker {
 
     fn apply_progress(&mut self, history: &History, revision: i64) -> Result<(), Violation> {
         if let Some(missing) = history.first_change(&self.span, self.reached + 1, revision) {
-            return Err(format!("{:?}: progress {revision} before the events of {missing}", self.span));
+            return Err(format!(
+                "{:?}: progress {revision} before the events of {missing}",
+                self.span
+            ));
         }
         self.reached = self.reached.max(revision);
         Ok(())
     }
 
     /// Checks and applies all events of one revision.
-    fn apply_revision(&mut self, history: &History, events: &[Event], model: &Model) -> Result<(), Violation> {
+    fn apply_revision(
+        &mut self,
+        history: &History,
+        events: &[Event],
+        model: &Model,
+    ) -> Result<(), Violation> {
         let revision = revision_of(&events[0]);
-        let violation = |why: String| format!("a watch of {:?}, at {}: {why}: {events:?}", self.span, self.reached);
+        let violation = |why: String| {
+            format!("a watch of {:?}, at {}: {why}: {events:?}", self.span, self.reached)
+        };
         if revision <= self.reached {
             return Err(violation(format!("revision {revision} was delivered twice")));
         }
         if let Some(missing) = history.first_change(&self.span, self.reached + 1, revision - 1) {
-            return Err(violation(format!("the events of {missing} are missing before {revision}")));
+            return Err(violation(format!(
+                "the events of {missing} are missing before {revision}"
+            )));
         }
         let keys = history.changes(&self.span, revision);
         if keys.len() != events.len() {
-            return Err(violation(format!("{} events of revision {revision}, not {}", events.len(), keys.len())));
+            return Err(violation(format!(
+                "{} events of revision {revision}, not {}",
+                events.len(),
+                keys.len()
+            )));
         }
         for (event, key) in events.iter().zip(keys) {
-            let (version, before) = history.change(key, revision).expect("a key that the revision changes");
+            let (version, before) =
+                history.change(key, revision).expect("a key that the revision changes");
             // The server cannot return a previous value that has been compacted.
             let may_lack_previous = model.compacted().requested > revision - 1;
             check_event(event, key, version, before, may_lack_previous).map_err(violation)?;
@@ -129,7 +148,9 @@ impl WatchChecker {
         for event in events {
             let kv = event.kv.as_ref().expect("check_event verified the key");
             match event.r#type() {
-                EventType::Put => self.cache.insert(kv.key.clone(), (revision, Fingerprint::of(&kv.value))),
+                EventType::Put => {
+                    self.cache.insert(kv.key.clone(), (revision, Fingerprint::of(&kv.value)))
+                }
                 EventType::Delete => self.cache.remove(&kv.key),
             };
         }
@@ -150,7 +171,10 @@ fn check_event(
         Some(_) => event.r#type() == EventType::Put && version.is(key, kv),
         None => {
             let bare = (kv.create_revision, kv.version, kv.lease, kv.value.len()) == (0, 0, 0, 0);
-            event.r#type() == EventType::Delete && kv.key == *key && kv.mod_revision == version.modified && bare
+            event.r#type() == EventType::Delete
+                && kv.key == *key
+                && kv.mod_revision == version.modified
+                && bare
         }
     };
     if !is_expected {

@@ -47,13 +47,19 @@ impl<'a> Cluster<'a> {
     /// nodes and their pods.
     pub fn populate(&self, part: usize, parts: usize) {
         let mut random = self.run.random(&format!("populate {part}"));
-        let objects = RESOURCES.iter().flat_map(|resource| (0..resource.count).map(move |n| (resource, n)));
+        let objects =
+            RESOURCES.iter().flat_map(|resource| (0..resource.count).map(move |n| (resource, n)));
         for (resource, n) in objects.skip(part).step_by(parts) {
             self.api.put_object(resource, &resource.key(n), 0, &mut random);
         }
         for node in (part..self.run.settings.nodes).step_by(parts) {
             for resource in ["minions", "csinodes"].map(Resource::named) {
-                self.api.put_object(resource, &resource.key_of(&format!("node-{node}")), 0, &mut random);
+                self.api.put_object(
+                    resource,
+                    &resource.key_of(&format!("node-{node}")),
+                    0,
+                    &mut random,
+                );
             }
             for _ in 0..self.run.settings.pods {
                 self.start_pod(node, &mut random);
@@ -67,8 +73,13 @@ impl<'a> Cluster<'a> {
         let mut random = self.run.random("k3s");
         let store = Store::new(self.run);
         let key = Bytes::from_static(b"/bootstrap/0123456789ab");
-        let span = super::history::Span { key: Bytes::from_static(b"/bootstrap"), end: prefix_end("/bootstrap") };
-        let before = store.pages(&span, 0, 0, std::time::Duration::ZERO).expect("the current revision is not compacted");
+        let span = super::history::Span {
+            key: Bytes::from_static(b"/bootstrap"),
+            end: prefix_end("/bootstrap"),
+        };
+        let before = store
+            .pages(&span, 0, 0, std::time::Duration::ZERO)
+            .expect("the current revision is not compacted");
         assert!(before.cache.is_empty(), "the store must be fresh");
         let locked = self.api.put(&store, &key, 0, 20, || 0, &mut random);
         self.api.put(&store, &key, locked, 12_500, || 0, &mut random);
@@ -82,9 +93,13 @@ impl<'a> Cluster<'a> {
     /// Renews the Lease object at `key` every `seconds` seconds.
     pub fn renew(&self, key: &Bytes, seconds: f64) {
         let mut modified = 0;
-        self.run.every(self.run.period(seconds), &mut self.run.random(&format!("{key:?}")), |random| {
-            modified = self.api.put_object(Resource::named("leases"), key, modified, random);
-        });
+        self.run.every(
+            self.run.period(seconds),
+            &mut self.run.random(&format!("{key:?}")),
+            |random| {
+                modified = self.api.put_object(Resource::named("leases"), key, modified, random);
+            },
+        );
     }
 
     /// Reads and rewrites an apiserver's endpoint key every ten seconds, each time with a new
@@ -94,7 +109,14 @@ impl<'a> Cluster<'a> {
         let key = Bytes::from_static(key.as_bytes());
         self.run.every(self.run.period(10.0), &mut self.run.random("endpoint"), |random| {
             let expected_revision = store.get(&key).map_or(0, |kv| kv.mod_revision);
-            self.api.put(&store, &key, expected_revision, size, || store.grant(MASTER_LEASE_TTL), random);
+            self.api.put(
+                &store,
+                &key,
+                expected_revision,
+                size,
+                || store.grant(MASTER_LEASE_TTL),
+                random,
+            );
         });
     }
 
@@ -107,7 +129,8 @@ impl<'a> Cluster<'a> {
                 let resource = Resource::named(path);
                 self.api.cache(path).store.get(&resource.key_in("default", "kubernetes"));
             }
-            for key in ["/registry/masterleases/10.0.0.1", "/registry/peerserverleases/apiserver-1"] {
+            for key in ["/registry/masterleases/10.0.0.1", "/registry/peerserverleases/apiserver-1"]
+            {
                 self.api.other.get(&Bytes::from_static(key.as_bytes()));
             }
             let _ = self.api.other.pages(&masters, 0, 0, std::time::Duration::ZERO);
@@ -122,16 +145,25 @@ impl<'a> Cluster<'a> {
         let minions = Resource::named("minions");
         let mut modified = vec![(0, 0); nodes];
         let mut turn = 0;
-        self.run.every(self.run.period(10.0 / nodes as f64), &mut self.run.random("kubelets"), |random| {
-            let node = turn % nodes;
-            let name = format!("node-{node}");
-            let (lease, status) = &mut modified[node];
-            *lease = self.api.put_object(leases, &leases.key_in("kube-node-lease", &name), *lease, random);
-            if (turn / nodes + node).is_multiple_of(30) {
-                *status = self.api.put_object(minions, &minions.key_of(&name), *status, random);
-            }
-            turn += 1;
-        });
+        self.run.every(
+            self.run.period(10.0 / nodes as f64),
+            &mut self.run.random("kubelets"),
+            |random| {
+                let node = turn % nodes;
+                let name = format!("node-{node}");
+                let (lease, status) = &mut modified[node];
+                *lease = self.api.put_object(
+                    leases,
+                    &leases.key_in("kube-node-lease", &name),
+                    *lease,
+                    random,
+                );
+                if (turn / nodes + node).is_multiple_of(30) {
+                    *status = self.api.put_object(minions, &minions.key_of(&name), *status, random);
+                }
+                turn += 1;
+            },
+        );
     }
 
     /// Replaces random pods one at a time, as one of `workers` workers.
@@ -141,7 +173,11 @@ impl<'a> Cluster<'a> {
             let node = random.below(self.pods.len() as u64) as usize;
             let pod = {
                 let mut pods = self.pods(node);
-                if pods.is_empty() { None } else { Some(random.below(pods.len() as u64) as usize).map(|at| pods.swap_remove(at)) }
+                if pods.is_empty() {
+                    None
+                } else {
+                    Some(random.below(pods.len() as u64) as usize).map(|at| pods.swap_remove(at))
+                }
             };
             if let Some(pod) = pod {
                 self.stop_pod(&pod, random);
@@ -224,9 +260,15 @@ impl<'a> Cluster<'a> {
     pub fn helm_release(&self, random: &mut Random) {
         let secrets = Resource::named("secrets");
         let store = &self.api.cache(secrets.path).store;
-        let keys: Vec<Bytes> = (0..8).map(|n| secrets.key_in(NAMESPACE, &format!("sh.helm.release.v1.web.v{n}"))).collect();
-        let written: Vec<i64> =
-            keys.iter().map(|key| self.api.put(store, key, 0, 100_000 + random.below(700_000) as usize, || 0, random)).collect();
+        let keys: Vec<Bytes> = (0..8)
+            .map(|n| secrets.key_in(NAMESPACE, &format!("sh.helm.release.v1.web.v{n}")))
+            .collect();
+        let written: Vec<i64> = keys
+            .iter()
+            .map(|key| {
+                self.api.put(store, key, 0, 100_000 + random.below(700_000) as usize, || 0, random)
+            })
+            .collect();
         for (key, modified) in keys.iter().zip(written) {
             self.api.delete_object(secrets, key, modified);
         }
@@ -255,7 +297,8 @@ impl<'a> Cluster<'a> {
         for path in ["endpointslices", "replicasets"] {
             let resource = Resource::named(path);
             let key = resource.key(0);
-            let expected_revision = self.api.cache(path).store.get(&key).map_or(0, |kv| kv.mod_revision);
+            let expected_revision =
+                self.api.cache(path).store.get(&key).map_or(0, |kv| kv.mod_revision);
             self.api.put_object(resource, &key, expected_revision, random);
         }
     }

@@ -37,7 +37,11 @@ fn relist(api: &Apiserver, random: &mut Random) {
                     let span = Span::prefix(cache.prefix.clone());
                     // A list that a compaction overtakes is not retried, because the next one
                     // follows soon.
-                    let _ = if paged { cache.store.pages(&span, 500, 0, Duration::ZERO) } else { cache.store.stream(&span, 0) };
+                    let _ = if paged {
+                        cache.store.pages(&span, 500, 0, Duration::ZERO)
+                    } else {
+                        cache.store.stream(&span, 0)
+                    };
                 }
             });
         }
@@ -53,7 +57,8 @@ const MAX_UNREAD_BYTES: u64 = 8 << 20;
 pub fn slow_watcher(run: &Run) {
     let store = Store::new(run);
     let mut random = run.random("lag");
-    let mut checker = WatchChecker::new("write to event: slow watcher", Span::everything(), 0, Cache::new());
+    let mut checker =
+        WatchChecker::new("write to event: slow watcher", Span::everything(), 0, Cache::new());
     relist_checker(&store, &mut checker);
     while run.last().is_none() {
         let ended = run_slow_watch(run, &mut checker, &mut random);
@@ -63,7 +68,11 @@ pub fn slow_watcher(run: &Run) {
     assert_matches_store(&store, &checker);
 }
 
-fn run_slow_watch(run: &Run, checker: &mut WatchChecker, random: &mut Random) -> Result<(), WatchEnd> {
+fn run_slow_watch(
+    run: &Run,
+    checker: &mut WatchChecker,
+    random: &mut Random,
+) -> Result<(), WatchEnd> {
     let client = Client::connect_with_window(&run.target, 65_535)
         .map_err(|error| WatchEnd::Lost(Status::new(Code::Unavailable, error.to_string())))?;
     let mut stream = WatchStream::open(&client, checker, random.below(2) == 0)?;
@@ -87,21 +96,36 @@ fn run_slow_watch(run: &Run, checker: &mut WatchChecker, random: &mut Random) ->
 pub fn reconnecting_watcher(run: &Run, prefix: &str) {
     let store = Store::new(run);
     let mut random = run.random("drift");
-    let mut checker = WatchChecker::new("write to event: reconnecting watcher", Span::prefix(prefix.to_owned()), 0, Cache::new());
+    let mut checker = WatchChecker::new(
+        "write to event: reconnecting watcher",
+        Span::prefix(prefix.to_owned()),
+        0,
+        Cache::new(),
+    );
     relist_checker(&store, &mut checker);
     while run.last().is_none() {
         let ended = watch_briefly(run, &store, &mut checker, &mut random);
         recover(run, &store, &mut checker, ended);
         store.disconnect();
-        let away = if random.below(3) == 0 { run.settings.compaction.mul_f64(2.2) } else { run.settings.compaction / 20 };
+        let away = if random.below(3) == 0 {
+            run.settings.compaction.mul_f64(2.2)
+        } else {
+            run.settings.compaction / 20
+        };
         run.sleep_for(away.mul_f64(random.below(1_000) as f64 / 1e3));
     }
     catch_up(run, &store, &mut checker);
     assert_matches_store(&store, &checker);
 }
 
-fn watch_briefly(run: &Run, store: &Store, checker: &mut WatchChecker, random: &mut Random) -> Result<(), WatchEnd> {
-    let until = Instant::now() + (run.settings.compaction / 10).mul_f64(random.below(1_000) as f64 / 1e3);
+fn watch_briefly(
+    run: &Run,
+    store: &Store,
+    checker: &mut WatchChecker,
+    random: &mut Random,
+) -> Result<(), WatchEnd> {
+    let until =
+        Instant::now() + (run.settings.compaction / 10).mul_f64(random.below(1_000) as f64 / 1e3);
     let mut stream = WatchStream::open(&store.client(), checker, false)?;
     while Instant::now() < until && run.last().is_none() {
         run.model.unwind_if_failed();
@@ -122,7 +146,12 @@ fn catch_up(run: &Run, store: &Store, checker: &mut WatchChecker) {
     }
 }
 
-fn receive_until(run: &Run, stream: &mut WatchStream, checker: &mut WatchChecker, revision: i64) -> Result<(), WatchEnd> {
+fn receive_until(
+    run: &Run,
+    stream: &mut WatchStream,
+    checker: &mut WatchChecker,
+    revision: i64,
+) -> Result<(), WatchEnd> {
     while checker.reached() < revision {
         run.model.unwind_if_failed();
         let handle = |response| checker.on_response(response, &run.model, &run.stats);

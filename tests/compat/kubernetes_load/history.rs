@@ -99,7 +99,9 @@ impl Precondition {
     /// Whether the comparison succeeds for a key in state `now`.
     pub fn holds(self, now: Option<&Version>) -> bool {
         match self {
-            Precondition::Modified(revision) => now.map_or(0, |version| version.modified) == revision,
+            Precondition::Modified(revision) => {
+                now.map_or(0, |version| version.modified) == revision
+            }
             Precondition::Version(number) => now.map_or(0, |version| version.version) == number,
         }
     }
@@ -136,7 +138,8 @@ impl Version {
     pub fn is(&self, key: &Bytes, kv: &KeyValue) -> bool {
         let stored = Some(Stored { fingerprint: Fingerprint::of(&kv.value), lease: kv.lease });
         kv.key == *key
-            && (kv.create_revision, kv.mod_revision, kv.version) == (self.create, self.modified, self.version)
+            && (kv.create_revision, kv.mod_revision, kv.version)
+                == (self.create, self.modified, self.version)
             && stored == self.stored
     }
 }
@@ -221,7 +224,9 @@ impl History {
     pub fn acknowledge(&mut self, id: u64, revision: i64) -> Result<(), Violation> {
         let write = self.open.remove(&id).expect("an open write");
         if revision <= self.applied() || self.acknowledged.contains_key(&revision) {
-            return Err(format!("revision {revision} was acknowledged for {write:?}, but belongs to another change"));
+            return Err(format!(
+                "revision {revision} was acknowledged for {write:?}, but belongs to another change"
+            ));
         }
         self.acknowledged.insert(revision, write);
         self.advance()
@@ -243,7 +248,10 @@ impl History {
 
     /// Records a granted lease, which must not expire before `earliest_expiry`.
     pub fn grant(&mut self, id: i64, earliest_expiry: Instant) -> Result<(), Violation> {
-        match self.leases.insert(id, Lease { earliest_expiry, keys: BTreeSet::new(), expired_at: None }) {
+        match self
+            .leases
+            .insert(id, Lease { earliest_expiry, keys: BTreeSet::new(), expired_at: None })
+        {
             None => Ok(()),
             Some(before) => Err(format!("lease {id} was granted twice: {before:?}")),
         }
@@ -259,7 +267,11 @@ impl History {
         for event in events {
             let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
             if revision > self.applied() {
-                self.observed.entry(revision).or_insert_with(|| (at, Vec::new())).1.push(event.clone());
+                self.observed
+                    .entry(revision)
+                    .or_insert_with(|| (at, Vec::new()))
+                    .1
+                    .push(event.clone());
             }
         }
         self.advance()
@@ -303,7 +315,9 @@ impl History {
     fn could_cause(&self, write: &Write, event: &Event) -> bool {
         let Some(kv) = &event.kv else { return false };
         let stored = match event.r#type() {
-            EventType::Put => Some(Stored { fingerprint: Fingerprint::of(&kv.value), lease: kv.lease }),
+            EventType::Put => {
+                Some(Stored { fingerprint: Fingerprint::of(&kv.value), lease: kv.lease })
+            }
             EventType::Delete => None,
         };
         write.key == kv.key && write.to == stored && write.precondition.holds(self.now(&write.key))
@@ -312,20 +326,27 @@ impl History {
     /// Returns the lease whose expiry explains `events`. They must delete all of its keys, in key
     /// order, and not before its TTL has elapsed.
     fn expired(&self, revision: i64, events: &[Event]) -> Result<i64, Violation> {
-        let violation = |why: &str| format!("no request explains revision {revision} ({why}): {events:?}");
+        let violation =
+            |why: &str| format!("no request explains revision {revision} ({why}): {events:?}");
         let keys: Option<Vec<&Bytes>> = events
             .iter()
-            .map(|event| event.kv.as_ref().filter(|_| event.r#type() == EventType::Delete).map(|kv| &kv.key))
+            .map(|event| {
+                event.kv.as_ref().filter(|_| event.r#type() == EventType::Delete).map(|kv| &kv.key)
+            })
             .collect();
         let keys = keys.ok_or_else(|| violation("it is not a deletion"))?;
-        let id = self.now(keys[0]).and_then(|version| version.stored).map_or(0, |stored| stored.lease);
+        let id =
+            self.now(keys[0]).and_then(|version| version.stored).map_or(0, |stored| stored.lease);
         let lease = self.leases.get(&id).ok_or_else(|| violation("its key has no lease"))?;
         let (observed, _) = self.observed[&revision];
         if !keys.iter().copied().eq(&lease.keys) {
             return Err(violation(&format!("lease {id} holds other keys: {lease:?}")));
         }
         if observed < lease.earliest_expiry {
-            return Err(violation(&format!("lease {id} expired {:?} early", lease.earliest_expiry - observed)));
+            return Err(violation(&format!(
+                "lease {id} expired {:?} early",
+                lease.earliest_expiry - observed
+            )));
         }
         Ok(id)
     }
@@ -333,7 +354,9 @@ impl History {
     fn apply_write(&mut self, revision: i64, write: &Write) -> Result<(), Violation> {
         let now = self.now(&write.key);
         if !write.precondition.holds(now) {
-            return Err(format!("revision {revision} was acknowledged for {write:?}, but the key held {now:?}"));
+            return Err(format!(
+                "revision {revision} was acknowledged for {write:?}, but the key held {now:?}"
+            ));
         }
         if write.to.is_none() && now.is_none() {
             return Err(format!("revision {revision} deletes a missing key: {write:?}"));
@@ -357,7 +380,8 @@ impl History {
     fn set(&mut self, revision: i64, key: &Bytes, to: Option<Stored>) {
         let before = self.now(key);
         let old_lease = before.and_then(|version| version.stored).map_or(0, |stored| stored.lease);
-        let (create, version) = before.map_or((revision, 0), |version| (version.create, version.version));
+        let (create, version) =
+            before.map_or((revision, 0), |version| (version.create, version.version));
         if let Some(lease) = self.leases.get_mut(&old_lease) {
             lease.keys.remove(key);
         }
@@ -386,13 +410,17 @@ impl History {
 
     /// Returns [`History::list`] in the form of a client's cache.
     pub fn cache(&self, span: &Span, revision: i64) -> BTreeMap<Bytes, (i64, Fingerprint)> {
-        let pair = |(key, version): (&Bytes, &Version)| Some((key.clone(), (version.modified, version.stored?.fingerprint)));
+        let pair = |(key, version): (&Bytes, &Version)| {
+            Some((key.clone(), (version.modified, version.stored?.fingerprint)))
+        };
         self.list(span, revision).into_iter().filter_map(pair).collect()
     }
 
     /// The first revision in `from..=to` that changes a key of the span.
     pub fn first_change(&self, span: &Span, from: i64, to: i64) -> Option<i64> {
-        (from.max(0)..=to).find(|revision| self.revisions[*revision as usize].keys.iter().any(|key| span.contains(key)))
+        (from.max(0)..=to).find(|revision| {
+            self.revisions[*revision as usize].keys.iter().any(|key| span.contains(key))
+        })
     }
 
     /// The keys of the span that a revision changes, in the order of their events.
@@ -405,7 +433,10 @@ impl History {
     pub fn change(&self, key: &Bytes, revision: i64) -> Option<(&Version, Option<&Version>)> {
         let versions = self.keys.get(key)?;
         let at = versions.binary_search_by_key(&revision, |version| version.modified).ok()?;
-        let before = at.checked_sub(1).and_then(|at| versions.get(at)).filter(|version| version.stored.is_some());
+        let before = at
+            .checked_sub(1)
+            .and_then(|at| versions.get(at))
+            .filter(|version| version.stored.is_some());
         Some((&versions[at], before))
     }
 
@@ -430,11 +461,16 @@ impl History {
             return Err(format!("{unknown} listed leases were never granted"));
         }
         for (id, lease) in &self.leases {
-            if lease.expired_at.is_some_and(|expired_at| expired_at <= revision) && listed.contains(id) {
+            if lease.expired_at.is_some_and(|expired_at| expired_at <= revision)
+                && listed.contains(id)
+            {
                 return Err(format!("lease {id} has expired but is still listed"));
             }
             if responded_at < lease.earliest_expiry && !listed.contains(id) {
-                return Err(format!("lease {id} is gone {:?} early", lease.earliest_expiry - responded_at));
+                return Err(format!(
+                    "lease {id} is gone {:?} early",
+                    lease.earliest_expiry - responded_at
+                ));
             }
         }
         Ok(())

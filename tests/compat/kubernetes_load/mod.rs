@@ -55,7 +55,9 @@ fn run_workload(settings: Settings, server: Server) {
             }
             watchers.spawn(|| disruptions::slow_watcher(run));
             for resource in ["pods", "events"] {
-                watchers.spawn(move || disruptions::reconnecting_watcher(run, &Resource::named(resource).prefix()));
+                watchers.spawn(move || {
+                    disruptions::reconnecting_watcher(run, &Resource::named(resource).prefix())
+                });
             }
             let started = Instant::now();
             load(run, api, cluster);
@@ -91,7 +93,9 @@ fn load<'a>(run: &'a Run, api: &'a Apiserver<'a>, cluster: &'a Cluster<'a>) {
         for component in ["kube-controller-manager", "kube-scheduler", "cloud-controller-manager"] {
             load.spawn(move || cluster.renew_leader(component));
         }
-        load.spawn(|| cluster.renew(&Resource::named("leases").key_in("kube-system", "apiserver-1"), 10.0));
+        load.spawn(|| {
+            cluster.renew(&Resource::named("leases").key_in("kube-system", "apiserver-1"), 10.0)
+        });
         load.spawn(|| cluster.renew_endpoint("/registry/masterleases/10.0.0.1", 63));
         load.spawn(|| cluster.renew_endpoint("/registry/peerserverleases/apiserver-1", 140));
         load.spawn(|| cluster.reconcile_service());
@@ -135,7 +139,10 @@ impl<'scope> Threads<'scope, '_> {
 }
 
 /// Runs `work` and waits for the threads that it has started.
-fn with_threads<'env, T>(run: &'env Run, work: impl for<'scope> FnOnce(&Threads<'scope, 'env>) -> T) -> T {
+fn with_threads<'env, T>(
+    run: &'env Run,
+    work: impl for<'scope> FnOnce(&Threads<'scope, 'env>) -> T,
+) -> T {
     std::thread::scope(|scope| {
         let _fail_on_panic = FailOnPanic(run);
         work(&Threads { scope, run })

@@ -64,7 +64,11 @@ impl Model {
     /// If `query` finds a violation, or if the history does not reach `revision` within
     /// [`DEADLINE`].
     #[track_caller]
-    pub fn check<T>(&self, revision: i64, query: impl FnOnce(&History) -> Result<T, Violation>) -> T {
+    pub fn check<T>(
+        &self,
+        revision: i64,
+        query: impl FnOnce(&History) -> Result<T, Violation>,
+    ) -> T {
         let start = Instant::now();
         let mut history = self.lock();
         while history.applied() < revision {
@@ -79,7 +83,8 @@ impl Model {
                 unreachable!("unwrap_or_fail panics on an error");
             }
             let wait = Duration::from_millis(100);
-            history = self.advanced.wait_timeout(history, wait).unwrap_or_else(PoisonError::into_inner).0;
+            history =
+                self.advanced.wait_timeout(history, wait).unwrap_or_else(PoisonError::into_inner).0;
         }
         let outcome = query(&history);
         drop(history);
@@ -131,7 +136,11 @@ impl Model {
     pub fn observe_header(&self, header: &ResponseHeader) {
         self.floor.fetch_max(header.revision, Ordering::SeqCst);
         let server = (header.cluster_id, header.member_id);
-        assert_eq!(*self.server.get_or_init(|| server), server, "response from another server: {header:?}");
+        assert_eq!(
+            *self.server.get_or_init(|| server),
+            server,
+            "response from another server: {header:?}"
+        );
         assert!(header.raft_term > 0, "response without a term: {header:?}");
     }
 
@@ -169,10 +178,16 @@ impl Model {
                 ));
             }
             if response.kvs.len() != rows.len() {
-                return Err(format!("{request:?} at {revision}: {} pairs, not {}", response.kvs.len(), rows.len()));
+                return Err(format!(
+                    "{request:?} at {revision}: {} pairs, not {}",
+                    response.kvs.len(),
+                    rows.len()
+                ));
             }
             match response.kvs.iter().zip(rows).find(|(kv, (key, version))| !version.is(key, kv)) {
-                Some((kv, row)) => Err(format!("{request:?} at {revision}: {kv:?} where the history has {row:?}")),
+                Some((kv, row)) => {
+                    Err(format!("{request:?} at {revision}: {kv:?} where the history has {row:?}"))
+                }
                 None => Ok(()),
             }
         });

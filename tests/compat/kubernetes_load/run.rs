@@ -29,7 +29,8 @@ pub struct Settings {
     pub churn: f64,
     /// Time between two compactions (five minutes in Kubernetes).
     pub compaction: Duration,
-    /// TTL of events in seconds (an hour in Kubernetes); their lease is shared for a twentieth of it.
+    /// TTL of events in seconds (an hour in Kubernetes); their lease is shared for a twentieth of
+    /// it.
     pub event_ttl: i64,
     /// Time between two bursts.
     pub burst: Duration,
@@ -95,7 +96,9 @@ impl Run {
 
     /// Returns a random generator derived from the run's seed and the name `part`.
     pub fn random(&self, part: &str) -> Random {
-        let mixed = part.bytes().fold(self.settings.seed, |mixed, byte| mixed.wrapping_mul(31).wrapping_add(u64::from(byte)));
+        let mixed = part.bytes().fold(self.settings.seed, |mixed, byte| {
+            mixed.wrapping_mul(31).wrapping_add(u64::from(byte))
+        });
         Random::from_seed(mixed)
     }
 
@@ -105,7 +108,12 @@ impl Run {
     }
 
     /// Calls `action` once per `period` until the load ends. Missed ticks are skipped.
-    pub fn every(&self, period: Duration, random: &mut Random, mut action: impl FnMut(&mut Random)) {
+    pub fn every(
+        &self,
+        period: Duration,
+        random: &mut Random,
+        mut action: impl FnMut(&mut Random),
+    ) {
         let mut next = Instant::now() + period.mul_f64(random.below(1_000) as f64 / 1e3);
         while self.sleep_until(next) {
             action(random);
@@ -120,7 +128,11 @@ impl Run {
             self.model.unwind_if_failed();
             let Some(wait) = moment.checked_duration_since(Instant::now()) else { return true };
             let wait = wait.min(Duration::from_secs(1));
-            loading = self.load_ended.wait_timeout(loading, wait).unwrap_or_else(PoisonError::into_inner).0;
+            loading = self
+                .load_ended
+                .wait_timeout(loading, wait)
+                .unwrap_or_else(PoisonError::into_inner)
+                .0;
         }
         false
     }

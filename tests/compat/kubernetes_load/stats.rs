@@ -22,7 +22,12 @@ impl Stats {
     /// Records one latency sample for `kind`.
     pub fn latency(&self, kind: &'static str, took: Duration) {
         let micros = u32::try_from(took.as_micros()).unwrap_or(u32::MAX);
-        self.latencies.lock().unwrap_or_else(PoisonError::into_inner).entry(kind).or_default().push(micros);
+        self.latencies
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .entry(kind)
+            .or_default()
+            .push(micros);
     }
 
     /// Increments the counter for `kind`.
@@ -43,18 +48,32 @@ impl Stats {
     /// Prints the table for a run that lasted `took`.
     pub fn print_table(&self, took: Duration, usage: &Usage) {
         let seconds = took.as_secs_f64();
-        println!("| {:<40} | {:>8} | {:>8} | {:>9} | {:>9} | {:>9} |", "", "count", "per s", "p50 ms", "p99 ms", "max ms");
+        println!(
+            "| {:<40} | {:>8} | {:>8} | {:>9} | {:>9} | {:>9} |",
+            "", "count", "per s", "p50 ms", "p99 ms", "max ms"
+        );
         let row = |kind: &str, count: u64, times: [String; 3]| {
             let [p50, p99, max] = times;
-            println!("| {kind:<40} | {count:>8} | {:>8.2} | {p50:>9} | {p99:>9} | {max:>9} |", count as f64 / seconds);
+            println!(
+                "| {kind:<40} | {count:>8} | {:>8.2} | {p50:>9} | {p99:>9} | {max:>9} |",
+                count as f64 / seconds
+            );
         };
         for (kind, times) in &mut *self.latencies.lock().unwrap_or_else(PoisonError::into_inner) {
             times.sort_unstable();
-            let at = |share: f64| times[((times.len() as f64 * share) as usize).min(times.len() - 1)];
-            row(kind, times.len() as u64, [0.5, 0.99, 1.0].map(|share| format!("{:.2}", f64::from(at(share)) / 1e3)));
+            let at =
+                |share: f64| times[((times.len() as f64 * share) as usize).min(times.len() - 1)];
+            row(
+                kind,
+                times.len() as u64,
+                [0.5, 0.99, 1.0].map(|share| format!("{:.2}", f64::from(at(share)) / 1e3)),
+            );
         }
         let others = self.counts.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let delivered = [("events delivered", &self.events), ("progress notifications delivered", &self.progress)];
+        let delivered = [
+            ("events delivered", &self.events),
+            ("progress notifications delivered", &self.progress),
+        ];
         let delivered = delivered.map(|(kind, count)| (kind, count.load(Ordering::Relaxed)));
         for (kind, count) in delivered.into_iter().chain(others) {
             row(kind, count, Default::default());
@@ -78,7 +97,8 @@ pub struct Usage {
 impl Usage {
     /// Samples the running server process.
     pub fn of(server: &Server) -> Usage {
-        let proc = |file: &str| fs::read_to_string(format!("/proc/{}/{file}", server.pid())).unwrap();
+        let proc =
+            |file: &str| fs::read_to_string(format!("/proc/{}/{file}", server.pid())).unwrap();
         let status = proc("status");
         let io = proc("io");
         let stat = proc("stat");

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use bramble::pb::etcdserverpb::compare::{CompareResult, TargetUnion};
 use bramble::pb::etcdserverpb::response_op::Response;
 use bramble::pb::etcdserverpb::{
-    CompactionRequest, LeaseGrantRequest, LeaseLeasesRequest, RangeRequest, RangeResponse, RangeStreamResponse, StatusRequest,
-    StatusResponse, TxnRequest, TxnResponse,
+    CompactionRequest, LeaseGrantRequest, LeaseLeasesRequest, RangeRequest, RangeResponse,
+    RangeStreamResponse, StatusRequest, StatusResponse, TxnRequest, TxnResponse,
 };
 use bramble::pb::mvccpb::KeyValue;
 use bytes::Bytes;
@@ -18,7 +18,9 @@ use super::checker::Cache;
 use super::history::{Fingerprint, Precondition, Span, Stored, Write};
 use super::run::Run;
 use crate::support::grpc::frame;
-use crate::support::requests::{IntoOp, RANGE_STREAM, Revision, Unary, cmp, delete, key, put_leased, txn};
+use crate::support::requests::{
+    IntoOp, RANGE_STREAM, Revision, Unary, cmp, delete, key, put_leased, txn,
+};
 use crate::support::wait::DEADLINE;
 use crate::support::{Client, Code, Status};
 
@@ -118,7 +120,11 @@ impl<'a> Store<'a> {
 
     /// Sends an idempotent request, and retries after lost connections. Asserts that the response
     /// is no older than any revision seen before the request.
-    fn read<R: Unary<Response: Revision>>(&self, kind: &'static str, request: &R) -> Result<R::Response, Status> {
+    fn read<R: Unary<Response: Revision>>(
+        &self,
+        kind: &'static str,
+        request: &R,
+    ) -> Result<R::Response, Status> {
         loop {
             let floor = self.run.model.floor();
             match self.call(kind, request) {
@@ -138,12 +144,17 @@ impl<'a> Store<'a> {
     }
 
     /// Sends a Range request and checks the response against the model.
-    fn range(&self, kind: &'static str, request: &RangeRequest) -> Result<RangeResponse, Compacted> {
+    fn range(
+        &self,
+        kind: &'static str,
+        request: &RangeRequest,
+    ) -> Result<RangeResponse, Compacted> {
         let compacted = self.run.model.compacted().done;
         match self.read(kind, request) {
             Ok(response) => {
                 assert_readable(request, compacted);
-                let revision = if request.revision > 0 { request.revision } else { response.revision() };
+                let revision =
+                    if request.revision > 0 { request.revision } else { response.revision() };
                 self.run.model.check_range(request, &response, revision);
                 Ok(response)
             }
@@ -157,7 +168,10 @@ impl<'a> Store<'a> {
         let known = self.run.model.compacted();
         let may_be_compacted = request.revision > 0 && request.revision < known.requested;
         let is_compacted = status.code == Code::OutOfRange && status.message == COMPACTED;
-        assert!(is_compacted && may_be_compacted, "{request:?} failed with {status:?}; compactions: {known:?}");
+        assert!(
+            is_compacted && may_be_compacted,
+            "{request:?} failed with {status:?}; compactions: {known:?}"
+        );
         self.run.stats.count("reads of compacted revisions");
         Compacted
     }
@@ -170,13 +184,18 @@ impl<'a> Store<'a> {
 
     /// Reads one key at `revision`.
     pub fn get_at(&self, name: &Bytes, revision: i64) -> Result<Option<KeyValue>, Compacted> {
-        Ok(self.range("get at a revision", &RangeRequest { limit: 1, revision, ..key(name) })?.kvs.pop())
+        Ok(self
+            .range("get at a revision", &RangeRequest { limit: 1, revision, ..key(name) })?
+            .kvs
+            .pop())
     }
 
     /// Returns the current revision by reading a key that does not exist.
     pub fn current_revision(&self, prefix: &str) -> i64 {
         let request = RangeRequest { limit: 1, ..key(prefix.trim_end_matches('/')) };
-        self.range("current revision", &request).expect("the current revision is not compacted").revision()
+        self.range("current revision", &request)
+            .expect("the current revision is not compacted")
+            .revision()
     }
 
     /// Sends the read behind the apiserver's `/livez`, which ignores the result.
@@ -186,13 +205,20 @@ impl<'a> Store<'a> {
 
     /// Counts the keys under `prefix`.
     pub fn count(&self, prefix: &str) {
-        let request = RangeRequest { count_only: true, ..range_request(&Span::prefix(prefix.to_owned())) };
+        let request =
+            RangeRequest { count_only: true, ..range_request(&Span::prefix(prefix.to_owned())) };
         let _ = self.range("count", &request);
     }
 
     /// Lists `span` at `revision` (0 for the current one) in pages of `limit` keys, and sleeps for
     /// `pause` between pages. Later pages read at the first page's revision.
-    pub fn pages(&self, span: &Span, limit: i64, revision: i64, pause: Duration) -> Result<Listed, Compacted> {
+    pub fn pages(
+        &self,
+        span: &Span,
+        limit: i64,
+        revision: i64,
+        pause: Duration,
+    ) -> Result<Listed, Compacted> {
         let kind = if limit == 0 { "list" } else { "list, a page" };
         let mut request = RangeRequest { limit, revision, ..range_request(span) };
         let mut listed = Listed { revision, cache: Cache::new() };
@@ -204,7 +230,9 @@ impl<'a> Store<'a> {
             listed.cache.extend(response.kvs.iter().map(cache_entry));
             // kube-apiserver's lists use `count` and its caches use `more`. `check_range` has
             // verified both.
-            let Some(last) = response.kvs.last().filter(|_| response.more) else { return Ok(listed) };
+            let Some(last) = response.kvs.last().filter(|_| response.more) else {
+                return Ok(listed);
+            };
             request.key = [&last.key[..], b"\0"].concat().into();
             request.revision = listed.revision;
             self.run.sleep_for(pause);
@@ -224,11 +252,17 @@ impl<'a> Store<'a> {
                     self.run.stats.latency("list, a stream", started.elapsed());
                     let whole = merge_chunks(&request, chunks);
                     let header = whole.revision();
-                    assert!(header >= floor, "a stream of {request:?} returned revision {header} after {floor} was seen");
+                    assert!(
+                        header >= floor,
+                        "a stream of {request:?} returned revision {header} after {floor} was seen"
+                    );
                     self.run.model.observe_header(whole.header());
                     let revision = if revision > 0 { revision } else { header };
                     self.run.model.check_range(&request, &whole, revision);
-                    return Ok(Listed { revision, cache: whole.kvs.iter().map(cache_entry).collect() });
+                    return Ok(Listed {
+                        revision,
+                        cache: whole.kvs.iter().map(cache_entry).collect(),
+                    });
                 }
                 Err(status) if self.handle_lost_connection("list, a stream", &status) => {}
                 Err(status) => return Err(self.compacted(&request, &status)),
@@ -246,7 +280,8 @@ impl<'a> Store<'a> {
     /// Updates a key if its `mod_revision` is `modified`, and otherwise reads it.
     pub fn update(&self, name: &Bytes, modified: i64, value: &Bytes, lease: i64) -> Written {
         let unchanged = cmp(name, CompareResult::Equal, TargetUnion::ModRevision(modified));
-        let request = txn(vec![unchanged], vec![put_leased(name, value, lease).op()], vec![key(name).op()]);
+        let request =
+            txn(vec![unchanged], vec![put_leased(name, value, lease).op()], vec![key(name).op()]);
         self.write("update", &request, name, Precondition::Modified(modified), Some((value, lease)))
     }
 
@@ -261,8 +296,15 @@ impl<'a> Store<'a> {
     /// way.
     pub fn update_version(&self, name: &Bytes, version: i64, value: &Bytes) -> Written {
         let unchanged = cmp(name, CompareResult::Equal, TargetUnion::Version(version));
-        let request = txn(vec![unchanged], vec![put_leased(name, value, 0).op()], vec![key(name).op()]);
-        self.write("compaction lock", &request, name, Precondition::Version(version), Some((value, 0)))
+        let request =
+            txn(vec![unchanged], vec![put_leased(name, value, 0).op()], vec![key(name).op()]);
+        self.write(
+            "compaction lock",
+            &request,
+            name,
+            Precondition::Version(version),
+            Some((value, 0)),
+        )
     }
 
     fn write(
@@ -291,7 +333,11 @@ impl<'a> Store<'a> {
                 Written::At(revision)
             }
             Ok(response) => {
-                assert!(response.revision() >= floor, "{kind} was rejected at {} after {floor}", response.revision());
+                assert!(
+                    response.revision() >= floor,
+                    "{kind} was rejected at {} after {floor}",
+                    response.revision()
+                );
                 model.observe_header(response.header());
                 let write = model.update(|history| history.reject(id));
                 Written::Conflict(self.conflict(kind, request, &write, response))
@@ -302,9 +348,13 @@ impl<'a> Store<'a> {
             }
             Err(status) => {
                 let lease = to.map_or(0, |stored| stored.lease);
-                let is_not_found = (status.code, &status.message[..]) == (Code::NotFound, LEASE_NOT_FOUND);
+                let is_not_found =
+                    (status.code, &status.message[..]) == (Code::NotFound, LEASE_NOT_FOUND);
                 let may_have_expired = model.update(|history| Ok(history.may_have_expired(lease)));
-                assert!(is_not_found && may_have_expired, "{kind} of {name:?} with lease {lease}: {status:?}");
+                assert!(
+                    is_not_found && may_have_expired,
+                    "{kind} of {name:?} with lease {lease}: {status:?}"
+                );
                 model.update(|history| history.reject(id));
                 Written::LeaseExpired
             }
@@ -313,7 +363,13 @@ impl<'a> Store<'a> {
 
     /// Checks a failed transaction: its precondition must be false at the response's revision, and
     /// its failure branch must return the key's state at that revision.
-    fn conflict(&self, kind: &'static str, request: &TxnRequest, write: &Write, response: TxnResponse) -> Option<KeyValue> {
+    fn conflict(
+        &self,
+        kind: &'static str,
+        request: &TxnRequest,
+        write: &Write,
+        response: TxnResponse,
+    ) -> Option<KeyValue> {
         self.run.stats.count("conflicts");
         let revision = response.revision();
         assert_eq!(response.responses.len(), request.failure.len(), "{kind}: {response:?}");
@@ -325,7 +381,9 @@ impl<'a> Store<'a> {
                 Ok(())
             }
         });
-        let Some(Response::ResponseRange(current)) = response.responses.into_iter().next()?.response else {
+        let Some(Response::ResponseRange(current)) =
+            response.responses.into_iter().next()?.response
+        else {
             panic!("{kind}: the failure branch returned no range")
         };
         self.run.model.check_range(&key(&write.key), &current, revision);
@@ -338,12 +396,17 @@ impl<'a> Store<'a> {
             let sent = Instant::now();
             match self.call("lease grant", &LeaseGrantRequest { ttl, id: 0 }) {
                 Ok(response) => {
-                    assert!(response.ttl >= ttl && response.id != 0 && response.error.is_empty(), "{response:?}");
+                    assert!(
+                        response.ttl >= ttl && response.id != 0 && response.error.is_empty(),
+                        "{response:?}"
+                    );
                     let earliest_expiry = sent + Duration::from_secs(response.ttl as u64);
                     self.run.model.update(|history| history.grant(response.id, earliest_expiry));
                     return response.id;
                 }
-                Err(status) if self.handle_lost_connection("lease grant", &status) => self.run.on_grant_lost(),
+                Err(status) if self.handle_lost_connection("lease grant", &status) => {
+                    self.run.on_grant_lost()
+                }
                 Err(status) => panic!("lease grant: {status:?}"),
             }
         }
@@ -358,7 +421,9 @@ impl<'a> Store<'a> {
         let responded_at = Instant::now();
         let listed = response.leases.iter().map(|lease| lease.id).collect();
         let lost_grants = self.run.grants_lost();
-        self.run.model.check(revision, |history| history.check_leases(&listed, revision, responded_at, lost_grants));
+        self.run.model.check(revision, |history| {
+            history.check_leases(&listed, revision, responded_at, lost_grants)
+        });
     }
 
     /// Compacts to `revision`. Does not retry if the response is lost.
@@ -369,7 +434,11 @@ impl<'a> Store<'a> {
             Err(status) if self.handle_lost_connection("compact", &status) => {}
             // The revision can already be compacted, by the other apiserver or by a request whose
             // response was lost.
-            Err(status) => assert_eq!((status.code, &status.message[..]), (Code::OutOfRange, COMPACTED), "compact {revision}"),
+            Err(status) => assert_eq!(
+                (status.code, &status.message[..]),
+                (Code::OutOfRange, COMPACTED),
+                "compact {revision}"
+            ),
         }
     }
 
@@ -378,10 +447,14 @@ impl<'a> Store<'a> {
         self.disconnect();
         let response = self.read("status", &StatusRequest {}).expect("a status");
         assert!(
-            response.db_size > 0 && response.leader != 0 && response.errors.is_empty() && !response.is_learner,
+            response.db_size > 0
+                && response.leader != 0
+                && response.errors.is_empty()
+                && !response.is_learner,
             "{response:?}"
         );
-        let parts: Vec<Option<u32>> = response.version.split('.').map(|part| part.parse().ok()).collect();
+        let parts: Vec<Option<u32>> =
+            response.version.split('.').map(|part| part.parse().ok()).collect();
         assert!(
             parts.len() == 3 && parts >= vec![Some(3), Some(5), Some(13)],
             "the version is below the apiserver's feature gates: {response:?}"
@@ -402,7 +475,10 @@ fn is_expected_result(response: &Option<Response>, deletes: bool) -> bool {
 /// request.
 #[track_caller]
 fn assert_readable(request: &RangeRequest, compacted: i64) {
-    assert!(request.revision == 0 || request.revision >= compacted, "{request:?} succeeded, but {compacted} was compacted");
+    assert!(
+        request.revision == 0 || request.revision >= compacted,
+        "{request:?} succeeded, but {compacted} was compacted"
+    );
 }
 
 /// Returns a Range request for `span`.
@@ -418,8 +494,10 @@ fn cache_entry(kv: &KeyValue) -> (Bytes, (i64, Fingerprint)) {
 /// `count` and `more`.
 #[track_caller]
 fn merge_chunks(request: &RangeRequest, chunks: Vec<RangeStreamResponse>) -> RangeResponse {
-    let mut chunks: Vec<RangeResponse> = chunks.into_iter().map(|chunk| chunk.range_response.expect("a range")).collect();
-    let mut whole = chunks.pop().unwrap_or_else(|| panic!("a stream of {request:?} without a chunk"));
+    let mut chunks: Vec<RangeResponse> =
+        chunks.into_iter().map(|chunk| chunk.range_response.expect("a range")).collect();
+    let mut whole =
+        chunks.pop().unwrap_or_else(|| panic!("a stream of {request:?} without a chunk"));
     for chunk in chunks.iter_mut().rev() {
         assert!(
             chunk.header.is_none() && chunk.count == 0 && !chunk.more,

@@ -10,14 +10,16 @@
 
 use bramble::pb::authpb::permission::Type::{Read, Readwrite, Write};
 use bramble::pb::etcdserverpb::{
-    AlarmRequest, AuthEnableRequest, AuthStatusRequest, LeaseLeasesRequest, MemberListRequest, RangeRequest,
+    AlarmRequest, AuthEnableRequest, AuthStatusRequest, LeaseLeasesRequest, MemberListRequest,
+    RangeRequest,
 };
 
 use rcgen::ExtendedKeyUsagePurpose::ClientAuth;
 
 use super::Caller;
 use crate::support::requests::{
-    Revision, add_user_with_prefix, enable_auth, everything, grant, grant_permission, grant_role, put, put_leased, role_add,
+    Revision, add_user_with_prefix, enable_auth, everything, grant, grant_permission, grant_role,
+    put, put_leased, role_add,
 };
 use crate::support::server::Target;
 use crate::support::{Client, Server};
@@ -55,14 +57,18 @@ impl Certificates {
     fn target(self, server: &Server, caller: Caller, protocol: &str) -> Target {
         let file = match (self, caller) {
             (Certificates::None, _) => None,
-            (Certificates::Root, _) | (Certificates::Own, Caller::Forger | Caller::Root) => Some("client"),
+            (Certificates::Root, _) | (Certificates::Own, Caller::Forger | Caller::Root) => {
+                Some("client")
+            }
             (Certificates::Nameless, _) | (Certificates::Own, Caller::Anonymous) => Some(NAMELESS),
             (Certificates::Own, Caller::Stranger) => Some(STRANGER),
             (Certificates::Own, Caller::Owner) => Some(OWNER),
         };
         Target {
             addr: server.addr(),
-            tls: server.certs().map(|certs| certs.client_config_as(rustls::ALL_VERSIONS, file, &[protocol])),
+            tls: server
+                .certs()
+                .map(|certs| certs.client_config_as(rustls::ALL_VERSIONS, file, &[protocol])),
         }
     }
 }
@@ -96,7 +102,9 @@ impl<'a> Fixture<'a> {
         ] {
             client.call(&grant_permission(role, access, key, end));
         }
-        for (lease, key) in [(OWN_LEASE, "own/leased"), (READ_LEASE, "read/leased"), (WRITE_LEASE, "write/leased")] {
+        for (lease, key) in
+            [(OWN_LEASE, "own/leased"), (READ_LEASE, "read/leased"), (WRITE_LEASE, "write/leased")]
+        {
             client.call(&grant(TTL, lease));
             client.call(&put_leased(key, "", lease));
         }
@@ -113,7 +121,8 @@ impl<'a> Fixture<'a> {
 
     /// The callers whose verdicts are checked.
     pub fn callers(&self) -> &'static [Caller] {
-        // To etcd, a certificate without a name is an unknown user, who may grant leases and list members.
+        // To etcd, a certificate without a name is an unknown user, who may grant leases and list
+        // members.
         let has_no_name = matches!(self.certificates, Certificates::Nameless | Certificates::Own);
         &Caller::ALL[usize::from(has_no_name && self.server.is_etcd())..]
     }
@@ -129,7 +138,9 @@ impl<'a> Fixture<'a> {
 
     /// The peer URL of an existing member.
     pub fn peer_url(&self) -> String {
-        self.client(Caller::Root).call(&MemberListRequest { linearizable: true }).members[0].peer_ur_ls[0].clone()
+        self.client(Caller::Root).call(&MemberListRequest { linearizable: true }).members[0]
+            .peer_ur_ls[0]
+            .clone()
     }
 
     /// A summary of the state that a call can change.
@@ -139,13 +150,19 @@ impl<'a> Fixture<'a> {
         let auth = root.call(&AuthStatusRequest {});
         let leases = root.call(&LeaseLeasesRequest {}).leases;
         let alarms = root.call(&AlarmRequest::default()).alarms;
-        format!("revision {revision}, auth {} at {}, {} leases, {alarms:?}", auth.enabled, auth.auth_revision, leases.len())
+        format!(
+            "revision {revision}, auth {} at {}, {} leases, {alarms:?}",
+            auth.enabled,
+            auth.auth_revision,
+            leases.len()
+        )
     }
 }
 
 fn log_in(server: &Server, certificates: Certificates) -> [Client; 5] {
     Caller::ALL.map(|caller| {
-        let client = Client::connect(&certificates.target(server, caller, "h2")).expect("the server accepts a connection");
+        let client = Client::connect(&certificates.target(server, caller, "h2"))
+            .expect("the server accepts a connection");
         match caller {
             Caller::Anonymous => client,
             // etcd waits until it has applied the index after the dot.

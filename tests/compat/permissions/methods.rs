@@ -3,15 +3,18 @@
 use bramble::pb::authpb::permission::Type::Read;
 use bramble::pb::etcdserverpb::alarm_request::AlarmAction;
 use bramble::pb::etcdserverpb::{
-    AlarmRequest, AlarmType, AuthDisableRequest, AuthEnableRequest, AuthRoleDeleteRequest, AuthRoleGetRequest,
-    AuthRoleListRequest, AuthRoleRevokePermissionRequest, AuthStatusRequest, AuthUserChangePasswordRequest,
-    AuthUserDeleteRequest, AuthUserGetRequest, AuthUserListRequest, AuthUserRevokeRoleRequest, DefragmentRequest,
-    DowngradeRequest, HashKvRequest, HashRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,
-    LeaseTimeToLiveRequest, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
-    MoveLeaderRequest, SnapshotRequest, StatusRequest,
+    AlarmRequest, AlarmType, AuthDisableRequest, AuthEnableRequest, AuthRoleDeleteRequest,
+    AuthRoleGetRequest, AuthRoleListRequest, AuthRoleRevokePermissionRequest, AuthStatusRequest,
+    AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest, AuthUserListRequest,
+    AuthUserRevokeRoleRequest, DefragmentRequest, DowngradeRequest, HashKvRequest, HashRequest,
+    LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
+    MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
+    MemberUpdateRequest, MoveLeaderRequest, SnapshotRequest, StatusRequest,
 };
 use bramble::pb::health::HealthCheckRequest;
-use bramble::pb::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest};
+use bramble::pb::v3electionpb::{
+    CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest,
+};
 use bramble::pb::v3lockpb::{LockRequest, UnlockRequest};
 
 use super::Caller::{Anonymous, Owner, Root, Stranger};
@@ -20,8 +23,8 @@ use super::fixture::{OWN_LEASE, OWNER, SPARE_LEASE, TTL};
 use super::traps::watch_case;
 use crate::support::Client;
 use crate::support::requests::{
-    IntoOp, KEEP_ALIVE, OBSERVE, RANGE_STREAM, authenticate, compact, delete, grant, grant_permission, grant_role, key, prefix,
-    put, put_leased, role_add, then, user_add, watch,
+    IntoOp, KEEP_ALIVE, OBSERVE, RANGE_STREAM, authenticate, compact, delete, grant,
+    grant_permission, grant_role, key, prefix, put, put_leased, role_add, then, user_add, watch,
 };
 
 /// The name of a user and of a role that the cases add and delete.
@@ -31,7 +34,10 @@ const NOBODY: u64 = 1;
 
 /// All cases. `peer_url` belongs to an existing member.
 pub fn cases(peer_url: &str) -> Vec<Case> {
-    [keys(), leases(), cluster(peer_url), maintenance(), users(), roles(), concurrency()].into_iter().flatten().collect()
+    [keys(), leases(), cluster(peer_url), maintenance(), users(), roles(), concurrency()]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 fn keys() -> Vec<Case> {
@@ -67,7 +73,8 @@ fn cluster(peer_url: &str) -> Vec<Case> {
     let urls = vec![peer_url.to_owned()];
     vec![
         Case::unary(Stranger, MemberListRequest { linearizable: false }),
-        Case::unary(Root, MemberAddRequest { peer_ur_ls: urls.clone(), is_learner: true }).failing(),
+        Case::unary(Root, MemberAddRequest { peer_ur_ls: urls.clone(), is_learner: true })
+            .failing(),
         Case::unary(Root, MemberUpdateRequest { id: NOBODY, peer_ur_ls: urls }).failing(),
         Case::unary(Root, MemberRemoveRequest { id: NOBODY }).failing(),
         Case::unary(Root, MemberPromoteRequest { id: NOBODY }).failing(),
@@ -75,7 +82,11 @@ fn cluster(peer_url: &str) -> Vec<Case> {
 }
 
 fn maintenance() -> Vec<Case> {
-    let alarm = |action: AlarmAction| AlarmRequest { action: action as i32, member_id: NOBODY, alarm: AlarmType::Nospace as i32 };
+    let alarm = |action: AlarmAction| AlarmRequest {
+        action: action as i32,
+        member_id: NOBODY,
+        alarm: AlarmType::Nospace as i32,
+    };
     vec![
         Case::at("/grpc.health.v1.Health/Check", Anonymous, HealthCheckRequest::default()),
         Case::at("/grpc.health.v1.Health/Watch", Anonymous, HealthCheckRequest::default()),
@@ -101,8 +112,13 @@ fn add_spares(root: &Client) {
 }
 
 fn users() -> Vec<Case> {
-    let delete_spare = |root: &Client| drop(root.try_call(&AuthUserDeleteRequest { name: SPARE.into() }));
-    let change_password = AuthUserChangePasswordRequest { name: SPARE.into(), password: "new".into(), ..Default::default() };
+    let delete_spare =
+        |root: &Client| drop(root.try_call(&AuthUserDeleteRequest { name: SPARE.into() }));
+    let change_password = AuthUserChangePasswordRequest {
+        name: SPARE.into(),
+        password: "new".into(),
+        ..Default::default()
+    };
     vec![
         Case::unary(Anonymous, authenticate(OWNER, OWNER)),
         Case::unary(Anonymous, authenticate(OWNER, "wrong")).failing(),
@@ -115,14 +131,20 @@ fn users() -> Vec<Case> {
         Case::unary(Root, AuthUserListRequest {}),
         Case::unary(Root, change_password).after(add_spares),
         Case::unary(Root, grant_role(SPARE, "root")).after(add_spares),
-        Case::unary(Root, AuthUserRevokeRoleRequest { name: SPARE.into(), role: SPARE.into() }).after(add_spares),
+        Case::unary(Root, AuthUserRevokeRoleRequest { name: SPARE.into(), role: SPARE.into() })
+            .after(add_spares),
         Case::unary(Root, AuthUserDeleteRequest { name: SPARE.into() }).after(add_spares),
     ]
 }
 
 fn roles() -> Vec<Case> {
-    let delete_spare = |root: &Client| drop(root.try_call(&AuthRoleDeleteRequest { role: SPARE.into() }));
-    let revoke = AuthRoleRevokePermissionRequest { role: SPARE.into(), key: "a".into(), ..Default::default() };
+    let delete_spare =
+        |root: &Client| drop(root.try_call(&AuthRoleDeleteRequest { role: SPARE.into() }));
+    let revoke = AuthRoleRevokePermissionRequest {
+        role: SPARE.into(),
+        key: "a".into(),
+        ..Default::default()
+    };
     vec![
         Case::unary(Root, role_add(SPARE)).after(delete_spare),
         Case::unary(Owner, AuthRoleGetRequest { role: OWNER.into() }),
@@ -138,16 +160,20 @@ fn roles() -> Vec<Case> {
 fn concurrency() -> Vec<Case> {
     let name = || "own/election".into();
     let lease = OWN_LEASE;
-    // A key that does not exist has the create revision 0, so this leader key is valid while it is absent.
-    let leader = || Some(LeaderKey { name: "own/other".into(), key: "own/other/1".into(), rev: 0, lease });
+    // A key that does not exist has the create revision 0, so this leader key is valid while it is
+    // absent.
+    let leader =
+        || Some(LeaderKey { name: "own/other".into(), key: "own/other/1".into(), rev: 0, lease });
     let delete_leader_key = |root: &Client| drop(root.call(&delete("own/other/1")));
     vec![
         Case::unary(Owner, LockRequest { name: "own/lock".into(), lease }),
-        Case::unary(Owner, UnlockRequest { key: "own/lock/1".into() }).after(|root| drop(root.call(&put("own/lock/1", "")))),
+        Case::unary(Owner, UnlockRequest { key: "own/lock/1".into() })
+            .after(|root| drop(root.call(&put("own/lock/1", "")))),
         Case::unary(Owner, CampaignRequest { name: name(), lease, value: "value".into() }),
         Case::unary(Owner, LeaderRequest { name: name() }),
         Case::at(OBSERVE, Owner, LeaderRequest { name: name() }),
-        Case::unary(Owner, ProclaimRequest { leader: leader(), value: "value".into() }).after(delete_leader_key),
+        Case::unary(Owner, ProclaimRequest { leader: leader(), value: "value".into() })
+            .after(delete_leader_key),
         Case::unary(Owner, ResignRequest { leader: leader() }),
     ]
 }

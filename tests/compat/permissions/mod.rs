@@ -1,6 +1,6 @@
-//! Calls every method as every kind of caller, over gRPC and through the JSON gateway, and checks who
-//! is admitted. A rejected call must change nothing. The expectations also hold for etcd,
-//! which the tests of the TLS flags run beside the server under test.
+//! Calls every method as every kind of caller, over gRPC and through the JSON gateway, and checks
+//! who is admitted. A rejected call must change nothing. The expectations also hold for etcd, which
+//! the tests of the TLS flags run beside the server under test.
 //!
 //! ```text
 //! fixture.rs  the users, keys and leases that the cases use
@@ -40,12 +40,15 @@ enum Caller {
 }
 
 impl Caller {
-    const ALL: [Caller; 5] = [Caller::Anonymous, Caller::Forger, Caller::Stranger, Caller::Owner, Caller::Root];
+    const ALL: [Caller; 5] =
+        [Caller::Anonymous, Caller::Forger, Caller::Stranger, Caller::Owner, Caller::Root];
 
     /// The error for a call that this caller may not make.
     fn rejection(self) -> Status {
         match self {
-            Caller::Anonymous => Status::new(Code::InvalidArgument, "etcdserver: user name is empty"),
+            Caller::Anonymous => {
+                Status::new(Code::InvalidArgument, "etcdserver: user name is empty")
+            }
             Caller::Forger => Status::new(Code::Unauthenticated, "etcdserver: invalid auth token"),
             Caller::Stranger | Caller::Owner | Caller::Root => {
                 Status::new(Code::PermissionDenied, "etcdserver: permission denied")
@@ -68,7 +71,8 @@ struct Case {
     text: String,
     /// The least privileged caller who is admitted.
     least: Caller,
-    /// Whether an admitted call fails for another reason, because its success would break the fixture.
+    /// Whether an admitted call fails for another reason, because its success would break the
+    /// fixture.
     fails: bool,
     /// Creates, as root, what one successful call consumes.
     prepare: fn(&Client),
@@ -80,7 +84,14 @@ impl Case {
     }
 
     fn at(path: &'static str, least: Caller, request: impl Message + std::fmt::Debug) -> Case {
-        Case { path, request: request.encode_to_vec().into(), text: format!("{request:?}"), least, fails: false, prepare: |_| {} }
+        Case {
+            path,
+            request: request.encode_to_vec().into(),
+            text: format!("{request:?}"),
+            least,
+            fails: false,
+            prepare: |_| {},
+        }
     }
 
     fn failing(self) -> Case {
@@ -94,21 +105,30 @@ impl Case {
     /// Runs the case as every caller. Returns a description of each wrong verdict.
     fn check(&self, fixture: &mut Fixture<'_>, transport: Transport) -> Vec<String> {
         let mut wrong = Vec::new();
-        let mut report = |what: String| wrong.push(format!("{} over {transport:?}: {what}\n  {}", self.path, self.text));
+        let mut report = |what: String| {
+            wrong.push(format!("{} over {transport:?}: {what}\n  {}", self.path, self.text))
+        };
         (self.prepare)(&fixture.client(Caller::Root));
         let before = fixture.state();
         let callers = fixture.callers();
         for caller in callers.iter().copied().filter(|caller| *caller < self.least) {
             let result = self.send(fixture, caller, transport);
             if !self.is_rejection(caller, &result) {
-                report(format!("{caller:?} was not rejected with {:?}: {result:?}", caller.rejection()));
+                report(format!(
+                    "{caller:?} was not rejected with {:?}: {result:?}",
+                    caller.rejection()
+                ));
             }
         }
         if fixture.state() != before {
             report(format!("a rejected call changed {before} to {}", fixture.state()));
         }
         // Whether a public method ignores an invalid token is not a question of permission.
-        for caller in callers.iter().copied().filter(|caller| *caller >= self.least && *caller != Caller::Forger) {
+        for caller in callers
+            .iter()
+            .copied()
+            .filter(|caller| *caller >= self.least && *caller != Caller::Forger)
+        {
             (self.prepare)(&fixture.client(Caller::Root));
             let result = self.send(fixture, caller, transport);
             if result.is_err() != self.fails || result.as_ref().is_err_and(is_auth_error) {
@@ -122,12 +142,21 @@ impl Case {
     }
 
     /// Makes the call, and returns the error if it ends without a first message.
-    fn send(&self, fixture: &Fixture<'_>, caller: Caller, transport: Transport) -> Result<(), Status> {
+    fn send(
+        &self,
+        fixture: &Fixture<'_>,
+        caller: Caller,
+        transport: Transport,
+    ) -> Result<(), Status> {
         let message = match transport {
             Transport::Grpc => fixture.client(caller).first_message(self.path, &self.request)?,
             Transport::Json => {
                 let route = Route::of(self.path).expect("the gateway serves the method");
-                let response = route.call(&fixture.gateway(caller), fixture.client(caller).token(), &self.request);
+                let response = route.call(
+                    &fixture.gateway(caller),
+                    fixture.client(caller).token(),
+                    &self.request,
+                );
                 response.messages.into_iter().next().ok_or(response.status)?
             }
         };
@@ -135,13 +164,20 @@ impl Case {
             return Ok(());
         }
         let response = WatchResponse::decode(message).expect("a decodable response");
-        if response.canceled { Err(Status::new(Code::Canceled, response.cancel_reason)) } else { Ok(()) }
+        if response.canceled {
+            Err(Status::new(Code::Canceled, response.cancel_reason))
+        } else {
+            Ok(())
+        }
     }
 
     fn is_rejection(&self, caller: Caller, result: &Result<(), Status>) -> bool {
         let (Err(status), expected) = (result, caller.rejection()) else { return false };
         match self.path {
-            WATCH => status.message == format!("rpc error: code = {:?} desc = {}", expected.code, expected.message),
+            WATCH => {
+                status.message
+                    == format!("rpc error: code = {:?} desc = {}", expected.code, expected.message)
+            }
             // etcd ends the stream without an error.
             OBSERVE if status.code == Code::Ok => true,
             // etcd's Lock and Election services lose the code of an error.
@@ -187,16 +223,27 @@ fn gateway_admits_only_permitted_callers() {
 #[test]
 fn follower_admits_only_permitted_callers() {
     // The long timeout prevents an election, which would fail a request, on a busy machine.
-    let cluster = Cluster::of(under_test(), 3, &[&FLAGS[..], &["--election-timeout=5000"]].concat());
-    check_all(cluster.server(cluster.follower()), Certificates::None, &[Transport::Grpc, Transport::Json]);
+    let cluster =
+        Cluster::of(under_test(), 3, &[&FLAGS[..], &["--election-timeout=5000"]].concat());
+    check_all(
+        cluster.server(cluster.follower()),
+        Certificates::None,
+        &[Transport::Grpc, Transport::Json],
+    );
 }
 
 /// Runs all cases over TLS, against etcd and then against the server under test.
-fn check_beside_etcd(security: Security, flags: &[&str], certificates: Certificates, transports: &[Transport]) {
+fn check_beside_etcd(
+    security: Security,
+    flags: &[&str],
+    certificates: Certificates,
+    transports: &[Transport],
+) {
     for binary in [oracle("etcd"), under_test()] {
         println!("checking {}", binary.display());
         let builder = Server::builder().binary(binary).security(security);
-        let server = FLAGS.iter().chain(flags).fold(builder, |builder, flag| builder.flag(*flag)).start();
+        let server =
+            FLAGS.iter().chain(flags).fold(builder, |builder, flag| builder.flag(*flag)).start();
         check_all(&server, certificates, transports);
     }
 }
@@ -208,12 +255,22 @@ fn without_a_ca_only_tokens_count() {
 
 #[test]
 fn with_only_a_ca_a_certificate_named_root_is_anonymous() {
-    check_beside_etcd(Security::Mutual, &["--client-cert-auth=false"], Certificates::Root, &[Transport::Grpc, Transport::Json]);
+    check_beside_etcd(
+        Security::Mutual,
+        &["--client-cert-auth=false"],
+        Certificates::Root,
+        &[Transport::Grpc, Transport::Json],
+    );
 }
 
 #[test]
 fn with_client_cert_auth_a_nameless_certificate_needs_a_token() {
-    check_beside_etcd(Security::Mutual, &[], Certificates::Nameless, &[Transport::Grpc, Transport::Json]);
+    check_beside_etcd(
+        Security::Mutual,
+        &[],
+        Certificates::Nameless,
+        &[Transport::Grpc, Transport::Json],
+    );
 }
 
 /// The gateway refuses these certificates.
@@ -226,10 +283,20 @@ fn with_client_cert_auth_a_certificate_has_its_users_permissions() {
 #[test]
 fn every_method_has_a_case() {
     let metrics = http::get(&start(), "/metrics").body;
-    let counter = Regex::new(r#"grpc_server_started_total\{grpc_method="(\w+)",grpc_service="([\w.]+)""#).expect("a pattern");
-    let served: BTreeSet<String> = counter.captures_iter(&metrics).map(|found| format!("/{}/{}", &found[2], &found[1])).collect();
-    let covered: BTreeSet<String> = methods::cases("").iter().map(|case| case.path.to_owned()).collect();
+    let counter =
+        Regex::new(r#"grpc_server_started_total\{grpc_method="(\w+)",grpc_service="([\w.]+)""#)
+            .expect("a pattern");
+    let served: BTreeSet<String> = counter
+        .captures_iter(&metrics)
+        .map(|found| format!("/{}/{}", &found[2], &found[1]))
+        .collect();
+    let covered: BTreeSet<String> =
+        methods::cases("").iter().map(|case| case.path.to_owned()).collect();
     assert_eq!(Vec::from_iter(served.difference(&covered)), [""; 0], "these methods have no case");
     // etcd has no counters for its Lock and Election services until they are called.
-    assert!(served == covered || is_etcd(), "methods without a counter: {:?}", covered.difference(&served));
+    assert!(
+        served == covered || is_etcd(),
+        "methods without a counter: {:?}",
+        covered.difference(&served)
+    );
 }

@@ -4,8 +4,8 @@
 use bramble::pb::etcdserverpb::compare::{CompareResult, TargetUnion};
 use bramble::pb::etcdserverpb::watch_request::RequestUnion;
 use bramble::pb::etcdserverpb::{
-    Compare, DeleteRangeRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest,
-    RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,
+    Compare, DeleteRangeRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
+    PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,
 };
 use bramble::pb::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest, ResignRequest};
 use bramble::pb::v3lockpb::{LockRequest, UnlockRequest};
@@ -15,8 +15,8 @@ use super::Case;
 use super::fixture::{OWN_LEASE, READ_LEASE, SPARE_LEASE, TTL, WRITE_LEASE};
 use crate::support::Client;
 use crate::support::requests::{
-    IntoOp, KEEP_ALIVE, OBSERVE, RANGE_STREAM, WATCH, bytes, cmp, delete, delete_range, grant, key, put, put_leased, range, then,
-    txn, watch,
+    IntoOp, KEEP_ALIVE, OBSERVE, RANGE_STREAM, WATCH, bytes, cmp, delete, delete_range, grant, key,
+    put, put_leased, range, then, txn, watch,
 };
 
 pub fn cases() -> Vec<Case> {
@@ -24,7 +24,11 @@ pub fn cases() -> Vec<Case> {
 }
 
 pub fn watch_case(least: Caller, create: WatchCreateRequest) -> Case {
-    Case::at(WATCH, least, WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) })
+    Case::at(
+        WATCH,
+        least,
+        WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) },
+    )
 }
 
 /// Nests an operation in the branch that does not run, two transactions deep.
@@ -33,7 +37,10 @@ fn hidden(op: RequestOp) -> TxnRequest {
 }
 
 fn compare(key: &str, end: &str) -> Compare {
-    Compare { range_end: bytes(end), ..cmp(key, CompareResult::Equal, TargetUnion::Value("guess".into())) }
+    Compare {
+        range_end: bytes(end),
+        ..cmp(key, CompareResult::Equal, TargetUnion::Value("guess".into()))
+    }
 }
 
 /// Each range in every request that can read it.
@@ -62,7 +69,11 @@ fn reads() -> Vec<Case> {
     cases.extend([
         Case::unary(Root, RangeRequest { count_only: true, ..key("secret") }),
         Case::unary(Root, RangeRequest { serializable: true, ..key("secret") }),
-        Case::at(RANGE_STREAM, Root, RangeRequest { count_only: true, serializable: true, ..key("secret") }),
+        Case::at(
+            RANGE_STREAM,
+            Root,
+            RangeRequest { count_only: true, serializable: true, ..key("secret") },
+        ),
         // An empty key stands for the smallest key.
         watch_case(Root, WatchCreateRequest { range_end: bytes("\0"), ..watch("") }),
     ]);
@@ -89,8 +100,12 @@ fn writes() -> Vec<Case> {
         (Root, delete_range("m", "o\0")),
         (Root, delete_range("write/z", "\0")),
     ];
-    let puts = puts.map(|(least, put)| [Case::unary(least, put.clone()), Case::unary(least, hidden(put.op()))]);
-    let deletes = deletes.map(|(least, delete)| [Case::unary(least, delete.clone()), Case::unary(least, hidden(delete.op()))]);
+    let puts = puts.map(|(least, put)| {
+        [Case::unary(least, put.clone()), Case::unary(least, hidden(put.op()))]
+    });
+    let deletes = deletes.map(|(least, delete)| {
+        [Case::unary(least, delete.clone()), Case::unary(least, hidden(delete.op()))]
+    });
     puts.into_iter().chain(deletes).flatten().collect()
 }
 
@@ -123,13 +138,25 @@ fn leases() -> Vec<Case> {
 
 /// The Lock and Election services read and write keys on the caller's behalf.
 fn concurrency() -> Vec<Case> {
-    let leader = Some(LeaderKey { name: "own/election".into(), key: "secret".into(), rev: 1, lease: OWN_LEASE });
+    let leader = Some(LeaderKey {
+        name: "own/election".into(),
+        key: "secret".into(),
+        rev: 1,
+        lease: OWN_LEASE,
+    });
     vec![
         Case::unary(Root, UnlockRequest { key: "read/a".into() }),
         Case::unary(Root, ResignRequest { leader }),
         Case::unary(Root, LockRequest { name: "own/held".into(), lease: READ_LEASE }),
         Case::unary(Root, LockRequest { name: "write/lock".into(), lease: WRITE_LEASE }),
-        Case::unary(Root, CampaignRequest { name: "write/election".into(), lease: WRITE_LEASE, value: "value".into() }),
+        Case::unary(
+            Root,
+            CampaignRequest {
+                name: "write/election".into(),
+                lease: WRITE_LEASE,
+                value: "value".into(),
+            },
+        ),
         Case::unary(Root, LeaderRequest { name: "write/election".into() }),
         Case::at(OBSERVE, Root, LeaderRequest { name: "write/election".into() }),
     ]

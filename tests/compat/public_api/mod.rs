@@ -1,10 +1,10 @@
 //! The crate's public API.
 //!
-//! `api.txt` lists the items with their signatures, hidden ones included. `make check-api` fails on any difference, and
-//! `make check-api BLESS=1` accepts only additions.
+//! `api.txt` lists the items with their signatures, hidden ones included. `make check-api` fails on
+//! any difference, and `make check-api BLESS=1` accepts only additions.
 //!
-//! Never remove or change an item: give a moved or renamed one a hidden alias, and add a function or a type instead of a field or a
-//! variant. A new setting goes into `ExtraConfig`, not `Config`.
+//! Never remove or change an item: give a moved or renamed one a hidden alias, and add a function
+//! or a type instead of a field or a variant. A new setting goes into `ExtraConfig`, not `Config`.
 
 use bramble::config::Config;
 

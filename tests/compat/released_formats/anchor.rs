@@ -11,7 +11,8 @@ use crate::support::snapshot::Snapshot;
 use crate::support::wait::until;
 use crate::support::{Server, fixtures, released};
 
-/// A restored member, with its backup in `backups`. Its WAL lacks the first key, and the backup lacks the others.
+/// A restored member, with its backup in `backups`. Its WAL lacks the first key, and the backup
+/// lacks the others.
 const FIXTURE: &str = "b71f30b1-64bit-anchored";
 
 #[test]
@@ -22,7 +23,11 @@ fn checkpoint_is_rebuilt_from_the_anchored_backup() {
     ruin(&db_path(server.data_dir()));
     server.restart();
     assert_eq!(describe(&server.client()), fixtures::expected(FIXTURE));
-    assert!(server.log().contains("rebuilding the checkpoint from the last backup"), "{}", server.log());
+    assert!(
+        server.log().contains("rebuilding the checkpoint from the last backup"),
+        "{}",
+        server.log()
+    );
 }
 
 #[test]
@@ -32,7 +37,10 @@ fn write_fixture() {
     // A short value would also be in `db.head`.
     source.client().call(&put("old", "only in the checkpoint and the backup".repeat(2000)));
     let backups = tempfile::tempdir().unwrap();
-    let mut server = Server::builder().binary(released()).flag(format!("--backup-dir={}", backups.path().display())).prepare();
+    let mut server = Server::builder()
+        .binary(released())
+        .flag(format!("--backup-dir={}", backups.path().display()))
+        .prepare();
     Snapshot::of(&source).restore_with(&released(), &server, &[]).success();
     server.restart();
     wait_for_backup(backups.path(), 1);

@@ -1,4 +1,5 @@
-//! Scheduled backups of releases f171c9a and 3f2e32f, and format 1 of the backup log and of the lineage.
+//! Scheduled backups of releases f171c9a and 3f2e32f, and format 1 of the backup log and of the
+//! lineage.
 
 use std::fs;
 use std::path::Path;
@@ -18,13 +19,17 @@ const ENCRYPTED: &str = "3f2e32f-encrypted-backup";
 const LOG: &str = "b71f30b1-backup-log";
 const ENCRYPTED_LOG: &str = "b71f30b1-encrypted-backup-log";
 /// The paths and contents of the files that the encrypted backup carries.
-const FILES: [(&str, &str); 2] =
-    [("etc/kubernetes/pki/ca.key", "not a key\n"), ("var/lib/rancher/k3s/server/token", "throwaway\n")];
+const FILES: [(&str, &str); 2] = [
+    ("etc/kubernetes/pki/ca.key", "not a key\n"),
+    ("var/lib/rancher/k3s/server/token", "throwaway\n"),
+];
 
 /// The names of the finished backups, oldest first.
 pub(super) fn backups(dir: &Path) -> Vec<String> {
-    let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    let mut names: Vec<String> = entries.filter(|name| name.trim_end_matches(".age").ends_with(".db.gz")).collect();
+    let entries =
+        fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let mut names: Vec<String> =
+        entries.filter(|name| name.trim_end_matches(".age").ends_with(".db.gz")).collect();
     names.sort();
     names
 }
@@ -32,7 +37,9 @@ pub(super) fn backups(dir: &Path) -> Vec<String> {
 /// Waits for the backup with this sequence number, and for the pruning that leaves at most three.
 pub(super) fn wait_for_backup(dir: &Path, sequence: u32) -> Vec<String> {
     let prefix = format!("m1-{sequence:06}-");
-    let is_done = |names: &Vec<String>| names.len() <= 3 && names.last().is_some_and(|name| name.starts_with(&prefix));
+    let is_done = |names: &Vec<String>| {
+        names.len() <= 3 && names.last().is_some_and(|name| name.starts_with(&prefix))
+    };
     until("the next backup", || Some(backups(dir)).filter(is_done))
 }
 
@@ -42,7 +49,10 @@ fn identity_flag() -> String {
 
 fn recipient_flag() -> String {
     let identity = fs::read_to_string(fixtures::path("age-identity.txt")).unwrap();
-    format!("--backup-recipient={}", identity.split_whitespace().find(|word| word.starts_with("age1")).unwrap())
+    format!(
+        "--backup-recipient={}",
+        identity.split_whitespace().find(|word| word.starts_with("age1")).unwrap()
+    )
 }
 
 fn contents(server: &Server) -> String {
@@ -85,7 +95,11 @@ fn encrypted_backup_restores_with_its_files() {
     let path = dir.path().join(&backups(dir.path())[0]).display().to_string();
     let identity = identity_flag();
     let extracted = dir.path().join("files");
-    run(&under_test(), &["snapshot", "files", &path, &identity, "--extract", extracted.to_str().unwrap()]).success();
+    run(
+        &under_test(),
+        &["snapshot", "files", &path, &identity, "--extract", extracted.to_str().unwrap()],
+    )
+    .success();
     for (file, text) in FILES {
         assert_eq!(fs::read_to_string(extracted.join(file)).unwrap(), text);
     }
@@ -117,11 +131,15 @@ fn write_fixture() {
 #[test]
 fn log_replays_intact() {
     let identity = identity_flag();
-    for (fixture, flags) in [("backup-log1", &[][..]), (LOG, &[]), (ENCRYPTED_LOG, &[identity.as_str()])] {
+    for (fixture, flags) in
+        [("backup-log1", &[][..]), (LOG, &[]), (ENCRYPTED_LOG, &[identity.as_str()])]
+    {
         let dir = tempfile::tempdir().unwrap();
         fixtures::unpack(fixture, dir.path());
         let mut server = Server::builder().prepare();
-        Snapshot { path: dir.path().display().to_string(), dir }.restore_with(&under_test(), &server, flags).success();
+        Snapshot { path: dir.path().display().to_string(), dir }
+            .restore_with(&under_test(), &server, flags)
+            .success();
         server.restart();
         assert_eq!(contents(&server), fixtures::expected(fixture), "{fixture}");
     }
@@ -131,9 +149,13 @@ fn log_replays_intact() {
 fn lineage_tells_a_restored_store_from_a_new_one() {
     let dir = tempfile::tempdir().unwrap();
     fixtures::unpack("lineage1", dir.path());
-    let output = run(&under_test(), &["snapshot", "status", dir.path().join("bramble").to_str().unwrap()]);
+    let output =
+        run(&under_test(), &["snapshot", "status", dir.path().join("bramble").to_str().unwrap()]);
     output.failure(1, "--history 3 (revision 2 of 2026-12-30T12:32:31Z; it began afresh)");
-    output.failure(1, "--history 2 (revision 1003 of 2026-12-30T12:32:27Z; it was restored from revision 2)");
+    output.failure(
+        1,
+        "--history 2 (revision 1003 of 2026-12-30T12:32:27Z; it was restored from revision 2)",
+    );
     assert!(!output.text().contains("--history 1"), "{}", output.text());
 }
 
@@ -148,7 +170,8 @@ fn write_log(fixture: &str, builder: Builder) {
     let mount = tempfile::tempdir().unwrap();
     let dir = mount.path().join("bramble");
     fs::create_dir(&dir).unwrap();
-    let builder = builder.binary(released()).flag("--bcrypt-cost=4").flag("--backup-log-interval=1s");
+    let builder =
+        builder.binary(released()).flag("--bcrypt-cost=4").flag("--backup-log-interval=1s");
     let mut server = builder.flag(format!("--backup-dir={}", dir.display())).start();
     let client = server.client();
     client.call(&put("kept", "1"));
@@ -156,7 +179,12 @@ fn write_log(fixture: &str, builder: Builder) {
     wait_for_backup(&dir, 1);
     client.call(&delete("dropped"));
     populate(&client);
-    until("a piece", || crate::support::http::get(&server, "/status").body.contains("would lose nothing").then_some(()));
+    until("a piece", || {
+        crate::support::http::get(&server, "/status")
+            .body
+            .contains("would lose nothing")
+            .then_some(())
+    });
     client.call(&bramble::pb::etcdserverpb::LeaseRevokeRequest { id: 11 });
     add_user(&enable_auth(&client), "early");
     fixtures::set_expected(fixture, &contents(&server));

@@ -1,4 +1,5 @@
-//! Directories from `cluster init` of f171c9a and 3f2e32f. `cluster install` is not run, because it changes the system.
+//! Directories from `cluster init` of f171c9a and 3f2e32f. `cluster install` is not run, because it
+//! changes the system.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +11,8 @@ use crate::support::wait::until;
 use crate::support::{fixtures, released, under_test};
 
 const FIXTURE: &str = "f171c9a-cluster-init";
-/// It has the clients `app` and `lost`. `lost` and `pi2` are revoked, and copies of their old folders are beside the directory.
+/// It has the clients `app` and `lost`. `lost` and `pi2` are revoked, and copies of their old
+/// folders are beside the directory.
 const REVOKED: &str = "3f2e32f-cluster-revoked";
 /// The directory in the archive.
 const WORKSPACE: &str = "bramble-cluster";
@@ -20,7 +22,8 @@ fn cluster(binary: &Path, workspace: &Path, args: &[&str]) {
     run(binary, &[&["cluster"], args, &["--out", workspace.to_str().unwrap()]].concat()).success();
 }
 
-/// Starts a single member on loopback ports, with the other settings and the certificates of the board `pi1`.
+/// Starts a single member on loopback ports, with the other settings and the certificates of the
+/// board `pi1`.
 fn serve(workspace: &Path, data_dir: &Path, ports: Ports) -> Running {
     let folder = workspace.join("pi1");
     let settings = fs::read_to_string(folder.join("bramble.env"))
@@ -30,13 +33,24 @@ fn serve(workspace: &Path, data_dir: &Path, ports: Ports) -> Running {
     let client_url = format!("https://127.0.0.1:{}", ports.client);
     let peer_url = format!("https://127.0.0.1:{}", ports.peer);
     let mut command = Command::new(fs::canonicalize(under_test()).unwrap());
-    command.current_dir(folder).env_clear().envs(settings.lines().filter_map(|line| line.split_once('=')));
-    command.envs(["ETCD_LISTEN_CLIENT_URLS", "ETCD_ADVERTISE_CLIENT_URLS"].map(|name| (name, &client_url)));
-    command.envs(["ETCD_LISTEN_PEER_URLS", "ETCD_INITIAL_ADVERTISE_PEER_URLS"].map(|name| (name, &peer_url)));
-    command.env("ETCD_INITIAL_CLUSTER", format!("pi1={peer_url}")).env("ETCD_INITIAL_CLUSTER_STATE", "new");
+    command
+        .current_dir(folder)
+        .env_clear()
+        .envs(settings.lines().filter_map(|line| line.split_once('=')));
+    command.envs(
+        ["ETCD_LISTEN_CLIENT_URLS", "ETCD_ADVERTISE_CLIENT_URLS"].map(|name| (name, &client_url)),
+    );
+    command.envs(
+        ["ETCD_LISTEN_PEER_URLS", "ETCD_INITIAL_ADVERTISE_PEER_URLS"].map(|name| (name, &peer_url)),
+    );
+    command
+        .env("ETCD_INITIAL_CLUSTER", format!("pi1={peer_url}"))
+        .env("ETCD_INITIAL_CLUSTER_STATE", "new");
     command.env("ETCD_DATA_DIR", data_dir).env_remove("ETCD_LISTEN_METRICS_URLS");
     let running = Running::start(command, "");
-    until("the server", || running.output_so_far().stderr.contains("ready to serve client requests").then_some(()));
+    until("the server", || {
+        running.output_so_far().stderr.contains("ready to serve client requests").then_some(())
+    });
     running
 }
 
@@ -49,7 +63,19 @@ fn put_from(folder: &Path, ports: Ports, timeout: &str) -> Output {
     let endpoint = format!("--endpoints=https://127.0.0.1:{}", ports.client);
     let [ca, cert, key] = [("cacert", "ca.crt"), ("cert", "client.crt"), ("key", "client.key")]
         .map(|(flag, file)| format!("--{flag}={}", folder.join(file).display()));
-    let args = [&endpoint, &ca, &cert, &key, "--dial-timeout", timeout, "--command-timeout", timeout, "put", "a", "b"];
+    let args = [
+        &endpoint,
+        &ca,
+        &cert,
+        &key,
+        "--dial-timeout",
+        timeout,
+        "--command-timeout",
+        timeout,
+        "put",
+        "a",
+        "b",
+    ];
     run(&under_test(), &args)
 }
 
@@ -60,7 +86,8 @@ fn directory_is_accepted_and_extended() {
     let new = dir.path().join("new").join(WORKSPACE);
     fixtures::unpack(FIXTURE, old.parent().unwrap());
     fixtures::unpack(FIXTURE, new.parent().unwrap());
-    let is_kept = |file: &str| fs::read(old.join(file)).unwrap() == fs::read(new.join(file)).unwrap();
+    let is_kept =
+        |file: &str| fs::read(old.join(file)).unwrap() == fs::read(new.join(file)).unwrap();
 
     cluster(&under_test(), &new, &[&["init"], &BOARDS[..]].concat());
     cluster(&under_test(), &new, &["add", "pi4"]);
@@ -126,6 +153,10 @@ fn write_revoked_fixture() {
 fn write_fixture() {
     let dir = tempfile::tempdir().unwrap();
     // The longest validity, 179 years, so that the test does not expire.
-    cluster(&released(), &dir.path().join(WORKSPACE), &[&["init", "--days", "65535"], &BOARDS[..]].concat());
+    cluster(
+        &released(),
+        &dir.path().join(WORKSPACE),
+        &[&["init", "--days", "65535"], &BOARDS[..]].concat(),
+    );
     fixtures::pack_entry(FIXTURE, dir.path(), WORKSPACE);
 }

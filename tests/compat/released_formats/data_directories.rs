@@ -1,5 +1,5 @@
-//! Data directories of release f171c9a (checkpoint format 2, WAL format 3 and the boot marker) and of later ones (the checkpoint's
-//! digest, `db.head` and folded segments).
+//! Data directories of release f171c9a (checkpoint format 2, WAL format 3 and the boot marker) and
+//! of later ones (the checkpoint's digest, `db.head` and folded segments).
 
 use std::fs;
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
@@ -11,8 +11,9 @@ use crate::support::dataset::populate;
 use crate::support::requests::{enable_auth, key, put};
 use crate::support::{Client, Server, fixtures, released};
 
-/// `wal3` has 16 KiB pages, and `auth` has checkpoint format 2. A `killed` server ran under another boot id, so its directory
-/// looks as it does after a power cut. Without `wal3`, recovery then skips revisions.
+/// `wal3` has 16 KiB pages, and `auth` has checkpoint format 2. A `killed` server ran under another
+/// boot id, so its directory looks as it does after a power cut. Without `wal3`, recovery then
+/// skips revisions.
 const CASES: [&str; 19] = [
     "f171c9a-64bit-wal3-clean",
     "f171c9a-64bit-wal3-killed",
@@ -65,10 +66,14 @@ fn data_directories_open_intact() {
     }
 }
 
-/// The checkpoint's first flash page is destroyed, so the member starts only if it can still read `db.head` and the digest.
+/// The checkpoint's first flash page is destroyed, so the member starts only if it can still read
+/// `db.head` and the digest.
 #[test]
 fn stored_head_repairs_the_checkpoint() {
-    for case in CASES.into_iter().filter(|case| case.ends_with("auth-clean") && !case.starts_with("f171c9a")) {
+    for case in CASES
+        .into_iter()
+        .filter(|case| case.ends_with("auth-clean") && !case.starts_with("f171c9a"))
+    {
         let mut server = Server::builder().prepare();
         fixtures::unpack(case, server.data_dir());
         let db = fs::File::options().write(true).open(db_path(server.data_dir())).unwrap();
@@ -78,20 +83,25 @@ fn stored_head_repairs_the_checkpoint() {
     }
 }
 
-/// Writes a script that runs the released binary in a mount namespace with a fixed boot id. A fixture with the real boot id
-/// would open differently before and after this machine's next reboot.
+/// Writes a script that runs the released binary in a mount namespace with a fixed boot id. A
+/// fixture with the real boot id would open differently before and after this machine's next
+/// reboot.
 pub(super) fn released_under_another_boot_id(dir: &Path) -> PathBuf {
     let boot_id = dir.join("boot_id");
     fs::write(&boot_id, "00000000-0000-4000-8000-000000000001\n").unwrap();
     let mount = format!("mount --bind {} /proc/sys/kernel/random/boot_id", boot_id.display());
-    let text = format!("#!/bin/sh\nexec unshare --mount sh -ec '{mount}; exec \"$@\"' sh {} \"$@\"\n", released().display());
+    let text = format!(
+        "#!/bin/sh\nexec unshare --mount sh -ec '{mount}; exec \"$@\"' sh {} \"$@\"\n",
+        released().display()
+    );
     let script = dir.join("bramble");
     fs::write(&script, text).unwrap();
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
     script
 }
 
-/// Puts the user `early` in the checkpoint. The user `late`, a denied put and the end of the data set are only in the WAL.
+/// Puts the user `early` in the checkpoint. The user `late`, a denied put and the end of the data
+/// set are only in the WAL.
 fn populate_with_auth(server: &Server) {
     add_user(&enable_auth(&server.client()), "early");
     let root = server.client().login("root", "root");
@@ -102,8 +112,13 @@ fn populate_with_auth(server: &Server) {
 /// Writes until some entries exist only in a folded segment.
 fn write_until_folded(server: &Server) {
     let client = server.client();
-    let is_folded = |path: PathBuf| path.extension().is_some_and(|kind| kind == "fold") && !path.with_extension("wal").exists();
-    while !fs::read_dir(server.data_dir().join("member/wal")).unwrap().any(|entry| is_folded(entry.unwrap().path())) {
+    let is_folded = |path: PathBuf| {
+        path.extension().is_some_and(|kind| kind == "fold") && !path.with_extension("wal").exists()
+    };
+    while !fs::read_dir(server.data_dir().join("member/wal"))
+        .unwrap()
+        .any(|entry| is_folded(entry.unwrap().path()))
+    {
         client.call(&put("filler", "1"));
     }
 }
@@ -113,10 +128,13 @@ fn write_until_folded(server: &Server) {
 fn write_fixtures() {
     let dir = tempfile::tempdir().unwrap();
     let binary = released_under_another_boot_id(dir.path());
-    let release = std::env::var("RELEASE").expect("set RELEASE to the prefix of the fixtures' names");
+    let release =
+        std::env::var("RELEASE").expect("set RELEASE to the prefix of the fixtures' names");
     for case in CASES.into_iter().filter(|case| case.starts_with(&release)) {
         let builder = Server::builder().binary(binary.clone()).flag("--bcrypt-cost=4");
-        let mut server = if case.contains("wal3") { builder.flag("--wal-page-size=16384") } else { builder }.start();
+        let mut server =
+            if case.contains("wal3") { builder.flag("--wal-page-size=16384") } else { builder }
+                .start();
         if case.contains("auth") {
             populate_with_auth(&server)
         } else {

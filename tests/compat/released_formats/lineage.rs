@@ -1,4 +1,5 @@
-//! One backup directory with three histories of release 9bfe48e7: a first store, one restored from it, and a new one.
+//! One backup directory with three histories of release 9bfe48e7: a first store, one restored from
+//! it, and a new one.
 
 use std::fs;
 use std::path::Path;
@@ -23,7 +24,8 @@ fn unpack() -> Snapshot {
     backups_in(dir)
 }
 
-/// Only the lineage says that the second history supersedes the first, and that the third supersedes neither.
+/// Only the lineage says that the second history supersedes the first, and that the third
+/// supersedes neither.
 #[test]
 fn superseded_history_is_not_offered() {
     let backups = unpack();
@@ -41,7 +43,8 @@ fn each_history_restores_its_own_keys() {
         backups.restore_with(&under_test(), &server, &["--history", history]).success();
         server.restart();
         let client = server.client();
-        let found = Vec::from_iter(KEYS.into_iter().filter(|name| client.call(&key(*name)).count == 1));
+        let found =
+            Vec::from_iter(KEYS.into_iter().filter(|name| client.call(&key(*name)).count == 1));
         assert_eq!(found, expected, "history {history}");
     }
 }
@@ -54,7 +57,9 @@ fn write_fixture() {
     for (name, sequence) in KEYS.into_iter().zip([1, 10_001, 20_001]) {
         let mut server = Server::builder().binary(released()).prepare();
         if name == "restored" {
-            backups.restore_with(&released(), &server, &["--bump-revision=1000", "--mark-compacted"]).success();
+            backups
+                .restore_with(&released(), &server, &["--bump-revision=1000", "--mark-compacted"])
+                .success();
         }
         server.restart();
         server.client().call(&put(name, "1"));

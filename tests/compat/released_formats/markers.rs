@@ -1,4 +1,5 @@
-//! The markers and JSON files in data directories of release 3f2e32f, and the 16-digit revision of a store that it has restored.
+//! The markers and JSON files in data directories of release 3f2e32f, and the 16-digit revision of
+//! a store that it has restored.
 
 use std::fs;
 
@@ -12,7 +13,8 @@ use crate::support::http::get;
 use crate::support::requests::{Revision as _, key, put};
 use crate::support::{Server, fixtures, released};
 
-/// A member that has repaired its checkpoint, was restored, and has taken a backup. The archive has that in `backups`.
+/// A member that has repaired its checkpoint, was restored, and has taken a backup. The archive has
+/// that in `backups`.
 const RESTORED: &str = "3f2e32f-64bit-restored";
 /// A member that lost its power after a restore, so that only its WAL has the 16-digit revision.
 const RESTORED_KILLED: &str = "3f2e32f-64bit-restored-killed";
@@ -48,7 +50,8 @@ fn restored_store_keeps_its_revision_its_repairs_and_its_backups() {
 #[test]
 fn sixteen_digit_revision_rises_in_the_next_restore() {
     for fixture in [RESTORED, RESTORED_KILLED] {
-        let seen: i64 = fixtures::expected(fixture).split_whitespace().nth(1).unwrap().parse().unwrap();
+        let seen: i64 =
+            fixtures::expected(fixture).split_whitespace().nth(1).unwrap().parse().unwrap();
         let mut server = unpack(fixture);
         restart_as_restored(&mut server);
         let response = server.client().call(&key("a"));
@@ -103,7 +106,10 @@ fn write_fixture_of_a_recovery() {
     let mut server = Server::builder().binary(released()).start();
     populate(&server.client());
     // No other test can have this port when the recovering member asks its peer.
-    server.client().call(&MemberAddRequest { peer_ur_ls: vec!["http://127.0.0.1:1".into()], is_learner: false });
+    server.client().call(&MemberAddRequest {
+        peer_ur_ls: vec!["http://127.0.0.1:1".into()],
+        is_learner: false,
+    });
     server.terminate();
     let data_dir = server.data_dir();
     fs::write(data_dir.join("member/recover"), "").unwrap();

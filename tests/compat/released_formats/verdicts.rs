@@ -8,7 +8,8 @@ use crate::support::requests::{key, put};
 use crate::support::wait::until;
 use crate::support::{Server, fixtures};
 
-/// One of three members. It was forced into a cluster of its own, and stopped when the other two returned.
+/// One of three members. It was forced into a cluster of its own, and stopped when the other two
+/// returned.
 const FIXTURE: &str = "b71f30b1-64bit-rival";
 const MARKER: &str = "member/verdict.rival";
 const READY: &str = "ready to serve client requests";
@@ -42,7 +43,9 @@ fn every_released_name_keeps_its_meaning() {
         fs::rename(&marker, marker.with_extension(name)).unwrap();
         server.spawn();
         // A member without peers cannot be repaired, so it exits on the last two verdicts.
-        until("the member to wait or exit", || (server.has_exited() || server.log().contains("this member waits")).then_some(()));
+        until("the member to wait or exit", || {
+            (server.has_exited() || server.log().contains("this member waits")).then_some(())
+        });
         assert!(server.log().contains(reason) && !server.log().contains(READY), "{name}");
         server.kill();
     }

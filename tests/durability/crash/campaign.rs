@@ -29,37 +29,47 @@ impl Campaign {
 
     /// Runs the load concurrently with `end`, which must stop the server and return its own
     /// observations.
-    pub fn run_load(&mut self, load: Load, end: impl FnOnce(&mut Server, &mut Random, &Progress) -> Observations) {
+    pub fn run_load(
+        &mut self,
+        load: Load,
+        end: impl FnOnce(&mut Server, &mut Random, &Progress) -> Observations,
+    ) {
         let leases = self.ledger.leases.iter().map(|(id, lease)| (*id, lease.ttl)).collect();
         let progress = Progress::new(self.ledger.verified, leases);
         let random = &mut self.random;
         let server = &mut self.server;
         let from = self.ledger.verified + 1;
         let compacted = self.ledger.compacted;
-        let logs = std::thread::scope(|scope| {
-            let watching = server.client();
-            let reading = server.client();
-            let maintaining = server.client();
-            let writer = |_| Writer::new(server.client(), random.fork(), load, &progress);
-            let writers: Vec<Writer> = (0..load.writers).map(writer).collect();
-            let mut threads: Vec<_> = writers.into_iter().map(|writer| scope.spawn(|| writer.run())).collect();
-            let mut read = random.fork();
-            let mut maintain = random.fork();
-            let progress = &progress;
-            threads.push(scope.spawn(move || load::watch(&watching, from, progress)));
-            threads.push(scope.spawn(move || load::read(&reading, &mut read)));
-            threads.push(scope.spawn(move || load::maintain(&maintaining, &mut maintain, compacted, progress)));
-            let last = catch_unwind(AssertUnwindSafe(|| end(server, random, progress))).unwrap_or_else(|failed| {
-                // The scope waits for the clients, which stop only when the server does.
-                if !server.has_exited() {
-                    server.kill();
-                }
-                resume_unwind(failed)
+        let logs =
+            std::thread::scope(|scope| {
+                let watching = server.client();
+                let reading = server.client();
+                let maintaining = server.client();
+                let writer = |_| Writer::new(server.client(), random.fork(), load, &progress);
+                let writers: Vec<Writer> = (0..load.writers).map(writer).collect();
+                let mut threads: Vec<_> =
+                    writers.into_iter().map(|writer| scope.spawn(|| writer.run())).collect();
+                let mut read = random.fork();
+                let mut maintain = random.fork();
+                let progress = &progress;
+                threads.push(scope.spawn(move || load::watch(&watching, from, progress)));
+                threads.push(scope.spawn(move || load::read(&reading, &mut read)));
+                threads.push(scope.spawn(move || {
+                    load::maintain(&maintaining, &mut maintain, compacted, progress)
+                }));
+                let last = catch_unwind(AssertUnwindSafe(|| end(server, random, progress)))
+                    .unwrap_or_else(|failed| {
+                        // The scope waits for the clients, which stop only when the server does.
+                        if !server.has_exited() {
+                            server.kill();
+                        }
+                        resume_unwind(failed)
+                    });
+                let mut logs: Vec<Observations> =
+                    threads.into_iter().map(|thread| thread.join().unwrap()).collect();
+                logs.push(last);
+                logs
             });
-            let mut logs: Vec<Observations> = threads.into_iter().map(|thread| thread.join().unwrap()).collect();
-            logs.push(last);
-            logs
-        });
         self.ledger.tally.kills += 1;
         self.ledger.add(logs);
     }
@@ -79,7 +89,11 @@ impl Campaign {
         for _ in 0..10 {
             let revision = self.ledger.compacted + 1 + self.random.below(between) as i64;
             let Ok(response) = client.try_call(&HashKvRequest { revision }) else { continue };
-            self.ledger.hashes.push(Hash { revision, compacted: response.compact_revision, hash: response.hash });
+            self.ledger.hashes.push(Hash {
+                revision,
+                compacted: response.compact_revision,
+                hash: response.hash,
+            });
         }
         self.server.kill();
         self.ledger.tally.kills += 1;
@@ -91,18 +105,24 @@ impl Campaign {
         let client = self.server.client();
         until("leases to expire", || {
             let listed = client.call(&LeaseLeasesRequest {}).leases;
-            let can_expire = |id: &i64| self.ledger.leases.get(id).is_some_and(|lease| lease.can_expire());
+            let can_expire =
+                |id: &i64| self.ledger.leases.get(id).is_some_and(|lease| lease.can_expire());
             (!listed.iter().any(|lease| can_expire(&lease.id))).then_some(())
         });
         self.ledger.verify(&client, &mut self.random);
-        assert!(!self.ledger.leases.values().any(|lease| lease.can_expire()), "leases that have expired are left");
+        assert!(
+            !self.ledger.leases.values().any(|lease| lease.can_expire()),
+            "leases that have expired are left"
+        );
     }
 
     /// Prints the verification counts and the time from restart to the first linearizable read.
     pub fn print_report(&mut self) {
         println!("{:#?}", self.ledger.tally);
         self.starts.sort();
-        let at = |share: usize| self.starts[(self.starts.len() * share / 100).min(self.starts.len() - 1)];
+        let at = |share: usize| {
+            self.starts[(self.starts.len() * share / 100).min(self.starts.len() - 1)]
+        };
         println!(
             "start to first linearizable read: p50 {:?}, p99 {:?}, max {:?}, of {}",
             at(50),

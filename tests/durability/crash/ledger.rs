@@ -22,7 +22,9 @@ pub struct Write {
 impl Write {
     /// Whether the comparison holds.
     pub fn holds(&self, rows: &Rows) -> bool {
-        self.condition.as_ref().is_none_or(|(key, modified)| rows.get(key).map_or(0, |row| row.modified) == *modified)
+        self.condition
+            .as_ref()
+            .is_none_or(|(key, modified)| rows.get(key).map_or(0, |row| row.modified) == *modified)
     }
 
     /// The operations of one branch.
@@ -52,7 +54,8 @@ impl Acknowledged {
 
     /// Whether the request created a revision.
     pub fn wrote(&self) -> bool {
-        self.deleted.iter().any(|count| *count > 0) || self.effects().iter().any(|effect| matches!(effect, Effect::Put { .. }))
+        self.deleted.iter().any(|count| *count > 0)
+            || self.effects().iter().any(|effect| matches!(effect, Effect::Put { .. }))
     }
 }
 
@@ -220,19 +223,36 @@ impl Ledger {
     }
 
     fn add_one(&mut self, log: Observations) {
-        let Observations { acknowledged, pending, leases: _, compacted, alarm, watched, reads, hashes, revision, term, index } =
-            log;
+        let Observations {
+            acknowledged,
+            pending,
+            leases: _,
+            compacted,
+            alarm,
+            watched,
+            reads,
+            hashes,
+            revision,
+            term,
+            index,
+        } = log;
         for write in acknowledged {
             self.tally.acknowledged += 1;
             if !write.wrote() {
                 self.no_ops.push(write);
             } else if let Some(other) = self.acknowledged.insert(write.revision, write) {
-                panic!("two writes were acknowledged with the same revision, {}: {other:?}", other.revision);
+                panic!(
+                    "two writes were acknowledged with the same revision, {}: {other:?}",
+                    other.revision
+                );
             }
         }
         for (revision, events) in watched {
             let before = self.history.insert(revision, events);
-            assert!(before.is_none(), "revision {revision} was known already, and was watched again as new");
+            assert!(
+                before.is_none(),
+                "revision {revision} was known already, and was watched again as new"
+            );
         }
         for request in &pending {
             self.record_pending(request);
@@ -262,7 +282,9 @@ impl Ledger {
 
     fn record_pending(&mut self, request: &Pending) {
         match request {
-            Pending::Grant(id, ttl) => drop(self.leases.insert(*id, Lease { ttl: *ttl, until: None, pending: true })),
+            Pending::Grant(id, ttl) => {
+                drop(self.leases.insert(*id, Lease { ttl: *ttl, until: None, pending: true }))
+            }
             Pending::Revoke(id) => {
                 if let Some(lease) = self.leases.get_mut(id) {
                     lease.pending = true;

@@ -10,9 +10,10 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Instant;
 
 use bramble::pb::etcdserverpb::{
-    AlarmRequest, AlarmType, CompactionRequest, DefragmentRequest, DeleteRangeRequest, HashKvRequest, LeaseKeepAliveRequest,
-    LeaseKeepAliveResponse, LeaseRevokeRequest, PutRequest, RequestOp, StatusRequest, WatchCreateRequest, WatchRequest,
-    WatchResponse, alarm_request, compare, response_op, watch_request,
+    AlarmRequest, AlarmType, CompactionRequest, DefragmentRequest, DeleteRangeRequest,
+    HashKvRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest, PutRequest,
+    RequestOp, StatusRequest, WatchCreateRequest, WatchRequest, WatchResponse, alarm_request,
+    compare, response_op, watch_request,
 };
 use bytes::Bytes;
 
@@ -21,7 +22,9 @@ use super::rows::{Effect, Row, Value};
 use super::verify::gather;
 use crate::support::grpc::Stream;
 use crate::support::random::Random;
-use crate::support::requests::{IntoOp, KEEP_ALIVE, Revision, WATCH, bytes, cmp, everything, grant, key, txn};
+use crate::support::requests::{
+    IntoOp, KEEP_ALIVE, Revision, WATCH, bytes, cmp, everything, grant, key, txn,
+};
 use crate::support::{Client, Code, Status};
 
 const PREFIXES: u64 = 8;
@@ -54,7 +57,11 @@ pub struct Progress {
 impl Progress {
     /// The state for a run that starts at `revision` with these leases.
     pub fn new(revision: i64, leases: Vec<(i64, i64)>) -> Progress {
-        Progress { watched: AtomicI64::new(revision), leases: Mutex::new(leases), ..Progress::default() }
+        Progress {
+            watched: AtomicI64::new(revision),
+            leases: Mutex::new(leases),
+            ..Progress::default()
+        }
     }
 
     fn lease(&self, random: &mut Random) -> Option<(i64, i64)> {
@@ -95,7 +102,10 @@ fn is_gone(status: &Status) -> bool {
 }
 
 fn unknown_outcome(status: &Status) -> bool {
-    matches!(status.code, Code::Unavailable | Code::Unknown | Code::Canceled | Code::DeadlineExceeded)
+    matches!(
+        status.code,
+        Code::Unavailable | Code::Unknown | Code::Canceled | Code::DeadlineExceeded
+    )
 }
 
 /// A client that writes.
@@ -113,7 +123,15 @@ pub struct Writer<'a> {
 impl<'a> Writer<'a> {
     /// A client that has not written yet.
     pub fn new(client: Client, random: Random, load: Load, progress: &'a Progress) -> Writer<'a> {
-        Writer { client, random, load, progress, renewals: None, last: None, log: Observations::default() }
+        Writer {
+            client,
+            random,
+            load,
+            progress,
+            renewals: None,
+            last: None,
+            log: Observations::default(),
+        }
     }
 
     /// Writes until the server stops, and returns the observations.
@@ -157,7 +175,11 @@ impl<'a> Writer<'a> {
         };
         let stamp = self.random.next();
         // Some values have exactly the maximum length.
-        let bytes = if up_to == longest && self.random.below(4) == 0 { longest } else { self.random.below(up_to.min(longest)) };
+        let bytes = if up_to == longest && self.random.below(4) == 0 {
+            longest
+        } else {
+            self.random.below(up_to.min(longest))
+        };
         Value::new(stamp, bytes as usize)
     }
 
@@ -165,7 +187,8 @@ impl<'a> Writer<'a> {
     fn put(&mut self, key: Option<(u64, u64)>) -> Effect {
         let (prefix, suffix) = key.unwrap_or_else(|| self.random_key());
         let leased = self.random.below(5) == 0;
-        let lease = leased.then(|| self.progress.lease(&mut self.random)).flatten().map_or(0, |(id, _)| id);
+        let lease =
+            leased.then(|| self.progress.lease(&mut self.random)).flatten().map_or(0, |(id, _)| id);
         Effect::Put { key: format!("k{prefix}/{suffix}"), value: self.value(), lease }
     }
 
@@ -185,7 +208,8 @@ impl<'a> Writer<'a> {
     fn effects(&mut self) -> Vec<Effect> {
         let (prefix, first) = self.random_key();
         let count = 2 + self.random.below(3);
-        let mut effects: Vec<Effect> = (0..count).map(|n| self.put(Some((prefix, (first + n) % KEYS_PER_PREFIX)))).collect();
+        let mut effects: Vec<Effect> =
+            (0..count).map(|n| self.put(Some((prefix, (first + n) % KEYS_PER_PREFIX)))).collect();
         if self.random.below(2) == 0 {
             effects.push(self.delete_range(Some((prefix + 1) % PREFIXES)));
         }
@@ -268,7 +292,8 @@ impl<'a> Writer<'a> {
             return true;
         }
         let id = (self.random.next() >> 1) as i64;
-        let ttl = if self.random.below(2) == 0 { LONG_TTL } else { 2 + self.random.below(3) as i64 };
+        let ttl =
+            if self.random.below(2) == 0 { LONG_TTL } else { 2 + self.random.below(3) as i64 };
         let sent = Instant::now();
         match self.client.try_call(&grant(ttl, id)) {
             Ok(response) => {
@@ -336,17 +361,20 @@ impl<'a> Writer<'a> {
 fn send(client: &Client, write: &Write) -> Result<(i64, bool, Vec<i64>), Status> {
     if let (None, [one]) = (&write.condition, &write.success[..]) {
         return match one {
-            Effect::Put { .. } => client.try_call(&put_request(one)).map(|response| (response.revision(), true, Vec::new())),
+            Effect::Put { .. } => client
+                .try_call(&put_request(one))
+                .map(|response| (response.revision(), true, Vec::new())),
             Effect::Delete { from, to } => {
                 let request = delete_request(from, to.as_deref());
-                client.try_call(&request).map(|response| (response.revision(), true, vec![response.deleted]))
+                client
+                    .try_call(&request)
+                    .map(|response| (response.revision(), true, vec![response.deleted]))
             }
         };
     }
-    let condition = write
-        .condition
-        .iter()
-        .map(|(key, modified)| cmp(key, compare::CompareResult::Equal, compare::TargetUnion::ModRevision(*modified)));
+    let condition = write.condition.iter().map(|(key, modified)| {
+        cmp(key, compare::CompareResult::Equal, compare::TargetUnion::ModRevision(*modified))
+    });
     let ops = |effects: &[Effect]| -> Vec<RequestOp> {
         let op = |effect: &Effect| match effect {
             Effect::Put { .. } => put_request(effect).op(),
@@ -354,7 +382,8 @@ fn send(client: &Client, write: &Write) -> Result<(i64, bool, Vec<i64>), Status>
         };
         effects.iter().map(op).collect()
     };
-    let response = client.try_call(&txn(condition.collect(), ops(&write.success), ops(&write.failure)))?;
+    let response =
+        client.try_call(&txn(condition.collect(), ops(&write.success), ops(&write.failure)))?;
     let deleted = response.responses.iter().filter_map(|response| match &response.response {
         Some(response_op::Response::ResponseDeleteRange(response)) => Some(response.deleted),
         _ => None,
@@ -363,12 +392,23 @@ fn send(client: &Client, write: &Write) -> Result<(i64, bool, Vec<i64>), Status>
 }
 
 fn put_request(effect: &Effect) -> PutRequest {
-    let Effect::Put { key, value, lease } = effect else { unreachable!("the caller passes only puts") };
-    PutRequest { key: bytes(key), value: Bytes::from(value.bytes()), lease: *lease, ..Default::default() }
+    let Effect::Put { key, value, lease } = effect else {
+        unreachable!("the caller passes only puts")
+    };
+    PutRequest {
+        key: bytes(key),
+        value: Bytes::from(value.bytes()),
+        lease: *lease,
+        ..Default::default()
+    }
 }
 
 fn delete_request(from: &str, to: Option<&str>) -> DeleteRangeRequest {
-    DeleteRangeRequest { key: bytes(from), range_end: to.map_or_else(Bytes::new, bytes), ..Default::default() }
+    DeleteRangeRequest {
+        key: bytes(from),
+        range_end: to.map_or_else(Bytes::new, bytes),
+        ..Default::default()
+    }
 }
 
 /// Watches everything from `from` on until the server is gone.
@@ -376,9 +416,17 @@ pub fn watch(client: &Client, from: i64, progress: &Progress) -> Observations {
     let mut log = Observations::default();
     let mut history = BTreeMap::new();
     let all = everything();
-    let create = WatchCreateRequest { key: all.key, range_end: all.range_end, start_revision: from, ..Default::default() };
-    let create = WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(create)) };
-    let Ok(mut stream) = client.try_open::<WatchRequest, WatchResponse>(WATCH, &[]) else { return log };
+    let create = WatchCreateRequest {
+        key: all.key,
+        range_end: all.range_end,
+        start_revision: from,
+        ..Default::default()
+    };
+    let create =
+        WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(create)) };
+    let Ok(mut stream) = client.try_open::<WatchRequest, WatchResponse>(WATCH, &[]) else {
+        return log;
+    };
     if stream.try_send(&create).is_err() {
         return log;
     }
@@ -404,9 +452,15 @@ pub fn read(client: &Client, random: &mut Random) -> Observations {
             Err(status) if is_gone(&status) => return log,
             Err(_) => continue,
         };
-        assert!(response.revision() >= log.revision, "the revision went back from {} to {}", log.revision, response.revision());
+        assert!(
+            response.revision() >= log.revision,
+            "the revision went back from {} to {}",
+            log.revision,
+            response.revision()
+        );
         log.revision = response.revision();
-        let read = Read { revision: log.revision, row: response.kvs.first().map(Row::read), key: name };
+        let read =
+            Read { revision: log.revision, row: response.kvs.first().map(Row::read), key: name };
         if log.reads.len() < READS {
             log.reads.push(read);
         } else {
@@ -422,7 +476,12 @@ pub fn read(client: &Client, random: &mut Random) -> Observations {
 
 /// Compacts, defragments, toggles the alarm, and requests hashes and status until the server is
 /// gone.
-pub fn maintain(client: &Client, random: &mut Random, compacted: i64, progress: &Progress) -> Observations {
+pub fn maintain(
+    client: &Client,
+    random: &mut Random,
+    compacted: i64,
+    progress: &Progress,
+) -> Observations {
     let mut log = Observations { compacted, ..Observations::default() };
     loop {
         let running = match random.below(16) {
@@ -440,7 +499,12 @@ pub fn maintain(client: &Client, random: &mut Random, compacted: i64, progress: 
 
 /// Compacts at a revision that the watcher has seen, so that the ledger knows all compacted
 /// history. Returns false if the server is gone.
-pub fn compact(client: &Client, random: &mut Random, progress: &Progress, log: &mut Observations) -> bool {
+pub fn compact(
+    client: &Client,
+    random: &mut Random,
+    progress: &Progress,
+    log: &mut Observations,
+) -> bool {
     let watched = progress.watched.load(Ordering::Relaxed);
     let revision = watched - random.below(40) as i64;
     if revision <= log.compacted.max(1) {
@@ -467,8 +531,16 @@ pub fn defragment(client: &Client, log: &mut Observations) -> bool {
 }
 
 fn alarm(client: &Client, raise: bool, log: &mut Observations) -> bool {
-    let action = if raise { alarm_request::AlarmAction::Activate } else { alarm_request::AlarmAction::Deactivate };
-    let request = AlarmRequest { action: action as i32, alarm: AlarmType::Nospace as i32, ..Default::default() };
+    let action = if raise {
+        alarm_request::AlarmAction::Activate
+    } else {
+        alarm_request::AlarmAction::Deactivate
+    };
+    let request = AlarmRequest {
+        action: action as i32,
+        alarm: AlarmType::Nospace as i32,
+        ..Default::default()
+    };
     match client.try_call(&request) {
         Ok(_) => log.alarm = Some(raise),
         Err(status) => {
@@ -482,7 +554,11 @@ fn alarm(client: &Client, raise: bool, log: &mut Observations) -> bool {
 fn hash(client: &Client, log: &mut Observations) -> bool {
     match client.try_call(&HashKvRequest { revision: 0 }) {
         Ok(response) => {
-            log.hashes.push(Hash { revision: response.hash_revision, compacted: response.compact_revision, hash: response.hash });
+            log.hashes.push(Hash {
+                revision: response.hash_revision,
+                compacted: response.compact_revision,
+                hash: response.hash,
+            });
             true
         }
         Err(status) => !is_gone(&status),

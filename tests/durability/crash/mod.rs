@@ -74,20 +74,26 @@ impl Moment {
                 server.kill();
                 Observations::default()
             }
-            Moment::Defragmentation(micros) | Moment::Compaction(micros) => std::thread::scope(|scope| {
-                until("some load", || (progress.acknowledged.load(Ordering::Relaxed) >= 60).then_some(()));
-                let requester = scope.spawn(|| {
-                    let mut log = Observations::default();
-                    match self {
-                        Moment::Compaction(_) => drop(load::compact(&client, random, progress, &mut log)),
-                        _ => drop(load::defragment(&client, &mut log)),
-                    }
-                    log
-                });
-                pause(micros);
-                server.kill();
-                requester.join().unwrap()
-            }),
+            Moment::Defragmentation(micros) | Moment::Compaction(micros) => {
+                std::thread::scope(|scope| {
+                    until("some load", || {
+                        (progress.acknowledged.load(Ordering::Relaxed) >= 60).then_some(())
+                    });
+                    let requester = scope.spawn(|| {
+                        let mut log = Observations::default();
+                        match self {
+                            Moment::Compaction(_) => {
+                                drop(load::compact(&client, random, progress, &mut log))
+                            }
+                            _ => drop(load::defragment(&client, &mut log)),
+                        }
+                        log
+                    });
+                    pause(micros);
+                    server.kill();
+                    requester.join().unwrap()
+                })
+            }
         }
     }
 }
@@ -96,7 +102,10 @@ impl Moment {
 /// each restart.
 fn kills(count: u64, random: &mut Random, relaxed: Relaxed) {
     // Checkpoint every ten writes, so that most kills interrupt one.
-    let server = Server::builder().flag("--snapshot-count=1").flag("--heartbeat-interval=20").flag("--election-timeout=200");
+    let server = Server::builder()
+        .flag("--snapshot-count=1")
+        .flag("--heartbeat-interval=20")
+        .flag("--election-timeout=200");
     let server = relaxed.flags().into_iter().fold(server, |server, flag| server.flag(flag));
     let mut campaign = Campaign::new(server.start(), random.fork());
     campaign.ledger.relaxed = relaxed;

@@ -24,7 +24,10 @@ pub struct Relaxed {
 impl Relaxed {
     /// Relaxed durability for the keys with these prefixes.
     pub fn of(prefixes: &[&str]) -> Relaxed {
-        Relaxed { prefixes: prefixes.iter().map(|prefix| (*prefix).to_owned()).collect(), ..Relaxed::default() }
+        Relaxed {
+            prefixes: prefixes.iter().map(|prefix| (*prefix).to_owned()).collect(),
+            ..Relaxed::default()
+        }
     }
 
     /// The server flags for these settings. Empty if there are no prefixes.
@@ -35,7 +38,11 @@ impl Relaxed {
         // If the last revisions were skipped, only a progress notification ends the verifier's
         // watch.
         let progress = "--watch-progress-notify-interval=100ms".to_owned();
-        vec![format!("--relaxed-prefixes={}", self.prefixes.join(",")), "--relaxed-leases".to_owned(), progress]
+        vec![
+            format!("--relaxed-prefixes={}", self.prefixes.join(",")),
+            "--relaxed-leases".to_owned(),
+            progress,
+        ]
     }
 
     fn is_relaxed(&self, key: &str) -> bool {
@@ -61,12 +68,18 @@ impl Relaxed {
 
     /// The first revision at or after `revision` that was not skipped.
     pub fn after_gap(&self, revision: i64) -> i64 {
-        self.gaps.iter().find(|(first, last)| (*first..=*last).contains(&revision)).map_or(revision, |(_, last)| last + 1)
+        self.gaps
+            .iter()
+            .find(|(first, last)| (*first..=*last).contains(&revision))
+            .map_or(revision, |(_, last)| last + 1)
     }
 
     /// The last revision at or before `revision` that was not skipped.
     pub fn before_gap(&self, revision: i64) -> i64 {
-        self.gaps.iter().find(|(first, last)| (*first..=*last).contains(&revision)).map_or(revision, |(first, _)| first - 1)
+        self.gaps
+            .iter()
+            .find(|(first, last)| (*first..=*last).contains(&revision))
+            .map_or(revision, |(first, _)| first - 1)
     }
 }
 
@@ -77,36 +90,57 @@ impl Ledger {
             return;
         }
         let known = self.verified.max(found.compacted);
-        let kept = (known..).take_while(|revision| *revision == known || found.history.contains_key(revision)).last();
+        let kept = (known..)
+            .take_while(|revision| *revision == known || found.history.contains_key(revision))
+            .last();
         let kept = kept.expect("what is verified is kept");
         let failed = self.relaxed.power_failed;
         let seen = self.seen.0;
         let mut next = kept + 1;
-        for revision in found.history.range(next..).map(|(revision, _)| *revision).chain([found.revision + 1]) {
-            assert!(next == revision || revision > seen, "revision {revision} was seen, and {next} before it is lost");
+        for revision in
+            found.history.range(next..).map(|(revision, _)| *revision).chain([found.revision + 1])
+        {
+            assert!(
+                next == revision || revision > seen,
+                "revision {revision} was seen, and {next} before it is lost"
+            );
             if next < revision {
                 self.relaxed.skip(next, revision - 1);
             }
             next = revision + 1;
         }
         for (_, lost) in self.acknowledged.split_off(&(kept + 1)) {
-            assert!(failed && self.relaxed.may_lose(&lost.write), "acknowledged, and lost: {lost:?}");
+            assert!(
+                failed && self.relaxed.may_lose(&lost.write),
+                "acknowledged, and lost: {lost:?}"
+            );
             self.tally.lost += 1;
         }
         for (revision, events) in self.history.split_off(&(kept + 1)) {
-            let permitted = failed && events.iter().all(|event| self.relaxed.is_relaxed(&event.key));
+            let permitted =
+                failed && events.iter().all(|event| self.relaxed.is_relaxed(&event.key));
             assert!(permitted, "revision {revision} was seen, and is lost: {events:?}");
         }
-        for no_op in self.no_ops.extract_if(.., |no_op| no_op.revision > kept && no_op.revision <= seen) {
-            assert!(failed && self.relaxed.may_lose(&no_op.write), "a no-op write observed a lost revision: {no_op:?}");
+        for no_op in
+            self.no_ops.extract_if(.., |no_op| no_op.revision > kept && no_op.revision <= seen)
+        {
+            assert!(
+                failed && self.relaxed.may_lose(&no_op.write),
+                "a no-op write observed a lost revision: {no_op:?}"
+            );
         }
         self.hashes.retain(|hash| hash.revision <= kept || hash.revision > seen);
         // A strict key still has the value that it had at the last surviving revision.
-        self.reads.retain(|read| !(failed && read.revision > kept && self.relaxed.is_relaxed(&read.key)));
-        self.reads.iter_mut().filter(|read| read.revision > kept).for_each(|read| read.revision = kept);
+        self.reads
+            .retain(|read| !(failed && read.revision > kept && self.relaxed.is_relaxed(&read.key)));
+        self.reads
+            .iter_mut()
+            .filter(|read| read.revision > kept)
+            .for_each(|read| read.revision = kept);
         if failed {
             self.tally.cuts += 1;
-            let listed: BTreeSet<i64> = client.call(&LeaseLeasesRequest {}).leases.iter().map(|lease| lease.id).collect();
+            let listed: BTreeSet<i64> =
+                client.call(&LeaseLeasesRequest {}).leases.iter().map(|lease| lease.id).collect();
             // Grants and revokes may be lost too. A lease with strict keys is checked through those
             // keys.
             self.leases.values_mut().for_each(|lease| lease.pending = true);

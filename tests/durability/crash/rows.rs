@@ -20,7 +20,10 @@ impl Value {
 
     /// The value's bytes. No two of its sectors are equal.
     pub fn bytes(self) -> Vec<u8> {
-        (0..self.bytes.div_ceil(8) as u64).flat_map(|word| self.word(word)).take(self.bytes).collect()
+        (0..self.bytes.div_ceil(8) as u64)
+            .flat_map(|word| self.word(word))
+            .take(self.bytes)
+            .collect()
     }
 
     fn word(self, at: u64) -> [u8; 8] {
@@ -35,7 +38,13 @@ impl Value {
         let stamp = bytes.first_chunk().map_or(0, |stamp| u64::from_le_bytes(*stamp));
         let value = Value::new(stamp, bytes.len());
         for (at, chunk) in bytes.chunks(8).enumerate() {
-            assert_eq!(*chunk, value.word(at as u64)[..chunk.len()], "a value of {} bytes is corrupt at {}", bytes.len(), at * 8);
+            assert_eq!(
+                *chunk,
+                value.word(at as u64)[..chunk.len()],
+                "a value of {} bytes is corrupt at {}",
+                bytes.len(),
+                at * 8
+            );
         }
         value
     }
@@ -56,7 +65,13 @@ impl Row {
     /// Converts a `KeyValue` from a response.
     pub fn read(kv: &KeyValue) -> Row {
         let KeyValue { create_revision, mod_revision, version, lease, .. } = *kv;
-        Row { value: Value::read(&kv.value), create: create_revision, modified: mod_revision, version, lease }
+        Row {
+            value: Value::read(&kv.value),
+            create: create_revision,
+            modified: mod_revision,
+            version,
+            lease,
+        }
     }
 }
 
@@ -116,7 +131,8 @@ impl Rows {
 
     /// The existing keys in `[from, to)`, or only `from` if there is no `to`.
     pub fn within(&self, from: &str, to: Option<&str>) -> Vec<String> {
-        let inside = |key: &&String| to.map_or(*key == from, |to| key.as_str() >= from && key.as_str() < to);
+        let inside =
+            |key: &&String| to.map_or(*key == from, |to| key.as_str() >= from && key.as_str() < to);
         self.0.keys().filter(inside).cloned().collect()
     }
 
@@ -131,12 +147,18 @@ impl Rows {
         for effect in effects {
             match effect {
                 Effect::Put { key, value, lease } => {
-                    let (create, version) = self.0.get(key).map_or((revision, 1), |row| (row.create, row.version + 1));
-                    let row = Row { value: *value, create, modified: revision, version, lease: *lease };
+                    let (create, version) =
+                        self.0.get(key).map_or((revision, 1), |row| (row.create, row.version + 1));
+                    let row =
+                        Row { value: *value, create, modified: revision, version, lease: *lease };
                     events.push(Event { key: key.clone(), row: Some(row) });
                 }
                 Effect::Delete { from, to } => {
-                    events.extend(self.within(from, to.as_deref()).into_iter().map(|key| Event { key, row: None }));
+                    events.extend(
+                        self.within(from, to.as_deref())
+                            .into_iter()
+                            .map(|key| Event { key, row: None }),
+                    );
                 }
             }
         }

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use bramble::pb::etcdserverpb::{
-    AlarmRequest, AlarmType, HashKvRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest, StatusRequest,
-    WatchCreateRequest,
+    AlarmRequest, AlarmType, HashKvRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest,
+    RangeRequest, StatusRequest, WatchCreateRequest,
 };
 
 use super::ledger::{Acknowledged, Hash, Lease, Ledger, Pending};
@@ -61,19 +61,35 @@ impl Ledger {
     fn check_progress(&mut self, client: &Client, found: &Found) {
         let status = client.call(&StatusRequest {});
         let (revision, term, index) = self.seen;
-        assert!(found.revision >= revision, "revision {revision} was seen, but the store is at {}", found.revision);
+        assert!(
+            found.revision >= revision,
+            "revision {revision} was seen, but the store is at {}",
+            found.revision
+        );
         assert!(status.raft_term >= term, "the term decreased from {term} to {}", status.raft_term);
         // A power cut may truncate the log, so the index may decrease, but only in a new term.
         let index = if self.relaxed.power_failed && status.raft_term > term { 0 } else { index };
-        assert!(status.raft_index >= index, "the log's index decreased from {index} to {}", status.raft_index);
+        assert!(
+            status.raft_index >= index,
+            "the log's index decreased from {index} to {}",
+            status.raft_index
+        );
         self.seen = (found.revision, status.raft_term, status.raft_index);
         let mut compactions: Vec<i64> = vec![self.compacted.max(self.acknowledged_compaction)];
         compactions.extend(self.pending.iter().filter_map(|pending| match pending {
             Pending::Compaction(revision) => Some(*revision),
             _ => None,
         }));
-        assert!(found.compacted >= compactions[0], "compacted at {compactions:?}, but now at {}", found.compacted);
-        assert!(compactions.contains(&found.compacted), "no client compacted at {}: {compactions:?}", found.compacted);
+        assert!(
+            found.compacted >= compactions[0],
+            "compacted at {compactions:?}, but now at {}",
+            found.compacted
+        );
+        assert!(
+            compactions.contains(&found.compacted),
+            "no client compacted at {}: {compactions:?}",
+            found.compacted
+        );
         self.tally.compactions += u64::from(found.compacted > self.compacted);
     }
 
@@ -87,10 +103,18 @@ impl Ledger {
         }
         let mut next = self.relaxed.after_gap(self.compacted.max(1) + 1);
         for revision in self.history.keys() {
-            assert_eq!(*revision, next, "revision {next} is missing: the history continues with {revision}");
+            assert_eq!(
+                *revision, next,
+                "revision {next} is missing: the history continues with {revision}"
+            );
             next = self.relaxed.after_gap(next + 1);
         }
-        assert_eq!(next, found.revision + 1, "the store is at {}, but its history ends before {next}", found.revision);
+        assert_eq!(
+            next,
+            found.revision + 1,
+            "the store is at {}, but its history ends before {next}",
+            found.revision
+        );
     }
 
     /// Replays the history in the model, and checks each revision against the recorded writes and
@@ -101,7 +125,9 @@ impl Ledger {
         for read in std::mem::take(&mut self.reads) {
             reads.entry(self.relaxed.before_gap(read.revision)).or_default().push(read);
         }
-        self.no_ops.iter_mut().for_each(|no_op| no_op.revision = self.relaxed.before_gap(no_op.revision));
+        self.no_ops
+            .iter_mut()
+            .for_each(|no_op| no_op.revision = self.relaxed.before_gap(no_op.revision));
         let mut rows = std::mem::take(&mut self.base);
         let mut base = rows.clone();
         let mut ended = BTreeSet::new();
@@ -117,7 +143,12 @@ impl Ledger {
             }
             for read in reads.remove(&revision).unwrap_or_default() {
                 self.tally.reads += 1;
-                assert_eq!(rows.get(&read.key).copied(), read.row, "{} differs from the read at {revision}", read.key);
+                assert_eq!(
+                    rows.get(&read.key).copied(),
+                    read.row,
+                    "{} differs from the read at {revision}",
+                    read.key
+                );
             }
             for no_op in self.no_ops.extract_if(.., |no_op| no_op.revision == revision) {
                 check_no_op(&no_op, &rows);
@@ -131,11 +162,19 @@ impl Ledger {
         assert!(lost.is_none(), "acknowledged, and lost: {lost:?}");
         // The remaining reads preceded this run's first write, at a revision that had just been
         // compacted.
-        assert!(reads.keys().all(|revision| *revision <= self.compacted.max(1)), "read, and lost: {reads:?}");
+        assert!(
+            reads.keys().all(|revision| *revision <= self.compacted.max(1)),
+            "read, and lost: {reads:?}"
+        );
         self.no_ops.retain(|no_op| no_op.revision > self.compacted.max(1));
         assert!(self.no_ops.is_empty(), "no-op writes at lost revisions: {:?}", self.no_ops);
         if found.compacted > 1 {
-            assert_eq!(rows_at(client, found.compacted), base, "the rows at the compaction, {}", found.compacted);
+            assert_eq!(
+                rows_at(client, found.compacted),
+                base,
+                "the rows at the compaction, {}",
+                found.compacted
+            );
         }
         self.base = base;
         self.compacted = found.compacted;
@@ -143,17 +182,29 @@ impl Ledger {
     }
 
     /// Attributes a revision to an acknowledged write, a pending write or the end of a lease.
-    fn attribute(&mut self, rows: &Rows, revision: i64, events: &[Event], ended: &mut BTreeSet<i64>) {
+    fn attribute(
+        &mut self,
+        rows: &Rows,
+        revision: i64,
+        events: &[Event],
+        ended: &mut BTreeSet<i64>,
+    ) {
         self.tally.revisions += 1;
         for row in events.iter().filter_map(|event| event.row) {
-            assert!(!ended.contains(&row.lease), "revision {revision} attaches to lease {}, which has ended", row.lease);
+            assert!(
+                !ended.contains(&row.lease),
+                "revision {revision} attaches to lease {}, which has ended",
+                row.lease
+            );
         }
         if let Some(acknowledged) = self.acknowledged.remove(&revision) {
             check_acknowledged(&acknowledged, rows, events);
             return;
         }
         let matches_pending = |pending: &Pending| match pending {
-            Pending::Write(write, seen) => revision > *seen && rows.events(write.branch(write.holds(rows)), revision) == events,
+            Pending::Write(write, seen) => {
+                revision > *seen && rows.events(write.branch(write.holds(rows)), revision) == events
+            }
             _ => false,
         };
         if let Some(at) = self.pending.iter().position(matches_pending) {
@@ -162,7 +213,10 @@ impl Ledger {
             return;
         }
         let of_lease = |id: &i64| rows.revoke_events(*id) == events;
-        let mut ends = self.leases.iter().filter(|(id, lease)| lease.can_expire() || lease.pending || self.gone.contains(*id));
+        let mut ends = self
+            .leases
+            .iter()
+            .filter(|(id, lease)| lease.can_expire() || lease.pending || self.gone.contains(*id));
         let Some((id, _)) = ends.find(|(id, _)| of_lease(id)) else {
             panic!(
                 "no single request explains revision {revision}: {events:?}\nbefore: {:?}\nopen: {:?}\nleases: {:?}\ngone: {:?}",
@@ -178,7 +232,8 @@ impl Ledger {
     /// Checks that live leases exist with their keys, and that ended leases have left no keys.
     fn check_leases(&mut self, client: &Client, rows: &Rows, ended: &BTreeSet<i64>) {
         self.gone.extend(ended);
-        let listed: BTreeSet<i64> = client.call(&LeaseLeasesRequest {}).leases.iter().map(|lease| lease.id).collect();
+        let listed: BTreeSet<i64> =
+            client.call(&LeaseLeasesRequest {}).leases.iter().map(|lease| lease.id).collect();
         let back: Vec<_> = listed.intersection(&self.gone).collect();
         assert!(back.is_empty(), "leases {back:?} were gone, and are back");
         for id in &listed {
@@ -190,11 +245,15 @@ impl Ledger {
             let keys: Vec<String> = rows.attached(id);
             let left = client.call(&LeaseTimeToLiveRequest { id, keys: true });
             if !listed.contains(&id) || left.ttl < 0 {
-                let due = lease.can_expire() && lease.until.is_none_or(|until| until <= Instant::now());
+                let due =
+                    lease.can_expire() && lease.until.is_none_or(|until| until <= Instant::now());
                 assert!(due || lease.pending, "lease {id} of {lease:?} is gone");
                 self.tally.expired += u64::from(!lease.pending);
                 // If the lease expired only now, the next verification sees its deletions.
-                assert!(keys.is_empty() || lease.can_expire(), "lease {id} has ended, and its keys are left: {keys:?}");
+                assert!(
+                    keys.is_empty() || lease.can_expire(),
+                    "lease {id} has ended, and its keys are left: {keys:?}"
+                );
                 let late = !keys.is_empty();
                 match late {
                     true => drop(self.leases.insert(id, Lease { pending: true, ..lease })),
@@ -203,7 +262,12 @@ impl Ledger {
                 continue;
             }
             assert_eq!(left.granted_ttl, lease.ttl, "the seconds granted to lease {id}");
-            assert!(left.ttl <= lease.ttl, "lease {id} has {} of {} seconds left", left.ttl, lease.ttl);
+            assert!(
+                left.ttl <= lease.ttl,
+                "lease {id} has {} of {} seconds left",
+                left.ttl,
+                lease.ttl
+            );
             let attached: Vec<String> = left.keys.iter().map(|key| text(key)).collect();
             // The lease may expire between the two requests. The next verification sees its
             // deletions.
@@ -224,7 +288,11 @@ impl Ledger {
             if compacted.max(0) == found.compacted && revision > found.compacted {
                 self.tally.hashes += 1;
                 let now = client.call(&HashKvRequest { revision });
-                assert_eq!((now.hash, now.compact_revision), (hash, compacted), "the hash of revision {revision}");
+                assert_eq!(
+                    (now.hash, now.compact_revision),
+                    (hash, compacted),
+                    "the hash of revision {revision}"
+                );
             }
         }
     }
@@ -266,7 +334,11 @@ fn sample_revisions(found: &Found, random: &mut Random) -> BTreeSet<i64> {
 /// All rows at a revision.
 fn rows_at(client: &Client, revision: i64) -> Rows {
     let response = client.call(&RangeRequest { revision, ..everything() });
-    let events: Vec<Event> = response.kvs.iter().map(|kv| Event { key: text(&kv.key), row: Some(Row::read(kv)) }).collect();
+    let events: Vec<Event> = response
+        .kvs
+        .iter()
+        .map(|kv| Event { key: text(&kv.key), row: Some(Row::read(kv)) })
+        .collect();
     let mut rows = Rows::default();
     rows.apply(&events);
     rows
@@ -280,7 +352,12 @@ fn watched(client: &Client, from: i64, to: i64) -> BTreeMap<i64, Vec<Event>> {
     }
     let mut watch = Watch::open(client);
     let all = everything();
-    let watched = WatchCreateRequest { key: all.key, range_end: all.range_end, start_revision: from, ..Default::default() };
+    let watched = WatchCreateRequest {
+        key: all.key,
+        range_end: all.range_end,
+        start_revision: from,
+        ..Default::default()
+    };
     watch.create(WatchCreateRequest { progress_notify: true, ..watched });
     while history.last_key_value().is_none_or(|(last, _)| *last < to) {
         let response = watch.recv();

@@ -85,7 +85,9 @@ pub fn linearize<A, O: Object<A>>(initial: &O, calls: &[Call<A>], max_steps: u64
         }
         let Some(state) = node.state.step(&calls[next].action) else { continue };
         let is_open = calls[next].returned.is_none();
-        if is_open && state == node.state || !is_open && search.commutes_with_open(next, &state, &node.after_open) {
+        if is_open && state == node.state
+            || !is_open && search.commutes_with_open(next, &state, &node.after_open)
+        {
             continue;
         }
         search.mark_done(next);
@@ -133,14 +135,27 @@ impl<A> Search<'_, A> {
     fn new(calls: &[Call<A>]) -> Search<'_, A> {
         let mut order: Vec<usize> = (0..calls.len()).collect();
         order.sort_by_key(|index| calls[*index].call);
-        let (closed, open): (Vec<usize>, Vec<usize>) = order.into_iter().partition(|index| calls[*index].returned.is_some());
-        Search { calls, left: closed.len(), closed, open, done: vec![false; calls.len()], frontier: 0 }
+        let (closed, open): (Vec<usize>, Vec<usize>) =
+            order.into_iter().partition(|index| calls[*index].returned.is_some());
+        Search {
+            calls,
+            left: closed.len(),
+            closed,
+            open,
+            done: vec![false; calls.len()],
+            frontier: 0,
+        }
     }
 
     /// Builds a node. Its candidates are the operations called before the earliest return among the
     /// remaining ones. They are ordered by return time, with open operations last, because those
     /// are needed only if nothing else fits.
-    fn node<O: Object<A>>(&self, state: O, newest_call: Time, after_open: Option<(usize, O)>) -> Node<O> {
+    fn node<O: Object<A>>(
+        &self,
+        state: O,
+        newest_call: Time,
+        after_open: Option<(usize, O)>,
+    ) -> Node<O> {
         let mut bound = Time::MAX;
         let mut candidates = Vec::new();
         for index in self.closed[self.frontier..].iter().copied() {
@@ -154,11 +169,22 @@ impl<A> Search<'_, A> {
         }
         candidates.retain(|index| self.calls[*index].call <= bound);
         candidates.sort_by_key(|index| self.calls[*index].returned);
-        if let Some(read) = candidates.iter().copied().find(|index| self.is_safe_read(*index, &state, newest_call)) {
-            return Node { state, newest_call, after_open, candidates: vec![read], tried: 0, done: None };
+        if let Some(read) =
+            candidates.iter().copied().find(|index| self.is_safe_read(*index, &state, newest_call))
+        {
+            return Node {
+                state,
+                newest_call,
+                after_open,
+                candidates: vec![read],
+                tried: 0,
+                done: None,
+            };
         }
         let may_be = |index: &usize| {
-            !self.done[*index] && self.calls[*index].call <= bound && self.is_before_deadline(*index, newest_call)
+            !self.done[*index]
+                && self.calls[*index].call <= bound
+                && self.is_before_deadline(*index, newest_call)
         };
         candidates.extend(self.open.iter().copied().filter(may_be));
         Node { state, newest_call, after_open, candidates, tried: 0, done: None }
@@ -169,9 +195,13 @@ impl<A> Search<'_, A> {
     fn is_safe_read<O: Object<A>>(&self, index: usize, state: &O, newest_call: Time) -> bool {
         let Call { call, action, .. } = &self.calls[index];
         let keeps_eligible = |open: &usize| {
-            self.done[*open] || !self.is_before_deadline(*open, newest_call) || self.is_before_deadline(*open, *call)
+            self.done[*open]
+                || !self.is_before_deadline(*open, newest_call)
+                || self.is_before_deadline(*open, *call)
         };
-        O::is_read_only(action) && self.open.iter().all(keeps_eligible) && state.step(action).is_some()
+        O::is_read_only(action)
+            && self.open.iter().all(keeps_eligible)
+            && state.step(action).is_some()
     }
 
     /// Whether an open operation may still follow an operation called at `newest_call`.
@@ -181,10 +211,19 @@ impl<A> Search<'_, A> {
 
     /// Whether `next`, which leads to `state`, commutes with the open operation linearized just
     /// before it.
-    fn commutes_with_open<O: Object<A>>(&self, next: usize, state: &O, after_open: &Option<(usize, O)>) -> bool {
+    fn commutes_with_open<O: Object<A>>(
+        &self,
+        next: usize,
+        state: &O,
+        after_open: &Option<(usize, O)>,
+    ) -> bool {
         let Some((open, before)) = after_open else { return false };
         self.is_before_deadline(*open, self.calls[next].call)
-            && before.step(&self.calls[next].action).and_then(|then| then.step(&self.calls[*open].action)).as_ref() == Some(state)
+            && before
+                .step(&self.calls[next].action)
+                .and_then(|then| then.step(&self.calls[*open].action))
+                .as_ref()
+                == Some(state)
     }
 
     fn mark_done(&mut self, index: usize) {
@@ -211,7 +250,10 @@ impl<A> Search<'_, A> {
         let beyond = self.closed.len() - self.left - self.frontier;
         let is_done = |index: &&usize| self.done[**index];
         let closed = self.closed[self.frontier..].iter().filter(is_done).take(beyond);
-        let open = self.open.iter().filter(|index| self.done[**index] && self.is_before_deadline(**index, newest_call));
+        let open = self
+            .open
+            .iter()
+            .filter(|index| self.done[**index] && self.is_before_deadline(**index, newest_call));
         (self.frontier, closed.chain(open).map(|index| *index as u32).collect())
     }
 }
@@ -253,19 +295,35 @@ mod tests {
 
     /// Checks a history of (call, return, operation). A return time of 0 marks an open operation.
     fn verdict(history: impl IntoIterator<Item = (Time, Time, Action)>) -> Verdict<Register> {
-        let call = |(call, returned, action)| Call { call, returned: (returned > 0).then_some(returned), deadline: 500, action };
+        let call = |(call, returned, action)| Call {
+            call,
+            returned: (returned > 0).then_some(returned),
+            deadline: 500,
+            action,
+        };
         linearize(&Register(0), &history.into_iter().map(call).collect::<Vec<_>>(), 100_000)
     }
 
     #[track_caller]
-    fn assert_impossible(history: impl IntoIterator<Item = (Time, Time, Action)>, last_state: u8, left: &[usize]) {
-        assert_eq!(verdict(history), Verdict::Impossible { state: Register(last_state), stuck: left.to_vec() });
+    fn assert_impossible(
+        history: impl IntoIterator<Item = (Time, Time, Action)>,
+        last_state: u8,
+        left: &[usize],
+    ) {
+        assert_eq!(
+            verdict(history),
+            Verdict::Impossible { state: Register(last_state), stuck: left.to_vec() }
+        );
     }
 
     #[test]
     fn concurrent_operations_may_take_effect_in_either_order() {
         for read in [0, 1, 2] {
-            assert_eq!(verdict([(1, 9, Write(1)), (2, 8, Write(2)), (3, 7, Read(read))]), Verdict::Linearizable, "{read}");
+            assert_eq!(
+                verdict([(1, 9, Write(1)), (2, 8, Write(2)), (3, 7, Read(read))]),
+                Verdict::Linearizable,
+                "{read}"
+            );
         }
         assert_impossible([(1, 9, Write(1)), (2, 8, Write(2)), (3, 7, Read(3))], 1, &[2]);
     }
@@ -278,17 +336,30 @@ mod tests {
 
     #[test]
     fn reads_are_monotonic() {
-        assert_eq!(verdict([(1, 9, Write(1)), (2, 3, Read(0)), (4, 5, Read(1))]), Verdict::Linearizable);
+        assert_eq!(
+            verdict([(1, 9, Write(1)), (2, 3, Read(0)), (4, 5, Read(1))]),
+            Verdict::Linearizable
+        );
         assert_impossible([(1, 9, Write(1)), (2, 3, Read(1)), (4, 5, Read(0))], 1, &[2]);
     }
 
     #[test]
     fn open_operation_applies_at_most_once_within_its_interval() {
         assert_eq!(verdict([(1, 0, Write(1)), (2, 3, Read(0))]), Verdict::Linearizable);
-        assert_eq!(verdict([(1, 0, Write(1)), (2, 3, Read(0)), (8, 9, Read(1))]), Verdict::Linearizable);
-        assert_impossible([(1, 0, Write(1)), (2, 3, Read(1)), (4, 5, Write(2)), (6, 7, Read(1))], 2, &[3]);
+        assert_eq!(
+            verdict([(1, 0, Write(1)), (2, 3, Read(0)), (8, 9, Read(1))]),
+            Verdict::Linearizable
+        );
+        assert_impossible(
+            [(1, 0, Write(1)), (2, 3, Read(1)), (4, 5, Write(2)), (6, 7, Read(1))],
+            2,
+            &[3],
+        );
         assert_impossible([(2, 3, Read(1)), (4, 0, Write(1))], 0, &[0]);
-        assert_eq!(verdict([(1, 0, Write(1)), (499, 501, Read(0)), (499, 502, Read(1))]), Verdict::Linearizable);
+        assert_eq!(
+            verdict([(1, 0, Write(1)), (499, 501, Read(0)), (499, 502, Read(1))]),
+            Verdict::Linearizable
+        );
         assert_impossible([(1, 0, Write(1)), (500, 501, Read(0)), (502, 503, Read(1))], 0, &[2]);
     }
 
@@ -306,7 +377,10 @@ mod tests {
     fn search_backtracks() {
         let lost = (1, 0, Swap(0, 5, None));
         let busy = (2..20).map(|at| (at * 10, at * 10 + 5, Swap(7, 8, Some(false))));
-        let history = [lost, (2, 15, Read(0)), (3, 16, Write(3))].into_iter().chain(busy).chain([(900, 901, Read(3))]);
+        let history = [lost, (2, 15, Read(0)), (3, 16, Write(3))]
+            .into_iter()
+            .chain(busy)
+            .chain([(900, 901, Read(3))]);
         assert_eq!(verdict(history), Verdict::Linearizable);
     }
 
@@ -338,9 +412,16 @@ mod tests {
                 .collect();
             let possible = exists(&Register(0), &history, &mut [false; 6]);
             impossible += usize::from(!possible);
-            assert_eq!(linearize(&Register(0), &history, 100_000) == Verdict::Linearizable, possible, "case {case}");
+            assert_eq!(
+                linearize(&Register(0), &history, 100_000) == Verdict::Linearizable,
+                possible,
+                "case {case}"
+            );
         }
-        assert!((300..2_700).contains(&impossible), "both verdicts must be common: {impossible} impossible");
+        assert!(
+            (300..2_700).contains(&impossible),
+            "both verdicts must be common: {impossible} impossible"
+        );
     }
 
     fn exists(state: &Register, history: &[Call<Action>], done: &mut [bool; 6]) -> bool {
@@ -349,11 +430,14 @@ mod tests {
             return true;
         }
         left(done).into_iter().any(|next| {
-            let waits = |other: &usize| history[*other].returned.is_some_and(|returned| returned < history[next].call);
+            let waits = |other: &usize| {
+                history[*other].returned.is_some_and(|returned| returned < history[next].call)
+            };
             if left(done).iter().any(waits) {
                 return false;
             }
-            let is_late = |other: usize| done[other] && history[other].call >= history[next].deadline;
+            let is_late =
+                |other: usize| done[other] && history[other].call >= history[next].deadline;
             if history[next].returned.is_none() && (0..6).any(is_late) {
                 return false;
             }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use bramble::pb::etcdserverpb::compare::{CompareResult, TargetUnion};
 use bramble::pb::etcdserverpb::response_op::Response;
 use bramble::pb::etcdserverpb::{
-    CompactionRequest, Compare, DeleteRangeRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest,
-    RangeRequest, RequestOp, TxnRequest,
+    CompactionRequest, Compare, DeleteRangeRequest, LeaseLeasesRequest, LeaseRevokeRequest,
+    LeaseTimeToLiveRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use bramble::pb::mvccpb::KeyValue;
 use bytes::Bytes;
@@ -71,7 +71,9 @@ impl RunState {
     pub fn wait_for(&self, more: u64) {
         let done = || self.operations.load(Ordering::Relaxed);
         let enough = done() + more;
-        until_within("the load", LOAD_TIMEOUT, Duration::from_millis(1), || (done() >= enough).then_some(()));
+        until_within("the load", LOAD_TIMEOUT, Duration::from_millis(1), || {
+            (done() >= enough).then_some(())
+        });
     }
 }
 
@@ -112,8 +114,11 @@ impl<'a> LoadClient<'a> {
         self.source = source;
         while !self.shared.stop.load(Ordering::Relaxed) {
             let request = self.request();
-            // On a full store, abandoned requests would pile up without an effect that lets the search place them.
-            let is_abandoned = self.random.below(60) == 0 && !self.is_store_full && !matches!(request, Request::Compact(_));
+            // On a full store, abandoned requests would pile up without an effect that lets the
+            // search place them.
+            let is_abandoned = self.random.below(60) == 0
+                && !self.is_store_full
+                && !matches!(request, Request::Compact(_));
             if !self.execute(client, epoch, request, is_abandoned) && !is_abandoned {
                 return;
             }
@@ -143,7 +148,13 @@ impl<'a> LoadClient<'a> {
     }
 
     /// Sends one request and records it. Returns false if its outcome is unknown.
-    fn execute(&mut self, client: &Client, epoch: usize, request: Request, is_abandoned: bool) -> bool {
+    fn execute(
+        &mut self,
+        client: &Client,
+        epoch: usize,
+        request: Request,
+        is_abandoned: bool,
+    ) -> bool {
         let call = self.shared.clock.now();
         let reply = if is_abandoned {
             let timeout = Duration::from_micros(self.random.below(3_000));
@@ -161,7 +172,8 @@ impl<'a> LoadClient<'a> {
             return true;
         }
         let end = reply.map(|reply| (self.shared.clock.now(), reply));
-        let operation = Operation { client: self.id, epoch, source: self.source, call, request, end };
+        let operation =
+            Operation { client: self.id, epoch, source: self.source, call, request, end };
         self.learn(&operation);
         let has_response = operation.end.is_some();
         self.history.push(operation);
@@ -171,8 +183,13 @@ impl<'a> LoadClient<'a> {
 
     /// Remembers the key-values that `operation` read, for use in later compares.
     fn learn(&mut self, operation: &Operation) {
-        let (Request::Range(RangeRequest { revision: 0, .. }) | Request::Txn(_)) = &operation.request else { return };
-        let mut note = |kvs: &[KeyValue]| self.known.extend(kvs.iter().map(|kv| (kv.key.clone(), kv.clone())));
+        let (Request::Range(RangeRequest { revision: 0, .. }) | Request::Txn(_)) =
+            &operation.request
+        else {
+            return;
+        };
+        let mut note =
+            |kvs: &[KeyValue]| self.known.extend(kvs.iter().map(|kv| (kv.key.clone(), kv.clone())));
         match operation.reply() {
             Some(Reply::Range(range)) => note(&range.kvs),
             Some(Reply::Txn(txn)) => {
@@ -194,18 +211,25 @@ impl<'a> LoadClient<'a> {
             38..44 => Request::Range(prefix(keys::prefix(group))),
             44..46 => Request::Range(everything()),
             46..52 => Request::Range(RangeRequest { serializable: true, ..key(self.key(group)) }),
-            52..56 => Request::Range(RangeRequest { serializable: true, ..prefix(keys::prefix(group)) }),
+            52..56 => {
+                Request::Range(RangeRequest { serializable: true, ..prefix(keys::prefix(group)) })
+            }
             56..57 => Request::Range(RangeRequest { serializable: true, ..everything() }),
             57..61 => Request::Range(self.old_range(group)),
             61..67 if !keys::is_heavy(group) => Request::DeleteRange(self.delete(group)),
-            61..69 => Request::DeleteRange(DeleteRangeRequest { prev_kv: self.coin(), ..self.delete_some(group) }),
+            61..69 => Request::DeleteRange(DeleteRangeRequest {
+                prev_kv: self.coin(),
+                ..self.delete_some(group)
+            }),
             69..86 => Request::Txn(self.txn(group)),
             86..89 => Request::Txn(self.read_txn(group)),
             89..93 => Request::Grant(grant(self.ttl(), self.new_lease(group))),
             93..96 => Request::Revoke(LeaseRevokeRequest { id: self.lease(group) }),
             // A member serves TimeToLive and Leases from local state, with no bound on staleness.
             96..99 if self.shared.is_cluster => Request::Range(everything()),
-            96..98 => Request::TimeToLive(LeaseTimeToLiveRequest { id: self.lease(group), keys: true }),
+            96..98 => {
+                Request::TimeToLive(LeaseTimeToLiveRequest { id: self.lease(group), keys: true })
+            }
             98..99 => Request::Leases(LeaseLeasesRequest {}),
             _ => Request::Compact(self.compaction()),
         }
@@ -296,7 +320,11 @@ impl<'a> LoadClient<'a> {
     /// Picks a TTL. Cluster runs use long TTLs only: without [`Request::TimeToLive`] the checker
     /// cannot bound the time of an expiry.
     fn ttl(&mut self) -> i64 {
-        if !self.shared.is_cluster && self.random.below(3) == 0 { SHORT_TTL_SECS } else { LONG_TTL_SECS }
+        if !self.shared.is_cluster && self.random.below(3) == 0 {
+            SHORT_TTL_SECS
+        } else {
+            LONG_TTL_SECS
+        }
     }
 
     /// An optimistic transaction: compares against the last values read, then writes.
@@ -345,7 +373,8 @@ impl<'a> LoadClient<'a> {
     /// A read-only transaction. It creates no revision but must still be linearizable.
     fn read_txn(&mut self, group: usize) -> TxnRequest {
         let ops: Vec<RequestOp> = vec![key(self.key(group)).op(), prefix(keys::prefix(group)).op()];
-        let compares = if self.coin() { vec![self.compare(keys::key(group, 0))] } else { Vec::new() };
+        let compares =
+            if self.coin() { vec![self.compare(keys::key(group, 0))] } else { Vec::new() };
         txn(compares, ops, vec![key(self.key(group)).op()])
     }
 }

@@ -15,14 +15,23 @@ pub fn calls(history: &[Operation]) -> Vec<Call<&Operation>> {
     let concerns = |operation: &&Operation| match &operation.request {
         Request::Compact(_) => true,
         // A lagging member may not have applied the latest compaction yet.
-        Request::Range(range) => range.revision > 0 && operation.end.is_some() && !operation.may_lag(),
+        Request::Range(range) => {
+            range.revision > 0 && operation.end.is_some() && !operation.may_lag()
+        }
         _ => false,
     };
     let deadlines = Deadlines::of(history);
     let concerned = history.iter().filter(concerns);
     let deadline = |operation| deadlines.get(operation);
     let returned = Operation::returned;
-    concerned.map(|action| Call { call: action.call, returned: returned(action), deadline: deadline(action), action }).collect()
+    concerned
+        .map(|action| Call {
+            call: action.call,
+            returned: returned(action),
+            deadline: deadline(action),
+            action,
+        })
+        .collect()
 }
 
 impl Object<&Operation> for CompactedRevision {
@@ -33,7 +42,9 @@ impl Object<&Operation> for CompactedRevision {
                 let is_possible = reply.is_none_or(|reply| is_compacted(reply) == is_rejected);
                 is_possible.then(|| CompactedRevision(self.0.max(compaction.revision)))
             }
-            (Request::Range(range), Some(reply)) => (is_compacted(reply) == (range.revision < self.0)).then(|| self.clone()),
+            (Request::Range(range), Some(reply)) => {
+                (is_compacted(reply) == (range.revision < self.0)).then(|| self.clone())
+            }
             _ => None,
         }
     }

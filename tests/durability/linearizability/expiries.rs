@@ -42,7 +42,8 @@ impl Observations {
         observations.push((call, returned));
     }
 
-    /// The expiry window of the grant whose TTL ends at `ttl_end`, or `None` if a client revoked it.
+    /// The expiry window of the grant whose TTL ends at `ttl_end`, or `None` if a client revoked
+    /// it.
     fn window(&self, ttl_end: Time) -> Option<Window> {
         if self.grants > 1 {
             return Some(Window { from: ttl_end, until: Time::MAX });
@@ -51,9 +52,13 @@ impl Observations {
             return None;
         }
         let from = self.present.iter().map(|(call, _)| *call).max().unwrap_or(0).max(ttl_end);
-        let first_present = self.present.iter().map(|(_, returned)| *returned).min().unwrap_or(Time::MAX);
+        let first_present =
+            self.present.iter().map(|(_, returned)| *returned).min().unwrap_or(Time::MAX);
         let after_that = self.absent.iter().filter(|(call, _)| *call > first_present);
-        Some(Window { from, until: after_that.map(|(_, returned)| *returned).min().unwrap_or(Time::MAX) })
+        Some(Window {
+            from,
+            until: after_that.map(|(_, returned)| *returned).min().unwrap_or(Time::MAX),
+        })
     }
 }
 
@@ -82,8 +87,12 @@ pub fn windows(history: &[Operation]) -> Vec<(i64, Window)> {
         match (&operation.request, reply) {
             (Request::Grant(grant), Reply::Grant(_)) => record(grant.id, true),
             (Request::Put(put), Reply::Put(_)) => record(put.lease, true),
-            (Request::Put(put), Reply::Rejected(text)) if text == NO_LEASE => record(put.lease, false),
-            (Request::TimeToLive(times), Reply::TimeToLive(reply)) => record(times.id, reply.ttl != -1),
+            (Request::Put(put), Reply::Rejected(text)) if text == NO_LEASE => {
+                record(put.lease, false)
+            }
+            (Request::TimeToLive(times), Reply::TimeToLive(reply)) => {
+                record(times.id, reply.ttl != -1)
+            }
             (Request::Leases(_), Reply::Leases(reply)) => {
                 let received: BTreeSet<i64> = reply.leases.iter().map(|lease| lease.id).collect();
                 for (id, observations) in &mut leases {
@@ -102,7 +111,10 @@ pub fn windows(history: &[Operation]) -> Vec<(i64, Window)> {
     leases
         .iter()
         .flat_map(|(id, observations)| {
-            observations.ttl_end.iter().filter_map(|ttl_end| Some((*id, observations.window(*ttl_end)?)))
+            observations
+                .ttl_end
+                .iter()
+                .filter_map(|ttl_end| Some((*id, observations.window(*ttl_end)?)))
         })
         .collect()
 }
@@ -127,21 +139,38 @@ mod tests {
     use super::super::keys::group_of_lease;
     use super::*;
     use crate::support::requests::grant;
-    use bramble::pb::etcdserverpb::{LeaseGrantResponse, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
+    use bramble::pb::etcdserverpb::{
+        LeaseGrantResponse, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    };
 
     const SECOND: Time = 1_000_000_000;
 
     fn operation(call: Time, request: Request, reply: Option<Reply>) -> Operation {
-        Operation { client: 0, epoch: 0, source: ONE_SERVER, call, request, end: reply.map(|reply| (call + 1, reply)) }
+        Operation {
+            client: 0,
+            epoch: 0,
+            source: ONE_SERVER,
+            call,
+            request,
+            end: reply.map(|reply| (call + 1, reply)),
+        }
     }
 
     fn granted(call: Time) -> Operation {
-        operation(call, Request::Grant(grant(SHORT_TTL_SECS, 7)), Some(Reply::Grant(LeaseGrantResponse::default())))
+        operation(
+            call,
+            Request::Grant(grant(SHORT_TTL_SECS, 7)),
+            Some(Reply::Grant(LeaseGrantResponse::default())),
+        )
     }
 
     fn seen(call: Time, ttl: i64) -> Operation {
         let reply = LeaseTimeToLiveResponse { id: 7, ttl, ..LeaseTimeToLiveResponse::default() };
-        operation(call, Request::TimeToLive(LeaseTimeToLiveRequest { id: 7, keys: false }), Some(Reply::TimeToLive(reply)))
+        operation(
+            call,
+            Request::TimeToLive(LeaseTimeToLiveRequest { id: 7, keys: false }),
+            Some(Reply::TimeToLive(reply)),
+        )
     }
 
     fn revoked(call: Time, reply: Reply) -> Operation {
@@ -152,17 +181,31 @@ mod tests {
     fn expiry_window_is_bounded_by_observations() {
         let window = |history: &[Operation]| windows(history).first().map(|(_, window)| *window);
         let over = |from, until| Some(Window { from, until });
-        assert_eq!(window(&[granted(5)]), over(5 + 2 * SECOND, Time::MAX), "not before the TTL ends");
+        assert_eq!(
+            window(&[granted(5)]),
+            over(5 + 2 * SECOND, Time::MAX),
+            "not before the TTL ends"
+        );
         let early = seen(3, -1);
-        let history = [early, granted(5), seen(3 * SECOND, 0), seen(4 * SECOND, -1), seen(5 * SECOND, -1)];
+        let history =
+            [early, granted(5), seen(3 * SECOND, 0), seen(4 * SECOND, -1), seen(5 * SECOND, -1)];
         assert_eq!(window(&history), over(3 * SECOND, 4 * SECOND + 1));
         // A lease that reappears has an empty window, so the search will find no linearization.
-        assert_eq!(window(&[granted(5), seen(4 * SECOND, -1), seen(5 * SECOND, 0)]), over(5 * SECOND, 4 * SECOND + 1));
-        assert_eq!(window(&[granted(5), revoked(SECOND, Reply::Revoke(LeaseRevokeResponse::default()))]), None);
+        assert_eq!(
+            window(&[granted(5), seen(4 * SECOND, -1), seen(5 * SECOND, 0)]),
+            over(5 * SECOND, 4 * SECOND + 1)
+        );
+        assert_eq!(
+            window(&[granted(5), revoked(SECOND, Reply::Revoke(LeaseRevokeResponse::default()))]),
+            None
+        );
         let missed = revoked(3 * SECOND, Reply::Rejected(NO_LEASE.to_owned()));
         assert_eq!(window(&[granted(5), missed]), over(5 + 2 * SECOND, 3 * SECOND + 1));
         // With two grants of one id, an observation cannot be attributed to either.
-        assert_eq!(window(&[granted(5), seen(4 * SECOND, -1), granted(5 * SECOND)]), over(5 + 2 * SECOND, Time::MAX));
+        assert_eq!(
+            window(&[granted(5), seen(4 * SECOND, -1), granted(5 * SECOND)]),
+            over(5 + 2 * SECOND, Time::MAX)
+        );
     }
 
     #[test]
@@ -171,7 +214,11 @@ mod tests {
             let mut history = vec![granted(5), granted(3 * SECOND), seen(call, -1)];
             history.extend(of(&history));
             history.sort_by_key(|operation| operation.call);
-            linearize(&Group::default(), &group::calls(&history, group_of_lease(7), &Writes::new()), 1000)
+            linearize(
+                &Group::default(),
+                &group::calls(&history, group_of_lease(7), &Writes::new()),
+                1000,
+            )
         };
         assert!(matches!(missed_at(6 * SECOND), Verdict::Linearizable));
         assert!(matches!(missed_at(4 * SECOND), Verdict::Impossible { .. }));

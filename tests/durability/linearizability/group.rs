@@ -11,7 +11,8 @@ use bramble::pb::etcdserverpb::compare::{CompareResult, TargetUnion};
 use bramble::pb::etcdserverpb::request_op::Request as Op;
 use bramble::pb::etcdserverpb::response_op::Response;
 use bramble::pb::etcdserverpb::{
-    Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest,
+    Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest, RangeResponse,
+    RequestOp, ResponseOp, TxnRequest,
 };
 use bramble::pb::mvccpb::KeyValue;
 use bytes::Bytes;
@@ -69,7 +70,9 @@ impl<'a> Action<'a> {
 pub fn writes(history: &[Operation]) -> Writes {
     let mut writes = Writes::new();
     let mut note = |range: &RangeResponse| {
-        writes.extend(range.kvs.iter().map(|kv| ((kv.key.clone(), kv.mod_revision), kv.value.clone())));
+        writes.extend(
+            range.kvs.iter().map(|kv| ((kv.key.clone(), kv.mod_revision), kv.value.clone())),
+        );
     };
     for operation in history {
         match operation.reply() {
@@ -89,10 +92,17 @@ pub fn writes(history: &[Operation]) -> Writes {
 
 /// Selects the operations on `group` that must be linearizable. Serializable reads, reads of past
 /// revisions and reads without a response are excluded.
-pub fn calls<'a>(history: &'a [Operation], group: usize, writes: &'a Writes) -> Vec<Call<Action<'a>>> {
+pub fn calls<'a>(
+    history: &'a [Operation],
+    group: usize,
+    writes: &'a Writes,
+) -> Vec<Call<Action<'a>>> {
     let deadlines = Deadlines::of(history);
     let concerns = |operation: &&Operation| {
-        let is_read = matches!(operation.request, Request::Range(_) | Request::TimeToLive(_) | Request::Leases(_));
+        let is_read = matches!(
+            operation.request,
+            Request::Range(_) | Request::TimeToLive(_) | Request::Leases(_)
+        );
         let read_nothing = operation.end.is_none() && is_read;
         !read_nothing && !operation.is_serializable() && touches_group(&operation.request, group)
     };
@@ -108,7 +118,9 @@ pub fn calls<'a>(history: &'a [Operation], group: usize, writes: &'a Writes) -> 
 fn touches_group(request: &Request, group: usize) -> bool {
     let has = |key: &Bytes| keys::group_of(key) == Some(group);
     match request {
-        Request::Range(range) => range.revision == 0 && keys::group_of(&range.key).is_none_or(|of| of == group),
+        Request::Range(range) => {
+            range.revision == 0 && keys::group_of(&range.key).is_none_or(|of| of == group)
+        }
         Request::Put(put) => has(&put.key),
         Request::DeleteRange(delete) => has(&delete.key),
         Request::Txn(txn) => keys::of_txn(txn).is_some_and(has),
@@ -125,32 +137,48 @@ impl Object<Action<'_>> for Group {
         let Action { operation, group, writes } = *action;
         let mut next = self.clone();
         let is_possible = match (&operation.request, operation.reply()) {
-            (Request::Range(range), Some(Reply::Range(reply))) => self.matches_range(range, reply, group),
+            (Request::Range(range), Some(Reply::Range(reply))) => {
+                self.matches_range(range, reply, group)
+            }
             (Request::Put(put), reply) if !self.has_lease(put) => is_rejection(reply, NO_LEASE),
             (Request::Put(put), reply) => match (next.put(put), reply) {
                 (_, None) => true,
-                (before, Some(Reply::Put(reply))) => matches_prev_kv(before.filter(|_| put.prev_kv), &reply.prev_kv),
+                (before, Some(Reply::Put(reply))) => {
+                    matches_prev_kv(before.filter(|_| put.prev_kv), &reply.prev_kv)
+                }
                 _ => false,
             },
             (Request::DeleteRange(delete), reply) => match (next.delete(delete), reply) {
                 (_, None) => true,
-                (deleted, Some(Reply::DeleteRange(reply))) => matches_deletion(&deleted, delete, reply),
+                (deleted, Some(Reply::DeleteRange(reply))) => {
+                    matches_deletion(&deleted, delete, reply)
+                }
                 _ => false,
             },
             (Request::Txn(txn), reply) => next.txn(txn, reply, writes, group),
-            (Request::Grant(grant), reply) => matches_outcome(next.leases.insert(grant.id), reply, LEASE_EXISTS),
+            (Request::Grant(grant), reply) => {
+                matches_outcome(next.leases.insert(grant.id), reply, LEASE_EXISTS)
+            }
             (Request::Revoke(revoke), reply) => {
                 next.keys.retain(|_, stored| stored.lease != revoke.id);
                 matches_outcome(next.leases.remove(&revoke.id), reply, NO_LEASE)
             }
             (Request::TimeToLive(_), None) | (Request::Leases(_), None) => false,
             (Request::TimeToLive(times), Some(Reply::TimeToLive(reply))) => {
-                let attached = self.keys.iter().filter(|(_, stored)| stored.lease == times.id).map(|(key, _)| key);
+                let attached = self
+                    .keys
+                    .iter()
+                    .filter(|(_, stored)| stored.lease == times.id)
+                    .map(|(key, _)| key);
                 let received: BTreeSet<&Bytes> = reply.keys.iter().collect();
                 self.leases.contains(&times.id) == (reply.ttl != -1) && attached.eq(received)
             }
             (Request::Leases(_), Some(Reply::Leases(reply))) => {
-                let received = reply.leases.iter().map(|lease| lease.id).filter(|id| keys::group_of_lease(*id) == group);
+                let received = reply
+                    .leases
+                    .iter()
+                    .map(|lease| lease.id)
+                    .filter(|id| keys::group_of_lease(*id) == group);
                 received.collect::<BTreeSet<i64>>() == self.leases
             }
             _ => false,
@@ -165,7 +193,9 @@ impl Object<Action<'_>> for Group {
             _ => false,
         };
         match action.operation.reply() {
-            Some(Reply::Range(_) | Reply::TimeToLive(_) | Reply::Leases(_) | Reply::Rejected(_)) => true,
+            Some(
+                Reply::Range(_) | Reply::TimeToLive(_) | Reply::Leases(_) | Reply::Rejected(_),
+            ) => true,
             Some(Reply::DeleteRange(delete)) => delete.deleted == 0,
             Some(Reply::Txn(txn)) => txn.responses.iter().all(changes_nothing),
             _ => false,
@@ -180,7 +210,10 @@ impl Group {
 
     fn put(&mut self, put: &PutRequest) -> Option<KeyState> {
         let version = self.keys.get(&put.key).map_or(0, |stored| stored.version) + 1;
-        self.keys.insert(put.key.clone(), KeyState { value: put.value.clone(), version, lease: put.lease })
+        self.keys.insert(
+            put.key.clone(),
+            KeyState { value: put.value.clone(), version, lease: put.lease },
+        )
     }
 
     fn delete(&mut self, delete: &DeleteRangeRequest) -> Vec<(Bytes, KeyState)> {
@@ -189,13 +222,22 @@ impl Group {
 
     fn matches_range(&self, range: &RangeRequest, reply: &RangeResponse, group: usize) -> bool {
         let mut received = reply.kvs.iter().filter(|kv| keys::group_of(&kv.key) == Some(group));
-        let mut stored = self.keys.iter().filter(|(key, _)| in_range(key, &range.key, &range.range_end));
-        let is_counted = keys::group_of(&range.key).is_none() || reply.count == reply.kvs.len() as i64;
-        let are_equal = stored.all(|(key, stored)| received.next().is_some_and(|kv| kv.key == *key && stored.is(kv)));
+        let mut stored =
+            self.keys.iter().filter(|(key, _)| in_range(key, &range.key, &range.range_end));
+        let is_counted =
+            keys::group_of(&range.key).is_none() || reply.count == reply.kvs.len() as i64;
+        let are_equal = stored
+            .all(|(key, stored)| received.next().is_some_and(|kv| kv.key == *key && stored.is(kv)));
         is_counted && !reply.more && are_equal && received.next().is_none()
     }
 
-    fn txn(&mut self, txn: &TxnRequest, reply: Option<&Reply>, writes: &Writes, group: usize) -> bool {
+    fn txn(
+        &mut self,
+        txn: &TxnRequest,
+        reply: Option<&Reply>,
+        writes: &Writes,
+        group: usize,
+    ) -> bool {
         let succeeded = txn.compare.iter().all(|compare| self.holds(compare, writes));
         let branch = if succeeded { &txn.success } else { &txn.failure };
         let lacks_lease = |op: &RequestOp| matches!(&op.request, Some(Op::RequestPut(put)) if !self.has_lease(put));
@@ -208,17 +250,21 @@ impl Group {
             Some(_) => return false,
         };
         branch.iter().enumerate().all(|(index, op)| {
-            let received = responses.map(|responses| responses.get(index).and_then(|response| response.response.as_ref()));
+            let received = responses.map(|responses| {
+                responses.get(index).and_then(|response| response.response.as_ref())
+            });
             self.op(op, received, group)
         })
     }
 
-    /// Applies one operation of a transaction and returns whether its response, `received`, matches.
-    /// The outer `None` means that the transaction got no response.
+    /// Applies one operation of a transaction and returns whether its response, `received`,
+    /// matches. The outer `None` means that the transaction got no response.
     fn op(&mut self, op: &RequestOp, received: Option<Option<&Response>>, group: usize) -> bool {
         match (op.request.as_ref().expect("no empty operations are made"), received) {
             (Op::RequestRange(_), None) => true,
-            (Op::RequestRange(range), Some(Some(Response::ResponseRange(reply)))) => self.matches_range(range, reply, group),
+            (Op::RequestRange(range), Some(Some(Response::ResponseRange(reply)))) => {
+                self.matches_range(range, reply, group)
+            }
             (Op::RequestPut(put), received) => match (self.put(put), received) {
                 (_, None) => true,
                 (before, Some(Some(Response::ResponsePut(reply)))) => {
@@ -228,7 +274,9 @@ impl Group {
             },
             (Op::RequestDeleteRange(delete), received) => match (self.delete(delete), received) {
                 (_, None) => true,
-                (deleted, Some(Some(Response::ResponseDeleteRange(reply)))) => matches_deletion(&deleted, delete, reply),
+                (deleted, Some(Some(Response::ResponseDeleteRange(reply)))) => {
+                    matches_deletion(&deleted, delete, reply)
+                }
                 _ => false,
             },
             _ => false,
@@ -244,16 +292,22 @@ impl Group {
                 Some(stored) => stored.value.cmp(value),
                 None => return false,
             },
-            TargetUnion::CreateRevision(0) | TargetUnion::ModRevision(0) => i64::from(stored.is_some()).cmp(&0),
+            TargetUnion::CreateRevision(0) | TargetUnion::ModRevision(0) => {
+                i64::from(stored.is_some()).cmp(&0)
+            }
             TargetUnion::ModRevision(revision) => {
-                let value = writes.get(&(compare.key.clone(), *revision)).expect("clients compare with what they have read");
+                let value = writes
+                    .get(&(compare.key.clone(), *revision))
+                    .expect("clients compare with what they have read");
                 match (compare.result(), stored.is_some_and(|stored| stored.value == *value)) {
                     (CompareResult::Equal, same) => return same,
                     (CompareResult::NotEqual, same) => return !same,
                     _ => unreachable!("names have no order"),
                 }
             }
-            TargetUnion::CreateRevision(_) => unreachable!("create revisions are compared with 0 only"),
+            TargetUnion::CreateRevision(_) => {
+                unreachable!("create revisions are compared with 0 only")
+            }
         };
         match compare.result() {
             CompareResult::Equal => order.is_eq(),
@@ -286,9 +340,15 @@ fn matches_prev_kv(stored: Option<KeyState>, received: &Option<KeyValue>) -> boo
     }
 }
 
-fn matches_deletion(deleted: &[(Bytes, KeyState)], delete: &DeleteRangeRequest, reply: &DeleteRangeResponse) -> bool {
+fn matches_deletion(
+    deleted: &[(Bytes, KeyState)],
+    delete: &DeleteRangeRequest,
+    reply: &DeleteRangeResponse,
+) -> bool {
     let shown: &[(Bytes, KeyState)] = if delete.prev_kv { deleted } else { &[] };
-    let is_shown = |((key, stored), kv): (&(Bytes, KeyState), &KeyValue)| kv.key == *key && stored.is(kv);
-    let shows_all = reply.prev_kvs.len() == shown.len() && shown.iter().zip(&reply.prev_kvs).all(is_shown);
+    let is_shown =
+        |((key, stored), kv): (&(Bytes, KeyState), &KeyValue)| kv.key == *key && stored.is(kv);
+    let shows_all =
+        reply.prev_kvs.len() == shown.len() && shown.iter().zip(&reply.prev_kvs).all(is_shown);
     reply.deleted == deleted.len() as i64 && shows_all
 }

@@ -5,9 +5,10 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use bramble::pb::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, LeaseGrantResponse,
-    LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesRequest, LeaseLeasesResponse,
+    LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    PutRequest, PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
 
 use crate::support::requests::{Revision, Unary};
@@ -121,7 +122,11 @@ fn is_rejection(status: &Status) -> bool {
         Code::FailedPrecondition if status.message == LEARNER => false,
         Code::ResourceExhausted if status.message == NO_SPACE => true,
         Code::NotFound | Code::OutOfRange | Code::FailedPrecondition => true,
-        Code::Unavailable | Code::Unknown | Code::Canceled | Code::DeadlineExceeded | Code::ResourceExhausted => false,
+        Code::Unavailable
+        | Code::Unknown
+        | Code::Canceled
+        | Code::DeadlineExceeded
+        | Code::ResourceExhausted => false,
         _ => panic!("unexpected status for a request of this test: {status:?}"),
     }
 }
@@ -204,13 +209,18 @@ impl Deadlines {
                 *deadline = (*deadline).min(operation.call);
             }
         }
-        Deadlines { by_epoch: deadlines, expiries: expiries::windows(history).into_iter().collect() }
+        Deadlines {
+            by_epoch: deadlines,
+            expiries: expiries::windows(history).into_iter().collect(),
+        }
     }
 
     /// The deadline of `operation`.
     pub fn get(&self, operation: &Operation) -> Time {
         match &operation.request {
-            Request::Revoke(revoke) if operation.client == EXPIRY => self.expiries[&revoke.id].until,
+            Request::Revoke(revoke) if operation.client == EXPIRY => {
+                self.expiries[&revoke.id].until
+            }
             _ => self.by_epoch[operation.epoch],
         }
     }

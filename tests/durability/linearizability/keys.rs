@@ -38,12 +38,13 @@ pub fn group_of_lease(id: i64) -> usize {
 /// The first key in a transaction. All its other keys are in the same group.
 pub fn of_txn(txn: &TxnRequest) -> Option<&Bytes> {
     let compared = txn.compare.iter().map(|compare| &compare.key);
-    let used = txn.success.iter().chain(&txn.failure).filter_map(|op| match op.request.as_ref()? {
-        Op::RequestRange(range) => Some(&range.key),
-        Op::RequestPut(put) => Some(&put.key),
-        Op::RequestDeleteRange(delete) => Some(&delete.key),
-        Op::RequestTxn(txn) => of_txn(txn),
-    });
+    let used =
+        txn.success.iter().chain(&txn.failure).filter_map(|op| match op.request.as_ref()? {
+            Op::RequestRange(range) => Some(&range.key),
+            Op::RequestPut(put) => Some(&put.key),
+            Op::RequestDeleteRange(delete) => Some(&delete.key),
+            Op::RequestTxn(txn) => of_txn(txn),
+        });
     compared.chain(used).next()
 }
 

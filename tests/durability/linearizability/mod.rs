@@ -56,7 +56,9 @@ fn history_is_linearizable_across_kills() {
 #[test]
 #[ignore = "long run: make soak SUITE=linear SEED= N="]
 fn soak_history_is_linearizable_across_kills() {
-    let number = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
+    let number = |name: &str, default: u64| {
+        std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
+    };
     let first = number("SEED", 1);
     for seed in first..first + number("N", 5) {
         run_and_check(&Plan::long(seed)).assert_coverage();

@@ -45,7 +45,11 @@ enum Position {
 ///
 /// # Errors
 /// Returns the first violation found.
-pub fn check(history: &[Operation], timeline: &Timeline, watch_observations: &[WatchObservation]) -> Result<(), Violation> {
+pub fn check(
+    history: &[Operation],
+    timeline: &Timeline,
+    watch_observations: &[WatchObservation],
+) -> Result<(), Violation> {
     let seen = Seen::new(history, watch_observations, |_| true);
     let mut positions = locate_completed(history, timeline, &seen)?;
     check_times(history, &positions, &seen, watch_observations)?;
@@ -53,31 +57,47 @@ pub fn check(history: &[Operation], timeline: &Timeline, watch_observations: &[W
 }
 
 /// Computes and verifies the positions of the operations that got a response.
-fn locate_completed(history: &[Operation], timeline: &Timeline, seen: &Seen) -> Result<Vec<Option<Position>>, Violation> {
+fn locate_completed(
+    history: &[Operation],
+    timeline: &Timeline,
+    seen: &Seen,
+) -> Result<Vec<Option<Position>>, Violation> {
     let mut positions = vec![None; history.len()];
     let mut writer = vec![None; (timeline.last() + 1) as usize];
     // A revoke response does not say what it deleted, so other operations claim revisions first.
-    let (others, revocations): (Vec<usize>, Vec<usize>) =
-        (0..history.len()).partition(|index| !matches!(history[*index].request, Request::Revoke(_)));
+    let (others, revocations): (Vec<usize>, Vec<usize>) = (0..history.len())
+        .partition(|index| !matches!(history[*index].request, Request::Revoke(_)));
     for index in others.into_iter().chain(revocations) {
         let operation = &history[index];
-        let (Some(reply), Some(revision)) = (operation.reply(), operation.revision()) else { continue };
+        let (Some(reply), Some(revision)) = (operation.reply(), operation.revision()) else {
+            continue;
+        };
         if !(FIRST - 1..=timeline.last()).contains(&revision) {
             return Err(Violation::new(
-                format!("a response has revision {revision}, but the history ends at {}", timeline.last()),
+                format!(
+                    "a response has revision {revision}, but the history ends at {}",
+                    timeline.last()
+                ),
                 [operation.to_string()],
             ));
         }
         let (expected, events) = Evaluation::of(timeline, revision - 1, &operation.request);
-        // A revocation cannot have created a revision that was already known. A write without a response may have deleted its keys.
-        let wrote = !events.is_empty() && writes(reply).unwrap_or_else(|| seen.is_new(revision, operation.call));
+        // A revocation cannot have created a revision that was already known. A write without a
+        // response may have deleted its keys.
+        let wrote = !events.is_empty()
+            && writes(reply).unwrap_or_else(|| seen.is_new(revision, operation.call));
         if wrote && events == timeline.events(revision) && matches_expected(reply, expected) {
             if let Some(other) = writer[revision as usize] {
                 // If two revocations fit, the other one created the revision and this one found no
                 // keys left to delete.
-                if writes(reply).is_some() || !Evaluation::of(timeline, revision, &operation.request).1.is_empty() {
+                if writes(reply).is_some()
+                    || !Evaluation::of(timeline, revision, &operation.request).1.is_empty()
+                {
                     let both: [&Operation; 2] = [operation, &history[other]];
-                    return Err(Violation::new(format!("two writes have revision {revision}"), both.map(ToString::to_string)));
+                    return Err(Violation::new(
+                        format!("two writes have revision {revision}"),
+                        both.map(ToString::to_string),
+                    ));
                 }
                 positions[index] = Some(Position::After(revision));
             } else {
@@ -106,9 +126,12 @@ fn writes(reply: &Reply) -> Option<bool> {
             _ => false,
         })),
         Reply::Revoke(_) => None,
-        Reply::Range(_) | Reply::Compact(_) | Reply::Grant(_) | Reply::TimeToLive(_) | Reply::Leases(_) | Reply::Rejected(_) => {
-            Some(false)
-        }
+        Reply::Range(_)
+        | Reply::Compact(_)
+        | Reply::Grant(_)
+        | Reply::TimeToLive(_)
+        | Reply::Leases(_)
+        | Reply::Rejected(_) => Some(false),
     }
 }
 
@@ -161,16 +184,21 @@ fn attribute_remaining(
     seen: &Seen,
     positions: &mut [Option<Position>],
 ) -> Result<(), Violation> {
-    let made = |position: &Option<Position>| if let Some(Position::At(revision)) = position { Some(*revision) } else { None };
+    let made = |position: &Option<Position>| {
+        if let Some(Position::At(revision)) = position { Some(*revision) } else { None }
+    };
     let taken: HashSet<i64> = positions.iter().filter_map(made).collect();
     let deadlines = deadlines(history);
-    let mut lost: Vec<usize> = (0..history.len()).filter(|index| history[*index].end.is_none()).collect();
+    let mut lost: Vec<usize> =
+        (0..history.len()).filter(|index| history[*index].end.is_none()).collect();
     let deadline = |index: usize| match history[index].client {
         EXPIRY => i64::MAX,
         _ => deadlines[history[index].epoch],
     };
     lost.sort_by_key(|index| deadline(*index));
-    for (revision, events) in timeline.since(FIRST).filter(|(revision, _)| !taken.contains(revision)) {
+    for (revision, events) in
+        timeline.since(FIRST).filter(|(revision, _)| !taken.contains(revision))
+    {
         let fits = |index: &usize| {
             seen.is_new(revision, history[*index].call)
                 && revision <= deadline(*index)
@@ -197,12 +225,22 @@ fn deadlines(history: &[Operation]) -> Vec<i64> {
     deadlines
 }
 
-fn unexplained(history: &[Operation], timeline: &Timeline, revision: i64, events: &[Event], lost: &[usize]) -> Violation {
+fn unexplained(
+    history: &[Operation],
+    timeline: &Timeline,
+    revision: i64,
+    events: &[Event],
+    lost: &[usize],
+) -> Violation {
     let touches = |index: &&usize| {
         let (_, would) = Evaluation::of(timeline, revision - 1, &history[**index].request);
         would.iter().any(|event| events.contains(event))
     };
-    let partly = lost.iter().filter(touches).take(5).map(|index| format!("it partly matches: {}", history[*index]));
+    let partly = lost
+        .iter()
+        .filter(touches)
+        .take(5)
+        .map(|index| format!("it partly matches: {}", history[*index]));
     let happened = format!("revision {revision} is {events:?}");
     Violation::new("no request explains a revision", [happened].into_iter().chain(partly))
 }
@@ -221,16 +259,24 @@ struct Seen(Vec<Witness>);
 
 impl Seen {
     /// Collects the observations from the sources that `includes` accepts.
-    fn new(history: &[Operation], watch_observations: &[WatchObservation], includes: impl Fn(usize) -> bool) -> Seen {
-        let operations = history.iter().enumerate().filter(|(_, operation)| includes(operation.source));
+    fn new(
+        history: &[Operation],
+        watch_observations: &[WatchObservation],
+        includes: impl Fn(usize) -> bool,
+    ) -> Seen {
+        let operations =
+            history.iter().enumerate().filter(|(_, operation)| includes(operation.source));
         let responses = operations.filter_map(|(index, operation)| {
-            Some(Witness { time: operation.returned()?, revision: operation.revision()?, by: Ok(index) })
+            Some(Witness {
+                time: operation.returned()?,
+                revision: operation.revision()?,
+                by: Ok(index),
+            })
         });
-        let events = watch_observations.iter().filter(|seen| includes(seen.source)).map(|seen| Witness {
-            time: seen.time,
-            revision: seen.revision,
-            by: Err(seen.watch),
-        });
+        let events = watch_observations
+            .iter()
+            .filter(|seen| includes(seen.source))
+            .map(|seen| Witness { time: seen.time, revision: seen.revision, by: Err(seen.watch) });
         let mut all: Vec<Witness> = responses.chain(events).collect();
         all.sort_by_key(|witness| witness.time);
         let mut newest = 0;
@@ -266,12 +312,14 @@ fn check_times(
     for (operation, position) in history.iter().zip(positions) {
         let source = operation.source;
         let seen = match operation.may_lag() {
-            true => {
-                seen_by_source.entry(source).or_insert_with(|| Seen::new(history, watch_observations, |other| other == source))
-            }
+            true => seen_by_source
+                .entry(source)
+                .or_insert_with(|| Seen::new(history, watch_observations, |other| other == source)),
             false => seen,
         };
-        let (Some(position), Some(newest)) = (position, seen.before(operation.call)) else { continue };
+        let (Some(position), Some(newest)) = (position, seen.before(operation.call)) else {
+            continue;
+        };
         let is_old = match *position {
             Position::At(revision) => revision <= newest.revision,
             Position::After(revision) => revision < newest.revision,
@@ -283,16 +331,26 @@ fn check_times(
     Ok(())
 }
 
-fn stale(history: &[Operation], operation: &Operation, position: Position, newest: &Witness) -> Violation {
+fn stale(
+    history: &[Operation],
+    operation: &Operation,
+    position: Position,
+    newest: &Witness,
+) -> Violation {
     let what = match position {
         Position::At(_) => "a write has a revision that was observed before it was sent",
-        Position::After(_) if operation.is_serializable() => "a serializable read went back in time",
-        Position::After(_) => "a response is older than a revision observed before the request was sent",
+        Position::After(_) if operation.is_serializable() => {
+            "a serializable read went back in time"
+        }
+        Position::After(_) => {
+            "a response is older than a revision observed before the request was sent"
+        }
     };
     let by = match newest.by {
         Ok(index) => history[index].to_string(),
         Err(watch) => format!("watch {watch}"),
     };
-    let seen = format!("revision {} was seen at {} ms by {by}", newest.revision, Millis(newest.time));
+    let seen =
+        format!("revision {} was seen at {} ms by {by}", newest.revision, Millis(newest.time));
     Violation::new(format!("{what}: {position:?}"), [operation.to_string(), seen])
 }

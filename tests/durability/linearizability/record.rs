@@ -36,8 +36,15 @@ pub struct Record {
 
 impl Record {
     /// Merges the histories of finished clients and watchers. `recorder` has watched all keys.
-    pub fn new(clients: Vec<LoadClient>, recorder: Watcher, watchers: Vec<Watcher>, kills: usize, last_revision: i64) -> Record {
-        let mut history: Vec<Operation> = clients.into_iter().flat_map(|client| client.history).collect();
+    pub fn new(
+        clients: Vec<LoadClient>,
+        recorder: Watcher,
+        watchers: Vec<Watcher>,
+        kills: usize,
+        last_revision: i64,
+    ) -> Record {
+        let mut history: Vec<Operation> =
+            clients.into_iter().flat_map(|client| client.history).collect();
         history.extend(expiries::of(&history));
         history.sort_by_key(|operation| operation.call);
         let watches = watchers.into_iter().flat_map(Watcher::into_watches).collect();
@@ -83,30 +90,47 @@ impl Record {
 
     /// Searches for a linearization of each group and of the compactions, ignoring revisions.
     ///
-    /// Each write without a response multiplies the search until it is linearized, so those that never took effect are left out.
-    /// That only removes choices, and cannot hide a violation.
-    fn check_by_search(&self, timeline: &Timeline, steps: u64, must_finish: bool) -> Vec<Violation> {
+    /// Each write without a response multiplies the search until it is linearized, so those that
+    /// never took effect are left out. That only removes choices, and cannot hide a violation.
+    fn check_by_search(
+        &self,
+        timeline: &Timeline,
+        steps: u64,
+        must_finish: bool,
+    ) -> Vec<Violation> {
         let writes = group::writes(&self.history);
         let operation = |action: &group::Action| action.operation().to_string();
         let of_group = |number| {
             let mut calls = group::calls(&self.history, number, &writes);
-            calls.retain(|call| call.returned.is_some() || timeline.may_include(&call.action.operation().request));
+            calls.retain(|call| {
+                call.returned.is_some() || timeline.may_include(&call.action.operation().request)
+            });
             check_object(&Group::default(), &calls, steps, must_finish, operation)
         };
-        let of_compactions =
-            check_object(&CompactedRevision::default(), &compactions::calls(&self.history), steps, must_finish, |operation| {
-                operation.to_string()
-            });
+        let of_compactions = check_object(
+            &CompactedRevision::default(),
+            &compactions::calls(&self.history),
+            steps,
+            must_finish,
+            |operation| operation.to_string(),
+        );
         (0..GROUPS).filter_map(of_group).chain(of_compactions).collect()
     }
 
     fn check_by_revisions(&self) -> Result<Timeline, Vec<Violation>> {
-        let events =
-            self.recorded.iter().flat_map(|watch| &watch.received).flat_map(|(_, response)| response.events.iter().cloned());
+        let events = self
+            .recorded
+            .iter()
+            .flat_map(|watch| &watch.received)
+            .flat_map(|(_, response)| response.events.iter().cloned());
         let timeline = Timeline::new(events).map_err(|violation| vec![violation])?;
         let mut violations = Vec::new();
         if timeline.last() != self.last_revision {
-            let text = format!("the watch on all keys ends at revision {}, the store at {}", timeline.last(), self.last_revision);
+            let text = format!(
+                "the watch on all keys ends at revision {}, the store at {}",
+                timeline.last(),
+                self.last_revision
+            );
             violations.push(Violation::new(text, []));
         }
         let mut watch_observations = watch_guarantees::watch_observations(&self.watches);
@@ -126,7 +150,11 @@ impl Record {
     }
 
     fn bookmarks(&self) -> usize {
-        self.received().filter(|response| !response.created && !response.canceled && response.events.is_empty()).count()
+        self.received()
+            .filter(|response| {
+                !response.created && !response.canceled && response.events.is_empty()
+            })
+            .count()
     }
 
     /// Asserts that the run exercised the guarantees that are checked.
@@ -135,15 +163,24 @@ impl Record {
     /// If there was no kill, compaction, bookmark or fragment.
     pub fn assert_coverage(&self) {
         let is_covered = self.kills > 0
-            && self.history.iter().any(|operation| matches!(operation.reply(), Some(Reply::Compact(_))))
+            && self
+                .history
+                .iter()
+                .any(|operation| matches!(operation.reply(), Some(Reply::Compact(_))))
             && self.bookmarks() > 0
             && self.received().any(|response| response.fragment);
-        assert!(is_covered, "the run lacks a kill, compaction, bookmark or fragment: {}", self.summary());
+        assert!(
+            is_covered,
+            "the run lacks a kill, compaction, bookmark or fragment: {}",
+            self.summary()
+        );
     }
 
     /// One line of statistics about the run.
     fn summary(&self) -> String {
-        let count = |is: fn(&Operation) -> bool| self.history.iter().filter(|operation| is(operation)).count();
+        let count = |is: fn(&Operation) -> bool| {
+            self.history.iter().filter(|operation| is(operation)).count()
+        };
         format!(
             "{} operations ({} without a response), {} kills, {} revisions, {} compactions, {} watches with {} events, {} bookmarks, {} fragments, cancelled by compaction: {}",
             count(|operation| operation.client != EXPIRY),
@@ -199,13 +236,20 @@ fn check_object<A, O: Object<A>>(
             println!("search abandoned after {steps} steps: too many operations had no response");
             None
         }
-        Verdict::Undecided(steps) => {
-            Some(Violation::new(format!("search abandoned after {steps} steps: the round is too large"), []))
-        }
+        Verdict::Undecided(steps) => Some(Violation::new(
+            format!("search abandoned after {steps} steps: the round is too large"),
+            [],
+        )),
         Verdict::Impossible { state, stuck } => {
-            let stuck = stuck.iter().take(12).map(|index| format!("cannot be next: {}", describe(&calls[*index].action)));
+            let stuck = stuck
+                .iter()
+                .take(12)
+                .map(|index| format!("cannot be next: {}", describe(&calls[*index].action)));
             let state = format!("the longest linearizable prefix ends in {state:?}");
-            Some(Violation::new("the history is not linearizable", [state].into_iter().chain(stuck)))
+            Some(Violation::new(
+                "the history is not linearizable",
+                [state].into_iter().chain(stuck),
+            ))
         }
     }
 }

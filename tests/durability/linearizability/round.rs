@@ -43,8 +43,10 @@ pub fn run(plan: &Plan) -> Record {
     let mut random = Random::from_seed(plan.seed);
     let shared = RunState::new();
     let mut server = server(&mut random);
-    let mut clients: Vec<LoadClient> = (0..plan.clients).map(|id| LoadClient::new(id, random.fork(), &shared)).collect();
-    let mut watchers: Vec<Watcher> = (0..plan.watchers).map(|id| Watcher::new(id, random.fork(), &shared)).collect();
+    let mut clients: Vec<LoadClient> =
+        (0..plan.clients).map(|id| LoadClient::new(id, random.fork(), &shared)).collect();
+    let mut watchers: Vec<Watcher> =
+        (0..plan.watchers).map(|id| Watcher::new(id, random.fork(), &shared)).collect();
     watchers.push(Watcher::recorder(&shared));
     let last_epoch = plan.epochs - 1;
     let mut closing = LoadClient::new(plan.clients, random.fork(), &shared);
@@ -140,7 +142,8 @@ fn restart(server: &mut Server, random: &mut Random) -> usize {
 
 fn connect(server: &Server, window: Option<u32>) -> Client {
     match window {
-        Some(window) => Client::connect_with_window(&server.target(), window).expect("the server accepts a connection"),
+        Some(window) => Client::connect_with_window(&server.target(), window)
+            .expect("the server accepts a connection"),
         None => server.client(),
     }
 }

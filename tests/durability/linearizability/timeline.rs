@@ -10,8 +10,8 @@ use bramble::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUni
 use bramble::pb::etcdserverpb::request_op::Request as Op;
 use bramble::pb::etcdserverpb::response_op::Response;
 use bramble::pb::etcdserverpb::{
-    Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseOp,
-    TxnRequest, TxnResponse,
+    Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,
+    RangeResponse, ResponseOp, TxnRequest, TxnResponse,
 };
 use bramble::pb::mvccpb::event::EventType;
 use bramble::pb::mvccpb::{Event, KeyValue};
@@ -58,7 +58,9 @@ impl Timeline {
         let kv = event.kv.clone().unwrap_or_default();
         let last = self.last();
         let revision = kv.mod_revision;
-        let violation = |claim: &str| Violation::new(format!("{claim}, after revision {last}"), [format!("{event:?}")]);
+        let violation = |claim: &str| {
+            Violation::new(format!("{claim}, after revision {last}"), [format!("{event:?}")])
+        };
         if revision != last && revision != last + 1 || revision < FIRST {
             return Err(violation("the watch on all keys skipped or repeated a revision"));
         }
@@ -69,11 +71,15 @@ impl Timeline {
                 version: before.as_ref().map_or(0, |before| before.version) + 1,
                 ..kv.clone()
             },
-            (EventType::Delete, Some(_)) => KeyValue { key: kv.key.clone(), mod_revision: revision, ..KeyValue::default() },
+            (EventType::Delete, Some(_)) => {
+                KeyValue { key: kv.key.clone(), mod_revision: revision, ..KeyValue::default() }
+            }
             (EventType::Delete, None) => return Err(violation("a nonexistent key is deleted")),
         };
         if kv != expected {
-            return Err(violation(&format!("create revision or version is inconsistent with the previous state ({before:?})")));
+            return Err(violation(&format!(
+                "create revision or version is inconsistent with the previous state ({before:?})"
+            )));
         }
         let states = self.keys.entry(kv.key.clone()).or_default();
         if states.last().is_some_and(|(latest, _)| *latest == revision) {
@@ -99,11 +105,16 @@ impl Timeline {
         self.events.range(revision..).map(|(revision, events)| (*revision, events.as_slice()))
     }
 
-    /// Whether `request` may have changed the store. It has not if each of its branches only reads, or puts a value that no event
-    /// carries.
+    /// Whether `request` may have changed the store. It has not if each of its branches only reads,
+    /// or puts a value that no event carries.
     pub fn may_include(&self, request: &Request) -> bool {
         let has = |put: &PutRequest| {
-            self.keys.get(&put.key).into_iter().flatten().filter_map(|(_, kv)| kv.as_ref()).any(|kv| kv.value == put.value)
+            self.keys
+                .get(&put.key)
+                .into_iter()
+                .flatten()
+                .filter_map(|(_, kv)| kv.as_ref())
+                .any(|kv| kv.value == put.value)
         };
         match request {
             Request::Put(put) => has(put),
@@ -140,19 +151,28 @@ impl Evaluation<'_> {
         let reply = match request {
             Request::Range(range) => Some(Reply::Range(evaluation.range(range))),
             Request::Put(put) => Some(Reply::Put(evaluation.put(put))),
-            Request::DeleteRange(delete) => Some(Reply::DeleteRange(evaluation.delete_range(delete))),
+            Request::DeleteRange(delete) => {
+                Some(Reply::DeleteRange(evaluation.delete_range(delete)))
+            }
             Request::Txn(txn) => Some(Reply::Txn(evaluation.txn(txn))),
             Request::Revoke(revoke) => {
                 evaluation.delete(|kv| kv.lease == revoke.id);
                 None
             }
-            Request::Compact(_) | Request::Grant(_) | Request::TimeToLive(_) | Request::Leases(_) => None,
+            Request::Compact(_)
+            | Request::Grant(_)
+            | Request::TimeToLive(_)
+            | Request::Leases(_) => None,
         };
         (reply, evaluation.events)
     }
 
     fn get(&self, key: &Bytes) -> Option<KeyValue> {
-        let own = self.events.iter().rev().find(|event| event.kv.as_ref().is_some_and(|kv| kv.key == *key));
+        let own = self
+            .events
+            .iter()
+            .rev()
+            .find(|event| event.kv.as_ref().is_some_and(|kv| kv.key == *key));
         match own {
             Some(event) if event.r#type() == EventType::Delete => None,
             Some(event) => event.kv.clone(),
@@ -173,7 +193,8 @@ impl Evaluation<'_> {
         let fits = |kv: &KeyValue| in_range(&kv.key, &request.key, &request.range_end);
         let kvs = match request.revision {
             0 => self.select(fits),
-            revision => Evaluation { timeline: self.timeline, base: revision, events: Vec::new() }.select(fits),
+            revision => Evaluation { timeline: self.timeline, base: revision, events: Vec::new() }
+                .select(fits),
         };
         RangeResponse { count: kvs.len() as i64, kvs, ..RangeResponse::default() }
     }
@@ -195,26 +216,38 @@ impl Evaluation<'_> {
     fn delete_range(&mut self, request: &DeleteRangeRequest) -> DeleteRangeResponse {
         let removed = self.delete(|kv| in_range(&kv.key, &request.key, &request.range_end));
         let deleted = removed.len() as i64;
-        DeleteRangeResponse { header: None, deleted, prev_kvs: if request.prev_kv { removed } else { Vec::new() } }
+        DeleteRangeResponse {
+            header: None,
+            deleted,
+            prev_kvs: if request.prev_kv { removed } else { Vec::new() },
+        }
     }
 
     fn delete(&mut self, fits: impl Fn(&KeyValue) -> bool) -> Vec<KeyValue> {
         let removed = self.select(fits);
-        let tombstone = |kv: &KeyValue| KeyValue { key: kv.key.clone(), mod_revision: self.base + 1, ..KeyValue::default() };
-        let event = |kv| Event { r#type: EventType::Delete.into(), kv: Some(tombstone(kv)), prev_kv: None };
+        let tombstone = |kv: &KeyValue| KeyValue {
+            key: kv.key.clone(),
+            mod_revision: self.base + 1,
+            ..KeyValue::default()
+        };
+        let event =
+            |kv| Event { r#type: EventType::Delete.into(), kv: Some(tombstone(kv)), prev_kv: None };
         let events: Vec<Event> = removed.iter().map(event).collect();
         self.events.extend(events);
         removed
     }
 
     fn txn(&mut self, request: &TxnRequest) -> TxnResponse {
-        let succeeded = request.compare.iter().all(|compare| holds(compare, self.get(&compare.key).as_ref()));
+        let succeeded =
+            request.compare.iter().all(|compare| holds(compare, self.get(&compare.key).as_ref()));
         let mut responses = Vec::new();
         for op in if succeeded { &request.success } else { &request.failure } {
             let response = match op.request.as_ref().expect("no empty operations are made") {
                 Op::RequestRange(range) => Response::ResponseRange(self.range(range)),
                 Op::RequestPut(put) => Response::ResponsePut(self.put(put)),
-                Op::RequestDeleteRange(delete) => Response::ResponseDeleteRange(self.delete_range(delete)),
+                Op::RequestDeleteRange(delete) => {
+                    Response::ResponseDeleteRange(self.delete_range(delete))
+                }
                 Op::RequestTxn(_) => unreachable!("no nested transactions are made"),
             };
             responses.push(ResponseOp { response: Some(response) });

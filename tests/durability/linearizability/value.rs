@@ -38,8 +38,12 @@ pub fn fold(value: &mut Bytes) {
 }
 
 fn expand(name: &[u8]) -> Option<Vec<u8>> {
-    let length: usize = std::str::from_utf8(name.rsplit(|byte| *byte == b':').next()?).ok()?.parse().ok()?;
-    let first = name.iter().fold(0_usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(usize::from(*byte))) % ALPHABET.len();
+    let length: usize =
+        std::str::from_utf8(name.rsplit(|byte| *byte == b':').next()?).ok()?.parse().ok()?;
+    let first = name
+        .iter()
+        .fold(0_usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(usize::from(*byte)))
+        % ALPHABET.len();
     let mut padding = ALPHABET.repeat(length / ALPHABET.len() + 2);
     padding.truncate(first + length);
     Some([name, &[END], &padding[first..]].concat())
@@ -77,8 +81,12 @@ pub fn fold_reply(reply: &mut Reply) {
         Reply::Put(put) => put.prev_kv.iter_mut().for_each(fold_pair),
         Reply::DeleteRange(delete) => delete.prev_kvs.iter_mut().for_each(fold_pair),
         Reply::Txn(txn) => txn.responses.iter_mut().for_each(fold_response),
-        Reply::Compact(_) | Reply::Grant(_) | Reply::Revoke(_) | Reply::TimeToLive(_) | Reply::Leases(_) | Reply::Rejected(_) => {
-        }
+        Reply::Compact(_)
+        | Reply::Grant(_)
+        | Reply::Revoke(_)
+        | Reply::TimeToLive(_)
+        | Reply::Leases(_)
+        | Reply::Rejected(_) => {}
     }
 }
 
@@ -86,7 +94,9 @@ fn fold_response(response: &mut ResponseOp) {
     match &mut response.response {
         Some(Response::ResponseRange(range)) => range.kvs.iter_mut().for_each(fold_pair),
         Some(Response::ResponsePut(put)) => put.prev_kv.iter_mut().for_each(fold_pair),
-        Some(Response::ResponseDeleteRange(delete)) => delete.prev_kvs.iter_mut().for_each(fold_pair),
+        Some(Response::ResponseDeleteRange(delete)) => {
+            delete.prev_kvs.iter_mut().for_each(fold_pair)
+        }
         Some(Response::ResponseTxn(txn)) => txn.responses.iter_mut().for_each(fold_response),
         None => {}
     }

@@ -11,7 +11,10 @@ pub struct Violation {
 
 impl Violation {
     /// Creates a violation from a one-line description and lines of evidence.
-    pub fn new(description: impl Into<String>, evidence: impl IntoIterator<Item = String>) -> Violation {
+    pub fn new(
+        description: impl Into<String>,
+        evidence: impl IntoIterator<Item = String>,
+    ) -> Violation {
         Violation { description: description.into(), evidence: evidence.into_iter().collect() }
     }
 }

@@ -37,13 +37,23 @@ impl Compactions {
 
     /// The highest revision that may have been compacted by `time`.
     fn possible(&self, time: Time) -> i64 {
-        self.0.iter().filter(|(call, ..)| *call <= time).map(|(.., revision)| *revision).max().unwrap_or(0)
+        self.0
+            .iter()
+            .filter(|(call, ..)| *call <= time)
+            .map(|(.., revision)| *revision)
+            .max()
+            .unwrap_or(0)
     }
 
     /// The highest revision that must have been compacted by `time`.
     fn certain(&self, time: Time) -> i64 {
         let is_done = |returned: &Option<Time>| returned.is_some_and(|returned| returned < time);
-        self.0.iter().filter(|(_, returned, _)| is_done(returned)).map(|(.., revision)| *revision).max().unwrap_or(0)
+        self.0
+            .iter()
+            .filter(|(_, returned, _)| is_done(returned))
+            .map(|(.., revision)| *revision)
+            .max()
+            .unwrap_or(0)
     }
 }
 
@@ -52,9 +62,18 @@ pub fn watch_observations(watches: &[Watch]) -> Vec<WatchObservation> {
     let mut seen = Vec::new();
     for (watch, Watch { source, received, .. }) in watches.iter().enumerate() {
         for (time, response) in received {
-            let events = response.events.last().and_then(|event| event.kv.as_ref()).map_or(0, |kv| kv.mod_revision);
+            let events = response
+                .events
+                .last()
+                .and_then(|event| event.kv.as_ref())
+                .map_or(0, |kv| kv.mod_revision);
             let header = response.header.as_ref().map_or(0, |header| header.revision);
-            seen.push(WatchObservation { time: *time, revision: events.max(header), watch, source: *source });
+            seen.push(WatchObservation {
+                time: *time,
+                revision: events.max(header),
+                watch,
+                source: *source,
+            });
         }
     }
     seen
@@ -65,28 +84,41 @@ pub fn watch_observations(watches: &[Watch]) -> Vec<WatchObservation> {
 ///
 /// # Errors
 /// Returns the first violated guarantee.
-pub fn check(watch: &Watch, timeline: &Timeline, compactions: &Compactions, goal: Option<i64>) -> Result<(), Violation> {
+pub fn check(
+    watch: &Watch,
+    timeline: &Timeline,
+    compactions: &Compactions,
+    goal: Option<i64>,
+) -> Result<(), Violation> {
     let mut checker = WatchChecker::new(watch, timeline, compactions);
     for (index, (time, response)) in watch.received.iter().enumerate() {
         checker.on_response(*time, response).map_err(|claim| {
             let from = index.saturating_sub(2);
-            let before = watch.received[from..index].iter().map(|received| line("earlier response", received));
+            let before = watch.received[from..index]
+                .iter()
+                .map(|received| line("earlier response", received));
             let about = format!(
                 "the watch: {:?}, requested at {} ms, session {}",
                 watch.request,
                 Millis(watch.requested_at),
                 watch.session
             );
-            let shown = [about].into_iter().chain(before).chain([line("offending response", &watch.received[index])]);
+            let shown = [about]
+                .into_iter()
+                .chain(before)
+                .chain([line("offending response", &watch.received[index])]);
             Violation::new(claim, shown.chain(checker.next_due()))
         })?;
     }
     match goal {
         Some(goal) if checker.delivered < goal && !checker.has_ended => Err(Violation::new(
             format!("a watch never reached the final revision {goal}"),
-            [format!("the watch: {:?}", watch.request), format!("it reached {}", checker.delivered)]
-                .into_iter()
-                .chain(checker.next_due()),
+            [
+                format!("the watch: {:?}", watch.request),
+                format!("it reached {}", checker.delivered),
+            ]
+            .into_iter()
+            .chain(checker.next_due()),
         )),
         _ => Ok(()),
     }
@@ -118,7 +150,11 @@ struct WatchChecker<'a> {
 }
 
 impl<'a> WatchChecker<'a> {
-    fn new(watch: &'a Watch, timeline: &'a Timeline, compactions: &'a Compactions) -> WatchChecker<'a> {
+    fn new(
+        watch: &'a Watch,
+        timeline: &'a Timeline,
+        compactions: &'a Compactions,
+    ) -> WatchChecker<'a> {
         let expected_events = expected_events(watch, timeline, watch.request.start_revision);
         let delivered = watch.request.start_revision - 1;
         WatchChecker {
@@ -137,7 +173,9 @@ impl<'a> WatchChecker<'a> {
 
     /// Describes the next expected events, for the failure report.
     fn next_due(&mut self) -> Option<String> {
-        self.expected_events.peek().map(|(revision, events)| format!("expected next is revision {revision}: {events:?}"))
+        self.expected_events
+            .peek()
+            .map(|(revision, events)| format!("expected next is revision {revision}: {events:?}"))
     }
 
     fn on_response(&mut self, time: Time, response: &WatchResponse) -> Result<(), String> {
@@ -196,10 +234,14 @@ impl<'a> WatchChecker<'a> {
             };
         }
         if compacted > self.compactions.possible(time) {
-            return Err(format!("a watch was cancelled by a compaction to {compacted} that no client requested"));
+            return Err(format!(
+                "a watch was cancelled by a compaction to {compacted} that no client requested"
+            ));
         }
         if compacted <= self.delivered + 1 {
-            return Err(format!("a watch was cancelled by a compaction to {compacted}, but needs no older revision"));
+            return Err(format!(
+                "a watch was cancelled by a compaction to {compacted}, but needs no older revision"
+            ));
         }
         Ok(())
     }
@@ -208,16 +250,25 @@ impl<'a> WatchChecker<'a> {
     fn progress(&mut self, revision: i64) -> Result<(), String> {
         match self.expected_events.peek() {
             Some((next_due, _)) if *next_due <= revision => {
-                return Err(format!("progress to {revision} precedes the events of revision {next_due}"));
+                return Err(format!(
+                    "progress to {revision} precedes the events of revision {next_due}"
+                ));
             }
-            _ if revision < self.delivered => return Err(format!("progress goes back from {} to {revision}", self.delivered)),
+            _ if revision < self.delivered => {
+                return Err(format!("progress goes back from {} to {revision}", self.delivered));
+            }
             _ => {}
         }
         self.delivered = self.delivered.max(revision);
         self.must_not_be_compacted()
     }
 
-    fn events(&mut self, time: Time, revision: i64, response: &WatchResponse) -> Result<(), String> {
+    fn events(
+        &mut self,
+        time: Time,
+        revision: i64,
+        response: &WatchResponse,
+    ) -> Result<(), String> {
         self.fragments.extend(response.events.iter().cloned());
         if response.fragment {
             return if self.watch.request.fragment {
@@ -233,11 +284,19 @@ impl<'a> WatchChecker<'a> {
                 return Err(format!("an event of revision {at} has header revision {revision}"));
             }
             match self.expected_events.next() {
-                Some((next_due, expected)) if next_due == at => self.compare(time, received, &expected)?,
-                Some((next_due, _)) if next_due < at => {
-                    return Err(format!("revision {next_due} is missing, or was split across responses"));
+                Some((next_due, expected)) if next_due == at => {
+                    self.compare(time, received, &expected)?
                 }
-                _ => return Err(format!("revision {at} is duplicated, out of order, or does not match this watch")),
+                Some((next_due, _)) if next_due < at => {
+                    return Err(format!(
+                        "revision {next_due} is missing, or was split across responses"
+                    ));
+                }
+                _ => {
+                    return Err(format!(
+                        "revision {at} is duplicated, out of order, or does not match this watch"
+                    ));
+                }
             }
             self.delivered = at;
         }
@@ -251,13 +310,20 @@ impl<'a> WatchChecker<'a> {
         }
         for event in received {
             let kv = event.kv.as_ref().expect("it has been compared");
-            let before = self.timeline.at(&kv.key, kv.mod_revision - 1).filter(|_| self.watch.request.prev_kv);
-            let is_compacted = event.prev_kv.is_none() && self.compactions.possible(time) >= kv.mod_revision;
+            let before = self
+                .timeline
+                .at(&kv.key, kv.mod_revision - 1)
+                .filter(|_| self.watch.request.prev_kv);
+            let is_compacted =
+                event.prev_kv.is_none() && self.compactions.possible(time) >= kv.mod_revision;
             // etcd looks up `prev_kv` when it sends the event, and under load it occasionally finds
             // none.
             let is_missed = event.prev_kv.is_none() && self.watch.source != ONE_SERVER && is_etcd();
             if event.prev_kv.as_ref() != before && !is_compacted && !is_missed {
-                return Err(format!("before revision {} the key held {before:?}, not {:?}", kv.mod_revision, event.prev_kv));
+                return Err(format!(
+                    "before revision {} the key held {before:?}, not {:?}",
+                    kv.mod_revision, event.prev_kv
+                ));
             }
         }
         Ok(())
@@ -271,21 +337,33 @@ impl<'a> WatchChecker<'a> {
         if start == 0 || start >= compacted || self.watch.source != ONE_SERVER {
             return Ok(());
         }
-        Err(format!("a watch from revision {start} is served although {compacted} was compacted before it was requested"))
+        Err(format!(
+            "a watch from revision {start} is served although {compacted} was compacted before it was requested"
+        ))
     }
 }
 
 /// The events that `watch` must receive from revision `start` onwards, grouped by revision.
-fn expected_events<'a>(watch: &'a Watch, timeline: &'a Timeline, start: i64) -> Peekable<ExpectedEvents<'a>> {
+fn expected_events<'a>(
+    watch: &'a Watch,
+    timeline: &'a Timeline,
+    start: i64,
+) -> Peekable<ExpectedEvents<'a>> {
     let request = &watch.request;
     let has = |filter: FilterType| request.filters.contains(&filter.into());
     let no_put = has(FilterType::Noput);
     let no_delete = has(FilterType::Nodelete);
     let wants = move |event: &&Event| {
         let filtered = if event.r#type() == EventType::Put { no_put } else { no_delete };
-        !filtered && event.kv.as_ref().is_some_and(|kv| in_range(&kv.key, &request.key, &request.range_end))
+        !filtered
+            && event
+                .kv
+                .as_ref()
+                .is_some_and(|kv| in_range(&kv.key, &request.key, &request.range_end))
     };
-    let of_revision = move |(revision, events): (i64, &[Event])| (revision, events.iter().filter(wants).cloned().collect());
+    let of_revision = move |(revision, events): (i64, &[Event])| {
+        (revision, events.iter().filter(wants).cloned().collect())
+    };
     let some = |(_, events): &(i64, Vec<Event>)| !events.is_empty();
     let all: ExpectedEvents<'a> = Box::new(timeline.since(start).map(of_revision).filter(some));
     all.peekable()

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use bramble::pb::etcdserverpb::watch_create_request::FilterType;
 use bramble::pb::etcdserverpb::watch_request::RequestUnion;
-use bramble::pb::etcdserverpb::{WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
+use bramble::pb::etcdserverpb::{
+    WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+};
 
 use crate::support::random::Random;
 use crate::support::requests::{WATCH, prefix_end, watch, watch_prefix};
@@ -49,7 +51,11 @@ impl Watch {
         let mut next = self.request.start_revision;
         for (_, response) in &self.received {
             let revision = response.header.as_ref().map_or(0, |header| header.revision);
-            let last = response.events.last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
+            let last = response
+                .events
+                .last()
+                .and_then(|event| event.kv.as_ref())
+                .map(|kv| kv.mod_revision);
             match last {
                 // The rest of the revision may be in the next fragment.
                 Some(last) if response.fragment => next = next.max(last),
@@ -62,7 +68,8 @@ impl Watch {
     }
 
     fn has_ended(&self) -> bool {
-        self.cancelled.is_some() || self.received.last().is_some_and(|(_, response)| response.canceled)
+        self.cancelled.is_some()
+            || self.received.last().is_some_and(|(_, response)| response.canceled)
     }
 }
 
@@ -155,13 +162,23 @@ impl<'a> Watcher<'a> {
 
     /// The watches to create on a new connection: the live ones resumed, plus a few new ones.
     fn first_requests(&mut self) -> Vec<WatchCreateRequest> {
-        let resumed = |watch: &Watch| WatchCreateRequest { start_revision: watch.next_revision(), ..watch.request.clone() };
-        let before = self.watches.iter().filter(|watch| watch.session + 1 == self.sessions && !watch.has_ended());
+        let resumed = |watch: &Watch| WatchCreateRequest {
+            start_revision: watch.next_revision(),
+            ..watch.request.clone()
+        };
+        let before = self
+            .watches
+            .iter()
+            .filter(|watch| watch.session + 1 == self.sessions && !watch.has_ended());
         let mut requests: Vec<WatchCreateRequest> = before.map(resumed).collect();
         if self.is_recorder {
             if requests.is_empty() {
                 let start_revision = self.shared.recorded.load(Ordering::Relaxed) + 1;
-                requests.push(WatchCreateRequest { start_revision, range_end: vec![0].into(), ..watch([0]) });
+                requests.push(WatchCreateRequest {
+                    start_revision,
+                    range_end: vec![0].into(),
+                    ..watch([0])
+                });
             }
         } else {
             requests.truncate(8);
@@ -252,7 +269,9 @@ impl Session<'_, '_> {
                 Some(Err(_)) => return false,
                 None => self.send(RequestUnion::ProgressRequest(WatchProgressRequest {})),
             }
-            if goal.get().is_some() && goal_set_at.get_or_insert_with(std::time::Instant::now).elapsed() > DEADLINE * 2 {
+            if goal.get().is_some()
+                && goal_set_at.get_or_insert_with(std::time::Instant::now).elapsed() > DEADLINE * 2
+            {
                 // The watch checker reports the missing revisions.
                 return true;
             }
@@ -269,9 +288,14 @@ impl Session<'_, '_> {
 
     /// Cancels watches that start after `goal`. They would block progress responses on the stream.
     fn cancel_beyond(&mut self, goal: i64) {
-        let begins_later = |index: &usize| self.watcher.watches[*index].request.start_revision > goal;
-        let unstarted: Vec<(i64, usize)> =
-            self.live.iter().filter(|(_, index)| begins_later(index)).map(|(id, index)| (*id, *index)).collect();
+        let begins_later =
+            |index: &usize| self.watcher.watches[*index].request.start_revision > goal;
+        let unstarted: Vec<(i64, usize)> = self
+            .live
+            .iter()
+            .filter(|(_, index)| begins_later(index))
+            .map(|(id, index)| (*id, *index))
+            .collect();
         for (watch_id, index) in unstarted {
             self.cancel(watch_id, index);
         }
@@ -319,7 +343,12 @@ impl Session<'_, '_> {
         match random.below(400) {
             0..4 if self.live.len() > 1 => {
                 let nth = random.below(self.live.len() as u64) as usize;
-                let (id, index) = self.live.iter().nth(nth).map(|(id, index)| (*id, *index)).expect("the index is in range");
+                let (id, index) = self
+                    .live
+                    .iter()
+                    .nth(nth)
+                    .map(|(id, index)| (*id, *index))
+                    .expect("the index is in range");
                 self.cancel(id, index);
             }
             4..8 if self.live.len() < 8 => {
@@ -335,5 +364,6 @@ impl Session<'_, '_> {
 }
 
 fn is_progress_to(response: &WatchResponse, goal: i64) -> bool {
-    response.watch_id == -1 && response.header.as_ref().is_some_and(|header| header.revision >= goal)
+    response.watch_id == -1
+        && response.header.as_ref().is_some_and(|header| header.revision >= goal)
 }

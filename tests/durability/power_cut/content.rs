@@ -104,7 +104,11 @@ impl Content {
         self.visible.sectors[at..end].copy_from_slice(data);
         let first = at / SECTOR * SECTOR;
         let last = end.next_multiple_of(SECTOR);
-        self.pending.push(Change::Write { at: first, sectors: self.visible.sectors[first..last].to_vec(), handle });
+        self.pending.push(Change::Write {
+            at: first,
+            sectors: self.visible.sectors[first..last].to_vec(),
+            handle,
+        });
     }
 
     /// Truncates or extends the file.
@@ -128,7 +132,8 @@ impl Content {
                 change => self.durable.apply(change),
             }
         }
-        self.pending.retain(|change| matches!(change, Change::Write { handle, .. } if *handle != by));
+        self.pending
+            .retain(|change| matches!(change, Change::Write { handle, .. } if *handle != by));
     }
 
     /// Simulates a failed sync. Some sectors reach the disk; the rest stay visible and are marked
@@ -165,7 +170,9 @@ impl Content {
                 (Loss::Tail, Change::Write { at: from, sectors, .. }) if at == kept => {
                     self.scatter(*from, sectors, random, junk);
                 }
-                (Loss::Scattered, Change::Write { at: from, sectors, .. }) => self.scatter(*from, sectors, random, junk),
+                (Loss::Scattered, Change::Write { at: from, sectors, .. }) => {
+                    self.scatter(*from, sectors, random, junk)
+                }
                 (Loss::Scattered, Change::Length(_)) if random.below(2) == 0 => {}
                 (_, change) => self.durable.apply(change),
             }

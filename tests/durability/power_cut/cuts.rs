@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use super::{Disk, Fault, KINDS, LOAD, Mounted, Operation, Plan, WRITES, count, mounted, server_on, setup, setup_relaxed};
+use super::{
+    Disk, Fault, KINDS, LOAD, Mounted, Operation, Plan, WRITES, count, mounted, server_on, setup,
+    setup_relaxed,
+};
 use crate::durability::crash::campaign::Campaign;
 use crate::durability::crash::ledger::{Ledger, Observations};
 use crate::support::Server;
@@ -42,7 +45,12 @@ fn until_cut(campaign: &mut Campaign, disk: &Disk, plan: Plan) {
             (enough || disk.was_injected()).then_some(())
         });
         if clean_shutdown {
-            disk.plan(Plan { fault: Fault::PowerCut, operation: None, kind: None, after: random.below(12) });
+            disk.plan(Plan {
+                fault: Fault::PowerCut,
+                operation: None,
+                kind: None,
+                after: random.below(12),
+            });
             server.terminate();
         } else {
             server.kill();
@@ -54,8 +62,13 @@ fn until_cut(campaign: &mut Campaign, disk: &Disk, plan: Plan) {
 /// Starts the server, waits until it is ready or the power fails, and kills it.
 fn start(server: &mut Server, disk: &Disk) {
     server.spawn();
-    until("the start or the cut", || (disk.was_injected() || server.has_exited() || server.is_serving()).then_some(()));
-    assert!(disk.was_injected() || !server.has_exited(), "the server refuses to start after a power cut");
+    until("the start or the cut", || {
+        (disk.was_injected() || server.has_exited() || server.is_serving()).then_some(())
+    });
+    assert!(
+        disk.was_injected() || !server.has_exited(),
+        "the server refuses to start after a power cut"
+    );
     server.kill();
 }
 
@@ -73,7 +86,9 @@ fn power_cuts(count: u64, random: &mut Random, setup: Setup) {
             // After a kill between operations, sometimes restart from the page cache and cut the
             // power later.
             if hit.is_some() || random.below(3) > 0 {
-                let what = hit.map_or("between operations".to_owned(), |(what, kind)| format!("{what:?} {kind:?}"));
+                let what = hit.map_or("between operations".to_owned(), |(what, kind)| {
+                    format!("{what:?} {kind:?}")
+                });
                 *interrupted.entry(what).or_default() += 1;
                 cuts += 1;
                 mounted.remount(Disk::lose_power);
@@ -83,7 +98,12 @@ fn power_cuts(count: u64, random: &mut Random, setup: Setup) {
                 break;
             }
             // Cut the power again during startup.
-            disk.plan(Plan { fault: Fault::PowerCut, operation: None, kind: None, after: random.below(16) });
+            disk.plan(Plan {
+                fault: Fault::PowerCut,
+                operation: None,
+                kind: None,
+                after: random.below(16),
+            });
             start(&mut campaign.server, &disk);
         }
         campaign.restart();
@@ -123,7 +143,12 @@ fn first_start(operation: Operation, after: u64, random: &mut Random) -> bool {
     start(&mut server, &disk);
     let was_cut = disk.cancel_plan().is_some();
     mounted.remount(Disk::lose_power);
-    disk.plan(Plan { fault: Fault::PowerCut, operation: Some(operation), kind: None, after: random.below(20) });
+    disk.plan(Plan {
+        fault: Fault::PowerCut,
+        operation: Some(operation),
+        kind: None,
+        after: random.below(20),
+    });
     start(&mut server, &disk);
     disk.cancel_plan();
     mounted.remount(Disk::lose_power);
@@ -136,7 +161,11 @@ fn first_start(operation: Operation, after: u64, random: &mut Random) -> bool {
     mounted.remount(Disk::lose_power);
     server.restart();
     let found = server.client().call(&key("first"));
-    assert_eq!(found.kvs.first().map(|kv| kv.mod_revision), Some(revision), "the first write is lost");
+    assert_eq!(
+        found.kvs.first().map(|kv| kv.mod_revision),
+        Some(revision),
+        "the first write is lost"
+    );
     was_cut
 }
 
@@ -153,8 +182,16 @@ fn system_serial_first_startup_survives_power_cut() {
 #[ignore = "cuts at every operation of the first startup; needs FUSE: make soak SUITE=power-cut"]
 fn soak_first_startup_survives_power_cut() {
     let mut random = Random::from_env();
-    for (operation, step) in [(Operation::Name, 1), (Operation::Sync, 1), (Operation::Write, 40), (Operation::Truncate, 1)] {
-        let cut = (0..).step_by(step).take_while(|after| first_start(operation, *after, &mut random)).count();
+    for (operation, step) in [
+        (Operation::Name, 1),
+        (Operation::Sync, 1),
+        (Operation::Write, 40),
+        (Operation::Truncate, 1),
+    ] {
+        let cut = (0..)
+            .step_by(step)
+            .take_while(|after| first_start(operation, *after, &mut random))
+            .count();
         println!("{operation:?}: {cut} first starts cut short");
     }
 }

@@ -87,7 +87,8 @@ pub struct Plan {
 
 impl Plan {
     fn matches(&self, operation: Operation, kind: Kind) -> bool {
-        let of_operation = self.operation.map_or(operation != Operation::Read, |only| only == operation);
+        let of_operation =
+            self.operation.map_or(operation != Operation::Read, |only| only == operation);
         of_operation && self.kind.is_none_or(|only| only == kind)
     }
 }
@@ -278,8 +279,9 @@ impl State {
         // Directory changes stay pending in the journal until a later sync or a power cut.
         if let Some(Inode::File(content)) = self.inodes.get_mut(&node) {
             content.fail_sync(&mut random);
-            // Recovery drops a segment's cached pages with `fadvise`, which FUSE does not pass on. Only the kernel's own page
-            // cache may therefore keep the sectors that were not written.
+            // Recovery drops a segment's cached pages with `fadvise`, which FUSE does not pass on.
+            // Only the kernel's own page cache may therefore keep the sectors that were not
+            // written.
             if kind == Kind::Segment {
                 content.evict_clean();
             }
@@ -287,9 +289,14 @@ impl State {
     }
 
     fn lose_power(&mut self) {
-        // The boot id stays the same, so the server does not notice these power cuts and must keep its
-        // whole history. A torn boot marker would give one away.
-        let markers: Vec<Node> = self.inodes.keys().copied().filter(|node| self.kind(*node) == Kind::BootMarker).collect();
+        // The boot id stays the same, so the server does not notice these power cuts and must keep
+        // its whole history. A torn boot marker would give one away.
+        let markers: Vec<Node> = self
+            .inodes
+            .keys()
+            .copied()
+            .filter(|node| self.kind(*node) == Kind::BootMarker)
+            .collect();
         for node in markers {
             if let Some(Inode::File(content)) = self.inodes.get_mut(&node) {
                 content.sync();
@@ -349,7 +356,10 @@ impl State {
             Inode::File(content) => Some(content.bytes()),
             _ => None,
         });
-        files.max_by_key(|bytes| bytes.len()).map(|bytes| bytes[..bytes.len().min(1 << 20)].to_vec()).unwrap_or_default()
+        files
+            .max_by_key(|bytes| bytes.len())
+            .map(|bytes| bytes[..bytes.len().min(1 << 20)].to_vec())
+            .unwrap_or_default()
     }
 
     fn kind(&self, node: Node) -> Kind {
@@ -388,7 +398,13 @@ impl State {
     }
 
     /// Writes to a file through the file handle `handle`.
-    pub fn write(&mut self, node: Node, at: usize, data: &[u8], handle: u64) -> Result<(), DiskError> {
+    pub fn write(
+        &mut self,
+        node: Node,
+        at: usize,
+        data: &[u8],
+        handle: u64,
+    ) -> Result<(), DiskError> {
         self.begin_operation(Operation::Write, node)?;
         self.wear.write(self.kind(node), data.len());
         self.content(node)?.write(at, data, handle);
@@ -443,7 +459,8 @@ impl State {
         self.begin_operation(Operation::Name, name.0)?;
         let node = self.next_node;
         self.next_node += 1;
-        let kind = if matches!(inode, Inode::Directory) { Kind::Directory } else { Kind::of(&name.1) };
+        let kind =
+            if matches!(inode, Inode::Directory) { Kind::Directory } else { Kind::of(&name.1) };
         self.kinds.insert(node, kind);
         self.inodes.insert(node, inode);
         self.change(Change::Add(name, node))?;

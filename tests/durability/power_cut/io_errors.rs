@@ -48,10 +48,14 @@ fn start_twice(campaign: &mut Campaign, disk: &Disk, mounted: &mut Mounted, rand
     campaign.restart();
 }
 
-/// Counts the logged errors in files that no acknowledged write depends on. The server continues after those.
+/// Counts the logged errors in files that no acknowledged write depends on. The server continues
+/// after those.
 fn tolerated_failures(server: &Server) -> usize {
     let log = server.log();
-    let messages = ["cannot write the copy of the checkpoint's first pages", "cannot preallocate a WAL segment"];
+    let messages = [
+        "cannot write the copy of the checkpoint's first pages",
+        "cannot preallocate a WAL segment",
+    ];
     messages.iter().map(|message| log.matches(message).count()).sum()
 }
 
@@ -60,7 +64,12 @@ fn failed_syncs(count: u64, random: &mut Random) {
     let mut failed = 0;
     for _ in 0..count {
         let kind = random_kind(random);
-        let plan = Plan { fault: Fault::Fails, operation: Some(Operation::Sync), kind, after: random.below(30) };
+        let plan = Plan {
+            fault: Fault::Fails,
+            operation: Some(Operation::Sync),
+            kind,
+            after: random.below(30),
+        };
         let tolerated = tolerated_failures(&campaign.server);
         until_fault(&mut campaign, &disk, plan, |server| {
             failed += 1;
@@ -100,7 +109,10 @@ fn system_serial_checkpoint_survives_full_disk_at_each_write() {
         disk.plan(Plan { fault: Fault::NoSpace(0), operation, kind, after });
         // Forces a checkpoint, and fails if that finds the disk full.
         let _ = client.try_call(&DefragmentRequest {});
-        assert!(disk.cancel_plan().is_some(), "a checkpoint of one row has more than {after} writes");
+        assert!(
+            disk.cancel_plan().is_some(),
+            "a checkpoint of one row has more than {after} writes"
+        );
         assert!(!campaign.server.has_exited(), "the server exited on a full disk");
         let found = client.call(&everything());
         assert_eq!((found.count, found.kvs[0].value.clone()), (1, format!("{after}").into()));
@@ -112,10 +124,16 @@ fn failed_writes(count: u64, random: &mut Random) {
     let Some((disk, mut mounted, mut campaign)) = setup(random) else { return };
     let mut failed = 0;
     for _ in 0..count {
-        let operation = [Operation::Write, Operation::Write, Operation::Name][random.below(3) as usize];
+        let operation =
+            [Operation::Write, Operation::Write, Operation::Name][random.below(3) as usize];
         let no_space = operation == Operation::Write && random.below(2) == 0;
         let fault = if no_space { Fault::NoSpace(random.below(3)) } else { Fault::Fails };
-        let plan = Plan { fault, operation: Some(operation), kind: random_kind(random), after: random.below(40) };
+        let plan = Plan {
+            fault,
+            operation: Some(operation),
+            kind: random_kind(random),
+            after: random.below(40),
+        };
         until_fault(&mut campaign, &disk, plan, |server| {
             failed += 1;
             if no_space {
@@ -147,14 +165,26 @@ fn failed_reads(count: u64, random: &mut Random) {
     let Some((disk, mut mounted, mut campaign)) = setup(random) else { return };
     let mut failed = 0;
     for _ in 0..count {
-        let plan = Plan { fault: Fault::PowerCut, operation: Some(Operation::Sync), kind: None, after: random.below(80) };
+        let plan = Plan {
+            fault: Fault::PowerCut,
+            operation: Some(Operation::Sync),
+            kind: None,
+            after: random.below(80),
+        };
         until_fault(&mut campaign, &disk, plan, |_| {});
         disk.cancel_plan();
         mounted.remount(Disk::lose_power);
         let kind = random_kind(random);
-        disk.plan(Plan { fault: Fault::Fails, operation: Some(Operation::Read), kind, after: random.below(8) });
+        disk.plan(Plan {
+            fault: Fault::Fails,
+            operation: Some(Operation::Read),
+            kind,
+            after: random.below(8),
+        });
         campaign.server.spawn();
-        until("the server to start or exit", || (campaign.server.has_exited() || campaign.server.is_serving()).then_some(()));
+        until("the server to start or exit", || {
+            (campaign.server.has_exited() || campaign.server.is_serving()).then_some(())
+        });
         campaign.server.kill();
         failed += u64::from(disk.cancel_plan().is_some());
         mounted.remount(|_| {});

@@ -31,8 +31,14 @@ const LOAD: Load = Load { writers: 4, longest_value: 600_000 };
 const WRITES: u64 = 250;
 
 /// The kinds of file that faults can target.
-const KINDS: [Kind; 6] =
-    [Kind::Segment, Kind::Spare, Kind::UnfinishedSpare, Kind::Checkpoint, Kind::TemporaryCheckpoint, Kind::Directory];
+const KINDS: [Kind; 6] = [
+    Kind::Segment,
+    Kind::Spare,
+    Kind::UnfinishedSpare,
+    Kind::Checkpoint,
+    Kind::TemporaryCheckpoint,
+    Kind::Directory,
+];
 
 /// Creates and mounts a disk. Reports a skip and returns `None` if FUSE is unavailable.
 fn mounted(seed: u64) -> Option<(Disk, Mounted)> {

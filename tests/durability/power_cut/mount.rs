@@ -9,9 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use fuser::{
-    BackgroundSession, BsdFileFlags, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
-    KernelConfig, LockOwner, MountOption, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty,
-    ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    BackgroundSession, BsdFileFlags, Config, Errno, FileAttr, FileHandle, FileType, Filesystem,
+    FopenFlags, Generation, INodeNo, KernelConfig, LockOwner, MountOption, OpenFlags, RenameFlags,
+    ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen,
+    ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
 };
 use tempfile::TempDir;
 
@@ -59,7 +60,9 @@ impl Mounted {
         let Some(session) = self.session.take() else { return };
         let path = self.dir.path();
         // A killed process may release its files shortly after it has been reaped.
-        until("the unmount", || Command::new("umount").arg(path).output().ok().filter(|run| run.status.success()));
+        until("the unmount", || {
+            Command::new("umount").arg(path).output().ok().filter(|run| run.status.success())
+        });
         session.join().expect("the FUSE session ends cleanly");
     }
 }
@@ -174,7 +177,10 @@ impl Filesystem for Adapter {
 
     fn lookup(&self, _: &Request, parent: INodeNo, entry: &OsStr, reply: ReplyEntry) {
         let state = self.disk.state();
-        reply_entry(reply, state.look_up(&name(parent, entry)).and_then(|node| attributes(&state, node)));
+        reply_entry(
+            reply,
+            state.look_up(&name(parent, entry)).and_then(|node| attributes(&state, node)),
+        );
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
@@ -212,18 +218,48 @@ impl Filesystem for Adapter {
         }
     }
 
-    fn mkdir(&self, _: &Request, parent: INodeNo, entry: &OsStr, _: u32, _: u32, reply: ReplyEntry) {
+    fn mkdir(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        entry: &OsStr,
+        _: u32,
+        _: u32,
+        reply: ReplyEntry,
+    ) {
         reply_entry(reply, self.make(name(parent, entry), Inode::Directory));
     }
 
-    fn symlink(&self, _: &Request, parent: INodeNo, entry: &OsStr, target: &Path, reply: ReplyEntry) {
+    fn symlink(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        entry: &OsStr,
+        target: &Path,
+        reply: ReplyEntry,
+    ) {
         reply_entry(reply, self.make(name(parent, entry), Inode::Link(target.to_owned())));
     }
 
-    fn create(&self, _: &Request, parent: INodeNo, entry: &OsStr, _: u32, _: u32, flags: i32, reply: ReplyCreate) {
+    fn create(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        entry: &OsStr,
+        _: u32,
+        _: u32,
+        flags: i32,
+        reply: ReplyCreate,
+    ) {
         match self.make(name(parent, entry), Inode::File(Content::default())) {
             Ok(attributes) => {
-                reply.created(&CACHE_TTL, &attributes, Generation(0), self.handle(flags), FopenFlags::FOPEN_KEEP_CACHE);
+                reply.created(
+                    &CACHE_TTL,
+                    &attributes,
+                    Generation(0),
+                    self.handle(flags),
+                    FopenFlags::FOPEN_KEEP_CACHE,
+                );
             }
             Err(error) => reply.error(error.into()),
         }
@@ -250,7 +286,10 @@ impl Filesystem for Adapter {
         if !flags.is_empty() {
             return reply.error(Errno::EINVAL);
         }
-        reply_empty(reply, self.disk.state().rename(name(parent, entry), name(new_parent, new_entry)));
+        reply_empty(
+            reply,
+            self.disk.state().rename(name(parent, entry), name(new_parent, new_entry)),
+        );
     }
 
     fn open(&self, _: &Request, _: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
@@ -303,7 +342,14 @@ impl Filesystem for Adapter {
         reply_empty(reply, self.disk.state().sync_dir(ino.0));
     }
 
-    fn readdir(&self, _: &Request, ino: INodeNo, _: FileHandle, offset: u64, mut reply: ReplyDirectory) {
+    fn readdir(
+        &self,
+        _: &Request,
+        ino: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        mut reply: ReplyDirectory,
+    ) {
         let state = self.disk.state();
         let own = [(".".to_owned(), ino.0), ("..".to_owned(), ino.0)];
         let entries = own.into_iter().chain(state.list(ino.0)).enumerate().skip(offset as usize);

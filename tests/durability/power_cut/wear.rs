@@ -47,8 +47,16 @@ impl fmt::Display for Wear {
         let mut all = Counts::default();
         for (kind, counts) in &self.0 {
             let Counts { writes, bytes, syncs } = counts;
-            writeln!(f, "| {:<16} | {writes:>7} writes | {bytes:>11} bytes | {syncs:>6} syncs |", format!("{kind:?}"))?;
-            all = Counts { writes: all.writes + writes, bytes: all.bytes + bytes, syncs: all.syncs + syncs };
+            writeln!(
+                f,
+                "| {:<16} | {writes:>7} writes | {bytes:>11} bytes | {syncs:>6} syncs |",
+                format!("{kind:?}")
+            )?;
+            all = Counts {
+                writes: all.writes + writes,
+                bytes: all.bytes + bytes,
+                syncs: all.syncs + syncs,
+            };
         }
         let Counts { writes, bytes, syncs } = all;
         write!(f, "| {:<16} | {writes:>7} writes | {bytes:>11} bytes | {syncs:>6} syncs |", "all")
@@ -77,7 +85,8 @@ fn system_serial_put_costs_one_sync_and_one_frame() {
     // Each frame has a 24-byte header, a 21-byte record, about 30 bytes of request, the key and the
     // value, padded to three sectors.
     assert_eq!(log.syncs, 1000, "{wear}");
-    // A rotation writes its frame to a spare, and adds three sectors: a header, its copy and a seal.
+    // A rotation writes its frame to a spare, and adds three sectors: a header, its copy and a
+    // seal.
     let spares = wear.of(Kind::Spare);
     assert_eq!(log.bytes + spares.bytes, (1000 + spares.syncs) * 3 * 512, "{wear}");
     assert_eq!(wear.of(Kind::Checkpoint).bytes, 0, "{wear}");

@@ -82,7 +82,13 @@ fn put_mebibyte(client: &Client, n: usize) {
 fn response_follows_wal_sync() {
     let recorded = Recorded::start();
     let client = recorded.server.client();
-    let syncs = || recorded.steps().iter().filter(|step| matches!(step, Step::Sync(path) if is_segment(path))).count();
+    let syncs = || {
+        recorded
+            .steps()
+            .iter()
+            .filter(|step| matches!(step, Step::Sync(path) if is_segment(path)))
+            .count()
+    };
     for n in 0..20 {
         let before = syncs();
         client.call(&put("key", n.to_string()));
@@ -105,16 +111,28 @@ fn file_is_synced_before_rename_and_directory_after() {
         if is_segment(from) {
             continue; // a segment recycled into a spare: its contents are irrelevant
         }
-        assert!(steps[..at].contains(&Step::Sync(from.clone())), "{} was renamed before it was synced: {steps:?}", to.display());
+        assert!(
+            steps[..at].contains(&Step::Sync(from.clone())),
+            "{} was renamed before it was synced: {steps:?}",
+            to.display()
+        );
         if is_segment(to) || to.ends_with("db") {
             let dir = to.parent().unwrap().to_owned();
-            assert!(steps[at..].contains(&Step::Sync(dir)), "the name of {} was never synced: {steps:?}", to.display());
+            assert!(
+                steps[at..].contains(&Step::Sync(dir)),
+                "the name of {} was never synced: {steps:?}",
+                to.display()
+            );
             named.push(to.file_name().unwrap().to_str().unwrap());
         }
     }
     named.sort_unstable();
     let segments = ["0000000000000001.wal", "0000000000000002.wal"];
-    assert_eq!(named, [&segments[..], &["db", "db"]].concat(), "two segments, the first checkpoint and the defragmented one");
+    assert_eq!(
+        named,
+        [&segments[..], &["db", "db"]].concat(),
+        "two segments, the first checkpoint and the defragmented one"
+    );
 }
 
 #[test]
@@ -133,10 +151,19 @@ fn wal_is_released_after_checkpoint_sync() {
     let gone = start + steps[start..].iter().position(is_gone).unwrap();
     let before = &steps[start..gone];
     let db = recorded.snap().join("db");
-    assert!(before.contains(&Step::Sync(db.clone())), "after {written} MiB without a checkpoint on disk: {before:?}");
-    let named = steps[..gone].iter().rposition(|step| matches!(step, Step::Rename(_, to) if *to == db)).unwrap();
+    assert!(
+        before.contains(&Step::Sync(db.clone())),
+        "after {written} MiB without a checkpoint on disk: {before:?}"
+    );
+    let named = steps[..gone]
+        .iter()
+        .rposition(|step| matches!(step, Step::Rename(_, to) if *to == db))
+        .unwrap();
     let since = &steps[named..gone];
-    assert!(since.contains(&Step::Sync(recorded.snap())), "the checkpoint's name is not on disk: {since:?}");
+    assert!(
+        since.contains(&Step::Sync(recorded.snap())),
+        "the checkpoint's name is not on disk: {since:?}"
+    );
 }
 
 /// A killed process may have left its checkpoint in the page cache only.
@@ -153,6 +180,10 @@ fn startup_syncs_checkpoint_before_wal() {
     };
     let touched = steps.iter().position(touches_wal).expect("startup syncs the WAL");
     for wanted in [recorded.snap().join("db"), recorded.snap()] {
-        assert!(steps[..touched].contains(&Step::Sync(wanted.clone())), "{} is not synced first: {steps:?}", wanted.display());
+        assert!(
+            steps[..touched].contains(&Step::Sync(wanted.clone())),
+            "{} is not synced first: {steps:?}",
+            wanted.display()
+        );
     }
 }

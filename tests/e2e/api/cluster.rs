@@ -32,7 +32,10 @@ fn peer_url_update_survives_crash_and_keeps_id() {
     server.kill();
     server.restart();
     let after = server.client().call(&MemberListRequest { linearizable: true }).members[0].clone();
-    assert_eq!((after.id, after.peer_ur_ls, after.client_ur_ls), (member.id, urls, member.client_ur_ls));
+    assert_eq!(
+        (after.id, after.peer_ur_ls, after.client_ur_ls),
+        (member.id, urls, member.client_ur_ls)
+    );
 }
 
 #[test]

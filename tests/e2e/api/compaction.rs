@@ -3,14 +3,19 @@
 use bramble::pb::etcdserverpb::{CompactionRequest, HashKvRequest, RangeRequest};
 
 use crate::support::Server;
-use crate::support::requests::{Revision, Watch, compact, delete, everything, key, put, watch_prefix};
+use crate::support::requests::{
+    Revision, Watch, compact, delete, everything, key, put, watch_prefix,
+};
 
 #[test]
 fn fresh_store_compacts_at_zero_once() {
     let server = Server::start();
     let client = server.client();
     assert_eq!(client.call(&compact(0)).revision(), 1);
-    assert_eq!(client.fail(&compact(0)).message, "etcdserver: mvcc: required revision has been compacted");
+    assert_eq!(
+        client.fail(&compact(0)).message,
+        "etcdserver: mvcc: required revision has been compacted"
+    );
     client.call(&compact(1));
 }
 
@@ -60,7 +65,10 @@ fn delete_at_compaction_revision_is_watchable() {
     client.call(&delete("a"));
     client.call(&compact(4));
     let mut watch = Watch::open(&client);
-    watch.create(bramble::pb::etcdserverpb::WatchCreateRequest { start_revision: 4, ..watch_prefix("a") });
+    watch.create(bramble::pb::etcdserverpb::WatchCreateRequest {
+        start_revision: 4,
+        ..watch_prefix("a")
+    });
     let events = watch.events().events;
     assert_eq!(events.len(), 1);
     assert_eq!((events[0].r#type, events[0].kv.as_ref().unwrap().mod_revision), (1, 4));

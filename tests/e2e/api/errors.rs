@@ -3,13 +3,15 @@
 
 use bramble::pb::etcdserverpb::compare::{CompareResult, TargetUnion};
 use bramble::pb::etcdserverpb::{
-    CompactionRequest, Compare, DeleteRangeRequest, HashKvRequest, LeaseRevokeRequest, MemberPromoteRequest, MemberRemoveRequest,
-    MemberUpdateRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    CompactionRequest, Compare, DeleteRangeRequest, HashKvRequest, LeaseRevokeRequest,
+    MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest, PutRequest, RangeRequest,
+    RequestOp, TxnRequest,
 };
 
 use crate::support::grpc::Client;
 use crate::support::requests::{
-    IntoOp, Revision, Unary, cmp, compact, delete, delete_range, everything, grant, key, put, put_leased, range, then, txn,
+    IntoOp, Revision, Unary, cmp, compact, delete, delete_range, everything, grant, key, put,
+    put_leased, range, then, txn,
 };
 use crate::support::{Code, Server, Status};
 
@@ -25,7 +27,9 @@ struct Case {
 fn case<R: Unary + 'static>(name: &'static str, request: R, code: Code, text: &str) -> Case {
     Case {
         name,
-        send: Box::new(move |client| client.try_call(&request).map(|response| format!("{response:?}"))),
+        send: Box::new(move |client| {
+            client.try_call(&request).map(|response| format!("{response:?}"))
+        }),
         expected: Status::new(code, text),
     }
 }
@@ -42,9 +46,19 @@ fn check(server: &Server, cases: Vec<Case>) {
             other => Some(format!("{}: expected {:?}, got {other:?}", case.name, case.expected)),
         })
         .collect();
-    assert!(mismatches.is_empty(), "{} of {} cases failed\n{}", mismatches.len(), cases.len(), mismatches.join("\n"));
+    assert!(
+        mismatches.is_empty(),
+        "{} of {} cases failed\n{}",
+        mismatches.len(),
+        cases.len(),
+        mismatches.join("\n")
+    );
     let after = client.call(&everything());
-    assert_eq!((before.kvs, before.count), (after.kvs, after.count), "a rejected request changed the store");
+    assert_eq!(
+        (before.kvs, before.count),
+        (after.kvs, after.count),
+        "a rejected request changed the store"
+    );
 }
 
 const NO_KEY: &str = "etcdserver: key is not provided";
@@ -77,10 +91,25 @@ fn empty_key_is_rejected() {
             case("put in txn", then(vec![put("", "1").op()]), invalid, NO_KEY),
             case("range in txn", then(vec![key("").op()]), invalid, NO_KEY),
             case("delete in txn", then(vec![delete("").op()]), invalid, NO_KEY),
-            case("put in the branch not taken", txn(vec![], vec![], vec![put("", "1").op()]), invalid, NO_KEY),
+            case(
+                "put in the branch not taken",
+                txn(vec![], vec![], vec![put("", "1").op()]),
+                invalid,
+                NO_KEY,
+            ),
             case("compare", txn(vec![version_is("", 0)], vec![], vec![]), invalid, NO_KEY),
-            case("put in a nested txn", then(vec![then(vec![put("", "1").op()]).op()]), invalid, NO_KEY),
-            case("compare in a nested txn", then(vec![txn(vec![version_is("", 0)], vec![], vec![]).op()]), invalid, NO_KEY),
+            case(
+                "put in a nested txn",
+                then(vec![then(vec![put("", "1").op()]).op()]),
+                invalid,
+                NO_KEY,
+            ),
+            case(
+                "compare in a nested txn",
+                then(vec![txn(vec![version_is("", 0)], vec![], vec![]).op()]),
+                invalid,
+                NO_KEY,
+            ),
         ],
     );
 }
@@ -120,12 +149,20 @@ fn invalid_puts_are_rejected() {
             ),
             case(
                 "ignore_value on a missing key in txn",
-                then(vec![put("a", "1").op(), PutRequest { ignore_value: true, ..put_missing() }.op()]),
+                then(vec![
+                    put("a", "1").op(),
+                    PutRequest { ignore_value: true, ..put_missing() }.op(),
+                ]),
                 invalid,
                 "etcdserver: key not found",
             ),
             case("unknown lease", put_leased("old", "2", 99), Code::NotFound, NO_LEASE),
-            case("unknown lease in txn", then(vec![put("a", "1").op(), put_leased("b", "2", 99).op()]), Code::NotFound, NO_LEASE),
+            case(
+                "unknown lease in txn",
+                then(vec![put("a", "1").op(), put_leased("b", "2", 99).op()]),
+                Code::NotFound,
+                NO_LEASE,
+            ),
             case(
                 "unknown lease in a nested txn",
                 then(vec![then(vec![put_leased("b", "2", 99).op()]).op()]),
@@ -155,16 +192,41 @@ fn compacted_and_future_revisions_are_rejected() {
             case("count before it", RangeRequest { count_only: true, ..at(1) }, out, COMPACTED),
             case("range in the future", at(8), out, FUTURE),
             case("range of a missing key in the future", missing_at(1000), out, FUTURE),
-            case("serializable range in the future", RangeRequest { serializable: true, ..at(8) }, out, FUTURE),
-            case("range in txn before the compaction", then(vec![put("b", "").op(), at(4).op()]), out, COMPACTED),
+            case(
+                "serializable range in the future",
+                RangeRequest { serializable: true, ..at(8) },
+                out,
+                FUTURE,
+            ),
+            case(
+                "range in txn before the compaction",
+                then(vec![put("b", "").op(), at(4).op()]),
+                out,
+                COMPACTED,
+            ),
             case("range in txn at a negative revision", then(vec![at(-1).op()]), out, COMPACTED),
-            case("range in txn in the future", then(vec![put("b", "").op(), at(8).op()]), out, FUTURE),
-            case("range in a nested txn in the future", then(vec![then(vec![at(8).op()]).op()]), out, FUTURE),
+            case(
+                "range in txn in the future",
+                then(vec![put("b", "").op(), at(8).op()]),
+                out,
+                FUTURE,
+            ),
+            case(
+                "range in a nested txn in the future",
+                then(vec![then(vec![at(8).op()]).op()]),
+                out,
+                FUTURE,
+            ),
             case("repeated compaction", compact(5), out, COMPACTED),
             case("compaction before it", compact(2), out, COMPACTED),
             case("negative compaction", compact(-1), out, COMPACTED),
             case("compaction in the future", compact(8), out, FUTURE),
-            case("logical compaction in the future", CompactionRequest { revision: 8, physical: false }, out, FUTURE),
+            case(
+                "logical compaction in the future",
+                CompactionRequest { revision: 8, physical: false },
+                out,
+                FUTURE,
+            ),
             case("hash before the compaction", HashKvRequest { revision: 4 }, out, COMPACTED),
             case("hash in the future", HashKvRequest { revision: 8 }, out, FUTURE),
         ],
@@ -184,19 +246,54 @@ fn invalid_txns_are_rejected() {
         vec![
             case("129 compares", txn(compares(129), vec![], vec![]), invalid, TOO_MANY_OPS),
             case("129 operations", then(puts(129)), invalid, TOO_MANY_OPS),
-            case("129 operations in the other branch", txn(vec![], vec![], puts(129)), invalid, TOO_MANY_OPS),
-            case("a nested txn shares its parent's limit", then(vec![inner(puts(128))]), invalid, TOO_MANY_OPS),
-            case("an empty operation", then(vec![empty_op()]), invalid, "etcdserver: key not found"),
-            case("a key put twice", then(vec![put("a", "1").op(), put("a", "2").op()]), invalid, DUPLICATE),
+            case(
+                "129 operations in the other branch",
+                txn(vec![], vec![], puts(129)),
+                invalid,
+                TOO_MANY_OPS,
+            ),
+            case(
+                "a nested txn shares its parent's limit",
+                then(vec![inner(puts(128))]),
+                invalid,
+                TOO_MANY_OPS,
+            ),
+            case(
+                "an empty operation",
+                then(vec![empty_op()]),
+                invalid,
+                "etcdserver: key not found",
+            ),
+            case(
+                "a key put twice",
+                then(vec![put("a", "1").op(), put("a", "2").op()]),
+                invalid,
+                DUPLICATE,
+            ),
             case(
                 "a key put twice in the branch not taken",
                 txn(vec![], vec![], vec![put("a", "1").op(), put("a", "2").op()]),
                 invalid,
                 DUPLICATE,
             ),
-            case("a key put and deleted", then(vec![put("a", "1").op(), delete("a").op()]), invalid, DUPLICATE),
-            case("a key deleted and put", then(vec![delete("a").op(), put("a", "1").op()]), invalid, DUPLICATE),
-            case("a key put in a deleted range", then(vec![delete_range("a", "c").op(), put("b", "1").op()]), invalid, DUPLICATE),
+            case(
+                "a key put and deleted",
+                then(vec![put("a", "1").op(), delete("a").op()]),
+                invalid,
+                DUPLICATE,
+            ),
+            case(
+                "a key deleted and put",
+                then(vec![delete("a").op(), put("a", "1").op()]),
+                invalid,
+                DUPLICATE,
+            ),
+            case(
+                "a key put in a deleted range",
+                then(vec![delete_range("a", "c").op(), put("b", "1").op()]),
+                invalid,
+                DUPLICATE,
+            ),
             case(
                 "a key put in the outer and the nested txn",
                 then(vec![put("a", "1").op(), inner(vec![put("a", "2").op()])]),
@@ -219,7 +316,11 @@ fn invalid_txns_are_rejected() {
     );
     let client = server.client();
     client.call(&then(puts(128)));
-    client.call(&then(vec![delete("a").op(), delete_range("a", "c").op(), inner(vec![delete("a").op()])]));
+    client.call(&then(vec![
+        delete("a").op(),
+        delete_range("a", "c").op(),
+        inner(vec![delete("a").op()]),
+    ]));
     client.call(&txn(compares(128), vec![put("a", "1").op()], vec![put("a", "2").op()]));
     client.call(&then(vec![inner(puts(127))]));
     // etcd's overlap check treats the `\0` end of an open range literally, so the range overlaps
@@ -238,7 +339,12 @@ fn invalid_sort_options_are_rejected() {
             case("order", RangeRequest { sort_order: 3, ..key("a") }, invalid, text),
             case("target", RangeRequest { sort_target: 5, ..key("a") }, invalid, text),
             case("negative order", RangeRequest { sort_order: -1, ..key("a") }, invalid, text),
-            case("in txn", then(vec![RangeRequest { sort_order: 1000, ..key("a") }.op()]), invalid, text),
+            case(
+                "in txn",
+                then(vec![RangeRequest { sort_order: 1000, ..key("a") }.op()]),
+                invalid,
+                text,
+            ),
         ],
     );
 }
@@ -280,9 +386,24 @@ fn invalid_lease_requests_are_rejected() {
     check(
         &server,
         vec![
-            case("an id that is taken", grant(100, 7), Code::FailedPrecondition, "etcdserver: lease already exists"),
-            case("a TTL of centuries", grant(9_000_000_001, 0), Code::OutOfRange, "etcdserver: too large lease TTL"),
-            case("revoking an unknown lease", LeaseRevokeRequest { id: 99 }, Code::NotFound, NO_LEASE),
+            case(
+                "an id that is taken",
+                grant(100, 7),
+                Code::FailedPrecondition,
+                "etcdserver: lease already exists",
+            ),
+            case(
+                "a TTL of centuries",
+                grant(9_000_000_001, 0),
+                Code::OutOfRange,
+                "etcdserver: too large lease TTL",
+            ),
+            case(
+                "revoking an unknown lease",
+                LeaseRevokeRequest { id: 99 },
+                Code::NotFound,
+                NO_LEASE,
+            ),
             case("revoking lease 0", LeaseRevokeRequest { id: 0 }, Code::NotFound, NO_LEASE),
         ],
     );
@@ -296,7 +417,12 @@ fn unknown_members_are_rejected() {
     check(
         &server,
         vec![
-            case("update", MemberUpdateRequest { id: 1, peer_ur_ls: vec!["http://127.0.0.1:1".into()] }, Code::NotFound, text),
+            case(
+                "update",
+                MemberUpdateRequest { id: 1, peer_ur_ls: vec!["http://127.0.0.1:1".into()] },
+                Code::NotFound,
+                text,
+            ),
             case("remove", MemberRemoveRequest { id: 1 }, Code::NotFound, text),
             case("promote", MemberPromoteRequest { id: 1 }, Code::NotFound, text),
             case(
@@ -318,7 +444,8 @@ fn validation_order_matches_etcd() {
     assert_eq!(client.fail(&both).message, TOO_MANY_OPS, "counts come before keys");
     let key_first = then(vec![put("", "1").op(), put("a", "1").op(), put("a", "1").op()]);
     assert_eq!(client.fail(&key_first).message, NO_KEY, "keys come before duplicates");
-    let value_first = PutRequest { ignore_value: true, ignore_lease: true, ..put_leased("a", "2", 99) };
+    let value_first =
+        PutRequest { ignore_value: true, ignore_lease: true, ..put_leased("a", "2", 99) };
     assert_eq!(client.fail(&value_first).message, "etcdserver: value is provided");
     let empty_first = DeleteRangeRequest { prev_kv: true, ..delete("") };
     assert_eq!(client.fail(&empty_first).message, NO_KEY);

@@ -59,7 +59,10 @@ fn error_is_http_200_with_grpc_status() {
     let response = server.client().raw(RANGE, &[], frame(false, &key("").encode_to_vec())).unwrap();
     assert_eq!((response.http_status, response.messages.len()), (200, 0));
     assert_eq!(response.headers["content-type"], "application/grpc");
-    assert_eq!(response.status, Status::new(Code::InvalidArgument, "etcdserver: key is not provided"));
+    assert_eq!(
+        response.status,
+        Status::new(Code::InvalidArgument, "etcdserver: key is not provided")
+    );
 }
 
 #[test]
@@ -68,7 +71,11 @@ fn status_messages_are_percent_encoded() {
     let path = "/etcdserverpb.KV/100%25%C3%A9";
     let response = server.client().raw(path, &[], range_of_everything()).unwrap();
     assert_eq!(response.status.code, Code::Unimplemented);
-    let fields = if response.trailers.contains_key("grpc-message") { &response.trailers } else { &response.headers };
+    let fields = if response.trailers.contains_key("grpc-message") {
+        &response.trailers
+    } else {
+        &response.headers
+    };
     let raw = fields["grpc-message"].to_str().expect("plain ASCII");
     assert!(raw.contains("%25"), "a percent sign is encoded: {raw}");
 }
@@ -114,23 +121,45 @@ fn compressed_requests_are_decoded_and_validated() {
         encoder.finish().unwrap()
     };
     let message = put("k", vec![b'x'; 100_000]).encode_to_vec();
-    let response = client.raw(PutRequest::PATH, &[("grpc-encoding", "gzip")], frame(true, &gzip(&message))).unwrap();
+    let response = client
+        .raw(PutRequest::PATH, &[("grpc-encoding", "gzip")], frame(true, &gzip(&message)))
+        .unwrap();
     assert_eq!(response.status.code, Code::Ok, "{:?}", response.status);
     assert_eq!(client.call(&key("k")).kvs[0].value.len(), 100_000);
     let bomb = put("k", vec![b'x'; 64 << 20]).encode_to_vec();
-    let response = client.raw(PutRequest::PATH, &[("grpc-encoding", "gzip")], frame(true, &gzip(&bomb))).unwrap();
-    assert_eq!(response.status.code, Code::ResourceExhausted, "the limit applies after decompression: {:?}", response.status);
-    let response = client.raw(PutRequest::PATH, &[("grpc-encoding", "snappy")], frame(true, &message)).unwrap();
-    assert_eq!(response.status.code, Code::Unimplemented, "an unknown encoding: {:?}", response.status);
+    let response = client
+        .raw(PutRequest::PATH, &[("grpc-encoding", "gzip")], frame(true, &gzip(&bomb)))
+        .unwrap();
+    assert_eq!(
+        response.status.code,
+        Code::ResourceExhausted,
+        "the limit applies after decompression: {:?}",
+        response.status
+    );
+    let response = client
+        .raw(PutRequest::PATH, &[("grpc-encoding", "snappy")], frame(true, &message))
+        .unwrap();
+    assert_eq!(
+        response.status.code,
+        Code::Unimplemented,
+        "an unknown encoding: {:?}",
+        response.status
+    );
     let response = client.raw(PutRequest::PATH, &[], frame(true, &gzip(&message))).unwrap();
-    assert_eq!(response.status.code, Code::Internal, "compressed without grpc-encoding: {:?}", response.status);
+    assert_eq!(
+        response.status.code,
+        Code::Internal,
+        "compressed without grpc-encoding: {:?}",
+        response.status
+    );
 }
 
 #[test]
 fn deadline_ends_call() {
     let server = Server::start();
     let client = server.client();
-    let mut stream: Stream<WatchRequest, WatchResponse> = client.open("/etcdserverpb.Watch/Watch", &[("grpc-timeout", "100m")]);
+    let mut stream: Stream<WatchRequest, WatchResponse> =
+        client.open("/etcdserverpb.Watch/Watch", &[("grpc-timeout", "100m")]);
     assert_eq!(stream.end().code, Code::DeadlineExceeded);
     let expired = client.raw(RANGE, &[("grpc-timeout", "1n")], range_of_everything()).unwrap();
     assert_eq!(expired.status.code, Code::DeadlineExceeded, "{:?}", expired.status);
@@ -141,7 +170,8 @@ fn deadline_ends_call() {
 #[test]
 fn malformed_deadline_is_rejected() {
     let server = Server::start();
-    let response = server.client().raw(RANGE, &[("grpc-timeout", "nonsense")], range_of_everything()).unwrap();
+    let response =
+        server.client().raw(RANGE, &[("grpc-timeout", "nonsense")], range_of_everything()).unwrap();
     assert_eq!(response.status.code, Code::Internal, "{:?}", response.status);
 }
 
@@ -155,7 +185,11 @@ fn etcd_client_metadata_is_accepted() {
         &[("token", "none"), ("authorization", "none")],
         &[("x-binary-bin", "AAEC"), ("user-agent", "grpc-go/1.80.0")],
     ] {
-        assert_eq!(client.raw(RANGE, fields, range_of_everything()).unwrap().status.code, Code::Ok, "{fields:?}");
+        assert_eq!(
+            client.raw(RANGE, fields, range_of_everything()).unwrap().status.code,
+            Code::Ok,
+            "{fields:?}"
+        );
     }
 }
 
@@ -220,11 +254,15 @@ fn grpc_health_service_is_served() {
     let server = Server::start();
     let client = server.client();
     let check = |service: &str| -> Result<HealthCheckResponse, Status> {
-        client.call_at("/grpc.health.v1.Health/Check", &HealthCheckRequest { service: service.into() })
+        client.call_at(
+            "/grpc.health.v1.Health/Check",
+            &HealthCheckRequest { service: service.into() },
+        )
     };
     assert_eq!(check("").unwrap().status, ServingStatus::Serving as i32);
     assert_eq!(check("nonsense").unwrap_err(), Status::new(Code::NotFound, "unknown service"));
-    let mut stream: Stream<HealthCheckRequest, HealthCheckResponse> = client.open("/grpc.health.v1.Health/Watch", &[]);
+    let mut stream: Stream<HealthCheckRequest, HealthCheckResponse> =
+        client.open("/grpc.health.v1.Health/Watch", &[]);
     stream.send(&HealthCheckRequest { service: String::new() });
     stream.close_send();
     assert_eq!(stream.recv().status, ServingStatus::Serving as i32);

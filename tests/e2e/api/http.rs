@@ -13,7 +13,11 @@ use crate::support::{Security, Server, is_etcd};
 fn raise(server: &Server, alarm: AlarmType) {
     let client = server.client();
     let member_id = client.call(&everything()).header.unwrap().member_id;
-    client.call(&AlarmRequest { action: AlarmAction::Activate as i32, member_id, alarm: alarm as i32 });
+    client.call(&AlarmRequest {
+        action: AlarmAction::Activate as i32,
+        member_id,
+        alarm: alarm as i32,
+    });
 }
 
 #[test]
@@ -24,7 +28,10 @@ fn version_is_reported() {
     assert_eq!(response.headers["content-type"], "application/json");
     let json: serde_json::Value = serde_json::from_str(&response.body).unwrap();
     assert!(json["etcdserver"].as_str().unwrap().starts_with("3.7."), "{}", response.body);
-    assert_eq!((json["etcdcluster"].as_str(), json["storage"].as_str()), (Some("3.7.0"), Some("3.7.0")));
+    assert_eq!(
+        (json["etcdcluster"].as_str(), json["storage"].as_str()),
+        (Some("3.7.0"), Some("3.7.0"))
+    );
     assert_eq!(request(&server, "POST", "/version", &[]).status, 405);
 }
 
@@ -55,21 +62,34 @@ fn alarm_fails_health_unless_excluded() {
     let server = Server::start();
     raise(&server, AlarmType::Nospace);
     let response = get(&server, "/health");
-    assert_eq!((response.status, response.body.as_str()), (503, "{\"health\":\"false\",\"reason\":\"ALARM NOSPACE\"}\n"));
+    assert_eq!(
+        (response.status, response.body.as_str()),
+        (503, "{\"health\":\"false\",\"reason\":\"ALARM NOSPACE\"}\n")
+    );
     let response = get(&server, "/health?exclude=NOSPACE");
-    assert_eq!((response.status, response.body.as_str()), (200, r#"{"health":"true","reason":""}"#));
+    assert_eq!(
+        (response.status, response.body.as_str()),
+        (200, r#"{"health":"true","reason":""}"#)
+    );
     assert_eq!(get(&server, "/health?exclude=NOSPACE&serializable=true").status, 200);
     for path in ["/livez", "/readyz"] {
         assert_eq!(get(&server, path).status, 200, "{path}: NOSPACE must not fail a probe");
     }
     raise(&server, AlarmType::Corrupt);
     let response = get(&server, "/health?exclude=NOSPACE");
-    assert_eq!((response.status, response.body.as_str()), (503, "{\"health\":\"false\",\"reason\":\"ALARM CORRUPT\"}\n"));
+    assert_eq!(
+        (response.status, response.body.as_str()),
+        (503, "{\"health\":\"false\",\"reason\":\"ALARM CORRUPT\"}\n")
+    );
     assert_eq!(get(&server, "/health?exclude=NOSPACE&exclude=CORRUPT").status, 200);
     assert_eq!(get(&server, "/livez").status, 200);
     let response = get(&server, "/readyz");
     assert_eq!(response.status, 503);
-    assert!(response.body.contains("[-]data_corruption failed: alarm activated: CORRUPT"), "{}", response.body);
+    assert!(
+        response.body.contains("[-]data_corruption failed: alarm activated: CORRUPT"),
+        "{}",
+        response.body
+    );
     assert_eq!(get(&server, "/readyz?exclude=data_corruption").status, 200);
 }
 
@@ -126,13 +146,19 @@ fn etcd_metric_names_are_exported() {
     client.call(&everything());
     let response = get(&server, "/metrics");
     assert_eq!(response.status, 200);
-    assert!(response.headers["content-type"].starts_with("text/plain; version=0.0.4"), "{:?}", response.headers);
-    let missing: Vec<&str> = METRICS.iter().filter(|name| !has_sample(&response.body, name)).copied().collect();
+    assert!(
+        response.headers["content-type"].starts_with("text/plain; version=0.0.4"),
+        "{:?}",
+        response.headers
+    );
+    let missing: Vec<&str> =
+        METRICS.iter().filter(|name| !has_sample(&response.body, name)).copied().collect();
     assert!(missing.is_empty(), "missing metrics: {missing:?}");
 }
 
 fn has_sample(text: &str, name: &str) -> bool {
-    text.lines().any(|line| line.strip_prefix(name).is_some_and(|rest| rest.starts_with([' ', '{'])))
+    text.lines()
+        .any(|line| line.strip_prefix(name).is_some_and(|rest| rest.starts_with([' ', '{'])))
 }
 
 /// Metric names that dashboards, alerts and etcd's own tests depend on.
@@ -207,7 +233,10 @@ const METRICS: &[&str] = &[
 
 fn sample(server: &Server, line_start: &str) -> f64 {
     let body = get(server, "/metrics").body;
-    let line = body.lines().find(|line| line.starts_with(line_start)).unwrap_or_else(|| panic!("no {line_start}"));
+    let line = body
+        .lines()
+        .find(|line| line.starts_with(line_start))
+        .unwrap_or_else(|| panic!("no {line_start}"));
     line.rsplit(' ').next().unwrap().parse().unwrap()
 }
 
@@ -223,8 +252,7 @@ fn metrics_track_requests() {
     assert_eq!(sample(&server, "etcd_debugging_mvcc_current_revision"), 8.0);
     assert_eq!(sample(&server, "etcd_debugging_mvcc_keys_total"), 7.0);
     assert_eq!(sample(&server, "etcd_server_quota_backend_bytes"), 2_147_483_648.0);
-    let handled =
-        r#"grpc_server_handled_total{grpc_code="OK",grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"}"#;
+    let handled = r#"grpc_server_handled_total{grpc_code="OK",grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"}"#;
     assert_eq!(sample(&server, handled), 7.0);
     let unused = r#"grpc_server_started_total{grpc_method="Compact",grpc_service="etcdserverpb.KV",grpc_type="unary"}"#;
     assert_eq!(sample(&server, unused), 0.0, "every method is listed from the start");
@@ -233,9 +261,13 @@ fn metrics_track_requests() {
 #[test]
 fn metrics_port_serves_probes_without_tls() {
     let port = free_port();
-    let server =
-        Server::builder().security(Security::Mutual).flag(format!("--listen-metrics-urls=http://127.0.0.1:{port}")).start();
-    for (path, status) in [("/metrics", 200), ("/health", 200), ("/livez", 200), ("/readyz", 200), ("/version", 404)] {
+    let server = Server::builder()
+        .security(Security::Mutual)
+        .flag(format!("--listen-metrics-urls=http://127.0.0.1:{port}"))
+        .start();
+    for (path, status) in
+        [("/metrics", 200), ("/health", 200), ("/livez", 200), ("/readyz", 200), ("/version", 404)]
+    {
         assert_eq!(get_plain(port, path).status, status, "{path}");
     }
     drop(server);
@@ -244,7 +276,9 @@ fn metrics_port_serves_probes_without_tls() {
 #[test]
 fn client_http_port_serves_http() {
     let port = free_port();
-    let server = Server::builder().flag(format!("--listen-client-http-urls=http://127.0.0.1:{port}")).start();
+    let server = Server::builder()
+        .flag(format!("--listen-client-http-urls=http://127.0.0.1:{port}"))
+        .start();
     for path in ["/version", "/health", "/metrics", "/readyz"] {
         assert_eq!(get_plain(port, path).status, 200, "{path}");
     }
@@ -257,7 +291,10 @@ fn cors_allows_configured_origins() {
     let response = request(&server, "GET", "/version", &[("Origin", "http://example.com")]);
     assert_eq!(response.headers["access-control-allow-origin"], "*");
     assert_eq!(response.headers["access-control-allow-methods"], "POST, GET, OPTIONS, PUT, DELETE");
-    assert_eq!(response.headers["access-control-allow-headers"], "accept, content-type, authorization");
+    assert_eq!(
+        response.headers["access-control-allow-headers"],
+        "accept, content-type, authorization"
+    );
     assert_eq!(request(&server, "OPTIONS", "/version", &[]).status, 200);
     let strict = Server::builder().flag("--cors=http://good.example:80").start();
     let good = request(&strict, "GET", "/version", &[("Origin", "http://good.example:80")]);
@@ -271,7 +308,9 @@ fn host_whitelist_rejects_other_hosts() {
     let server = Server::builder().flag("--host-whitelist=good.example");
     let server =
         server.flag("--advertise-client-urls=http://own.example:2379,http://[fd00::1]:2379,https://tls.example:2379").start();
-    let from = |host: &str| crate::support::http::get_of_host(server.ports().client, "/version", host).status;
+    let from = |host: &str| {
+        crate::support::http::get_of_host(server.ports().client, "/version", host).status
+    };
     assert_eq!(["bad.example", "tls.example"].map(from), [421; 2]);
     assert_eq!(["good.example", "own.example:2379", "[fd00::1]:2379"].map(from), [200; 3]);
 }
@@ -305,7 +344,10 @@ fn status_hides_prefixes_on_ports_without_access_to_keys() {
             .start();
         write_prefixes(&server, || get_plain(metrics, "/status").body);
         let public = get_plain(metrics, "/status").body;
-        assert!(shown(&public) == [true, false, false] && public.contains("other keys"), "{public}");
+        assert!(
+            shown(&public) == [true, false, false] && public.contains("other keys"),
+            "{public}"
+        );
         assert_eq!(shown(&get_plain(http, "/status").body), [true, gateway, gateway]);
     }
 }
@@ -324,11 +366,25 @@ fn status_shows_the_prefixes_that_the_caller_may_read() {
     let alice = root.login("alice", "alice");
     let bob = root.login("bob", "bob");
     for accept in ["text/plain", "text/html", "application/json"] {
-        let with = |token: &str| shown(&request(&server, "GET", "/status", &[("Accept", accept), ("Authorization", token)]).body);
+        let with = |token: &str| {
+            shown(
+                &request(
+                    &server,
+                    "GET",
+                    "/status",
+                    &[("Accept", accept), ("Authorization", token)],
+                )
+                .body,
+            )
+        };
         assert_eq!(with(root.token().unwrap()), [true; 3]);
         assert_eq!(with(alice.token().unwrap()), [true, true, false]);
         assert_eq!(with(bob.token().unwrap()), [true, false, false]);
         assert_eq!(with("wrong.1"), [true, false, false]);
     }
-    assert_eq!(shown(&get(&server, "/status").body), [true; 3], "the common name of the certificate is root");
+    assert_eq!(
+        shown(&get(&server, "/status").body),
+        [true; 3],
+        "the common name of the certificate is root"
+    );
 }

@@ -1,11 +1,13 @@
 //! The Lease service.
 
 use bramble::pb::etcdserverpb::{
-    DefragmentRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse,
+    DefragmentRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 
-use crate::support::requests::{Revision, Watch, delete, everything, grant, keep_alive, key, put, put_leased, watch_prefix};
+use crate::support::requests::{
+    Revision, Watch, delete, everything, grant, keep_alive, key, put, put_leased, watch_prefix,
+};
 use crate::support::wait::until;
 use crate::support::{Client, Server};
 
@@ -14,8 +16,11 @@ fn time_to_live(client: &Client, id: i64) -> LeaseTimeToLiveResponse {
 }
 
 fn keys(client: &Client, id: i64) -> Vec<String> {
-    let mut keys: Vec<String> =
-        time_to_live(client, id).keys.iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect();
+    let mut keys: Vec<String> = time_to_live(client, id)
+        .keys
+        .iter()
+        .map(|key| String::from_utf8_lossy(key).into_owned())
+        .collect();
     keys.sort();
     keys
 }
@@ -44,8 +49,13 @@ fn ttl_is_raised_to_minimum() {
         assert_eq!(client.call(&grant(ttl, 0)).ttl, 2, "of {ttl}");
     }
     assert_eq!(client.call(&grant(3, 0)).ttl, 3);
-    let slow = Server::builder().flag("--heartbeat-interval=500").flag("--election-timeout=5000").start();
-    assert_eq!(slow.client().call(&grant(1, 0)).ttl, 8, "1.5 election timeouts, rounded up to seconds");
+    let slow =
+        Server::builder().flag("--heartbeat-interval=500").flag("--election-timeout=5000").start();
+    assert_eq!(
+        slow.client().call(&grant(1, 0)).ttl,
+        8,
+        "1.5 election timeouts, rounded up to seconds"
+    );
 }
 
 #[test]
@@ -58,7 +68,10 @@ fn lease_tracks_attached_keys() {
         client.call(&put_leased(name, "", 7));
     }
     assert_eq!(keys(&client, 7), ["a", "b", "c"]);
-    assert!(client.call(&LeaseTimeToLiveRequest { id: 7, keys: false }).keys.is_empty(), "only on request");
+    assert!(
+        client.call(&LeaseTimeToLiveRequest { id: 7, keys: false }).keys.is_empty(),
+        "only on request"
+    );
     client.call(&put_leased("a", "", 8));
     client.call(&put("b", ""));
     client.call(&delete("c"));
@@ -91,7 +104,11 @@ fn keep_alive_returns_granted_ttl_or_zero() {
         assert_eq!(response.revision(), 1);
     }
     stream.close_send();
-    assert_eq!(stream.end().code, crate::support::Code::Ok, "the stream ends after the client's half-close");
+    assert_eq!(
+        stream.end().code,
+        crate::support::Code::Ok,
+        "the stream ends after the client's half-close"
+    );
 }
 
 #[test]
@@ -113,10 +130,17 @@ fn lease_expires_only_without_keep_alives() {
     let response = watch.events();
     assert_eq!(response.events.len(), 1);
     let kv = response.events[0].kv.clone().unwrap();
-    assert_eq!((response.events[0].r#type, kv.key.as_ref(), kv.mod_revision), (1, &b"k/left"[..], 4));
+    assert_eq!(
+        (response.events[0].r#type, kv.key.as_ref(), kv.mod_revision),
+        (1, &b"k/left"[..], 4)
+    );
     assert_eq!(client.call(&key("k/kept")).count, 1);
     let response = watch.events();
-    assert_eq!(response.events[0].kv.as_ref().unwrap().key, "k/kept", "the lease expires once keep-alives stop");
+    assert_eq!(
+        response.events[0].kv.as_ref().unwrap().key,
+        "k/kept",
+        "the lease expires once keep-alives stop"
+    );
     stream.send(&LeaseKeepAliveRequest { id: 7 });
     assert_eq!(stream.recv().ttl, 0, "an expired lease cannot be renewed");
 }
@@ -134,7 +158,11 @@ fn revoking_deletes_the_keys_in_one_revision() {
     let state = client.call(&everything());
     assert_eq!((state.count, state.revision()), (0, 12));
     client.call(&grant(600, 8));
-    assert_eq!(client.call(&LeaseRevokeRequest { id: 8 }).revision(), 12, "a lease without keys takes no revision");
+    assert_eq!(
+        client.call(&LeaseRevokeRequest { id: 8 }).revision(),
+        12,
+        "a lease without keys takes no revision"
+    );
     assert_eq!(time_to_live(&client, 7).ttl, -1);
 }
 
@@ -155,7 +183,8 @@ fn each_expired_lease_is_one_revision() {
     while deletions.len() < 6 {
         deletions.extend(watch.events().events);
     }
-    let revisions: Vec<i64> = deletions.iter().map(|event| event.kv.as_ref().unwrap().mod_revision).collect();
+    let revisions: Vec<i64> =
+        deletions.iter().map(|event| event.kv.as_ref().unwrap().mod_revision).collect();
     assert_eq!(revisions, [8, 8, 9, 9, 10, 10]);
     for pair in deletions.chunks(2) {
         let lease = |event: &bramble::pb::mvccpb::Event| event.kv.as_ref().unwrap().key[1];
@@ -170,7 +199,8 @@ fn leases_are_listed_in_expiry_order() {
     for (id, ttl) in [(3, 300), (1, 100), (2, 200)] {
         client.call(&grant(ttl, id));
     }
-    let list: Vec<i64> = client.call(&LeaseLeasesRequest {}).leases.iter().map(|lease| lease.id).collect();
+    let list: Vec<i64> =
+        client.call(&LeaseLeasesRequest {}).leases.iter().map(|lease| lease.id).collect();
     assert_eq!(list, [1, 2, 3]);
     client.call(&LeaseRevokeRequest { id: 1 });
     assert_eq!(client.call(&LeaseLeasesRequest {}).leases.len(), 2);
@@ -229,6 +259,8 @@ fn lease_expires_after_restart() {
     server.kill();
     server.restart();
     let client = server.client();
-    until("the lease to expire after the restart", || (client.call(&key("a")).count == 0).then_some(()));
+    until("the lease to expire after the restart", || {
+        (client.call(&key("a")).count == 0).then_some(())
+    });
     assert_eq!(time_to_live(&client, 7).ttl, -1);
 }

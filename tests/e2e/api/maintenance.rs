@@ -2,11 +2,13 @@
 
 use bramble::pb::etcdserverpb::alarm_request::AlarmAction;
 use bramble::pb::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmType, CompactionRequest, DefragmentRequest, HashKvRequest, HashRequest, LeaseRevokeRequest,
-    StatusRequest,
+    AlarmMember, AlarmRequest, AlarmType, CompactionRequest, DefragmentRequest, HashKvRequest,
+    HashRequest, LeaseRevokeRequest, StatusRequest,
 };
 
-use crate::support::requests::{IntoOp, Revision, compact, delete, everything, grant, key, put, then, txn};
+use crate::support::requests::{
+    IntoOp, Revision, compact, delete, everything, grant, key, put, then, txn,
+};
 use crate::support::{Client, Code, Server, Status};
 
 fn alarm(action: AlarmAction, member_id: u64, alarm: AlarmType) -> AlarmRequest {
@@ -28,21 +30,31 @@ fn status_reports_all_fields() {
     client.call(&put("a", "1"));
     let status = client.call(&StatusRequest {});
     let header = status.header.unwrap();
-    let version: Vec<u32> = status.version.split('.').map(|part| part.parse().expect("a plain number")).collect();
+    let version: Vec<u32> =
+        status.version.split('.').map(|part| part.parse().expect("a plain number")).collect();
     assert_eq!((version.len(), version[0], version[1]), (3, 3, 7), "{}", status.version);
     assert_eq!(status.leader, header.member_id);
     assert_eq!(header.revision, 2);
     assert_eq!(status.raft_term, header.raft_term);
     assert!(status.raft_term > 0 && status.raft_index > 0);
     assert!(status.raft_applied_index > 0 && status.raft_applied_index <= status.raft_index);
-    assert!(status.db_size > 0 && status.db_size_in_use > 0 && status.db_size_in_use <= status.db_size, "{status:?}");
+    assert!(
+        status.db_size > 0 && status.db_size_in_use > 0 && status.db_size_in_use <= status.db_size,
+        "{status:?}"
+    );
     assert_eq!(status.db_size_quota, 1_073_741_824);
     assert_eq!(status.storage_version, "3.7.0");
     assert!(!status.is_learner && status.errors.is_empty());
     let downgrade = status.downgrade_info.unwrap();
     assert!(!downgrade.enabled && downgrade.target_version.is_empty());
-    for (flag, quota) in [("--quota-backend-bytes=0", 2_147_483_648), ("--quota-backend-bytes=-1", -1)] {
-        assert_eq!(Server::builder().flag(flag).start().client().call(&StatusRequest {}).db_size_quota, quota, "{flag}");
+    for (flag, quota) in
+        [("--quota-backend-bytes=0", 2_147_483_648), ("--quota-backend-bytes=-1", -1)]
+    {
+        assert_eq!(
+            Server::builder().flag(flag).start().client().call(&StatusRequest {}).db_size_quota,
+            quota,
+            "{flag}"
+        );
     }
 }
 
@@ -56,16 +68,27 @@ fn alarms_are_activated_listed_and_deactivated() {
     let nospace = AlarmMember { member_id: id, alarm: AlarmType::Nospace as i32 };
     assert_eq!(raised, [nospace]);
     assert_eq!(alarms(&client), [nospace]);
-    assert_eq!(client.call(&alarm(AlarmAction::Get, 0, AlarmType::Corrupt)).alarms, [], "alarms are filtered by type");
+    assert_eq!(
+        client.call(&alarm(AlarmAction::Get, 0, AlarmType::Corrupt)).alarms,
+        [],
+        "alarms are filtered by type"
+    );
     let status = client.call(&StatusRequest {});
     // Go's protobuf text format varies its whitespace from build to build.
-    let errors: Vec<String> = status.errors.iter().map(|text| text.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
+    let errors: Vec<String> = status
+        .errors
+        .iter()
+        .map(|text| text.split_whitespace().collect::<Vec<_>>().join(" "))
+        .collect();
     assert_eq!(errors, [format!("memberID:{id} alarm:NOSPACE")]);
     server.kill();
     server.restart();
     let client = server.client();
     assert_eq!(alarms(&client), [nospace], "an alarm survives a crash");
-    assert_eq!(client.call(&alarm(AlarmAction::Deactivate, id, AlarmType::Nospace)).alarms, [nospace]);
+    assert_eq!(
+        client.call(&alarm(AlarmAction::Deactivate, id, AlarmType::Nospace)).alarms,
+        [nospace]
+    );
     assert_eq!(alarms(&client), []);
     assert_eq!(
         client.call(&alarm(AlarmAction::Deactivate, id, AlarmType::Nospace)).alarms,
@@ -87,7 +110,11 @@ fn nospace_alarm_rejects_puts_and_grants() {
     assert_eq!(client.fail(&put("a", "2")), full);
     assert_eq!(client.fail(&grant(600, 8)), full);
     assert_eq!(client.fail(&then(vec![put("a", "2").op()])), full);
-    assert_eq!(client.fail(&txn(vec![], vec![key("a").op()], vec![put("a", "2").op()])), full, "a put in any branch");
+    assert_eq!(
+        client.fail(&txn(vec![], vec![key("a").op()], vec![put("a", "2").op()])),
+        full,
+        "a put in any branch"
+    );
     client.call(&then(vec![key("a").op(), delete("b").op()]));
     client.call(&delete("a"));
     client.call(&compact(3));
@@ -122,14 +149,27 @@ fn quota_raises_alarm_until_deactivated() {
     let server = Server::builder().flag(format!("--quota-backend-bytes={}", 100 * 4096)).start();
     let client = server.client();
     let page = vec![b'x'; 4096];
-    let refused = (0..500).find_map(|i| client.try_call(&put(format!("k{i}"), &page)).err()).expect("the quota is reached");
-    assert_eq!(refused, Status::new(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded"));
+    let refused = (0..500)
+        .find_map(|i| client.try_call(&put(format!("k{i}"), &page)).err())
+        .expect("the quota is reached");
+    assert_eq!(
+        refused,
+        Status::new(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded")
+    );
     assert_eq!(alarms(&client).len(), 1);
     client.fail(&put("small", ""));
-    client.call(&bramble::pb::etcdserverpb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() });
+    client.call(&bramble::pb::etcdserverpb::DeleteRangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        ..Default::default()
+    });
     client.call(&compact(client.call(&everything()).revision()));
     client.call(&DefragmentRequest {});
-    assert_eq!(client.call(&alarm(AlarmAction::Deactivate, 0, AlarmType::Nospace)).alarms, [], "no member has the id 0");
+    assert_eq!(
+        client.call(&alarm(AlarmAction::Deactivate, 0, AlarmType::Nospace)).alarms,
+        [],
+        "no member has the id 0"
+    );
     client.fail(&put("small", ""));
     client.call(&alarm(AlarmAction::Deactivate, member_id(&client), AlarmType::Nospace));
     client.call(&put("small", ""));

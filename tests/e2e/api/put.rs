@@ -3,7 +3,9 @@
 use bramble::pb::etcdserverpb::{DeleteRangeRequest, LeaseTimeToLiveRequest, PutRequest};
 
 use crate::support::Server;
-use crate::support::requests::{Revision, delete, delete_range, everything, grant, key, put, put_leased};
+use crate::support::requests::{
+    Revision, delete, delete_range, everything, grant, key, put, put_leased,
+};
 
 #[test]
 fn version_increments_until_delete() {
@@ -31,11 +33,15 @@ fn prev_kv_is_returned_on_request() {
     assert_eq!(client.call(&with_prev_kv("1")).prev_kv, None);
     client.call(&put_leased("a", "2", 7));
     let previous = client.call(&with_prev_kv("3")).prev_kv.unwrap();
-    assert_eq!((previous.value.as_ref(), previous.version, previous.mod_revision, previous.lease), (&b"2"[..], 2, 3, 7));
+    assert_eq!(
+        (previous.value.as_ref(), previous.version, previous.mod_revision, previous.lease),
+        (&b"2"[..], 2, 3, 7)
+    );
     assert_eq!(client.call(&put("a", "4")).prev_kv, None);
     client.call(&put("b", "1"));
     let gone = client.call(&DeleteRangeRequest { prev_kv: true, ..delete_range("a", "c") });
-    let previous: Vec<_> = gone.prev_kvs.iter().map(|kv| (kv.key.as_ref(), kv.value.as_ref())).collect();
+    let previous: Vec<_> =
+        gone.prev_kvs.iter().map(|kv| (kv.key.as_ref(), kv.value.as_ref())).collect();
     assert_eq!(previous, [(&b"a"[..], &b"4"[..]), (b"b", b"1")], "in key order");
     assert_eq!(client.call(&delete_range("a", "c")).prev_kvs, []);
 }
@@ -47,7 +53,11 @@ fn ignore_value_and_ignore_lease() {
     client.call(&grant(600, 7));
     client.call(&grant(600, 8));
     client.call(&put_leased("a", "1", 7));
-    assert_eq!(client.call(&PutRequest { ignore_lease: true, ..put("a", "2") }).prev_kv, None, "prev_kv was not requested");
+    assert_eq!(
+        client.call(&PutRequest { ignore_lease: true, ..put("a", "2") }).prev_kv,
+        None,
+        "prev_kv was not requested"
+    );
     let kv = client.call(&key("a")).kvs[0].clone();
     assert_eq!((kv.value.as_ref(), kv.lease, kv.version), (&b"2"[..], 7, 2));
     client.call(&PutRequest { ignore_value: true, ..put_leased("a", "", 8) });
@@ -55,7 +65,11 @@ fn ignore_value_and_ignore_lease() {
     assert_eq!((kv.value.as_ref(), kv.lease, kv.version), (&b"2"[..], 8, 3));
     client.call(&PutRequest { ignore_value: true, ..put("a", "") });
     let kv = client.call(&key("a")).kvs[0].clone();
-    assert_eq!((kv.value.as_ref(), kv.lease), (&b"2"[..], 0), "a put without a lease detaches the key");
+    assert_eq!(
+        (kv.value.as_ref(), kv.lease),
+        (&b"2"[..], 0),
+        "a put without a lease detaches the key"
+    );
     let keys = |id| client.call(&LeaseTimeToLiveRequest { id, keys: true }).keys.len();
     assert_eq!((keys(7), keys(8)), (0, 0));
 }

@@ -3,7 +3,9 @@
 use bramble::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use bramble::pb::etcdserverpb::{RangeRequest, RangeResponse};
 
-use crate::support::requests::{Revision, bytes, compact, delete, everything, grant, key, prefix, put, put_leased, range};
+use crate::support::requests::{
+    Revision, bytes, compact, delete, everything, grant, key, prefix, put, put_leased, range,
+};
 use crate::support::{Client, Server};
 
 fn names(response: &RangeResponse) -> Vec<String> {
@@ -51,13 +53,32 @@ fn limit_sets_more_and_keeps_count() {
     for i in 0..10 {
         client.call(&put(format!("k{i}"), ""));
     }
-    for (limit, returned, more) in [(0, 10, false), (-1, 10, false), (1, 1, true), (9, 9, true), (10, 10, false), (11, 10, false)]
-    {
+    for (limit, returned, more) in [
+        (0, 10, false),
+        (-1, 10, false),
+        (1, 1, true),
+        (9, 9, true),
+        (10, 10, false),
+        (11, 10, false),
+    ] {
         let response = client.call(&RangeRequest { limit, ..prefix("k") });
-        assert_eq!((response.kvs.len(), response.more, response.count), (returned, more, 10), "limit {limit}");
+        assert_eq!(
+            (response.kvs.len(), response.more, response.count),
+            (returned, more, 10),
+            "limit {limit}"
+        );
     }
-    let count = client.call(&RangeRequest { count_only: true, limit: 2, min_mod_revision: 100, ..prefix("k") });
-    assert_eq!((count.kvs.len(), count.count, count.more), (0, 10, false), "count_only ignores limits and filters");
+    let count = client.call(&RangeRequest {
+        count_only: true,
+        limit: 2,
+        min_mod_revision: 100,
+        ..prefix("k")
+    });
+    assert_eq!(
+        (count.kvs.len(), count.count, count.more),
+        (0, 10, false),
+        "count_only ignores limits and filters"
+    );
 }
 
 #[test]
@@ -86,7 +107,12 @@ fn filters_do_not_affect_count() {
 }
 
 fn sorted(client: &Client, target: SortTarget, order: SortOrder, limit: i64) -> Vec<String> {
-    let response = client.call(&RangeRequest { sort_target: target as i32, sort_order: order as i32, limit, ..prefix("k") });
+    let response = client.call(&RangeRequest {
+        sort_target: target as i32,
+        sort_order: order as i32,
+        limit,
+        ..prefix("k")
+    });
     names(&response)
 }
 
@@ -94,7 +120,9 @@ fn sorted(client: &Client, target: SortTarget, order: SortOrder, limit: i64) -> 
 fn sorts_by_every_target_and_order() {
     let server = Server::start();
     let client = server.client();
-    for (name, value) in [("k2", "a"), ("k1", "d"), ("k3", "b"), ("k1", "c"), ("k1", "c"), ("k3", "b")] {
+    for (name, value) in
+        [("k2", "a"), ("k1", "d"), ("k3", "b"), ("k1", "c"), ("k1", "c"), ("k3", "b")]
+    {
         client.call(&put(name, value));
     }
     use SortOrder::{Ascend, Descend, None};
@@ -110,8 +138,16 @@ fn sorts_by_every_target_and_order() {
         assert_eq!(sorted(&client, target, Ascend, 0), ascending, "{target:?}");
         assert_eq!(sorted(&client, target, None, 0), ascending, "{target:?}");
         assert_eq!(sorted(&client, target, Descend, 0), descending, "{target:?}");
-        assert_eq!(sorted(&client, target, Ascend, 2), ascending[..2], "{target:?} is sorted before the limit applies");
-        assert_eq!(sorted(&client, target, Descend, 1), descending[..1], "{target:?} is sorted before the limit applies");
+        assert_eq!(
+            sorted(&client, target, Ascend, 2),
+            ascending[..2],
+            "{target:?} is sorted before the limit applies"
+        );
+        assert_eq!(
+            sorted(&client, target, Descend, 1),
+            descending[..1],
+            "{target:?} is sorted before the limit applies"
+        );
     }
 }
 
@@ -122,7 +158,11 @@ fn limit_without_order_applies_before_sort() {
     for name in ["k3", "k4", "k2", "k1"] {
         client.call(&put(name, ""));
     }
-    assert_eq!(sorted(&client, SortTarget::Mod, SortOrder::None, 2), ["k3", "k2"], "the two oldest of k1, k2 and k3");
+    assert_eq!(
+        sorted(&client, SortTarget::Mod, SortOrder::None, 2),
+        ["k3", "k2"],
+        "the two oldest of k1, k2 and k3"
+    );
     assert_eq!(sorted(&client, SortTarget::Mod, SortOrder::Ascend, 2), ["k3", "k4"]);
 }
 
@@ -135,10 +175,18 @@ fn keys_only_omits_values_and_leases() {
     let full = client.call(&key("k")).kvs[0].clone();
     assert_eq!((full.value.as_ref(), full.lease), (&b"value"[..], 7));
     let bare = client.call(&RangeRequest { keys_only: true, ..key("k") }).kvs[0].clone();
-    assert_eq!((bare.value.len(), bare.lease), (0, 0), "keys come from the index, which stores no leases");
+    assert_eq!(
+        (bare.value.len(), bare.lease),
+        (0, 0),
+        "keys come from the index, which stores no leases"
+    );
     assert_eq!((bare.create_revision, bare.mod_revision, bare.version), (2, 2, 1));
-    let by_value =
-        RangeRequest { keys_only: true, sort_target: SortTarget::Value as i32, sort_order: SortOrder::Ascend as i32, ..key("k") };
+    let by_value = RangeRequest {
+        keys_only: true,
+        sort_target: SortTarget::Value as i32,
+        sort_order: SortOrder::Ascend as i32,
+        ..key("k")
+    };
     let sorted = client.call(&by_value).kvs[0].clone();
     assert_eq!((sorted.value.len(), sorted.lease), (0, 7), "unless they are sorted by value");
     client.call(&delete("k"));
@@ -162,7 +210,11 @@ fn old_revisions_stay_readable_until_compacted() {
     let at = |revision| {
         let response = client.call(&RangeRequest { revision, ..everything() });
         assert_eq!(response.revision(), 6, "the header always has the current revision");
-        response.kvs.iter().map(|kv| (kv.key[0] as char, kv.value[0] as char, kv.version)).collect::<Vec<_>>()
+        response
+            .kvs
+            .iter()
+            .map(|kv| (kv.key[0] as char, kv.value[0] as char, kv.version))
+            .collect::<Vec<_>>()
     };
     assert_eq!(at(1), []);
     assert_eq!(at(2), [('a', '1', 1)]);
@@ -184,7 +236,8 @@ fn count_uses_requested_revision() {
         client.call(&put(format!("k{i}"), ""));
     }
     client.call(&delete("k0"));
-    let count = |revision| client.call(&RangeRequest { revision, count_only: true, ..prefix("k") }).count;
+    let count =
+        |revision| client.call(&RangeRequest { revision, count_only: true, ..prefix("k") }).count;
     assert_eq!([count(0), count(6), count(4), count(1)], [4, 5, 3, 0]);
     let page = client.call(&RangeRequest { revision: 6, limit: 2, ..range("k1", "l") });
     assert_eq!((page.count, page.more), (4, true), "a page counts from its first key");

@@ -9,7 +9,10 @@ use crate::support::{Client, Code, Server, Status};
 
 fn chunks(client: &Client, request: &RangeRequest) -> Result<Vec<RangeResponse>, Status> {
     let responses: Vec<RangeStreamResponse> = client.collect(RANGE_STREAM, request)?;
-    Ok(responses.into_iter().map(|response| response.range_response.expect("a chunk holds a range")).collect())
+    Ok(responses
+        .into_iter()
+        .map(|response| response.range_response.expect("a chunk holds a range"))
+        .collect())
 }
 
 fn joined(chunks: &[RangeResponse]) -> Vec<KeyValue> {
@@ -47,7 +50,8 @@ fn chunks_join_to_range_response() {
     ];
     for request in cases {
         let whole = client.call(&request);
-        let chunks = chunks(&client, &request).unwrap_or_else(|status| panic!("{request:?}: {status:?}"));
+        let chunks =
+            chunks(&client, &request).unwrap_or_else(|status| panic!("{request:?}: {status:?}"));
         let (last, rest) = chunks.split_last().expect("even an empty range has a final message");
         assert_eq!(joined(&chunks), whole.kvs, "{request:?}");
         assert_eq!((last.count, last.more), (whole.count, whole.more), "{request:?}");
@@ -91,7 +95,8 @@ fn sort_target_without_an_order_sorts_ascending() {
         client.call(&put(key, value));
     }
     let by_value = RangeRequest { sort_target: SortTarget::Value as i32, ..everything() };
-    let keys: Vec<_> = joined(&chunks(&client, &by_value).unwrap()).into_iter().map(|kv| kv.key).collect();
+    let keys: Vec<_> =
+        joined(&chunks(&client, &by_value).unwrap()).into_iter().map(|kv| kv.key).collect();
     assert_eq!(keys, ["b", "c", "a"]);
 }
 
@@ -103,7 +108,14 @@ fn sorting_and_filters_are_unimplemented() {
     let filter = Status::new(Code::Unimplemented, "RangeStream does not support revision filters");
     let cases = [
         (RangeRequest { sort_order: SortOrder::Descend as i32, ..prefix("k") }, &sort),
-        (RangeRequest { sort_order: SortOrder::Ascend as i32, sort_target: SortTarget::Mod as i32, ..prefix("k") }, &sort),
+        (
+            RangeRequest {
+                sort_order: SortOrder::Ascend as i32,
+                sort_target: SortTarget::Mod as i32,
+                ..prefix("k")
+            },
+            &sort,
+        ),
         (RangeRequest { min_mod_revision: 1, ..prefix("k") }, &filter),
         (RangeRequest { max_mod_revision: 1, ..prefix("k") }, &filter),
         (RangeRequest { min_create_revision: 1, ..prefix("k") }, &filter),

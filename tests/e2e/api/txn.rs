@@ -2,10 +2,13 @@
 
 use bramble::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use bramble::pb::etcdserverpb::response_op::Response;
-use bramble::pb::etcdserverpb::{Compare, DeleteRangeRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest, TxnResponse};
+use bramble::pb::etcdserverpb::{
+    Compare, DeleteRangeRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest, TxnResponse,
+};
 
 use crate::support::requests::{
-    IntoOp, Revision, bytes, cmp, delete, delete_range, everything, grant, key, prefix, put, put_leased, then, txn,
+    IntoOp, Revision, bytes, cmp, delete, delete_range, everything, grant, key, prefix, put,
+    put_leased, then, txn,
 };
 use crate::support::{Client, Server};
 
@@ -21,7 +24,11 @@ fn inner_revisions(response: &TxnResponse) -> Vec<i64> {
         Response::ResponseDeleteRange(response) => response.revision(),
         Response::ResponseTxn(response) => response.revision(),
     };
-    response.responses.iter().map(|op| revision(op.response.as_ref().expect("a response"))).collect()
+    response
+        .responses
+        .iter()
+        .map(|op| revision(op.response.as_ref().expect("a response")))
+        .collect()
 }
 
 #[test]
@@ -42,21 +49,49 @@ fn all_compares_must_hold() {
     use CompareResult::{Equal, Greater, Less, NotEqual};
     let cases = [
         (TargetUnion::Version(2), TargetUnion::Version(1), TargetUnion::Version(3)),
-        (TargetUnion::CreateRevision(2), TargetUnion::CreateRevision(1), TargetUnion::CreateRevision(3)),
+        (
+            TargetUnion::CreateRevision(2),
+            TargetUnion::CreateRevision(1),
+            TargetUnion::CreateRevision(3),
+        ),
         (TargetUnion::ModRevision(3), TargetUnion::ModRevision(2), TargetUnion::ModRevision(4)),
-        (TargetUnion::Value(bytes("2")), TargetUnion::Value(bytes("1")), TargetUnion::Value(bytes("20"))),
+        (
+            TargetUnion::Value(bytes("2")),
+            TargetUnion::Value(bytes("1")),
+            TargetUnion::Value(bytes("20")),
+        ),
         (TargetUnion::Lease(7), TargetUnion::Lease(6), TargetUnion::Lease(8)),
     ];
     for (same, below, above) in cases {
         let check = |result, with: &TargetUnion| holds(&client, cmp("a", result, with.clone()));
-        assert_eq!([check(Equal, &same), check(Equal, &below), check(Equal, &above)], [true, false, false], "{same:?}");
-        assert_eq!([check(NotEqual, &same), check(NotEqual, &below), check(NotEqual, &above)], [false, true, true], "{same:?}");
-        assert_eq!([check(Greater, &same), check(Greater, &below), check(Greater, &above)], [false, true, false], "{same:?}");
-        assert_eq!([check(Less, &same), check(Less, &below), check(Less, &above)], [false, false, true], "{same:?}");
+        assert_eq!(
+            [check(Equal, &same), check(Equal, &below), check(Equal, &above)],
+            [true, false, false],
+            "{same:?}"
+        );
+        assert_eq!(
+            [check(NotEqual, &same), check(NotEqual, &below), check(NotEqual, &above)],
+            [false, true, true],
+            "{same:?}"
+        );
+        assert_eq!(
+            [check(Greater, &same), check(Greater, &below), check(Greater, &above)],
+            [false, true, false],
+            "{same:?}"
+        );
+        assert_eq!(
+            [check(Less, &same), check(Less, &below), check(Less, &above)],
+            [false, false, true],
+            "{same:?}"
+        );
     }
-    let both = vec![cmp("a", Equal, TargetUnion::Version(2)), cmp("a", Equal, TargetUnion::Version(3))];
+    let both =
+        vec![cmp("a", Equal, TargetUnion::Version(2)), cmp("a", Equal, TargetUnion::Version(3))];
     assert!(!client.call(&txn(both.clone(), vec![], vec![])).succeeded);
-    assert!(!client.call(&txn(both, vec![put("b", "").op()], vec![])).succeeded, "also in a txn that writes");
+    assert!(
+        !client.call(&txn(both, vec![put("b", "").op()], vec![])).succeeded,
+        "also in a txn that writes"
+    );
 }
 
 #[test]
@@ -64,7 +99,12 @@ fn missing_key_compares_as_zero_except_by_value() {
     let server = Server::start();
     let client = server.client();
     use CompareResult::{Equal, Greater, Less, NotEqual};
-    for zero in [TargetUnion::Version(0), TargetUnion::CreateRevision(0), TargetUnion::ModRevision(0), TargetUnion::Lease(0)] {
+    for zero in [
+        TargetUnion::Version(0),
+        TargetUnion::CreateRevision(0),
+        TargetUnion::ModRevision(0),
+        TargetUnion::Lease(0),
+    ] {
         assert!(holds(&client, cmp("missing", Equal, zero.clone())), "{zero:?}");
         assert!(!holds(&client, cmp("missing", NotEqual, zero.clone())), "{zero:?}");
         assert!(!holds(&client, cmp("missing", Greater, zero.clone())), "{zero:?}");
@@ -72,7 +112,10 @@ fn missing_key_compares_as_zero_except_by_value() {
     assert!(holds(&client, cmp("missing", Less, TargetUnion::Version(1))));
     for result in [Equal, NotEqual, Greater, Less] {
         for value in ["", "x"] {
-            assert!(!holds(&client, cmp("missing", result, TargetUnion::Value(bytes(value)))), "{result:?} {value:?}");
+            assert!(
+                !holds(&client, cmp("missing", result, TargetUnion::Value(bytes(value)))),
+                "{result:?} {value:?}"
+            );
         }
     }
 }
@@ -85,13 +128,19 @@ fn range_compare_must_hold_for_every_key() {
         client.call(&put(name, "same"));
     }
     client.call(&put("k2", "same"));
-    let over = |from: &str, to: &str, result, with| Compare { range_end: bytes(to), ..cmp(from, result, with) };
+    let over = |from: &str, to: &str, result, with| Compare {
+        range_end: bytes(to),
+        ..cmp(from, result, with)
+    };
     use CompareResult::{Equal, Greater, NotEqual};
     assert!(holds(&client, over("k", "l", Equal, TargetUnion::Value(bytes("same")))));
     assert!(!holds(&client, over("k", "l", Equal, TargetUnion::Version(1))));
     assert!(holds(&client, over("k", "l", Greater, TargetUnion::Version(0))));
     assert!(holds(&client, over("k3", "\0", Equal, TargetUnion::Version(1))), "an open range");
-    assert!(holds(&client, over("x", "y", Equal, TargetUnion::Version(0))), "an empty range is a missing key");
+    assert!(
+        holds(&client, over("x", "y", Equal, TargetUnion::Version(0))),
+        "an empty range is a missing key"
+    );
     assert!(!holds(&client, over("x", "y", Equal, TargetUnion::Version(1))));
     assert!(!holds(&client, over("x", "y", NotEqual, TargetUnion::Value(bytes("any")))));
 }
@@ -101,15 +150,20 @@ fn malformed_compares_match_etcd() {
     let server = Server::start();
     let client = server.client();
     client.call(&put("a", "1"));
-    let mismatched =
-        Compare { target: CompareTarget::Version as i32, ..cmp("a", CompareResult::Equal, TargetUnion::Value(bytes("1"))) };
+    let mismatched = Compare {
+        target: CompareTarget::Version as i32,
+        ..cmp("a", CompareResult::Equal, TargetUnion::Value(bytes("1")))
+    };
     assert!(!holds(&client, mismatched.clone()), "a mismatched union compares as zero");
     assert!(holds(&client, Compare { key: bytes("missing"), ..mismatched }));
-    let unset = Compare { target_union: None, ..cmp("a", CompareResult::Greater, TargetUnion::Version(0)) };
+    let unset =
+        Compare { target_union: None, ..cmp("a", CompareResult::Greater, TargetUnion::Version(0)) };
     assert!(holds(&client, unset));
-    let no_result = Compare { result: 9, ..cmp("a", CompareResult::Equal, TargetUnion::Version(100)) };
+    let no_result =
+        Compare { result: 9, ..cmp("a", CompareResult::Equal, TargetUnion::Version(100)) };
     assert!(holds(&client, no_result), "an unknown result is true");
-    let no_target = Compare { target: 9, ..cmp("a", CompareResult::Equal, TargetUnion::Version(100)) };
+    let no_target =
+        Compare { target: 9, ..cmp("a", CompareResult::Equal, TargetUnion::Version(100)) };
     assert!(holds(&client, no_target), "an unknown target is equal");
 }
 
@@ -133,15 +187,20 @@ fn branch_runs_in_order_at_one_revision() {
         .responses
         .iter()
         .filter_map(|op| match op.response.as_ref() {
-            Some(Response::ResponseRange(range)) => {
-                Some(range.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect())
-            }
+            Some(Response::ResponseRange(range)) => Some(
+                range.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect(),
+            ),
             _ => None,
         })
         .collect();
-    assert_eq!(keys, [vec!["b"], vec!["a", "b"], vec!["a", "c"]], "a range sees earlier operations");
+    assert_eq!(
+        keys,
+        [vec!["b"], vec!["a", "b"], vec!["a", "c"]],
+        "a range sees earlier operations"
+    );
     assert_eq!(inner_revisions(&response), [2, 3, 3, 3, 3, 3, 3]);
-    let modified: Vec<i64> = client.call(&everything()).kvs.iter().map(|kv| kv.mod_revision).collect();
+    let modified: Vec<i64> =
+        client.call(&everything()).kvs.iter().map(|kv| kv.mod_revision).collect();
     assert_eq!(modified, [3, 3]);
 }
 
@@ -160,7 +219,9 @@ fn failure_branch_runs_if_compare_fails() {
     let second = client.call(&create);
     assert!(!second.succeeded);
     assert_eq!(second.revision(), 2, "nothing was written");
-    let Some(Response::ResponseRange(range)) = &second.responses[0].response else { panic!("not a range: {second:?}") };
+    let Some(Response::ResponseRange(range)) = &second.responses[0].response else {
+        panic!("not a range: {second:?}")
+    };
     assert_eq!(range.kvs[0].mod_revision, 2);
 }
 
@@ -178,8 +239,17 @@ fn reads_and_empty_deletes_take_no_revision() {
         let response = client.call(&request);
         assert_eq!(response.revision(), 2);
     }
-    let no_op_first = client.call(&then(vec![delete("missing").op(), key("a").op(), put("b", "1").op(), key("b").op()]));
-    assert_eq!(inner_revisions(&no_op_first), [2, 2, 3, 3], "the revision is taken by the first write that changes something");
+    let no_op_first = client.call(&then(vec![
+        delete("missing").op(),
+        key("a").op(),
+        put("b", "1").op(),
+        key("b").op(),
+    ]));
+    assert_eq!(
+        inner_revisions(&no_op_first),
+        [2, 2, 3, 3],
+        "the revision is taken by the first write that changes something"
+    );
     assert_eq!(no_op_first.revision(), 3);
 }
 
@@ -189,8 +259,11 @@ fn txn_allows_128_puts_and_overlapping_deletes() {
     let client = server.client();
     let response = client.call(&then((0..128).map(|i| put(format!("k{i:03}"), "").op()).collect()));
     assert_eq!((response.revision(), response.responses.len()), (2, 128));
-    let response =
-        client.call(&then(vec![delete_range("k000", "k050").op(), delete_range("k025", "k100").op(), put("x", "").op()]));
+    let response = client.call(&then(vec![
+        delete_range("k000", "k050").op(),
+        delete_range("k025", "k100").op(),
+        put("x", "").op(),
+    ]));
     let deleted: Vec<i64> = response
         .responses
         .iter()
@@ -213,10 +286,14 @@ fn nested_compares_are_evaluated_before_writes() {
         txn(is_new(), vec![put("inner", "new").op()], vec![put("inner", "old").op()]).op(),
         key("inner").op(),
     ]));
-    let Some(Response::ResponseTxn(inner)) = &response.responses[1].response else { panic!("not a txn: {response:?}") };
+    let Some(Response::ResponseTxn(inner)) = &response.responses[1].response else {
+        panic!("not a txn: {response:?}")
+    };
     assert!(inner.succeeded, "the write of the outer transaction is not seen");
     assert_eq!(inner.header.as_ref().expect("a header, though an empty one").revision, 0);
-    let Some(Response::ResponseRange(range)) = &response.responses[2].response else { panic!("not a range: {response:?}") };
+    let Some(Response::ResponseRange(range)) = &response.responses[2].response else {
+        panic!("not a range: {response:?}")
+    };
     assert_eq!(range.kvs[0].value, "new");
     assert_eq!(range.kvs[0].mod_revision, 2, "nested writes share the revision");
     assert_eq!(response.revision(), 2);
@@ -228,7 +305,10 @@ fn failed_operation_aborts_txn() {
     let client = server.client();
     client.call(&put("a", "1"));
     client.fail(&then(vec![put("b", "1").op(), delete("a").op(), put_leased("c", "1", 99).op()]));
-    client.fail(&then(vec![put("b", "1").op(), PutRequest { ignore_value: true, ..put("missing", "") }.op()]));
+    client.fail(&then(vec![
+        put("b", "1").op(),
+        PutRequest { ignore_value: true, ..put("missing", "") }.op(),
+    ]));
     client.fail(&then(vec![put("b", "1").op(), RangeRequest { revision: 100, ..key("a") }.op()]));
     let state = client.call(&everything());
     assert_eq!((state.revision(), state.count), (2, 1));
@@ -255,7 +335,11 @@ fn range_in_txn_reads_old_revisions() {
     let client = server.client();
     client.call(&put("a", "1"));
     client.call(&put("a", "2"));
-    let response = client.call(&then(vec![put("a", "3").op(), RangeRequest { revision: 2, ..key("a") }.op(), key("a").op()]));
+    let response = client.call(&then(vec![
+        put("a", "3").op(),
+        RangeRequest { revision: 2, ..key("a") }.op(),
+        key("a").op(),
+    ]));
     let values: Vec<_> = response
         .responses
         .iter()

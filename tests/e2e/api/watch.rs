@@ -4,12 +4,14 @@
 //! must be the next one received.
 
 use bramble::pb::etcdserverpb::watch_create_request::FilterType;
-use bramble::pb::etcdserverpb::{LeaseRevokeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
+use bramble::pb::etcdserverpb::{
+    LeaseRevokeRequest, WatchCreateRequest, WatchRequest, WatchResponse,
+};
 use bramble::pb::mvccpb::Event;
 
 use crate::support::requests::{
-    IntoOp, Revision, Watch, bytes, compact, delete, delete_range, everything, grant, prefix_end, put, put_leased, then, watch,
-    watch_prefix,
+    IntoOp, Revision, Watch, bytes, compact, delete, delete_range, everything, grant, prefix_end,
+    put, put_leased, then, watch, watch_prefix,
 };
 use crate::support::{Client, Server};
 
@@ -95,11 +97,18 @@ fn automatic_ids_skip_client_chosen_ids() {
 fn empty_key_and_zero_end_are_unbounded() {
     let server = Server::start();
     let client = server.client();
-    for (key, range_end, names) in
-        [("", "\0", ["a", "b", "c"]), ("b", "\0", ["b", "c", "d"]), ("\0", "\0", ["a", "b", "c"]), ("", "b", ["a", "a0", "a1"])]
-    {
+    for (key, range_end, names) in [
+        ("", "\0", ["a", "b", "c"]),
+        ("b", "\0", ["b", "c", "d"]),
+        ("\0", "\0", ["a", "b", "c"]),
+        ("", "b", ["a", "a0", "a1"]),
+    ] {
         let mut watch = Watch::open(&client);
-        watch.create(WatchCreateRequest { key: bytes(key), range_end: bytes(range_end), ..Default::default() });
+        watch.create(WatchCreateRequest {
+            key: bytes(key),
+            range_end: bytes(range_end),
+            ..Default::default()
+        });
         for name in names {
             client.call(&put(name, ""));
             assert_eq!(summarize(&watch.events().events)[0].1, name, "{key:?}..{range_end:?}");
@@ -139,11 +148,21 @@ fn compacted_start_is_created_then_cancelled() {
     let mut watch = Watch::open(&client);
     let id = watch.create(from(5, self::watch("a")));
     let canceled = watch.recv();
-    assert_eq!((canceled.watch_id, canceled.created, canceled.canceled, canceled.compact_revision), (id, false, true, 6));
-    assert_eq!((canceled.revision(), canceled.events.len(), canceled.cancel_reason.as_str()), (0, 0, ""));
+    assert_eq!(
+        (canceled.watch_id, canceled.created, canceled.canceled, canceled.compact_revision),
+        (id, false, true, 6)
+    );
+    assert_eq!(
+        (canceled.revision(), canceled.events.len(), canceled.cancel_reason.as_str()),
+        (0, 0, "")
+    );
     watch.create(from(6, self::watch("a")));
     let events = take(&mut watch, 5);
-    assert_eq!(summarize(&events)[0], summary(PUT, "a", 6), "the compaction revision is still delivered");
+    assert_eq!(
+        summarize(&events)[0],
+        summary(PUT, "a", 6),
+        "the compaction revision is still delivered"
+    );
 }
 
 #[test]
@@ -183,7 +202,11 @@ fn catch_up_is_ordered_and_gapless() {
     while expected < 2 + HISTORY + 500 {
         let response = watch.events();
         for event in &response.events {
-            assert_eq!(event.kv.as_ref().unwrap().mod_revision, expected, "revisions must be consecutive");
+            assert_eq!(
+                event.kv.as_ref().unwrap().mod_revision,
+                expected,
+                "revisions must be consecutive"
+            );
             expected += 1;
         }
         assert!(response.revision() >= expected - 1, "the header revision covers its events");
@@ -197,8 +220,16 @@ fn one_revision_is_one_ordered_response() {
     let client = server.client();
     let mut watch = Watch::open(&client);
     watch.create(watch_prefix("k"));
-    client.call(&then(vec![put("k3", "").op(), put("k1", "").op(), put("other", "").op(), put("k2", "").op()]));
-    assert_eq!(summarize(&watch.events().events), [summary(PUT, "k3", 2), summary(PUT, "k1", 2), summary(PUT, "k2", 2)]);
+    client.call(&then(vec![
+        put("k3", "").op(),
+        put("k1", "").op(),
+        put("other", "").op(),
+        put("k2", "").op(),
+    ]));
+    assert_eq!(
+        summarize(&watch.events().events),
+        [summary(PUT, "k3", 2), summary(PUT, "k1", 2), summary(PUT, "k2", 2)]
+    );
     client.call(&delete_range("k", "l"));
     let events = watch.events().events;
     assert_eq!(
@@ -230,11 +261,18 @@ fn filters_omit_puts_or_deletes() {
         client.call(&put("a", ""));
         client.call(&delete("a"));
     }
-    assert_eq!(summarize(&take(&mut no_put, 2)), [summary(DELETE, "a", 3), summary(DELETE, "a", 5)]);
+    assert_eq!(
+        summarize(&take(&mut no_put, 2)),
+        [summary(DELETE, "a", 3), summary(DELETE, "a", 5)]
+    );
     assert_eq!(summarize(&take(&mut no_delete, 2)), [summary(PUT, "a", 2), summary(PUT, "a", 4)]);
     let mut past = Watch::open(&client);
     past.create(from(1, with(&[FilterType::Noput])));
-    assert_eq!(summarize(&take(&mut past, 2)), [summary(DELETE, "a", 3), summary(DELETE, "a", 5)], "in history too");
+    assert_eq!(
+        summarize(&take(&mut past, 2)),
+        [summary(DELETE, "a", 3), summary(DELETE, "a", 5)],
+        "in history too"
+    );
 }
 
 #[test]
@@ -249,8 +287,12 @@ fn prev_kv_is_sent_on_request() {
     client.call(&delete("a"));
     client.call(&put("a", "3"));
     let previous = |events: &[Event]| -> Vec<Option<(String, i64)>> {
-        let prev_kv =
-            |event: &Event| event.prev_kv.as_ref().map(|kv| (String::from_utf8_lossy(&kv.value).into_owned(), kv.version));
+        let prev_kv = |event: &Event| {
+            event
+                .prev_kv
+                .as_ref()
+                .map(|kv| (String::from_utf8_lossy(&kv.value).into_owned(), kv.version))
+        };
         events.iter().map(prev_kv).collect()
     };
     let expected = [None, Some(("1".to_owned(), 1)), Some(("2".to_owned(), 2)), None];
@@ -262,13 +304,25 @@ fn prev_kv_is_sent_on_request() {
     again.create(with_prev_kv());
     // Only an open-ended delete may overlap a put in the same transaction.
     client.call(&then(vec![delete_range("a", "\0").op(), put("a", "4").op()]));
-    assert_eq!(previous(&take(&mut again, 2)), [Some(("3".to_owned(), 1)), None], "a recreated key has no prev_kv");
+    assert_eq!(
+        previous(&take(&mut again, 2)),
+        [Some(("3".to_owned(), 1)), None],
+        "a recreated key has no prev_kv"
+    );
     let mut replayed = Watch::open(&client);
     replayed.create(from(6, with_prev_kv()));
-    assert_eq!(previous(&take(&mut replayed, 2)), [Some(("3".to_owned(), 1)), None], "from history too");
+    assert_eq!(
+        previous(&take(&mut replayed, 2)),
+        [Some(("3".to_owned(), 1)), None],
+        "from history too"
+    );
     let mut silent = Watch::open(&client);
     silent.create(from(2, self::watch("a")));
-    assert_eq!(previous(&take(&mut silent, 6)), [None, None, None, None, None, None], "only on request");
+    assert_eq!(
+        previous(&take(&mut silent, 6)),
+        [None, None, None, None, None, None],
+        "only on request"
+    );
     client.call(&compact(3));
     let mut compacted = Watch::open(&client);
     compacted.create(from(3, with_prev_kv()));
@@ -284,14 +338,21 @@ fn cancel_is_confirmed_and_stops_events() {
     let second = watch.create(self::watch("a"));
     watch.cancel(first);
     let response = watch.recv();
-    assert_eq!((response.watch_id, response.canceled, response.created, response.compact_revision), (first, true, false, 0));
+    assert_eq!(
+        (response.watch_id, response.canceled, response.created, response.compact_revision),
+        (first, true, false, 0)
+    );
     client.call(&put("a", ""));
     assert_eq!(watch.events().watch_id, second);
     watch.cancel(first);
     watch.cancel(99);
     watch.cancel(second);
     let response = watch.recv();
-    assert_eq!((response.watch_id, response.canceled), (second, true), "cancelling an unknown watch gets no response");
+    assert_eq!(
+        (response.watch_id, response.canceled),
+        (second, true),
+        "cancelling an unknown watch gets no response"
+    );
 }
 
 #[test]
@@ -345,7 +406,10 @@ fn progress_notify_is_periodic() {
     assert_ne!(quiet, id);
     for _ in 0..2 {
         let response = watch.recv();
-        assert_eq!((response.watch_id, response.events.len(), response.created, response.canceled), (id, 0, false, false));
+        assert_eq!(
+            (response.watch_id, response.events.len(), response.created, response.canceled),
+            (id, 0, false, false)
+        );
         assert_eq!(response.revision(), 2);
     }
     client.call(&put("unrelated", ""));
@@ -355,7 +419,11 @@ fn progress_notify_is_periodic() {
             break response;
         }
     };
-    assert_eq!((progress.watch_id, progress.revision()), (id, 3), "progress advances without events");
+    assert_eq!(
+        (progress.watch_id, progress.revision()),
+        (id, 3),
+        "progress advances without events"
+    );
 }
 
 #[test]
@@ -366,13 +434,23 @@ fn requested_progress_never_precedes_events() {
     watch.create(watch_prefix("k"));
     let mut seen = 1;
     for round in 0..50 {
-        let last = (0..5).map(|i| client.call(&put(format!("k{i}"), round.to_string())).revision()).max().unwrap();
+        let last = (0..5)
+            .map(|i| client.call(&put(format!("k{i}"), round.to_string())).revision())
+            .max()
+            .unwrap();
         watch.request_progress();
         loop {
             let response = watch.recv();
             if response.watch_id == -1 {
-                assert!(response.events.is_empty() && !response.created && !response.canceled, "{response:?}");
-                assert_eq!(response.revision(), seen, "progress must follow all events up to its revision");
+                assert!(
+                    response.events.is_empty() && !response.created && !response.canceled,
+                    "{response:?}"
+                );
+                assert_eq!(
+                    response.revision(),
+                    seen,
+                    "progress must follow all events up to its revision"
+                );
                 if seen == last {
                     break;
                 }
@@ -403,7 +481,11 @@ fn no_progress_before_future_start() {
     let other = watch.create(self::watch("b"));
     client.call(&put("b", ""));
     let response = watch.recv();
-    assert_eq!((response.watch_id, response.events.len()), (other, 1), "expected an event, not progress: {response:?}");
+    assert_eq!(
+        (response.watch_id, response.events.len()),
+        (other, 1),
+        "expected an event, not progress: {response:?}"
+    );
 }
 
 #[test]
@@ -415,11 +497,16 @@ fn fragments_join_to_full_response() {
         client.call(&put(format!("k{i}"), &big));
     }
     client.call(&delete_range("k", "l"));
-    let with_prev_kv = |fragment| WatchCreateRequest { fragment, prev_kv: true, ..from(7, watch_prefix("k")) };
+    let with_prev_kv =
+        |fragment| WatchCreateRequest { fragment, prev_kv: true, ..from(7, watch_prefix("k")) };
     let mut whole = Watch::open(&client);
     whole.create(with_prev_kv(false));
     let response = whole.events();
-    assert_eq!((response.events.len(), response.fragment), (5, false), "one revision is one response, however large");
+    assert_eq!(
+        (response.events.len(), response.fragment),
+        (5, false),
+        "one revision is one response, however large"
+    );
     let mut parts = Watch::open(&client);
     parts.create(with_prev_kv(true));
     let mut joined = Vec::new();
@@ -449,7 +536,11 @@ fn slow_watcher_neither_blocks_others_nor_loses_events() {
     let value = vec![b'x'; 20_000];
     for i in 0..COUNT {
         client.call(&put(format!("k{}", i % 3), &value));
-        assert_eq!(summarize(&take(&mut quick, 1))[0].2, i + 2, "the slow watcher must not block others");
+        assert_eq!(
+            summarize(&take(&mut quick, 1))[0].2,
+            i + 2,
+            "the slow watcher must not block others"
+        );
     }
     let mut expected = 2;
     while expected < COUNT + 2 {
@@ -469,7 +560,11 @@ fn unread_watch_does_not_block_connection() {
     for i in 0..100 {
         client.call(&put(format!("k{i}"), vec![b'x'; 300_000]));
     }
-    assert_eq!(client.call(&everything()).count, 100, "30 MB of unread events must not block other calls");
+    assert_eq!(
+        client.call(&everything()).count,
+        100,
+        "30 MB of unread events must not block other calls"
+    );
 }
 
 #[test]
@@ -515,7 +610,10 @@ fn revoke_deletes_in_one_revision_in_key_order() {
     let mut watch = Watch::open(&client);
     watch.create(watch_prefix("k"));
     client.call(&LeaseRevokeRequest { id: 7 });
-    assert_eq!(summarize(&watch.events().events), [summary(DELETE, "k1", 5), summary(DELETE, "k2", 5), summary(DELETE, "k3", 5)]);
+    assert_eq!(
+        summarize(&watch.events().events),
+        [summary(DELETE, "k1", 5), summary(DELETE, "k2", 5), summary(DELETE, "k3", 5)]
+    );
 }
 
 #[test]

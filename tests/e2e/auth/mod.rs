@@ -18,7 +18,8 @@ fn builder() -> Builder {
     Server::builder().flag("--bcrypt-cost=4")
 }
 
-/// Enables auth, adds the user `app` for the prefix `app/`, and writes `app/k` and `secret`. Returns root's client.
+/// Enables auth, adds the user `app` for the prefix `app/`, and writes `app/k` and `secret`.
+/// Returns root's client.
 #[track_caller]
 fn set_up(server: &Server) -> Client {
     let client = server.client();
@@ -55,7 +56,9 @@ fn denied_watches_keep_their_place_among_the_responses() {
     set_up(&server);
     let mut stream = Watch::open(&server.client().login("app", "app"));
     let negative = WatchCreateRequest { start_revision: -1, ..watch("app/k") };
-    [watch("app/k"), watch("secret"), negative, watch_prefix("app")].into_iter().for_each(|request| stream.send_create(request));
+    [watch("app/k"), watch("secret"), negative, watch_prefix("app")]
+        .into_iter()
+        .for_each(|request| stream.send_create(request));
     let denied = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
     let expected = ["", denied, "etcdserver: mvcc: required revision has been compacted", denied];
     assert_eq!(expected.map(|_| stream.recv().cancel_reason), expected);
@@ -102,14 +105,25 @@ fn anonymous_writes_over_the_quota_raise_no_alarm() {
 fn transaction_limit_reveals_no_keys() {
     let server = builder().start();
     for batch in 0..30 {
-        server.client().call(&then((0..100).map(|n| put(format!("hidden/{batch}-{n}"), "v").op()).collect()));
+        server
+            .client()
+            .call(&then((0..100).map(|n| put(format!("hidden/{batch}-{n}"), "v").op()).collect()));
     }
     let root = set_up(&server);
     let app = server.client().login("app", "app");
     for with_put in [false, true] {
-        let scan =
-            |name: &str| then((0..64).map(|_| prefix(name).op()).chain(with_put.then(|| put("app/k", "v").op())).collect());
-        assert_eq!(root.fail(&scan("hidden/")).message, "etcdserver: too many operations in txn request");
+        let scan = |name: &str| {
+            then(
+                (0..64)
+                    .map(|_| prefix(name).op())
+                    .chain(with_put.then(|| put("app/k", "v").op()))
+                    .collect(),
+            )
+        };
+        assert_eq!(
+            root.fail(&scan("hidden/")).message,
+            "etcdserver: too many operations in txn request"
+        );
         for name in ["hidden/", "unused/"] {
             assert_eq!(server.client().fail(&scan(name)).message, USER_EMPTY);
             assert_eq!(app.fail(&scan(name)).code, Code::PermissionDenied);
@@ -121,6 +135,8 @@ fn transaction_limit_reveals_no_keys() {
 fn leases_expire_with_auth_enabled() {
     let server = builder().flag("--heartbeat-interval=20").flag("--election-timeout=200").start();
     let root = set_up(&server);
-    until("a put before its lease expires", || root.try_call(&put_leased("leased", "v", root.call(&grant(1, 0)).id)).ok());
+    until("a put before its lease expires", || {
+        root.try_call(&put_leased("leased", "v", root.call(&grant(1, 0)).id)).ok()
+    });
     until("the lease to expire", || root.call(&key("leased")).kvs.is_empty().then_some(()));
 }

@@ -9,7 +9,12 @@ use crate::support::{Etcdctl, Version, oracle, under_test};
 
 fn backup_of(server: &Server) -> Snapshot {
     let snapshot = Snapshot::unwritten();
-    Etcdctl::new(Version::V37, server).stdout(&["--user=root:root", "snapshot", "save", &snapshot.path]);
+    Etcdctl::new(Version::V37, server).stdout(&[
+        "--user=root:root",
+        "snapshot",
+        "save",
+        &snapshot.path,
+    ]);
     snapshot
 }
 
@@ -39,7 +44,10 @@ fn state_survives_kills_and_restarts_but_simple_tokens_do_not() {
         }
         server.restart();
         assert_eq!(auth_revision(&server), revision);
-        assert_eq!(server.client().with_token(Some(&token)).fail(&key("secret")).code, Code::Unauthenticated);
+        assert_eq!(
+            server.client().with_token(Some(&token)).fail(&key("secret")).code,
+            Code::Unauthenticated
+        );
     }
     assert_protected(&server);
 }
@@ -54,7 +62,11 @@ fn backups_carry_auth_between_bramble_and_etcd() {
     let bramble = restored(&from_etcd, &under_test(), builder());
     assert_protected(&bramble);
     // Bramble hashes this password, and etcd has to verify it.
-    let change = AuthUserChangePasswordRequest { name: "app".into(), password: "app".into(), ..Default::default() };
+    let change = AuthUserChangePasswordRequest {
+        name: "app".into(),
+        password: "app".into(),
+        ..Default::default()
+    };
     bramble.client().login("root", "root").call(&change);
     let back = restored(&backup_of(&bramble), &oracle("etcdutl"), etcd());
     assert_protected(&back);
@@ -68,7 +80,11 @@ fn backup_of_a_killed_member_has_the_auth_entries_of_its_wal() {
     assert_protected(&server);
     server.kill();
     let snapshot = Snapshot::unwritten();
-    run(&under_test(), &["snapshot", "save", "--data-dir", server.data_dir().to_str().unwrap(), &snapshot.path]).success();
+    run(
+        &under_test(),
+        &["snapshot", "save", "--data-dir", server.data_dir().to_str().unwrap(), &snapshot.path],
+    )
+    .success();
     assert_protected(&restored(&snapshot, &under_test(), builder()));
 }
 
@@ -83,7 +99,11 @@ fn hash_covers_users_and_roles() {
 
 #[test]
 fn passwords_and_tokens_reach_neither_the_log_nor_the_disk() {
-    let flags = ["--log-level=debug", "--warning-apply-duration=1ns", "--warning-unary-request-duration=1ns"];
+    let flags = [
+        "--log-level=debug",
+        "--warning-apply-duration=1ns",
+        "--warning-unary-request-duration=1ns",
+    ];
     let mut server = flags.into_iter().fold(builder(), Builder::flag).start();
     let root = set_up(&server);
     root.call(&user_add("visible-name", "hunter-first"));
@@ -104,7 +124,11 @@ fn passwords_and_tokens_reach_neither_the_log_nor_the_disk() {
 
     let occurs = |text: &str| {
         let data_dir = server.data_dir().to_str().unwrap();
-        let on_disk = std::process::Command::new("grep").args(["-rqaF", text, data_dir]).status().unwrap().success();
+        let on_disk = std::process::Command::new("grep")
+            .args(["-rqaF", text, data_dir])
+            .status()
+            .unwrap()
+            .success();
         (server.log().contains(text), on_disk)
     };
     assert_eq!(occurs("visible-name"), (true, true));

@@ -10,14 +10,20 @@ use crate::support::{Security, fixtures, oracle};
 
 fn jwt_flag(method: &str, key: &str) -> String {
     let path = fixtures::path("jwt").join(key);
-    format!("--auth-token=jwt,sign-method={method},priv-key={0}.key,pub-key={0}.pub", path.display())
+    format!(
+        "--auth-token=jwt,sign-method={method},priv-key={0}.key,pub-key={0}.pub",
+        path.display()
+    )
 }
 
 /// Each server must accept the other's token.
 fn exchange_jwts_with_etcd(methods: &[(&str, &str)]) {
     for (method, key_name) in methods {
-        let fast = |builder: Builder| builder.flag("--heartbeat-interval=20").flag("--election-timeout=100");
-        let servers = [builder(), builder().binary(oracle("etcd"))].map(|b| fast(b).flag(jwt_flag(method, key_name)).start());
+        let fast = |builder: Builder| {
+            builder.flag("--heartbeat-interval=20").flag("--election-timeout=100")
+        };
+        let servers = [builder(), builder().binary(oracle("etcd"))]
+            .map(|b| fast(b).flag(jwt_flag(method, key_name)).start());
         let roots = servers.each_ref().map(|server| enable_auth(&server.client()));
         for (root, other) in roots.iter().zip(roots.iter().rev()) {
             assert!(root.with_token(other.token()).try_call(&put("k", "v")).is_ok(), "{method}");
@@ -27,12 +33,21 @@ fn exchange_jwts_with_etcd(methods: &[(&str, &str)]) {
 
 #[test]
 fn jwts_are_interchangeable_with_etcd() {
-    exchange_jwts_with_etcd(&[("HS256", "rsa"), ("RS256", "rsa"), ("ES256", "p256"), ("ES512", "p521"), ("EdDSA", "ed25519")]);
+    exchange_jwts_with_etcd(&[
+        ("HS256", "rsa"),
+        ("RS256", "rsa"),
+        ("ES256", "p256"),
+        ("ES512", "p521"),
+        ("EdDSA", "ed25519"),
+    ]);
 }
 
 #[test]
 fn jwts_of_the_less_common_methods_are_interchangeable_with_etcd() {
-    exchange_jwts_with_etcd(&["HS384", "HS512", "RS384", "RS512", "PS256", "PS384", "PS512"].map(|method| (method, "rsa")));
+    exchange_jwts_with_etcd(
+        &["HS384", "HS512", "RS384", "RS512", "PS256", "PS384", "PS512"]
+            .map(|method| (method, "rsa")),
+    );
     exchange_jwts_with_etcd(&[("ES384", "p384")]);
 }
 
@@ -56,7 +71,11 @@ fn unusable_jwt_key_prevents_startup() {
     let mut server = builder().flag(jwt_flag("RS256", "p256")).prepare();
     server.spawn();
     until("the server to exit", || server.has_exited().then_some(()));
-    assert!(server.log().contains("priv-key is not an unencrypted PEM file with an RSA key"), "{}", server.log());
+    assert!(
+        server.log().contains("priv-key is not an unencrypted PEM file with an RSA key"),
+        "{}",
+        server.log()
+    );
 }
 
 #[test]
@@ -64,7 +83,9 @@ fn unused_simple_token_expires() {
     let server = builder().flag("--auth-token-ttl=1").start();
     let root = set_up(&server);
     // Each use restarts the TTL, so the attempts must be further apart than that.
-    let status = until_within("the token to expire", DEADLINE, Duration::from_millis(1300), || root.try_call(&key("k")).err());
+    let status = until_within("the token to expire", DEADLINE, Duration::from_millis(1300), || {
+        root.try_call(&key("k")).err()
+    });
     assert_eq!(status.code, Code::Unauthenticated);
 }
 
@@ -73,7 +94,11 @@ fn password_change_and_deletion_revoke_simple_tokens() {
     let server = builder().start();
     let root = set_up(&server);
     let old = server.client().login("app", "app");
-    root.call(&AuthUserChangePasswordRequest { name: "app".into(), password: "new".into(), ..Default::default() });
+    root.call(&AuthUserChangePasswordRequest {
+        name: "app".into(),
+        password: "new".into(),
+        ..Default::default()
+    });
     assert_eq!(old.fail(&key("app/k")).code, Code::Unauthenticated);
     let new = old.login("app", "new");
     new.call(&key("app/k"));
@@ -103,6 +128,9 @@ fn common_name_identifies_a_caller_without_a_token() {
     app.call(&put("app/k", "new"));
     assert_eq!(app.fail(&key("secret")).code, Code::PermissionDenied);
     app.with_token(root.token()).call(&key("secret"));
-    assert_eq!(client_named("root").with_token(Some("invalid")).fail(&key("secret")).code, Code::Unauthenticated);
+    assert_eq!(
+        client_named("root").with_token(Some("invalid")).fail(&key("secret")).code,
+        Code::Unauthenticated
+    );
     assert_eq!(client_named("stranger").fail(&key("app/k")).code, Code::PermissionDenied);
 }

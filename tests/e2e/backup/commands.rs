@@ -21,7 +21,9 @@ fn zip(files: &[&[u8]]) -> Vec<u8> {
     let mut archive = Cursor::new(Vec::new());
     let mut writer = zip::ZipWriter::new_stream(&mut archive);
     for (number, bytes) in files.iter().enumerate() {
-        writer.start_file(format!("etcd-snapshot-{number}"), zip::write::SimpleFileOptions::default()).unwrap();
+        writer
+            .start_file(format!("etcd-snapshot-{number}"), zip::write::SimpleFileOptions::default())
+            .unwrap();
         writer.write_all(bytes).unwrap();
     }
     writer.finish().unwrap();
@@ -49,11 +51,20 @@ fn etcdutl_alias_accepts_etcdutl_arguments() {
     let snapshot = Snapshot::of(&populated(under_test()));
     let [etcdutl, data] = ["etcdutl", "data"].map(|name| snapshot.dir.path().join(name));
     symlink(under_test(), &etcdutl).unwrap();
-    assert!(run(&etcdutl, &["version"]).success().starts_with(&run(&oracle("etcdutl"), &["version"]).success()));
-    let restore = ["--timeout=1s", "--data-dir", text(&data), "snapshot", "restore", &snapshot.path];
-    for wrong in
-        ["--mark-compacted", "--bump-revision=5", "--name=other", "--initial-cluster=default=http://127.0.0.1:1", "extra"]
-    {
+    assert!(
+        run(&etcdutl, &["version"])
+            .success()
+            .starts_with(&run(&oracle("etcdutl"), &["version"]).success())
+    );
+    let restore =
+        ["--timeout=1s", "--data-dir", text(&data), "snapshot", "restore", &snapshot.path];
+    for wrong in [
+        "--mark-compacted",
+        "--bump-revision=5",
+        "--name=other",
+        "--initial-cluster=default=http://127.0.0.1:1",
+        "extra",
+    ] {
         let args = [&restore[..], &[wrong]].concat();
         let ours = run(&etcdutl, &args);
         let theirs = run(&oracle("etcdutl"), &args);
@@ -62,12 +73,18 @@ fn etcdutl_alias_accepts_etcdutl_arguments() {
     }
     assert_eq!(run(&etcdutl, &restore).success(), "");
     let header = Server::builder().data_dir(data).start().client().call(&key("a")).header.unwrap();
-    assert_eq!((header.cluster_id, header.member_id), (0xcdf8_1819_4e3a_8c32, 0x8e9e_05c5_2164_694d), "etcd's default ids");
+    assert_eq!(
+        (header.cluster_id, header.member_id),
+        (0xcdf8_1819_4e3a_8c32, 0x8e9e_05c5_2164_694d),
+        "etcd's default ids"
+    );
 }
 
 #[test]
 fn abbreviations_keep_their_meaning() {
-    for (short, long) in [("s", "status"), ("ver", "version"), ("sn", "snapshot"), ("veri", "verify")] {
+    for (short, long) in
+        [("s", "status"), ("ver", "version"), ("sn", "snapshot"), ("veri", "verify")]
+    {
         assert_eq!(bramble(&[short, "--help"]).success(), bramble(&[long, "--help"]).success());
     }
 }
@@ -78,13 +95,18 @@ fn compressed_snapshots_and_etcds_own_db_file_are_restored() {
     let expected = dump(&etcd.client());
     let plain = Snapshot::of(&etcd);
     let status = |snapshot: &Snapshot| bramble(&["snapshot", "status", &snapshot.path]).success();
-    for snapshot in [gzip(&plain.bytes()), zip(&[&plain.bytes()])].map(|bytes| Snapshot::with_bytes(&bytes)) {
+    for snapshot in
+        [gzip(&plain.bytes()), zip(&[&plain.bytes()])].map(|bytes| Snapshot::with_bytes(&bytes))
+    {
         assert_eq!(dump(&snapshot.on_bramble().client()), expected);
         assert_eq!(status(&snapshot), status(&plain));
     }
     etcd.terminate();
     let db = Snapshot::with_bytes(&fs::read(etcd.data_dir().join("member/snap/db")).unwrap());
-    assert_eq!(dump(&db.serve_with(&under_test(), under_test(), &["--skip-hash-check"]).client()), expected);
+    assert_eq!(
+        dump(&db.serve_with(&under_test(), under_test(), &["--skip-hash-check"]).client()),
+        expected
+    );
 }
 
 #[test]
@@ -97,7 +119,9 @@ fn bad_file_is_reported_and_leaves_no_files() {
     flipped[4 * 4096] ^= 1;
     let with = |bucket: &str, key: &[u8], value: &[u8]| {
         snapshot
-            .rewritten(4096, |buckets| drop(buckets.entry(bucket.into()).or_default().insert(key.into(), value.into())))
+            .rewritten(4096, |buckets| {
+                drop(buckets.entry(bucket.into()).or_default().insert(key.into(), value.into()))
+            })
             .bytes()
     };
     let last_row = b"\0\0\0\0\0\0\x01\0_\0\0\0\0\0\0\0\0";
@@ -113,7 +137,10 @@ fn bad_file_is_reported_and_leaves_no_files() {
         (cut(&zip(&[&good]), 30), "zip archive is truncated"),
         (zip(&[&good, &good]), "2 entries"),
         ([gzip(&good), gzip(&[0; 1 << 20]).repeat(10_000)].concat(), "more than 64 MiB follow"),
-        (snapshot.rewritten(4096, |buckets| drop(buckets.remove(&b"key"[..]))).bytes(), "without the buckets"),
+        (
+            snapshot.rewritten(4096, |buckets| drop(buckets.remove(&b"key"[..]))).bytes(),
+            "without the buckets",
+        ),
         (with("meta", b"storageVersion", b"3.8.0"), "storage version 3.8"),
         (with("key", b"short", b""), "revision is malformed"),
         (with("key", last_row, b"\xff"), "revision 256 cannot be decoded"),
@@ -134,14 +161,29 @@ fn alarms_and_missing_leases_do_not_block_the_restored_member() {
     let source = populated(under_test());
     source.client().call(&grant(600, -3));
     source.client().call(&put_leased("negative", "id", -3));
-    source.client().call(&AlarmRequest { action: AlarmAction::Activate.into(), member_id: 5, alarm: AlarmType::Nospace.into() });
-    let drop_lease = |buckets: &mut Buckets| drop(buckets.get_mut(&b"lease"[..]).unwrap().remove(&7_i64.to_be_bytes()[..]));
+    source.client().call(&AlarmRequest {
+        action: AlarmAction::Activate.into(),
+        member_id: 5,
+        alarm: AlarmType::Nospace.into(),
+    });
+    let drop_lease = |buckets: &mut Buckets| {
+        drop(buckets.get_mut(&b"lease"[..]).unwrap().remove(&7_i64.to_be_bytes()[..]))
+    };
     let mut server = Server::builder().prepare();
-    let warnings = Snapshot::of(&source).rewritten(4096, drop_lease).restore_with(&under_test(), &server, &[]).stderr;
-    assert!(warnings.contains("NOSPACE alarm") && warnings.contains("1 key without a lease"), "{warnings}");
+    let warnings = Snapshot::of(&source)
+        .rewritten(4096, drop_lease)
+        .restore_with(&under_test(), &server, &[])
+        .stderr;
+    assert!(
+        warnings.contains("NOSPACE alarm") && warnings.contains("1 key without a lease"),
+        "{warnings}"
+    );
     server.restart();
     server.client().call(&put("writable", "yes"));
-    assert_eq!(["leased", "negative"].map(|name| server.client().call(&key(name)).kvs[0].lease), [0, -3]);
+    assert_eq!(
+        ["leased", "negative"].map(|name| server.client().call(&key(name)).kvs[0].lease),
+        [0, -3]
+    );
 }
 
 #[test]
@@ -152,8 +194,19 @@ fn existing_data_is_never_overwritten() {
     let before = (fingerprint(server.data_dir()), snapshot.bytes());
     snapshot.restore_with(&under_test(), &server, &[]).failure(1, "not empty");
     let wal_dir = format!("--wal-dir={}/member/wal", text(server.data_dir()));
-    snapshot.restore_with(&under_test(), &Server::builder().prepare(), &[&wal_dir]).failure(1, "not empty");
-    let save = |path| bramble(&["--endpoints", &server.url(), "--command-timeout=100ms", "snapshot", "save", path]);
+    snapshot
+        .restore_with(&under_test(), &Server::builder().prepare(), &[&wal_dir])
+        .failure(1, "not empty");
+    let save = |path| {
+        bramble(&[
+            "--endpoints",
+            &server.url(),
+            "--command-timeout=100ms",
+            "snapshot",
+            "save",
+            path,
+        ])
+    };
     save(&snapshot.path).failure(5, "deadline exceeded");
     save(text(server.data_dir())).failure(5, "not a regular file");
     assert!((fingerprint(server.data_dir()), snapshot.bytes()) == before);
@@ -164,13 +217,19 @@ fn existing_data_is_never_overwritten() {
 fn interrupted_restore_does_not_start_and_can_be_repeated() {
     let source = populated(under_test());
     let snapshot = Snapshot::of(&source);
-    // SIGXFSZ kills the restore while it writes the checkpoint, or the WAL. The limits are in blocks of 512 bytes.
-    for (limit, wal_dir) in [(16, String::new()), (1000, String::new()), (1000, format!("{}.wal", snapshot.path))] {
+    // SIGXFSZ kills the restore while it writes the checkpoint, or the WAL. The limits are in
+    // blocks of 512 bytes.
+    for (limit, wal_dir) in
+        [(16, String::new()), (1000, String::new()), (1000, format!("{}.wal", snapshot.path))]
+    {
         let mut server = Server::builder().flag(format!("--wal-dir={wal_dir}")).prepare();
         let script = format!("ulimit -c 0; ulimit -f {limit}; exec \"$0\" snapshot restore \"$@\"");
         let binary = under_test();
-        let killed =
-            run(Path::new("sh"), &[&["-c", &script, text(&binary), &snapshot.path], &server.restore_flags()[..]].concat());
+        let killed = run(
+            Path::new("sh"),
+            &[&["-c", &script, text(&binary), &snapshot.path], &server.restore_flags()[..]]
+                .concat(),
+        );
         assert_eq!(killed.code, None, "{}", killed.stderr);
         assert_refuses_to_start(&mut server, "has not finished");
         snapshot.restore_with(&binary, &server, &[]).success();

@@ -1,13 +1,18 @@
-//! A single member repairs its checkpoint from its last backup and its own WAL, and only if that loses nothing.
+//! A single member repairs its checkpoint from its last backup and its own WAL, and only if that
+//! loses nothing.
 
 use std::os::unix::fs::FileExt;
 
-use bramble::pb::etcdserverpb::{CompactionRequest, LeaseRevokeRequest, MemberListRequest, MemberUpdateRequest};
+use bramble::pb::etcdserverpb::{
+    CompactionRequest, LeaseRevokeRequest, MemberListRequest, MemberUpdateRequest,
+};
 
 use super::log::{EVERY_SECOND, put_and_wait};
 use super::scheduled::{age_keys, request};
 use super::*;
-use crate::support::corruption::{change_boot_id, corrupt_text, db_path, ruin, segments, store_files};
+use crate::support::corruption::{
+    change_boot_id, corrupt_text, db_path, ruin, segments, store_files,
+};
 use crate::support::dataset::dump;
 use crate::support::interrupt::Interrupter;
 use crate::support::requests::*;
@@ -17,7 +22,8 @@ use crate::support::volume::Volume;
 const OLD_VALUE: &str = "only in the checkpoint and the backup";
 const ATTEMPT: &str = "rebuilding the checkpoint from the last backup";
 
-/// A killed member with writes before and after its backup. Its WAL does not reach back to the first of them.
+/// A killed member with writes before and after its backup. Its WAL does not reach back to the
+/// first of them.
 struct Rig {
     server: Server,
     backups: TempDir,
@@ -30,7 +36,8 @@ impl Rig {
         // A short value would also be in `db.head`.
         source.client().call(&put("old", OLD_VALUE.repeat(2000)));
         let backups = TempDir::new().unwrap();
-        let mut server = builder.flag(format!("--backup-default-dir={}", text(backups.path()))).prepare();
+        let mut server =
+            builder.flag(format!("--backup-default-dir={}", text(backups.path()))).prepare();
         Snapshot::own(&source).restore_with(&under_test(), &server, &[]).success();
         server.restart();
         let client = server.client();
@@ -110,13 +117,21 @@ fn any_damage_to_the_checkpoint_is_repaired_until_the_disk_counts_as_failing() {
         &|db| open(db).set_len(100).unwrap(),
         &|db| open(db).set_len(metas as u64).unwrap(),
         &|db| open(db).write_all_at(&vec![0xff; length(db) - metas], metas as u64).unwrap(),
-        &|db| ["", "head"].into_iter().for_each(|suffix| fs::write(db.with_extension(suffix), [0xa5; 9000]).unwrap()),
+        &|db| {
+            ["", "head"]
+                .into_iter()
+                .for_each(|suffix| fs::write(db.with_extension(suffix), [0xa5; 9000]).unwrap())
+        },
     ];
     for (count, damage) in (1..).zip(damages) {
         damage(&rig.db());
         rig.assert_heals();
         assert_eq!(rig.server.log().matches(ATTEMPT).count(), count);
-        assert!(crate::support::http::get(&rig.server, "/status").body.contains("corrupt data was repaired"));
+        assert!(
+            crate::support::http::get(&rig.server, "/status")
+                .body
+                .contains("corrupt data was repaired")
+        );
         if count % 4 == 0 {
             request(&rig.server).unwrap();
         }
@@ -138,7 +153,8 @@ fn wal_outlasts_checkpoints_restarts_and_power_cuts() {
         let client = rig.server.client();
         // More would cause an early backup.
         for n in 0..8 {
-            let revision = client.call(&put(format!("large{}", n % 3), vec![n; 1_000_000])).revision();
+            let revision =
+                client.call(&put(format!("large{}", n % 3), vec![n; 1_000_000])).revision();
             client.call(&CompactionRequest { revision, physical: true });
         }
         rig.kill();
@@ -150,7 +166,10 @@ fn wal_outlasts_checkpoints_restarts_and_power_cuts() {
     rig.server.terminate();
     ruin(&rig.db());
     rig.server.restart();
-    assert_eq!(rig.server.client().try_call(&key("a")).unwrap_err().message, "etcdserver: user name is empty");
+    assert_eq!(
+        rig.server.client().try_call(&key("a")).unwrap_err().message,
+        "etcdserver: user name is empty"
+    );
     rig.server.kill();
 
     ruin(&rig.db());
@@ -162,7 +181,10 @@ fn wal_outlasts_checkpoints_restarts_and_power_cuts() {
         } else {
             ruin(lost)
         }
-        rig.assert_refuses(&format!("the WAL does not continue that backup ({} {cause}", text(lost)));
+        rig.assert_refuses(&format!(
+            "the WAL does not continue that backup ({} {cause}",
+            text(lost)
+        ));
     }
 }
 
@@ -178,13 +200,18 @@ fn log_bridges_a_gap_in_the_wal_unless_the_membership_has_changed() {
         rig.server.client().call(&put("unsent", "1"));
         rig.kill();
         let segments = segments(&rig.member().join("wal"));
-        segments.iter().filter(|path| Some(*path) != segments.iter().max()).for_each(|path| fs::remove_file(path).unwrap());
+        segments
+            .iter()
+            .filter(|path| Some(*path) != segments.iter().max())
+            .for_each(|path| fs::remove_file(path).unwrap());
         ruin(&rig.db());
     };
     lose_old_files(&mut rig);
     rig.assert_heals();
     let id = rig.server.client().call(&key("a")).header.unwrap().member_id;
-    rig.server.client().call(&MemberUpdateRequest { id, peer_ur_ls: vec!["http://127.0.0.1:1".into()] });
+    rig.server
+        .client()
+        .call(&MemberUpdateRequest { id, peer_ur_ls: vec!["http://127.0.0.1:1".into()] });
     lose_old_files(&mut rig);
     rig.assert_refuses("the WAL does not continue that backup");
 }
@@ -248,7 +275,11 @@ fn older_forked_and_damaged_backups_are_refused_once() {
 
     let path = rig.newest_backup();
     let good = fs::read(&path).unwrap();
-    let cases = [(&older[..], "another state"), (&forked, "another state"), (&good[..good.len() / 2], "truncated")];
+    let cases = [
+        (&older[..], "another state"),
+        (&forked, "another state"),
+        (&good[..good.len() / 2], "truncated"),
+    ];
     for (count, (bytes, cause)) in (1..).zip(cases) {
         fs::write(&path, bytes).unwrap();
         ruin(&rig.db());
@@ -310,7 +341,11 @@ fn encrypted_backup_repairs_once_it_is_decrypted() {
     #[allow(deprecated, reason = "this is the kind of key that age-keygen makes")]
     let identity: age::x25519::Identity = fs::read_to_string(identity).unwrap().parse().unwrap();
     let encrypted = rig.newest_backup();
-    fs::write(encrypted.with_extension(""), age::decrypt(&identity, &fs::read(&encrypted).unwrap()).unwrap()).unwrap();
+    fs::write(
+        encrypted.with_extension(""),
+        age::decrypt(&identity, &fs::read(&encrypted).unwrap()).unwrap(),
+    )
+    .unwrap();
     rig.assert_heals();
 }
 
@@ -319,7 +354,8 @@ fn system_repair_waits_for_free_space() {
     let Some(volume) = Volume::mount(160 << 20) else { return };
     let mut rig = Rig::new(Server::builder().data_dir(volume.path().join("data")));
     rig.server.restart();
-    (0..4).for_each(|n| _ = rig.server.client().call(&put(format!("large{n}"), "v".repeat(1 << 20))));
+    (0..4)
+        .for_each(|n| _ = rig.server.client().call(&put(format!("large{n}"), "v".repeat(1 << 20))));
     rig.kill();
     ruin(&rig.db());
     let filler = volume.fill();
@@ -328,7 +364,9 @@ fn system_repair_waits_for_free_space() {
     rig.server.kill();
     let file = fs::File::options().write(true).open(&filler).unwrap();
     while bramble::host::free_bytes(volume.path()).unwrap() < 1 << 20 {
-        file.set_len(file.metadata().unwrap().len() - (256 << 10)).and_then(|()| file.sync_all()).unwrap();
+        file.set_len(file.metadata().unwrap().len() - (256 << 10))
+            .and_then(|()| file.sync_all())
+            .unwrap();
     }
     (0..2).for_each(|_| rig.assert_refuses("once you have freed some space"));
     assert_eq!(rig.server.log().matches(ATTEMPT).count(), 2);

@@ -1,6 +1,8 @@
 //! Snapshots move between Bramble and etcd, between architectures and between clusters.
 
-use bramble::pb::etcdserverpb::{CompactionRequest, DefragmentRequest, SnapshotRequest, SnapshotResponse};
+use bramble::pb::etcdserverpb::{
+    CompactionRequest, DefragmentRequest, SnapshotRequest, SnapshotResponse,
+};
 
 use super::*;
 use crate::support::cluster::members::{Address, Cluster};
@@ -50,7 +52,8 @@ fn history_leases_and_the_largest_values_round_trip() {
 #[test]
 fn tree_of_three_levels_round_trips() {
     let server = Server::start();
-    let puts: Vec<_> = (0..2500).map(|n| put(format!("{}", n % 300), vec![n as u8; 2000])).collect();
+    let puts: Vec<_> =
+        (0..2500).map(|n| put(format!("{}", n % 300), vec![n as u8; 2000])).collect();
     assert!(server.client().call_all(&puts, 100).iter().all(Result::is_ok));
     assert_round_trip(&server, |client| format!("{:?}", hash(client)));
 }
@@ -76,7 +79,8 @@ fn revision_without_row_round_trips() {
 fn all_restore_methods_give_the_same_store() {
     let snapshot = Snapshot::of(&populated(oracle("etcd")));
     for flags in [&[][..], &BUMP] {
-        let expected = dump(&snapshot.serve_with(&oracle("etcdutl"), oracle("etcd"), flags).client());
+        let expected =
+            dump(&snapshot.serve_with(&oracle("etcdutl"), oracle("etcd"), flags).client());
         for tool in [under_test(), oracle("etcdutl")] {
             let mut server = snapshot.serve_with(&tool, under_test(), flags);
             assert_eq!(dump(&server.client()), expected, "{tool:?} {flags:?}");
@@ -91,14 +95,19 @@ fn all_restore_methods_give_the_same_store() {
 
 #[test]
 fn bumped_store_round_trips() {
-    assert_round_trip(&Snapshot::of(&populated(under_test())).serve_with(&under_test(), under_test(), &BUMP), dump);
+    assert_round_trip(
+        &Snapshot::of(&populated(under_test())).serve_with(&under_test(), under_test(), &BUMP),
+        dump,
+    );
 }
 
 #[test]
 fn etcds_snapshot_with_16_kib_pages_is_restored() {
     // etcd keeps the page size of the file that it was restored from.
     let etcd = Snapshot::of(&populated(under_test())).rewritten(16 << 10, |_| {}).on_etcd();
-    (0..40).for_each(|n| drop(etcd.client().call(&put(format!("{n}"), vec![n; 1000 * usize::from(n)]))));
+    (0..40).for_each(|n| {
+        drop(etcd.client().call(&put(format!("{n}"), vec![n; 1000 * usize::from(n)])))
+    });
     let snapshot = Snapshot::of(&etcd);
     assert_eq!(snapshot.database().page_bytes(), 16 << 10);
     assert_eq!(dump_and_hash(&snapshot.on_bramble().client()), dump_and_hash(&etcd.client()));
@@ -118,7 +127,8 @@ fn system_cross_snapshots_move_between_architectures() {
         let expected = dump_and_hash(&board.client());
         board.kill();
         let snapshot = Snapshot::unwritten();
-        run(&binary, &["snapshot", "save", &snapshot.path, "--data-dir", text(board.data_dir())]).success();
+        run(&binary, &["snapshot", "save", &snapshot.path, "--data-dir", text(board.data_dir())])
+            .success();
         assert_eq!(dump_and_hash(&snapshot.on_bramble().client()), expected);
     }
 }
@@ -126,7 +136,8 @@ fn system_cross_snapshots_move_between_architectures() {
 #[test]
 fn snapshots_and_restored_directories_of_older_etcds_open() {
     for name in ["etcd-3.4", "etcd-3.5", "etcd-3.6"] {
-        let snapshot = Snapshot::with_bytes(&fs::read(fixtures::path(&format!("{name}.db.gz"))).unwrap());
+        let snapshot =
+            Snapshot::with_bytes(&fs::read(fixtures::path(&format!("{name}.db.gz"))).unwrap());
         assert_eq!(dump(&snapshot.on_bramble().client()), fixtures::expected(name), "{name}");
         let mut server = Server::builder().prepare();
         fixtures::unpack(name, server.data_dir());
@@ -138,7 +149,8 @@ fn snapshots_and_restored_directories_of_older_etcds_open() {
 #[test]
 #[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
 fn write_fixtures() {
-    let [name, etcd, tool] = ["NAME", "ETCD", "ETCDUTL"].map(|variable| std::env::var(variable).unwrap());
+    let [name, etcd, tool] =
+        ["NAME", "ETCD", "ETCDUTL"].map(|variable| std::env::var(variable).unwrap());
     let server = populated(PathBuf::from(&etcd));
     let snapshot = Snapshot::of(&server);
     let target = Server::builder().prepare();
@@ -147,7 +159,8 @@ fn write_fixtures() {
     fixtures::pack(&name, target.data_dir());
     fixtures::set_expected(&name, &dump(&server.client()));
     // The other direction needs the binary, so it is checked only here.
-    let back = Snapshot::of(&populated(under_test())).serve_with(Path::new(&tool), etcd.into(), &[]);
+    let back =
+        Snapshot::of(&populated(under_test())).serve_with(Path::new(&tool), etcd.into(), &[]);
     assert_eq!(dump(&back.client()), fixtures::expected(&name));
     assert_compacts_and_defragments(&back.client());
 }
@@ -156,11 +169,17 @@ fn write_fixtures() {
 fn download_is_unaffected_by_writes_compaction_and_defragmentation() {
     let server = populated(under_test());
     let client = server.client();
-    let overwrite = |byte| (0..60).map(|n| client.call(&put(format!("{n}"), vec![byte; 100_000])).revision()).max().unwrap();
+    let overwrite = |byte| {
+        (0..60)
+            .map(|n| client.call(&put(format!("{n}"), vec![byte; 100_000])).revision())
+            .max()
+            .unwrap()
+    };
     overwrite(1);
     let expected = hash(&client);
     let slow = Client::connect_with_window(&server.target(), 65_535).unwrap();
-    let mut stream = slow.open::<SnapshotRequest, SnapshotResponse>("/etcdserverpb.Maintenance/Snapshot", &[]);
+    let mut stream =
+        slow.open::<SnapshotRequest, SnapshotResponse>("/etcdserverpb.Maintenance/Snapshot", &[]);
     stream.try_send_last(&SnapshotRequest {}).unwrap();
     let first = stream.recv();
     client.call(&CompactionRequest { revision: overwrite(2), physical: false });
@@ -170,7 +189,11 @@ fn download_is_unaffected_by_writes_compaction_and_defragmentation() {
     while remaining > 0 {
         let response = stream.recv();
         remaining -= response.blob.len() as u64;
-        assert!(response.remaining_bytes == remaining && response.blob.len() <= 32 << 10 && response.header.is_none());
+        assert!(
+            response.remaining_bytes == remaining
+                && response.blob.len() <= 32 << 10
+                && response.header.is_none()
+        );
         file.extend(response.blob);
     }
     file.extend(stream.recv().blob);
@@ -184,16 +207,23 @@ fn three_members_are_restored_from_the_snapshot_of_any_member() {
     let expected = dump(&cluster.server(0).client());
     let learner = cluster.prepare(Address::free());
     cluster.join(learner, true);
-    until("the learner to catch up", || cluster.status(learner)?.header.filter(|header| header.revision == 15));
+    until("the learner to catch up", || {
+        cluster.status(learner)?.header.filter(|header| header.revision == 15)
+    });
     let snapshot = Snapshot::of(cluster.server(learner));
     assert!(Snapshot::of(cluster.server(2)).bytes() == snapshot.bytes());
     [learner, 2, 1].into_iter().for_each(|member| cluster.kill(member));
-    assert!(Snapshot::of(cluster.server(0)).bytes() == snapshot.bytes(), "a backup needs no quorum");
+    assert!(
+        Snapshot::of(cluster.server(0)).bytes() == snapshot.bytes(),
+        "a backup needs no quorum"
+    );
     cluster.kill(0);
     // Both tools must arrive at the same ids and log position.
     for (member, tool) in [under_test(), oracle("etcdutl"), under_test()].iter().enumerate() {
         cluster.wipe(member);
-        snapshot.restore_with(tool, cluster.server(member), &["--initial-cluster-token=restored"]).success();
+        snapshot
+            .restore_with(tool, cluster.server(member), &["--initial-cluster-token=restored"])
+            .success();
         cluster.spawn(member);
     }
     cluster.wait_ready();

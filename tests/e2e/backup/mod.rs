@@ -86,8 +86,13 @@ impl Snapshot {
             file.extend_from_slice(bytes);
             Ok(())
         };
-        Layout::measure(page_bytes, &mut contents).unwrap().write(&mut sink, &mut contents).unwrap();
-        Snapshot::with_bytes(&[&file, ring::digest::digest(&ring::digest::SHA256, &file).as_ref()].concat())
+        Layout::measure(page_bytes, &mut contents)
+            .unwrap()
+            .write(&mut sink, &mut contents)
+            .unwrap();
+        Snapshot::with_bytes(
+            &[&file, ring::digest::digest(&ring::digest::SHA256, &file).as_ref()].concat(),
+        )
     }
 }
 
@@ -116,7 +121,13 @@ fn assert_refuses_to_start(server: &mut Server, cause: &str) {
 
 /// The modification time and checksum of everything below `path`.
 fn fingerprint(path: &Path) -> BTreeMap<PathBuf, (std::time::SystemTime, u32)> {
-    let own = (fs::metadata(path).unwrap().modified().unwrap(), crc32c::crc32c(&fs::read(path).unwrap_or_default()));
-    let children = fs::read_dir(path).into_iter().flatten().flat_map(|entry| fingerprint(&entry.unwrap().path()));
+    let own = (
+        fs::metadata(path).unwrap().modified().unwrap(),
+        crc32c::crc32c(&fs::read(path).unwrap_or_default()),
+    );
+    let children = fs::read_dir(path)
+        .into_iter()
+        .flatten()
+        .flat_map(|entry| fingerprint(&entry.unwrap().path()));
     children.chain([(path.to_owned(), own)]).collect()
 }

@@ -1,4 +1,5 @@
-//! `--restore-if-empty` fills an empty single member from its own newest backup, and never lets it start empty.
+//! `--restore-if-empty` fills an empty single member from its own newest backup, and never lets it
+//! start empty.
 
 use bramble::pb::etcdserverpb::MemberAddRequest;
 use bramble::pb::mvccpb::KeyValue;
@@ -36,7 +37,10 @@ fn backed_up() -> (TempDir, Vec<KeyValue>) {
 }
 
 fn add_learner(server: &Server) {
-    server.client().call(&MemberAddRequest { peer_ur_ls: vec![format!("http://127.0.0.1:{}", free_port())], is_learner: true });
+    server.client().call(&MemberAddRequest {
+        peer_ur_ls: vec![format!("http://127.0.0.1:{}", free_port())],
+        is_learner: true,
+    });
 }
 
 #[track_caller]
@@ -112,7 +116,11 @@ fn member_waits_for_its_destination() {
     let mut server = builder(&dir).flag(FLAG).prepare();
     assert_waits(&mut server, "does not exist");
     fs::create_dir(&dir).unwrap();
-    fs::copy(&full_backups(backups.path())[0], dir.join("other-000001-20260601T000000Z-rev2.db.gz")).unwrap();
+    fs::copy(
+        &full_backups(backups.path())[0],
+        dir.join("other-000001-20260601T000000Z-rev2.db.gz"),
+    )
+    .unwrap();
     server.spawn();
     server.wait_for_phase("no backup with this member's name");
     fs::remove_dir_all(&dir).and_then(|()| fs::rename(&backups, &dir)).unwrap();
@@ -152,10 +160,15 @@ fn ambiguous_damaged_and_clusters_backups_are_not_restored() {
 fn settings_that_cannot_work_are_refused() {
     let (backups, _) = backed_up();
     assert_refuses_to_start(&mut Server::builder().flag(FLAG).prepare(), "needs --backup-dir");
-    let encrypting = builder(backups.path()).flag(format!("--backup-recipient={}", age_keys(backups.path()).0));
+    let encrypting =
+        builder(backups.path()).flag(format!("--backup-recipient={}", age_keys(backups.path()).0));
     assert_refuses_to_start(&mut encrypting.flag(FLAG).prepare(), "has no secret key");
     let mut server = builder(backups.path()).flag(FLAG).prepare();
-    server.add_flag(format!("--initial-cluster=m1=http://127.0.0.1:{},m2=http://127.0.0.1:{}", server.ports().peer, free_port()));
+    server.add_flag(format!(
+        "--initial-cluster=m1=http://127.0.0.1:{},m2=http://127.0.0.1:{}",
+        server.ports().peer,
+        free_port()
+    ));
     assert_refuses_to_start(&mut server, "restores only a single member");
 }
 
@@ -180,8 +193,13 @@ fn system_full_disk_leaves_no_partial_store() {
     let Some(volume) = Volume::mount(64 << 20) else { return };
     let (backups, expected) = backed_up();
     let filler = volume.path().join("filler");
-    fs::write(&filler, vec![1; bramble::host::free_bytes(volume.path()).unwrap() as usize - (1 << 20)]).unwrap();
-    let mut server = builder(backups.path()).flag(FLAG).data_dir(volume.path().join("data")).prepare();
+    fs::write(
+        &filler,
+        vec![1; bramble::host::free_bytes(volume.path()).unwrap() as usize - (1 << 20)],
+    )
+    .unwrap();
+    let mut server =
+        builder(backups.path()).flag(FLAG).data_dir(volume.path().join("data")).prepare();
     (0..2).for_each(|_| assert_waits(&mut server, "no space left"));
     fs::remove_file(filler).unwrap();
     server.restart();
@@ -199,5 +217,8 @@ fn backups_that_continue_under_another_name_are_not_passed_over() {
         request(&server).unwrap();
         server.terminate();
     }
-    assert_waits(&mut builder(backups.path()).flag(FLAG).prepare(), "continues this member's backups");
+    assert_waits(
+        &mut builder(backups.path()).flag(FLAG).prepare(),
+        "continues this member's backups",
+    );
 }

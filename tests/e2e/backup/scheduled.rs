@@ -1,4 +1,5 @@
-//! Scheduled backups to a directory, which may be missing, full or hung, or hold the backups of another store.
+//! Scheduled backups to a directory, which may be missing, full or hung, or hold the backups of
+//! another store.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -33,7 +34,9 @@ pub fn request(server: &Server) -> Result<String, String> {
     let member = server.data_dir().join("member");
     fs::write(member.join("backup-request"), "").unwrap();
     until("the request to be accepted", || (!member.join("backup-request").exists()).then_some(()));
-    until("the result", || serde_json::from_slice(&fs::read(member.join("backup-result")).ok()?).ok())
+    until("the result", || {
+        serde_json::from_slice(&fs::read(member.join("backup-result")).ok()?).ok()
+    })
 }
 
 /// Changes the store and takes a backup, `count` times.
@@ -47,8 +50,11 @@ fn take_backups(server: &Server, count: usize) {
 /// The history and revision of each backup that `snapshot list` finds.
 fn listed(dir: &Path) -> Vec<(u64, u64)> {
     let rows: Vec<serde_json::Value> =
-        serde_json::from_str(&bramble(&["snapshot", "list", text(dir), "-w", "json"]).success()).unwrap();
-    rows.iter().map(|row| (row["history"].as_u64().unwrap(), row["revision"].as_u64().unwrap())).collect()
+        serde_json::from_str(&bramble(&["snapshot", "list", text(dir), "-w", "json"]).success())
+            .unwrap();
+    rows.iter()
+        .map(|row| (row["history"].as_u64().unwrap(), row["revision"].as_u64().unwrap()))
+        .collect()
 }
 
 fn status(server: &Server) -> String {
@@ -69,7 +75,11 @@ pub(super) fn age_keys(dir: &Path) -> (String, PathBuf) {
 }
 
 fn files(dir: &Path) -> Vec<PathBuf> {
-    let mut paths: Vec<_> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_file()).collect();
+    let mut paths: Vec<_> = fs::read_dir(dir)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| path.is_file())
+        .collect();
     paths.sort();
     paths
 }
@@ -88,7 +98,10 @@ pub(super) fn assert_failing_but_serving(server: &Server, cause: &str) {
     assert_eq!(http::get(server, "/readyz").status, 200);
     let client = server.client();
     assert_eq!(client.call(&StatusRequest {}).errors, [""; 0]);
-    client.call(&CompactionRequest { revision: client.call(&put("still", "serving")).revision(), physical: true });
+    client.call(&CompactionRequest {
+        revision: client.call(&put("still", "serving")).revision(),
+        physical: true,
+    });
 }
 
 #[test]
@@ -110,7 +123,10 @@ fn backups_follow_changes_and_rotate() {
     fs::write(&second, "rotten").unwrap();
     wait_until_current(&server);
     let [older, newest] = &files(dir.path())[..] else { panic!("{:?}", files(dir.path())) };
-    assert_eq!((older, fs::metadata(newest).unwrap().permissions().mode() & 0o777), (&second, 0o600));
+    assert_eq!(
+        (older, fs::metadata(newest).unwrap().permissions().mode() & 0o777),
+        (&second, 0o600)
+    );
     let unpacked = run(Path::new("gzip"), &["-dc", text(newest)]).stdout;
     assert_eq!(dump(&Snapshot::with_bytes(&unpacked).on_etcd().client()), dump(&server.client()));
     assert!(http::get(&server, "/status").body.contains("ago at revision 15"));
@@ -154,7 +170,8 @@ fn hung_destination_blocks_neither_requests_nor_shutdown() {
     server.terminate();
     // Opening a FIFO blocks like a dead network mount. Its size must not give it away first.
     let ledger = server.data_dir().join("member/backups.json");
-    fs::write(&ledger, fs::read_to_string(&ledger).unwrap().replace(r#""bytes""#, r#""ignored""#)).unwrap();
+    fs::write(&ledger, fs::read_to_string(&ledger).unwrap().replace(r#""bytes""#, r#""ignored""#))
+        .unwrap();
     let fifo = dir.path().join("fifo");
     run(Path::new("mkfifo"), &[text(&fifo)]).success();
     fs::rename(fifo, &files(dir.path())[0]).unwrap();
@@ -174,7 +191,10 @@ fn impossible_settings_are_refused() {
         ("RECIPIENT", "age1typo", "invalid --backup-recipient"),
         ("INCLUDE", "token", "must be absolute"),
     ] {
-        let mut server = Server::builder().flag("--backup-dir=.").env(&format!("ETCD_BACKUP_{name}"), value).prepare();
+        let mut server = Server::builder()
+            .flag("--backup-dir=.")
+            .env(&format!("ETCD_BACKUP_{name}"), value)
+            .prepare();
         assert_refuses_to_start(&mut server, cause);
         assert!(!server.log().contains("HUSH"), "{}", server.log());
     }
@@ -202,11 +222,16 @@ fn reinstalled_and_restored_stores_keep_the_earlier_backups() {
     server.kill();
     fs::remove_dir_all(server.data_dir()).unwrap();
     let snapshot = Snapshot::with_bytes(&fs::read(&lost[1]).unwrap());
-    snapshot.restore_with(&under_test(), &server, &["--bump-revision=1000", "--mark-compacted"]).success();
+    snapshot
+        .restore_with(&under_test(), &server, &["--bump-revision=1000", "--mark-compacted"])
+        .success();
     server.restart();
     request(&server).unwrap();
     take_backups(&server, 3);
-    assert_eq!(listed(dir.path()), [(1, 22), (1, 23), (2, 2), (2, 3), (2, 4), (3, 1023), (3, 1025), (3, 1026)]);
+    assert_eq!(
+        listed(dir.path()),
+        [(1, 22), (1, 23), (2, 2), (2, 3), (2, 4), (3, 1023), (3, 1025), (3, 1026)]
+    );
     assert!(!status(&server).contains("far behind"));
 }
 
@@ -236,12 +261,14 @@ fn old_image_of_the_card_keeps_the_later_backups() {
     start_on_request(&mut server);
     take_backups(&server, 1);
     server.terminate();
-    run(Path::new("cp"), &["-a", text(&server.data_dir().join("member")), text(image.path())]).success();
+    run(Path::new("cp"), &["-a", text(&server.data_dir().join("member")), text(image.path())])
+        .success();
     server.restart();
     take_backups(&server, 1);
     server.terminate();
     fs::remove_dir_all(server.data_dir().join("member")).unwrap();
-    run(Path::new("cp"), &["-a", text(&image.path().join("member")), text(server.data_dir())]).success();
+    run(Path::new("cp"), &["-a", text(&image.path().join("member")), text(server.data_dir())])
+        .success();
     server.restart();
     request(&server).unwrap();
     take_backups(&server, 3);
@@ -251,7 +278,12 @@ fn old_image_of_the_card_keeps_the_later_backups() {
 #[test]
 fn second_conversion_continues_the_backups_of_the_same_kubernetes() {
     // A Namespace with nothing but a UID of one byte.
-    let namespace = |uid: u8| put("/registry/namespaces/kube-system", [&b"k8s\0\x12\x05\x0a\x03\x2a\x01"[..], &[uid]].concat());
+    let namespace = |uid: u8| {
+        put(
+            "/registry/namespaces/kube-system",
+            [&b"k8s\0\x12\x05\x0a\x03\x2a\x01"[..], &[uid]].concat(),
+        )
+    };
     for (uid, is_continued) in [(b'a', true), (b'b', false)] {
         let dir = TempDir::new().unwrap();
         let mut first = prepare(dir.path());
@@ -264,7 +296,8 @@ fn second_conversion_continues_the_backups_of_the_same_kubernetes() {
         first.terminate();
 
         let mut second = prepare(dir.path());
-        bramble(&[&["migrate", "--from", &snapshot.path], &second.restore_flags()[..]].concat()).success();
+        bramble(&[&["migrate", "--from", &snapshot.path], &second.restore_flags()[..]].concat())
+            .success();
         start_on_request(&mut second);
         take_backups(&second, 1);
         let output = bramble(&["snapshot", "status", text(dir.path()), "-w", "json"]);
@@ -280,11 +313,17 @@ fn second_conversion_continues_the_backups_of_the_same_kubernetes() {
 fn new_settings_cause_a_backup_at_startup() {
     let dir = TempDir::new().unwrap();
     let disk = TempDir::new().unwrap();
-    let mut server = Server::builder().env("ETCD_BACKUP_DEFAULT_DIR", dir.path()).env("ETCD_BACKUP_DIR", "").start();
+    let mut server = Server::builder()
+        .env("ETCD_BACKUP_DEFAULT_DIR", dir.path())
+        .env("ETCD_BACKUP_DIR", "")
+        .start();
     assert!(!server.log_once_ready().contains("unrecognized"));
     assert!(request(&server).unwrap().contains("is writable; the store has no keys"));
     assert_eq!(files(dir.path()), [] as [PathBuf; 0]);
-    assert!(status(&server).contains(&format!("to {}, which is on the store's own device", text(dir.path()))));
+    assert!(
+        status(&server)
+            .contains(&format!("to {}, which is on the store's own device", text(dir.path())))
+    );
     server.terminate();
     server.add_flag(format!("--backup-dir={}", text(disk.path())));
     server.restart();
@@ -294,7 +333,9 @@ fn new_settings_cause_a_backup_at_startup() {
     server.terminate();
     server.add_flag(format!("--backup-recipient={}", age_keys(dir.path()).0));
     server.restart();
-    until("an encrypted backup", || files(disk.path()).iter().any(|file| text(file).ends_with("-rev2.db.gz.age")).then_some(()));
+    until("an encrypted backup", || {
+        files(disk.path()).iter().any(|file| text(file).ends_with("-rev2.db.gz.age")).then_some(())
+    });
     server.terminate();
     server.add_flag(format!("--backup-dir={}", text(&disk.path().join("typo"))));
     server.restart();
@@ -325,16 +366,25 @@ fn periods_keep_backups_beside_the_count() {
     server.add_flag("--backup-keep-daily=3");
     // The store's list names backups of earlier days, of which only the names matter.
     let days = ["20260601T01", "20260602T01", "20260602T23", "20260609T01"];
-    let names: Vec<String> = (1..).zip(days).map(|(sequence, hour)| format!("m1-{sequence:06}-{hour}0000Z-rev1.db.gz")).collect();
+    let names: Vec<String> = (1..)
+        .zip(days)
+        .map(|(sequence, hour)| format!("m1-{sequence:06}-{hour}0000Z-rev1.db.gz"))
+        .collect();
     start_on_request(&mut server);
     server.terminate();
     names.iter().for_each(|name| fs::write(dir.path().join(name), "").unwrap());
-    fs::write(server.data_dir().join("member/backups.json"), serde_json::json!({"version": 1, "names": names}).to_string())
-        .unwrap();
+    fs::write(
+        server.data_dir().join("member/backups.json"),
+        serde_json::json!({"version": 1, "names": names}).to_string(),
+    )
+    .unwrap();
     server.restart();
     take_backups(&server, 1);
     let kept = files(dir.path());
-    assert_eq!((kept.len(), &kept[..2]), (3, &[dir.path().join(&names[2]), dir.path().join(&names[3])][..]));
+    assert_eq!(
+        (kept.len(), &kept[..2]),
+        (3, &[dir.path().join(&names[2]), dir.path().join(&names[3])][..])
+    );
 }
 
 #[test]
@@ -346,14 +396,21 @@ fn encrypted_backups_carry_files_and_are_verified_without_the_key() {
     fs::write(secrets.path().join("blank"), "\n").unwrap();
     fs::create_dir_all(secrets.path().join("pki/etcd")).unwrap();
     fs::write(secrets.path().join("pki/etcd/ca.key"), "key").unwrap();
-    let builder =
-        Server::builder().env("CREDENTIALS_DIRECTORY", secrets.path()).flag(format!("--backup-dir={}", text(dir.path())));
-    let builder = keys.iter().fold(builder, |builder, (recipient, _)| builder.flag(format!("--backup-recipient={recipient}")));
-    let builder = builder.flag(format!("--backup-include=/k3s/token=token,/etc/pki={}/pki", text(secrets.path())));
+    let builder = Server::builder()
+        .env("CREDENTIALS_DIRECTORY", secrets.path())
+        .flag(format!("--backup-dir={}", text(dir.path())));
+    let builder = keys.iter().fold(builder, |builder, (recipient, _)| {
+        builder.flag(format!("--backup-recipient={recipient}"))
+    });
+    let builder = builder
+        .flag(format!("--backup-include=/k3s/token=token,/etc/pki={}/pki", text(secrets.path())));
     let server = builder.flag("--backup-include=/gone=gone,/blank=blank").start();
     populate(&server.client());
     let summary = request(&server).unwrap();
-    assert!(summary.contains(".db.gz.age is") && summary.contains("Warning: backups lack /gone"), "{summary}");
+    assert!(
+        summary.contains(".db.gz.age is") && summary.contains("Warning: backups lack /gone"),
+        "{summary}"
+    );
     assert!(status(&server).contains("warning   The backups need attention: backups lack /blank"));
     assert!(request(&server).unwrap().contains("is intact and up to date"));
 
@@ -366,8 +423,18 @@ fn encrypted_backups_carry_files_and_are_verified_without_the_key() {
     assert!(request(&server).unwrap().contains("is saved and verified"));
 
     let extracted = secrets.path().join("extracted");
-    bramble(&["snapshot", "files", text(&newest()), "--identity", text(&keys[0].1), "--extract", text(&extracted)]).success();
-    let contents = ["k3s/token", "etc/pki/etcd/ca.key"].map(|path| fs::read_to_string(extracted.join(path)).unwrap());
+    bramble(&[
+        "snapshot",
+        "files",
+        text(&newest()),
+        "--identity",
+        text(&keys[0].1),
+        "--extract",
+        text(&extracted),
+    ])
+    .success();
+    let contents = ["k3s/token", "etc/pki/etcd/ca.key"]
+        .map(|path| fs::read_to_string(extracted.join(path)).unwrap());
     assert_eq!(contents, ["second", "key"]);
     let mut restored = Server::builder().prepare();
     let snapshot = Snapshot::with_bytes(&fs::read(newest()).unwrap());
@@ -393,16 +460,21 @@ fn system_backups_leave_room_on_the_stores_disk() {
 
 #[test]
 fn system_old_backups_make_room_but_the_last_good_one_stays() {
-    // With less than 128 MiB free, the WAL prepares no spare in advance, which would take the space that this test leaves.
+    // With less than 128 MiB free, the WAL prepares no spare in advance, which would take the space
+    // that this test leaves.
     let Some(volume) = Volume::mount(136 << 20) else { return };
     let dir = volume.path().join("backups");
     fs::create_dir(&dir).unwrap();
-    let mut server =
-        Server::builder().data_dir(volume.path().join("data")).flag(format!("--backup-dir={}", text(&dir))).prepare();
+    let mut server = Server::builder()
+        .data_dir(volume.path().join("data"))
+        .flag(format!("--backup-dir={}", text(&dir)))
+        .prepare();
     start_on_request(&mut server);
     let client = server.client();
     let mut random = crate::support::random::Random::from_seed(1);
-    let mut grow = |name| client.call(&put(name, (0..1_000_000).map(|_| random.next() as u8).collect::<Vec<u8>>()));
+    let mut grow = |name| {
+        client.call(&put(name, (0..1_000_000).map(|_| random.next() as u8).collect::<Vec<u8>>()))
+    };
     request(&server).unwrap();
     grow("key1");
     take_backups(&server, 2);
@@ -448,14 +520,20 @@ fn system_old_backups_make_room_but_the_last_good_one_stays() {
 #[test]
 fn list_shows_every_member_and_changes_nothing() {
     let dir = TempDir::new().unwrap();
-    assert!(bramble(&["snapshot", "list", text(dir.path())]).stderr.contains("has no scheduled backups"));
-    let names = ["pi-2-010001-20261225T120000Z-rev7.db.gz.age", "pi-000009-20260101T000000Z-rev80.db.gz"];
+    assert!(
+        bramble(&["snapshot", "list", text(dir.path())])
+            .stderr
+            .contains("has no scheduled backups")
+    );
+    let names =
+        ["pi-2-010001-20261225T120000Z-rev7.db.gz.age", "pi-000009-20260101T000000Z-rev80.db.gz"];
     for name in names.iter().chain(&["pi-000010-20260102T000000Z-rev81.db.gz.part", "notes.txt"]) {
         fs::write(dir.path().join(name), "12345").unwrap();
     }
     let before = fingerprint(dir.path());
     let table = bramble(&["snapshot", "list", text(dir.path())]).success();
-    let rows: Vec<String> = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
+    let rows: Vec<String> =
+        table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
     let expected = [
         "MEMBER HISTORY TIME REVISION SIZE NAME".to_owned(),
         format!("pi 1 2026-01-01T00:00:00Z 80 5 B {}", names[1]),

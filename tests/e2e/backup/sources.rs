@@ -35,7 +35,9 @@ fn save_writes_into_streams_and_replaces_links() {
         "ln -s nowhere out; save out",
         "ln -s . out; save out",
     ] {
-        let script = format!("url=$1; save() {{ \"$0\" --endpoints \"$url\" snapshot save \"$1\"; }}; {script}");
+        let script = format!(
+            "url=$1; save() {{ \"$0\" --endpoints \"$url\" snapshot save \"$1\"; }}; {script}"
+        );
         shell(dir, &script, &[&server.url()]).success();
         assert!(fs::read(dir.join("out")).unwrap() == expected.bytes(), "{script}");
         fs::remove_file(dir.join("out")).unwrap();
@@ -43,7 +45,8 @@ fn save_writes_into_streams_and_replaces_links() {
     assert!(dir.join("stdout").is_symlink() && dir.join("third").is_symlink());
     assert!(fs::metadata(dir.join("fifo")).unwrap().file_type().is_fifo());
     let db = server.data_dir().join("member/snap/db");
-    bramble(&["--endpoints", &server.url(), "snapshot", "save", text(&db)]).failure(5, "a member's database");
+    bramble(&["--endpoints", &server.url(), "snapshot", "save", text(&db)])
+        .failure(5, "a member's database");
 }
 
 #[test]
@@ -54,8 +57,9 @@ fn pipes_carry_plain_and_encrypted_snapshots() {
     let expected = bramble(&["snapshot", "status", &snapshot.path]).success();
     for (number, flags) in ["", &format!("--recipient {RECIPIENT}")].into_iter().enumerate() {
         let pipe = |reader: &str| {
-            let script =
-                format!("\"$0\" --endpoints \"$1\" snapshot save - {flags} | \"$0\" snapshot {reader} --identity \"$2\"");
+            let script = format!(
+                "\"$0\" --endpoints \"$1\" snapshot save - {flags} | \"$0\" snapshot {reader} --identity \"$2\""
+            );
             shell(dir, &script, &[&server.url(), IDENTITY]).success()
         };
         assert_eq!(pipe("status -"), expected);
@@ -64,8 +68,15 @@ fn pipes_carry_plain_and_encrypted_snapshots() {
         let restored = Server::builder().data_dir(dir.join(format!("data{number}"))).start();
         assert_eq!(dump(&restored.client()), dump(&server.client()));
     }
-    for (source, cause) in [("true", "is empty"), ("head -c 9000", "is truncated"), ("head -c -32", "missing hash")] {
-        shell(dir, &format!("{source} <snapshot.db | \"$0\" snapshot restore - --data-dir cut"), &[]).failure(1, cause);
+    for (source, cause) in
+        [("true", "is empty"), ("head -c 9000", "is truncated"), ("head -c -32", "missing hash")]
+    {
+        shell(
+            dir,
+            &format!("{source} <snapshot.db | \"$0\" snapshot restore - --data-dir cut"),
+            &[],
+        )
+        .failure(1, cause);
         assert!(!dir.join("cut").exists());
     }
 }
@@ -74,8 +85,12 @@ fn pipes_carry_plain_and_encrypted_snapshots() {
 fn killed_reader_leaves_no_plaintext() {
     let server = Server::start();
     let mut random = crate::support::random::Random::from_seed(1);
-    server.client().call(&put("key", (0..1 << 20).map(|_| random.next() as u8).collect::<Vec<u8>>()));
-    let backup = bramble(&["--endpoints", &server.url(), "snapshot", "save", "-", "--recipient", RECIPIENT]).stdout;
+    server
+        .client()
+        .call(&put("key", (0..1 << 20).map(|_| random.next() as u8).collect::<Vec<u8>>()));
+    let backup =
+        bramble(&["--endpoints", &server.url(), "snapshot", "save", "-", "--recipient", RECIPIENT])
+            .stdout;
     let scratch = TempDir::new().unwrap();
     let mut command = Command::new(under_test());
     command.args(["snapshot", "status", "-", "--identity", IDENTITY]).env("TMPDIR", scratch.path());
@@ -83,7 +98,8 @@ fn killed_reader_leaves_no_plaintext() {
     // This returns when the reader has unpacked all but a few buffers.
     reader.stdin.as_mut().unwrap().write_all(&backup[..backup.len() - 1]).unwrap();
     let descriptors = fs::read_dir(format!("/proc/{}/fd", reader.id())).unwrap();
-    let files: Vec<PathBuf> = descriptors.map(|entry| fs::read_link(entry.unwrap().path()).unwrap()).collect();
+    let files: Vec<PathBuf> =
+        descriptors.map(|entry| fs::read_link(entry.unwrap().path()).unwrap()).collect();
     reader.kill().unwrap();
     reader.wait().unwrap();
     assert!(files.iter().any(|file| text(file).starts_with("/memfd:snapshot")), "{files:?}");
@@ -102,11 +118,19 @@ fn member_directory_is_a_source_under_any_name() {
 
     assert!(bramble(&["verify", "--data-dir", text(&old)]).success().contains("is intact"));
     let saved = bramble(&["snapshot", "save", "-", "--data-dir", text(&old)]);
-    assert!(saved.stdout == online.bytes() && saved.stderr.contains("keys at revision 15"), "{}", saved.stderr);
-    assert_eq!(bramble(&["snapshot", "status", text(&old)]).success(), bramble(&["snapshot", "status", &online.path]).success());
+    assert!(
+        saved.stdout == online.bytes() && saved.stderr.contains("keys at revision 15"),
+        "{}",
+        saved.stderr
+    );
+    assert_eq!(
+        bramble(&["snapshot", "status", text(&old)]).success(),
+        bramble(&["snapshot", "status", &online.path]).success()
+    );
     bramble(&["migrate", "--from", text(&old), "--data-dir", text(server.data_dir())])
         .failure(1, "already is a store of Bramble");
-    let restore = || bramble(&[&["snapshot", "restore", text(&old)], &server.restore_flags()[..]].concat());
+    let restore =
+        || bramble(&[&["snapshot", "restore", text(&old)], &server.restore_flags()[..]].concat());
     restore().success();
     restore().failure(1, "not empty");
     assert_eq!(fingerprint(&old), before);
@@ -122,7 +146,8 @@ fn etcds_member_directory_is_migrated_under_any_name() {
     let dir = TempDir::new().unwrap();
     let old = etcd.data_dir().join("member.old");
     fs::rename(etcd.data_dir().join("member"), &old).unwrap();
-    bramble(&["snapshot", "restore", text(&old), "--data-dir", text(dir.path())]).failure(1, "`bramble migrate` converts");
+    bramble(&["snapshot", "restore", text(&old), "--data-dir", text(dir.path())])
+        .failure(1, "`bramble migrate` converts");
     bramble(&["migrate", "--from", text(&old), "--data-dir", text(dir.path())]).success();
     assert_eq!(dump(&Server::builder().data_dir(dir.path().to_owned()).start().client()), expected);
 }
@@ -133,7 +158,9 @@ fn copy_of_the_checkpoint_is_restored_with_a_warning() {
     let expected = dump(&server.client());
     let copy = |server: &Server| fs::read(server.data_dir().join("member/snap/db")).unwrap();
     let mut target = Server::builder().prepare();
-    let restore = |bytes: &[u8]| Snapshot::with_bytes(bytes).restore_with(&under_test(), &target, &["--skip-hash-check"]);
+    let restore = |bytes: &[u8]| {
+        Snapshot::with_bytes(bytes).restore_with(&under_test(), &target, &["--skip-hash-check"])
+    };
     server.terminate();
     let db = copy(&server);
     let mut corrupt = db.clone();
@@ -188,7 +215,9 @@ fn wal_directory_of_a_running_member_is_refused() {
     let dir = TempDir::new().unwrap();
     let wal_dir = format!("--wal-dir={}", text(dir.path()));
     let server = Server::builder().flag(wal_dir.clone()).start();
-    Snapshot::of(&server).restore_with(&under_test(), &Server::builder().prepare(), &[&wal_dir]).failure(1, "Stop it first");
+    Snapshot::of(&server)
+        .restore_with(&under_test(), &Server::builder().prepare(), &[&wal_dir])
+        .failure(1, "Stop it first");
 }
 
 #[test]
@@ -196,10 +225,13 @@ fn saving_a_store_that_never_had_a_key_warns() {
     let mut server = Server::start();
     server.terminate();
     let snapshot = Snapshot::unwritten();
-    let output = bramble(&["snapshot", "save", &snapshot.path, "--data-dir", text(server.data_dir())]);
+    let output =
+        bramble(&["snapshot", "save", &snapshot.path, "--data-dir", text(server.data_dir())]);
     assert_eq!(output.success(), format!("Snapshot saved at {}\n", snapshot.path));
     assert!(
-        output.stderr.starts_with("Saved 0 keys at revision 1\nWarning: this store has never had a key"),
+        output
+            .stderr
+            .starts_with("Saved 0 keys at revision 1\nWarning: this store has never had a key"),
         "{}",
         output.stderr
     );

@@ -18,13 +18,15 @@ fn offline(server: &Server, args: &[&str]) -> Output {
     output
 }
 
-/// Salvages a corrupt member, asserts that the report contains each line of `loss`, and serves the result.
+/// Salvages a corrupt member, asserts that the report contains each line of `loss`, and serves the
+/// result.
 #[track_caller]
 fn salvage(server: &Server, flags: &[&str], loss: &str) -> Server {
     let snapshot = Snapshot::unwritten();
     offline(server, &["verify"]).failure(3, "--salvage");
     offline(server, &["snapshot", "save", &snapshot.path]).failure(3, "--salvage");
-    let report = offline(server, &[&["verify", "--salvage", &snapshot.path], flags].concat()).success();
+    let report =
+        offline(server, &[&["verify", "--salvage", &snapshot.path], flags].concat()).success();
     loss.lines().for_each(|loss| assert!(report.contains(&format!("Lost: {loss}")), "{report}"));
     assert_eq!(fs::read_dir(snapshot.dir.path()).unwrap().count(), 1, "scratch files remain");
     snapshot.on_bramble()
@@ -56,10 +58,13 @@ fn long_running() -> Server {
 fn stopped_member_is_verified_and_saved_with_its_wal() {
     let no_checkpoint = Server::start();
     no_checkpoint.client().call(&put("a", "1"));
-    for (mut server, is_killed) in [(no_checkpoint, true), (populated(under_test()), true), (populated(under_test()), false)] {
+    for (mut server, is_killed) in
+        [(no_checkpoint, true), (populated(under_test()), true), (populated(under_test()), false)]
+    {
         let online = Snapshot::own(&server);
         let stopped = Snapshot::unwritten();
-        bramble(&["verify", "--data-dir", text(server.data_dir())]).failure(1, "in use by a running member");
+        bramble(&["verify", "--data-dir", text(server.data_dir())])
+            .failure(1, "in use by a running member");
         if is_killed {
             server.kill()
         } else {
@@ -69,7 +74,8 @@ fn stopped_member_is_verified_and_saved_with_its_wal() {
         offline(&server, &["snapshot", "save", &stopped.path]).success();
         assert!(stopped.bytes() == online.bytes());
         offline(&server, &["verify", "--salvage", &stopped.path]).failure(1, "does not overwrite");
-        bramble(&["verify", "--data-dir", text(stopped.dir.path())]).failure(1, "not a readable data directory");
+        bramble(&["verify", "--data-dir", text(stopped.dir.path())])
+            .failure(1, "not a readable data directory");
     }
 }
 
@@ -77,13 +83,18 @@ fn stopped_member_is_verified_and_saved_with_its_wal() {
 fn corrupt_wal_is_salvaged_up_to_the_corruption() {
     let mut server = populated(under_test());
     let expected = dump(&server.client());
-    ["MARKER", "later", "last"].iter().for_each(|value| drop(server.client().call(&put("key", value))));
+    ["MARKER", "later", "last"]
+        .iter()
+        .for_each(|value| drop(server.client().call(&put("key", value))));
     server.kill();
     corrupt_marker(&server, SEGMENT);
     let loss = "all writes after revision 15 (at least 3 log entries\nwrites to the keys \"key\", and possibly others";
     assert_eq!(dump(&salvage(&server, &[], loss).client()), expected);
     fs::remove_file(server.data_dir().join(SEGMENT)).unwrap();
-    assert_eq!(salvage(&server, &[], "any writes after revision 10").client().call(&key("t2")).revision(), 10);
+    assert_eq!(
+        salvage(&server, &[], "any writes after revision 10").client().call(&key("t2")).revision(),
+        10
+    );
 }
 
 #[test]
@@ -97,7 +108,8 @@ fn destroyed_checkpoint_is_rebuilt_only_from_a_complete_wal() {
         fs::remove_file(server.data_dir().join(HEAD)).unwrap();
     }
     assert_eq!(dump(&salvage(&young, &[], "nothing").client()), expected);
-    offline(&old, &["verify", "--allow-gaps", "--salvage", &Snapshot::unwritten().path]).failure(1, "nothing can be salvaged");
+    offline(&old, &["verify", "--allow-gaps", "--salvage", &Snapshot::unwritten().path])
+        .failure(1, "nothing can be salvaged");
 }
 
 #[test]
@@ -137,13 +149,18 @@ fn old_corrupt_row_needs_a_rollback_or_gaps() {
         corrupt_marker(&server, DB);
         fs::remove_file(server.data_dir().join(HEAD)).unwrap();
         if is_compacted {
-            offline(&server, &["verify", "--salvage", &Snapshot::unwritten().path]).failure(1, "--allow-gaps");
+            offline(&server, &["verify", "--salvage", &Snapshot::unwritten().path])
+                .failure(1, "--allow-gaps");
         } else {
             let loss = "all writes after revision 15\nwrites to the keys \"half\", \"later\"";
             assert_eq!(salvage(&server, &[], loss).client().call(&everything()).kvs, before);
         }
         after.retain(|kv| kv.key != "lost");
-        let with_gaps = salvage(&server, &["--allow-gaps"], "writes between revisions 16 and 17\nwrites to the keys \"lost\",");
+        let with_gaps = salvage(
+            &server,
+            &["--allow-gaps"],
+            "writes between revisions 16 and 17\nwrites to the keys \"lost\",",
+        );
         assert_eq!(with_gaps.client().call(&everything()).kvs, after);
     }
 }
@@ -151,7 +168,9 @@ fn old_corrupt_row_needs_a_rollback_or_gaps() {
 #[test]
 fn salvage_never_hides_the_loss_of_a_page() {
     let mut server = long_running();
-    (0..12).for_each(|n| drop(server.client().call(&put(format!("{n}"), vec![n + 1; 700 * usize::from(n)]))));
+    (0..12).for_each(|n| {
+        drop(server.client().call(&put(format!("{n}"), vec![n + 1; 700 * usize::from(n)])))
+    });
     server.client().call(&DefragmentRequest {});
     server.client().call(&put("last", "write"));
     let expected = Snapshot::own(&server).bytes();
@@ -164,9 +183,19 @@ fn salvage_never_hides_the_loss_of_a_page() {
             bytes[offset..][..4096].fill(0x55);
         });
         let snapshot = Snapshot::unwritten();
-        let report =
-            bramble(&["verify", "--allow-gaps", "--salvage", &snapshot.path, "--data-dir", text(server.data_dir())]).success();
-        assert!(!report.contains("Lost: nothing") || snapshot.bytes() == expected, "at {offset}: {report}");
+        let report = bramble(&[
+            "verify",
+            "--allow-gaps",
+            "--salvage",
+            &snapshot.path,
+            "--data-dir",
+            text(server.data_dir()),
+        ])
+        .success();
+        assert!(
+            !report.contains("Lost: nothing") || snapshot.bytes() == expected,
+            "at {offset}: {report}"
+        );
     }
 }
 
@@ -189,8 +218,12 @@ fn first_flash_page_is_salvaged_from_its_copy_or_the_leaves() {
         assert_eq!(dump(&salvage(&server, &[], "nothing").client()), expected);
 
         fs::remove_file(server.data_dir().join(HEAD)).unwrap();
-        offline(&server, &["verify", "--salvage", &Snapshot::unwritten().path]).failure(1, "--allow-gaps");
-        let kvs = salvage(&server, &["--allow-gaps"], "possibly writes at any revision").client().call(&everything()).kvs;
+        offline(&server, &["verify", "--salvage", &Snapshot::unwritten().path])
+            .failure(1, "--allow-gaps");
+        let kvs = salvage(&server, &["--allow-gaps"], "possibly writes at any revision")
+            .client()
+            .call(&everything())
+            .kvs;
         assert!(kvs.iter().filter(|kv| kv.value.len() == 4000).count() >= 48, "{} keys", kvs.len());
         assert_eq!(kvs.iter().find(|kv| kv.key == "newer").map(|kv| kv.version), Some(1));
     }
@@ -202,9 +235,15 @@ fn stale_leaves_never_bring_keys_back_silently() {
     let client = server.client();
     for round in 0..4 {
         (0..40).for_each(|n| drop(client.call(&put(format!("{round}/{n}"), "v".repeat(600)))));
-        client.call(&CompactionRequest { revision: client.call(&put("tick", "")).revision(), physical: true });
+        client.call(&CompactionRequest {
+            revision: client.call(&put("tick", "")).revision(),
+            physical: true,
+        });
         (0..30).for_each(|n| drop(client.call(&delete(format!("{round}/{n}")))));
-        client.call(&CompactionRequest { revision: client.call(&put("tick", "")).revision(), physical: true });
+        client.call(&CompactionRequest {
+            revision: client.call(&put("tick", "")).revision(),
+            physical: true,
+        });
     }
     let expected = Snapshot::own(&server).bytes();
     let live = client.call(&everything()).kvs;
@@ -212,8 +251,12 @@ fn stale_leaves_never_bring_keys_back_silently() {
     fs::remove_file(server.data_dir().join(HEAD)).unwrap();
     change(&server, DB, |bytes| bytes[..2 * rustix::param::page_size()].fill(0));
     let snapshot = Snapshot::unwritten();
-    let report = offline(&server, &["verify", "--allow-gaps", "--salvage", &snapshot.path]).success();
-    assert!(report.contains("deleted keys may be back") || snapshot.bytes() == expected, "{report}");
+    let report =
+        offline(&server, &["verify", "--allow-gaps", "--salvage", &snapshot.path]).success();
+    assert!(
+        report.contains("deleted keys may be back") || snapshot.bytes() == expected,
+        "{report}"
+    );
     let salvaged = snapshot.on_bramble().client().call(&everything()).kvs;
     assert!(live.iter().all(|kv| salvaged.contains(kv)), "{report}");
 }
@@ -246,7 +289,9 @@ fn salvage_reports_losses_that_do_not_prevent_a_start() {
     let mut server = Server::builder().flag("--wal-page-size=0").prepare();
     Snapshot::own(&populated(under_test())).restore_with(&under_test(), &server, &[]).success();
     server.restart();
-    let report = |server: &Server| offline(server, &["verify", "--salvage", &Snapshot::unwritten().path]).success();
+    let report = |server: &Server| {
+        offline(server, &["verify", "--salvage", &Snapshot::unwritten().path]).success()
+    };
     server.client().call(&put("key", "MARKER"));
     server.kill();
     assert!(report(&server).contains("Lost: nothing"));
@@ -260,7 +305,10 @@ fn salvage_reports_losses_that_do_not_prevent_a_start() {
     server.restart();
     server.client().call(&put("later", "write"));
     server.terminate();
-    change(&server, DB, |bytes| bytes[..2 * rustix::param::page_size()].copy_from_slice(&db[..2 * rustix::param::page_size()]));
+    change(&server, DB, |bytes| {
+        bytes[..2 * rustix::param::page_size()]
+            .copy_from_slice(&db[..2 * rustix::param::page_size()])
+    });
     fs::remove_file(server.data_dir().join(HEAD)).unwrap();
     fs::remove_file(server.data_dir().join(SEGMENT)).unwrap();
     fs::write(server.data_dir().join(SEGMENT), wal).unwrap();

@@ -1,8 +1,10 @@
-//! Checks that the ARM64 binary was linked with the workaround for erratum 843419 of the Cortex-A53, which emulators do not have.
+//! Checks that the ARM64 binary was linked with the workaround for erratum 843419 of the
+//! Cortex-A53, which emulators do not have.
 //!
-//! An ADRP in the last two words of a 4 KiB page, then a load or store, then a load or store through the ADRP's register, may use a
-//! wrong address. One more instruction may precede the last, unless it branches or writes that register (Arm's errata notice
-//! ARM-EPM-048406). The scan covers the common forms of the second instruction, which is enough to notice a missing workaround.
+//! An ADRP in the last two words of a 4 KiB page, then a load or store, then a load or store
+//! through the ADRP's register, may use a wrong address. One more instruction may precede the last,
+//! unless it branches or writes that register (Arm's errata notice ARM-EPM-048406). The scan covers
+//! the common forms of the second instruction, which is enough to notice a missing workaround.
 
 use crate::support::skipped;
 
@@ -28,15 +30,16 @@ fn is_pair_store(word: u32) -> bool {
     word & 0x3bc0_0000 == 0x2900_0000
 }
 
-/// Whether `word` is known to write the integer register `register`. A form that is not decoded counts as no write, so the scan
-/// reports its sequence.
+/// Whether `word` is known to write the integer register `register`. A form that is not decoded
+/// counts as no write, so the scan reports its sequence.
 fn writes(word: u32, register: u32) -> bool {
     // ADRP, ADR, ADD, MOVZ and the rest of "data processing, immediate".
     let is_immediate_operation = word & 0x1c00_0000 == 0x1000_0000;
     // MOV, ADD, SUB and logical operations on registers.
     let is_register_operation = word & 0x1e00_0000 == 0x0a00_0000;
     let is_prefetch = word & 0xc0c0_0000 == 0xc080_0000;
-    let is_integer_load = is_single_access(word) && (word >> 26) & 1 == 0 && (word >> 22) & 3 != 0 && !is_prefetch;
+    let is_integer_load =
+        is_single_access(word) && (word >> 26) & 1 == 0 && (word >> 22) & 3 != 0 && !is_prefetch;
     word & 31 == register && (is_immediate_operation || is_register_operation || is_integer_load)
 }
 
@@ -46,22 +49,31 @@ fn is_affected([first, second, third, fourth]: [u32; 4]) -> bool {
     is_adrp(first)
         && (is_single_access(second) || is_pair_store(second))
         && !writes(second, register)
-        && (uses_register(third) || (!is_branch(third) && !writes(third, register) && uses_register(fourth)))
+        && (uses_register(third)
+            || (!is_branch(third) && !writes(third, register) && uses_register(fourth)))
 }
 
-/// The file offsets of affected sequences in the executable segments of a 64-bit ELF file. An offset and its address have the same
-/// position in a page.
+/// The file offsets of affected sequences in the executable segments of a 64-bit ELF file. An
+/// offset and its address have the same position in a page.
 fn affected_offsets(elf: &[u8]) -> Vec<usize> {
-    let number = |at: usize, bytes: usize| elf[at..at + bytes].iter().rev().fold(0, |sum, byte| sum << 8 | usize::from(*byte));
+    let number = |at: usize, bytes: usize| {
+        elf[at..at + bytes].iter().rev().fold(0, |sum, byte| sum << 8 | usize::from(*byte))
+    };
     assert_eq!(number(18, 2), 183, "not an ARM64 binary");
     let headers = (0..number(56, 2)).map(|index| number(32, 8) + 56 * index);
-    let executable = headers.filter(|header| number(*header, 4) == 1 && number(header + 4, 4) & 1 == 1);
+    let executable =
+        headers.filter(|header| number(*header, 4) == 1 && number(header + 4, 4) & 1 == 1);
     let offsets: Vec<usize> = executable
-        .flat_map(|header| (number(header + 8, 8)..number(header + 8, 8) + number(header + 32, 8) - 12).step_by(4))
+        .flat_map(|header| {
+            (number(header + 8, 8)..number(header + 8, 8) + number(header + 32, 8) - 12).step_by(4)
+        })
         .filter(|offset| offset % PAGE_BYTES >= PAGE_BYTES - 8)
         .collect();
     assert!(!offsets.is_empty(), "no code was scanned");
-    offsets.into_iter().filter(|at| is_affected([0, 4, 8, 12].map(|word| number(at + word, 4) as u32))).collect()
+    offsets
+        .into_iter()
+        .filter(|at| is_affected([0, 4, 8, 12].map(|word| number(at + word, 4) as u32)))
+        .collect()
 }
 
 #[test]
@@ -93,7 +105,11 @@ fn sequence_ends_when_its_register_is_written() {
         ("prfm plil1keep, [x1]", 0xf980_0028, true),
         ("ccmp x1, x2, #8, eq", 0xfa42_0028, true),
     ] {
-        assert_eq!(is_affected([adrp_x8, load_d8_from_x8, third, load_d9_from_x8]), affected, "{assembly}");
+        assert_eq!(
+            is_affected([adrp_x8, load_d8_from_x8, third, load_d9_from_x8]),
+            affected,
+            "{assembly}"
+        );
     }
 }
 

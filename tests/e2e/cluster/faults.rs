@@ -106,13 +106,20 @@ impl InjectedFault {
                 cluster.spawn(member);
             }
             InjectedFault::Pause(role) => cluster.pause(select_member(cluster, role)),
-            InjectedFault::Isolate(role) => cluster.isolate(select_member(cluster, role), true, true),
-            InjectedFault::DropOutbound(role) => cluster.isolate(select_member(cluster, role), true, false),
-            InjectedFault::DropInbound(role) => cluster.isolate(select_member(cluster, role), false, true),
+            InjectedFault::Isolate(role) => {
+                cluster.isolate(select_member(cluster, role), true, true)
+            }
+            InjectedFault::DropOutbound(role) => {
+                cluster.isolate(select_member(cluster, role), true, false)
+            }
+            InjectedFault::DropInbound(role) => {
+                cluster.isolate(select_member(cluster, role), false, true)
+            }
             InjectedFault::CutOneWay => {
                 let members = cluster.current_members();
                 let from = random.below(members.len() as u64) as usize;
-                let to = (from + 1 + random.below(members.len() as u64 - 1) as usize) % members.len();
+                let to =
+                    (from + 1 + random.below(members.len() as u64 - 1) as usize) % members.len();
                 cluster.set_link(members[from], members[to], LinkConditions::CUT);
             }
             InjectedFault::LossyLinks => {
@@ -122,21 +129,28 @@ impl InjectedFault {
                     ..LinkConditions::HEALTHY
                 });
             }
-            InjectedFault::SlowLinks => {
-                cluster.set_all_links(LinkConditions { bytes_per_sec: Some(200_000), ..LinkConditions::HEALTHY })
-            }
-            InjectedFault::DiskStall(role) | InjectedFault::DiskFull(role) | InjectedFault::ClockJump(role) => {
+            InjectedFault::SlowLinks => cluster.set_all_links(LinkConditions {
+                bytes_per_sec: Some(200_000),
+                ..LinkConditions::HEALTHY
+            }),
+            InjectedFault::DiskStall(role)
+            | InjectedFault::DiskFull(role)
+            | InjectedFault::ClockJump(role) => {
                 let member = select_member(cluster, role);
                 let is_injected = match self {
                     InjectedFault::DiskFull(_) => cluster.fill_disk(member),
-                    InjectedFault::ClockJump(_) => cluster.set_clock_offset(member, [4_000, -19_999][random.below(2) as usize]),
+                    InjectedFault::ClockJump(_) => {
+                        cluster.set_clock_offset(member, [4_000, -19_999][random.below(2) as usize])
+                    }
                     _ => cluster.stall_disk(member, Duration::from_secs(1 + random.below(4))),
                 };
                 if !is_injected {
                     return Err(Unsupported { member });
                 }
             }
-            InjectedFault::TransferLeadership => cluster.move_leader(select_member(cluster, Role::Follower)),
+            InjectedFault::TransferLeadership => {
+                cluster.move_leader(select_member(cluster, Role::Follower))
+            }
             InjectedFault::KillAllDuringStall(role) => {
                 let member = select_member(cluster, role);
                 if !cluster.stall_disk(member, Duration::from_secs(2)) {
@@ -146,7 +160,9 @@ impl InjectedFault {
                 cluster.kill_all();
             }
             InjectedFault::KillAll => cluster.kill_all(),
-            InjectedFault::Replace(role, is_learner) => replace(cluster, select_member(cluster, role), is_learner),
+            InjectedFault::Replace(role, is_learner) => {
+                replace(cluster, select_member(cluster, role), is_learner)
+            }
         }
         Ok(())
     }
@@ -196,7 +212,11 @@ pub fn describe(cluster: &Cluster) -> String {
             let leader = status.leader;
             let term = status.raft_term;
             let index = status.raft_index;
-            format!("{} (id {:x}): leader {leader:x}, term {term}, index {index}", name(member), cluster.id(member))
+            format!(
+                "{} (id {:x}): leader {leader:x}, term {term}, index {index}",
+                name(member),
+                cluster.id(member)
+            )
         }
         None => format!("{} does not respond", name(member)),
     };

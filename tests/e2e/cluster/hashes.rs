@@ -21,7 +21,9 @@ fn hash_is_unchanged_by_compaction_at_its_revision_and_defragmentation() {
         let before = hash(0, revision);
         until_slowly("the compaction", || {
             let result = cluster.try_call(0, &compact(revision));
-            result.map_or_else(|status| status.message.ends_with("has been compacted"), |_| true).then_some(())
+            result
+                .map_or_else(|status| status.message.ends_with("has been compacted"), |_| true)
+                .then_some(())
         });
         for member in 0..3 {
             until_slowly("the member to compact", || (hash(member, 0).1 == revision).then_some(()));

@@ -82,8 +82,10 @@ pub fn under_load(
     let load = Load { stage: RunState::for_cluster(), is_over: AtomicBool::new(false) };
     let stage = &load.stage;
     let goal = TargetRevision::none();
-    let mut players: Vec<LoadClient> = (0..workload.clients).map(|id| LoadClient::new(id, random.fork(), stage)).collect();
-    let mut watchers: Vec<Watcher> = (0..workload.watchers).map(|id| Watcher::new(id, random.fork(), stage)).collect();
+    let mut players: Vec<LoadClient> =
+        (0..workload.clients).map(|id| LoadClient::new(id, random.fork(), stage)).collect();
+    let mut watchers: Vec<Watcher> =
+        (0..workload.watchers).map(|id| Watcher::new(id, random.fork(), stage)).collect();
     let mut recorder = Watcher::recorder(stage);
     let mut closing = LoadClient::new(workload.clients, random.fork(), stage);
     let directory = cluster.directory.clone();
@@ -105,12 +107,17 @@ pub fn under_load(
         inject_faults(cluster, &load, &mut random);
         load.is_over.store(true, Ordering::Relaxed);
         load.settle(cluster);
-        let MemberConnection { client, epoch, source } = directory.connect(&mut random, None).expect("all members are running");
+        let MemberConnection { client, epoch, source } =
+            directory.connect(&mut random, None).expect("all members are running");
         let last_revision = closing.finish(&client, epoch, source);
         goal.set(last_revision);
         last_revision
     });
-    assert_eq!(cluster.wait_converged(), last_revision, "the revision changed after the load stopped");
+    assert_eq!(
+        cluster.wait_converged(),
+        last_revision,
+        "the revision changed after the load stopped"
+    );
     println!("load ran for {:.1?}", started.elapsed());
     players.push(closing);
     Record::new(players, recorder, watchers, cluster.kills, last_revision)
@@ -120,16 +127,18 @@ pub fn under_load(
 /// shows that an earlier attempt succeeded and its response was lost.
 fn propose<R: Unary>(cluster: &Cluster, member: Id, request: &R, already_applied: Code) {
     let mut last_error = String::new();
-    until_slowly(&format!("{} to apply {}", name(member), R::PATH), || match cluster.try_call(member, request) {
-        Ok(_) => Some(()),
-        Err(status) if status.code == already_applied => Some(()),
-        Err(status) => {
-            let error = format!("{status:?}");
-            if error != last_error {
-                println!("{} fails {}: {error}", name(member), R::PATH);
+    until_slowly(&format!("{} to apply {}", name(member), R::PATH), || {
+        match cluster.try_call(member, request) {
+            Ok(_) => Some(()),
+            Err(status) if status.code == already_applied => Some(()),
+            Err(status) => {
+                let error = format!("{status:?}");
+                if error != last_error {
+                    println!("{} fails {}: {error}", name(member), R::PATH);
+                }
+                last_error = error;
+                None
             }
-            last_error = error;
-            None
         }
     });
 }
@@ -145,16 +154,28 @@ fn run_client(
     while !load.is_over.load(Ordering::Relaxed) && !goal.is_aborted() {
         let visit = directory.connect_with_permit(number, &mut random);
         match &visit {
-            Some((MemberConnection { client, epoch, source }, _)) => player.run(client, *epoch, *source),
+            Some((MemberConnection { client, epoch, source }, _)) => {
+                player.run(client, *epoch, *source)
+            }
             None => thread::sleep(RETRY_DELAY),
         }
     }
 }
 
-fn run_watcher(number: usize, watcher: &mut Watcher, mut random: Random, directory: &Directory, goal: &TargetRevision) {
+fn run_watcher(
+    number: usize,
+    watcher: &mut Watcher,
+    mut random: Random,
+    directory: &Directory,
+    goal: &TargetRevision,
+) {
     while !goal.is_aborted() {
         match directory.connect_as(number, &mut random, watcher.window()) {
-            Some(MemberConnection { client, source, .. }) if watcher.watch(&client, source, goal) => return,
+            Some(MemberConnection { client, source, .. })
+                if watcher.watch(&client, source, goal) =>
+            {
+                return;
+            }
             _ => thread::sleep(RETRY_DELAY),
         }
     }

@@ -22,23 +22,36 @@ fn membership_changes_wait_for_stable_connections() {
     cluster.wait_ready();
     let leader = cluster.leader();
     let follower = cluster.follower();
-    let add = MemberAddRequest { peer_ur_ls: vec![format!("http://127.0.0.1:{}", free_port())], is_learner: true };
+    let add = MemberAddRequest {
+        peer_ur_ls: vec![format!("http://127.0.0.1:{}", free_port())],
+        is_learner: true,
+    };
     let remove = MemberRemoveRequest { id: cluster.id(follower) };
     let [at_leader, at_follower] = [leader, follower].map(|member| {
         // The member must know that all others have started, or it reports that instead.
         cluster.call_with_retry(member, &key("a"));
         cluster.server(member).client()
     });
-    let results =
-        [at_leader.try_call(&add).map(drop), at_follower.try_call(&add).map(drop), at_follower.try_call(&remove).map(drop)];
+    let results = [
+        at_leader.try_call(&add).map(drop),
+        at_follower.try_call(&add).map(drop),
+        at_follower.try_call(&remove).map(drop),
+    ];
     let unhealthy = Err(Status::new(Code::Unavailable, "etcdserver: unhealthy cluster"));
     assert_eq!(results, [(); 3].map(|()| unhealthy.clone()));
 
     let started = Instant::now();
     cluster.spawn(2);
     // An attempt may take effect without a response.
-    let is_added = |member| cluster.try_call(member, &add).err().is_none_or(|status| status.message.contains("already exists"));
-    until_slowly("the learner to be added", || (is_added(leader) || is_added(follower)).then_some(()));
+    let is_added = |member| {
+        cluster
+            .try_call(member, &add)
+            .err()
+            .is_none_or(|status| status.message.contains("already exists"))
+    };
+    until_slowly("the learner to be added", || {
+        (is_added(leader) || is_added(follower)).then_some(())
+    });
     assert!(started.elapsed() >= HEALTHY_AFTER);
 }
 
@@ -55,11 +68,16 @@ fn cluster_can_be_rebuilt_in_place() {
     rebuild(&mut cluster, 0);
     // Bramble's text and etcd's.
     let reasons = ["the other members belong to cluster", "cluster ID mismatch"];
-    until_slowly("the reason to be logged", || reasons.iter().find(|reason| cluster.server(0).log().contains(**reason)));
+    until_slowly("the reason to be logged", || {
+        reasons.iter().find(|reason| cluster.server(0).log().contains(**reason))
+    });
     rebuild(&mut cluster, 1);
     rebuild(&mut cluster, 2);
     cluster.wait_ready();
     assert_eq!(cluster.call_with_retry(0, &key("old")).count, 0);
     cluster.call_with_retry(0, &put("new", ""));
-    assert_eq!(cluster.wait_converged(), cluster.call_with_retry(2, &key("new")).kvs[0].mod_revision);
+    assert_eq!(
+        cluster.wait_converged(),
+        cluster.call_with_retry(2, &key("new")).kvs[0].mod_revision
+    );
 }

@@ -30,8 +30,8 @@ use crate::support::random::Random;
 use crate::support::requests::{key, put};
 use crate::support::{skipped, under_test};
 use faults::InjectedFault::{
-    self, ClockJump, DiskFull, DiskStall, DropInbound, DropOutbound, Isolate, Kill, KillAll, KillAllDuringStall, Pause, Replace,
-    Restart,
+    self, ClockJump, DiskFull, DiskStall, DropInbound, DropOutbound, Isolate, Kill, KillAll,
+    KillAllDuringStall, Pause, Replace, Restart,
 };
 use faults::Role::{Follower, Leader};
 use load::{Workload, under_load};
@@ -50,18 +50,25 @@ fn check_faults(name: &str, faults: &[InjectedFault]) {
 
 /// Injects `faults` one at a time under load, heals the cluster after each, and checks the history.
 fn check_faults_on(name: &str, mut cluster: Cluster, faults: &[InjectedFault]) {
-    let record = under_load(&mut cluster, WORKLOAD, Random::from_seed(1), |cluster, load, random| {
-        for fault in faults {
-            load.wait_for(OPERATIONS);
-            println!("{name}: {fault:?}: {}", faults::describe(cluster));
-            if fault.inject(cluster, random).is_err() {
-                skipped(&format!("cannot inject {fault:?}: disk faults need root, and clock jumps need libfaketime"));
-                continue;
+    let record = under_load(
+        &mut cluster,
+        WORKLOAD,
+        Random::from_seed(1),
+        |cluster, load, random| {
+            for fault in faults {
+                load.wait_for(OPERATIONS);
+                println!("{name}: {fault:?}: {}", faults::describe(cluster));
+                if fault.inject(cluster, random).is_err() {
+                    skipped(&format!(
+                        "cannot inject {fault:?}: disk faults need root, and clock jumps need libfaketime"
+                    ));
+                    continue;
+                }
+                load.wait_for(OPERATIONS);
+                load.settle(cluster);
             }
-            load.wait_for(OPERATIONS);
-            load.settle(cluster);
-        }
-    });
+        },
+    );
     record.check(&format!("cluster-{name}"));
 }
 
@@ -77,10 +84,16 @@ fn every_member_serves_reads_and_writes() {
             assert_eq!(response.kvs[0].value, text.as_bytes(), "at {}", members::name(reader));
         }
     }
-    let lists: Vec<_> =
-        (0..3).map(|member| cluster.call_with_retry(member, &MemberListRequest { linearizable: true }).members).collect();
+    let lists: Vec<_> = (0..3)
+        .map(|member| {
+            cluster.call_with_retry(member, &MemberListRequest { linearizable: true }).members
+        })
+        .collect();
     assert!(lists[0].len() == 3 && lists.windows(2).all(|two| two[0] == two[1]), "{lists:?}");
-    assert!(lists[0].iter().all(|member| !member.name.is_empty() && !member.client_ur_ls.is_empty()), "{lists:?}");
+    assert!(
+        lists[0].iter().all(|member| !member.name.is_empty() && !member.client_ur_ls.is_empty()),
+        "{lists:?}"
+    );
     cluster.wait_converged();
     let local = cluster.call_with_retry(leader, &RangeRequest { serializable: true, ..key("a") });
     assert_eq!(local.count, 1);
@@ -93,7 +106,10 @@ fn linearizable_under_kills_pauses_and_restarts() {
 
 #[test]
 fn linearizable_under_partitions() {
-    check_faults("partitions", &[Isolate(Leader), DropOutbound(Leader), DropInbound(Leader), Isolate(Follower)]);
+    check_faults(
+        "partitions",
+        &[Isolate(Leader), DropOutbound(Leader), DropInbound(Leader), Isolate(Follower)],
+    );
 }
 
 #[test]
@@ -103,7 +119,8 @@ fn linearizable_under_member_replacement() {
 
 #[test]
 fn system_linearizable_under_disk_faults_and_clock_jumps() {
-    let addresses = [(); 3].map(|()| Address { disk: Some(DISK_BYTES), fake_clock: true, ..Address::free() });
+    let addresses =
+        [(); 3].map(|()| Address { disk: Some(DISK_BYTES), fake_clock: true, ..Address::free() });
     let faults = [
         DiskFull(Leader),
         DiskStall(Leader),

@@ -1,9 +1,12 @@
-//! A member that makes no progress leaves service, hands over leadership, and relays the gRPC clients of its own host.
+//! A member that makes no progress leaves service, hands over leadership, and relays the gRPC
+//! clients of its own host.
 
 use std::path::Path;
 use std::time::Duration;
 
-use bramble::pb::etcdserverpb::{DefragmentRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest};
+use bramble::pb::etcdserverpb::{
+    DefragmentRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest,
+};
 use bramble::pb::v3electionpb::{LeaderRequest, LeaderResponse};
 
 use super::OPERATIONS;
@@ -29,7 +32,8 @@ use crate::support::{Client, Code, Etcdctl, Security, Server, Version, under_tes
 /// The member that relays.
 const LOCAL: Id = 0;
 const LEADER: Id = 1;
-/// In a cluster of three, the only member that [`LOCAL`] reaches once it is cut off from the leader.
+/// In a cluster of three, the only member that [`LOCAL`] reaches once it is cut off from the
+/// leader.
 const TARGET: Id = 2;
 
 /// On five members, [`LOCAL`] gets two clients, a watcher and the recorder.
@@ -39,7 +43,9 @@ const WORKLOAD: Workload = Workload { clients: 6, watchers: 5 };
 fn start(size: usize, configure: impl Fn(Id, Builder) -> Builder) -> Cluster {
     let addresses: Vec<Address> = (0..size).map(|_| Address::free()).collect();
     // The flag turns off fast failover, so that a busy machine does not change the leader.
-    let cluster = Cluster::of_boards(&addresses, |member, builder| configure(member, builder.flag("--election-timeout=5000")));
+    let cluster = Cluster::of_boards(&addresses, |member, builder| {
+        configure(member, builder.flag("--election-timeout=5000"))
+    });
     cluster.move_leader(LEADER);
     cluster
 }
@@ -71,20 +77,29 @@ fn responder(target: &Target) -> Option<String> {
 fn wait_for_responder(cluster: &Cluster, members: &[Id]) {
     let names: Vec<String> = members.iter().copied().map(name).collect();
     let target = cluster.server(LOCAL).local_target();
-    until_slowly(&format!("one of {names:?} to respond"), || responder(&target).filter(|name| names.contains(name)));
+    until_slowly(&format!("one of {names:?} to respond"), || {
+        responder(&target).filter(|name| names.contains(name))
+    });
 }
 
 #[track_caller]
 fn assert_not_relayed(target: &Target) {
     let responder = responder(target);
-    assert!(responder.as_ref().is_none_or(|responder| *responder == name(LOCAL)), "{responder:?} responds at {}", target.addr);
+    assert!(
+        responder.as_ref().is_none_or(|responder| *responder == name(LOCAL)),
+        "{responder:?} responds at {}",
+        target.addr
+    );
 }
 
 fn names_the_target(status: &str) -> bool {
-    status.split_once("relays").is_some_and(|(_, rest)| rest.contains(&format!(" to {}", name(TARGET))))
+    status
+        .split_once("relays")
+        .is_some_and(|(_, rest)| rest.contains(&format!(" to {}", name(TARGET))))
 }
 
-/// Runs etcdctl at the local endpoint until it succeeds, because a relay ends when a busy machine delays its target.
+/// Runs etcdctl at the local endpoint until it succeeds, because a relay ends when a busy machine
+/// delays its target.
 #[track_caller]
 fn etcdctl(cluster: &Cluster, version: Version, args: &[&str]) -> String {
     until_slowly(&format!("etcdctl {args:?}"), || {
@@ -97,7 +112,11 @@ fn etcdctl(cluster: &Cluster, version: Version, args: &[&str]) -> String {
 /// Asserts that etcdctl's commands at the local endpoint reach [`TARGET`].
 fn assert_etcdctl_is_relayed(cluster: &Cluster) {
     let fields = etcdctl(cluster, Version::V37, &["get", "k", "-w", "fields"]);
-    assert!(fields.contains(&format!("\"MemberID\" : {}", cluster.id(TARGET))) && fields.contains("\"new\""), "{fields}");
+    assert!(
+        fields.contains(&format!("\"MemberID\" : {}", cluster.id(TARGET)))
+            && fields.contains("\"new\""),
+        "{fields}"
+    );
     let dir = tempfile::tempdir().unwrap();
     let snapshot = dir.path().join("snapshot.db");
     etcdctl(cluster, Version::V37, &["snapshot", "save", snapshot.to_str().unwrap()]);
@@ -118,13 +137,20 @@ fn member_relays_while_it_is_out_of_service() {
 
     let server = cluster.server(LOCAL);
     for (path, status) in [("/livez", 200), ("/readyz", 503)] {
-        assert_eq!([get(server, path).status, get_plain(metrics, path).status], [status; 2], "{path}");
+        assert_eq!(
+            [get(server, path).status, get_plain(metrics, path).status],
+            [status; 2],
+            "{path}"
+        );
     }
-    until_slowly("the status to name the target", || names_the_target(&get(server, "/status").body).then_some(()));
+    until_slowly("the status to name the target", || {
+        names_the_target(&get(server, "/status").body).then_some(())
+    });
     let own = etcdctl(&cluster, Version::Own, &["endpoint", "status"]);
     assert!(own.contains(&format!("{:x}", cluster.id(LOCAL))), "{own}");
 
-    let relayed = until_slowly("a relayed connection", || connect(&server.local_target())).with_timeout(DEADLINE);
+    let relayed = until_slowly("a relayed connection", || connect(&server.local_target()))
+        .with_timeout(DEADLINE);
     let mut watcher = Watch::open(&relayed);
     watcher.create(watch("other"));
     let mut observer: Stream<LeaderRequest, LeaderResponse> = relayed.open(OBSERVE, &[]);
@@ -134,7 +160,9 @@ fn member_relays_while_it_is_out_of_service() {
     wait_for_responder(&cluster, &[LOCAL]);
     // The target drains the connection, which ends the open-ended streams, but no other request.
     assert_eq!([watcher.stream.end().code, observer.end().code], [Code::Unavailable; 2]);
-    until_slowly("the connection to take no new request", || relayed.try_call(&StatusRequest {}).err());
+    until_slowly("the connection to take no new request", || {
+        relayed.try_call(&StatusRequest {}).err()
+    });
     unfinished.try_send_last(&key("k")).unwrap();
     assert_eq!(unfinished.recv().header.unwrap().member_id, cluster.id(TARGET));
 }
@@ -145,7 +173,8 @@ fn burst_on_a_slow_link_fails_no_write() {
     let client = cluster.server(LOCAL).client();
     client.call(&put("k", ""));
     cluster.limit_bandwidth(LOCAL, 10);
-    let burst: Vec<_> = (0..10).map(|number| put(format!("large{number}"), filler(600_000))).collect();
+    let burst: Vec<_> =
+        (0..10).map(|number| put(format!("large{number}"), filler(600_000))).collect();
     for result in client.call_all(&burst, burst.len()) {
         result.unwrap();
     }
@@ -156,8 +185,9 @@ fn burst_on_a_slow_link_fails_no_write() {
 #[test]
 fn system_member_on_a_read_only_card_waits_and_relays() {
     let Some(card) = Volume::mount(128 << 20) else { return };
-    let mut cluster =
-        start(3, |member, builder| if member == LOCAL { builder.data_dir(card.path().join("data")) } else { builder });
+    let mut cluster = start(3, |member, builder| {
+        if member == LOCAL { builder.data_dir(card.path().join("data")) } else { builder }
+    });
     cluster.terminate(LOCAL);
     card.set_read_only(true);
     cluster.spawn(LOCAL);
@@ -172,7 +202,13 @@ fn system_member_on_a_read_only_card_waits_and_relays() {
 fn system_member_without_space_for_a_new_wal_waits_and_relays() {
     let Some(card) = Volume::mount(128 << 20) else { return };
     let data_dir = card.path().join("data");
-    let mut cluster = start(3, |member, builder| if member == LOCAL { builder.data_dir(data_dir.clone()) } else { builder });
+    let mut cluster =
+        start(
+            3,
+            |member, builder| {
+                if member == LOCAL { builder.data_dir(data_dir.clone()) } else { builder }
+            },
+        );
     cluster.terminate(LOCAL);
     std::fs::remove_dir_all(data_dir.join("member/wal")).unwrap();
     let reserved = card.path().join("reserved");
@@ -194,13 +230,23 @@ fn starting_member_relays_only_local_grpc_clients_with_tls() {
     leave_behind(&cluster);
     let server = cluster.server(LOCAL);
     let plain = Target { addr: ([127, 0, 0, 1], free_port()).into(), tls: None };
-    let listeners = format!("--listen-client-urls={},{},http://{}", server.url(), server.advertised_url(), plain.addr);
+    let listeners = format!(
+        "--listen-client-urls={},{},http://{}",
+        server.url(),
+        server.advertised_url(),
+        plain.addr
+    );
     cluster.add_flag(LOCAL, &listeners);
     cluster.spawn(LOCAL);
 
     let server = cluster.server(LOCAL);
-    let read = |target: &Target| connect(target)?.try_call(&RangeRequest { serializable: true, ..key("k") }).ok();
-    assert_eq!(until_slowly("the first response", || read(&server.local_target())).kvs[0].value, "new");
+    let read = |target: &Target| {
+        connect(target)?.try_call(&RangeRequest { serializable: true, ..key("k") }).ok()
+    };
+    assert_eq!(
+        until_slowly("the first response", || read(&server.local_target())).kvs[0].value,
+        "new"
+    );
     // A response would be either stale or relayed.
     assert_eq!(read(&server.target()), None);
     assert_eq!(read(&plain), None);
@@ -210,7 +256,11 @@ fn starting_member_relays_only_local_grpc_clients_with_tls() {
     certs.issue("server-only", "root", None, &[rcgen::ExtendedKeyUsagePurpose::ServerAuth]);
     for certificate in [None, Some("server-only")] {
         let tls = certs.client_config_as(rustls::ALL_VERSIONS, certificate, &["h2"]);
-        assert_eq!(responder(&Target { tls: Some(tls), ..server.local_target() }), None, "with {certificate:?}");
+        assert_eq!(
+            responder(&Target { tls: Some(tls), ..server.local_target() }),
+            None,
+            "with {certificate:?}"
+        );
     }
     cluster.heal();
     wait_for_responder(&cluster, &[LOCAL]);
@@ -232,7 +282,10 @@ fn member_relays_while_it_waits_for_its_repair() {
 
 #[test]
 fn member_does_not_relay_to_one_that_demands_less_of_clients() {
-    let cluster = start(3, |member, builder| if member == LOCAL { builder } else { builder.security(Security::Tls) });
+    let cluster = start(
+        3,
+        |member, builder| if member == LOCAL { builder } else { builder.security(Security::Tls) },
+    );
     leave_behind(&cluster);
     let server = cluster.server(LOCAL);
     until_slowly("the member to turn clients away", || {
@@ -240,17 +293,25 @@ fn member_does_not_relay_to_one_that_demands_less_of_clients() {
         health::status(server)["findings"].to_string().contains("out-of-service").then_some(())
     });
     assert_not_relayed(&server.local_target());
-    assert_eq!(responder(&Target { tls: cluster.server(TARGET).tls(&["h2"]), ..server.local_target() }), None);
+    assert_eq!(
+        responder(&Target { tls: cluster.server(TARGET).tls(&["h2"]), ..server.local_target() }),
+        None
+    );
     let status = get(server, "/status").body;
     assert!(!names_the_target(&status), "{status}");
 }
 
-/// Stalls a server's card, and starts reads of an evicted value on more connections than the server has threads for them.
-fn hang_reads(server: &Server, card: &SlowVolume) -> (Stall, Vec<Client>, Vec<Stream<RangeRequest, RangeResponse>>) {
+/// Stalls a server's card, and starts reads of an evicted value on more connections than the server
+/// has threads for them.
+fn hang_reads(
+    server: &Server,
+    card: &SlowVolume,
+) -> (Stall, Vec<Client>, Vec<Stream<RangeRequest, RangeResponse>>) {
     server.client().call(&put("old", filler(20_000)));
     server.client().call(&DefragmentRequest {});
     let clients: Vec<_> = (0..8).map(|_| server.client()).collect();
-    let mut reads: Vec<_> = clients.iter().map(|client| client.open(RangeRequest::PATH, &[])).collect();
+    let mut reads: Vec<_> =
+        clients.iter().map(|client| client.open(RangeRequest::PATH, &[])).collect();
     let stall = card.stall();
     evict_mapped(server, &db_path(server.data_dir()));
     for read in &mut reads {
@@ -279,8 +340,9 @@ fn system_serial_hung_reads_block_no_other_connection() {
 #[test]
 fn system_serial_member_with_a_hung_read_relays() {
     let Some(card) = SlowVolume::mount() else { return };
-    let cluster =
-        start(3, |member, builder| if member == LOCAL { builder.data_dir(card.volume.path().join("data")) } else { builder });
+    let cluster = start(3, |member, builder| {
+        if member == LOCAL { builder.data_dir(card.volume.path().join("data")) } else { builder }
+    });
     let server = cluster.server(LOCAL);
     let (stall, clients, reads) = hang_reads(server, &card);
     wait_for_responder(&cluster, &[LEADER, TARGET]);
@@ -299,13 +361,17 @@ fn system_serial_member_with_a_hung_read_relays() {
 #[test]
 fn system_serial_writes_at_a_stalled_leader_do_not_block_their_connection() {
     let Some(card) = SlowVolume::mount() else { return };
-    let cluster =
-        start(3, |member, builder| if member == LEADER { builder.data_dir(card.volume.path().join("data")) } else { builder });
+    let cluster = start(3, |member, builder| {
+        if member == LEADER { builder.data_dir(card.volume.path().join("data")) } else { builder }
+    });
     let writer = cluster.server(LEADER).client();
     let (_stall, _clients, _reads) = hang_reads(cluster.server(LEADER), &card);
     let mut writes = Vec::new();
     until_slowly("a GOAWAY", || {
-        let Ok(mut write) = writer.try_open::<PutRequest, PutResponse>(PutRequest::PATH, &[]) else { return Some(()) };
+        let Ok(mut write) = writer.try_open::<PutRequest, PutResponse>(PutRequest::PATH, &[])
+        else {
+            return Some(());
+        };
         _ = write.try_send_last(&PutRequest { prev_kv: true, ..put("old", "new") });
         writes.push(write);
         None
@@ -316,11 +382,19 @@ fn system_serial_writes_at_a_stalled_leader_do_not_block_their_connection() {
 #[test]
 fn system_serial_short_pause_fails_no_request() {
     let Some(card) = SlowVolume::mount() else { return };
-    let cluster =
-        start(3, |member, builder| if member == LOCAL { builder.data_dir(card.volume.path().join("data")) } else { builder });
+    let cluster = start(3, |member, builder| {
+        if member == LOCAL { builder.data_dir(card.volume.path().join("data")) } else { builder }
+    });
     let (stall, clients, reads) = hang_reads(cluster.server(LOCAL), &card);
     std::thread::scope(|scope| {
-        scope.spawn(|| assert!(clients[0].call(&PutRequest { prev_kv: true, ..put("old", "new") }).prev_kv.is_some()));
+        scope.spawn(|| {
+            assert!(
+                clients[0]
+                    .call(&PutRequest { prev_kv: true, ..put("old", "new") })
+                    .prev_kv
+                    .is_some()
+            )
+        });
         scope.spawn(|| clients[1].call(&DefragmentRequest {}));
         std::thread::sleep(Duration::from_millis(2500));
         drop(stall);
@@ -359,7 +433,11 @@ fn system_serial_leader_with_a_stalled_checkpoint_hands_over() {
 fn leader_that_cannot_be_dialled_hands_over() {
     let cluster = start(3, |_, builder| builder);
     for follower in [LOCAL, TARGET] {
-        cluster.set_link(follower, LEADER, LinkConditions { rejects_dials: true, ..LinkConditions::HEALTHY });
+        cluster.set_link(
+            follower,
+            LEADER,
+            LinkConditions { rejects_dials: true, ..LinkConditions::HEALTHY },
+        );
     }
     cluster.reset_connections();
     write_until_handover(&cluster, b"");
@@ -367,35 +445,53 @@ fn leader_that_cannot_be_dialled_hands_over() {
 
 #[test]
 fn clean_stop_of_a_new_leader_costs_one_election() {
-    let mut cluster = Cluster::at(&[(); 5].map(|()| Address::direct()), under_test(), &["--election-timeout=5000"]);
+    let mut cluster = Cluster::at(
+        &[(); 5].map(|()| Address::direct()),
+        under_test(),
+        &["--election-timeout=5000"],
+    );
     for _ in 0..2 {
         let leader = cluster.leader();
         let term = cluster.call_with_retry(leader, &StatusRequest {}).raft_term;
         cluster.terminate(leader);
         for member in cluster.running() {
             cluster.call_with_retry(member, &put("k", ""));
-            assert_eq!(cluster.call_with_retry(member, &StatusRequest {}).raft_term, term + 1, "at {}", name(member));
+            assert_eq!(
+                cluster.call_with_retry(member, &StatusRequest {}).raft_term,
+                term + 1,
+                "at {}",
+                name(member)
+            );
         }
     }
 }
 
-/// Makes [`LOCAL`] relay the load's clients, applies `fault` to their target, and waits until they are relayed to another one.
+/// Makes [`LOCAL`] relay the load's clients, applies `fault` to their target, and waits until they
+/// are relayed to another one.
 fn lose_target(cluster: &mut Cluster, load: &Load, fault: fn(&mut Cluster, Id)) {
     let directory = cluster.directory.clone();
     let earlier = directory.relays().len();
-    let target = || directory.relays()[earlier..].iter().rfind(|route| route.endpoint == LOCAL).map(|route| route.responder);
+    let target = || {
+        directory.relays()[earlier..]
+            .iter()
+            .rfind(|route| route.endpoint == LOCAL)
+            .map(|route| route.responder)
+    };
     cut_off_from(cluster, cluster.leader());
     until_slowly("a client to be relayed", target);
     load.wait_for(OPERATIONS);
     let lost = target().unwrap();
     fault(cluster, lost);
-    until_slowly("a client to be relayed to another member", || target().filter(|target| *target != lost));
+    until_slowly("a client to be relayed to another member", || {
+        target().filter(|target| *target != lost)
+    });
     load.wait_for(OPERATIONS);
 }
 
 fn check_lost_target(mut cluster: Cluster, name: &str) {
-    let record =
-        under_load(&mut cluster, WORKLOAD, Random::from_seed(1), |cluster, load, _| lose_target(cluster, load, Cluster::kill));
+    let record = under_load(&mut cluster, WORKLOAD, Random::from_seed(1), |cluster, load, _| {
+        lose_target(cluster, load, Cluster::kill)
+    });
     record.check(name);
 }
 
@@ -404,18 +500,29 @@ fn linearizable_when_a_relay_target_dies() {
     check_lost_target(start(5, |_, builder| builder), "cluster-relay");
 }
 
-/// Checks the history of clients that a member of `release` relays to upgraded members, and then the reverse.
+/// Checks the history of clients that a member of `release` relays to upgraded members, and then
+/// the reverse.
 pub fn check_relays_with(release: &Path) {
-    for (local, others) in [(release.to_owned(), under_test()), (under_test(), release.to_owned())] {
-        let cluster = start(5, |member, builder| builder.binary(if member == LOCAL { local.clone() } else { others.clone() }));
+    for (local, others) in [(release.to_owned(), under_test()), (under_test(), release.to_owned())]
+    {
+        let cluster = start(5, |member, builder| {
+            builder.binary(if member == LOCAL { local.clone() } else { others.clone() })
+        });
         check_lost_target(cluster, "cluster-relay-mixed");
     }
 }
 
-/// Checks the history of relayed clients while a member of a release without relays follows, and then while it leads.
+/// Checks the history of relayed clients while a member of a release without relays follows, and
+/// then while it leads.
 pub fn check_relays_beside(release: &Path) {
     const RELEASED: Id = 2;
-    let mut cluster = start(5, |member, builder| if member == RELEASED { builder.binary(release.to_owned()) } else { builder });
+    let mut cluster =
+        start(
+            5,
+            |member, builder| {
+                if member == RELEASED { builder.binary(release.to_owned()) } else { builder }
+            },
+        );
     let record = under_load(&mut cluster, WORKLOAD, Random::from_seed(1), |cluster, load, _| {
         lose_target(cluster, load, Cluster::kill);
         load.settle(cluster);

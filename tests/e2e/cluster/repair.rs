@@ -1,10 +1,13 @@
-//! A corrupt member repairs itself from its peers when it is started, and refuses to where that would be wrong.
+//! A corrupt member repairs itself from its peers when it is started, and refuses to where that
+//! would be wrong.
 
 use std::fs;
 
 use bramble::backend::{Backend, Options, Table};
 use bramble::mvcc::{Revision, RowFields, encode_row};
-use bramble::pb::etcdserverpb::{AlarmRequest, DefragmentRequest, MemberAddRequest, MemberListRequest, MemberPromoteRequest};
+use bramble::pb::etcdserverpb::{
+    AlarmRequest, DefragmentRequest, MemberAddRequest, MemberListRequest, MemberPromoteRequest,
+};
 
 use super::load::under_load;
 use super::{OPERATIONS, WORKLOAD};
@@ -29,10 +32,22 @@ pub fn cluster_with_value(flags: &[&str]) -> Cluster {
 
 /// Gives the row of [`VALUE`] on a stopped member another value, with a valid checksum.
 pub fn falsify_value(cluster: &Cluster, member: Id) {
-    let backend =
-        Backend::open(&db_path(cluster.server(member).data_dir()), Options { map_bytes: 1 << 20, no_fsync: false }).unwrap();
-    let row = RowFields { key: b"k", create_revision: 2, mod_revision: 2, version: 1, value: b"wrong", lease: 0 };
-    backend.write(|writer| writer.put(Table::Row, &Revision::first_of(2).to_key(), &encode_row(&row))).unwrap();
+    let backend = Backend::open(
+        &db_path(cluster.server(member).data_dir()),
+        Options { map_bytes: 1 << 20, no_fsync: false },
+    )
+    .unwrap();
+    let row = RowFields {
+        key: b"k",
+        create_revision: 2,
+        mod_revision: 2,
+        version: 1,
+        value: b"wrong",
+        lease: 0,
+    };
+    backend
+        .write(|writer| writer.put(Table::Row, &Revision::first_of(2).to_key(), &encode_row(&row)))
+        .unwrap();
 }
 
 /// Kills a member and overwrites its WAL.
@@ -55,7 +70,9 @@ pub fn assert_is_replaced(cluster: &mut Cluster, member: Id) {
 /// Starts these members, and asserts that all running members serve under their former ids.
 #[track_caller]
 pub fn assert_keeps_ids(cluster: &mut Cluster, members: &[Id]) {
-    let ids = |cluster: &Cluster| cluster.current_members().into_iter().map(|member| cluster.id(member)).collect::<Vec<_>>();
+    let ids = |cluster: &Cluster| {
+        cluster.current_members().into_iter().map(|member| cluster.id(member)).collect::<Vec<_>>()
+    };
     let before = ids(cluster);
     members.iter().for_each(|member| cluster.spawn(*member));
     cluster.wait_ready();
@@ -63,10 +80,13 @@ pub fn assert_keeps_ids(cluster: &mut Cluster, members: &[Id]) {
     assert_eq!(ids(cluster), before);
 }
 
-/// Starts a corrupt member, and asserts that it exits with `message` and leaves its files and the cluster as they were.
+/// Starts a corrupt member, and asserts that it exits with `message` and leaves its files and the
+/// cluster as they were.
 #[track_caller]
 pub fn assert_is_refused(cluster: &mut Cluster, member: Id, message: &str) {
-    let members = |cluster: &Cluster| cluster.call_with_retry(cluster.running()[0], &MemberListRequest::default()).members;
+    let members = |cluster: &Cluster| {
+        cluster.call_with_retry(cluster.running()[0], &MemberListRequest::default()).members
+    };
     let before = (store_files(cluster.server(member).data_dir()), members(cluster));
     cluster.spawn(member);
     cluster.wait_exited(member);
@@ -79,9 +99,11 @@ pub fn assert_is_refused(cluster: &mut Cluster, member: Id, message: &str) {
 fn ruined_database_and_ruined_wal_are_repaired_under_load() {
     let mut cluster = Cluster::of(under_test(), 3, &["--snapshot-catchup-entries=50"]);
     let record = under_load(&mut cluster, WORKLOAD, Random::from_seed(1), |cluster, load, _| {
-        // The follower first gets a Raft snapshot, so that its WAL alone cannot rebuild the database.
+        // The follower first gets a Raft snapshot, so that its WAL alone cannot rebuild the
+        // database.
         let follower = cluster.follower();
-        // The leader keeps the entries of a follower that it has heard from recently, so a fast machine needs a longer outage.
+        // The leader keeps the entries of a follower that it has heard from recently, so a fast
+        // machine needs a longer outage.
         let mut operations = 3 * OPERATIONS;
         while !cluster.server(follower).log().contains("snapshot saved to disk") {
             cluster.kill(follower);
@@ -107,7 +129,11 @@ fn ruined_database_and_ruined_wal_are_repaired_under_load() {
 fn repair_is_reported_keeps_the_files_and_is_limited() {
     let mut cluster = cluster_with_value(&[]);
     let data_dir = cluster.server(2).data_dir().to_owned();
-    let has_folded = || segments(&data_dir.join("member/wal")).iter().any(|path| path.extension().unwrap() == "fold");
+    let has_folded = || {
+        segments(&data_dir.join("member/wal"))
+            .iter()
+            .any(|path| path.extension().unwrap() == "fold")
+    };
     while !has_folded() {
         cluster.call_with_retry(2, &put("filler", ""));
     }
@@ -116,7 +142,10 @@ fn repair_is_reported_keeps_the_files_and_is_limited() {
         let damaged = store_files(&data_dir);
         assert_is_replaced(&mut cluster, 2);
         assert_eq!(cluster.call_with_retry(2, &key("k")).kvs[0].value, VALUE);
-        assert!(store_files(&data_dir.join("member/damaged")).values().eq(damaged.values()), "generation {count}");
+        assert!(
+            store_files(&data_dir.join("member/damaged")).values().eq(damaged.values()),
+            "generation {count}"
+        );
         let metrics = get(cluster.server(2), "/metrics").body;
         assert!(metrics.contains(&format!("\nbramble_corruptions_total {count}\n")), "{metrics}");
         assert!(metrics.contains("\nbramble_corruption_unrepaired 0\n"), "{metrics}");
@@ -129,7 +158,9 @@ fn repair_is_reported_keeps_the_files_and_is_limited() {
     kill_and_ruin_wal(&mut cluster, 2);
     let before = store_files(cluster.server(2).data_dir());
     cluster.spawn(2);
-    cluster.server(2).wait_for_phase("its disk is failing. Install a new disk, and remove this member");
+    cluster
+        .server(2)
+        .wait_for_phase("its disk is failing. Install a new disk, and remove this member");
     assert!(before == store_files(cluster.server(2).data_dir()));
 }
 
@@ -140,7 +171,9 @@ fn nothing_changes_without_a_healthy_majority() {
     kill_and_ruin_wal(&mut cluster, 2);
     let before = store_files(cluster.server(2).data_dir());
     cluster.spawn(2);
-    cluster.server(2).wait_for_phase("It cannot be repaired without a healthy majority of the members. Start the other members");
+    cluster.server(2).wait_for_phase(
+        "It cannot be repaired without a healthy majority of the members. Start the other members",
+    );
     cluster.kill(2);
     assert!(before == store_files(cluster.server(2).data_dir()));
     cluster.spawn(1);
@@ -175,7 +208,8 @@ fn repair_resumes_after_a_kill_at_each_step() {
     kill_and_ruin_wal(&mut cluster, 2);
     let interrupter = Interrupter::new();
     let repair_log = cluster.server(2).data_dir().join("member/repair.json");
-    let kill_count = |cluster: &Cluster| cluster.server(2).log().matches("killed after the rename").count();
+    let kill_count =
+        |cluster: &Cluster| cluster.server(2).log().matches("killed after the rename").count();
     let mut new_ids = Vec::new();
     for (renamed, stage) in [
         ("*/repair.json", "requested"),
@@ -186,13 +220,19 @@ fn repair_resumes_after_a_kill_at_each_step() {
         ("*/repair.json", "catching_up"),
     ] {
         cluster.set_binary(2, interrupter.script_until_rename(renamed));
-        // The repair log also changes between stages, as when it records the incident. Each change gets a kill.
+        // The repair log also changes between stages, as when it records the incident. Each change
+        // gets a kill.
         new_ids.push(until_slowly(stage, || {
             let kills = kill_count(&cluster);
             cluster.spawn(2);
             cluster.wait_exited(2);
-            assert_eq!(kill_count(&cluster), kills + 1, "the member exited before the rename to {renamed}");
-            let record: serde_json::Value = serde_json::from_slice(&fs::read(&repair_log).unwrap()).unwrap();
+            assert_eq!(
+                kill_count(&cluster),
+                kills + 1,
+                "the member exited before the rename to {renamed}"
+            );
+            let record: serde_json::Value =
+                serde_json::from_slice(&fs::read(&repair_log).unwrap()).unwrap();
             let replacement = &record["replacement"];
             replacement["new_id"].as_u64().filter(|_| replacement["stage"] == stage)
         }));
@@ -211,10 +251,15 @@ fn learner_is_rebuilt_as_a_learner() {
     cluster.server(learner).log_once_ready();
     kill_and_ruin_wal(&mut cluster, learner);
     cluster.spawn(learner);
-    until_slowly("the repair", || cluster.server(learner).log().contains("repaired corrupt data").then_some(()));
+    until_slowly("the repair", || {
+        cluster.server(learner).log().contains("repaired corrupt data").then_some(())
+    });
     let members = cluster.call_with_retry(0, &MemberListRequest { linearizable: true }).members;
     let rebuilt = members.iter().find(|member| member.name == "m2").unwrap();
-    assert!(members.len() == 2 && rebuilt.is_learner && rebuilt.id != cluster.id(learner), "{members:?}");
+    assert!(
+        members.len() == 2 && rebuilt.is_learner && rebuilt.id != cluster.id(learner),
+        "{members:?}"
+    );
 }
 
 #[test]
@@ -236,23 +281,32 @@ fn member_that_disagrees_with_the_majority_is_repaired() {
 #[test]
 fn first_kubeadm_node_is_repaired_with_auth_mutual_tls_and_a_separate_wal() {
     let wal_dir = tempfile::tempdir().unwrap();
-    let builder = || Server::builder().kubeadm().flag("--bcrypt-cost=4").flag("--snapshot-catchup-entries=1");
+    let builder =
+        || Server::builder().kubeadm().flag("--bcrypt-cost=4").flag("--snapshot-catchup-entries=1");
     let mut first = builder().flag(format!("--wal-dir={}", wal_dir.path().display())).start();
     let certs = first.certs().unwrap().clone();
     let (cert, key_file) = certs.pair("server");
     let peer_url = |server: &Server| format!("https://127.0.0.1:{}", server.ports().peer);
     let mut initial = format!("m1={}", peer_url(&first));
     let others = ["m2", "m3"].map(|name| {
-        let mut server = builder().flag(format!("--name={name}")).flag("--initial-cluster-state=existing").prepare();
+        let mut server = builder()
+            .flag(format!("--name={name}"))
+            .flag("--initial-cluster-state=existing")
+            .prepare();
         let add = MemberAddRequest { peer_ur_ls: vec![peer_url(&server)], is_learner: true };
-        let id = until_slowly("the member to be added", || first.client().try_call(&add).ok()).member.unwrap().id;
+        let id = until_slowly("the member to be added", || first.client().try_call(&add).ok())
+            .member
+            .unwrap()
+            .id;
         initial += &format!(",{name}={}", peer_url(&server));
         server.add_flag(format!("--initial-cluster={initial}"));
         for (flag, path) in [("cert", &cert), ("key", &key_file), ("trusted-ca", &certs.ca())] {
             server.add_flag(format!("--peer-{flag}-file={}", path.display()));
         }
         server.spawn();
-        until_slowly("the promotion", || first.client().try_call(&MemberPromoteRequest { id }).ok());
+        until_slowly("the promotion", || {
+            first.client().try_call(&MemberPromoteRequest { id }).ok()
+        });
         server.wait_ready();
         server
     });

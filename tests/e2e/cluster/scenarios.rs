@@ -3,14 +3,17 @@
 use std::time::{Duration, Instant};
 
 use bramble::pb::etcdserverpb::{
-    LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest, PutRequest, RangeRequest, WatchRequest, WatchResponse,
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest, PutRequest,
+    RangeRequest, WatchRequest, WatchResponse,
 };
 use prost::Message;
 
 use crate::support::cluster::members::{Address, Cluster, name, until_slowly};
 use crate::support::grpc::{Stream, frame};
 use crate::support::http::get;
-use crate::support::requests::{KEEP_ALIVE, Unary, WATCH, compact, grant, keep_alive, key, put, put_leased};
+use crate::support::requests::{
+    KEEP_ALIVE, Unary, WATCH, compact, grant, keep_alive, key, put, put_leased,
+};
 use crate::support::{Code, Status, under_test};
 
 #[test]
@@ -22,13 +25,16 @@ fn leaderless_member_serves_only_serializable_reads() {
     let client = cluster.server(isolated).client();
     let needs_leader = [("hasleader", "true")];
     let mut watching: Stream<WatchRequest, WatchResponse> = client.open(WATCH, &needs_leader);
-    let mut renewing: Stream<LeaseKeepAliveRequest, LeaseKeepAliveResponse> = client.open(KEEP_ALIVE, &needs_leader);
+    let mut renewing: Stream<LeaseKeepAliveRequest, LeaseKeepAliveResponse> =
+        client.open(KEEP_ALIVE, &needs_leader);
     // A response proves that the server has started the stream.
     renewing.send(&LeaseKeepAliveRequest { id: 7 });
     assert_eq!(renewing.recv().ttl, 0);
     let leader = cluster.id(cluster.leader());
     cluster.isolate(isolated, true, true);
-    let status = until_slowly("the member to lose its leader", || cluster.status(isolated).filter(|status| status.leader == 0));
+    let status = until_slowly("the member to lose its leader", || {
+        cluster.status(isolated).filter(|status| status.leader == 0)
+    });
     assert!(status.errors.iter().any(|error| error == "etcdserver: no leader"), "{status:?}");
     let log = cluster.server(isolated).log();
     for event in ["elected", "lost"] {
@@ -38,12 +44,18 @@ fn leaderless_member_serves_only_serializable_reads() {
     let no_leader = Status::new(Code::Unavailable, "etcdserver: no leader");
     assert_eq!([watching.end(), renewing.end()], [no_leader.clone(), no_leader.clone()]);
     let request = frame(false, &put("a", "2").encode_to_vec());
-    assert_eq!(client.raw(PutRequest::PATH, &needs_leader, request).expect("a response").status, no_leader);
+    assert_eq!(
+        client.raw(PutRequest::PATH, &needs_leader, request).expect("a response").status,
+        no_leader
+    );
     let mut stream: Stream<WatchRequest, WatchResponse> = client.open(WATCH, &needs_leader);
     assert_eq!(stream.end(), no_leader);
     assert_eq!(client.call(&RangeRequest { serializable: true, ..key("a") }).kvs[0].value, "1");
     // A request without `hasleader` waits for a leader until it times out.
-    assert_eq!(client.fail(&put("a", "2")), Status::new(Code::Unavailable, "etcdserver: request timed out"));
+    assert_eq!(
+        client.fail(&put("a", "2")),
+        Status::new(Code::Unavailable, "etcdserver: request timed out")
+    );
 
     let other = cluster.leader();
     cluster.call_with_retry(other, &put("a", "3"));
@@ -53,11 +65,14 @@ fn leaderless_member_serves_only_serializable_reads() {
 
 #[test]
 fn system_leases_ignore_wall_clock_jumps() {
-    let mut cluster = Cluster::at(&[Address { fake_clock: true, ..Address::free() }], under_test(), &[]);
+    let mut cluster =
+        Cluster::at(&[Address { fake_clock: true, ..Address::free() }], under_test(), &[]);
     let long = cluster.call_with_retry(0, &grant(600, 0)).id;
     let short = cluster.call_with_retry(0, &grant(2, 0)).id;
     cluster.call_with_retry(0, &put_leased("long", "", long));
-    let is_gone = |cluster: &Cluster, id| cluster.call_with_retry(0, &LeaseTimeToLiveRequest { id, keys: false }).ttl == -1;
+    let is_gone = |cluster: &Cluster, id| {
+        cluster.call_with_retry(0, &LeaseTimeToLiveRequest { id, keys: false }).ttl == -1
+    };
     if cluster.set_clock_offset(0, 4_000) {
         // The compaction timestamp metric shows which wall clock time the server sees.
         let year = |cluster: &Cluster| {
@@ -66,7 +81,10 @@ fn system_leases_ignore_wall_clock_jumps() {
                 cluster.try_call(0, &compact(revision)).ok()
             });
             let metrics = get(cluster.server(0), "/metrics").body;
-            let line = metrics.lines().find(|line| line.starts_with("etcd_debugging_mvcc_db_compaction_last ")).unwrap();
+            let line = metrics
+                .lines()
+                .find(|line| line.starts_with("etcd_debugging_mvcc_db_compaction_last "))
+                .unwrap();
             1970 + line.rsplit(' ').next().unwrap().parse::<f64>().unwrap() as i64 / 31_557_600
         };
         assert!(year(&cluster) > 2035);
@@ -89,7 +107,11 @@ fn lease_survives_failover_then_expires_on_all_members() {
     let id = cluster.call_with_retry(follower, &grant(TTL_SECS, 0)).id;
     cluster.call_with_retry(follower, &put_leased("leased", "", id));
     let times = cluster.call_with_retry(follower, &LeaseTimeToLiveRequest { id, keys: true });
-    assert_eq!((times.granted_ttl, &times.keys[..]), (TTL_SECS, &["leased".into()][..]), "{times:?}");
+    assert_eq!(
+        (times.granted_ttl, &times.keys[..]),
+        (TTL_SECS, &["leased".into()][..]),
+        "{times:?}"
+    );
 
     let renewed = Instant::now();
     let client = cluster.server(follower).client();
@@ -101,7 +123,11 @@ fn lease_survives_failover_then_expires_on_all_members() {
         until_slowly("the lease to expire", || {
             cluster.try_call(member, &key("leased")).ok().filter(|response| response.count == 0)
         });
-        assert!(renewed.elapsed() >= Duration::from_secs(TTL_SECS as u64), "the lease expired early on {}", name(member));
+        assert!(
+            renewed.elapsed() >= Duration::from_secs(TTL_SECS as u64),
+            "the lease expired early on {}",
+            name(member)
+        );
     }
     cluster.heal();
     assert_eq!(cluster.call_with_retry(leader, &key("leased")).count, 0);

@@ -1,4 +1,5 @@
-//! A restored or forced member does not serve beside a majority of its former cluster, and does that majority no harm.
+//! A restored or forced member does not serve beside a majority of its former cluster, and does
+//! that majority no harm.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,8 @@ use crate::support::{command, under_test};
 
 const SECOND_CLUSTER: &str = "refusing to serve a second cluster";
 
-/// Three members that run `binary`. Member 0 is stopped, lacks the key `newer`, and will run the binary under test.
+/// Three members that run `binary`. Member 0 is stopped, lacks the key `newer`, and will run the
+/// binary under test.
 fn cluster_with_stale_member(binary: PathBuf, snapshot: &Path) -> Cluster {
     let mut cluster = Cluster::of(binary, 3, &[]);
     cluster.call_with_retry(0, &put("older", ""));
@@ -28,7 +30,11 @@ fn cluster_with_stale_member(binary: PathBuf, snapshot: &Path) -> Cluster {
 /// Saves the store of member 0.
 fn save(cluster: &Cluster, snapshot: &Path) {
     let endpoint = cluster.server(0).url();
-    command::run(&under_test(), &["--endpoints", &endpoint, "snapshot", "save", snapshot.to_str().unwrap()]).success();
+    command::run(
+        &under_test(),
+        &["--endpoints", &endpoint, "snapshot", "save", snapshot.to_str().unwrap()],
+    )
+    .success();
 }
 
 /// Replaces the store of member 0 with `snapshot`.
@@ -39,7 +45,11 @@ fn restore(cluster: &mut Cluster, snapshot: &Path, flags: &[&str]) {
 fn restore_member(cluster: &mut Cluster, member: Id, snapshot: &Path, flags: &[&str]) {
     cluster.wipe(member);
     let own = cluster.server(member).restore_flags();
-    command::run(&under_test(), &[&["snapshot", "restore", snapshot.to_str().unwrap()], &own[..], flags].concat()).success();
+    command::run(
+        &under_test(),
+        &[&["snapshot", "restore", snapshot.to_str().unwrap()], &own[..], flags].concat(),
+    )
+    .success();
 }
 
 /// Waits until member 0 exits with `message`, and asserts that the others serve their data.
@@ -50,8 +60,18 @@ fn assert_yields(cluster: &mut Cluster, message: &str) {
     assert!(log.lines().last().unwrap().contains(message), "{log}");
     for member in [1, 2] {
         assert_eq!(cluster.call_with_retry(member, &key("newer")).count, 1);
-        assert_eq!(cluster.call_with_retry(member, &MemberListRequest { linearizable: true }).members.len(), 3);
-        assert!(!cluster.server(member).log().contains("removed"), "{}", cluster.server(member).log());
+        assert_eq!(
+            cluster
+                .call_with_retry(member, &MemberListRequest { linearizable: true })
+                .members
+                .len(),
+            3
+        );
+        assert!(
+            !cluster.server(member).log().contains("removed"),
+            "{}",
+            cluster.server(member).log()
+        );
     }
 }
 
@@ -71,7 +91,9 @@ fn check_majority_returns(cluster: &mut Cluster, lacked: &str) {
     cluster.spawn(0);
     cluster.call_with_retry(0, &put("own", ""));
     cluster.spawn(1);
-    until_slowly("the refusal", || cluster.server(1).log().contains("cannot connect to peer, retrying: the peer").then_some(()));
+    until_slowly("the refusal", || {
+        cluster.server(1).log().contains("cannot connect to peer, retrying: the peer").then_some(())
+    });
     cluster.call_with_retry(0, &put("beside a minority", ""));
     cluster.spawn(2);
     assert_yields(cluster, SECOND_CLUSTER);
@@ -85,7 +107,10 @@ fn check_majority_returns(cluster: &mut Cluster, lacked: &str) {
     cluster.wait_exited(0);
     cluster.add_flag(0, "--force-new-cluster=false");
     cluster.spawn(0);
-    assert_eq!(["older", lacked, "own"].map(|name| cluster.call_with_retry(0, &key(name)).count), [1, 0, 1]);
+    assert_eq!(
+        ["older", lacked, "own"].map(|name| cluster.call_with_retry(0, &key(name)).count),
+        [1, 0, 1]
+    );
 }
 
 /// The majority runs `binary`.
@@ -141,11 +166,13 @@ fn restored_member_yields_to_the_majority() {
     }
 }
 
-/// Member 0 is restored from a newer backup than the others. Their log passes its index, but their revision does not.
+/// Member 0 is restored from a newer backup than the others. Their log passes its index, but their
+/// revision does not.
 #[test]
 fn snapshot_with_a_lower_revision_is_a_conflict() {
     let dir = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::of(under_test(), 3, &["--snapshot-count=5", "--snapshot-catchup-entries=5"]);
+    let mut cluster =
+        Cluster::of(under_test(), 3, &["--snapshot-count=5", "--snapshot-catchup-entries=5"]);
     let snapshots = ["older.db", "newer.db"].map(|name| {
         (0..10).for_each(|_| _ = cluster.call_with_retry(0, &put(name, "")));
         let snapshot = dir.path().join(name);
@@ -161,6 +188,9 @@ fn snapshot_with_a_lower_revision_is_a_conflict() {
     (0..60).for_each(|_| _ = cluster.call_with_retry(1, &LeaseGrantRequest { id: 0, ttl: 600 }));
 
     cluster.spawn(0);
-    assert_yields(&mut cluster, "it holds committed writes that the other members lack. The leader's snapshot has revision");
+    assert_yields(
+        &mut cluster,
+        "it holds committed writes that the other members lack. The leader's snapshot has revision",
+    );
     assert!(cluster.server(0).data_dir().join("member/verdict.conflict").exists());
 }

@@ -1,10 +1,12 @@
-//! With a second fault, a repair or a restart neither ends the quorum, nor splits the cluster, nor erases the last good copy.
+//! With a second fault, a repair or a restart neither ends the quorum, nor splits the cluster, nor
+//! erases the last good copy.
 
 use std::fs;
 use std::path::Path;
 
 use super::repair::{
-    VALUE, assert_is_refused, assert_is_replaced, assert_keeps_ids, cluster_with_value, falsify_value, kill_and_ruin_wal,
+    VALUE, assert_is_refused, assert_is_replaced, assert_keeps_ids, cluster_with_value,
+    falsify_value, kill_and_ruin_wal,
 };
 use crate::support::cluster::members::{Address, Cluster, until_slowly};
 use crate::support::cluster::net::{Id, LinkConditions};
@@ -14,7 +16,8 @@ use crate::support::requests::{key, put};
 use crate::support::snapshot::Snapshot;
 use crate::support::{Server, command, under_test};
 
-/// Three members that have [`VALUE`] only in their checkpoints, as in any store of some age. The state takes several chunks.
+/// Three members that have [`VALUE`] only in their checkpoints, as in any store of some age. The
+/// state takes several chunks.
 fn aged_cluster(flags: &[&str]) -> Cluster {
     let mut cluster = cluster_with_value(flags);
     cluster.call_with_retry(0, &put("large", "v".repeat(1_200_000)));
@@ -44,7 +47,9 @@ fn copy(from: &Path, to: &Path) {
 fn swap_disk(cluster: &Cluster, member: Id, other: &Path) {
     let own = cluster.server(member).data_dir();
     let aside = own.with_extension("aside");
-    [(own, &*aside), (other, own), (&aside, other)].into_iter().for_each(|(from, to)| fs::rename(from, to).unwrap());
+    [(own, &*aside), (other, own), (&aside, other)]
+        .into_iter()
+        .for_each(|(from, to)| fs::rename(from, to).unwrap());
 }
 
 fn wait_for_finding(cluster: &Cluster, member: Id, text: &str) {
@@ -60,14 +65,18 @@ fn two_corrupt_checkpoints_heal_from_a_lagging_member() {
     for member in [0, 1] {
         corrupt_checkpoint(&cluster, member);
         cluster.spawn(member);
-        cluster.server(member).wait_for_phase("because its checkpoint is corrupt. No peer responds");
+        cluster
+            .server(member)
+            .wait_for_phase("because its checkpoint is corrupt. No peer responds");
     }
     let damaged = fs::read(db_path(cluster.server(0).data_dir())).unwrap();
     assert_keeps_ids(&mut cluster, &[2]);
     cluster.wait_converged();
     assert_eq!(cluster.call_with_retry(2, &key("newer")).count, 1);
     assert_eq!(cluster.call_with_retry(0, &key("k")).kvs[0].value, VALUE);
-    assert!(fs::read(db_path(&cluster.server(0).data_dir().join("member/damaged"))).unwrap() == damaged);
+    assert!(
+        fs::read(db_path(&cluster.server(0).data_dir().join("member/damaged"))).unwrap() == damaged
+    );
     wait_for_finding(&cluster, 0, "fetched the state from a peer");
 }
 
@@ -78,7 +87,9 @@ fn scrub_finding_heals_while_another_member_is_off() {
     cluster.kill(0);
     wait_for_finding(&cluster, 1, "1 of 3 voters working");
     corrupt_checkpoint(&cluster, 1);
-    until_slowly("the scrub", || cluster.server(1).log().contains("postponing the repair").then_some(()));
+    until_slowly("the scrub", || {
+        cluster.server(1).log().contains("postponing the repair").then_some(())
+    });
     cluster.spawn(0);
     cluster.wait_exited(1);
     assert_keeps_ids(&mut cluster, &[1]);
@@ -94,7 +105,9 @@ fn unmounted_wal_disk_changes_nothing() {
     cluster.terminate(2);
     fs::rename(cluster.server(2).data_dir().join("member/wal"), &disk).unwrap();
     copy(&disk, &stale);
-    let mount = |cluster: &mut Cluster, dir: &Path| cluster.add_flag(2, &format!("--wal-dir={}", dir.display()));
+    let mount = |cluster: &mut Cluster, dir: &Path| {
+        cluster.add_flag(2, &format!("--wal-dir={}", dir.display()))
+    };
     mount(&mut cluster, &disk);
     assert_keeps_ids(&mut cluster, &[2]);
     cluster.call_with_retry(2, &put("newer", ""));
@@ -118,7 +131,9 @@ fn boot_from_an_old_card_keeps_the_current_disk_valid() {
     cluster.spawn(member);
     for name in ["on the disk", "on the card"] {
         // The second write shows that the leader has the acknowledgement of the first.
-        [name, "again"].into_iter().for_each(|name| _ = cluster.call_with_retry(member, &put(name, "")));
+        [name, "again"]
+            .into_iter()
+            .for_each(|name| _ = cluster.call_with_retry(member, &put(name, "")));
         cluster.terminate(member);
         swap_disk(&cluster, member, card.path());
         cluster.spawn(member);
@@ -133,8 +148,10 @@ fn clone_never_evicts_the_original() {
     let mut cluster = Cluster::at(&[(); 3].map(|()| Address::direct()), under_test(), &[]);
     cluster.terminate(2);
     let [mut intact, mut damaged] = [(); 2].map(|()| {
-        let clone =
-            Server::builder().flag("--name=m3").flag(format!("--initial-advertise-peer-urls={}", cluster.peer_url(2))).prepare();
+        let clone = Server::builder()
+            .flag("--name=m3")
+            .flag(format!("--initial-advertise-peer-urls={}", cluster.peer_url(2)))
+            .prepare();
         copy(cluster.server(2).data_dir(), clone.data_dir());
         clone
     });
@@ -216,7 +233,9 @@ fn copy_of_a_wrong_member_does_not_outvote_the_right_one() {
     assert_eq!(cluster.call_with_retry(2, &key("k")).kvs[0].value, "wrong");
     cluster.add_flag(1, "--corrupt-check-time=1s");
     cluster.spawn(1);
-    until_slowly("the comparison", || cluster.server(1).log().contains("the members' data differs").then_some(()));
+    until_slowly("the comparison", || {
+        cluster.server(1).log().contains("the members' data differs").then_some(())
+    });
     assert!(!cluster.server(1).data_dir().join("member/verdict.diverged").exists());
 }
 
@@ -225,7 +244,9 @@ fn hashes_that_stay_incomparable_are_reported() {
     let mut cluster = cluster_with_value(&["--corrupt-check-time=1s"]);
     cluster.move_leader(0);
     cluster.isolate(2, true, true);
-    [(1, 2), (2, 1)].into_iter().for_each(|(from, to)| cluster.set_link(from, to, LinkConditions::default()));
+    [(1, 2), (2, 1)]
+        .into_iter()
+        .for_each(|(from, to)| cluster.set_link(from, to, LinkConditions::default()));
     cluster.call_with_retry(1, &put("unseen by m3", ""));
     let finding = "could not be compared with that of member m3";
     until_slowly("the finding", || {
@@ -237,5 +258,7 @@ fn hashes_that_stay_incomparable_are_reported() {
         get(cluster.server(1), "/status").body.contains(finding).then_some(())
     });
     cluster.heal();
-    until_slowly("the end of the finding", || (!get(cluster.server(1), "/status").body.contains(finding)).then_some(()));
+    until_slowly("the end of the finding", || {
+        (!get(cluster.server(1), "/status").body.contains(finding)).then_some(())
+    });
 }

@@ -11,7 +11,9 @@ mod with_auth;
 
 use std::path::PathBuf;
 
-use bramble::pb::etcdserverpb::{AuthDisableRequest, AuthEnableRequest, AuthStatusRequest, MemberAddRequest};
+use bramble::pb::etcdserverpb::{
+    AuthDisableRequest, AuthEnableRequest, AuthStatusRequest, MemberAddRequest,
+};
 
 use super::load::under_load;
 use super::{OPERATIONS, WORKLOAD};
@@ -37,7 +39,8 @@ const SHORT_LOG: &str = "--snapshot-catchup-entries=10";
 
 /// The binary of a release, in the directory that `RELEASED_DIR` names.
 fn released(commit: &str) -> PathBuf {
-    let dir = std::env::var_os("RELEASED_DIR").expect("set RELEASED_DIR, or run: make soak SUITE=upgrade");
+    let dir = std::env::var_os("RELEASED_DIR")
+        .expect("set RELEASED_DIR, or run: make soak SUITE=upgrade");
     PathBuf::from(dir).join(format!("bramble-{commit}"))
 }
 
@@ -51,7 +54,8 @@ struct Step {
 }
 
 impl Step {
-    /// Upgrades three members from a release. Snapshots travel in both directions between the versions.
+    /// Upgrades three members from a release. Snapshots travel in both directions between the
+    /// versions.
     fn all(commit: &str) -> Vec<Step> {
         let mut steps = vec![Step { member: 0, binary: under_test(), leader: 1 }];
         // This makes the next step a rollback, which the first release does not support.
@@ -66,8 +70,8 @@ impl Step {
         steps
     }
 
-    /// Stops the member, by SIGKILL if it is member 1, and calls `resume`. That must write more entries than the leader retains,
-    /// start the member and wait for it to catch up.
+    /// Stops the member, by SIGKILL if it is member 1, and calls `resume`. That must write more
+    /// entries than the leader retains, start the member and wait for it to catch up.
     fn run(self, cluster: &mut Cluster, resume: impl FnOnce(&mut Cluster)) {
         let Step { member, binary, .. } = self;
         let before = installed_snapshots(cluster, member);
@@ -78,14 +82,18 @@ impl Step {
         }
         cluster.set_binary(member, binary);
         resume(cluster);
-        assert!(installed_snapshots(cluster, member) > before, "member {member} installed no snapshot");
+        assert!(
+            installed_snapshots(cluster, member) > before,
+            "member {member} installed no snapshot"
+        );
     }
 }
 
 /// Counts the log messages of every release for an installed snapshot.
 fn installed_snapshots(cluster: &Cluster, member: Id) -> usize {
     let log = cluster.server(member).log();
-    log.matches("installing snapshot").count() + log.matches("going on from a copy of the state").count()
+    log.matches("installing snapshot").count()
+        + log.matches("going on from a copy of the state").count()
 }
 
 fn upgrade_one_at_a_time(commit: &str) {
@@ -104,7 +112,8 @@ fn upgrade_one_at_a_time(commit: &str) {
             load.wait_for(OPERATIONS);
         }
     });
-    // Each restart leaves requests with an unknown outcome, on which a complete search can exhaust the memory.
+    // Each restart leaves requests with an unknown outcome, on which a complete search can exhaust
+    // the memory.
     record.check_best_effort(&format!("cluster-upgrade-{commit}"));
 }
 
@@ -184,9 +193,11 @@ fn linearizable_when_a_relay_target_dies_beside_ee43edfb() {
 #[test]
 #[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn silent_leaders_are_replaced_during_an_upgrade_with_default_timeouts() {
-    let mut cluster = Cluster::with_default_timeouts(&[(); 3].map(|()| Address::free()), released(RELEASE_0_1));
+    let mut cluster =
+        Cluster::with_default_timeouts(&[(); 3].map(|()| Address::free()), released(RELEASE_0_1));
     let record = under_load(&mut cluster, WORKLOAD, Random::from_seed(2), |cluster, load, _| {
-        // The silent leader is upgraded with released followers, released with upgraded ones, and upgraded like them.
+        // The silent leader is upgraded with released followers, released with upgraded ones, and
+        // upgraded like them.
         for (member, leader) in [(0, 0), (1, 2), (2, 1)] {
             cluster.terminate(member);
             cluster.set_binary(member, under_test());
@@ -210,10 +221,16 @@ fn auth_waits_until_even_the_learners_are_upgraded() {
     cluster.set_binary(learner, released(RELEASE_0_1));
     cluster.join(learner, true);
     let client = cluster.server(0).client();
-    let refusal =
-        until("the learner to respond", || Some(client.fail(&role_add("r"))).filter(|s| !s.message.contains("unreachable")));
+    let refusal = until("the learner to respond", || {
+        Some(client.fail(&role_add("r"))).filter(|s| !s.message.contains("unreachable"))
+    });
     assert_eq!(refusal.code, Code::FailedPrecondition);
-    assert!(refusal.message.contains(&format!("member {:x} runs a release without it", cluster.id(learner))), "{refusal:?}");
+    assert!(
+        refusal
+            .message
+            .contains(&format!("member {:x} runs a release without it", cluster.id(learner))),
+        "{refusal:?}"
+    );
     cluster.terminate(learner);
     cluster.set_binary(learner, under_test());
     cluster.spawn(learner);
@@ -223,18 +240,28 @@ fn auth_waits_until_even_the_learners_are_upgraded() {
 #[test]
 #[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn released_member_cannot_join_a_cluster_with_auth() {
-    let mut cluster = Cluster::of(under_test(), 1, &["--bcrypt-cost=4", "--snapshot-catchup-entries=1"]);
+    let mut cluster =
+        Cluster::of(under_test(), 1, &["--bcrypt-cost=4", "--snapshot-catchup-entries=1"]);
     let root = enable_auth(&cluster.server(0).client());
     (0..20).for_each(|_| drop(root.call(&put("secret", "value"))));
     let old = cluster.prepare(Address::free());
-    root.call(&MemberAddRequest { peer_ur_ls: vec![cluster.peer_url(old).to_owned()], is_learner: true });
-    let initial = [0, old].map(|member| format!("{}={}", name(member), cluster.peer_url(member))).join(",");
+    root.call(&MemberAddRequest {
+        peer_ur_ls: vec![cluster.peer_url(old).to_owned()],
+        is_learner: true,
+    });
+    let initial =
+        [0, old].map(|member| format!("{}={}", name(member), cluster.peer_url(member))).join(",");
     cluster.add_flag(old, &format!("--initial-cluster={initial}"));
     cluster.add_flag(old, "--initial-cluster-state=existing");
     cluster.set_binary(old, released(RELEASE_0_1));
     cluster.spawn(old);
-    until("the released member to reject the snapshot", || cluster.server(old).log().contains("another version").then_some(()));
-    let read = cluster.try_call(old, &bramble::pb::etcdserverpb::RangeRequest { serializable: true, ..key("secret") });
+    until("the released member to reject the snapshot", || {
+        cluster.server(old).log().contains("another version").then_some(())
+    });
+    let read = cluster.try_call(
+        old,
+        &bramble::pb::etcdserverpb::RangeRequest { serializable: true, ..key("secret") },
+    );
     assert!(read.iter().all(|response| response.kvs.is_empty()), "{read:?}");
 }
 

@@ -12,8 +12,17 @@ use crate::support::{Server, Version, oracle, under_test};
 
 /// A command whose arguments are separated by spaces in `line`.
 fn command(version: Version, endpoint: &str, line: &[u8]) -> Command {
-    let mut command = Command::new(if matches!(version, Version::Own) { under_test() } else { oracle("etcdctl") });
-    command.env_clear().args(["--endpoints", endpoint, "--dial-timeout=60s", "--command-timeout=60s"]);
+    let mut command = Command::new(if matches!(version, Version::Own) {
+        under_test()
+    } else {
+        oracle("etcdctl")
+    });
+    command.env_clear().args([
+        "--endpoints",
+        endpoint,
+        "--dial-timeout=60s",
+        "--command-timeout=60s",
+    ]);
     command.args(line.split(|byte| *byte == b' ').map(OsStr::from_bytes));
     command
 }
@@ -45,7 +54,11 @@ fn endpoint_forms_match_etcdctl() {
             assert_eq!(output.code, Some(0), "{endpoint}: {}", output.stderr);
         }
     }
-    assert!(run(Version::Own, &format!(":{port}"), b"endpoint status").success().starts_with(&format!(":{port}, ")));
+    assert!(
+        run(Version::Own, &format!(":{port}"), b"endpoint status")
+            .success()
+            .starts_with(&format!(":{port}, "))
+    );
 }
 
 #[test]
@@ -62,12 +75,18 @@ fn keys_and_values_are_bytes() {
         (b"lock l\xfc -- /bin/sh -c printf\t%.3s\t$ETCD_LOCK_KEY\t$0 \xfb", b"l\xfc/\xfb"),
         (b"role add r", b"Role r created\n"),
         (b"role grant-permission r read k\xfc k\xfd", b"Role r updated\n"),
-        (b"role revoke-permission r k\xfc k\xfd", b"Permission of range [k\xfc, k\xfd) is revoked from role r\n"),
+        (
+            b"role revoke-permission r k\xfc k\xfd",
+            b"Permission of range [k\xfc, k\xfd) is revoked from role r\n",
+        ),
         (b"del k\xfc --from-key", b"2\n"),
     ];
     for version in [Version::V37, Version::Own] {
         for (line, expected) in steps {
-            let output = command(version, &server.url(), line).stdin(fs::File::open(&txn).unwrap()).output().unwrap();
+            let output = command(version, &server.url(), line)
+                .stdin(fs::File::open(&txn).unwrap())
+                .output()
+                .unwrap();
             let stderr = String::from_utf8_lossy(&output.stderr);
             assert_eq!(output.stdout, expected, "{}: {stderr}", line.escape_ascii());
         }
@@ -78,7 +97,11 @@ fn keys_and_values_are_bytes() {
         let mut watch = command(version, &server.url(), b"watch --rev=1");
         watch.env("ETCDCTL_WATCH_KEY", OsStr::from_bytes(b"k\xfd"));
         let mut watch = Running::start(watch, "");
-        assert!(watch.wait_for(DEADLINE, |text| text.contains("DELETE")), "{:?}", watch.output_so_far());
+        assert!(
+            watch.wait_for(DEADLINE, |text| text.contains("DELETE")),
+            "{:?}",
+            watch.output_so_far()
+        );
         assert!(watch.output_so_far().stdout.starts_with(b"PUT\nk\xfd\n\xfe\0\n"));
     }
 }
@@ -87,7 +110,10 @@ fn keys_and_values_are_bytes() {
 fn paths_are_bytes() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &[u8]| dir.path().join(OsStr::from_bytes(name));
-    let server = Server::builder().env("ETCD_WAL_DIR", path(b"wal\xfc")).env("ETCD_LOG_OUTPUTS", path(b"log\xfc")).start();
+    let server = Server::builder()
+        .env("ETCD_WAL_DIR", path(b"wal\xfc"))
+        .env("ETCD_LOG_OUTPUTS", path(b"log\xfc"))
+        .start();
     assert!(path(b"wal\xfc").is_dir() && path(b"log\xfc").is_file());
     let run_in_dir = |line: &[u8]| {
         let mut command = command(Version::Own, &server.url(), line);
@@ -100,21 +126,34 @@ fn paths_are_bytes() {
     run_in_dir(b"snapshot restore db\xfc --data-dir=restored\xfc");
     run_in_dir(b"verify --data-dir restored\xfc --salvage salvaged\xfc");
     run_in_dir(b"migrate --from salvaged\xfc --data-dir migrated\xfc");
-    assert!(path(b"restored\xfc/member").is_dir() && path(b"salvaged\xfc").is_file() && path(b"migrated\xfc/member").is_dir());
+    assert!(
+        path(b"restored\xfc/member").is_dir()
+            && path(b"salvaged\xfc").is_file()
+            && path(b"migrated\xfc/member").is_dir()
+    );
 }
 
 #[test]
 fn mistyped_commands_fail_and_suggest_the_nearest() {
     for (line, expected) in [
         ("stauts", r#"unknown command "stauts" for "bramble". Did you mean `status`?"#),
-        ("cluster instal1 pi1", r#"unknown command "instal1" for "bramble cluster". Did you mean `install`?"#),
-        ("snapshot svae x.db", r#"unknown command "svae" for "bramble snapshot". Did you mean `save`?"#),
+        (
+            "cluster instal1 pi1",
+            r#"unknown command "instal1" for "bramble cluster". Did you mean `install`?"#,
+        ),
+        (
+            "snapshot svae x.db",
+            r#"unknown command "svae" for "bramble snapshot". Did you mean `save`?"#,
+        ),
         ("member re\x1b", r#"unknown command "re\x1b" for "bramble member""#),
         ("registry nonsense", r#"unknown command "nonsense" for "bramble registry""#),
     ] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_bramble-under-test"));
         command.env_clear().args(line.split(' '));
         let output = Running::start(command, "").finish();
-        assert_eq!((output.code, output.stderr.lines().next()), (Some(1), Some(&*format!("Error: {expected}"))));
+        assert_eq!(
+            (output.code, output.stderr.lines().next()),
+            (Some(1), Some(&*format!("Error: {expected}")))
+        );
     }
 }

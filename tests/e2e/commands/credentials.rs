@@ -15,12 +15,20 @@ fn start() -> Server {
 
 /// Makes all of the user's tokens invalid, as their expiry would. The password stays the same.
 fn invalidate_tokens(root: &Client, user: &str) {
-    root.call(&AuthUserChangePasswordRequest { name: user.into(), password: user.into(), ..Default::default() });
+    root.call(&AuthUserChangePasswordRequest {
+        name: user.into(),
+        password: user.into(),
+        ..Default::default()
+    });
 }
 
 #[track_caller]
 fn wait_for(command: &mut Running, text: &str) {
-    assert!(command.wait_for(DEADLINE, |stdout| stdout.contains(text)), "expected {text:?}: {:?}", command.output_so_far());
+    assert!(
+        command.wait_for(DEADLINE, |stdout| stdout.contains(text)),
+        "expected {text:?}: {:?}",
+        command.output_so_far()
+    );
 }
 
 #[test]
@@ -30,12 +38,18 @@ fn commands_log_in_with_auth_off_and_on() {
     server.client().call(&put("/registry/pods/a/web", "x"));
     server.client().call(&put("/sessions/secret/a", "x"));
     let url = server.url();
-    let env = [("ETCDCTL_ENDPOINTS", &*url), ("ETCDCTL_COMMAND_TIMEOUT", "60s"), ("ETCDCTL_DIAL_TIMEOUT", "60s")];
+    let env = [
+        ("ETCDCTL_ENDPOINTS", &*url),
+        ("ETCDCTL_COMMAND_TIMEOUT", "60s"),
+        ("ETCDCTL_DIAL_TIMEOUT", "60s"),
+    ];
     let root = [env[0], env[1], env[2], ("ETCDCTL_USER", "root"), ("ETCDCTL_PASSWORD", "root")];
     let save = format!("snapshot save {}", dir.path().join("saved.db").display());
     let run_all = || {
         // The status page shows this prefix only to a caller who may read it.
-        for (args, expected) in [("status", "/sessions/"), ("registry ls pods", "web"), (&*save, "Snapshot saved")] {
+        for (args, expected) in
+            [("status", "/sessions/"), ("registry ls pods", "web"), (&*save, "Snapshot saved")]
+        {
             let text = bramble(args, &root).success();
             assert!(text.contains(expected), "{args}: {text}");
         }
@@ -43,7 +57,11 @@ fn commands_log_in_with_auth_off_and_on() {
     run_all();
     let token = enable_auth(&server.client()).token().unwrap().to_owned();
     run_all();
-    assert!(bramble(&format!("registry ls pods --auth-jwt-token={token}"), &env).success().contains("web"));
+    assert!(
+        bramble(&format!("registry ls pods --auth-jwt-token={token}"), &env)
+            .success()
+            .contains("web")
+    );
     assert!(!bramble("status", &env).text().contains("/sessions/"));
     bramble("registry ls pods", &env).failure(1, "user name is empty");
     bramble("registry ls pods --user=root:wrong", &env).failure(2, "authentication failed");
@@ -54,7 +72,8 @@ fn watch_renews_its_token_and_misses_no_event() {
     let server = start();
     add_user_with_prefix(&server.client(), "ann", Type::Read, "app/");
     server.client().call(&put("app/a", "first"));
-    let mut watch = Etcdctl::new(Version::Own, &server).spawn(&["--user=ann:ann", "watch", "-i"], "watch app/a --rev=1\n");
+    let mut watch = Etcdctl::new(Version::Own, &server)
+        .spawn(&["--user=ann:ann", "watch", "-i"], "watch app/a --rev=1\n");
     wait_for(&mut watch, "first");
 
     // The stream was opened without a token, so the server rejects another watch on it.
@@ -69,7 +88,10 @@ fn watch_renews_its_token_and_misses_no_event() {
     wait_for(&mut watch, "third");
     root.call(&put("app/a", "last"));
     wait_for(&mut watch, "last\n");
-    assert_eq!(watch.kill().text(), "PUT\napp/a\nfirst\nPUT\napp/b\nsecond\nPUT\napp/c\nthird\nPUT\napp/a\nlast\n");
+    assert_eq!(
+        watch.kill().text(),
+        "PUT\napp/a\nfirst\nPUT\napp/b\nsecond\nPUT\napp/c\nthird\nPUT\napp/a\nlast\n"
+    );
 }
 
 #[test]
@@ -79,8 +101,8 @@ fn keep_alive_renews_its_token() {
     add_user_with_prefix(&root, "ann", Type::Readwrite, "app/");
     // The next renewal is due after a third of the TTL.
     let id = root.call(&grant(30, 0)).id;
-    let mut keep_alive =
-        Etcdctl::new(Version::Own, &server).spawn(&["--user=ann:ann", "lease", "keep-alive", &format!("{id:x}")], "");
+    let mut keep_alive = Etcdctl::new(Version::Own, &server)
+        .spawn(&["--user=ann:ann", "lease", "keep-alive", &format!("{id:x}")], "");
     wait_for(&mut keep_alive, "keepalived");
     invalidate_tokens(&root, "ann");
     root.call(&LeaseRevokeRequest { id });
@@ -96,9 +118,11 @@ fn mirror_logs_in_to_both_clusters_and_renews_its_token() {
     add_user_with_prefix(&from, "reader", Type::Read, "app/");
     add_user_with_prefix(&to, "writer", Type::Write, "app/");
     from.call(&put("app/a", "copied"));
-    let args = ["make-mirror", &destination.url(), "--prefix=app/", "--user=reader", "--dest-user=writer"];
+    let args =
+        ["make-mirror", &destination.url(), "--prefix=app/", "--user=reader", "--dest-user=writer"];
     let mirror = Etcdctl::new(Version::Own, &source).spawn(&args, "writer\nreader\n");
-    let mut watch = Etcdctl::new(Version::Own, &destination).spawn(&["--user=root:root", "watch", "app/a", "--rev=1"], "");
+    let mut watch = Etcdctl::new(Version::Own, &destination)
+        .spawn(&["--user=root:root", "watch", "app/a", "--rev=1"], "");
     wait_for(&mut watch, "copied");
     invalidate_tokens(&to, "writer");
     from.call(&put("app/a", "followed"));

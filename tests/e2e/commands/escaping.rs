@@ -10,7 +10,8 @@ const HOSTILE: &str = "a\x1b[2J\r\x7f\u{9b}\u{202e}\u{2066}\nforged";
 /// Asserts that `view` shows [`HOSTILE`] without any of its controls.
 #[track_caller]
 fn assert_escaped(view: &str) {
-    let is_raw = view.contains(['\x1b', '\r', '\x7f', '\u{9b}', '\u{202e}', '\u{2066}']) || view.contains("\nforged");
+    let is_raw = view.contains(['\x1b', '\r', '\x7f', '\u{9b}', '\u{202e}', '\u{2066}'])
+        || view.contains("\nforged");
     assert!(!is_raw && view.contains("nforged"), "{view:?}");
 }
 
@@ -23,7 +24,9 @@ fn registry_escapes_names_and_values() {
     server.client().call(&put(key.clone(), value.clone()));
     server.client().call(&put(format!("/registry/{HOSTILE}/b"), "\u{9b}\x1b"));
     for format in ["simple", "table", "fields", "json"] {
-        for command in [&["ls"][..], &["ls", "pods"], &["top"], &["diff", "1"], &["diff", "1", "--values"]] {
+        for command in
+            [&["ls"][..], &["ls", "pods"], &["top"], &["diff", "1"], &["diff", "1", "--values"]]
+        {
             assert_escaped(&etcdctl.stdout(&[&["registry", "-w", format][..], command].concat()));
         }
     }
@@ -31,7 +34,8 @@ fn registry_escapes_names_and_values() {
     assert_escaped(&etcdctl.stdout(&["registry", "get", "pod", HOSTILE, "-o", "yaml"]));
     assert_escaped(&etcdctl.stdout(&["registry", "history", "pod", HOSTILE]));
     assert_escaped(&etcdctl.run(&["registry", "get", "node", HOSTILE]).stderr);
-    let json: serde_json::Value = serde_json::from_str(&etcdctl.stdout(&["registry", "ls", "pods", "-w", "json"])).unwrap();
+    let json: serde_json::Value =
+        serde_json::from_str(&etcdctl.stdout(&["registry", "ls", "pods", "-w", "json"])).unwrap();
     assert_eq!(json[0]["name"], HOSTILE);
 
     let mut watch = etcdctl.spawn(&["registry", "watch", "--values"], "");
@@ -42,7 +46,11 @@ fn registry_escapes_names_and_values() {
     assert!(watch.wait_for(DEADLINE, |text| text.contains("forged")));
     assert_escaped(&watch.output_so_far().text());
 
-    assert_eq!(etcdctl.stdout(&["get", &key]), format!("{key}\n{value}\n"), "etcdctl's output is not escaped");
+    assert_eq!(
+        etcdctl.stdout(&["get", &key]),
+        format!("{key}\n{value}\n"),
+        "etcdctl's output is not escaped"
+    );
 }
 
 #[test]
@@ -51,14 +59,21 @@ fn registry_lists_names_longer_than_65535_characters() {
     let name = "a".repeat(70_000);
     server.client().call(&put(format!("/registry/pods/default/{name}"), ""));
     for format in ["simple", "table"] {
-        assert!(Etcdctl::new(Version::Own, &server).stdout(&["registry", "ls", "pods", "-w", format]).contains(&name));
+        assert!(
+            Etcdctl::new(Version::Own, &server)
+                .stdout(&["registry", "ls", "pods", "-w", format])
+                .contains(&name)
+        );
     }
 }
 
 #[test]
 fn status_and_logs_escape_text() {
     for format in ["console", "json"] {
-        let server = Server::builder().flag(format!("--log-format={format}")).env("ETCD_UNKNOWN", HOSTILE).start();
+        let server = Server::builder()
+            .flag(format!("--log-format={format}"))
+            .env("ETCD_UNKNOWN", HOSTILE)
+            .start();
         assert_escaped(&server.log());
         // A prefix with ASCII controls would only be counted under "other keys".
         server.client().call(&put("/\u{9b}\u{202e}\u{2066}unforged/b", ""));
@@ -74,7 +89,8 @@ fn status_and_logs_escape_text() {
 #[test]
 fn surplus_arguments_get_a_warning() {
     let server = Server::start();
-    let output = Etcdctl::new(Version::Own, &server).run(&["registry", "ls", "pods", "kube-system"]);
+    let output =
+        Etcdctl::new(Version::Own, &server).run(&["registry", "ls", "pods", "kube-system"]);
     output.success();
     assert_eq!(output.stderr, "Warning: ignoring the surplus argument \"kube-system\"\n");
 }

@@ -11,20 +11,27 @@ use crate::support::server::free_port;
 use crate::support::wait::{DEADLINE, until};
 use crate::support::{Server, under_test};
 
-const LONG_COMMANDS: [&str; 4] = ["defrag", "compaction --physical 2", "endpoint hashkv", "del --prefix a"];
+const LONG_COMMANDS: [&str; 4] =
+    ["defrag", "compaction --physical 2", "endpoint hashkv", "del --prefix a"];
 const TIMED_OUT: &str = "context deadline exceeded";
 const ERASE_LINE: &str = "\r\x1b[K";
 
 fn spawn(endpoint: &str, args: &str) -> Running {
     let mut command = Command::new(under_test());
-    command.args(["--endpoints", endpoint, "--keepalive-timeout=10m"]).args(args.split(' ')).env_clear();
+    command
+        .args(["--endpoints", endpoint, "--keepalive-timeout=10m"])
+        .args(args.split(' '))
+        .env_clear();
     Running::start(command, "")
 }
 
 /// Starts a command on a pseudo-terminal, whose output becomes its stdout.
 fn spawn_on_terminal(args: &str) -> Running {
     let mut command = Command::new("script");
-    command.args(["-qefc", &format!("\"$BRAMBLE\" {args}"), "/dev/null"]).env("BRAMBLE", under_test()).env("SHELL", "/bin/sh");
+    command
+        .args(["-qefc", &format!("\"$BRAMBLE\" {args}"), "/dev/null"])
+        .env("BRAMBLE", under_test())
+        .env("SHELL", "/bin/sh");
     Running::start(command, "")
 }
 
@@ -71,7 +78,8 @@ fn only_an_explicit_timeout_ends_a_long_command() {
     let unlimited = LONG_COMMANDS.map(start);
     // This starts later, so its failure proves that the others have outlasted the default timeout.
     let short = start("del b");
-    let limited = LONG_COMMANDS.map(|args| start(&format!("{} --command-timeout=5s", args.replace('2', "99"))));
+    let limited = LONG_COMMANDS
+        .map(|args| start(&format!("{} --command-timeout=5s", args.replace('2', "99"))));
     for delayed in limited.into_iter().chain([short]) {
         delayed.command.finish().failure(1, TIMED_OUT);
     }
@@ -100,10 +108,17 @@ fn long_commands_give_up_on_an_absent_or_hung_server() {
 fn system_terminal_shows_progress() {
     let mut server = Server::start();
     server.client().call(&put("a", "1"));
-    for (args, step, result) in [("defrag", "Defragmenting", "Finished"), ("compaction --physical 2", "Compacting", "compacted")]
-    {
-        let mut delayed = Delayed::start(&server, |endpoint| spawn_on_terminal(&format!("--endpoints {endpoint} {args}")));
-        assert!(delayed.command.wait_for(DEADLINE, |text| text.matches(step).count() > 1), "{args} does not redraw its line");
+    for (args, step, result) in [
+        ("defrag", "Defragmenting", "Finished"),
+        ("compaction --physical 2", "Compacting", "compacted"),
+    ] {
+        let mut delayed = Delayed::start(&server, |endpoint| {
+            spawn_on_terminal(&format!("--endpoints {endpoint} {args}"))
+        });
+        assert!(
+            delayed.command.wait_for(DEADLINE, |text| text.matches(step).count() > 1),
+            "{args} does not redraw its line"
+        );
         let text = delayed.release().finish().success();
         assert!(text.contains(&format!(" s){ERASE_LINE}{result}")), "{text:?}");
     }
@@ -116,7 +131,10 @@ fn system_terminal_shows_progress() {
     shows(format!("--endpoints {} snapshot save {dir}/a.db", server.url()), "Saving");
     server.terminate();
     shows(format!("defrag --data-dir {}", server.data_dir().display()), "Defragmenting");
-    shows(format!("snapshot save {dir}/b.db --data-dir {}", server.data_dir().display()), "Verifying");
+    shows(
+        format!("snapshot save {dir}/b.db --data-dir {}", server.data_dir().display()),
+        "Verifying",
+    );
     shows(format!("snapshot restore {dir}/a.db --data-dir {dir}/restored"), "Restoring");
     shows(format!("migrate --from {dir}/a.db --data-dir {dir}/migrated"), "Converting");
 }

@@ -17,19 +17,29 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 fn measure(server: &Server, args: &str) -> (String, u64) {
     let out = tempfile::NamedTempFile::new().unwrap();
     let mut command = Command::new(under_test());
-    command.args(["--endpoints", &server.url(), "--command-timeout=1m", "registry"]).args(args.split(' ')).env_clear();
+    command
+        .args(["--endpoints", &server.url(), "--command-timeout=1m", "registry"])
+        .args(args.split(' '))
+        .env_clear();
     let peak = peak_rss(command.stdout(File::create(&out).unwrap()), TIMEOUT);
     (fs::read_to_string(&out).unwrap(), peak)
 }
 
-/// The namespace and the name of an Event. The orders of writes, keys and names all differ, because `-` sorts before `/`.
+/// The namespace and the name of an Event. The orders of writes, keys and names all differ, because
+/// `-` sorts before `/`.
 fn event(number: u64) -> (&'static str, String) {
     let namespace = ["team", "team-a", "default"][number as usize % 3];
-    (namespace, format!("runaway-controller-7d9c5b8f64.{:016x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15)))
+    (
+        namespace,
+        format!(
+            "runaway-controller-7d9c5b8f64.{:016x}",
+            number.wrapping_mul(0x9e37_79b9_7f4a_7c15)
+        ),
+    )
 }
 
-/// Writes `count` Events and deletes them in one revision. Each command must list them all within a peak RSS, which `limit`
-/// derives from that of a command that streams.
+/// Writes `count` Events and deletes them in one revision. Each command must list them all within a
+/// peak RSS, which `limit` derives from that of a command that streams.
 fn check(count: u64, limit: fn(u64) -> u64, formats: &[&str]) {
     let server = Server::start();
     let client = server.client().with_timeout(TIMEOUT);
@@ -62,13 +72,21 @@ fn check(count: u64, limit: fn(u64) -> u64, formats: &[&str]) {
     assert_eq!(run(&format!("ls --backup {}", backup.path)), run("ls"));
     assert!(run("ls").contains(&format!("events    {count} ")));
 
-    let before = client.call(&delete_range("/registry/", "/registry0")).header.unwrap().revision - 1;
+    let before =
+        client.call(&delete_range("/registry/", "/registry0")).header.unwrap().revision - 1;
     events.sort();
     lists(&format!("diff {before}"), &events);
-    let deletions: Vec<_> =
-        events.iter().map(|(namespace, name)| format!("deleted events/{namespace}/{name}\n  - {name}{padding}\n")).collect();
+    let deletions: Vec<_> = events
+        .iter()
+        .map(|(namespace, name)| {
+            format!("deleted events/{namespace}/{name}\n  - {name}{padding}\n")
+        })
+        .collect();
     for from in [&before.to_string(), &backup.path] {
-        assert!(run(&format!("diff {from} --values")) == deletions.concat(), "diff {from} --values");
+        assert!(
+            run(&format!("diff {from} --values")) == deletions.concat(),
+            "diff {from} --values"
+        );
     }
 }
 

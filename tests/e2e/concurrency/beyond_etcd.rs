@@ -20,7 +20,10 @@ fn waiters_fail_as_soon_as_their_lease_ends() {
     let mut waiter = enqueue(&client, &lock("l", 2), "l", 2);
     let mut candidate = enqueue(&client, &campaign("e", 2, "b"), "e", 2);
     client.call(&LeaseRevokeRequest { id: 2 });
-    assert_eq!([waiter.end(), candidate.end()], [unknown("mutex: session is expired"), unknown("election: not leader")]);
+    assert_eq!(
+        [waiter.end(), candidate.end()],
+        [unknown("mutex: session is expired"), unknown("election: not leader")]
+    );
 }
 
 #[test]
@@ -28,8 +31,9 @@ fn thousands_of_waiters_share_a_connection_with_unlock() {
     const WAITERS: i64 = 3000;
     let (_server, client) = start_with_leases(WAITERS + 1);
     let mut held = client.call(&lock("l", WAITERS + 1)).key;
-    let mut waiters: HashMap<Bytes, _> =
-        (1..=WAITERS).map(|lease| (bytes(format!("l/{lease:x}")), start(&client, &lock("l", lease)))).collect();
+    let mut waiters: HashMap<Bytes, _> = (1..=WAITERS)
+        .map(|lease| (bytes(format!("l/{lease:x}")), start(&client, &lock("l", lease))))
+        .collect();
     wait_for_keys(&client, "l", WAITERS + 1);
     let mut queue = client.call(&prefix("l/")).kvs;
     queue.sort_by_key(|kv| kv.create_revision);
@@ -44,8 +48,8 @@ fn thousands_of_waiters_share_a_connection_with_unlock() {
     assert_eq!(keys(&client, "l"), [held]);
 }
 
-/// The follower's link from the leader is delayed, so the key exists at the leader before the follower's
-/// call learns of it.
+/// The follower's link from the leader is delayed, so the key exists at the leader before the
+/// follower's call learns of it.
 #[test]
 fn call_cancelled_during_its_put_leaves_no_key() {
     let cluster = start_cluster(&[]);
@@ -82,7 +86,11 @@ fn cancellation_never_deletes_the_key_of_a_retry() {
     for _ in 0..30 {
         start(&client, &lock("l", 1)).reset();
         client.call(&put("other", ""));
-        assert_eq!(keys(&client, "l"), ["l/1"], "a cancelled call of the holder does not release the lock");
+        assert_eq!(
+            keys(&client, "l"),
+            ["l/1"],
+            "a cancelled call of the holder does not release the lock"
+        );
     }
 }
 
@@ -101,7 +109,9 @@ fn waiter_and_observer_survive_a_compacted_release() {
     let local = RangeRequest { serializable: true, ..prefix("e/") };
     until("the candidate's key", || (client.call(&local).count == 2).then_some(()));
     cluster.isolate(member, true, true);
-    until_slowly("the member to lose its leader", || cluster.status(member).filter(|status| status.leader == 0));
+    until_slowly("the member to lose its leader", || {
+        cluster.status(member).filter(|status| status.leader == 0)
+    });
     cluster.call_with_retry(leader, &unlock("e/first"));
     for _ in 0..30 {
         cluster.call_with_retry(leader, &put("other", ""));
@@ -117,12 +127,15 @@ fn waiter_and_observer_survive_a_compacted_release() {
 
 #[test]
 fn writes_are_synced_under_relaxed_prefixes() {
-    let server = Server::builder().flag("--relaxed-prefixes=r/").flag("--relaxed-interval=1m").start();
+    let server =
+        Server::builder().flag("--relaxed-prefixes=r/").flag("--relaxed-interval=1m").start();
     let client = server.client();
     grant_leases(&client, 1);
     let syncs = || {
         let metrics = get(&server, "/metrics").body;
-        let count = metrics.lines().find_map(|line| line.strip_prefix("etcd_disk_wal_fsync_duration_seconds_count "));
+        let count = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix("etcd_disk_wal_fsync_duration_seconds_count "));
         count.unwrap().parse::<u64>().unwrap()
     };
     let causes_sync = |write: &dyn Fn()| {
@@ -130,11 +143,15 @@ fn writes_are_synced_under_relaxed_prefixes() {
         write();
         syncs() > before
     };
-    until("a put that is not synced", || (!causes_sync(&|| _ = client.call(&put("r/plain", "")))).then_some(()));
+    until("a put that is not synced", || {
+        (!causes_sync(&|| _ = client.call(&put("r/plain", "")))).then_some(())
+    });
     assert!(causes_sync(&|| _ = client.call(&lock("r/l", 1))));
     assert!(causes_sync(&|| _ = client.call(&unlock("r/l/1"))));
     assert!(causes_sync(&|| _ = client.call(&campaign("r/e", 1, "a"))));
     let leader = client.call(&campaign("r/e", 1, "a")).leader;
-    assert!(causes_sync(&|| _ = client.call(&ProclaimRequest { leader: leader.clone(), value: bytes("b") })));
+    assert!(causes_sync(
+        &|| _ = client.call(&ProclaimRequest { leader: leader.clone(), value: bytes("b") })
+    ));
     assert!(causes_sync(&|| _ = client.call(&ResignRequest { leader: leader.clone() })));
 }

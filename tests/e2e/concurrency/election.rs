@@ -33,7 +33,11 @@ fn leadership_passes_to_the_next_candidate() {
     assert_eq!((elected.header.unwrap().revision, elected.leader.unwrap().rev), (3, 3));
     assert_eq!(value(client.call(&leader("e"))), "b");
     assert_eq!(client.fail(&proclaim(&first, "late")), unknown("election: not leader"));
-    assert_eq!(client.call(&resign(&first)).header.unwrap().revision, 5, "resigning again does nothing");
+    assert_eq!(
+        client.call(&resign(&first)).header.unwrap().revision,
+        5,
+        "resigning again does nothing"
+    );
 }
 
 #[test]
@@ -61,11 +65,18 @@ fn repeated_campaign_updates_the_value() {
 #[test]
 fn bad_requests_get_etcds_errors() {
     let (_server, client) = start_with_leases(0);
-    assert_eq!(client.fail(&campaign("e", 5, "")), unknown("etcdserver: requested lease not found"));
-    for (leader, text) in
-        [(None, "\"leader\" field must be provided"), (Some(LeaderKey::default()), "etcdserver: key is not provided")]
-    {
-        assert_eq!([client.fail(&proclaim(&leader, "")), client.fail(&resign(&leader))], [unknown(text), unknown(text)]);
+    assert_eq!(
+        client.fail(&campaign("e", 5, "")),
+        unknown("etcdserver: requested lease not found")
+    );
+    for (leader, text) in [
+        (None, "\"leader\" field must be provided"),
+        (Some(LeaderKey::default()), "etcdserver: key is not provided"),
+    ] {
+        assert_eq!(
+            [client.fail(&proclaim(&leader, "")), client.fail(&resign(&leader))],
+            [unknown(text), unknown(text)]
+        );
     }
 }
 
@@ -84,7 +95,11 @@ fn observer_sees_each_leader_and_value() {
     client.call(&resign(&second.recv().leader));
     client.call(&campaign("e", 3, "c"));
     assert_eq!(value(observer.recv()), "c");
-    assert_eq!(value(observe(&client, "e").recv()), "c", "a new observer starts with the current leader");
+    assert_eq!(
+        value(observe(&client, "e").recv()),
+        "c",
+        "a new observer starts with the current leader"
+    );
 }
 
 #[test]

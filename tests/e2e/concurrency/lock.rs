@@ -18,7 +18,11 @@ fn key_is_named_after_the_lease() {
         let kv = &client.call(&key(name)).kvs[0];
         assert_eq!((&locked.key, kv.lease, kv.value.len()), (&bytes(name), lease, 0));
         assert_eq!(locked.header.unwrap().revision, kv.create_revision);
-        assert_eq!(client.call(&lock("l", lease)), locked, "the holder may lock again, which writes nothing");
+        assert_eq!(
+            client.call(&lock("l", lease)),
+            locked,
+            "the holder may lock again, which writes nothing"
+        );
         assert_eq!(client.call(&unlock(name)).header.unwrap().revision, kv.create_revision + 1);
         assert_eq!(client.call(&unlock(name)).header.unwrap().revision, kv.create_revision + 1);
     }
@@ -38,7 +42,10 @@ fn bad_requests_get_etcds_errors() {
     let (_server, client) = start_with_leases(0);
     assert_eq!(client.fail(&lock("l", 5)), unknown("etcdserver: requested lease not found"));
     assert_eq!(client.fail(&unlock("")), unknown("etcdserver: key is not provided"));
-    assert_eq!(client.fail(&lock(&"n".repeat(1 << 20), 5)), unknown("etcdserver: request is too large"));
+    assert_eq!(
+        client.fail(&lock(&"n".repeat(1 << 20), 5)),
+        unknown("etcdserver: request is too large")
+    );
     assert!(keys(&client, "l").is_empty());
 }
 
@@ -46,7 +53,10 @@ fn bad_requests_get_etcds_errors() {
 fn waiters_acquire_in_order_of_arrival() {
     let (_server, client) = start_with_leases(5);
     let mut held = client.call(&lock("l", 3)).key;
-    let waiters: Vec<_> = (2..).zip([5, 1, 4]).map(|(keys, lease)| enqueue(&client, &lock("l", lease), "l", keys)).collect();
+    let waiters: Vec<_> = (2..)
+        .zip([5, 1, 4])
+        .map(|(keys, lease)| enqueue(&client, &lock("l", lease), "l", keys))
+        .collect();
     assert_eq!(client.call(&lock("l0", 2)).key, "l0/2", "another name is independent");
     for (mut waiter, expected) in waiters.into_iter().zip(["l/5", "l/1", "l/4"]) {
         // A change of the holder's value is not a release.
@@ -88,7 +98,11 @@ fn cancelled_waiter_leaves_no_key() {
     cancelled.reset();
     wait_for_keys(&client, "l", 2);
     let released = client.call(&unlock("l/1")).header.unwrap().revision;
-    assert_eq!(last.recv().header.unwrap().revision, released, "the last waiter must not overtake the holder");
+    assert_eq!(
+        last.recv().header.unwrap().revision,
+        released,
+        "the last waiter must not overtake the holder"
+    );
 }
 
 #[test]
@@ -123,10 +137,13 @@ fn waiter_survives_compaction_and_leader_changes() {
     let old_leader = cluster.leader();
     let member = cluster.follower();
     let client = cluster.server(member).client();
-    let [holder, waiting] = [(); 2].map(|()| cluster.call_with_retry(member, &grant(TTL_SECS, 0)).id);
+    let [holder, waiting] =
+        [(); 2].map(|()| cluster.call_with_retry(member, &grant(TTL_SECS, 0)).id);
     let held = cluster.call_with_retry(member, &lock("l", holder)).key;
     let mut waiter = start(&client, &lock("l", waiting));
-    until("the waiter's key", || cluster.try_call(member, &prefix("l/")).ok().filter(|range| range.count == 2));
+    until("the waiter's key", || {
+        cluster.try_call(member, &prefix("l/")).ok().filter(|range| range.count == 2)
+    });
     cluster.kill(old_leader);
     until("a compaction under the new leader", || {
         let revision = cluster.try_call(member, &put("other", "")).ok()?.header?.revision;

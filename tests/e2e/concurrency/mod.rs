@@ -30,15 +30,18 @@ fn start_with_leases(leases: i64) -> (Server, Client) {
     (server, client)
 }
 
-/// Starts three members with a long election timeout, because an unplanned election could fail a request
-/// that the tests cannot retry.
+/// Starts three members with a long election timeout, because an unplanned election could fail a
+/// request that the tests cannot retry.
 fn start_cluster(flags: &[&str]) -> Cluster {
     Cluster::of(under_test(), 3, &[&["--election-timeout=3000"], flags].concat())
 }
 
 fn grant_leases(client: &Client, leases: i64) {
     let requests: Vec<_> = (1..=leases).map(|id| grant(TTL_SECS, id)).collect();
-    client.call_all(&requests, 256).into_iter().for_each(|granted| assert_eq!(granted.unwrap().ttl, TTL_SECS));
+    client
+        .call_all(&requests, 256)
+        .into_iter()
+        .for_each(|granted| assert_eq!(granted.unwrap().ttl, TTL_SECS));
 }
 
 fn lock(name: &str, lease: i64) -> LockRequest {
@@ -66,7 +69,12 @@ fn start<R: Unary>(client: &Client, request: &R) -> Stream<R, R::Response> {
 
 /// Starts a call, and waits until `name` has `keys` keys.
 #[track_caller]
-fn enqueue<R: Unary>(client: &Client, request: &R, name: &str, keys: i64) -> Stream<R, R::Response> {
+fn enqueue<R: Unary>(
+    client: &Client,
+    request: &R,
+    name: &str,
+    keys: i64,
+) -> Stream<R, R::Response> {
     let call = start(client, request);
     wait_for_keys(client, name, keys);
     call
@@ -81,7 +89,9 @@ fn observe(client: &Client, name: &str) -> Stream<LeaderRequest, LeaderResponse>
 #[track_caller]
 fn wait_for_keys(client: &Client, name: &str, count: i64) {
     let request = RangeRequest { count_only: true, ..prefix(format!("{name}/")) };
-    until(&format!("{name} to have {count} keys"), || (client.call(&request).count == count).then_some(()));
+    until(&format!("{name} to have {count} keys"), || {
+        (client.call(&request).count == count).then_some(())
+    });
 }
 
 fn keys(client: &Client, name: &str) -> Vec<Bytes> {

@@ -8,7 +8,8 @@ use crate::support::requests::{add_user_with_prefix, enable_auth, role_add};
 
 const DENIED: &str = "etcdserver: permission denied";
 
-/// Starts a server with auth on and the leases 1 to 3. Returns root and a user with `access` to `a/`.
+/// Starts a server with auth on and the leases 1 to 3. Returns root and a user with `access` to
+/// `a/`.
 fn start_with_user(access: Type) -> (Server, Client, Client) {
     let server = Server::builder().flag("--bcrypt-cost=4").start();
     grant_leases(&server.client(), 3);
@@ -26,7 +27,10 @@ fn denied_calls_leave_nothing_behind() {
             assert_eq!(writer.fail(&lock(name, lease)), unknown(DENIED));
             assert_eq!(writer.fail(&campaign(name, lease, "")), unknown(DENIED));
         }
-        assert_eq!([writer.fail(&leader(name)), observe(&writer, name).end()], [unknown(DENIED), unknown(DENIED)]);
+        assert_eq!(
+            [writer.fail(&leader(name)), observe(&writer, name).end()],
+            [unknown(DENIED), unknown(DENIED)]
+        );
         assert!(keys(&root, name).is_empty());
     }
     assert_eq!(root.call(&LeaseLeasesRequest {}).leases.len(), 3);

@@ -21,11 +21,15 @@ use crate::support::{Server, under_test};
 
 const NAMES: [&str; 3] = ["pi1.lan", "pi2.lan", "pi3.lan"];
 
-/// Prepares one member per host name. With the scheme `https`, each has a certificate for only its name.
+/// Prepares one member per host name. With the scheme `https`, each has a certificate for only its
+/// name.
 fn prepare(network: &Network, scheme: &str, hosts: &[&str]) -> Vec<Server> {
     let ports: Vec<Ports> = hosts.iter().map(|_| Ports::free()).collect();
     let url = |index: usize| format!("{scheme}://{}:{}", hosts[index], ports[index].peer);
-    let cluster = (0..hosts.len()).map(|index| format!("m{index}={}", url(index))).collect::<Vec<_>>().join(",");
+    let cluster = (0..hosts.len())
+        .map(|index| format!("m{index}={}", url(index)))
+        .collect::<Vec<_>>()
+        .join(",");
     let mut ca = CertificateParams::default();
     ca.distinguished_name.push(DnType::CommonName, "ca");
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -40,8 +44,15 @@ fn prepare(network: &Network, scheme: &str, hosts: &[&str]) -> Vec<Server> {
             .prepare();
         if scheme == "https" {
             let key = KeyPair::generate().unwrap();
-            let certificate = CertificateParams::new([hosts[index].to_owned()]).unwrap().signed_by(&key, &ca).unwrap();
-            for (file, pem) in [("cert", certificate.pem()), ("key", key.serialize_pem()), ("trusted-ca", ca.pem())] {
+            let certificate = CertificateParams::new([hosts[index].to_owned()])
+                .unwrap()
+                .signed_by(&key, &ca)
+                .unwrap();
+            for (file, pem) in [
+                ("cert", certificate.pem()),
+                ("key", key.serialize_pem()),
+                ("trusted-ca", ca.pem()),
+            ] {
                 let path = network.dir().join(format!("{file}{index}.pem"));
                 fs::write(&path, pem).unwrap();
                 server.add_flag(format!("--peer-{file}-file={}", path.display()));
@@ -70,14 +81,22 @@ fn connections(member: &Server) -> usize {
 fn assert_replicates(members: &[Server], value: &str) {
     until("a write", || members[0].client().try_call(&put("key", value)).ok());
     for member in members {
-        assert_eq!(until("a read", || member.client().try_call(&key("key")).ok()).kvs[0].value, value);
+        assert_eq!(
+            until("a read", || member.client().try_call(&key("key")).ok()).kvs[0].value,
+            value
+        );
     }
 }
 
 /// Runs `bramble get` against `host`.
 fn get(host: &str, port: u16, timeout: &str) -> Output {
     let mut command = Command::new(under_test());
-    command.args(["get", "key", &format!("--endpoints=http://{host}:{port}"), &format!("--command-timeout={timeout}")]);
+    command.args([
+        "get",
+        "key",
+        &format!("--endpoints=http://{host}:{port}"),
+        &format!("--command-timeout={timeout}"),
+    ]);
     Running::start(command, "").finish()
 }
 
@@ -92,11 +111,13 @@ fn system_leader_is_elected_with_slow_dns() {
     assert_replicates(&members, "slow");
 }
 
-/// musl would give up at this delay, and so would glibc with these options. `pi1` needs the search domain.
+/// musl would give up at this delay, and so would glibc with these options. `pi1` needs the search
+/// domain.
 #[test]
 fn system_answer_after_five_seconds_is_used() {
     let Some(network) = Network::enter() else { return };
-    network.replace("resolv.conf", "nameserver 127.0.0.1\nsearch lan\noptions timeout:1 attempts:1\n");
+    network
+        .replace("resolv.conf", "nameserver 127.0.0.1\nsearch lan\noptions timeout:1 attempts:1\n");
     let dns = NameServer::unicast();
     dns.set(&NAMES, "127.0.0.1");
     dns.zone().delay = Duration::from_secs(5);
@@ -109,7 +130,10 @@ fn system_answer_after_five_seconds_is_used() {
 fn system_name_servers_count_in_order() {
     let Some(network) = Network::enter() else { return };
     // Nothing listens at the first address.
-    network.replace("resolv.conf", "nameserver 127.0.0.3\nnameserver 127.0.0.1\nnameserver 127.0.0.2\n");
+    network.replace(
+        "resolv.conf",
+        "nameserver 127.0.0.3\nnameserver 127.0.0.1\nnameserver 127.0.0.2\n",
+    );
     let home = NameServer::unicast();
     home.set(&["pi1.lan", "pi2.lan"], "127.0.0.1");
     home.zone().delay = Duration::from_millis(30);
@@ -148,9 +172,14 @@ fn system_members_restart_while_dns_is_down() {
     fs::write(file(&members[2]), "garbage").unwrap();
     let logged = members[2].log().len();
     members[2].spawn();
-    let expected = ["ignoring the saved addresses", "retrying: cannot look up pi1.lan: DNS", "cannot verify the peer's address"];
+    let expected = [
+        "ignoring the saved addresses",
+        "retrying: cannot look up pi1.lan: DNS",
+        "cannot verify the peer's address",
+    ];
     let log = until("DNS errors in the log", || {
-        Some(members[2].log().split_off(logged)).filter(|log| expected.iter().all(|text| log.contains(text)))
+        Some(members[2].log().split_off(logged))
+            .filter(|log| expected.iter().all(|text| log.contains(text)))
     });
     assert!(!log.contains("subject alternative name"), "{log}");
     dns.zone().to_drop = 0;
@@ -212,12 +241,19 @@ fn system_commands_resolve_local_names_from_every_source() {
     v6.set(&["six.local"], ADDRESS_V6);
     v6.set(&["link.local"], LINK_LOCAL);
     let ports = Ports::free();
-    let server = Server::builder().ports(ports).flag(format!("--listen-client-urls=http://0.0.0.0:{}", ports.client)).start();
+    let server = Server::builder()
+        .ports(ports)
+        .flag(format!("--listen-client-urls=http://0.0.0.0:{}", ports.client))
+        .start();
     server.client().call(&put("key", "found"));
     // The first A and AAAA queries are lost.
     v4.zone().to_drop = 2;
     for name in ["lossy", "both", "hosts", "unicast", "six", "link", HOST_NAME] {
-        assert_eq!(get(&format!("{name}.local"), ports.client, "50s").success(), "key\nfound\n", "{name}");
+        assert_eq!(
+            get(&format!("{name}.local"), ports.client, "50s").success(),
+            "key\nfound\n",
+            "{name}"
+        );
     }
     get("absent.local", ports.client, "3s").failure(1, "mDNS");
 }

@@ -45,13 +45,17 @@ impl NameServer {
     /// An mDNS responder on IPv4 only.
     pub fn multicast_v4() -> NameServer {
         let socket = UdpSocket::bind("0.0.0.0:5353").unwrap();
-        socket.join_multicast_v4(&Ipv4Addr::new(224, 0, 0, 251), &ADDRESS.parse().unwrap()).unwrap();
+        socket
+            .join_multicast_v4(&Ipv4Addr::new(224, 0, 0, 251), &ADDRESS.parse().unwrap())
+            .unwrap();
         NameServer::start(socket, true)
     }
 
     /// An mDNS responder on IPv6 only.
     pub fn multicast_v6() -> NameServer {
-        let socket = socket_with(AddressFamily::INET6, SocketType::DGRAM, SocketFlags::CLOEXEC, None).unwrap();
+        let socket =
+            socket_with(AddressFamily::INET6, SocketType::DGRAM, SocketFlags::CLOEXEC, None)
+                .unwrap();
         sockopt::set_ipv6_v6only(&socket, true).unwrap();
         bind(&socket, &SocketAddr::from((Ipv6Addr::UNSPECIFIED, 5353))).unwrap();
         let socket = UdpSocket::from(socket);
@@ -72,12 +76,17 @@ impl NameServer {
 
     /// Points each of `names` at `address`.
     pub fn set(&self, names: &[&str], address: &str) {
-        self.zone().addresses.extend(names.iter().map(|name| ((*name).to_owned(), address.parse().unwrap())));
+        self.zone()
+            .addresses
+            .extend(names.iter().map(|name| ((*name).to_owned(), address.parse().unwrap())));
     }
 
     /// Replaces the SRV records of `name`.
     pub fn set_service(&self, name: &str, targets: &[(&str, u16)]) {
-        self.zone().services.insert(name.to_owned(), targets.iter().map(|(host, port)| ((*host).to_owned(), *port)).collect());
+        self.zone().services.insert(
+            name.to_owned(),
+            targets.iter().map(|(host, port)| ((*host).to_owned(), *port)).collect(),
+        );
     }
 
     /// Truncates responses over UDP after one record, and serves the whole responses over TCP.
@@ -93,7 +102,9 @@ impl NameServer {
                 let mut query = vec![0; u16::from_be_bytes(length).into()];
                 stream.read_exact(&mut query).unwrap();
                 let response = zone.lock().unwrap().respond(&query, false).unwrap();
-                stream.write_all(&[&(response.len() as u16).to_be_bytes()[..], &response].concat()).unwrap();
+                stream
+                    .write_all(&[&(response.len() as u16).to_be_bytes()[..], &response].concat())
+                    .unwrap();
             }
         });
     }
@@ -127,8 +138,18 @@ impl Zone {
         let question = packet.questions[0].clone();
         if let Some(targets) = self.services.get(&question.qname.to_string()) {
             for (host, port) in targets {
-                let data = RData::SRV(SRV { priority: 0, weight: 0, port: *port, target: Name::new(host).unwrap() });
-                packet.answers.push(ResourceRecord::new(question.qname.clone(), CLASS::IN, 10, data));
+                let data = RData::SRV(SRV {
+                    priority: 0,
+                    weight: 0,
+                    port: *port,
+                    target: Name::new(host).unwrap(),
+                });
+                packet.answers.push(ResourceRecord::new(
+                    question.qname.clone(),
+                    CLASS::IN,
+                    10,
+                    data,
+                ));
             }
             if self.truncates && is_udp && targets.len() > 1 {
                 packet.answers.truncate(1);
@@ -137,8 +158,12 @@ impl Zone {
             return Some(packet.build_bytes_vec_compressed().unwrap());
         }
         let data = match self.addresses.get(&question.qname.to_string()) {
-            Some(IpAddr::V4(address)) if question.qtype == TYPE::A.into() => Some(RData::A((*address).into())),
-            Some(IpAddr::V6(address)) if question.qtype == TYPE::AAAA.into() => Some(RData::AAAA((*address).into())),
+            Some(IpAddr::V4(address)) if question.qtype == TYPE::A.into() => {
+                Some(RData::A((*address).into()))
+            }
+            Some(IpAddr::V6(address)) if question.qtype == TYPE::AAAA.into() => {
+                Some(RData::AAAA((*address).into()))
+            }
             _ if self.is_multicast => return None,
             Some(_) => None,
             None => {
@@ -146,7 +171,9 @@ impl Zone {
                 None
             }
         };
-        packet.answers.extend(data.map(|data| ResourceRecord::new(question.qname, CLASS::IN, 10, data)));
+        packet
+            .answers
+            .extend(data.map(|data| ResourceRecord::new(question.qname, CLASS::IN, 10, data)));
         Some(packet.build_bytes_vec_compressed().unwrap())
     }
 }

@@ -19,22 +19,25 @@ pub const INTERFACE: u32 = 77;
 /// The name of the host.
 pub const HOST_NAME: &str = "board";
 
-/// New network, mount and host name namespaces. The calling thread is in them, and so are the threads and processes
-/// that it starts.
+/// New network, mount and host name namespaces. The calling thread is in them, and so are the
+/// threads and processes that it starts.
 pub struct Network {
     dir: TempDir,
 }
 
 impl Network {
-    /// Enters the namespaces, where the name server is 127.0.0.1. Reports the test as skipped and returns `None` if
-    /// that is not possible.
+    /// Enters the namespaces, where the name server is 127.0.0.1. Reports the test as skipped and
+    /// returns `None` if that is not possible.
     pub fn enter() -> Option<Network> {
         if let Err(error) = Command::new("ip").arg("-V").output() {
             skipped(&format!("cannot run ip(8): {error}; install iproute2"));
             return None;
         }
-        // SAFETY: these namespaces affect neither memory nor the descriptor table, and only this test's thread moves.
-        if let Err(error) = unsafe { unshare_unsafe(UnshareFlags::NEWNET | UnshareFlags::NEWNS | UnshareFlags::NEWUTS) } {
+        // SAFETY: these namespaces affect neither memory nor the descriptor table, and only this
+        // test's thread moves.
+        if let Err(error) = unsafe {
+            unshare_unsafe(UnshareFlags::NEWNET | UnshareFlags::NEWNS | UnshareFlags::NEWUTS)
+        } {
             skipped(&format!("cannot create namespaces: {error}; run with CAP_SYS_ADMIN"));
             return None;
         }
@@ -44,7 +47,8 @@ impl Network {
         network.replace("resolv.conf", "nameserver 127.0.0.1\nsearch lan\n");
         network.replace("hosts", "127.0.0.1 localhost\n");
         run("ip link set lo up");
-        // The other end has the lower index and no responder, so a query on the first interface alone would fail.
+        // The other end has the lower index and no responder, so a query on the first interface
+        // alone would fail.
         run(&format!("ip link add name lan index {INTERFACE} type veth peer name other index 2"));
         run("ip address add 10.78.0.1/24 dev other");
         for address in [ADDRESS, OTHER_ADDRESS] {
@@ -65,7 +69,15 @@ impl Network {
         let is_mounted = source.exists();
         fs::write(&source, text).unwrap();
         if !is_mounted {
-            assert!(Command::new("mount").arg("--bind").args([source, target]).status().unwrap().success(), "mount {name}");
+            assert!(
+                Command::new("mount")
+                    .arg("--bind")
+                    .args([source, target])
+                    .status()
+                    .unwrap()
+                    .success(),
+                "mount {name}"
+            );
         }
     }
 

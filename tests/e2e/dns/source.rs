@@ -51,7 +51,10 @@ fn system_member_dials_from_its_advertised_address_if_it_can() {
         peer.set_nonblocking(true).unwrap();
         let mut server = Server::builder()
             .flag(format!("--initial-advertise-peer-urls=http://{host}:2380"))
-            .flag(format!("--initial-cluster=m1=http://{host}:2380,m2=http://{}", peer.local_addr().unwrap()))
+            .flag(format!(
+                "--initial-cluster=m1=http://{host}:2380,m2=http://{}",
+                peer.local_addr().unwrap()
+            ))
             .prepare();
         flags.iter().for_each(|flag| server.add_flag(*flag));
         server.spawn();

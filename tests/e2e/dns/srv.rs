@@ -67,9 +67,17 @@ fn system_commands_use_srv_records_as_etcdctl_does() {
     let fallback = format!("--endpoints={}", secure.url());
     let strict = "--insecure-discovery=false";
     for program in [oracle("etcdctl"), under_test()] {
-        let get = |flags: &[&str]| run(&program, &[&["get", "key", "--print-value-only"], flags].concat());
-        assert_eq!(get(&["-d", "lan.", "--discovery-srv-name=plain", &fallback]).success(), "plain\n");
-        assert_eq!(get(&["-d", "lan.", "--discovery-srv-name=plain", &fallback, &ca, strict]).text(), "secure\n");
+        let get = |flags: &[&str]| {
+            run(&program, &[&["get", "key", "--print-value-only"], flags].concat())
+        };
+        assert_eq!(
+            get(&["-d", "lan.", "--discovery-srv-name=plain", &fallback]).success(),
+            "plain\n"
+        );
+        assert_eq!(
+            get(&["-d", "lan.", "--discovery-srv-name=plain", &fallback, &ca, strict]).text(),
+            "secure\n"
+        );
         // The certificate must name the target. The domain is neither necessary nor sufficient.
         assert_eq!(get(&["-d", "lan.", &ca, strict]).success(), "secure\n");
         get(&["-d", "localhost", &ca, strict, "--command-timeout=1s"]).failure(1, "certificate");

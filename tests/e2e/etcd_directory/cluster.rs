@@ -21,8 +21,8 @@ fn spawn_bramble(cluster: &mut Cluster, member: usize) {
     cluster.spawn(member);
 }
 
-/// Stops all members under load. Each must then have what etcd has after a restart, up to the last acknowledged revision. The
-/// election decides about later entries.
+/// Stops all members under load. Each must then have what etcd has after a restart, up to the last
+/// acknowledged revision. The election decides about later entries.
 fn assert_converts(etcd: &str, size: usize, stop: Stop, flags: &[&str]) {
     let mut cluster = populated_cluster(etcd, size, flags);
     let writers = (0..size).map(|member| cluster.server(member).client()).collect();
@@ -34,7 +34,8 @@ fn assert_converts(etcd: &str, size: usize, stop: Stop, flags: &[&str]) {
         }
     });
     let describe = |cluster: &Cluster, member| {
-        let hash = cluster.call_with_retry(member, &HashKvRequest { revision: acknowledged.revision() });
+        let hash =
+            cluster.call_with_retry(member, &HashKvRequest { revision: acknowledged.revision() });
         (identity(&cluster.server(member).client()), hash.hash, hash.compact_revision)
     };
     let copies = tempfile::tempdir().unwrap();
@@ -83,7 +84,8 @@ fn soak_three_members_of_older_releases() {
 #[ignore = "soak test: make soak SUITE=migrate"]
 fn soak_changed_membership_is_kept() {
     for etcd in [&OLDER_ETCDS[..], &["etcd"]].concat() {
-        let mut cluster = populated_cluster(etcd, 3, &["--snapshot-count=10", "--strict-reconfig-check=false"]);
+        let mut cluster =
+            populated_cluster(etcd, 3, &["--snapshot-count=10", "--strict-reconfig-check=false"]);
         let voter = cluster.prepare(Address::free());
         let learner = cluster.prepare(Address::free());
         cluster.join(voter, true);
@@ -92,13 +94,21 @@ fn soak_changed_membership_is_kept() {
         cluster.kill(0);
         cluster.join(learner, true);
         let revision = cluster.call_with_retry(1, &put("last", "write")).revision();
-        until("the learner to catch up", || cluster.status(learner)?.header.filter(|header| header.revision >= revision));
+        until("the learner to catch up", || {
+            cluster.status(learner)?.header.filter(|header| header.revision >= revision)
+        });
         let expected = (identity(&cluster.server(1).client()), dump(&cluster.server(1).client()));
         (1..5).for_each(|member| cluster.terminate(member));
         (1..5).for_each(|member| spawn_bramble(&mut cluster, member));
-        let has_passed = |member| cluster.server(member).log().contains("hash check after the conversion passed");
+        let has_passed = |member| {
+            cluster.server(member).log().contains("hash check after the conversion passed")
+        };
         until("every member to pass the hash check", || (1..5).all(has_passed).then_some(()));
-        assert_eq!((identity(&cluster.server(1).client()), dump(&cluster.server(1).client())), expected, "{etcd}");
+        assert_eq!(
+            (identity(&cluster.server(1).client()), dump(&cluster.server(1).client())),
+            expected,
+            "{etcd}"
+        );
     }
 }
 
@@ -117,7 +127,9 @@ fn running_etcd_is_reported_and_a_lagging_member_catches_up_later() {
     (0..2).for_each(|member| cluster.kill(member));
     // The lagging member waits alone, and must still compare hashes after a restart.
     spawn_bramble(&mut cluster, 2);
-    until("the conversion", || cluster.server(2).log().contains("waiting for a majority").then_some(()));
+    until("the conversion", || {
+        cluster.server(2).log().contains("waiting for a majority").then_some(())
+    });
     cluster.kill(2);
     [2, 0].into_iter().for_each(|member| spawn_bramble(&mut cluster, member));
     cluster.wait_ready();
@@ -125,7 +137,10 @@ fn running_etcd_is_reported_and_a_lagging_member_catches_up_later() {
     cluster.wait_ready();
     (0..3).for_each(|member| assert_eq!(dump(&cluster.server(member).client()), expected));
     let log = cluster.server(2).log();
-    assert!(log.contains("hash check after the conversion passed") && !log.contains("installing snapshot"));
+    assert!(
+        log.contains("hash check after the conversion passed")
+            && !log.contains("installing snapshot")
+    );
 }
 
 #[test]
@@ -138,12 +153,18 @@ fn member_with_other_data_does_not_serve() {
     (1..3).for_each(|member| cluster.kill(member));
     let path = cluster.server(0).data_dir().join("member/snap/db");
     let mut db = fs::read(&path).unwrap();
-    let found: Vec<usize> = (0..db.len()).filter(|at| db[*at..].starts_with(b"original value")).collect();
+    let found: Vec<usize> =
+        (0..db.len()).filter(|at| db[*at..].starts_with(b"original value")).collect();
     found.into_iter().for_each(|at| db[at] = b'O');
     fs::write(path, db).unwrap();
     (0..3).for_each(|member| spawn_bramble(&mut cluster, member));
     cluster.wait_exited(0);
-    assert!(cluster.server(0).log().contains("found data inconsistency with peers after its conversion"));
+    assert!(
+        cluster
+            .server(0)
+            .log()
+            .contains("found data inconsistency with peers after its conversion")
+    );
     cluster.wait_ready();
     assert_eq!(cluster.call_with_retry(1, &key("key")).kvs[0].value, "original value");
 }
@@ -154,7 +175,10 @@ fn force_new_cluster_keeps_the_last_acknowledged_write() {
     cluster.call_with_retry(0, &put("last", "write"));
     let expected = dump(&cluster.server(0).client());
     (0..3).for_each(|member| cluster.kill(member));
-    let survivor = Server::builder().data_dir(cluster.server(0).data_dir().to_owned()).flag("--force-new-cluster").start();
+    let survivor = Server::builder()
+        .data_dir(cluster.server(0).data_dir().to_owned())
+        .flag("--force-new-cluster")
+        .start();
     assert_eq!(dump(&survivor.client()), expected);
     let members = survivor.client().call(&MemberListRequest { linearizable: true }).members;
     assert_eq!(members.iter().map(|member| member.id).collect::<Vec<_>>(), [cluster.id(0)]);

@@ -16,7 +16,11 @@ fn free_url() -> String {
 
 /// An entry that holds `request` in the field `field`.
 fn entry_of(user: &str, field: u32, request: &impl Message) -> Vec<u8> {
-    [nested(field, request.encode_to_vec()), nested(100, [number(1, 1), nested(2, user), number(3, 100)].concat())].concat()
+    [
+        nested(field, request.encode_to_vec()),
+        nested(100, [number(1, 1), nested(2, user), number(3, 100)].concat()),
+    ]
+    .concat()
 }
 
 fn put_entry(key: &str) -> Vec<u8> {
@@ -56,7 +60,8 @@ fn started(files: &EtcdFiles) -> Server {
 #[track_caller]
 fn assert_keys(files: &EtcdFiles, expected: &[&str]) {
     let server = started(files);
-    let keys: Vec<_> = server.client().call(&everything()).kvs.into_iter().map(|kv| kv.key).collect();
+    let keys: Vec<_> =
+        server.client().call(&everything()).kvs.into_iter().map(|kv| kv.key).collect();
     assert_eq!(keys, expected);
     let header = server.client().call(&put("later", "")).header.unwrap();
     assert_eq!((header.cluster_id, header.member_id), (CLUSTER, MEMBER));
@@ -120,13 +125,19 @@ fn refused_membership_changes_stay_refused() {
         files.conf_change(2, 5, ADD_VOTER, 4, &member_json(&first, false));
         files.conf_change(2, 6, REMOVE, 5, "");
         files.conf_change(2, 7, UPDATE, 2, &member_json(&moved, false));
-        let members = started(&files).client().call(&MemberListRequest { linearizable: true }).members;
-        let others: Vec<_> = members.into_iter().filter(|m| m.id != MEMBER).map(|m| (m.id, m.peer_ur_ls, m.is_learner)).collect();
+        let members =
+            started(&files).client().call(&MemberListRequest { linearizable: true }).members;
+        let others: Vec<_> = members
+            .into_iter()
+            .filter(|m| m.id != MEMBER)
+            .map(|m| (m.id, m.peer_ur_ls, m.is_learner))
+            .collect();
         assert_eq!(others, [(2, vec![moved], true)]);
     }
 }
 
-/// A member with auth enabled in the tail, up to entry 9. The user `app` may write keys that start with `app/`.
+/// A member with auth enabled in the tail, up to entry 9. The user `app` may write keys that start
+/// with `app/`.
 fn member_with_auth(minor: u8) -> EtcdFiles {
     let mut files = member(minor);
     let entries = [
@@ -180,7 +191,10 @@ fn v2_keys_count_until_they_expire() {
     let mkdir = |path, expiry| with(set(path, expiry), 5, 1);
     let sync = |time| with(v2_entry("SYNC", ""), 15, time);
     let cases = [
-        (true, vec![set("/1/network/subnets/a", PAST), with(v2_entry("POST", "/1/queue"), 9, PAST)]),
+        (
+            true,
+            vec![set("/1/network/subnets/a", PAST), with(v2_entry("POST", "/1/queue"), 9, PAST)],
+        ),
         (true, vec![set("/1/a", 0), set("/1/a", FUTURE), sync(FUTURE)]),
         (true, vec![mkdir("/1/d", PAST), set("/1/d/a", 0)]),
         (true, vec![set("/1/d/a", 0), v2_entry("DELETE", "/1/d/a")]),
@@ -193,7 +207,10 @@ fn v2_keys_count_until_they_expire() {
         // The directory loses its expiry.
         (false, vec![mkdir("/1/d", PAST), set("/1/d/a", 0), with(mkdir("/1/d", 0), 8, 1)]),
         (false, vec![mkdir("/1/d", PAST), sync(PAST), set("/1/d/a", 0)]),
-        (false, vec![mkdir("/1/d", PAST), with(v2_entry("DELETE", "/1/d"), 5, 1), set("/1/d/a", 0)]),
+        (
+            false,
+            vec![mkdir("/1/d", PAST), with(v2_entry("DELETE", "/1/d"), 5, 1), set("/1/d/a", 0)],
+        ),
     ];
     let check = |is_empty, files: &EtcdFiles| match is_empty {
         true => assert_keys(files, &["stored"]),
@@ -206,7 +223,9 @@ fn v2_keys_count_until_they_expire() {
     }
     for (is_empty, year) in [(true, "2001"), (false, "2200"), (false, "0001")] {
         let mut files = member(4);
-        let keys = format!(r#""d":{{"Children":{{"a":{{"ExpireTime":"{year}-01-01T00:00:00.5+01:00"}}}}}}"#);
+        let keys = format!(
+            r#""d":{{"Children":{{"a":{{"ExpireTime":"{year}-01-01T00:00:00.5+01:00"}}}}}}"#
+        );
         files.snapshot_with_store(2, 2, v2_store(&free_url(), &keys).as_bytes());
         check(is_empty, &files);
     }
@@ -219,7 +238,9 @@ fn unusable_contents_are_refused() {
         (8, "storage version 3.8", |_| {}),
         (4, "cluster version 3.3", |files| files.put("cluster", "clusterVersion", "3.3.0")),
         (4, "keys of the v2 API", |files| files.entry(2, 3, &v2_entry("PUT", "/1/key"))),
-        (5, "keys of the v2 API", |files| files.snapshot_with_store(2, 2, v2_store(&free_url(), r#""key":{}"#).as_bytes())),
+        (5, "keys of the v2 API", |files| {
+            files.snapshot_with_store(2, 2, v2_store(&free_url(), r#""key":{}"#).as_bytes())
+        }),
         (7, "unknown version", |files| files.entry(2, 3, &nested(2001, number(1, 1000)))),
         (7, "wrong checksum", |files| files.last_wal_file()[600] ^= 1),
         (7, "later writes follow it", |files| {
@@ -245,7 +266,9 @@ fn unusable_contents_are_refused() {
             files.hard_state(2, 9);
             files.applied(9);
         }),
-        (7, "cannot be decoded", |files| files.put("key", [&3_u64.to_be_bytes()[..], b"_", &[0; 8]].concat(), [0xff])),
+        (7, "cannot be decoded", |files| {
+            files.put("key", [&3_u64.to_be_bytes()[..], b"_", &[0; 8]].concat(), [0xff])
+        }),
         (7, "has been removed", |files| {
             files.conf_change(2, 3, ADD_VOTER, 2, &member_json(&free_url(), false));
             files.conf_change(2, 4, REMOVE, MEMBER, "");
@@ -276,7 +299,9 @@ fn missing_and_truncated_files_never_give_an_empty_store() {
         let mut server = prepared(&files);
         let path = server.data_dir().join("member").join(name);
         match length {
-            Some(length) => fs::File::options().write(true).open(path).unwrap().set_len(length).unwrap(),
+            Some(length) => {
+                fs::File::options().write(true).open(path).unwrap().set_len(length).unwrap()
+            }
             None => fs::remove_file(path).unwrap(),
         }
         assert_refused(&mut server, cause);

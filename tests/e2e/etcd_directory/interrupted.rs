@@ -24,7 +24,8 @@ impl Rig {
         Rig { etcd, expected, interrupter: Interrupter::new() }
     }
 
-    /// Converts a copy of the directory, with a kill before `step`. Returns the stopped server and its log.
+    /// Converts a copy of the directory, with a kill before `step`. Returns the stopped server and
+    /// its log.
     fn convert(&self, step: usize) -> (Server, String) {
         let target = Server::builder().prepare();
         copy_dir(self.etcd.data_dir(), target.data_dir());
@@ -39,7 +40,10 @@ fn every_interruption_keeps_the_original_and_is_completed() {
     let original = fs::read(rig.etcd.data_dir().join("member/snap/db")).unwrap();
     let wal = |server: &Server| {
         let files = fingerprint(&server.data_dir().join("member/wal")).into_iter();
-        files.filter(|(path, _)| path.parent().unwrap().ends_with("wal")).map(|(_, stamp)| stamp).collect::<Vec<_>>()
+        files
+            .filter(|(path, _)| path.parent().unwrap().ends_with("wal"))
+            .map(|(_, stamp)| stamp)
+            .collect::<Vec<_>>()
     };
     for step in 1.. {
         let (mut server, log) = rig.convert(step);
@@ -55,13 +59,17 @@ fn every_interruption_keeps_the_original_and_is_completed() {
     }
 }
 
-/// A power cut may undo whatever has not been synced, so all that the new checkpoint needs is synced before its rename.
+/// A power cut may undo whatever has not been synced, so all that the new checkpoint needs is
+/// synced before its rename.
 #[test]
 fn commit_follows_the_syncs_and_etcd_runs_until_then() {
     let rig = Rig::new();
     let (server, log) = rig.convert(0);
     let member = format!("{}/member/", server.data_dir().display());
-    let steps: Vec<String> = log.lines().filter_map(|line| Some(line.split_once("step: ")?.1.replace(&member, ""))).collect();
+    let steps: Vec<String> = log
+        .lines()
+        .filter_map(|line| Some(line.split_once("step: ")?.1.replace(&member, "")))
+        .collect();
     let commit = steps.iter().position(|step| step == "rename snap/db").unwrap();
     let orders = [
         &["sync snap/db.1.new"][..],
@@ -71,7 +79,10 @@ fn commit_follows_the_syncs_and_etcd_runs_until_then() {
     ];
     for order in orders {
         let mut before = steps[..commit].iter();
-        assert!(order.iter().all(|wanted| before.any(|step| step == wanted)), "{order:?} in {steps:?}");
+        assert!(
+            order.iter().all(|wanted| before.any(|step| step == wanted)),
+            "{order:?} in {steps:?}"
+        );
     }
     assert_eq!(steps[commit + 1], "sync snap");
 

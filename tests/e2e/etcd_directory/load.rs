@@ -26,9 +26,13 @@ impl Drop for SetOnDrop<'_> {
     }
 }
 
-/// Writes through each of `writers` concurrently, and calls `stop` while they do. With `is_restricted`, every writer also sends
-/// puts that are denied.
-pub fn write_until_stopped(writers: Vec<Client>, is_restricted: bool, stop: impl FnOnce()) -> Acknowledged {
+/// Writes through each of `writers` concurrently, and calls `stop` while they do. With
+/// `is_restricted`, every writer also sends puts that are denied.
+pub fn write_until_stopped(
+    writers: Vec<Client>,
+    is_restricted: bool,
+    stop: impl FnOnce(),
+) -> Acknowledged {
     let acknowledged = Mutex::new(Vec::new());
     let is_stopped = AtomicBool::new(false);
     let write = |writer: usize, client: Client| {
@@ -48,7 +52,9 @@ pub fn write_until_stopped(writers: Vec<Client>, is_restricted: bool, stop: impl
         for (writer, client) in writers.into_iter().enumerate() {
             scope.spawn(move || write(writer, client));
         }
-        until("the load to make progress", || (acknowledged.lock().unwrap().len() >= 100).then_some(()));
+        until("the load to make progress", || {
+            (acknowledged.lock().unwrap().len() >= 100).then_some(())
+        });
         stop();
     });
     Acknowledged(acknowledged.into_inner().unwrap())
@@ -65,7 +71,11 @@ impl Acknowledged {
     pub fn assert_present(&self, client: &Client) {
         for (name, value, revision) in &self.0 {
             let kv = client.call(&RangeRequest { revision: *revision, ..key(name) }).kvs.pop();
-            assert_eq!(kv.map(|kv| (kv.mod_revision, kv.value)), Some((*revision, bytes(value))), "{name}");
+            assert_eq!(
+                kv.map(|kv| (kv.mod_revision, kv.value)),
+                Some((*revision, bytes(value))),
+                "{name}"
+            );
         }
     }
 }

@@ -33,7 +33,10 @@ enum Stop {
 
 /// Starts `etcd` with `flags` and writes the standard data set.
 fn populated(etcd: &str, flags: &[&str]) -> Server {
-    let server = flags.iter().fold(Server::builder().binary(oracle(etcd)), |builder, flag| builder.flag(*flag)).start();
+    let server = flags
+        .iter()
+        .fold(Server::builder().binary(oracle(etcd)), |builder, flag| builder.flag(*flag))
+        .start();
     populate(&server.client());
     server
 }
@@ -77,14 +80,19 @@ fn copy_dir(from: &Path, to: &Path) {
     if to.exists() {
         fs::remove_dir_all(to).unwrap();
     }
-    run(Path::new("cp"), &["-a", "--sparse=always", from.to_str().unwrap(), to.to_str().unwrap()]).success();
+    run(Path::new("cp"), &["-a", "--sparse=always", from.to_str().unwrap(), to.to_str().unwrap()])
+        .success();
 }
 
 /// The ids of the cluster and the member, and each member's id, peer URLs and role.
 fn identity(client: &Client) -> String {
     let list = client.call(&MemberListRequest { linearizable: true });
     let header = list.header.unwrap();
-    let mut members: Vec<_> = list.members.into_iter().map(|member| (member.id, member.peer_ur_ls, member.is_learner)).collect();
+    let mut members: Vec<_> = list
+        .members
+        .into_iter()
+        .map(|member| (member.id, member.peer_ur_ls, member.is_learner))
+        .collect();
     members.sort();
     format!("{:x} {:x} {members:?}", header.cluster_id, header.member_id)
 }

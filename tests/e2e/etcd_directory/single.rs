@@ -3,8 +3,8 @@
 use bramble::pb::authpb::permission::Type;
 use bramble::pb::etcdserverpb::alarm_request::AlarmAction;
 use bramble::pb::etcdserverpb::{
-    AlarmRequest, AlarmType, AuthRoleGetRequest, AuthRoleListRequest, AuthUserChangePasswordRequest, AuthUserGetRequest,
-    AuthUserListRequest,
+    AlarmRequest, AlarmType, AuthRoleGetRequest, AuthRoleListRequest,
+    AuthUserChangePasswordRequest, AuthUserGetRequest, AuthUserListRequest,
 };
 
 use super::load::{FORBIDDEN, PREFIX, write_until_stopped};
@@ -19,12 +19,19 @@ fn describe(server: &Server, has_auth: bool) -> String {
     let client = if has_auth { server.client().login("root", "root") } else { server.client() };
     // Older releases do not report the hashed revision.
     let (hash, compacted, _) = hash(&client);
-    let mut text = format!("{}\nhash {hash:x} from {compacted}\n{}", identity(&client), dump(&client));
+    let mut text =
+        format!("{}\nhash {hash:x} from {compacted}\n{}", identity(&client), dump(&client));
     for name in client.call(&AuthUserListRequest {}).users {
-        text += &format!("{name}: {:?}\n", client.call(&AuthUserGetRequest { name: name.clone() }).roles);
+        text += &format!(
+            "{name}: {:?}\n",
+            client.call(&AuthUserGetRequest { name: name.clone() }).roles
+        );
     }
     for role in client.call(&AuthRoleListRequest {}).roles {
-        text += &format!("{role}: {:?}\n", client.call(&AuthRoleGetRequest { role: role.clone() }).perm);
+        text += &format!(
+            "{role}: {:?}\n",
+            client.call(&AuthRoleGetRequest { role: role.clone() }).perm
+        );
     }
     text
 }
@@ -35,9 +42,15 @@ fn assert_converts(etcd: &str, stop: Stop, has_auth: bool, flags: &[&str]) {
     if has_auth {
         let root = enable_auth(&server.client());
         add_user_with_prefix(&root, "app", Type::Readwrite, PREFIX);
-        root.call(&AuthUserChangePasswordRequest { name: "app".into(), password: "plain-secret".into(), ..Default::default() });
+        root.call(&AuthUserChangePasswordRequest {
+            name: "app".into(),
+            password: "plain-secret".into(),
+            ..Default::default()
+        });
     }
-    let connect = |server: &Server| if has_auth { server.client().login("app", "plain-secret") } else { server.client() };
+    let connect = |server: &Server| {
+        if has_auth { server.client().login("app", "plain-secret") } else { server.client() }
+    };
     let writers = (0..3).map(|_| connect(&server)).collect();
     let acknowledged = write_until_stopped(writers, has_auth, || match stop {
         Stop::Terminate => drop(server.terminate()),
@@ -96,12 +109,18 @@ fn soak_older_releases() {
 #[ignore = "soak test: make soak SUITE=migrate"]
 fn soak_tail_spans_wal_files() {
     let mut server = populated("etcd", &RARE_COMMITS);
-    (0..80).for_each(|n| drop(server.client().call(&put(format!("large/{}", n % 7), vec![n; 1 << 20]))));
+    (0..80).for_each(|n| {
+        drop(server.client().call(&put(format!("large/{}", n % 7), vec![n; 1 << 20])))
+    });
     let expected = hash(&server.client());
     server.kill();
     switch(&mut server);
     assert_eq!(hash(&server.client()), expected);
-    assert!(fingerprint(server.data_dir()).keys().any(|path| path.to_str().unwrap().contains("0000000000000001-")));
+    assert!(
+        fingerprint(server.data_dir())
+            .keys()
+            .any(|path| path.to_str().unwrap().contains("0000000000000001-"))
+    );
 }
 
 #[test]
@@ -112,7 +131,11 @@ fn soak_v2_keys_are_refused_until_they_are_deleted() {
         let v2 = |server: &Server, args: &[&str]| {
             let etcdctl = oracle("etcdctl34");
             let endpoints = format!("--endpoints={}", server.url());
-            run(Path::new("env"), &[&["ETCDCTL_API=2", etcdctl.to_str().unwrap(), &endpoints], args].concat()).success();
+            run(
+                Path::new("env"),
+                &[&["ETCDCTL_API=2", etcdctl.to_str().unwrap(), &endpoints], args].concat(),
+            )
+            .success();
         };
         v2(&server, &["set", "/flannel/config", "{}"]);
         let expected = dump(&server.client());
@@ -133,13 +156,20 @@ fn soak_v2_keys_are_refused_until_they_are_deleted() {
 #[test]
 fn alarm_is_kept_and_rejects_writes_in_the_tail() {
     let mut server = populated("etcd", &RARE_COMMITS);
-    let alarm = |action: AlarmAction| AlarmRequest { action: action as i32, member_id: 7, alarm: AlarmType::Nospace as i32 };
+    let alarm = |action: AlarmAction| AlarmRequest {
+        action: action as i32,
+        member_id: 7,
+        alarm: AlarmType::Nospace as i32,
+    };
     let alarms = server.client().call(&alarm(AlarmAction::Activate)).alarms;
     assert_eq!(server.client().fail(&put("rejected", "")).code, Code::ResourceExhausted);
     let expected = dump(&server.client());
     server.kill();
     switch(&mut server);
-    assert_eq!((dump(&server.client()), server.client().call(&alarm(AlarmAction::Get)).alarms), (expected, alarms));
+    assert_eq!(
+        (dump(&server.client()), server.client().call(&alarm(AlarmAction::Get)).alarms),
+        (expected, alarms)
+    );
 }
 
 #[test]
@@ -173,9 +203,10 @@ fn kubeadms_flags_and_a_separate_wal_dir_work_and_there_is_a_way_back() {
 #[test]
 fn self_signed_certificate_of_etcd_is_reused() {
     let url = format!("https://127.0.0.1:{}", crate::support::server::free_port());
-    let urls =
-        ["--listen-peer-urls=", "--initial-advertise-peer-urls=", "--initial-cluster=a="].map(|flag| flag.to_owned() + &url);
-    let mut server = populated("etcd", &["--peer-auto-tls", "--name=a", &urls[0], &urls[1], &urls[2]]);
+    let urls = ["--listen-peer-urls=", "--initial-advertise-peer-urls=", "--initial-cluster=a="]
+        .map(|flag| flag.to_owned() + &url);
+    let mut server =
+        populated("etcd", &["--peer-auto-tls", "--name=a", &urls[0], &urls[1], &urls[2]]);
     let expected = dump(&server.client());
     let key = server.data_dir().join("fixtures/peer/key.pem");
     let original = fs::read(&key).unwrap();
@@ -188,7 +219,10 @@ fn self_signed_certificate_of_etcd_is_reused() {
 #[test]
 fn directory_of_a_running_etcd_is_refused() {
     let etcd = Server::builder().binary(oracle("etcd")).start();
-    assert_exits(&mut Server::builder().data_dir(etcd.data_dir().to_owned()).prepare(), "in use by another process");
+    assert_exits(
+        &mut Server::builder().data_dir(etcd.data_dir().to_owned()).prepare(),
+        "in use by another process",
+    );
     etcd.client().call(&put("still", "works"));
     assert!(!etcd.data_dir().join("member/wal/1").exists());
 }
@@ -196,7 +230,8 @@ fn directory_of_a_running_etcd_is_refused() {
 #[test]
 fn system_mount_point_is_converted_once_it_has_space() {
     let Some(volume) = Volume::mount(256 << 20) else { return };
-    let mut server = Server::builder().binary(oracle("etcd")).data_dir(volume.path().to_owned()).start();
+    let mut server =
+        Server::builder().binary(oracle("etcd")).data_dir(volume.path().to_owned()).start();
     populate(&server.client());
     let expected = dump(&server.client());
     server.kill();

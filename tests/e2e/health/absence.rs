@@ -1,4 +1,5 @@
-//! A member whose card stalls or fills serves while it can, then leaves service, and returns by itself.
+//! A member whose card stalls or fills serves while it can, then leaves service, and returns by
+//! itself.
 
 use std::time::Duration;
 
@@ -12,7 +13,11 @@ use crate::support::requests::{Watch, delete, delete_range, key, put, watch};
 use crate::support::{Server, http, oracle, under_test};
 
 fn on_cards(megabytes: [Option<u64>; 3], flags: &[&str]) -> Cluster {
-    Cluster::at(&megabytes.map(|size| Address { disk: size.map(|size| size << 20), ..Address::direct() }), under_test(), flags)
+    Cluster::at(
+        &megabytes.map(|size| Address { disk: size.map(|size| size << 20), ..Address::direct() }),
+        under_test(),
+        flags,
+    )
 }
 
 fn watching(server: &Server) -> Watch {
@@ -22,8 +27,17 @@ fn watching(server: &Server) -> Watch {
 }
 
 fn etcdctl_get(server: &Server, timeout: &str) -> Output {
-    let args =
-        ["--endpoints", &server.url(), "--dial-timeout", timeout, "--command-timeout", timeout, "get", "key", "--consistency=s"];
+    let args = [
+        "--endpoints",
+        &server.url(),
+        "--dial-timeout",
+        timeout,
+        "--command-timeout",
+        timeout,
+        "get",
+        "key",
+        "--consistency=s",
+    ];
     command::run(&oracle("etcdctl"), &args)
 }
 
@@ -41,16 +55,25 @@ fn system_full_member_turns_clients_away_only_while_the_others_have_space() {
     assert_eq!(stream.stream.end().code, Code::Unavailable);
     let full = cluster.server(2);
     expect(full, "out-of-service", "warning", "disk space");
-    until_slowly("a new leader, and no damaged files", || (cluster.leader() != 2 && !damaged.exists()).then_some(()));
+    until_slowly("a new leader, and no damaged files", || {
+        (cluster.leader() != 2 && !damaged.exists()).then_some(())
+    });
     etcdctl_get(full, "1s").failure(1, "deadline exceeded");
     assert_eq!(["/readyz", "/livez"].map(|path| http::get(full, path).status), [503, 200]);
     assert_eq!(full.client().get("/metrics").0, 200);
-    assert!(command::run(&under_test(), &["--endpoints", &full.url(), "get", "key"]).success().contains("value"));
+    assert!(
+        command::run(&under_test(), &["--endpoints", &full.url(), "get", "key"])
+            .success()
+            .contains("value")
+    );
     command::run(&under_test(), &["--endpoints", &full.url(), "endpoint", "hashkv"]).success();
 
     cluster.move_leader(0);
     until_slowly("the leader to keep a member that writes depend on", || {
-        assert_eq!(cluster.server(0).client().fail(&MemberRemoveRequest { id: cluster.id(1) }).code, Code::Unavailable);
+        assert_eq!(
+            cluster.server(0).client().fail(&MemberRemoveRequest { id: cluster.id(1) }).code,
+            Code::Unavailable
+        );
         cluster.server(0).log().contains("refusing to remove").then_some(())
     });
     cluster.fill_disk(1);

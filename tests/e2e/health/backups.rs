@@ -16,10 +16,16 @@ fn default_installations_only_get_notes() {
     assert!(expect(&bare, "backups-off", "note", "set --backup-dir")["command"].is_null());
     let dir = tempfile::tempdir().unwrap();
     let mut service = Server::builder().env("ETCD_BACKUP_DEFAULT_DIR", dir.path()).start();
-    assert_eq!(expect(&service, "backup-same-device", "note", "another disk")["command"], "sudo bramble backup /mnt/usb");
+    assert_eq!(
+        expect(&service, "backup-same-device", "note", "another disk")["command"],
+        "sudo bramble backup /mnt/usb"
+    );
     for server in [&bare, &service] {
         let status = status(server);
-        assert!(status["health"] == "healthy" && status["findings"].as_array().unwrap().len() == 1, "{status}");
+        assert!(
+            status["health"] == "healthy" && status["findings"].as_array().unwrap().len() == 1,
+            "{status}"
+        );
         assert_metric(server, "bramble_health_status 0");
     }
     let other_device = tempfile::tempdir_in("/dev/shm").unwrap();
@@ -38,7 +44,9 @@ fn default_installations_only_get_notes() {
 fn token_is_missing_then_outdated_then_right() {
     let dir = tempfile::tempdir().unwrap();
     let token = dir.path().join("token");
-    let builder = Server::builder().flag(format!("--backup-dir={}", dir.path().display())).flag("--backup-interval=1s");
+    let builder = Server::builder()
+        .flag(format!("--backup-dir={}", dir.path().display()))
+        .flag("--backup-interval=1s");
     let mut server = builder.flag(format!("--backup-include={}", token.display())).start();
     // The SHA-256 of "abc" starts with these digits.
     server.client().call(&put("/bootstrap/ba7816bf8f01", "encrypted"));
@@ -63,7 +71,9 @@ fn backups_fail_grow_old_and_recover() {
     let token = dir.path().join("token");
     fs::create_dir(&destination).unwrap();
     let start = |destination: &std::path::Path| {
-        Server::builder().flag(format!("--backup-dir={}", destination.display())).flag("--backup-interval=1s")
+        Server::builder()
+            .flag(format!("--backup-dir={}", destination.display()))
+            .flag("--backup-interval=1s")
     };
     let empty = start(dir.path()).start();
     let server = start(&destination).flag(format!("--backup-include={}", token.display())).start();
@@ -85,15 +95,23 @@ fn backups_fail_grow_old_and_recover() {
 fn system_backups_are_listed_when_the_clock_is_behind() {
     let Some(clock) = WallClock::new() else { return };
     let dir = tempfile::tempdir().unwrap();
-    let builder = Server::builder().flag(format!("--backup-dir={}", dir.path().display())).flag("--backup-interval=1s");
-    let mut server = clock.env().into_iter().fold(builder, |builder, (name, value)| builder.env(name, value)).start();
+    let builder = Server::builder()
+        .flag(format!("--backup-dir={}", dir.path().display()))
+        .flag("--backup-interval=1s");
+    let mut server = clock
+        .env()
+        .into_iter()
+        .fold(builder, |builder, (name, value)| builder.env(name, value))
+        .start();
     sync(&server, 1);
     until("a backup", || status(&server)["backups"]["revision"].as_i64());
     server.terminate();
     server.add_flag("--backup-interval=12h");
     clock.set(-240);
     server.restart();
-    until("the backup to be listed", || text(&server).contains("last good at revision 2, dated after").then_some(()));
+    until("the backup to be listed", || {
+        text(&server).contains("last good at revision 2, dated after").then_some(())
+    });
     assert_eq!(status(&server)["health"], "healthy");
 }
 

@@ -24,7 +24,8 @@ fn remedy(boards: &Boards, number: u8, id: &str) -> String {
     })
 }
 
-/// Waits until a board has only these findings, besides the one for its tmpfs. Members reload certificates once a minute.
+/// Waits until a board has only these findings, besides the one for its tmpfs. Members reload
+/// certificates once a minute.
 fn expect_findings(boards: &Boards, number: u8, ids: &[&str]) {
     until_within(&format!("only {ids:?}"), 2 * DEADLINE, Duration::from_millis(200), || {
         let status = status(boards, number);
@@ -37,7 +38,9 @@ fn expect_findings(boards: &Boards, number: u8, ids: &[&str]) {
 #[ignore = "soak test: make soak SUITE=health"]
 fn soak_printed_commands_renew_and_replace() {
     let Some(mut boards) = Boards::boot(3) else { return };
-    boards.sh("bramble cluster init pi1=10.79.0.1 pi2=10.79.0.2 pi3=10.79.0.3 --days 20 --ssh").success();
+    boards
+        .sh("bramble cluster init pi1=10.79.0.1 pi2=10.79.0.2 pi3=10.79.0.3 --days 20 --ssh")
+        .success();
     boards.sh(&remedy(&boards, 1, "certificate-expiry")).success();
     expect_findings(&boards, 2, &["backup-same-device"]);
 
@@ -53,7 +56,9 @@ fn soak_printed_commands_renew_and_replace() {
 fn system_printed_commands_turn_backups_on_and_move_them() {
     let Some(boards) = Boards::boot(1) else { return };
     boards.on(1, MOUNT_USB).success();
-    until_slowly("the service", || boards.on(1, "bramble put a b").text().contains("OK").then_some(()));
+    until_slowly("the service", || {
+        boards.on(1, "bramble put a b").text().contains("OK").then_some(())
+    });
     boards.on(1, "bramble backup --off").success();
     boards.on(1, &remedy(&boards, 1, "backups-off")).success();
     expect_findings(&boards, 1, &["backup-volatile", "backup-same-device"]);
@@ -64,17 +69,23 @@ fn system_printed_commands_turn_backups_on_and_move_them() {
 #[test]
 fn system_printed_commands_bring_back_a_mount_and_finish_a_restore() {
     let Some(boards) = Boards::boot(1) else { return };
-    boards.on(1, "bramble put a b; bramble snapshot save \"my copy.db\"; systemctl stop bramble").success();
+    boards
+        .on(1, "bramble put a b; bramble snapshot save \"my copy.db\"; systemctl stop bramble")
+        .success();
     boards.on(1, "mv /var/lib/bramble ssd; mkdir /var/lib/bramble").success();
     boards.on(1, "echo /root/ssd /var/lib/bramble none bind >/etc/fstab").success();
     boards.on(1, &remedy(&boards, 1, "mount-missing")).success();
     assert_eq!(boards.on(1, "bramble get a; bramble del a").success(), "a\nb\n1\n");
 
     // The new store does not fit, so the restore stops halfway.
-    boards.on(1, "systemctl stop bramble; mount -t tmpfs -o nr_inodes=4 none /var/lib/bramble").success();
+    boards
+        .on(1, "systemctl stop bramble; mount -t tmpfs -o nr_inodes=4 none /var/lib/bramble")
+        .success();
     boards.on(1, "bramble restore --yes \"my copy.db\"").failure(1, "no space left");
     boards.on(1, "mount -o remount,nr_inodes=1000 none /var/lib/bramble").success();
-    boards.on(1, &format!("cd /; {}", remedy(&boards, 1, "restore-unfinished").replace('\'', "\""))).success();
+    boards
+        .on(1, &format!("cd /; {}", remedy(&boards, 1, "restore-unfinished").replace('\'', "\"")))
+        .success();
     assert_eq!(boards.on(1, "bramble get a").success(), "a\nb\n");
 }
 
@@ -82,9 +93,13 @@ fn system_printed_commands_bring_back_a_mount_and_finish_a_restore() {
 fn system_printed_commands_bring_boards_into_agreement() {
     let Some(boards) = Boards::boot(2) else { return };
     boards.sh("bramble cluster init pi1=10.79.0.1 pi2=10.79.0.2 --ssh").success();
-    boards.on(1, "grep -qz ETCD_DEFAULT_MEMBER_LOCAL_ADDR=true /proc/$(cat /run/service/pid)/environ").success();
+    boards
+        .on(1, "grep -qz ETCD_DEFAULT_MEMBER_LOCAL_ADDR=true /proc/$(cat /run/service/pid)/environ")
+        .success();
     let usual = ["backup-same-device", "no-fault-tolerance"];
-    boards.on(1, &format!("echo {} app >>/etc/bramble-cluster/revoked.txt", "a".repeat(64))).success();
+    boards
+        .on(1, &format!("echo {} app >>/etc/bramble-cluster/revoked.txt", "a".repeat(64)))
+        .success();
     boards.on(2, "sed -i /^pi1=/d /etc/bramble-cluster/boards.txt").success();
     let sync = remedy(&boards, 2, "member-not-listed");
     (1..=2).for_each(|number| assert_eq!(remedy(&boards, number, "revocation-missed"), sync));
@@ -105,15 +120,20 @@ fn system_printed_commands_follow_the_loss_of_the_board_with_the_backups() {
     boards.sh("bramble cluster init pi1=10.79.0.1 pi2=10.79.0.2 --ssh").success();
     boards.on(2, "bramble backup /mnt/usb --yes").success();
     until_slowly("the record", || {
-        (boards.on(1, "grep off_board /var/lib/bramble/member/repair.json").code == Some(0)).then_some(())
+        (boards.on(1, "grep off_board /var/lib/bramble/member/repair.json").code == Some(0))
+            .then_some(())
     });
     boards.on(2, "systemctl stop bramble").success();
     until_slowly("the loss of the leader", || (status(&boards, 1)["leader"] == "0").then_some(()));
     boards.on(1, "bramble cluster recover --yes").success();
     boards.on(1, &remedy(&boards, 1, "off-board-backups-ended")).success();
-    boards.sh(&remedy(&boards, 1, "board-not-member").replace(" rejoin ", " rejoin --yes ")).success();
+    boards
+        .sh(&remedy(&boards, 1, "board-not-member").replace(" rejoin ", " rejoin --yes "))
+        .success();
     expect_findings(&boards, 1, &["no-fault-tolerance"]);
 
-    boards.on(2, "systemctl stop bramble; cd /var/lib/bramble; rm -r member; mkdir member.restoring").success();
+    boards
+        .on(2, "systemctl stop bramble; cd /var/lib/bramble; rm -r member; mkdir member.restoring")
+        .success();
     assert_eq!(remedy(&boards, 2, "restore-unfinished"), "sudo bramble cluster rejoin");
 }

@@ -7,7 +7,9 @@ use bramble::backend::{Backend, Options, Table};
 use bramble::mvcc::{Revision, RowFields, encode_row};
 use bramble::pb::etcdserverpb::{MemberAddRequest, PutRequest};
 
-use super::{assert_metric, expect, expect_cleared, expect_healthy, find, run_remedy, status, text};
+use super::{
+    assert_metric, expect, expect_cleared, expect_healthy, find, run_remedy, status, text,
+};
 use crate::support::cluster::members::{Address, Cluster, name, until_slowly};
 use crate::support::cluster::net::{Id, LinkConditions};
 use crate::support::corruption::db_path;
@@ -28,7 +30,13 @@ fn dead_member_is_seen_by_all_and_can_be_removed() {
     assert_metric(cluster.server(follower), "bramble_failure_tolerance 1");
     let row = |cluster: &Cluster| {
         let members = status(cluster.server(follower))["members"].take();
-        members.as_array().unwrap().iter().find(|member| member["name"] == name(dead)).unwrap().clone()
+        members
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|member| member["name"] == name(dead))
+            .unwrap()
+            .clone()
     };
     until_slowly("the followers to meet", || (row(&cluster)["lagEntries"] == 0).then_some(()));
 
@@ -37,7 +45,10 @@ fn dead_member_is_seen_by_all_and_can_be_removed() {
     expect(cluster.server(leader), "member-down", "warning", &sentence);
     let server = cluster.server(follower);
     let finding = expect(server, "member-down", "warning", "no other member may fail");
-    assert!(row(&cluster)["isReachable"] == false && row(&cluster)["lastContactSeconds"].as_u64() >= Some(5));
+    assert!(
+        row(&cluster)["isReachable"] == false
+            && row(&cluster)["lastContactSeconds"].as_u64() >= Some(5)
+    );
     let page = text(server);
     assert!(page.contains(&format!("\nhealth    degraded\nwarning   {sentence}")), "{page}");
     assert!(page.contains("\nquorum    2 of 3 voters working; none may fail\n"), "{page}");
@@ -50,7 +61,10 @@ fn dead_member_is_seen_by_all_and_can_be_removed() {
     cluster.kill(leader);
     expect(cluster.server(follower), "no-leader", "critical", "1 of 2 voters");
     assert_eq!(status(cluster.server(follower))["health"], "failing");
-    assert!(expect(cluster.server(follower), "member-down", "warning", "check its power")["command"].is_null());
+    assert!(
+        expect(cluster.server(follower), "member-down", "warning", "check its power")["command"]
+            .is_null()
+    );
     cluster.spawn(leader);
     expect_healthy(cluster.server(follower));
 }
@@ -69,9 +83,18 @@ fn member_that_never_starts_can_be_removed() {
 fn follower_behind_a_slow_link_lags() {
     let cluster = Cluster::start(3);
     let [leader, follower, slow] = roles(&cluster);
-    cluster.set_link(leader, slow, LinkConditions { bytes_per_sec: Some(20_000), ..LinkConditions::HEALTHY });
+    cluster.set_link(
+        leader,
+        slow,
+        LinkConditions { bytes_per_sec: Some(20_000), ..LinkConditions::HEALTHY },
+    );
     cluster.call_with_retry::<PutRequest>(leader, &put("large", vec![7; 1 << 20]));
-    expect(cluster.server(follower), "member-lagging", "warning", &format!("Member {} is ", name(slow)));
+    expect(
+        cluster.server(follower),
+        "member-lagging",
+        "warning",
+        &format!("Member {} is ", name(slow)),
+    );
     cluster.set_all_links(LinkConditions::HEALTHY);
     cluster.reset_connections();
     expect_healthy(cluster.server(follower));
@@ -79,7 +102,8 @@ fn follower_behind_a_slow_link_lags() {
 
 #[test]
 fn system_hung_and_full_disks_are_seen_by_all() {
-    let addresses = [Address::free(), Address::free(), Address { disk: Some(128 << 20), ..Address::free() }];
+    let addresses =
+        [Address::free(), Address::free(), Address { disk: Some(128 << 20), ..Address::free() }];
     let mut cluster = Cluster::at(&addresses, under_test(), &[]);
     cluster.move_leader(0);
     if !cluster.stall_disk(2, Duration::from_secs(11)) {
@@ -87,8 +111,16 @@ fn system_hung_and_full_disks_are_seen_by_all() {
     }
     cluster.call_with_retry(0, &put("key", "value"));
     expect(cluster.server(2), "sync-pending", "critical", "so writes depend on the other members");
-    let finding = expect(cluster.server(1), "member-failing", "warning", "hangs, and no other member may fail");
-    assert!(run_remedy(cluster.server(2), &finding).contains("health    failing\ncritical  The disk has completed no write"));
+    let finding = expect(
+        cluster.server(1),
+        "member-failing",
+        "warning",
+        "hangs, and no other member may fail",
+    );
+    assert!(
+        run_remedy(cluster.server(2), &finding)
+            .contains("health    failing\ncritical  The disk has completed no write")
+    );
     cluster.heal();
     expect_healthy(cluster.server(1));
     expect_healthy(cluster.server(2));
@@ -105,16 +137,35 @@ fn members_whose_data_differs_are_failing_until_one_leaves() {
     let mut cluster = Cluster::of(under_test(), 2, &["--corrupt-check-time=1s"]);
     cluster.call_with_retry(1, &put("k", "right"));
     cluster.terminate(1);
-    let backend = Backend::open(&db_path(cluster.server(1).data_dir()), Options { map_bytes: 1 << 20, no_fsync: false }).unwrap();
-    let row = RowFields { key: b"k", create_revision: 2, mod_revision: 2, version: 1, value: b"wrong", lease: 0 };
-    backend.write(|writer| writer.put(Table::Row, &Revision::first_of(2).to_key(), &encode_row(&row))).unwrap();
+    let backend = Backend::open(
+        &db_path(cluster.server(1).data_dir()),
+        Options { map_bytes: 1 << 20, no_fsync: false },
+    )
+    .unwrap();
+    let row = RowFields {
+        key: b"k",
+        create_revision: 2,
+        mod_revision: 2,
+        version: 1,
+        value: b"wrong",
+        lease: 0,
+    };
+    backend
+        .write(|writer| writer.put(Table::Row, &Revision::first_of(2).to_key(), &encode_row(&row)))
+        .unwrap();
     drop(backend);
     cluster.spawn(1);
     expect(cluster.server(0), "corruption", "critical", "the members' data differs");
-    let hashes = run_remedy(cluster.server(0), &expect(cluster.server(0), "alarm-corrupt", "critical", "compare"));
+    let hashes = run_remedy(
+        cluster.server(0),
+        &expect(cluster.server(0), "alarm-corrupt", "critical", "compare"),
+    );
     assert_eq!(hashes.lines().count(), 2, "{hashes}");
     cluster.remove(1);
-    run_remedy(cluster.server(0), &expect(cluster.server(0), "alarm-corrupt", "critical", "clear it"));
+    run_remedy(
+        cluster.server(0),
+        &expect(cluster.server(0), "alarm-corrupt", "critical", "clear it"),
+    );
     expect_healthy(cluster.server(0));
 }
 
@@ -133,7 +184,12 @@ fn soak_upgrade_ends_mixed_versions() {
     switch(&mut cluster, 0, under_test());
     switch(&mut cluster, 1, released.join("bramble-f171c9a"));
     for member in [1, 2] {
-        expect(cluster.server(0), "mixed-versions", "warning", &format!("{} runs an earlier release", name(member)));
+        expect(
+            cluster.server(0),
+            "mixed-versions",
+            "warning",
+            &format!("{} runs an earlier release", name(member)),
+        );
     }
     assert!(find(cluster.server(0), "member-down").is_none());
     [1, 2].into_iter().for_each(|member| switch(&mut cluster, member, under_test()));
@@ -146,11 +202,16 @@ fn no_member_is_healthy_while_a_write_cannot_commit() {
     let mut cluster = Cluster::of(under_test(), 3, &["--election-timeout=5000"]);
     cluster.move_leader(0);
     for follower in [1, 2] {
-        cluster.set_link(0, follower, LinkConditions { drops_full_packets: true, ..LinkConditions::HEALTHY });
+        cluster.set_link(
+            0,
+            follower,
+            LinkConditions { drops_full_packets: true, ..LinkConditions::HEALTHY },
+        );
     }
     cluster.try_call(0, &put("large", vec![1; 8000])).unwrap_err();
     for member in 0..3 {
-        let finding = expect(cluster.server(member), "quorum-failing", "critical", "MTU").to_string();
+        let finding =
+            expect(cluster.server(member), "quorum-failing", "critical", "MTU").to_string();
         assert!(finding.contains("m2 or m3") || finding.contains("m3 or m2"), "{finding}");
     }
     cluster.heal();

@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use super::{assert_metric, expect, expect_cleared, expect_healthy, find, run_remedy_in, status, sync, text};
+use super::{
+    assert_metric, expect, expect_cleared, expect_healthy, find, run_remedy_in, status, sync, text,
+};
 use crate::support::command::Running;
 use crate::support::corruption::{change_boot_id, corrupt_text, segments};
 use crate::support::measure::slow_volume::SlowVolume;
@@ -19,7 +21,8 @@ fn start_with_clock(clock: &WallClock, data_dir: PathBuf, flag: &str) -> Server 
     clock.env().into_iter().fold(builder, |builder, (name, value)| builder.env(name, value)).start()
 }
 
-/// Makes the system call `call` of `server` misbehave as `how` says, until the result is terminated.
+/// Makes the system call `call` of `server` misbehave as `how` says, until the result is
+/// terminated.
 fn inject(server: &Server, call: &str, how: &str) -> Option<Running> {
     if Command::new("strace").arg("-V").output().is_err() {
         skipped("strace is not installed");
@@ -96,13 +99,19 @@ fn power_cut_is_a_note_and_then_history() {
         sync(&server, 1);
         server.kill();
         server.restart();
-        assert!(find(&server, "power-cut").is_none() && text(&server).contains("\npower cut none recorded\n"), "a kill is none");
+        assert!(
+            find(&server, "power-cut").is_none()
+                && text(&server).contains("\npower cut none recorded\n"),
+            "a kill is none"
+        );
         server.kill();
         change_boot_id(server.data_dir());
         server.restart();
         expect(&server, "power-cut", "note", "has recovered");
         let log = server.data_dir().join("member/repair.json");
-        until("the power cut to be saved", || fs::read_to_string(&log).unwrap().contains("last_power_cut").then_some(()));
+        until("the power cut to be saved", || {
+            fs::read_to_string(&log).unwrap().contains("last_power_cut").then_some(())
+        });
         server.kill();
         server.restart();
         assert!(find(&server, "power-cut").is_none());
@@ -119,7 +128,10 @@ fn system_repair_and_scrub_are_remembered_under_any_clock() {
     server.client().call(&put("key", "a value to damage"));
     sync(&server, 3);
     let segments = segments(&server.data_dir().join("member/wal"));
-    assert!(segments.iter().map(|segment| corrupt_text(segment, "a value to damage")).sum::<usize>() > 0);
+    assert!(
+        segments.iter().map(|segment| corrupt_text(segment, "a value to damage")).sum::<usize>()
+            > 0
+    );
     expect(&server, "corruption-repaired", "warning", "If it happens again, replace the disk");
     server.terminate();
     server.add_flag("--scrub-interval=0");
@@ -128,12 +140,17 @@ fn system_repair_and_scrub_are_remembered_under_any_clock() {
     expect(&server, "corruption-repaired", "note", "corrupt data was repaired");
     let page = text(&server);
     assert!(
-        page.contains("\nintegrity corruption found 3 days ago (wrote a checkpoint") && page.contains("last passed 3 days ago"),
+        page.contains("\nintegrity corruption found 3 days ago (wrote a checkpoint")
+            && page.contains("last passed 3 days ago"),
         "{page}"
     );
     for days in [40, -400, -19_999] {
         clock.set(days);
-        assert!(find(&server, "corruption-repaired").is_none() && status(&server)["health"] == "healthy", "{days}");
+        assert!(
+            find(&server, "corruption-repaired").is_none()
+                && status(&server)["health"] == "healthy",
+            "{days}"
+        );
     }
     assert!(text(&server).contains("last passed at an unknown time"));
 }
@@ -142,12 +159,19 @@ fn system_repair_and_scrub_are_remembered_under_any_clock() {
 fn move_store_to_a_disk(volatile: &Path, id: &str, part: &str) {
     let server = Server::builder().data_dir(volatile.join("data")).start();
     sync(&server, 1);
-    assert!(server.log().lines().any(|line| line.contains("warn") && line.contains(part)), "{}", server.log());
+    assert!(
+        server.log().lines().any(|line| line.contains("warn") && line.contains(part)),
+        "{}",
+        server.log()
+    );
     let dir = tempfile::tempdir().unwrap();
     run_remedy_in(dir.path(), &server, &expect(&server, id, "warning", part));
     let mut moved = Server::builder().prepare();
     let mut restore = Command::new(under_test());
-    restore.args(["snapshot", "restore", "bramble.db", "--data-dir"]).arg(moved.data_dir()).current_dir(dir.path());
+    restore
+        .args(["snapshot", "restore", "bramble.db", "--data-dir"])
+        .arg(moved.data_dir())
+        .current_dir(dir.path());
     restore.args(moved.restore_flags());
     Running::start(restore, "").finish().success();
     moved.restart();
@@ -159,7 +183,8 @@ fn move_store_to_a_disk(volatile: &Path, id: &str, part: &str) {
 fn store_in_memory_is_moved_to_a_disk() {
     let memory = tempfile::tempdir_in("/dev/shm").unwrap();
     move_store_to_a_disk(memory.path(), "store-in-memory", "a reboot loses it");
-    let server = Server::builder().flag(format!("--wal-dir={}/wal", memory.path().display())).start();
+    let server =
+        Server::builder().flag(format!("--wal-dir={}/wal", memory.path().display())).start();
     expect(&server, "store-in-memory", "warning", "/wal is in memory");
 }
 
@@ -173,9 +198,14 @@ fn system_store_on_an_overlay_is_moved_to_a_disk() {
         }
     }
     let memory = tempfile::tempdir_in("/dev/shm").unwrap();
-    ["lower", "upper", "work", "root"].iter().for_each(|name| fs::create_dir(memory.path().join(name)).unwrap());
+    ["lower", "upper", "work", "root"]
+        .iter()
+        .for_each(|name| fs::create_dir(memory.path().join(name)).unwrap());
     let options = "lowerdir=lower,upperdir=upper,workdir=work";
-    let mounted = Command::new("mount").args(["-t", "overlay", "-o", options, "overlay", "root"]).current_dir(&memory).output();
+    let mounted = Command::new("mount")
+        .args(["-t", "overlay", "-o", options, "overlay", "root"])
+        .current_dir(&memory)
+        .output();
     if !mounted.is_ok_and(|output| output.status.success()) {
         return skipped("cannot mount an overlay");
     }

@@ -21,10 +21,13 @@ fn replayed_rows_are_no_new_writes() {
     assert_eq!(status(&server)["writesByPrefix"], expected);
     // This frees most of the replayed rows, and checkpoints the rest.
     server.client().call(&CompactionRequest { revision, physical: true });
-    until("the checkpoint to be counted", || (status(&server)["writesByPrefix"] == expected).then_some(()));
+    until("the checkpoint to be counted", || {
+        (status(&server)["writesByPrefix"] == expected).then_some(())
+    });
 }
 
-/// Each checkpoint changes a few blocks in large page cache folios, for which Linux 6.16 and later charge in full.
+/// Each checkpoint changes a few blocks in large page cache folios, for which Linux 6.16 and later
+/// charge in full.
 #[test]
 fn system_own_bytes_never_exceed_the_devices() {
     let Some(volume) = Volume::mount(128 << 20) else { return };
@@ -36,6 +39,9 @@ fn system_own_bytes_never_exceed_the_devices() {
         client.call(&CompactionRequest { revision, physical: true });
         let status = status(&server);
         let own = status["writtenBytes"].as_u64().unwrap();
-        assert!((6_000_000..=status["device"]["writtenBytes"].as_u64().unwrap()).contains(&own), "{status}");
+        assert!(
+            (6_000_000..=status["device"]["writtenBytes"].as_u64().unwrap()).contains(&own),
+            "{status}"
+        );
     }
 }

@@ -24,7 +24,10 @@ use crate::support::{Server, http, under_test};
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub fn status(server: &Server) -> Value {
-    serde_json::from_str(&http::request(server, "GET", "/status", &[("Accept", "application/json")]).body).unwrap()
+    serde_json::from_str(
+        &http::request(server, "GET", "/status", &[("Accept", "application/json")]).body,
+    )
+    .unwrap()
 }
 
 fn text(server: &Server) -> String {
@@ -32,32 +35,52 @@ fn text(server: &Server) -> String {
 }
 
 fn find(server: &Server, id: &str) -> Option<Value> {
-    status(server)["findings"].as_array().unwrap().iter().find(|finding| finding["id"] == id).cloned()
+    status(server)["findings"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|finding| finding["id"] == id)
+        .cloned()
 }
 
 /// Waits for a finding with this id and severity whose message contains `part`.
 #[track_caller]
 fn expect(server: &Server, id: &str, severity: &str, part: &str) -> Value {
-    let matches = |finding: &Value| finding["severity"] == severity && finding["message"].as_str().unwrap().contains(part);
-    until_within(&format!("the {severity} {id} with {part:?}"), DEADLINE, POLL_INTERVAL, || find(server, id).filter(matches))
+    let matches = |finding: &Value| {
+        finding["severity"] == severity && finding["message"].as_str().unwrap().contains(part)
+    };
+    until_within(&format!("the {severity} {id} with {part:?}"), DEADLINE, POLL_INTERVAL, || {
+        find(server, id).filter(matches)
+    })
 }
 
 #[track_caller]
 fn expect_cleared(server: &Server, id: &str) {
-    until_within(&format!("{id} to clear"), DEADLINE, POLL_INTERVAL, || find(server, id).is_none().then_some(()));
+    until_within(&format!("{id} to clear"), DEADLINE, POLL_INTERVAL, || {
+        find(server, id).is_none().then_some(())
+    });
 }
 
 #[track_caller]
 fn expect_healthy(server: &Server) {
-    until_within("a healthy verdict", DEADLINE, POLL_INTERVAL, || (status(server)["health"] == "healthy").then_some(()));
+    until_within("a healthy verdict", DEADLINE, POLL_INTERVAL, || {
+        (status(server)["health"] == "healthy").then_some(())
+    });
 }
 
 /// Runs a finding's command in a shell, in `dir`, and returns its output.
 #[track_caller]
 fn run_remedy_in(dir: &Path, server: &Server, finding: &Value) -> String {
-    let script = format!("bramble() {{ \"$0\" \"$@\"; }}; sudo() {{ \"$@\"; }}; {}", finding["command"].as_str().unwrap());
+    let script = format!(
+        "bramble() {{ \"$0\" \"$@\"; }}; sudo() {{ \"$@\"; }}; {}",
+        finding["command"].as_str().unwrap()
+    );
     let mut command = Command::new("sh");
-    command.args(["-c", &script]).arg(under_test()).current_dir(dir).env("ETCDCTL_ENDPOINTS", server.url());
+    command
+        .args(["-c", &script])
+        .arg(under_test())
+        .current_dir(dir)
+        .env("ETCDCTL_ENDPOINTS", server.url());
     Running::start(command, "").finish().success()
 }
 

@@ -9,7 +9,9 @@ use crate::support::{Server, under_test};
 fn server_at(revision: i64) -> Server {
     let mut server = Server::builder().prepare();
     let bump = format!("--bump-revision={}", revision - 1);
-    Snapshot::own(&Server::start()).restore_with(&under_test(), &server, &[&bump, "--mark-compacted"]).success();
+    Snapshot::own(&Server::start())
+        .restore_with(&under_test(), &server, &[&bump, "--mark-compacted"])
+        .success();
     server.restart();
     server
 }
@@ -17,7 +19,8 @@ fn server_at(revision: i64) -> Server {
 #[test]
 fn high_revision_degrades_only_an_affected_control_plane() {
     let server = server_at(1_999_999_998);
-    let set_node = |name: &str, node| server.client().call(&put(format!("/registry/minions/{name}"), node));
+    let set_node =
+        |name: &str, node| server.client().call(&put(format!("/registry/minions/{name}"), node));
     set_node("pi1", node("control-plane", "arm", "v1.35.1+k3s1"));
     assert_eq!(find(&server, "revision-32-bit"), None);
     set_node("pi2", node("control-plane", "arm64", "v1.35.1+k3s1"));

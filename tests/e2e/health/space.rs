@@ -16,18 +16,28 @@ use crate::support::{Server, http};
 fn quota_names_the_largest_prefixes_and_its_remedies_work() {
     let ports = Ports::free();
     let metrics = format!("--listen-metrics-urls=http://127.0.0.1:{}", ports.metrics);
-    let server = Server::builder().ports(ports).flag(metrics).flag("--quota-backend-bytes=10000000").start();
+    let server =
+        Server::builder().ports(ports).flag(metrics).flag("--quota-backend-bytes=10000000").start();
     let client = server.client();
     let write = |key: &str| client.try_call(&put(key, vec![b'x'; 100_000]));
     (0..60).for_each(|n| drop(write(&format!("/registry/configmaps/default/{n}")).unwrap()));
     assert_eq!(status(&server)["health"], "healthy");
     (0..22).for_each(|n| drop(write(&format!("/sessions/s3cret/{n}")).unwrap()));
-    let finding = expect(&server, "quota", "warning", "(about 6.0 MB in /registry/configmaps/, 2.2 MB in /sessions/s3cret/)");
+    let finding = expect(
+        &server,
+        "quota",
+        "warning",
+        "(about 6.0 MB in /registry/configmaps/, 2.2 MB in /sessions/s3cret/)",
+    );
     assert_eq!(finding["command"], "bramble registry ls");
     expect(&server, "quota", "warning", "6.0 MB of configmaps in namespace default");
     assert!(run_remedy(&server, &finding).contains("configmaps"));
     let public = http::get_plain(ports.metrics, "/status").body;
-    assert!(public.contains("/registry/configmaps/, 2.2 MB in other keys") && !public.contains("s3cret"), "{public}");
+    assert!(
+        public.contains("/registry/configmaps/, 2.2 MB in other keys")
+            && !public.contains("s3cret"),
+        "{public}"
+    );
     assert!(!public.contains("namespace default"), "{public}");
 
     until("the quota to be exceeded", || write("/registry/leases/kube-system/busy").err());
@@ -46,11 +56,18 @@ fn corrupt_alarm_is_disarmed_only_for_a_former_member() {
     let client = server.client();
     let own = client.call(&put("key", "value")).header.unwrap().member_id;
     let alarm = |action: AlarmAction, member_id| {
-        client.call(&AlarmRequest { action: action as i32, member_id, alarm: AlarmType::Corrupt as i32 });
+        client.call(&AlarmRequest {
+            action: action as i32,
+            member_id,
+            alarm: AlarmType::Corrupt as i32,
+        });
     };
     alarm(AlarmAction::Activate, own);
     alarm(AlarmAction::Activate, 77);
-    run_remedy(&server, &expect(&server, "alarm-corrupt", "critical", "compare the members' hashes"));
+    run_remedy(
+        &server,
+        &expect(&server, "alarm-corrupt", "critical", "compare the members' hashes"),
+    );
     assert_eq!(status(&server)["health"], "failing");
     alarm(AlarmAction::Deactivate, own);
     run_remedy(&server, &expect(&server, "alarm-corrupt", "critical", "a former member"));
@@ -64,7 +81,10 @@ fn soak_key_index_outgrows_the_memory_limit() {
     let client = server.client();
     let mut keys = (0..).map(|n| format!("/long/keys/{n}{}", "k".repeat(1_000_000)));
     until("the limit to be reached", || {
-        client.try_call(&put(keys.next()?, "")).err().filter(|error| error.message.contains("space"))
+        client
+            .try_call(&put(keys.next()?, ""))
+            .err()
+            .filter(|error| error.message.contains("space"))
     });
     expect(&server, "memory-limit", "critical", "in /long/keys/");
     let revision = client.call(&delete_range("/long/", prefix_end("/long/"))).revision();
@@ -80,7 +100,13 @@ fn system_disk_gets_low_and_then_full() {
     assert_eq!(status(&server)["health"], "healthy");
     let other = volume.path().join("other");
     let bytes = status(&server)["diskFreeBytes"].as_u64().unwrap() - (50 << 20);
-    rustix::fs::fallocate(File::create(&other).unwrap(), rustix::fs::FallocateFlags::empty(), 0, bytes).unwrap();
+    rustix::fs::fallocate(
+        File::create(&other).unwrap(),
+        rustix::fs::FallocateFlags::empty(),
+        0,
+        bytes,
+    )
+    .unwrap();
     let finding = expect(&server, "disk-space", "warning", "300 kB in /registry/pods/");
     assert!(run_remedy(&server, &finding).contains(volume.path().to_str().unwrap()));
     let filler = volume.fill();
@@ -94,7 +120,8 @@ fn filling_store_names_the_key_and_the_time_left() {
     const KEY: &str = "/registry/configmaps/default/s3cret";
     let ports = Ports::free();
     let metrics = format!("--listen-metrics-urls=http://127.0.0.1:{}", ports.metrics);
-    let server = Server::builder().ports(ports).flag(metrics).flag("--quota-backend-bytes=50000000").start();
+    let server =
+        Server::builder().ports(ports).flag(metrics).flag("--quota-backend-bytes=50000000").start();
     let client = server.client();
     let finding = until_within("the warning", 3 * DEADLINE, 4 * POLL_INTERVAL, || {
         client.call(&put(KEY, vec![b'x'; 20_000]));
@@ -114,11 +141,21 @@ fn system_advice_for_a_low_disk_follows_the_cause() {
     let expect_advice = |part| expect(&server, "disk-space", "warning", part);
     let old = volume.path().join("data.old-1/member");
     fs::create_dir_all(&old).unwrap();
-    rustix::fs::fallocate(File::create(old.join("db")).unwrap(), rustix::fs::FallocateFlags::empty(), 0, 90 << 20).unwrap();
+    rustix::fs::fallocate(
+        File::create(old.join("db")).unwrap(),
+        rustix::fs::FallocateFlags::empty(),
+        0,
+        90 << 20,
+    )
+    .unwrap();
     assert!(run_remedy(&server, &expect_advice("move the old store")).contains("data.old-1"));
     fs::remove_dir_all(old).unwrap();
     expect_cleared(&server, "disk-space");
-    (0..160).for_each(|n| drop(client.call(&put(format!("/registry/example.com/reports/ci/{n}"), vec![b'x'; 500_000]))));
+    (0..160).for_each(|n| {
+        drop(
+            client.call(&put(format!("/registry/example.com/reports/ci/{n}"), vec![b'x'; 500_000])),
+        )
+    });
     expect_advice("80 MB of reports.example.com in namespace ci");
     client.call(&delete_range("/registry/", prefix_end("/registry/")));
     run_remedy(&server, &expect_advice("discard the old revisions"));

@@ -21,8 +21,15 @@ fn current_state_equals_that_of_a_full_migration() {
         let mut server = Server::builder().prepare();
         let before = fingerprint(fixture.dir.path());
         let report = migrate(&fixture.database, &server, &["--drop-history"]).success();
-        assert!(report.contains(&format!("at revision {revision}, compacted at {revision};")), "{report}");
-        assert!(migrate(&fixture.database, &server, &["--drop-history"]).success().contains("Already migrated"));
+        assert!(
+            report.contains(&format!("at revision {revision}, compacted at {revision};")),
+            "{report}"
+        );
+        assert!(
+            migrate(&fixture.database, &server, &["--drop-history"])
+                .success()
+                .contains("Already migrated")
+        );
         migrate(&fixture.database, &server, &[]).failure(1, "holds an earlier migration");
         assert_eq!(fingerprint(fixture.dir.path()), before);
 
@@ -41,12 +48,22 @@ fn refusal_names_the_flag_only_if_it_helps() {
     let fixture = Fixture::clean();
     let server = Server::builder().prepare();
     assert_refused(&fixture.database, &["--quota-backend-bytes=50000"], "Add --drop-history");
-    assert_refused(&fixture.database, &["--quota-backend-bytes=5000"], "reject writes. Raise --quota-backend-bytes");
-    migrate(&fixture.database, &server, &["--quota-backend-bytes=50000", "--drop-history"]).success();
-    assert_refused(&fixtures::path("etcd-3.6.db.gz"), &["--drop-history"], "applies only to kine's SQLite file");
+    assert_refused(
+        &fixture.database,
+        &["--quota-backend-bytes=5000"],
+        "reject writes. Raise --quota-backend-bytes",
+    );
+    migrate(&fixture.database, &server, &["--quota-backend-bytes=50000", "--drop-history"])
+        .success();
+    assert_refused(
+        &fixtures::path("etcd-3.6.db.gz"),
+        &["--drop-history"],
+        "applies only to kine's SQLite file",
+    );
 }
 
-/// Writes a database of 300,000 rows: 1,000 keys that are updated, and a key that is created and deleted between updates.
+/// Writes a database of 300,000 rows: 1,000 keys that are updated, and a key that is created and
+/// deleted between updates.
 fn write_bloated(database: &Path) {
     let sql = "CREATE TABLE kine (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT, created INTEGER, deleted INTEGER,
             create_revision INTEGER, prev_revision INTEGER, lease INTEGER, value BLOB, old_value BLOB);
@@ -67,7 +84,10 @@ fn soak_memory_does_not_grow_with_the_history() {
     let binary = under_test();
     let limited = |flags: &[&str]| {
         let command = ["--data=16000000", binary.to_str().unwrap()];
-        run(Path::new("prlimit"), &[&command[..], &super::arguments(&database, &server, flags)].concat())
+        run(
+            Path::new("prlimit"),
+            &[&command[..], &super::arguments(&database, &server, flags)].concat(),
+        )
     };
     limited(&["--quota-backend-bytes=1000000"]).failure(1, "Add --drop-history");
     limited(&["--quota-backend-bytes=1000000", "--drop-history"]).success();

@@ -27,7 +27,11 @@ fn assert_returns_to_etcd(mut bramble: Server) {
     bramble.kill();
 
     let snapshot = Snapshot::unwritten();
-    run(&under_test(), &["snapshot", "save", &snapshot.path, "--data-dir", bramble.data_dir().to_str().unwrap()]).success();
+    run(
+        &under_test(),
+        &["snapshot", "save", &snapshot.path, "--data-dir", bramble.data_dir().to_str().unwrap()],
+    )
+    .success();
     let mut etcd = Server::builder().binary(oracle("etcd")).prepare();
     snapshot.restore_with(&oracle("etcdutl"), &etcd, &[]).success();
     etcd.restart();
@@ -38,14 +42,21 @@ fn assert_returns_to_etcd(mut bramble: Server) {
 fn snapshots_of_every_version() {
     for name in ["etcd-3.4", "etcd-3.5", "etcd-3.6"] {
         let mut server = Server::builder().prepare();
-        assert!(migrate(&fixtures::path(&format!("{name}.db.gz")), &server, &[]).success().contains("Source: etcd snapshot"));
+        assert!(
+            migrate(&fixtures::path(&format!("{name}.db.gz")), &server, &[])
+                .success()
+                .contains("Source: etcd snapshot")
+        );
         server.restart();
         assert_eq!(dump(&server.client()), fixtures::expected(name), "{name}");
     }
     let etcd = populated_etcd();
     let snapshot = Snapshot::of(&etcd);
     let server = migrated(Path::new(&snapshot.path));
-    assert_eq!((dump(&server.client()), hash(&server.client())), (dump(&etcd.client()), hash(&etcd.client())));
+    assert_eq!(
+        (dump(&server.client()), hash(&server.client())),
+        (dump(&etcd.client()), hash(&etcd.client()))
+    );
 }
 
 #[test]
@@ -102,14 +113,22 @@ fn running_etcd_is_detected_at_an_https_url() {
             format!("--initial-advertise-peer-urls={}", urls[member]),
             format!("--initial-cluster=m0={},m1={}", urls[0], urls[1]),
         ];
-        flags.iter().chain(&tls).fold(Server::builder().binary(oracle("etcd")), |builder, flag| builder.flag(flag)).prepare()
+        flags
+            .iter()
+            .chain(&tls)
+            .fold(Server::builder().binary(oracle("etcd")), |builder, flag| builder.flag(flag))
+            .prepare()
     });
     members.iter_mut().for_each(Server::spawn);
     members.iter_mut().for_each(Server::wait_ready);
     members[0].kill();
 
     assert_refused(members[0].data_dir(), &[], "may be etcd");
-    assert_refused(members[0].data_dir(), &tls.each_ref().map(String::as_str), "etcd is still running");
+    assert_refused(
+        members[0].data_dir(),
+        &tls.each_ref().map(String::as_str),
+        "etcd is still running",
+    );
     members[1].kill();
     migrate(members[0].data_dir(), &Server::builder().prepare(), &[]).success();
 }

@@ -47,8 +47,18 @@ fn populated() -> Server {
 
 /// The keys as kine shows them: without versions, and with the TTL as the lease.
 fn as_in_kine(client: &Client) -> Vec<KeyValue> {
-    let convert = |kv: KeyValue| KeyValue { version: 0, lease: if kv.lease == 7 { 3660 } else { kv.lease }, ..kv };
-    client.call(&prefix("/")).kvs.into_iter().filter(|kv| kv.key != "/registry/health").map(convert).collect()
+    let convert = |kv: KeyValue| KeyValue {
+        version: 0,
+        lease: if kv.lease == 7 { 3660 } else { kv.lease },
+        ..kv
+    };
+    client
+        .call(&prefix("/"))
+        .kvs
+        .into_iter()
+        .filter(|kv| kv.key != "/registry/health")
+        .map(convert)
+        .collect()
 }
 
 #[test]
@@ -58,7 +68,8 @@ fn export_has_the_current_rows_and_the_revision() {
     server.client().call(&then(vec![put("/x", "1").op(), put("/y", "2").op()]));
     let output = export(&Snapshot::of(&server).path);
     let sql = output.success();
-    let rows: Vec<&str> = sql.lines().filter_map(|line| line.strip_prefix("INSERT INTO kine VALUES ")).collect();
+    let rows: Vec<&str> =
+        sql.lines().filter_map(|line| line.strip_prefix("INSERT INTO kine VALUES ")).collect();
     let expected = [
         "(4, CAST(X'2f6576656e74' AS TEXT), 1, 0, 0, 0, 3660, X'65', NULL);",
         "(5, CAST(X'2f75706461746564' AS TEXT), 0, 0, 2, 0, 0, X'6e6577', NULL);",
@@ -69,7 +80,10 @@ fn export_has_the_current_rows_and_the_revision() {
         "(14, 'compact_rev_key', 1, 0, 0, 14, 0, X'', NULL);",
     ];
     assert_eq!(rows, expected);
-    assert!(output.stderr.contains("1 key will get a newer revision") && output.stderr.contains("6 keys at revision 14"));
+    assert!(
+        output.stderr.contains("1 key will get a newer revision")
+            && output.stderr.contains("6 keys at revision 14")
+    );
 }
 
 #[test]
@@ -118,11 +132,15 @@ fn soak_kine_serves_an_export() {
     let client = kine.client();
     assert_eq!(as_in_kine(&client), as_in_kine(&server.client()));
 
-    // A client that has seen revision 10 continues. One that lacks the deletion at revision 10 must list again.
+    // A client that has seen revision 10 continues. One that lacks the deletion at revision 10 must
+    // list again.
     let mut current = Watch::open(&client);
     current.create(WatchCreateRequest { start_revision: 11, ..watch_prefix("/up") });
     let revision = client.call(&put("/updated", "newer")).revision();
-    assert_eq!(current.events().events[0].kv.as_ref().map(|kv| (kv.create_revision, kv.mod_revision)), Some((2, revision)));
+    assert_eq!(
+        current.events().events[0].kv.as_ref().map(|kv| (kv.create_revision, kv.mod_revision)),
+        Some((2, revision))
+    );
     let mut behind = Watch::open(&client);
     behind.create(WatchCreateRequest { start_revision: 10, ..watch_prefix("/") });
     assert_eq!(behind.recv().compact_revision, 11);

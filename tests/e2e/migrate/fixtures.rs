@@ -1,4 +1,5 @@
-//! Databases that kine 0.17.6 wrote, each with a dump of what kine served from it. To write them again:
+//! Databases that kine 0.17.6 wrote, each with a dump of what kine served from it. To write them
+//! again:
 //!
 //! ```sh
 //! tests/oracle/build.sh kine && cargo test --workspace --test tests -- --ignored migrate::fixtures::write_fixtures
@@ -41,8 +42,10 @@ impl Fixture {
         let database = dir.path().join("db/state.db");
         fs::create_dir(dir.path().join("db")).unwrap();
         for extension in extensions {
-            let mut packed = GzDecoder::new(File::open(path(&format!("{name}.{extension}.gz"))).unwrap());
-            io::copy(&mut packed, &mut File::create(database.with_extension(extension)).unwrap()).unwrap();
+            let mut packed =
+                GzDecoder::new(File::open(path(&format!("{name}.{extension}.gz"))).unwrap());
+            io::copy(&mut packed, &mut File::create(database.with_extension(extension)).unwrap())
+                .unwrap();
         }
         let expected = fs::read_to_string(path(&format!("{name}.txt"))).unwrap();
         Fixture { wal: database.with_extension("db-wal"), dir, database, expected }

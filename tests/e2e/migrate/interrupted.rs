@@ -14,13 +14,22 @@ use crate::support::{Server, under_test};
 /// Starts a migration, and returns when it has announced `step`.
 pub fn start_until(step: &str, from: &Path, server: &Server) -> Child {
     let mut command = Command::new(under_test());
-    command.args(arguments(from, server, &[])).env_clear().stdout(Stdio::null()).stderr(Stdio::piped());
+    command
+        .args(arguments(from, server, &[]))
+        .env_clear()
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
-    assert!(BufReader::new(child.stderr.take().unwrap()).lines().any(|line| line.unwrap().starts_with(step)));
+    assert!(
+        BufReader::new(child.stderr.take().unwrap())
+            .lines()
+            .any(|line| line.unwrap().starts_with(step))
+    );
     child
 }
 
-/// Kills a migration. Asserts that it had either committed, or keeps the server from starting. Returns whether it had committed.
+/// Kills a migration. Asserts that it had either committed, or keeps the server from starting.
+/// Returns whether it had committed.
 #[track_caller]
 pub fn kill(mut migration: Child, server: &mut Server) -> bool {
     migration.kill().unwrap();
@@ -59,13 +68,16 @@ fn a_second_run_completes_a_killed_one() {
 fn killed_just_before_the_commit_with_a_separate_wal_dir() {
     let fixture = Fixture::killed();
     let wal_dir = tempfile::tempdir().unwrap();
-    let mut server = Server::builder().flag(format!("--wal-dir={}", wal_dir.path().display())).prepare();
+    let mut server =
+        Server::builder().flag(format!("--wal-dir={}", wal_dir.path().display())).prepare();
     migrate(&fixture.database, &server, &[]).success();
-    fs::rename(server.data_dir().join("member"), server.data_dir().join("member.restoring")).unwrap();
+    fs::rename(server.data_dir().join("member"), server.data_dir().join("member.restoring"))
+        .unwrap();
     assert_refuses_to_start(&mut server);
 
     // A second run that fails must not let the server start empty either.
-    migrate(&fixture.database, &server, &["--quota-backend-bytes=1"]).failure(1, "exceeds the quota");
+    migrate(&fixture.database, &server, &["--quota-backend-bytes=1"])
+        .failure(1, "exceeds the quota");
     assert_refuses_to_start(&mut server);
 
     migrate(&fixture.database, &server, &[]).success();

@@ -1,4 +1,5 @@
-//! The `migrate` command. The default tests read [`fixtures`] that kine wrote; those in [`soak`] run kine itself.
+//! The `migrate` command. The default tests read [`fixtures`] that kine wrote; those in [`soak`]
+//! run kine itself.
 
 mod bloated;
 mod etcd;
@@ -30,7 +31,8 @@ fn migrate(from: &Path, server: &Server, flags: &[&str]) -> Output {
     run(&under_test(), &arguments(from, server, flags))
 }
 
-/// Migrates `from` and starts a server on the result. Asserts that no file beside or below `from` changes.
+/// Migrates `from` and starts a server on the result. Asserts that no file beside or below `from`
+/// changes.
 #[track_caller]
 fn migrated(from: &Path) -> Server {
     let dir = if from.is_dir() { from } else { from.parent().unwrap() };
@@ -54,7 +56,13 @@ fn assert_refused(from: &Path, flags: &[&str], cause: &str) {
 
 /// The modification time and checksum of everything below `path`.
 fn fingerprint(path: &Path) -> BTreeMap<PathBuf, (SystemTime, u32)> {
-    let own = (fs::metadata(path).unwrap().modified().unwrap(), crc32c::crc32c(&fs::read(path).unwrap_or_default()));
-    let children = fs::read_dir(path).into_iter().flatten().flat_map(|entry| fingerprint(&entry.unwrap().path()));
+    let own = (
+        fs::metadata(path).unwrap().modified().unwrap(),
+        crc32c::crc32c(&fs::read(path).unwrap_or_default()),
+    );
+    let children = fs::read_dir(path)
+        .into_iter()
+        .flatten()
+        .flat_map(|entry| fingerprint(&entry.unwrap().path()));
     children.chain([(path.to_owned(), own)]).collect()
 }

@@ -9,20 +9,27 @@ use crate::support::{Client, Server, under_test};
 
 fn run_script(from: &str, to: &Server) -> Output {
     let mut command = Command::new("sh");
-    command.args([concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/moving.sh"), from, &to.url()]).env("CLIENT", under_test());
+    command
+        .args([concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/moving.sh"), from, &to.url()])
+        .env("CLIENT", under_test());
     Running::start(command, "").finish()
 }
 
 fn assert_copies_what_k3s_needs(source: &Client, url: &str) {
-    let kept: [(&str, &[u8]); 2] = [(BOOTSTRAP_KEY, b"\0\xffCAs"), ("/registry/pods/default/web", b"pod")];
-    for (key, value) in kept.into_iter().chain([("/registry/events/default/web.1", &b"event"[..])]) {
+    let kept: [(&str, &[u8]); 2] =
+        [(BOOTSTRAP_KEY, b"\0\xffCAs"), ("/registry/pods/default/web", b"pod")];
+    for (key, value) in kept.into_iter().chain([("/registry/events/default/web.1", &b"event"[..])])
+    {
         source.call(&put(key, value));
     }
     let target = Server::builder().start();
     run_script(url, &target).success();
     let mut copied = target.client().call(&everything()).kvs;
     copied.retain(|kv| kv.key != "/registry/health");
-    assert_eq!(Vec::from_iter(copied.iter().map(|kv| (str::from_utf8(&kv.key).unwrap(), &kv.value[..]))), kept);
+    assert_eq!(
+        Vec::from_iter(copied.iter().map(|kv| (str::from_utf8(&kv.key).unwrap(), &kv.value[..]))),
+        kept
+    );
     run_script(url, &target).failure(1, "already has keys");
 }
 

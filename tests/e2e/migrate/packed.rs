@@ -18,7 +18,9 @@ fn add_layer(contents: &[u8], extension: &str) -> Vec<u8> {
     match extension {
         "gz" => {
             let mut packed = Vec::new();
-            flate2::read::GzEncoder::new(contents, flate2::Compression::fast()).read_to_end(&mut packed).unwrap();
+            flate2::read::GzEncoder::new(contents, flate2::Compression::fast())
+                .read_to_end(&mut packed)
+                .unwrap();
             packed
         }
         "zip" => {
@@ -34,7 +36,9 @@ fn add_layer(contents: &[u8], extension: &str) -> Vec<u8> {
 /// Replaces `file` with one that has the layers of `extensions`, such as `gz.age`.
 fn pack(file: &Path, extensions: &str) -> PathBuf {
     let packed = PathBuf::from(format!("{}.{extensions}", file.display()));
-    let contents = extensions.split('.').fold(fs::read(file).unwrap(), |contents, extension| add_layer(&contents, extension));
+    let contents = extensions
+        .split('.')
+        .fold(fs::read(file).unwrap(), |contents, extension| add_layer(&contents, extension));
     fs::write(&packed, contents).unwrap();
     fs::remove_file(file).unwrap();
     packed
@@ -48,7 +52,8 @@ fn database_and_wal_are_unpacked() {
         if let Some(extensions) = of_wal {
             pack(&fixture.wal, extensions);
         }
-        migrate(&pack(&fixture.database, of_database), &server, &["--identity", IDENTITY]).success();
+        migrate(&pack(&fixture.database, of_database), &server, &["--identity", IDENTITY])
+            .success();
         server.restart();
         assert_same(&dump(&server.client()), &fixture.expected);
     }

@@ -23,7 +23,8 @@ fn last_leaf(file: &[u8]) -> usize {
     (u32::from_be_bytes(file[ROOT + 8..ROOT + 12].try_into().unwrap()) as usize - 1) * PAGE_BYTES
 }
 
-/// Replaces `old` with `new`, which has the same length. Unused parts of pages may hold stale copies, so it replaces all.
+/// Replaces `old` with `new`, which has the same length. Unused parts of pages may hold stale
+/// copies, so it replaces all.
 fn replace(file: &mut [u8], old: &[u8], new: &[u8]) {
     for offset in 0..file.len() {
         if file[offset..].starts_with(old) {
@@ -39,13 +40,19 @@ fn corrupt_or_unknown_database() {
         (|file| file.truncate(50), "is truncated"),
         (|file| file[16] = 3, "its page size is invalid"),
         (|file| file[19] = 3, "unknown SQLite format version 3"),
-        (|file| file[ROOT + 8..ROOT + 12].copy_from_slice(&2_u32.to_be_bytes()), "it refers to page 2 twice"),
+        (
+            |file| file[ROOT + 8..ROOT + 12].copy_from_slice(&2_u32.to_be_bytes()),
+            "it refers to page 2 twice",
+        ),
         (|file| file[ROOT + 8] = 0xff, "which does not exist"),
         (|file| file[ROOT..ROOT + PAGE_BYTES].fill(0), "page 2 is malformed"),
         // One cell fewer would silently drop rows.
         (|file| file[ROOT + 4] -= 1, "page 2 is malformed"),
         (|file| file[ROOT + 12..ROOT + 16].rotate_left(2), "is out of order"),
-        (|file| replace(file, b"\x15\x01kine", b"\x15\x0fkine"), "sqlite_sequence holds no integer"),
+        (
+            |file| replace(file, b"\x15\x01kine", b"\x15\x0fkine"),
+            "sqlite_sequence holds no integer",
+        ),
         (|file| replace(file, b"tablekinekine", b"tablekindkind"), "without the table `kine`"),
         (|file| replace(file, b"created INTEGER", b"changed INTEGER"), "has an unknown schema"),
     ];
@@ -68,7 +75,10 @@ fn corrupt_or_unknown_database() {
 fn corrupt_wal() {
     let defects: [Defect; 3] = [
         (|wal| wal[20] ^= 1, "its header is invalid"),
-        (|wal| wal[32 + 24 + 500] ^= 1, "committed transactions follow the invalid frame at byte 32"),
+        (
+            |wal| wal[32 + 24 + 500] ^= 1,
+            "committed transactions follow the invalid frame at byte 32",
+        ),
         (|wal| wal[32 + 8] ^= 1, "committed transactions follow the invalid frame at byte 32"),
     ];
     for (change, cause) in defects {
@@ -93,7 +103,11 @@ fn database_in_use() {
     let fixture = Fixture::killed();
     let connection = File::open(&fixture.database).unwrap();
     fcntl_lock(&connection, FlockOperation::LockShared).unwrap();
-    assert_refused(&fixture.database, &[], &format!("in use by process {}. Stop k3s", std::process::id()));
+    assert_refused(
+        &fixture.database,
+        &[],
+        &format!("in use by process {}. Stop k3s", std::process::id()),
+    );
 }
 
 #[test]
@@ -101,7 +115,9 @@ fn database_that_changes_during_the_migration() {
     let fixture = Fixture::clean();
     let server = Server::builder().prepare();
     let args = [format!("--data-dir={}", server.data_dir().display())];
-    let Ok(Command::Serve(config)) = config::read(Program::Bramble, &args, &[]) else { panic!("the flags are valid") };
+    let Ok(Command::Serve(config)) = config::read(Program::Bramble, &args, &[]) else {
+        panic!("the flags are valid")
+    };
     let options = Options { from: fixture.database.clone(), ..Options::default() };
     let interfere = |change: &dyn Fn()| {
         let progress = |step, _, _| {
@@ -113,7 +129,10 @@ fn database_that_changes_during_the_migration() {
         assert!(!server.data_dir().exists());
         fault.to_string()
     };
-    assert!(interfere(&|| fs::write(&fixture.wal, "").unwrap()).contains("it changed while it was read"));
+    assert!(
+        interfere(&|| fs::write(&fixture.wal, "").unwrap())
+            .contains("it changed while it was read")
+    );
     let mut altered = fs::read(&fixture.database).unwrap();
     // Within the value of the bootstrap key.
     replace(&mut altered, &[200, 201, 202, 203], &[0; 4]);
@@ -129,12 +148,20 @@ fn unknown_source() {
     assert_refused(&fixture.wal, &[], "not an etcd snapshot");
     fs::create_dir_all(dir.join("db/etcd/member/snap")).unwrap();
     assert_refused(dir, &[], "it holds both");
-    assert_refused(&dir.join("db/etcd/member/snap"), &[], "holds neither etcd's member/snap nor k3s's state.db");
+    assert_refused(
+        &dir.join("db/etcd/member/snap"),
+        &[],
+        "holds neither etcd's member/snap nor k3s's state.db",
+    );
 }
 
 #[test]
 fn data_above_the_quota() {
-    assert_refused(&Fixture::clean().database, &["--quota-backend-bytes=50000"], "exceeds the quota of 50 kB");
+    assert_refused(
+        &Fixture::clean().database,
+        &["--quota-backend-bytes=50000"],
+        "exceeds the quota of 50 kB",
+    );
 }
 
 #[test]
@@ -153,7 +180,12 @@ fn target_with_data() {
 #[test]
 fn bad_flags() {
     let fixture = Fixture::clean();
-    run(&under_test(), &["migrate", "state.db"]).failure(128, "requires --from PATH and --data-dir DIR");
+    run(&under_test(), &["migrate", "state.db"])
+        .failure(128, "requires --from PATH and --data-dir DIR");
     assert_refused(&fixture.database, &["--name=other"], "couldn't find local name");
-    assert_refused(&fixture.database, &["--from-wal-dir=wal"], "applies only to a data directory of etcd");
+    assert_refused(
+        &fixture.database,
+        &["--from-wal-dir=wal"],
+        "applies only to a data directory of etcd",
+    );
 }

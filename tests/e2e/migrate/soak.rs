@@ -42,7 +42,11 @@ fn soak_kine_killed_under_load_loses_nothing() {
         let reader = kine.client();
         let enough = reader.call(&key("a")).revision() + 50 + random.below(400).cast_signed();
         let acknowledged = std::thread::scope(|scope| {
-            let write = move |n: usize| writer.try_call(&put(format!("/registry/{round}/{n}"), "x".repeat(n * 37 % 9000))).ok();
+            let write = move |n: usize| {
+                writer
+                    .try_call(&put(format!("/registry/{round}/{n}"), "x".repeat(n * 37 % 9000)))
+                    .ok()
+            };
             let writes = scope.spawn(move || (0..).map_while(write).count());
             until("more writes", || (reader.call(&key("a")).revision() >= enough).then_some(()));
             kine.kill();
@@ -53,7 +57,10 @@ fn soak_kine_killed_under_load_loses_nothing() {
         let theirs = kine.client().call(&prefix(format!("/registry/{round}/")));
         assert!(ours.kvs.len() >= acknowledged && ours.kvs.len() == theirs.kvs.len());
         for (ours, theirs) in ours.kvs.iter().zip(&theirs.kvs) {
-            assert!((&ours.key, ours.mod_revision, &ours.value) == (&theirs.key, theirs.mod_revision, &theirs.value));
+            assert!(
+                (&ours.key, ours.mod_revision, &ours.value)
+                    == (&theirs.key, theirs.mod_revision, &theirs.value)
+            );
         }
     }
 }

@@ -3,7 +3,9 @@
 use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};
 
-use bramble::pb::etcdserverpb::{LeaseLeasesRequest, LeaseTimeToLiveRequest, MemberListRequest, StatusRequest};
+use bramble::pb::etcdserverpb::{
+    LeaseLeasesRequest, LeaseTimeToLiveRequest, MemberListRequest, StatusRequest,
+};
 
 use super::fixtures::{Fixture, edit};
 use super::history::{COMPACT_REV_KEY, assert_same, compact_like_apiserver, dump};
@@ -26,14 +28,26 @@ fn clients_continue_where_they_were() {
     let server = migrated(fixture.dir.path());
     let client = server.client();
     let before = client.call(&everything());
-    assert!(before.kvs.iter().filter(|kv| kv.create_revision == kv.mod_revision).all(|kv| kv.version == 1));
+    assert!(
+        before
+            .kvs
+            .iter()
+            .filter(|kv| kv.create_revision == kv.mod_revision)
+            .all(|kv| kv.version == 1)
+    );
     assert!(before.kvs.iter().any(|kv| kv.version > 2));
     assert_eq!(client.call(&key(BOOTSTRAP_KEY)).kvs[0].value.len(), 9000);
 
     // kube-apiserver reuses a lease id that kine gave it.
-    assert_eq!(client.call(&put_leased("/registry/events/new", "1", 3600)).revision(), before.revision() + 1);
+    assert_eq!(
+        client.call(&put_leased("/registry/events/new", "1", 3600)).revision(),
+        before.revision() + 1
+    );
     let lease = client.call(&LeaseTimeToLiveRequest { id: 3600, keys: true });
-    assert_eq!((lease.granted_ttl, lease.keys.len()), (3600, before.kvs.iter().filter(|kv| kv.lease == 3600).count() + 1));
+    assert_eq!(
+        (lease.granted_ttl, lease.keys.len()),
+        (3600, before.kvs.iter().filter(|kv| kv.lease == 3600).count() + 1)
+    );
 
     compact_like_apiserver(&client, before.revision());
     assert_eq!(client.call(&key(COMPACT_REV_KEY)).kvs[0].version, 3);
@@ -53,15 +67,28 @@ fn report_has_the_counts_and_the_next_step() {
     let all = server.client().call(&everything());
     assert_eq!(server.client().call(&LeaseLeasesRequest {}).leases.len(), 1);
     let counts = format!("{} keys and 1 lease at revision {}", all.count, all.revision());
-    for part in ["Source: kine SQLite database", &format!("Contents: {counts}, compacted at "), "has no -wal file", "Next: "] {
-        assert!(dry_run.contains(part) && real.success().contains(part), "{part:?} in\n{dry_run}{}", real.text());
+    for part in [
+        "Source: kine SQLite database",
+        &format!("Contents: {counts}, compacted at "),
+        "has no -wal file",
+        "Next: ",
+    ] {
+        assert!(
+            dry_run.contains(part) && real.success().contains(part),
+            "{part:?} in\n{dry_run}{}",
+            real.text()
+        );
     }
     assert!(real.text().contains(&format!("Migrated {counts}")) && !dry_run.contains("Migrated"));
 
     // The estimate that the quota check uses is close to the server's own figure.
-    let kilobytes: i64 = dry_run.split_once("; about ").unwrap().1.split_once(" kB").unwrap().0.parse().unwrap();
+    let kilobytes: i64 =
+        dry_run.split_once("; about ").unwrap().1.split_once(" kB").unwrap().0.parse().unwrap();
     let in_use = server.client().call(&StatusRequest {}).db_size_in_use / 1000;
-    assert!((kilobytes * 9 / 10..kilobytes * 11 / 10 + 100).contains(&in_use), "{kilobytes} kB estimated, {in_use} kB in use");
+    assert!(
+        (kilobytes * 9 / 10..kilobytes * 11 / 10 + 100).contains(&in_use),
+        "{kilobytes} kB estimated, {in_use} kB in use"
+    );
 }
 
 #[test]
@@ -70,7 +97,8 @@ fn a_torn_last_transaction_is_dropped() {
     let complete = migrated(&fixture.database).client().call(&everything());
     // The file was reused, so frames of an earlier generation follow the current ones.
     edit(&fixture.wal, |wal| {
-        let frames = wal[32..].chunks(24 + 4096).take_while(|frame| frame[8..16] == wal[16..24]).count();
+        let frames =
+            wal[32..].chunks(24 + 4096).take_while(|frame| frame[8..16] == wal[16..24]).count();
         wal[32 + frames * (24 + 4096) - 1] ^= 1;
     });
     let torn = migrated(&fixture.database).client().call(&everything());
@@ -99,7 +127,11 @@ fn three_members_form_one_cluster() {
     let ports = [(); 3].map(|()| Ports::free());
     let cluster = [0, 1, 2].map(|n| format!("pi{n}=http://127.0.0.1:{}", ports[n].peer)).join(",");
     let mut servers = [0, 1, 2].map(|n| {
-        Server::builder().ports(ports[n]).flag(format!("--name=pi{n}")).flag(format!("--initial-cluster={cluster}")).prepare()
+        Server::builder()
+            .ports(ports[n])
+            .flag(format!("--name=pi{n}"))
+            .flag(format!("--initial-cluster={cluster}"))
+            .prepare()
     });
     for server in &mut servers {
         migrate(&fixture.database, server, &[]).success();
@@ -107,8 +139,16 @@ fn three_members_form_one_cluster() {
     }
     servers.iter_mut().for_each(Server::wait_ready);
     assert_eq!(servers[0].client().call(&MemberListRequest::default()).members.len(), 3);
-    assert!(servers.iter().all(|server| dataset::hash(&server.client()) == dataset::hash(&servers[0].client())));
-    assert!(fixture.expected.starts_with(&format!("revision {}\n", dataset::hash(&servers[0].client()).2)));
+    assert!(
+        servers
+            .iter()
+            .all(|server| dataset::hash(&server.client()) == dataset::hash(&servers[0].client()))
+    );
+    assert!(
+        fixture
+            .expected
+            .starts_with(&format!("revision {}\n", dataset::hash(&servers[0].client()).2))
+    );
 }
 
 #[test]

@@ -60,13 +60,21 @@ fn system_members_of_a_cluster_get_lazytime_as_planned() {
     for (start, command) in [(Start::Switched, grow.as_str()), (Start::Etcd, SWITCH_ALL)] {
         let Some(site) = start.boot() else { return };
         site.on_all("touch /run/release; mount --bind /run/release /proc/sys/kernel/osrelease");
-        for (release, gets_lazytime) in [("6.1.0-rpi7-rpi-v8", true), ("6.12.47+rpt-rpi-v8", false)] {
+        for (release, gets_lazytime) in [("6.1.0-rpi7-rpi-v8", true), ("6.12.47+rpt-rpi-v8", false)]
+        {
             site.on_all(&format!("echo {release} >/run/release"));
             let plan = site.ok(&format!("{command} --dry-run"));
-            assert_eq!(plan.contains("systemctl mask bramble-lazytime"), gets_lazytime, "{release}: {plan}");
+            assert_eq!(
+                plan.contains("systemctl mask bramble-lazytime"),
+                gets_lazytime,
+                "{release}: {plan}"
+            );
         }
         site.ok(command);
-        site.prints("cat /etc/systemd/system/bramble.service.d/cluster.conf", &["Wants=bramble-lazytime.service"]);
+        site.prints(
+            "cat /etc/systemd/system/bramble.service.d/cluster.conf",
+            &["Wants=bramble-lazytime.service"],
+        );
         site.on_all("! grep -r bramble-commit /etc/systemd/system");
     }
 }
@@ -76,7 +84,10 @@ fn system_restore_shows_the_true_revision_with_low_wear() {
     let Some(site) = Start::Switched.boot() else { return };
     site.ok(&format!("{SWITCH} --low-wear; systemctl stop k3s"));
     let revision = site.ok("bramble put a 1 -w fields | sed -n 's/^.Revision. : //p'");
-    site.prints("bramble restore saved.db --dry-run | grep 'Present store'", &[&format!("at revision {}.", revision.trim())]);
+    site.prints(
+        "bramble restore saved.db --dry-run | grep 'Present store'",
+        &[&format!("at revision {}.", revision.trim())],
+    );
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! A board or a disk dies during a command, which therefore cannot finish. The owner still has a way on.
+//! A board or a disk dies during a command, which therefore cannot finish. The owner still has a
+//! way on.
 
 use super::interrupted::{Interrupted, interrupt};
 use super::site::UNFINISHED;

@@ -19,13 +19,20 @@ fn system_files_of_other_systems_hide_no_backup() {
         done");
     site.ok("bramble snapshot status /mnt/ssd/copy; bramble snapshot list /mnt/ssd/copy >list; ! grep [.]_ list");
     let output = site.ok("bramble restore /mnt/ssd/copy --yes");
-    assert!(output.contains("and its log") && output.contains("now go to /mnt/ssd/copy. "), "{output}");
+    assert!(
+        output.contains("and its log") && output.contains("now go to /mnt/ssd/copy. "),
+        "{output}"
+    );
     site.ok("bramble get mistake | grep mistake");
 }
 
 /// The ids of the problems of `pi1`, apart from that of its store's tmpfs.
 fn problems(site: &Site) -> Vec<String> {
-    site.problems(1).into_iter().map(|finding| finding.id).filter(|id| id != "store-in-memory").collect()
+    site.problems(1)
+        .into_iter()
+        .map(|finding| finding.id)
+        .filter(|id| id != "store-in-memory")
+        .collect()
 }
 
 #[test]
@@ -35,10 +42,11 @@ fn system_healthy_backups_survive_a_reboot_and_are_private() {
     const NTFS: &str = "mkntfs -qFf image";
     const EXFAT: &str = "mkfs.exfat image";
     const LOOP: &str = "device=$(losetup --find --show image); trap 'losetup -d $device' EXIT";
-    const READ_AS_OTHER: &str =
-        "setpriv --reuid=65534 --regid=65534 --clear-groups sh -c 'zcat /mnt/disk/*/*.db.gz' | grep -a planted";
+    const READ_AS_OTHER: &str = "setpriv --reuid=65534 --regid=65534 --clear-groups sh -c 'zcat /mnt/disk/*/*.db.gz' | grep -a planted";
     let Some(site) = Start::Switched.boot() else { return };
-    if site.run("command -v ntfs-3g && command -v mkfs.exfat && command -v mount.exfat-fuse").code != Some(0) {
+    if site.run("command -v ntfs-3g && command -v mkfs.exfat && command -v mount.exfat-fuse").code
+        != Some(0)
+    {
         return skipped("install ntfs-3g, exfatprogs and exfat-fuse");
     }
     site.ok("bramble put /registry/secrets/shop/login planted; mkdir /mnt/disk lower upper work");
@@ -49,7 +57,11 @@ fn system_healthy_backups_survive_a_reboot_and_are_private() {
         (EXFAT, format!("{LOOP}; mount.exfat-fuse $device"), Some("backup-readable")),
         (EXFAT, format!("{LOOP}; mount.exfat-fuse {PRIVATE} $device"), None),
         (":", "mount -t tmpfs none".to_owned(), Some("backup-volatile")),
-        (":", "mount -t overlay -o lowerdir=lower,upperdir=upper,workdir=work none".to_owned(), Some("backup-volatile")),
+        (
+            ":",
+            "mount -t overlay -o lowerdir=lower,upperdir=upper,workdir=work none".to_owned(),
+            Some("backup-volatile"),
+        ),
     ] {
         println!("{mount}");
         let mount = format!("{mount} /mnt/disk");
@@ -63,7 +75,12 @@ fn system_healthy_backups_survive_a_reboot_and_are_private() {
         assert_eq!(site.run(READ_AS_OTHER).code == Some(0), defect == Some("backup-readable"));
         site.ok("bramble backup --off; umount /mnt/disk");
         if defect.is_none() {
-            site.prints(&format!("{mount}; bramble registry ls secrets --backup /mnt/disk; umount /mnt/disk"), &["login"]);
+            site.prints(
+                &format!(
+                    "{mount}; bramble registry ls secrets --backup /mnt/disk; umount /mnt/disk"
+                ),
+                &["login"],
+            );
         }
     }
 }
@@ -72,8 +89,12 @@ fn system_healthy_backups_survive_a_reboot_and_are_private() {
 fn system_missing_disk_has_an_unknown_loss_and_a_new_one_gets_its_command() {
     let Some(site) = Start::BackedUp.boot() else { return };
     site.ok("systemctl stop bramble; umount /mnt/usb; systemctl start bramble");
-    let status = site.eventually("bramble status >status; grep -q 'backup failed' status; cat status");
-    assert!(status.contains("last good one unknown") && status.contains("lose an unknown amount"), "{status}");
+    let status =
+        site.eventually("bramble status >status; grep -q 'backup failed' status; cat status");
+    assert!(
+        status.contains("last good one unknown") && status.contains("lose an unknown amount"),
+        "{status}"
+    );
 
     site.ok("mkdir -m 750 /mnt/pi; new-disk /mnt/pi/disk");
     site.refuses("bramble backup /mnt/pi/disk", 1, "chmod o+x /mnt/pi");
@@ -90,5 +111,8 @@ fn system_dry_run_reports_a_damaged_piece_beside_a_newer_store() {
     let piece = piece.lines().last().unwrap();
     site.ok(&format!("systemctl stop k3s; systemctl stop bramble; truncate --size=-20 {piece}"));
     let output = site.run("bramble restore /mnt/usb --dry-run").text();
-    assert!(output.lines().any(|line| line.starts_with("Warning") && line.contains(piece)), "{output}");
+    assert!(
+        output.lines().any(|line| line.starts_with("Warning") && line.contains(piece)),
+        "{output}"
+    );
 }

@@ -10,7 +10,8 @@ use super::table::SWITCH;
 
 /// The owner's machine.
 const HOST: &str = "10.79.0.100";
-const RETENTION: &str = r"tr '\0' '\n' </proc/$(cat /run/service/pid)/environ | sed -n s/^ETCD_BACKUP_RETENTION=//p";
+const RETENTION: &str =
+    r"tr '\0' '\n' </proc/$(cat /run/service/pid)/environ | sed -n s/^ETCD_BACKUP_RETENTION=//p";
 
 /// Switches a server that keeps 3 snapshots on its card, and 180 in a bucket that is down.
 fn switched(flags: &str) -> Option<Site> {
@@ -31,7 +32,9 @@ fn reports_ended_backups(site: &Site) -> bool {
 /// Answers one request as a bucket that stores and returns `objects`, but lists none.
 fn respond(mut stream: &TcpStream, objects: &mut BTreeMap<String, Vec<u8>>) -> io::Result<()> {
     let mut reader = BufReader::new(stream);
-    let head = Vec::from_iter((&mut reader).lines().map_while(Result::ok).take_while(|line| !line.is_empty()));
+    let head = Vec::from_iter(
+        (&mut reader).lines().map_while(Result::ok).take_while(|line| !line.is_empty()),
+    );
     let header = |name: &str| head.iter().find_map(|line| line.strip_prefix(name));
     if header("expect: ").is_some() {
         stream.write_all(b"HTTP/1.1 100 Continue\r\n\r\n")?;
@@ -51,20 +54,28 @@ fn respond(mut stream: &TcpStream, objects: &mut BTreeMap<String, Vec<u8>>) -> i
         objects.remove(path);
     }
     let body = match path_of("GET ") {
-        Some(path) => objects.get(path).map_or(&b"<ListBucketResult></ListBucketResult>"[..], Vec::as_slice),
+        Some(path) => {
+            objects.get(path).map_or(&b"<ListBucketResult></ListBucketResult>"[..], Vec::as_slice)
+        }
         // The first backup probes for multipart uploads.
         None if path_of("POST ").is_some() => {
             b"<InitiateMultipartUploadResult><UploadId>1</UploadId></InitiateMultipartUploadResult>"
         }
         None => &[],
     };
-    write!(stream, "HTTP/1.1 200 OK\r\netag: 1\r\nconnection: close\r\ncontent-length: {}\r\n\r\n", body.len())?;
+    write!(
+        stream,
+        "HTTP/1.1 200 OK\r\netag: 1\r\nconnection: close\r\ncontent-length: {}\r\n\r\n",
+        body.len()
+    )?;
     stream.write_all(body)
 }
 
 #[test]
 fn system_bucket_that_was_down_is_reported_and_tried_again() {
-    let Some(site) = switched("--etcd-s3-access-key=name --etcd-s3-secret-key=throwaway") else { return };
+    let Some(site) = switched("--etcd-s3-access-key=name --etcd-s3-secret-key=throwaway") else {
+        return;
+    };
     assert!(reports_ended_backups(&site));
     assert_eq!(site.ok(RETENTION), "3\n");
 

@@ -26,8 +26,18 @@ fn system_plan_is_short_and_status_leads_to_the_page() {
     assert!(status.contains("page      http://127.0.0.1:2381/status"));
     site.prints("curl --noproxy '*' -fsL http://127.0.0.1:2381/", &["\nhealth "]);
 
-    let unprivileged = |args: &str| site.run(&format!("setpriv --reuid=65534 --regid=65534 --clear-groups bramble {args}"));
-    for args in ["status", "status --check", "registry ls", "undo", "get a", "endpoint health", "snapshot save /tmp/a.db"] {
+    let unprivileged = |args: &str| {
+        site.run(&format!("setpriv --reuid=65534 --regid=65534 --clear-groups bramble {args}"))
+    };
+    for args in [
+        "status",
+        "status --check",
+        "registry ls",
+        "undo",
+        "get a",
+        "endpoint health",
+        "snapshot save /tmp/a.db",
+    ] {
         let refused = unprivileged(args);
         assert_eq!(
             refused.text() + &refused.stderr,
@@ -51,7 +61,10 @@ fn system_unfinished_first_start_is_an_empty_store() {
         let dir = tempfile::tempdir().unwrap();
         let log = interrupter.run(Server::builder(), dir.path(), step, READY);
         println!("{log}");
-        site.ok(&format!("rm -rf /var/lib/bramble/member; cp -r {}/. /var/lib/bramble", dir.path().display()));
+        site.ok(&format!(
+            "rm -rf /var/lib/bramble/member; cp -r {}/. /var/lib/bramble",
+            dir.path().display()
+        ));
         site.ok("bramble k3s switch --dry-run");
         if log.contains(READY) {
             assert!(step > 5, "the library missed the calls");
@@ -59,7 +72,9 @@ fn system_unfinished_first_start_is_an_empty_store() {
         }
     }
 
-    site.ok("cd /var/lib/bramble; rm -r member; mkdir -p member/snap; echo foreign >member/snap/db");
+    site.ok(
+        "cd /var/lib/bramble; rm -r member; mkdir -p member/snap; echo foreign >member/snap/db",
+    );
     site.refuses("bramble k3s switch --yes", 1, "store is damaged");
     site.ok("rm /var/lib/bramble/member/snap/db; bramble k3s switch --yes");
     site.assert_serves_all();

@@ -17,17 +17,27 @@ pub struct Interrupted {
     pub line: String,
 }
 
-/// Kills the row's command, and asserts that the status reports it. Returns `None` if the test is skipped.
+/// Kills the row's command, and asserts that the status reports it. Returns `None` if the test is
+/// skipped.
 pub fn interrupt(row: &Row) -> Option<Interrupted> {
     let mut site = row.start.boot()?;
     match row.kill {
         Kill::Call(pattern) => {
             site.ok(&format!("echo '{pattern}' >/run/interrupt-at"));
             let output = site.run(row.command);
-            assert_eq!(site.ok("find /run -maxdepth 1 -name interrupt-at"), "", "{}{}", output.text(), output.stderr);
+            assert_eq!(
+                site.ok("find /run -maxdepth 1 -name interrupt-at"),
+                "",
+                "{}{}",
+                output.text(),
+                output.stderr
+            );
         }
         Kill::Sync(dir) => {
-            let output = site.run(&format!("strace -o /dev/null -P {dir} -e inject=fsync:signal=KILL {} || exit", row.command));
+            let output = site.run(&format!(
+                "strace -o /dev/null -P {dir} -e inject=fsync:signal=KILL {} || exit",
+                row.command
+            ));
             assert_eq!(output.code, KILLED, "{}{}", output.text(), output.stderr);
         }
     }
@@ -41,14 +51,19 @@ pub fn interrupt(row: &Row) -> Option<Interrupted> {
     Some(Interrupted { site, line: finding.command })
 }
 
-/// The step that a follower has printed instead of taking it, because it gives up one of two stores.
+/// The step that a follower has printed instead of taking it, because it gives up one of two
+/// stores.
 fn owners_choice(follower: &str, output: &Output) -> Option<String> {
     let text = output.text();
     let line_after = |words: &str| text.split_once(words)?.1.trim_start().lines().next();
     match follower {
-        RESTORE => line_after("to give it this cluster instead: ").map(|step| format!("ssh pi1 {step}")),
+        RESTORE => {
+            line_after("to give it this cluster instead: ").map(|step| format!("ssh pi1 {step}"))
+        }
         // On a terminal, the board would ask.
-        SYNC if output.stderr.contains("no terminal") => line_after("These steps remain:").map(str::to_owned),
+        SYNC if output.stderr.contains("no terminal") => {
+            line_after("These steps remain:").map(str::to_owned)
+        }
         _ => None,
     }
 }
@@ -82,7 +97,8 @@ fn follow(state: Interrupted, row: &Row, follower: &str) -> Option<Interrupted> 
     None
 }
 
-/// Tries every follower, even after a failure, and then the line that the status and the refusals have named.
+/// Tries every follower, even after a failure, and then the line that the status and the refusals
+/// have named.
 fn check(row: &Row) {
     let mut unchanged = None;
     let mut failed = Vec::new();
@@ -99,7 +115,8 @@ fn check(row: &Row) {
     assert!(failed.is_empty(), "these followers have failed: {failed:#?}");
 }
 
-/// Kills the row's command at each of its calls of `systemctl` in turn. If it has changed anything, the status must lead on.
+/// Kills the row's command at each of its calls of `systemctl` in turn. If it has changed anything,
+/// the status must lead on.
 pub fn kill_at_every_call(row: &Row) {
     let mut unchanged = None;
     for call in 1.. {

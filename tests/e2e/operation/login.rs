@@ -53,7 +53,9 @@ fn system_init_logs_in_by_name_if_that_is_the_same_machine() {
 fn system_password_prompt_of_sudo_rs_is_recognised() {
     let Some(site) = Site::boot() else { return };
     let sudo = r#"while getopts Snp: flag; do [ $flag != p ] || printf "[sudo: %s] Password: " "$OPTARG" >&2; done; exit 1"#;
-    site.on_all(&format!(r"cd /run/bin; umount sudo; printf '#!/bin/sh\n%s\n' '{sudo}' >sudo; chmod +x sudo"));
+    site.on_all(&format!(
+        r"cd /run/bin; umount sudo; printf '#!/bin/sh\n%s\n' '{sudo}' >sudo; chmod +x sudo"
+    ));
     site.on_all(r"cd /run/bin; printf '#!/bin/sh\necho 1000\n' >id; chmod +x id");
     site.refuses(SWITCH_ALL, 1, "sudo needs a password");
 }

@@ -1,4 +1,5 @@
-//! The rules that all commands that change a board share: their target, their record, and what may follow an interruption.
+//! The rules that all commands that change a board share: their target, their record, and what may
+//! follow an interruption.
 
 mod advice;
 mod dead_hardware;

@@ -44,17 +44,29 @@ fn system_restore_brings_back_the_latest_description() {
     assert_is_customised(&site, 1);
 
     wipe_card(&site, 1);
-    let phrases = ["v1.35.0", "needs them: ETCD_LOG_OUTPUTS", "node-name: ", "bramble-restore/files/etc/oidc.crt"];
-    site.prints("rm /etc/oidc.crt; unshare -u sh -c 'hostname renamed; bramble restore /mnt/usb --yes'", &phrases);
+    let phrases = [
+        "v1.35.0",
+        "needs them: ETCD_LOG_OUTPUTS",
+        "node-name: ",
+        "bramble-restore/files/etc/oidc.crt",
+    ];
+    site.prints(
+        "rm /etc/oidc.crt; unshare -u sh -c 'hostname renamed; bramble restore /mnt/usb --yes'",
+        &phrases,
+    );
     assert_is_customised(&site, 1);
-    site.ok(&format!("grep node-ip {CONFIG}; test ! -e /etc/oidc.crt; ./k3s install --cluster-init=true"));
+    site.ok(&format!(
+        "grep node-ip {CONFIG}; test ! -e /etc/oidc.crt; ./k3s install --cluster-init=true"
+    ));
     site.assert_has_reached("bramble");
 }
 
 #[test]
 fn system_description_names_no_directory_of_another_program() {
     let Some(site) = Start::Switched.boot() else { return };
-    site.ok(&format!("cp -r {SERVER} /mnt/ssd; echo data-dir: /mnt/ssd >{CONFIG}; bramble backup /mnt/usb"));
+    site.ok(&format!(
+        "cp -r {SERVER} /mnt/ssd; echo data-dir: /mnt/ssd >{CONFIG}; bramble backup /mnt/usb"
+    ));
     wipe_card(&site, 1);
     site.ok("rm -r /mnt/ssd/server; mkdir -p /mnt/ssd/server/tls");
     site.prints("bramble restore /mnt/usb --yes", &["no directory of k3s"]);
@@ -73,7 +85,10 @@ fn system_cluster_returns_with_one_restore_and_its_printed_command() {
     }
     let init = format!("bramble cluster init {BOARDS} --ssh");
     site.prints("bramble restore /mnt/usb --yes", &[&init]);
-    site.prints(&format!("rm -r bramble-cluster; {init}"), &["token is in place on pi2", "get.k3s.io"]);
+    site.prints(
+        &format!("rm -r bramble-cluster; {init}"),
+        &["token is in place on pi2", "get.k3s.io"],
+    );
     assert_is_customised(&site, 2);
     site.run_on(2, &format!("grep 10.79.0.2 {CONFIG}; grep pi2 /etc/rancher/node/password; bramble backup | grep /mnt/usb"))
         .success();
@@ -87,7 +102,10 @@ fn system_added_board_gets_neither_the_address_nor_the_disk_of_another() {
     customise(&site, 1);
     site.ok("bramble backup /mnt/usb");
     site.run_on(2, "umount /mnt/usb /mnt/ssd /mnt").success();
-    site.prints(&format!("bramble cluster init {BOARDS} --ssh --yes"), &["node-ip", "where this one has no disk"]);
+    site.prints(
+        &format!("bramble cluster init {BOARDS} --ssh --yes"),
+        &["node-ip", "where this one has no disk"],
+    );
     assert_is_customised(&site, 2);
     assert_eq!(site.run_on(2, &format!("ls /etc/rancher; wc -l <{CONFIG}")).success(), "k3s\n1\n");
 
@@ -106,21 +124,28 @@ fn system_own_settings_return_unchanged_and_private() {
     ));
     wipe_card(&site, 1);
     let restored = site.ok("bramble restore /mnt/usb --yes");
-    let is_named = ["own.yaml", "gpu.toml", "coredns", "gateway"].map(|name| restored.contains(name));
+    let is_named =
+        ["own.yaml", "gpu.toml", "coredns", "gateway"].map(|name| restored.contains(name));
     assert_eq!(is_named, [true, true, false, false], "{restored}");
-    for output in [restored, site.run("bramble k3s status").text(), site.ok("bramble k3s switch --yes")] {
+    for output in
+        [restored, site.run("bramble k3s status").text(), site.ok("bramble k3s switch --yes")]
+    {
         assert!(output.contains("The address 100.64.0.7") && !output.contains("hush"), "{output}");
         let word = output.split_once("--agent-token=").unwrap().1.lines().next().unwrap();
         assert_eq!(site.ok(&format!("echo {word}")), "hush\n");
     }
-    let found = site.ok(&format!("cmp original {CONFIG}; stat -c %a /etc/rancher/k3s {CONFIG}; ls {SERVER}/manifests"));
+    let found = site.ok(&format!(
+        "cmp original {CONFIG}; stat -c %a /etc/rancher/k3s {CONFIG}; ls {SERVER}/manifests"
+    ));
     assert_eq!(found, "700\n600\nlocal-storage.yaml.skip\n");
 }
 
 #[test]
 fn system_missing_data_dir_is_named_and_not_created() {
     let Some(site) = Start::Switched.boot() else { return };
-    site.ok(&format!("cp -r {SERVER} /mnt/ssd; echo data-dir: /mnt/ssd >{CONFIG}; bramble backup /mnt/usb"));
+    site.ok(&format!(
+        "cp -r {SERVER} /mnt/ssd; echo data-dir: /mnt/ssd >{CONFIG}; bramble backup /mnt/usb"
+    ));
     wipe_card(&site, 1);
     let output = site.ok("umount /mnt/ssd; bramble restore /mnt/usb --yes");
     assert!(output.contains("The disk at /mnt/ssd"), "{output}");
@@ -154,7 +179,10 @@ fn system_linked_disk_is_named_before_the_question_and_its_link_is_printed() {
 fn system_other_version_of_k3s_is_named_before_the_question() {
     let Some(site) = Start::Switched.boot() else { return };
     let file = site.ok("bramble backup /mnt/usb >/dev/null; ls /mnt/usb/bramble/*.gz | tail -n 1");
-    site.prints(&format!("sed -i s/v1.34.1/v1.35.0/ k3s; bramble restore --dry-run {file}"), &["from k3s v1.34.1", "stop k3s"]);
+    site.prints(
+        &format!("sed -i s/v1.34.1/v1.35.0/ k3s; bramble restore --dry-run {file}"),
+        &["from k3s v1.34.1", "stop k3s"],
+    );
 }
 
 #[test]

@@ -22,7 +22,8 @@ const HOLD_RECORD: &str = "/var/lib/bramble-handover";
 const NOTE: &str = "/var/lib/bramble-unfinished-1";
 
 fn paths() -> Vec<String> {
-    let parse = |line: &str| Some(line.split_once(": &str = \"")?.1.strip_suffix("\";")?.to_owned());
+    let parse =
+        |line: &str| Some(line.split_once(": &str = \"")?.1.strip_suffix("\";")?.to_owned());
     let table = fs::read_to_string(TABLE).unwrap();
     let constants = table.lines().filter(|line| line.starts_with("pub const "));
     let paths = constants.map(|line| parse(line).unwrap_or_else(|| panic!("not a path: {line}")));
@@ -33,8 +34,10 @@ fn paths() -> Vec<String> {
 #[track_caller]
 fn assert_purge_keeps(site: &Site, paths: &[String], kept: &[&str]) {
     site.boards.sh(&format!("enter pi1 'cat >postrm; sh postrm purge' <'{POSTRM}'")).success();
-    let remaining = site.ok(&format!("for path in {}; do [ ! -e $path ] || echo $path; done", paths.join(" ")));
-    let expected = paths.iter().filter(|path| kept.iter().any(|kept| Path::new(path).starts_with(kept)));
+    let remaining =
+        site.ok(&format!("for path in {}; do [ ! -e $path ] || echo $path; done", paths.join(" ")));
+    let expected =
+        paths.iter().filter(|path| kept.iter().any(|kept| Path::new(path).starts_with(kept)));
     assert_eq!(Vec::from_iter(remaining.lines()), Vec::from_iter(expected));
 }
 
@@ -46,7 +49,10 @@ fn system_purge_removes_what_the_commands_write() {
     // The board has no dpkg database. `prerm` leaves this directory once it has saved the store.
     site.ok("ln -s /bin/true /run/bin/deb-systemd-helper; systemctl stop bramble; mkdir -p /var/lib/private/bramble-last");
     for path in &paths {
-        assert!(["/etc/", "/run/", "/var/lib/"].iter().any(|own| path.starts_with(own)), "the board shares {path} with its host");
+        assert!(
+            ["/etc/", "/run/", "/var/lib/"].iter().any(|own| path.starts_with(own)),
+            "the board shares {path} with its host"
+        );
     }
     site.ok(&format!("mkdir -p $(dirname {0}); touch {0}", paths.join(" ")));
     assert_purge_keeps(&site, &paths, &[BACKUPS, CONFFILE, CLIENT, HOLD, HOLD_RECORD]);

@@ -1,4 +1,5 @@
-//! Fixtures of release 5cf61663: a server's description in its backups, and the records of its unfinished commands.
+//! Fixtures of release 5cf61663: a server's description in its backups, and the records of its
+//! unfinished commands.
 
 mod release_0_7;
 mod release_0_8;
@@ -29,12 +30,21 @@ fn boot_released(start: Start, version: &str) -> Site {
 
 fn pack(site: &Site, number: u8, fixture: &str, paths: &str) {
     site.run_on(number, "systemctl stop k3s; systemctl stop bramble").success();
-    let pack = format!("tar --sparse --hole-detection=raw --numeric-owner --exclude=root/k3s -czC / {paths}");
-    site.boards.sh(&format!("enter pi{number} '{pack}' >'{}.tar.gz'", fixtures::path(fixture).display())).success();
+    let pack = format!(
+        "tar --sparse --hole-detection=raw --numeric-owner --exclude=root/k3s -czC / {paths}"
+    );
+    site.boards
+        .sh(&format!("enter pi{number} '{pack}' >'{}.tar.gz'", fixtures::path(fixture).display()))
+        .success();
 }
 
 fn unpack(site: &Site, number: u8, fixture: &str) {
-    site.boards.sh(&format!("enter pi{number} 'tar -xzC /' <'{}.tar.gz'", fixtures::path(fixture).display())).success();
+    site.boards
+        .sh(&format!(
+            "enter pi{number} 'tar -xzC /' <'{}.tar.gz'",
+            fixtures::path(fixture).display()
+        ))
+        .success();
 }
 
 #[track_caller]
@@ -49,7 +59,10 @@ fn system_description_sets_up_a_new_card() {
     unpack(&site, 1, DESCRIBED);
     site.prints("bramble restore /mnt/usb --yes", &["v1.34.1+k3s1", "ETCD_LOG_OUTPUTS"]);
     assert_is_customised(&site, 1);
-    site.prints("cat /etc/rancher/node/password /etc/rancher/k3s/config.yaml", &["pi1\n", "node-ip: 10.79.0.1\n"]);
+    site.prints(
+        "cat /etc/rancher/node/password /etc/rancher/k3s/config.yaml",
+        &["pi1\n", "node-ip: 10.79.0.1\n"],
+    );
     site.ok("./k3s install");
     assert_serves_the_key(&site);
 }

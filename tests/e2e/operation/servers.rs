@@ -75,14 +75,19 @@ fn system_leave_cleans_up_after_uninstalled_servers() {
     install_on_etcd(&site);
     site.eventually("./k3s put /registry/pods/new");
     site.ok(SWITCH_ALL);
-    assert_eq!(site.ok("bramble get /registry/pods/ --prefix --keys-only").trim(), "/registry/pods/new");
+    assert_eq!(
+        site.ok("bramble get /registry/pods/ --prefix --keys-only").trim(),
+        "/registry/pods/new"
+    );
 }
 
 #[test]
 fn system_leave_refuses_a_flag_that_names_a_dead_server() {
     let Some(site) = Start::Cluster.boot() else { return };
     let url = "https://10.79.0.3:6443";
-    site.on_all(&format!("sed -i '/^ExecStart/s|$|--server={url}|' /etc/systemd/system/k3s.service"));
+    site.on_all(&format!(
+        "sed -i '/^ExecStart/s|$|--server={url}|' /etc/systemd/system/k3s.service"
+    ));
     site.refuses(LEAVE_ALL, 1, url);
 }
 

@@ -22,7 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A status that asks for more commands than this leads in a circle.
 const MAX_STEPS: usize = 4;
 
-/// Prints the services' processes, the settings, the records, and the identity of each store. It omits what a running server writes.
+/// Prints the services' processes, the settings, the records, and the identity of each store. It
+/// omits what a running server writes.
 const FOOTPRINT: &str = r#"
 grep -s "" /run/service/group /run/service/k3s.pid || true
 find /etc /run/systemd /run/service/disabled /var/lib/bramble-* -name "bramble-backups*" -prune -o -type f -exec md5sum {} + || true
@@ -30,7 +31,8 @@ find /var/lib /mnt -maxdepth 2 -type d ! -path "/var/lib/bramble-backups/*"
 find /var/lib /mnt \( -name member -o -name "member.old*" -o -name state.db -o -name token \) -printf "%p %i\n" || true
 "#;
 
-/// `pi1` and `pi2`. Each has the package, the stand-in `./k3s`, its folder, and empty disks at `/mnt/usb` and `/mnt/ssd`.
+/// `pi1` and `pi2`. Each has the package, the stand-in `./k3s`, its folder, and empty disks at
+/// `/mnt/usb` and `/mnt/ssd`.
 pub struct Site {
     pub boards: Boards,
     /// The numbers of the boards that are not destroyed.
@@ -56,12 +58,18 @@ impl Site {
     /// Like [`Site::boot`], with these `boards`, which are numbered from 1.
     pub fn boot_with(boards: &str) -> Option<Site> {
         let count = u8::try_from(boards.split(' ').count()).unwrap();
-        let site = Site { boards: Boards::boot(count)?, alive: Vec::from_iter(1..=count), keys: Vec::new() };
+        let site = Site {
+            boards: Boards::boot(count)?,
+            alive: Vec::from_iter(1..=count),
+            keys: Vec::new(),
+        };
         // Fixtures keep these certificates.
         site.boards.sh(&format!("bramble cluster init {boards} --days 65535")).success();
         for number in &site.alive {
             let unpack = format!("enter pi{number} 'cat >k3s; chmod +x k3s' <'{K3S}'");
-            site.boards.sh(&format!("scp -r bramble-cluster/pi{number} pi{number}:; {unpack}")).success();
+            site.boards
+                .sh(&format!("scp -r bramble-cluster/pi{number} pi{number}:; {unpack}"))
+                .success();
         }
         site.on_all("mount -t tmpfs none /mnt; new-disk /mnt/usb; new-disk /mnt/ssd");
         site.on_all("echo bramble:x:999:999::/:/bin/false >/etc/passwd");
@@ -73,7 +81,8 @@ impl Site {
         if script.contains(" --ssh") {
             self.boards.sh(script)
         } else {
-            self.boards.on(number, &format!("export TMPDIR=/root; {}", script.replace('\'', r"'\''")))
+            self.boards
+                .on(number, &format!("export TMPDIR=/root; {}", script.replace('\'', r"'\''")))
         }
     }
 
@@ -131,7 +140,8 @@ impl Site {
         self.keys.push(key);
     }
 
-    /// Asserts that k3s runs on `pi1` if it is installed, and that its datastore serves every acknowledged key.
+    /// Asserts that k3s runs on `pi1` if it is installed, and that its datastore serves every
+    /// acknowledged key.
     #[track_caller]
     pub fn assert_serves_all(&self) {
         self.ok("test ! -e /etc/systemd/system/k3s.service || cat /run/service/k3s.pid");
@@ -141,7 +151,8 @@ impl Site {
         }
     }
 
-    /// Asserts that k3s on every board selects `datastore`, that no command is unfinished, and that no key is lost.
+    /// Asserts that k3s on every board selects `datastore`, that no command is unfinished, and that
+    /// no key is lost.
     #[track_caller]
     pub fn assert_has_reached(&self, datastore: &str) {
         for &number in &self.alive {
@@ -155,7 +166,9 @@ impl Site {
     pub fn footprint(&self) -> Vec<String> {
         let mut script = "find bramble-cluster -type f -size +0 -exec md5sum {} +".to_owned();
         for number in &self.alive {
-            script += &format!("; enter pi{number} '{FOOTPRINT}' >footprint; sed 's/^/pi{number}: /' footprint");
+            script += &format!(
+                "; enter pi{number} '{FOOTPRINT}' >footprint; sed 's/^/pi{number}: /' footprint"
+            );
         }
         self.boards.sh(&script).success().lines().map(str::to_owned).collect()
     }
@@ -163,8 +176,10 @@ impl Site {
     /// The difference from an earlier footprint.
     pub fn changes_since(&self, before: &[String]) -> String {
         let after = self.footprint();
-        let removed = before.iter().filter(|line| !after.contains(line)).map(|line| format!("-{line}\n"));
-        let added = after.iter().filter(|line| !before.contains(line)).map(|line| format!("+{line}\n"));
+        let removed =
+            before.iter().filter(|line| !after.contains(line)).map(|line| format!("-{line}\n"));
+        let added =
+            after.iter().filter(|line| !before.contains(line)).map(|line| format!("+{line}\n"));
         removed.chain(added).collect()
     }
 
@@ -174,11 +189,18 @@ impl Site {
         if output.code == Some(0) && output.stdout.is_empty() {
             return Vec::new();
         }
-        let status: Value = serde_json::from_str(&output.text()).unwrap_or_else(|_| panic!("{}{}", output.text(), output.stderr));
+        let status: Value = serde_json::from_str(&output.text())
+            .unwrap_or_else(|_| panic!("{}{}", output.text(), output.stderr));
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let problems = status["findings"].as_array().unwrap().iter().filter(|finding| finding["severity"] != "note");
-        let problems =
-            Vec::from_iter(problems.map(|finding| Finding { id: text(&finding["id"]), command: text(&finding["command"]) }));
+        let problems = status["findings"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|finding| finding["severity"] != "note");
+        let problems = Vec::from_iter(problems.map(|finding| Finding {
+            id: text(&finding["id"]),
+            command: text(&finding["command"]),
+        }));
         assert!(problems.is_empty() || output.code != Some(0), "the check passes: {status}");
         problems
     }
@@ -191,7 +213,8 @@ impl Site {
     /// Runs the lines that the boards' status gives, until no command is unfinished.
     pub fn obey_status(&self) {
         for _ in 0..=MAX_STEPS {
-            let next = self.alive.iter().find_map(|&number| Some((number, self.unfinished(number)?)));
+            let next =
+                self.alive.iter().find_map(|&number| Some((number, self.unfinished(number)?)));
             let Some((number, Finding { id, command })) = next else { return };
             println!("pi{number} reports {id}: {command}");
             self.run_on(number, &format!("{command} --yes")).success();

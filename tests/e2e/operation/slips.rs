@@ -1,6 +1,7 @@
 //! The guide's three losses, with each step left out in turn, and swapped with the next.
 //!
-//! The owner takes a missed step only when a message names it, and otherwise does only what the commands print.
+//! The owner takes a missed step only when a message names it, and otherwise does only what the
+//! commands print.
 
 use super::encryption::hand_out_key;
 use super::new_card::{assert_is_customised, customise};
@@ -22,15 +23,20 @@ struct Step {
     names: &'static [&'static str],
 }
 
-const MOUNT: Step = Step { script: "mount --bind /run/away /mnt/usb", names: &["mount its", "Mount its", "Name the disk"] };
+const MOUNT: Step = Step {
+    script: "mount --bind /run/away /mnt/usb",
+    names: &["mount its", "Mount its", "Name the disk"],
+};
 const COPY_KEY: Step = Step { script: "cp /root/safe/key.txt .", names: &["--identity"] };
 const RESTORE: Step = Step {
     script: "bramble restore /mnt/usb --yes $(test ! -e key.txt || echo --identity key.txt)",
     names: &["bramble restore"],
 };
-const FORGET_HOST_KEY: Step = Step { script: "rm bin/10.79.0.1.changed # --ssh", names: &["ssh-keygen -R"] };
+const FORGET_HOST_KEY: Step =
+    Step { script: "rm bin/10.79.0.1.changed # --ssh", names: &["ssh-keygen -R"] };
 const FETCH_KEY: Step = Step { script: "cp safe.txt key.txt # --ssh", names: &["--identity"] };
-const NEW_CA: Step = Step { script: "bramble cluster new-ca 10.79.0.2 --ssh --yes", names: &["cluster new-ca"] };
+const NEW_CA: Step =
+    Step { script: "bramble cluster new-ca 10.79.0.2 --ssh --yes", names: &["cluster new-ca"] };
 const REPLACE: Step = Step {
     script: "bramble cluster replace pi1 --ssh $(test ! -e key.txt || echo --identity key.txt)",
     names: &["cluster replace"],
@@ -79,7 +85,9 @@ impl Owner<'_> {
 
     /// Takes the first missed step before `end` that `message` names.
     fn take_named(&mut self, message: &str, end: usize) -> bool {
-        let is_named = |at: &usize| !self.is_taken[*at] && self.steps[*at].names.iter().any(|name| message.contains(name));
+        let is_named = |at: &usize| {
+            !self.is_taken[*at] && self.steps[*at].names.iter().any(|name| message.contains(name))
+        };
         let Some(at) = (0..end).find(is_named) else { return false };
         self.take(at);
         true
@@ -96,10 +104,13 @@ impl Owner<'_> {
             if self.take_named(&status, self.steps.len()) {
                 return None;
             }
-            for line in REPAIRS.iter().filter(|line| status.contains(line.rsplit(' ').next().unwrap())) {
+            for line in
+                REPAIRS.iter().filter(|line| status.contains(line.rsplit(' ').next().unwrap()))
+            {
                 self.site.run_on(LOST, &format!("{line} --yes")).success();
             }
-            let has_problem = self.site.problems(LOST).iter().any(|finding| finding.id != "store-in-memory");
+            let has_problem =
+                self.site.problems(LOST).iter().any(|finding| finding.id != "store-in-memory");
             (!has_problem && !self.is_taken.contains(&false)).then_some(())
         });
     }
@@ -133,7 +144,10 @@ fn protect(site: &Site, count: u8) {
     for number in 1..=count {
         customise(site, number);
     }
-    site.on_all(&format!("systemctl restart bramble; bramble backup /mnt/usb {} --yes", hand_out_key(site)));
+    site.on_all(&format!(
+        "systemctl restart bramble; bramble backup /mnt/usb {} --yes",
+        hand_out_key(site)
+    ));
     site.ok("mkdir /run/away safe; mv key.txt safe");
     site.ok(&format!("mv key.txt safe.txt {AT_HOME}"));
 }
@@ -156,11 +170,19 @@ fn system_slips_after_the_only_card_has_died() {
 #[test]
 fn system_slow_slips_after_one_card_of_three_has_died() {
     let Some(mut site) = three_servers() else { return };
-    try_every_slip(&mut site, &[MOUNT, FETCH_KEY, FORGET_HOST_KEY, REPLACE, INSTALL], "touch bin/10.79.0.1.changed");
+    try_every_slip(
+        &mut site,
+        &[MOUNT, FETCH_KEY, FORGET_HOST_KEY, REPLACE, INSTALL],
+        "touch bin/10.79.0.1.changed",
+    );
 }
 
 #[test]
 fn system_slow_slips_after_the_card_with_the_directory_has_died() {
     let Some(mut site) = three_servers() else { return };
-    try_every_slip(&mut site, &[MOUNT, FETCH_KEY, NEW_CA, REPLACE, INSTALL], "rm -r bramble-cluster");
+    try_every_slip(
+        &mut site,
+        &[MOUNT, FETCH_KEY, NEW_CA, REPLACE, INSTALL],
+        "rm -r bramble-cluster",
+    );
 }

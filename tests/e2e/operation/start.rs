@@ -94,6 +94,8 @@ pub fn install_on_etcd(site: &Site) {
 /// Forms a cluster of all `boards`, each with a k3s server.
 pub fn set_up_servers(site: &Site, boards: &str) {
     site.ok(&format!("bramble cluster init {boards} --ssh --yes"));
-    site.on_all("install -Dm644 /etc/bramble-cluster/k3s.yaml /etc/rancher/k3s/config.yaml.d/bramble.yaml");
+    site.on_all(
+        "install -Dm644 /etc/bramble-cluster/k3s.yaml /etc/rancher/k3s/config.yaml.d/bramble.yaml",
+    );
     site.on_all("rm -rf /etc/systemd/system/k3s.service.d; ./k3s install");
 }

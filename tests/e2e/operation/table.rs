@@ -15,13 +15,15 @@ pub const REJOIN: &str = "bramble cluster rejoin --yes";
 pub const SYNC: &str = "bramble cluster sync --ssh --yes";
 
 /// The commands that follow each interruption.
-pub const FOLLOWERS: [&str; 11] = [BACKUP, RESTORE, DISK, SWITCH, LEAVE, SWITCH_ALL, LEAVE_ALL, INSTALL, RECOVER, REJOIN, SYNC];
+pub const FOLLOWERS: [&str; 11] =
+    [BACKUP, RESTORE, DISK, SWITCH, LEAVE, SWITCH_ALL, LEAVE_ALL, INSTALL, RECOVER, REJOIN, SYNC];
 const K3S_COMMANDS: &[&str] = &[SWITCH, LEAVE, SWITCH_ALL, LEAVE_ALL];
 
 /// The point at which the command's process on `pi1` is killed.
 #[derive(Clone, Copy)]
 pub enum Kill {
-    /// At the first call of `systemctl` whose arguments match this regular expression. The call has no effect.
+    /// At the first call of `systemctl` whose arguments match this regular expression. The call has
+    /// no effect.
     Call(&'static str),
     /// At the first sync of this directory.
     Sync(&'static str),
@@ -29,7 +31,8 @@ pub enum Kill {
 
 const AT_START: Kill = Kill::Call(".*start.* bramble");
 
-/// An interrupted command. A follower that is in neither list may complete, or refuse for a reason of its own.
+/// An interrupted command. A follower that is in neither list may complete, or refuse for a reason
+/// of its own.
 pub struct Row {
     pub start: Start,
     pub command: &'static str,

@@ -1,4 +1,5 @@
-//! A command that names another board changes neither board. Each is tried in a state in which it would otherwise act.
+//! A command that names another board changes neither board. Each is tried in a state in which it
+//! would otherwise act.
 
 use super::site::{Site, UNCHANGED};
 use super::start::Start;

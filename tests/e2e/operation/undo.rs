@@ -1,9 +1,11 @@
-//! `undo` on a switched k3s server, where it finds the certificates, the backups and the encryption key without a flag.
+//! `undo` on a switched k3s server, where it finds the certificates, the backups and the encryption
+//! key without a flag.
 
 use super::site::Site;
 
 const SECRET: &str = "/registry/secrets/shop/login";
-const COMPACT: &str = r#"bramble compaction $(bramble put tick 1 -w fields | sed -n 's/^"Revision" : //p')"#;
+const COMPACT: &str =
+    r#"bramble compaction $(bramble put tick 1 -w fields | sed -n 's/^"Revision" : //p')"#;
 
 #[test]
 fn system_undo_uses_the_backups_and_the_key_of_k3s() {
@@ -29,11 +31,14 @@ fn system_undo_uses_the_backups_and_the_key_of_k3s() {
 
 #[test]
 fn system_undo_restarts_a_sole_server_also_after_a_kill() {
-    const MISTAKE: &str = "bramble put /registry/namespaces/shop {} && bramble del /registry/namespaces/shop";
+    const MISTAKE: &str =
+        "bramble put /registry/namespaces/shop {} && bramble del /registry/namespaces/shop";
     const UNDO: &str = "bramble undo -n shop --yes";
     const PID: &str = "cat /run/service/k3s.pid";
     let Some(site) = Site::boot() else { return };
-    site.ok("systemctl disable --now bramble; ./k3s install; bramble k3s switch --yes --tls --low-wear");
+    site.ok(
+        "systemctl disable --now bramble; ./k3s install; bramble k3s switch --yes --tls --low-wear",
+    );
     site.ok(MISTAKE);
     let before = site.ok(PID);
     site.refuses("bramble undo -n shop", 1, "add --yes");
@@ -43,7 +48,9 @@ fn system_undo_restarts_a_sole_server_also_after_a_kill() {
     site.prints(UNDO, &["Nothing is left"]);
     assert_eq!(site.ok(PID), after);
 
-    for (call, loses_history) in [("stop k3s", false), ("reset-failed k3s", false), ("start --no-block k3s", true)] {
+    for (call, loses_history) in
+        [("stop k3s", false), ("reset-failed k3s", false), ("start --no-block k3s", true)]
+    {
         site.ok(&format!("{MISTAKE}; echo '{call}' >/run/interrupt-at"));
         assert_ne!(site.run(UNDO).code, Some(0));
         site.eventually("grep running /run/service/k3s");
@@ -54,10 +61,16 @@ fn system_undo_restarts_a_sole_server_also_after_a_kill() {
         if loses_history {
             site.ok(COMPACT);
         }
-        assert_eq!(site.run(&format!("{} --yes", finding.command)).code, Some(loses_history.into()));
+        assert_eq!(
+            site.run(&format!("{} --yes", finding.command)).code,
+            Some(loses_history.into())
+        );
         site.ok(&format!("{PID} && bramble get /registry/namespaces/shop | grep shop"));
         assert!(site.unfinished(1).is_none());
     }
 
-    site.prints(&format!("systemctl stop k3s; {MISTAKE}; {UNDO} && ! {PID}"), &["nothing restarts", "Brought back 1 object"]);
+    site.prints(
+        &format!("systemctl stop k3s; {MISTAKE}; {UNDO} && ! {PID}"),
+        &["nothing restarts", "Brought back 1 object"],
+    );
 }

@@ -2,7 +2,9 @@
 
 use super::interrupted::{Interrupted, interrupt};
 use super::start::Start;
-use super::table::{RECOVER, REJOIN, RESTORE_AT_AGE, RESTORE_ON_NEW_CARD, RESTORE_WITHOUT_STORE, Row};
+use super::table::{
+    RECOVER, REJOIN, RESTORE_AT_AGE, RESTORE_ON_NEW_CARD, RESTORE_WITHOUT_STORE, Row,
+};
 
 #[test]
 fn system_finished_restore_resumes_the_backups() {
@@ -41,7 +43,11 @@ fn system_fresh_switch_ends_a_restore() {
 
 #[test]
 fn system_rejoin_ends_a_restore() {
-    let Some(Interrupted { site, .. }) = interrupt(&Row { start: Start::Outage, ..RESTORE_WITHOUT_STORE }) else { return };
+    let Some(Interrupted { site, .. }) =
+        interrupt(&Row { start: Start::Outage, ..RESTORE_WITHOUT_STORE })
+    else {
+        return;
+    };
     site.run_on(2, RECOVER).success();
     site.ok(REJOIN);
     site.assert_has_reached("bramble");

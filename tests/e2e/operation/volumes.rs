@@ -27,7 +27,12 @@ fn boot() -> Option<Site> {
 /// Restores a new card, and brings the files back with the printed line.
 pub fn restore_with_files(site: &Site) {
     let output = site.ok("bramble restore /mnt/usb --yes");
-    let (_, line) = output.lines().find(|line| line.contains("The files of its volumes")).unwrap().split_once("Run: ").unwrap();
+    let (_, line) = output
+        .lines()
+        .find(|line| line.contains("The files of its volumes"))
+        .unwrap()
+        .split_once("Run: ")
+        .unwrap();
     assert!(site.run("bramble k3s status").text().contains(line));
     site.ok(&line.replace("sudo apt install restic", ":"));
 }
@@ -42,7 +47,10 @@ fn assert_files_return(site: &Site) {
 fn system_volumes_return_from_the_backup_disk_or_a_named_repository() {
     let Some(site) = boot() else { return };
     site.run(RUN).failure(1, "go to no disk");
-    site.prints(&format!("bramble backup /mnt/usb; {RUN}"), &["Created /etc/rancher/k3s/restic-password"]);
+    site.prints(
+        &format!("bramble backup /mnt/usb; {RUN}"),
+        &["Created /etc/rancher/k3s/restic-password"],
+    );
     assert_files_return(&site);
 
     site.ok(&format!("mv {PASSWORD} kept"));
@@ -64,11 +72,19 @@ fn system_status_warns_of_a_failed_or_old_run_of_an_enabled_timer() {
     };
     for unit in ["bramble-volumes", "volume-backup"] {
         let link = format!("{WANTS}/{unit}.timer");
-        assert!(!warns(&format!("mkdir -p {WANTS} /var/lib/bramble-volumes; echo exit-code >/var/lib/bramble-volumes/result")));
+        assert!(!warns(&format!(
+            "mkdir -p {WANTS} /var/lib/bramble-volumes; echo exit-code >/var/lib/bramble-volumes/result"
+        )));
         assert!(warns(&format!("ln -s timer {link}")));
-        assert!(site.problems(1).iter().any(|finding| finding.command == format!("sudo systemctl start {unit}")));
+        assert!(
+            site.problems(1)
+                .iter()
+                .any(|finding| finding.command == format!("sudo systemctl start {unit}"))
+        );
         assert!(!warns("echo success >/var/lib/bramble-volumes/result"));
-        assert!(warns(&format!("touch -h -d '49 hours ago' {link} /var/lib/bramble-volumes/result")));
+        assert!(warns(&format!(
+            "touch -h -d '49 hours ago' {link} /var/lib/bramble-volumes/result"
+        )));
         assert!(!warns(&format!("rm {link}")));
     }
 }

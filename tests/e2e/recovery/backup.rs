@@ -6,10 +6,18 @@ use crate::support::wait::until;
 #[test]
 fn system_backup_keeps_only_proven_settings() {
     let Some(board) = Board::boot() else { return };
-    board.prints("bramble backup /mnt/usb", &["is writable", "now go to /mnt/usb/bramble", "not encrypted"]);
-    assert_eq!(board.ok("stat -c %u:%a /mnt/usb/bramble /etc/bramble-backup/backup.env | xargs"), "999:700 0:600\n");
+    board.prints(
+        "bramble backup /mnt/usb",
+        &["is writable", "now go to /mnt/usb/bramble", "not encrypted"],
+    );
+    assert_eq!(
+        board.ok("stat -c %u:%a /mnt/usb/bramble /etc/bramble-backup/backup.env | xargs"),
+        "999:700 0:600\n"
+    );
     board.ok("bramble put a 1; mkdir /mnt/full; mount -t tmpfs -o size=4k none /mnt/full; echo x >/mnt/full/file");
-    board.run("bramble backup /mnt/full --yes").failure(1, "The previous settings are back in force");
+    board
+        .run("bramble backup /mnt/full --yes")
+        .failure(1, "The previous settings are back in force");
 
     let before = board.footprint();
     for (arguments, code, cause) in [
@@ -25,12 +33,18 @@ fn system_backup_keeps_only_proven_settings() {
         output.failure(code, cause);
         assert!(!output.stderr.contains(SECRET_KEY));
     }
-    board.prints("bramble backup /mnt/usb/other --dry-run", &["send backups to /mnt/usb/other, with a restart"]);
+    board.prints(
+        "bramble backup /mnt/usb/other --dry-run",
+        &["send backups to /mnt/usb/other, with a restart"],
+    );
     board.prints("bramble backup /mnt/usb; test ! -e /mnt/full/bramble", &["without a restart"]);
     board.prints("bramble backup", &["/mnt/usb/bramble/board-"]);
     assert_eq!(board.footprint(), before);
     board.run("systemctl stop bramble; bramble backup").failure(1, "it is not running");
-    board.prints("systemctl start bramble; umount -l /mnt; bramble backup /mnt/absent --dry-run", &["no disk is mounted"]);
+    board.prints(
+        "systemctl start bramble; umount -l /mnt; bramble backup /mnt/absent --dry-run",
+        &["no disk is mounted"],
+    );
 }
 
 #[test]
@@ -38,10 +52,16 @@ fn system_backup_stays_encrypted_until_told_otherwise() {
     let Some(board) = Board::boot() else { return };
     board.ok("echo ETCD_BACKUP_DIR=/mnt/usb >/etc/default/bramble; systemctl restart bramble; bramble put a 1");
     board.prints("bramble backup", &["/mnt/usb/board-"]);
-    board.prints(&format!("bramble backup --recipient {PUBLIC_KEY}"), &["/mnt/usb/board-", ".db.gz.age"]);
+    board.prints(
+        &format!("bramble backup --recipient {PUBLIC_KEY}"),
+        &["/mnt/usb/board-", ".db.gz.age"],
+    );
     board.prints("bramble backup --off", &["are off"]);
     board.run("bramble backup").failure(1, "backups are off");
-    board.prints("bramble backup /var/lib/bramble-backups", &[".db.gz.age", "same device as the store"]);
+    board.prints(
+        "bramble backup /var/lib/bramble-backups",
+        &[".db.gz.age", "same device as the store"],
+    );
     board.prints("bramble backup --no-encryption", &["not encrypted"]);
     board.ok("bramble snapshot status /var/lib/bramble-backups/*.gz");
 }
@@ -53,12 +73,19 @@ fn system_backup_follows_the_k3s_token() {
     let extract = "rm -rf out; bramble snapshot files $(ls /var/lib/bramble-backups/*.db.gz | tail -1) --extract out";
     for password in ["installed", "rotated"] {
         board.run_k3s(password);
-        let compare = format!("{extract}; cmp {TOKEN} out{TOKEN}; cmp {NODE_PASSWORD} out{NODE_PASSWORD}");
+        let compare =
+            format!("{extract}; cmp {TOKEN} out{TOKEN}; cmp {NODE_PASSWORD} out{NODE_PASSWORD}");
         until("a backup with the token", || (board.run(&compare).code == Some(0)).then_some(()));
     }
-    assert_eq!(board.ok("bramble backup --refresh-files; stat -c %a /var/lib/bramble/member.files"), "600\n");
+    assert_eq!(
+        board.ok("bramble backup --refresh-files; stat -c %a /var/lib/bramble/member.files"),
+        "600\n"
+    );
     board.ok("echo damaged >/var/lib/bramble/member.files; bramble backup");
-    board.prints(&format!("rm {TOKEN}; bramble put a 1; bramble backup; {extract}; cat out{TOKEN}"), &["server:rotated"]);
+    board.prints(
+        &format!("rm {TOKEN}; bramble put a 1; bramble backup; {extract}; cat out{TOKEN}"),
+        &["server:rotated"],
+    );
     assert_eq!(board.ok("cat /run/service/pid"), pid);
 }
 
@@ -84,12 +111,18 @@ fn system_backup_and_disk_ask_before_they_pause_a_cluster() {
     boards.sh("bramble cluster init pi1 pi2 pi3 --ssh").success();
     let board = Board::with_disk(boards);
     board.ok("bramble put a 1; bramble backup /mnt/usb; bramble disk /mnt/usb --yes");
-    board.prints("bramble restore --history 1 --dry-run", &["a real run would refuse", "Restoring: /mnt/usb/bramble/pi1-"]);
+    board.prints(
+        "bramble restore --history 1 --dry-run",
+        &["a real run would refuse", "Restoring: /mnt/usb/bramble/pi1-"],
+    );
     board.0.on(3, "systemctl stop bramble").success();
     until("a leader", || (board.run("bramble put b 1").code == Some(0)).then_some(()));
     let before = board.footprint();
     board.run("bramble backup /mnt/usb/other").failure(1, "add --yes");
-    board.prints("bramble disk /var/lib/bramble --dry-run", &["no quorum while this member restarts"]);
+    board.prints(
+        "bramble disk /var/lib/bramble --dry-run",
+        &["no quorum while this member restarts"],
+    );
     board.ok("bramble backup; bramble backup /mnt/usb");
     assert_eq!(board.footprint(), before);
 }
@@ -103,7 +136,9 @@ fn system_subcommands_and_remote_endpoints_change_nothing() {
     board.run("cd /mnt/usb; bramble backup off").failure(128, "sudo bramble backup --off");
     board.prints("bramble snapshot list", &["board-000001"]);
     for command in ["backup", "restore --at 2 --yes", "registry ls --at 2"] {
-        board.run(&format!("bramble {command} --endpoints 192.0.2.1:2379")).failure(128, "names another machine");
+        board
+            .run(&format!("bramble {command} --endpoints 192.0.2.1:2379"))
+            .failure(128, "names another machine");
     }
     assert_eq!(board.footprint(), before);
 }

@@ -7,16 +7,26 @@ fn system_disk_moves_the_store_and_a_new_card_adopts_it() {
     let Some(board) = Board::boot() else { return };
     board.run_k3s("old");
     board.ok("mkdir /mnt/ssd; mount -t tmpfs none /mnt/ssd; bramble backup /mnt/usb");
-    board.prints("bramble disk /mnt/ssd --yes", &["Moving", "fstab does not list", "serves the store in /mnt/ssd/bramble-store"]);
+    board.prints(
+        "bramble disk /mnt/ssd --yes",
+        &["Moving", "fstab does not list", "serves the store in /mnt/ssd/bramble-store"],
+    );
     board.prints("bramble put a 1; bramble disk /mnt/ssd", &["already"]);
     let keys = board.keys();
 
     board.ok("echo ETCD_NAME=renamed >/etc/default/bramble; sed -i s/999/998/g /etc/passwd");
     board.reinstall();
-    board.prints("bramble disk /mnt/ssd --yes", &["Adopting", "Backups resume to /mnt/usb/bramble"]);
+    board
+        .prints("bramble disk /mnt/ssd --yes", &["Adopting", "Backups resume to /mnt/usb/bramble"]);
     assert_eq!(board.keys(), keys);
-    board.prints(&format!("cat {TOKEN}; bramble backup"), &["server:old", "/mnt/usb/bramble/renamed-"]);
-    assert_eq!(board.ok("stat -c %u /mnt/ssd/bramble-store/member/snap/db /mnt/usb/bramble | xargs"), "998 998\n");
+    board.prints(
+        &format!("cat {TOKEN}; bramble backup"),
+        &["server:old", "/mnt/usb/bramble/renamed-"],
+    );
+    assert_eq!(
+        board.ok("stat -c %u /mnt/ssd/bramble-store/member/snap/db /mnt/usb/bramble | xargs"),
+        "998 998\n"
+    );
     board.ok("bramble disk /var/lib/bramble --yes; umount /mnt/ssd; systemctl restart bramble");
     assert_eq!(board.keys(), keys);
 }
@@ -42,7 +52,10 @@ fn system_disk_overwrites_no_store() {
     ] {
         board.run(&format!("bramble disk {arguments}")).failure(1, cause);
     }
-    board.prints("bramble disk /mnt/usb --keep disk --dry-run", &["1 key at revision 2", "2 keys at revision 3"]);
+    board.prints(
+        "bramble disk /mnt/usb --keep disk --dry-run",
+        &["1 key at revision 2", "2 keys at revision 3"],
+    );
     assert_eq!(board.footprint(), before);
     board.run("bramble disk /mnt/small --yes").failure(1, "keeps its present store");
 
@@ -65,7 +78,10 @@ fn system_missing_disk_serves_nothing_until_a_restore() {
     board.ok("systemctl stop bramble; mv bramble-disk.env /etc; umount /mnt/usb");
     assert!(!board.reboot());
     board.run("bramble restore --yes").failure(1, "`sudo bramble disk /var/lib/bramble`");
-    board.prints("bramble disk /var/lib/bramble --yes", &["gives up its missing store", "Next: sudo bramble restore"]);
+    board.prints(
+        "bramble disk /var/lib/bramble --yes",
+        &["gives up its missing store", "Next: sudo bramble restore"],
+    );
     assert!(!board.reboot());
     board.ok("bramble restore --yes; rmdir /mnt/usb");
     assert_eq!(board.keys(), "a b");

@@ -5,15 +5,18 @@ use super::{Board, TOKEN};
 /// The exit code of a shell whose command was killed.
 const KILLED: Option<i32> = Some(128 + 9);
 
-/// Calls `prepare`, kills `command` at one step and calls `check`, for every step in turn. Each change to a file ends with `fsync`,
-/// and each call of `systemctl` with `wait4`.
+/// Calls `prepare`, kills `command` at one step and calls `check`, for every step in turn. Each
+/// change to a file ends with `fsync`, and each call of `systemctl` with `wait4`.
 fn kill_at_every_step(board: &Board, command: &str, prepare: impl Fn(), check: impl Fn()) {
     for call in ["fsync", "wait4"] {
         for count in 1.. {
             prepare();
-            let strace = format!("strace -o /dev/null -e trace={call} -e inject={call}:signal=KILL:when={count}");
+            let strace = format!(
+                "strace -o /dev/null -e trace={call} -e inject={call}:signal=KILL:when={count}"
+            );
             let output = board.run(&format!("{strace} {command}"));
-            // A `systemctl` that outlives its caller finishes first, as its job would in systemd's queue.
+            // A `systemctl` that outlives its caller finishes first, as its job would in systemd's
+            // queue.
             board.ok("while pgrep -f \"systemct[l] (stop|start|restart|daemon-reload)\"; do sleep 0.02; done");
             if output.code != KILLED {
                 output.success();
@@ -53,7 +56,9 @@ fn system_slow_killed_salvage_continues() {
 fn system_slow_killed_restore_continues() {
     let Some(board) = Board::boot() else { return };
     board.ok(&format!("mkdir -p $(dirname {TOKEN}); echo old >{TOKEN}; bramble put a 1"));
-    board.ok(&format!("bramble snapshot save a.db.gz --include {TOKEN}; bramble put b 1; echo new >{TOKEN}"));
+    board.ok(&format!(
+        "bramble snapshot save a.db.gz --include {TOKEN}; bramble put b 1; echo new >{TOKEN}"
+    ));
     kill_at_every_step(&board, "bramble restore a.db.gz --yes", save_card(&board), || {
         let served = board.reboot().then(|| board.keys());
         let expected = match served.as_deref() {
@@ -69,7 +74,10 @@ fn system_slow_killed_restore_continues() {
         assert_eq!(board.keys(), expected);
         assert!((20_000_000..60_000_000).contains(&board.revision()));
         assert_eq!(board.ok(&format!("cat {TOKEN} {TOKEN}.before-restore-1 | xargs")), "old new\n");
-        board.prints("for dir in /var/lib/bramble.old-*; do bramble verify --data-dir $dir || true; done", &["2 keys"]);
+        board.prints(
+            "for dir in /var/lib/bramble.old-*; do bramble verify --data-dir $dir || true; done",
+            &["2 keys"],
+        );
     });
 }
 

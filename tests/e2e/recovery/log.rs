@@ -14,17 +14,27 @@ fn board_with_log(flags: &str) -> Option<Board> {
 /// Runs `script`, and waits for the piece with its changes. Returns that piece's path.
 fn send(board: &Board, script: &str) -> String {
     board.ok(script);
-    let find = format!("find /mnt/usb -path \"*.log/*-rev{}-*\" ! -name \"*.part\"", board.revision());
+    let find =
+        format!("find /mnt/usb -path \"*.log/*-rev{}-*\" ! -name \"*.part\"", board.revision());
     until("the piece", || board.run(&find).text().lines().next().map(str::to_owned))
 }
 
 #[test]
 fn system_backup_turns_the_log_on_except_on_the_card() {
     let Some(board) = Board::boot() else { return };
-    board.prints("bramble put a 1; bramble backup /mnt/usb/own", &["Changes are sent every 10s.\n"]);
+    board
+        .prints("bramble put a 1; bramble backup /mnt/usb/own", &["Changes are sent every 10s.\n"]);
     send(&board, "bramble put b 1; systemctl restart bramble");
-    board.prints("sed -i s/999/998/g /etc/passwd; bramble backup /mnt/usb/own", &["now go to /mnt/usb/own."]);
-    assert_eq!(board.ok("stat -c %u /mnt/usb/own/board-000001*.log/. /mnt/usb/own/board-000001*.log/* | uniq"), "998\n");
+    board.prints(
+        "sed -i s/999/998/g /etc/passwd; bramble backup /mnt/usb/own",
+        &["now go to /mnt/usb/own."],
+    );
+    assert_eq!(
+        board.ok(
+            "stat -c %u /mnt/usb/own/board-000001*.log/. /mnt/usb/own/board-000001*.log/* | uniq"
+        ),
+        "998\n"
+    );
     board.prints("bramble backup /var/lib/bramble-backups", &["are not sent"]);
 }
 
@@ -35,8 +45,14 @@ fn system_restore_replays_the_log_up_to_a_missing_piece() {
     board.ok("kill -9 $(cat /run/service/pid)");
     board.reinstall();
     let restore = "bramble restore /mnt/usb --identity key.txt";
-    board.prints(&format!("mv {} piece; {restore} --dry-run", pieces[1]), &["2 keys at revision 3", "is missing"]);
-    board.prints(&format!("mv piece {}; {restore} --yes", pieces[1]), &["and its log, 4 keys at revision 5"]);
+    board.prints(
+        &format!("mv {} piece; {restore} --dry-run", pieces[1]),
+        &["2 keys at revision 3", "is missing"],
+    );
+    board.prints(
+        &format!("mv piece {}; {restore} --yes", pieces[1]),
+        &["and its log, 4 keys at revision 5"],
+    );
     assert_eq!(board.keys(), "a b c d");
 
     send(&board, "bramble put e 1");
@@ -56,10 +72,18 @@ fn system_restore_at_a_moment_undoes_a_deletion() {
     board.prints("bramble restore --yes", &["Nothing to restore"]);
     board.run("bramble restore --at 24h --yes").failure(1, "no backup reaches back");
     board.run("bramble restore --at noon --yes").failure(128, "expected a revision");
-    board.run("bramble restore /var/lib/bramble --at 3 --yes").failure(128, "needs scheduled backups");
+    board
+        .run("bramble restore /var/lib/bramble --at 3 --yes")
+        .failure(128, "needs scheduled backups");
     board.prints("bramble restore --at 99 --dry-run", &["lack revision 99"]);
-    board.prints("bramble restore /mnt/usb/bramble/*.db.gz --dry-run", &["1 key at revision 2", "add --at 5"]);
-    board.prints("bramble restore /mnt/usb/bramble/*.db.gz --at 4 --dry-run", &["3 keys at revision 4"]);
+    board.prints(
+        "bramble restore /mnt/usb/bramble/*.db.gz --dry-run",
+        &["1 key at revision 2", "add --at 5"],
+    );
+    board.prints(
+        "bramble restore /mnt/usb/bramble/*.db.gz --at 4 --dry-run",
+        &["3 keys at revision 4"],
+    );
     assert_eq!(board.footprint(), before);
     for (at, keys) in [("3", "a b"), (time.trim(), "a b c")] {
         let seen = board.revision();

@@ -1,5 +1,5 @@
-//! `bramble restore`, `backup` and `disk` on a board in namespaces. `package/try.sh` and `package/try-recovery.sh` run them under the
-//! real systemd.
+//! `bramble restore`, `backup` and `disk` on a board in namespaces. `package/try.sh` and
+//! `package/try-recovery.sh` run them under the real systemd.
 
 mod backup;
 mod disk;
@@ -16,7 +16,8 @@ use crate::support::command::Output;
 use crate::support::wait::until;
 
 /// A key pair that protects nothing.
-const SECRET_KEY: &str = "AGE-SECRET-KEY-1MP5X33NPMVZFCWGRGWK9WK5K4VQDKV7PCT96RRWHJDYGWSM2QDQQS7TM4M";
+const SECRET_KEY: &str =
+    "AGE-SECRET-KEY-1MP5X33NPMVZFCWGRGWK9WK5K4VQDKV7PCT96RRWHJDYGWSM2QDQQS7TM4M";
 const PUBLIC_KEY: &str = "age1tav90sp8egqjlhrtnqnucgpmtl3737kj36tayjtf4jducdprrgvsmhqrcm";
 const TOKEN: &str = "/var/lib/rancher/k3s/server/token";
 const NODE_PASSWORD: &str = "/etc/rancher/node/password";
@@ -33,7 +34,9 @@ impl Board {
     fn with_disk(boards: Boards) -> Board {
         let board = Board(boards);
         board.ok("mount -t tmpfs none /mnt; new-disk /mnt/usb");
-        board.ok(&format!("echo bramble:x:999:999::/:/bin/false >/etc/passwd; echo {SECRET_KEY} >key.txt"));
+        board.ok(&format!(
+            "echo bramble:x:999:999::/:/bin/false >/etc/passwd; echo {SECRET_KEY} >key.txt"
+        ));
         board
     }
 
@@ -50,16 +53,22 @@ impl Board {
     #[track_caller]
     fn prints(&self, script: &str, phrases: &[&str]) {
         let output = self.ok(script);
-        phrases.iter().for_each(|phrase| assert!(output.contains(phrase), "{phrase:?} is not in: {output}"));
+        phrases
+            .iter()
+            .for_each(|phrase| assert!(output.contains(phrase), "{phrase:?} is not in: {output}"));
     }
 
     /// The served keys, separated by spaces.
     fn keys(&self) -> String {
-        self.ok("bramble get \"\" --prefix --keys-only").split_whitespace().collect::<Vec<_>>().join(" ")
+        self.ok("bramble get \"\" --prefix --keys-only")
+            .split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     fn revision(&self) -> i64 {
-        let response: serde_json::Value = serde_json::from_str(&self.ok("bramble get a -w json")).unwrap();
+        let response: serde_json::Value =
+            serde_json::from_str(&self.ok("bramble get a -w json")).unwrap();
         response["header"]["revision"].as_i64().unwrap()
     }
 
@@ -69,10 +78,13 @@ impl Board {
         self.ok(&format!(
             "bramble del /bootstrap/ --prefix; bramble put /bootstrap/$(printf {password} | sha256sum | cut -c-12) ca"
         ));
-        self.ok(&format!("echo K10f00d::server:{password} >{TOKEN}; bramble backup --refresh-files"));
+        self.ok(&format!(
+            "echo K10f00d::server:{password} >{TOKEN}; bramble backup --refresh-files"
+        ));
     }
 
-    /// The server's process, the settings, and the names on the card and the disks. A refusal changes none of them.
+    /// The server's process, the settings, and the names on the card and the disks. A refusal
+    /// changes none of them.
     fn footprint(&self) -> String {
         self.ok("cat /run/service/pid; find /etc -type f | xargs sha256sum; find /var/lib /mnt -maxdepth 2 -type d")
     }
@@ -94,7 +106,8 @@ impl Board {
         self.ok("systemctl daemon-reload; systemctl start bramble");
     }
 
-    /// Writes the keys `y` and `z`, kills the server and destroys the write of `y`. Only the earlier writes can be salvaged.
+    /// Writes the keys `y` and `z`, kills the server and destroys the write of `y`. Only the
+    /// earlier writes can be salvaged.
     fn corrupt_wal(&self) {
         self.ok("bramble put y doomed-value; bramble put z 1; kill -9 $(cat /run/service/pid); systemctl stop bramble");
         self.ok("cd /var/lib/bramble/member/wal; LC_ALL=C sed -i s/doomed-value/broken-value/ $(grep -l doomed-value *)");

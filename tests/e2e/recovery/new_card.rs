@@ -11,13 +11,22 @@ fn system_new_card_is_one_command() {
     board.reinstall();
     let restore = "bramble restore /mnt/usb --identity key.txt";
     let before = board.footprint();
-    board.prints(&format!("{restore} --dry-run --no-files"), &["token is missing or does not fit", "Backups will resume"]);
+    board.prints(
+        &format!("{restore} --dry-run --no-files"),
+        &["token is missing or does not fit", "Backups will resume"],
+    );
     assert!(!board.ok(&format!("{restore} --dry-run --no-resume")).contains("resume"));
     assert_eq!(board.footprint(), before);
 
     assert!(!board.ok(&format!("{restore} --yes")).contains("Warning"));
-    assert_eq!(board.ok(&format!("cat {NODE_PASSWORD}; stat -c %u /mnt/usb/bramble")), "old\n998\n");
-    board.prints("bramble snapshot files /mnt/usb/bramble/renamed-*.db.gz.age --identity key.txt", &[TOKEN, NODE_PASSWORD]);
+    assert_eq!(
+        board.ok(&format!("cat {NODE_PASSWORD}; stat -c %u /mnt/usb/bramble")),
+        "old\n998\n"
+    );
+    board.prints(
+        "bramble snapshot files /mnt/usb/bramble/renamed-*.db.gz.age --identity key.txt",
+        &[TOKEN, NODE_PASSWORD],
+    );
     assert!(board.reboot());
     board.prints("bramble backup", &["/mnt/usb/bramble/renamed-"]);
 }
@@ -53,10 +62,16 @@ fn system_restore_after_a_refill_asks_which_history() {
     refused.failure(1, "several histories");
     let list = refused.text();
     assert!(
-        list.contains("a) The present store: 2 keys") && list.contains("b) History 1 of board: 3 keys at revision 4, taken 2")
+        list.contains("a) The present store: 2 keys")
+            && list.contains("b) History 1 of board: 3 keys at revision 4, taken 2")
     );
-    for (answer, result) in [('a', "Nothing to restore"), ('b', "Restoring: /mnt/usb"), ('y', "none was chosen")] {
-        board.prints(&format!("echo {answer} | script -qc \"bramble restore /mnt/usb --dry-run\" /dev/null"), &[result]);
+    for (answer, result) in
+        [('a', "Nothing to restore"), ('b', "Restoring: /mnt/usb"), ('y', "none was chosen")]
+    {
+        board.prints(
+            &format!("echo {answer} | script -qc \"bramble restore /mnt/usb --dry-run\" /dev/null"),
+            &[result],
+        );
     }
     board.ok(&format!("{} --yes", list.lines().last().unwrap()));
     assert_eq!(board.keys(), keys);
@@ -64,7 +79,10 @@ fn system_restore_after_a_refill_asks_which_history() {
         "grep old {TOKEN}; grep old {NODE_PASSWORD}; cd $(dirname {TOKEN}); test ! -e tls; test -d tls.before-restore-1"
     ));
     board.prints("bramble restore --yes", &["Nothing to restore"]);
-    board.prints(&format!("bramble restore /var/lib/bramble.old-1 --yes; cat {TOKEN}"), &["server:new"]);
+    board.prints(
+        &format!("bramble restore /var/lib/bramble.old-1 --yes; cat {TOKEN}"),
+        &["server:new"],
+    );
 }
 
 #[test]
@@ -73,7 +91,11 @@ fn system_restore_keeps_the_only_token_that_fits() {
     board.run_k3s("right");
     board.ok(&format!("echo wrong >{TOKEN}; bramble snapshot save a.db.gz --include {TOKEN}"));
     board.prints("bramble restore a.db.gz --dry-run", &["does not fit"]);
-    assert!(!board.ok(&format!("echo right >{TOKEN}; bramble restore a.db.gz --yes; grep right {TOKEN}")).contains("Warning"));
+    assert!(
+        !board
+            .ok(&format!("echo right >{TOKEN}; bramble restore a.db.gz --yes; grep right {TOKEN}"))
+            .contains("Warning")
+    );
 }
 
 #[test]
@@ -81,8 +103,12 @@ fn system_last_backup_of_a_purge_is_restored() {
     let Some(board) = Board::boot() else { return };
     let save = "mkdir -p last; bramble backup --save-stopped last";
     board.ok(&format!("systemctl stop bramble; {save}; rmdir last; systemctl start bramble"));
-    board.run(&format!("bramble put a 1; bramble backup; bramble put b 1; {save}")).failure(1, "running member");
-    board.ok(&format!("systemctl stop bramble; {save}; mv last/* /var/lib/bramble-backups; rm -r /var/lib/bramble"));
+    board
+        .run(&format!("bramble put a 1; bramble backup; bramble put b 1; {save}"))
+        .failure(1, "running member");
+    board.ok(&format!(
+        "systemctl stop bramble; {save}; mv last/* /var/lib/bramble-backups; rm -r /var/lib/bramble"
+    ));
     board.ok("systemctl start bramble; bramble restore --yes");
     assert_eq!(board.keys(), "a b");
 }

@@ -11,7 +11,10 @@ fn system_restore_changes_nothing_without_a_good_backup_and_consent() {
     board.ok("bramble put a 1; bramble snapshot save good.db; head -c 9000 good.db >cut.db; bramble put b 1; bramble backup");
     let pid = board.ok("cat /run/service/pid");
 
-    board.prints("bramble restore --yes", &["Nothing to restore", "Not chosen: /var/lib/bramble-backups/board-"]);
+    board.prints(
+        "bramble restore --yes",
+        &["Nothing to restore", "Not chosen: /var/lib/bramble-backups/board-"],
+    );
     board.prints(
         "bramble restore good.db --dry-run",
         &["intact, 2 keys at revision 3", "1 key at revision 2, taken", "Lost: all"],
@@ -23,7 +26,10 @@ fn system_restore_changes_nothing_without_a_good_backup_and_consent() {
     board.run("bramble restore \"\" --yes").failure(128, "takes one FILE");
     board.run("mkdir /var/lib/bramble/stray; bramble restore good.db --yes").failure(1, "stray");
     assert_eq!(board.ok("rmdir /var/lib/bramble/stray; cat /run/service/pid"), pid);
-    assert_eq!(board.ok("ls /var/lib /var/lib/bramble | xargs"), "/var/lib: bramble bramble-backups /var/lib/bramble: member\n");
+    assert_eq!(
+        board.ok("ls /var/lib /var/lib/bramble | xargs"),
+        "/var/lib: bramble bramble-backups /var/lib/bramble: member\n"
+    );
 
     board.ok("systemctl stop bramble");
     let mut outside_systemd = board.0.start("ssh pi1 'bramble --data-dir=/var/lib/bramble 2>&1'");
@@ -40,7 +46,10 @@ fn system_restore_never_repeats_a_revision_and_can_be_undone() {
     for before in ["", "", "systemctl stop bramble; rm -r /var/lib/bramble;"] {
         board.ok("bramble put c 1");
         let seen = board.revision();
-        board.prints(&format!("{before} bramble restore a.db --yes"), &["Restored 1 key at", "restart kube-apiserver"]);
+        board.prints(
+            &format!("{before} bramble restore a.db --yes"),
+            &["Restored 1 key at", "restart kube-apiserver"],
+        );
         assert_eq!(board.keys(), "a");
         assert!(board.revision() > seen + 1_000_000, "{seen}");
         board.run(&format!("bramble get a --rev={seen}")).failure(1, "compacted");
@@ -53,16 +62,22 @@ fn system_restore_never_repeats_a_revision_and_can_be_undone() {
 #[test]
 fn system_restore_on_new_cards_never_repeats_a_revision() {
     let Some(board) = Board::boot() else { return };
-    let lease: String = lease_renewed_days_ago(1).iter().map(|byte| format!("\\{byte:03o}")).collect();
+    let lease: String =
+        lease_renewed_days_ago(1).iter().map(|byte| format!("\\{byte:03o}")).collect();
     board.ok("bramble put a 1; bramble snapshot save plain.db");
-    board.ok(&format!("printf \"{lease}\" | bramble put /registry/leases/a/b; bramble snapshot save kubernetes.db"));
+    board.ok(&format!(
+        "printf \"{lease}\" | bramble put /registry/leases/a/b; bramble snapshot save kubernetes.db"
+    ));
     let mut seen = board.revision();
     // Only the Lease dates a copy that has lost its modification time.
     for (copy, least) in [("cp -p plain.db", 20_000_000), ("cp kubernetes.db", 31_000_000)] {
         for _ in 0..2 {
             board.reinstall();
             board.ok(&format!("{copy} copy.db; bramble restore copy.db --yes"));
-            assert!((seen.max(least) + 1..40_000_000).contains(&board.revision()), "{copy}: {seen}");
+            assert!(
+                (seen.max(least) + 1..40_000_000).contains(&board.revision()),
+                "{copy}: {seen}"
+            );
             board.ok("bramble put b 1");
             seen = board.revision();
         }
@@ -75,7 +90,10 @@ fn system_restore_warns_of_a_wrong_clock_and_a_high_revision() {
     board.ok("bramble put a 1; bramble snapshot save a.db; touch stranger-000001-20260601T000000Z-rev1798432540716661.db.gz");
     assert!(!board.ok("bramble restore a.db --dry-run").contains("Warning"));
     for (time, revision) in [("tomorrow", 20_000_002), ("1970-01-02", 40_000_002)] {
-        board.prints(&format!("touch -d {time} a.db; bramble restore a.db --yes"), &["age is unknown"]);
+        board.prints(
+            &format!("touch -d {time} a.db; bramble restore a.db --yes"),
+            &["age is unknown"],
+        );
         assert_eq!(board.revision(), revision);
     }
     // Release 0.3.0 has left this record.
@@ -88,7 +106,8 @@ fn system_restore_warns_of_a_wrong_clock_and_a_high_revision() {
 fn system_restore_and_the_restored_file_know_of_each_other() {
     let Some(board) = Board::boot() else { return };
     board.ok("bramble put a 1; bramble snapshot save a.db; systemctl stop bramble; cp -a /var/lib/bramble/member .");
-    let put_back = "cp -r member /var/lib/bramble; touch /var/lib/bramble/restored; systemctl start bramble";
+    let put_back =
+        "cp -r member /var/lib/bramble; touch /var/lib/bramble/restored; systemctl start bramble";
     let mut seen = 0;
     for restore in [put_back, "bramble restore a.db --yes", put_back] {
         board.ok(&format!("systemctl stop bramble; rm -r /var/lib/bramble/member; {restore}"));
@@ -103,16 +122,27 @@ fn system_restore_takes_the_newest_good_state() {
     board.ok("bramble put a 1; bramble backup; bramble put b 1; bramble backup; bramble put c 1");
     board.corrupt_wal();
     board.ok("systemctl start --no-block bramble; cp -a /var/lib/bramble-backups saved");
-    board.prints("bramble restore saved/*-rev2.db.gz --dry-run", &["a salvage of the present store is newer"]);
-    board.prints("bramble restore --yes", &["Present store: corrupt", "Restoring: a salvage", "\"z\""]);
+    board.prints(
+        "bramble restore saved/*-rev2.db.gz --dry-run",
+        &["a salvage of the present store is newer"],
+    );
+    board.prints(
+        "bramble restore --yes",
+        &["Present store: corrupt", "Restoring: a salvage", "\"z\""],
+    );
     assert_eq!(board.keys(), "a b c");
 
-    board.ok("systemctl stop bramble; cd /var/lib/bramble/member; shred --exact -n1 snap/db* wal/*.wal");
+    board.ok(
+        "systemctl stop bramble; cd /var/lib/bramble/member; shred --exact -n1 snap/db* wal/*.wal",
+    );
     board.ok("truncate -s -20 saved/*-rev3.db.gz");
     board
         .run("mkdir full; mount -t tmpfs -o size=4k none full; TMPDIR=full bramble restore saved --yes")
         .failure(1, "cannot inspect the store");
-    board.prints("bramble restore saved --yes", &["Present store: unreadable", "Skipping the damaged backup"]);
+    board.prints(
+        "bramble restore saved --yes",
+        &["Present store: unreadable", "Skipping the damaged backup"],
+    );
     assert_eq!(board.keys(), "a");
 }
 
@@ -122,18 +152,30 @@ fn system_restore_offers_the_lost_store_beside_the_reinstalled_one() {
     board.ok("for key in a b c d e; do bramble put $key 1; done; bramble backup /mnt/usb");
     board.reinstall();
     board.ok("for n in $(seq 9); do bramble put fresh $n; done; bramble backup /mnt/usb");
-    board.ok("cd /mnt/usb/bramble; for name in board-0000*.gz; do cp $name shop-${name#board-}; done");
-    for command in ["restore --yes", "snapshot restore /mnt/usb --member board", "registry ls --member board"] {
+    board.ok(
+        "cd /mnt/usb/bramble; for name in board-0000*.gz; do cp $name shop-${name#board-}; done",
+    );
+    for command in
+        ["restore --yes", "snapshot restore /mnt/usb --member board", "registry ls --member board"]
+    {
         board.run(&format!("bramble {command}")).failure(1, "several histories could be meant");
     }
-    board.prints("sleep 2; bramble restore --at 0s --dry-run", &["Restoring: /mnt/usb/bramble/board-01"]);
-    board.prints("bramble restore --history 1 --yes", &["5 keys at revision 6", "Not chosen: /mnt/usb/bramble/board-01"]);
+    board.prints(
+        "sleep 2; bramble restore --at 0s --dry-run",
+        &["Restoring: /mnt/usb/bramble/board-01"],
+    );
+    board.prints(
+        "bramble restore --history 1 --yes",
+        &["5 keys at revision 6", "Not chosen: /mnt/usb/bramble/board-01"],
+    );
     assert_eq!(board.keys(), "a b c d e");
 
     board.ok("echo ETCD_NAME=renamed >/etc/default/bramble");
     board.reinstall();
     board.run("bramble restore /mnt/usb --yes").failure(1, "has the backups of board, shop");
-    board.run("bramble restore /mnt/usb --member nobody --yes").failure(1, "has the backups of board, shop");
+    board
+        .run("bramble restore /mnt/usb --member nobody --yes")
+        .failure(1, "has the backups of board, shop");
     board.ok("bramble restore /mnt/usb --member shop --yes");
     assert_eq!(board.keys(), "a b c d e");
     board.prints("bramble member list", &[", renamed, "]);
@@ -157,21 +199,41 @@ fn system_restore_replays_the_wal_onto_an_encrypted_backup() {
 #[test]
 fn system_restore_puts_back_only_kubernetes_files() {
     let Some(board) = Board::boot() else { return };
-    let write = |path: &str, text: &str| board.ok(&format!("mkdir -p $(dirname {path}); echo {text} >{path}"));
-    let pki = ["ca.crt", "apiserver.crt", "etcd/ca.key"].map(|name| format!("/etc/kubernetes/pki/{name}"));
-    pki.iter().map(String::as_str).chain([TOKEN, "/etc/cron.d/job"]).for_each(|path| _ = write(path, "old"));
+    let write = |path: &str, text: &str| {
+        board.ok(&format!("mkdir -p $(dirname {path}); echo {text} >{path}"))
+    };
+    let pki = ["ca.crt", "apiserver.crt", "etcd/ca.key"]
+        .map(|name| format!("/etc/kubernetes/pki/{name}"));
+    pki.iter()
+        .map(String::as_str)
+        .chain([TOKEN, "/etc/cron.d/job"])
+        .for_each(|path| _ = write(path, "old"));
     board.ok("echo ETCD_BACKUP_INCLUDE=/etc/cron.d/job >/etc/default/bramble; bramble put a 1");
-    board.ok(&format!("bramble backup /mnt/usb --recipient {PUBLIC_KEY}; rm -r /etc/cron.d /etc/default/bramble"));
+    board.ok(&format!(
+        "bramble backup /mnt/usb --recipient {PUBLIC_KEY}; rm -r /etc/cron.d /etc/default/bramble"
+    ));
     board.reinstall();
     write(TOKEN, "new");
 
     board.run("bramble restore /mnt/usb --yes").failure(1, "--identity");
     let restore = "bramble restore /mnt/usb/bramble/board-00*.db.gz.age --identity key.txt --yes";
     board.ok(&format!("{restore} --no-files --no-resume; test ! -e /etc/kubernetes"));
-    board.prints(restore, &["Putting back: /etc/kubernetes/pki/apiserver.crt, /etc/kubernetes/pki/ca.crt", "install k3s"]);
+    board.prints(
+        restore,
+        &[
+            "Putting back: /etc/kubernetes/pki/apiserver.crt, /etc/kubernetes/pki/ca.crt",
+            "install k3s",
+        ],
+    );
     assert_eq!(board.keys(), "a");
-    assert_eq!(board.ok(&format!("cat {TOKEN} {TOKEN}.before-restore-1 {} | xargs", pki.join(" "))), "old new old old old\n");
-    assert_eq!(board.ok(&format!("stat -c %a {TOKEN} {} | xargs", pki.join(" "))), "600 644 644 600\n");
+    assert_eq!(
+        board.ok(&format!("cat {TOKEN} {TOKEN}.before-restore-1 {} | xargs", pki.join(" "))),
+        "old new old old old\n"
+    );
+    assert_eq!(
+        board.ok(&format!("stat -c %a {TOKEN} {} | xargs", pki.join(" "))),
+        "600 644 644 600\n"
+    );
     board.ok("test ! -e /etc/cron.d; grep old /var/lib/bramble-restore/files/etc/cron.d/job");
 
     write(&pki[1], "renewed");
@@ -183,10 +245,15 @@ fn system_restore_moves_a_separate_wal_and_a_mounted_store() {
     let Some(board) = Board::boot() else { return };
     board
         .ok("systemctl stop bramble; mount -t tmpfs none /var/lib/bramble; echo ETCD_WAL_DIR=/var/lib/wal >/etc/default/bramble");
-    board.ok("systemctl start bramble; bramble put a 1; bramble snapshot save a.db; bramble put b 1");
+    board.ok(
+        "systemctl start bramble; bramble put a 1; bramble snapshot save a.db; bramble put b 1",
+    );
     for _ in 0..2 {
         board.prints("bramble restore a.db --yes", &["Present store: intact"]);
         assert_eq!(board.keys(), "a");
     }
-    board.prints("bramble verify --data-dir /var/lib/bramble/member.old-1 --wal-dir /var/lib/wal.old-1", &["2 keys"]);
+    board.prints(
+        "bramble verify --data-dir /var/lib/bramble/member.old-1 --wal-dir /var/lib/wal.old-1",
+        &["2 keys"],
+    );
 }

@@ -1,4 +1,5 @@
-//! Boards on which release b71f30b1 has run `k3s switch`: its drop-in, its journal and the converted store.
+//! Boards on which release b71f30b1 has run `k3s switch`: its drop-in, its journal and the
+//! converted store.
 
 use super::{Board, Boards, TOKEN};
 use crate::support::{fixtures, released};
@@ -17,10 +18,10 @@ const LIST_PODS: &str = "bramble get /registry/pods/ --prefix -w fields | grep -
 /// The start of a working k3s on Bramble.
 const WRITE: &str = "bramble put /registry/minions/pi1 ready";
 
-/// Installs a k3s that runs `on_bramble` when it starts with the drop-in, and otherwise writes to SQLite.
+/// Installs a k3s that runs `on_bramble` when it starts with the drop-in, and otherwise writes to
+/// SQLite.
 fn install_k3s(board: &Board, on_bramble: &str) {
-    let write_row =
-        "INSERT INTO kine SELECT NULL, name, 0, 0, create_revision, id, lease, value, value FROM kine ORDER BY id DESC LIMIT 1";
+    let write_row = "INSERT INTO kine SELECT NULL, name, 0, 0, create_revision, id, lease, value, value FROM kine ORDER BY id DESC LIMIT 1";
     board.ok(&format!(
         "touch /etc/systemd/system/k3s.service; cat >k3s <<\\END\n\
          if grep -qs http {DROP_IN}; then {on_bramble}; else sqlite3 {DATABASE} \"{write_row}\"; fi\nEND"
@@ -30,7 +31,10 @@ fn install_k3s(board: &Board, on_bramble: &str) {
 fn boot_from(fixture: &str, on_bramble: &str) -> Option<Board> {
     let board = Board::boot()?;
     board.ok("systemctl stop bramble; rm -r /var/lib/*");
-    board.0.sh(&format!("enter pi1 tar -xzC / <'{}.tar.gz'", fixtures::path(fixture).display())).success();
+    board
+        .0
+        .sh(&format!("enter pi1 tar -xzC / <'{}.tar.gz'", fixtures::path(fixture).display()))
+        .success();
     install_k3s(&board, on_bramble);
     assert!(board.reboot());
     assert_eq!(board.ok(LIST_PODS), fixtures::expected(fixture));
@@ -40,7 +44,10 @@ fn boot_from(fixture: &str, on_bramble: &str) -> Option<Board> {
 /// Asserts that k3s has SQLite again, with the write that only Bramble had.
 fn assert_is_on_sqlite(board: &Board) {
     board.ok(&format!("test ! -e {DROP_IN}; test ! -e {JOURNAL}"));
-    board.prints(&format!("sqlite3 {DATABASE} \"SELECT name FROM kine\""), &["/registry/pods/11", "/registry/minions/pi1"]);
+    board.prints(
+        &format!("sqlite3 {DATABASE} \"SELECT name FROM kine\""),
+        &["/registry/pods/11", "/registry/minions/pi1"],
+    );
 }
 
 #[test]
@@ -56,17 +63,24 @@ fn system_switched_board_is_recognised_and_can_leave() {
 #[test]
 fn system_interrupted_switch_is_finished() {
     let Some(board) = boot_from(INTERRUPTED, WRITE) else { return };
-    board.prints("bramble k3s switch --yes", &["the end of an interrupted command", "k3s runs on Bramble"]);
+    board.prints(
+        "bramble k3s switch --yes",
+        &["the end of an interrupted command", "k3s runs on Bramble"],
+    );
     board.ok(&format!("test ! -e {JOURNAL}"));
     assert_eq!(board.ok(LIST_PODS), fixtures::expected(INTERRUPTED));
 }
 
-/// Only the journal says that the store is a copy, and from which revision on SQLite lacks its writes.
+/// Only the journal says that the store is a copy, and from which revision on SQLite lacks its
+/// writes.
 #[test]
 fn system_interrupted_switch_is_rolled_back() {
     let Some(board) = boot_from(INTERRUPTED, &format!("{WRITE}; exit 1")) else { return };
     let output = board.run("bramble k3s switch --yes");
-    assert!(output.stderr.contains("on its own datastore again, which has every write"), "{output:?}");
+    assert!(
+        output.stderr.contains("on its own datastore again, which has every write"),
+        "{output:?}"
+    );
     assert_is_on_sqlite(&board);
 }
 
@@ -74,12 +88,17 @@ fn system_interrupted_switch_is_rolled_back() {
 #[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
 fn write_fixtures() {
     let kine = concat!(env!("CARGO_MANIFEST_DIR"), "/e2e/migrate/kine/clean.db.gz");
-    for (fixture, on_bramble, code) in [(SWITCHED, WRITE, 0), (INTERRUPTED, "kill -9 $1", 128 + 9)] {
+    for (fixture, on_bramble, code) in [(SWITCHED, WRITE, 0), (INTERRUPTED, "kill -9 $1", 128 + 9)]
+    {
         let board = Board::with_disk(Boards::boot_with(1, &released(), None).unwrap());
-        board.0.sh(&format!("enter pi1 'mkdir -p $(dirname {DATABASE}); gunzip >{DATABASE}' <'{kine}'")).success();
+        board
+            .0
+            .sh(&format!(
+                "enter pi1 'mkdir -p $(dirname {DATABASE}); gunzip >{DATABASE}' <'{kine}'"
+            ))
+            .success();
         // The bootstrap key is named after the token's password.
-        let rename =
-            "UPDATE kine SET name = '/bootstrap/$(printf throwaway | sha256sum | cut -c-12)' WHERE name LIKE '/bootstrap/%'";
+        let rename = "UPDATE kine SET name = '/bootstrap/$(printf throwaway | sha256sum | cut -c-12)' WHERE name LIKE '/bootstrap/%'";
         board.0.sh(&format!("echo \"{rename}\" | enter pi1 sqlite3 {DATABASE}")).success();
         board.ok(&format!("echo K10f00d::server:throwaway >{TOKEN}"));
         install_k3s(&board, on_bramble);
@@ -88,6 +107,9 @@ fn write_fixtures() {
         fixtures::set_expected(fixture, &board.ok(LIST_PODS));
         board.ok("systemctl stop bramble");
         let pack = "tar --sparse --numeric-owner -czC / etc/rancher var/lib";
-        board.0.sh(&format!("enter pi1 {pack} >'{}.tar.gz'", fixtures::path(fixture).display())).success();
+        board
+            .0
+            .sh(&format!("enter pi1 {pack} >'{}.tar.gz'", fixtures::path(fixture).display()))
+            .success();
     }
 }

@@ -64,8 +64,9 @@ struct Object {
 
 /// Deterministic pseudo-random bytes, which compress poorly.
 fn filler(seed: &str, size: usize) -> Vec<u8> {
-    let mut state =
-        seed.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3));
+    let mut state = seed.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
+    });
     let mut next = || {
         state = state.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
         (state >> 33) as u8
@@ -109,7 +110,8 @@ fn json(path: &str, api_version: &str, kind: &str, size: usize) -> Entry {
     Entry { key: format!("/registry/{path}"), value: text.into_bytes(), lease: 0 }
 }
 
-const NAMESPACES: [&str; 5] = ["default", "kube-node-lease", "kube-public", "kube-system", "monitoring"];
+const NAMESPACES: [&str; 5] =
+    ["default", "kube-node-lease", "kube-public", "kube-system", "monitoring"];
 const CONTROLLERS: [&str; 24] = [
     "attachdetach",
     "certificate",
@@ -143,17 +145,55 @@ pub fn small_cluster() -> Vec<Entry> {
     let mut all = Vec::new();
     for namespace in NAMESPACES {
         all.push(entry(&format!("namespaces/{namespace}"), "v1", "Namespace", 220));
-        all.push(entry(&format!("configmaps/{namespace}/kube-root-ca.crt"), "v1", "ConfigMap", 2_700));
-        all.push(entry(&format!("serviceaccounts/{namespace}/default"), "v1", "ServiceAccount", 90));
+        all.push(entry(
+            &format!("configmaps/{namespace}/kube-root-ca.crt"),
+            "v1",
+            "ConfigMap",
+            2_700,
+        ));
+        all.push(entry(
+            &format!("serviceaccounts/{namespace}/default"),
+            "v1",
+            "ServiceAccount",
+            90,
+        ));
     }
     for controller in CONTROLLERS {
-        all.push(entry(&format!("serviceaccounts/kube-system/{controller}-controller"), "v1", "ServiceAccount", 90));
+        all.push(entry(
+            &format!("serviceaccounts/kube-system/{controller}-controller"),
+            "v1",
+            "ServiceAccount",
+            90,
+        ));
         let role = format!("system:controller:{controller}-controller");
-        all.push(entry(&format!("clusterroles/{role}"), "rbac.authorization.k8s.io/v1", "ClusterRole", 700));
-        all.push(entry(&format!("clusterrolebindings/{role}"), "rbac.authorization.k8s.io/v1", "ClusterRoleBinding", 380));
+        all.push(entry(
+            &format!("clusterroles/{role}"),
+            "rbac.authorization.k8s.io/v1",
+            "ClusterRole",
+            700,
+        ));
+        all.push(entry(
+            &format!("clusterrolebindings/{role}"),
+            "rbac.authorization.k8s.io/v1",
+            "ClusterRoleBinding",
+            380,
+        ));
     }
-    for role in ["admin", "cluster-admin", "edit", "view", "system:node", "system:discovery", "system:kube-scheduler"] {
-        all.push(entry(&format!("clusterroles/{role}"), "rbac.authorization.k8s.io/v1", "ClusterRole", 3_500));
+    for role in [
+        "admin",
+        "cluster-admin",
+        "edit",
+        "view",
+        "system:node",
+        "system:discovery",
+        "system:kube-scheduler",
+    ] {
+        all.push(entry(
+            &format!("clusterroles/{role}"),
+            "rbac.authorization.k8s.io/v1",
+            "ClusterRole",
+            3_500,
+        ));
     }
     for group in [
         "v1",
@@ -170,52 +210,125 @@ pub fn small_cluster() -> Vec<Entry> {
         "v1.scheduling.k8s.io",
     ] {
         let name = if group == "v1" { "v1.".to_owned() } else { group.to_owned() };
-        all.push(json(&format!("apiregistration.k8s.io/apiservices/{name}"), "apiregistration.k8s.io/v1", "APIService", 800));
+        all.push(json(
+            &format!("apiregistration.k8s.io/apiservices/{name}"),
+            "apiregistration.k8s.io/v1",
+            "APIService",
+            800,
+        ));
     }
-    for role in
-        ["extension-apiserver-authentication-reader", "leader-locking-kube-controller-manager", "leader-locking-kube-scheduler"]
-    {
+    for role in [
+        "extension-apiserver-authentication-reader",
+        "leader-locking-kube-controller-manager",
+        "leader-locking-kube-scheduler",
+    ] {
         let role = format!("system::{role}");
-        all.push(entry(&format!("roles/kube-system/{role}"), "rbac.authorization.k8s.io/v1", "Role", 400));
-        all.push(entry(&format!("rolebindings/kube-system/{role}"), "rbac.authorization.k8s.io/v1", "RoleBinding", 420));
+        all.push(entry(
+            &format!("roles/kube-system/{role}"),
+            "rbac.authorization.k8s.io/v1",
+            "Role",
+            400,
+        ));
+        all.push(entry(
+            &format!("rolebindings/kube-system/{role}"),
+            "rbac.authorization.k8s.io/v1",
+            "RoleBinding",
+            420,
+        ));
     }
-    for config in ["coredns", "extension-apiserver-authentication", "kubeadm-config", "kubelet-config", "kube-proxy"] {
+    for config in [
+        "coredns",
+        "extension-apiserver-authentication",
+        "kubeadm-config",
+        "kubelet-config",
+        "kube-proxy",
+    ] {
         all.push(entry(&format!("configmaps/kube-system/{config}"), "v1", "ConfigMap", 1_400));
     }
     for node in NODES {
         all.push(entry(&format!("minions/{node}"), "v1", "Node", 9_000));
-        all.push(entry(&format!("leases/kube-node-lease/{node}"), "coordination.k8s.io/v1", "Lease", 340));
+        all.push(entry(
+            &format!("leases/kube-node-lease/{node}"),
+            "coordination.k8s.io/v1",
+            "Lease",
+            340,
+        ));
         all.push(entry(&format!("csinodes/{node}"), "storage.k8s.io/v1", "CSINode", 250));
     }
     for component in ["kube-controller-manager", "kube-scheduler", "apiserver-gnvk3w6m4q2yjb2p"] {
-        all.push(entry(&format!("leases/kube-system/{component}"), "coordination.k8s.io/v1", "Lease", 400));
+        all.push(entry(
+            &format!("leases/kube-system/{component}"),
+            "coordination.k8s.io/v1",
+            "Lease",
+            400,
+        ));
     }
-    for (namespace, service) in [("default", "kubernetes"), ("kube-system", "kube-dns"), ("monitoring", "prometheus")] {
-        all.push(entry(&format!("services/specs/{namespace}/{service}"), "v1", "Service", 700));
-        all.push(entry(&format!("services/endpoints/{namespace}/{service}"), "v1", "Endpoints", 300));
-        all.push(entry(&format!("endpointslices/{namespace}/{service}-abcde"), "discovery.k8s.io/v1", "EndpointSlice", 500));
-    }
-    for (namespace, workload, replicas) in [("kube-system", "coredns", 2), ("monitoring", "prometheus", 1), ("default", "web", 3)]
+    for (namespace, service) in
+        [("default", "kubernetes"), ("kube-system", "kube-dns"), ("monitoring", "prometheus")]
     {
-        all.push(entry(&format!("deployments/{namespace}/{workload}"), "apps/v1", "Deployment", 2_800));
-        all.push(entry(&format!("replicasets/{namespace}/{workload}-6d4b75cb6d"), "apps/v1", "ReplicaSet", 2_300));
+        all.push(entry(&format!("services/specs/{namespace}/{service}"), "v1", "Service", 700));
+        all.push(entry(
+            &format!("services/endpoints/{namespace}/{service}"),
+            "v1",
+            "Endpoints",
+            300,
+        ));
+        all.push(entry(
+            &format!("endpointslices/{namespace}/{service}-abcde"),
+            "discovery.k8s.io/v1",
+            "EndpointSlice",
+            500,
+        ));
+    }
+    for (namespace, workload, replicas) in
+        [("kube-system", "coredns", 2), ("monitoring", "prometheus", 1), ("default", "web", 3)]
+    {
+        all.push(entry(
+            &format!("deployments/{namespace}/{workload}"),
+            "apps/v1",
+            "Deployment",
+            2_800,
+        ));
+        all.push(entry(
+            &format!("replicasets/{namespace}/{workload}-6d4b75cb6d"),
+            "apps/v1",
+            "ReplicaSet",
+            2_300,
+        ));
         for replica in 0..replicas {
             all.extend(pod(namespace, &format!("{workload}-6d4b75cb6d-{replica}aaaa")));
         }
     }
     for class in ["system-cluster-critical", "system-node-critical"] {
-        all.push(entry(&format!("priorityclasses/{class}"), "scheduling.k8s.io/v1", "PriorityClass", 300));
+        all.push(entry(
+            &format!("priorityclasses/{class}"),
+            "scheduling.k8s.io/v1",
+            "PriorityClass",
+            300,
+        ));
     }
-    for level in
-        ["catch-all", "exempt", "global-default", "leader-election", "node-high", "system", "workload-high", "workload-low"]
-    {
+    for level in [
+        "catch-all",
+        "exempt",
+        "global-default",
+        "leader-election",
+        "node-high",
+        "system",
+        "workload-high",
+        "workload-low",
+    ] {
         all.push(entry(
             &format!("prioritylevelconfigurations/{level}"),
             "flowcontrol.apiserver.k8s.io/v1",
             "PriorityLevelConfiguration",
             350,
         ));
-        all.push(entry(&format!("flowschemas/{level}"), "flowcontrol.apiserver.k8s.io/v1", "FlowSchema", 600));
+        all.push(entry(
+            &format!("flowschemas/{level}"),
+            "flowcontrol.apiserver.k8s.io/v1",
+            "FlowSchema",
+            600,
+        ));
     }
     let definition = "apiextensions.k8s.io/customresourcedefinitions/backups.example.com";
     all.push(json(definition, "apiextensions.k8s.io/v1", "CustomResourceDefinition", 40_000));
@@ -231,7 +344,10 @@ pub fn small_cluster() -> Vec<Entry> {
 pub fn pod(namespace: &str, name: &str) -> Vec<Entry> {
     let mut all = vec![entry(&format!("pods/{namespace}/{name}"), "v1", "Pod", 4_800)];
     for suffix in ["18a1f0c2d3e4b5a6", "18a1f0c3a1b2c3d4"] {
-        all.push(Entry { lease: EVENTS, ..entry(&format!("events/{namespace}/{name}.{suffix}"), "v1", "Event", 560) });
+        all.push(Entry {
+            lease: EVENTS,
+            ..entry(&format!("events/{namespace}/{name}.{suffix}"), "v1", "Event", 560)
+        });
     }
     all
 }

@@ -17,12 +17,20 @@ fn system_members_return_the_space_of_a_burst_in_turn() {
         cluster.call_with_retry(0, &put(format!("key{n:03}"), vec![7; 500_000]));
     }
     cluster.wait_converged();
-    cluster.call_with_retry(0, &compact(cluster.call_with_retry(0, &delete_range("key001", "key999")).revision()));
+    cluster.call_with_retry(
+        0,
+        &compact(cluster.call_with_retry(0, &delete_range("key001", "key999")).revision()),
+    );
     let mut spans = [0, 1, 2].map(|member| {
         let server = cluster.server(member);
         let time_of = |message: &str| {
-            let line = until_slowly(message, || server.log().lines().find(|line| line.contains(message)).map(str::to_owned));
-            serde_json::from_str::<serde_json::Value>(&line).unwrap()["ts"].as_str().unwrap().to_owned()
+            let line = until_slowly(message, || {
+                server.log().lines().find(|line| line.contains(message)).map(str::to_owned)
+            });
+            serde_json::from_str::<serde_json::Value>(&line).unwrap()["ts"]
+                .as_str()
+                .unwrap()
+                .to_owned()
         };
         let span = ["defragmenting: most of", "finished defragmenting"].map(time_of);
         assert!(db_path(server.data_dir()).metadata().unwrap().len() < 1 << 20);

@@ -2,8 +2,8 @@
 
 use bramble::pb::etcdserverpb::watch_create_request::FilterType;
 use bramble::pb::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, HashKvRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, TxnRequest,
-    WatchCreateRequest,
+    CompactionRequest, DeleteRangeRequest, HashKvRequest, LeaseRevokeRequest,
+    LeaseTimeToLiveRequest, TxnRequest, WatchCreateRequest,
 };
 use bramble::pb::mvccpb::Event;
 
@@ -19,7 +19,9 @@ const LEASE: i64 = 7;
 const BATCH: usize = 100;
 
 fn name(n: usize) -> String {
-    format!("/registry/events/monitoring/kube-state-metrics-7d9f8b6c5d-x2x4q.{n:06}.184e5d0c2b7a9f31")
+    format!(
+        "/registry/events/monitoring/kube-state-metrics-7d9f8b6c5d-x2x4q.{n:06}.184e5d0c2b7a9f31"
+    )
 }
 
 /// The `number`th batch of puts.
@@ -29,7 +31,8 @@ fn batch(number: usize, padding: usize, value_bytes: usize, lease: i64) -> TxnRe
 }
 
 fn fill(client: &Client, keys: usize, value_bytes: usize, lease: i64) {
-    let batches: Vec<_> = (0..keys / BATCH).map(|number| batch(number, 0, value_bytes, lease)).collect();
+    let batches: Vec<_> =
+        (0..keys / BATCH).map(|number| batch(number, 0, value_bytes, lease)).collect();
     client.call_all(&batches, 4).into_iter().for_each(|result| drop(result.unwrap()));
 }
 
@@ -39,7 +42,11 @@ fn delete_all() -> DeleteRangeRequest {
 
 /// Deletes all keys, by their lease if they have one, and returns the revision.
 fn delete_or_revoke(client: &Client, lease: i64) -> i64 {
-    if lease == 0 { client.call(&delete_all()).revision() } else { client.call(&LeaseRevokeRequest { id: lease }).revision() }
+    if lease == 0 {
+        client.call(&delete_all()).revision()
+    } else {
+        client.call(&LeaseRevokeRequest { id: lease }).revision()
+    }
 }
 
 fn watch_all() -> WatchCreateRequest {
@@ -70,7 +77,8 @@ fn events_until(watch: &mut Watch, last: i64) -> Vec<Event> {
     events
 }
 
-/// Returns the events of several watches, first live and then from history after a crash and after a checkpoint, and the hashes.
+/// Returns the events of several watches, first live and then from history after a crash and after
+/// a checkpoint, and the hashes.
 fn observe_deletions(mut server: Server) -> (Vec<Vec<Event>>, Vec<u32>) {
     let client = server.client();
     client.call(&grant(600, LEASE));
@@ -103,9 +111,9 @@ fn observe_deletions(mut server: Server) -> (Vec<Vec<Event>>, Vec<u32>) {
     for stop in stops {
         stop(&mut server);
         server.restart();
-        events.extend(
-            creates.clone().map(|create| events_until(&mut open(&server, WatchCreateRequest { start_revision, ..create }), last)),
-        );
+        events.extend(creates.clone().map(|create| {
+            events_until(&mut open(&server, WatchCreateRequest { start_revision, ..create }), last)
+        }));
         hashes.push(server.client().call(&HashKvRequest::default()).hash);
     }
     (events, hashes)
@@ -113,7 +121,8 @@ fn observe_deletions(mut server: Server) -> (Vec<Vec<Event>>, Vec<u32>) {
 
 #[test]
 fn events_and_hashes_equal_etcds() {
-    let [own, etcds] = [Server::start(), Server::builder().binary(oracle("etcd")).start()].map(observe_deletions);
+    let [own, etcds] =
+        [Server::start(), Server::builder().binary(oracle("etcd")).start()].map(observe_deletions);
     assert_eq!(own.0[0].len(), 12_000);
     assert_eq!(own.0.iter().zip(&etcds.0).position(|(own, etcds)| own != etcds), None);
     assert_eq!(own.1, etcds.1);
@@ -141,15 +150,23 @@ fn stalled_watcher_blocks_no_compaction_and_gets_no_partial_revision() {
         let server = Server::start();
         let client = server.client();
         fill(&client, keys, value_bytes, 0);
-        let mut stalled = Watch::open(&Client::connect_with_window(&server.target(), 65_535).unwrap());
+        let mut stalled =
+            Watch::open(&Client::connect_with_window(&server.target(), 65_535).unwrap());
         stalled.create(watch_all());
         let mut reading = open(&server, watch_all());
         client.call(&delete_all());
-        let is_whole = |events: &[Event]| events.len() == keys && events.iter().all(|event| event.prev_kv.is_some());
+        let is_whole = |events: &[Event]| {
+            events.len() == keys && events.iter().all(|event| event.prev_kv.is_some())
+        };
         assert!(is_whole(&reading.events().events));
-        client.call(&CompactionRequest { revision: client.call(&put("later", "")).revision(), physical: true });
+        client.call(&CompactionRequest {
+            revision: client.call(&put("later", "")).revision(),
+            physical: true,
+        });
         assert!(
-            stalled.stream.try_recv().ok().is_none_or(|response| response.compact_revision > 0 || response.events.len() == keys)
+            stalled.stream.try_recv().ok().is_none_or(
+                |response| response.compact_revision > 0 || response.events.len() == keys
+            )
         );
     }
 }
@@ -184,8 +201,11 @@ fn system_disk_that_the_store_has_filled_can_be_emptied() {
         let mut server = Server::builder().data_dir(volume.path().join("data")).start();
         let fill_disk = |client: &Client| {
             until_slowly("space for a lease", || client.try_call(&grant(600, lease)).ok());
-            let is_full =
-                |number| client.try_call(&batch(number, 400, 200, lease)).is_err_and(|error| error.message.contains("space"));
+            let is_full = |number| {
+                client
+                    .try_call(&batch(number, 400, 200, lease))
+                    .is_err_and(|error| error.message.contains("space"))
+            };
             (0..).position(is_full).unwrap()
         };
         // The second round has to use the free pages.
@@ -196,7 +216,9 @@ fn system_disk_that_the_store_has_filled_can_be_emptied() {
             server.restart();
             let client = server.client();
             client.call(&CompactionRequest { revision, physical: true });
-            let revision = until_slowly("writes to resume", || client.try_call(&put("k", "v")).ok()).revision();
+            let revision =
+                until_slowly("writes to resume", || client.try_call(&put("k", "v")).ok())
+                    .revision();
             client.call(&CompactionRequest { revision, physical: true });
         }
     }

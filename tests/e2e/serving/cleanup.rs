@@ -1,4 +1,5 @@
-//! With `--auto-disarm-nospace`, a full store admits the puts with which Kubernetes frees space, and compacts its history.
+//! With `--auto-disarm-nospace`, a full store admits the puts with which Kubernetes frees space,
+//! and compacts its history.
 
 use bramble::pb::etcdserverpb::TxnRequest;
 use bramble::pb::etcdserverpb::compare::{CompareResult, TargetUnion};
@@ -40,7 +41,8 @@ fn fill(client: &Client) {
 #[test]
 fn only_cleanup_is_admitted_and_only_with_the_flag() {
     for has_flag in [false, true] {
-        let mut server = Server::builder().flag(QUOTA).flag(format!("{AUTO_DISARM}={has_flag}")).start();
+        let mut server =
+            Server::builder().flag(QUOTA).flag(format!("{AUTO_DISARM}={has_flag}")).start();
         let client = server.client();
         fill(&client);
         let cases: [(&str, &[u8], bool); 10] = [
@@ -56,14 +58,24 @@ fn only_cleanup_is_admitted_and_only_with_the_flag() {
             (COMPACTION_KEY, b"12", true),
         ];
         for (number, (name, value, is_cleanup)) in cases.into_iter().enumerate() {
-            assert_eq!(is_admitted(&client, &update(&client, name, value)), has_flag && is_cleanup, "case {number}");
+            assert_eq!(
+                is_admitted(&client, &update(&client, name, value)),
+                has_flag && is_cleanup,
+                "case {number}"
+            );
         }
-        assert!(!is_admitted(&client, &TxnRequest { failure: vec![put("other", "").op()], ..update(&client, LEASE, "") }));
+        assert!(!is_admitted(
+            &client,
+            &TxnRequest { failure: vec![put("other", "").op()], ..update(&client, LEASE, "") }
+        ));
         // The log alone decides the replay.
         server.kill();
         server.add_flag(format!("{AUTO_DISARM}={}", !has_flag));
         server.restart();
-        assert_eq!(server.client().call(&key(POD)).kvs[0].value, if has_flag { TERMINATING } else { RUNNING });
+        assert_eq!(
+            server.client().call(&key(POD)).kvs[0].value,
+            if has_flag { TERMINATING } else { RUNNING }
+        );
     }
 }
 
@@ -88,7 +100,9 @@ fn cluster_with_a_member_down_resumes_without_a_clients_compaction() {
     let absent = (0..3).find(|member| ![follower, cluster.leader()].contains(member)).unwrap();
     let client = cluster.server(follower).client();
     fill(&client);
-    until_slowly("the members' reports", || client.try_call(&update(&client, COMPACTION_KEY, "1")).ok());
+    until_slowly("the members' reports", || {
+        client.try_call(&update(&client, COMPACTION_KEY, "1")).ok()
+    });
     cluster.kill(absent);
     cluster.call_with_retry(follower, &update(&client, POD, TERMINATING));
     cluster.call_with_retry(follower, &delete_range("key", "key999"));

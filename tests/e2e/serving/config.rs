@@ -19,7 +19,9 @@ fn as_etcd(dir: &Path) -> PathBuf {
 /// Parses a JSON log, skipping warnings that a busy machine causes.
 fn lines(log: &str) -> Vec<serde_json::Value> {
     let lines = log.lines().filter(|line| !line.contains("apply request took too long"));
-    lines.map(|line| serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"))).collect()
+    lines
+        .map(|line| serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}")))
+        .collect()
 }
 
 /// Asserts that every line has etcd's four fields and the level `info`.
@@ -39,7 +41,8 @@ fn kubeadm_static_pod_starts() {
     let dir = tempfile::tempdir().unwrap();
     let metrics = free_port();
     let peer = free_port();
-    let mut server = Server::builder().binary(as_etcd(dir.path())).security(Security::Mutual).prepare();
+    let mut server =
+        Server::builder().binary(as_etcd(dir.path())).security(Security::Mutual).prepare();
     let certs = server.certs().unwrap().clone();
     let (cert, key) = certs.pair("server");
     let ca = certs.ca();
@@ -59,7 +62,12 @@ fn kubeadm_static_pod_starts() {
         server.add_flag(flag);
     }
     server.restart();
-    for probe in ["/readyz", "/livez", "/health?exclude=NOSPACE&serializable=true", "/health?serializable=false"] {
+    for probe in [
+        "/readyz",
+        "/livez",
+        "/health?exclude=NOSPACE&serializable=true",
+        "/health?serializable=false",
+    ] {
         assert_eq!(get_plain(metrics, probe).status, 200, "{probe}");
     }
     assert_only_info(&server.log_once_ready());
@@ -77,7 +85,9 @@ fn rke2_config_file_starts_and_overrides_flags() {
     let ca = ca.display();
     let data = dir.path().join("db").display().to_string();
     let file = dir.path().join("config");
-    let security = format!("  cert-file: {cert}\n  client-cert-auth: true\n  key-file: {key}\n  trusted-ca-file: {ca}\n");
+    let security = format!(
+        "  cert-file: {cert}\n  client-cert-auth: true\n  key-file: {key}\n  trusted-ca-file: {ca}\n"
+    );
     let text = format!(
         "advertise-client-urls: https://127.0.0.1:{client}\nclient-transport-security:\n{security}data-dir: {data}\n\
          election-timeout: 5000\nexperimental-initial-corrupt-check: true\n\
@@ -89,23 +99,36 @@ fn rke2_config_file_starts_and_overrides_flags() {
          peer-transport-security:\n{security}snapshot-count: 10000\nsocket-options:\n  reuse-address: true\n  reuse-port: true\n"
     );
     fs::write(&file, text).unwrap();
-    let mut server = Server::builder().binary(as_etcd(dir.path())).flag(format!("--config-file={}", file.display())).prepare();
+    let mut server = Server::builder()
+        .binary(as_etcd(dir.path()))
+        .flag(format!("--config-file={}", file.display()))
+        .prepare();
     server.spawn();
     server.log_once_ready();
-    let at = |port: u16| Target { addr: ([127, 0, 0, 1], port).into(), tls: Some(certs.client_config(true, &["h2"])) };
+    let at = |port: u16| Target {
+        addr: ([127, 0, 0, 1], port).into(),
+        tls: Some(certs.client_config(true, &["h2"])),
+    };
     assert!(serves(&at(client)) && !serves(&at(http)));
     assert_eq!(get_plain(metrics, "/health").status, 200);
     // k3s looks for the WAL where etcd's would be.
     assert!(dir.path().join("db/member/wal").is_dir() && !server.data_dir().exists());
-    let warnings: Vec<_> = lines(&server.log()).into_iter().filter(|line| line["level"] != "info").collect();
-    assert!(warnings.iter().all(|line| line["msg"] == "flag has a new name") && warnings.len() == 2, "{warnings:?}");
+    let warnings: Vec<_> =
+        lines(&server.log()).into_iter().filter(|line| line["level"] != "info").collect();
+    assert!(
+        warnings.iter().all(|line| line["msg"] == "flag has a new name") && warnings.len() == 2,
+        "{warnings:?}"
+    );
 }
 
 #[test]
 fn unsafe_flags_log_warnings() {
-    let mut server = Server::builder().flag("--unsafe-no-fsync").flag("--force-new-cluster").start();
-    for warning in ["--unsafe-no-fsync: writes are acknowledged before they are on disk", "--force-new-cluster has nothing to do"]
-    {
+    let mut server =
+        Server::builder().flag("--unsafe-no-fsync").flag("--force-new-cluster").start();
+    for warning in [
+        "--unsafe-no-fsync: writes are acknowledged before they are on disk",
+        "--force-new-cluster has nothing to do",
+    ] {
         assert_eq!(server.log().matches(warning).count(), 1, "{warning}");
     }
     server.terminate();

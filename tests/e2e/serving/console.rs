@@ -36,7 +36,11 @@ impl ConsoleServer {
             .stderr(stderr)
             .spawn()
             .unwrap();
-        let mut server = ConsoleServer { child, target: Target { addr: ([127, 0, 0, 1], port).into(), tls: None }, _dir: dir };
+        let mut server = ConsoleServer {
+            child,
+            target: Target { addr: ([127, 0, 0, 1], port).into(), tls: None },
+            _dir: dir,
+        };
         until("the server to serve", || {
             assert_eq!(server.child.try_wait().unwrap(), None, "the server exited");
             serves(&server.target).then_some(())
@@ -71,7 +75,10 @@ fn lines_are_complete_up_to_the_exit() {
     let file = tempfile::tempfile().unwrap();
     ConsoleServer::start(file.try_clone().unwrap()).assert_clean_shutdown();
     let log = contents(&file);
-    let format = regex_lite::Regex::new(r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z (INFO |WARN ) \[[\w:]+\] \S").unwrap();
+    let format = regex_lite::Regex::new(
+        r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z (INFO |WARN ) \[[\w:]+\] \S",
+    )
+    .unwrap();
     assert!(log.lines().all(|line| format.is_match(line)), "{log}");
     assert!(log.contains(" data-dir=default.etcd\n") && log.ends_with("] stopped\n"), "{log}");
 }
@@ -89,7 +96,8 @@ fn server_survives_closed_stderr() {
 /// The file takes the first timestamp but not the rest of the line, so `simple_logger` panics.
 #[test]
 fn server_survives_write_error_within_a_line() {
-    let file = File::from(memfd_create("log", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING).unwrap());
+    let file =
+        File::from(memfd_create("log", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING).unwrap());
     file.set_len(30).unwrap();
     fcntl_add_seals(&file, SealFlags::GROW).unwrap();
     ConsoleServer::start(file.try_clone().unwrap()).assert_clean_shutdown();

@@ -1,5 +1,6 @@
-//! Startup on a corrupt data directory with `--on-corruption=stop`: the server names the file, the problem
-//! and the remedy, and exits with 1 rather than crashing. Once the file is repaired, it starts with all its data.
+//! Startup on a corrupt data directory with `--on-corruption=stop`: the server names the file, the
+//! problem and the remedy, and exits with 1 rather than crashing. Once the file is repaired, it
+//! starts with all its data.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,7 +21,8 @@ struct Sample(tempfile::TempDir);
 impl Sample {
     fn new() -> Sample {
         let dir = tempfile::tempdir().unwrap();
-        let mut server = Server::builder().data_dir(dir.path().join("data")).flag("--wal-page-size=0").start();
+        let mut server =
+            Server::builder().data_dir(dir.path().join("data")).flag("--wal-page-size=0").start();
         let client = server.client();
         for n in 0..200 {
             client.call(&put(format!("key{n}"), "v".repeat(700)));
@@ -66,7 +68,12 @@ impl Sample {
     /// Asserts that startup fails after `change` corrupts `file`, with an error that names the file
     /// and contains all of `expected`. Restores the file.
     #[track_caller]
-    fn assert_fails_after(&self, file: &Path, change: impl FnOnce(&mut Vec<u8>), expected: &[&str]) {
+    fn assert_fails_after(
+        &self,
+        file: &Path,
+        change: impl FnOnce(&mut Vec<u8>),
+        expected: &[&str],
+    ) {
         let before = fs::read(file).unwrap();
         let mut bytes = before.clone();
         change(&mut bytes);
@@ -82,7 +89,12 @@ impl Sample {
 
     /// Asserts that startup fails while `put` has replaced `path` with another kind of file.
     #[track_caller]
-    fn assert_fails_with_replacement(&self, path: &Path, put: impl FnOnce(&Path), take: impl FnOnce(&Path)) {
+    fn assert_fails_with_replacement(
+        &self,
+        path: &Path,
+        put: impl FnOnce(&Path),
+        take: impl FnOnce(&Path),
+    ) {
         let aside = self.0.path().join("aside");
         fs::rename(path, &aside).unwrap();
         put(path);
@@ -105,7 +117,9 @@ impl Sample {
 fn corrupt_checkpoint_is_reported() {
     let sample = Sample::new();
     let db = sample.db();
-    let page = |bytes: &[u8]| u16::from_ne_bytes(bytes[2 * size_of::<usize>() + 24..][..2].try_into().unwrap()) as usize;
+    let page = |bytes: &[u8]| {
+        u16::from_ne_bytes(bytes[2 * size_of::<usize>() + 24..][..2].try_into().unwrap()) as usize
+    };
     // The latest root is recorded in one of the two meta pages.
     let root = |bytes: &[u8], meta: usize| {
         let at = meta * page(bytes) + 13 * size_of::<usize>() + 24;
@@ -130,7 +144,11 @@ fn corrupt_checkpoint_is_reported() {
     );
     sample.assert_fails_after(&db, |bytes| bytes[..4096].fill(0), &corrupt);
     sample.assert_fails_after(&db, |bytes| bytes.truncate(bytes.len() / 2 + 100), &corrupt);
-    sample.assert_fails_after(&db, |bytes| *bytes = b"some text where a database should be".to_vec(), &corrupt);
+    sample.assert_fails_after(
+        &db,
+        |bytes| *bytes = b"some text where a database should be".to_vec(),
+        &corrupt,
+    );
     sample.assert_starts_with_all_data();
 }
 
@@ -140,7 +158,11 @@ fn corrupt_wal_is_reported_but_torn_tail_is_not() {
     let segment = sample.segment();
     let corrupt = ["is corrupt at byte"];
     sample.assert_fails_after(&segment, |bytes| bytes[100] ^= 1, &corrupt);
-    sample.assert_fails_after(&segment, |bytes| bytes[2 * 512 + 30] ^= 1, &["is corrupt at byte", "one follows at byte"]);
+    sample.assert_fails_after(
+        &segment,
+        |bytes| bytes[2 * 512 + 30] ^= 1,
+        &["is corrupt at byte", "one follows at byte"],
+    );
     sample.assert_fails_after(&segment, |bytes| bytes.truncate(5000), &corrupt);
     sample.assert_fails_after(&segment, Vec::clear, &corrupt);
     let aside = sample.0.path().join("aside");
@@ -168,6 +190,10 @@ fn wrong_file_type_is_reported() {
     sample.assert_fails_with_replacement(&sample.segment(), directory, no_directory);
     sample.assert_fails_with_replacement(&sample.data().join("member/wal"), file, no_file);
     sample.assert_fails_with_replacement(&sample.data().join("member/snap"), file, no_file);
-    sample.assert_fails_with_replacement(&sample.data().join("member/lock"), directory, no_directory);
+    sample.assert_fails_with_replacement(
+        &sample.data().join("member/lock"),
+        directory,
+        no_directory,
+    );
     sample.assert_starts_with_all_data();
 }

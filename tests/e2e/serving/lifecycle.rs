@@ -5,7 +5,8 @@ use std::process::{Command, Stdio};
 use std::thread;
 
 use bramble::pb::etcdserverpb::{
-    DefragmentRequest, MemberAddRequest, MemberListRequest, MemberUpdateRequest, RangeRequest, RangeStreamResponse,
+    DefragmentRequest, MemberAddRequest, MemberListRequest, MemberUpdateRequest, RangeRequest,
+    RangeStreamResponse,
 };
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
 
@@ -36,7 +37,11 @@ fn signal_under_load_shuts_down_cleanly() {
         for _ in 0..20 {
             watched.events();
         }
-        assert_eq!(server.stop_with(signal).signal(), Some(signal.as_raw()), "the exit status must show the signal");
+        assert_eq!(
+            server.stop_with(signal).signal(),
+            Some(signal.as_raw()),
+            "the exit status must show the signal"
+        );
         let acknowledged: usize = writers.into_iter().map(|writer| writer.join().unwrap()).sum();
         let end = loop {
             if let Err(status) = watched.stream.try_recv() {
@@ -47,7 +52,10 @@ fn signal_under_load_shuts_down_cleanly() {
         server.restart();
         let held = server.client().call(&everything()).count as usize;
         // Each writer's last put may have been applied without being acknowledged.
-        assert!((acknowledged..=acknowledged + WRITERS).contains(&held), "{acknowledged} acknowledged, {held} held");
+        assert!(
+            (acknowledged..=acknowledged + WRITERS).contains(&held),
+            "{acknowledged} acknowledged, {held} held"
+        );
     }
 }
 
@@ -63,7 +71,8 @@ fn shutdown_completes_a_range_stream() {
     list.send(&prefix("large/"));
     list.close_send();
     let mut rows = list.recv().range_response.unwrap().kvs.len();
-    rustix::process::kill_process(Pid::from_raw(server.pid() as i32).unwrap(), Signal::TERM).unwrap();
+    rustix::process::kill_process(Pid::from_raw(server.pid() as i32).unwrap(), Signal::TERM)
+        .unwrap();
     until("shutdown to begin", || server.log().contains("shutting down").then_some(()));
     while let Ok(chunk) = list.try_recv() {
         rows += chunk.range_response.unwrap().kvs.len();
@@ -98,8 +107,11 @@ fn system_exits_with_zero_as_pid_1() {
         .spawn()
         .unwrap();
     let read = || std::fs::read_to_string(&log).unwrap();
-    until("the server to be ready", || read().contains("ready to serve client requests").then_some(()));
-    let children = std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", child.id())).unwrap();
+    until("the server to be ready", || {
+        read().contains("ready to serve client requests").then_some(())
+    });
+    let children =
+        std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", child.id())).unwrap();
     let first = rustix::process::Pid::from_raw(children.trim().parse().unwrap()).unwrap();
     rustix::process::kill_process(first, Signal::TERM).unwrap();
     let status = until("the server to end", || child.try_wait().unwrap());
@@ -111,14 +123,20 @@ fn bootstrap_flags_are_ignored_with_existing_data() {
     let mut server = Server::start();
     let before = server.client().call(&put("a", "1")).header.unwrap();
     server.terminate();
-    for flag in ["--initial-cluster-token=other", "--initial-cluster-state=existing", "--initial-cluster=x=http://10.0.0.1:2380"]
-    {
+    for flag in [
+        "--initial-cluster-token=other",
+        "--initial-cluster-state=existing",
+        "--initial-cluster=x=http://10.0.0.1:2380",
+    ] {
         server.add_flag(flag);
     }
     server.restart();
     let after = server.client().call(&everything());
     let header = after.header.unwrap();
-    assert_eq!((header.cluster_id, header.member_id, after.count), (before.cluster_id, before.member_id, 1));
+    assert_eq!(
+        (header.cluster_id, header.member_id, after.count),
+        (before.cluster_id, before.member_id, 1)
+    );
 }
 
 #[test]
@@ -151,8 +169,13 @@ fn sigusr1_and_sigusr2_are_ignored() {
 fn file_size_limit_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = Command::new("sh");
-    command.args(["-c", r#"ulimit -f 256 && exec "$@""#, "sh"]).arg(under_test()).arg("--data-dir").arg(dir.path());
-    command.args(["--listen-client-urls=http://127.0.0.1:0", "--listen-peer-urls=http://127.0.0.2:0"]);
+    command
+        .args(["-c", r#"ulimit -f 256 && exec "$@""#, "sh"])
+        .arg(under_test())
+        .arg("--data-dir")
+        .arg(dir.path());
+    command
+        .args(["--listen-client-urls=http://127.0.0.1:0", "--listen-peer-urls=http://127.0.0.2:0"]);
     let output = command.arg("--advertise-client-urls=http://127.0.0.1:1").output().unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{}: {stderr}", output.status);

@@ -30,10 +30,14 @@ fn with_certificate(certs: &Certs) -> [String; 2] {
 fn every_listen_url_is_served() {
     let dir = tempfile::tempdir().unwrap();
     let certs = Certs::create(&dir.path().join("certs"));
-    let [socket, secured] = ["etcd.sock", "etcds.sock"].map(|name| dir.path().join(name).display().to_string());
+    let [socket, secured] =
+        ["etcd.sock", "etcds.sock"].map(|name| dir.path().join(name).display().to_string());
     let other = free_port();
     let server = Server::builder();
-    let mut server = with_certificate(&certs).into_iter().fold(server, |server, flag| server.flag(flag)).prepare();
+    let mut server = with_certificate(&certs)
+        .into_iter()
+        .fold(server, |server, flag| server.flag(flag))
+        .prepare();
     let first = server.ports().client;
     server.add_flag(format!(
         "--listen-client-urls=http://127.0.0.1:{first},https://127.0.0.1:{other},unix://{socket},unixs://{secured}"
@@ -42,25 +46,42 @@ fn every_listen_url_is_served() {
     server.client().call(&put("a", "1"));
     let held = Client::connect(&secure(other, &certs)).unwrap().call(&key("a"));
     assert_eq!(held.count, 1);
-    assert!(!serves(&plain(other)) && !serves(&secure(first, &certs)), "each address must serve only its URL's scheme");
+    assert!(
+        !serves(&plain(other)) && !serves(&secure(first, &certs)),
+        "each address must serve only its URL's scheme"
+    );
     for etcdctl in ["etcdctl", "etcdctl34"] {
         let mut command = Command::new(oracle(etcdctl));
-        command.env("ETCDCTL_API", "3").arg(format!("--endpoints=unix://{socket}")).args(["get", "a"]);
+        command
+            .env("ETCDCTL_API", "3")
+            .arg(format!("--endpoints=unix://{socket}"))
+            .args(["get", "a"]);
         assert_eq!(Running::start(command, "").finish().text(), "a\n1\n", "{etcdctl} over unix://");
     }
-    let response = get_at_socket(Path::new(&secured), &certs.client_config(false, &["http/1.1"]), "/health");
-    assert_eq!((response.status, response.body.as_str()), (200, r#"{"health":"true","reason":""}"#));
+    let response =
+        get_at_socket(Path::new(&secured), &certs.client_config(false, &["http/1.1"]), "/health");
+    assert_eq!(
+        (response.status, response.body.as_str()),
+        (200, r#"{"health":"true","reason":""}"#)
+    );
     server.terminate();
-    assert!(![&socket, &secured].iter().any(|path| Path::new(path).exists()), "the socket files were not removed");
+    assert!(
+        ![&socket, &secured].iter().any(|path| Path::new(path).exists()),
+        "the socket files were not removed"
+    );
 }
 
 #[test]
 fn http_and_https_can_share_an_address() {
     let dir = tempfile::tempdir().unwrap();
     let certs = Certs::create(dir.path());
-    let mut server = with_certificate(&certs).into_iter().fold(Server::builder(), |server, flag| server.flag(flag)).prepare();
+    let mut server = with_certificate(&certs)
+        .into_iter()
+        .fold(Server::builder(), |server, flag| server.flag(flag))
+        .prepare();
     let port = server.ports().client;
-    server.add_flag(format!("--listen-client-urls=http://127.0.0.1:{port},https://127.0.0.1:{port}"));
+    server
+        .add_flag(format!("--listen-client-urls=http://127.0.0.1:{port},https://127.0.0.1:{port}"));
     server.restart();
     assert!(serves(&plain(port)) && serves(&secure(port, &certs)));
     let http1 = Target { tls: Some(certs.client_config(false, &["http/1.1"])), ..plain(port) };
@@ -77,7 +98,9 @@ fn http_and_https_can_share_an_address() {
 #[test]
 fn http_urls_make_client_urls_grpc_only() {
     let http = free_port();
-    let server = Server::builder().flag(format!("--listen-client-http-urls=http://127.0.0.1:{http}")).start();
+    let server = Server::builder()
+        .flag(format!("--listen-client-http-urls=http://127.0.0.1:{http}"))
+        .start();
     server.client().call(&put("a", "1"));
     let (status, kind, _) = server.client().get("/version");
     assert_eq!((status, kind.as_str()), (415, "application/grpc"));
@@ -90,16 +113,25 @@ fn http_urls_make_client_urls_grpc_only() {
 fn probes_work_at_the_connection_limit() {
     let dir = tempfile::tempdir().unwrap();
     let few_files = dir.path().join("few-files");
-    fs::write(&few_files, format!("#!/bin/sh\nulimit -n 256\nexec {} \"$@\"\n", under_test().display())).unwrap();
+    fs::write(
+        &few_files,
+        format!("#!/bin/sh\nulimit -n 256\nexec {} \"$@\"\n", under_test().display()),
+    )
+    .unwrap();
     fs::set_permissions(&few_files, Permissions::from_mode(0o755)).unwrap();
     let port = free_port();
-    let server = Server::builder().binary(few_files).flag(format!("--listen-metrics-urls=http://127.0.0.1:{port}")).start();
-    let _crowd: Vec<TcpStream> = (0..256).map(|_| TcpStream::connect(server.addr()).unwrap()).collect();
+    let server = Server::builder()
+        .binary(few_files)
+        .flag(format!("--listen-metrics-urls=http://127.0.0.1:{port}"))
+        .start();
+    let _crowd: Vec<TcpStream> =
+        (0..256).map(|_| TcpStream::connect(server.addr()).unwrap()).collect();
     for _ in 0..5 {
         assert_eq!(get_at(&plain(port), "/livez").status, 200);
     }
     // Idle connections on the metrics port do not block probes either.
-    let _others: Vec<TcpStream> = (0..64).map(|_| TcpStream::connect(plain(port).addr).unwrap()).collect();
+    let _others: Vec<TcpStream> =
+        (0..64).map(|_| TcpStream::connect(plain(port).addr).unwrap()).collect();
     assert_eq!(get_at(&plain(port), "/livez").status, 200);
 }
 
@@ -107,8 +139,14 @@ fn probes_work_at_the_connection_limit() {
 fn file_limit_is_raised_to_the_hard_limit() {
     let dir = tempfile::tempdir().unwrap();
     let low_soft_limit = dir.path().join("careful");
-    fs::write(&low_soft_limit, format!("#!/bin/sh\nulimit -Sn 200\nulimit -Hn 3000\nexec {} \"$@\"\n", under_test().display()))
-        .unwrap();
+    fs::write(
+        &low_soft_limit,
+        format!(
+            "#!/bin/sh\nulimit -Sn 200\nulimit -Hn 3000\nexec {} \"$@\"\n",
+            under_test().display()
+        ),
+    )
+    .unwrap();
     fs::set_permissions(&low_soft_limit, Permissions::from_mode(0o755)).unwrap();
     let server = Server::builder().binary(low_soft_limit).start();
     let metrics = get_at(&server.target(), "/metrics").body;

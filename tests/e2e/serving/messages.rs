@@ -16,11 +16,13 @@ fn quotes(page: &str) -> impl Iterator<Item = &str> {
     cells.flat_map(|cell| cell.split('`').skip(1).step_by(2))
 }
 
-/// With `BRAMBLE_BIN`, this checks the static binary. In a quote, `...` stands for a part that varies.
+/// With `BRAMBLE_BIN`, this checks the static binary. In a quote, `...` stands for a part that
+/// varies.
 #[test]
 fn quoted_messages_are_in_the_binary() {
     let binary = fs::read(under_test()).unwrap();
-    let strings = binary.split(|byte| !(b' '..=b'~').contains(byte)).filter(|string| string.contains(&b' '));
+    let strings =
+        binary.split(|byte| !(b' '..=b'~').contains(byte)).filter(|string| string.contains(&b' '));
     let strings = String::from_utf8(strings.collect::<Vec<_>>().join(&b'\n')).unwrap();
     let quotes: Vec<&str> = quotes(PAGE).collect();
     assert!(quotes.len() > 50, "{quotes:?}");
@@ -32,11 +34,20 @@ fn quoted_messages_are_in_the_binary() {
 #[test]
 fn own_flags_take_units_and_name_them() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::builder().flag(format!("--backup-dir={}", dir.path().display())).flag("--backup-interval=1d");
-    let server = server.env("ETCD_MEMORY_LIMIT", "256M").flag("--wal-page-size=16KiB").flag("--scrub-interval=1w").start();
+    let server = Server::builder()
+        .flag(format!("--backup-dir={}", dir.path().display()))
+        .flag("--backup-interval=1d");
+    let server = server
+        .env("ETCD_MEMORY_LIMIT", "256M")
+        .flag("--wal-page-size=16KiB")
+        .flag("--scrub-interval=1w")
+        .start();
     let metrics = || crate::support::http::get(&server, "/metrics").body;
-    crate::support::wait::until("the interval", || metrics().contains("bramble_backup_interval_seconds 86400\n").then_some(()));
-    fs::write(dir.path().join("config.yaml"), "backup-interval: 1d\nmemory-limit: 1.5MiB\n").unwrap();
+    crate::support::wait::until("the interval", || {
+        metrics().contains("bramble_backup_interval_seconds 86400\n").then_some(())
+    });
+    fs::write(dir.path().join("config.yaml"), "backup-interval: 1d\nmemory-limit: 1.5MiB\n")
+        .unwrap();
     for (flag, expected) in [
         ("--config-file=config.yaml", "--memory-limit must be at least 67108864 (set to 1572864)"),
         ("--backup-interval=daily", "the units are ms, s, m, h, d and w"),

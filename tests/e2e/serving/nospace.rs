@@ -13,16 +13,26 @@ const CLEARING: &str = "clearing the NOSPACE alarm";
 
 /// The member ids and types of the active alarms.
 fn alarms(client: &Client) -> Vec<(u64, i32)> {
-    client.call(&AlarmRequest::default()).alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm)).collect()
+    client
+        .call(&AlarmRequest::default())
+        .alarms
+        .iter()
+        .map(|alarm| (alarm.member_id, alarm.alarm))
+        .collect()
 }
 
 fn raise(client: &Client, member_id: u64, alarm: AlarmType) {
-    client.call(&AlarmRequest { action: AlarmAction::Activate as i32, member_id, alarm: alarm as i32 });
+    client.call(&AlarmRequest {
+        action: AlarmAction::Activate as i32,
+        member_id,
+        alarm: alarm as i32,
+    });
 }
 
 /// Writes `key000`, `key001` and so on, until the member raises the alarm.
 pub fn exceed_quota(client: &Client) {
-    let refusal = (0..1000).find_map(|n| client.try_call(&put(format!("key{n:03}"), vec![7; 60_000])).err());
+    let refusal =
+        (0..1000).find_map(|n| client.try_call(&put(format!("key{n:03}"), vec![7; 60_000])).err());
     assert_eq!(refusal.unwrap().code, Code::ResourceExhausted);
     until_slowly("the alarm", || (!alarms(client).is_empty()).then_some(()));
 }
@@ -36,9 +46,13 @@ fn free_space(client: &Client, end: &str) {
 #[test]
 fn alarm_clears_only_with_the_flag_and_a_margin() {
     let unit = include_str!("../../../systemd/bramble.service");
-    let variable = unit.lines().find_map(|line| line.strip_prefix("Environment=ETCD_AUTO_DISARM_NOSPACE=")).unwrap();
+    let variable = unit
+        .lines()
+        .find_map(|line| line.strip_prefix("Environment=ETCD_AUTO_DISARM_NOSPACE="))
+        .unwrap();
     let packaged = || Server::builder().flag(QUOTA).env("ETCD_AUTO_DISARM_NOSPACE", variable);
-    let servers = [Server::builder().flag(QUOTA), packaged(), packaged()].map(|server| server.start());
+    let servers =
+        [Server::builder().flag(QUOTA), packaged(), packaged()].map(|server| server.start());
     let [bare, nearly_full, emptied] = servers.each_ref().map(Server::client);
     for (client, end) in [(&bare, "key999"), (&nearly_full, "key003"), (&emptied, "key999")] {
         exceed_quota(client);

@@ -1,4 +1,5 @@
-//! `status`, `registry` and the metrics listener while the server is stopped, starting, failing or without a quorum.
+//! `status`, `registry` and the metrics listener while the server is stopped, starting, failing or
+//! without a quorum.
 
 use std::fs;
 use std::net::TcpListener;
@@ -37,8 +38,13 @@ impl Machine {
 
     /// Makes systemd report these properties of a service that has the client URL `url`.
     fn set_service(&self, url: &str, properties: &str) {
-        let environment = format!("ETCD_LISTEN_CLIENT_URLS={url} ETCD_ADVERTISE_CLIENT_URLS={url} ETCD_TRUSTED_CA_FILE=/ca");
-        self.install("systemctl", &format!("LoadState=loaded\nEnvironment={environment}\n{properties}\n"));
+        let environment = format!(
+            "ETCD_LISTEN_CLIENT_URLS={url} ETCD_ADVERTISE_CLIENT_URLS={url} ETCD_TRUSTED_CA_FILE=/ca"
+        );
+        self.install(
+            "systemctl",
+            &format!("LoadState=loaded\nEnvironment={environment}\n{properties}\n"),
+        );
     }
 
     fn run(&self, mut command: Command, args: &str) -> Output {
@@ -57,18 +63,34 @@ fn check_prints_only_problems() {
     let mut server = Server::start();
     let check = format!("status --check --command-timeout=20s --endpoints={}", server.url());
     let client = server.client();
-    let alarm = |action: AlarmAction| AlarmRequest { action: action as i32, member_id: 7, alarm: AlarmType::Nospace as i32 };
+    let alarm = |action: AlarmAction| AlarmRequest {
+        action: action as i32,
+        member_id: 7,
+        alarm: AlarmType::Nospace as i32,
+    };
     // The test's directory may be on a file system that is a finding itself.
     let before = machine.bramble(&check);
-    assert_eq!((before.code == Some(0), before.stderr.as_str()), (before.stdout.is_empty(), ""), "{}", before.text());
-    assert!(!before.text().contains("critical") || before.text().contains("reboot"), "{}", before.text());
+    assert_eq!(
+        (before.code == Some(0), before.stderr.as_str()),
+        (before.stdout.is_empty(), ""),
+        "{}",
+        before.text()
+    );
+    assert!(
+        !before.text().contains("critical") || before.text().contains("reboot"),
+        "{}",
+        before.text()
+    );
     client.call(&alarm(AlarmAction::Activate));
     let alarmed = machine.bramble(&check);
     assert!(
-        alarmed.code == Some(1) && alarmed.text().starts_with("critical  ") && alarmed.text().contains("NOSPACE"),
+        alarmed.code == Some(1)
+            && alarmed.text().starts_with("critical  ")
+            && alarmed.text().contains("NOSPACE"),
         "{alarmed:?}"
     );
-    let json: serde_json::Value = serde_json::from_slice(&machine.bramble(&format!("{check} -w json")).stdout).unwrap();
+    let json: serde_json::Value =
+        serde_json::from_slice(&machine.bramble(&format!("{check} -w json")).stdout).unwrap();
     assert_eq!(json["findings"][0]["severity"], "critical");
     machine.bramble(&check.replace("--check ", "")).success();
     let remedy = format!("alarm disarm --endpoints={}", server.url());
@@ -77,30 +99,53 @@ fn check_prints_only_problems() {
     assert_eq!(machine.bramble(&check), before);
     server.kill();
     let down = machine.bramble(&check.replace("20s", "200ms"));
-    assert!(down.code == Some(1) && down.text().starts_with("critical  cannot get the status of"), "{down:?}");
+    assert!(
+        down.code == Some(1) && down.text().starts_with("critical  cannot get the status of"),
+        "{down:?}"
+    );
 }
 
 #[test]
 fn starting_member_reports_its_progress() {
     let machine = Machine::without_systemd();
     let ports = Ports::free();
-    let cluster = format!("--initial-cluster=m1=http://127.0.0.1:{},m2=http://127.0.0.1:{}", ports.peer, free_port());
+    let cluster = format!(
+        "--initial-cluster=m1=http://127.0.0.1:{},m2=http://127.0.0.1:{}",
+        ports.peer,
+        free_port()
+    );
     let metrics_url = format!("http://127.0.0.1:{}", ports.metrics);
-    let server = Server::builder().ports(ports).flag(cluster).flag(format!("--listen-metrics-urls={metrics_url}"));
+    let server = Server::builder()
+        .ports(ports)
+        .flag(cluster)
+        .flag(format!("--listen-metrics-urls={metrics_url}"));
     let (manager, server) = Manager::of(server, machine.0.path());
     let mut server = server.prepare();
     server.spawn();
     let phase = manager.status_starting_with("waiting for other members: ");
-    let probes = ["/livez", "/health?serializable=true", "/health", "/readyz", "/status", "/version"];
-    assert_eq!(probes.map(|path| http::get_plain(ports.metrics, path).status), [200, 200, 503, 503, 503, 404]);
-    assert!(http::get_plain(ports.metrics, "/metrics").body.contains("\netcd_server_has_leader 0\n"));
-    machine.bramble(&format!("status --endpoints={metrics_url}")).failure(1, &format!("the server is starting: {phase}"));
+    let probes =
+        ["/livez", "/health?serializable=true", "/health", "/readyz", "/status", "/version"];
+    assert_eq!(
+        probes.map(|path| http::get_plain(ports.metrics, path).status),
+        [200, 200, 503, 503, 503, 404]
+    );
+    assert!(
+        http::get_plain(ports.metrics, "/metrics").body.contains("\netcd_server_has_leader 0\n")
+    );
+    machine
+        .bramble(&format!("status --endpoints={metrics_url}"))
+        .failure(1, &format!("the server is starting: {phase}"));
 
     let status = format!("status --endpoints={}", server.url());
     machine.set_service(&server.url(), &format!("SubState=start\nNRestarts=2\nStatusText={phase}"));
     machine.install("journalctl", "an earlier failure\n");
     let output = machine.bramble(&status);
-    output.failure(1, &format!("bramble.service is starting: {phase}. It has exited before (automatic restarts: 2)"));
+    output.failure(
+        1,
+        &format!(
+            "bramble.service is starting: {phase}. It has exited before (automatic restarts: 2)"
+        ),
+    );
     output.failure(1, "an earlier failure");
 }
 
@@ -109,8 +154,16 @@ fn failing_service_reports_its_cause_without_the_journal() {
     let machine = Machine::without_systemd();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     for (flag, cause, remedy) in [
-        (format!("--listen-peer-urls=http://{}", taken.local_addr().unwrap()), "in use (os error 98)", "sudo ss -ltnp"),
-        ("--memory-limit=1M".to_owned(), "--memory-limit must be at least", "sudoedit /etc/default/bramble"),
+        (
+            format!("--listen-peer-urls=http://{}", taken.local_addr().unwrap()),
+            "in use (os error 98)",
+            "sudo ss -ltnp",
+        ),
+        (
+            "--memory-limit=1M".to_owned(),
+            "--memory-limit must be at least",
+            "sudoedit /etc/default/bramble",
+        ),
         ("--data-dir=/dev/null/a\nREADY=1".to_owned(), "a\\nREADY=1", "sudo journalctl -u bramble"),
     ] {
         let dir = tempfile::tempdir().unwrap();
@@ -119,8 +172,14 @@ fn failing_service_reports_its_cause_without_the_journal() {
         server.spawn();
         let text = manager.status_starting_with("failed: ");
         server.kill();
-        machine.set_service(&server.url(), &format!("SubState=auto-restart\nResult=exit-code\nStatusText={text}"));
-        let output = machine.bramble(&format!("status --command-timeout=200ms --endpoints=localhost:{}", server.ports().client));
+        machine.set_service(
+            &server.url(),
+            &format!("SubState=auto-restart\nResult=exit-code\nStatusText={text}"),
+        );
+        let output = machine.bramble(&format!(
+            "status --command-timeout=200ms --endpoints=localhost:{}",
+            server.ports().client
+        ));
         for expected in ["bramble.service is failing: ", cause, &format!("run: {remedy}")] {
             output.failure(1, expected);
         }
@@ -134,25 +193,40 @@ fn service_is_described_only_for_its_own_endpoint() {
     for (properties, expected) in [
         ("SubState=dead\nJob=", "is stopped.\n          run: sudo systemctl start bramble"),
         ("SubState=dead\nJob=17", "is starting: waiting for the network or for its data disk"),
-        ("SubState=running\nStatusText=still starting: this member waits", "is starting: this member waits"),
+        (
+            "SubState=running\nStatusText=still starting: this member waits",
+            "is starting: this member waits",
+        ),
         ("SubState=dead\nLoadState=masked", "systemctl unmask"),
         ("SubState=stop-sigterm\nStatusText=stopping", "is stopping"),
-        ("SubState=auto-restart\nResult=oom-kill\nStatusText=serving clients", "is failing: the kernel killed it"),
-        ("SubState=failed\nUnitFileState=enabled\nStatusText=failed: removed", "is failing: removed"),
+        (
+            "SubState=auto-restart\nResult=oom-kill\nStatusText=serving clients",
+            "is failing: the kernel killed it",
+        ),
+        (
+            "SubState=failed\nUnitFileState=enabled\nStatusText=failed: removed",
+            "is failing: removed",
+        ),
         ("SubState=failed\nUnitFileState=disabled\nStatusText=failed: removed", "is stopped."),
     ] {
         machine.set_service(&url, properties);
-        machine.bramble(&format!("status --command-timeout=200ms --endpoints={url}")).failure(1, expected);
+        machine
+            .bramble(&format!("status --command-timeout=200ms --endpoints={url}"))
+            .failure(1, expected);
     }
-    let other = machine.bramble(&format!("status --command-timeout=200ms --endpoints=127.0.0.1:{}", free_port()));
+    let other = machine
+        .bramble(&format!("status --command-timeout=200ms --endpoints=127.0.0.1:{}", free_port()));
     assert!(other.code == Some(1) && !other.stderr.contains("bramble.service"), "{other:?}");
 }
 
 #[test]
 fn system_default_endpoint_is_explained() {
-    // SAFETY: a network namespace affects neither memory nor the descriptor table, and only this test's thread moves.
+    // SAFETY: a network namespace affects neither memory nor the descriptor table, and only this
+    // test's thread moves.
     if let Err(error) = unsafe { unshare_unsafe(UnshareFlags::NEWNET) } {
-        return skipped(&format!("cannot create a network namespace: {error}; run with CAP_SYS_ADMIN"));
+        return skipped(&format!(
+            "cannot create a network namespace: {error}; run with CAP_SYS_ADMIN"
+        ));
     }
     command::run(Path::new("ip"), &["link", "set", "lo", "up"]).success();
     let machine = Machine::without_systemd();
@@ -160,7 +234,10 @@ fn system_default_endpoint_is_explained() {
     machine.set_service("http://127.0.0.1:4000", "SubState=running");
     machine.bramble("status").failure(1, "run: bramble status --endpoints=http://127.0.0.1:4000");
 
-    let server = Server::builder().ports(Ports { client: 2379, ..Ports::free() }).security(Security::Mutual).start();
+    let server = Server::builder()
+        .ports(Ports { client: 2379, ..Ports::free() })
+        .security(Security::Mutual)
+        .start();
     machine.set_service(&server.url(), "SubState=running");
     let certs = server.certs().unwrap();
     let with_ca = format!("status --cacert={}", certs.ca().display());
@@ -173,7 +250,9 @@ fn system_default_endpoint_is_explained() {
     // Without these capabilities, root is refused a file as any user is.
     fs::set_permissions(&key, fs::Permissions::from_mode(0o000)).unwrap();
     let mut unprivileged = Command::new("/usr/bin/setpriv");
-    unprivileged.args(["--inh-caps=-all", "--bounding-set=-dac_override,-dac_read_search"]).arg(under_test());
+    unprivileged
+        .args(["--inh-caps=-all", "--bounding-set=-dac_override,-dac_read_search"])
+        .arg(under_test());
     machine.run(unprivileged, &with_key).failure(128, "run: sudo bramble status");
 }
 
@@ -182,17 +261,27 @@ fn registry_reads_without_a_quorum() {
     let machine = Machine::without_systemd();
     let mut cluster = Cluster::start(2);
     let survivor = cluster.leader();
-    cluster.call_with_retry(survivor, &put("/registry/configmaps/default/kept", r#"{"kind":"ConfigMap","data":"kept"}"#));
+    cluster.call_with_retry(
+        survivor,
+        &put("/registry/configmaps/default/kept", r#"{"kind":"ConfigMap","data":"kept"}"#),
+    );
     let url = cluster.server(survivor).url();
     let registry = |args: &str| machine.bramble(&format!("registry {args} --endpoints={url}"));
     assert_eq!(registry("ls").stderr, "");
     let assert_is_stale = |args: &str| {
         let output = registry(args);
-        assert!(output.success().contains("kept") && output.stderr.matches("may be stale").count() == 1, "{args}: {output:?}");
+        assert!(
+            output.success().contains("kept") && output.stderr.matches("may be stale").count() == 1,
+            "{args}: {output:?}"
+        );
     };
     cluster.kill(1 - survivor);
     // The member may still believe that it leads.
     assert_is_stale("ls configmaps --command-timeout=2s");
-    until_slowly("the loss of the leader", || (cluster.status(survivor)?.leader == 0).then_some(()));
-    ["ls configmaps", "history configmap kept", "diff 1", "top"].into_iter().for_each(assert_is_stale);
+    until_slowly("the loss of the leader", || {
+        (cluster.status(survivor)?.leader == 0).then_some(())
+    });
+    ["ls configmaps", "history configmap kept", "diff 1", "top"]
+        .into_iter()
+        .for_each(assert_is_stale);
 }

@@ -43,7 +43,9 @@ fn restored_member() -> Server {
 
 #[track_caller]
 fn assert_has_all_keys(server: &Server) {
-    (0..KEYS).for_each(|n| assert_eq!(server.client().call(&key(format!("key{n}"))).kvs[0].value, value(n)));
+    (0..KEYS).for_each(|n| {
+        assert_eq!(server.client().call(&key(format!("key{n}"))).kvs[0].value, value(n))
+    });
 }
 
 fn wait_for_repair(server: &Server, repair: &str) {
@@ -76,8 +78,15 @@ fn lost_meta_pages_and_covered_wal_entries_are_repaired_at_startup() {
         server.restart();
         assert_has_all_keys(&server);
         let response = server.client().call(&key("restored"));
-        assert_eq!((response.count, response.header.unwrap().revision), (1, revision), "damage {count}");
-        assert!(get(&server, "/status").body.contains("corrupt data was repaired"), "damage {count}");
+        assert_eq!(
+            (response.count, response.header.unwrap().revision),
+            (1, revision),
+            "damage {count}"
+        );
+        assert!(
+            get(&server, "/status").body.contains("corrupt data was repaired"),
+            "damage {count}"
+        );
     }
 }
 
@@ -111,7 +120,8 @@ fn erased_checkpoint_is_reported_and_never_starts_empty() {
     server.terminate();
 
     let member = server.data_dir().join("member");
-    let signs = ["repair.json", "boot", "snap/db.head"].map(|name| (name, fs::read(member.join(name)).unwrap()));
+    let signs = ["repair.json", "boot", "snap/db.head"]
+        .map(|name| (name, fs::read(member.join(name)).unwrap()));
     for (name, contents) in signs.into_iter().chain([("snap/db", vec![0; 1 << 20])]) {
         fs::remove_dir_all(&member).and_then(|()| fs::create_dir_all(member.join("snap"))).unwrap();
         fs::write(member.join(name), contents).unwrap();
@@ -145,11 +155,26 @@ fn system_repair_names_the_space_that_it_lacks() {
     Snapshot::own(&source).restore_with(&under_test(), &server, &[]).success();
     server.restart();
     server.terminate();
-    fs::File::options().write(true).open(db_path(server.data_dir())).unwrap().write_all_at(&[0; 4096], 0).unwrap();
+    fs::File::options()
+        .write(true)
+        .open(db_path(server.data_dir()))
+        .unwrap()
+        .write_all_at(&[0; 4096], 0)
+        .unwrap();
     let filler = volume.path().join("filler");
-    fs::write(&filler, vec![1; bramble::host::free_bytes(&volume.path().join("data")).unwrap() as usize - (1 << 20)]).unwrap();
+    fs::write(
+        &filler,
+        vec![
+            1;
+            bramble::host::free_bytes(&volume.path().join("data")).unwrap() as usize - (1 << 20)
+        ],
+    )
+    .unwrap();
     let message = refusal(&mut server);
-    assert!(message.contains("MB of disk space") && !message.contains("Restore a backup"), "{message}");
+    assert!(
+        message.contains("MB of disk space") && !message.contains("Restore a backup"),
+        "{message}"
+    );
     fs::remove_file(filler).unwrap();
     server.restart();
     assert_has_all_keys(&server);
@@ -170,12 +195,17 @@ fn scrub_repairs_the_wal_while_serving() {
 
 #[test]
 fn scrub_stops_the_member_if_asked_to_and_loses_nothing() {
-    let mut server = Server::builder().flag("--scrub-interval=1s").flag("--on-corruption=stop").start();
+    let mut server =
+        Server::builder().flag("--scrub-interval=1s").flag("--on-corruption=stop").start();
     (0..KEYS).for_each(|n| drop(server.client().call(&put(format!("key{n}"), value(n)))));
     corrupt_wal_entry(&server, 7);
     until("the server to exit", || server.has_exited().then_some(()));
     server.kill();
-    assert!(server.log().lines().last().unwrap().contains("is corrupt at byte"), "{}", server.log());
+    assert!(
+        server.log().lines().last().unwrap().contains("is corrupt at byte"),
+        "{}",
+        server.log()
+    );
     server.restart();
     assert_has_all_keys(&server);
 }
@@ -184,7 +214,8 @@ fn scrub_stops_the_member_if_asked_to_and_loses_nothing() {
 #[test]
 fn system_scrub_reads_the_device_and_rewrites_the_checkpoint_from_memory() {
     let Some(volume) = Volume::mount(64 << 20) else { return };
-    let mut server = Server::builder().data_dir(volume.path().join("data")).flag("--scrub-interval=1s").start();
+    let mut server =
+        Server::builder().data_dir(volume.path().join("data")).flag("--scrub-interval=1s").start();
     fill(&server);
     server.client().call(&DefragmentRequest {});
     let passes = |server: &Server| server.log().matches("scrub passed").count();

@@ -10,13 +10,17 @@ use crate::support::volume::Volume;
 use crate::support::wait::until;
 use crate::support::{Server, http};
 
-/// The liveness probes of current and earlier versions of kubeadm. etcd passes both on a stalled disk.
+/// The liveness probes of current and earlier versions of kubeadm. etcd passes both on a stalled
+/// disk.
 const LIVENESS: [&str; 2] = ["/livez", "/health?exclude=NOSPACE&serializable=true"];
 
-/// Waits until `/health` fails for `reason`, and asserts that the member is then alive but not ready.
+/// Waits until `/health` fails for `reason`, and asserts that the member is then alive but not
+/// ready.
 #[track_caller]
 fn assert_becomes_unhealthy(server: &Server, reason: &str) {
-    let health = until_slowly("/health to fail", || Some(http::get(server, "/health")).filter(|health| health.status == 503));
+    let health = until_slowly("/health to fail", || {
+        Some(http::get(server, "/health")).filter(|health| health.status == 503)
+    });
     assert!(health.body.contains(reason), "{}", health.body);
     assert_eq!(http::get(server, "/readyz").status, 503);
     assert_eq!(LIVENESS.map(|path| http::get(server, path).status), [200; 2]);
@@ -24,7 +28,12 @@ fn assert_becomes_unhealthy(server: &Server, reason: &str) {
 
 fn pending_seconds(server: &Server) -> f64 {
     let metrics = http::get(server, "/metrics").body;
-    metrics.lines().find_map(|line| line.strip_prefix("bramble_wal_sync_pending_seconds ")).unwrap().parse().unwrap()
+    metrics
+        .lines()
+        .find_map(|line| line.strip_prefix("bramble_wal_sync_pending_seconds "))
+        .unwrap()
+        .parse()
+        .unwrap()
 }
 
 #[test]
@@ -32,13 +41,17 @@ fn system_hung_disk_fails_health_and_is_logged() {
     let Some(volume) = Volume::mount(96 << 20) else { return };
     // A log on the same disk blocks whichever thread writes to it.
     let outputs = format!("--log-outputs=stdout,{}/log", volume.path().display());
-    let server = Server::builder().data_dir(volume.path().join("data")).flag("--heartbeat-interval=100");
+    let server =
+        Server::builder().data_dir(volume.path().join("data")).flag("--heartbeat-interval=100");
     let server = server.flag("--election-timeout=500").flag(outputs).start();
     let client = server.client();
     client.call(&put("k", "before"));
     server.log_once_ready();
     let frozen = volume.freeze(Duration::from_secs(10));
-    assert_eq!(client.try_call(&put("k", "during")).unwrap_err().message, "etcdserver: request timed out");
+    assert_eq!(
+        client.try_call(&put("k", "during")).unwrap_err().message,
+        "etcdserver: request timed out"
+    );
     assert_becomes_unhealthy(&server, "WRITE ERROR:");
     assert!(pending_seconds(&server) >= 5.0);
     assert_eq!(client.call(&key("k")).kvs[0].value, "before");
@@ -68,9 +81,13 @@ fn leader_is_unhealthy_while_its_followers_cannot_write() {
     let cluster = Cluster::start(3);
     let leader = cluster.leader();
     let followers = cluster.running().into_iter().filter(|member| *member != leader);
-    let stopped: Vec<_> = followers.map(|member| StoppedThread::thread(cluster.server(member).pid(), "wal")).collect();
+    let stopped: Vec<_> = followers
+        .map(|member| StoppedThread::thread(cluster.server(member).pid(), "wal"))
+        .collect();
     assert!(cluster.try_call(leader, &put("k", "v")).is_err());
     assert_becomes_unhealthy(cluster.server(leader), "no write was committed");
     drop(stopped);
-    until_slowly("/health to pass", || (http::get(cluster.server(leader), "/health").status == 200).then_some(()));
+    until_slowly("/health to pass", || {
+        (http::get(cluster.server(leader), "/health").status == 200).then_some(())
+    });
 }

@@ -17,7 +17,8 @@ use crate::support::{Certs, Server};
 /// Asserts that startup fails with exactly one error, in the last log line, and returns that line.
 #[track_caller]
 fn only_error(dir: &Path, args: &[String]) -> String {
-    let mut all = vec!["--name=m1".to_owned(), format!("--data-dir={}", dir.join("data").display())];
+    let mut all =
+        vec!["--name=m1".to_owned(), format!("--data-dir={}", dir.join("data").display())];
     all.extend_from_slice(args);
     let (code, log) = failed_startup(dir, &all);
     let errors: Vec<&String> = log.iter().filter(|line| line.contains(" ERROR ")).collect();
@@ -46,7 +47,8 @@ fn invalid_tls_files_are_reported() {
     fs::write(&empty, "").unwrap();
     let malformed = dir.path().join("malformed").display().to_string();
     fs::write(&malformed, fs::read_to_string(&cert).unwrap().replace('M', "!")).unwrap();
-    let pair = |cert: &str, key: &str| vec![format!("--cert-file={cert}"), format!("--key-file={key}")];
+    let pair =
+        |cert: &str, key: &str| vec![format!("--cert-file={cert}"), format!("--key-file={key}")];
     let with_ca = |ca: &str| [pair(&cert, &key), vec![format!("--trusted-ca-file={ca}")]].concat();
     let ca = certs.ca().display().to_string();
     let with_list = |list: &str| [with_ca(&ca), vec![format!("--client-crl-file={list}")]].concat();
@@ -69,7 +71,10 @@ fn invalid_tls_files_are_reported() {
     }
     let error = only_error(dir.path(), &listen_flags("https"));
     assert!(error.contains("--cert-file"), "{error}");
-    assert!(!dir.path().join("data").exists(), "the data directory was created before the TLS files were checked");
+    assert!(
+        !dir.path().join("data").exists(),
+        "the data directory was created before the TLS files were checked"
+    );
 }
 
 #[test]
@@ -77,8 +82,14 @@ fn address_in_use_is_reported() {
     let server = Server::start();
     let dir = tempfile::tempdir().unwrap();
     let url = server.url();
-    let error = only_error(dir.path(), &[format!("--listen-client-urls={url}"), format!("--advertise-client-urls={url}")]);
-    assert!(error.contains(&format!("cannot listen on {url}: address already in use (os error 98)")), "{error}");
+    let error = only_error(
+        dir.path(),
+        &[format!("--listen-client-urls={url}"), format!("--advertise-client-urls={url}")],
+    );
+    assert!(
+        error.contains(&format!("cannot listen on {url}: address already in use (os error 98)")),
+        "{error}"
+    );
 }
 
 #[test]
@@ -87,8 +98,15 @@ fn unusable_data_dir_is_reported() {
     let file = dir.path().join("file");
     fs::write(&file, "").unwrap();
     // Not even root may write to /proc.
-    for path in [file.display().to_string(), file.join("below").display().to_string(), "/proc/data".to_owned()] {
-        let error = only_error(dir.path(), &[listen_flags("http"), vec![format!("--data-dir={path}")]].concat());
+    for path in [
+        file.display().to_string(),
+        file.join("below").display().to_string(),
+        "/proc/data".to_owned(),
+    ] {
+        let error = only_error(
+            dir.path(),
+            &[listen_flags("http"), vec![format!("--data-dir={path}")]].concat(),
+        );
         assert!(error.contains(&format!("cannot create {path}: ")), "{error}");
     }
 }
@@ -100,7 +118,11 @@ fn locked_data_dir_reports_the_owner() {
     let data = format!("--data-dir={}", server.data_dir().display());
     let (code, log) = failed_startup(dir.path(), &[listen_flags("http"), vec![data]].concat());
     assert_eq!(code, Some(1));
-    assert!(log.iter().any(|line| line.contains("waiting for another process to release the data directory")), "{log:?}");
+    assert!(
+        log.iter()
+            .any(|line| line.contains("waiting for another process to release the data directory")),
+        "{log:?}"
+    );
     assert!(log.last().unwrap().contains("the data directory is in use by process "), "{log:?}");
     server.client().call(&put("a", "1"));
 }
@@ -115,7 +137,8 @@ fn changed_wal_dir_is_rejected() {
     server.terminate();
     let data = format!("--data-dir={}", server.data_dir().display());
     for flags in [vec![], vec![wal("elsewhere")]] {
-        let (code, log) = failed_startup(dir.path(), &[listen_flags("http"), vec![data.clone()], flags].concat());
+        let (code, log) =
+            failed_startup(dir.path(), &[listen_flags("http"), vec![data.clone()], flags].concat());
         assert_eq!(code, Some(1), "{log:#?}");
         let error = log.last().unwrap();
         assert!(error.contains("holds no WAL") && error.contains("is --wal-dir right?"), "{error}");
@@ -139,9 +162,17 @@ fn wal_dir_cannot_be_shared() {
     fs::create_dir_all(dir.path().join("data/member")).unwrap();
     let (code, log) = failed_startup(
         dir.path(),
-        &[listen_flags("http"), vec![wal, format!("--data-dir={}", dir.path().join("data").display())]].concat(),
+        &[
+            listen_flags("http"),
+            vec![wal, format!("--data-dir={}", dir.path().join("data").display())],
+        ]
+        .concat(),
     );
-    assert!(code == Some(1) && log.last().unwrap().contains("the WAL directory is in use by another process"), "{log:?}");
+    assert!(
+        code == Some(1)
+            && log.last().unwrap().contains("the WAL directory is in use by another process"),
+        "{log:?}"
+    );
     server.client().call(&put("a", "2"));
     server.terminate();
     server.restart();
@@ -161,7 +192,10 @@ fn restored_backup_never_reuses_revisions() {
     server.terminate();
     copy(server.data_dir(), &dir.path().join("copy"));
     server.restart();
-    let seen = (2..9).map(|n| server.client().call(&put("a", n.to_string())).header.unwrap().revision).max().unwrap();
+    let seen = (2..9)
+        .map(|n| server.client().call(&put("a", n.to_string())).header.unwrap().revision)
+        .max()
+        .unwrap();
     server.terminate();
     // Restore the same backup twice: revisions issued after the first restore must not repeat
     // either.
@@ -193,8 +227,12 @@ fn restored_backup_never_reuses_revisions() {
 #[test]
 fn restored_directory_with_new_file_times_is_dated_by_its_leases() {
     let mut server = Server::start();
-    server.client().call(&put("/registry/leases/kube-system/a", objects::lease_renewed_days_ago(30)));
-    server.client().call(&put("/registry/leases/kube-system/abandoned", objects::lease_renewed_days_ago(900)));
+    server
+        .client()
+        .call(&put("/registry/leases/kube-system/a", objects::lease_renewed_days_ago(30)));
+    server
+        .client()
+        .call(&put("/registry/leases/kube-system/abandoned", objects::lease_renewed_days_ago(900)));
     server.client().call(&put("/registry/leases/kube-system/encrypted", "k8s:enc:aescbc:v1:"));
     server.terminate();
     fs::write(server.data_dir().join("restored"), "").unwrap();
@@ -220,10 +258,14 @@ fn failed_bootstrap_is_reported() {
     let mine = format!("--initial-advertise-peer-urls=http://127.0.0.1:{peer}");
     let alone = format!("--initial-cluster=m1=http://127.0.0.1:{peer}");
     for (flags, expected) in [
-        (vec!["--initial-cluster-state=existing".to_owned()], "could not retrieve cluster information"),
+        (
+            vec!["--initial-cluster-state=existing".to_owned()],
+            "could not retrieve cluster information",
+        ),
         (vec!["--discovery=http://127.0.0.1:1/token".to_owned()], "is not supported"),
     ] {
-        let cluster = if expected.starts_with("could") { vec![mine.clone(), alone.clone()] } else { vec![] };
+        let cluster =
+            if expected.starts_with("could") { vec![mine.clone(), alone.clone()] } else { vec![] };
         let error = only_error(dir.path(), &[listen_flags("http"), cluster, flags].concat());
         assert!(error.contains(expected), "{error}");
         assert!(!dir.path().join("data").exists(), "the failed startup left a data directory");

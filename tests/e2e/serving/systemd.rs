@@ -72,9 +72,14 @@ fn ready_and_stopping_are_reported() {
     let (manager, server) = Manager::of(Server::builder().data_dir(data), dir.path());
     let mut server = server.prepare();
     server.spawn();
-    until("the server to wait", || server.log().contains("waiting for another process").then_some(()));
+    until("the server to wait", || {
+        server.log().contains("waiting for another process").then_some(())
+    });
     assert_eq!(manager.recv(), "STATUS=opening the store\n");
-    assert_eq!(manager.recv(), "STATUS=waiting for another process to release the data directory\n");
+    assert_eq!(
+        manager.recv(),
+        "STATUS=waiting for another process to release the data directory\n"
+    );
     manager.socket.set_nonblocking(true).unwrap();
     assert!(manager.socket.recv(&mut [0; 1024]).is_err(), "readiness was reported too early");
     manager.socket.set_nonblocking(false).unwrap();
@@ -115,7 +120,8 @@ fn waiting_for_peers_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let ports = Ports::free();
     let other = free_port();
-    let cluster = format!("--initial-cluster=m1=http://127.0.0.1:{},m2=http://127.0.0.1:{other}", ports.peer);
+    let cluster =
+        format!("--initial-cluster=m1=http://127.0.0.1:{},m2=http://127.0.0.1:{other}", ports.peer);
     let (manager, server) = Manager::of(Server::builder().ports(ports).flag(cluster), dir.path());
     let mut server = server.prepare();
     server.spawn();
@@ -127,17 +133,27 @@ fn waiting_for_peers_is_reported() {
     until("the new reason", || server.log().contains("it speaks HTTP only").then_some(()));
 }
 
-/// Runs a server that warns and then fails, with `JOURNAL_STREAM` naming its output or another file. Returns its lines.
+/// Runs a server that warns and then fails, with `JOURNAL_STREAM` naming its output or another
+/// file. Returns its lines.
 fn lines_of_failed_start(flags: &[&str], is_journal: bool) -> Vec<String> {
     let dir = tempfile::tempdir().unwrap();
     let output = File::create(dir.path().join("output")).unwrap();
     let stream = if is_journal { output.metadata() } else { dir.path().metadata() }.unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut command = Command::new(under_test());
-    command.current_dir(dir.path()).env_clear().env("JOURNAL_STREAM", format!("{}:{}", stream.dev(), stream.ino()));
-    command.args(["--enable-v2", "--listen-client-urls=http://127.0.0.1:0", "--advertise-client-urls=http://127.0.0.1:1"]);
+    command
+        .current_dir(dir.path())
+        .env_clear()
+        .env("JOURNAL_STREAM", format!("{}:{}", stream.dev(), stream.ino()));
+    command.args([
+        "--enable-v2",
+        "--listen-client-urls=http://127.0.0.1:0",
+        "--advertise-client-urls=http://127.0.0.1:1",
+    ]);
     command.arg(format!("--listen-peer-urls=http://{}", taken.local_addr().unwrap())).args(flags);
-    assert!(!command.stdout(output.try_clone().unwrap()).stderr(output).status().unwrap().success());
+    assert!(
+        !command.stdout(output.try_clone().unwrap()).stderr(output).status().unwrap().success()
+    );
     fs::read_to_string(dir.path().join("output")).unwrap().lines().map(str::to_owned).collect()
 }
 
@@ -145,12 +161,24 @@ fn lines_of_failed_start(flags: &[&str], is_journal: bool) -> Vec<String> {
 fn journal_lines_carry_their_priority() {
     for flags in [&[][..], &["--log-format=json"], &["--log-outputs=stdout"]] {
         let lines = lines_of_failed_start(flags, true);
-        for (priority, text) in [("<4>", "no longer supported"), ("<6>", "listening on"), ("<2>", "cannot listen on")] {
-            assert!(lines.iter().any(|line| line.starts_with(priority) && line.contains(text)), "{text}: {lines:#?}");
+        for (priority, text) in
+            [("<4>", "no longer supported"), ("<6>", "listening on"), ("<2>", "cannot listen on")]
+        {
+            assert!(
+                lines.iter().any(|line| line.starts_with(priority) && line.contains(text)),
+                "{text}: {lines:#?}"
+            );
         }
-        assert!(lines.iter().all(|line| line.starts_with('<')) && lines.last().unwrap().starts_with("<2>"), "{lines:#?}");
+        assert!(
+            lines.iter().all(|line| line.starts_with('<'))
+                && lines.last().unwrap().starts_with("<2>"),
+            "{lines:#?}"
+        );
         let redirected = lines_of_failed_start(flags, false);
-        assert!(!redirected.is_empty() && !redirected.iter().any(|line| line.starts_with('<')), "{redirected:#?}");
+        assert!(
+            !redirected.is_empty() && !redirected.iter().any(|line| line.starts_with('<')),
+            "{redirected:#?}"
+        );
     }
     for flag in ["--no-such-flag", "--log-outputs=/dev/null/log"] {
         assert!(lines_of_failed_start(&[flag], true)[0].starts_with("<2>"), "{flag}");
@@ -163,7 +191,8 @@ pub(super) struct StoppedThread(libc::pid_t);
 impl StoppedThread {
     pub(super) fn thread(pid: u32, name: &str) -> StoppedThread {
         let tasks = fs::read_dir(format!("/proc/{pid}/task")).unwrap().map(|task| task.unwrap());
-        let mut named = tasks.filter(|task| fs::read_to_string(task.path().join("comm")).unwrap().trim() == name);
+        let mut named = tasks
+            .filter(|task| fs::read_to_string(task.path().join("comm")).unwrap().trim() == name);
         let id = named.next().expect("a thread of that name").file_name();
         let id: libc::pid_t = id.to_str().unwrap().parse().unwrap();
         let null = std::ptr::null_mut::<libc::c_void>();
@@ -190,9 +219,12 @@ impl Drop for StoppedThread {
 #[test]
 fn stalled_thread_stops_watchdog_pings() {
     let dir = tempfile::tempdir().unwrap();
-    let (manager, server) = Manager::of(Server::builder().env("WATCHDOG_USEC", "300000"), dir.path());
+    let (manager, server) =
+        Manager::of(Server::builder().env("WATCHDOG_USEC", "300000"), dir.path());
     let server = server.start();
-    for (thread, description) in [("loop", "the event loop"), ("rpc-0", "a network thread"), ("peers", "a network thread")] {
+    for (thread, description) in
+        [("loop", "the event loop"), ("rpc-0", "a network thread"), ("peers", "a network thread")]
+    {
         manager.expect("WATCHDOG=1");
         let stopped = StoppedThread::thread(server.pid(), thread);
         let stalled = format!("STATUS=stalled: {description} is not responding\n");

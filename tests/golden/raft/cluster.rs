@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
 
 use bramble::raft::{
-    Body, ConfState, Config, Core, Effects, Entry, EntryKind, Event, HardState, Index, LogId, MemberId, Message, PersistSeq,
-    Restored, Snapshot, Unsynced,
+    Body, ConfState, Config, Core, Effects, Entry, EntryKind, Event, HardState, Index, LogId,
+    MemberId, Message, PersistSeq, Restored, Snapshot, Unsynced,
 };
 
 pub const ELECTION_TICKS: u32 = 10;
@@ -31,7 +31,8 @@ impl Disk {
         if let Some(first) = unsynced.entries.first() {
             self.entries.retain(|entry| entry.id.index < first.id.index);
         }
-        self.entries.extend(unsynced.entries.into_iter().filter(|entry| entry.id.index > self.base.index));
+        self.entries
+            .extend(unsynced.entries.into_iter().filter(|entry| entry.id.index > self.base.index));
     }
 }
 
@@ -166,7 +167,10 @@ impl Cluster {
         }
         // This model stores the current configuration as the one at `index`, so it must not have
         // changed since.
-        let later_conf = member.applied.iter().any(|entry| entry.id.index > index && entry.kind == EntryKind::ConfChange);
+        let later_conf = member
+            .applied
+            .iter()
+            .any(|entry| entry.id.index > index && entry.kind == EntryKind::ConfChange);
         if later_conf {
             return;
         }
@@ -246,7 +250,9 @@ impl Cluster {
             self.reads.push((id, read.id, read.index));
         }
         self.trace.extend(effects.lost_reads.iter().map(|read| format!("{id}: lost read {read}")));
-        self.trace.extend(effects.snapshots.iter().map(|member| format!("{id}: {member} needs a snapshot")));
+        self.trace.extend(
+            effects.snapshots.iter().map(|member| format!("{id}: {member} needs a snapshot")),
+        );
         if effects.removed {
             self.trace.push(format!("{id}: is removed"));
         }
@@ -300,7 +306,8 @@ impl Cluster {
 pub fn parse_conf(text: &str) -> ConfState {
     let mut conf = ConfState::default();
     for word in text.split_whitespace() {
-        let ids = |list: &str| list.split(',').map(|id| MemberId(id.parse().expect("id"))).collect();
+        let ids =
+            |list: &str| list.split(',').map(|id| MemberId(id.parse().expect("id"))).collect();
         match word.split_once('=') {
             Some(("voters", list)) => conf.voters = ids(list),
             Some(("learners", list)) => conf.learners = ids(list),
@@ -312,8 +319,14 @@ pub fn parse_conf(text: &str) -> ConfState {
 
 /// The inverse of [`parse_conf`].
 pub fn show_conf(conf: &ConfState) -> String {
-    let ids = |members: &[MemberId]| members.iter().map(|member| member.0.to_string()).collect::<Vec<_>>().join(",");
-    let learners = if conf.learners.is_empty() { String::new() } else { format!(" learners={}", ids(&conf.learners)) };
+    let ids = |members: &[MemberId]| {
+        members.iter().map(|member| member.0.to_string()).collect::<Vec<_>>().join(",")
+    };
+    let learners = if conf.learners.is_empty() {
+        String::new()
+    } else {
+        format!(" learners={}", ids(&conf.learners))
+    };
     format!("voters={}{learners}", ids(&conf.voters))
 }
 
@@ -347,7 +360,9 @@ fn show_body(message: &Message) -> String {
             format!("vote last={last} commit={commit}{}", if *forced { " forced" } else { "" })
         }
         Body::VoteResponse { granted, .. } => format!("vote granted={granted}"),
-        Body::Append { prev, entries, commit } => format!("append prev={prev} {} commit={commit}", show_entries(entries)),
+        Body::Append { prev, entries, commit } => {
+            format!("append prev={prev} {} commit={commit}", show_entries(entries))
+        }
         Body::Appended { matched } => format!("appended matched={matched}"),
         Body::AppendRejected { prev, hint } => format!("rejected prev={prev} hint={hint}"),
         Body::Heartbeat { commit, round } => format!("heartbeat commit={commit} round={round}"),

@@ -61,8 +61,17 @@ impl Simulation {
         let history = BTreeMap::new();
         let leaders = BTreeMap::new();
         let votes = BTreeMap::new();
-        let mut simulation =
-            Simulation { seed, random, cluster, history, leaders, votes, reads: Vec::new(), proposals: 0, checked_lines: 0 };
+        let mut simulation = Simulation {
+            seed,
+            random,
+            cluster,
+            history,
+            leaders,
+            votes,
+            reads: Vec::new(),
+            proposals: 0,
+            checked_lines: 0,
+        };
         let voters = 1 + simulation.random.below(MEMBERS);
         let conf = ConfState { voters: (1..=voters).map(MemberId).collect(), learners: Vec::new() };
         for id in 1..=MEMBERS {
@@ -141,7 +150,8 @@ impl Simulation {
 
     /// A random member that believes it is the leader.
     fn leader(&mut self) -> Option<u64> {
-        let leads = |id: &u64| self.cluster.members[id].core.as_ref().is_some_and(|core| core.is_leader());
+        let leads =
+            |id: &u64| self.cluster.members[id].core.as_ref().is_some_and(|core| core.is_leader());
         let leaders: Vec<u64> = (1..=MEMBERS).filter(leads).collect();
         (!leaders.is_empty()).then(|| leaders[self.random.below(leaders.len() as u64) as usize])
     }
@@ -158,7 +168,8 @@ impl Simulation {
         if waiting == 0 {
             return;
         }
-        let position = if self.random.below(3) == 0 { self.random.below(waiting) } else { 0 } as usize;
+        let position =
+            if self.random.below(3) == 0 { self.random.below(waiting) } else { 0 } as usize;
         match self.random.below(40) {
             0 => drop(self.cluster.network.remove(position)),
             1 => {
@@ -238,7 +249,11 @@ impl Simulation {
                 _ => continue,
             };
             let first = *self.votes.entry((message.from, message.term)).or_insert(candidate);
-            assert_eq!(first, candidate, "member {} votes twice in term {}", message.from, message.term);
+            assert_eq!(
+                first, candidate,
+                "member {} votes twice in term {}",
+                message.from, message.term
+            );
         }
     }
 
@@ -257,9 +272,13 @@ impl Simulation {
         }
         for (id, read, index) in self.cluster.reads.drain(..) {
             let began_at = self.reads[read as usize];
-            assert!(index >= began_at, "member {id} serves read {read} at {index}, but {began_at} was applied before it");
+            assert!(
+                index >= began_at,
+                "member {id} serves read {read} at {index}, but {began_at} was applied before it"
+            );
         }
-        let fault = self.cluster.trace[self.checked_lines..].iter().find(|line| line.contains("fault"));
+        let fault =
+            self.cluster.trace[self.checked_lines..].iter().find(|line| line.contains("fault"));
         assert!(fault.is_none(), "{fault:?}");
         self.cluster.trace.drain(..self.cluster.trace.len().saturating_sub(300));
         self.checked_lines = self.cluster.trace.len();
@@ -284,13 +303,20 @@ impl Simulation {
             self.check();
         }
         let members = &self.cluster.members;
-        let leader = members.values().filter_map(|member| member.core.as_ref()).find(|core| core.is_leader());
+        let leader = members
+            .values()
+            .filter_map(|member| member.core.as_ref())
+            .find(|core| core.is_leader());
         let leader = leader.expect("a leader after the faults have ended");
         assert_eq!(leader.committed(), leader.last().index, "everything commits");
         assert!(self.history[&leader.committed()].data.starts_with(b"p"), "new proposals commit");
         for member in leader.conf().members() {
             let core = members[&member.0].core.as_ref().expect("running");
-            assert_eq!((core.last(), core.applied()), (leader.last(), leader.applied()), "member {member} caught up");
+            assert_eq!(
+                (core.last(), core.applied()),
+                (leader.last(), leader.applied()),
+                "member {member} caught up"
+            );
         }
     }
 

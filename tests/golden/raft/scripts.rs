@@ -1,6 +1,8 @@
 //! The commands of the scripts in `tests/golden/scripts/raft`.
 
-use bramble::raft::{Body, ConfState, Core, Entry, EntryKind, Event, Index, LogId, MemberId, Message, Term};
+use bramble::raft::{
+    Body, ConfState, Core, Entry, EntryKind, Event, Index, LogId, MemberId, Message, Term,
+};
 
 use super::cluster::{Cluster, Disk, parse_conf, show_entries};
 use crate::golden::script::{Runner, run_scripts};
@@ -21,9 +23,12 @@ impl Runner for RaftRunner {
             "max-append" => self.0.max_append_bytes = number(1) as usize,
             "cluster" => self.form(number(1)),
             "node" => self.0.add(id(), parse_disk(&words[2..])),
-            "tick" => (0..words.get(2).map_or(1, |_| number(2))).for_each(|_| self.0.step(id(), Event::Tick)),
+            "tick" => (0..words.get(2).map_or(1, |_| number(2)))
+                .for_each(|_| self.0.step(id(), Event::Tick)),
             "campaign" => self.campaign(id()),
-            "propose" => words[2..].iter().for_each(|data| self.propose(id(), EntryKind::Normal, data)),
+            "propose" => {
+                words[2..].iter().for_each(|data| self.propose(id(), EntryKind::Normal, data))
+            }
             "batch" => self.batch(id(), &words[2..]),
             "conf" => self.propose(id(), EntryKind::ConfChange, &words[2..].join(" ")),
             "read" => self.0.step(id(), Event::ReadIndex(number(2))),
@@ -31,7 +36,8 @@ impl Runner for RaftRunner {
             "no-leader" => self.0.step(id(), Event::NoLeader),
             "suspect" => self.call(id(), Core::suspect_leader),
             "trust" => self.call(id(), Core::trust_leader),
-            "hasten" => (0..words.get(2).map_or(1, |_| number(2))).for_each(|_| self.call(id(), Core::hasten_election)),
+            "hasten" => (0..words.get(2).map_or(1, |_| number(2)))
+                .for_each(|_| self.call(id(), Core::hasten_election)),
             "snapshot" => self.0.send_snapshot(id(), number(2)),
             "snapshot-done" => self.0.step(id(), Event::SnapshotDone(MemberId(number(2)))),
             "recv" => self.receive(id(), &words[2..]),
@@ -117,31 +123,55 @@ impl RaftRunner {
     /// Delivers a scripted message: `recv 1 from=2 term=3 append prev=1/1 entries=2/2,2/3
     /// commit=3`.
     fn receive(&mut self, id: u64, words: &[&str]) {
-        let field = |name: &str| words.iter().find_map(|word| word.strip_prefix(name)?.strip_prefix('='));
+        let field =
+            |name: &str| words.iter().find_map(|word| word.strip_prefix(name)?.strip_prefix('='));
         let number = |name: &str| field(name).map_or(0, |value| value.parse().expect("a number"));
         let log_id = |name: &str| field(name).map_or(LogId::default(), parse_log_id);
         let kind = words.iter().find(|word| !word.contains('=')).expect("a message type");
         let granted = !words.contains(&"granted=false");
-        let entries = || field("entries").into_iter().flat_map(|list| list.split(',')).map(parse_entry).collect();
+        let entries = || {
+            field("entries").into_iter().flat_map(|list| list.split(',')).map(parse_entry).collect()
+        };
         let body = match *kind {
-            "prevote" if field("last").is_some() => Body::PreVote { last: log_id("last"), commit: log_id("commit") },
+            "prevote" if field("last").is_some() => {
+                Body::PreVote { last: log_id("last"), commit: log_id("commit") }
+            }
             "prevote" => Body::PreVoteResponse { granted, commit: log_id("commit") },
-            "vote" if field("last").is_some() => Body::Vote { last: log_id("last"), forced: false, commit: log_id("commit") },
+            "vote" if field("last").is_some() => {
+                Body::Vote { last: log_id("last"), forced: false, commit: log_id("commit") }
+            }
             "vote" => Body::VoteResponse { granted, commit: log_id("commit") },
-            "append" => Body::Append { prev: log_id("prev"), entries: entries(), commit: Index(number("commit")) },
+            "append" => Body::Append {
+                prev: log_id("prev"),
+                entries: entries(),
+                commit: Index(number("commit")),
+            },
             "appended" => Body::Appended { matched: Index(number("matched")) },
-            "rejected" => Body::AppendRejected { prev: Index(number("prev")), hint: log_id("hint") },
-            "heartbeat" => Body::Heartbeat { commit: Index(number("commit")), round: number("round") },
+            "rejected" => {
+                Body::AppendRejected { prev: Index(number("prev")), hint: log_id("hint") }
+            }
+            "heartbeat" => {
+                Body::Heartbeat { commit: Index(number("commit")), round: number("round") }
+            }
             "answered" => Body::HeartbeatResponse { round: number("round") },
             "timeout" => Body::TimeoutNow,
-            "snapshot" => Body::Snapshot { last: log_id("last"), conf: parse_conf(&words.join(" ")) },
+            "snapshot" => {
+                Body::Snapshot { last: log_id("last"), conf: parse_conf(&words.join(" ")) }
+            }
             "readindex" => Body::ReadIndex { number: number("number") },
-            "readable" => Body::ReadIndexResponse { number: number("number"), index: Index(number("index")) },
+            "readable" => {
+                Body::ReadIndexResponse { number: number("number"), index: Index(number("index")) }
+            }
             "removed" => Body::Removed { applied: Index(number("applied")) },
             unknown => panic!("no message {unknown}"),
         };
         let to = if field("to").is_some() { number("to") } else { id };
-        let message = Message { from: MemberId(number("from")), to: MemberId(to), term: Term(number("term")), body };
+        let message = Message {
+            from: MemberId(number("from")),
+            to: MemberId(to),
+            term: Term(number("term")),
+            body,
+        };
         self.0.step(id, Event::Recv(message));
     }
 
@@ -170,8 +200,12 @@ fn parse_disk(words: &[&str]) -> Disk {
     for word in words {
         match word.split_once('=') {
             Some(("term", term)) => disk.hard_state.term = Term(term.parse().expect("a term")),
-            Some(("vote", vote)) => disk.hard_state.vote = Some(MemberId(vote.parse().expect("a member"))),
-            Some(("commit", commit)) => disk.hard_state.commit = Index(commit.parse().expect("an index")),
+            Some(("vote", vote)) => {
+                disk.hard_state.vote = Some(MemberId(vote.parse().expect("a member")))
+            }
+            Some(("commit", commit)) => {
+                disk.hard_state.commit = Index(commit.parse().expect("an index"))
+            }
             Some(("base", base)) => disk.base = parse_log_id(base),
             Some(("log", log)) => disk.entries = log.split(',').map(parse_entry).collect(),
             _ => {}
@@ -182,12 +216,17 @@ fn parse_disk(words: &[&str]) -> Disk {
 
 fn parse_log_id(text: &str) -> LogId {
     let (term, index) = text.split_once('/').expect("term/index");
-    LogId { term: Term(term.parse().expect("a term")), index: Index(index.parse().expect("an index")) }
+    LogId {
+        term: Term(term.parse().expect("a term")),
+        index: Index(index.parse().expect("an index")),
+    }
 }
 
 fn parse_entry(text: &str) -> Entry {
     let (id, data) = text.split_once(':').unwrap_or((text, ""));
     let kind = if data.starts_with("conf") { EntryKind::ConfChange } else { EntryKind::Normal };
-    let data = data.strip_prefix("conf-").map_or(data.to_string(), |conf| format!("voters={}", conf.replace('+', ",")));
+    let data = data
+        .strip_prefix("conf-")
+        .map_or(data.to_string(), |conf| format!("voters={}", conf.replace('+', ",")));
     Entry { id: parse_log_id(id), kind, data: data.into() }
 }

@@ -21,11 +21,13 @@ use tidy::guards::{self, Guard, Test};
 #[ignore = "builds a copy of the tree, and runs hundreds of tests one by one: make soak SUITE=guards"]
 fn soak_mutations_fail_their_tests() {
     let wanted = std::env::var("GUARD").unwrap_or_default();
-    let mut chosen: Vec<Guard> = guards::all().into_iter().filter(|guard| guard.matches(&wanted)).collect();
+    let mut chosen: Vec<Guard> =
+        guards::all().into_iter().filter(|guard| guard.matches(&wanted)).collect();
     assert!(!chosen.is_empty(), "no guard matches {wanted:?}");
     let since = std::env::var("SINCE").unwrap_or_default();
     if !since.is_empty() {
-        let changes = Changes::since(tidy::root(), &since).unwrap_or_else(|reason| panic!("{reason}"));
+        let changes =
+            Changes::since(tidy::root(), &since).unwrap_or_else(|reason| panic!("{reason}"));
         let total = chosen.len();
         chosen.retain(|guard| changes.affect(guard));
         println!("{} of {total} guards have changed since {since}", chosen.len());
@@ -41,20 +43,33 @@ fn soak_mutations_fail_their_tests() {
         if !baseline.contains_key(test) {
             let program = match sandbox.build(test.target) {
                 Built::Binary(program) => program,
-                Built::Error(reason) => panic!("the tree does not build with the mutation switches inserted: {reason}"),
+                Built::Error(reason) => {
+                    panic!("the tree does not build with the mutation switches inserted: {reason}")
+                }
             };
             baseline.insert(test.clone(), sandbox.run(&program, test));
         }
     }
-    let failing: Vec<_> = baseline.iter().filter(|(_, verdict)| **verdict != Verdict::Passed).collect();
-    println!("{} guards, {} tests; not passing without a mutation: {failing:?}", chosen.len(), baseline.len());
+    let failing: Vec<_> =
+        baseline.iter().filter(|(_, verdict)| **verdict != Verdict::Passed).collect();
+    println!(
+        "{} guards, {} tests; not passing without a mutation: {failing:?}",
+        chosen.len(),
+        baseline.len()
+    );
 
     let mut survived = Vec::new();
     let mut evaluate = |at: usize, _reverted_on_drop: Restore| {
         let guard = &chosen[at];
         let outcome = outcome(&sandbox, guard);
         let word = if outcome.is_ok() { "killed" } else { "SURVIVED" };
-        println!("{:3}/{} {word:8}  {}: {}", at + 1, chosen.len(), guard.title, outcome.clone().unwrap_or_else(|reason| reason));
+        println!(
+            "{:3}/{} {word:8}  {}: {}",
+            at + 1,
+            chosen.len(),
+            guard.title,
+            outcome.clone().unwrap_or_else(|reason| reason)
+        );
         if let Err(reason) = outcome {
             survived.push(format!("{}: {}: {reason}", guard.location, guard.title));
         }
@@ -63,10 +78,22 @@ fn soak_mutations_fail_their_tests() {
     drop(switched_files);
     // Each guard without a switch needs its own build.
     for (at, guard) in chosen.iter().enumerate().filter(|(at, _)| !switched.contains(at)) {
-        evaluate(at, sandbox.replace(&guard.file, &guard.mutated(&sandbox.root).expect("the guard matches the source")));
+        evaluate(
+            at,
+            sandbox.replace(
+                &guard.file,
+                &guard.mutated(&sandbox.root).expect("the guard matches the source"),
+            ),
+        );
     }
     assert!(failing.is_empty(), "tests that do not pass without a mutation: {failing:?}");
-    assert!(survived.is_empty(), "{} of {} mutations survived:\n{}", survived.len(), chosen.len(), survived.join("\n"));
+    assert!(
+        survived.is_empty(),
+        "{} of {} mutations survived:\n{}",
+        survived.len(),
+        chosen.len(),
+        survived.join("\n")
+    );
 }
 
 /// Runs the tests of `guard`, whose mutation must be active. Returns their names if all fail, and
@@ -75,7 +102,9 @@ fn outcome(sandbox: &Sandbox, guard: &Guard) -> Result<String, String> {
     let mut failed = Vec::new();
     for test in &guard.tests {
         match sandbox.build(test.target) {
-            Built::Error(reason) => return Err(format!("the mutated tree does not build: {reason}")),
+            Built::Error(reason) => {
+                return Err(format!("the mutated tree does not build: {reason}"));
+            }
             Built::Binary(program) => match sandbox.run(&program, test) {
                 Verdict::Failed => failed.push(test.name.clone()),
                 Verdict::TimedOut => failed.push(format!("{} (timed out)", test.name)),

@@ -75,7 +75,8 @@ impl Sandbox {
         fs::create_dir_all(&root).unwrap();
         let lock = fs::File::create(dir.join("lock")).unwrap();
         lock.lock().unwrap();
-        let sandbox = Sandbox { tree: tree.to_owned(), root, target: dir.join("target"), _lock: lock };
+        let sandbox =
+            Sandbox { tree: tree.to_owned(), root, target: dir.join("target"), _lock: lock };
         for part in PARTS {
             sandbox.copy(Path::new(part)).unwrap();
         }
@@ -96,7 +97,11 @@ impl Sandbox {
             for old in fs::read_dir(&to)? {
                 let old = old?;
                 if !from.join(old.file_name()).exists() {
-                    if old.path().is_dir() { fs::remove_dir_all(old.path())? } else { fs::remove_file(old.path())? }
+                    if old.path().is_dir() {
+                        fs::remove_dir_all(old.path())?
+                    } else {
+                        fs::remove_file(old.path())?
+                    }
                 }
             }
             for entry in fs::read_dir(&from)? {
@@ -125,13 +130,16 @@ impl Sandbox {
     pub fn insert_switches(&self, guards: &[Guard]) -> (BTreeSet<usize>, Vec<Restore>) {
         let root = Path::new("src/core/lib.rs");
         let mut by_file = BTreeMap::from([(root, Vec::new())]);
-        for (number, guard) in guards.iter().enumerate().filter(|(_, guard)| guard.file.starts_with("src/core")) {
+        for (number, guard) in
+            guards.iter().enumerate().filter(|(_, guard)| guard.file.starts_with("src/core"))
+        {
             by_file.entry(&guard.file).or_default().push((number, guard));
         }
         let mut switched = BTreeSet::new();
         let mut files = Vec::new();
         for (file, guards) in by_file {
-            let (mut text, numbers) = switches::insert(&fs::read_to_string(self.root.join(file)).unwrap(), &guards);
+            let (mut text, numbers) =
+                switches::insert(&fs::read_to_string(self.root.join(file)).unwrap(), &guards);
             if file == root {
                 text += &switches::reader(&self.root.join(SWITCH));
             }
@@ -151,11 +159,19 @@ impl Sandbox {
     /// Builds the tests of a target.
     pub fn build(&self, target: Target) -> Built {
         let mut command = Command::new(env!("CARGO"));
-        command.args(["test", "--locked", "--workspace", "--no-run", "--message-format=json-render-diagnostics"]);
+        command.args([
+            "test",
+            "--locked",
+            "--workspace",
+            "--no-run",
+            "--message-format=json-render-diagnostics",
+        ]);
         match target {
             Target::Lib => {
                 let others = ["bramble", "bramble-commands", "bramble-tests", "tidy"];
-                command.args(["--profile", "dev", "--lib"]).args(others.map(|package| format!("--exclude={package}")))
+                command
+                    .args(["--profile", "dev", "--lib"])
+                    .args(others.map(|package| format!("--exclude={package}")))
             }
             Target::Tests => command.args(["--test", "tests"]),
             Target::Sim => command.args(["--test", "sim"]),
@@ -178,7 +194,10 @@ impl Sandbox {
     /// Runs one test in its own process, since a mutation may abort the process.
     pub fn run(&self, program: &Path, test: &Test) -> Verdict {
         let mut command = Command::new(program);
-        command.args(["--include-ignored", "--exact", &test.name]).current_dir(&self.root).env_remove("BRAMBLE_BIN");
+        command
+            .args(["--include-ignored", "--exact", &test.name])
+            .current_dir(&self.root)
+            .env_remove("BRAMBLE_BIN");
         let simulates = test.target == Target::Sim;
         if simulates {
             command.env("SEEDS", std::env::var("SEEDS").as_deref().unwrap_or(SIMULATED_RUNS));

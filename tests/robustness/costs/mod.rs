@@ -1,4 +1,5 @@
-//! Enforces the limits on the cost of a request, which `support::measure::costs` defines and measures.
+//! Enforces the limits on the cost of a request, which `support::measure::costs` defines and
+//! measures.
 
 use crate::support::measure::costs::{Limit, load, release_binary};
 use crate::support::skipped;

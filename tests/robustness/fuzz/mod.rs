@@ -1,5 +1,6 @@
 //! Runs the fuzz targets without libFuzzer: replays the corpus, then tries mutations of it from a
-//! fixed seed, for `FUZZ_SECONDS` if that is set. `make fuzz` runs the same targets with coverage guidance.
+//! fixed seed, for `FUZZ_SECONDS` if that is set. `make fuzz` runs the same targets with coverage
+//! guidance.
 //!
 //! The corpus is in `tests/robustness/fuzz/corpus/<target>/`. An input that found a bug is named
 //! after the bug. The others were selected for coverage.
@@ -144,9 +145,11 @@ fn replay_and_mutate(name: &str) {
         println!("{}", path.display());
         runner.run(input);
     }
-    let mut random = Random::from_seed(std::env::var("SEED").map_or(1, |seed| seed.parse().expect("SEED is a number")));
-    let (mutations, time_limit) =
-        env_number("FUZZ_SECONDS").map_or((MUTATIONS, TIME_LIMIT), |seconds| (u64::MAX, Duration::from_secs(seconds)));
+    let mut random = Random::from_seed(
+        std::env::var("SEED").map_or(1, |seed| seed.parse().expect("SEED is a number")),
+    );
+    let (mutations, time_limit) = env_number("FUZZ_SECONDS")
+        .map_or((MUTATIONS, TIME_LIMIT), |seconds| (u64::MAX, Duration::from_secs(seconds)));
     let started = Instant::now();
     let mut runs = 0;
     while runs < mutations && started.elapsed() <= time_limit {
@@ -158,7 +161,8 @@ fn replay_and_mutate(name: &str) {
 
 /// The paths and contents of a target's corpus files, sorted by name.
 fn corpus(target: &Target) -> Vec<(PathBuf, Vec<u8>)> {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("robustness/fuzz/corpus").join(target.name);
+    let dir =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("robustness/fuzz/corpus").join(target.name);
     let entries = fs::read_dir(&dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
     paths.sort();
@@ -173,7 +177,8 @@ struct Runner<'a> {
 
 impl<'a> Runner<'a> {
     fn new(target: &'a Target) -> Runner<'a> {
-        let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("fuzz-{}.last", target.name));
+        let path =
+            Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("fuzz-{}.last", target.name));
         println!("on failure, the failing input is in {}", path.display());
         Runner { target, path }
     }
@@ -194,7 +199,9 @@ fn mutated(corpus: &[(PathBuf, Vec<u8>)], random: &mut Random) -> Vec<u8> {
         match random.below(7) {
             0 if at < input.len() => input[at] ^= 1 << random.below(8),
             1 if at < input.len() => input[at] = random.next() as u8,
-            2 if at < input.len() => input[at] = [0, 1, 127, 128, 254, 255][random.below(6) as usize],
+            2 if at < input.len() => {
+                input[at] = [0, 1, 127, 128, 254, 255][random.below(6) as usize]
+            }
             3 => drop(input.drain(at..end)),
             4 => {
                 let chunk: Vec<u8> = (0..=random.below(16)).map(|_| random.next() as u8).collect();

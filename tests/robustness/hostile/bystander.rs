@@ -36,7 +36,11 @@ impl Bystander {
         assert_eq!(read.kvs[0].value, value, "the read returns the value just written");
         let seen = self.watching.events();
         assert_eq!(seen.events.len(), 1, "one put is one event: {seen:?}");
-        assert_eq!(seen.events[0].kv.as_ref().unwrap().value, value, "the event has the value just written");
+        assert_eq!(
+            seen.events[0].kv.as_ref().unwrap().value,
+            value,
+            "the event has the value just written"
+        );
         self.rounds += 1;
     }
 
@@ -50,10 +54,20 @@ impl Bystander {
 
     /// Prints the count, p50 and p99 latency of the puts and gets since the last report.
     pub fn print_latencies(&mut self, when: &str) {
-        for (what, mut times) in [("puts", std::mem::take(&mut self.puts)), ("gets", std::mem::take(&mut self.gets))] {
+        for (what, mut times) in
+            [("puts", std::mem::take(&mut self.puts)), ("gets", std::mem::take(&mut self.gets))]
+        {
             times.sort();
-            let at = |share: f64| times[((times.len() as f64 * share) as usize).min(times.len() - 1)].as_secs_f64() * 1e3;
-            println!("  bystander {what} {when}: {}, p50 {:.1} ms, p99 {:.1} ms", times.len(), at(0.5), at(0.99));
+            let at = |share: f64| {
+                times[((times.len() as f64 * share) as usize).min(times.len() - 1)].as_secs_f64()
+                    * 1e3
+            };
+            println!(
+                "  bystander {what} {when}: {}, p50 {:.1} ms, p99 {:.1} ms",
+                times.len(),
+                at(0.5),
+                at(0.99)
+            );
         }
     }
 }

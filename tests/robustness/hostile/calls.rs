@@ -7,7 +7,9 @@ use super::{CALL_BYTES, MIB, REQUEST_BYTES, Size, Victim, attacks, withstands};
 use crate::support::Server;
 use crate::support::grpc;
 use crate::support::requests::{IntoOp, KEEP_ALIVE, Unary, WATCH, key, put, then};
-use crate::support::wire::{self, DATA, END_HEADERS, END_STREAM, HEADERS, RST_STREAM, Sent, WINDOW_UPDATE, Wire, frame};
+use crate::support::wire::{
+    self, DATA, END_HEADERS, END_STREAM, HEADERS, RST_STREAM, Sent, WINDOW_UPDATE, Wire, frame,
+};
 use bramble::pb::etcdserverpb::{PutRequest, RangeRequest, TxnRequest};
 use bytes::Bytes;
 use prost::Message;
@@ -55,7 +57,9 @@ fn idle_watch_streams(server: &Server, size: Size) {
 }
 
 fn idle_keep_alive_streams(server: &Server, size: Size) {
-    withstands(server, KEEP_ALIVE, CALL_BYTES, |victim| open(victim, KEEP_ALIVE, size.of(40_000, 1_000_000)));
+    withstands(server, KEEP_ALIVE, CALL_BYTES, |victim| {
+        open(victim, KEEP_ALIVE, size.of(40_000, 1_000_000))
+    });
 }
 
 /// Rapid Reset (CVE-2023-44487).
@@ -64,7 +68,10 @@ fn rapid_reset(server: &Server, size: Size) {
         withstands(server, "rapid reset", 24 * MIB, |victim| {
             let mut wire = Wire::with_preface(&victim.target);
             let first = wire.stream();
-            assert_eq!(wire.send(&frame(HEADERS, END_HEADERS, first, &wire::call(path))), Sent::All);
+            assert_eq!(
+                wire.send(&frame(HEADERS, END_HEADERS, first, &wire::call(path))),
+                Sent::All
+            );
             let block = wire::indexed_call();
             let sent = wire.flood_with(size.of(50_000, 1_000_000), |wire, bytes| {
                 let stream = wire.stream();
@@ -82,7 +89,10 @@ fn made_you_reset(server: &Server, size: Size) {
     withstands(server, "made to reset", 24 * MIB, |victim| {
         let mut wire = Wire::with_preface(&victim.target);
         let first = wire.stream();
-        assert_eq!(wire.send(&frame(HEADERS, END_HEADERS, first, &wire::call(RangeRequest::PATH))), Sent::All);
+        assert_eq!(
+            wire.send(&frame(HEADERS, END_HEADERS, first, &wire::call(RangeRequest::PATH))),
+            Sent::All
+        );
         let block = wire::indexed_call();
         let sent = wire.flood_with(size.of(50_000, 1_000_000), |wire, bytes| {
             let stream = wire.stream();
@@ -122,7 +132,10 @@ fn unread_responses(server: &Server, size: Size) {
 fn unread_rejections(server: &Server, size: Size) {
     withstands(server, "unread rejections", 48 * MIB, |victim| {
         let count = size.of(100_000, 2_000_000);
-        [unread(victim, RangeRequest::PATH, b"", count), unread(victim, "/etcdserverpb.KV/Nonsense", b"", count)]
+        [
+            unread(victim, RangeRequest::PATH, b"", count),
+            unread(victim, "/etcdserverpb.KV/Nonsense", b"", count),
+        ]
     });
 }
 
@@ -167,9 +180,14 @@ fn huge_length_prefixes(server: &Server, size: Size) {
         let client = victim.server.client();
         for path in [PutRequest::PATH, WATCH, KEEP_ALIVE] {
             for _ in 0..size.of(20, 1_000) {
-                let response = client.raw(path, &[], Bytes::from_static(b"\0\xff\xff\xff\xff!")).unwrap();
+                let response =
+                    client.raw(path, &[], Bytes::from_static(b"\0\xff\xff\xff\xff!")).unwrap();
                 let text = "grpc: received message larger than max (4294967295 vs. 2097152)";
-                assert_eq!(response.status, grpc::Status::new(grpc::Code::ResourceExhausted, text), "{path}");
+                assert_eq!(
+                    response.status,
+                    grpc::Status::new(grpc::Code::ResourceExhausted, text),
+                    "{path}"
+                );
             }
         }
         // A length just within the limit, with no payload: the server must not allocate for it.
@@ -206,7 +224,8 @@ fn deeply_nested_txns(server: &Server, size: Size) {
                 }
             }
             reversed.reverse();
-            let response = client.raw(TxnRequest::PATH, &[], grpc::frame(false, &reversed)).unwrap();
+            let response =
+                client.raw(TxnRequest::PATH, &[], grpc::frame(false, &reversed)).unwrap();
             assert_ne!(response.status.code, grpc::Code::Ok);
         }
     });
@@ -217,7 +236,8 @@ fn write_flood(server: &Server, size: Size) {
     withstands(server, "flood of writes", 128 * MIB, |victim| {
         let client = victim.server.client();
         for _ in 0..size.of(4, 50) {
-            let writes: Vec<PutRequest> = (0..5_000).map(|n| put(format!("flood/{n}"), vec![b'x'; 100])).collect();
+            let writes: Vec<PutRequest> =
+                (0..5_000).map(|n| put(format!("flood/{n}"), vec![b'x'; 100])).collect();
             for response in client.call_all(&writes, 5_000) {
                 response.unwrap();
             }

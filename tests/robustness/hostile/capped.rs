@@ -1,4 +1,5 @@
-//! Exhausts the memory budgets together, in a leader that the kernel kills if it exceeds its cgroup's limit.
+//! Exhausts the memory budgets together, in a leader that the kernel kills if it exceeds its
+//! cgroup's limit.
 
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -30,7 +31,8 @@ const CONNECTIONS_PER_KIND: usize = 12;
 /// The number of requests or connections that the server has given up on for `reason`.
 fn rejections(server: &Server, reason: &str) -> u64 {
     let metrics = http::get(server, "/metrics").body;
-    let (_, rest) = metrics.split_once(&format!("{{reason=\"{reason}\"}} ")).expect("the sample exists");
+    let (_, rest) =
+        metrics.split_once(&format!("{{reason=\"{reason}\"}} ")).expect("the sample exists");
     rest.lines().next().unwrap().parse().unwrap()
 }
 
@@ -54,7 +56,13 @@ fn waiting_clients() -> [Script; 2] {
     let lock = LockRequest { name: bytes([b'x'; 10_000]), lease: 0 };
     let events = create(WatchCreateRequest { prev_kv: true, ..watch_prefix("written/") });
     [
-        grpc_calls(65_535, LockRequest::PATH, 30, &grpc::frame(false, &lock.encode_to_vec()), END_STREAM),
+        grpc_calls(
+            65_535,
+            LockRequest::PATH,
+            30,
+            &grpc::frame(false, &lock.encode_to_vec()),
+            END_STREAM,
+        ),
         grpc_calls(0, WATCH, 10, &events, 0),
     ]
 }
@@ -68,8 +76,12 @@ fn fill_budgets(victim: &Victim<'_>, while_full: impl FnOnce()) {
         response.unwrap();
     }
     let _watches = exhaust_watches(victim.server);
-    let mut scripts: Vec<_> = all_kinds().into_iter().map(|(_, script)| (script, CONNECTIONS_PER_KIND)).collect();
-    scripts.extend([(unfinished_puts(200, 16_000, 15_000), 3), (unfinished_puts(3, 1 << 20, 16_000), 3)]);
+    let mut scripts: Vec<_> =
+        all_kinds().into_iter().map(|(_, script)| (script, CONNECTIONS_PER_KIND)).collect();
+    scripts.extend([
+        (unfinished_puts(200, 16_000, 15_000), 3),
+        (unfinished_puts(3, 1 << 20, 16_000), 3),
+    ]);
     let release = Barrier::new(scripts.len() + 1);
     let connected = AtomicUsize::new(0);
     std::thread::scope(|scope| {
@@ -81,12 +93,16 @@ fn fill_budgets(victim: &Victim<'_>, while_full: impl FnOnce()) {
             });
         }
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            // Proposals and rows for the checkpoint. Some are rejected, because small requests cannot wait.
+            // Proposals and rows for the checkpoint. Some are rejected, because small requests
+            // cannot wait.
             writer.call_all(&puts("written/", 1_000, 15_000), 200);
-            until("the clients to connect", || (connected.load(Ordering::Relaxed) == scripts.len()).then_some(()));
+            until("the clients to connect", || {
+                (connected.load(Ordering::Relaxed) == scripts.len()).then_some(())
+            });
             // Last, because the other clients need calls.
             let _calls = stall(victim, &grpc_calls(0, WATCH, 2_500, &[0], 0), 0);
-            let _idle: Vec<_> = (0..MAX_CONNECTIONS).map(|n| dial(victim.target.addr, n).unwrap()).collect();
+            let _idle: Vec<_> =
+                (0..MAX_CONNECTIONS).map(|n| dial(victim.target.addr, n).unwrap()).collect();
             while_full();
         }));
         release.wait();
@@ -97,7 +113,11 @@ fn fill_budgets(victim: &Victim<'_>, while_full: impl FnOnce()) {
 #[test]
 fn system_serial_leader_survives_full_budgets_in_a_small_cgroup() {
     let Some(cgroup) = Cgroup::create("test") else { return };
-    let cluster = Cluster::of(under_test(), 3, &[&format!("--memory-limit={LIMIT}"), "--election-timeout=5000"]);
+    let cluster = Cluster::of(
+        under_test(),
+        3,
+        &[&format!("--memory-limit={LIMIT}"), "--election-timeout=5000"],
+    );
     let server = cluster.server(cluster.leader());
     // The pages that it already has stay charged to its former cgroup.
     cgroup.confine(server.pid(), CAP - Memory::of(server).anonymous);

@@ -42,14 +42,19 @@ fn silent_connections(server: &Server, size: Size) {
 
 fn idle_after_preface(server: &Server, size: Size) {
     let count = connection_count(size);
-    withstands(server, "idle after the preface", count as u64 * ESTABLISHED_CONNECTION_BYTES, |victim| {
-        let greeted = |n| {
-            let mut wire = Wire::open(&victim.target, n).unwrap();
-            assert_eq!(wire.send(&wire::preface(wire::MAX_WINDOW)), Sent::All);
-            wire
-        };
-        (0..count).map(greeted).collect::<Vec<_>>()
-    });
+    withstands(
+        server,
+        "idle after the preface",
+        count as u64 * ESTABLISHED_CONNECTION_BYTES,
+        |victim| {
+            let greeted = |n| {
+                let mut wire = Wire::open(&victim.target, n).unwrap();
+                assert_eq!(wire.send(&wire::preface(wire::MAX_WINDOW)), Sent::All);
+                wire
+            };
+            (0..count).map(greeted).collect::<Vec<_>>()
+        },
+    );
 }
 
 /// The first half of a TLS ClientHello or, without TLS, of the HTTP/2 preface.
@@ -69,15 +74,20 @@ fn partial_handshake(victim: &Victim<'_>) -> Vec<u8> {
 
 fn partial_handshakes(server: &Server, size: Size) {
     let count = connection_count(size);
-    withstands(server, "idle within a handshake", count as u64 * ESTABLISHED_CONNECTION_BYTES, |victim| {
-        let handshake = partial_handshake(victim);
-        let connect = |n| {
-            let mut stream = dial(victim.target.addr, n).unwrap();
-            stream.write_all(&handshake).unwrap();
-            stream
-        };
-        (0..count).map(connect).collect::<Vec<_>>()
-    });
+    withstands(
+        server,
+        "idle within a handshake",
+        count as u64 * ESTABLISHED_CONNECTION_BYTES,
+        |victim| {
+            let handshake = partial_handshake(victim);
+            let connect = |n| {
+                let mut stream = dial(victim.target.addr, n).unwrap();
+                stream.write_all(&handshake).unwrap();
+                stream
+            };
+            (0..count).map(connect).collect::<Vec<_>>()
+        },
+    );
 }
 
 #[test]
@@ -90,9 +100,13 @@ fn tls_listener_withstands_random_bytes() {
 fn soak_stalled_handshake_times_out() {
     let server = super::server(Security::Tls);
     let mut stream = dial(server.addr(), 0).unwrap();
-    stream.write_all(&partial_handshake(&Victim { server: &server, target: server.target() })).unwrap();
+    stream
+        .write_all(&partial_handshake(&Victim { server: &server, target: server.target() }))
+        .unwrap();
     stream.read_to_end(&mut Vec::new()).expect("the server closes the connection");
-    until("the handshake timeout to be logged", || server.log().contains("no TLS handshake in").then_some(()));
+    until("the handshake timeout to be logged", || {
+        server.log().contains("no TLS handshake in").then_some(())
+    });
 }
 
 fn random_bytes(server: &Server, size: Size) {
@@ -134,7 +148,8 @@ fn slowloris(server: &Server, size: Size) {
         let mut call = wire::preface(wire::MAX_WINDOW);
         call.extend(wire::frame(wire::HEADERS, END_HEADERS, 1, &wire::call(RangeRequest::PATH)));
         call.extend(wire::frame(wire::DATA, END_STREAM, 1, &message));
-        let mut slow: Vec<Wire> = (0..count).map(|n| Wire::open(&victim.target, n).unwrap()).collect();
+        let mut slow: Vec<Wire> =
+            (0..count).map(|n| Wire::open(&victim.target, n).unwrap()).collect();
         for byte in &call {
             for wire in &mut slow {
                 assert_eq!(wire.send(&[*byte]), Sent::All);

@@ -6,8 +6,8 @@ use crate::support::Server;
 use crate::support::grpc;
 use crate::support::requests::{Unary, WATCH, key, put};
 use crate::support::wire::{
-    self, CONTINUATION, DATA, END_HEADERS, GOAWAY, HEADERS, PING, PRIORITY, RST_STREAM, SETTINGS, Sent, WINDOW_UPDATE, Wire,
-    frame,
+    self, CONTINUATION, DATA, END_HEADERS, GOAWAY, HEADERS, PING, PRIORITY, RST_STREAM, SETTINGS,
+    Sent, WINDOW_UPDATE, Wire, frame,
 };
 use bramble::pb::etcdserverpb::{PutRequest, RangeRequest};
 use prost::Message;
@@ -69,25 +69,38 @@ fn settings_flood(server: &Server, size: Size) {
 fn no_op_frame_floods(server: &Server, size: Size) {
     flood(server, "PRIORITY flood", &frame(PRIORITY, 0, 1, &[0, 0, 0, 3, 16]), count(size));
     flood(server, "frames of unknown kinds", &frame(0xbe, 0, 0, b"nothing"), count(size));
-    for (name, kind) in [("RST_STREAM on a closed stream", RST_STREAM), ("WINDOW_UPDATE flood", WINDOW_UPDATE)] {
+    for (name, kind) in
+        [("RST_STREAM on a closed stream", RST_STREAM), ("WINDOW_UPDATE flood", WINDOW_UPDATE)]
+    {
         withstands(server, name, 4 * MIB, |victim| {
             // Open the stream with a zero window. On an idle stream or at the maximum window, the
             // first frame would be an error and end the flood.
             let mut wire = Wire::open(&victim.target, 0).unwrap();
             let stream = wire.stream();
-            wire.send(&[wire::preface(0), frame(HEADERS, END_HEADERS, stream, &wire::call(WATCH))].concat());
-            println!("  {name}: {:?}", wire.flood(&frame(kind, 0, stream, &[0, 0, 0, 8]), count(size)));
+            wire.send(
+                &[wire::preface(0), frame(HEADERS, END_HEADERS, stream, &wire::call(WATCH))]
+                    .concat(),
+            );
+            println!(
+                "  {name}: {:?}",
+                wire.flood(&frame(kind, 0, stream, &[0, 0, 0, 8]), count(size))
+            );
             wire
         });
     }
 }
 
 fn empty_data_flood(server: &Server, size: Size) {
-    for (name, flags, payload) in [("empty DATA flood", 0, &[][..]), ("DATA flood of padding", 8, &[3, 0, 0, 0])] {
+    for (name, flags, payload) in
+        [("empty DATA flood", 0, &[][..]), ("DATA flood of padding", 8, &[3, 0, 0, 0])]
+    {
         withstands(server, name, 4 * MIB, |victim| {
             let mut wire = Wire::with_preface(&victim.target);
             let stream = wire.stream();
-            assert_eq!(wire.send(&frame(HEADERS, END_HEADERS, stream, &wire::call(WATCH))), Sent::All);
+            assert_eq!(
+                wire.send(&frame(HEADERS, END_HEADERS, stream, &wire::call(WATCH))),
+                Sent::All
+            );
             let sent = wire.flood(&frame(DATA, flags, stream, payload), count(size));
             println!("  {name}: {sent:?}");
             wire
@@ -102,24 +115,36 @@ fn one_byte_data_frames(server: &Server, size: Size) {
         let message = grpc::frame(false, &request.encode_to_vec());
         let mut wire = Wire::with_preface(&victim.target);
         let stream = wire.stream();
-        assert_eq!(wire.send(&frame(HEADERS, END_HEADERS, stream, &wire::call(PutRequest::PATH))), Sent::All);
+        assert_eq!(
+            wire.send(&frame(HEADERS, END_HEADERS, stream, &wire::call(PutRequest::PATH))),
+            Sent::All
+        );
         let mut at = 0;
         wire.flood_with(message.len(), |_, bytes| {
             bytes.extend(frame(DATA, u8::from(at + 1 == message.len()), stream, &message[at..=at]));
             at += 1;
         });
         assert_eq!(wire.frame_of(DATA).expect("the put gets a response").stream, stream);
-        assert_eq!(victim.server.client().call(&key("in small frames")).kvs[0].value.len(), request.value.len());
+        assert_eq!(
+            victim.server.client().call(&key("in small frames")).kvs[0].value.len(),
+            request.value.len()
+        );
         wire
     });
 }
 
 fn continuation_flood(server: &Server, size: Size) {
-    for (name, chunk) in [("empty CONTINUATION flood", Vec::new()), ("CONTINUATION flood", wire::field(0, "x", &[b'x'; 1000]))] {
+    for (name, chunk) in [
+        ("empty CONTINUATION flood", Vec::new()),
+        ("CONTINUATION flood", wire::field(0, "x", &[b'x'; 1000])),
+    ] {
         withstands(server, name, 4 * MIB, |victim| {
             let mut wire = Wire::with_preface(&victim.target);
             let stream = wire.stream();
-            assert_eq!(wire.send(&frame(HEADERS, 0, stream, &wire::call(RangeRequest::PATH))), Sent::All);
+            assert_eq!(
+                wire.send(&frame(HEADERS, 0, stream, &wire::call(RangeRequest::PATH))),
+                Sent::All
+            );
             let times = count(size) / if chunk.is_empty() { 1 } else { 100 };
             wire.flood(&frame(CONTINUATION, 0, stream, &chunk), times);
             // Wait for the connection to close, with or without GOAWAY.

@@ -17,7 +17,8 @@ attacks! {
 
 /// Memory that an HTTP/1.1 connection may hold beyond the shared budgets, in bytes.
 const PER_CONNECTION_BYTES: u64 = 512 * 1024;
-pub const WEBSOCKET: &[u8] = b"GET /v3/watch HTTP/1.1\r\nHost: localhost\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\
+pub const WEBSOCKET: &[u8] =
+    b"GET /v3/watch HTTP/1.1\r\nHost: localhost\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\
     Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
 
 /// Opens `count` connections, sends `bytes` on each, and reads nothing.
@@ -31,13 +32,20 @@ fn send_on_many(victim: &Victim<'_>, count: usize, bytes: &[u8]) -> Vec<Box<dyn 
 }
 
 fn post(path: &str, body: &str) -> Vec<u8> {
-    format!("POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}", body.len()).into_bytes()
+    format!(
+        "POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    )
+    .into_bytes()
 }
 
 /// Each body is 1 MB of text and would decode to hundreds of times that.
 fn bodies_of_empty_objects(server: &Server, size: Size) {
-    let request = post("/v3/kv/txn", &format!(r#"{{"compare":[{}{{}}]}}"#, r#"{"lease":0},"#.repeat(85_000)));
-    withstands(server, "empty objects", 32 * MIB, |victim| send_on_many(victim, size.of(4, 8), &request));
+    let request =
+        post("/v3/kv/txn", &format!(r#"{{"compare":[{}{{}}]}}"#, r#"{"lease":0},"#.repeat(85_000)));
+    withstands(server, "empty objects", 32 * MIB, |victim| {
+        send_on_many(victim, size.of(4, 8), &request)
+    });
 }
 
 /// Each connection sends most of an object that is under the size limit, as a body or in a frame.
@@ -57,7 +65,8 @@ fn unfinished_objects(server: &Server, size: Size) {
 
 /// Writes 16 MiB under the prefix `large/`, and returns a range request for it.
 fn fill(server: &Server) -> &'static str {
-    let puts: Vec<_> = (0..256).map(|n| put(format!("large/{n:04}"), vec![b'x'; 1 << 16])).collect();
+    let puts: Vec<_> =
+        (0..256).map(|n| put(format!("large/{n:04}"), vec![b'x'; 1 << 16])).collect();
     for response in server.client().call_all(&puts, 16) {
         response.unwrap();
     }
@@ -72,7 +81,10 @@ fn unread_ranges(server: &Server, size: Size) {
 }
 
 fn unread_watches(server: &Server, size: Size) {
-    let request = post("/v3/watch", &format!(r#"{{"create_request":{{{},"start_revision":1}}}}"#, fill(server)));
+    let request = post(
+        "/v3/watch",
+        &format!(r#"{{"create_request":{{{},"start_revision":1}}}}"#, fill(server)),
+    );
     let count = size.of(8, 500);
     let bound = size.of(64 * MIB, 2 * RESPONSE_BYTES) + count as u64 * PER_CONNECTION_BYTES;
     withstands(server, "unread watches", bound, |victim| send_on_many(victim, count, &request));

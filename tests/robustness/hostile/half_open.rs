@@ -55,7 +55,10 @@ fn half_closed_connections(server: &Server, size: Size) {
         };
         let mut halves: Vec<Wire> = (0..count).map(half).collect();
         for wire in &mut halves {
-            assert!(wire.frame_of(wire::CONTINUATION).is_none(), "the server closes the connection");
+            assert!(
+                wire.frame_of(wire::CONTINUATION).is_none(),
+                "the server closes the connection"
+            );
         }
         halves
     });
@@ -76,7 +79,9 @@ impl Network {
         // SAFETY: Unsharing the network namespace affects neither memory nor the descriptor table,
         // and only this test's thread moves.
         if let Err(error) = unsafe { unshare_unsafe(UnshareFlags::NEWNET) } {
-            crate::support::skipped(&format!("cannot create a network namespace: {error}; run with CAP_SYS_ADMIN"));
+            crate::support::skipped(&format!(
+                "cannot create a network namespace: {error}; run with CAP_SYS_ADMIN"
+            ));
             return None;
         }
         let network = Network;
@@ -104,19 +109,27 @@ impl Network {
 /// sockets.
 fn vanishing_hosts(network: &Network, security: Security, size: Size) {
     // The bystander also receives keepalive pings, so the timeout must leave it time to respond.
-    let server =
-        Server::builder().security(security).flag("--grpc-keepalive-interval=1s").flag("--grpc-keepalive-timeout=10s").start();
+    let server = Server::builder()
+        .security(security)
+        .flag("--grpc-keepalive-interval=1s")
+        .flag("--grpc-keepalive-timeout=10s")
+        .start();
     let large = "x".repeat(1 << 20);
     (0..8).for_each(|n| {
         server.client().call(&put(format!("large/{n}"), large.as_str()));
     });
     let count = size.of(SHORT_CONNECTIONS, 4_000);
-    withstands(&server, "hosts that vanish", count as u64 * BUSY_CONNECTION_BYTES + RESPONSE_BYTES, |victim| {
-        network.add_address(CLIENT_ADDR);
-        let gone: Vec<_> = (0..count).map(|n| connect(victim, n, size)).collect();
-        network.remove_address(CLIENT_ADDR);
-        gone
-    });
+    withstands(
+        &server,
+        "hosts that vanish",
+        count as u64 * BUSY_CONNECTION_BYTES + RESPONSE_BYTES,
+        |victim| {
+            network.add_address(CLIENT_ADDR);
+            let gone: Vec<_> = (0..count).map(|n| connect(victim, n, size)).collect();
+            network.remove_address(CLIENT_ADDR);
+            gone
+        },
+    );
 }
 
 /// The client side of a connection whose host will disappear.

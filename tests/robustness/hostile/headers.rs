@@ -32,8 +32,9 @@ fn assert_rejected(server: &Server, name: &str, headers: &[u8]) {
         let stream = wire.stream();
         let sent = wire.send(&block(stream, headers));
         println!("  {name}: {sent:?}");
-        let is_rejected =
-            wire.frame_of(HEADERS).is_none_or(|response| response.payload.windows(3).any(|status| status == b"431"));
+        let is_rejected = wire
+            .frame_of(HEADERS)
+            .is_none_or(|response| response.payload.windows(3).any(|status| status == b"431"));
         assert!(is_rejected, "{name}: the call was accepted");
         wire
     });
@@ -58,7 +59,9 @@ fn very_many_headers(server: &Server, size: Size) {
 fn hpack_bombs(server: &Server, size: Size) {
     withstands(server, "HPACK bombs", 12 * MIB, |victim| {
         let mut wire = Wire::with_preface(&victim.target);
-        let bomb = [wire::call(WATCH), wire::field(0x40, "bomb", &[b'x'; 3900]), vec![0x80 | 62; 12_000]].concat();
+        let bomb =
+            [wire::call(WATCH), wire::field(0x40, "bomb", &[b'x'; 3900]), vec![0x80 | 62; 12_000]]
+                .concat();
         for _ in 0..size.of(50, 2_000) {
             let stream = wire.stream();
             if wire.send(&frame(HEADERS, END_HEADERS, stream, &bomb)) != Sent::All {

@@ -28,7 +28,10 @@ pub fn open(victim: &Victim<'_>, n: usize) -> Box<dyn Write> {
             let mut config = (**config).clone();
             config.alpn_protocols = vec![b"http/1.1".to_vec()];
             let name = ServerName::try_from("127.0.0.1").unwrap();
-            Box::new(StreamOwned::new(ClientConnection::new(Arc::new(config), name).unwrap(), stream))
+            Box::new(StreamOwned::new(
+                ClientConnection::new(Arc::new(config), name).unwrap(),
+                stream,
+            ))
         }
     }
 }
@@ -44,10 +47,13 @@ pub fn flood(to: &mut impl Write, bytes: &[u8], times: usize) {
     }
 }
 
-const CHUNKED: &[u8] = b"POST /health HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n";
+const CHUNKED: &[u8] =
+    b"POST /health HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n";
 
 fn endless_headers(server: &Server, size: Size) {
-    for (name, chunk) in [("one huge header", &b"x"[..]), ("many headers", b"a: b\r\n"), ("many lines", b"\r\n")] {
+    for (name, chunk) in
+        [("one huge header", &b"x"[..]), ("many headers", b"a: b\r\n"), ("many lines", b"\r\n")]
+    {
         withstands(server, name, 4 * MIB, |victim| {
             let mut connection = open(victim, 0);
             let _ = connection.write_all(b"GET /health HTTP/1.1\r\nHost: localhost\r\nx: ");
@@ -80,7 +86,9 @@ fn unfinished_bodies(server: &Server, size: Size) {
         let body = vec![b'x'; 1_900_000];
         let connect = |n| {
             let mut connection = open(victim, n);
-            let _ = connection.write_all(b"POST /health HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2000000\r\n\r\n");
+            let _ = connection.write_all(
+                b"POST /health HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2000000\r\n\r\n",
+            );
             let _ = connection.write_all(&body);
             connection
         };
@@ -91,7 +99,11 @@ fn unfinished_bodies(server: &Server, size: Size) {
 fn pipelined_requests(server: &Server, size: Size) {
     withstands(server, "pipelined", 4 * MIB, |victim| {
         let mut connection = open(victim, 0);
-        flood(&mut connection, b"GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n", size.of(100_000, 1_000_000));
+        flood(
+            &mut connection,
+            b"GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n",
+            size.of(100_000, 1_000_000),
+        );
         connection
     });
 }

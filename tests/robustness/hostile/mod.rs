@@ -80,7 +80,13 @@ fn withstands<T>(server: &Server, name: &str, bound: u64, attack: impl Fn(&Victi
 }
 
 /// Like [`withstands`], for a member with `peers` other members.
-fn member_withstands<T>(server: &Server, peers: usize, name: &str, bound: u64, attack: impl Fn(&Victim<'_>) -> T) {
+fn member_withstands<T>(
+    server: &Server,
+    peers: usize,
+    name: &str,
+    bound: u64,
+    attack: impl Fn(&Victim<'_>) -> T,
+) {
     let victim = Victim { server, target: server.target() };
     let mut bystander = Bystander::of(server);
     (0..ROUNDS).for_each(|_| bystander.round());
@@ -101,15 +107,30 @@ fn member_withstands<T>(server: &Server, peers: usize, name: &str, bound: u64, a
             size(resident),
         );
         let limit = before.resident + bound + SLACK;
-        assert!(peak <= limit, "{name}: peak memory {} exceeds the limit of {}", size(peak), size(limit));
-        assert!(threads <= before.threads + MAX_POOL_THREADS, "{name}: {threads} threads, {} before", before.threads);
+        assert!(
+            peak <= limit,
+            "{name}: peak memory {} exceeds the limit of {}",
+            size(peak),
+            size(limit)
+        );
+        assert!(
+            threads <= before.threads + MAX_POOL_THREADS,
+            "{name}: {threads} threads, {} before",
+            before.threads
+        );
         // A new connection must be served too.
         server.client().call(&put("latecomer", time));
         drop(held);
-        until_within("sockets and threads to be released", Duration::from_secs(300), Duration::from_millis(20), || {
-            let now = Footprint::of(server);
-            (now.sockets <= max_sockets && now.threads <= before.threads + MAX_POOL_THREADS).then_some(())
-        });
+        until_within(
+            "sockets and threads to be released",
+            Duration::from_secs(300),
+            Duration::from_millis(20),
+            || {
+                let now = Footprint::of(server);
+                (now.sockets <= max_sockets && now.threads <= before.threads + MAX_POOL_THREADS)
+                    .then_some(())
+            },
+        );
     }
     (0..ROUNDS).for_each(|_| bystander.round());
     println!("  {} afterwards", size(Footprint::of(server).resident));
@@ -130,9 +151,12 @@ fn with_bystander<T>(bystander: &mut Bystander, work: impl FnOnce() -> T) -> T {
         let on_end = Stop(&stop);
         let held = work();
         let enough = rounds.load(Ordering::Relaxed) + ROUNDS;
-        until_within("the bystander to make progress", Duration::from_secs(120), Duration::from_millis(5), || {
-            (rounds.load(Ordering::Relaxed) >= enough || other.is_finished()).then_some(())
-        });
+        until_within(
+            "the bystander to make progress",
+            Duration::from_secs(120),
+            Duration::from_millis(5),
+            || (rounds.load(Ordering::Relaxed) >= enough || other.is_finished()).then_some(()),
+        );
         drop(on_end);
         other.join().expect("the bystander's checks pass");
         held

@@ -26,7 +26,8 @@ const LARGE: &str = "large/";
 /// Writes large values: 16 MiB in total at the short size, 100 MiB at the full size.
 fn fill(server: &Server, size: Size) {
     let client = server.client();
-    let puts: Vec<_> = (0..size.of(64, 400)).map(|n| put(format!("{LARGE}{n:04}"), vec![b'x'; ROW])).collect();
+    let puts: Vec<_> =
+        (0..size.of(64, 400)).map(|n| put(format!("{LARGE}{n:04}"), vec![b'x'; ROW])).collect();
     for response in client.call_all(&puts, 16) {
         response.unwrap();
     }
@@ -37,7 +38,14 @@ fn request_all(victim: &Victim<'_>, path: &str, window: u32, n: usize, times: us
     send_unread(victim, path, &prefix(LARGE), window, n, times)
 }
 
-fn send_unread(victim: &Victim<'_>, path: &str, request: &impl Message, window: u32, n: usize, times: usize) -> Wire {
+fn send_unread(
+    victim: &Victim<'_>,
+    path: &str,
+    request: &impl Message,
+    window: u32,
+    n: usize,
+    times: usize,
+) -> Wire {
     let message = grpc::frame(false, &request.encode_to_vec());
     let mut wire = Wire::open(&victim.target, n).unwrap();
     wire.send(&wire::preface(window));
@@ -74,7 +82,11 @@ fn large_responses_on_many_connections(server: &Server, size: Size) {
             server,
             &format!("{path} on many connections"),
             RESPONSE_BYTES + count as u64 * PER_CONNECTION_BYTES,
-            |victim| (0..count).map(|n| request_all(victim, path, wire::MAX_WINDOW, n, 4)).collect::<Vec<_>>(),
+            |victim| {
+                (0..count)
+                    .map(|n| request_all(victim, path, wire::MAX_WINDOW, n, 4))
+                    .collect::<Vec<_>>()
+            },
         );
     }
 }
@@ -88,7 +100,11 @@ fn large_responses_to_zero_windows(server: &Server, size: Size) {
             server,
             &format!("{path}, window 0"),
             CALL_BYTES + RESPONSE_BYTES + count as u64 * PER_CONNECTION_BYTES,
-            |victim| (0..count).map(|n| request_all(victim, path, 0, n, size.of(50, 100))).collect::<Vec<_>>(),
+            |victim| {
+                (0..count)
+                    .map(|n| request_all(victim, path, 0, n, size.of(50, 100)))
+                    .collect::<Vec<_>>()
+            },
         );
     }
     assert_eq!(server.client().call(&key(format!("{LARGE}0000"))).count, 1);
@@ -115,7 +131,8 @@ fn ranges_of_many_rows(server: &Server, size: Size) {
 fn txns_that_read_everything(server: &Server, size: Size) {
     fill(server, size);
     let all = prefix(LARGE);
-    let request = TxnRequest { success: vec![put("small", "1").op(), all.op()], ..TxnRequest::default() };
+    let request =
+        TxnRequest { success: vec![put("small", "1").op(), all.op()], ..TxnRequest::default() };
     // Two responses at a time, each in three copies: decoded, encoded and queued for sending.
     let built = 6 * size.of(64, 400) * ROW as u64;
     withstands(server, "transactions", RESPONSE_BYTES + built, |victim| {
@@ -142,11 +159,16 @@ fn unread_metrics(server: &Server, size: Size) {
             let mut wire = Wire::open(&victim.target, n).unwrap();
             wire.send(&wire::preface(0));
             // GET and http are in the static table.
-            let block =
-                [vec![0x82, 0x86], wire::field(0, ":authority", b"127.0.0.1"), wire::field(0, ":path", b"/metrics")].concat();
+            let block = [
+                vec![0x82, 0x86],
+                wire::field(0, ":authority", b"127.0.0.1"),
+                wire::field(0, ":path", b"/metrics"),
+            ]
+            .concat();
             for _ in 0..size.of(200, 1_000) {
                 let stream = wire.stream();
-                if wire.send(&frame(HEADERS, END_HEADERS | END_STREAM, stream, &block)) != Sent::All {
+                if wire.send(&frame(HEADERS, END_HEADERS | END_STREAM, stream, &block)) != Sent::All
+                {
                     break;
                 }
             }
@@ -163,7 +185,8 @@ fn stalled_responses_do_not_block_other_calls() {
     let server = super::server(Security::Plain);
     fill(&server, Size::Short);
     let client = Client::connect_with_window(&server.target(), 65_535).unwrap();
-    let mut ranges: Vec<Stream<RangeRequest, RangeStreamResponse>> = (0..3).map(|_| client.open(RANGE_STREAM, &[])).collect();
+    let mut ranges: Vec<Stream<RangeRequest, RangeStreamResponse>> =
+        (0..3).map(|_| client.open(RANGE_STREAM, &[])).collect();
     for stream in &mut ranges {
         stream.send(&prefix(LARGE));
         stream.close_send();

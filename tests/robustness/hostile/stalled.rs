@@ -8,8 +8,12 @@ use prost::Message;
 
 use super::watches::create;
 use super::{MIB, Victim, http1, withstands};
-use crate::support::requests::{IntoOp, RANGE_STREAM, Unary, WATCH, key, prefix, put, then, watch, watch_prefix};
-use crate::support::wire::{self, CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, MAX_WINDOW, Wire, field, frame};
+use crate::support::requests::{
+    IntoOp, RANGE_STREAM, Unary, WATCH, key, prefix, put, then, watch, watch_prefix,
+};
+use crate::support::wire::{
+    self, CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, MAX_WINDOW, Wire, field, frame,
+};
 use crate::support::{Security, Server, grpc, http};
 
 /// The value of `--memory-limit`.
@@ -42,7 +46,13 @@ fn unread(window: u32, path: &str, request: &impl Message) -> Script {
 
 /// Puts of `length` bytes, of which `sent` are sent.
 pub fn unfinished_puts(calls: u32, length: usize, sent: usize) -> Script {
-    grpc_calls(0, PutRequest::PATH, calls, &grpc::frame(false, &put("k", vec![b'x'; length]).encode_to_vec())[..sent], 0)
+    grpc_calls(
+        0,
+        PutRequest::PATH,
+        calls,
+        &grpc::frame(false, &put("k", vec![b'x'; length]).encode_to_vec())[..sent],
+        0,
+    )
 }
 
 fn unfinished_header_block() -> Script {
@@ -52,21 +62,45 @@ fn unfinished_header_block() -> Script {
 
 fn gateway_calls_over_http2() -> Script {
     // POST and http are in the static table.
-    let block = [vec![0x83, 0x86], field(0, ":authority", b"127.0.0.1"), field(0, ":path", b"/v3/kv/range")].concat();
+    let block = [
+        vec![0x83, 0x86],
+        field(0, ":authority", b"127.0.0.1"),
+        field(0, ":path", b"/v3/kv/range"),
+    ]
+    .concat();
     let body = format!("{{{LARGE_ROWS}}}");
-    let call =
-        |n: u32| [frame(HEADERS, END_HEADERS, 2 * n + 1, &block), frame(DATA, END_STREAM, 2 * n + 1, body.as_bytes())].concat();
+    let call = |n: u32| {
+        [
+            frame(HEADERS, END_HEADERS, 2 * n + 1, &block),
+            frame(DATA, END_STREAM, 2 * n + 1, body.as_bytes()),
+        ]
+        .concat()
+    };
     Script::Http2([wire::preface(0), (0..20).flat_map(call).collect()].concat())
 }
 
 /// Announces a body of `length` bytes and sends `body`.
 fn post(path: &str, length: usize, body: &str) -> Script {
-    Script::Http1(format!("POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n{body}").into_bytes())
+    Script::Http1(
+        format!(
+            "POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n{body}"
+        )
+        .into_bytes(),
+    )
 }
 
 /// Announces a WebSocket frame of `length` bytes and sends `text`.
 fn websocket(length: usize, text: &str) -> Script {
-    Script::Http1([super::gateway::WEBSOCKET, &[0x81, 0xff], &(length as u64).to_be_bytes(), &[0; 4], text.as_bytes()].concat())
+    Script::Http1(
+        [
+            super::gateway::WEBSOCKET,
+            &[0x81, 0xff],
+            &(length as u64).to_be_bytes(),
+            &[0; 4],
+            text.as_bytes(),
+        ]
+        .concat(),
+    )
 }
 
 pub fn all_kinds() -> Vec<(&'static str, Script)> {
@@ -86,7 +120,12 @@ pub fn all_kinds() -> Vec<(&'static str, Script)> {
         ("transactions", unread(0, TxnRequest::PATH, &txn)),
         ("watches", grpc_calls(65_535, WATCH, 2, &history, 0)),
         ("gateway calls over HTTP/2", gateway_calls_over_http2()),
-        ("HTTP/1.1 headers", Script::Http1(format!("GET /health HTTP/1.1\r\nx: {}", "x".repeat(60_000)).into_bytes())),
+        (
+            "HTTP/1.1 headers",
+            Script::Http1(
+                format!("GET /health HTTP/1.1\r\nx: {}", "x".repeat(60_000)).into_bytes(),
+            ),
+        ),
         ("HTTP/1.1 bodies", post("/health", 1 << 20, &start)),
         ("metrics", Script::Http1(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n".repeat(20))),
         ("gateway bodies", post("/v3/kv/put", 1 << 20, &start)),
@@ -99,7 +138,8 @@ pub fn all_kinds() -> Vec<(&'static str, Script)> {
 
 /// Starts a server with rows of 1 MiB.
 fn server(security: Security) -> Server {
-    let server = Server::builder().security(security).flag(format!("--memory-limit={LIMIT}")).start();
+    let server =
+        Server::builder().security(security).flag(format!("--memory-limit={LIMIT}")).start();
     put_large_rows(&server);
     server
 }
@@ -112,7 +152,11 @@ pub fn put_large_rows(server: &Server) {
 }
 
 /// Opens connection number `n`, and runs `script` on it. The server may close it at any point.
-pub fn stall(victim: &Victim<'_>, script: &Script, n: usize) -> (Option<Wire>, Option<Box<dyn Write>>) {
+pub fn stall(
+    victim: &Victim<'_>,
+    script: &Script,
+    n: usize,
+) -> (Option<Wire>, Option<Box<dyn Write>>) {
     match script {
         Script::Http2(bytes) => {
             let mut wire = Wire::open(&victim.target, n).unwrap();
@@ -136,7 +180,9 @@ fn stalled_readers_are_bounded_together_and_evicted() {
     assert!(http::get(&server, "/metrics").body.contains(NONE_EVICTED));
     withstands(&server, "rows without window", 64 * MIB, |victim| {
         let connections: Vec<_> = (0..200).map(|n| stall(victim, &script, n)).collect();
-        crate::support::wait::until("an eviction", || server.log().contains("closed a client connection").then_some(()));
+        crate::support::wait::until("an eviction", || {
+            server.log().contains("closed a client connection").then_some(())
+        });
         connections
     });
     assert!(!http::get(&server, "/metrics").body.contains(NONE_EVICTED));
@@ -156,9 +202,12 @@ fn stalled_gateway_calls_over_http2_are_bounded_together() {
 fn soak_a_thousand_stalled_connections_of_each_kind() {
     for security in [Security::Plain, Security::Tls] {
         for (name, script) in all_kinds() {
-            withstands(&server(security), &format!("{name}, {security:?}"), LIMIT * 5 / 8, |victim| {
-                (0..1_000).map(|n| stall(victim, &script, n)).collect::<Vec<_>>()
-            });
+            withstands(
+                &server(security),
+                &format!("{name}, {security:?}"),
+                LIMIT * 5 / 8,
+                |victim| (0..1_000).map(|n| stall(victim, &script, n)).collect::<Vec<_>>(),
+            );
         }
     }
 }

@@ -3,10 +3,14 @@
 use super::{MIB, RESPONSE_BYTES, Size, Victim, attacks, withstands};
 use crate::support::Server;
 use crate::support::grpc;
-use crate::support::requests::{KEEP_ALIVE, Revision, WATCH, Watch, bytes, compact, put, watch, watch_prefix};
+use crate::support::requests::{
+    KEEP_ALIVE, Revision, WATCH, Watch, bytes, compact, put, watch, watch_prefix,
+};
 use crate::support::wire::{self, DATA, END_HEADERS, HEADERS, Sent, Wire, frame};
 use bramble::pb::etcdserverpb::watch_request::RequestUnion;
-use bramble::pb::etcdserverpb::{DefragmentRequest, LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest};
+use bramble::pb::etcdserverpb::{
+    DefragmentRequest, LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest,
+};
 use prost::Message;
 
 attacks! {
@@ -39,7 +43,11 @@ fn open(wire: &mut Wire, path: &str) -> u32 {
 }
 
 /// Creates `count` watches and reads the responses, so that backpressure does not slow it down.
-fn watching(victim: &Victim<'_>, request: &WatchCreateRequest, count: usize) -> (grpc::Client, Watch) {
+fn watching(
+    victim: &Victim<'_>,
+    request: &WatchCreateRequest,
+    count: usize,
+) -> (grpc::Client, Watch) {
     let client = grpc::Client::connect(&victim.target).unwrap();
     let mut watch = Watch::open(&client);
     let mut refused = 0;
@@ -56,7 +64,9 @@ fn watching(victim: &Victim<'_>, request: &WatchCreateRequest, count: usize) -> 
 }
 
 fn many_watches(server: &Server, size: Size) {
-    withstands(server, "many watches", WATCH_BYTES, |victim| watching(victim, &watch("unused"), size.of(50_000, 2_000_000)));
+    withstands(server, "many watches", WATCH_BYTES, |victim| {
+        watching(victim, &watch("unused"), size.of(50_000, 2_000_000))
+    });
 }
 
 /// A watch's memory accounting must include its key.
@@ -98,8 +108,17 @@ fn stalled_watches_under_writes(server: &Server, size: Size) {
             // Add one stream per round, so that each stalls on different events.
             let stream = open(&mut wire, WATCH);
             wire.send(&frame(DATA, 0, stream, &create(watch_prefix("written/"))));
-            let writes: Vec<_> = (0..50).map(|n| put(format!("written/{}/{n}", round % 2), vec![b'x'; 100_000])).collect();
-            ends.push(client.call_all(&writes, 16).into_iter().map(|response| response.unwrap().revision()).max().unwrap());
+            let writes: Vec<_> = (0..50)
+                .map(|n| put(format!("written/{}/{n}", round % 2), vec![b'x'; 100_000]))
+                .collect();
+            ends.push(
+                client
+                    .call_all(&writes, 16)
+                    .into_iter()
+                    .map(|response| response.unwrap().revision())
+                    .max()
+                    .unwrap(),
+            );
             // Keep the checkpoint small: its mapped pages count as resident, although the kernel
             // can reclaim them at any time.
             if let [.., old, _, _] = ends[..] {
@@ -113,18 +132,30 @@ fn stalled_watches_under_writes(server: &Server, size: Size) {
 /// Many watches need a large row from disk, as history or as `prev_kv`. Without a limit, each would
 /// hold its own copy.
 fn concurrent_watch_disk_reads(server: &Server, size: Size) {
-    for (name, is_live, prev_kv) in [("unread history", false, false), ("unread prev_kv", true, true), ("both", false, true)] {
+    for (name, is_live, prev_kv) in
+        [("unread history", false, false), ("unread prev_kv", true, true), ("both", false, true)]
+    {
         withstands(server, name, RESPONSE_BYTES, |victim| {
             let client = victim.server.client();
             let long = client.call(&put("long", vec![b'x'; 1 << 20])).revision();
             // After defragmentation the row is on disk only.
             client.call(&DefragmentRequest {});
-            let request = WatchCreateRequest { prev_kv, start_revision: long + i64::from(is_live), ..watch("long") };
+            let request = WatchCreateRequest {
+                prev_kv,
+                start_revision: long + i64::from(is_live),
+                ..watch("long")
+            };
             let mut wire = Wire::open(&victim.target, 0).unwrap();
             // The window fits the `created` response and no event.
             wire.send(&wire::preface(100));
-            let streams: Vec<u32> = (0..size.of(500, 2_000)).map(|_| open(&mut wire, WATCH)).collect();
-            wire.send(&streams.iter().flat_map(|stream| frame(DATA, 0, *stream, &create(request.clone()))).collect::<Vec<_>>());
+            let streams: Vec<u32> =
+                (0..size.of(500, 2_000)).map(|_| open(&mut wire, WATCH)).collect();
+            wire.send(
+                &streams
+                    .iter()
+                    .flat_map(|stream| frame(DATA, 0, *stream, &create(request.clone())))
+                    .collect::<Vec<_>>(),
+            );
             for _ in 0..if is_live { streams.len() } else { 1 } {
                 wire.frame_of(DATA).expect("the watch is created");
             }
@@ -145,20 +176,25 @@ fn concurrent_watch_disk_reads(server: &Server, size: Size) {
 
 fn unread_keepalive_responses(server: &Server, size: Size) {
     let count = size.of(2, 20);
-    withstands(server, "unread keepalives", 64 * MIB + count as u64 * SMALL_FRAME_BYTES, |victim| {
-        let message = grpc::frame(false, &LeaseKeepAliveRequest { id: 7 }.encode_to_vec());
-        let unread = |n| {
-            let mut wire = Wire::open(&victim.target, n).unwrap();
-            wire.send(&wire::preface(0));
-            for _ in 0..size.of(10, 100) {
-                let stream = open(&mut wire, KEEP_ALIVE);
-                let request = frame(DATA, 0, stream, &bytes(&message));
-                if wire.flood(&request, 1_000) != Sent::All {
-                    break;
+    withstands(
+        server,
+        "unread keepalives",
+        64 * MIB + count as u64 * SMALL_FRAME_BYTES,
+        |victim| {
+            let message = grpc::frame(false, &LeaseKeepAliveRequest { id: 7 }.encode_to_vec());
+            let unread = |n| {
+                let mut wire = Wire::open(&victim.target, n).unwrap();
+                wire.send(&wire::preface(0));
+                for _ in 0..size.of(10, 100) {
+                    let stream = open(&mut wire, KEEP_ALIVE);
+                    let request = frame(DATA, 0, stream, &bytes(&message));
+                    if wire.flood(&request, 1_000) != Sent::All {
+                        break;
+                    }
                 }
-            }
-            wire
-        };
-        (0..count).map(unread).collect::<Vec<_>>()
-    });
+                wire
+            };
+            (0..count).map(unread).collect::<Vec<_>>()
+        },
+    );
 }

@@ -24,15 +24,18 @@ const BURSTS: [(usize, usize); 2] = [(20, 1 << 20), (200, 100_000)];
 type Transport = fn(&Server, &[PutRequest]);
 
 const GRPC: [Transport; 2] = [grpc_on_one_connection, grpc_on_many_connections];
-const GATEWAY: [Transport; 4] = [json_over_http1, json_over_one_http2_connection, json_without_length, json_over_websockets];
+const GATEWAY: [Transport; 4] =
+    [json_over_http1, json_over_one_http2_connection, json_without_length, json_over_websockets];
 
 /// Sends a burst through each transport, and checks that every put was applied exactly once.
 fn assert_accepted(server: &Server, transports: &[Transport], (count, bytes): (usize, usize)) {
     for transport in transports {
         let name = format!("burst/{}/", revision_of(&server.client()));
-        let puts: Vec<_> = (0..count).map(|n| put(format!("{name}{n}"), vec![b'x'; bytes])).collect();
+        let puts: Vec<_> =
+            (0..count).map(|n| put(format!("{name}{n}"), vec![b'x'; bytes])).collect();
         transport(server, &puts);
-        let stored = server.client().call(&RangeRequest { keys_only: true, ..prefix(name.as_str()) }).kvs;
+        let stored =
+            server.client().call(&RangeRequest { keys_only: true, ..prefix(name.as_str()) }).kvs;
         assert!(stored.len() == count && stored.iter().all(|row| row.version == 1), "{name}");
     }
     assert!(!server.log().contains("rejected a request"), "{}", server.log());
@@ -52,7 +55,11 @@ fn concurrently(puts: &[PutRequest], send: impl Fn(&PutRequest) + Sync) {
 }
 
 fn json(request: &PutRequest) -> String {
-    format!(r#"{{"key":"{}","value":"{}"}}"#, BASE64_STANDARD.encode(&request.key), BASE64_STANDARD.encode(&request.value))
+    format!(
+        r#"{{"key":"{}","value":"{}"}}"#,
+        BASE64_STANDARD.encode(&request.key),
+        BASE64_STANDARD.encode(&request.value)
+    )
 }
 
 fn grpc_on_one_connection(server: &Server, puts: &[PutRequest]) {
@@ -76,7 +83,11 @@ fn json_over_one_http2_connection(server: &Server, puts: &[PutRequest]) {
     let client = server.client();
     let start = |request| {
         let body = json(request);
-        let (mut stream, response) = client.start_plain("POST", "/v3/kv/put", &[("content-length", &body.len().to_string())]);
+        let (mut stream, response) = client.start_plain(
+            "POST",
+            "/v3/kv/put",
+            &[("content-length", &body.len().to_string())],
+        );
         stream.send_data(body.into(), true).unwrap();
         response
     };
@@ -152,7 +163,8 @@ fn gateway_bursts_are_slowed() {
     assert_accepted(&server_with_least_memory(), &GATEWAY, (20, 100_000));
 }
 
-/// All bodies begin to arrive before any is complete. Their starts exceed the budget for small requests.
+/// All bodies begin to arrive before any is complete. Their starts exceed the budget for small
+/// requests.
 #[test]
 fn interleaved_json_bodies_are_slowed() {
     const FRAME_BYTES: usize = 4096;
@@ -162,15 +174,26 @@ fn interleaved_json_bodies_are_slowed() {
         let mut wire = Wire::with_preface(&server.target());
         let streams = (0..200).map(|n| 2 * n + 1);
         // POST and http are in the static table.
-        let block = [vec![0x83, 0x86], field(0, ":authority", b"127.0.0.1"), field(0, ":path", b"/v3/kv/put"), length].concat();
-        let mut bytes: Vec<u8> = streams.clone().flat_map(|stream| frame(HEADERS, END_HEADERS, stream, &block)).collect();
+        let block = [
+            vec![0x83, 0x86],
+            field(0, ":authority", b"127.0.0.1"),
+            field(0, ":path", b"/v3/kv/put"),
+            length,
+        ]
+        .concat();
+        let mut bytes: Vec<u8> = streams
+            .clone()
+            .flat_map(|stream| frame(HEADERS, END_HEADERS, stream, &block))
+            .collect();
         for chunk in body.as_bytes().chunks(FRAME_BYTES) {
             let flags = if chunk.len() < FRAME_BYTES { END_STREAM } else { 0 };
             streams.clone().for_each(|stream| bytes.extend(frame(DATA, flags, stream, chunk)));
         }
         wire.send_patiently(&bytes);
         for _ in streams {
-            let response = std::iter::from_fn(|| wire.frame_of(DATA)).find(|data| !data.payload.is_empty()).expect("a response");
+            let response = std::iter::from_fn(|| wire.frame_of(DATA))
+                .find(|data| !data.payload.is_empty())
+                .expect("a response");
             let text = String::from_utf8_lossy(&response.payload);
             assert!(text.contains("revision"), "{text}");
         }
@@ -221,8 +244,14 @@ fn rejections_are_counted_and_logged() {
     assert!(http::get(&server, "/metrics").body.contains(&format!("{SAMPLE} 0\n")));
     let body = format!(r#"{{"success":[{}{{}}]}}"#, "{},".repeat(20_000));
     for _ in 0..3 {
-        assert!(http::post(&server, "/v3/kv/txn", &[], &body).body.contains("etcdserver: too many requests"));
+        assert!(
+            http::post(&server, "/v3/kv/txn", &[], &body)
+                .body
+                .contains("etcdserver: too many requests")
+        );
     }
     assert!(http::get(&server, "/metrics").body.contains(&format!("{SAMPLE} 3\n")));
-    until("the rejection to be logged", || server.log().contains("rejected a request: the memory for requests").then_some(()));
+    until("the rejection to be logged", || {
+        server.log().contains("rejected a request: the memory for requests").then_some(())
+    });
 }

@@ -7,11 +7,14 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use bramble::pb::etcdserverpb::{AlarmRequest, DefragmentRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, StatusRequest};
+use bramble::pb::etcdserverpb::{
+    AlarmRequest, DefragmentRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, StatusRequest,
+};
 
 use super::{Latencies, report, report_memory};
 use crate::support::requests::{
-    Revision, Watch, compact, delete, delete_range, grant, keep_alive, key, prefix, put, watch_prefix,
+    Revision, Watch, compact, delete, delete_range, grant, keep_alive, key, prefix, put,
+    watch_prefix,
 };
 use crate::support::volume::Volume;
 use crate::support::wait::until;
@@ -29,7 +32,9 @@ fn value(n: i64) -> Vec<u8> {
 
 /// Puts until a put is rejected, and returns its status. Acknowledged puts are added to the ledger.
 fn put_until_refused(client: &Client, ledger: &mut BTreeMap<String, i64>) -> Status {
-    let next = ledger.last_key_value().map_or(0, |(name, _)| name["fill/".len()..].parse::<i64>().unwrap() + 1);
+    let next = ledger
+        .last_key_value()
+        .map_or(0, |(name, _)| name["fill/".len()..].parse::<i64>().unwrap() + 1);
     for n in next..next + 10_000 {
         let name = format!("fill/{n:05}");
         match client.try_call(&put(&name, value(n))) {
@@ -49,7 +54,10 @@ fn put_with_retries(client: &Client, ledger: &mut BTreeMap<String, i64>, more: u
         assert_eq!(put_until_refused(client, ledger), no_space());
         (ledger.len() - before > more).then_some(())
     });
-    report("puts accepted after that", format!("{}, {:.1?}", ledger.len() - before, started.elapsed()));
+    report(
+        "puts accepted after that",
+        format!("{}, {:.1?}", ledger.len() - before, started.elapsed()),
+    );
 }
 
 #[track_caller]
@@ -57,7 +65,10 @@ fn assert_nothing_lost(client: &Client, ledger: &BTreeMap<String, i64>) {
     let found = client.call(&prefix("fill/"));
     for (name, n) in ledger {
         let kv = found.kvs.iter().find(|kv| kv.key == *name);
-        assert!(kv.is_some_and(|kv| kv.value == value(*n)), "{name} was acknowledged, but is missing or has changed");
+        assert!(
+            kv.is_some_and(|kv| kv.value == value(*n)),
+            "{name} was acknowledged, but is missing or has changed"
+        );
     }
 }
 
@@ -83,7 +94,8 @@ fn assert_other_operations_work(client: &Client, ledger: &mut BTreeMap<String, i
 /// Deletes all but 1/`of` of the keys, and compacts.
 fn delete_and_compact(client: &Client, ledger: &mut BTreeMap<String, i64>, of: usize) {
     let gone: Vec<String> = ledger.keys().take(ledger.len() - ledger.len() / of).cloned().collect();
-    let deleted = client.call(&delete_range(&gone[0], format!("{}\0", gone.last().unwrap()))).deleted;
+    let deleted =
+        client.call(&delete_range(&gone[0], format!("{}\0", gone.last().unwrap()))).deleted;
     assert_eq!(deleted as usize, gone.len());
     ledger.retain(|name, _| !gone.contains(name));
     client.call(&compact(client.call(&key("fill/")).revision()));
@@ -101,7 +113,10 @@ fn system_serial_full_disk_rejects_writes_and_recovers() {
     let mut ledger = BTreeMap::new();
     let started = Instant::now();
     assert_eq!(put_until_refused(&client, &mut ledger), no_space());
-    report("puts of 100 kB on 96 MiB of ext4 until refused", format!("{}, {:.1?}", ledger.len(), started.elapsed()));
+    report(
+        "puts of 100 kB on 96 MiB of ext4 until refused",
+        format!("{}, {:.1?}", ledger.len(), started.elapsed()),
+    );
     report_memory(&server, "on a full disk");
     assert_other_operations_work(&client, &mut ledger, 5);
     // Fill the disk to the last block. Only free pages inside the checkpoint file remain usable.
@@ -123,7 +138,10 @@ fn system_serial_full_disk_rejects_writes_and_recovers() {
     let started = Instant::now();
     delete_and_compact(&client, &mut ledger, 2);
     until("puts to be accepted again", || client.try_call(&put("again", "")).ok());
-    report("half deleted and compacted: first put accepted after", format!("{:.1?}", started.elapsed()));
+    report(
+        "half deleted and compacted: first put accepted after",
+        format!("{:.1?}", started.elapsed()),
+    );
     put_with_retries(&client, &mut ledger, 50);
     // Defragmentation needs space for a second file, so free some first. It then shrinks the file.
     delete_and_compact(&client, &mut ledger, 10);
@@ -187,7 +205,8 @@ impl Pinger {
         loop {
             let mut header = [0; 9];
             self.0.read_exact(&mut header).unwrap();
-            let mut body = vec![0; u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize];
+            let mut body =
+                vec![0; u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize];
             self.0.read_exact(&mut body).unwrap();
             if header[3] == 6 && header[4] == 1 && body == b"bramble?" {
                 return;
@@ -212,7 +231,8 @@ fn stall(server: &Server, volume: &Volume, round: i64) {
                 let client = server.client();
                 scope.spawn(move || {
                     let mut puts = Latencies::default();
-                    let response = puts.time(|| client.call(&put(format!("stalled/{round}/{n}"), "x")));
+                    let response =
+                        puts.time(|| client.call(&put(format!("stalled/{round}/{n}"), "x")));
                     (response.revision(), puts)
                 })
             })
@@ -269,7 +289,8 @@ fn stall(server: &Server, volume: &Volume, round: i64) {
 fn system_serial_stalled_disk_blocks_only_writes() {
     let Some(volume) = Volume::mount(256 << 20) else { return };
     // The election timeout raises the request timeout above the length of the stall.
-    let server = Server::builder().data_dir(volume.path().join("data")).flag("--election-timeout=10000");
+    let server =
+        Server::builder().data_dir(volume.path().join("data")).flag("--election-timeout=10000");
     let mut server = server.start();
     let client = server.client();
     client.call(&grant(9_000, 5));
@@ -284,7 +305,10 @@ fn system_serial_stalled_disk_blocks_only_writes() {
     let frozen = volume.freeze(Duration::from_secs(2));
     let started = Instant::now();
     assert_eq!(server.terminate().code(), None);
-    report("SIGTERM at the start of a 2 s stall: exited after", format!("{:.2?}", started.elapsed()));
+    report(
+        "SIGTERM at the start of a 2 s stall: exited after",
+        format!("{:.2?}", started.elapsed()),
+    );
     frozen.wait();
     server.restart();
     let client = server.client();

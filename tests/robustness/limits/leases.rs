@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 use bramble::pb::etcdserverpb::{LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest};
 
 use super::{report, report_memory, with_concurrent_client};
-use crate::support::requests::{Revision, Watch, grant, keep_alive, prefix, put_leased, watch_prefix};
+use crate::support::requests::{
+    Revision, Watch, grant, keep_alive, prefix, put_leased, watch_prefix,
+};
 use crate::support::{Client, Server};
 
 const LEASES: i64 = 20_000;
@@ -17,7 +19,8 @@ fn grant_all(client: &Client, ttl: i64) {
     assert!(client.call_all(&grants, 500).iter().all(Result::is_ok));
     report(format!("{LEASES} leases granted"), format!("{:.2?}", started.elapsed()));
     let started = Instant::now();
-    let puts: Vec<_> = (1..=LEASES).map(|id| put_leased(format!("leased/{id:06}"), "", id)).collect();
+    let puts: Vec<_> =
+        (1..=LEASES).map(|id| put_leased(format!("leased/{id:06}"), "", id)).collect();
     assert!(client.call_all(&puts, 500).iter().all(Result::is_ok));
     report(format!("{LEASES} keys attached"), format!("{:.2?}", started.elapsed()));
 }
@@ -62,7 +65,9 @@ fn soak_many_leases_are_renewed_and_expire_together() {
     with_concurrent_client(&server, "while leases are granted", || grant_all(&client, TTL));
     report_memory(&server, "with 20,000 leases and keys");
     let started = Instant::now();
-    with_concurrent_client(&server, "while leases are renewed", || (0..3).for_each(|_| renew_all(&client, TTL)));
+    with_concurrent_client(&server, "while leases are renewed", || {
+        (0..3).for_each(|_| renew_all(&client, TTL))
+    });
     let renewals = 3.0 * LEASES as f64 / started.elapsed().as_secs_f64();
     report("renewals over one stream", format!("{renewals:.0}/s"));
     // Each renewal resets the TTL, also after a restart.
@@ -82,7 +87,9 @@ fn soak_many_leases_are_renewed_and_expire_together() {
         std::thread::sleep(Duration::from_millis(100));
     }
     assert_eq!(super::revision_of(&client), revision, "a lease expired early");
-    with_concurrent_client(&server, "while all leases expire", || expect_all_deleted(&mut deletions));
+    with_concurrent_client(&server, "while all leases expire", || {
+        expect_all_deleted(&mut deletions)
+    });
     report(
         "all 20,000 were revoked after their TTL within",
         format!("{:.1?}", renewed.elapsed() - Duration::from_secs(TTL as u64)),

@@ -36,7 +36,10 @@ fn report(label: impl Display, figure: impl Display) {
 
 fn report_memory(server: &Server, when: &str) {
     let Memory { resident, anonymous: own, peak } = Memory::of(server);
-    report(format!("memory {when}"), format!("RSS {}, anonymous {}, peak {}", size(resident), size(own), size(peak)));
+    report(
+        format!("memory {when}"),
+        format!("RSS {}, anonymous {}, peak {}", size(resident), size(own), size(peak)),
+    );
 }
 
 /// The durations of calls.
@@ -54,8 +57,14 @@ impl Latencies {
     /// Prints the count, median, 99th percentile and maximum.
     fn report(mut self, label: impl Display) {
         self.0.sort();
-        let at = |quantile: f64| self.0.get(((self.0.len() as f64 * quantile) as usize).min(self.0.len().saturating_sub(1)));
-        let show = |time: Option<&Duration>| time.map_or("-".to_owned(), |time| format!("{:.1} ms", time.as_secs_f64() * 1e3));
+        let at = |quantile: f64| {
+            self.0.get(
+                ((self.0.len() as f64 * quantile) as usize).min(self.0.len().saturating_sub(1)),
+            )
+        };
+        let show = |time: Option<&Duration>| {
+            time.map_or("-".to_owned(), |time| format!("{:.1} ms", time.as_secs_f64() * 1e3))
+        };
         let p50 = show(at(0.5));
         let p99 = show(at(0.99));
         let max = show(self.0.last());

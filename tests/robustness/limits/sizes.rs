@@ -8,7 +8,9 @@ use prost::Message;
 use super::{report, report_memory, size, with_concurrent_client};
 use crate::support::grpc::Stream;
 use crate::support::process::Memory;
-use crate::support::requests::{IntoOp, RANGE_STREAM, Unary, Watch, delete, key, prefix, put, range, then, watch, watch_prefix};
+use crate::support::requests::{
+    IntoOp, RANGE_STREAM, Unary, Watch, delete, key, prefix, put, range, then, watch, watch_prefix,
+};
 use crate::support::{Client, Code, Server, Status};
 
 /// The default of `--max-request-bytes`.
@@ -51,7 +53,11 @@ fn value_can_fill_the_request_limit() {
     client.call(&put("big", value(max)));
     assert_eq!(watching.events().events[0].kv.as_ref().unwrap().value, value(max));
     assert_eq!(client.fail(&put("big", value(max + 1))), too_large());
-    assert_eq!(client.fail(&then(vec![put("big", value(max)).op()])), too_large(), "a transaction has more overhead");
+    assert_eq!(
+        client.fail(&then(vec![put("big", value(max)).op()])),
+        too_large(),
+        "a transaction has more overhead"
+    );
     report_memory(&server, "after values of 1.5 MiB");
     server.kill();
     server.restart();
@@ -110,7 +116,8 @@ const PER_SLOW_READER: u64 = 6 << 20;
 
 /// Stores 105 MB under `big/`.
 fn fill(client: &Client) {
-    let requests: Vec<_> = (0..ROWS).map(|n| put(format!("big/{n:04}"), vec![n as u8; ROW_BYTES])).collect();
+    let requests: Vec<_> =
+        (0..ROWS).map(|n| put(format!("big/{n:04}"), vec![n as u8; ROW_BYTES])).collect();
     for response in client.call_all(&requests, 4) {
         response.unwrap();
     }
@@ -119,7 +126,10 @@ fn fill(client: &Client) {
 fn assert_complete(kvs: &[bramble::pb::mvccpb::KeyValue]) {
     assert_eq!(kvs.len(), ROWS);
     for (n, kv) in kvs.iter().enumerate() {
-        assert!(kv.key == format!("big/{n:04}") && kv.value == vec![n as u8; ROW_BYTES], "row {n} differs");
+        assert!(
+            kv.key == format!("big/{n:04}") && kv.value == vec![n as u8; ROW_BYTES],
+            "row {n} differs"
+        );
     }
 }
 
@@ -175,7 +185,10 @@ fn large_responses_to_slow_readers_use_bounded_memory() {
             format!("anonymous memory with {SLOW_READERS} unread responses of 105 MB"),
             format!("+{}", size(max.saturating_sub(before))),
         );
-        assert!(max < before + SLOW_READERS as u64 * PER_SLOW_READER, "{before} bytes before, {max} with slow readers");
+        assert!(
+            max < before + SLOW_READERS as u64 * PER_SLOW_READER,
+            "{before} bytes before, {max} with slow readers"
+        );
     });
     for mut call in ranges {
         assert_complete(&call.recv().kvs);
@@ -189,7 +202,10 @@ fn large_responses_to_slow_readers_use_bounded_memory() {
         assert_complete(&kvs);
     }
     let after = Memory::of(&server).anonymous;
-    assert!(after < before + SLOW_READERS as u64 * PER_SLOW_READER, "{before} bytes before, {after} after slow readers");
+    assert!(
+        after < before + SLOW_READERS as u64 * PER_SLOW_READER,
+        "{before} bytes before, {after} after slow readers"
+    );
     report_memory(&server, "after slow readers");
     let mut watching = Watch::open(&client);
     watching.create(watch_prefix("big/"));

@@ -55,10 +55,12 @@ impl Shape {
 fn check_watches(shape: Shape, connections: usize, streams: usize) {
     let server = Server::start();
     let clients: Vec<Client> = (0..connections).map(|_| server.client()).collect();
-    let name = format!("{WATCHES} watches ({shape:?}) on {connections} connections, {streams} streams");
+    let name =
+        format!("{WATCHES} watches ({shape:?}) on {connections} connections, {streams} streams");
     report_memory(&server, "idle");
     let started = Instant::now();
-    let mut open: Vec<Watch> = (0..streams).map(|n| Watch::open(&clients[n % connections])).collect();
+    let mut open: Vec<Watch> =
+        (0..streams).map(|n| Watch::open(&clients[n % connections])).collect();
     let per_stream = WATCHES / streams;
     // Watch `n` gets id `n / streams` on stream `n % streams`.
     for n in 0..WATCHES {
@@ -67,7 +69,10 @@ fn check_watches(shape: Shape, connections: usize, streams: usize) {
     for stream in &mut open {
         for id in 0..per_stream {
             let created = stream.recv();
-            assert!(created.created && !created.canceled && created.watch_id == id as i64, "{created:?}");
+            assert!(
+                created.created && !created.canceled && created.watch_id == id as i64,
+                "{created:?}"
+            );
         }
     }
     report(format!("{name}: all created"), format!("{:.2?}", started.elapsed()));
@@ -75,7 +80,9 @@ fn check_watches(shape: Shape, connections: usize, streams: usize) {
     let keys = shape.keys();
     let seen: Vec<Vec<&String>> = match shape {
         Shape::Distinct => keys.iter().map(|key| vec![key]).collect(),
-        _ => (0..WATCHES).map(|n| keys.iter().filter(|key| shape.matches(n, key)).collect()).collect(),
+        _ => (0..WATCHES)
+            .map(|n| keys.iter().filter(|key| shape.matches(n, key)).collect())
+            .collect(),
     };
     let expected: usize = seen.iter().map(Vec::len).sum();
     let started = Instant::now();
@@ -85,7 +92,9 @@ fn check_watches(shape: Shape, connections: usize, streams: usize) {
             response.unwrap();
         }
         for (at, stream) in open.iter_mut().enumerate() {
-            let mut left: Vec<_> = (0..per_stream).map(|id| seen[id * streams + at].iter().copied().peekable()).collect();
+            let mut left: Vec<_> = (0..per_stream)
+                .map(|id| seen[id * streams + at].iter().copied().peekable())
+                .collect();
             let mut missing: usize = (0..per_stream).map(|id| seen[id * streams + at].len()).sum();
             let mut newest = vec![0; per_stream];
             while missing > 0 {
@@ -93,12 +102,21 @@ fn check_watches(shape: Shape, connections: usize, streams: usize) {
                 let id = response.watch_id as usize;
                 for event in response.events {
                     let kv = event.kv.unwrap();
-                    assert!(kv.mod_revision > newest[id], "watch {id} of stream {at}: duplicate or out-of-order event");
+                    assert!(
+                        kv.mod_revision > newest[id],
+                        "watch {id} of stream {at}: duplicate or out-of-order event"
+                    );
                     newest[id] = kv.mod_revision;
                     // Concurrent puts may be reordered, so only the number of events and their keys
                     // are checked.
-                    assert!(left[id].next().is_some(), "watch {id} of stream {at}: too many events");
-                    assert!(shape.matches(id * streams + at, std::str::from_utf8(&kv.key).unwrap()), "{kv:?}");
+                    assert!(
+                        left[id].next().is_some(),
+                        "watch {id} of stream {at}: too many events"
+                    );
+                    assert!(
+                        shape.matches(id * streams + at, std::str::from_utf8(&kv.key).unwrap()),
+                        "{kv:?}"
+                    );
                     missing -= 1;
                 }
             }
@@ -111,7 +129,10 @@ fn check_watches(shape: Shape, connections: usize, streams: usize) {
         }
     });
     let took = started.elapsed();
-    report(format!("{name}: {expected} events"), format!("{took:.2?}, {:.0} events/s", expected as f64 / took.as_secs_f64()));
+    report(
+        format!("{name}: {expected} events"),
+        format!("{took:.2?}, {:.0} events/s", expected as f64 / took.as_secs_f64()),
+    );
     report_memory(&server, "after these events");
     drop(open);
     drop(clients);

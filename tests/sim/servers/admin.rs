@@ -34,7 +34,8 @@ impl World {
         let members = self.machines[&leader].running.as_ref()?.server.handle().members();
         let learner = members.iter().find(|member| member.learner).map(|member| member.id);
         let on = |member: MemberId| Some((self.number_of(member)?, member));
-        let members: Vec<(u64, MemberId)> = members.iter().filter_map(|member| on(member.id)).collect();
+        let members: Vec<(u64, MemberId)> =
+            members.iter().filter_map(|member| on(member.id)).collect();
         if let Some(&(machine, member)) = members.iter().find(|(id, _)| self.machines[id].gone) {
             return Some(Operation::Remove { machine, member });
         }
@@ -43,16 +44,22 @@ impl World {
         }
         // Delayed messages can make a wiped member look alive, and removing another one would then
         // lose the quorum.
-        let may_remove = members.len() > 1 && !members.iter().any(|(id, _)| self.machines[id].wiped);
+        let may_remove =
+            members.len() > 1 && !members.iter().any(|(id, _)| self.machines[id].wiped);
         // A victim of corruption needs two intact voters to be repaired.
         let victims = self.victims();
-        let intact = self.lasting_voters(leader).into_iter().filter(|id| !victims.contains(id)).count();
+        let intact =
+            self.lasting_voters(leader).into_iter().filter(|id| !victims.contains(id)).count();
         let may_remove = may_remove && (victims.is_empty() || intact > 2);
-        let removable: Vec<_> = members.iter().copied().filter(|(id, _)| !victims.contains(id)).collect();
+        let removable: Vec<_> =
+            members.iter().copied().filter(|(id, _)| !victims.contains(id)).collect();
         match self.rng.below(10) {
             0..4 => self.add(&members),
             4..6 => learner.map(|member| Operation::Promote { member }),
-            6..8 if may_remove => self.rng.pick(&removable).map(|(machine, member)| Operation::Remove { machine, member }),
+            6..8 if may_remove => self
+                .rng
+                .pick(&removable)
+                .map(|(machine, member)| Operation::Remove { machine, member }),
             _ => Some(Operation::Transfer),
         }
     }
@@ -64,21 +71,26 @@ impl World {
             return None;
         }
         let cluster: Vec<u64> = members.iter().map(|(id, _)| *id).chain([machine]).collect();
-        self.machines.insert(machine, Machine::new(machine, &cluster, true, digest(&[self.seed, machine])));
+        self.machines
+            .insert(machine, Machine::new(machine, &cluster, true, digest(&[self.seed, machine])));
         let delay = self.rng.between(ELECTION / 10, 3 * ELECTION);
         self.after(delay, SimEvent::Start(machine));
         Some(Operation::Add { machine, learner: self.rng.permille(500) })
     }
 }
 
-/// etcd's rule, from the moment at which the cluster has formed. Each member has then had at most one tick.
+/// etcd's rule, from the moment at which the cluster has formed. Each member has then had at most
+/// one tick.
 #[test]
 fn connected_voter_is_removed_only_after_five_seconds() {
     for seed in 1..=3 {
         let mut world = World::idle(seed, 3, &[super::timing::Timing::Default]);
-        let members = |world: &World, id| world.machines[&id].running.as_ref().unwrap().server.handle().members();
+        let members = |world: &World, id| {
+            world.machines[&id].running.as_ref().unwrap().server.handle().members()
+        };
         world.wait_until(30 * ELECTION, |world| {
-            world.running().len() == 3 && (1..=3).all(|id| members(world, id).iter().all(|member| member.has_started()))
+            world.running().len() == 3
+                && (1..=3).all(|id| members(world, id).iter().all(|member| member.has_started()))
         });
         let machine = world.followers()[0];
         let member = world.machines[&machine].member.unwrap();

@@ -1,16 +1,17 @@
 //! Changes users, roles and permissions, and writes as those users.
 //!
-//! Members with the same auth revision must have the same auth state. A caller carries the revision at
-//! which it was identified, so the state at that revision decides its write, whichever member applies it.
+//! Members with the same auth revision must have the same auth state. A caller carries the revision
+//! at which it was identified, so the state at that revision decides its write, whichever member
+//! applies it.
 
 use std::collections::BTreeMap;
 
 use bramble::auth::{AuthChange, AuthError, AuthState, Caller};
 use bramble::pb::authpb::{Permission, UserAddOptions};
 use bramble::pb::etcdserverpb::{
-    AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGrantPermissionRequest,
-    AuthRoleRevokePermissionRequest, AuthUserAddRequest, AuthUserDeleteRequest, AuthUserGrantRoleRequest,
-    AuthUserRevokeRoleRequest, TxnRequest,
+    AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest,
+    AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest,
+    AuthUserDeleteRequest, AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest, TxnRequest,
 };
 use bramble::server::Handle;
 
@@ -22,8 +23,8 @@ const ROLES: [&str; 2] = ["r1", "r2"];
 /// The ranges that roles are granted. They cover the clients' keys wholly or in part.
 const RANGES: [(&str, &str); 5] = [("k", "\0"), ("k", "k3"), ("k3", "l"), ("k1", ""), ("s", "t")];
 
-/// The auth revision, and whether auth is enabled. Enabling keeps the revision and disabling increments
-/// it, so versions are ordered as they occur.
+/// The auth revision, and whether auth is enabled. Enabling keeps the revision and disabling
+/// increments it, so versions are ordered as they occur.
 pub type Version = (u64, bool);
 
 /// A run's use of auth, and the auth states that its members have had.
@@ -46,10 +47,24 @@ pub struct Claim {
 
 impl Auth {
     pub fn new(rng: &mut Rng) -> Auth {
-        let mut setup = vec![add_user("root"), grant_role("root", "root"), add_user(USERS[0]), add_role(ROLES[0])];
-        setup.extend([grant_role(USERS[0], ROLES[0]), grant(ROLES[0], 2, RANGES[0]), AuthChange::Enable(AuthEnableRequest {})]);
+        let mut setup = vec![
+            add_user("root"),
+            grant_role("root", "root"),
+            add_user(USERS[0]),
+            add_role(ROLES[0]),
+        ];
+        setup.extend([
+            grant_role(USERS[0], ROLES[0]),
+            grant(ROLES[0], 2, RANGES[0]),
+            AuthChange::Enable(AuthEnableRequest {}),
+        ]);
         setup.reverse();
-        Auth { is_used: rng.permille(500), may_disable: rng.permille(300), setup, states: BTreeMap::new() }
+        Auth {
+            is_used: rng.permille(500),
+            may_disable: rng.permille(300),
+            setup,
+            states: BTreeMap::new(),
+        }
     }
 
     /// A change for a client to request instead of its ordinary operation, now and then.
@@ -70,12 +85,19 @@ impl Auth {
             0..3 => AuthChange::Enable(AuthEnableRequest {}),
             3 => AuthChange::UserDelete(AuthUserDeleteRequest { name: user.into() }),
             4 => AuthChange::RoleDelete(AuthRoleDeleteRequest { role: role.into() }),
-            5 => AuthChange::UserRevokeRole(AuthUserRevokeRoleRequest { name: user.into(), role: role.into() }),
+            5 => AuthChange::UserRevokeRole(AuthUserRevokeRoleRequest {
+                name: user.into(),
+                role: role.into(),
+            }),
             6..9 => {
                 let role = role.into();
                 let key = range.0.into();
                 let range_end = range.1.into();
-                AuthChange::RoleRevokePermission(AuthRoleRevokePermissionRequest { role, key, range_end })
+                AuthChange::RoleRevokePermission(AuthRoleRevokePermissionRequest {
+                    role,
+                    key,
+                    range_end,
+                })
             }
             9..11 => add_user(user),
             11..13 => add_role(role),
@@ -89,8 +111,8 @@ impl Auth {
         self.setup.pop_if(|next| next == change);
     }
 
-    /// Picks the caller of a write at a member: a user, rarely with outdated credentials, or an anonymous caller.
-    /// `None` stands for the server's trusted caller.
+    /// Picks the caller of a write at a member: a user, rarely with outdated credentials, or an
+    /// anonymous caller. `None` stands for the server's trusted caller.
     pub fn pick_caller(&self, rng: &mut Rng, handle: &Handle) -> Option<Caller> {
         if !self.is_used || rng.permille(300) {
             return None;
@@ -111,12 +133,16 @@ impl Auth {
 
     /// Checks the error with which a write was denied.
     pub fn check_denial(&self, claim: &Claim, error: AuthError) -> CheckResult {
-        let is_outdated = self.latest().is_some_and(|latest| latest.revision() > claim.caller.revision());
+        let is_outdated =
+            self.latest().is_some_and(|latest| latest.revision() > claim.caller.revision());
         match (error, claim.verdict) {
             (AuthError::OldRevision, _) if is_outdated => Ok(()),
             (AuthError::UserEmpty | AuthError::PermissionDenied, None) => Ok(()),
             (_, Some(Err(expected))) if error == expected => Ok(()),
-            (_, verdict) => Err(format!("{:?} is denied with {error:?}, but its verdict was {verdict:?}", claim.caller)),
+            (_, verdict) => Err(format!(
+                "{:?} is denied with {error:?}, but its verdict was {verdict:?}",
+                claim.caller
+            )),
         }
     }
 
@@ -133,7 +159,9 @@ impl Auth {
         let state = handle.auth_state();
         match self.states.entry(version).or_insert_with(|| state.clone()) {
             first if *first == state => Ok(()),
-            first => Err(format!("the auth state is {state:?}, but was {first:?} at another member or before a restart")),
+            first => Err(format!(
+                "the auth state is {state:?}, but was {first:?} at another member or before a restart"
+            )),
         }
     }
 
@@ -157,7 +185,11 @@ impl Claim {
 
 fn add_user(name: &str) -> AuthChange {
     let options = Some(UserAddOptions { no_password: true });
-    AuthChange::UserAdd(AuthUserAddRequest { name: name.into(), options, ..AuthUserAddRequest::default() })
+    AuthChange::UserAdd(AuthUserAddRequest {
+        name: name.into(),
+        options,
+        ..AuthUserAddRequest::default()
+    })
 }
 
 fn add_role(name: &str) -> AuthChange {

@@ -10,8 +10,8 @@ use bramble::mvcc::{BudgetedResponse, RangeResult};
 use bramble::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use bramble::pb::etcdserverpb::request_op::Request as Op;
 use bramble::pb::etcdserverpb::{
-    CompactionRequest, Compare, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, PutRequest, PutResponse,
-    RangeRequest, RequestOp, TxnRequest, TxnResponse,
+    CompactionRequest, Compare, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest,
+    PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest, TxnResponse,
 };
 use bramble::raft::MemberId;
 use bramble::server::{Handle, Member, RequestError};
@@ -149,15 +149,19 @@ impl Operation {
             }
             75..80 => Operation::Grant { id: operation as i64, ttl: 2 + rng.below(7) as i64 },
             80..96 => match lease(rng) {
-                Some(id) if rng.permille(300) => {
-                    Operation::Put { key: rng.pick(&LEASED).expect("there are some").into(), lease: id }
-                }
+                Some(id) if rng.permille(300) => Operation::Put {
+                    key: rng.pick(&LEASED).expect("there are some").into(),
+                    lease: id,
+                },
                 Some(id) if rng.permille(80) => Operation::Revoke { id },
                 Some(id) if rng.permille(200) => Operation::TimeToLive { id },
                 Some(id) => Operation::Renew { id },
                 None => Operation::Grant { id: operation as i64, ttl: 2 + rng.below(7) as i64 },
             },
-            _ => Operation::Compact { revision: current - rng.below(20) as i64, physical: rng.permille(300) },
+            _ => Operation::Compact {
+                revision: current - rng.below(20) as i64,
+                physical: rng.permille(300),
+            },
         }
     }
 }
@@ -185,40 +189,77 @@ impl Request {
                 let request = put(&key, 0);
                 let caller = caller.unwrap_or_default();
                 let success = vec![RequestOp { request: Some(Op::RequestPut(request.clone())) }];
-                claim = Some(Claim::new(&handle, caller.clone(), &TxnRequest { success, ..TxnRequest::default() }));
-                Box::pin(async move { Response::of(handle.put_as(&caller, request).await.map(into_response), Response::Put) })
+                claim = Some(Claim::new(
+                    &handle,
+                    caller.clone(),
+                    &TxnRequest { success, ..TxnRequest::default() },
+                ));
+                Box::pin(async move {
+                    Response::of(
+                        handle.put_as(&caller, request).await.map(into_response),
+                        Response::Put,
+                    )
+                })
             }
             Operation::Swap { keys, modified } if caller.is_some() => {
                 let request = swap(&keys, modified, [put(&keys[0], 0), put(&keys[1], 0)]);
                 let caller = caller.unwrap_or_default();
                 claim = Some(Claim::new(&handle, caller.clone(), &request));
-                Box::pin(async move { Response::of(handle.txn_as(&caller, request).await.map(into_response), Response::Swap) })
+                Box::pin(async move {
+                    Response::of(
+                        handle.txn_as(&caller, request).await.map(into_response),
+                        Response::Swap,
+                    )
+                })
             }
             Operation::ChangeAuth(change) => Box::pin(async move {
-                Response::of(handle.change_auth(&Caller::internal(), change).await.map(drop), Response::Changed)
+                Response::of(
+                    handle.change_auth(&Caller::internal(), change).await.map(drop),
+                    Response::Changed,
+                )
             }),
-            Operation::Put { key, lease } => {
-                Box::pin(async move { Response::Put(handle.put(put(&key, lease)).await.map(into_response)) })
-            }
+            Operation::Put { key, lease } => Box::pin(async move {
+                Response::Put(handle.put(put(&key, lease)).await.map(into_response))
+            }),
             Operation::Delete { key } => {
-                let request = DeleteRangeRequest { key: key.into(), range_end: "".into(), prev_kv: true };
-                Box::pin(async move { Response::Delete(handle.delete_range(request).await.map(into_response)) })
+                let request =
+                    DeleteRangeRequest { key: key.into(), range_end: "".into(), prev_kv: true };
+                Box::pin(async move {
+                    Response::Delete(handle.delete_range(request).await.map(into_response))
+                })
             }
             Operation::Swap { keys, modified } => {
                 let request = swap(&keys, modified, [put(&keys[0], 0), put(&keys[1], 0)]);
-                Box::pin(async move { Response::Swap(handle.txn(request).await.map(into_response)) })
+                Box::pin(
+                    async move { Response::Swap(handle.txn(request).await.map(into_response)) },
+                )
             }
             Operation::Read { prefix, revision, serializable } => {
                 let (key, range_end) = range_of(prefix);
-                let request = RangeRequest { key, range_end, revision, serializable, ..RangeRequest::default() };
+                let request = RangeRequest {
+                    key,
+                    range_end,
+                    revision,
+                    serializable,
+                    ..RangeRequest::default()
+                };
                 Box::pin(async move { Response::Read(handle.range(&request).await) })
             }
             Operation::Grant { id, ttl } => Box::pin(async move {
-                Response::Done(handle.lease_grant(LeaseGrantRequest { id, ttl }).await.map(|(granted, _)| granted.ttl))
+                Response::Done(
+                    handle
+                        .lease_grant(LeaseGrantRequest { id, ttl })
+                        .await
+                        .map(|(granted, _)| granted.ttl),
+                )
             }),
-            Operation::Renew { id } => Box::pin(async move { Response::Done(handle.lease_renew(id).await) }),
+            Operation::Renew { id } => {
+                Box::pin(async move { Response::Done(handle.lease_renew(id).await) })
+            }
             Operation::TimeToLive { id } => {
-                let remaining = async move { handle.lease_times(id, true).await.map(|times| times.remaining_secs) };
+                let remaining = async move {
+                    handle.lease_times(id, true).await.map(|times| times.remaining_secs)
+                };
                 Box::pin(async move { Response::Done(remaining.await) })
             }
             Operation::Revoke { id } => {
@@ -227,32 +268,56 @@ impl Request {
             }
             Operation::Add { machine, learner } => {
                 let urls = vec![url(machine)];
-                let assert_added =
-                    move |(added, members): (Member, Vec<Member>)| assert!(members.contains(&added), "not added: {members:?}");
-                Box::pin(async move { Response::Changed(handle.member_add(urls, learner).await.map(assert_added)) })
+                let assert_added = move |(added, members): (Member, Vec<Member>)| {
+                    assert!(members.contains(&added), "not added: {members:?}")
+                };
+                Box::pin(async move {
+                    Response::Changed(handle.member_add(urls, learner).await.map(assert_added))
+                })
             }
             Operation::Promote { member } => {
                 let assert_promoted = move |members: Vec<Member>| {
-                    assert!(members.iter().any(|it| it.id == member && !it.learner), "not promoted: {members:?}");
+                    assert!(
+                        members.iter().any(|it| it.id == member && !it.learner),
+                        "not promoted: {members:?}"
+                    );
                 };
-                Box::pin(async move { Response::Changed(handle.member_promote(member).await.map(assert_promoted)) })
+                Box::pin(async move {
+                    Response::Changed(handle.member_promote(member).await.map(assert_promoted))
+                })
             }
             Operation::Remove { machine, member } => {
                 facts.removed.insert(machine);
-                let assert_removed =
-                    move |members: Vec<Member>| assert!(members.iter().all(|it| it.id != member), "not removed: {members:?}");
-                Box::pin(async move { Response::Changed(handle.member_remove(member).await.map(assert_removed)) })
+                let assert_removed = move |members: Vec<Member>| {
+                    assert!(members.iter().all(|it| it.id != member), "not removed: {members:?}")
+                };
+                Box::pin(async move {
+                    Response::Changed(handle.member_remove(member).await.map(assert_removed))
+                })
             }
-            Operation::Transfer => Box::pin(async move { Response::Changed(handle.move_leader(None).await) }),
+            Operation::Transfer => {
+                Box::pin(async move { Response::Changed(handle.move_leader(None).await) })
+            }
             Operation::Compact { revision, physical } => {
                 facts.history.compactable = facts.history.compactable.max(revision);
-                Box::pin(async move { Response::Done(handle.compact(CompactionRequest { revision, physical }).await) })
+                Box::pin(async move {
+                    Response::Done(handle.compact(CompactionRequest { revision, physical }).await)
+                })
             }
         };
         if claim.as_ref().is_some_and(|claim| facts.auth.forbids(claim)) {
             facts.history.refuse(operation).expect("a new operation is not in the history");
         }
-        Request { operation, client, started: now, floor: facts.history.current(), op_kind, claim, precedes_auth, response }
+        Request {
+            operation,
+            client,
+            started: now,
+            floor: facts.history.current(),
+            op_kind,
+            claim,
+            precedes_auth,
+            response,
+        }
     }
 
     /// Polls the request and checks its response. Returns whether it has completed.
@@ -260,15 +325,18 @@ impl Request {
         match self.response.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Pending => Ok(false),
             Poll::Ready(response) => {
-                self.check_response(response, now, facts)
-                    .map_err(|why| format!("{why} ({:?}, started at {})", self.op_kind, self.started))?;
+                self.check_response(response, now, facts).map_err(|why| {
+                    format!("{why} ({:?}, started at {})", self.op_kind, self.started)
+                })?;
                 Ok(true)
             }
         }
     }
 
     fn check_response(&self, response: Response, now: u64, facts: &mut Facts) -> CheckResult {
-        if let (Some(claim), Response::Put(Ok(_)) | Response::Swap(Ok(_))) = (&self.claim, &response) {
+        if let (Some(claim), Response::Put(Ok(_)) | Response::Swap(Ok(_))) =
+            (&self.claim, &response)
+        {
             if facts.auth.forbids(claim) {
                 return Err(format!("{:?} lacks a permission, but is not denied", claim.caller));
             }
@@ -301,19 +369,38 @@ impl Request {
                 let before = if response.succeeded { revision - 1 } else { revision };
                 let found = history.at(&keys[0], before).map_or(0, |value| value.modified);
                 if response.succeeded != (found == *modified) {
-                    return Err(format!("operation {operation} compares {found} with {modified}: {}", response.succeeded));
+                    return Err(format!(
+                        "operation {operation} compares {found} with {modified}: {}",
+                        response.succeeded
+                    ));
                 }
-                facts.coverage.hit(if response.succeeded { "a transaction succeeds" } else { "a transaction fails" });
+                facts.coverage.hit(if response.succeeded {
+                    "a transaction succeeds"
+                } else {
+                    "a transaction fails"
+                });
                 return match response.succeeded {
                     true => history.acknowledged(operation, revision, floor),
                     false => history.not_older(operation, revision, floor),
                 };
             }
             (Response::Read(Ok(response)), Operation::Read { prefix, revision, serializable }) => {
-                facts.coverage.hit(if *serializable { "a serializable read completes" } else { "a read completes" });
-                history.not_older(operation, response.revision, if *serializable { 0 } else { floor })?;
+                facts.coverage.hit(if *serializable {
+                    "a serializable read completes"
+                } else {
+                    "a read completes"
+                });
+                history.not_older(
+                    operation,
+                    response.revision,
+                    if *serializable { 0 } else { floor },
+                )?;
                 let at = if *revision > 0 { *revision } else { response.revision };
-                let expected: Vec<Value> = history.all_at(at).into_iter().filter(|value| value.key.starts_with(prefix)).collect();
+                let expected: Vec<Value> = history
+                    .all_at(at)
+                    .into_iter()
+                    .filter(|value| value.key.starts_with(prefix))
+                    .collect();
                 let found = rows_of(response)?;
                 return if found == expected {
                     Ok(())
@@ -342,7 +429,8 @@ impl Request {
                 return Ok(());
             }
             (
-                Response::Changed(Ok(())) | Response::Denied(AuthError::UserExists | AuthError::RoleExists),
+                Response::Changed(Ok(()))
+                | Response::Denied(AuthError::UserExists | AuthError::RoleExists),
                 Operation::ChangeAuth(change),
             ) => {
                 facts.coverage.hit("an auth change completes");
@@ -378,8 +466,12 @@ impl Request {
                 facts.auth.check_denial(claim, error)?;
                 facts.history.refuse(self.operation)
             }
-            // A random change may not fit the current users and roles, and the first needs every member.
-            (None, AuthError::UserNotFound | AuthError::RoleNotFound | AuthError::MemberUnreachable(_)) => Ok(()),
+            // A random change may not fit the current users and roles, and the first needs every
+            // member.
+            (
+                None,
+                AuthError::UserNotFound | AuthError::RoleNotFound | AuthError::MemberUnreachable(_),
+            ) => Ok(()),
             (None, AuthError::RoleNotGranted | AuthError::PermissionNotGranted) => Ok(()),
             (None, error) => Err(format!("the trusted caller is denied with {error:?}")),
         }
@@ -389,22 +481,42 @@ impl Request {
         facts.coverage.hit(&format!("refused: {error:?}"));
         let changes = matches!(self.op_kind, Operation::Put { .. } | Operation::Swap { .. });
         match (error, &self.op_kind) {
-            (_, Operation::Add { .. } | Operation::Promote { .. } | Operation::Remove { .. } | Operation::Transfer) => Ok(()),
+            (
+                _,
+                Operation::Add { .. }
+                | Operation::Promote { .. }
+                | Operation::Remove { .. }
+                | Operation::Transfer,
+            ) => Ok(()),
             // The other members deny a caller without a name.
-            (Error::Unhealthy, _) if self.precedes_auth && facts.auth.was_enabled() => facts.history.refuse(self.operation),
+            (Error::Unhealthy, _) if self.precedes_auth && facts.auth.was_enabled() => {
+                facts.history.refuse(self.operation)
+            }
             // The outcome is unknown.
-            (Error::Timeout | Error::TimeoutLeaderFailed | Error::TimeoutConnectionLost, _) => Ok(()),
+            (Error::Timeout | Error::TimeoutLeaderFailed | Error::TimeoutConnectionLost, _) => {
+                Ok(())
+            }
             (Error::LeaderChanged | Error::Stopped, _) => Ok(()),
-            (Error::LeaseNotFound, Operation::Renew { id } | Operation::TimeToLive { id } | Operation::Put { lease: id, .. }) => {
+            (
+                Error::LeaseNotFound,
+                Operation::Renew { id }
+                | Operation::TimeToLive { id }
+                | Operation::Put { lease: id, .. },
+            ) => {
                 if changes {
                     facts.history.refuse(self.operation)?;
                 }
                 facts.leases.ended(*id, now)
             }
-            (Error::Compacted, Operation::Read { revision, .. }) if *revision <= facts.history.compactable => Ok(()),
+            (Error::Compacted, Operation::Read { revision, .. })
+                if *revision <= facts.history.compactable =>
+            {
+                Ok(())
+            }
             (Error::Compacted | Error::FutureRevision, Operation::Compact { .. }) => Ok(()),
             (Error::FutureRevision, Operation::Read { serializable: true, .. }) => Ok(()),
-            (Error::LeaseNotFound, Operation::Revoke { .. }) | (Error::LeaseExists, Operation::Grant { .. }) => Ok(()),
+            (Error::LeaseNotFound, Operation::Revoke { .. })
+            | (Error::LeaseExists, Operation::Grant { .. }) => Ok(()),
             (Error::NoLeader | Error::NotLeader | Error::TooManyRequests | Error::NoSpace, _) => {
                 if changes {
                     facts.history.refuse(self.operation)
@@ -442,7 +554,11 @@ fn swap(keys: &[String; 2], modified: i64, puts: [PutRequest; 2]) -> TxnRequest 
 }
 
 fn check_value(expected: Option<&Value>, actual: Option<&Value>) -> CheckResult {
-    if expected == actual { Ok(()) } else { Err(format!("the key held {expected:?}, but the client received {actual:?}")) }
+    if expected == actual {
+        Ok(())
+    } else {
+        Err(format!("the key held {expected:?}, but the client received {actual:?}"))
+    }
 }
 
 fn value_of(row: &bramble::pb::mvccpb::KeyValue) -> Result<Value, String> {

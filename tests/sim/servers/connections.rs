@@ -1,7 +1,8 @@
 //! The connections between members, as the transport has them.
 //!
-//! Each member dials every other. A Raft message needs a connection in either direction, and a peer request one that its sender has
-//! dialled. A cut, in contrast, loses the traffic in one direction whichever connection carries it.
+//! Each member dials every other. A Raft message needs a connection in either direction, and a peer
+//! request one that its sender has dialled. A cut, in contrast, loses the traffic in one direction
+//! whichever connection carries it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,7 +43,11 @@ impl Connections {
 impl World {
     /// The handle of the member on machine `to`, if machine `from` can connect to it.
     pub fn dial(&self, from: u64, to: u64) -> Option<Handle> {
-        if self.connections.blocked.contains(&(from, to)) { None } else { self.reach(Some(from), Some(to)) }
+        if self.connections.blocked.contains(&(from, to)) {
+            None
+        } else {
+            self.reach(Some(from), Some(to))
+        }
     }
 
     fn is_connected(&self, (from, to): Link) -> bool {
@@ -64,10 +69,16 @@ impl World {
         }
     }
 
-    /// Returns `message` if it can be sent now. As in the transport, entries do not wait for a connection.
+    /// Returns `message` if it can be sent now. As in the transport, entries do not wait for a
+    /// connection.
     pub fn queue_if_disconnected(&mut self, message: Message) -> Option<Message> {
-        let Some((from, to)) = self.number_of(message.from).zip(self.number_of(message.to)) else { return Some(message) };
-        if !self.connections.has_queues || self.is_connected((from, to)) || self.is_connected((to, from)) {
+        let Some((from, to)) = self.number_of(message.from).zip(self.number_of(message.to)) else {
+            return Some(message);
+        };
+        if !self.connections.has_queues
+            || self.is_connected((from, to))
+            || self.is_connected((to, from))
+        {
             return Some(message);
         }
         if !matches!(message.body, Body::Append { .. }) {
@@ -81,7 +92,11 @@ impl World {
         let Some(running) = &self.machines[&id].running else { return };
         for (other, machine) in &self.machines {
             if let Some(member) = machine.member {
-                set_connected(&running.server, member, self.is_connected((id, *other)) && !self.cuts.contains(&(id, *other)));
+                set_connected(
+                    &running.server,
+                    member,
+                    self.is_connected((id, *other)) && !self.cuts.contains(&(id, *other)),
+                );
             }
         }
     }
@@ -98,7 +113,10 @@ impl World {
         if !self.is_connected((from, to)) {
             return;
         }
-        let (Some(member), Some(handle)) = (self.machines[&from].member, self.dial(from, to)) else { return };
+        let (Some(member), Some(handle)) = (self.machines[&from].member, self.dial(from, to))
+        else {
+            return;
+        };
         on_peer_up(&handle, member);
         self.schedule_work(to);
         for message in self.connections.queues.remove(&(from, to)).unwrap_or_default() {
@@ -106,10 +124,13 @@ impl World {
         }
     }
 
-    /// Tells the other members that the process of member `id` has exited, as its closed connections would.
+    /// Tells the other members that the process of member `id` has exited, as its closed
+    /// connections would.
     pub fn close_connections(&mut self, id: u64) {
         for other in self.running() {
-            if let (Some(member), Some(handle)) = (self.machines[&id].member, self.reach(Some(id), Some(other))) {
+            if let (Some(member), Some(handle)) =
+                (self.machines[&id].member, self.reach(Some(id), Some(other)))
+            {
                 handle.on_peer_down(member);
                 self.schedule_work(other);
             }

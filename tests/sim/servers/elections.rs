@@ -1,7 +1,7 @@
 //! Runs that bound the time from a connected majority with working disks to its leader.
 //!
-//! A run has one outage. Its members have early elections, have none, or are mixed. The bounds come from the members that have
-//! none, and the soak prints the longest election of each kind.
+//! A run has one outage. Its members have early elections, have none, or are mixed. The bounds come
+//! from the members that have none, and the soak prints the longest election of each kind.
 
 use super::clients::Operation;
 use super::connections::Link;
@@ -69,12 +69,22 @@ impl Election {
     pub fn new(seed: u64, traced: bool) -> Election {
         let mut rng = Rng::new(digest(&[seed, 0xe1ec]));
         let (kind, mix) = MIXES[rng.below(4) as usize];
-        let outages = [Outage::FirstStart, Outage::PowerCut, Outage::LeaderLoss, Outage::NetworkLoss];
-        let faults =
-            [LinkFault::None, LinkFault::OneWay, LinkFault::Flapping, LinkFault::OneWayFlapping, LinkFault::DeafMinority];
+        let outages =
+            [Outage::FirstStart, Outage::PowerCut, Outage::LeaderLoss, Outage::NetworkLoss];
+        let faults = [
+            LinkFault::None,
+            LinkFault::OneWay,
+            LinkFault::Flapping,
+            LinkFault::OneWayFlapping,
+            LinkFault::DeafMinority,
+        ];
         let outage = outages[rng.below(4) as usize];
         // A new member does not start before it has heard from the others.
-        let fault = if outage == Outage::FirstStart { LinkFault::None } else { faults[rng.below(5) as usize] };
+        let fault = if outage == Outage::FirstStart {
+            LinkFault::None
+        } else {
+            faults[rng.below(5) as usize]
+        };
         let mut world = World::idle(seed, if rng.permille(300) { 5 } else { 3 }, mix);
         world.trace = traced.then(Vec::new);
         world.keeps_order = true;
@@ -102,8 +112,13 @@ impl Election {
             Outage::NetworkLoss => self.network_loss(),
         }
         let members = self.world.machines.len();
-        let name = format!("{:?}, {:?}, {members} members, {} elections", self.outage, self.fault, self.kind);
-        let took = self.wait_for_leader().ok_or_else(|| format!("{name}: no leader within {} ms", self.bound() / MILLI))?;
+        let name = format!(
+            "{:?}, {:?}, {members} members, {} elections",
+            self.outage, self.fault, self.kind
+        );
+        let took = self
+            .wait_for_leader()
+            .ok_or_else(|| format!("{name}: no leader within {} ms", self.bound() / MILLI))?;
         self.world.facts.coverage.most(&format!("ms without a leader: {name}"), took / MILLI);
         Ok(())
     }
@@ -111,17 +126,20 @@ impl Election {
     /// The longest acceptable time without a leader.
     fn bound(&self) -> u64 {
         match self.outage {
-            // The first timeouts are short. The first member's vote makes a majority only with three members.
+            // The first timeouts are short. The first member's vote makes a majority only with
+            // three members.
             Outage::FirstStart if self.world.machines.len() > 3 => VOTE_PAUSE + TIMEOUT,
             Outage::FirstStart => TIMEOUT,
             // If an early election fails, the randomized timer expires within this time.
             _ if self.kind == EARLY => 2 * TIMEOUT,
-            // The timer's attempt may split the vote or fall into a gap of the link, and so may the next.
+            // The timer's attempt may split the vote or fall into a gap of the link, and so may the
+            // next.
             _ => 6 * TIMEOUT,
         }
     }
 
-    /// Lets the links flap until the majority has a leader. Returns the time until then, if that is within the bound.
+    /// Lets the links flap until the majority has a leader. Returns the time until then, if that is
+    /// within the bound.
     fn wait_for_leader(&mut self) -> Option<u64> {
         let started = self.world.now;
         let phase = self.world.rng.below(FLAP_PERIOD);
@@ -157,7 +175,8 @@ impl Election {
         }
         self.break_links();
         let spread = [2 * MILLI, SECOND, 4 * TIMEOUT][self.world.rng.below(3) as usize];
-        let deaf = if self.fault == LinkFault::DeafMinority { self.minority.as_slice() } else { &[] };
+        let deaf =
+            if self.fault == LinkFault::DeafMinority { self.minority.as_slice() } else { &[] };
         self.start([&self.majority, deaf].concat(), spread);
     }
 
@@ -183,7 +202,8 @@ impl Election {
         let rest = self.world.rng.below(4 * TIMEOUT);
         self.world.pass(rest);
         self.break_links();
-        let working: Vec<Link> = links.into_iter().filter(|link| !self.blocked.contains(link)).collect();
+        let working: Vec<Link> =
+            links.into_iter().filter(|link| !self.blocked.contains(link)).collect();
         self.world.unblock(&working);
     }
 
@@ -201,13 +221,19 @@ impl Election {
         let mut ids = self.world.shuffled();
         ids.sort_by_key(|id| Some(*id) == lost);
         let least = ids.len() as u64 / 2 + 1;
-        let most = ids.len() as u64 - u64::from(lost.is_some() || self.fault == LinkFault::DeafMinority);
-        let size = if self.world.rng.permille(500) { least } else { self.world.rng.between(least, most + 1) };
+        let most =
+            ids.len() as u64 - u64::from(lost.is_some() || self.fault == LinkFault::DeafMinority);
+        let size = if self.world.rng.permille(500) {
+            least
+        } else {
+            self.world.rng.between(least, most + 1)
+        };
         self.minority = ids.split_off(size as usize);
         self.majority = ids;
     }
 
-    /// In half of the runs, makes the logs of the leader and of some followers longer than the others. It leaves no time for a repair.
+    /// In half of the runs, makes the logs of the leader and of some followers longer than the
+    /// others. It leaves no time for a repair.
     fn append_at_some_members(&mut self) {
         if self.world.rng.permille(500) {
             return;
@@ -235,7 +261,8 @@ impl Election {
         let target = self.majority[0];
         let links = links_among(&self.majority);
         let inbound: Vec<Link> = links.iter().copied().filter(|(_, to)| *to == target).collect();
-        let outbound: Vec<Link> = links.iter().copied().filter(|(from, _)| *from == target).collect();
+        let outbound: Vec<Link> =
+            links.iter().copied().filter(|(from, _)| *from == target).collect();
         match self.fault {
             LinkFault::None => {}
             LinkFault::OneWay => self.blocked = inbound,
@@ -246,7 +273,9 @@ impl Election {
             }
             LinkFault::DeafMinority => {
                 let all: Vec<u64> = self.world.machines.keys().copied().collect();
-                self.world.cuts.extend(links_among(&all).into_iter().filter(|(_, to)| self.minority.contains(to)));
+                self.world.cuts.extend(
+                    links_among(&all).into_iter().filter(|(_, to)| self.minority.contains(to)),
+                );
             }
         }
         self.world.block(&self.blocked);
@@ -261,12 +290,15 @@ impl Election {
         }
         let majority = &self.majority;
         self.world.wait_until(spread + 2 * TIMEOUT, |world| {
-            2 * world.running().iter().filter(|id| majority.contains(id)).count() > world.machines.len()
+            2 * world.running().iter().filter(|id| majority.contains(id)).count()
+                > world.machines.len()
         });
     }
 }
 
 /// Every direction between two of `ids`.
 fn links_among(ids: &[u64]) -> Vec<Link> {
-    ids.iter().flat_map(|from| ids.iter().filter(move |to| *to != from).map(move |to| (*from, *to))).collect()
+    ids.iter()
+        .flat_map(|from| ids.iter().filter(move |to| *to != from).map(move |to| (*from, *to)))
+        .collect()
 }

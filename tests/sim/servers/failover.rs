@@ -7,8 +7,8 @@ use super::timing::Timing;
 use super::world::{ADMIN, MILLI, SECOND, SimEvent, World};
 
 impl World {
-    /// A new cluster without faults or clients that has a leader. Its members that started after the first
-    /// still withhold some votes.
+    /// A new cluster without faults or clients that has a leader. Its members that started after
+    /// the first still withhold some votes.
     pub fn calm(seed: u64, members: u64, mix: &'static [Timing]) -> World {
         let mut world = World::idle(seed, members, mix);
         world.wait_until(30 * SECOND, |world| !world.leaders().is_empty());
@@ -16,8 +16,8 @@ impl World {
         world
     }
 
-    /// A cluster with default timeouts that can fail over at full speed. With more than three members, that
-    /// needs the end of the pause in voting.
+    /// A cluster with default timeouts that can fail over at full speed. With more than three
+    /// members, that needs the end of the pause in voting.
     fn settled_with(seed: u64, members: u64) -> World {
         let mut world = World::calm(seed, members, &[Timing::Default]);
         world.pass(if members > 3 { 15 * SECOND } else { 0 });
@@ -34,7 +34,11 @@ impl World {
     pub fn wait_until(&mut self, limit: u64, is_done: impl Fn(&World) -> bool) -> u64 {
         let started = self.now;
         while !is_done(self) {
-            assert!(self.now < started + limit, "seed {}: still waiting after {limit} µs", self.seed);
+            assert!(
+                self.now < started + limit,
+                "seed {}: still waiting after {limit} µs",
+                self.seed
+            );
             self.pass(5 * MILLI);
         }
         self.now - started
@@ -50,7 +54,12 @@ impl World {
     pub fn put(&mut self, id: u64) -> u64 {
         let before = self.facts.history.current();
         let took = self.call(id, Operation::Put { key: "k0".into(), lease: 0 });
-        assert_eq!(self.facts.history.current(), before + 1, "seed {}: the put must be applied once", self.seed);
+        assert_eq!(
+            self.facts.history.current(),
+            before + 1,
+            "seed {}: the put must be applied once",
+            self.seed
+        );
         took
     }
 
@@ -63,7 +72,8 @@ impl World {
     }
 
     fn highest_term(&self) -> u64 {
-        let cores = self.machines.values().filter_map(|machine| machine.running.as_ref()?.server.raft());
+        let cores =
+            self.machines.values().filter_map(|machine| machine.running.as_ref()?.server.raft());
         cores.map(|core| core.term().0).max().unwrap()
     }
 
@@ -99,7 +109,11 @@ fn silent_leader_is_replaced_within_800_ms() {
         let revision = world.facts.history.current();
         let term = world.highest_term();
         world.pass(4 * SECOND);
-        assert_eq!((world.facts.history.current(), world.highest_term()), (revision, term), "seed {seed}");
+        assert_eq!(
+            (world.facts.history.current(), world.highest_term()),
+            (revision, term),
+            "seed {seed}"
+        );
     }
 }
 
@@ -126,10 +140,26 @@ fn late_message_from_a_killed_leader_does_not_end_fast_failover() {
         let from = world.machines[&leader].member.unwrap();
         let to = world.machines[&followers[0]].member.unwrap();
         world.end(leader, false);
-        while world.machines[&followers[0]].running.as_ref().unwrap().server.raft().unwrap().leader() == Some(from) {
+        while world.machines[&followers[0]]
+            .running
+            .as_ref()
+            .unwrap()
+            .server
+            .raft()
+            .unwrap()
+            .leader()
+            == Some(from)
+        {
             world.pass(MILLI / 20);
         }
-        world.deliver(Message { from, to, term, body: Body::Heartbeat { commit: Index(0), round: 0 } }).unwrap();
+        world
+            .deliver(Message {
+                from,
+                to,
+                term,
+                body: Body::Heartbeat { commit: Index(0), round: 0 },
+            })
+            .unwrap();
         let took = world.put(followers[1]);
         assert!(took < 1500 * MILLI, "seed {seed}: writes paused for {took} µs");
     }
@@ -149,7 +179,8 @@ fn leader_that_resumes_during_the_election_leaves_no_long_gap() {
     }
 }
 
-/// The leader has stepped down, and its early election may have ended. For odd seeds, only it has the last entry.
+/// The leader has stepped down, and its early election may have ended. For odd seeds, only it has
+/// the last entry.
 #[test]
 fn returning_follower_completes_a_quorum_at_once() {
     for seed in 1..=8 {
@@ -167,7 +198,14 @@ fn returning_follower_completes_a_quorum_at_once() {
         // This heartbeat has waited in the transport's queue.
         let from = world.machines[&leader].member.unwrap();
         let to = world.machines[&followers[0]].member.unwrap();
-        world.deliver(Message { from, to, term, body: Body::Heartbeat { commit: Index(0), round: 0 } }).unwrap();
+        world
+            .deliver(Message {
+                from,
+                to,
+                term,
+                body: Body::Heartbeat { commit: Index(0), round: 0 },
+            })
+            .unwrap();
         world.wait_until(450 * MILLI, |world| !world.leaders().is_empty());
         world.pass(SECOND);
         world.put(followers[0]);
@@ -240,7 +278,8 @@ fn stalls_starvation_and_jitter_cause_no_election() {
             let stalled = 1 + round % 3;
             world.stall(stalled, true);
             world.request(0, stalled, Operation::Put { key: "k1".into(), lease: 0 }).unwrap();
-            // Every member loses the CPU for up to 150 ms at a time, and one follower for much longer.
+            // Every member loses the CPU for up to 150 ms at a time, and one follower for much
+            // longer.
             world.pause(world.followers()[0], 2 * SECOND);
             for _ in 0..10 {
                 let id = world.rng.between(1, 4);
@@ -315,8 +354,8 @@ fn follower_of_the_first_release_only_delays_the_election() {
     assert!(world.put(followers[1]) < 7 * SECOND);
 }
 
-/// The partitioned leader notices nothing for five seconds, and its successor extends leases by two. The
-/// lease checker fails the run if a renewal is acknowledged and not honoured.
+/// The partitioned leader notices nothing for five seconds, and its successor extends leases by
+/// two. The lease checker fails the run if a renewal is acknowledged and not honoured.
 #[test]
 fn deposed_leader_with_longer_timeouts_renews_no_lease() {
     let mut world = World::calm(1, 3, &[Timing::Default]);
@@ -355,7 +394,8 @@ fn member_with_a_stalled_disk_serves_and_a_power_cut_loses_nothing() {
     for stalled in 1..=3 {
         let mut world = World::calm(1, 3, &[Timing::Default]);
         let term = world.highest_term();
-        // As on the transport's lane for entries. After a rejected append, the leader waits for a sync of the follower.
+        // As on the transport's lane for entries. After a rejected append, the leader waits for a
+        // sync of the follower.
         world.keeps_order = true;
         world.stall(stalled, true);
         for _ in 0..120 {
@@ -390,7 +430,10 @@ fn impossible_snapshot_announcements_change_nothing() {
     let server = &world.machines[&follower].running.as_ref().unwrap().server;
     let raft = server.raft().unwrap();
     let announce = |index| {
-        let body = Body::Snapshot { last: LogId { term: raft.term(), index: Index(index) }, conf: raft.conf().clone() };
+        let body = Body::Snapshot {
+            last: LogId { term: raft.term(), index: Index(index) },
+            conf: raft.conf().clone(),
+        };
         Message { from, to: raft.id(), term: raft.term(), body }
     };
     let refusal = server.handle().receive_snapshot(&announce(u64::MAX)).err().unwrap();

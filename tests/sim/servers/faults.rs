@@ -23,7 +23,8 @@ pub struct FaultPlan {
     pub changes: bool,
     /// Whether files are corrupted. No disk is lost in such a run.
     pub corrupts: bool,
-    /// If present, the checkpoints of all machines but this one may be corrupted at once, and no WAL is.
+    /// If present, the checkpoints of all machines but this one may be corrupted at once, and no
+    /// WAL is.
     pub witness: Option<u64>,
     /// Whether `outages.rs` drives the run.
     pub is_scripted: bool,
@@ -151,7 +152,8 @@ impl World {
                 machine.gone = machine.others(id).is_empty();
                 "a disk is lost"
             }
-            // A member whose disk has stalled since its first start has left no trace beside its WAL, and has promised nothing.
+            // A member whose disk has stalled since its first start has left no trace beside its
+            // WAL, and has promised nothing.
             16 if self.plan.witness.is_some()
                 && runs
                 && self.machines[&id].config.data_dir.join("member/repair.json").exists() =>
@@ -159,7 +161,10 @@ impl World {
                 self.end(id, true);
                 let disk = self.machine(id).swap_disk(SimDisk::new(changes));
                 let refusal = self.boot(id, &[]).expect_err("the member has no WAL");
-                assert!(refusal.contains("Mount its disk") || refusal.contains("the power has failed"), "{refusal}");
+                assert!(
+                    refusal.contains("Mount its disk") || refusal.contains("the power has failed"),
+                    "{refusal}"
+                );
                 self.machine(id).swap_disk(disk);
                 "a WAL disk is not mounted"
             }
@@ -189,9 +194,18 @@ impl World {
     /// under the same id.
     fn may_wipe(&self, id: u64) -> bool {
         let Some(leader) = self.leaders().first().copied() else { return false };
-        let members = self.machines[&leader].running.as_ref().expect("the leader is running").server.handle().members();
-        let voters: Vec<u64> =
-            members.iter().filter(|member| !member.learner).filter_map(|member| self.number_of(member.id)).collect();
+        let members = self.machines[&leader]
+            .running
+            .as_ref()
+            .expect("the leader is running")
+            .server
+            .handle()
+            .members();
+        let voters: Vec<u64> = members
+            .iter()
+            .filter(|member| !member.learner)
+            .filter_map(|member| self.number_of(member.id))
+            .collect();
         voters.len() >= 4
             && voters.contains(&id)
             && voters.iter().all(|voter| !self.machines[voter].gone && !self.machines[voter].wiped)

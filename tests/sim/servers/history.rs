@@ -30,7 +30,8 @@ pub struct Change {
 
 #[derive(Default)]
 pub struct History {
-    /// The changes of each revision, starting at [`FIRST`]. A skip ends with a revision without changes.
+    /// The changes of each revision, starting at [`FIRST`]. A skip ends with a revision without
+    /// changes.
     revisions: BTreeMap<i64, Vec<Change>>,
     /// Each key's revisions and values.
     keys: BTreeMap<String, Vec<(i64, Option<Value>)>>,
@@ -55,13 +56,20 @@ impl Value {
     /// Reads a row.
     pub fn of(row: &[u8]) -> Result<Value, String> {
         let head = RowFields::parse(row).ok_or("undecodable row")?;
-        let digits: String = head.value.iter().map(|byte| char::from(*byte)).take_while(char::is_ascii_digit).collect();
+        let digits: String = head
+            .value
+            .iter()
+            .map(|byte| char::from(*byte))
+            .take_while(char::is_ascii_digit)
+            .collect();
         Ok(Value {
             key: String::from_utf8_lossy(head.key).into_owned(),
             created: head.create_revision,
             modified: head.mod_revision,
             version: head.version,
-            operation: digits.parse().map_err(|_| format!("no client put the value {:?}", head.value))?,
+            operation: digits
+                .parse()
+                .map_err(|_| format!("no client put the value {:?}", head.value))?,
             lease: head.lease,
         })
     }
@@ -80,15 +88,23 @@ impl History {
 
     /// The first of `revisions` that changes a key with this prefix.
     pub fn first_change(&self, prefix: &str, revisions: RangeInclusive<i64>) -> Option<i64> {
-        let mut within = self.revisions.range(revisions.start()..).take_while(|(revision, _)| *revision <= revisions.end());
-        within.find(|(_, changes)| changes.iter().any(|change| change.key.starts_with(prefix))).map(|(at, _)| *at)
+        let mut within = self
+            .revisions
+            .range(revisions.start()..)
+            .take_while(|(revision, _)| *revision <= revisions.end());
+        within
+            .find(|(_, changes)| changes.iter().any(|change| change.key.starts_with(prefix)))
+            .map(|(at, _)| *at)
     }
 
     /// Records that a member has reached `revision` without changes. Only power cuts allow that.
     pub fn skip_to(&mut self, revision: i64) -> CheckResult {
         let gap = revision - self.current();
         if gap < 0 || gap % SKIP != 0 || gap / SKIP > self.power_cuts {
-            return Err(format!("a member goes from revision {} to {revision} without changes", self.current()));
+            return Err(format!(
+                "a member goes from revision {} to {revision} without changes",
+                self.current()
+            ));
         }
         self.power_cuts -= gap / SKIP;
         self.revisions.entry(revision).or_default();
@@ -123,13 +139,23 @@ impl History {
                     self.check_put(revision, value, before.as_ref())?;
                     let earlier = self.operations.insert(value.operation, revision);
                     if let Some(earlier) = earlier.filter(|earlier| *earlier != revision) {
-                        return Err(format!("operation {} is applied twice: in {earlier} and {revision}", value.operation));
+                        return Err(format!(
+                            "operation {} is applied twice: in {earlier} and {revision}",
+                            value.operation
+                        ));
                     }
                     if self.refused.contains(&value.operation) {
-                        return Err(format!("operation {} was refused, and is in revision {revision}", value.operation));
+                        return Err(format!(
+                            "operation {} was refused, and is in revision {revision}",
+                            value.operation
+                        ));
                     }
                 }
-                None => deleted.push(before.ok_or_else(|| format!("revision {revision} deletes {} twice", change.key))?),
+                None => {
+                    deleted.push(before.ok_or_else(|| {
+                        format!("revision {revision} deletes {} twice", change.key)
+                    })?)
+                }
             }
             self.keys.entry(change.key.clone()).or_default().push((revision, change.value.clone()));
         }
@@ -138,7 +164,8 @@ impl History {
     }
 
     fn check_put(&self, revision: i64, value: &Value, before: Option<&Value>) -> CheckResult {
-        let (created, version) = before.map_or((revision, 1), |before| (before.created, before.version + 1));
+        let (created, version) =
+            before.map_or((revision, 1), |before| (before.created, before.version + 1));
         if (value.modified, value.created, value.version) == (revision, created, version) {
             return Ok(());
         }
@@ -149,15 +176,20 @@ impl History {
     pub fn acknowledged(&self, operation: u64, revision: i64, floor: i64) -> CheckResult {
         if self.operations.get(&operation) != Some(&revision) {
             let actual = self.operations.get(&operation);
-            return Err(format!("operation {operation} is acknowledged in revision {revision}, but was applied at {actual:?}"));
+            return Err(format!(
+                "operation {operation} is acknowledged in revision {revision}, but was applied at {actual:?}"
+            ));
         }
         self.not_older(operation, revision, floor + 1)
     }
 
     /// Checks a response that reports the deletion of `key` at `revision`.
     pub fn deleted(&mut self, operation: u64, key: &str, revision: i64, floor: i64) -> CheckResult {
-        if !self.changes(revision).iter().any(|change| change.key == key && change.value.is_none()) {
-            return Err(format!("operation {operation} reports that revision {revision} deletes {key}, but it does not"));
+        if !self.changes(revision).iter().any(|change| change.key == key && change.value.is_none())
+        {
+            return Err(format!(
+                "operation {operation} reports that revision {revision} deletes {key}, but it does not"
+            ));
         }
         if !self.claimed.insert(revision) {
             return Err(format!("two operations have deleted {key} in revision {revision}"));
@@ -168,10 +200,14 @@ impl History {
     /// Checks that a response's revision is at least `floor`, and has been applied.
     pub fn not_older(&self, operation: u64, revision: i64, floor: i64) -> CheckResult {
         if revision < floor {
-            return Err(format!("operation {operation} returned revision {revision}, but must return at least {floor}"));
+            return Err(format!(
+                "operation {operation} returned revision {revision}, but must return at least {floor}"
+            ));
         }
         if revision > self.current() {
-            return Err(format!("operation {operation} returned revision {revision}, which no member has applied"));
+            return Err(format!(
+                "operation {operation} returned revision {revision}, which no member has applied"
+            ));
         }
         Ok(())
     }
@@ -180,7 +216,9 @@ impl History {
     pub fn refuse(&mut self, operation: u64) -> CheckResult {
         self.refused.insert(operation);
         match self.operations.get(&operation) {
-            Some(revision) => Err(format!("operation {operation} is refused, and in revision {revision}")),
+            Some(revision) => {
+                Err(format!("operation {operation} is refused, and in revision {revision}"))
+            }
             None => Ok(()),
         }
     }

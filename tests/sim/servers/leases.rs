@@ -52,24 +52,35 @@ impl Leases {
         let lease = self.0.entry(id).or_default();
         lease.ended.get_or_insert(now);
         if now < lease.until && !lease.revoked {
-            return Err(format!("lease {id} ends at {now}, and was promised until {}", lease.until));
+            return Err(format!(
+                "lease {id} ends at {now}, and was promised until {}",
+                lease.until
+            ));
         }
         Ok(())
     }
 
     /// Leases that a client may still believe to exist.
     pub fn renewed(&self) -> Vec<i64> {
-        self.0.iter().filter(|(_, lease)| lease.until > 0 && !lease.revoked).map(|(id, _)| *id).collect()
+        self.0
+            .iter()
+            .filter(|(_, lease)| lease.until > 0 && !lease.revoked)
+            .map(|(id, _)| *id)
+            .collect()
     }
 
     /// Granted leases that are not known to be gone.
     pub fn known(&self) -> Vec<i64> {
-        self.0.iter().filter(|(_, lease)| lease.until > 0 && !lease.revoked && lease.ended.is_none()).map(|(id, _)| *id).collect()
+        self.0
+            .iter()
+            .filter(|(_, lease)| lease.until > 0 && !lease.revoked && lease.ended.is_none())
+            .map(|(id, _)| *id)
+            .collect()
     }
 }
 
-/// A leader with a full disk applies nothing ahead of its WAL, so the follower acknowledges the grant first. The run fails if
-/// the leader then reports the lease as not found.
+/// A leader with a full disk applies nothing ahead of its WAL, so the follower acknowledges the
+/// grant first. The run fails if the leader then reports the lease as not found.
 #[test]
 fn leader_that_has_not_applied_a_grant_does_not_deny_the_lease() {
     let mut world = World::calm(1, 3, &[Timing::Default]);
@@ -83,7 +94,10 @@ fn leader_that_has_not_applied_a_grant_does_not_deny_the_lease() {
     world.call(followers[0], Operation::Grant { id: 7, ttl: 60 });
     assert_eq!(world.facts.leases.known(), [7]);
     assert_eq!(world.leaders(), [leader]);
-    assert_eq!(world.machines[&leader].running.as_ref().unwrap().server.handle().leases(), [0_i64; 0]);
+    assert_eq!(
+        world.machines[&leader].running.as_ref().unwrap().server.handle().leases(),
+        [0_i64; 0]
+    );
     world.call(followers[0], Operation::TimeToLive { id: 7 });
     assert_eq!(world.facts.leases.known(), [7]);
 }

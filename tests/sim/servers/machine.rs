@@ -50,7 +50,8 @@ pub struct Machine {
     pub repair_urls: Vec<String>,
     /// The checkpoint's files before their corruption, until the member starts again.
     pub pristine: Option<Files>,
-    /// The member has forced a new cluster, so its transport exchanges no Raft messages with the others.
+    /// The member has forced a new cluster, so its transport exchanges no Raft messages with the
+    /// others.
     pub is_forced: bool,
     /// Parts of the messages with which the member may exit. It is then started again.
     pub expected: &'static [&'static str],
@@ -124,14 +125,18 @@ impl Machine {
     /// existing one.
     pub fn new(id: u64, members: &[u64], joins: bool, seed: u64) -> Machine {
         let disk = SimDisk::new(seed);
-        // With `--wal-page-size=0`, a destroyed page may lose a committed write, which no checker allows.
+        // With `--wal-page-size=0`, a destroyed page may lose a committed write, which no checker
+        // allows.
         let page_size = if seed % 8 < 2 { 0 } else { 4096 };
         disk.set_flash_pages((page_size > 0).then_some(FlashPages { size: page_size, shift: 0 }));
         let clock = Arc::new(SimClock::default());
         let random = Arc::new(SimRandom::new(seed ^ 0x5eed));
         let host = Host { disk: Arc::new(disk.clone()), clock: clock.clone(), random };
-        let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a directory for LMDB");
-        let cluster: Vec<String> = members.iter().map(|&member| format!("m{member}={}", url(member))).collect();
+        let dir = tempfile::tempdir_in("/dev/shm")
+            .or_else(|_| tempfile::tempdir())
+            .expect("a directory for LMDB");
+        let cluster: Vec<String> =
+            members.iter().map(|&member| format!("m{member}={}", url(member))).collect();
         let mut flags = vec![
             format!("--name=m{id}"),
             format!("--data-dir={}", dir.path().display()),
@@ -185,7 +190,12 @@ impl Machine {
     /// The same machine and flags with an empty disk.
     pub fn wiped(&self, id: u64, seed: u64) -> Machine {
         let (members, joins) = &self.joined;
-        Machine { wiped: true, member: self.member, incarnation: self.incarnation, ..Machine::new(id, members, *joins, seed) }
+        Machine {
+            wiped: true,
+            member: self.member,
+            incarnation: self.incarnation,
+            ..Machine::new(id, members, *joins, seed)
+        }
     }
 
     /// The peer URLs of the other members in its flags.
@@ -197,7 +207,9 @@ impl Machine {
     pub fn is_conclusive(&self, views: &[ClusterState]) -> bool {
         let reported = merge_cluster_views(views.to_vec()).ok().flatten();
         let knows_it = |ids: &[u64]| self.member.is_some_and(|own| ids.contains(&own.0));
-        reported.is_some_and(|cluster| cluster.is_certain || knows_it(&cluster.started) || knows_it(&cluster.removed))
+        reported.is_some_and(|cluster| {
+            cluster.is_certain || knows_it(&cluster.started) || knows_it(&cluster.removed)
+        })
     }
 
     /// Removes the data directory's name from `text`, because it is not determined by the seed.
@@ -241,9 +253,18 @@ impl Machine {
 
     /// The real files below `dir` in the data directory.
     pub fn files(&self, dir: impl AsRef<Path>) -> Files {
-        let paths = fs::read_dir(self.dir.path().join(dir)).into_iter().flatten().map(|entry| entry.unwrap().path());
+        let paths = fs::read_dir(self.dir.path().join(dir))
+            .into_iter()
+            .flatten()
+            .map(|entry| entry.unwrap().path());
         paths
-            .flat_map(|path| if path.is_dir() { self.files(path) } else { [(path.clone(), fs::read(path).unwrap())].into() })
+            .flat_map(|path| {
+                if path.is_dir() {
+                    self.files(path)
+                } else {
+                    [(path.clone(), fs::read(path).unwrap())].into()
+                }
+            })
             .collect()
     }
 
@@ -251,7 +272,9 @@ impl Machine {
     pub fn set_files(&self, dir: &str, files: &Files) {
         fs::remove_dir_all(self.dir.path().join(dir)).unwrap();
         for (path, bytes) in files {
-            fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(path, bytes)).unwrap();
+            fs::create_dir_all(path.parent().unwrap())
+                .and_then(|()| fs::write(path, bytes))
+                .unwrap();
         }
     }
 
@@ -276,7 +299,10 @@ impl Machine {
     /// Kills the process, or with `power` cuts the power. Returns the unfinished client and peer
     /// requests.
     pub fn end(&mut self, power: bool) -> (Vec<Request>, Vec<PendingRequest>) {
-        let left = self.running.take().map_or_else(Default::default, |running| (running.requests, running.peer_requests));
+        let left = self
+            .running
+            .take()
+            .map_or_else(Default::default, |running| (running.requests, running.peer_requests));
         if power {
             self.disk.power_cut()
         } else {

@@ -8,7 +8,9 @@ use std::task::{Context, Poll, Waker};
 use bramble::pb::etcdserverpb::{ClusterState, MemberListRequest, PeerQuestion};
 use bramble::raft::{Body, MemberId, Message};
 use bramble::server::Handle;
-use bramble::server::stepped::{NoResponse, PeerRequest, SnapshotReader, SnapshotReceiver, merge_cluster_views, read_cluster};
+use bramble::server::stepped::{
+    NoResponse, PeerRequest, SnapshotReader, SnapshotReceiver, merge_cluster_views, read_cluster,
+};
 use bytes::Bytes;
 
 use super::machine::url;
@@ -73,7 +75,9 @@ impl World {
         let snapshots = running.server.take_snapshots();
         messages.into_iter().try_for_each(|message| self.send(message))?;
         peer_requests.into_iter().for_each(|question| self.send_peer_request(from, question));
-        snapshots.into_iter().for_each(|(announced, source)| self.start_snapshot(from, announced, source));
+        snapshots
+            .into_iter()
+            .for_each(|(announced, source)| self.start_snapshot(from, announced, source));
         Ok(())
     }
 
@@ -102,7 +106,11 @@ impl World {
             self.facts.coverage.hit("a message is delayed");
             delay = self.rng.between(20 * MILLI, 4 * ELECTION);
         }
-        let arrival = if self.keeps_order { self.connections.next_arrival(&message, self.now + delay) } else { self.now + delay };
+        let arrival = if self.keeps_order {
+            self.connections.next_arrival(&message, self.now + delay)
+        } else {
+            self.now + delay
+        };
         self.at(arrival, SimEvent::Deliver(message));
     }
 
@@ -112,23 +120,35 @@ impl World {
 
     pub fn deliver(&mut self, message: Message) -> CheckResult {
         // The messages of a replaced id may still be in flight.
-        let former = self.machines.iter().find(|(_, machine)| machine.former_ids.contains(&message.from)).map(|(id, _)| *id);
+        let former = self
+            .machines
+            .iter()
+            .find(|(_, machine)| machine.former_ids.contains(&message.from))
+            .map(|(id, _)| *id);
         let from = self.number_of(message.from).or(former);
         let to = self.number_of(message.to);
         let (Some(handle), Some(to)) = (self.reach(from, to), to) else { return Ok(()) };
         if self.machines[&to].is_forced || from.is_some_and(|from| self.machines[&from].is_forced) {
             return Ok(());
         }
-        if self.machines[&to].running.as_ref().is_some_and(|running| running.server.rejects_as_removed(message.from)) {
+        if self.machines[&to]
+            .running
+            .as_ref()
+            .is_some_and(|running| running.server.rejects_as_removed(message.from))
+        {
             self.facts.coverage.hit("a removed member is refused");
             let from = from.expect("it was reached from there");
-            if let Some(refused) = self.machines[&from].running.as_ref().filter(|_| former.is_none()) {
+            if let Some(refused) =
+                self.machines[&from].running.as_ref().filter(|_| former.is_none())
+            {
                 refused.server.on_removed();
                 self.schedule_work(from);
             }
             return Ok(());
         }
-        if let Some(raft) = self.machines[&to].running.as_ref().and_then(|running| running.server.raft()) {
+        if let Some(raft) =
+            self.machines[&to].running.as_ref().and_then(|running| running.server.raft())
+        {
             self.facts.coverage.message(&message, raft);
         }
         handle.receive(message);
@@ -151,7 +171,11 @@ impl World {
         Some(self.machines[&to].running.as_ref()?.server.handle())
     }
 
-    pub fn send_peer_request(&mut self, by: Instance, PeerRequest { to, number, question }: PeerRequest) {
+    pub fn send_peer_request(
+        &mut self,
+        by: Instance,
+        PeerRequest { to, number, question }: PeerRequest,
+    ) {
         let delay = self.latency();
         match self.number_of(to) {
             Some(to) => self.after(delay, SimEvent::PeerRequest { by, to, number, question }),
@@ -159,36 +183,67 @@ impl World {
         }
     }
 
-    pub fn deliver_peer_request(&mut self, by: Instance, to: u64, number: u64, question: Bytes) -> CheckResult {
+    pub fn deliver_peer_request(
+        &mut self,
+        by: Instance,
+        to: u64,
+        number: u64,
+        question: Bytes,
+    ) -> CheckResult {
         if self.machines[&to].paused_until > self.now {
-            self.at(self.machines[&to].paused_until, SimEvent::PeerRequest { by, to, number, question });
+            self.at(
+                self.machines[&to].paused_until,
+                SimEvent::PeerRequest { by, to, number, question },
+            );
             return Ok(());
         }
         let Some(handle) = self.dial(by.id, to).filter(|_| !self.machines[&to].is_forced) else {
             // A sender that is partitioned mid-request may not know whether the request arrived.
             let unheard = self.rng.permille(500);
-            self.send_response(by, number, Err(if unheard { NoResponse::Unheard } else { NoResponse::Unknown }));
+            self.send_response(
+                by,
+                number,
+                Err(if unheard { NoResponse::Unheard } else { NoResponse::Unknown }),
+            );
             return Ok(());
         };
         self.facts.coverage.hit("a peer request is delivered");
         let from = self.machines[&by.id].member.expect("the member has started");
-        let question = if self.timings[&to] == Timing::FirstRelease { as_first_release(question) } else { question };
+        let question = if self.timings[&to] == Timing::FirstRelease {
+            as_first_release(question)
+        } else {
+            question
+        };
         let response = Box::pin(async move { handle.handle_peer_request(from, question).await });
         let machine = self.machines.get_mut(&to).expect("the machine exists");
         machine.advance_clock(self.now);
-        machine.running.as_mut().expect("it was reached").peer_requests.push(PendingRequest { by, number, response });
+        machine.running.as_mut().expect("it was reached").peer_requests.push(PendingRequest {
+            by,
+            number,
+            response,
+        });
         self.poll_member(to)
     }
 
     /// Schedules the delivery of a response, or of the request's failure.
-    pub fn send_response(&mut self, by: Instance, number: u64, response: Result<Bytes, NoResponse>) {
+    pub fn send_response(
+        &mut self,
+        by: Instance,
+        number: u64,
+        response: Result<Bytes, NoResponse>,
+    ) {
         let lost = self.rng.permille(self.plan.loss);
         let response = if lost && response.is_ok() { Err(NoResponse::Unknown) } else { response };
         let delay = if response.is_ok() { self.latency() } else { self.rng.between(MILLI, SECOND) };
         self.after(delay, SimEvent::PeerResponse { by, number, response });
     }
 
-    pub fn deliver_response(&mut self, by: Instance, number: u64, response: Result<Bytes, NoResponse>) {
+    pub fn deliver_response(
+        &mut self,
+        by: Instance,
+        number: u64,
+        response: Result<Bytes, NoResponse>,
+    ) {
         let machine = &self.machines[&by.id];
         if machine.incarnation == by.incarnation
             && let Some(running) = &machine.running
@@ -201,7 +256,9 @@ impl World {
     fn start_snapshot(&mut self, from: Instance, announced: Message, source: Box<SnapshotReader>) {
         self.facts.coverage.hit("a snapshot is sent");
         let to = self.number_of(announced.to);
-        let sink = to.and_then(|to| self.dial(from.id, to)).and_then(|handle| handle.receive_snapshot(&announced).ok());
+        let sink = to
+            .and_then(|to| self.dial(from.id, to))
+            .and_then(|handle| handle.receive_snapshot(&announced).ok());
         match (to, sink) {
             (Some(id), Some(sink)) => {
                 let to = Instance { id, incarnation: self.machines[&id].incarnation };
@@ -220,15 +277,23 @@ impl World {
             Some(_) => match transfer.source.read(&mut chunk) {
                 Ok(read) => read,
                 // The sender stops on its next turn.
-                Err(error) if self.is_corruption(transfer.from.id, &error.to_string()) => return Ok(()),
+                Err(error) if self.is_corruption(transfer.from.id, &error.to_string()) => {
+                    return Ok(());
+                }
                 Err(error) => return Err(format!("cannot read a snapshot: {error}")),
             },
             None => {
-                self.after(MILLI, SimEvent::SnapshotDone(transfer.from, transfer.announced.to, false));
+                self.after(
+                    MILLI,
+                    SimEvent::SnapshotDone(transfer.from, transfer.announced.to, false),
+                );
                 return Ok(());
             }
         };
-        let written = transfer.sink.write(&chunk[..read]).map_err(|fault| format!("cannot write a snapshot: {fault}"));
+        let written = transfer
+            .sink
+            .write(&chunk[..read])
+            .map_err(|fault| format!("cannot write a snapshot: {fault}"));
         if read > 0 {
             written?;
             self.transfers[number] = Some(transfer);
@@ -238,7 +303,8 @@ impl World {
         }
         let Transfer { from, to, announced, sink, .. } = transfer;
         let receiver = announced.to;
-        let handle = self.machines[&to.id].running.as_ref().expect("it was reached").server.handle();
+        let handle =
+            self.machines[&to.id].running.as_ref().expect("it was reached").server.handle();
         let machine = self.machines.get_mut(&to.id).expect("the machine exists");
         machine.advance_clock(self.now);
         let received = handle.finish_snapshot(announced, sink);
@@ -266,23 +332,34 @@ impl World {
             self.send_response(by, number, Err(NoResponse::Unknown));
         }
         for at in 0..self.transfers.len() {
-            if let Some(lost) = self.transfers[at].take_if(|transfer| transfer.from.id == id || transfer.to.id == id) {
+            if let Some(lost) = self.transfers[at]
+                .take_if(|transfer| transfer.from.id == id || transfer.to.id == id)
+            {
                 self.after(MILLI, SimEvent::SnapshotDone(lost.from, lost.announced.to, false));
             }
         }
     }
 
-    /// Polls the query of a member without usable state. Resolves to the views of the reachable peers.
+    /// Polls the query of a member without usable state. Resolves to the views of the reachable
+    /// peers.
     pub fn query_cluster(&mut self, id: u64) -> Poll<Vec<ClusterState>> {
         if self.machines[&id].bootstrap_query.is_none() {
             let machine = &self.machines[&id];
-            let urls = if machine.has_state { machine.repair_urls.clone() } else { machine.others(id) };
-            let is_reached = |other: &u64| urls.contains(&url(*other)) && !self.cuts.contains(&(*other, id));
+            let urls =
+                if machine.has_state { machine.repair_urls.clone() } else { machine.others(id) };
+            let is_reached =
+                |other: &u64| urls.contains(&url(*other)) && !self.cuts.contains(&(*other, id));
             let others: Vec<u64> = self.machines.keys().copied().filter(is_reached).collect();
-            let peer_requests = others.into_iter().filter_map(|other| Some((other, query_peer(self.dial(id, other)?))));
+            let peer_requests = others
+                .into_iter()
+                .filter_map(|other| Some((other, query_peer(self.dial(id, other)?))));
             let peer_requests = peer_requests.collect();
             self.machines.get_mut(&id).expect("the machine exists").bootstrap_query =
-                Some(BootstrapQuery { peer_requests, reported: Vec::new(), until: self.now + BOOTSTRAP_TIMEOUT });
+                Some(BootstrapQuery {
+                    peer_requests,
+                    reported: Vec::new(),
+                    until: self.now + BOOTSTRAP_TIMEOUT,
+                });
         }
         let machine = self.machines.get_mut(&id).expect("the machine exists");
         let bootstrap_query = machine.bootstrap_query.as_mut().expect("just made");
@@ -297,7 +374,8 @@ impl World {
         });
         let reported = merge_cluster_views(bootstrap_query.reported.clone());
         let is_certain = matches!(&reported, Ok(Some(cluster)) if cluster.is_certain);
-        let peer_requests: Vec<u64> = bootstrap_query.peer_requests.iter().map(|(other, _)| *other).collect();
+        let peer_requests: Vec<u64> =
+            bootstrap_query.peer_requests.iter().map(|(other, _)| *other).collect();
         if !is_certain && !peer_requests.is_empty() && self.now < bootstrap_query.until {
             peer_requests.into_iter().for_each(|other| self.schedule_work(other));
             return Poll::Pending;
@@ -314,8 +392,13 @@ fn as_first_release(question: Bytes) -> Bytes {
 }
 
 fn query_peer(handle: Handle) -> PendingClusterState {
-    let question = PeerQuestion { members: Some(MemberListRequest::default()), ..PeerQuestion::default() };
+    let question =
+        PeerQuestion { members: Some(MemberListRequest::default()), ..PeerQuestion::default() };
     Box::pin(async move {
-        read_cluster(handle.handle_peer_request(MemberId(0), prost::Message::encode_to_vec(&question).into()).await)
+        read_cluster(
+            handle
+                .handle_peer_request(MemberId(0), prost::Message::encode_to_vec(&question).into())
+                .await,
+        )
     })
 }

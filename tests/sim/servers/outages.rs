@@ -1,7 +1,8 @@
 //! Runs that consist of a random sequence of outages, each with two or more faults.
 //!
-//! An old image or a forced cluster is outside Raft's guarantees, so these faults are not mixed with the random ones. Every member
-//! that exits is started again, for ever. After each outage, all members must serve every acknowledged write.
+//! An old image or a forced cluster is outside Raft's guarantees, so these faults are not mixed
+//! with the random ones. Every member that exits is started again, for ever. After each outage, all
+//! members must serve every acknowledged write.
 
 use std::fs;
 
@@ -43,7 +44,11 @@ impl World {
                 2 => {
                     let replaced = self.lost_wal_and_checkpoint();
                     self.converge();
-                    assert_ne!(ids[replaced], self.member_ids()[replaced], "a member has lost its WAL and kept its id");
+                    assert_ne!(
+                        ids[replaced],
+                        self.member_ids()[replaced],
+                        "a member has lost its WAL and kept its id"
+                    );
                     ids[replaced] = self.member_ids()[replaced];
                 }
                 _ => self.corrupt_majority(),
@@ -79,30 +84,42 @@ impl World {
         let deadline = self.now + LIMIT;
         while self.facts.history.count() < target {
             self.wait_until(deadline - self.now, |world| !world.leaders().is_empty());
-            self.call(self.leader(), Operation::Put { key: format!("k{}", self.facts.history.count()), lease: 0 });
+            self.call(
+                self.leader(),
+                Operation::Put { key: format!("k{}", self.facts.history.count()), lease: 0 },
+            );
             self.pass(MILLI);
         }
     }
 
-    /// Waits until all members follow one leader and have applied its log, and checks that they have every write.
+    /// Waits until all members follow one leader and have applied its log, and checks that they
+    /// have every write.
     fn converge(&mut self) {
         self.wait_until(LIMIT, |world| {
             let position = |id| {
                 let raft = world.machines[id].running.as_ref()?.server.raft()?;
-                let is_current = raft.applied() == raft.last().index && raft.last().term == raft.term();
-                Some((raft.leader()?, raft.last())).filter(|_| is_current && !world.is_being_replaced(*id))
+                let is_current =
+                    raft.applied() == raft.last().index && raft.last().term == raft.term();
+                Some((raft.leader()?, raft.last()))
+                    .filter(|_| is_current && !world.is_being_replaced(*id))
             };
             world.machines.keys().all(|id| position(id).is_some() && position(id) == position(&1))
         });
         self.pass(SECOND / 2);
-        let hash = |id: u64| self.machines[&id].running.as_ref().unwrap().server.handle().hash_kv(0).unwrap();
+        let hash = |id: u64| {
+            self.machines[&id].running.as_ref().unwrap().server.handle().hash_kv(0).unwrap()
+        };
         assert!(self.running().into_iter().all(|id| hash(id) == hash(1)));
         self.assert_has_all_writes(1);
     }
 
     fn assert_has_all_writes(&self, id: u64) {
         let stats = self.machines[&id].running.as_ref().unwrap().server.handle().store_stats();
-        assert_eq!((stats.current, stats.keys as u64), (self.facts.history.current(), self.facts.history.count()), "member {id}");
+        assert_eq!(
+            (stats.current, stats.keys as u64),
+            (self.facts.history.current(), self.facts.history.count()),
+            "member {id}"
+        );
     }
 
     /// Kills the members or cuts their power. They stay off until [`World::switch_on`].
@@ -148,11 +165,19 @@ impl World {
     fn assert_stays_down(&mut self, id: u64) {
         let state = |world: &World| {
             let machine = &world.machines[&id];
-            (machine.running.is_some(), machine.incarnation, machine.disk.counts().writes, fs::read(world.db_path(id)).ok())
+            (
+                machine.running.is_some(),
+                machine.incarnation,
+                machine.disk.counts().writes,
+                fs::read(world.db_path(id)).ok(),
+            )
         };
         let before = state(self);
         self.pass(3 * SECOND / 2);
-        assert!(!before.0 && state(self) == before, "member {id} has started, or has changed its files");
+        assert!(
+            !before.0 && state(self) == before,
+            "member {id} has started, or has changed its files"
+        );
     }
 
     /// All members go down, and all but one have a corrupt checkpoint. That one may lag.
@@ -177,14 +202,17 @@ impl World {
         let ids = self.shuffled();
         self.switch_off(&ids);
         self.machine(ids[0]).corruptions += 1;
-        self.segments(ids[0]).iter().for_each(|path| self.machine(ids[0]).disk.set_bytes(path, vec![0xa5; 4096]));
+        self.segments(ids[0])
+            .iter()
+            .for_each(|path| self.machine(ids[0]).disk.set_bytes(path, vec![0xa5; 4096]));
         self.corrupt_checkpoint(ids[1]);
         self.switch_on(&ids);
         self.facts.coverage.hit("a WAL and another member's checkpoint are lost");
         ids[0] as usize - 1
     }
 
-    /// Two members boot in turn without their WAL disks. Then all reboot with them, and one checkpoint is corrupt.
+    /// Two members boot in turn without their WAL disks. Then all reboot with them, and one
+    /// checkpoint is corrupt.
     fn unmounted_disks(&mut self) {
         let ids = self.shuffled();
         let disks = [ids[0], ids[1]].map(|id| {
@@ -217,9 +245,12 @@ impl World {
         self.facts.coverage.hit("a member boots from an old image");
     }
 
-    /// An old image elects a leader with a lagging member. The third holds the last copy of acknowledged writes.
+    /// An old image elects a leader with a lagging member. The third holds the last copy of
+    /// acknowledged writes.
     fn fork(&mut self) {
-        let [holder, old, lagging] = self.shuffled()[..] else { unreachable!("there are three members") };
+        let [holder, old, lagging] = self.shuffled()[..] else {
+            unreachable!("there are three members")
+        };
         let image = self.take_image(old);
         self.switch_off(&[lagging]);
         self.write(3, 10);
@@ -228,13 +259,18 @@ impl World {
         // The second history may repeat the terms of the first.
         self.facts.raft = Checker::default();
         self.switch_on(&[old, lagging]);
-        let term = |world: &World, id: u64| Some(world.machines[&id].running.as_ref()?.server.raft()?.last().term);
+        let term = |world: &World, id: u64| {
+            Some(world.machines[&id].running.as_ref()?.server.raft()?.last().term)
+        };
         for _ in 0..3 {
-            self.wait_until(LIMIT, |world| !world.leaders().is_empty() && term(world, old) == term(world, lagging));
+            self.wait_until(LIMIT, |world| {
+                !world.leaders().is_empty() && term(world, old) == term(world, lagging)
+            });
             self.call(self.leader(), Operation::Transfer);
             self.pass(SECOND / 4);
         }
-        self.machine(holder).expected = &["conflicts with the committed log", "committed writes that the other members lack"];
+        self.machine(holder).expected =
+            &["conflicts with the committed log", "committed writes that the other members lack"];
         self.switch_on(&[holder]);
         self.wait_for_verdict(holder, "conflict");
         self.switch_off(&[old, lagging]);

@@ -1,7 +1,8 @@
 //! Runs a member's real startup against the simulated cluster.
 //!
-//! A start takes no time. The views that it may need are collected beforehand, and the peers respond to its repair requests at
-//! once. Where a real member would wait, it exits and is started again.
+//! A start takes no time. The views that it may need are collected beforehand, and the peers
+//! respond to its repair requests at once. Where a real member would wait, it exits and is started
+//! again.
 
 use std::cell::RefCell;
 use std::pin::pin;
@@ -10,7 +11,9 @@ use std::time::Duration;
 
 use bramble::pb::etcdserverpb::{ClusterState, PeerQuestion};
 use bramble::raft::MemberId;
-use bramble::server::stepped::{Discovery, PeerRequest, StartupNetwork, Stepped, merge_cluster_views};
+use bramble::server::stepped::{
+    Discovery, PeerRequest, StartupNetwork, Stepped, merge_cluster_views,
+};
 use bytes::Bytes;
 use prost::Message;
 
@@ -56,9 +59,11 @@ impl World {
         self.machines.get_mut(&id).expect("the machine exists")
     }
 
-    /// Starts the member, which learns of its cluster from `views`. The power may fail during a repair.
+    /// Starts the member, which learns of its cluster from `views`. The power may fail during a
+    /// repair.
     pub fn boot(&mut self, id: u64, views: &[ClusterState]) -> Result<(), String> {
-        let may_crash = self.machine(id).corruptions > 0 && (self.now < FAULTS_END || self.plan.is_scripted);
+        let may_crash =
+            self.machine(id).corruptions > 0 && (self.now < FAULTS_END || self.plan.is_scripted);
         let crash_after = (may_crash && self.rng.permille(200)).then(|| self.rng.below(40));
         let next = self.facts.history.current() + 1;
         let machine = self.machine(id);
@@ -67,11 +72,23 @@ impl World {
         let config = machine.config.clone();
         let host = machine.host.clone();
         let tuning = machine.tuning();
-        let discovery = Discovery { ask: &|_| merge_cluster_views(views.to_vec()).ok().flatten(), ..Discovery::EMPTY };
-        // A write that was synced but not applied at a power cut is compacted right after its replay.
+        let discovery = Discovery {
+            ask: &|_| merge_cluster_views(views.to_vec()).ok().flatten(),
+            ..Discovery::EMPTY
+        };
+        // A write that was synced but not applied at a power cut is compacted right after its
+        // replay.
         let watch = |handle: &_| Watcher::new(handle, "", next);
         let network = Network { world: RefCell::new(self), id, views };
-        let started = Stepped::start_networked(&config, &host, tuning, SCRUB_INTERVAL, discovery, &network, watch);
+        let started = Stepped::start_networked(
+            &config,
+            &host,
+            tuning,
+            SCRUB_INTERVAL,
+            discovery,
+            &network,
+            watch,
+        );
         if crash_after.is_some() && !self.machine(id).disk.cancel_crash() {
             self.facts.coverage.hit("the power fails during a repair");
             return Err("the power has failed".into());
@@ -90,7 +107,10 @@ impl World {
     fn respond_now(&mut self, id: u64, from: MemberId, request: PeerRequest) -> Option<Bytes> {
         let to = self.number_of(request.to)?;
         let handle = self.reach(Some(id), Some(to)).filter(|_| !self.cuts.contains(&(to, id)))?;
-        if self.machine(to).paused_until > self.now || self.machine(to).stalled || self.rng.permille(self.plan.loss) {
+        if self.machine(to).paused_until > self.now
+            || self.machine(to).stalled
+            || self.rng.permille(self.plan.loss)
+        {
             return None;
         }
         if self.timings[&to] == Timing::FirstRelease {
@@ -98,7 +118,9 @@ impl World {
         }
         let mut response = pin!(handle.handle_peer_request(from, request.question));
         loop {
-            if let Poll::Ready(response) = response.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            if let Poll::Ready(response) =
+                response.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+            {
                 return Some(response);
             }
             let now = self.now;
@@ -112,7 +134,8 @@ impl World {
 
     /// Makes the next start of machine `id` force a new cluster.
     pub fn force(&mut self, id: u64) {
-        let urls = self.machines.keys().filter(|other| **other != id).map(|other| url(*other)).collect();
+        let urls =
+            self.machines.keys().filter(|other| **other != id).map(|other| url(*other)).collect();
         let machine = self.machine(id);
         machine.config.force_new_cluster = true;
         machine.is_forced = true;
@@ -129,7 +152,12 @@ impl World {
             return Ok(());
         };
         self.after(SECOND, SimEvent::Guard(id));
-        self.machine(id).running.as_mut().expect("the member is running").server.check_rivals(&views);
+        self.machine(id)
+            .running
+            .as_mut()
+            .expect("the member is running")
+            .server
+            .check_rivals(&views);
         self.poll_member(id)
     }
 }

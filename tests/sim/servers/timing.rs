@@ -1,4 +1,5 @@
-//! The timeouts of the simulated members. A run uses the defaults, short explicit timeouts, or a mix.
+//! The timeouts of the simulated members. A run uses the defaults, short explicit timeouts, or a
+//! mix.
 
 use bramble::config::{Command, Config, Program, read};
 
@@ -14,13 +15,18 @@ pub enum Timing {
     Short,
     /// The default timeouts as flags, which turns fast failover off.
     Explicit,
-    /// Like [`Timing::Explicit`]. The member also ignores the fields of peer requests that release 0.1.0 does not know.
+    /// Like [`Timing::Explicit`]. The member also ignores the fields of peer requests that release
+    /// 0.1.0 does not know.
     FirstRelease,
 }
 
 /// The timings from which the members of a run are drawn.
-pub const MIXES: [&[Timing]; 4] =
-    [&[Timing::Default], &[Timing::Default], &[Timing::Short], &[Timing::Default, Timing::Short, Timing::FirstRelease]];
+pub const MIXES: [&[Timing]; 4] = [
+    &[Timing::Default],
+    &[Timing::Default],
+    &[Timing::Short],
+    &[Timing::Default, Timing::Short, Timing::FirstRelease],
+];
 
 impl Timing {
     /// The timing of member `id` in a run.
@@ -37,10 +43,14 @@ impl Timing {
         let flags: &[&str] = match self {
             Timing::Default => &[],
             Timing::Short => &["--heartbeat-interval=200", "--election-timeout=1000"],
-            Timing::Explicit | Timing::FirstRelease => &["--heartbeat-interval=500", "--election-timeout=5000"],
+            Timing::Explicit | Timing::FirstRelease => {
+                &["--heartbeat-interval=500", "--election-timeout=5000"]
+            }
         };
         let flags: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
-        let Ok(Command::Serve(parsed)) = read(Program::Bramble, &flags, &[]) else { panic!("{flags:?} are refused") };
+        let Ok(Command::Serve(parsed)) = read(Program::Bramble, &flags, &[]) else {
+            panic!("{flags:?} are refused")
+        };
         config.heartbeat_interval = parsed.heartbeat_interval;
         config.election_timeout = parsed.election_timeout;
         config.fast_failover = parsed.fast_failover;

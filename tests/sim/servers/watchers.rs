@@ -50,11 +50,18 @@ impl Watcher {
                 self.take(delivery, history, &mut seen)?;
             }
             let Some(page) = self.stream.catch_up() else { return Ok(seen) };
-            self.stream.finish_catch_up(page.read()).map_err(|fault| format!("history cannot be read: {fault}"))?;
+            self.stream
+                .finish_catch_up(page.read())
+                .map_err(|fault| format!("history cannot be read: {fault}"))?;
         }
     }
 
-    fn take(&mut self, delivery: Delivery, history: &mut History, seen: &mut Seen) -> Result<(), String> {
+    fn take(
+        &mut self,
+        delivery: Delivery,
+        history: &mut History,
+        seen: &mut Seen,
+    ) -> Result<(), String> {
         match delivery {
             Delivery::Created { .. } => {}
             Delivery::Events(batch) => {
@@ -65,7 +72,10 @@ impl Watcher {
             Delivery::Progress { revision, .. } => self.passed(revision, history)?,
             Delivery::Compacted { compact_revision, .. } => {
                 if compact_revision <= self.next || compact_revision > history.compactable {
-                    return Err(format!("a watch from {} on ends for a compaction at {compact_revision}", self.next));
+                    return Err(format!(
+                        "a watch from {} on ends for a compaction at {compact_revision}",
+                        self.next
+                    ));
                 }
                 seen.compacted = Some(compact_revision);
             }
@@ -74,16 +84,25 @@ impl Watcher {
         Ok(())
     }
 
-    fn revision(&mut self, events: &[Arc<Event>], history: &mut History, seen: &mut Seen) -> Result<(), String> {
+    fn revision(
+        &mut self,
+        events: &[Arc<Event>],
+        history: &mut History,
+        seen: &mut Seen,
+    ) -> Result<(), String> {
         let revision = events[0].revision.main;
         let changes = events.iter().map(|event| change_of(event)).collect::<Result<Vec<_>, _>>()?;
         if revision > history.current() && self.prefix.is_empty() {
             seen.deleted.extend(history.extend(revision, changes.clone())?);
         }
         self.passed(revision - 1, history)?;
-        let wanted = history.changes(revision).iter().filter(|change| change.key.starts_with(self.prefix));
+        let wanted =
+            history.changes(revision).iter().filter(|change| change.key.starts_with(self.prefix));
         if !wanted.eq(&changes) || revision < self.next {
-            return Err(format!("a watch from {} on received {changes:?} for revision {revision}", self.next));
+            return Err(format!(
+                "a watch from {} on received {changes:?} for revision {revision}",
+                self.next
+            ));
         }
         for event in events {
             self.check_prev_value(event, history)?;
@@ -95,7 +114,10 @@ impl Watcher {
     /// Checks that no event up to `revision` was skipped, and advances past it.
     fn passed(&mut self, revision: i64, history: &History) -> Result<(), String> {
         if let Some(missed) = history.first_change(self.prefix, self.next..=revision) {
-            return Err(format!("a watch of {:?} skipped revision {missed} on its way to {revision}", self.prefix));
+            return Err(format!(
+                "a watch of {:?} skipped revision {missed} on its way to {revision}",
+                self.prefix
+            ));
         }
         self.next = self.next.max(revision + 1);
         Ok(())
@@ -110,7 +132,9 @@ impl Watcher {
         match row.map(|row| Value::of(&row)).transpose()? {
             None if before.is_none() || revision <= history.compactable => Ok(()),
             actual if actual.as_ref() == before => Ok(()),
-            actual => Err(format!("before revision {revision} {key} held {before:?}, but a watcher received {actual:?}")),
+            actual => Err(format!(
+                "before revision {revision} {key} held {before:?}, but a watcher received {actual:?}"
+            )),
         }
     }
 }
@@ -125,7 +149,9 @@ fn change_of(event: &Event) -> Result<Change, String> {
 
 /// The `key` and `range_end` that select a prefix.
 pub fn range_of(prefix: &str) -> (Bytes, Bytes) {
-    let Some(last) = prefix.as_bytes().last() else { return (Bytes::from_static(b"\0"), Bytes::from_static(b"\0")) };
+    let Some(last) = prefix.as_bytes().last() else {
+        return (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
+    };
     let mut end = prefix.as_bytes().to_vec();
     *end.last_mut().expect("just seen") = last + 1;
     (Bytes::copy_from_slice(prefix.as_bytes()), end.into())

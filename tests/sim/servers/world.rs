@@ -38,7 +38,8 @@ const PRIORITY_SLOTS: u64 = 16;
 /// How often a member without state polls for its peers' bootstrap responses.
 pub const BOOTSTRAP_POLL: u64 = 20 * MILLI;
 /// Startup errors that permanently refuse a member that has lost its disk.
-const PERMANENT_REFUSALS: [&str; 3] = ["already been bootstrapped", "has been removed", "the cluster has no member at"];
+const PERMANENT_REFUSALS: [&str; 3] =
+    ["already been bootstrapped", "has been removed", "the cluster has no member at"];
 /// Errors after which a first start is retried: it needs reachable peers that know of it, and free
 /// disk space.
 const RETRIED_START_ERRORS: [&str; 3] =
@@ -129,7 +130,8 @@ pub struct World {
     pub waiting: Vec<Option<(u64, u64, u64)>>,
     next_operation: u64,
     settled_responses: u64,
-    /// When a member last joined a cluster without a leader. The quorum may need its vote, which it withholds at first.
+    /// When a member last joined a cluster without a leader. The quorum may need its vote, which it
+    /// withholds at first.
     joined_without_leader: u64,
     pub trace: Option<Vec<String>>,
     pub sum: u64,
@@ -156,7 +158,8 @@ impl World {
         }
         world.facts.auth = Auth::new(&mut rng);
         world.trace = traced.then(Vec::new);
-        (0..CLIENTS).for_each(|client| world.at(ELECTION + client as u64, SimEvent::Client(client)));
+        (0..CLIENTS)
+            .for_each(|client| world.at(ELECTION + client as u64, SimEvent::Client(client)));
         (0..world.roamers.len()).for_each(|roamer| world.at(ELECTION, SimEvent::Move(roamer)));
         world.at(3 * ELECTION, SimEvent::Fault);
         world.at(4 * ELECTION, SimEvent::Admin);
@@ -170,7 +173,10 @@ impl World {
     /// A cluster whose members are about to start, with neither clients nor faults.
     pub fn idle(seed: u64, members: u64, mix: &'static [Timing]) -> World {
         let ids: Vec<u64> = (1..=members).collect();
-        let machines = ids.iter().map(|&id| (id, Machine::new(id, &ids, false, digest(&[seed, id])))).collect();
+        let machines = ids
+            .iter()
+            .map(|&id| (id, Machine::new(id, &ids, false, digest(&[seed, id]))))
+            .collect();
         let roamer = |prefix| RoamingWatcher { prefix, next: 1, at: None };
         let mut world = World {
             seed,
@@ -215,7 +221,8 @@ impl World {
         self.settled() + 3 * SECOND
     }
 
-    /// A client abandons a request after this long. The server should have returned a timeout by then.
+    /// A client abandons a request after this long. The server should have returned a timeout by
+    /// then.
     fn request_timeout(&self) -> u64 {
         14 * SECOND + 6 * self.election_timeout()
     }
@@ -267,7 +274,9 @@ impl World {
             self.sum = digest(&[self.sum, when, sequence]);
             let happened = self.handle(what);
             if self.trace.is_some() {
-                crate::log_capture::take().into_iter().for_each(|line| self.note(|| format!("    {line}")));
+                crate::log_capture::take()
+                    .into_iter()
+                    .for_each(|line| self.note(|| format!("    {line}")));
             }
             happened?;
         }
@@ -277,15 +286,19 @@ impl World {
     /// Adds each member's Raft state to the trace.
     fn describe(&mut self) {
         for id in self.running() {
-            let server = &self.machines[&id].running.as_ref().expect("the member is running").server;
+            let server =
+                &self.machines[&id].running.as_ref().expect("the member is running").server;
             let members = server.handle().members();
-            let numbers: Vec<_> = members.iter().map(|member| (self.number_of(member.id), member.learner)).collect();
+            let numbers: Vec<_> =
+                members.iter().map(|member| (self.number_of(member.id), member.learner)).collect();
             let Some(raft) = server.raft() else { continue };
             let term = raft.term();
             let last = raft.last();
             let applied = raft.applied();
             let leader = raft.leader();
-            let state = format!("{id} is in term {term}, led by {leader:?}, its log ends at {last}, applied is {applied}");
+            let state = format!(
+                "{id} is in term {term}, led by {leader:?}, its log ends at {last}, applied is {applied}"
+            );
             let conf = raft.conf().clone();
             self.note(|| format!("{state}, members (and learners) {numbers:?}, {conf:?}"));
         }
@@ -297,7 +310,9 @@ impl World {
             SimEvent::Log(id, incarnation) => self.log(id, incarnation),
             SimEvent::Checkpoint(id, incarnation) => self.checkpoint(id, incarnation),
             SimEvent::Deliver(message) => self.deliver(message),
-            SimEvent::PeerRequest { by, to, number, question } => self.deliver_peer_request(by, to, number, question),
+            SimEvent::PeerRequest { by, to, number, question } => {
+                self.deliver_peer_request(by, to, number, question)
+            }
             SimEvent::PeerResponse { by, number, response } => {
                 self.deliver_response(by, number, response);
                 Ok(())
@@ -324,7 +339,12 @@ impl World {
 
     /// The machine, with its clock advanced, if its member is running in that incarnation. If the
     /// member is paused, the event is rescheduled for when it resumes.
-    fn awake(&mut self, id: u64, incarnation: u64, what: fn(u64, u64) -> SimEvent) -> Option<&mut Machine> {
+    fn awake(
+        &mut self,
+        id: u64,
+        incarnation: u64,
+        what: fn(u64, u64) -> SimEvent,
+    ) -> Option<&mut Machine> {
         let machine = &self.machines[&id];
         if machine.running.is_none() || machine.incarnation != incarnation {
             return None;
@@ -361,7 +381,9 @@ impl World {
                 let removed = running.server.is_removed();
                 self.end(id, false);
                 if removed && !self.facts.removed.contains(&id) {
-                    return Err(format!("member {id} stopped as removed, but its removal was never requested"));
+                    return Err(format!(
+                        "member {id} stopped as removed, but its removal was never requested"
+                    ));
                 }
                 self.machines.get_mut(&id).expect("the machine exists").gone |= removed;
                 Ok(())
@@ -385,11 +407,13 @@ impl World {
         }
     }
 
-    /// Handles a member that stopped with a fault. Only an injected disk fault or corruption may cause that.
+    /// Handles a member that stopped with a fault. Only an injected disk fault or corruption may
+    /// cause that.
     fn faulted(&mut self, id: u64, why: &str) -> CheckResult {
         let machine = &self.machines[&id];
         let why = machine.redact(why);
-        if (self.is_corruption(id, &why) || machine.expected.iter().any(|part| why.contains(part))) && !machine.disk.has_crashed()
+        if (self.is_corruption(id, &why) || machine.expected.iter().any(|part| why.contains(part)))
+            && !machine.disk.has_crashed()
         {
             self.note(|| format!("member {id} stopped: {why}"));
             self.end(id, false);
@@ -414,7 +438,8 @@ impl World {
             .filter(|roamer| roamer.at.as_ref().is_some_and(|(at, _)| *at == id))
             .for_each(RoamingWatcher::leave);
         self.facts.history.power_cuts += i64::from(power);
-        let (requests, peer_requests) = self.machines.get_mut(&id).expect("the machine exists").end(power);
+        let (requests, peer_requests) =
+            self.machines.get_mut(&id).expect("the machine exists").end(power);
         for request in requests {
             self.waiting[request.client] = None;
         }
@@ -424,10 +449,9 @@ impl World {
             self.close_connections(id);
         }
         for machine in self.machines.values_mut() {
-            machine
-                .bootstrap_query
-                .iter_mut()
-                .for_each(|bootstrap_query| bootstrap_query.peer_requests.retain(|(other, _)| *other != id));
+            machine.bootstrap_query.iter_mut().for_each(|bootstrap_query| {
+                bootstrap_query.peer_requests.retain(|(other, _)| *other != id)
+            });
         }
         self.note(|| format!("member {id} is down"));
         if self.now >= FAULTS_END && !self.plan.is_scripted {
@@ -444,33 +468,44 @@ impl World {
             return Ok(());
         }
         let needs_peers = !machine.has_state || !machine.repair_urls.is_empty();
-        let reported = match if !needs_peers { Poll::Ready(Vec::new()) } else { self.query_cluster(id) } {
-            // With too few peers reachable, none can be sure that the member ran before. The
-            // operator must then keep it from starting.
-            Poll::Ready(reported) if is_wiped && !self.machines[&id].is_conclusive(&reported) => {
-                let others = self.machines[&id].others(id);
-                let is_forgotten = self.machines.iter().all(|(other, machine)| machine.gone || !others.contains(&url(*other)));
-                // None of the peers in its flags is left.
-                self.machines.get_mut(&id).expect("the machine exists").gone = is_forgotten;
-                self.after(ELECTION, SimEvent::Start(id));
-                return Ok(());
-            }
-            Poll::Ready(reported) => reported,
-            Poll::Pending => {
-                self.after(BOOTSTRAP_POLL, SimEvent::Start(id));
-                return Ok(());
-            }
-        };
+        let reported =
+            match if !needs_peers { Poll::Ready(Vec::new()) } else { self.query_cluster(id) } {
+                // With too few peers reachable, none can be sure that the member ran before. The
+                // operator must then keep it from starting.
+                Poll::Ready(reported)
+                    if is_wiped && !self.machines[&id].is_conclusive(&reported) =>
+                {
+                    let others = self.machines[&id].others(id);
+                    let is_forgotten = self
+                        .machines
+                        .iter()
+                        .all(|(other, machine)| machine.gone || !others.contains(&url(*other)));
+                    // None of the peers in its flags is left.
+                    self.machines.get_mut(&id).expect("the machine exists").gone = is_forgotten;
+                    self.after(ELECTION, SimEvent::Start(id));
+                    return Ok(());
+                }
+                Poll::Ready(reported) => reported,
+                Poll::Pending => {
+                    self.after(BOOTSTRAP_POLL, SimEvent::Start(id));
+                    return Ok(());
+                }
+            };
         let machine = self.machines.get_mut(&id).expect("the machine exists");
         let is_first_start = !machine.has_state;
         machine.advance_clock(self.now);
-        self.timings.entry(id).or_insert(Timing::pick(self.mix, self.seed, id)).apply(&mut machine.config);
+        self.timings
+            .entry(id)
+            .or_insert(Timing::pick(self.mix, self.seed, id))
+            .apply(&mut machine.config);
         if let Err(why) = self.boot(id, &reported) {
             return self.not_started(id, &why);
         }
         if is_wiped {
             if self.is_known(id) {
-                return Err(format!("member {id} has lost its disk, but was allowed to bootstrap again"));
+                return Err(format!(
+                    "member {id} has lost its disk, but was allowed to bootstrap again"
+                ));
             }
             // The member had barely started, and no peer has relied on it.
             self.machines.get_mut(&id).expect("the machine exists").wiped = false;
@@ -489,8 +524,14 @@ impl World {
     /// Whether another member has recorded that this one started.
     fn is_known(&self, id: u64) -> bool {
         let own = self.machines[&id].member;
-        let others = self.machines.iter().filter(|(other, _)| **other != id).filter_map(|(_, machine)| machine.running.as_ref());
-        others.flat_map(|running| running.server.handle().members()).any(|member| Some(member.id) == own && member.has_started())
+        let others = self
+            .machines
+            .iter()
+            .filter(|(other, _)| **other != id)
+            .filter_map(|(_, machine)| machine.running.as_ref());
+        others
+            .flat_map(|running| running.server.handle().members())
+            .any(|member| Some(member.id) == own && member.has_started())
     }
 
     fn not_started(&mut self, id: u64, why: &str) -> CheckResult {
@@ -506,18 +547,28 @@ impl World {
         } else if machine.wiped && PERMANENT_REFUSALS.iter().any(|reason| why.contains(reason)) {
             machine.gone = true;
             self.facts.coverage.hit("a member that has lost its disk is refused");
-        } else if machine.corruptions > 0 && why.contains("is corrupt. ") && why.contains("This member waits") {
+        } else if machine.corruptions > 0
+            && why.contains("is corrupt. ")
+            && why.contains("This member waits")
+        {
             self.facts.coverage.hit("a corrupt member waits for its peers");
             if self.now > FAULTS_END + SECOND {
                 self.undo_corruption_if_no_state_suffices();
             }
             self.after(ELECTION / 4, SimEvent::Start(id));
-        } else if machine.corruptions > 0 && why.contains("no space") || why.contains("no space left on the disk") {
+        } else if machine.corruptions > 0 && why.contains("no space")
+            || why.contains("no space left on the disk")
+        {
             // These segments are too short to have the reserve that recovery uses on a full disk.
             self.after(ELECTION, SimEvent::Start(id));
-        } else if machine.member.is_none() && RETRIED_START_ERRORS.iter().any(|reason| why.contains(reason)) {
+        } else if machine.member.is_none()
+            && RETRIED_START_ERRORS.iter().any(|reason| why.contains(reason))
+        {
             self.after(ELECTION, SimEvent::Start(id));
-        } else if machine.corruptions > 0 && !machine.disk_fault_armed && !machine.disk.has_crashed() {
+        } else if machine.corruptions > 0
+            && !machine.disk_fault_armed
+            && !machine.disk.has_crashed()
+        {
             return Err(format!("member {id} is not repaired: {why}"));
         } else {
             return self.faulted(id, why);
@@ -535,7 +586,9 @@ impl World {
     /// Stops a member whose watch has read a corrupt row, as the API does.
     fn stop_if_corrupt(&mut self, id: u64, checked: CheckResult) -> CheckResult {
         match checked {
-            Err(why) if why.starts_with("at member") && self.is_corruption(id, &why) => self.faulted(id, &why),
+            Err(why) if why.starts_with("at member") && self.is_corruption(id, &why) => {
+                self.faulted(id, &why)
+            }
             checked => checked,
         }
     }
@@ -557,21 +610,30 @@ impl World {
                 }
                 leads.map_or(Ok(()), |term| self.facts.raft.leads(id, term))?;
             }
-            self.facts.coverage.most("entries in memory", raft.last().index.0 - raft.base().index.0);
+            self.facts
+                .coverage
+                .most("entries in memory", raft.last().index.0 - raft.base().index.0);
         }
         self.facts
             .auth
             .observe(&running.server.handle(), &mut running.auth_seen)
             .map_err(|why| format!("at member {id}: {why}"))?;
-        let seen = running.poll_history(&mut self.facts.history).map_err(|why| format!("at member {id}: {why}"))?;
+        let seen = running
+            .poll_history(&mut self.facts.history)
+            .map_err(|why| format!("at member {id}: {why}"))?;
         check_lease_deletions(&seen, now, &mut self.facts)?;
         if seen.compacted.is_some() {
-            running.full_watch =
-                Watcher::new(&running.server.handle(), "", self.facts.history.current().max(running.full_watch.next()));
+            running.full_watch = Watcher::new(
+                &running.server.handle(),
+                "",
+                self.facts.history.current().max(running.full_watch.next()),
+            );
         }
         let mut completed = Vec::new();
         for (at, request) in running.requests.iter_mut().enumerate() {
-            let done = request.poll(now, &mut self.facts).map_err(|why| format!("at member {id}: {why}"))?;
+            let done = request
+                .poll(now, &mut self.facts)
+                .map_err(|why| format!("at member {id}: {why}"))?;
             if done {
                 completed.push(at);
             }
@@ -586,7 +648,9 @@ impl World {
         }
         for roamer in &mut self.roamers {
             if roamer.at.as_ref().is_some_and(|(at, _)| *at == id) {
-                roamer.poll(now, &mut self.facts).map_err(|why| format!("at member {id}: {why}"))?;
+                roamer
+                    .poll(now, &mut self.facts)
+                    .map_err(|why| format!("at member {id}: {why}"))?;
             }
         }
         let mut responses = Vec::new();
@@ -597,7 +661,9 @@ impl World {
             }
             None => true,
         });
-        responses.into_iter().for_each(|(by, number, response)| self.send_response(by, number, Ok(response)));
+        responses
+            .into_iter()
+            .for_each(|(by, number, response)| self.send_response(by, number, Ok(response)));
         self.send_output(id)?;
         self.schedule_work(id);
         Ok(())
@@ -647,7 +713,9 @@ impl World {
     }
 
     fn checkpoint(&mut self, id: u64, incarnation: u64) -> CheckResult {
-        let Some(machine) = self.awake(id, incarnation, SimEvent::Checkpoint) else { return Ok(()) };
+        let Some(machine) = self.awake(id, incarnation, SimEvent::Checkpoint) else {
+            return Ok(());
+        };
         if machine.stalled {
             self.after(50 * MILLI, SimEvent::Checkpoint(id, incarnation));
             return Ok(());
@@ -676,8 +744,16 @@ impl World {
             } else if self.now >= FAULTS_END {
                 // A learner removed while partitioned learns of it from the transport, which is not
                 // simulated.
-                let known = self.machines[leader].running.as_ref().expect("the leader is running").server.handle().members();
-                members.retain(|id| known.iter().any(|member| Some(member.id) == self.machines[id].member));
+                let known = self.machines[leader]
+                    .running
+                    .as_ref()
+                    .expect("the leader is running")
+                    .server
+                    .handle()
+                    .members();
+                members.retain(|id| {
+                    known.iter().any(|member| Some(member.id) == self.machines[id].member)
+                });
             }
         }
         let Some(id) = self.rng.pick(&members) else { return Ok(()) };
@@ -706,14 +782,21 @@ impl World {
     pub fn is_waiting(&mut self, client: usize) -> Result<bool, String> {
         let Some((id, operation, since)) = self.waiting[client] else { return Ok(false) };
         if since > self.settled() && self.now > since + MAX_SETTLED_LATENCY {
-            return Err(format!("operation {operation} takes longer than {MAX_SETTLED_LATENCY} after the faults"));
+            return Err(format!(
+                "operation {operation} takes longer than {MAX_SETTLED_LATENCY} after the faults"
+            ));
         }
         if self.now < since + self.request_timeout() {
             return Ok(true);
         }
         let machine = &self.machines[&id];
-        if machine.last_degraded.max(machine.paused_until) < since && !machine.stalled && machine.slow == 1 {
-            return Err(format!("operation {operation} started at {since} and got neither a response nor a timeout"));
+        if machine.last_degraded.max(machine.paused_until) < since
+            && !machine.stalled
+            && machine.slow == 1
+        {
+            return Err(format!(
+                "operation {operation} started at {since} and got neither a response nor a timeout"
+            ));
         }
         self.waiting[client] = None;
         Ok(false)
@@ -730,7 +813,14 @@ impl World {
         let running = machine.running.as_mut().expect("the member is running");
         let handle = running.server.handle();
         let caller = self.facts.auth.pick_caller(&mut self.rng, &handle);
-        let request = Request::new(handle, (operation, client), (op, caller), padding, self.now, &mut self.facts);
+        let request = Request::new(
+            handle,
+            (operation, client),
+            (op, caller),
+            padding,
+            self.now,
+            &mut self.facts,
+        );
         running.requests.push(request);
         self.waiting[client] = Some((id, operation, self.now));
         self.poll_member(id)
@@ -742,22 +832,32 @@ impl World {
             self.after(stay, SimEvent::Move(roamer));
         }
         let Some(id) = self.rng.pick(&self.running()) else { return Ok(()) };
-        let handle = self.machines[&id].running.as_ref().expect("the member is running").server.handle();
+        let handle =
+            self.machines[&id].running.as_ref().expect("the member is running").server.handle();
         let roamer = &mut self.roamers[roamer];
         roamer.leave();
         roamer.at = Some((id, Watcher::new(&handle, roamer.prefix, roamer.next)));
         self.facts.coverage.hit("a watcher connects");
-        let checked = roamer.poll(self.now, &mut self.facts).map_err(|why| format!("at member {id}: {why}"));
+        let checked =
+            roamer.poll(self.now, &mut self.facts).map_err(|why| format!("at member {id}: {why}"));
         self.stop_if_corrupt(id, checked)
     }
 
     pub fn running(&self) -> Vec<u64> {
-        self.machines.iter().filter(|(_, machine)| machine.running.is_some()).map(|(id, _)| *id).collect()
+        self.machines
+            .iter()
+            .filter(|(_, machine)| machine.running.is_some())
+            .map(|(id, _)| *id)
+            .collect()
     }
 
     pub fn leaders(&self) -> Vec<u64> {
         let leads = |machine: &Machine| {
-            machine.running.as_ref().and_then(|running| running.server.raft()).is_some_and(|raft| raft.is_leader())
+            machine
+                .running
+                .as_ref()
+                .and_then(|running| running.server.raft())
+                .is_some_and(|raft| raft.is_leader())
         };
         self.machines.iter().filter(|(_, machine)| leads(machine)).map(|(id, _)| *id).collect()
     }
@@ -774,7 +874,13 @@ impl World {
         }
         let mut views = Vec::new();
         let leader = self.leaders().first().copied().ok_or("no leader at the end")?;
-        let members = self.machines[&leader].running.as_ref().expect("the leader is running").server.handle().members();
+        let members = self.machines[&leader]
+            .running
+            .as_ref()
+            .expect("the leader is running")
+            .server
+            .handle()
+            .members();
         for (id, machine) in &self.machines {
             if !members.iter().any(|member| Some(member.id) == machine.member) {
                 if machine.corruptions > 0 {
@@ -782,32 +888,61 @@ impl World {
                 }
                 continue;
             }
-            let Some(running) = &machine.running else { return Err(format!("member {id} does not run in the end")) };
+            let Some(running) = &machine.running else {
+                return Err(format!("member {id} does not run in the end"));
+            };
             let handle = running.server.handle();
             let raft = running.server.raft().ok_or("it runs")?;
-            let hash = handle.hash_kv(0).map_err(|error| format!("member {id} has no hash: {error:?}"))?;
+            let hash =
+                handle.hash_kv(0).map_err(|error| format!("member {id} has no hash: {error:?}"))?;
             if Some(&handle.auth_state()) != self.facts.auth.latest() {
-                return Err(format!("member {id} ends with {:?}, not {:?}", handle.auth_state(), self.facts.auth.latest()));
+                return Err(format!(
+                    "member {id} ends with {:?}, not {:?}",
+                    handle.auth_state(),
+                    self.facts.auth.latest()
+                ));
             }
-            views.push((*id, (handle.revision(), hash, handle.leases(), handle.members(), handle.alarms(), raft.applied())));
+            views.push((
+                *id,
+                (
+                    handle.revision(),
+                    hash,
+                    handle.leases(),
+                    handle.members(),
+                    handle.alarms(),
+                    raft.applied(),
+                ),
+            ));
             self.facts.coverage.hit("a member converges");
         }
         let (first, view) = &views[0];
         if let Some((other, differs)) = views.iter().find(|(_, other)| other != view) {
-            return Err(format!("members {first} and {other} differ at the end: {view:?} and {differs:?}"));
+            return Err(format!(
+                "members {first} and {other} differ at the end: {view:?} and {differs:?}"
+            ));
         }
         if view.0 != current {
-            return Err(format!("all members end at revision {}, but the history ends at {current}", view.0));
+            return Err(format!(
+                "all members end at revision {}, but the history ends at {current}",
+                view.0
+            ));
         }
         if !view.2.is_empty() {
             return Err(format!("leases {:?} still exist at {now} without renewals", view.2));
         }
         for roamer in &mut self.roamers {
             // A member that was removed while partitioned receives no more events.
-            let at_member = |(id, _): &&(u64, Watcher)| members.iter().any(|member| Some(member.id) == self.machines[id].member);
+            let at_member = |(id, _): &&(u64, Watcher)| {
+                members.iter().any(|member| Some(member.id) == self.machines[id].member)
+            };
             let Some((id, watcher)) = roamer.at.as_ref().filter(at_member) else { continue };
-            if let Some(missed) = self.facts.history.first_change(roamer.prefix, watcher.next()..=current) {
-                return Err(format!("a watcher of {:?} at member {id} never received revision {missed}", roamer.prefix));
+            if let Some(missed) =
+                self.facts.history.first_change(roamer.prefix, watcher.next()..=current)
+            {
+                return Err(format!(
+                    "a watcher of {:?} at member {id} never received revision {missed}",
+                    roamer.prefix
+                ));
             }
         }
         self.facts.coverage.add("revisions", self.facts.history.count());

@@ -73,7 +73,8 @@ impl Drop for Permit<'_> {
 }
 
 impl Directory {
-    /// Creates a directory in which client `n` has only the endpoint of member `n % boards`, which may relay.
+    /// Creates a directory in which client `n` has only the endpoint of member `n % boards`, which
+    /// may relay.
     pub fn of_boards(boards: usize) -> Directory {
         Directory(Mutex::new(Entries { boards: Some(boards), ..Entries::default() }))
     }
@@ -117,7 +118,11 @@ impl Directory {
 
     /// Connects a client to a member and takes a permit. `None` if the connection fails or the
     /// directory is closed.
-    pub fn connect_with_permit(&self, number: usize, random: &mut Random) -> Option<(MemberConnection, Permit<'_>)> {
+    pub fn connect_with_permit(
+        &self,
+        number: usize,
+        random: &mut Random,
+    ) -> Option<(MemberConnection, Permit<'_>)> {
         let permit = {
             let mut entries = self.0.lock().unwrap();
             if entries.is_closed {
@@ -138,19 +143,30 @@ impl Directory {
         self.connect_as(0, random, window)
     }
 
-    /// Connects client `number` to its board's member or else to a random one, optionally with a receive window of `window`
-    /// bytes. `None` if the connection fails.
-    pub fn connect_as(&self, number: usize, random: &mut Random, window: Option<u32>) -> Option<MemberConnection> {
+    /// Connects client `number` to its board's member or else to a random one, optionally with a
+    /// receive window of `window` bytes. `None` if the connection fails.
+    pub fn connect_as(
+        &self,
+        number: usize,
+        random: &mut Random,
+        window: Option<u32>,
+    ) -> Option<MemberConnection> {
         self.dial(number, random, window).map(|(connection, _)| connection)
     }
 
-    fn dial(&self, number: usize, random: &mut Random, window: Option<u32>) -> Option<(MemberConnection, Route)> {
+    fn dial(
+        &self,
+        number: usize,
+        random: &mut Random,
+        window: Option<u32>,
+    ) -> Option<(MemberConnection, Route)> {
         let entries = self.0.lock().unwrap();
         let Entries { epoch, removals, boards, .. } = *entries;
         let dialled = entries.choose(number, random)?.clone();
         drop(entries);
         let client = Client::connect_with_timeout(&dialled.target, window, REQUEST_TIMEOUT).ok()?;
-        let responder = if boards.is_some() { responder_name(&client)? } else { name(dialled.member) };
+        let responder =
+            if boards.is_some() { responder_name(&client)? } else { name(dialled.member) };
         let entries = self.0.lock().unwrap();
         // After a removal, the connection may have reached a restarted process on the same port.
         if entries.removals != removals {

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bramble::pb::etcdserverpb::{
-    HashKvRequest, HashKvResponse, Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
-    MoveLeaderRequest, StatusRequest, StatusResponse,
+    HashKvRequest, HashKvResponse, Member, MemberAddRequest, MemberListRequest,
+    MemberPromoteRequest, MemberRemoveRequest, MoveLeaderRequest, StatusRequest, StatusResponse,
 };
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -99,7 +99,13 @@ impl Cluster {
     /// Starts one member at each address. Clusters with the same addresses have the same member
     /// ids.
     pub fn at(addresses: &[Address], binary: PathBuf, flags: &[&str]) -> Cluster {
-        Cluster::on(Arc::new(Proxy::new(Random::from_seed(addresses.len() as u64))), 0, addresses, binary, flags)
+        Cluster::on(
+            Arc::new(Proxy::new(Random::from_seed(addresses.len() as u64))),
+            0,
+            addresses,
+            binary,
+            flags,
+        )
     }
 
     /// Starts a second cluster with the same peer URLs, and therefore the same ids. The proxy
@@ -126,14 +132,20 @@ impl Cluster {
         cluster.bootstrap()
     }
 
-    /// Starts members that can relay, as those on separate boards do. They have mutual TLS with one CA, advertise the addresses
-    /// from 127.0.0.11 on, and have no timing flags. Each client of the [`Directory`] has one member's local endpoint.
+    /// Starts members that can relay, as those on separate boards do. They have mutual TLS with one
+    /// CA, advertise the addresses from 127.0.0.11 on, and have no timing flags. Each client of the
+    /// [`Directory`] has one member's local endpoint.
     pub fn of_boards(addresses: &[Address], configure: impl Fn(Id, Builder) -> Builder) -> Cluster {
         let proxy = Arc::new(Proxy::new(Random::from_seed(addresses.len() as u64)));
         let mut cluster = Cluster::prepared(proxy, 0, &[], under_test(), Vec::new());
         cluster.directory = Arc::new(Directory::of_boards(addresses.len()));
         for (member, address) in addresses.iter().enumerate() {
-            let mut builder = Server::builder().security(Security::Mutual).host(Ipv4Addr::new(127, 0, 0, 11 + member as u8));
+            let mut builder = Server::builder().security(Security::Mutual).host(Ipv4Addr::new(
+                127,
+                0,
+                0,
+                11 + member as u8,
+            ));
             if let Some(certs) = cluster.members.first().and_then(|slot| slot.server.certs()) {
                 builder = builder.certs(certs.clone());
             }
@@ -142,13 +154,33 @@ impl Cluster {
         cluster.bootstrap()
     }
 
-    fn on(proxy: Arc<Proxy>, first: Id, addresses: &[Address], binary: PathBuf, flags: &[&str]) -> Cluster {
+    fn on(
+        proxy: Arc<Proxy>,
+        first: Id,
+        addresses: &[Address],
+        binary: PathBuf,
+        flags: &[&str],
+    ) -> Cluster {
         let flags = TIMING.iter().chain(flags).map(|flag| (*flag).to_owned()).collect();
         Cluster::prepared(proxy, first, addresses, binary, flags).bootstrap()
     }
 
-    fn prepared(proxy: Arc<Proxy>, first: Id, addresses: &[Address], binary: PathBuf, flags: Vec<String>) -> Cluster {
-        let mut cluster = Cluster { proxy, first, directory: Arc::default(), kills: 0, binary, flags, members: Vec::new() };
+    fn prepared(
+        proxy: Arc<Proxy>,
+        first: Id,
+        addresses: &[Address],
+        binary: PathBuf,
+        flags: Vec<String>,
+    ) -> Cluster {
+        let mut cluster = Cluster {
+            proxy,
+            first,
+            directory: Arc::default(),
+            kills: 0,
+            binary,
+            flags,
+            members: Vec::new(),
+        };
         for address in addresses {
             cluster.prepare(*address);
         }
@@ -176,8 +208,10 @@ impl Cluster {
         let id = self.members.len();
         let Address { ports, proxy_port, disk, fake_clock: has_fake_clock } = address;
         let peer_url = builder.peer_url(proxy_port);
-        let mut builder =
-            builder.ports(ports).flag(format!("--name={}", name(id))).flag(format!("--initial-advertise-peer-urls={peer_url}"));
+        let mut builder = builder
+            .ports(ports)
+            .flag(format!("--name={}", name(id)))
+            .flag(format!("--initial-advertise-peer-urls={peer_url}"));
         for flag in &self.flags {
             builder = builder.flag(flag);
         }
@@ -226,7 +260,9 @@ impl Cluster {
 
     /// The members that are running and not paused.
     pub fn running(&self) -> Vec<Id> {
-        (0..self.size()).filter(|id| self.members[*id].is_running && !self.members[*id].is_paused).collect()
+        (0..self.size())
+            .filter(|id| self.members[*id].is_running && !self.members[*id].is_paused)
+            .collect()
     }
 
     /// A member's server.
@@ -250,7 +286,9 @@ impl Cluster {
     /// Sends one request to a member on a new connection, with a timeout.
     pub fn try_call<R: Unary>(&self, member: Id, request: &R) -> Result<R::Response, Status> {
         let unreachable = |error| Status::new(Code::Unavailable, format!("no connection: {error}"));
-        let client = Client::connect_with_timeout(&self.server(member).target(), None, REQUEST_TIMEOUT).map_err(unreachable)?;
+        let client =
+            Client::connect_with_timeout(&self.server(member).target(), None, REQUEST_TIMEOUT)
+                .map_err(unreachable)?;
         client.try_call(request)
     }
 
@@ -262,7 +300,11 @@ impl Cluster {
             match self.try_call(member, request) {
                 Ok(response) => return response,
                 Err(status) if start.elapsed() < DEADLINE => drop(status),
-                Err(status) => panic!("{} still fails {} with {status:?} after {DEADLINE:?}", name(member), R::PATH),
+                Err(status) => panic!(
+                    "{} still fails {} with {status:?} after {DEADLINE:?}",
+                    name(member),
+                    R::PATH
+                ),
             }
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -290,9 +332,13 @@ impl Cluster {
     /// Reads the members' ids from the cluster. A repair changes them.
     pub fn learn_ids(&mut self) {
         let first = self.running()[0];
-        let members = self.call_with_retry(first, &MemberListRequest { linearizable: true }).members;
+        let members =
+            self.call_with_retry(first, &MemberListRequest { linearizable: true }).members;
         for slot in &mut self.members {
-            slot.id = members.iter().find(|member| member.peer_ur_ls.contains(&slot.peer_url)).map(|member| member.id);
+            slot.id = members
+                .iter()
+                .find(|member| member.peer_ur_ls.contains(&slot.peer_url))
+                .map(|member| member.id);
         }
     }
 
@@ -318,7 +364,8 @@ impl Cluster {
     /// Kills all members at once, as a power loss does, and restarts them.
     #[track_caller]
     pub fn kill_all(&mut self) {
-        let running: Vec<Id> = (0..self.size()).filter(|member| self.members[*member].is_running).collect();
+        let running: Vec<Id> =
+            (0..self.size()).filter(|member| self.members[*member].is_running).collect();
         self.directory.close();
         running.iter().for_each(|member| self.directory.remove(*member));
         running.iter().for_each(|member| self.signal(*member, Signal::KILL));
@@ -407,7 +454,8 @@ impl Cluster {
         }
     }
 
-    /// Partitions a member from all others, in the outbound direction, the inbound direction or both.
+    /// Partitions a member from all others, in the outbound direction, the inbound direction or
+    /// both.
     pub fn isolate(&self, member: Id, outbound: bool, inbound: bool) {
         for other in (0..self.size()).filter(|other| *other != member) {
             if outbound {
@@ -437,7 +485,9 @@ impl Cluster {
     /// Sets the conditions of all links.
     pub fn set_all_links(&self, conditions: LinkConditions) {
         for from in 0..self.size() {
-            (0..self.size()).filter(|to| *to != from).for_each(|to| self.set_link(from, to, conditions));
+            (0..self.size())
+                .filter(|to| *to != from)
+                .for_each(|to| self.set_link(from, to, conditions));
         }
     }
 
@@ -454,16 +504,24 @@ impl Cluster {
 
     /// The running member that a majority currently reports as leader, if any.
     pub fn elected(&self) -> Option<Id> {
-        let leaders: Vec<u64> = self.running().into_iter().filter_map(|member| Some(self.status(member)?.leader)).collect();
+        let leaders: Vec<u64> = self
+            .running()
+            .into_iter()
+            .filter_map(|member| Some(self.status(member)?.leader))
+            .collect();
         let quorum = self.current_members().len() / 2 + 1;
-        let is_elected = |id: u64| leaders.iter().filter(|leaders| **leaders == id).count() >= quorum;
+        let is_elected =
+            |id: u64| leaders.iter().filter(|leaders| **leaders == id).count() >= quorum;
         self.running().into_iter().find(|member| self.members[*member].id.is_some_and(is_elected))
     }
 
     /// A running member other than the leader.
     pub fn follower(&self) -> Id {
         let leader = self.leader();
-        self.running().into_iter().find(|member| *member != leader).expect("more than one member runs")
+        self.running()
+            .into_iter()
+            .find(|member| *member != leader)
+            .expect("more than one member runs")
     }
 
     /// Transfers leadership to a member.
@@ -471,7 +529,10 @@ impl Cluster {
         let target_id = self.id(to);
         until_slowly("the leadership transfer", || {
             let leader = self.leader();
-            (leader == to || self.try_call(leader, &MoveLeaderRequest { target_id }).is_ok() && self.leader() == to).then_some(())
+            (leader == to
+                || self.try_call(leader, &MoveLeaderRequest { target_id }).is_ok()
+                    && self.leader() == to)
+                .then_some(())
         });
     }
 
@@ -484,8 +545,12 @@ impl Cluster {
         // The cluster rejects the change until all members are connected. A request that timed out
         // may still have been applied.
         let id = until_slowly("the member to be added", || {
-            let listed = self.call_with_retry(via, &MemberListRequest { linearizable: true }).members;
-            let known = listed.iter().find(|member| member.peer_ur_ls.contains(&url)).map(|member| member.id);
+            let listed =
+                self.call_with_retry(via, &MemberListRequest { linearizable: true }).members;
+            let known = listed
+                .iter()
+                .find(|member| member.peer_ur_ls.contains(&url))
+                .map(|member| member.id);
             known.or_else(|| self.try_call(via, &request).ok()?.member.map(|member| member.id))
         });
         let mut initial = self.current_members();
@@ -506,7 +571,8 @@ impl Cluster {
         until_slowly("the learner to catch up", || {
             let is_voter = |listed: &Member| listed.id == id && !listed.is_learner;
             let _ = self.try_call(via, &MemberPromoteRequest { id });
-            let listed = self.call_with_retry(via, &MemberListRequest { linearizable: true }).members;
+            let listed =
+                self.call_with_retry(via, &MemberListRequest { linearizable: true }).members;
             listed.iter().any(is_voter).then_some(())
         });
     }
@@ -516,10 +582,15 @@ impl Cluster {
     #[track_caller]
     pub fn remove(&mut self, member: Id) {
         let id = self.id(member);
-        let via = self.running().into_iter().find(|other| *other != member).expect("another member is running");
+        let via = self
+            .running()
+            .into_iter()
+            .find(|other| *other != member)
+            .expect("another member is running");
         until_slowly("the member to be removed", || {
             let _ = self.try_call(via, &MemberRemoveRequest { id });
-            let listed = self.call_with_retry(via, &MemberListRequest { linearizable: true }).members;
+            let listed =
+                self.call_with_retry(via, &MemberListRequest { linearizable: true }).members;
             (!listed.iter().any(|listed| listed.id == id)).then_some(())
         });
         self.members[member].id = None;
@@ -549,7 +620,10 @@ impl Cluster {
         let members = self.running();
         for member in &members {
             // A linearizable read makes the member catch up with all acknowledged writes.
-            self.call_with_retry(*member, &bramble::pb::etcdserverpb::RangeRequest { limit: 1, ..everything() });
+            self.call_with_retry(
+                *member,
+                &bramble::pb::etcdserverpb::RangeRequest { limit: 1, ..everything() },
+            );
         }
         let mut hashes = Vec::new();
         for _ in 0..200 {
@@ -557,7 +631,9 @@ impl Cluster {
                 .iter()
                 .map(|member| self.call_with_retry(*member, &HashKvRequest { revision: 0 }))
                 .collect::<Vec<HashKvResponse>>();
-            let revision = |response: &HashKvResponse| response.header.as_ref().map_or(0, |header| header.revision);
+            let revision = |response: &HashKvResponse| {
+                response.header.as_ref().map_or(0, |header| header.revision)
+            };
             if hashes.windows(2).all(|two| {
                 (two[0].hash, revision(&two[0]), two[0].compact_revision)
                     == (two[1].hash, revision(&two[1]), two[1].compact_revision)
@@ -575,7 +651,10 @@ impl Cluster {
         let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(test);
         let keep = |(id, slot): (Id, &Slot)| {
             std::fs::create_dir_all(&dir)?;
-            std::fs::write(dir.join(format!("{}-{}.log", name(id), slot.server.ports().client)), slot.server.log())
+            std::fs::write(
+                dir.join(format!("{}-{}.log", name(id), slot.server.ports().client)),
+                slot.server.log(),
+            )
         };
         match self.members.iter().enumerate().try_for_each(keep) {
             Ok(()) => eprintln!("all logs are in {}", dir.display()),

@@ -33,7 +33,8 @@ pub struct LinkConditions {
     /// Nothing arrives. Data is delivered when the link is restored, unless the connection was
     /// closed first.
     pub is_cut: bool,
-    /// New connections in this direction are closed at once. Those that the other member opens work in both directions.
+    /// New connections in this direction are closed at once. Those that the other member opens work
+    /// in both directions.
     pub rejects_dials: bool,
     /// One-way latency.
     pub delay: Duration,
@@ -141,7 +142,9 @@ impl Proxy {
         let executor = Arc::downgrade(&self.executor);
         let accept = async move {
             // The upgrade fails once the proxy is dropped.
-            while let (Ok((socket, from)), Some(executor)) = (listener.accept().await, executor.upgrade()) {
+            while let (Ok((socket, from)), Some(executor)) =
+                (listener.accept().await, executor.upgrade())
+            {
                 let shared = shared.clone();
                 let proxy = async move {
                     // On an error both sockets are closed, which is how the members learn of it.
@@ -168,7 +171,8 @@ impl Proxy {
 
     /// Limits all connections of `member` together, in each direction.
     pub fn limit_bandwidth(&self, member: Id, bytes_per_sec: u64) {
-        self.shared.links.lock().unwrap().bottleneck = Some(Bottleneck { member, bytes_per_sec, free_at: [Instant::now(); 2] });
+        self.shared.links.lock().unwrap().bottleneck =
+            Some(Bottleneck { member, bytes_per_sec, free_at: [Instant::now(); 2] });
     }
 
     /// Removes the faults from all links.
@@ -198,8 +202,11 @@ impl Shared {
     /// Proxies one connection until a member closes it or all connections are closed.
     async fn proxy(&self, client: TcpStream, from: SocketAddr, port: u16) -> io::Result<()> {
         let Some(caller) = self.owner(from.port(), port) else { return Ok(()) };
-        let is_same_cluster = |(member, _): &&(Id, u16)| member / MAX_MEMBERS == caller / MAX_MEMBERS;
-        let Some((to, peer_port)) = self.routes.lock().unwrap()[&port].iter().find(is_same_cluster).copied() else {
+        let is_same_cluster =
+            |(member, _): &&(Id, u16)| member / MAX_MEMBERS == caller / MAX_MEMBERS;
+        let Some((to, peer_port)) =
+            self.routes.lock().unwrap()[&port].iter().find(is_same_cluster).copied()
+        else {
             return Ok(());
         };
         if self.conditions((caller, to)).rejects_dials {
@@ -225,7 +232,12 @@ impl Shared {
     }
 
     /// Forwards one direction of a connection until EOF.
-    async fn forward(&self, mut client: TcpStream, mut server: TcpStream, link: (Id, Id)) -> io::Result<()> {
+    async fn forward(
+        &self,
+        mut client: TcpStream,
+        mut server: TcpStream,
+        link: (Id, Id),
+    ) -> io::Result<()> {
         let (queue, queued) = smol::channel::bounded::<(Instant, Vec<u8>)>(MAX_CHUNKS);
         let read = async {
             let mut free_at = Instant::now();
@@ -247,8 +259,13 @@ impl Shared {
                 }
                 self.until_open(link.0, link.1).await;
                 if chunk.len() > FULL_PACKET_BYTES {
-                    self.until(|links| !links.conditions.get(&link).is_some_and(|conditions| conditions.drops_full_packets))
-                        .await;
+                    self.until(|links| {
+                        !links
+                            .conditions
+                            .get(&link)
+                            .is_some_and(|conditions| conditions.drops_full_packets)
+                    })
+                    .await;
                 }
                 if let Some(transmitted) = self.pass_bottleneck(link, chunk.len()) {
                     Timer::at(transmitted).await;
@@ -266,15 +283,18 @@ impl Shared {
     /// The arrival time of a chunk that is sent now. It is never before `earlier`, the previous
     /// chunk's.
     fn arrival(&self, link: (Id, Id), length: usize, earlier: Instant) -> Instant {
-        let LinkConditions { delay, jitter, lost_percent, bytes_per_sec, .. } = self.conditions(link);
+        let LinkConditions { delay, jitter, lost_percent, bytes_per_sec, .. } =
+            self.conditions(link);
         let mut due = Instant::now() + delay;
         if !jitter.is_zero() {
-            due += Duration::from_micros(self.random.lock().unwrap().below(jitter.as_micros() as u64));
+            due +=
+                Duration::from_micros(self.random.lock().unwrap().below(jitter.as_micros() as u64));
         }
         if lost_percent > 0 && self.random.lock().unwrap().below(100) < lost_percent {
             due += MIN_RTO + 2 * delay;
         }
-        let transmit_time = bytes_per_sec.map_or(Duration::ZERO, |rate| Duration::from_secs_f64(length as f64 / rate as f64));
+        let transmit_time = bytes_per_sec
+            .map_or(Duration::ZERO, |rate| Duration::from_secs_f64(length as f64 / rate as f64));
         due.max(earlier) + transmit_time
     }
 
@@ -284,9 +304,10 @@ impl Shared {
         const ALLOWANCE: Duration = Duration::from_millis(20);
         let mut links = self.links.lock().unwrap();
         let bottleneck = links.bottleneck.as_mut()?;
-        let free_at = &mut bottleneck.free_at[[from, to].iter().position(|end| *end == bottleneck.member)?];
-        *free_at =
-            (Instant::now() - ALLOWANCE).max(*free_at) + Duration::from_secs_f64(length as f64 / bottleneck.bytes_per_sec as f64);
+        let free_at =
+            &mut bottleneck.free_at[[from, to].iter().position(|end| *end == bottleneck.member)?];
+        *free_at = (Instant::now() - ALLOWANCE).max(*free_at)
+            + Duration::from_secs_f64(length as f64 / bottleneck.bytes_per_sec as f64);
         Some(*free_at)
     }
 
@@ -295,7 +316,10 @@ impl Shared {
     }
 
     async fn until_open(&self, from: Id, to: Id) {
-        self.until(|links| !links.conditions.get(&(from, to)).is_some_and(|conditions| conditions.is_cut)).await;
+        self.until(|links| {
+            !links.conditions.get(&(from, to)).is_some_and(|conditions| conditions.is_cut)
+        })
+        .await;
     }
 
     async fn until(&self, is: impl Fn(&Links) -> bool) {
@@ -316,7 +340,9 @@ impl Shared {
         let link = format!("socket:[{}]", inode(local, remote)?);
         let has = |pid: &u32| {
             let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-            files.filter_map(|file| fs::read_link(file.path()).ok()).any(|target| target.as_os_str() == link.as_str())
+            files
+                .filter_map(|file| fs::read_link(file.path()).ok())
+                .any(|target| target.as_os_str() == link.as_str())
         };
         processes.iter().find(|(_, pid)| has(pid)).map(|(member, _)| *member)
     }
@@ -331,11 +357,22 @@ fn inode(local: u16, remote: u16) -> Option<u32> {
     const TYPE_AT: usize = 4;
     const INODE_AT: usize = 84;
     let host = [&Ipv4Addr::LOCALHOST.octets()[..], &[0; 12]].concat();
-    // nlmsghdr; inet_diag_req_v2 for every state; its inet_diag_sockid, without interface and cookie.
-    let header = [&REQUEST_BYTES.to_ne_bytes()[..], &SOCK_DIAG_BY_FAMILY, &(libc::NLM_F_REQUEST as u16).to_ne_bytes(), &[0; 8]];
+    // nlmsghdr; inet_diag_req_v2 for every state; its inet_diag_sockid, without interface and
+    // cookie.
+    let header = [
+        &REQUEST_BYTES.to_ne_bytes()[..],
+        &SOCK_DIAG_BY_FAMILY,
+        &(libc::NLM_F_REQUEST as u16).to_ne_bytes(),
+        &[0; 8],
+    ];
     let kind = [[libc::AF_INET as u8, libc::IPPROTO_TCP as u8, 0, 0], [0xff; 4]];
     let id = [&local.to_be_bytes()[..], &remote.to_be_bytes(), &host, &host, &[0; 4], &[0xff; 8]];
-    let kernel = socket_with(AddressFamily::NETLINK, SocketType::DGRAM, SocketFlags::CLOEXEC, Some(netlink::SOCK_DIAG));
+    let kernel = socket_with(
+        AddressFamily::NETLINK,
+        SocketType::DGRAM,
+        SocketFlags::CLOEXEC,
+        Some(netlink::SOCK_DIAG),
+    );
     let mut kernel = fs::File::from(kernel.expect("a kernel with sock_diag"));
     kernel.write_all(&[header.concat(), kind.concat(), id.concat()].concat()).unwrap();
     let mut response = [0; 512];
@@ -351,7 +388,11 @@ fn socket_is_found_by_its_ports() {
     let (server, from) = listener.accept().unwrap();
     for end in [client, server] {
         let found = inode(end.local_addr().unwrap().port(), end.peer_addr().unwrap().port());
-        assert_eq!(found.map(u64::from), Some(rustix::fs::fstat(&end).unwrap().st_ino), "the kernel needs CONFIG_INET_DIAG");
+        assert_eq!(
+            found.map(u64::from),
+            Some(rustix::fs::fstat(&end).unwrap().st_ino),
+            "the kernel needs CONFIG_INET_DIAG"
+        );
     }
     assert_eq!(inode(from.port(), from.port()), None);
 }

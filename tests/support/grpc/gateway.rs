@@ -89,7 +89,8 @@ impl Route {
     pub fn of(method: &str) -> Option<Route> {
         let (package, name) = method.strip_prefix('/')?.rsplit_once('.')?;
         let (_, path, stem) = ROUTES.iter().find(|(known, ..)| *known == name)?;
-        let [request, response] = ["Request", "Response"].map(|kind| descriptor(&format!("{package}.{stem}{kind}")));
+        let [request, response] =
+            ["Request", "Response"].map(|kind| descriptor(&format!("{package}.{stem}{kind}")));
         Some(Route { path, request, response })
     }
 
@@ -100,43 +101,66 @@ impl Route {
     /// If the response is not in the canonical proto3 JSON form with the fields' original names.
     #[track_caller]
     pub fn call(&self, to: &Target, token: Option<&str>, request: &Bytes) -> RawResponse {
-        let authorization = token.map(|token| format!("Authorization: {token}\r\n")).unwrap_or_default();
-        let (http_status, line) = exchange(to, &self.http_request(to.addr, &authorization, request));
+        let authorization =
+            token.map(|token| format!("Authorization: {token}\r\n")).unwrap_or_default();
+        let (http_status, line) =
+            exchange(to, &self.http_request(to.addr, &authorization, request));
         let (messages, status) = match self.parse(&line) {
             Ok(message) => (Vec::from_iter(message), Status::new(Code::Ok, "")),
             Err(status) => (Vec::new(), status),
         };
-        RawResponse { http_status, headers: HeaderMap::new(), messages, trailers: HeaderMap::new(), status }
+        RawResponse {
+            http_status,
+            headers: HeaderMap::new(),
+            messages,
+            trailers: HeaderMap::new(),
+            status,
+        }
     }
 
     /// The HTTP/1.1 request for a protobuf-encoded request. Each line of `headers` ends with CRLF.
     pub fn http_request(&self, to: SocketAddr, headers: &str, request: &Bytes) -> String {
-        let request = DynamicMessage::decode(self.request.clone(), request.clone()).expect("a decodable request");
+        let request = DynamicMessage::decode(self.request.clone(), request.clone())
+            .expect("a decodable request");
         let body = json(&request).to_string();
-        format!("POST /v3/{} HTTP/1.1\r\nHost: {to}\r\nContent-Length: {}\r\n{headers}\r\n{body}", self.path, body.len())
+        format!(
+            "POST /v3/{} HTTP/1.1\r\nHost: {to}\r\nContent-Length: {}\r\n{headers}\r\n{body}",
+            self.path,
+            body.len()
+        )
     }
 
     fn parse(&self, line: &str) -> Result<Option<Bytes>, Status> {
         if line.is_empty() {
             return Ok(None);
         }
-        let body: Value = serde_json::from_str(line).unwrap_or_else(|error| panic!("{}: {error}: {line}", self.path));
+        let body: Value = serde_json::from_str(line)
+            .unwrap_or_else(|error| panic!("{}: {error}: {line}", self.path));
         // A stream wraps its messages in `result` and its error in `error`.
         let error = body.get("error").filter(|error| error.is_object()).unwrap_or(&body);
         if let Some(code) = error["code"].as_u64() {
-            return Err(Status::new(Code::ALL[code as usize], error["message"].as_str().unwrap_or_default()));
+            return Err(Status::new(
+                Code::ALL[code as usize],
+                error["message"].as_str().unwrap_or_default(),
+            ));
         }
         let result = body.get("result").unwrap_or(&body);
         let message = DynamicMessage::deserialize(self.response.clone(), result)
             .unwrap_or_else(|error| panic!("{}: {error}: {line}", self.path));
-        assert!(json(&message) == *result, "{}: the response is not canonical: {line:.2000}", self.path);
+        assert!(
+            json(&message) == *result,
+            "{}: the response is not canonical: {line:.2000}",
+            self.path
+        );
         Ok(Some(message.encode_to_vec().into()))
     }
 }
 
 fn json(message: &DynamicMessage) -> Value {
     let options = SerializeOptions::new().use_proto_field_name(true);
-    message.serialize_with_options(serde_json::value::Serializer, &options).expect("every message has a JSON form")
+    message
+        .serialize_with_options(serde_json::value::Serializer, &options)
+        .expect("every message has a JSON form")
 }
 
 /// Returns the HTTP status and the first line of the body, without waiting for a stream to end.
@@ -145,9 +169,15 @@ fn exchange(to: &Target, request: &str) -> (u16, String) {
     let mut socket = connect(to);
     socket.write_all(request.as_bytes()).unwrap();
     let mut reader = BufReader::new(socket);
-    let head: Vec<String> = std::iter::repeat_with(|| line(&mut reader)).take_while(|line| !line.is_empty()).collect();
-    let status = head.first().and_then(|line| line.split(' ').nth(1)?.parse().ok()).expect("an HTTP status line");
-    let length = head.iter().find_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse().ok());
+    let head: Vec<String> =
+        std::iter::repeat_with(|| line(&mut reader)).take_while(|line| !line.is_empty()).collect();
+    let status = head
+        .first()
+        .and_then(|line| line.split(' ').nth(1)?.parse().ok())
+        .expect("an HTTP status line");
+    let length = head
+        .iter()
+        .find_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse().ok());
     match length {
         Some(length) => (status, line(&mut reader.take(length))),
         None => (status, chunked_line(&mut reader)),

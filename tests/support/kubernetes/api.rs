@@ -8,14 +8,16 @@ use serde_json::Value;
 use crate::support::http::{Response, connect, read_response};
 use crate::support::server::Target;
 
-/// A client that opens a connection for each request. An `Err` holds the whole response, or the I/O error.
+/// A client that opens a connection for each request. An `Err` holds the whole response, or the I/O
+/// error.
 #[derive(Clone)]
 pub struct Api(pub(super) Target);
 
 impl Api {
     /// Whether the apiserver listens and passes its readiness checks.
     pub fn is_ready(&self) -> bool {
-        TcpStream::connect(self.0.addr).is_ok() && self.exchange("GET", "/readyz", "text/plain", "").is_ok()
+        TcpStream::connect(self.0.addr).is_ok()
+            && self.exchange("GET", "/readyz", "text/plain", "").is_ok()
     }
 
     /// Reads an object or a list.
@@ -33,8 +35,14 @@ impl Api {
     pub fn creator(&self, path: &str) -> impl FnMut(&str) -> Response {
         let mut socket = BufReader::new(connect(&self.0));
         move |object| {
-            let headers = format!("Host: localhost\r\nContent-Type: application/json\r\nContent-Length: {}", object.len());
-            socket.get_mut().write_all(format!("POST {path} HTTP/1.1\r\n{headers}\r\n\r\n{object}").as_bytes()).unwrap();
+            let headers = format!(
+                "Host: localhost\r\nContent-Type: application/json\r\nContent-Length: {}",
+                object.len()
+            );
+            socket
+                .get_mut()
+                .write_all(format!("POST {path} HTTP/1.1\r\n{headers}\r\n\r\n{object}").as_bytes())
+                .unwrap();
             read_response(&mut socket)
         }
     }
@@ -44,13 +52,29 @@ impl Api {
         self.request("PATCH", path, "application/merge-patch+json", &patch.to_string())
     }
 
-    fn request(&self, method: &str, path: &str, content_type: &str, body: &str) -> Result<Value, String> {
-        serde_json::from_str(&self.exchange(method, path, content_type, body)?).map_err(|error| error.to_string())
+    fn request(
+        &self,
+        method: &str,
+        path: &str,
+        content_type: &str,
+        body: &str,
+    ) -> Result<Value, String> {
+        serde_json::from_str(&self.exchange(method, path, content_type, body)?)
+            .map_err(|error| error.to_string())
     }
 
-    fn exchange(&self, method: &str, path: &str, content_type: &str, body: &str) -> Result<String, String> {
+    fn exchange(
+        &self,
+        method: &str,
+        path: &str,
+        content_type: &str,
+        body: &str,
+    ) -> Result<String, String> {
         // A response to HTTP/1.0 has no chunks, and ends with the connection.
-        let head = format!("{method} {path} HTTP/1.0\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\n\r\n", body.len());
+        let head = format!(
+            "{method} {path} HTTP/1.0\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\n\r\n",
+            body.len()
+        );
         let mut socket = connect(&self.0);
         socket.write_all((head + body).as_bytes()).map_err(|error| error.to_string())?;
         let mut response = String::new();

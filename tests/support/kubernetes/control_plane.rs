@@ -50,7 +50,10 @@ impl<'s> From<&'s Server> for Store<'s> {
 
 impl<'s> From<&'s Cluster> for Store<'s> {
     fn from(cluster: &'s Cluster) -> Store<'s> {
-        Store { urls: (0..cluster.size()).map(|member| cluster.server(member).url()).collect(), certs: None }
+        Store {
+            urls: (0..cluster.size()).map(|member| cluster.server(member).url()).collect(),
+            certs: None,
+        }
     }
 }
 
@@ -126,7 +129,8 @@ impl ControlPlane {
         }
     }
 
-    /// Runs a controller manager with additional flags, and restarts it whenever it exits, as a kubelet does.
+    /// Runs a controller manager with additional flags, and restarts it whenever it exits, as a
+    /// kubelet does.
     pub fn supervise_controller_manager(&self, flags: &[&str]) -> Supervisor {
         let (name, mut command) = self.files.controller("kube-controller-manager");
         command.args(flags);
@@ -153,7 +157,9 @@ impl ControlPlane {
     fn wait_for_leader(&mut self, lease: &str) {
         until_within(&format!("{lease} to lead"), START_TIMEOUT, POLL_INTERVAL, || {
             self.assert_running();
-            self.api().get(&format!("{LEASES}/{lease}")).ok()?["spec"]["holderIdentity"].as_str().map(|_| ())
+            self.api().get(&format!("{LEASES}/{lease}")).ok()?["spec"]["holderIdentity"]
+                .as_str()
+                .map(|_| ())
         });
     }
 
@@ -196,7 +202,8 @@ impl ControlPlane {
 
 #[allow(dead_code, reason = "used only by the benchmarks")]
 impl ControlPlane {
-    /// Starts the controller manager and the scheduler without leader election, and does not wait for them.
+    /// Starts the controller manager and the scheduler without leader election, and does not wait
+    /// for them.
     pub fn start_controllers_without_election(&mut self) {
         for name in CONTROLLERS {
             let (name, mut command) = self.files.controller(name);
@@ -205,19 +212,21 @@ impl ControlPlane {
         }
     }
 
-    /// Starts another scheduler, whose only job is to stand in for the leader election of some other program. Waits until it
-    /// holds the Lease `lease`. `flags` set the election's timings.
+    /// Starts another scheduler, whose only job is to stand in for the leader election of some
+    /// other program. Waits until it holds the Lease `lease`. `flags` set the election's timings.
     pub fn start_election(&mut self, lease: &'static str, flags: &[String]) {
         let mut command = Command::new(oracle("kube-scheduler"));
         // The scheduler's own user may update only its usual Lease.
         command.arg(self.files.flag("kubeconfig", self.kubectl.config()));
-        command.args(["--secure-port=0", &format!("--leader-elect-resource-name={lease}")]).args(flags);
+        command
+            .args(["--secure-port=0", &format!("--leader-elect-resource-name={lease}")])
+            .args(flags);
         self.run((lease, command));
         self.wait_for_leader(lease);
     }
 
-    /// Restarts those stand-ins of [`ControlPlane::start_election`] that have lost their election, with `flags`.
-    /// Returns their number.
+    /// Restarts those stand-ins of [`ControlPlane::start_election`] that have lost their election,
+    /// with `flags`. Returns their number.
     pub fn restart_lost_elections(&mut self, leases: &[&str], flags: &[String]) -> usize {
         let mut lost = self.exited();
         lost.retain(|name| leases.contains(name));
@@ -235,7 +244,10 @@ impl ControlPlane {
 
     /// The names of the components that have exited.
     pub fn exited(&mut self) -> Vec<&'static str> {
-        self.components.iter_mut().filter_map(|component| component.child.try_wait().unwrap().map(|_| component.name)).collect()
+        self.components
+            .iter_mut()
+            .filter_map(|component| component.child.try_wait().unwrap().map(|_| component.name))
+            .collect()
     }
 
     /// A REST client with administrator rights.
@@ -297,12 +309,17 @@ impl Drop for Component {
         if std::thread::panicking() {
             let log = self.log();
             let lines: Vec<&str> = log.lines().collect();
-            eprintln!("the log of {} ends with\n{}", self.name, lines[lines.len().saturating_sub(15)..].join("\n"));
+            eprintln!(
+                "the log of {} ends with\n{}",
+                self.name,
+                lines[lines.len().saturating_sub(15)..].join("\n")
+            );
         }
     }
 }
 
-/// Certificates, keys and kubeconfigs, as kubeadm lays them out, and the command lines that name them.
+/// Certificates, keys and kubeconfigs, as kubeadm lays them out, and the command lines that name
+/// them.
 struct Files {
     dir: PathBuf,
     certs: Certs,
@@ -312,7 +329,12 @@ struct Files {
 impl Files {
     fn write(dir: &Path, store: &Store<'_>) -> Files {
         if let Some(certs) = store.certs {
-            certs.issue("apiserver-etcd-client", "kube-apiserver-etcd-client", None, &[Usage::ClientAuth]);
+            certs.issue(
+                "apiserver-etcd-client",
+                "kube-apiserver-etcd-client",
+                None,
+                &[Usage::ClientAuth],
+            );
         }
         let certs = Certs::create(&dir.join("pki"));
         let files = Files { dir: dir.to_path_buf(), certs, port: free_port() };

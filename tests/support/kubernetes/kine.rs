@@ -25,7 +25,11 @@ pub struct Kine {
 impl Kine {
     /// Starts kine on a new database, and waits until it serves.
     pub fn start() -> Kine {
-        let mut kine = Kine { running: None, port: free_port(), dir: TempDir::with_prefix("bramble-kine-").unwrap() };
+        let mut kine = Kine {
+            running: None,
+            port: free_port(),
+            dir: TempDir::with_prefix("bramble-kine-").unwrap(),
+        };
         kine.restart();
         kine
     }
@@ -33,11 +37,18 @@ impl Kine {
     /// Starts the stopped kine on its existing database.
     pub fn restart(&mut self) {
         let mut command = Command::new(oracle("kine"));
-        // Without an endpoint, kine uses db/state.db with its default settings. It compacts only when a client asks.
+        // Without an endpoint, kine uses db/state.db with its default settings. It compacts only
+        // when a client asks.
         command.env_clear().current_dir(self.dir.path());
-        command.args([&format!("--listen-address={}", self.target().addr), "--metrics-bind-address=0", "--compact-min-retain=0"]);
+        command.args([
+            &format!("--listen-address={}", self.target().addr),
+            "--metrics-bind-address=0",
+            "--compact-min-retain=0",
+        ]);
         self.running = Some(Running::start(command, ""));
-        until("kine to serve", || Client::connect(&self.target()).ok()?.try_call(&key("/registry/health")).ok());
+        until("kine to serve", || {
+            Client::connect(&self.target()).ok()?.try_call(&key("/registry/health")).ok()
+        });
     }
 
     /// Sends SIGKILL, which leaves the newest transactions in `state.db-wal`.

@@ -43,7 +43,13 @@ impl Kubectl {
     #[track_caller]
     pub fn stdout(&self, args: &[&str]) -> String {
         let output = self.run(args, "");
-        assert_eq!(output.code, Some(0), "kubectl {args:?} failed: {}{}", output.text(), output.stderr);
+        assert_eq!(
+            output.code,
+            Some(0),
+            "kubectl {args:?} failed: {}{}",
+            output.text(),
+            output.stderr
+        );
         output.text()
     }
 
@@ -57,19 +63,24 @@ impl Kubectl {
     /// Runs a command with `-o json`. `None` if it fails.
     pub fn try_json(&self, args: &[&str]) -> Option<Value> {
         let output = self.run(&[args, &["-o", "json"]].concat(), "");
-        (output.code == Some(0)).then(|| serde_json::from_slice(&output.stdout).expect("kubectl prints JSON"))
+        (output.code == Some(0))
+            .then(|| serde_json::from_slice(&output.stdout).expect("kubectl prints JSON"))
     }
 
     /// Runs a command with `-o json`. It must succeed.
     #[track_caller]
     pub fn json(&self, args: &[&str]) -> Value {
-        serde_json::from_str(&self.stdout(&[args, &["-o", "json"]].concat())).expect("kubectl prints JSON")
+        serde_json::from_str(&self.stdout(&[args, &["-o", "json"]].concat()))
+            .expect("kubectl prints JSON")
     }
 
-    /// Waits until the controllers have given `namespace` its default service account and the root CA.
+    /// Waits until the controllers have given `namespace` its default service account and the root
+    /// CA.
     pub fn wait_for_defaults(&self, namespace: &str) {
         for object in ["serviceaccount/default", "configmap/kube-root-ca.crt"] {
-            until(&format!("{object} in {namespace}"), || self.try_json(&["get", "-n", namespace, object]));
+            until(&format!("{object} in {namespace}"), || {
+                self.try_json(&["get", "-n", namespace, object])
+            });
         }
     }
 
@@ -90,7 +101,8 @@ impl Kubectl {
 #[track_caller]
 pub fn revision(object: &Value) -> u64 {
     let text = object["metadata"]["resourceVersion"].as_str();
-    text.and_then(|text| text.parse().ok()).unwrap_or_else(|| panic!("no resource version in {object}"))
+    text.and_then(|text| text.parse().ok())
+        .unwrap_or_else(|| panic!("no resource version in {object}"))
 }
 
 /// The name of an object.

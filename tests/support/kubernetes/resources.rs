@@ -86,7 +86,10 @@ const NAMESPACES: [&str; 4] = ["default", "kube-public", "kube-system", "monitor
 impl Resource {
     /// Looks up a resource by its path.
     pub fn named(path: &str) -> &'static Resource {
-        RESOURCES.iter().find(|resource| resource.path == path).unwrap_or_else(|| panic!("no resource {path}"))
+        RESOURCES
+            .iter()
+            .find(|resource| resource.path == path)
+            .unwrap_or_else(|| panic!("no resource {path}"))
     }
 
     /// The prefix of the resource's keys.
@@ -97,7 +100,11 @@ impl Resource {
     /// The key of its nth object.
     pub fn key(&self, n: usize) -> Bytes {
         let name = format!("{}-{n}", self.path.rsplit('/').next().unwrap());
-        if self.namespaced { self.key_in(NAMESPACES[n % NAMESPACES.len()], &name) } else { self.key_of(&name) }
+        if self.namespaced {
+            self.key_in(NAMESPACES[n % NAMESPACES.len()], &name)
+        } else {
+            self.key_of(&name)
+        }
     }
 
     /// The key of an object in a namespace.

@@ -77,7 +77,14 @@ pub struct Calls {
 impl Calls {
     /// Prepares `total` requests from `clients` clients on the `connections` connections that start
     /// at index `base`.
-    pub fn new(workload: Workload, base: usize, connections: usize, clients: usize, total: u64, rate: Option<f64>) -> Calls {
+    pub fn new(
+        workload: Workload,
+        base: usize,
+        connections: usize,
+        clients: usize,
+        total: u64,
+        rate: Option<f64>,
+    ) -> Calls {
         let now = Instant::now();
         Calls {
             writer: workload.writer(),
@@ -119,7 +126,12 @@ impl Calls {
     }
 
     /// Sends a client's next request. `due` is its scheduled time, if it has one.
-    fn begin(&mut self, connection: &mut Connection, client: u32, due: Option<Instant>) -> io::Result<()> {
+    fn begin(
+        &mut self,
+        connection: &mut Connection,
+        client: u32,
+        due: Option<Instant>,
+    ) -> io::Result<()> {
         let now = Instant::now();
         let stamp = self.stamps_from.map(|from| (now - from).as_nanos() as u64);
         let keeps = self.workload.keeps_stream();
@@ -137,13 +149,22 @@ impl Calls {
     }
 
     /// Records a completed request. `failure` is the cause if it failed.
-    fn complete(&mut self, connection: &mut Connection, client: u32, failure: Option<String>) -> io::Result<()> {
+    fn complete(
+        &mut self,
+        connection: &mut Connection,
+        client: u32,
+        failure: Option<String>,
+    ) -> io::Result<()> {
         let now = Instant::now();
         self.ended += 1;
         self.tally.took = now - self.first;
         let Client { started, .. } = self.clients[client as usize];
         if self.rate.is_some() {
-            self.tally.paced.push(Paced { due: started, took: now - started, failed: failure.is_some() });
+            self.tally.paced.push(Paced {
+                due: started,
+                took: now - started,
+                failed: failure.is_some(),
+            });
         }
         match failure {
             None => self.tally.latency.add(now - started),
@@ -172,17 +193,31 @@ impl Calls {
                 return Ok(Turn::Wait);
             };
             self.is_late = false;
-            self.begin(&mut connections[self.base + client as usize % self.connections], client, Some(due))?;
+            self.begin(
+                &mut connections[self.base + client as usize % self.connections],
+                client,
+                Some(due),
+            )?;
         }
         if self.is_done() { Ok(Turn::Done) } else { Ok(Turn::Wait) }
     }
 }
 
 impl ResponseHandler for Calls {
-    fn message(&mut self, from: &mut Connection, _: u32, client: u32, message: &[u8]) -> io::Result<()> {
+    fn message(
+        &mut self,
+        from: &mut Connection,
+        _: u32,
+        client: u32,
+        message: &[u8],
+    ) -> io::Result<()> {
         let is_complete = message.len() >= self.workload.min_response_len();
         if self.workload.keeps_stream() {
-            return self.complete(from, client, (!is_complete).then(|| "incomplete response".to_owned()));
+            return self.complete(
+                from,
+                client,
+                (!is_complete).then(|| "incomplete response".to_owned()),
+            );
         }
         self.clients[client as usize].has_data = is_complete;
         Ok(())
@@ -196,7 +231,9 @@ impl ResponseHandler for Calls {
             _ if end.is_success() && self.clients[client as usize].has_data => None,
             _ if end.is_success() => Some("incomplete response".to_owned()),
             End { status: Some(status @ 1..), .. } => Some(format!("grpc-status {status}")),
-            End { messages, status } => Some(format!("{messages} responses, grpc-status {status:?}")),
+            End { messages, status } => {
+                Some(format!("{messages} responses, grpc-status {status:?}"))
+            }
         };
         self.complete(from, client, failure)
     }
@@ -216,7 +253,11 @@ impl Driver for Calls {
         while self.started < self.total
             && let Some(client) = self.idle.pop()
         {
-            self.begin(&mut connections[self.base + client as usize % self.connections], client, None)?;
+            self.begin(
+                &mut connections[self.base + client as usize % self.connections],
+                client,
+                None,
+            )?;
         }
         Ok(Turn::Wait)
     }

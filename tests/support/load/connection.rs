@@ -6,8 +6,8 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use crate::support::wire::{
-    CONTINUATION, DATA, END_HEADERS, END_STREAM, GOAWAY, HEADERS, MAX_WINDOW, PING, PREFACE, RST_STREAM, SETTINGS, WINDOW_UPDATE,
-    call, indexed_call,
+    CONTINUATION, DATA, END_HEADERS, END_STREAM, GOAWAY, HEADERS, MAX_WINDOW, PING, PREFACE,
+    RST_STREAM, SETTINGS, WINDOW_UPDATE, call, indexed_call,
 };
 
 use super::fields::Fields;
@@ -47,7 +47,13 @@ impl End {
 /// Handles responses as they arrive.
 pub trait ResponseHandler {
     /// Called for each complete message on a stream of `client`.
-    fn message(&mut self, from: &mut Connection, stream: u32, client: u32, message: &[u8]) -> io::Result<()>;
+    fn message(
+        &mut self,
+        from: &mut Connection,
+        stream: u32,
+        client: u32,
+        message: &[u8],
+    ) -> io::Result<()>;
     /// Called when a stream of `client` ends.
     fn end(&mut self, from: &mut Connection, client: u32, end: End) -> io::Result<()>;
 }
@@ -126,12 +132,16 @@ impl Connection {
     /// concurrency.
     pub fn begin(&mut self, client: u32) -> io::Result<u32> {
         if self.streams.open() >= self.max_streams {
-            return Err(io::Error::other(format!("the server allows only {} concurrent streams", self.max_streams)));
+            return Err(io::Error::other(format!(
+                "the server allows only {} concurrent streams",
+                self.max_streams
+            )));
         }
         let stream = self.streams.begin(client, self.initial_window);
         let block = std::mem::take(&mut self.block);
         self.frame(HEADERS, END_HEADERS, stream, &block);
-        self.block = if block.len() > self.indexed_block.len() { self.indexed_block.clone() } else { block };
+        self.block =
+            if block.len() > self.indexed_block.len() { self.indexed_block.clone() } else { block };
         Ok(stream)
     }
 
@@ -219,9 +229,18 @@ impl Connection {
     /// If the server closes the connection or violates the protocol.
     pub fn receive(&mut self, handler: &mut impl ResponseHandler) -> io::Result<()> {
         match (&self.socket).read(&mut self.input[self.filled..]) {
-            Ok(0) => return Err(io::Error::new(ErrorKind::UnexpectedEof, "the server closed the connection")),
+            Ok(0) => {
+                return Err(io::Error::new(
+                    ErrorKind::UnexpectedEof,
+                    "the server closed the connection",
+                ));
+            }
             Ok(length) => self.filled += length,
-            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => return Ok(()),
+            Err(error)
+                if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) =>
+            {
+                return Ok(());
+            }
             Err(error) => return Err(error),
         }
         // Move the buffer out, so that handlers can borrow the connection mutably.
@@ -248,7 +267,8 @@ impl Connection {
                 return Err(protocol_error("frame exceeds the maximum frame size"));
             }
             let Some(payload) = input.get(at + FRAME..at + FRAME + length) else { break };
-            let stream = u32::from_be_bytes([header[5], header[6], header[7], header[8]]) & MAX_WINDOW;
+            let stream =
+                u32::from_be_bytes([header[5], header[6], header[7], header[8]]) & MAX_WINDOW;
             self.one_frame(header[3], header[4], stream, payload, handler)?;
             at += FRAME + length;
         }
@@ -265,14 +285,18 @@ impl Connection {
     ) -> io::Result<()> {
         match kind {
             DATA => self.data(flags, stream, payload, handler),
-            HEADERS if flags & END_HEADERS != 0 => self.headers(flags, stream, unpadded(flags, payload)?, handler),
+            HEADERS if flags & END_HEADERS != 0 => {
+                self.headers(flags, stream, unpadded(flags, payload)?, handler)
+            }
             HEADERS => {
                 self.unfinished = Some((stream, flags, unpadded(flags, payload)?.to_vec()));
                 Ok(())
             }
             CONTINUATION => {
-                let (started, first, mut block) =
-                    self.unfinished.take().ok_or_else(|| protocol_error("CONTINUATION without HEADERS"))?;
+                let (started, first, mut block) = self
+                    .unfinished
+                    .take()
+                    .ok_or_else(|| protocol_error("CONTINUATION without HEADERS"))?;
                 block.extend_from_slice(payload);
                 if flags & END_HEADERS != 0 {
                     return self.headers(first, started, &block, handler);
@@ -286,7 +310,10 @@ impl Connection {
                 self.frame(PING, ACK, 0, payload);
                 Ok(())
             }
-            GOAWAY => Err(protocol_error(&format!("the server sent GOAWAY: {}", String::from_utf8_lossy(payload)))),
+            GOAWAY => Err(protocol_error(&format!(
+                "the server sent GOAWAY: {}",
+                String::from_utf8_lossy(payload)
+            ))),
             WINDOW_UPDATE => self.window_update(stream, payload),
             _ => Ok(()),
         }
@@ -311,8 +338,10 @@ impl Connection {
     }
 
     fn window_update(&mut self, stream: u32, payload: &[u8]) -> io::Result<()> {
-        let more =
-            payload.try_into().map(u32::from_be_bytes).map_err(|_| protocol_error("WINDOW_UPDATE has the wrong length"))?;
+        let more = payload
+            .try_into()
+            .map(u32::from_be_bytes)
+            .map_err(|_| protocol_error("WINDOW_UPDATE has the wrong length"))?;
         if stream == 0 {
             self.window += i64::from(more);
         } else if let Some(open) = self.streams.get(stream) {
@@ -324,10 +353,18 @@ impl Connection {
         Ok(())
     }
 
-    fn data(&mut self, flags: u8, stream: u32, payload: &[u8], handler: &mut impl ResponseHandler) -> io::Result<()> {
+    fn data(
+        &mut self,
+        flags: u8,
+        stream: u32,
+        payload: &[u8],
+        handler: &mut impl ResponseHandler,
+    ) -> io::Result<()> {
         self.consumed += payload.len() as u32;
         let mut rest = unpadded(flags & !PRIORITIZED, payload)?;
-        let Some(Stream { client, consumed, partial, .. }) = self.streams.get(stream) else { return Ok(()) };
+        let Some(Stream { client, consumed, partial, .. }) = self.streams.get(stream) else {
+            return Ok(());
+        };
         let client = *client;
         *consumed += payload.len() as u32;
         let credit = if *consumed > STREAM_WINDOW / 2 { std::mem::take(consumed) } else { 0 };
@@ -360,12 +397,23 @@ impl Connection {
         Ok(())
     }
 
-    fn headers(&mut self, flags: u8, stream: u32, block: &[u8], handler: &mut impl ResponseHandler) -> io::Result<()> {
+    fn headers(
+        &mut self,
+        flags: u8,
+        stream: u32,
+        block: &[u8],
+        handler: &mut impl ResponseHandler,
+    ) -> io::Result<()> {
         let status = self.fields.read(block).map_err(|why| protocol_error(&why))?;
         if flags & END_STREAM != 0 { self.close_stream(stream, status, handler) } else { Ok(()) }
     }
 
-    fn close_stream(&mut self, stream: u32, status: Option<u32>, handler: &mut impl ResponseHandler) -> io::Result<()> {
+    fn close_stream(
+        &mut self,
+        stream: u32,
+        status: Option<u32>,
+        handler: &mut impl ResponseHandler,
+    ) -> io::Result<()> {
         let Some(open) = self.streams.end(stream) else { return Ok(()) };
         // A call that ends within a message has failed.
         let status = if open.partial.is_empty() { status } else { None };
@@ -388,13 +436,17 @@ fn unpadded(flags: u8, payload: &[u8]) -> io::Result<&[u8]> {
     let mut rest = payload;
     let mut padding = 0;
     if flags & PADDED != 0 {
-        let (&first, tail) = rest.split_first().ok_or_else(|| protocol_error("frame lacks its pad length"))?;
+        let (&first, tail) =
+            rest.split_first().ok_or_else(|| protocol_error("frame lacks its pad length"))?;
         (padding, rest) = (usize::from(first), tail);
     }
     if flags & PRIORITIZED != 0 {
         rest = rest.get(5..).ok_or_else(|| protocol_error("frame lacks its priority fields"))?;
     }
-    rest.len().checked_sub(padding).map(|end| &rest[..end]).ok_or_else(|| protocol_error("padding exceeds the frame length"))
+    rest.len()
+        .checked_sub(padding)
+        .map(|end| &rest[..end])
+        .ok_or_else(|| protocol_error("padding exceeds the frame length"))
 }
 
 /// Splits off the first gRPC message, if it is complete.

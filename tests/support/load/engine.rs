@@ -27,10 +27,19 @@ pub enum Turn {
 ///
 /// # Errors
 /// If a connection fails, or the driver does not finish within `timeout`.
-pub fn drive(connections: &mut [Connection], driver: &mut impl Driver, timeout: Duration) -> io::Result<()> {
+pub fn drive(
+    connections: &mut [Connection],
+    driver: &mut impl Driver,
+    timeout: Duration,
+) -> io::Result<()> {
     let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
     for (number, connection) in connections.iter().enumerate() {
-        epoll::add(&epoll, connection.socket(), epoll::EventData::new_u64(number as u64), epoll::EventFlags::IN)?;
+        epoll::add(
+            &epoll,
+            connection.socket(),
+            epoll::EventData::new_u64(number as u64),
+            epoll::EventFlags::IN,
+        )?;
     }
     let end = Instant::now() + timeout;
     let mut blocked = vec![false; connections.len()];
@@ -41,13 +50,24 @@ pub fn drive(connections: &mut [Connection], driver: &mut impl Driver, timeout: 
             Turn::Wait => Duration::from_secs(1),
             Turn::WaitAtMost(time) => time.min(Duration::from_secs(1)),
         };
-        for (number, connection) in connections.iter_mut().enumerate().filter(|(_, connection)| connection.has_output()) {
+        for (number, connection) in
+            connections.iter_mut().enumerate().filter(|(_, connection)| connection.has_output())
+        {
             connection.flush()?;
             let is = connection.has_output();
             let was = &mut blocked[number];
             if is != *was {
-                let flags = if is { epoll::EventFlags::IN | epoll::EventFlags::OUT } else { epoll::EventFlags::IN };
-                epoll::modify(&epoll, connection.socket(), epoll::EventData::new_u64(number as u64), flags)?;
+                let flags = if is {
+                    epoll::EventFlags::IN | epoll::EventFlags::OUT
+                } else {
+                    epoll::EventFlags::IN
+                };
+                epoll::modify(
+                    &epoll,
+                    connection.socket(),
+                    epoll::EventData::new_u64(number as u64),
+                    flags,
+                )?;
                 *was = is;
             }
         }
@@ -62,7 +82,10 @@ pub fn drive(connections: &mut [Connection], driver: &mut impl Driver, timeout: 
             connections[number].receive(driver)?;
         }
         if Instant::now() > end {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, format!("the load is not done after {timeout:?}")));
+            return Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                format!("the load is not done after {timeout:?}"),
+            ));
         }
     }
 }

@@ -64,7 +64,11 @@ impl Fields {
         match index {
             0 => Err("header field 0".to_owned()),
             1..=STATIC => Ok(Field { is_status: false, status: None }),
-            _ => self.table.get(index - STATIC - 1).copied().ok_or_else(|| format!("no header field {index}")),
+            _ => self
+                .table
+                .get(index - STATIC - 1)
+                .copied()
+                .ok_or_else(|| format!("no header field {index}")),
         }
     }
 
@@ -127,9 +131,13 @@ fn decoded_at_most(coded: bool, bytes: &[u8]) -> usize {
 fn number(coded: bool, bytes: &[u8]) -> Result<u32, String> {
     let malformed = || format!("malformed grpc-status {bytes:02x?}");
     if !coded {
-        return std::str::from_utf8(bytes).ok().and_then(|text| text.parse().ok()).ok_or_else(malformed);
+        return std::str::from_utf8(bytes)
+            .ok()
+            .and_then(|text| text.parse().ok())
+            .ok_or_else(malformed);
     }
-    let mut bits = bytes.iter().flat_map(|byte| (0..8).rev().map(move |at| u32::from(byte >> at & 1)));
+    let mut bits =
+        bytes.iter().flat_map(|byte| (0..8).rev().map(move |at| u32::from(byte >> at & 1)));
     let mut value = None;
     loop {
         let five: Vec<u32> = bits.by_ref().take(5).collect();
@@ -155,7 +163,12 @@ mod tests {
     #[test]
     fn literal_and_indexed_status_is_read() {
         let mut fields = Fields::default();
-        let ok = [&[0x88][..], &field(0x40, "content-type", b"application/grpc"), &field(0x40, "grpc-status", b"0")].concat();
+        let ok = [
+            &[0x88][..],
+            &field(0x40, "content-type", b"application/grpc"),
+            &field(0x40, "grpc-status", b"0"),
+        ]
+        .concat();
         assert_eq!(fields.read(&ok), Ok(Some(0)));
         // The newest field has index 62, and the one before it 63.
         assert_eq!(fields.read(&[0xbe]), Ok(Some(0)));
@@ -170,7 +183,13 @@ mod tests {
 
     #[test]
     fn malformed_or_uncertain_blocks_fail() {
-        for block in [&[0xc0][..], &[0x80], &[0x40, 5, b'x'], &[0x3f, 0], &[0xff, 0xff, 0xff, 0xff, 0xff, 0xff]] {
+        for block in [
+            &[0xc0][..],
+            &[0x80],
+            &[0x40, 5, b'x'],
+            &[0x3f, 0],
+            &[0xff, 0xff, 0xff, 0xff, 0xff, 0xff],
+        ] {
             assert!(Fields::default().read(block).is_err(), "{block:02x?}");
         }
         let mut fields = Fields::default();

@@ -50,7 +50,13 @@ impl Streams {
     /// Opens a stream and returns its id.
     pub fn begin(&mut self, client: u32, window: i64) -> u32 {
         let number = self.first + 2 * self.queue.len() as u32;
-        self.queue.push_back(Some(Stream { client, window, consumed: 0, messages: 0, partial: Vec::new() }));
+        self.queue.push_back(Some(Stream {
+            client,
+            window,
+            consumed: 0,
+            messages: 0,
+            partial: Vec::new(),
+        }));
         self.open += 1;
         number
     }

@@ -32,14 +32,19 @@ impl History {
         };
         let mut connections = [Connection::open(of, WATCH, 0)?];
         let started = Instant::now();
-        drive(&mut connections, &mut History { is_requested: false, request, events: 0, wanted }, TIMEOUT)?;
+        drive(
+            &mut connections,
+            &mut History { is_requested: false, request, events: 0, wanted },
+            TIMEOUT,
+        )?;
         Ok(started.elapsed())
     }
 }
 
 impl ResponseHandler for History {
     fn message(&mut self, _: &mut Connection, _: u32, _: u32, message: &[u8]) -> io::Result<()> {
-        let summary = WatchSummary::of(message, |_| {}).ok_or_else(|| io::Error::other("malformed watch response"))?;
+        let summary = WatchSummary::of(message, |_| {})
+            .ok_or_else(|| io::Error::other("malformed watch response"))?;
         if summary.canceled {
             return Err(io::Error::other("the watch was canceled"));
         }
@@ -58,9 +63,15 @@ impl Driver for History {
             return Ok(Turn::Done);
         }
         if !std::mem::replace(&mut self.is_requested, true) {
-            let request = WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(self.request.clone())) };
+            let request = WatchRequest {
+                request_union: Some(watch_request::RequestUnion::CreateRequest(
+                    self.request.clone(),
+                )),
+            };
             let stream = connections[0].begin(0)?;
-            connections[0].send(stream, false, |out| request.encode(out).expect("encoding into a Vec cannot fail"));
+            connections[0].send(stream, false, |out| {
+                request.encode(out).expect("encoding into a Vec cannot fail")
+            });
         }
         Ok(Turn::Wait)
     }

@@ -73,7 +73,10 @@ mod tests {
     fn buckets_are_contiguous() {
         for nanos in (0..5_000).chain([1 << 20, (1 << 40) + 12_345, u64::MAX - 1, u64::MAX]) {
             let end = largest(bucket(nanos));
-            assert!(nanos <= end && (end - nanos) as f64 <= nanos as f64 / 32.0, "{nanos} is counted as {end}");
+            assert!(
+                nanos <= end && (end - nanos) as f64 <= nanos as f64 / 32.0,
+                "{nanos} is counted as {end}"
+            );
             assert!(end == u64::MAX || bucket(end + 1) == bucket(nanos) + 1, "{nanos}");
         }
     }

@@ -83,7 +83,8 @@ impl Session {
     pub fn open(to: SocketAddr, workload: &Workload, spec: LoadSpec) -> io::Result<Session> {
         let open = |number| Connection::open(to, workload.path(), number);
         let connections = (0..spec.connections).map(open).collect::<io::Result<Vec<_>>>()?;
-        let calls = Calls::new(workload.clone(), 0, spec.connections, spec.clients, spec.total, spec.rate);
+        let calls =
+            Calls::new(workload.clone(), 0, spec.connections, spec.clients, spec.total, spec.rate);
         Ok(Session { connections, calls })
     }
 

@@ -10,7 +10,9 @@ use std::thread::JoinHandle;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::connection::LARGEST_FRAME;
-use crate::support::wire::{DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, SETTINGS, WINDOW_UPDATE, field, frame};
+use crate::support::wire::{
+    DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, SETTINGS, WINDOW_UPDATE, field, frame,
+};
 
 /// A single-threaded stub server. It stops when dropped.
 pub struct StubServer {
@@ -117,7 +119,10 @@ impl Peer {
         // The generator reads continuously, so a blocking write does not delay other connections
         // for long.
         let blocking = self.socket.set_nonblocking(false);
-        blocking.and_then(|()| self.socket.write_all(out)).and_then(|()| self.socket.set_nonblocking(true)).is_ok()
+        blocking
+            .and_then(|()| self.socket.write_all(out))
+            .and_then(|()| self.socket.set_nonblocking(true))
+            .is_ok()
     }
 }
 
@@ -126,7 +131,8 @@ fn serve(listener: &TcpListener, response: &Response, stop: &AtomicBool) {
     let mut out = Vec::new();
     let timeout = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
     while !stop.load(Ordering::Relaxed) {
-        let mut sources: Vec<PollFd> = peers.iter().map(|peer| PollFd::new(&peer.socket, PollFlags::IN)).collect();
+        let mut sources: Vec<PollFd> =
+            peers.iter().map(|peer| PollFd::new(&peer.socket, PollFlags::IN)).collect();
         sources.push(PollFd::new(listener, PollFlags::IN));
         if poll(&mut sources, Some(&timeout)).is_err() {
             continue;

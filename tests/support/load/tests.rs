@@ -19,14 +19,21 @@ const SPEC: LoadSpec = LoadSpec { connections: 3, clients: 20, total: 500, rate:
 
 fn run(server: &Server, workload: &Workload, spec: LoadSpec) -> Outcome {
     let outcome = Session::open(server.addr(), workload, spec).and_then(Session::run).unwrap();
-    assert_eq!(outcome.latency.count() + outcome.failed.values().sum::<u64>(), spec.total, "every call is accounted for");
+    assert_eq!(
+        outcome.latency.count() + outcome.failed.values().sum::<u64>(),
+        spec.total,
+        "every call is accounted for"
+    );
     outcome
 }
 
 fn run_ok(server: &Server, workload: &Workload, spec: LoadSpec) -> Outcome {
     let outcome = run(server, workload, spec);
     assert!(outcome.failed.is_empty(), "{workload:?}: {:?}", outcome.failed);
-    assert!(outcome.latency.max() >= outcome.latency.at(0.5) && outcome.latency.at(0.5) > Duration::ZERO);
+    assert!(
+        outcome.latency.max() >= outcome.latency.at(0.5)
+            && outcome.latency.at(0.5) > Duration::ZERO
+    );
     outcome
 }
 
@@ -42,11 +49,22 @@ fn puts_are_stored_and_ranges_find_them() {
             assert_eq!((&kv.key, &kv.value, kv.version), (&keys.name(n), &filler(value), 5));
         }
         run_ok(&server, &Workload::TxnPut { keys: Keys { size: 30, ..keys }, value: 7 }, SPEC);
-        assert_eq!(server.client().call(&RangeRequest { count_only: true, ..everything() }).count, 200);
+        assert_eq!(
+            server.client().call(&RangeRequest { count_only: true, ..everything() }).count,
+            200
+        );
         for serializable in [false, true] {
-            run_ok(&server, &Workload::Range { keys: Keys::at_random(100), value, serializable }, SPEC);
+            run_ok(
+                &server,
+                &Workload::Range { keys: Keys::at_random(100), value, serializable },
+                SPEC,
+            );
         }
-        let absent = run(&server, &Workload::Range { keys: Keys::at_random(1000), value, serializable: false }, SPEC);
+        let absent = run(
+            &server,
+            &Workload::Range { keys: Keys::at_random(1000), value, serializable: false },
+            SPEC,
+        );
         assert!(absent.failed["incomplete response"] > 300, "{:?}", absent.failed);
     }
 }
@@ -57,20 +75,36 @@ fn rejected_requests_count_as_failures() {
     let bad_sort = RangeRequest { sort_order: 7, ..range("a", "b") };
     let absent = bramble::pb::etcdserverpb::LeaseRevokeRequest { id: 7 };
     let refused = [
-        (Workload::Raw { path: bramble::pb::etcdserverpb::TxnRequest::PATH, message: twice.encode_to_vec() }, "grpc-status 3"),
-        (Workload::Raw { path: RangeRequest::PATH, message: bad_sort.encode_to_vec() }, "grpc-status 3"),
         (
-            Workload::Raw { path: bramble::pb::etcdserverpb::LeaseRevokeRequest::PATH, message: absent.encode_to_vec() },
+            Workload::Raw {
+                path: bramble::pb::etcdserverpb::TxnRequest::PATH,
+                message: twice.encode_to_vec(),
+            },
+            "grpc-status 3",
+        ),
+        (
+            Workload::Raw { path: RangeRequest::PATH, message: bad_sort.encode_to_vec() },
+            "grpc-status 3",
+        ),
+        (
+            Workload::Raw {
+                path: bramble::pb::etcdserverpb::LeaseRevokeRequest::PATH,
+                message: absent.encode_to_vec(),
+            },
             "grpc-status 5",
         ),
-        (Workload::Raw { path: "/etcdserverpb.KV/Nonsense", message: Vec::new() }, "grpc-status 12"),
+        (
+            Workload::Raw { path: "/etcdserverpb.KV/Nonsense", message: Vec::new() },
+            "grpc-status 12",
+        ),
         // The control case, which the server accepts.
         (Workload::Raw { path: RangeRequest::PATH, message: key("a").encode_to_vec() }, ""),
     ];
     for server in both() {
         for (workload, why) in &refused {
             let outcome = run(&server, workload, SPEC);
-            let failed: Vec<(&str, u64)> = outcome.failed.iter().map(|(why, count)| (why.as_str(), *count)).collect();
+            let failed: Vec<(&str, u64)> =
+                outcome.failed.iter().map(|(why, count)| (why.as_str(), *count)).collect();
             let expected = if why.is_empty() { vec![] } else { vec![(*why, SPEC.total)] };
             assert_eq!(failed, expected, "{workload:?}");
         }
@@ -90,7 +124,11 @@ fn flow_control_works_in_both_directions() {
         run_ok(&server, &Workload::Range { keys, value, serializable: false }, spec);
         // Many small messages on long-lived streams.
         run_ok(&server, &Workload::Grant { ttl_secs: 60 }, LoadSpec { total: 8, ..spec });
-        run_ok(&server, &Workload::KeepAlive { leases: 8, once: false }, LoadSpec { total: 9_000, ..spec });
+        run_ok(
+            &server,
+            &Workload::KeepAlive { leases: 8, once: false },
+            LoadSpec { total: 9_000, ..spec },
+        );
     }
 }
 
@@ -115,7 +153,10 @@ fn all_watches_and_events_are_counted() {
             let delivered = watchers.deliver(server.addr(), &puts).unwrap();
             // 35 watches on 3 keys: 12, 12 and 11; 100 puts: 34, 33 and 33.
             assert_eq!(delivered.events, 12 * 34 + 12 * 33 + 11 * 33);
-            assert_eq!((delivered.latency.count(), delivered.puts.latency.count()), (delivered.events, 100));
+            assert_eq!(
+                (delivered.latency.count(), delivered.puts.latency.count()),
+                (delivered.events, 100)
+            );
             assert!(delivered.puts.failed.is_empty());
         }
     }
@@ -126,7 +167,9 @@ fn rate_limit_is_kept() {
     let server = StubServer::start(b"");
     let spec = LoadSpec { total: 200, rate: Some(1000.0), ..SPEC };
     let outcome =
-        Session::open(server.addr(), &Workload::Put { keys: Keys::in_order(1), value: 1 }, spec).and_then(Session::run).unwrap();
+        Session::open(server.addr(), &Workload::Put { keys: Keys::in_order(1), value: 1 }, spec)
+            .and_then(Session::run)
+            .unwrap();
     assert_eq!(outcome.latency.count(), 200);
     assert!(outcome.took >= Duration::from_millis(199), "the last begins 199 ms after the first");
 }

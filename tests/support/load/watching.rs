@@ -99,19 +99,27 @@ impl Watchers {
             self.connections.push(Connection::open(to, PutRequest::PATH, base + number)?);
         }
         let workload = Workload::Put { keys: self.of.keys, value: puts.value };
-        let mut calls = Calls::new(workload, base, puts.connections, puts.clients, puts.total, puts.rate);
+        let mut calls =
+            Calls::new(workload, base, puts.connections, puts.clients, puts.total, puts.rate);
         let watches = self.of.all();
         // Watch n and put n both use key n % keys.
-        let on_key = |key: u64, of: u64| of / self.of.keys.space + u64::from(key < of % self.of.keys.space);
+        let on_key =
+            |key: u64, of: u64| of / self.of.keys.space + u64::from(key < of % self.of.keys.space);
         let driver = &mut self.driver;
-        driver.expected = (0..self.of.keys.space).map(|key| on_key(key, watches) * on_key(key, puts.total)).sum();
+        driver.expected =
+            (0..self.of.keys.space).map(|key| on_key(key, watches) * on_key(key, puts.total)).sum();
         (driver.events, driver.latency, driver.from) = (0, Histogram::default(), Instant::now());
         calls.stamp(driver.from);
         driver.calls = Some(calls);
         drive(&mut self.connections, driver, TIMEOUT)?;
         self.connections.truncate(base);
         let puts = driver.calls.take().map(Calls::tally).unwrap_or_default();
-        Ok(Delivered { events: driver.events, took: driver.last_event - driver.from, latency: driver.latency.clone(), puts })
+        Ok(Delivered {
+            events: driver.events,
+            took: driver.last_event - driver.from,
+            latency: driver.latency.clone(),
+            puts,
+        })
     }
 }
 
@@ -131,22 +139,36 @@ impl Watching {
         let n = client as usize * self.of.watches + *requested;
         *requested += 1;
         *started = Instant::now();
-        let create = WatchCreateRequest { key: self.of.keys.name(n as u64 % self.of.keys.space), ..Default::default() };
-        let request = WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(create)) };
-        connection.send(stream, false, |out| request.encode(out).expect("encoding into a Vec cannot fail"));
+        let create = WatchCreateRequest {
+            key: self.of.keys.name(n as u64 % self.of.keys.space),
+            ..Default::default()
+        };
+        let request = WatchRequest {
+            request_union: Some(watch_request::RequestUnion::CreateRequest(create)),
+        };
+        connection.send(stream, false, |out| {
+            request.encode(out).expect("encoding into a Vec cannot fail")
+        });
     }
 }
 
 impl ResponseHandler for Watching {
-    fn message(&mut self, from: &mut Connection, stream: u32, client: u32, message: &[u8]) -> io::Result<()> {
+    fn message(
+        &mut self,
+        from: &mut Connection,
+        stream: u32,
+        client: u32,
+        message: &[u8],
+    ) -> io::Result<()> {
         if let Some(calls) = &mut self.calls
             && from.number >= self.of.connections
         {
             return calls.message(from, stream, client, message);
         }
         let now = Instant::now();
-        let summary =
-            WatchSummary::of(message, |stamp| self.latency.add((now - self.from).saturating_sub(Duration::from_nanos(stamp))));
+        let summary = WatchSummary::of(message, |stamp| {
+            self.latency.add((now - self.from).saturating_sub(Duration::from_nanos(stamp)))
+        });
         let summary = summary.ok_or_else(|| io::Error::other("malformed watch response"))?;
         if summary.canceled {
             return Err(io::Error::other("a watch was canceled"));

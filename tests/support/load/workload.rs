@@ -1,7 +1,8 @@
 //! The kinds of request that the generator sends. They match the loads of etcd's `benchmark` tool.
 
 use bramble::pb::etcdserverpb::{
-    LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op,
+    LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    request_op,
 };
 use bytes::Bytes;
 use prost::Message;
@@ -101,7 +102,9 @@ impl Workload {
     /// Returns the encoder of this workload's requests.
     pub fn writer(&self) -> Writer {
         let value = match self {
-            Workload::Put { value, .. } | Workload::TxnPut { value, .. } | Workload::TxnPuts { value, .. } => filler(*value),
+            Workload::Put { value, .. }
+            | Workload::TxnPut { value, .. }
+            | Workload::TxnPuts { value, .. } => filler(*value),
             _ => Bytes::new(),
         };
         Writer { workload: self.clone(), value, random: Random::from_seed(1) }
@@ -122,7 +125,9 @@ impl Writer {
         let Writer { workload, value, random } = self;
         let put = |keys: &Keys, random: &mut Random| {
             let value = match stamp {
-                Some(stamp) if value.len() >= 8 => [&stamp.to_be_bytes(), &value[8..]].concat().into(),
+                Some(stamp) if value.len() >= 8 => {
+                    [&stamp.to_be_bytes(), &value[8..]].concat().into()
+                }
                 _ => value.clone(),
             };
             PutRequest { key: keys.choose(n, random), value, ..Default::default() }
@@ -130,23 +135,38 @@ impl Writer {
         let written = match workload {
             Workload::Put { keys, .. } => put(keys, random).encode(out),
             Workload::TxnPut { keys, .. } => {
-                let op = RequestOp { request: Some(request_op::Request::RequestPut(put(keys, random))) };
+                let op =
+                    RequestOp { request: Some(request_op::Request::RequestPut(put(keys, random))) };
                 TxnRequest { success: vec![op], ..Default::default() }.encode(out)
             }
             Workload::TxnPuts { keys, puts, .. } => {
-                let put =
-                    |at| PutRequest { key: keys.name((n * *puts + at) % keys.space), value: value.clone(), ..Default::default() };
+                let put = |at| PutRequest {
+                    key: keys.name((n * *puts + at) % keys.space),
+                    value: value.clone(),
+                    ..Default::default()
+                };
                 let op = |at| RequestOp { request: Some(request_op::Request::RequestPut(put(at))) };
-                TxnRequest { success: (0..*puts).map(op).collect(), ..Default::default() }.encode(out)
+                TxnRequest { success: (0..*puts).map(op).collect(), ..Default::default() }
+                    .encode(out)
             }
-            Workload::Range { keys, serializable, .. } => {
-                RangeRequest { key: keys.choose(n, random), serializable: *serializable, ..Default::default() }.encode(out)
+            Workload::Range { keys, serializable, .. } => RangeRequest {
+                key: keys.choose(n, random),
+                serializable: *serializable,
+                ..Default::default()
             }
-            Workload::Rows { keys, rows, .. } => {
-                RangeRequest { key: keys.name(0), range_end: keys.name(*rows), ..Default::default() }.encode(out)
+            .encode(out),
+            Workload::Rows { keys, rows, .. } => RangeRequest {
+                key: keys.name(0),
+                range_end: keys.name(*rows),
+                ..Default::default()
             }
-            Workload::Grant { ttl_secs } => LeaseGrantRequest { ttl: *ttl_secs, id: n as i64 + 1 }.encode(out),
-            Workload::KeepAlive { leases, .. } => LeaseKeepAliveRequest { id: (n % *leases) as i64 + 1 }.encode(out),
+            .encode(out),
+            Workload::Grant { ttl_secs } => {
+                LeaseGrantRequest { ttl: *ttl_secs, id: n as i64 + 1 }.encode(out)
+            }
+            Workload::KeepAlive { leases, .. } => {
+                LeaseKeepAliveRequest { id: (n % *leases) as i64 + 1 }.encode(out)
+            }
             Workload::Raw { message, .. } => {
                 out.extend_from_slice(message);
                 Ok(())

@@ -65,11 +65,15 @@ const SMOKE: Scale = Scale {
 pub const CONNECTIONS: usize = 4;
 /// Limit on outstanding puts. It exceeds the backlog of a server that stalls for several seconds.
 const MAX_OUTSTANDING: usize = 40_000;
-const STEADY: Workload = Workload::Put { keys: Keys { size: 24, space: 1_000, random: true }, value: 256 };
+const STEADY: Workload =
+    Workload::Put { keys: Keys { size: 24, space: 1_000, random: true }, value: 256 };
 
 /// Builds the history: each transaction updates 100 of 10,000 keys.
-const HISTORY: Workload =
-    Workload::TxnPuts { keys: Keys { size: 32, space: 10_000, random: false }, value: 64, puts: PUTS_PER_TXN };
+const HISTORY: Workload = Workload::TxnPuts {
+    keys: Keys { size: 32, space: 10_000, random: false },
+    value: 64,
+    puts: PUTS_PER_TXN,
+};
 const PUTS_PER_TXN: u64 = 100;
 
 /// Value size of the rows that the ranges read.
@@ -98,11 +102,25 @@ struct Scenario {
 
 const SCENARIOS: &[Scenario] = &[
     Scenario {
-        prepare: |server, scale| fill(server.addr(), &Workload::Put { keys: rows(scale.rows), value: ROW_BYTES }, scale.rows),
+        prepare: |server, scale| {
+            fill(
+                server.addr(),
+                &Workload::Put { keys: rows(scale.rows), value: ROW_BYTES },
+                scale.rows,
+            )
+        },
         jobs: &[
             Job { name: "checkpoints of large values", once: false, run: put_large_values },
-            Job { name: "range of 100 MB, one reader", once: false, run: |server, scale| large_range(server, scale, 1) },
-            Job { name: "range of 100 MB, four readers", once: false, run: |server, scale| large_range(server, scale, READERS) },
+            Job {
+                name: "range of 100 MB, one reader",
+                once: false,
+                run: |server, scale| large_range(server, scale, 1),
+            },
+            Job {
+                name: "range of 100 MB, four readers",
+                once: false,
+                run: |server, scale| large_range(server, scale, READERS),
+            },
             Job { name: "defragmentation of 500 MB", once: true, run: defragment },
         ],
     },
@@ -110,7 +128,11 @@ const SCENARIOS: &[Scenario] = &[
         prepare: |server, scale| fill(server.addr(), &HISTORY, 2 * scale.revisions / PUTS_PER_TXN),
         jobs: &[
             Job { name: "watch of 1 M events of history", once: false, run: watch_history },
-            Job { name: "compaction of 1 M revisions", once: true, run: |server, scale| compact(server, scale.revisions, false) },
+            Job {
+                name: "compaction of 1 M revisions",
+                once: true,
+                run: |server, scale| compact(server, scale.revisions, false),
+            },
             Job {
                 name: "compaction of 1 M revisions, physical",
                 once: true,
@@ -121,7 +143,8 @@ const SCENARIOS: &[Scenario] = &[
 ];
 
 fn put_large_values(server: &Server, scale: &Scale) {
-    let workload = Workload::Put { keys: Keys { size: 48, space: 100, random: false }, value: LARGE_BYTES };
+    let workload =
+        Workload::Put { keys: Keys { size: 48, space: 100, random: false }, value: LARGE_BYTES };
     let total = (scale.large * scale.duration.as_secs_f64()).ceil() as u64;
     let spec = LoadSpec { connections: 1, clients: total as usize, total, rate: Some(scale.large) };
     call(server, &workload, spec);
@@ -131,7 +154,11 @@ fn large_range(server: &Server, scale: &Scale, readers: usize) {
     let all = rows(scale.rows);
     let request = range(all.name(0), all.name(scale.ranged));
     let workload = Workload::Raw { path: RangeRequest::PATH, message: request.encode_to_vec() };
-    call(server, &workload, LoadSpec { connections: readers, clients: readers, total: readers as u64, rate: None });
+    call(
+        server,
+        &workload,
+        LoadSpec { connections: readers, clients: readers, total: readers as u64, rate: None },
+    );
 }
 
 fn defragment(server: &Server, _: &Scale) {
@@ -143,11 +170,14 @@ fn watch_history(server: &Server, scale: &Scale) {
 }
 
 fn compact(server: &Server, revisions: u64, physical: bool) {
-    server.client().call(&CompactionRequest { revision: (revisions / PUTS_PER_TXN) as i64, physical });
+    server
+        .client()
+        .call(&CompactionRequest { revision: (revisions / PUTS_PER_TXN) as i64, physical });
 }
 
 fn call(server: &Server, workload: &Workload, spec: LoadSpec) {
-    let outcome = Session::open(server.addr(), workload, spec).and_then(Session::run).expect("run the load");
+    let outcome =
+        Session::open(server.addr(), workload, spec).and_then(Session::run).expect("run the load");
     assert!(outcome.failed.is_empty(), "{:?}", outcome.failed);
 }
 
@@ -180,9 +210,15 @@ impl fmt::Display for Latencies {
 
 /// Puts continuously, and runs the job after the baseline period.
 pub fn measure_job(server: &Server, scale: &Scale, job: &Job) -> Latencies {
-    let spec = LoadSpec { connections: CONNECTIONS, clients: MAX_OUTSTANDING, total: u64::MAX, rate: Some(scale.rate) };
+    let spec = LoadSpec {
+        connections: CONNECTIONS,
+        clients: MAX_OUTSTANDING,
+        total: u64::MAX,
+        rate: Some(scale.rate),
+    };
     let stop = Arc::new(AtomicBool::new(false));
-    let steady = Session::open(server.addr(), &STEADY, spec).expect("the server accepts connections");
+    let steady =
+        Session::open(server.addr(), &STEADY, spec).expect("the server accepts connections");
     thread::scope(|scope| {
         let puts = scope.spawn({
             let stop = stop.clone();
@@ -204,7 +240,9 @@ pub fn measure_job(server: &Server, scale: &Scale, job: &Job) -> Latencies {
         let ended = Instant::now();
         stop.store(true, Ordering::Relaxed);
         let puts = puts.join().expect("the puts have failed").paced;
-        let between = |from: Instant, to: Instant| puts.iter().filter(move |put| (from..to).contains(&put.due));
+        let between = |from: Instant, to: Instant| {
+            puts.iter().filter(move |put| (from..to).contains(&put.due))
+        };
         let latencies = |puts: &mut dyn Iterator<Item = &Paced>| {
             let mut latencies = Histogram::default();
             puts.for_each(|put| latencies.add(put.took));
@@ -244,7 +282,12 @@ fn puts_succeed_during_every_job() {
         jobs += 1;
         for latencies in [&latencies.ours, &latencies.etcd] {
             assert_eq!(latencies.failed, 0, "{name}: {latencies}");
-            assert!(latencies.baseline.count() > 0 && latencies.during.count() > 0 && latencies.runs > 0, "{name}: {latencies}");
+            assert!(
+                latencies.baseline.count() > 0
+                    && latencies.during.count() > 0
+                    && latencies.runs > 0,
+                "{name}: {latencies}"
+            );
         }
     });
     assert_eq!(jobs, SCENARIOS.iter().map(|scenario| scenario.jobs.len()).sum::<usize>());

@@ -29,8 +29,10 @@ pub struct Scale {
 }
 
 /// The size of the benchmark. The smoke test uses `SMOKE`.
-pub const FULL: Scale = Scale { single: 3_000, many: 60_000, failovers: 5, rows: 100_000, flags: &[] };
-const SMOKE: Scale = Scale { single: 50, many: 500, failovers: 1, rows: 500, flags: &["--election-timeout=5000"] };
+pub const FULL: Scale =
+    Scale { single: 3_000, many: 60_000, failovers: 5, rows: 100_000, flags: &[] };
+const SMOKE: Scale =
+    Scale { single: 50, many: 500, failovers: 1, rows: 500, flags: &["--election-timeout=5000"] };
 
 /// The target for a figure.
 #[derive(Clone, Copy)]
@@ -54,7 +56,11 @@ pub const ROWS: &[(&str, &str, Target)] = &[
     ("cpu", "  CPU time per put, all members, µs", Target::AtMostEtcd),
     ("peak", "  peak RSS of the largest member, MB", Target::AtMostEtcd),
     ("range-1000", "linearizable ranges/s, 1000 clients at the leader", Target::Times(1.5)),
-    ("range-1000-follower", "linearizable ranges/s, 1000 clients at a follower", Target::Times(1.5)),
+    (
+        "range-1000-follower",
+        "linearizable ranges/s, 1000 clients at a follower",
+        Target::Times(1.5),
+    ),
     ("watch", "events to 100 watches at a follower, p99 ms", Target::AtMostEtcd),
     ("idle", "RSS of an idle member, MB", Target::AtMost(12.0)),
     ("failover", "from kill -9 of the leader to the next write, ms", Target::AtMostEtcd),
@@ -64,8 +70,18 @@ pub const ROWS: &[(&str, &str, Target)] = &[
 /// Starts three members. Both servers use etcd's default timeouts.
 fn start(side: Side, flags: &[&str]) -> Cluster {
     let addresses = [Address::direct(), Address::direct(), Address::direct()];
-    let flags = [&["--heartbeat-interval=100", "--election-timeout=1000", "--quota-backend-bytes=8589934592"], flags].concat();
-    Cluster::configured(&addresses, |_| flags.iter().fold(as_installed(side.binary()), |builder, flag| builder.flag(*flag)))
+    let flags = [
+        &[
+            "--heartbeat-interval=100",
+            "--election-timeout=1000",
+            "--quota-backend-bytes=8589934592",
+        ],
+        flags,
+    ]
+    .concat();
+    Cluster::configured(&addresses, |_| {
+        flags.iter().fold(as_installed(side.binary()), |builder, flag| builder.flag(*flag))
+    })
 }
 
 fn usages(cluster: &Cluster) -> Vec<Usage> {
@@ -73,9 +89,16 @@ fn usages(cluster: &Cluster) -> Vec<Usage> {
 }
 
 /// Runs a workload at member `at`. Returns requests per second and the p99 latency in ms.
-fn calls(cluster: &Cluster, at: usize, workload: &Workload, clients: usize, total: u64) -> (f64, f64) {
+fn calls(
+    cluster: &Cluster,
+    at: usize,
+    workload: &Workload,
+    clients: usize,
+    total: u64,
+) -> (f64, f64) {
     let spec = LoadSpec { connections: clients.min(100), clients, total, rate: None };
-    let session = Session::open(cluster.server(at).addr(), workload, spec).expect("the server accepts connections");
+    let session = Session::open(cluster.server(at).addr(), workload, spec)
+        .expect("the server accepts connections");
     let outcome = session.run().expect("run the load");
     assert!(outcome.failed.is_empty(), "{workload:?}: {:?}", outcome.failed);
     (total as f64 / outcome.took.as_secs_f64(), outcome.latency.at(0.99).as_secs_f64() * 1e3)
@@ -88,15 +111,20 @@ fn measure_puts(cluster: &Cluster, scale: &Scale, figures: &mut Figures) {
     for (name, at) in [("put-1", leader), ("put-1-follower", follower)] {
         figures.insert(name.into(), calls(cluster, at, &workload, 1, scale.single).0);
     }
-    figures.insert("put-1000-follower".into(), calls(cluster, follower, &workload, 1000, scale.many).0);
+    figures.insert(
+        "put-1000-follower".into(),
+        calls(cluster, follower, &workload, 1000, scale.many).0,
+    );
     cluster.running().into_iter().for_each(|member| reset_peak(cluster.server(member).pid()));
     let before = usages(cluster);
     let (rate, p99) = calls(cluster, leader, &workload, 1000, scale.many);
     let after = usages(cluster);
     let puts = scale.many as f64;
     let members = before.len() as f64;
-    let written: u64 = after.iter().zip(&before).map(|(after, before)| after.written - before.written).sum();
-    let cpu: Duration = after.iter().zip(&before).map(|(after, before)| after.cpu - before.cpu).sum();
+    let written: u64 =
+        after.iter().zip(&before).map(|(after, before)| after.written - before.written).sum();
+    let cpu: Duration =
+        after.iter().zip(&before).map(|(after, before)| after.cpu - before.cpu).sum();
     let peak = after.iter().map(|usage| usage.peak).max().unwrap_or(0);
     figures.extend([
         ("put-1000".to_owned(), rate),
@@ -112,14 +140,28 @@ fn measure_reads(cluster: &Cluster, scale: &Scale, figures: &mut Figures) {
     let follower = cluster.follower();
     let keys = Keys::in_order(scale.many.min(10_000));
     fill(cluster.server(leader).addr(), &Workload::Put { keys, value: 256 }, keys.space);
-    let workload = Workload::Range { keys: Keys::at_random(keys.space), value: 256, serializable: false };
+    let workload =
+        Workload::Range { keys: Keys::at_random(keys.space), value: 256, serializable: false };
     for (name, at) in [("range-1000", leader), ("range-1000-follower", follower)] {
         figures.insert(name.into(), calls(cluster, at, &workload, 1000, scale.many).0);
     }
-    let watches = Watches { connections: 10, streams: 10, watches: 10, keys: Keys { size: 32, ..Keys::in_order(1) } };
-    let puts = Puts { connections: 10, clients: 10, total: scale.single / 10, rate: Some(100.0), value: 32 };
-    let (mut watchers, _) = Watchers::create(cluster.server(follower).addr(), watches).expect("create the watches");
-    let delivered = watchers.deliver(cluster.server(leader).addr(), &puts).expect("deliver the events");
+    let watches = Watches {
+        connections: 10,
+        streams: 10,
+        watches: 10,
+        keys: Keys { size: 32, ..Keys::in_order(1) },
+    };
+    let puts = Puts {
+        connections: 10,
+        clients: 10,
+        total: scale.single / 10,
+        rate: Some(100.0),
+        value: 32,
+    };
+    let (mut watchers, _) =
+        Watchers::create(cluster.server(follower).addr(), watches).expect("create the watches");
+    let delivered =
+        watchers.deliver(cluster.server(leader).addr(), &puts).expect("deliver the events");
     assert_eq!(delivered.events, watches.all() * puts.total, "{:?}", delivered.puts.failed);
     figures.insert("watch".into(), delivered.latency.at(0.99).as_secs_f64() * 1e3);
 }
@@ -162,14 +204,20 @@ fn measure_recovery(cluster: &mut Cluster, scale: &Scale, figures: &mut Figures)
     cluster.kill(member);
     cluster.remove(member);
     cluster.wipe(member);
-    // Both servers add no member within five seconds of a restart. That wait is longer after a faster fill, so it is not timed.
+    // Both servers add no member within five seconds of a restart. That wait is longer after a
+    // faster fill, so it is not timed.
     cluster.join(member, false);
     let start = Instant::now();
-    // An etcd member that has applied nothing after its snapshot may refuse its own proposals, and never become ready.
-    let client = cluster.server(cluster.running().into_iter().find(|other| *other != member).unwrap()).client();
+    // An etcd member that has applied nothing after its snapshot may refuse its own proposals, and
+    // never become ready.
+    let client = cluster
+        .server(cluster.running().into_iter().find(|other| *other != member).unwrap())
+        .client();
     let (stop, stopped) = mpsc::channel::<()>();
     let writer = std::thread::spawn(move || {
-        while stopped.recv_timeout(Duration::from_millis(20)) == Err(mpsc::RecvTimeoutError::Timeout) {
+        while stopped.recv_timeout(Duration::from_millis(20))
+            == Err(mpsc::RecvTimeoutError::Timeout)
+        {
             _ = client.try_call(&put("recovery", ""));
         }
     });
@@ -187,7 +235,8 @@ pub fn measure(side: Side, scale: &Scale) -> Figures {
     if wanted("idle") {
         std::thread::sleep(Duration::from_secs(2));
         let memory = |member| Memory::of(cluster.server(member)).resident as f64 / 1e6;
-        figures.insert("idle".into(), cluster.running().into_iter().map(memory).fold(0.0, f64::max));
+        figures
+            .insert("idle".into(), cluster.running().into_iter().map(memory).fold(0.0, f64::max));
     }
     if wanted("put") {
         measure_puts(&cluster, scale, &mut figures);
@@ -208,6 +257,7 @@ pub fn measure(side: Side, scale: &Scale) -> Figures {
 #[test]
 fn every_figure_is_measured() {
     let figures = measure(Side::Etcd, &SMOKE);
-    let missing: Vec<_> = ROWS.iter().map(|(name, ..)| *name).filter(|name| !figures.contains_key(*name)).collect();
+    let missing: Vec<_> =
+        ROWS.iter().map(|(name, ..)| *name).filter(|name| !figures.contains_key(*name)).collect();
     assert!(missing.is_empty(), "{missing:?}");
 }

@@ -25,14 +25,23 @@ pub fn calls(server: &Server, workload: &Workload, spec: LoadSpec) -> Summary {
             )
         }
         Workload::TxnPut { keys, value } => {
-            format!("txn-put --key-size={} --key-space-size={} --val-size={value} --total={total}", keys.size, keys.space)
+            format!(
+                "txn-put --key-size={} --key-space-size={} --val-size={value} --total={total}",
+                keys.size, keys.space
+            )
         }
         Workload::Range { keys, serializable, .. } => {
             let consistency = if *serializable { "s" } else { "l" };
-            format!("range {} --consistency={consistency} --total={total}", String::from_utf8_lossy(&keys.name(0)))
+            format!(
+                "range {} --consistency={consistency} --total={total}",
+                String::from_utf8_lossy(&keys.name(0))
+            )
         }
         Workload::KeepAlive { .. } => format!("lease-keepalive --total={total}"),
-        Workload::TxnPuts { .. } | Workload::Rows { .. } | Workload::Grant { .. } | Workload::Raw { .. } => {
+        Workload::TxnPuts { .. }
+        | Workload::Rows { .. }
+        | Workload::Grant { .. }
+        | Workload::Raw { .. } => {
             panic!("etcd's benchmark tool does not support {workload:?}")
         }
     };
@@ -41,7 +50,10 @@ pub fn calls(server: &Server, workload: &Workload, spec: LoadSpec) -> Summary {
 
 /// Runs the `watch` benchmark. Returns the summaries of watch creation and of event delivery.
 pub fn watch(server: &Server, watches: &Watches, puts: &Puts) -> [Summary; 2] {
-    let args = format!("watch --streams={} --watch-per-stream={} --put-total={}", watches.streams, watches.watches, puts.total);
+    let args = format!(
+        "watch --streams={} --watch-per-stream={} --put-total={}",
+        watches.streams, watches.watches, puts.total
+    );
     run(server, watches.connections, puts.clients, &args).try_into().ok().expect("two summaries")
 }
 
@@ -51,20 +63,29 @@ pub fn watch_latency(server: &Server, watches: &Watches, puts: &Puts) -> Summary
     let streams = watches.streams;
     let each = watches.watches;
     let total = puts.total;
-    let args = format!("watch-latency --streams={streams} --watchers-per-stream={each} --put-total={total} --put-rate={rate}");
+    let args = format!(
+        "watch-latency --streams={streams} --watchers-per-stream={each} --put-total={total} --put-rate={rate}"
+    );
     run(server, watches.connections, puts.clients, &args).pop().expect("two summaries")
 }
 
 fn run(server: &Server, connections: usize, clients: usize, args: &str) -> Vec<Summary> {
     let output = Command::new(oracle("benchmark"))
         .arg(format!("--endpoints=127.0.0.1:{}", server.ports().client))
-        .args([format!("--conns={connections}"), format!("--clients={clients}"), "--precise".to_owned()])
+        .args([
+            format!("--conns={connections}"),
+            format!("--clients={clients}"),
+            "--precise".to_owned(),
+        ])
         .args(args.split(' '))
         .stdin(Stdio::null())
         .output()
         .unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && !text.contains("Error distribution"), "benchmark {args}: {text}");
+    assert!(
+        output.status.success() && !text.contains("Error distribution"),
+        "benchmark {args}: {text}"
+    );
     text.split("Summary:\n").skip(1).map(summary).collect()
 }
 

@@ -49,18 +49,29 @@ impl Side {
 
     /// Yields `(round, side)` for both servers in each round, alternating which one goes first.
     pub fn interleaved(rounds: usize) -> impl Iterator<Item = (usize, Side)> {
-        let order =
-            |round: usize| if round.is_multiple_of(2) { [Side::Etcd, Side::Bramble] } else { [Side::Bramble, Side::Etcd] };
+        let order = |round: usize| {
+            if round.is_multiple_of(2) {
+                [Side::Etcd, Side::Bramble]
+            } else {
+                [Side::Bramble, Side::Etcd]
+            }
+        };
         (0..rounds).flat_map(move |round| order(round).map(|side| (round, side)))
     }
 }
 
-/// The configuration that users run: the package's for the binary under test, and the default for any other.
+/// The configuration that users run: the package's for the binary under test, and the default for
+/// any other.
 pub fn as_installed(binary: PathBuf) -> Builder {
-    if binary == under_test() { Server::builder().installed() } else { Server::builder().binary(binary) }
+    if binary == under_test() {
+        Server::builder().installed()
+    } else {
+        Server::builder().binary(binary)
+    }
 }
 
-/// Starts a fresh server [`as_installed`], with a quota that fits a million keys, and gives it time to become idle.
+/// Starts a fresh server [`as_installed`], with a quota that fits a million keys, and gives it time
+/// to become idle.
 pub fn start_idle(binary: PathBuf) -> Server {
     let server = as_installed(binary).flag("--quota-backend-bytes=8589934592").start();
     std::thread::sleep(Duration::from_millis(500));
@@ -92,10 +103,13 @@ pub fn env_var(name: &str) -> Option<String> {
 
 /// Parses an environment variable. Panics if it is set to something other than a number.
 pub fn env_number<T: FromStr>(name: &str) -> Option<T> {
-    env_var(name).map(|text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number, not {text:?}")))
+    env_var(name).map(|text| {
+        text.parse().unwrap_or_else(|_| panic!("{name} must be a number, not {text:?}"))
+    })
 }
 
-/// Whether `LOADS`, a comma-separated list of name prefixes, selects this load. If unset, it selects all.
+/// Whether `LOADS`, a comma-separated list of name prefixes, selects this load. If unset, it
+/// selects all.
 pub fn wanted(name: &str) -> bool {
     env_var("LOADS").is_none_or(|list| list.split(',').any(|prefix| name.starts_with(prefix)))
 }

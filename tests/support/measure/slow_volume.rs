@@ -1,10 +1,11 @@
-//! A block device with a configurable flush latency and bandwidth: ext4 on a loop device, backed by a file in a
-//! FUSE file system that serves one request at a time, and sleeps.
+//! A block device with a configurable flush latency and bandwidth: ext4 on a loop device, backed by
+//! a file in a FUSE file system that serves one request at a time, and sleeps.
 //!
 //! Both servers therefore wait at the same point, however they sync. As on an SD card, no other I/O
 //! reaches the device during a flush. Reads from the page cache are unaffected.
 //!
-//! The device also counts the flash pages that are written between two flushes, and it can stall altogether.
+//! The device also counts the flash pages that are written between two flushes, and it can stall
+//! altogether.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -15,9 +16,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime};
 
 use fuser::{
-    BackgroundSession, BsdFileFlags, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
-    KernelConfig, LockOwner, MountOption, OpenFlags, ReplyAttr, ReplyData, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyWrite,
-    Request, TimeOrNow, WriteFlags,
+    BackgroundSession, BsdFileFlags, Config, Errno, FileAttr, FileHandle, FileType, Filesystem,
+    FopenFlags, Generation, INodeNo, KernelConfig, LockOwner, MountOption, OpenFlags, ReplyAttr,
+    ReplyData, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyWrite, Request, TimeOrNow, WriteFlags,
 };
 use tempfile::TempDir;
 
@@ -30,7 +31,8 @@ pub const FLASH_PAGE_BYTES: u64 = 16 << 10;
 const CARD_FLUSH_TIME: Duration = Duration::from_millis(10);
 const CARD_WRITE_BYTES_PER_SECOND: f64 = 10e6;
 pub const CARD_READ_BYTES_PER_SECOND: f64 = 20e6;
-/// The idle time that the next transfer may use up, which absorbs the overhead of FUSE and of sleeping.
+/// The idle time that the next transfer may use up, which absorbs the overhead of FUSE and of
+/// sleeping.
 const TRANSFER_ALLOWANCE: Duration = Duration::from_millis(1);
 
 const DEFAULT_BYTES: u64 = 1 << 29;
@@ -62,11 +64,13 @@ impl SlowVolume {
         SlowVolume::mount_sized(DEFAULT_BYTES, options)
     }
 
-    /// Like [`SlowVolume::mount_with`], for a device of `bytes` bytes. Only those that are written take memory.
+    /// Like [`SlowVolume::mount_with`], for a device of `bytes` bytes. Only those that are written
+    /// take memory.
     pub fn mount_sized(bytes: u64, options: &str) -> Option<SlowVolume> {
         let dir = tempfile::Builder::new().prefix("bramble-slow-").tempdir().unwrap();
         let mut config = Config::default();
-        config.mount_options = vec![MountOption::FSName("slow-device".to_owned()), MountOption::NoAtime];
+        config.mount_options =
+            vec![MountOption::FSName("slow-device".to_owned()), MountOption::NoAtime];
         let state = DeviceState::default();
         let held = HeldReplies::default();
         let device = Device {
@@ -119,13 +123,15 @@ impl SlowVolume {
         self.state.flushes.load(Ordering::SeqCst)
     }
 
-    /// The number of distinct flash pages that were written between two flushes, summed over all flushes.
+    /// The number of distinct flash pages that were written between two flushes, summed over all
+    /// flushes.
     pub fn flushed_pages(&self) -> u64 {
         self.state.pages.load(Ordering::SeqCst)
     }
 }
 
-/// A stall in progress. Declare it after the server, which cannot exit while it waits for the device.
+/// A stall in progress. Declare it after the server, which cannot exit while it waits for the
+/// device.
 #[must_use]
 pub struct Stall(HeldReplies);
 
@@ -140,8 +146,8 @@ impl Drop for Stall {
 
 type Reply = Box<dyn FnOnce() + Send>;
 
-/// The replies that wait for the end of a stall, or `None` without one. The FUSE thread itself must not wait, because mounting
-/// any other loop device reads this image's attributes.
+/// The replies that wait for the end of a stall, or `None` without one. The FUSE thread itself must
+/// not wait, because mounting any other loop device reads this image's attributes.
 #[derive(Clone, Default)]
 struct HeldReplies(Arc<Mutex<Option<Vec<Reply>>>>);
 
@@ -224,7 +230,9 @@ impl Filesystem for Device {
 
     fn lookup(&self, _: &Request, _: INodeNo, name: &OsStr, reply: ReplyEntry) {
         match name == NAME {
-            true => reply.entry(&ATTRIBUTE_TTL, &attributes(IMAGE, self.content().len()), Generation(0)),
+            true => {
+                reply.entry(&ATTRIBUTE_TTL, &attributes(IMAGE, self.content().len()), Generation(0))
+            }
             false => reply.error(Errno::ENOENT),
         }
     }
@@ -292,7 +300,10 @@ impl Filesystem for Device {
         match self.content().get_mut(offset as usize..offset as usize + data.len()) {
             Some(range) => {
                 range.copy_from_slice(data);
-                self.unflushed_pages().extend(offset / FLASH_PAGE_BYTES..(offset + data.len() as u64).div_ceil(FLASH_PAGE_BYTES));
+                self.unflushed_pages().extend(
+                    offset / FLASH_PAGE_BYTES
+                        ..(offset + data.len() as u64).div_ceil(FLASH_PAGE_BYTES),
+                );
                 self.transfer(data.len(), CARD_WRITE_BYTES_PER_SECOND);
                 let length = data.len() as u32;
                 self.held.send(move || reply.written(length));
@@ -303,7 +314,9 @@ impl Filesystem for Device {
 
     fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
         self.state.flushes.fetch_add(1, Ordering::SeqCst);
-        self.state.pages.fetch_add(std::mem::take(&mut *self.unflushed_pages()).len() as u64, Ordering::SeqCst);
+        self.state
+            .pages
+            .fetch_add(std::mem::take(&mut *self.unflushed_pages()).len() as u64, Ordering::SeqCst);
         std::thread::sleep(Duration::from_nanos(self.state.flush_nanos.load(Ordering::SeqCst)));
         self.held.send(move || reply.ok());
     }
@@ -319,7 +332,8 @@ mod tests {
     fn system_serial_sync_waits_for_the_flush_delay() {
         let Some(slow) = SlowVolume::mount() else { return };
         let path = slow.volume.path().join("file");
-        let file = File::options().read(true).write(true).create(true).truncate(true).open(path).unwrap();
+        let file =
+            File::options().read(true).write(true).create(true).truncate(true).open(path).unwrap();
         file.write_all_at(&[1; 8192], 0).unwrap();
         file.sync_all().unwrap();
         let time = Duration::from_millis(50);

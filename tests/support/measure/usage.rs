@@ -22,9 +22,14 @@ impl Usage {
         // The command name in parentheses may contain any character. proc(5) numbers utime and
         // stime 14 and 15.
         let after_name = &stat[stat.rfind(')').unwrap() + 2..];
-        let ticks: u64 = after_name.split(' ').skip(11).take(2).map(|ticks| ticks.parse::<u64>().unwrap()).sum();
+        let ticks: u64 =
+            after_name.split(' ').skip(11).take(2).map(|ticks| ticks.parse::<u64>().unwrap()).sum();
         let cpu = Duration::from_secs(ticks) / rustix::param::clock_ticks_per_second() as u32;
-        Usage { cpu, written: number(&read("io"), "write_bytes:"), peak: number(&read("status"), "VmHWM:") * 1024 }
+        Usage {
+            cpu,
+            written: number(&read("io"), "write_bytes:"),
+            peak: number(&read("status"), "VmHWM:") * 1024,
+        }
     }
 }
 

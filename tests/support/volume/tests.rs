@@ -57,7 +57,8 @@ fn system_serial_idle_file_system_has_no_wear() {
 fn has_direct_writes(dir: &Path) -> bool {
     let file = File::create(dir.join("probe")).unwrap();
     let stat = statx(&file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).unwrap();
-    stat.stx_mask & StatxFlags::DIOALIGN.bits() != 0 && (1..=512).contains(&stat.stx_dio_offset_align)
+    stat.stx_mask & StatxFlags::DIOALIGN.bits() != 0
+        && (1..=512).contains(&stat.stx_dio_offset_align)
 }
 
 /// A WAL written through the page cache would cost 4 KiB per put, and 12 KiB if each write also
@@ -68,10 +69,16 @@ fn system_serial_small_put_writes_one_sector() {
     const PUTS: u64 = 100;
     let Some(volume) = Volume::mount(64 << 20) else { return };
     if !has_direct_writes(volume.path()) {
-        return crate::support::skipped("statx does not report sector-aligned direct I/O for ext4 (needs Linux 6.1)");
+        return crate::support::skipped(
+            "statx does not report sector-aligned direct I/O for ext4 (needs Linux 6.1)",
+        );
     }
     let server = Server::builder().data_dir(volume.path().join("data")).start();
-    assert!(server.log().contains(r#""wal-io":"direct","wal-file-system":"ext4""#), "{}", server.log());
+    assert!(
+        server.log().contains(r#""wal-io":"direct","wal-file-system":"ext4""#),
+        "{}",
+        server.log()
+    );
     let client = server.client();
     client.call(&put("first", ""));
     let before = volume.settle();

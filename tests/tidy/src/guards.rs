@@ -58,7 +58,10 @@ impl Guard {
 
     /// Whether both guards make the same mutation and name the same tests.
     pub(crate) fn has_definition_of(&self, other: &Guard) -> bool {
-        self.file == other.file && self.find == other.find && self.replacement == other.replacement && self.tests == other.tests
+        self.file == other.file
+            && self.find == other.find
+            && self.replacement == other.replacement
+            && self.tests == other.tests
     }
 
     /// The byte range in `text` that the mutation replaces.
@@ -77,11 +80,14 @@ impl Guard {
     /// # Errors
     /// The file cannot be read, or the text to replace does not occur exactly once.
     pub fn mutated(&self, tree: &Path) -> Result<String, String> {
-        let text = fs::read_to_string(tree.join(&self.file)).map_err(|error| format!("{}: {error}", self.file.display()))?;
+        let text = fs::read_to_string(tree.join(&self.file))
+            .map_err(|error| format!("{}: {error}", self.file.display()))?;
         let find = self.find.join("\n");
         match text.matches(&find).count() {
             1 => Ok(self.apply_to(&text)),
-            count => Err(format!("expected 1 match in {}, found {count}: {find}", self.file.display())),
+            count => {
+                Err(format!("expected 1 match in {}, found {count}: {find}", self.file.display()))
+            }
         }
     }
 }
@@ -90,7 +96,8 @@ impl Guard {
 pub fn all() -> Vec<Guard> {
     let dir = crate::root().join(DIRECTORY);
     let entries = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path());
-    let mut files: Vec<PathBuf> = entries.filter(|path| path.extension().is_some_and(|kind| kind == "guards")).collect();
+    let mut files: Vec<PathBuf> =
+        entries.filter(|path| path.extension().is_some_and(|kind| kind == "guards")).collect();
     files.sort();
     files.iter().flat_map(|path| parse(path, &fs::read_to_string(path).unwrap())).collect()
 }
@@ -103,15 +110,22 @@ pub fn parse(path: &Path, text: &str) -> Vec<Guard> {
         let location = format!("{name}:{}", number + 1);
         let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
         if word == "guard" {
-            let empty =
-                Guard { title: rest.into(), file: PathBuf::new(), find: vec![], replacement: vec![], tests: vec![], location };
+            let empty = Guard {
+                title: rest.into(),
+                file: PathBuf::new(),
+                find: vec![],
+                replacement: vec![],
+                tests: vec![],
+                location,
+            };
             guards.push(empty);
             continue;
         }
         if word.is_empty() || word.starts_with('#') {
             continue;
         }
-        let guard = guards.last_mut().unwrap_or_else(|| panic!("{location}: an entry begins with `guard`"));
+        let guard =
+            guards.last_mut().unwrap_or_else(|| panic!("{location}: an entry begins with `guard`"));
         let test = |target| Test { target, name: rest.into() };
         match word {
             "file" => guard.file = rest.into(),
@@ -120,11 +134,16 @@ pub fn parse(path: &Path, text: &str) -> Vec<Guard> {
             "lib" => guard.tests.push(test(Target::Lib)),
             "tests" => guard.tests.push(test(Target::Tests)),
             "sim" => guard.tests.push(test(Target::Sim)),
-            _ => panic!("{location}: unknown keyword {word:?}; expected guard, file, -, +, lib, tests or sim"),
+            _ => panic!(
+                "{location}: unknown keyword {word:?}; expected guard, file, -, +, lib, tests or sim"
+            ),
         }
     }
     for Guard { find, tests, location, .. } in &guards {
-        assert!(!find.is_empty() && !tests.is_empty(), "{location}: an entry needs a `-` line and at least one test");
+        assert!(
+            !find.is_empty() && !tests.is_empty(),
+            "{location}: an entry needs a `-` line and at least one test"
+        );
     }
     guards
 }

@@ -17,10 +17,14 @@ fn is_selected(file: &str, old: &str) -> bool {
 
 #[test]
 fn a_changed_source_or_test_selects_a_guard() {
-    for file in ["src/core/wal/sync.rs", "src/core/wal/tests/append.rs", "src/core/wal/tests/mod.rs"] {
+    for file in
+        ["src/core/wal/sync.rs", "src/core/wal/tests/append.rs", "src/core/wal/tests/mod.rs"]
+    {
         assert!(is_selected(file, GUARD), "{file}");
     }
-    for file in ["src/core/wal/record.rs", "src/core/mvcc/tests/mod.rs", "tests/mutation/guards/wal.guards"] {
+    for file in
+        ["src/core/wal/record.rs", "src/core/mvcc/tests/mod.rs", "tests/mutation/guards/wal.guards"]
+    {
         assert!(!is_selected(file, GUARD), "{file}");
     }
 }
@@ -28,7 +32,12 @@ fn a_changed_source_or_test_selects_a_guard() {
 #[test]
 fn a_changed_definition_selects_a_guard() {
     assert!(is_selected("README.md", ""));
-    for (new, old) in [("sync.rs", "mod.rs"), ("- sync", "- flush"), ("+\n", "+ skip();\n"), ("::syncs", "::flushes")] {
+    for (new, old) in [
+        ("sync.rs", "mod.rs"),
+        ("- sync", "- flush"),
+        ("+\n", "+ skip();\n"),
+        ("::syncs", "::flushes"),
+    ] {
         assert!(is_selected("README.md", &GUARD.replace(new, old)), "{old}");
     }
     assert!(!is_selected("README.md", &GUARD.replace("a frame", "each frame")));
@@ -46,6 +55,10 @@ fn each_test_is_defined_in_its_sources() {
     for test in guards::all().iter().flat_map(|guard| &guard.tests) {
         let signature = format!("fn {}(", test.name.rsplit("::").next().unwrap());
         let sources = test_sources(test);
-        assert!(sources.iter().any(|source| contains(&root().join(source), &signature)), "{} is not in {sources:?}", test.name);
+        assert!(
+            sources.iter().any(|source| contains(&root().join(source), &signature)),
+            "{} is not in {sources:?}",
+            test.name
+        );
     }
 }

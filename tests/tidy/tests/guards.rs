@@ -8,7 +8,8 @@ use tidy::{guards, root};
 /// Lower bound on the number of guards, to detect entries that are silently not loaded.
 const MIN_GUARDS: usize = 120;
 
-/// Adds the paths of all `#[test]` functions under `dir` to `names`. `prefix` is the path of that directory's module.
+/// Adds the paths of all `#[test]` functions under `dir` to `names`. `prefix` is the path of that
+/// directory's module.
 fn test_names(dir: &Path, prefix: &str, names: &mut BTreeSet<String>) {
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
@@ -22,7 +23,9 @@ fn test_names(dir: &Path, prefix: &str, names: &mut BTreeSet<String>) {
             let text = std::fs::read_to_string(&path).unwrap();
             let module = if text.contains("\nmod tests {") { module + "tests::" } else { module };
             let attributes = text.split("#[test]").skip(1);
-            let name = |rest: &str| Some(format!("{module}{}", rest.split_once("fn ")?.1.split_once('(')?.0));
+            let name = |rest: &str| {
+                Some(format!("{module}{}", rest.split_once("fn ")?.1.split_once('(')?.0))
+            };
             names.extend(attributes.filter_map(name));
         }
     }
@@ -47,6 +50,14 @@ fn guards_match_the_source() {
             problems.push(format!("{}: there is no test {}", guard.location, test.name));
         }
     }
-    assert!(titles.len() >= MIN_GUARDS, "found only {} guards, expected at least {MIN_GUARDS}", titles.len());
-    assert!(problems.is_empty(), "stale guard entries; update them to match the source:\n{}", problems.join("\n"));
+    assert!(
+        titles.len() >= MIN_GUARDS,
+        "found only {} guards, expected at least {MIN_GUARDS}",
+        titles.len()
+    );
+    assert!(
+        problems.is_empty(),
+        "stale guard entries; update them to match the source:\n{}",
+        problems.join("\n")
+    );
 }

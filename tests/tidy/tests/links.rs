@@ -1,4 +1,5 @@
-//! Checks that every relative link in the documentation leads to a file, and to one of its headings.
+//! Checks that every relative link in the documentation leads to a file, and to one of its
+//! headings.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,10 @@ const MIN_LINKS: usize = 500;
 
 fn pages() -> Vec<PathBuf> {
     let entries = DIRECTORIES.iter().flat_map(|dir| fs::read_dir(root().join(dir)).unwrap());
-    entries.map(|entry| entry.unwrap().path()).filter(|path| path.extension().is_some_and(|kind| kind == "md")).collect()
+    entries
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| path.extension().is_some_and(|kind| kind == "md"))
+        .collect()
 }
 
 /// The text of a page without its code blocks.
@@ -37,7 +41,8 @@ fn anchor(heading: &str) -> String {
 fn resolves(page: &Path, target: &str) -> bool {
     let (file, fragment) = target.split_once('#').unwrap_or((target, ""));
     let path = if file.is_empty() { page.to_owned() } else { page.with_file_name(file) };
-    let has_heading = || prose(&path).lines().any(|line| line.starts_with('#') && anchor(line) == fragment);
+    let has_heading =
+        || prose(&path).lines().any(|line| line.starts_with('#') && anchor(line) == fragment);
     path.exists() && (fragment.is_empty() || has_heading())
 }
 

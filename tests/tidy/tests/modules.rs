@@ -1,17 +1,27 @@
-//! Checks the module structure that the packages' `lib.rs` files describe, by reading the product's source.
+//! Checks the module structure that the packages' `lib.rs` files describe, by reading the product's
+//! source.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Modules that hold only re-exports, a build script or test helpers. They may use any module, and any
-/// module may use them.
+/// Modules that hold only re-exports, a build script or test helpers. They may use any module, and
+/// any module may use them.
 const EXEMPT: &[&str] = &["lib", "build", "aliases", "testing"];
 
 /// The sans-I/O modules, which leave time, randomness and I/O to their callers.
 const PURE: &[&str] = &["raft", "lease", "auth", "http2", "grpc"];
-const IMPURE: &[&str] =
-    &["std::fs", "std::net", "std::thread", "Instant::now", "SystemTime", "async fn", "smol::", "rand::", "std::env"];
+const IMPURE: &[&str] = &[
+    "std::fs",
+    "std::net",
+    "std::thread",
+    "Instant::now",
+    "SystemTime",
+    "async fn",
+    "smol::",
+    "rand::",
+    "std::env",
+];
 
 /// Layer boundaries that no edit of the map may open, directly or through another module.
 const FORBIDDEN: &[(&str, &[&str])] = &[
@@ -21,7 +31,8 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
     ("api", &["migrate"]),
 ];
 
-/// Folders that only group modules by subject. The check for cycles treats those modules as siblings of the folder.
+/// Folders that only group modules by subject. The check for cycles treats those modules as
+/// siblings of the folder.
 const GROUPS: &[&str] = &["board::cluster", "board::k3s", "board::machine"];
 
 /// Stands for the root package's `cli`, which is above the map.
@@ -56,11 +67,16 @@ fn sources() -> Vec<Source> {
 }
 
 fn collect(dir: &Path, parent: &[String], sources: &mut Vec<Source>) {
-    let mut files: Vec<PathBuf> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
+    let mut files: Vec<PathBuf> =
+        fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();
     for file in files {
         let name = file.file_stem().unwrap().to_str().unwrap().to_owned();
-        if name == "tests" || name == "testing" || name.ends_with("_tests") || file.ends_with("pb/generated") {
+        if name == "tests"
+            || name == "testing"
+            || name.ends_with("_tests")
+            || file.ends_with("pb/generated")
+        {
             continue;
         }
         let module = if name == "mod" { parent.to_vec() } else { [parent, &[name]].concat() };
@@ -95,7 +111,8 @@ fn parse_tree(text: &mut &str, mut path: Vec<String>, found: &mut Vec<Vec<String
             *text = &text[1..];
             return;
         }
-        let (segment, rest) = text.split_at(text.find(|c| !is_identifier_char(c)).unwrap_or(text.len()));
+        let (segment, rest) =
+            text.split_at(text.find(|c| !is_identifier_char(c)).unwrap_or(text.len()));
         if !matches!(segment, "" | "self") {
             path.push(segment.to_owned());
         }
@@ -113,7 +130,9 @@ fn imports(module: &[String], code: &str) -> Vec<Vec<String>> {
         for (at, _) in code.match_indices(root) {
             let before = &code[..at];
             // `pub(in crate::x)` is a visibility, not an import.
-            if before.ends_with(|c| is_identifier_char(c) || c == ':') || before.ends_with("pub(in ") {
+            if before.ends_with(|c| is_identifier_char(c) || c == ':')
+                || before.ends_with("pub(in ")
+            {
                 continue;
             }
             let mut text = &code[at..];
@@ -133,8 +152,10 @@ fn imports(module: &[String], code: &str) -> Vec<Vec<String>> {
 
 /// Reads the map of both packages. Returns the allowed dependencies, and the support modules.
 fn map() -> (Graph, BTreeSet<String>) {
-    let lib = packages().map(|package| fs::read_to_string(package.join("lib.rs")).unwrap()).concat();
-    let names = |cell: &str| cell.split('`').skip(1).step_by(2).map(str::to_owned).collect::<BTreeSet<_>>();
+    let lib =
+        packages().map(|package| fs::read_to_string(package.join("lib.rs")).unwrap()).concat();
+    let names =
+        |cell: &str| cell.split('`').skip(1).step_by(2).map(str::to_owned).collect::<BTreeSet<_>>();
     let mut graph = Graph::new();
     let mut support = BTreeSet::new();
     let mut in_support = false;
@@ -157,7 +178,14 @@ fn reachable(graph: &Graph, from: &str) -> BTreeSet<String> {
     let mut seen = BTreeSet::new();
     let mut pending = vec![from];
     while let Some(module) = pending.pop() {
-        pending.extend(graph.get(module).into_iter().flatten().filter(|next| seen.insert((*next).clone())).map(String::as_str));
+        pending.extend(
+            graph
+                .get(module)
+                .into_iter()
+                .flatten()
+                .filter(|next| seen.insert((*next).clone()))
+                .map(String::as_str),
+        );
     }
     seen
 }
@@ -165,7 +193,10 @@ fn reachable(graph: &Graph, from: &str) -> BTreeSet<String> {
 /// The edges that lie on a cycle.
 fn cyclic_edges(graph: &Graph) -> Vec<String> {
     let edges = graph.iter().flat_map(|(from, uses)| uses.iter().map(move |to| (from, to)));
-    edges.filter(|(from, to)| reachable(graph, to).contains(*from)).map(|(from, to)| format!("{from} -> {to}")).collect()
+    edges
+        .filter(|(from, to)| reachable(graph, to).contains(*from))
+        .map(|(from, to)| format!("{from} -> {to}"))
+        .collect()
 }
 
 /// The submodule of `parent` that `path` is in. Within one of the [`GROUPS`], it has two segments.
@@ -175,14 +206,18 @@ fn submodule(parent: &[String], path: &[String]) -> Option<String> {
     Some(rest.get(..if is_grouped { 2 } else { 1 })?.join("::"))
 }
 
-/// The imports between the direct submodules of `parent`, which is a path such as `ctl::cluster`. An item that `parent`
-/// re-exports counts for the submodule that defines it.
+/// The imports between the direct submodules of `parent`, which is a path such as `ctl::cluster`.
+/// An item that `parent` re-exports counts for the submodule that defines it.
 fn submodule_graph(parent: &str, sources: &[Source]) -> Graph {
     let parent: Vec<String> = parent.split("::").map(str::to_owned).collect();
-    let sources: Vec<&Source> = sources.iter().filter(|source| source.module.starts_with(&parent)).collect();
-    let submodules: BTreeSet<String> = sources.iter().filter_map(|source| submodule(&parent, &source.module)).collect();
-    let mut owners: BTreeMap<String, String> = submodules.iter().map(|name| (name.clone(), name.clone())).collect();
-    let root = sources.iter().find(|source| source.module == parent).expect("the module has a root file");
+    let sources: Vec<&Source> =
+        sources.iter().filter(|source| source.module.starts_with(&parent)).collect();
+    let submodules: BTreeSet<String> =
+        sources.iter().filter_map(|source| submodule(&parent, &source.module)).collect();
+    let mut owners: BTreeMap<String, String> =
+        submodules.iter().map(|name| (name.clone(), name.clone())).collect();
+    let root =
+        sources.iter().find(|source| source.module == parent).expect("the module has a root file");
     for (at, keyword) in root.code.match_indices("use ") {
         let mut paths = Vec::new();
         parse_tree(&mut &root.code[at + keyword.len()..], Vec::new(), &mut paths);
@@ -224,8 +259,12 @@ fn imports_match_the_map() {
         let may_use_support = !support.contains(from) && !PURE.contains(&from.as_str());
         for path in imports(module, code) {
             let Some(to) = path.first() else { continue };
-            let is_free = to == from || EXEMPT.contains(&to.as_str()) || may_use_support && support.contains(to);
-            if !is_free && !(1..=path.len()).any(|depth| allowed.contains(&path[..depth].join("::"))) {
+            let is_free = to == from
+                || EXEMPT.contains(&to.as_str())
+                || may_use_support && support.contains(to);
+            if !is_free
+                && !(1..=path.len()).any(|depth| allowed.contains(&path[..depth].join("::")))
+            {
                 errors.insert(format!("{}: {from} may not use {to}", file.display()));
             }
         }
@@ -242,7 +281,9 @@ fn imports_match_the_map() {
 #[test]
 fn no_module_reexports_another_to_the_crate() {
     for Source { file, code, .. } in sources() {
-        let reexports = ["pub(crate) use crate::", "pub(crate) use bramble_core::"].iter().any(|form| code.contains(form));
+        let reexports = ["pub(crate) use crate::", "pub(crate) use bramble_core::"]
+            .iter()
+            .any(|form| code.contains(form));
         assert!(!reexports, "{} re-exports another module's item", file.display());
     }
 }
@@ -260,17 +301,24 @@ fn map_is_layered() {
     }
     // Of the server, the commands may use only `server::offline`.
     for from in ["ctl", "registry", "frontend"] {
-        assert!(["rpc", "api", "server"].iter().all(|to| !map[from].contains(*to)), "{from} may not use the server side");
+        assert!(
+            ["rpc", "api", "server"].iter().all(|to| !map[from].contains(*to)),
+            "{from} may not use the server side"
+        );
     }
 }
 
 #[test]
 fn submodules_have_no_import_cycles() {
     let sources = sources();
-    let parents: BTreeSet<String> =
-        sources.iter().flat_map(|source| (1..source.module.len()).map(|depth| source.module[..depth].join("::"))).collect();
-    let mut cycles: BTreeMap<&str, Vec<String>> =
-        parents.iter().map(|parent| (parent.as_str(), cyclic_edges(&submodule_graph(parent, &sources)))).collect();
+    let parents: BTreeSet<String> = sources
+        .iter()
+        .flat_map(|source| (1..source.module.len()).map(|depth| source.module[..depth].join("::")))
+        .collect();
+    let mut cycles: BTreeMap<&str, Vec<String>> = parents
+        .iter()
+        .map(|parent| (parent.as_str(), cyclic_edges(&submodule_graph(parent, &sources))))
+        .collect();
     cycles.retain(|_, edges| !edges.is_empty());
     assert!(cycles.is_empty(), "these imports form a cycle: {cycles:#?}");
 }
@@ -288,8 +336,13 @@ fn pure_modules_do_no_io() {
 fn lmdb_and_http_types_stay_in_their_modules() {
     for Source { file, module, code } in sources() {
         assert!(module[0] == "backend" || !code.contains("heed::"), "{} uses heed", file.display());
-        let serves_http = module[0] == "rpc" || module.starts_with(&["api".to_owned(), "http".to_owned()]);
-        assert!(serves_http || !code.contains("use http::"), "{} uses the http crate", file.display());
+        let serves_http =
+            module[0] == "rpc" || module.starts_with(&["api".to_owned(), "http".to_owned()]);
+        assert!(
+            serves_http || !code.contains("use http::"),
+            "{} uses the http crate",
+            file.display()
+        );
     }
 }
 
@@ -300,22 +353,41 @@ fn files_of_board_commands_are_in_one_table() {
         let is_path = ["/etc/", "/run/", "/var/"].iter().any(|root| text.starts_with(root));
         // systemd writes the credentials, and the records exist only within backups.
         let is_foreign = text.starts_with("/run/credentials/")
-            || ["bramble-installation.json", "service-record-1.json"].iter().any(|end| text.ends_with(end));
+            || ["bramble-installation.json", "service-record-1.json"]
+                .iter()
+                .any(|end| text.ends_with(end));
         is_path && text.contains("bramble") && !is_foreign
     };
     for Source { file, code, .. } in sources().iter().filter(|source| source.module[0] == "board") {
-        assert_eq!(code.split('"').any(is_own), file.ends_with("machine/paths.rs"), "{}", file.display());
+        assert_eq!(
+            code.split('"').any(is_own),
+            file.ends_with("machine/paths.rs"),
+            "{}",
+            file.display()
+        );
     }
 }
 
 /// On 32-bit musl, these have 32 bits and fail in 2038. `host` has replacements.
 #[test]
 fn wall_clock_is_read_through_host() {
-    const READERS: [&str; 6] =
-        ["SystemTime::now", "UnixTime::now", "ASN1Time::now", "now_utc", "Config::builder_with_provider", "modified.elapsed"];
-    for Source { file, code, .. } in sources().into_iter().filter(|source| !source.file.ends_with("host/wall_clock.rs")) {
+    const READERS: [&str; 6] = [
+        "SystemTime::now",
+        "UnixTime::now",
+        "ASN1Time::now",
+        "now_utc",
+        "Config::builder_with_provider",
+        "modified.elapsed",
+    ];
+    for Source { file, code, .. } in
+        sources().into_iter().filter(|source| !source.file.ends_with("host/wall_clock.rs"))
+    {
         for name in READERS {
-            assert!(!code.contains(name), "{} uses {name}; see src/core/host/wall_clock.rs", file.display());
+            assert!(
+                !code.contains(name),
+                "{} uses {name}; see src/core/host/wall_clock.rs",
+                file.display()
+            );
         }
     }
 }
@@ -324,15 +396,26 @@ fn wall_clock_is_read_through_host() {
 #[test]
 fn imports_are_found_in_every_form() {
     let module = ["rpc", "conn", "http2"].map(str::to_owned);
-    let found = |text| imports(&module, &product_code(text)).iter().map(|path| path.join("::")).collect::<Vec<_>>();
-    assert_eq!(found("use crate::raft::{Core, Entry};\nlet x = crate::wal::open();"), ["raft::Core", "raft::Entry", "wal::open"]);
-    assert_eq!(found("use crate::{\n    lease,\n    mvcc::{self, Store as S},\n};"), ["lease", "mvcc", "mvcc::Store"]);
+    let found = |text| {
+        imports(&module, &product_code(text)).iter().map(|path| path.join("::")).collect::<Vec<_>>()
+    };
+    assert_eq!(
+        found("use crate::raft::{Core, Entry};\nlet x = crate::wal::open();"),
+        ["raft::Core", "raft::Entry", "wal::open"]
+    );
+    assert_eq!(
+        found("use crate::{\n    lease,\n    mvcc::{self, Store as S},\n};"),
+        ["lease", "mvcc", "mvcc::Store"]
+    );
     assert_eq!(
         found("use super::http1;\nuse super::super::{call::*, budget};"),
         ["rpc::conn::http1", "rpc::call", "rpc::budget"]
     );
     assert_eq!(found("#[cfg(test)]\nmod tests;\nuse crate::wal;"), ["wal"]);
-    assert_eq!(found("// see crate::cli\npub(in crate::rpc) fn f() {}\nmod tests {\nuse crate::cli;"), [""; 0]);
+    assert_eq!(
+        found("// see crate::cli\npub(in crate::rpc) fn f() {}\nmod tests {\nuse crate::cli;"),
+        [""; 0]
+    );
 }
 
 #[test]

@@ -1,12 +1,20 @@
-//! Generates Rust from `src/core/pb/*.proto`, and compares it with the committed code. With `BLESS=1`, it replaces that code.
+//! Generates Rust from `src/core/pb/*.proto`, and compares it with the committed code. With
+//! `BLESS=1`, it replaces that code.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
 use std::{env, fs};
 
-const FILES: [&str; 7] =
-    ["kv.proto", "rpc.proto", "auth.proto", "auth_rpc.proto", "lock.proto", "election.proto", "health.proto"];
+const FILES: [&str; 7] = [
+    "kv.proto",
+    "rpc.proto",
+    "auth.proto",
+    "auth_rpc.proto",
+    "lock.proto",
+    "election.proto",
+    "health.proto",
+];
 
 /// Compiles the `.proto` files in `source` with `protox`, so that `protoc` is not required.
 fn generate(source: &Path, output: &Path) {
@@ -40,5 +48,9 @@ fn generated_code_is_current() {
             fs::write(committed.join(name), content).unwrap();
         }
     }
-    assert!(contents(&committed) == expected, "{} is out of date: run `make bless`", committed.display());
+    assert!(
+        contents(&committed) == expected,
+        "{} is out of date: run `make bless`",
+        committed.display()
+    );
 }

@@ -1,7 +1,7 @@
 //! Keeps a copy of the board's description in the data directory.
 //!
-//! Only root can read the originals. The server reads the copy for each backup, so a change needs no restart. On another disk, the
-//! copy also outlives the card together with its store.
+//! Only root can read the originals. The server reads the copy for each backup, so a change needs
+//! no restart. On another disk, the copy also outlives the card together with its store.
 
 use std::path::Path;
 use std::thread::sleep;
@@ -22,13 +22,15 @@ use crate::terminal::Result;
 
 /// `bramble-files.path` watches the same paths.
 const PLACES: [&str; 4] = [TOKEN, NODE_PASSWORD, CONFIG_DIR, KUBEADM_PKI];
-/// How long the files must stay unchanged. An installation writes many, and a backup for each would push the older ones out.
+/// How long the files must stay unchanged. An installation writes many, and a backup for each would
+/// push the older ones out.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// How long an unsettled k3s is awaited. After that, the timer takes over.
 const K3S_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same for a start that has not failed. After an upgrade, a small board may need minutes.
 const K3S_START_TIMEOUT: Duration = Duration::from_secs(600);
-/// How often events alone repeat the inspection. Files that no backup carries cause them too, and may never stop changing.
+/// How often events alone repeat the inspection. Files that no backup carries cause them too, and
+/// may never stop changing.
 const MAX_REPEATS: usize = 3;
 
 /// Updates the copy in `dirs`, and returns whether the change calls for a backup.
@@ -44,15 +46,17 @@ pub(super) fn refresh(dirs: &DataDir, target: Option<&BackupTarget>) -> Result<b
     Ok(copy.as_deref().map(Description::essentials) != Some(Description::essentials(&files)))
 }
 
-/// Updates the copy before a backup. A failure is no obstacle: a full or failing data disk is when a backup matters most.
+/// Updates the copy before a backup. A failure is no obstacle: a full or failing data disk is when
+/// a backup matters most.
 pub fn refresh_or_warn(dirs: &DataDir, target: Option<&BackupTarget>) {
     if let Err(error) = refresh(dirs, target) {
         println_escaped!("Warning: backups may lack Kubernetes's current files: {error}");
     }
 }
 
-/// The job of `bramble-files.service`: updates the copy and the reports for the status, and asks for a backup if one is due. It takes no
-/// lock, because it runs whenever another command starts the service.
+/// The job of `bramble-files.service`: updates the copy and the reports for the status, and asks
+/// for a backup if one is due. It takes no lock, because it runs whenever another command starts
+/// the service.
 pub fn follow_change() -> Result<()> {
     let Some(data_dir) = Unit::query()?.variable("ETCD_DATA_DIR")? else { return Ok(()) };
     let dirs = DataDir::at(Path::new(&data_dir));
@@ -90,7 +94,9 @@ pub fn follow_change() -> Result<()> {
 fn protect_new_server() {
     let (Ok(k3s), Ok(service)) = (Installation::read(), Service::inspect()) else { return };
     let database = k3s.sqlite_path();
-    let is_switched = |facts: K3sFacts| facts.runs_on_store() && facts.has_server_settings && facts.unfinished.is_none();
+    let is_switched = |facts: K3sFacts| {
+        facts.runs_on_store() && facts.has_server_settings && facts.unfinished.is_none()
+    };
     if database.symlink_metadata().is_err()
         && is_switched(K3sFacts::ask(&k3s, &service))
         && let Err(fault) = place_tombstone(&database)
@@ -99,10 +105,12 @@ fn protect_new_server() {
     }
 }
 
-/// How long k3s's state may take to change without a change of its files: it becomes ready after it has written its token, and a
-/// rotation writes the token before the store.
+/// How long k3s's state may take to change without a change of its files: it becomes ready after it
+/// has written its token, and a rotation writes the token before the store.
 fn time_to_settle() -> Duration {
-    let Some(facts) = Assessment::take().ok().and_then(|assessment| assessment.facts) else { return Duration::ZERO };
+    let Some(facts) = Assessment::take().ok().and_then(|assessment| assessment.facts) else {
+        return Duration::ZERO;
+    };
     let is_starting = facts.is_installed() && k3s::query().is_some_and(|unit| unit.is_starting());
     if is_starting && facts.role == Role::Server(Activity::Starting) {
         K3S_START_TIMEOUT
@@ -116,10 +124,15 @@ fn time_to_settle() -> Duration {
 /// Prints what backups carry.
 pub fn report(dirs: &DataDir) {
     let copy = Attachments::load(&dirs.carried_files()).unwrap_or_default();
-    let places = PLACES.into_iter().filter(|place| copy.iter().any(|file| file.path().starts_with(place)));
+    let places =
+        PLACES.into_iter().filter(|place| copy.iter().any(|file| file.path().starts_with(place)));
     match places.collect::<Vec<_>>().join(" and ").as_str() {
-        "" => println_escaped!("No k3s token or kubeadm PKI was found, so the backups carry none of Kubernetes's keys."),
-        _ if K3sRecord::find(&copy).is_some() => println_detail!("The backups carry k3s's token, keys, version and settings."),
+        "" => println_escaped!(
+            "No k3s token or kubeadm PKI was found, so the backups carry none of Kubernetes's keys."
+        ),
+        _ if K3sRecord::find(&copy).is_some() => {
+            println_detail!("The backups carry k3s's token, keys, version and settings.")
+        }
         places => println_detail!("The backups carry {places}."),
     }
 }
@@ -128,6 +141,10 @@ pub fn report(dirs: &DataDir) {
 mod tests {
     #[test]
     fn path_unit_watches_every_place() {
-        assert!(super::PLACES.into_iter().all(|place| super::unit_paths().any(|path| path.as_os_str() == place)));
+        assert!(
+            super::PLACES
+                .into_iter()
+                .all(|place| super::unit_paths().any(|path| path.as_os_str() == place))
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Takes the backups of a store that the owner has given up out of the next store's way. It deletes none.
+//! Takes the backups of a store that the owner has given up out of the next store's way. It deletes
+//! none.
 
 use std::path::PathBuf;
 
@@ -10,7 +11,8 @@ use super::installed_destination;
 use crate::board::machine::service::Service;
 use crate::board::machine::store::move_files_aside;
 
-/// Moves the stopped service's backups into a subdirectory. A restore would prefer them, because their revisions are higher.
+/// Moves the stopped service's backups into a subdirectory. A restore would prefer them, because
+/// their revisions are higher.
 pub fn move_backups_aside(service: &Service) {
     let Some(destination) = installed_destination(service) else { return };
     match move_within(&destination, &service.config.name) {
@@ -24,8 +26,11 @@ pub fn move_backups_aside(service: &Service) {
 }
 
 fn move_within(destination: &Destination, member: &str) -> Result<Option<PathBuf>, Fault> {
-    let Destination::Directory(dir) = destination else { return Err(Fault::new("a bucket cannot rename them")) };
+    let Destination::Directory(dir) = destination else {
+        return Err(Fault::new("a bucket cannot rename them"));
+    };
     let own = destination.backups()?.into_iter().filter(|backup| backup.is_of(member));
-    let paths: Vec<PathBuf> = own.flat_map(|backup| [dir.join(log_name(&backup)), dir.join(backup.name)]).collect();
+    let paths: Vec<PathBuf> =
+        own.flat_map(|backup| [dir.join(log_name(&backup)), dir.join(backup.name)]).collect();
     move_files_aside(&paths, &dir.join("backups"))
 }

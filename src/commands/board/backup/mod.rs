@@ -13,7 +13,8 @@
 //! last.rs       the backup that a purge leaves
 //! ```
 //!
-//! The service takes every backup itself, so a success also proves its user, its sandbox and its credentials.
+//! The service takes every backup itself, so a success also proves its user, its sandbox and its
+//! credentials.
 
 mod carried;
 mod change;
@@ -65,26 +66,34 @@ impl BackupArgs {
     pub fn run(&self) -> Result<()> {
         self.check_arguments().map_err(CommandError::unchanged)?;
         let is_change = self.off || self.has_new_settings();
-        operation::run(Kind::Backup, is_change.then(|| self.command()), &self.invocation, |operation| {
-            let service = running_service(operation)?;
-            if is_change {
-                return self.change(&service, operation);
-            }
-            let line = format!("Plan: take a backup in {}.", current_destination(&service)?);
-            let plan = if operation.consent.dry_run { Plan::new(line) } else { Plan::default() };
-            if operation.agree(&plan)? {
-                back_up_now(&service).map_err(|error| advise_on_new_disk(error, &service))
-            } else {
-                Ok(())
-            }
-        })
+        operation::run(
+            Kind::Backup,
+            is_change.then(|| self.command()),
+            &self.invocation,
+            |operation| {
+                let service = running_service(operation)?;
+                if is_change {
+                    return self.change(&service, operation);
+                }
+                let line = format!("Plan: take a backup in {}.", current_destination(&service)?);
+                let plan =
+                    if operation.consent.dry_run { Plan::new(line) } else { Plan::default() };
+                if operation.agree(&plan)? {
+                    back_up_now(&service).map_err(|error| advise_on_new_disk(error, &service))
+                } else {
+                    Ok(())
+                }
+            },
+        )
     }
 
     /// The command line, for any working directory.
     fn command(&self) -> String {
         let mut words = vec!["sudo bramble backup".to_owned()];
         words.extend(self.destination.iter().map(|text| location_word(text)));
-        words.extend(self.recipient.iter().map(|key| format!("--recipient {}", shell_argument(key))));
+        words.extend(
+            self.recipient.iter().map(|key| format!("--recipient {}", shell_argument(key))),
+        );
         words.extend(self.no_encryption.then(|| "--no-encryption".to_owned()));
         words.extend(self.off.then(|| "--off".to_owned()));
         words.join(" ")
@@ -108,8 +117,11 @@ impl BackupArgs {
         if self.no_encryption && !self.recipient.is_empty() {
             return Err(misuse("--recipient and --no-encryption exclude each other"));
         }
-        let recipients: Result<Vec<Recipient>, String> = self.recipient.iter().map(|text| text.parse()).collect();
-        recipients.and_then(|recipients| check_recipients(&recipients)).map_err(|why| misuse(format!("--recipient: {why}")))
+        let recipients: Result<Vec<Recipient>, String> =
+            self.recipient.iter().map(|text| text.parse()).collect();
+        recipients
+            .and_then(|recipients| check_recipients(&recipients))
+            .map_err(|why| misuse(format!("--recipient: {why}")))
     }
 
     fn change(&self, service: &Service, operation: &Operation) -> Result<()> {
@@ -128,10 +140,15 @@ impl BackupArgs {
             None => Change::new(service, Some(current_destination(service)?), &recipients)?,
         };
         let activation = change.plan(service)?;
-        let action = change.destination.as_ref().map_or("turn backups off".into(), |place| format!("send backups to {place}"));
+        let action = change
+            .destination
+            .as_ref()
+            .map_or("turn backups off".into(), |place| format!("send backups to {place}"));
         let encrypted = if recipients.is_empty() || self.off { "" } else { ", encrypted" };
-        let mut plan =
-            Plan::new(format!("Plan: {action}{encrypted}, {} a restart.", if activation.restarts { "with" } else { "without" }));
+        let mut plan = Plan::new(format!(
+            "Plan: {action}{encrypted}, {} a restart.",
+            if activation.restarts { "with" } else { "without" }
+        ));
         if operation.consent.dry_run
             && let Some(destination) = &change.destination
         {
@@ -165,10 +182,13 @@ pub fn back_up_now(service: &Service) -> Result<()> {
     back_up(service)
 }
 
-/// Only the owner can tell a new disk from a wrong one, so the backups' directory is never created without a request.
+/// Only the owner can tell a new disk from a wrong one, so the backups' directory is never created
+/// without a request.
 fn advise_on_new_disk(error: CommandError, service: &Service) -> CommandError {
     match (installed_destination(service), Mounts::current()) {
-        (Some(Destination::Directory(dir)), Ok(mounts)) if mounts.disk_holding(&dir).is_some() && !dir.exists() => {
+        (Some(Destination::Directory(dir)), Ok(mounts))
+            if mounts.disk_holding(&dir).is_some() && !dir.exists() =>
+        {
             let place = shell_word(if dir.ends_with(SUBDIRECTORY) { parent(&dir) } else { &dir });
             error.remedy(format!("A disk is mounted there. If it is a new one for the backups, run: sudo bramble backup {place}"))
         }
@@ -181,14 +201,18 @@ pub fn installed_destination(service: &Service) -> Option<Destination> {
     service.config.backups.as_ref().map(Destination::of)
 }
 
-/// The destination that readers use by default. Backups may have been turned off after the last one.
+/// The destination that readers use by default. Backups may have been turned off after the last
+/// one.
 pub fn readable_destination(service: &Service) -> Destination {
-    installed_destination(service).unwrap_or_else(|| Destination::Directory(DEFAULT_BACKUP_DIR.into()))
+    installed_destination(service)
+        .unwrap_or_else(|| Destination::Directory(DEFAULT_BACKUP_DIR.into()))
 }
 
-/// The variables for a URL on the command line: the caller's, and the service's if the caller has no keys.
+/// The variables for a URL on the command line: the caller's, and the service's if the caller has
+/// no keys.
 pub fn environment(service: &Service) -> Vec<(String, String)> {
-    let as_text = |(name, value): (OsString, OsString)| name.into_string().ok().zip(value.into_string().ok());
+    let as_text =
+        |(name, value): (OsString, OsString)| name.into_string().ok().zip(value.into_string().ok());
     let mut variables: Vec<(String, String)> = std::env::vars_os().filter_map(as_text).collect();
     let has_keys = variables.iter().any(|(name, value)| match name.as_str() {
         "AWS_ACCESS_KEY_ID" | "AWS_SHARED_CREDENTIALS_FILE" => !value.is_empty(),
@@ -207,18 +231,21 @@ fn running_service(operation: &Operation) -> Result<Service> {
     let service = Service::inspect().or_else(|_| Service::inspect_directories())?;
     if is_on_trial() {
         let risks = Vec::from_iter(service.quorum_risk());
-        if operation.agree(&Plan { risks, ..Plan::new("Discarding the trial settings of an interrupted run.") })? {
+        if operation.agree(&Plan {
+            risks,
+            ..Plan::new("Discarding the trial settings of an interrupted run.")
+        })? {
             settings::revert(&service)?;
         }
     } else if !service.found.is_running() {
-        return Err(
-            failure("bramble.service takes the backups, and it is not running").hint("run `sudo systemctl start bramble`")
-        );
+        return Err(failure("bramble.service takes the backups, and it is not running")
+            .hint("run `sudo systemctl start bramble`"));
     }
     Service::inspect()
 }
 
 fn current_destination(service: &Service) -> Result<Destination> {
     let how = format!("name a disk or a bucket, or run `sudo bramble backup {DEFAULT_BACKUP_DIR}`");
-    installed_destination(service).ok_or_else(|| failure("backups are off").remedy(format!("To turn them on, {how}")))
+    installed_destination(service)
+        .ok_or_else(|| failure("backups are off").remedy(format!("To turn them on, {how}")))
 }

@@ -38,9 +38,8 @@ pub fn decide(facts: &BackupFacts) -> Result<Activation> {
         return Ok(Activation { restarts: false, risks: Vec::new() });
     }
     if !facts.has_leader {
-        return Err(
-            failure("the cluster has no leader, so a restarted member would not serve").hint("start the other boards first")
-        );
+        return Err(failure("the cluster has no leader, so a restarted member would not serve")
+            .hint("start the other boards first"));
     }
     let unmounted = facts.unmounted.iter().map(|dir| {
         format!("no disk is mounted for {}. Backups would go to the card, and fail once a disk is mounted there", dir.display())
@@ -64,10 +63,13 @@ pub fn check_destination(text: &str, is_dir: bool) -> Result<(), String> {
         _ if text.contains('/') => return Ok(()),
         _ => "To create a directory, give its path, such as /mnt/usb/NAME or ./NAME",
     };
-    Err(format!("backup takes the new directory or URL for all later backups, and {path:?} does not look like one. {advice}"))
+    Err(format!(
+        "backup takes the new directory or URL for all later backups, and {path:?} does not look like one. {advice}"
+    ))
 }
 
-/// How often changes are sent to `destination`. A bucket charges for each request, and a log on the card would only wear it.
+/// How often changes are sent to `destination`. A bucket charges for each request, and a log on the
+/// card would only wear it.
 pub fn log_interval(destination: &Destination) -> Option<Duration> {
     match destination {
         Destination::Directory(dir) if dir == Path::new(DEFAULT_BACKUP_DIR) => None,
@@ -78,29 +80,41 @@ pub fn log_interval(destination: &Destination) -> Option<Duration> {
 
 /// The path that the unit must add to `ReadWritePaths` for backups in `dir`, if any.
 ///
-/// systemd resolves that path before it runs the server, so it must not be on a share, whose outage would block the start.
+/// systemd resolves that path before it runs the server, so it must not be on a share, whose outage
+/// would block the start.
 pub fn writable_path(dir: &Path, mounts: &Mounts) -> Result<Option<PathBuf>, String> {
-    let outermost = mounts.above(dir).filter(|mount| mount.is_remote()).min_by_key(|mount| mount.point.components().count());
+    let outermost = mounts
+        .above(dir)
+        .filter(|mount| mount.is_remote())
+        .min_by_key(|mount| mount.point.components().count());
     let refusal = |Mount { point, .. }: &Mount| {
         format!(
             "an outage of the share at {} would keep the service from starting: mount it at /mnt/nas instead",
             point.display()
         )
     };
-    if let Some(writable) =
-        MOUNT_PARENTS.iter().chain(&["/var/backups", DEFAULT_BACKUP_DIR]).find(|writable| dir.starts_with(writable))
+    if let Some(writable) = MOUNT_PARENTS
+        .iter()
+        .chain(&["/var/backups", DEFAULT_BACKUP_DIR])
+        .find(|writable| dir.starts_with(writable))
     {
-        return outermost.filter(|share| share.point == Path::new(writable)).map_or(Ok(None), |share| Err(refusal(share)));
+        return outermost
+            .filter(|share| share.point == Path::new(writable))
+            .map_or(Ok(None), |share| Err(refusal(share)));
     }
     // systemd cannot make the root writable.
-    let above = outermost.or_else(|| mounts.holding(dir)).map(|mount| parent(&mount.point)).filter(|dir| dir.parent().is_some());
+    let above = outermost
+        .or_else(|| mounts.holding(dir))
+        .map(|mount| parent(&mount.point))
+        .filter(|dir| dir.parent().is_some());
     match (above, outermost) {
         (None, Some(share)) => Err(refusal(share)),
         _ => Ok(Some(above.unwrap_or(dir).to_owned())),
     }
 }
 
-/// The unit that delays the unmounting of `point` until the service has stopped. The escapes are those of systemd.unit(5).
+/// The unit that delays the unmounting of `point` until the service has stopped. The escapes are
+/// those of systemd.unit(5).
 pub fn mount_holder(point: &Path) -> Option<String> {
     let escape = |(at, byte): (usize, &u8)| match byte {
         b'/' => "-".to_owned(),
@@ -108,7 +122,15 @@ pub fn mount_holder(point: &Path) -> Option<String> {
         _ if byte.is_ascii_alphanumeric() || b":_".contains(byte) => char::from(*byte).to_string(),
         _ => format!("\\x{byte:02x}"),
     };
-    let name: String = point.strip_prefix("/").ok()?.as_os_str().as_encoded_bytes().iter().enumerate().map(escape).collect();
+    let name: String = point
+        .strip_prefix("/")
+        .ok()?
+        .as_os_str()
+        .as_encoded_bytes()
+        .iter()
+        .enumerate()
+        .map(escape)
+        .collect();
     (!name.is_empty()).then(|| format!("bramble-backup-mount@{name}.service"))
 }
 
@@ -118,7 +140,8 @@ mod tests {
 
     #[test]
     fn only_a_harmful_change_needs_consent() {
-        // In force, has a leader, quorum at risk, unmounted; whether it restarts, and the number of risks.
+        // In force, has a leader, quorum at risk, unmounted; whether it restarts, and the number of
+        // risks.
         for (facts, expected) in [
             ([true, false, true, false], Some((false, 0))),
             ([true, true, false, true], None),
@@ -130,8 +153,17 @@ mod tests {
         ] {
             let [is_in_force, has_leader, is_needed, is_unmounted] = facts;
             let quorum_risk = is_needed.then(String::new);
-            let plan = decide(&BackupFacts { is_in_force, has_leader, quorum_risk, unmounted: is_unmounted.then(PathBuf::new) });
-            assert_eq!(plan.ok().map(|plan| (plan.restarts, plan.risks.len())), expected, "{facts:?}");
+            let plan = decide(&BackupFacts {
+                is_in_force,
+                has_leader,
+                quorum_risk,
+                unmounted: is_unmounted.then(PathBuf::new),
+            });
+            assert_eq!(
+                plan.ok().map(|plan| (plan.restarts, plan.risks.len())),
+                expected,
+                "{facts:?}"
+            );
         }
     }
 
@@ -147,9 +179,13 @@ mod tests {
         ] {
             assert!(check_destination(text, is_dir).is_err(), "{text}");
         }
-        for (text, is_dir) in
-            [("usb", true), ("./list", false), ("/mnt/usb/new", false), ("/mnt/etcd.db", true), ("s3://b/home", false)]
-        {
+        for (text, is_dir) in [
+            ("usb", true),
+            ("./list", false),
+            ("/mnt/usb/new", false),
+            ("/mnt/etcd.db", true),
+            ("s3://b/home", false),
+        ] {
             assert_eq!(check_destination(text, is_dir), Ok(()), "{text}");
         }
     }
@@ -180,7 +216,11 @@ mod tests {
             ("/auto/x", None),
             ("/media/x", None),
         ] {
-            assert_eq!(writable_path(Path::new(dir), &mounts).ok(), expected.map(|path| path.map(PathBuf::from)), "{dir}");
+            assert_eq!(
+                writable_path(Path::new(dir), &mounts).ok(),
+                expected.map(|path| path.map(PathBuf::from)),
+                "{dir}"
+            );
         }
     }
 }

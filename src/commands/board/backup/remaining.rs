@@ -9,7 +9,8 @@ use crate::board::machine::service::encryption::Encryption;
 pub fn print_boards(service: &Service, recipients: &str) {
     let wanted = Some(Encryption::of(recipients));
     let others = service.encryption_of_others().into_iter();
-    let names = Vec::from_iter(others.filter(|(_, found)| *found != wanted).map(|(name, _)| name)).join(" and ");
+    let names = Vec::from_iter(others.filter(|(_, found)| *found != wanted).map(|(name, _)| name))
+        .join(" and ");
     if names.is_empty() {
         return;
     }
@@ -17,14 +18,18 @@ pub fn print_boards(service: &Service, recipients: &str) {
         "" => "--no-encryption".to_owned(),
         list => format!("--recipient {}", list.replace(',', " --recipient ")),
     };
-    println_escaped!("Each board writes its own backups. Next, on {names}, one at a time: sudo bramble backup {flags}");
+    println_escaped!(
+        "Each board writes its own backups. Next, on {names}, one at a time: sudo bramble backup {flags}"
+    );
 }
 
 /// Lists the unencrypted backups of all members. Those of an earlier history never expire.
 pub fn print_plain_files(destination: &Destination) {
     let plain = match destination.backups() {
         Ok(backups) => Vec::from_iter(backups.into_iter().filter(|backup| !backup.is_encrypted)),
-        Err(fault) => return println_escaped!("Warning: cannot look for unencrypted backups: {fault}"),
+        Err(fault) => {
+            return println_escaped!("Warning: cannot look for unencrypted backups: {fault}");
+        }
     };
     let Some(first) = plain.first() else { return };
     println_escaped!(

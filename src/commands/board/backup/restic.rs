@@ -22,7 +22,8 @@ use crate::terminal::{Result, failure};
 /// Keeps a daily copy for a week, and a weekly one for a month.
 const FORGET: [&str; 6] = ["forget", "--keep-daily", "7", "--keep-weekly", "4", "--prune"];
 
-/// Creates the repository and its password if they are missing, saves the volumes, and removes the expired copies.
+/// Creates the repository and its password if they are missing, saves the volumes, and removes the
+/// expired copies.
 pub fn back_up_volumes() -> Result<()> {
     access::check_is_root("only root can read the volumes")?;
     let service = Service::inspect()?;
@@ -33,7 +34,9 @@ pub fn back_up_volumes() -> Result<()> {
     let restic = Restic { repository: repository(&service)?, password: Path::new(PASSWORD) };
     if !restic.password.exists() {
         create_password(&restic.repository)?;
-        println_lossy!("Created {PASSWORD}. Keep a copy away from this board, because nothing else opens the repository.");
+        println_lossy!(
+            "Created {PASSWORD}. Keep a copy away from this board, because nothing else opens the repository."
+        );
         carried::refresh_or_warn(&service.config.dirs(), None);
         service.config.backups.iter().try_for_each(|_| back_up(&service))?;
     } else {
@@ -57,9 +60,12 @@ fn check_volumes_are_mounted(dir: &Path, settings: &Settings) -> Result<()> {
         .above(dir)
         .map(|mount| mount.point.clone())
         .find(|point| current.above(dir).all(|mount| mount.point != *point));
-    match unmounted.or_else(|| storage::links(settings).into_values().find(|target| !target.exists())) {
+    match unmounted
+        .or_else(|| storage::links(settings).into_values().find(|target| !target.exists()))
+    {
         Some(place) => {
-            Err(failure(format!("the volumes are below {}, which is missing", place.display())).hint("mount its disk"))
+            Err(failure(format!("the volumes are below {}, which is missing", place.display()))
+                .hint("mount its disk"))
         }
         None => Ok(()),
     }
@@ -71,12 +77,17 @@ fn repository(service: &Service) -> Result<OsString> {
         return Ok(volumes::default_repository(service)?.0.into());
     };
     if directory::is_unmounted(Path::new(&named), &Mounts::current()?) {
-        return Err(failure(format!("no disk is mounted for {}, which {SETTINGS} names", named.display())).hint("mount it"));
+        return Err(failure(format!(
+            "no disk is mounted for {}, which {SETTINGS} names",
+            named.display()
+        ))
+        .hint("mount it"));
     }
     Ok(named)
 }
 
-/// A password becomes the board's only once it has created the repository. Until then, it is kept aside for the next attempt.
+/// A password becomes the board's only once it has created the repository. Until then, it is kept
+/// aside for the next attempt.
 fn create_password(repository: &OsString) -> Result<()> {
     let candidate = Path::new(VOLUMES_STATE).join("new-password");
     if !candidate.exists() {
@@ -99,10 +110,15 @@ struct Restic<'a> {
 impl Restic<'_> {
     /// restic refuses to overwrite a repository. `if_existing` ends the remedy for that case.
     fn open_or_create(&self, if_existing: &str) -> Result<()> {
-        if succeeds(self.command(&["--no-lock", "cat", "config"]).stdout(Stdio::null()).stderr(Stdio::null()))? {
+        if succeeds(
+            self.command(&["--no-lock", "cat", "config"])
+                .stdout(Stdio::null())
+                .stderr(Stdio::null()),
+        )? {
             return Ok(());
         }
-        self.run(&["init"]).map_err(|error| error.remedy(format!("If the repository exists, {if_existing}")))
+        self.run(&["init"])
+            .map_err(|error| error.remedy(format!("If the repository exists, {if_existing}")))
     }
 
     fn run(&self, arguments: &[&str]) -> Result<()> {
@@ -113,17 +129,23 @@ impl Restic<'_> {
         }
     }
 
-    /// The repository is in a variable, because a URL may have a password. A cache would wear the card.
+    /// The repository is in a variable, because a URL may have a password. A cache would wear the
+    /// card.
     fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new("restic");
-        command.env(REPOSITORY, &self.repository).arg("--no-cache").arg("--password-file").arg(self.password);
+        command
+            .env(REPOSITORY, &self.repository)
+            .arg("--no-cache")
+            .arg("--password-file")
+            .arg(self.password);
         command.args(arguments).stdin(Stdio::null());
         command
     }
 }
 
 fn succeeds(restic: &mut Command) -> Result<bool> {
-    let status =
-        restic.status().map_err(|error| failure(format!("cannot run restic: {error}")).hint("run `sudo apt install restic`"))?;
+    let status = restic.status().map_err(|error| {
+        failure(format!("cannot run restic: {error}")).hint("run `sudo apt install restic`")
+    })?;
     Ok(status.success())
 }

@@ -33,28 +33,39 @@ pub enum Place {
 }
 
 impl Place {
-    /// Prefers the bucket of a `peer`, then a disk with backups under this board's names, `members`, and then the peer's directory.
+    /// Prefers the bucket of a `peer`, then a disk with backups under this board's names,
+    /// `members`, and then the peer's directory.
     pub fn find(service: &Service, members: &[String], peer: Option<Destination>) -> Result<Place> {
         if !service.has_default_backups() && !settings::is_first_trial() {
             return Ok(Place::Settled(installed_destination(service)));
         }
         Ok(match (peer, find_on_disks(members)?) {
-            (Some(destination @ Destination::Bucket(_)), _) => Place::Found { destination, is_encrypted: false },
-            (_, Some((dir, backup))) => {
-                Place::Found { destination: Destination::Directory(dir), is_encrypted: backup.is_encrypted }
+            (Some(destination @ Destination::Bucket(_)), _) => {
+                Place::Found { destination, is_encrypted: false }
             }
-            (Some(Destination::Directory(dir)), None) if Mounts::current()?.disk_holding(&dir).is_none() => Place::Unmounted(dir),
+            (_, Some((dir, backup))) => Place::Found {
+                destination: Destination::Directory(dir),
+                is_encrypted: backup.is_encrypted,
+            },
+            (Some(Destination::Directory(dir)), None)
+                if Mounts::current()?.disk_holding(&dir).is_none() =>
+            {
+                Place::Unmounted(dir)
+            }
             (Some(destination), None) => Place::Found { destination, is_encrypted: false },
             (None, None) => Place::Unknown,
         })
     }
 
-    /// The destination that may have the board's earlier backups. The error is a clause with its remedy.
+    /// The destination that may have the board's earlier backups. The error is a clause with its
+    /// remedy.
     pub fn destination(&self) -> Result<Option<&Destination>, String> {
         match self {
             Place::Settled(destination) => Ok(destination.as_ref()),
             Place::Found { destination, .. } => Ok(Some(destination)),
-            Place::Unmounted(dir) => Err(format!("no disk is mounted for {}. Mount its backup disk", dir.display())),
+            Place::Unmounted(dir) => {
+                Err(format!("no disk is mounted for {}. Mount its backup disk", dir.display()))
+            }
             Place::Unknown => Ok(None),
         }
     }
@@ -70,7 +81,8 @@ pub enum Resumption {
 }
 
 impl Resumption {
-    /// Plans to continue after a backup in a destination. `recorded` is the target that it describes.
+    /// Plans to continue after a backup in a destination. `recorded` is the target that it
+    /// describes.
     pub fn plan(
         service: &Service,
         earlier: Option<(&Destination, &BackupFile)>,
@@ -83,12 +95,20 @@ impl Resumption {
         }
         let Some((destination, backup)) = earlier else {
             return Resumption::Impossible(
-                recorded.destination.as_ref().map(|place| failure(format!("they used to go to {place}"))),
+                recorded
+                    .destination
+                    .as_ref()
+                    .map(|place| failure(format!("they used to go to {place}"))),
             );
         };
         let members = vec![service.config.name.clone(), backup.member.clone()];
-        match encryption.recipients().and_then(|recipients| Change::to(service, destination.clone(), recipients, members)) {
-            Ok(Change { destination: Some(Destination::Directory(dir)), .. }) if dir == Path::new(DEFAULT_BACKUP_DIR) => {
+        match encryption
+            .recipients()
+            .and_then(|recipients| Change::to(service, destination.clone(), recipients, members))
+        {
+            Ok(Change { destination: Some(Destination::Directory(dir)), .. })
+                if dir == Path::new(DEFAULT_BACKUP_DIR) =>
+            {
                 Resumption::Impossible(None)
             }
             Ok(change) => Resumption::Possible(Box::new(change)),
@@ -99,30 +119,56 @@ impl Resumption {
     /// Plans to send the backups to the place that had k3s's snapshots.
     pub fn after_snapshots(service: &Service, destination: Destination) -> Resumption {
         let encryption = service.encryption();
-        let access = if let Destination::Directory(dir) = &destination { check_can_enter(dir) } else { Ok(()) };
-        match access.and_then(|()| Change::to(service, destination, encryption.recipients()?, vec![service.config.name.clone()]))
-        {
+        let access = if let Destination::Directory(dir) = &destination {
+            check_can_enter(dir)
+        } else {
+            Ok(())
+        };
+        match access.and_then(|()| {
+            Change::to(
+                service,
+                destination,
+                encryption.recipients()?,
+                vec![service.config.name.clone()],
+            )
+        }) {
             Ok(change) => Resumption::Possible(Box::new(change)),
             Err(error) => Resumption::Impossible(Some(error)),
         }
     }
 
-    /// Plans the backups of a board that has joined a cluster. `members` are the names that it has had.
-    pub fn at(place: Place, service: &Service, members: Vec<String>, encryption: &Encryption) -> Resumption {
+    /// Plans the backups of a board that has joined a cluster. `members` are the names that it has
+    /// had.
+    pub fn at(
+        place: Place,
+        service: &Service,
+        members: Vec<String>,
+        encryption: &Encryption,
+    ) -> Resumption {
         let refused = |why: String| Resumption::Impossible(Some(failure(why)));
         let destination = match place {
             Place::Settled(_) => return Resumption::Settled,
             Place::Found { destination, is_encrypted: true } if *encryption == Encryption::Off => {
-                return refused(format!("those in {destination} were encrypted, so they need --recipient"));
+                return refused(format!(
+                    "those in {destination} were encrypted, so they need --recipient"
+                ));
             }
             Place::Found { destination, .. } => destination,
             Place::Unmounted(dir) => {
-                return refused(format!("the other board's go to {}, where this one has no disk", dir.display()));
+                return refused(format!(
+                    "the other board's go to {}, where this one has no disk",
+                    dir.display()
+                ));
             }
-            Place::Unknown if members.len() > 1 => return refused(format!("no mounted disk has backups of {}", members[0])),
+            Place::Unknown if members.len() > 1 => {
+                return refused(format!("no mounted disk has backups of {}", members[0]));
+            }
             Place::Unknown => return Resumption::Settled,
         };
-        match encryption.recipients().and_then(|recipients| Change::to(service, destination, recipients, members)) {
+        match encryption
+            .recipients()
+            .and_then(|recipients| Change::to(service, destination, recipients, members))
+        {
             Ok(change) => Resumption::Possible(Box::new(change)),
             Err(error) => Resumption::Impossible(Some(error)),
         }
@@ -137,7 +183,8 @@ impl Resumption {
         }
     }
 
-    /// Changes the settings of the running service, or says what the backups need. The restore has succeeded either way.
+    /// Changes the settings of the running service, or says what the backups need. The restore has
+    /// succeeded either way.
     pub fn apply(self, service: &Service) {
         match self {
             Resumption::Settled => {}
@@ -153,8 +200,8 @@ impl Resumption {
     }
 }
 
-/// Finds the earlier backups of `member` on the mounted disks, and makes the next start continue them. Otherwise prints what they
-/// need. It restarts nothing.
+/// Finds the earlier backups of `member` on the mounted disks, and makes the next start continue
+/// them. Otherwise prints what they need. It restarts nothing.
 pub fn resume_on_new_card(service: &Service, member: &str, encryption: &Encryption) {
     if service.has_default_backups()
         && let Err(why) = resume_found(service, member, encryption)
@@ -165,7 +212,8 @@ pub fn resume_on_new_card(service: &Service, member: &str, encryption: &Encrypti
 
 fn resume_found(service: &Service, member: &str, encryption: &Encryption) -> Result<()> {
     let newest = find_on_disks(&[member.to_owned()])?;
-    let (dir, backup) = newest.ok_or_else(|| failure(format!("no mounted disk has backups of {member}")))?;
+    let (dir, backup) =
+        newest.ok_or_else(|| failure(format!("no mounted disk has backups of {member}")))?;
     let recipients = encryption.recipients()?;
     let word = shell_word(&dir);
     if backup.is_encrypted && recipients.is_empty() {
@@ -174,7 +222,8 @@ fn resume_found(service: &Service, member: &str, encryption: &Encryption) -> Res
         );
         return Ok(());
     }
-    Change::to(service, Destination::Directory(dir), recipients, vec![member.to_owned()])?.write()?;
+    Change::to(service, Destination::Directory(dir), recipients, vec![member.to_owned()])?
+        .write()?;
     println_escaped!("Backups resume to {word}, which has the earlier ones of {member}.");
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! The service's backup settings: a drop-in, and a file of variables that only root can read.
 //!
-//! New settings are first written below `/run`, where they override the old ones until they are proven. A failure, a rerun after
-//! an interruption and a reboot all return to the old ones.
+//! New settings are first written below `/run`, where they override the old ones until they are
+//! proven. A failure, a rerun after an interruption and a reboot all return to the old ones.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,9 @@ use super::plan::{log_interval, mount_holder, writable_path};
 use crate::board::machine::access::{check_value, unit_text};
 use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
-use crate::board::machine::paths::{BACKUP_DROP_IN, BACKUP_VARIABLES, TRIAL_DROP_IN, TRIAL_VARIABLES};
+use crate::board::machine::paths::{
+    BACKUP_DROP_IN, BACKUP_VARIABLES, TRIAL_DROP_IN, TRIAL_VARIABLES,
+};
 use crate::board::machine::service::encryption::RECIPIENTS;
 use crate::board::machine::service::{Restart, Service, reload_units};
 use crate::board::operation::pending::is_on_trial;
@@ -54,17 +56,26 @@ pub struct BackupSettings {
 
 impl BackupSettings {
     /// Without a destination, the settings turn backups off. `recipients` is separated by commas.
-    pub fn new(destination: Option<&Destination>, recipients: &str, mounts: &Mounts) -> Result<BackupSettings> {
+    pub fn new(
+        destination: Option<&Destination>,
+        recipients: &str,
+        mounts: &Mounts,
+    ) -> Result<BackupSettings> {
         let mut variables = BTreeMap::from(CLEARED.map(|name| (name, String::new())));
         variables.insert(RECIPIENTS, recipients.to_owned());
         variables.extend(destination.map(Destination::variables).transpose()?.unwrap_or_default());
-        let ca =
-            variables.get("AWS_CA_BUNDLE").filter(|file| !file.is_empty()).map(|file| read_ca(Path::new(file))).transpose()?;
-        variables.extend(ca.as_ref().map(|(copy, _)| ("AWS_CA_BUNDLE", copy.display().to_string())));
+        let ca = variables
+            .get("AWS_CA_BUNDLE")
+            .filter(|file| !file.is_empty())
+            .map(|file| read_ca(Path::new(file)))
+            .transpose()?;
+        variables
+            .extend(ca.as_ref().map(|(copy, _)| ("AWS_CA_BUNDLE", copy.display().to_string())));
         variables.iter().try_for_each(|(name, value)| check_value(value, name))?;
         // Unlike the variables, this yields to /etc/default/bramble.
         let interval = destination.and_then(log_interval).unwrap_or_default();
-        let mut directives = format!("Environment=ETCD_BACKUP_LOG_INTERVAL={}s\n", interval.as_secs());
+        let mut directives =
+            format!("Environment=ETCD_BACKUP_LOG_INTERVAL={}s\n", interval.as_secs());
         if let Some(Destination::Directory(dir)) = destination
             && let Some(path) = writable_path(dir, mounts).map_err(failure)?
         {
@@ -80,18 +91,29 @@ impl BackupSettings {
         Ok(BackupSettings { variables, directives, ca })
     }
 
-    /// Whether a restart with these settings would change nothing. The sandbox's view of an added path may be outdated.
+    /// Whether a restart with these settings would change nothing. The sandbox's view of an added
+    /// path may be outdated.
     pub fn are_in_force(&self, service: &Service) -> Result<bool> {
-        let holds = |path, text| Ok::<_, CommandError>(folder::read_if_exists(Path::new(path))? == Some(text));
-        let are_kept = holds(KEPT.variables, self.assignments())? && holds(KEPT.drop_in, self.drop_in(&KEPT))?;
+        let holds = |path, text| {
+            Ok::<_, CommandError>(folder::read_if_exists(Path::new(path))? == Some(text))
+        };
+        let are_kept =
+            holds(KEPT.variables, self.assignments())? && holds(KEPT.drop_in, self.drop_in(&KEPT))?;
         let running = service.found.process_environment()?;
-        let is_backup_setting = |name: &&String| name.starts_with("ETCD_BACKUP_") || name.starts_with("AWS_");
-        let mut names = running.keys().chain(service.environment.iter().map(|(name, _)| name)).filter(is_backup_setting);
-        let are_loaded = names.all(|name| running.get(name).map_or("", String::as_str) == service.variable(name).unwrap_or(""));
+        let is_backup_setting =
+            |name: &&String| name.starts_with("ETCD_BACKUP_") || name.starts_with("AWS_");
+        let mut names = running
+            .keys()
+            .chain(service.environment.iter().map(|(name, _)| name))
+            .filter(is_backup_setting);
+        let are_loaded = names.all(|name| {
+            running.get(name).map_or("", String::as_str) == service.variable(name).unwrap_or("")
+        });
         Ok(are_kept && are_loaded && !self.directives.contains("ReadWritePaths"))
     }
 
-    /// Restarts the service with these settings, and keeps them if `prove` succeeds. The caller has considered the quorum.
+    /// Restarts the service with these settings, and keeps them if `prove` succeeds. The caller has
+    /// considered the quorum.
     pub fn apply(&self, service: &Service, prove: &dyn Fn() -> Result<()>) -> Result<()> {
         println_detail!("Restarting bramble.service with the new settings.");
         let outcome = self.write(&TRIAL).and_then(|()| restart(service)).and_then(|()| prove());
@@ -121,7 +143,8 @@ impl BackupSettings {
     }
 
     fn assignments(&self) -> String {
-        let lines: String = self.variables.iter().map(|(name, value)| format!("{name}='{value}'\n")).collect();
+        let lines: String =
+            self.variables.iter().map(|(name, value)| format!("{name}='{value}'\n")).collect();
         format!("{NOTICE} It overrides /etc/default/bramble.\n{lines}")
     }
 
@@ -132,7 +155,9 @@ impl BackupSettings {
 
 /// Whether there are trial settings, and no kept destination.
 pub fn is_first_trial() -> bool {
-    is_on_trial() && !folder::read(Path::new(KEPT.variables)).is_ok_and(|text| text.contains("ETCD_BACKUP_DIR="))
+    is_on_trial()
+        && !folder::read(Path::new(KEPT.variables))
+            .is_ok_and(|text| text.contains("ETCD_BACKUP_DIR="))
 }
 
 /// Ends a trial, and restarts the service with the kept settings.
@@ -147,11 +172,16 @@ fn restart(service: &Service) -> Result<()> {
     service.restart(Restart::Regardless)
 }
 
-/// Reads a CA file, and names the service's copy. The name depends on the contents, so the old settings keep their copy.
+/// Reads a CA file, and names the service's copy. The name depends on the contents, so the old
+/// settings keep their copy.
 fn read_ca(file: &Path) -> Result<(PathBuf, String)> {
     let text = folder::read(file)?;
     if text.contains("PRIVATE KEY") {
-        return Err(failure(format!("{} holds a private key", file.display())).hint("name a file with only the CA's certificate"));
+        return Err(failure(format!("{} holds a private key", file.display()))
+            .hint("name a file with only the CA's certificate"));
     }
-    Ok((Path::new(KEPT.variables).with_file_name(format!("ca-{:08x}.crt", crc32c(text.as_bytes()))), text))
+    Ok((
+        Path::new(KEPT.variables).with_file_name(format!("ca-{:08x}.crt", crc32c(text.as_bytes()))),
+        text,
+    ))
 }

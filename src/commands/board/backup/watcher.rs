@@ -1,4 +1,5 @@
-//! Watches the paths of `bramble-files.path`, which systemd does not do while `bramble-files.service` runs.
+//! Watches the paths of `bramble-files.path`, which systemd does not do while
+//! `bramble-files.service` runs.
 
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -16,10 +17,14 @@ pub fn unit_paths() -> impl Iterator<Item = &'static Path> {
 pub struct Watcher(OwnedFd);
 
 impl Watcher {
-    /// Watches each path, or else its nearest existing ancestor. Returns `None` if inotify is unavailable.
+    /// Watches each path, or else its nearest existing ancestor. Returns `None` if inotify is
+    /// unavailable.
     pub fn start<'a>(paths: impl IntoIterator<Item = &'a Path>) -> Option<Watcher> {
-        let events =
-            WatchFlags::ALL_EVENTS - WatchFlags::OPEN - WatchFlags::ACCESS - WatchFlags::CLOSE_NOWRITE - WatchFlags::MODIFY;
+        let events = WatchFlags::ALL_EVENTS
+            - WatchFlags::OPEN
+            - WatchFlags::ACCESS
+            - WatchFlags::CLOSE_NOWRITE
+            - WatchFlags::MODIFY;
         let queue = inotify::init(CreateFlags::CLOEXEC).ok()?;
         for path in paths {
             path.ancestors().find(|path| inotify::add_watch(&queue, *path, events).is_ok());
@@ -43,9 +48,16 @@ mod tests {
     fn notices<T>(watched: &str, action: impl FnOnce(&Path) -> io::Result<T>) -> bool {
         let dir = tempfile::tempdir().unwrap();
         for name in ["file", "other"] {
-            // Unlike `fs::write`, this opens no descriptor that another test's child process could inherit and close later.
-            rustix::fs::mknodat(rustix::fs::CWD, dir.path().join(name), rustix::fs::FileType::RegularFile, 0o600.into(), 0)
-                .unwrap();
+            // Unlike `fs::write`, this opens no descriptor that another test's child process could
+            // inherit and close later.
+            rustix::fs::mknodat(
+                rustix::fs::CWD,
+                dir.path().join(name),
+                rustix::fs::FileType::RegularFile,
+                0o600.into(),
+                0,
+            )
+            .unwrap();
         }
         let watcher = Watcher::start([dir.path().join(watched).as_path()]).unwrap();
         let _still_open = action(dir.path()).unwrap();

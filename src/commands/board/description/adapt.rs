@@ -8,9 +8,12 @@ use bramble_core::backup::Attachment;
 use super::rewrite::{self, Selector};
 use super::service::{self, ServiceRecord};
 use super::variables::{MEMORY_LIMIT, is_among};
-use crate::board::k3s::model::config::{DEFAULT_FILE, bound_addresses, setting_of_variable, split_flag};
+use crate::board::k3s::model::config::{
+    DEFAULT_FILE, bound_addresses, setting_of_variable, split_flag,
+};
 use crate::board::k3s::model::files::{
-    CONFIG_DIR, DEFAULT_SERVER_DIR, carried_key_path, is_node_identity, named_by_files, named_by_settings,
+    CONFIG_DIR, DEFAULT_SERVER_DIR, carried_key_path, is_node_identity, named_by_files,
+    named_by_settings,
 };
 use crate::board::k3s::model::installation::TOKEN;
 use crate::board::k3s::model::{K3sRecord, Settings, record};
@@ -22,9 +25,9 @@ const ADDRESSES: &str = "advertise-address bind-address node-ip node-external-ip
 /// Its other settings that belong to one board.
 const PER_BOARD: &str = "data-dir etcd-arg etcd-snapshot-dir flannel-iface node-*";
 /// The arguments of Kubernetes's components that do.
-const PER_BOARD_ARGUMENTS: &str =
-    "advertise-address hostname-override node-ip node-labels provider-id register-with-taints root-dir";
-/// The settings by which a server has found its cluster. The token's file and Bramble's drop-in take their place.
+const PER_BOARD_ARGUMENTS: &str = "advertise-address hostname-override node-ip node-labels provider-id register-with-taints root-dir";
+/// The settings by which a server has found its cluster. The token's file and Bramble's drop-in
+/// take their place.
 const JOINING: &str = "cluster-init datastore-* server token token-file";
 
 /// A description, with its records parsed.
@@ -51,7 +54,9 @@ pub struct Description {
 impl Description {
     /// Parses the carried files.
     pub fn of(carried: &[Attachment]) -> Description {
-        let is_record = |file: &Attachment| [record::PATH, service::PATH].iter().any(|path| file.path() == Path::new(path));
+        let is_record = |file: &Attachment| {
+            [record::PATH, service::PATH].iter().any(|path| file.path() == Path::new(path))
+        };
         let service = ServiceRecord::find(carried);
         Description {
             files: carried.iter().filter(|file| !is_record(file)).cloned().collect(),
@@ -73,14 +78,20 @@ impl Description {
         [named_by_settings(&settings), named_by_files(&self.files, &settings)].concat()
     }
 
-    /// The `carried` files, without those in k3s's directory that it does not read. Another program may rewrite such a file all day.
+    /// The `carried` files, without those in k3s's directory that it does not read. Another program
+    /// may rewrite such a file all day.
     pub fn essentials(carried: &[Attachment]) -> Vec<&Attachment> {
         let description = Description::of(carried);
         let settings = description.settings();
         let named = description.named_paths();
-        let is_read =
-            |path: &Path| named.iter().any(|named| named == path) || settings.iter().any(|known| known.is_config_file(path));
-        carried.iter().filter(|file| !file.path().starts_with(CONFIG_DIR) || is_read(file.path())).collect()
+        let is_read = |path: &Path| {
+            named.iter().any(|named| named == path)
+                || settings.iter().any(|known| known.is_config_file(path))
+        };
+        carried
+            .iter()
+            .filter(|file| !file.path().starts_with(CONFIG_DIR) || is_read(file.path()))
+            .collect()
     }
 
     /// The file that had `path`.
@@ -88,7 +99,8 @@ impl Description {
         self.files.iter().find(|file| file.path() == path.as_ref())
     }
 
-    /// Adapts the description of one board to another. `own` is an earlier one of that other board, and may be outdated.
+    /// Adapts the description of one board to another. `own` is an earlier one of that other board,
+    /// and may be outdated.
     pub fn for_other_board(mut self, own: Option<Description>) -> Result<Description> {
         if let Some(own) = own {
             return Ok(self.with_own(own));
@@ -111,7 +123,8 @@ impl Description {
         Ok(self)
     }
 
-    /// Takes the `own` settings and files whole. Only the token, the Secrets' key and the version must be the cluster's current ones.
+    /// Takes the `own` settings and files whole. Only the token, the Secrets' key and the version
+    /// must be the cluster's current ones.
     fn with_own(self, mut own: Description) -> Description {
         let differences = self.differences(&own).join(", ");
         if !differences.is_empty() {
@@ -126,29 +139,52 @@ impl Description {
             record.k3s_version = current.k3s_version;
             record.tuning.variables = current.tuning.variables;
         }
-        own.service.variables.extend(self.service.variables.into_iter().filter(|(name, _)| name != MEMORY_LIMIT));
+        own.service
+            .variables
+            .extend(self.service.variables.into_iter().filter(|(name, _)| name != MEMORY_LIMIT));
         own.service.boards = self.service.boards;
         own.service.backups = self.service.backups;
-        Description { encryption: self.encryption, own_encryption: own.encryption.clone(), is_same_node: true, ..own }
+        Description {
+            encryption: self.encryption,
+            own_encryption: own.encryption.clone(),
+            is_same_node: true,
+            ..own
+        }
     }
 
     /// The names of the shared settings, and of the files that they name, in which `other` differs.
     fn differences(&self, other: &Description) -> Vec<String> {
-        let (Some(own_settings), Some(other_settings)) = (self.settings(), other.settings()) else { return Vec::new() };
+        let (Some(own_settings), Some(other_settings)) = (self.settings(), other.settings()) else {
+            return Vec::new();
+        };
         let ours = select(&own_settings, &is_shared);
         let theirs = select(&other_settings, &is_shared);
-        let names = BTreeSet::from_iter(ours.keys().chain(theirs.keys()).filter(|name| ours.get(*name) != theirs.get(*name)));
+        let names = BTreeSet::from_iter(
+            ours.keys().chain(theirs.keys()).filter(|name| ours.get(*name) != theirs.get(*name)),
+        );
         let mut paths = self.named_paths();
-        paths.retain(|path| self.file(path).map(Attachment::contents) != other.file(path).map(Attachment::contents));
-        names.into_iter().map(ToString::to_string).chain(paths.iter().map(|path| path.display().to_string())).collect()
+        paths.retain(|path| {
+            self.file(path).map(Attachment::contents) != other.file(path).map(Attachment::contents)
+        });
+        names
+            .into_iter()
+            .map(ToString::to_string)
+            .chain(paths.iter().map(|path| path.display().to_string()))
+            .collect()
     }
 
     /// Bramble's drop-in is written before the installer runs, and so beside the default file.
     pub(super) fn use_default_config_file(&mut self) -> Result<()> {
         let default = Settings::of_files(&[], &[], &[])?;
-        let Some(settings) = self.settings().filter(|settings| settings.main_file != default.main_file) else { return Ok(()) };
+        let Some(settings) =
+            self.settings().filter(|settings| settings.main_file != default.main_file)
+        else {
+            return Ok(());
+        };
         self.remove(&|name, _| is_among(name, "config config-file"))?;
-        self.files.retain(|file| !default.is_config_file(file.path()) || settings.is_config_file(file.path()));
+        self.files.retain(|file| {
+            !default.is_config_file(file.path()) || settings.is_config_file(file.path())
+        });
         for file in self.files.iter_mut().filter(|file| settings.is_config_file(file.path())) {
             let name = file.path().strip_prefix(&settings.drop_in_dir);
             let path = name.map_or(DEFAULT_FILE.into(), |name| default.drop_in_dir.join(name));
@@ -158,14 +194,19 @@ impl Description {
         Ok(())
     }
 
-    /// Removes values from the flags, the variables and the configuration files. Returns the names of their settings.
+    /// Removes values from the flags, the variables and the configuration files. Returns the names
+    /// of their settings.
     fn remove(&mut self, is_removed: Selector<'_>) -> Result<Vec<String>> {
-        let (Some(settings), Some(record)) = (self.settings(), &mut self.k3s) else { return Ok(Vec::new()) };
+        let (Some(settings), Some(record)) = (self.settings(), &mut self.k3s) else {
+            return Ok(Vec::new());
+        };
         record.flags.retain(|flag| {
             let (name, value) = split_flag(flag);
             !is_removed(name, value)
         });
-        record.variables.retain(|variable, value| setting_of_variable(variable).is_none_or(|name| !is_removed(&name, value)));
+        record.variables.retain(|variable, value| {
+            setting_of_variable(variable).is_none_or(|name| !is_removed(&name, value))
+        });
         for file in self.files.iter_mut().filter(|file| settings.is_config_file(file.path())) {
             let text = rewrite::without(&String::from_utf8_lossy(file.contents()), is_removed);
             *file = Attachment::new(file.path(), file.mode(), text.into())?;
@@ -184,13 +225,17 @@ fn is_per_board(name: &str, value: &str) -> bool {
     is_address || is_among(name, PER_BOARD) || is_argument
 }
 
-/// Whether all servers are expected to have the value. Some installers give each server its own address as `tls-san`.
+/// Whether all servers are expected to have the value. Some installers give each server its own
+/// address as `tls-san`.
 fn is_shared(name: &str, value: &str) -> bool {
     !is_per_board(name, value) && !is_among(name, JOINING) && name != "tls-san"
 }
 
 /// The selected values, by the names of their settings.
-fn select<'a>(settings: &'a Settings, is_selected: Selector<'_>) -> BTreeMap<&'a str, Vec<&'a str>> {
+fn select<'a>(
+    settings: &'a Settings,
+    is_selected: Selector<'_>,
+) -> BTreeMap<&'a str, Vec<&'a str>> {
     let mut selected = settings.values();
     for (name, values) in &mut selected {
         values.retain(|value| is_selected(name, value));

@@ -1,6 +1,7 @@
 //! Makes this board match a description.
 //!
-//! The paths and modes in a description are untrusted, so only known paths are written, and with mode 0600 or 0644.
+//! The paths and modes in a description are untrusted, so only known paths are written, and with
+//! mode 0600 or 0644.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -20,12 +21,14 @@ use super::{rewrite, service, variables};
 use crate::board::k3s::model::additions::{MANIFESTS, MAX_MARKERS, SKIP_SUFFIX};
 use crate::board::k3s::model::facts::{ask_for_bootstrap, count};
 use crate::board::k3s::model::files::{
-    CONFIG_DIR, DEFAULT_SERVER_DIR, ENCRYPTION_KEY, KEPT_EXTENSION, NODE_PASSWORD, carried_key_path, is_below, is_node_identity,
-    is_restorable,
+    CONFIG_DIR, DEFAULT_SERVER_DIR, ENCRYPTION_KEY, KEPT_EXTENSION, NODE_PASSWORD,
+    carried_key_path, is_below, is_node_identity, is_restorable,
 };
 use crate::board::k3s::model::installation::{EXTRACTED_DIRS, TOKEN, host_name};
 use crate::board::k3s::model::prerequisites::lacks_data_dir;
-use crate::board::k3s::model::{Datastore, Fit, Installation, K3sRecord, Role, Settings, Tokens, carried_files, installer};
+use crate::board::k3s::model::{
+    Datastore, Fit, Installation, K3sRecord, Role, Settings, Tokens, carried_files, installer,
+};
 use crate::board::machine::folder;
 use crate::board::machine::paths::{OTHER_FILES, RESTORE_DIR};
 use crate::board::machine::service::Service;
@@ -66,7 +69,8 @@ pub struct Files {
     variables: BTreeMap<String, String>,
     /// The names of the settings and files that the board needs, but does not get.
     left_out: BTreeSet<String>,
-    /// The records, and k3s's files if their token fits the state. Its backups go on carrying them, whether they are put back or not.
+    /// The records, and k3s's files if their token fits the state. Its backups go on carrying them,
+    /// whether they are put back or not.
     carried: Vec<Attachment>,
     lacks_token: bool,
     encryption: Inheritance,
@@ -77,9 +81,11 @@ pub struct Files {
 }
 
 impl Files {
-    /// Compares the description with the board. A k3s with another datastore keeps its files, which that datastore needs.
+    /// Compares the description with the board. A k3s with another datastore keeps its files, which
+    /// that datastore needs.
     pub fn plan(service: &Service, state: Incoming<'_>) -> Result<Files> {
-        let k3s = Installation::read().map_err(|error| error.remedy("Correct that, or add --no-files"))?;
+        let k3s = Installation::read()
+            .map_err(|error| error.remedy("Correct that, or add --no-files"))?;
         let mut plan = Files::without_files(service, state)?;
         plan.plan_kubeadm_and_others(state.description)?;
         let tokens = k3s.tokens(&state.description.files);
@@ -88,12 +94,15 @@ impl Files {
             // The endpoint may be another name for this store.
             Datastore::External(_) => {
                 tokens.has_cas
-                    && [present.as_ref(), state.bootstrap].iter().all(|data| tokens.fit(key_of(*data), true) != Fit::Fits)
+                    && [present.as_ref(), state.bootstrap]
+                        .iter()
+                        .all(|data| tokens.fit(key_of(*data), true) != Fit::Fits)
             }
             datastore => datastore.is_own() && !matches!(k3s.role, Role::OtherUnit(_)),
         };
         if !has_other_datastore && k3s.role != Role::Agent {
-            let is_extracted = present.zip(state.bootstrap).is_some_and(|(old, new)| old.checksum == new.checksum);
+            let is_extracted =
+                present.zip(state.bootstrap).is_some_and(|(old, new)| old.checksum == new.checksum);
             plan.plan_k3s(&k3s, service, state, is_extracted)?;
         }
         plan.lacks_token = tokens.fit(key_of(state.bootstrap), true) == Fit::Lost;
@@ -127,8 +136,13 @@ impl Files {
         Ok(plan)
     }
 
-    /// The plan for a board that has joined the state's cluster. With `k3s`, that is to become a server.
-    pub fn for_member(k3s: Option<&Installation>, service: &Service, state: Incoming<'_>) -> Result<Files> {
+    /// The plan for a board that has joined the state's cluster. With `k3s`, that is to become a
+    /// server.
+    pub fn for_member(
+        k3s: Option<&Installation>,
+        service: &Service,
+        state: Incoming<'_>,
+    ) -> Result<Files> {
         let mut plan = Files { carried: files_to_carry(state)?, ..Files::default() };
         plan.encryption = Inheritance::plan(service, &state.description.encryption)?;
         plan.plan_service(service, state.description)?;
@@ -140,7 +154,10 @@ impl Files {
 
     /// Adds the settings that the service lacks. A variable that the owner has set here stays.
     fn plan_service(&mut self, service: &Service, description: &Description) -> Result<()> {
-        self.tuning = description.k3s.as_ref().and_then(|record| variables::inherit(record.tuning.clone(), service));
+        self.tuning = description
+            .k3s
+            .as_ref()
+            .and_then(|record| variables::inherit(record.tuning.clone(), service));
         let own = variables::of_owner(service)?;
         let mut wanted = description.service.variables.clone();
         wanted.retain(|name, _| !own.contains_key(name));
@@ -149,15 +166,21 @@ impl Files {
         let recorded = description.k3s.iter().flat_map(|record| record.tuning.variables.keys());
         let unusable = recorded.filter(|name| !tuning.variables.contains_key(*name)).cloned();
         let names = wanted.into_keys().chain(unusable).chain(description.service.left_out.clone());
-        self.left_out.extend(names.filter(|name| !own.contains_key(name) && !self.variables.contains_key(name)));
+        self.left_out.extend(
+            names.filter(|name| !own.contains_key(name) && !self.variables.contains_key(name)),
+        );
         Ok(())
     }
 
     fn plan_kubeadm_and_others(&mut self, description: &Description) -> Result<()> {
-        // A board with the same CA has valid certificates of its own, perhaps renewed, and the backup may be another board's.
-        let has_same_ca = description.file(Path::new(KUBEADM_PKI).join("ca.crt")).is_some_and(is_in_place);
+        // A board with the same CA has valid certificates of its own, perhaps renewed, and the
+        // backup may be another board's.
+        let has_same_ca =
+            description.file(Path::new(KUBEADM_PKI).join("ca.crt")).is_some_and(is_in_place);
         let of_k3s = files_of_k3s(description);
-        for file in description.files.iter().filter(|file| !of_k3s.contains(file) && !is_blank(file)) {
+        for file in
+            description.files.iter().filter(|file| !of_k3s.contains(file) && !is_blank(file))
+        {
             if is_below(file.path(), KUBEADM_PKI) {
                 self.add(file, FileAction::Create, (!has_same_ca).then_some(FileAction::Replace))?;
             } else {
@@ -167,7 +190,13 @@ impl Files {
         Ok(())
     }
 
-    fn plan_k3s(&mut self, k3s: &Installation, service: &Service, state: Incoming<'_>, is_extracted: bool) -> Result<()> {
+    fn plan_k3s(
+        &mut self,
+        k3s: &Installation,
+        service: &Service,
+        state: Incoming<'_>,
+        is_extracted: bool,
+    ) -> Result<()> {
         let description = state.description;
         let tokens = k3s.tokens(&description.files);
         let recovery = tokens.recovery(key_of(state.bootstrap), is_extracted);
@@ -181,16 +210,22 @@ impl Files {
             let clauses = description.warnings.iter().cloned().chain(description.missing_inputs());
             self.notes.extend(clauses.map(|clause| format!("Warning: {clause}.")));
         }
-        if needs_settings || description.file(NODE_PASSWORD).is_some_and(|file| !is_in_place(file)) {
+        if needs_settings || description.file(NODE_PASSWORD).is_some_and(|file| !is_in_place(file))
+        {
             self.keep_node_name(k3s, description)?;
         }
-        let server_dirs = if needs_settings { self.server_dirs(k3s, description) } else { vec![k3s.settings.server_dir()] };
+        let server_dirs = if needs_settings {
+            self.server_dirs(k3s, description)
+        } else {
+            vec![k3s.settings.server_dir()]
+        };
         if recovery.resets_cas {
             let dirs = server_dirs.iter().flat_map(|dir| EXTRACTED_DIRS.map(|name| dir.join(name)));
             self.outdated = dirs.filter(|dir| dir.exists()).collect();
         }
         let key = encryption_key(k3s, service, description);
-        let is_token_wanted = recovery.writes_token || tokens.carried.is_some() && tokens.carried == tokens.file;
+        let is_token_wanted =
+            recovery.writes_token || tokens.carried.is_some() && tokens.carried == tokens.file;
 
         for dir in &server_dirs {
             if needs_settings {
@@ -216,10 +251,17 @@ impl Files {
                 continue;
             }
             if is_node_identity(path) {
-                self.add(file, FileAction::Create, description.is_same_node.then_some(FileAction::Replace))?;
-            } else if (needs_settings || self.is_outdated(path)) && server_dirs.iter().any(|dir| is_restorable(path, dir)) {
+                self.add(
+                    file,
+                    FileAction::Create,
+                    description.is_same_node.then_some(FileAction::Replace),
+                )?;
+            } else if (needs_settings || self.is_outdated(path))
+                && server_dirs.iter().any(|dir| is_restorable(path, dir))
+            {
                 self.add(file, FileAction::Create, Some(FileAction::Extract))?;
-            } else if needs_settings && let Some(staged) = in_default_server_dir(file, description) {
+            } else if needs_settings && let Some(staged) = in_default_server_dir(file, description)
+            {
                 self.add(&staged, FileAction::Create, Some(FileAction::Extract))?;
             } else if !is_in_place(file) {
                 self.files.push((file.clone(), FileAction::Extract));
@@ -228,10 +270,13 @@ impl Files {
         Ok(())
     }
 
-    /// Local volumes are bound to the node's name. cloud-init may reset the host's name at each boot, so the name becomes a setting.
+    /// Local volumes are bound to the node's name. cloud-init may reset the host's name at each
+    /// boot, so the name becomes a setting.
     fn keep_node_name(&mut self, k3s: &Installation, description: &Description) -> Result<()> {
         let former_host = description.k3s.as_ref().and_then(|record| record.host_name.as_ref());
-        let (Some(settings), Some(former_host)) = (description.settings(), former_host) else { return Ok(()) };
+        let (Some(settings), Some(former_host)) = (description.settings(), former_host) else {
+            return Ok(());
+        };
         let node = settings.node_name(former_host);
         let host = host_name();
         if settings.node_name(&host) == node || k3s.settings.get("node-name").is_some() {
@@ -240,15 +285,21 @@ impl Files {
         self.notes
             .push(format!("This host is called {host}, so k3s gets `node-name: {node}`, to which local volumes are bound."));
         let path = k3s.settings.drop_in_dir.join(NODE_NAME_FILE);
-        self.add(&Attachment::new(&path, 0o644, rewrite::line("node-name", &[node]).into())?, FileAction::Create, None)
+        self.add(
+            &Attachment::new(&path, 0o644, rewrite::line("node-name", &[node]).into())?,
+            FileAction::Create,
+            None,
+        )
     }
 
     /// The directories that k3s may use once the described settings are back.
     fn server_dirs(&mut self, k3s: &Installation, description: &Description) -> Vec<PathBuf> {
-        // Without a unit, the board's settings may come from an earlier run, and are as little trusted as the description.
+        // Without a unit, the board's settings may come from an earlier run, and are as little
+        // trusted as the description.
         let is_missing = |dir: &Path| lacks_data_dir(dir, description.k3s.as_ref());
         let is_usable = k3s.unit.is_some() && !is_missing(&k3s.settings.server_dir());
-        let mut dirs = vec![if is_usable { k3s.settings.server_dir() } else { DEFAULT_SERVER_DIR.into() }];
+        let mut dirs =
+            vec![if is_usable { k3s.settings.server_dir() } else { DEFAULT_SERVER_DIR.into() }];
         for dir in description.settings().iter().chain([&k3s.settings]).map(Settings::server_dir) {
             if dirs.contains(&dir) || is_missing(&dir) {
                 continue;
@@ -256,7 +307,10 @@ impl Files {
             if can_be_server_dir(&dir, description) {
                 dirs.push(dir);
             } else {
-                self.left_out.insert(format!("the token and the keys in {}, which is no directory of k3s", dir.display()));
+                self.left_out.insert(format!(
+                    "the token and the keys in {}, which is no directory of k3s",
+                    dir.display()
+                ));
             }
         }
         dirs
@@ -266,13 +320,23 @@ impl Files {
         self.outdated.iter().any(|dir| path.starts_with(dir))
     }
 
-    fn add(&mut self, file: &Attachment, if_missing: FileAction, if_different: Option<FileAction>) -> Result<()> {
+    fn add(
+        &mut self,
+        file: &Attachment,
+        if_missing: FileAction,
+        if_different: Option<FileAction>,
+    ) -> Result<()> {
         let action = match fs::read(file.path()) {
             _ if self.is_outdated(file.path()) => Some(if_missing),
             Ok(own) if own == file.contents() => None,
             Ok(_) => if_different,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Some(if_missing),
-            Err(error) => return Err(failure(format!("{}, or add --no-files", Fault::io("read", file.path(), &error)))),
+            Err(error) => {
+                return Err(failure(format!(
+                    "{}, or add --no-files",
+                    Fault::io("read", file.path(), &error)
+                )));
+            }
         };
         self.files.extend(action.map(|action| (file.clone(), action)));
         Ok(())
@@ -287,13 +351,16 @@ impl Files {
     pub fn describe(&self, plan: &mut Plan) {
         let paths = |is_listed: fn(&FileAction) -> bool| {
             Vec::from_iter(
-                self.files.iter().filter(|(_, action)| is_listed(action)).map(|(file, _)| file.path().display().to_string()),
+                self.files
+                    .iter()
+                    .filter(|(_, action)| is_listed(action))
+                    .map(|(file, _)| file.path().display().to_string()),
             )
         };
         let mut returning = paths(|action| !matches!(action, FileAction::Extract));
         if let Some(tuning) = &self.tuning {
-            let flags =
-                [(tuning.tls, " --tls"), (tuning.low_wear, " --low-wear")].map(|(is_on, flag)| if is_on { flag } else { "" });
+            let flags = [(tuning.tls, " --tls"), (tuning.low_wear, " --low-wear")]
+                .map(|(is_on, flag)| if is_on { flag } else { "" });
             returning.push(format!("the settings of `k3s switch{}`", flags.concat()));
             if tuning.long_commit && MountOption::for_this_kernel() == MountOption::LongCommit {
                 plan.say(remount::long_commit_notice());
@@ -306,20 +373,30 @@ impl Files {
         let lists = [
             ("Putting back".to_owned(), returning),
             (format!("Keeping what is in the way as *.{KEPT_EXTENSION}N"), renamed),
-            ("Saving for you to put back".to_owned(), saved.iter().map(|path| format!("{OTHER_FILES}{path}")).collect()),
+            (
+                "Saving for you to put back".to_owned(),
+                saved.iter().map(|path| format!("{OTHER_FILES}{path}")).collect(),
+            ),
         ];
         let sentences = Vec::from_iter(
-            lists.iter().filter(|(_, list)| !list.is_empty()).map(|(words, list)| format!("{words}: {}", list.join(", "))),
+            lists
+                .iter()
+                .filter(|(_, list)| !list.is_empty())
+                .map(|(words, list)| format!("{words}: {}", list.join(", "))),
         );
         if !sentences.is_empty() {
             plan.say(sentences.join(". "));
         }
         if !self.left_out.is_empty() {
             let names = Vec::from_iter(self.left_out.iter().cloned()).join(", ");
-            plan.say(format!("Warning: left out, for you to set if this board needs them: {names}"));
+            plan.say(format!(
+                "Warning: left out, for you to set if this board needs them: {names}"
+            ));
         }
         if self.left_out.contains("data-dir") {
-            plan.say(format!("If you set data-dir, first run: sudo cp -a {DEFAULT_SERVER_DIR} DATA_DIR/"));
+            plan.say(format!(
+                "If you set data-dir, first run: sudo cp -a {DEFAULT_SERVER_DIR} DATA_DIR/"
+            ));
         }
         plan.lines.extend_from_slice(&self.notes);
         self.encryption.describe(plan);
@@ -353,13 +430,16 @@ impl Files {
         }
         // The CA and the token come last: a rerun that finds them leaves the other files alone.
         let mut files: Vec<_> = self.files.iter().collect();
-        files.sort_by_key(|(file, _)| file.path() == Path::new(KUBEADM_PKI).join("ca.crt") || file.path().ends_with("token"));
+        files.sort_by_key(|(file, _)| {
+            file.path() == Path::new(KUBEADM_PKI).join("ca.crt") || file.path().ends_with("token")
+        });
         for (file, action) in files {
             let path = match action {
                 FileAction::Create | FileAction::Replace => file.path().to_owned(),
                 FileAction::Extract => {
                     folder::create_dir(Path::new(RESTORE_DIR), 0o700)?;
-                    Path::new(OTHER_FILES).join(file.path().strip_prefix("/").unwrap_or(file.path()))
+                    Path::new(OTHER_FILES)
+                        .join(file.path().strip_prefix("/").unwrap_or(file.path()))
                 }
             };
             write(&path, file)?;
@@ -367,20 +447,25 @@ impl Files {
         Ok(())
     }
 
-    /// Makes the service's backups carry the state's token. The old store must have been moved aside, with its own copy.
+    /// Makes the service's backups carry the state's token. The old store must have been moved
+    /// aside, with its own copy.
     pub fn update_carried(&self, service: &Service) -> Result<()> {
         if self.carried.is_empty() {
             return Ok(());
         }
         let has_k3s = Tokens::of_carried(&self.carried).carried.is_some();
         let present = carried_files(service);
-        let stays = |path: &Path| if has_k3s { is_below(path, KUBEADM_PKI) } else { path != Path::new(service::PATH) };
+        let stays = |path: &Path| {
+            if has_k3s { is_below(path, KUBEADM_PKI) } else { path != Path::new(service::PATH) }
+        };
         let others = present.iter().filter(|file| stays(file.path()));
-        Ok(Attachments::new(others.chain(&self.carried).cloned())?.store(&service.config.dirs().carried_files())?)
+        Ok(Attachments::new(others.chain(&self.carried).cloned())?
+            .store(&service.config.dirs().carried_files())?)
     }
 }
 
-/// The warning if the installed k3s is not the one that the state had. It would start on that state at once.
+/// The warning if the installed k3s is not the one that the state had. It would start on that state
+/// at once.
 fn other_installation(service: &Service, description: &Description) -> Option<String> {
     let recorded = description.k3s.as_ref()?;
     let installed = K3sRecord::installed(service)?;
@@ -394,8 +479,13 @@ fn other_installation(service: &Service, description: &Description) -> Option<St
     }
 }
 
-/// The key of the state's encrypted Secrets. If its description has none, the board's own may be the only one of that cluster.
-fn encryption_key(k3s: &Installation, service: &Service, description: &Description) -> Option<Vec<u8>> {
+/// The key of the state's encrypted Secrets. If its description has none, the board's own may be
+/// the only one of that cluster.
+fn encryption_key(
+    k3s: &Installation,
+    service: &Service,
+    description: &Description,
+) -> Option<Vec<u8>> {
     let path = carried_key_path();
     if let Some(file) = description.file(&path) {
         return Some(file.contents().to_vec());
@@ -409,14 +499,20 @@ fn encryption_key(k3s: &Installation, service: &Service, description: &Descripti
     fs::read(k3s.settings.server_dir().join(ENCRYPTION_KEY)).ok().or_else(copy)
 }
 
-/// The recorded `.skip` files, for the server directory `dir`. An attachment's path cannot lead out of it.
+/// The recorded `.skip` files, for the server directory `dir`. An attachment's path cannot lead out
+/// of it.
 fn skip_markers(description: &Description, dir: &Path) -> Vec<Attachment> {
-    let names = description.k3s.iter().flat_map(|record| &record.skip_markers).filter(|name| name.ends_with(SKIP_SUFFIX));
+    let names = description
+        .k3s
+        .iter()
+        .flat_map(|record| &record.skip_markers)
+        .filter(|name| name.ends_with(SKIP_SUFFIX));
     let paths = names.take(MAX_MARKERS).map(|name| format!("{}/{MANIFESTS}/{name}", dir.display()));
     paths.filter_map(|path| Attachment::new(Path::new(&path), 0o600, Vec::new()).ok()).collect()
 }
 
-/// A file of a missing `data-dir`, moved to the default one. If the disk is lost, the owner copies that whole directory.
+/// A file of a missing `data-dir`, moved to the default one. If the disk is lost, the owner copies
+/// that whole directory.
 fn in_default_server_dir(file: &Attachment, description: &Description) -> Option<Attachment> {
     let dir = description.settings()?.server_dir();
     if !lacks_data_dir(&dir, description.k3s.as_ref()) || !is_restorable(file.path(), &dir) {

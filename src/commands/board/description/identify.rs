@@ -27,8 +27,9 @@ pub struct Earlier<'a> {
 }
 
 impl Earlier<'_> {
-    /// The newest description of the k3s server on the board `name`, in the same cluster as `current`. The search ends with an error
-    /// at an unreadable backup, because an older one may have outdated settings.
+    /// The newest description of the k3s server on the board `name`, in the same cluster as
+    /// `current`. The search ends with an error at an unreadable backup, because an older one may
+    /// have outdated settings.
     fn find(self, name: &str, current: &Description) -> Result<Option<Description>, String> {
         let token = |description: &Description| Tokens::of_carried(&description.files).carried;
         let is_related = |other: &Description| match current.k3s {
@@ -38,14 +39,22 @@ impl Earlier<'_> {
         if matches!(self.destination, Destination::Directory(dir) if !dir.exists()) {
             return Ok(None);
         }
-        let mut backups = self.destination.backups().map_err(|fault| unreadable(name, &fault.to_string()))?;
+        let mut backups =
+            self.destination.backups().map_err(|fault| unreadable(name, &fault.to_string()))?;
         backups.retain(|backup| backup.is_of(name));
         backups.sort_by_key(|backup| Reverse((backup.revision, backup.sequence)));
         for backup in backups.iter().take(MAX_BACKUPS) {
-            let headers =
-                read_headers(self.destination, backup, self.identities).map_err(|fault| unreadable(name, &fault.to_string()))?;
-            if headers.lineage.is_none() && headers.attachments.is_empty() && !self.ledger.has(backup) {
-                let cause = if backup.is_encrypted { "needs its key as --identity FILE" } else { "is damaged, or too old" };
+            let headers = read_headers(self.destination, backup, self.identities)
+                .map_err(|fault| unreadable(name, &fault.to_string()))?;
+            if headers.lineage.is_none()
+                && headers.attachments.is_empty()
+                && !self.ledger.has(backup)
+            {
+                let cause = if backup.is_encrypted {
+                    "needs its key as --identity FILE"
+                } else {
+                    "is damaged, or too old"
+                };
                 return Err(unreadable(name, &format!("{} {cause}", backup.name)));
             }
             let other = Description::of(&headers.attachments);
@@ -56,8 +65,8 @@ impl Earlier<'_> {
         Ok(None)
     }
 
-    /// The description of the first of the cluster's boards that was a k3s server, or else `current` with a warning for each board
-    /// whose backups are unreadable.
+    /// The description of the first of the cluster's boards that was a k3s server, or else
+    /// `current` with a warning for each board whose backups are unreadable.
     fn any_server_or(self, mut current: Description) -> Description {
         for board in current.service.roster() {
             match self.find(&board.name, &current) {
@@ -74,8 +83,13 @@ fn unreadable(name: &str, why: &str) -> String {
     format!("the own settings of {name}, such as its node-name and taints, cannot be read: {why}")
 }
 
-/// Adapts the files that came with a store. `is_same_member` decides whose they are if their records do not.
-pub fn for_this_board(carried: &[Attachment], is_same_member: bool, earlier: Option<Earlier<'_>>) -> Result<Description> {
+/// Adapts the files that came with a store. `is_same_member` decides whose they are if their
+/// records do not.
+pub fn for_this_board(
+    carried: &[Attachment],
+    is_same_member: bool,
+    earlier: Option<Earlier<'_>>,
+) -> Result<Description> {
     let mut description = Description::of(carried);
     // The newest state may come from a member without k3s.
     if let (None, Some(earlier)) = (&description.k3s, earlier) {
@@ -93,16 +107,26 @@ pub fn for_this_board(carried: &[Attachment], is_same_member: bool, earlier: Opt
     description.is_same_node = is_same_board || is_single;
     let is_of_cluster = description.k3s.is_some() || !description.service.boards.is_empty();
     if is_of_cluster && !description.is_same_node {
-        description = description.for_board(&here.clone().unwrap_or_else(host_name), Ok(earlier), here.is_some())?;
+        description = description.for_board(
+            &here.clone().unwrap_or_else(host_name),
+            Ok(earlier),
+            here.is_some(),
+        )?;
         description.service.board = here;
     }
     description.for_this_card()
 }
 
 impl Description {
-    /// Adapts the description of another board to the board `name`, with the settings from its `earlier` backups. An error there is
-    /// the reason why they cannot be reached. A board that `has_history` is expected to have had settings of its own.
-    pub fn for_board(self, name: &str, earlier: Result<Option<Earlier<'_>>, String>, has_history: bool) -> Result<Description> {
+    /// Adapts the description of another board to the board `name`, with the settings from its
+    /// `earlier` backups. An error there is the reason why they cannot be reached. A board that
+    /// `has_history` is expected to have had settings of its own.
+    pub fn for_board(
+        self,
+        name: &str,
+        earlier: Result<Option<Earlier<'_>>, String>,
+        has_history: bool,
+    ) -> Result<Description> {
         let own = match earlier {
             Ok(Some(earlier)) => earlier.find(name, &self),
             Err(why) if has_history => Err(unreadable(name, &why)),
@@ -122,12 +146,20 @@ impl Description {
         Ok(description)
     }
 
-    /// The inputs that this card lacks, and that the owner could still supply. Each is a clause with its remedy.
+    /// The inputs that this card lacks, and that the owner could still supply. Each is a clause
+    /// with its remedy.
     pub fn missing_inputs(&self) -> Vec<String> {
         let disk = |point: &PathBuf| {
-            format!("no disk is mounted at {}, which held k3s's data or volumes: mount it first", point.display())
+            format!(
+                "no disk is mounted at {}, which held k3s's data or volumes: mount it first",
+                point.display()
+            )
         };
-        self.unreadable_settings.iter().cloned().chain(self.k3s.iter().flat_map(unmounted).map(disk)).collect()
+        self.unreadable_settings
+            .iter()
+            .cloned()
+            .chain(self.k3s.iter().flat_map(unmounted).map(disk))
+            .collect()
     }
 
     /// Moves a custom configuration file to the default path, unless k3s is installed.

@@ -11,8 +11,9 @@
 //! place.rs      checks and writes one of its files
 //! ```
 //!
-//! A description is a set of files. Two of them are records, which exist on no board: k3s's and the service's. Backups, the data
-//! directory and invitations all carry the same set, and none of them is trusted.
+//! A description is a set of files. Two of them are records, which exist on no board: k3s's and the
+//! service's. Backups, the data directory and invitations all carry the same set, and none of them
+//! is trusted.
 
 mod adapt;
 mod apply;

@@ -5,7 +5,8 @@ use crate::board::k3s::model::config::entries;
 /// Tells by a setting's name and one of its values whether that value is meant.
 pub type Selector<'a> = &'a dyn Fn(&str, &str) -> bool;
 
-/// Returns `text` without the selected values. The other lines stay as they are, unless they depend on removed ones.
+/// Returns `text` without the selected values. The other lines stay as they are, unless they depend
+/// on removed ones.
 pub fn without(text: &str, is_removed: Selector<'_>) -> String {
     let edited: String = blocks(text).iter().map(|block| regenerate(block, is_removed)).collect();
     let regenerated = regenerate(text, is_removed);
@@ -14,8 +15,13 @@ pub fn without(text: &str, is_removed: Selector<'_>) -> String {
 
 /// The line that makes one setting.
 pub fn line(name: &str, values: &[impl AsRef<str>]) -> String {
-    let quoted = Vec::from_iter(values.iter().map(|value| bramble_core::json::to_string(&value.as_ref())));
-    if let [only] = &quoted[..] { format!("{name}: {only}\n") } else { format!("{name}: [{}]\n", quoted.join(", ")) }
+    let quoted =
+        Vec::from_iter(values.iter().map(|value| bramble_core::json::to_string(&value.as_ref())));
+    if let [only] = &quoted[..] {
+        format!("{name}: {only}\n")
+    } else {
+        format!("{name}: [{}]\n", quoted.join(", "))
+    }
 }
 
 /// Splits `text` before each line that can start a top-level key.
@@ -23,7 +29,9 @@ fn blocks(text: &str) -> Vec<String> {
     let mut blocks: Vec<String> = Vec::new();
     for line in text.split_inclusive('\n') {
         match blocks.last_mut() {
-            Some(block) if line.starts_with(|c: char| c.is_whitespace() || "#-]}".contains(c)) => *block += line,
+            Some(block) if line.starts_with(|c: char| c.is_whitespace() || "#-]}".contains(c)) => {
+                *block += line
+            }
             _ => blocks.push(line.to_owned()),
         }
     }
@@ -35,7 +43,9 @@ fn regenerate(text: &str, is_removed: Selector<'_>) -> String {
     let mut remaining = String::new();
     let mut has_changed = false;
     for (name, values) in entries(text).unwrap_or_default() {
-        let kept = Vec::from_iter(values.iter().filter(|value| !is_removed(name.trim_end_matches('+'), value)));
+        let kept = Vec::from_iter(
+            values.iter().filter(|value| !is_removed(name.trim_end_matches('+'), value)),
+        );
         has_changed |= kept.len() < values.len();
         if !kept.is_empty() || values.is_empty() {
             remaining += &line(&name, &kept);
@@ -58,7 +68,11 @@ mod tests {
             ("node-ip: &own x\ntls-san: *own\n", "tls-san: \"x\"\n"),
             ("\u{feff}a: 1", "\u{feff}a: 1"),
         ] {
-            assert_eq!(without(text, &|name, value| name == "node-ip" || value == "gone"), expected, "{text}");
+            assert_eq!(
+                without(text, &|name, value| name == "node-ip" || value == "gone"),
+                expected,
+                "{text}"
+            );
         }
     }
 }

@@ -12,7 +12,8 @@ use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::machine::service::Service;
 use crate::terminal::Result;
 
-/// The path under which backups carry the record, with the version of its format. No such file exists on a board.
+/// The path under which backups carry the record, with the version of its format. No such file
+/// exists on a board.
 pub const PATH: &str = "/var/lib/bramble/service-record-1.json";
 
 /// The record. It holds no secret.
@@ -40,7 +41,8 @@ pub struct BackupTarget {
 
 impl BackupTarget {
     pub fn new(destination: Option<&Destination>, recipients: &str) -> BackupTarget {
-        let destination = destination.map(ToString::to_string).filter(|place| place != DEFAULT_BACKUP_DIR);
+        let destination =
+            destination.map(ToString::to_string).filter(|place| place != DEFAULT_BACKUP_DIR);
         BackupTarget { destination, recipients: recipients.to_owned() }
     }
 }
@@ -48,20 +50,27 @@ impl BackupTarget {
 impl ServiceRecord {
     /// Describes the service, with `target` in place of its present one.
     pub fn of(service: &Service, target: Option<&BackupTarget>) -> Result<ServiceRecord> {
-        let (portable, others): (BTreeMap<_, _>, _) =
-            variables::of_owner(service)?.into_iter().partition(|(name, value)| variables::is_portable(name, value));
+        let (portable, others): (BTreeMap<_, _>, _) = variables::of_owner(service)?
+            .into_iter()
+            .partition(|(name, value)| variables::is_portable(name, value));
         let destination = service.config.backups.as_ref().map(Destination::of);
         let present = BackupTarget::new(destination.as_ref(), service.recipients());
         Ok(ServiceRecord {
             variables: portable,
             left_out: others.into_keys().collect(),
             backups: target.cloned().unwrap_or(present),
-            boards: service.boards.iter().flat_map(|(roster, _)| &roster.boards).map(Board::argument).collect(),
+            boards: service
+                .boards
+                .iter()
+                .flat_map(|(roster, _)| &roster.boards)
+                .map(Board::argument)
+                .collect(),
             board: service.boards.as_ref().map(|(_, this)| this.name.clone()),
         })
     }
 
-    /// The record among `files`. Without one, the service had the package's settings, as far as anything tells.
+    /// The record among `files`. Without one, the service had the package's settings, as far as
+    /// anything tells.
     pub fn find(files: &[Attachment]) -> ServiceRecord {
         let file = files.iter().find(|file| file.path() == Path::new(PATH));
         file.and_then(|file| serde_json::from_slice(file.contents()).ok()).unwrap_or_default()
@@ -72,7 +81,11 @@ impl ServiceRecord {
         if *self == ServiceRecord::default() {
             return Ok(None);
         }
-        Ok(Some(Attachment::new(Path::new(PATH), 0o600, bramble_core::json::to_string(self).into())?))
+        Ok(Some(Attachment::new(
+            Path::new(PATH),
+            0o600,
+            bramble_core::json::to_string(self).into(),
+        )?))
     }
 
     /// The valid ones among the boards.

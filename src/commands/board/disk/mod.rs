@@ -1,4 +1,5 @@
-//! `disk`: moves the service's store to another disk, or adopts the store that is there. It deletes and overwrites no store.
+//! `disk`: moves the service's store to another disk, or adopts the store that is there. It deletes
+//! and overwrites no store.
 //!
 //! ```text
 //! place.rs   the new data directory, and its settings
@@ -54,10 +55,13 @@ pub struct DiskArgs {
 impl DiskArgs {
     /// Runs the command.
     pub fn run(&self) -> Result<()> {
-        operation::run(Kind::Disk, Some(self.command()), &self.invocation, |operation| self.change(operation))
+        operation::run(Kind::Disk, Some(self.command()), &self.invocation, |operation| {
+            self.change(operation)
+        })
     }
 
-    /// The command line, for any working directory. It leaves the choice of a store to that run, because either may change.
+    /// The command line, for any working directory. It leaves the choice of a store to that run,
+    /// because either may change.
     fn command(&self) -> String {
         format!("sudo bramble disk {}", location_word(&self.dir))
     }
@@ -66,7 +70,9 @@ impl DiskArgs {
         let service = Service::inspect()?;
         service.check_uses_variables()?;
         if service.config.wal_dir.is_some() || service.config.dirs().wal.is_symlink() {
-            return Err(failure("the WAL is in a separate directory, and `bramble disk` moves only a whole store"));
+            return Err(failure(
+                "the WAL is in a separate directory, and `bramble disk` moves only a whole store",
+            ));
         }
         let place = Place::resolve(&lossless::path(&self.dir))?;
         if place.is(&service.config.data_dir) {
@@ -75,21 +81,36 @@ impl DiskArgs {
         Staging::check_replaceable(&place.dir)?;
         let present = Store::inspect(&service.config)?;
         let (disk, _) = Store::lock(&place.found, None)?;
-        println_escaped!("Present store, in {}: {}", service.config.data_dir.display(), describe(&present));
+        println_escaped!(
+            "Present store, in {}: {}",
+            service.config.data_dir.display(),
+            describe(&present)
+        );
         println_escaped!("Store in {}: {}", place.found.display(), describe(&disk));
         let step = self.decide(&present, &disk)?;
         let files = match step {
-            DiskAction::Adopt | DiskAction::AdoptInstead => files_of(&service, &DataDir::at(&place.found), &disk)?,
+            DiskAction::Adopt | DiskAction::AdoptInstead => {
+                files_of(&service, &DataDir::at(&place.found), &disk)?
+            }
             DiskAction::Move | DiskAction::AwaitRestore => Files::default(),
         };
-        let mut plan = Plan { risks: risks(&service, &place, step), ..Plan::new(headline(step, &place)) };
+        let mut plan =
+            Plan { risks: risks(&service, &place, step), ..Plan::new(headline(step, &place)) };
         if service.boards.is_some() {
             plan.say("Meanwhile, a Kubernetes server on this board has no datastore, and may restart. Its pods keep running.");
         }
         if matches!(step, DiskAction::Move) {
-            plan.say(format!("To go back: sudo bramble disk {}", shell_word(&service.config.data_dir)));
+            plan.say(format!(
+                "To go back: sudo bramble disk {}",
+                shell_word(&service.config.data_dir)
+            ));
         }
-        if place.dir.ancestors().find(|dir| dir.exists()).is_some_and(|dir| service.would_lengthen_commits(dir)) {
+        if place
+            .dir
+            .ancestors()
+            .find(|dir| dir.exists())
+            .is_some_and(|dir| service.would_lengthen_commits(dir))
+        {
             plan.say(remount::long_commit_notice());
         }
         files.describe(&mut plan);
@@ -122,13 +143,21 @@ impl DiskArgs {
         })
     }
 
-    fn switch(&self, service: &Service, place: &Place, step: DiskAction, disk: &Store, files: &Files) -> Result<()> {
+    fn switch(
+        &self,
+        service: &Service,
+        place: &Place,
+        step: DiskAction,
+        disk: &Store,
+        files: &Files,
+    ) -> Result<()> {
         service.stop()?;
         let prepare = || {
             let (present, lock) = Store::lock(&service.config.data_dir, None)?;
             // Clients could write until the stop.
             if self.decide(&present, disk)? != step {
-                return Err(failure("the present store has changed meanwhile").remedy("Run this command again"));
+                return Err(failure("the present store has changed meanwhile")
+                    .remedy("Run this command again"));
             }
             steps::fill(place, step, &service.config.dirs(), &present, disk)?;
             Ok((present, lock))
@@ -139,7 +168,11 @@ impl DiskArgs {
         })?;
         files.put_back()?;
         if matches!(step, DiskAction::Adopt | DiskAction::AdoptInstead) {
-            resume_on_new_card(service, member_name(disk).unwrap_or(&service.config.name), &Service::inspect()?.encryption());
+            resume_on_new_card(
+                service,
+                member_name(disk).unwrap_or(&service.config.name),
+                &Service::inspect()?.encryption(),
+            );
         }
         steps::commit(place, service, &present)
     }
@@ -149,7 +182,10 @@ impl DiskArgs {
 fn stay(service: &Service, operation: &Operation) -> Result<()> {
     let dirs = service.config.dirs();
     if !dirs.member.exists() && dirs.moved_link().is_symlink() {
-        let plan = Plan { risks: vec!["the service gives up the store on the other disk".into()], ..Plan::default() };
+        let plan = Plan {
+            risks: vec!["the service gives up the store on the other disk".into()],
+            ..Plan::default()
+        };
         if operation.agree(&plan)? {
             folder::remove(&dirs.moved_link())?;
             println_escaped!(
@@ -161,9 +197,8 @@ fn stay(service: &Service, operation: &Operation) -> Result<()> {
     }
     println_escaped!("The service already keeps its store in {}.", dirs.root.display());
     if service.found.is_running() && check_stopped(&dirs.root).is_ok() {
-        return Err(
-            failure("a mount hides the store that is being served").remedy("Mount that disk below /mnt instead, and name it")
-        );
+        return Err(failure("a mount hides the store that is being served")
+            .remedy("Mount that disk below /mnt instead, and name it"));
     }
     if !service.found.is_running() && operation.agree(&Plan::default())? {
         start(service, &Store::inspect(&service.config)?)?;
@@ -173,7 +208,8 @@ fn stay(service: &Service, operation: &Operation) -> Result<()> {
 
 /// The files beside an adopted store that the board lacks.
 fn files_of(service: &Service, dirs: &DataDir, store: &Store) -> Result<Files> {
-    let files = Attachments::load(&dirs.carried_files()).inspect_err(|fault| println_escaped!("Warning: {fault}"));
+    let files = Attachments::load(&dirs.carried_files())
+        .inspect_err(|fault| println_escaped!("Warning: {fault}"));
     let bootstrap = store.intact().and_then(|store| store.bootstrap.as_ref());
     let is_alone = store.intact().is_some_and(|store| store.is_alone());
     let mut description = description::for_this_board(&files.unwrap_or_default(), is_alone, None)?;
@@ -183,7 +219,11 @@ fn files_of(service: &Service, dirs: &DataDir, store: &Store) -> Result<Files> {
 
 fn member_name(store: &Store) -> Option<&str> {
     let store = store.intact()?;
-    store.members.iter().find(|member| member.id == store.member_id).map(|member| member.name.as_str())
+    store
+        .members
+        .iter()
+        .find(|member| member.id == store.member_id)
+        .map(|member| member.name.as_str())
 }
 
 fn describe(store: &Store) -> String {
@@ -192,7 +232,9 @@ fn describe(store: &Store) -> String {
         Store::Unfinished => "unused".into(),
         Store::Unreadable(cause) | Store::Corrupt { cause, .. } => format!("damaged: {cause}"),
         Store::Intact(store) if store.usage.is_none() => "unused".into(),
-        Store::Intact(store) => format!("{} at revision {}", counted(store.keys, "key"), store.revision),
+        Store::Intact(store) => {
+            format!("{} at revision {}", counted(store.keys, "key"), store.revision)
+        }
     }
 }
 
@@ -202,7 +244,10 @@ fn headline(step: DiskAction, place: &Place) -> String {
         DiskAction::Adopt | DiskAction::AdoptInstead => "Adopting the store in",
         DiskAction::AwaitRestore => "Changing the data directory to",
     };
-    format!("{action} {}. The service stops meanwhile, and no store is deleted.", place.dir.display())
+    format!(
+        "{action} {}. The service stops meanwhile, and no store is deleted.",
+        place.dir.display()
+    )
 }
 
 /// The consequences to which the operator must agree.
@@ -210,12 +255,19 @@ fn risks(service: &Service, place: &Place, step: DiskAction) -> Vec<String> {
     let risks = [
         service.quorum_risk(),
         volatility(parent(&place.dir)).map(|volatility| format!("the store would be {volatility}")),
-        (step == DiskAction::AwaitRestore).then(|| "the service gives up its missing store, and waits for a restore".to_owned()),
+        (step == DiskAction::AwaitRestore)
+            .then(|| "the service gives up its missing store, and waits for a restore".to_owned()),
     ];
     risks.into_iter().flatten().collect()
 }
 
-fn finish(service: &Service, place: &Place, step: DiskAction, disk: &Store, files: &Files) -> Result<()> {
+fn finish(
+    service: &Service,
+    place: &Place,
+    step: DiskAction,
+    disk: &Store,
+    files: &Files,
+) -> Result<()> {
     let is_serving = match step {
         DiskAction::Move => service.start().map(|()| true)?,
         DiskAction::Adopt | DiskAction::AdoptInstead => start(service, disk)?,
@@ -234,7 +286,8 @@ fn finish(service: &Service, place: &Place, step: DiskAction, disk: &Store, file
     Ok(())
 }
 
-/// Starts the service on `store`, or prints the step that must come first. Returns whether it serves.
+/// Starts the service on `store`, or prints the step that must come first. Returns whether it
+/// serves.
 fn start(service: &Service, store: &Store) -> Result<bool> {
     let is_clustered = service.config.initial_cluster.len() > 1;
     match store {

@@ -13,7 +13,9 @@ use bramble_core::pending_file::{parent, sync_dir};
 use crate::board::machine::access::{self, UNUSABLE, check_value, unit_text};
 use crate::board::machine::folder;
 use crate::board::machine::mounts::{Mount, Mounts};
-use crate::board::machine::paths::{DEFAULT_DATA_DIR, DISK_DROP_IN, DISK_VARIABLES, LAZYTIME_DROP_IN};
+use crate::board::machine::paths::{
+    DEFAULT_DATA_DIR, DISK_DROP_IN, DISK_VARIABLES, LAZYTIME_DROP_IN,
+};
 use crate::board::machine::service::{Service, reload_units};
 use crate::terminal::{CommandError, Result, failure};
 
@@ -26,7 +28,8 @@ const UNSUITABLE: [&str; 6] = ["vfat", "msdos", "exfat", "ntfs", "ntfs3", "fuseb
 /// A data directory, which may not exist yet.
 pub struct Place {
     pub dir: PathBuf,
-    /// The directory whose store counts as this place's: `dir`, or its parent if the disk was once mounted as the data directory.
+    /// The directory whose store counts as this place's: `dir`, or its parent if the disk was once
+    /// mounted as the data directory.
     pub found: PathBuf,
     /// `None` for the package's own directory.
     mount: Option<Mount>,
@@ -36,15 +39,21 @@ impl Place {
     /// The place that the operator means by `given`.
     pub fn resolve(given: &Path) -> Result<Place> {
         let default = Path::new(DEFAULT_DATA_DIR);
-        let path = fs::canonicalize(given)
-            .map_err(|error| CommandError::from(Fault::io("open", given, &error)).remedy("Mount the disk first"))?;
+        let path = fs::canonicalize(given).map_err(|error| {
+            CommandError::from(Fault::io("open", given, &error)).remedy("Mount the disk first")
+        })?;
         if fs::canonicalize(default).is_ok_and(|default| default == path) {
             return Ok(Place { dir: default.into(), found: default.into(), mount: None });
         }
         let mount = suitable_mount(&path)?;
-        let dir = if path.ends_with(SUBDIRECTORY) && path != mount.point { path } else { path.join(SUBDIRECTORY) };
+        let dir = if path.ends_with(SUBDIRECTORY) && path != mount.point {
+            path
+        } else {
+            path.join(SUBDIRECTORY)
+        };
         let has_store = |dir: &Path| DataDir::at(dir).snap.is_dir();
-        let found = if !has_store(&dir) && has_store(parent(&dir)) { parent(&dir) } else { &dir }.to_owned();
+        let found = if !has_store(&dir) && has_store(parent(&dir)) { parent(&dir) } else { &dir }
+            .to_owned();
         access::check_can_enter(parent(&found))?;
         Ok(Place { dir, found, mount: Some(mount) })
     }
@@ -58,9 +67,13 @@ impl Place {
     /// The warning if a reboot may not mount the disk.
     pub fn fstab_warning(&self) -> Result<Option<String>> {
         let Some(Mount { point, .. }) = &self.mount else { return Ok(None) };
-        let is_missing = Mounts::configured()?.holding(point).is_none_or(|configured| configured.point != *point);
+        let is_missing = Mounts::configured()?
+            .holding(point)
+            .is_none_or(|configured| configured.point != *point);
         let consequence = "After a reboot, the service waits until it is mounted";
-        Ok(is_missing.then(|| format!("Warning: /etc/fstab does not list {}. {consequence}.", point.display())))
+        Ok(is_missing.then(|| {
+            format!("Warning: /etc/fstab does not list {}. {consequence}.", point.display())
+        }))
     }
 
     /// Creates the directory, and moves a store from the top of the disk into it.
@@ -70,11 +83,13 @@ impl Place {
             return Ok(());
         }
         // systemd has made the top of the disk private.
-        let opened =
-            chown(&self.found, Some(0), Some(0)).and_then(|()| fs::set_permissions(&self.found, Permissions::from_mode(0o755)));
+        let opened = chown(&self.found, Some(0), Some(0))
+            .and_then(|()| fs::set_permissions(&self.found, Permissions::from_mode(0o755)));
         opened.map_err(|error| Fault::io("change the owner and mode of", &self.found, &error))?;
         let entries = |dirs: DataDir| [dirs.carried_files(), dirs.restore_record(), dirs.member];
-        for (from, to) in entries(DataDir::at(&self.found)).iter().zip(entries(DataDir::at(&self.dir))) {
+        for (from, to) in
+            entries(DataDir::at(&self.found)).iter().zip(entries(DataDir::at(&self.dir)))
+        {
             if from.exists() {
                 fs::rename(from, to).map_err(|error| Fault::io("move", from, &error))?;
             }
@@ -108,7 +123,10 @@ impl Place {
         folder::write(Path::new(DISK_DROP_IN), &settings)?;
         reload_units()?;
         // systemd reads this file at each start, so it switches the directory in one step.
-        folder::write(Path::new(DISK_VARIABLES), &format!("{NOTICE}\nETCD_DATA_DIR='{}'\n", self.dir.display()))?;
+        folder::write(
+            Path::new(DISK_VARIABLES),
+            &format!("{NOTICE}\nETCD_DATA_DIR='{}'\n", self.dir.display()),
+        )?;
         service.renew_lazytime();
         Ok(())
     }
@@ -119,11 +137,18 @@ fn suitable_mount(path: &Path) -> Result<Mount> {
     let word = shell_word(path);
     let is_hidden = UNUSABLE.iter().chain(&[DEFAULT_DATA_DIR]).any(|dir| path.starts_with(dir));
     Err(failure(match Mounts::current()?.holding(path) {
-        _ if !path.is_dir() => format!("{word} is not a directory: mount the disk, and name its mount point"),
-        _ if is_hidden => format!("the service cannot keep its store in {word}: mount the disk below /mnt"),
+        _ if !path.is_dir() => {
+            format!("{word} is not a directory: mount the disk, and name its mount point")
+        }
+        _ if is_hidden => {
+            format!("the service cannot keep its store in {word}: mount the disk below /mnt")
+        }
         None => format!("no disk is mounted at {word}: mount it first"),
         Some(mount) if mount.is_remote() || UNSUITABLE.contains(&mount.kind.as_str()) => {
-            format!("{word} is on {}, and the store needs a local Linux file system such as ext4", mount.kind)
+            format!(
+                "{word} is on {}, and the store needs a local Linux file system such as ext4",
+                mount.kind
+            )
         }
         Some(mount) => return Ok(mount.clone()),
     }))

@@ -69,30 +69,43 @@ pub fn decide(present: &Store, disk: &Store, keep: Option<Keep>) -> Result<DiskA
         None => return Err(Refusal::BothHoldData),
     };
     match (keep, present, disk) {
-        (Keep::Present, Store::Missing, _) | (Keep::Disk, _, Store::Missing) => Err(Refusal::NothingToKeep),
+        (Keep::Present, Store::Missing, _) | (Keep::Disk, _, Store::Missing) => {
+            Err(Refusal::NothingToKeep)
+        }
         (Keep::Present, Store::Intact(_), _) => Ok(DiskAction::Move),
         (Keep::Present, Store::Unfinished, _) => Err(Refusal::PresentIsUnfinished),
         (Keep::Present, ..) => Err(Refusal::PresentIsDamaged),
-        (Keep::Disk, Store::Intact(store), _) if !store.is_alone() && !is_continued_by(store, disk) => {
+        (Keep::Disk, Store::Intact(store), _)
+            if !store.is_alone() && !is_continued_by(store, disk) =>
+        {
             Err(Refusal::PresentIsMember)
         }
-        (Keep::Disk, ..) => Ok(if holds_data(present) { DiskAction::AdoptInstead } else { DiskAction::Adopt }),
+        (Keep::Disk, ..) => {
+            Ok(if holds_data(present) { DiskAction::AdoptInstead } else { DiskAction::Adopt })
+        }
     }
 }
 
 /// Whether `store` may hold anything of value. A damaged one may.
 pub fn holds_data(store: &Store) -> bool {
-    !matches!(store, Store::Missing | Store::Unfinished | Store::Intact(Summary { usage: None, .. }))
+    !matches!(
+        store,
+        Store::Missing | Store::Unfinished | Store::Intact(Summary { usage: None, .. })
+    )
 }
 
 /// Whether both stores are intact, and the same member at the same revision.
 pub fn is_copy(one: &Store, other: &Store) -> bool {
-    let state = |store: &Store| store.intact().map(|store| (store.cluster_id, store.member_id, store.revision, store.keys));
+    let state = |store: &Store| {
+        store.intact().map(|store| (store.cluster_id, store.member_id, store.revision, store.keys))
+    };
     holds_data(one) == holds_data(other) && state(one).is_some() && state(one) == state(other)
 }
 
 fn is_continued_by(store: &Summary, other: &Store) -> bool {
-    other.intact().is_some_and(|other| other.member_id == store.member_id && other.last_index >= store.last_index)
+    other.intact().is_some_and(|other| {
+        other.member_id == store.member_id && other.last_index >= store.last_index
+    })
 }
 
 #[cfg(test)]
@@ -101,13 +114,20 @@ mod tests {
     use crate::board::machine::store::Usage;
     use bramble_core::pb::etcdserverpb::Member;
 
-    const KINDS: [&str; 8] = ["missing", "unfinished", "unused", "used", "other", "member", "later member", "damaged"];
+    const KINDS: [&str; 8] =
+        ["missing", "unfinished", "unused", "used", "other", "member", "later member", "damaged"];
 
     fn store(kind: &str) -> Store {
         let intact = |keys: usize, members: u64| {
             let members = (0..members).map(|id| Member { id, ..Member::default() }).collect();
             let usage = (keys > 0).then_some(Usage::Keys);
-            Store::Intact(Summary { keys, last_index: keys as u64, members, usage, ..Summary::default() })
+            Store::Intact(Summary {
+                keys,
+                last_index: keys as u64,
+                members,
+                usage,
+                ..Summary::default()
+            })
         };
         match kind {
             "missing" => Store::Missing,
@@ -142,20 +162,29 @@ mod tests {
             ("later member", "member", Some(Keep::Disk), Err(Refusal::PresentIsMember)),
             ("member", "later member", Some(Keep::Disk), Ok(DiskAction::AdoptInstead)),
         ] {
-            assert_eq!(decide(&store(present), &store(disk), keep), expected, "{present}, {disk}, {keep:?}");
+            assert_eq!(
+                decide(&store(present), &store(disk), keep),
+                expected,
+                "{present}, {disk}, {keep:?}"
+            );
         }
     }
 
     #[test]
     fn no_data_is_given_up_unasked() {
-        for (present, disk) in KINDS.into_iter().flat_map(|present| KINDS.map(|disk| (present, disk))) {
+        for (present, disk) in
+            KINDS.into_iter().flat_map(|present| KINDS.map(|disk| (present, disk)))
+        {
             let given_up = match decide(&store(present), &store(disk), None) {
                 Ok(DiskAction::Move) if present != disk => vec![disk],
                 Ok(DiskAction::Adopt | DiskAction::AdoptInstead) => vec![present],
                 Ok(DiskAction::AwaitRestore) => vec![present, disk],
                 Ok(DiskAction::Move) | Err(_) => vec![],
             };
-            assert!(given_up.iter().all(|kind| ["missing", "unfinished", "unused"].contains(kind)), "{present}, {disk}");
+            assert!(
+                given_up.iter().all(|kind| ["missing", "unfinished", "unused"].contains(kind)),
+                "{present}, {disk}"
+            );
         }
     }
 }

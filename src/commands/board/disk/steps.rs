@@ -1,8 +1,11 @@
-//! The steps that change the board. An interruption leaves one of three states, and a rerun continues from each:
+//! The steps that change the board. An interruption leaves one of three states, and a rerun
+//! continues from each:
 //!
-//! 1. The present store is in place, and a reboot starts it. The disk may have a copy, or part of one.
-//! 2. The disk has the store. The old data directory has only a staging directory, on which the server refuses to start. That
-//!    stays, so that lost settings start neither an empty store nor an old one.
+//! 1. The present store is in place, and a reboot starts it. The disk may have a copy, or part of
+//!    one.
+//! 2. The disk has the store. The old data directory has only a staging directory, on which the
+//!    server refuses to start. That stays, so that lost settings start neither an empty store nor
+//!    an old one.
 //! 3. The settings name the disk, and only the start remains.
 
 use std::fs::{self, File};
@@ -23,7 +26,13 @@ use crate::terminal::progress::with_elapsed;
 use crate::terminal::{Result, failure};
 
 /// Puts the chosen store into `place`, and leaves the `present` one, in `from`, as it is.
-pub fn fill(place: &Place, step: DiskAction, from: &DataDir, present: &Store, disk: &Store) -> Result<()> {
+pub fn fill(
+    place: &Place,
+    step: DiskAction,
+    from: &DataDir,
+    present: &Store,
+    disk: &Store,
+) -> Result<()> {
     let to = DataDir::at(&place.dir);
     place.create()?;
     folder::remove(&to.moved_link())?;
@@ -51,7 +60,8 @@ pub fn commit(place: &Place, service: &Service, present: &Store) -> Result<()> {
         store::block_empty_start(&service.config.data_dir)?;
         let link = service.config.dirs().moved_link();
         folder::remove_unsynced(&link)?;
-        // The link tells the status and the other commands where the store is. A full disk must not end the move.
+        // The link tells the status and the other commands where the store is. A full disk must not
+        // end the move.
         _ = std::os::unix::fs::symlink(&place.dir, link);
         move_aside(&service.config.data_dir, present)?;
     }
@@ -68,7 +78,8 @@ pub fn relocate_without_store(place: &Place, service: &Service) -> Result<()> {
 }
 
 fn move_aside(data_dir: &Path, store: &Store) -> Result<(), Fault> {
-    store::move_aside(data_dir, None, if holds_data(store) { Aside::Old } else { Aside::Unused }).map(drop)
+    store::move_aside(data_dir, None, if holds_data(store) { Aside::Old } else { Aside::Unused })
+        .map(drop)
 }
 
 /// The copy gets its name only once it is durable and verified.
@@ -87,7 +98,8 @@ fn copy(from: &DataDir, to: &DataDir, original: &Store) -> Result<()> {
     let copy = Store::of_member(&staging.member)?;
     let last_index = |store: &Store| store.intact().map(|store| store.last_index);
     if !is_copy(original, &copy) || last_index(original) != last_index(&copy) {
-        return Err(failure(format!("the copy in {} differs from the store", to.root.display())).hint("check the disk"));
+        return Err(failure(format!("the copy in {} differs from the store", to.root.display()))
+            .hint("check the disk"));
     }
     // The next start replaces a damaged copy.
     Attachments::load(&from.carried_files()).unwrap_or_default().store(&to.carried_files())?;

@@ -22,7 +22,8 @@ pub struct LocalServer {
 }
 
 impl LocalServer {
-    /// Returns `None` unless the server uses the store with this `cluster_id`, and this user may stop it.
+    /// Returns `None` unless the server uses the store with this `cluster_id`, and this user may
+    /// stop it.
     pub fn of_store(cluster_id: u64) -> Option<LocalServer> {
         if !rustix::process::geteuid().is_root() {
             return None;
@@ -30,15 +31,17 @@ impl LocalServer {
         let k3s = Installation::read().ok()?;
         let Role::Server(activity) = k3s.role else { return None };
         let service = Service::inspect().ok()?;
-        let uses_store =
-            k3s.datastore(&service) == Datastore::Bramble && service.local_status().ok()?.header?.cluster_id == cluster_id;
+        let uses_store = k3s.datastore(&service) == Datastore::Bramble
+            && service.local_status().ok()?.header?.cluster_id == cluster_id;
         let [controller_manager, ..] = ELECTING_COMPONENTS;
         let holds_election = elections::remaining(&k3s.settings).contains(&controller_manager);
-        uses_store.then_some(LocalServer { holds_election, is_stopped: activity == Activity::Stopped })
+        uses_store
+            .then_some(LocalServer { holds_election, is_stopped: activity == Activity::Stopped })
     }
 }
 
-/// Runs `work` while k3s is stopped, and waits until k3s is ready again. It also starts if `work` fails or this process dies.
+/// Runs `work` while k3s is stopped, and waits until k3s is ready again. It also starts if `work`
+/// fails or this process dies.
 pub fn while_stopped(work: impl FnOnce() -> Result<()>) -> Result<()> {
     let start = DeferredStart::new()?;
     let result = with_elapsed("Stopping k3s", k3s::stop).and_then(|()| work());

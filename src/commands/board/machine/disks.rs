@@ -16,7 +16,9 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_ENTRIES: usize = 200;
 
 /// The newest of the wanted backups, with its directory.
-pub fn newest_backup(is_wanted: impl Fn(&BackupFile) -> bool) -> Result<Option<(PathBuf, BackupFile)>> {
+pub fn newest_backup(
+    is_wanted: impl Fn(&BackupFile) -> bool,
+) -> Result<Option<(PathBuf, BackupFile)>> {
     let found = search(Mounts::current()?).into_iter().filter(|(_, backup)| is_wanted(backup));
     Ok(found.max_by_key(|(_, backup)| (backup.revision, backup.time, backup.sequence)))
 }
@@ -26,9 +28,10 @@ fn search(mounts: Mounts) -> Vec<(PathBuf, BackupFile)> {
     let is_disk = |mount: &Mount| {
         let is_storage = mount.source.starts_with("/dev/") || mount.is_remote();
         // Pods can write to their volumes, which are mounted below /var/lib.
-        let is_system =
-            mount.point.parent().is_none() || ["/var/lib", "/proc", "/run"].iter().any(|dir| mount.point.starts_with(dir));
-        is_storage && !is_system || MOUNT_PARENTS.iter().any(|parent| mount.point.starts_with(parent))
+        let is_system = mount.point.parent().is_none()
+            || ["/var/lib", "/proc", "/run"].iter().any(|dir| mount.point.starts_with(dir));
+        is_storage && !is_system
+            || MOUNT_PARENTS.iter().any(|parent| mount.point.starts_with(parent))
     };
     let (sender, results) = mpsc::channel();
     for mount in mounts.0.into_iter().filter(is_disk) {
@@ -41,7 +44,12 @@ fn search(mounts: Mounts) -> Vec<(PathBuf, BackupFile)> {
 }
 
 fn search_below(top: &Path) -> Vec<(PathBuf, BackupFile)> {
-    let entries = fs::read_dir(top).into_iter().flatten().flatten().take(MAX_ENTRIES).map(|entry| entry.path());
+    let entries = fs::read_dir(top)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .take(MAX_ENTRIES)
+        .map(|entry| entry.path());
     let mut found = Vec::new();
     for dir in entries.chain([top.to_owned()]).flat_map(|dir| [dir.join(SUBDIRECTORY), dir]) {
         let backups = Destination::Directory(dir.clone()).backups().unwrap_or_default();

@@ -21,7 +21,8 @@ pub const MEMBER_KEY: &str = "member.key";
 pub const CLIENT_CERT: &str = "client.crt";
 pub const CLIENT_KEY: &str = "client.key";
 pub const ROSTER: &str = CLUSTER_RECORD_FILES[0];
-/// The revoked keys, in the CA's directory and in each board's folder. Members use it as their revocation list.
+/// The revoked keys, in the CA's directory and in each board's folder. Members use it as their
+/// revocation list.
 pub const REVOKED: &str = CLUSTER_RECORD_FILES[2];
 /// Every key that the CA has certified. It outlives a folder that is deleted or overwritten.
 pub const ISSUED: &str = CLUSTER_RECORD_FILES[1];
@@ -30,7 +31,8 @@ pub const HISTORY: &str = CLUSTER_RECORD_FILES[3];
 /// In the first board's folder: when `init` created the CA, in milliseconds since 1970.
 pub const CREATED: &str = "created";
 
-/// The installed copy of a board's folder. The service's dynamic user can read all of it but the keys.
+/// The installed copy of a board's folder. The service's dynamic user can read all of it but the
+/// keys.
 pub const INSTALLED: &str = bramble_core::config::CLUSTER_DIR;
 
 /// Largest file that is read, in bytes.
@@ -38,7 +40,8 @@ const MAX_FILE_BYTES: u64 = 1 << 20;
 /// The first line of a generated file.
 pub const NOTICE: &str = "# Written by `bramble cluster`, which overwrites changes.";
 
-/// Creates the first board's folder, and records that its cluster cannot exist yet. Call it only when creating the CA.
+/// Creates the first board's folder, and records that its cluster cannot exist yet. Call it only
+/// when creating the CA.
 pub fn write_creation_time(dir: &Path) -> Result<()> {
     create_dir(dir, 0o700)?;
     write(&dir.join(CREATED), &format!("{}\n", unix_time().as_millis()))
@@ -59,8 +62,8 @@ pub fn read_if_exists(path: &Path) -> Result<Option<String>> {
     }
 }
 
-/// Replaces a file atomically and durably, unless it already holds `text`. A `.key` file gets mode 0600, and any other
-/// 0644, whatever the umask. Missing directories are created.
+/// Replaces a file atomically and durably, unless it already holds `text`. A `.key` file gets mode
+/// 0600, and any other 0644, whatever the umask. Missing directories are created.
 pub fn write(path: &Path, text: &str) -> Result<()> {
     let is_key = path.extension().is_some_and(|extension| extension == "key");
     write_with_mode(path, text.as_bytes(), if is_key { 0o600 } else { 0o644 })
@@ -76,18 +79,25 @@ pub fn write_with_mode(path: &Path, contents: &[u8], mode: u32) -> Result<()> {
     if fs::read(path).is_ok_and(|present| present == contents) {
         return Ok(());
     }
-    let missing: Vec<&Path> = parent(path).ancestors().take_while(|dir| dir.is_absolute() && !dir.exists()).collect();
+    let missing: Vec<&Path> =
+        parent(path).ancestors().take_while(|dir| dir.is_absolute() && !dir.exists()).collect();
     for dir in missing.into_iter().rev() {
         // k3s keeps these directories private, but does not correct an existing one.
-        create_dir(dir, if dir.ends_with("server") || dir.ends_with("server/cred") { 0o700 } else { 0o755 })?;
+        create_dir(
+            dir,
+            if dir.ends_with("server") || dir.ends_with("server/cred") { 0o700 } else { 0o755 },
+        )?;
     }
     let mut file = PendingFile::create(path)?;
-    let written = file.write_all(contents).and_then(|()| fs::set_permissions(file.path(), Permissions::from_mode(mode)));
+    let written = file
+        .write_all(contents)
+        .and_then(|()| fs::set_permissions(file.path(), Permissions::from_mode(mode)));
     written.map_err(|error| Fault::io("write", path, &error))?;
     Ok(file.commit()?)
 }
 
-/// Replaces a report for the server atomically. Several processes may do so at once. `None`, or a failure, leaves no report.
+/// Replaces a report for the server atomically. Several processes may do so at once. `None`, or a
+/// failure, leaves no report.
 pub fn publish(path: &str, report: Option<&impl Serialize>) {
     let write = |report| -> io::Result<()> {
         let mut file = NamedTempFile::new_in(parent(Path::new(path)))?;
@@ -118,7 +128,11 @@ pub fn remove_unsynced(path: impl AsRef<Path>) -> Result<bool> {
 
 /// Removes a directory with its contents, if it exists.
 pub fn remove_tree(dir: &Path) -> Result<()> {
-    if dir.exists() { fs::remove_dir_all(dir).map_err(|error| Fault::io("remove", dir, &error).into()) } else { Ok(()) }
+    if dir.exists() {
+        fs::remove_dir_all(dir).map_err(|error| Fault::io("remove", dir, &error).into())
+    } else {
+        Ok(())
+    }
 }
 
 /// Creates a directory durably if it is missing, and gives it `mode`.

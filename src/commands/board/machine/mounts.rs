@@ -1,4 +1,5 @@
-//! The mounted file systems, and those of `/etc/fstab`. Reading them touches no mount, so a dead share cannot block it.
+//! The mounted file systems, and those of `/etc/fstab`. Reading them touches no mount, so a dead
+//! share cannot block it.
 
 use std::path::{Path, PathBuf};
 
@@ -52,7 +53,9 @@ impl Mounts {
 
     /// The mounts that lead to `path`, apart from the root.
     pub fn above(&self, path: &Path) -> impl Iterator<Item = &Mount> {
-        self.0.iter().filter(move |mount| path.starts_with(&mount.point) && mount.point.parent().is_some())
+        self.0
+            .iter()
+            .filter(move |mount| path.starts_with(&mount.point) && mount.point.parent().is_some())
     }
 
     /// The mount that holds `path`. `None` stands for the root file system.
@@ -62,7 +65,9 @@ impl Mounts {
 
     /// The same, except for the tmpfs in which some systems create their mount points.
     pub fn disk_holding(&self, path: &Path) -> Option<&Mount> {
-        self.holding(path).filter(|mount| mount.kind != "tmpfs" || MOUNT_PARENTS.iter().all(|dir| mount.point != Path::new(dir)))
+        self.holding(path).filter(|mount| {
+            mount.kind != "tmpfs" || MOUNT_PARENTS.iter().all(|dir| mount.point != Path::new(dir))
+        })
     }
 }
 
@@ -72,9 +77,13 @@ mod tests {
 
     #[test]
     fn innermost_and_latest_mount_holds_a_path() {
-        let mounts =
-            Mounts::parse("a / ext4\n#b /srv ext4\ns /mnt/my\\040nas autofs rw\nn:/ /mnt/my\\040nas nfs4 rw\nc /mnt xfs\nbad");
+        let mounts = Mounts::parse(
+            "a / ext4\n#b /srv ext4\ns /mnt/my\\040nas autofs rw\nn:/ /mnt/my\\040nas nfs4 rw\nc /mnt xfs\nbad",
+        );
         let kind = |path: &str| mounts.holding(Path::new(path)).map(|mount| mount.kind.as_str());
-        assert_eq!(["/srv", "/mnt/my nas/x", "/mnt/my nas2"].map(kind), [None, Some("nfs4"), Some("xfs")]);
+        assert_eq!(
+            ["/srv", "/mnt/my nas/x", "/mnt/my nas2"].map(kind),
+            [None, Some("nfs4"), Some("xfs")]
+        );
     }
 }

@@ -1,8 +1,9 @@
-//! The table of the files that commands write on a board. A test checks that a purge of the package removes each one, or keeps it
-//! on purpose.
+//! The table of the files that commands write on a board. A test checks that a purge of the package
+//! removes each one, or keeps it on purpose.
 //!
-//! The server names the few that it reads too: [`bramble_core::config::CLUSTER_DIR`], [`bramble_core::config::LOOPBACK_TLS_DIR`] and the reports
-//! for its status page. The places of k3s's own files follow from its settings.
+//! The server names the few that it reads too: [`bramble_core::config::CLUSTER_DIR`],
+//! [`bramble_core::config::LOOPBACK_TLS_DIR`] and the reports for its status page. The places of
+//! k3s's own files follow from its settings.
 
 // The package's unit
 
@@ -15,7 +16,8 @@ pub const OWNERS_VARIABLES: &str = "/etc/default/bramble";
 
 // Every command
 
-/// With a dot and the command's name, the note of a command that has begun to act. In this format, 1, it holds the command line.
+/// With a dot and the command's name, the note of a command that has begun to act. In this format,
+/// 1, it holds the command line.
 pub const NOTE: &str = "/var/lib/bramble-unfinished-1";
 
 // `backup`
@@ -24,7 +26,8 @@ pub const NOTE: &str = "/var/lib/bramble-unfinished-1";
 pub const BACKUP_DROP_IN: &str = "/etc/systemd/system/bramble.service.d/backup.conf";
 /// Their variables, which only root can read.
 pub const BACKUP_VARIABLES: &str = "/etc/bramble-backup/backup.env";
-/// The settings on trial. systemd applies drop-ins in the order of their names, so this one comes second.
+/// The settings on trial. systemd applies drop-ins in the order of their names, so this one comes
+/// second.
 pub const TRIAL_DROP_IN: &str = "/run/systemd/system/bramble.service.d/backup.trial.conf";
 /// Their variables. The file exists for as long as the trial.
 pub const TRIAL_VARIABLES: &str = "/run/bramble-backup.env";
@@ -61,7 +64,8 @@ pub const LAZYTIME_DROP_IN: &str = "/etc/systemd/system/bramble-lazytime.service
 pub const CLUSTER_DROP_IN: &str = "/etc/systemd/system/bramble.service.d/cluster.conf";
 /// Settings for the one start that founds the cluster.
 pub const FOUNDING_SETTINGS: &str = "/run/bramble-cluster.env";
-/// Exists from before a change of k3s's drop-in until its restart, so that an interrupted run is completed.
+/// Exists from before a change of k3s's drop-in until its restart, so that an interrupted run is
+/// completed.
 pub const RESTART_MARKER: &str = "/run/bramble-k3s-restart";
 
 // `cluster client`
@@ -86,5 +90,6 @@ pub const HOLD: &str = "/etc/systemd/system/k3s.service.d/bramble-hold.conf";
 /// Names the process that may take steps, and is locked during each.
 pub const CLAIM: &str = "/run/bramble-handover.pid";
 
-/// The package creates this directory. Its file `result` has systemd's `$SERVICE_RESULT` of the last backup of the volumes.
+/// The package creates this directory. Its file `result` has systemd's `$SERVICE_RESULT` of the
+/// last backup of the volumes.
 pub const VOLUMES_STATE: &str = "/var/lib/bramble-volumes";

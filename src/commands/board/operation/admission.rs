@@ -1,7 +1,8 @@
 //! Decides which command may follow an unfinished one. This module does no I/O.
 //!
-//! A command is refused if it could lose the writes that the unfinished one guards, or would keep that one from continuing. The
-//! commands that recover from a dead disk or board stay available, or follow one explicit step that the refusal names.
+//! A command is refused if it could lose the writes that the unfinished one guards, or would keep
+//! that one from continuing. The commands that recover from a dead disk or board stay available, or
+//! follow one explicit step that the refusal names.
 
 /// A command that changes this board.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,9 +32,11 @@ pub enum Progress {
     Restoring,
     /// `disk` has the store on the new disk, while the service still has the old directory.
     Moved,
-    /// One server is changing its datastore. The record `is_current` unless k3s has been changed since.
+    /// One server is changing its datastore. The record `is_current` unless k3s has been changed
+    /// since.
     Switching { is_current: bool },
-    /// Several servers are. At some stages, Bramble's cluster `has_the_data`, and may need a repair before they can go on.
+    /// Several servers are. At some stages, Bramble's cluster `has_the_data`, and may need a repair
+    /// before they can go on.
     HandingOver { has_the_data: bool },
 }
 
@@ -61,7 +64,8 @@ impl Kind {
         }
     }
 
-    /// The commands of which nothing remains to be done once this one has succeeded, because it has settled the store.
+    /// The commands of which nothing remains to be done once this one has succeeded, because it has
+    /// settled the store.
     pub(super) fn completes(self) -> &'static [Kind] {
         match self {
             Kind::Restore => &[Kind::Recover, Kind::Rejoin, Kind::Restore, Kind::Undo],
@@ -75,11 +79,13 @@ impl Kind {
 }
 
 impl Progress {
-    /// Whether `kind` continues this change of k3s's datastore. Kubernetes may be down until then, so no other record refuses it.
+    /// Whether `kind` continues this change of k3s's datastore. Kubernetes may be down until then,
+    /// so no other record refuses it.
     pub fn is_continued_by(self, kind: Kind) -> bool {
         matches!(
             (self, kind),
-            (Progress::Switching { .. }, Kind::Switch | Kind::Fresh) | (Progress::HandingOver { .. }, Kind::Servers)
+            (Progress::Switching { .. }, Kind::Switch | Kind::Fresh)
+                | (Progress::HandingOver { .. }, Kind::Servers)
         )
     }
 
@@ -96,7 +102,9 @@ impl Progress {
             (Progress::Restoring, _) => kind != Kind::Install,
             (Progress::Switching { .. }, Kind::Restore) => true,
             (Progress::Switching { .. }, Kind::Disk) => service.has_lost_disk,
-            (Progress::Switching { .. }, Kind::Install | Kind::Recover | Kind::Rejoin) => service.is_cluster_member,
+            (Progress::Switching { .. }, Kind::Install | Kind::Recover | Kind::Rejoin) => {
+                service.is_cluster_member
+            }
         }
     }
 }

@@ -1,7 +1,8 @@
 //! The entry of every command that changes this board.
 //!
-//! [`run`] checks the target, takes the lock, and reads all records of unfinished commands. The command then plans, asks through
-//! [`Operation::agree`], and acts. Last, [`run`] publishes the board's new state.
+//! [`run`] checks the target, takes the lock, and reads all records of unfinished commands. The
+//! command then plans, asks through [`Operation::agree`], and acts. Last, [`run`] publishes the
+//! board's new state.
 //!
 //! ```text
 //! admission.rs  which command may follow an unfinished one, without I/O
@@ -52,8 +53,8 @@ pub struct Operation {
     has_begun: Cell<bool>,
 }
 
-/// Runs `command`. After an interruption, the status names `line`. A command has none if it keeps a record of its own from its first
-/// change on, or leaves nothing to continue.
+/// Runs `command`. After an interruption, the status names `line`. A command has none if it keeps a
+/// record of its own from its first change on, or leaves nothing to continue.
 pub fn run<T>(
     kind: Kind,
     line: Option<String>,
@@ -82,19 +83,23 @@ pub fn run<T>(
         return result.map_err(CommandError::unchanged);
     }
     report::publish();
-    // After a failure, the error names the next step. A note that cannot be removed only keeps the status warning.
+    // After a failure, the error names the next step. A note that cannot be removed only keeps the
+    // status warning.
     if let Some((path, _)) = &operation.note {
         _ = fs::remove_file(path);
     }
-    let closed = if result.is_ok() && has_begun { pending::close(kind.completes()) } else { Ok(()) };
+    let closed =
+        if result.is_ok() && has_begun { pending::close(kind.completes()) } else { Ok(()) };
     pending::publish();
     closed.and(result)
 }
 
 impl Operation {
-    /// Prints `plan`, and asks its question. Returns whether the command is to act, which a dry run is not.
+    /// Prints `plan`, and asks its question. Returns whether the command is to act, which a dry run
+    /// is not.
     ///
-    /// A command must change nothing before this has returned true, because every earlier error says so.
+    /// A command must change nothing before this has returned true, because every earlier error
+    /// says so.
     pub fn agree(&self, plan: &Plan) -> Result<bool> {
         if self.consent.dry_run {
             // A command may have several plans, so `run` prints the closing line.
@@ -103,7 +108,9 @@ impl Operation {
             return Ok(false);
         }
         let answer = self.consent.agree(plan);
-        answer.map_err(|error| if self.has_begun.get() { error.outcome("The steps above were taken") } else { error })?;
+        answer.map_err(|error| {
+            if self.has_begun.get() { error.outcome("The steps above were taken") } else { error }
+        })?;
         self.has_begun.set(true);
         if let Some((path, line)) = &self.note {
             // A full card must not keep the owner from moving the store or its backups off it.
@@ -116,7 +123,11 @@ impl Operation {
 /// A URL or a path from the command line, as a shell word for any working directory.
 pub fn location_word(text: &str) -> String {
     let path = lossless::path(text);
-    if Destination::is_url(text) { shell_argument(text) } else { shell_word(&std::path::absolute(&path).unwrap_or(path)) }
+    if Destination::is_url(text) {
+        shell_argument(text)
+    } else {
+        shell_word(&std::path::absolute(&path).unwrap_or(path))
+    }
 }
 
 /// Excludes a second command until the result is dropped. It needs root.

@@ -16,11 +16,13 @@ use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::DISK_VARIABLES;
 use crate::board::machine::service::{Unit, UnitState};
 
-/// Why the service is down or has no store to open, with the first step first. Only root can see all causes.
+/// Why the service is down or has no store to open, with the first step first. Only root can see
+/// all causes.
 pub fn causes(unit: &Unit) -> Vec<Finding> {
     let dir = unit.variable("ETCD_DATA_DIR").ok().flatten().map(PathBuf::from);
     // systemd links the directory into /var/lib/private, where only root could resolve it.
-    let dir = dir.map(|dir| fs::read_link(&dir).map(|target| dir.with_file_name(target)).unwrap_or(dir));
+    let dir =
+        dir.map(|dir| fs::read_link(&dir).map(|target| dir.with_file_name(target)).unwrap_or(dir));
     let unfinished = pending::read(dir.as_deref()).into_iter().filter(Pending::explains_outage);
     let mut causes = Vec::from_iter(dir.as_deref().and_then(missing_mount));
     causes.extend(unfinished.map(|pending| pending.finding(Critical)));
@@ -31,7 +33,8 @@ pub fn causes(unit: &Unit) -> Vec<Finding> {
     causes
 }
 
-/// Why a stopped service is not simply to be started: k3s has a datastore of its own. Only root can see that.
+/// Why a stopped service is not simply to be started: k3s has a datastore of its own. Only root can
+/// see that.
 pub fn unused_service() -> Option<Finding> {
     let facts = Assessment::take().ok()?.facts.filter(K3sFacts::is_installed)?;
     let advice = match facts.datastore {
@@ -41,8 +44,10 @@ pub fn unused_service() -> Option<Finding> {
         }
         _ => return None,
     };
-    let command = if facts.store.kind == StoreKind::Shared { "bramble k3s leave --ssh" } else { SWITCH };
-    let message = format!("bramble.service is off, and k3s uses {}. {advice}.", facts.datastore.name());
+    let command =
+        if facts.store.kind == StoreKind::Shared { "bramble k3s leave --ssh" } else { SWITCH };
+    let message =
+        format!("bramble.service is off, and k3s uses {}. {advice}.", facts.datastore.name());
     Some(Finding::new("service-stopped", Note, message).run(command.to_owned()))
 }
 
@@ -55,7 +60,10 @@ pub fn changed_address() -> Option<Finding> {
 fn missing_mount(dir: &Path) -> Option<Finding> {
     let unmounted = unmounted_above(dir, &Mounts::configured().ok()?, &Mounts::current().ok()?);
     let (advice, command) = match unmounted {
-        Some(point) => ("plug it in, and mount it", format!("sudo mount {} && sudo systemctl start bramble", shell_word(&point))),
+        Some(point) => (
+            "plug it in, and mount it",
+            format!("sudo mount {} && sudo systemctl start bramble", shell_word(&point)),
+        ),
         None if Path::new(DISK_VARIABLES).exists() && matches!(dir.try_exists(), Ok(false)) => {
             ("plug it in, correct its line in /etc/fstab, and reboot", "lsblk --fs".to_owned())
         }
@@ -83,7 +91,9 @@ fn unmounted_above(dir: &Path, fstab: &Mounts, mounts: &Mounts) -> Option<PathBu
 fn awaited_data(dirs: &DataDir) -> Option<Finding> {
     let (advice, command) = match InstalledRoster::read() {
         _ if dirs.member.exists() || !dirs.staging().exists() => return None,
-        Some(roster) if roster.boards.len() > 1 => ("copy that from the other boards", "sudo bramble cluster rejoin"),
+        Some(roster) if roster.boards.len() > 1 => {
+            ("copy that from the other boards", "sudo bramble cluster rejoin")
+        }
         _ => ("restore a backup", "sudo bramble restore"),
     };
     let message = format!("bramble.service has no store, because it awaits its data: {advice}.");
@@ -97,8 +107,13 @@ mod tests {
     #[test]
     fn only_absent_mounts_above_the_store_count() {
         let fstab = "a / ext4 rw\n#b /m ext4 rw\nc /m/usb vfat rw\nUUID=d\t/m/my\\040ssd/ ext4 nofail\ne none swap sw\n";
-        let find = |dir: &str, mounts: &str| unmounted_above(Path::new(dir), &Mounts::parse(fstab), &Mounts::parse(mounts));
-        assert_eq!(find("/m/my ssd/store", "s /m/my\\040ssd autofs rw").unwrap(), Path::new("/m/my ssd"));
+        let find = |dir: &str, mounts: &str| {
+            unmounted_above(Path::new(dir), &Mounts::parse(fstab), &Mounts::parse(mounts))
+        };
+        assert_eq!(
+            find("/m/my ssd/store", "s /m/my\\040ssd autofs rw").unwrap(),
+            Path::new("/m/my ssd")
+        );
         assert_eq!(find("/m/my ssd/store", "d /m/my\\040ssd ext4 rw"), None);
         assert_eq!(find("/m/usb2/store", ""), None);
     }

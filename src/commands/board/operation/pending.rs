@@ -1,4 +1,5 @@
-//! Reads the records of the commands that have not finished, for the next command and for the status.
+//! Reads the records of the commands that have not finished, for the next command and for the
+//! status.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,12 +15,22 @@ use crate::board::k3s::model::handover::{IF_LOST, UNFINISHED};
 use crate::board::k3s::model::state::can_resume;
 use crate::board::k3s::model::{Assessment, Handover, Journal};
 use crate::board::machine::folder;
-use crate::board::machine::paths::{CLUSTER_DROP_IN, NOTE, RESTORE_COMMAND, RESTORE_UNFINISHED, SALVAGE, TRIAL_VARIABLES};
+use crate::board::machine::paths::{
+    CLUSTER_DROP_IN, NOTE, RESTORE_COMMAND, RESTORE_UNFINISHED, SALVAGE, TRIAL_VARIABLES,
+};
 use crate::board::machine::service::Service;
 use crate::terminal::{CommandError, Result, failure};
 
 /// The commands that leave a note, in the order in which to continue them.
-const NOTED: [Kind; 7] = [Kind::Disk, Kind::Restore, Kind::Recover, Kind::Rejoin, Kind::Install, Kind::Backup, Kind::Undo];
+const NOTED: [Kind; 7] = [
+    Kind::Disk,
+    Kind::Restore,
+    Kind::Recover,
+    Kind::Rejoin,
+    Kind::Install,
+    Kind::Backup,
+    Kind::Undo,
+];
 
 /// A command that was interrupted, or still runs.
 pub struct Pending {
@@ -28,7 +39,8 @@ pub struct Pending {
     line: String,
 }
 
-/// All unfinished commands, as far as this user can read their records. A damaged record is left to its own command.
+/// All unfinished commands, as far as this user can read their records. A damaged record is left to
+/// its own command.
 pub fn read(data_dir: Option<&Path>) -> Vec<Pending> {
     let mut all = Vec::new();
     if let Ok(Some(record)) = Handover::read() {
@@ -38,22 +50,33 @@ pub fn read(data_dir: Option<&Path>) -> Vec<Pending> {
         });
     }
     if let Ok(Some(journal)) = Journal::read() {
-        let is_current = Assessment::take().is_ok_and(|assessment| assessment.facts.as_ref().is_some_and(can_resume));
-        all.push(Pending { progress: Progress::Switching { is_current }, line: journal.command.line().into() });
+        let is_current = Assessment::take()
+            .is_ok_and(|assessment| assessment.facts.as_ref().is_some_and(can_resume));
+        all.push(Pending {
+            progress: Progress::Switching { is_current },
+            line: journal.command.line().into(),
+        });
     }
     let empty = data_dir.map(DataDir::at).filter(|dirs| !dirs.member.exists());
     all.extend(NOTED.into_iter().filter_map(|kind| read_one(kind, empty.as_ref())));
     all
 }
 
-/// Reads the command's own record, or else its note. `empty` is the service's data directory, if that has no store.
+/// Reads the command's own record, or else its note. `empty` is the service's data directory, if
+/// that has no store.
 fn read_one(kind: Kind, empty: Option<&DataDir>) -> Option<Pending> {
     let note = note(kind);
     let moved_to = empty.and_then(|dirs| fs::read_link(dirs.moved_link()).ok());
     let (progress, line) = match (kind, moved_to) {
-        (Kind::Disk, Some(target)) => (Progress::Moved, format!("sudo bramble disk {}", shell_word(&target))),
-        (Kind::Restore, _) if unfinished_restore().is_some() => (Progress::Restoring, restore_line(empty.is_some())),
-        (Kind::Backup, _) if note.is_none() && is_on_trial() => (Progress::Begun(kind), "sudo bramble backup".into()),
+        (Kind::Disk, Some(target)) => {
+            (Progress::Moved, format!("sudo bramble disk {}", shell_word(&target)))
+        }
+        (Kind::Restore, _) if unfinished_restore().is_some() => {
+            (Progress::Restoring, restore_line(empty.is_some()))
+        }
+        (Kind::Backup, _) if note.is_none() && is_on_trial() => {
+            (Progress::Begun(kind), "sudo bramble backup".into())
+        }
         _ => (Progress::Begun(kind), note?),
     };
     Some(Pending { progress, line })
@@ -61,12 +84,16 @@ fn read_one(kind: Kind, empty: Option<&DataDir>) -> Option<Pending> {
 
 /// The source and the selection of an unfinished restore. They are empty if the record is damaged.
 pub fn unfinished_restore() -> Option<String> {
-    Path::new(RESTORE_UNFINISHED).exists().then(|| fs::read_to_string(RESTORE_UNFINISHED).unwrap_or_default())
+    Path::new(RESTORE_UNFINISHED)
+        .exists()
+        .then(|| fs::read_to_string(RESTORE_UNFINISHED).unwrap_or_default())
 }
 
-/// The command line of the last restore. Its `--yes` must not be kept for a store that may have had writes since.
+/// The command line of the last restore. Its `--yes` must not be kept for a store that may have had
+/// writes since.
 pub fn restore_line(keeps_yes: bool) -> String {
-    let line = fs::read_to_string(RESTORE_COMMAND).unwrap_or_else(|_| "sudo bramble restore".into());
+    let line =
+        fs::read_to_string(RESTORE_COMMAND).unwrap_or_else(|_| "sudo bramble restore".into());
     if keeps_yes { line } else { line.trim_end_matches(" --yes").into() }
 }
 
@@ -105,12 +132,16 @@ pub(super) fn admit(kind: Kind) -> Result<()> {
     Ok(())
 }
 
-/// The error for an unfinished command, which `line` continues. `way_out` is the sentence for an owner who cannot run that.
+/// The error for an unfinished command, which `line` continues. `way_out` is the sentence for an
+/// owner who cannot run that.
 pub fn refusal(way_out: &str, line: &str) -> CommandError {
-    failure("an earlier command has not finished").unchanged().remedy(format!("{way_out}. Otherwise, continue it with: {line}"))
+    failure("an earlier command has not finished")
+        .unchanged()
+        .remedy(format!("{way_out}. Otherwise, continue it with: {line}"))
 }
 
-/// Removes the records of these commands. If a power cut undoes this, their next run merely repeats its last step.
+/// Removes the records of these commands. If a power cut undoes this, their next run merely repeats
+/// its last step.
 pub(super) fn close(kinds: &[Kind]) -> Result<()> {
     for kind in kinds {
         folder::remove_unsynced(note_path(*kind))?;
@@ -122,12 +153,15 @@ pub(super) fn close(kinds: &[Kind]) -> Result<()> {
     Ok(())
 }
 
-/// Tells the running server of the unfinished commands, other than those in k3s's report. It needs root, and takes no lock.
+/// Tells the running server of the unfinished commands, other than those in k3s's report. It needs
+/// root, and takes no lock.
 pub fn publish() {
     let mut published = None;
     // A command may end, and publish that, between the reading and the writing.
     loop {
-        let findings = Vec::from_iter(NOTED.into_iter().filter_map(|kind| Some(read_one(kind, None)?.public_finding(kind))));
+        let findings = Vec::from_iter(
+            NOTED.into_iter().filter_map(|kind| Some(read_one(kind, None)?.public_finding(kind))),
+        );
         if published.as_ref() == Some(&findings) {
             return;
         }
@@ -149,23 +183,42 @@ impl Pending {
     pub fn finding(&self, severity: Severity) -> Finding {
         let (id, subject) = match self.progress {
             Progress::HandingOver { .. } => {
-                return Finding::new("switch-unfinished", severity, UNFINISHED).run(self.line.clone());
+                return Finding::new("switch-unfinished", severity, UNFINISHED)
+                    .run(self.line.clone());
             }
             Progress::Switching { .. } => ("switch-unfinished", "A change of k3s's datastore"),
-            Progress::Restoring | Progress::Begun(Kind::Restore) => ("restore-unfinished", "A restore"),
-            Progress::Moved | Progress::Begun(Kind::Disk) => ("move-unfinished", "A move of the store"),
+            Progress::Restoring | Progress::Begun(Kind::Restore) => {
+                ("restore-unfinished", "A restore")
+            }
+            Progress::Moved | Progress::Begun(Kind::Disk) => {
+                ("move-unfinished", "A move of the store")
+            }
             Progress::Begun(Kind::Backup) => ("backup-unfinished", "A change of the backups"),
             Progress::Begun(Kind::Undo) => ("undo-unfinished", "An undo that restarts k3s"),
             Progress::Begun(_) => ("cluster-unfinished", "A change of this board's member"),
         };
-        Finding::new(id, severity, format!("{subject} has not finished: unless it still runs, repeat it.")).run(self.line.clone())
+        Finding::new(
+            id,
+            severity,
+            format!("{subject} has not finished: unless it still runs, repeat it."),
+        )
+        .run(self.line.clone())
     }
 
-    /// The report for the status page. Its readers must not learn a bucket's options, or where a key is.
+    /// The report for the status page. Its readers must not learn a bucket's options, or where a
+    /// key is.
     fn public_finding(&self, kind: Kind) -> Finding {
-        let file = if self.progress == Progress::Restoring { RESTORE_COMMAND.into() } else { note_path(kind) };
+        let file = if self.progress == Progress::Restoring {
+            RESTORE_COMMAND.into()
+        } else {
+            note_path(kind)
+        };
         let is_private = self.line.contains("://") || self.line.contains(" --identity ");
-        self.finding(Warning).run(if is_private { format!("sudo cat {}", file.display()) } else { self.line.clone() })
+        self.finding(Warning).run(if is_private {
+            format!("sudo cat {}", file.display())
+        } else {
+            self.line.clone()
+        })
     }
 
     /// The sentence for an owner who cannot continue the command.
@@ -174,10 +227,16 @@ impl Pending {
         match self.progress {
             Progress::HandingOver { .. } => IF_LOST.into(),
             Progress::Switching { .. } => "If it fails, see `sudo bramble k3s status`".into(),
-            Progress::Restoring => format!("To keep a store that is in place, run `sudo bramble restore {dir}`"),
+            Progress::Restoring => {
+                format!("To keep a store that is in place, run `sudo bramble restore {dir}`")
+            }
             Progress::Moved => format!("If the new disk is lost, run `sudo bramble disk {dir}`"),
-            Progress::Begun(kind) if !note_path(kind).exists() => "Its trial settings also end with a reboot".into(),
-            Progress::Begun(kind) => format!("To give it up, run `sudo rm {}`", note_path(kind).display()),
+            Progress::Begun(kind) if !note_path(kind).exists() => {
+                "Its trial settings also end with a reboot".into()
+            }
+            Progress::Begun(kind) => {
+                format!("To give it up, run `sudo rm {}`", note_path(kind).display())
+            }
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Asks running members for their state. Unlike the requests in `membership.rs`, these need no quorum.
+//! Asks running members for their state. Unlike the requests in `membership.rs`, these need no
+//! quorum.
 
 use std::thread;
 use std::time::Instant;
@@ -39,7 +40,10 @@ pub struct Probe {
 impl Target {
     /// A member at its board's address, or else at the URL that it has published.
     pub fn of_member(member: &Member, roster: &Roster) -> Target {
-        let published = || Target { name: member.name.clone(), url: member.client_ur_ls.first().cloned().unwrap_or_default() };
+        let published = || Target {
+            name: member.name.clone(),
+            url: member.client_ur_ls.first().cloned().unwrap_or_default(),
+        };
         roster.get(&member.name).map_or_else(published, Target::of)
     }
 
@@ -67,7 +71,8 @@ pub fn status(target: &Target, tls: &Tls) -> Result<StatusResponse, String> {
 pub fn one(target: &Target, tls: &Tls) -> Result<Probe, String> {
     let mut client = connect(&target.url, tls)?;
     let status = client.call_blocking(&StatusRequest {}, REQUEST_TIMEOUT).map_err(describe)?;
-    let mut list = |linearizable| client.call_blocking(&MemberListRequest { linearizable }, REQUEST_TIMEOUT);
+    let mut list =
+        |linearizable| client.call_blocking(&MemberListRequest { linearizable }, REQUEST_TIMEOUT);
     let confirmed = if status.is_learner || status.leader == 0 { None } else { list(true).ok() };
     let has_quorum = confirmed.is_some();
     let members = match confirmed {
@@ -89,20 +94,31 @@ pub fn one(target: &Target, tls: &Tls) -> Result<Probe, String> {
 
 /// Asks the member on this board, even if it still runs with a key that is now revoked.
 pub fn local(tls: &Tls) -> Result<Probe, String> {
-    let target = Target { name: "this board".into(), url: format!("https://127.0.0.1:{CLIENT_PORT}") };
-    one(&target, &Tls { crl_file: None, ..tls.clone() }).map_err(|why| format!("{}: {why}", target.name))
+    let target =
+        Target { name: "this board".into(), url: format!("https://127.0.0.1:{CLIENT_PORT}") };
+    one(&target, &Tls { crl_file: None, ..tls.clone() })
+        .map_err(|why| format!("{}: {why}", target.name))
 }
 
 /// Whether the member `id` responds at the address of `board`.
 pub fn is_at(id: u64, board: &Board, tls: &Tls) -> bool {
-    status(&Target::of(board), tls).is_ok_and(|status| status.header.unwrap_or_default().member_id == id)
+    status(&Target::of(board), tls)
+        .is_ok_and(|status| status.header.unwrap_or_default().member_id == id)
 }
 
-/// Waits until `count` of the voters among `members`, other than `excluded`, serve linearizable requests. Fails at once if
-/// too few of them run. The error names the others.
-pub fn wait_for_voters(members: &[Member], excluded: u64, count: usize, roster: &Roster, tls: &Tls) -> Result<(), String> {
-    let voters: Vec<&Member> = members.iter().filter(|member| !member.is_learner && member.id != excluded).collect();
-    let targets: Vec<Target> = voters.iter().map(|voter| Target::of_member(voter, roster)).collect();
+/// Waits until `count` of the voters among `members`, other than `excluded`, serve linearizable
+/// requests. Fails at once if too few of them run. The error names the others.
+pub fn wait_for_voters(
+    members: &[Member],
+    excluded: u64,
+    count: usize,
+    roster: &Roster,
+    tls: &Tls,
+) -> Result<(), String> {
+    let voters: Vec<&Member> =
+        members.iter().filter(|member| !member.is_learner && member.id != excluded).collect();
+    let targets: Vec<Target> =
+        voters.iter().map(|voter| Target::of_member(voter, roster)).collect();
     let start = Instant::now();
     loop {
         let results = all(&targets, tls);
@@ -125,7 +141,9 @@ pub fn wait_for_voters(members: &[Member], excluded: u64, count: usize, roster: 
 
 /// Asks all `targets`. An error names its target.
 pub fn all(targets: &[Target], tls: &Tls) -> Vec<Result<Probe, String>> {
-    in_parallel(targets, &|target| one(target, tls).map_err(|why| format!("{}: {why}", target.name)))
+    in_parallel(targets, &|target| {
+        one(target, tls).map_err(|why| format!("{}: {why}", target.name))
+    })
 }
 
 /// The records of those `targets` that serve one. Release 0.3.0 does not.
@@ -134,7 +152,10 @@ pub fn records(targets: &[Target], tls: &Tls) -> Vec<Record> {
         let mut client = connect(&target.url, tls).ok()?;
         let mut texts = std::collections::BTreeMap::new();
         for name in CLUSTER_RECORD_FILES {
-            texts.insert(name, http(&mut client, "GET", &format!("/board/{name}")).ok()?.unwrap_or_default());
+            texts.insert(
+                name,
+                http(&mut client, "GET", &format!("/board/{name}")).ok()?.unwrap_or_default(),
+            );
         }
         Some(Record::parse(&|name| String::from_utf8_lossy(&texts[name]).into_owned()).ok()?.0)
     };
@@ -143,13 +164,20 @@ pub fn records(targets: &[Target], tls: &Tls) -> Vec<Record> {
 
 /// The status page of each target that responds, in JSON.
 pub fn status_pages(targets: &[Target], tls: &Tls) -> Vec<Option<Bytes>> {
-    in_parallel(targets, &|target| http(&mut connect(&target.url, tls).ok()?, "GET", "/status").ok()?)
+    in_parallel(targets, &|target| {
+        http(&mut connect(&target.url, tls).ok()?, "GET", "/status").ok()?
+    })
 }
 
 /// Sends an HTTP request. Returns the body if the status is 200.
 pub fn http(client: &mut Client, method: &str, path: &str) -> Result<Option<Bytes>, String> {
-    let connection = block_on(client.connection(REQUEST_TIMEOUT.map(|timeout| Instant::now() + timeout))).map_err(describe)?;
-    let response = block_on(timeout_after(REQUEST_TIMEOUT, connection.request(method, path, "application/json")));
+    let connection =
+        block_on(client.connection(REQUEST_TIMEOUT.map(|timeout| Instant::now() + timeout)))
+            .map_err(describe)?;
+    let response = block_on(timeout_after(
+        REQUEST_TIMEOUT,
+        connection.request(method, path, "application/json"),
+    ));
     let (code, body) = response.and_then(Result::ok).ok_or("it has not responded")?;
     Ok((code == 200).then_some(body))
 }
@@ -157,14 +185,22 @@ pub fn http(client: &mut Client, method: &str, path: &str) -> Result<Option<Byte
 /// Boards without power then cost one timeout in all.
 fn in_parallel<T: Send>(targets: &[Target], ask: &(dyn Fn(&Target) -> T + Sync)) -> Vec<T> {
     thread::scope(|scope| {
-        let threads: Vec<_> = targets.iter().map(|target| scope.spawn(move || ask(target))).collect();
-        threads.into_iter().map(|thread| thread.join().expect("a panic aborts the process")).collect()
+        let threads: Vec<_> =
+            targets.iter().map(|target| scope.spawn(move || ask(target))).collect();
+        threads
+            .into_iter()
+            .map(|thread| thread.join().expect("a panic aborts the process"))
+            .collect()
     })
 }
 
 /// Whether `running` includes a majority of the voters that `view` lists.
 pub fn is_majority<'a>(view: &Probe, running: impl IntoIterator<Item = &'a Probe>) -> bool {
-    let ids: Vec<u64> = running.into_iter().filter(|one| one.cluster_id == view.cluster_id).map(|one| one.member_id).collect();
+    let ids: Vec<u64> = running
+        .into_iter()
+        .filter(|one| one.cluster_id == view.cluster_id)
+        .map(|one| one.member_id)
+        .collect();
     let voters = || view.members.iter().filter(|member| !member.is_learner);
     2 * voters().filter(|voter| ids.contains(&voter.id)).count() > voters().count()
 }

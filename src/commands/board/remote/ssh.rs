@@ -1,8 +1,9 @@
 //! `--ssh`: copies a folder to its board and installs it, through the operator's own `ssh`.
 //!
-//! An install takes two connections, because sudo's password prompt needs a terminal and the files need a pipe. The first
-//! runs a shell that writes the files to a temporary directory, and deletes them when its input ends. They are therefore
-//! deleted even if this process is killed. No key is on a command line.
+//! An install takes two connections, because sudo's password prompt needs a terminal and the files
+//! need a pipe. The first runs a shell that writes the files to a temporary directory, and deletes
+//! them when its input ends. They are therefore deleted even if this process is killed. No key is
+//! on a command line.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,9 +21,11 @@ use crate::board::cluster::pki::roster::Board;
 use crate::board::machine::folder;
 use crate::terminal::{Result, misuse};
 
-/// Starts the line with which the remote shell reports the directory. Login scripts may print other lines.
+/// Starts the line with which the remote shell reports the directory. Login scripts may print other
+/// lines.
 const COPIED: &str = "bramble-copied ";
-/// Creates the private directory `$dir`, in memory where the system offers that, and arranges for its deletion.
+/// Creates the private directory `$dir`, in memory where the system offers that, and arranges for
+/// its deletion.
 const CREATE_DIR: &str = r#"set -e
 umask 077
 dir=$(mktemp -d "${XDG_RUNTIME_DIR:-${TMPDIR:-/tmp}}/bramble.XXXXXXXX")
@@ -35,7 +38,8 @@ pub const SSH_FAILED: i32 = 255;
 const CONNECT_TIMEOUT: [&str; 2] = ["-o", "ConnectTimeout=10"];
 /// The options that leave out "Connection to HOST closed".
 const ONLY_ERRORS: [&str; 2] = ["-o", "LogLevel=ERROR"];
-/// How long the last messages of a failed ssh are awaited. A shared connection can keep their pipe open.
+/// How long the last messages of a failed ssh are awaited. A shared connection can keep their pipe
+/// open.
 const STDERR_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most output of a remote script that is read.
 const MAX_OUTPUT_BYTES: u64 = 4 << 20;
@@ -67,25 +71,34 @@ impl Ssh {
     pub fn new(is_enabled: bool, user: Option<&str>) -> Result<Ssh> {
         match user {
             Some(user) if user.contains('/') || !is_plain_word(user) => {
-                Err(misuse(format!("--ssh-user {} is not a user name", quote(user))).hint("use letters, digits and . _ -"))
+                Err(misuse(format!("--ssh-user {} is not a user name", quote(user)))
+                    .hint("use letters, digits and . _ -"))
             }
-            None if is_enabled && rustix::process::geteuid().is_root() && std::env::var_os("SUDO_USER").is_some() => {
-                eprintln_lossy!("Note: with sudo, ssh logs in as root and with root's keys. To use your own, omit sudo.");
+            None if is_enabled
+                && rustix::process::geteuid().is_root()
+                && std::env::var_os("SUDO_USER").is_some() =>
+            {
+                eprintln_lossy!(
+                    "Note: with sudo, ssh logs in as root and with root's keys. To use your own, omit sudo."
+                );
                 Ok(Ssh { is_enabled, ..Ssh::default() })
             }
             _ => Ok(Ssh { is_enabled, user: user.map(str::to_owned), ..Ssh::default() }),
         }
     }
 
-    /// After a failure at the board's address, tries its name, which may have settings in ssh's configuration or lead to another
-    /// network. If that reaches the machine with the address, all later connections use the name, and this returns true.
+    /// After a failure at the board's address, tries its name, which may have settings in ssh's
+    /// configuration or lead to another network. If that reaches the machine with the address, all
+    /// later connections use the name, and this returns true.
     pub fn try_name(&self, board: &Board) -> bool {
         let address = &board.addresses[0];
         // ssh may not know the name yet, and would then accept the changed key.
         if self.has_refused_key(address) {
             return false;
         }
-        let script = format!("set -- $(getent ahosts {address}) {address}; ip route get $1 | grep -q ^local");
+        let script = format!(
+            "set -- $(getent ahosts {address}) {address}; ip route get $1 | grep -q ^local"
+        );
         let is_same = board.name != *address && self.output_of(&board.name, &script).is_ok();
         is_same && self.aliases.borrow_mut().insert(address.clone(), board.name.clone()).is_none()
     }
@@ -107,47 +120,82 @@ impl Ssh {
 
     /// The destination of an `scp` command, quoted for the shell.
     pub fn scp_target(&self, host: &str) -> String {
-        if host.contains(':') { format!("'{}:'", self.login(&format!("[{host}]"))) } else { format!("{}:", self.login(host)) }
+        if host.contains(':') {
+            format!("'{}:'", self.login(&format!("[{host}]")))
+        } else {
+            format!("{}:", self.login(host))
+        }
     }
 
-    /// Installs the folder `dir` on `host`. `flags` follow the folder on the command line. The error is a phrase.
+    /// Installs the folder `dir` on `host`. `flags` follow the folder on the command line. The
+    /// error is a phrase.
     pub fn install(&self, host: &str, dir: &Path, flags: &str) -> Result<(), String> {
         let copy = self.copy(host, &copy_script(dir)?)?;
         let sudo = if copy.is_root { "" } else { "sudo " };
-        self.run(host, &[], &format!("{sudo}bramble cluster install {}{flags}", shell_word(Path::new(&copy.dir))))
+        self.run(
+            host,
+            &[],
+            &format!("{sudo}bramble cluster install {}{flags}", shell_word(Path::new(&copy.dir))),
+        )
     }
 
-    /// Runs `script` without privileges on `host`, which may be switched off. Returns the start of its output.
+    /// Runs `script` without privileges on `host`, which may be switched off. Returns the start of
+    /// its output.
     pub fn output_of(&self, host: &str, script: &str) -> Result<String, String> {
         let mut ssh = self.command(host, false, &CONNECT_TIMEOUT);
-        let mut shell =
-            ssh.arg("sh").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().map_err(cannot_run)?;
+        let mut shell = ssh
+            .arg("sh")
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .map_err(cannot_run)?;
         let changed_key = watch_for_changed_key(shell.stderr.take().expect("it is piped"));
-        // The script fits in the pipe. A failure means that ssh has exited, and its status tells why.
+        // The script fits in the pipe. A failure means that ssh has exited, and its status tells
+        // why.
         _ = shell.stdin.take().expect("it is piped").write_all(script.as_bytes());
         let mut output = Vec::new();
-        _ = shell.stdout.take().expect("it is piped").take(MAX_OUTPUT_BYTES).read_to_end(&mut output);
+        _ = shell
+            .stdout
+            .take()
+            .expect("it is piped")
+            .take(MAX_OUTPUT_BYTES)
+            .read_to_end(&mut output);
         let status = shell.wait().map_err(cannot_run)?;
         if !status.success()
             && let Ok(name) = changed_key.recv_timeout(STDERR_TIMEOUT)
         {
             self.refused.borrow_mut().insert(host.to_owned());
             let name = shell_argument(&name);
-            return Err(format!("its host key has changed. Only if you have given it a new card, run `ssh-keygen -R {name}`"));
+            return Err(format!(
+                "its host key has changed. Only if you have given it a new card, run `ssh-keygen -R {name}`"
+            ));
         }
-        if status.success() { Ok(String::from_utf8_lossy(&output).into_owned()) } else { Err(describe(status, host)) }
+        if status.success() {
+            Ok(String::from_utf8_lossy(&output).into_owned())
+        } else {
+            Err(describe(status, host))
+        }
     }
 
-    /// Runs `command` as root if `condition` holds on `host`, which may be switched off. Neither may have a single quote.
+    /// Runs `command` as root if `condition` holds on `host`, which may be switched off. Neither
+    /// may have a single quote.
     pub fn run_as_root_if(&self, host: &str, condition: &str, command: &str) -> Result<(), String> {
         // The login shell may not be a POSIX shell.
-        let script = format!("sh -c '{condition} && if [ $(id -u) = 0 ]; then {command}; else sudo {command}; fi'");
+        let script = format!(
+            "sh -c '{condition} && if [ $(id -u) = 0 ]; then {command}; else sudo {command}; fi'"
+        );
         self.run(host, &CONNECT_TIMEOUT, &script)
     }
 
-    /// The command that runs `script` on `host` for a long time, and fails if the board stops responding. `script` has no single quote.
+    /// The command that runs `script` on `host` for a long time, and fails if the board stops
+    /// responding. `script` has no single quote.
     pub fn session(&self, host: &str, script: &str) -> Command {
-        let mut ssh = self.command(host, false, &[CONNECT_TIMEOUT, ["-o", "ServerAliveInterval=10"]].concat());
+        let mut ssh = self.command(
+            host,
+            false,
+            &[CONNECT_TIMEOUT, ["-o", "ServerAliveInterval=10"]].concat(),
+        );
         ssh.arg(format!("sh -c '{script}'"));
         ssh
     }
@@ -163,17 +211,26 @@ impl Ssh {
         if status.success() { Ok(()) } else { Err(describe(status, host)) }
     }
 
-    /// Runs `script` in a remote shell, which stays open. The script must report the directory last.
+    /// Runs `script` in a remote shell, which stays open. The script must report the directory
+    /// last.
     fn copy(&self, host: &str, script: &str) -> Result<RemoteFolder, String> {
-        let shell = self.command(host, false, &[]).arg("sh").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-        let mut copy = RemoteFolder { shell: shell.map_err(cannot_run)?, dir: String::new(), is_root: false };
+        let shell = self
+            .command(host, false, &[])
+            .arg("sh")
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn();
+        let mut copy =
+            RemoteFolder { shell: shell.map_err(cannot_run)?, dir: String::new(), is_root: false };
         let input = copy.shell.stdin.as_mut().expect("it is piped");
         let output = copy.shell.stdout.as_mut().expect("it is piped");
         let report = thread::scope(|scope| {
             // A failed write means that ssh has exited, and its status tells why.
             scope.spawn(|| _ = input.write_all(script.as_bytes()));
             let mut lines = BufReader::new(output).split(b'\n').map_while(Result::ok);
-            lines.find_map(|line| Some(String::from_utf8(line).ok()?.strip_prefix(COPIED)?.to_owned()))
+            lines.find_map(|line| {
+                Some(String::from_utf8(line).ok()?.strip_prefix(COPIED)?.to_owned())
+            })
         });
         let Some((uid, dir)) = report.as_deref().and_then(|report| report.split_once(' ')) else {
             return Err(describe(copy.shell.wait().map_err(cannot_run)?, host));
@@ -183,7 +240,8 @@ impl Ssh {
         Ok(copy)
     }
 
-    /// An `ssh` command that lacks only the remote command. `host` is a board's address, and so is no option.
+    /// An `ssh` command that lacks only the remote command. `host` is a board's address, and so is
+    /// no option.
     fn command(&self, host: &str, has_terminal: bool, options: &[&str]) -> Command {
         let mut command = Command::new("ssh");
         command.arg(if has_terminal { "-t" } else { "-T" }).args(options);
@@ -197,12 +255,14 @@ impl Ssh {
 
 impl Drop for RemoteFolder {
     fn drop(&mut self) {
-        // `wait` closes the shell's input first. If the connection is lost instead, the board closes it.
+        // `wait` closes the shell's input first. If the connection is lost instead, the board
+        // closes it.
         _ = self.shell.wait();
     }
 }
 
-/// A script that recreates the files of the folder `dir` in a temporary directory, and reports that.
+/// A script that recreates the files of the folder `dir` in a temporary directory, and reports
+/// that.
 fn copy_script(dir: &Path) -> Result<String, String> {
     let mut script = CREATE_DIR.to_owned();
     for (name, text) in folder_files(dir)? {
@@ -233,8 +293,11 @@ fn watch_for_changed_key(messages: ChildStderr) -> Receiver<String> {
         for line in BufReader::new(messages).split(b'\n').map_while(Result::ok) {
             let line = String::from_utf8_lossy(&line);
             eprintln_lossy!("{}", escape::text(line.trim_end()));
-            // OpenSSH prints "Host key for NAME has changed", in older releases after the key's type.
-            if let Some((name, _)) = line.split_once(" key for ").and_then(|(_, rest)| rest.split_once(" has changed")) {
+            // OpenSSH prints "Host key for NAME has changed", in older releases after the key's
+            // type.
+            if let Some((name, _)) =
+                line.split_once(" key for ").and_then(|(_, rest)| rest.split_once(" has changed"))
+            {
                 _ = sender.send(name.to_owned());
             }
         }

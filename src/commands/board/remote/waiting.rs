@@ -1,4 +1,5 @@
-//! Talks to members that wait at startup. They serve no clients, and respond only at their peer URLs.
+//! Talks to members that wait at startup. They serve no clients, and respond only at their peer
+//! URLs.
 
 use bramble_core::config::Tls;
 use bramble_core::error::Verdict;
@@ -23,13 +24,15 @@ impl Waiting {
         serde_json::from_slice(&request("GET", peer_url, tls)?).ok()
     }
 
-    /// Whether the member was restored or recovered, and waits for the operator to choose between it and its former cluster.
+    /// Whether the member was restored or recovered, and waits for the operator to choose between
+    /// it and its former cluster.
     pub fn has_rival(&self) -> bool {
         self.state == Verdict::Rival.name()
     }
 }
 
-/// Tells the member at `peer_url` that the operator has chosen it over its rival. Returns whether it has accepted that.
+/// Tells the member at `peer_url` that the operator has chosen it over its rival. Returns whether
+/// it has accepted that.
 pub fn choose(peer_url: &str, tls: &Tls) -> bool {
     request("DELETE", peer_url, tls).is_some()
 }

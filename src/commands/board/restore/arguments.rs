@@ -36,7 +36,8 @@ impl RestoreArgs {
     pub(super) fn command(&self) -> String {
         let mut words = vec!["sudo bramble restore".to_owned()];
         words.extend(self.source.iter().map(|text| location_word(text)));
-        words.extend(self.identity.iter().map(|file| format!("--identity {}", location_word(file))));
+        words
+            .extend(self.identity.iter().map(|file| format!("--identity {}", location_word(file))));
         if self.no_files {
             words.push("--no-files".into());
         }
@@ -44,7 +45,10 @@ impl RestoreArgs {
             words.push("--no-resume".into());
         }
         // An age would name a later moment by the time that the command runs.
-        let at = self.at.clone().map(|(at, text)| (at, if matches!(at, At::Time(_)) { at.to_string() } else { text }));
+        let at = self
+            .at
+            .clone()
+            .map(|(at, text)| (at, if matches!(at, At::Time(_)) { at.to_string() } else { text }));
         words.join(" ") + &RestoreArgs { at, ..self.clone() }.selection()
     }
 
@@ -55,6 +59,9 @@ impl RestoreArgs {
             ("history", self.history.map(|number| number.to_string())),
             ("at", self.at.clone().map(|(_, text)| text)),
         ];
-        flags.into_iter().filter_map(|(name, value)| Some(format!(" --{name} {}", shell_argument(&value?)))).collect()
+        flags
+            .into_iter()
+            .filter_map(|(name, value)| Some(format!(" --{name} {}", shell_argument(&value?))))
+            .collect()
     }
 }

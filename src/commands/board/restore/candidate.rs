@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bramble_core::backup::{
-    Answer, At, Attachments, BackupFile, Chain, Contents, Destination, Ledger, MemberState, Requester, Selection, Source, Stop,
-    Timeline,
+    Answer, At, Attachments, BackupFile, Chain, Contents, Destination, Ledger, MemberState,
+    Requester, Selection, Source, Stop, Timeline,
 };
 use bramble_core::data_dir::DataDir;
 use bramble_core::error::Fault;
@@ -46,7 +46,8 @@ pub struct Candidate {
 }
 
 impl Candidate {
-    /// Chooses and checks the state. Returns `None`, after saying so, if the present store is intact and the newest state.
+    /// Chooses and checks the state. Returns `None`, after saying so, if the present store is
+    /// intact and the newest state.
     pub fn make(
         source: &Source,
         timeline: Result<Option<Timeline>, Fault>,
@@ -58,7 +59,9 @@ impl Candidate {
     ) -> Result<Option<Candidate>> {
         match source {
             Source::Scheduled(_) => {
-                let timeline = timeline.map_err(|fault| suggest_salvage(failure(fault.to_string()), present, service))?;
+                let timeline = timeline.map_err(|fault| {
+                    suggest_salvage(failure(fault.to_string()), present, service)
+                })?;
                 let timeline = &timeline.expect("a destination has a timeline");
                 let candidate = Candidate::newest(
                     Histories { timeline, present, ledger, config: &service.config, reader },
@@ -68,15 +71,25 @@ impl Candidate {
                 Ok(candidate.map(|candidate| candidate.with_encryption(timeline, service, reader)))
             }
             Source::File(destination, name) => {
-                // Without `--at`, the neighbours only add information, so a destination that cannot be listed is no obstacle.
-                let timeline = if request.at.is_some() { timeline? } else { timeline.unwrap_or_default() };
-                let timeline = timeline.unwrap_or_else(|| Timeline { destination: destination.clone(), chains: Vec::new() });
-                let candidate = Candidate::file(&timeline, name, request.moment(), present, service, reader)?;
+                // Without `--at`, the neighbours only add information, so a destination that cannot
+                // be listed is no obstacle.
+                let timeline =
+                    if request.at.is_some() { timeline? } else { timeline.unwrap_or_default() };
+                let timeline = timeline.unwrap_or_else(|| Timeline {
+                    destination: destination.clone(),
+                    chains: Vec::new(),
+                });
+                let candidate =
+                    Candidate::file(&timeline, name, request.moment(), present, service, reader)?;
                 Ok(Some(candidate.with_encryption(&timeline, service, reader)))
             }
-            Source::Store(dir) if *dir == service.config.data_dir => Candidate::present_store(present, service),
+            Source::Store(dir) if *dir == service.config.data_dir => {
+                Candidate::present_store(present, service)
+            }
             Source::Store(dir) => Candidate::other_store(dir, reader).map(Some),
-            Source::Stream(path) => Err(failure(format!("the name of {path:?} is not UTF-8")).hint("rename the file")),
+            Source::Stream(path) => {
+                Err(failure(format!("the name of {path:?} is not UTF-8")).hint("rename the file"))
+            }
         }
     }
 
@@ -94,25 +107,44 @@ impl Candidate {
         Plan { question: Question::Always("Stop bramble.service and restore?".into()), ..plan }
     }
 
-    fn with_encryption(mut self, timeline: &Timeline, service: &Service, reader: &Reader) -> Candidate {
+    fn with_encryption(
+        mut self,
+        timeline: &Timeline,
+        service: &Service,
+        reader: &Reader,
+    ) -> Candidate {
         let Some(Checked { backup, .. }) = &self.backup else { return self };
         let identities = &reader.identities;
         if let Some(file) = &self.file {
-            self.encryption = encryption::of_newest(timeline, file, &backup.attachments, &service.config, identities);
+            self.encryption = encryption::of_newest(
+                timeline,
+                file,
+                &backup.attachments,
+                &service.config,
+                identities,
+            );
         }
         if self.encryption == Encryption::Off {
-            let is_encrypted = self.file.as_ref().map_or(!identities.is_empty(), |file| file.is_encrypted);
+            let is_encrypted =
+                self.file.as_ref().map_or(!identities.is_empty(), |file| file.is_encrypted);
             self.encryption = encryption::of_backup(&backup.attachments, is_encrypted, identities);
         }
         self
     }
 
-    fn newest(histories: Histories<'_>, request: &RestoreArgs, service: &Service) -> Result<Option<Candidate>> {
+    fn newest(
+        histories: Histories<'_>,
+        request: &RestoreArgs,
+        service: &Service,
+    ) -> Result<Option<Candidate>> {
         let destination = &histories.timeline.destination;
         let candidate = match histories.search(request)? {
             Found::Backup(file, checked) => {
                 let location = destination.locate(&file.name);
-                Some(Candidate { file: Some(file), ..Candidate::of_backup(*checked, &location, request.moment()) })
+                Some(Candidate {
+                    file: Some(file),
+                    ..Candidate::of_backup(*checked, &location, request.moment())
+                })
             }
             Found::Store => Candidate::present_store(histories.present, service)?,
             Found::Nothing => {
@@ -126,7 +158,10 @@ impl Candidate {
             return Ok(None);
         };
         let chosen = candidate.file.as_ref();
-        candidate.listed = related_chains(histories.timeline, chosen, &service.config).into_iter().map(dated).collect();
+        candidate.listed = related_chains(histories.timeline, chosen, &service.config)
+            .into_iter()
+            .map(dated)
+            .collect();
         candidate.lines.extend(histories.alternatives(chosen, candidate.backup.as_ref(), request));
         Ok(Some(candidate))
     }
@@ -145,38 +180,68 @@ impl Candidate {
         let checked = match at {
             None => reader.open(destination, name)?,
             Some(_) => {
-                let timeline = timeline.only(name).ok_or_else(|| failure(format!("{location} does not exist")))?;
-                let choice = timeline.choose_or_refuse(&Selection { at, ..Selection::default() }, &Requester::default())?;
-                reader.replay(&timeline, &choice)?.ok_or_else(|| failure(format!("cannot restore {location}: it is damaged")))?.1
+                let timeline = timeline
+                    .only(name)
+                    .ok_or_else(|| failure(format!("{location} does not exist")))?;
+                let choice = timeline.choose_or_refuse(
+                    &Selection { at, ..Selection::default() },
+                    &Requester::default(),
+                )?;
+                reader
+                    .replay(&timeline, &choice)?
+                    .ok_or_else(|| failure(format!("cannot restore {location}: it is damaged")))?
+                    .1
             }
         };
         let revision = checked.contents.revision;
         let entry = chain.map(|chain| &chain.full);
         let modified = || bramble_core::host::modified_time(&destination.local_path(name)?).ok();
         let time = checked.time.or(entry.and_then(|file| file.time)).or_else(modified);
-        let mut candidate =
-            Candidate { file: entry.cloned(), ..Candidate::of_backup(Checked { time, ..checked }, &location, at) };
-        // Any neighbour may be from this board under another name, but a stranger must not push the revision past the limit.
-        let neighbours = chains.iter().filter(|chain| chain.highest_revision() < REVISION_LIMIT_32_BIT / 2);
-        candidate.listed = neighbours.chain(related_chains(timeline, entry, &service.config)).map(dated).collect();
-        if let Some(end) = chain.map(|chain| chain.end(Stop::End).revision).filter(|end| at.is_none() && *end > revision) {
-            candidate.lines.push(format!("Note: this backup's log has later writes. To restore them too, add --at {end}"));
+        let mut candidate = Candidate {
+            file: entry.cloned(),
+            ..Candidate::of_backup(Checked { time, ..checked }, &location, at)
+        };
+        // Any neighbour may be from this board under another name, but a stranger must not push the
+        // revision past the limit.
+        let neighbours =
+            chains.iter().filter(|chain| chain.highest_revision() < REVISION_LIMIT_32_BIT / 2);
+        candidate.listed =
+            neighbours.chain(related_chains(timeline, entry, &service.config)).map(dated).collect();
+        if let Some(end) = chain
+            .map(|chain| chain.end(Stop::End).revision)
+            .filter(|end| at.is_none() && *end > revision)
+        {
+            candidate.lines.push(format!(
+                "Note: this backup's log has later writes. To restore them too, add --at {end}"
+            ));
         }
         if matches!(present, Present::Corrupt { contents, .. } if contents.revision > revision) {
-            candidate.lines.push("Note: a salvage of the present store is newer. To use it, name no file.".into());
+            candidate.lines.push(
+                "Note: a salvage of the present store is newer. To use it, name no file.".into(),
+            );
         }
         Ok(candidate)
     }
 
     fn other_store(dir: &Path, reader: &Reader) -> Result<Candidate> {
-        let state = with_elapsed("Reading the store", || MemberState::read(dir, None, &reader.scratch))?;
+        let state =
+            with_elapsed("Reading the store", || MemberState::read(dir, None, &reader.scratch))?;
         let contents = Contents { revision: state.revision, keys: state.keys };
-        let mut lines = vec![format!("Restoring: the store in {}, {}", dir.display(), describe(contents))];
-        lines.extend(state.corruption.iter().map(|cause| format!("It is corrupt, and was salvaged: {cause}")));
+        let mut lines =
+            vec![format!("Restoring: the store in {}, {}", dir.display(), describe(contents))];
+        lines.extend(
+            state
+                .corruption
+                .iter()
+                .map(|cause| format!("It is corrupt, and was salvaged: {cause}")),
+        );
         lines.extend(state.losses.iter().map(|loss| format!("Lost: {loss}")));
         lines.push("Lost: all writes that only the present store has".into());
-        let mut checked = with_progress(|progress| Checked::new(state.into_backup(&reader.scratch, progress)?, progress))?;
-        checked.backup.attachments = Attachments::load(&DataDir::find(dir).carried_files()).unwrap_or_default();
+        let mut checked = with_progress(|progress| {
+            Checked::new(state.into_backup(&reader.scratch, progress)?, progress)
+        })?;
+        checked.backup.attachments =
+            Attachments::load(&DataDir::find(dir).carried_files()).unwrap_or_default();
         let db = DataDir::find(dir).db;
         let state = DatedRevision::of_checkpoint(contents.revision, &db, checked.lease_renewal);
         Ok(Candidate { backup: Some(checked), state, lines, ..Candidate::default() })
@@ -184,19 +249,38 @@ impl Candidate {
 
     fn present_store(present: &Present, service: &Service) -> Result<Option<Candidate>> {
         let (contents, losses) = match present {
-            Present::Corrupt { contents, losses, .. } | Present::RolledForward { contents, losses } => {
-                (*contents, if losses.is_empty() { vec!["nothing".to_owned()] } else { losses.clone() })
+            Present::Corrupt { contents, losses, .. }
+            | Present::RolledForward { contents, losses } => (
+                *contents,
+                if losses.is_empty() { vec!["nothing".to_owned()] } else { losses.clone() },
+            ),
+            Present::Salvaged(contents) => {
+                (*contents, vec!["what the interrupted run has reported".to_owned()])
             }
-            Present::Salvaged(contents) => (*contents, vec!["what the interrupted run has reported".to_owned()]),
-            Present::Intact(_) => return report_nothing_to_restore(present, service).map(|()| None),
-            Present::Missing => return Err(failure("there is no store to salvage").remedy("Name a backup")),
-            Present::Unreadable(why) => return Err(failure(format!("cannot salvage the present store: {why}"))),
+            Present::Intact(_) => {
+                return report_nothing_to_restore(present, service).map(|()| None);
+            }
+            Present::Missing => {
+                return Err(failure("there is no store to salvage").remedy("Name a backup"));
+            }
+            Present::Unreadable(why) => {
+                return Err(failure(format!("cannot salvage the present store: {why}")));
+            }
         };
         let rolls_forward = matches!(present, Present::RolledForward { .. });
-        let origin = if rolls_forward { "the last backup and the present store's WAL" } else { "a salvage of the present store" };
+        let origin = if rolls_forward {
+            "the last backup and the present store's WAL"
+        } else {
+            "a salvage of the present store"
+        };
         let mut lines = vec![format!("Restoring: {origin}, {}", describe(contents))];
         lines.extend(losses.iter().map(|loss| format!("Lost: {loss}")));
-        Ok(Some(Candidate { rolls_forward, state: DatedRevision::new(contents.revision, &[]), lines, ..Candidate::default() }))
+        Ok(Some(Candidate {
+            rolls_forward,
+            state: DatedRevision::new(contents.revision, &[]),
+            lines,
+            ..Candidate::default()
+        }))
     }
 
     fn of_backup(checked: Checked, location: &str, at: Option<At>) -> Candidate {
@@ -208,7 +292,10 @@ impl Candidate {
         ];
         lines.extend(at.and_then(|at| at.describe_miss(time)));
         lines.extend(checked.backup.warnings.iter().map(|warning| format!("Warning: {warning}")));
-        let state = DatedRevision::new(checked.contents.revision, &[unix_time(time), checked.lease_renewal]);
+        let state = DatedRevision::new(
+            checked.contents.revision,
+            &[unix_time(time), checked.lease_renewal],
+        );
         Candidate { backup: Some(checked), state, lines, ..Candidate::default() }
     }
 }
@@ -223,7 +310,10 @@ fn suggest_going_back(histories: Histories<'_>, request: &RestoreArgs) {
     let selection = Selection { at: EXAMPLE_AGE.parse().ok(), ..request.to_selection() };
     if matches!(histories.timeline.choose(&selection, &histories.requester()), Answer::Chosen(choice) if choice.replays[0].0.piece_count() > 0)
     {
-        println_escaped!("To rewind the whole store, name a moment, as in: {} --at {EXAMPLE_AGE}", request.command());
+        println_escaped!(
+            "To rewind the whole store, name a moment, as in: {} --at {EXAMPLE_AGE}",
+            request.command()
+        );
     }
 }
 
@@ -238,7 +328,9 @@ fn describe_present(present: &Present) -> String {
         Present::RolledForward { .. } => "corrupt, but its WAL continues its last backup".into(),
         Present::Unreadable(why) => format!("unreadable: {why}"),
         Present::Intact(contents) => format!("intact, {}", describe(*contents)),
-        Present::Corrupt { contents, cause, .. } => format!("corrupt, {} can be salvaged: {cause}", describe(*contents)),
+        Present::Corrupt { contents, cause, .. } => {
+            format!("corrupt, {} can be salvaged: {cause}", describe(*contents))
+        }
     };
     format!("Present store: {state}")
 }
@@ -250,15 +342,18 @@ fn report_nothing_to_restore(present: &Present, service: &Service) -> Result<()>
         println_lossy!("The service is stopped. To start it: sudo systemctl start bramble");
     }
     if service.config.initial_cluster.len() > 1 {
-        println_escaped!("To keep this state and give up boards that are lost for good: sudo bramble cluster recover");
+        println_escaped!(
+            "To keep this state and give up boards that are lost for good: sudo bramble cluster recover"
+        );
     }
     Ok(())
 }
 
 fn no_backup(destination: &Destination, present: &Present, request: &RestoreArgs) -> CommandError {
     println_escaped!("{}", describe_present(present));
-    let selection =
-        Some(request.selection()).filter(|flags| !flags.is_empty()).map_or(String::new(), |flags| format!(" for{flags}"));
+    let selection = Some(request.selection())
+        .filter(|flags| !flags.is_empty())
+        .map_or(String::new(), |flags| format!(" for{flags}"));
     failure(format!("{destination} has no usable scheduled backup{selection}"))
         .remedy("Name the disk or bucket that has them, or one snapshot file, as in: sudo bramble restore /mnt/usb")
 }
@@ -266,5 +361,9 @@ fn no_backup(destination: &Destination, present: &Present, request: &RestoreArgs
 fn suggest_salvage(error: CommandError, present: &Present, service: &Service) -> CommandError {
     let dir = shell_word(&service.config.data_dir);
     let remedy = format!("To use only a salvage of the present store: sudo bramble restore {dir}");
-    if matches!(present, Present::Corrupt { .. } | Present::Salvaged(_)) { error.remedy(remedy) } else { error }
+    if matches!(present, Present::Corrupt { .. } | Present::Salvaged(_)) {
+        error.remedy(remedy)
+    } else {
+        error
+    }
 }

@@ -1,4 +1,5 @@
-//! Compares the present store with the backup that the timeline has chosen. This module does no I/O.
+//! Compares the present store with the backup that the timeline has chosen. This module does no
+//! I/O.
 
 use bramble_core::backup::{Contents, Origin, follows_restore, is_nearly_empty};
 use bramble_core::server::Skip;
@@ -23,7 +24,8 @@ pub enum Newer {
 }
 
 impl Incumbent<'_> {
-    /// Whether the operator has put the store in the place of another history, which ends at `revision`.
+    /// Whether the operator has put the store in the place of another history, which ends at
+    /// `revision`.
     pub fn has_replaced(&self, revision: i64) -> bool {
         match self.origin {
             Origin::Unrecorded => follows_restore(self.contents.revision, revision),
@@ -31,21 +33,30 @@ impl Incumbent<'_> {
         }
     }
 
-    /// Compares the store with its own history, or that of another member of its cluster, which ends at `revision`.
+    /// Compares the store with its own history, or that of another member of its cluster, which
+    /// ends at `revision`.
     pub fn compare_own(&self, revision: i64) -> Newer {
         match self.skips.iter().find(|skip| skip.hides(revision) && !skip.is_deliberate) {
             Some(skip) if self.contents.revision > skip.to => Newer::Unknown,
             Some(_) => Newer::Backup,
-            None if self.contents.revision > revision || self.contents.revision == revision && !self.has_losses => Newer::Store,
+            None if self.contents.revision > revision
+                || self.contents.revision == revision && !self.has_losses =>
+            {
+                Newer::Store
+            }
             None => Newer::Backup,
         }
     }
 
-    /// Compares the store with a history that it does not continue. The operator has asked for a restore, and confirms it anyway.
+    /// Compares the store with a history that it does not continue. The operator has asked for a
+    /// restore, and confirms it anyway.
     pub fn compare_foreign(&self, backup: Contents) -> Newer {
-        if self.contents.revision < backup.revision || is_nearly_empty(self.contents.keys, backup.keys) {
+        if self.contents.revision < backup.revision
+            || is_nearly_empty(self.contents.keys, backup.keys)
+        {
             Newer::Backup
-        } else if backup.keys > self.contents.keys || matches!(self.origin, Origin::Reverted { .. }) {
+        } else if backup.keys > self.contents.keys || matches!(self.origin, Origin::Reverted { .. })
+        {
             Newer::Unknown
         } else {
             Newer::Store
@@ -58,23 +69,35 @@ mod tests {
     use super::*;
 
     fn store(revision: i64, keys: usize) -> Incumbent<'static> {
-        Incumbent { contents: Contents { revision, keys }, has_losses: false, origin: Origin::Fresh, skips: &[] }
+        Incumbent {
+            contents: Contents { revision, keys },
+            has_losses: false,
+            origin: Origin::Fresh,
+            skips: &[],
+        }
     }
 
     #[test]
     fn skipped_revisions_do_not_make_a_store_newer() {
         let skips = &[Skip { from: 7, to: 1_000_007, is_deliberate: false }];
-        for (revision, saved, expected) in
-            [(1_000_007, 7, Newer::Store), (1_000_007, 8, Newer::Backup), (1_000_008, 8, Newer::Unknown)]
-        {
-            assert_eq!(Incumbent { skips, ..store(revision, 9) }.compare_own(saved), expected, "{revision} {saved}");
+        for (revision, saved, expected) in [
+            (1_000_007, 7, Newer::Store),
+            (1_000_007, 8, Newer::Backup),
+            (1_000_008, 8, Newer::Unknown),
+        ] {
+            assert_eq!(
+                Incumbent { skips, ..store(revision, 9) }.compare_own(saved),
+                expected,
+                "{revision} {saved}"
+            );
         }
     }
 
     #[test]
     fn backup_wins_a_tie_with_an_incomplete_salvage() {
         assert_eq!(
-            [false, true].map(|has_losses| Incumbent { has_losses, ..store(20, 9) }.compare_own(20)),
+            [false, true]
+                .map(|has_losses| Incumbent { has_losses, ..store(20, 9) }.compare_own(20)),
             [Newer::Store, Newer::Backup]
         );
     }

@@ -7,9 +7,14 @@ use super::histories::related_chains;
 use crate::board::description::ServiceRecord;
 use crate::board::machine::service::encryption::Encryption;
 
-/// The encryption of the backup that has `carried` these files. A release before 0.6.0 has not recorded its recipients, and the owner
-/// may have encrypted a file again, so the identities stand in if none of them is recorded.
-pub fn of_backup(carried: &[Attachment], is_encrypted: bool, identities: &Identities) -> Encryption {
+/// The encryption of the backup that has `carried` these files. A release before 0.6.0 has not
+/// recorded its recipients, and the owner may have encrypted a file again, so the identities stand
+/// in if none of them is recorded.
+pub fn of_backup(
+    carried: &[Attachment],
+    is_encrypted: bool,
+    identities: &Identities,
+) -> Encryption {
     let recorded = ServiceRecord::find(carried).backups.recipients;
     let known = Vec::from_iter(identities.recipients().iter().map(Recipient::to_string));
     if !is_encrypted || Encryption::of(&recorded).is_opened_by(identities) {
@@ -18,7 +23,8 @@ pub fn of_backup(carried: &[Attachment], is_encrypted: bool, identities: &Identi
     Encryption::of(&known.join(",")).max(Encryption::UnknownRecipients)
 }
 
-/// The encryption of the store's newest backups. The `chosen` one may predate it, or come from a member that has not had it yet.
+/// The encryption of the store's newest backups. The `chosen` one may predate it, or come from a
+/// member that has not had it yet.
 pub fn of_newest(
     timeline: &Timeline,
     chosen: &BackupFile,
@@ -29,11 +35,19 @@ pub fn of_newest(
     let boards = ServiceRecord::find(carried).roster();
     let related = related_chains(timeline, Some(chosen), config);
     let is_current = |file: &BackupFile| {
-        let is_later = file.revision >= chosen.revision && related.iter().any(|chain| chain.full.name == file.name);
+        let is_later = file.revision >= chosen.revision
+            && related.iter().any(|chain| chain.full.name == file.name);
         is_later || boards.iter().any(|board| file.is_of(&board.name))
     };
-    let newest = timeline.chains.chunk_by(|a, b| a.full.member == b.full.member).filter_map(<[_]>::last).map(|chain| &chain.full);
-    let Some(file) = newest.filter(|file| file.is_encrypted && is_current(file)).max_by_key(|file| file.revision) else {
+    let newest = timeline
+        .chains
+        .chunk_by(|a, b| a.full.member == b.full.member)
+        .filter_map(<[_]>::last)
+        .map(|chain| &chain.full);
+    let Some(file) = newest
+        .filter(|file| file.is_encrypted && is_current(file))
+        .max_by_key(|file| file.revision)
+    else {
         return Encryption::Off;
     };
     let headers = read_headers(&timeline.destination, file, identities).unwrap_or_default();

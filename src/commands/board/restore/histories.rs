@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use bramble_core::backup::{Answer, BackupFile, Chain, Choice, Ledger, Origin, Requester, Timeline};
+use bramble_core::backup::{
+    Answer, BackupFile, Chain, Choice, Ledger, Origin, Requester, Timeline,
+};
 use bramble_core::config::Config;
 
 use super::arguments::RestoreArgs;
@@ -35,43 +37,77 @@ pub enum Found {
 }
 
 impl Histories<'_> {
-    /// Chooses among the backups that `request` allows and, unless it names a history or a moment, the present store.
+    /// Chooses among the backups that `request` allows and, unless it names a history or a moment,
+    /// the present store.
     pub fn search(self, request: &RestoreArgs) -> Result<Found> {
-        let contents = if request.history.is_none() && request.at.is_none() { self.present.contents() } else { None };
+        let contents = if request.history.is_none() && request.at.is_none() {
+            self.present.contents()
+        } else {
+            None
+        };
         let has_losses = self.present.has_losses();
-        let store =
-            contents.map(|contents| Incumbent { contents, has_losses, origin: self.ledger.origin(), skips: &self.ledger.skips });
+        let store = contents.map(|contents| Incumbent {
+            contents,
+            has_losses,
+            origin: self.ledger.origin(),
+            skips: &self.ledger.skips,
+        });
         let is_replaced = |option: &Choice<'_>| {
             !self.is_continued(option)
-                && store.as_ref().is_some_and(|store| store.has_replaced(option.history.highest_revision()))
+                && store
+                    .as_ref()
+                    .is_some_and(|store| store.has_replaced(option.history.highest_revision()))
         };
         match self.timeline.choose(&request.to_selection(), &self.requester()) {
             Answer::Chosen(choice) if is_replaced(&choice) => Ok(Found::Store),
             Answer::Chosen(choice) => self.compare(choice, store.as_ref(), request),
             Answer::Ambiguous(options) if options.iter().all(is_replaced) => Ok(Found::Store),
             Answer::Ambiguous(options) => self.ask(options, store.as_ref(), request),
-            Answer::None(_) if self.timeline.chains.is_empty() => Ok(self.without_backup(store.as_ref())),
-            Answer::None(why) => Err(failure(format!("cannot restore from {}: {why}", self.timeline.destination))),
+            Answer::None(_) if self.timeline.chains.is_empty() => {
+                Ok(self.without_backup(store.as_ref()))
+            }
+            Answer::None(why) => {
+                Err(failure(format!("cannot restore from {}: {why}", self.timeline.destination)))
+            }
         }
     }
 
-    /// The lines of the report about the newest histories other than that of `chosen`. Those that end before its `state`, by
-    /// both revision and time, are left out.
-    pub fn alternatives(self, chosen: Option<&BackupFile>, state: Option<&Checked>, request: &RestoreArgs) -> Vec<String> {
+    /// The lines of the report about the newest histories other than that of `chosen`. Those that
+    /// end before its `state`, by both revision and time, are left out.
+    pub fn alternatives(
+        self,
+        chosen: Option<&BackupFile>,
+        state: Option<&Checked>,
+        request: &RestoreArgs,
+    ) -> Vec<String> {
         let mut seen = BTreeSet::from_iter(chosen.map(|file| (&file.member, file.history())));
         let mut lines = Vec::new();
-        for file in related_chains(self.timeline, chosen, self.config).into_iter().rev().map(|chain| &chain.full) {
+        for file in related_chains(self.timeline, chosen, self.config)
+            .into_iter()
+            .rev()
+            .map(|chain| &chain.full)
+        {
             let request = selecting(file, request);
             if seen.insert((&file.member, file.history()))
-                && let Answer::Chosen(choice) = self.timeline.choose(&request.to_selection(), &Requester::default())
+                && let Answer::Chosen(choice) =
+                    self.timeline.choose(&request.to_selection(), &Requester::default())
             {
                 let end = choice.end();
-                let is_older = |state: &Checked| end.revision < state.contents.revision && end.time <= state.time;
-                if state.is_some_and(|state| is_older(state) || end.revision == state.contents.revision) {
+                let is_older = |state: &Checked| {
+                    end.revision < state.contents.revision && end.time <= state.time
+                };
+                if state
+                    .is_some_and(|state| is_older(state) || end.revision == state.contents.revision)
+                {
                     continue;
                 }
                 let location = self.timeline.destination.locate(&end.name);
-                lines.push(format!("Not chosen: {location}, revision {}, {}{}", end.revision, age(end.time), choice.origin()));
+                lines.push(format!(
+                    "Not chosen: {location}, revision {}, {}{}",
+                    end.revision,
+                    age(end.time),
+                    choice.origin()
+                ));
                 lines.push(format!("  To restore it: {}", request.command()));
             }
         }
@@ -79,11 +115,13 @@ impl Histories<'_> {
         lines
     }
 
-    /// The board's knowledge. A store that has gone back must not be preferred to the history that it has left.
+    /// The board's knowledge. A store that has gone back must not be preferred to the history that
+    /// it has left.
     pub fn requester(self) -> Requester {
-        let needs_repair =
-            !matches!(self.present, Present::Intact(_)) && !matches!(self.ledger.origin(), Origin::Reverted { .. });
-        let written = self.ledger.last_among(self.timeline.chains.iter().map(|chain| &chain.full)).cloned();
+        let needs_repair = !matches!(self.present, Present::Intact(_))
+            && !matches!(self.ledger.origin(), Origin::Reverted { .. });
+        let written =
+            self.ledger.last_among(self.timeline.chains.iter().map(|chain| &chain.full)).cloned();
         Requester { written, is_damaged: needs_repair, ..Requester::of(self.config, self.ledger) }
     }
 
@@ -92,16 +130,24 @@ impl Histories<'_> {
         choice.history.0.last().is_some_and(|chain| self.ledger.has(&chain.full))
     }
 
-    fn compare(self, choice: Choice<'_>, store: Option<&Incumbent<'_>>, request: &RestoreArgs) -> Result<Found> {
+    fn compare(
+        self,
+        choice: Choice<'_>,
+        store: Option<&Incumbent<'_>>,
+        request: &RestoreArgs,
+    ) -> Result<Found> {
         let end = choice.end();
         let is_peer = is_own(&end, self.config) && !end.is_of(&self.config.name);
         // An old image of the card knows the history, but not its later backups.
-        let is_stale = !self.is_continued(&choice) && choice.history.0.iter().any(|chain| self.ledger.has(&chain.full));
+        let is_stale = !self.is_continued(&choice)
+            && choice.history.0.iter().any(|chain| self.ledger.has(&chain.full));
         let opened = self.reader.replay(self.timeline, &choice)?;
         let newer = match (store, &opened) {
             (None, _) => Newer::Backup,
             (Some(_), None) => Newer::Store,
-            (Some(store), Some((_, backup))) if self.is_continued(&choice) || is_peer && store.contents.keys > 0 => {
+            (Some(store), Some((_, backup)))
+                if self.is_continued(&choice) || is_peer && store.contents.keys > 0 =>
+            {
                 store.compare_own(backup.contents.revision)
             }
             (Some(store), Some((_, backup))) => match store.compare_foreign(backup.contents) {
@@ -109,32 +155,53 @@ impl Histories<'_> {
                 newer => newer,
             },
         };
-        // A chosen backup has these in its plan. They matter as much on the day when the store is lost.
+        // A chosen backup has these in its plan. They matter as much on the day when the store is
+        // lost.
         if let (Newer::Store, Some((_, backup))) = (&newer, &opened) {
             print_lines("Warning: ", &backup.backup.warnings);
         }
         match newer {
             Newer::Backup => Ok(found(opened)),
             // The newer backup is damaged.
-            Newer::Store if store.is_some_and(|store| store.contents.revision < end.revision) => Ok(self.without_backup(store)),
+            Newer::Store if store.is_some_and(|store| store.contents.revision < end.revision) => {
+                Ok(self.without_backup(store))
+            }
             Newer::Store => Ok(Found::Store),
             Newer::Unknown => self.ask(vec![choice], store, request),
         }
     }
 
-    /// A salvage is better than nothing, whereas an intact store is what the operator wants replaced.
+    /// A salvage is better than nothing, whereas an intact store is what the operator wants
+    /// replaced.
     fn without_backup(self, store: Option<&Incumbent<'_>>) -> Found {
-        if store.is_some() && !matches!(self.present, Present::Intact(_)) { Found::Store } else { Found::Nothing }
+        if store.is_some() && !matches!(self.present, Present::Intact(_)) {
+            Found::Store
+        } else {
+            Found::Nothing
+        }
     }
 
     /// Lists the present store and the histories, and returns the one that the operator chooses.
-    fn ask(self, mut options: Vec<Choice<'_>>, store: Option<&Incumbent<'_>>, request: &RestoreArgs) -> Result<Found> {
+    fn ask(
+        self,
+        mut options: Vec<Choice<'_>>,
+        store: Option<&Incumbent<'_>>,
+        request: &RestoreArgs,
+    ) -> Result<Found> {
         let store = store.filter(|store| store.contents.keys > 0);
         println_lossy!("Several histories could be meant:");
         if let Some(store) = store {
-            options.retain(|option| !self.is_continued(option) || store.compare_own(option.end().revision) != Newer::Store);
-            let origin = store.origin.describe().map(|origin| format!("; it {origin}")).unwrap_or_default();
-            println_lossy!("  {}) The present store: {}{origin}", label(0), describe(store.contents));
+            options.retain(|option| {
+                !self.is_continued(option)
+                    || store.compare_own(option.end().revision) != Newer::Store
+            });
+            let origin =
+                store.origin.describe().map(|origin| format!("; it {origin}")).unwrap_or_default();
+            println_lossy!(
+                "  {}) The present store: {}{origin}",
+                label(0),
+                describe(store.contents)
+            );
         }
         let first = usize::from(store.is_some());
         let mut members = BTreeSet::new();
@@ -160,7 +227,11 @@ impl Histories<'_> {
         if !request.invocation.consent.can_ask() {
             let problem = match members.len() {
                 ..=1 => "several histories could be meant".to_owned(),
-                _ => format!("{} has the backups of {}", self.timeline.destination, Vec::from_iter(members).join(", ")),
+                _ => format!(
+                    "{} has the backups of {}",
+                    self.timeline.destination,
+                    Vec::from_iter(members).join(", ")
+                ),
             };
             return Err(failure(problem).remedy("Run one of the commands above"));
         }
@@ -172,10 +243,14 @@ impl Histories<'_> {
 }
 
 /// The chains of this board's cluster, and of the one whose backup is `chosen`, under any name.
-pub fn related_chains<'t>(timeline: &'t Timeline, chosen: Option<&BackupFile>, config: &Config) -> Vec<&'t Chain> {
-    timeline
-        .related_histories()
-        .related_chains(&|file| is_own(file, config) || chosen.is_some_and(|chosen| chosen.member == file.member))
+pub fn related_chains<'t>(
+    timeline: &'t Timeline,
+    chosen: Option<&BackupFile>,
+    config: &Config,
+) -> Vec<&'t Chain> {
+    timeline.related_histories().related_chains(&|file| {
+        is_own(file, config) || chosen.is_some_and(|chosen| chosen.member == file.member)
+    })
 }
 
 /// Whether a member of this board's cluster wrote `file`.
@@ -188,5 +263,9 @@ fn found(opened: Option<(BackupFile, Checked)>) -> Found {
 }
 
 fn selecting(file: &BackupFile, request: &RestoreArgs) -> RestoreArgs {
-    RestoreArgs { member: Some(file.member.clone()), history: Some(file.history()), ..request.clone() }
+    RestoreArgs {
+        member: Some(file.member.clone()),
+        history: Some(file.history()),
+        ..request.clone()
+    }
 }

@@ -18,13 +18,16 @@ use bramble_core::server::DatedRevision;
 
 use super::arguments::RestoreArgs;
 use crate::board::machine::folder;
-use crate::board::machine::paths::{RESTORE_BACKUP, RESTORE_COMMAND, RESTORE_DIR, RESTORE_REVISION, RESTORE_UNFINISHED, SALVAGE};
+use crate::board::machine::paths::{
+    RESTORE_BACKUP, RESTORE_COMMAND, RESTORE_DIR, RESTORE_REVISION, RESTORE_UNFINISHED, SALVAGE,
+};
 use crate::board::operation::pending::unfinished_restore;
 use crate::terminal::Result;
 
 /// The record of the last restore.
 pub struct LastRestore {
-    /// Its revision, or 0. Clients may have seen it, even if its store is now unreadable and the clock is wrong.
+    /// Its revision, or 0. Clients may have seen it, even if its store is now unreadable and the
+    /// clock is wrong.
     pub last: DatedRevision,
     unfinished: Option<String>,
 }
@@ -36,7 +39,8 @@ impl LastRestore {
         LastRestore { last: last.unwrap_or_default(), unfinished: unfinished_restore() }
     }
 
-    /// Whether a store at `revision` is the result of the interrupted restore. After a reboot, it may hold new writes.
+    /// Whether a store at `revision` is the result of the interrupted restore. After a reboot, it
+    /// may hold new writes.
     pub fn has_restored(&self, revision: i64) -> bool {
         self.is_unfinished() && (1..=revision).contains(&self.last.revision)
     }
@@ -57,11 +61,20 @@ pub fn create() -> Result<()> {
     folder::create_dir(Path::new(RESTORE_DIR), 0o700)
 }
 
-/// Records a restore that is about to replace the store. `revision` must exceed that of the old store.
-pub fn begin(source: &Source, request: &RestoreArgs, file: Option<&BackupFile>, revision: i64) -> Result<()> {
+/// Records a restore that is about to replace the store. `revision` must exceed that of the old
+/// store.
+pub fn begin(
+    source: &Source,
+    request: &RestoreArgs,
+    file: Option<&BackupFile>,
+    revision: i64,
+) -> Result<()> {
     folder::write(Path::new(RESTORE_REVISION), &format!("{revision}\n"))?;
     folder::write(Path::new(RESTORE_BACKUP), file.map_or("", |file| &file.name))?;
-    folder::write(Path::new(RESTORE_COMMAND), &(request.command() + if request.invocation.consent.yes { " --yes" } else { "" }))?;
+    folder::write(
+        Path::new(RESTORE_COMMAND),
+        &(request.command() + if request.invocation.consent.yes { " --yes" } else { "" }),
+    )?;
     folder::write(Path::new(RESTORE_UNFINISHED), &label(source, request))
 }
 

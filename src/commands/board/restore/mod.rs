@@ -30,7 +30,9 @@ mod text;
 
 use std::fs;
 
-use bramble_core::backup::{At, Attachment, BackupFile, Identities, Ledger, Source, Staging, Timeline, scratch_dir};
+use bramble_core::backup::{
+    At, Attachment, BackupFile, Identities, Ledger, Source, Staging, Timeline, scratch_dir,
+};
 use bramble_core::ext::ConfigExt as _;
 
 use super::backup::Resumption;
@@ -65,10 +67,17 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
     source.check(&request.to_selection()).map_err(misuse)?;
     let journal = LastRestore::read();
     // If the store were read first, a running member's own log could seem newer than it.
-    let timeline = source.destination().map(|destination| Timeline::list(destination, None, &reader.identities)).transpose();
+    let timeline = source
+        .destination()
+        .map(|destination| Timeline::list(destination, None, &reader.identities))
+        .transpose();
     let (mut present, ledger) = match Present::inspect(&service.config, reader) {
         // The operator has chosen the state, and the present store is only moved aside.
-        Err(error) if matches!(source, Source::File(..)) || request.history.is_some() || request.at.is_some() => {
+        Err(error)
+            if matches!(source, Source::File(..))
+                || request.history.is_some()
+                || request.at.is_some() =>
+        {
             println_escaped!("Warning: {error}.");
             (Present::Unreadable("it could not be inspected".into()), Ledger::default())
         }
@@ -83,7 +92,12 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
         }
         let own = Encryption::of(service.recipients());
         let encryption = if own == Encryption::Off { restored } else { &own };
-        Resumption::plan(service, source.destination().zip(file), encryption, &ServiceRecord::find(carried).backups)
+        Resumption::plan(
+            service,
+            source.destination().zip(file),
+            encryption,
+            &ServiceRecord::find(carried).backups,
+        )
     };
     let is_same = journal.is_unfinished() && request.command() == pending::restore_line(false);
     let is_unfinished = journal.is_unfinished() || operation.is_resumed;
@@ -93,27 +107,43 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
             // An age names a later moment now, and the owner may mean either.
             if !is_same && matches!(request.moment(), Some(At::Time(_))) {
                 let remedy = format!("First continue it with: {}", pending::restore_line(false));
-                return Err(failure("an earlier restore with the same --at has not finished").remedy(remedy));
+                return Err(failure("an earlier restore with the same --at has not finished")
+                    .remedy(remedy));
             }
-            let plan =
-                Plan::new(format!("An interrupted run has already restored the store from {source}. Only the start remains."));
+            let plan = Plan::new(format!(
+                "An interrupted run has already restored the store from {source}. Only the start remains."
+            ));
             let file = journal::restored_file();
             let carried = carried_files(service);
             let is_encrypted = file.as_ref().is_some_and(|file| file.is_encrypted);
-            let resumption =
-                resumption(file.as_ref(), &carried, &encryption::of_backup(&carried, is_encrypted, &reader.identities));
-            return if operation.agree(&plan)? { replace::start(service, request, resumption) } else { Ok(()) };
+            let resumption = resumption(
+                file.as_ref(),
+                &carried,
+                &encryption::of_backup(&carried, is_encrypted, &reader.identities),
+            );
+            return if operation.agree(&plan)? {
+                replace::start(service, request, resumption)
+            } else {
+                Ok(())
+            };
         }
-        Present::Intact(_) if is_unfinished && matches!(&source, Source::Store(dir) if *dir == service.config.data_dir) => {
+        Present::Intact(_)
+            if is_unfinished
+                && matches!(&source, Source::Store(dir) if *dir == service.config.data_dir) =>
+        {
             return keep_present(service, operation);
         }
         _ => {}
     }
     match service.check_others_are_down() {
-        Err(refusal) if operation.consent.dry_run => println_escaped!("Note: a real run would refuse, because {refusal}."),
+        Err(refusal) if operation.consent.dry_run => {
+            println_escaped!("Note: a real run would refuse, because {refusal}.")
+        }
         checked => checked?,
     }
-    let Some(candidate) = Candidate::make(&source, timeline, &present, &ledger, request, service, reader)? else {
+    let Some(candidate) =
+        Candidate::make(&source, timeline, &present, &ledger, request, service, reader)?
+    else {
         report::print_problem();
         let ends_interrupted_run = is_repeated || operation.is_resumed && !journal.is_unfinished();
         return if ends_interrupted_run { keep_present(service, operation) } else { Ok(()) };
@@ -122,8 +152,11 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
     let traces = Traces::gather(service, &candidate, &journal);
     let carried = candidate.backup.as_ref().map_or(&[][..], |checked| &checked.backup.attachments);
     let resumption = resumption(candidate.file.as_ref(), carried, &candidate.encryption);
-    let earlier =
-        source.destination().map(|destination| Earlier { destination, identities: &reader.identities, ledger: &ledger });
+    let earlier = source.destination().map(|destination| Earlier {
+        destination,
+        identities: &reader.identities,
+        ledger: &ledger,
+    });
     let files = plan_files(&candidate, request, service, earlier)?;
     let mut plan = candidate.describe(&present);
     traces.describe(&mut plan, &candidate, &present);
@@ -145,7 +178,9 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
 
 /// Ends an interrupted restore with the store that is in place.
 fn keep_present(service: &Service, operation: &Operation) -> Result<()> {
-    if operation.agree(&Plan::new("Plan: end the interrupted restore, and serve the present store."))? {
+    if operation
+        .agree(&Plan::new("Plan: end the interrupted restore, and serve the present store."))?
+    {
         // This removes only an empty directory.
         _ = fs::remove_dir(service.config.dirs().staging());
         service.start()?;
@@ -156,18 +191,31 @@ fn keep_present(service: &Service, operation: &Operation) -> Result<()> {
 }
 
 /// Chooses the files to put back.
-fn plan_files(candidate: &Candidate, request: &RestoreArgs, service: &Service, earlier: Option<Earlier<'_>>) -> Result<Files> {
+fn plan_files(
+    candidate: &Candidate,
+    request: &RestoreArgs,
+    service: &Service,
+    earlier: Option<Earlier<'_>>,
+) -> Result<Files> {
     let Some(Checked { backup, .. }) = &candidate.backup else { return Ok(Files::default()) };
-    let is_same_member = candidate.file.as_ref().is_none_or(|file| file.is_of(&service.config.name));
+    let is_same_member =
+        candidate.file.as_ref().is_none_or(|file| file.is_of(&service.config.name));
     let bootstrap = with_progress(|progress| backup.bootstrap(progress))?;
-    let mut description = description::for_this_board(&backup.attachments, is_same_member, earlier)?;
+    let mut description =
+        description::for_this_board(&backup.attachments, is_same_member, earlier)?;
     if candidate.encryption != Encryption::Off {
         description.encryption = candidate.encryption.clone();
     }
     // Release 0.5.0 has recorded no host name, but has named a single board's backups after it.
-    if let (Some(record), Some(file)) = (description.k3s.as_mut().filter(|record| record.is_single), &candidate.file) {
+    if let (Some(record), Some(file)) =
+        (description.k3s.as_mut().filter(|record| record.is_single), &candidate.file)
+    {
         record.host_name.get_or_insert_with(|| file.member.clone());
     }
     let state = Incoming { description: &description, bootstrap: bootstrap.as_ref() };
-    if request.no_files { Files::without_files(service, state) } else { Files::plan(service, state) }
+    if request.no_files {
+        Files::without_files(service, state)
+    } else {
+        Files::plan(service, state)
+    }
 }

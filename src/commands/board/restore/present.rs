@@ -1,4 +1,5 @@
-//! The state that a restore would replace: the service's store, or an interrupted run's salvage of it.
+//! The state that a restore would replace: the service's store, or an interrupted run's salvage of
+//! it.
 
 use std::path::Path;
 
@@ -34,7 +35,8 @@ pub enum Present {
 }
 
 impl Present {
-    /// Inspects the store. Also returns its ledger, with the skips that the server has yet to record.
+    /// Inspects the store. Also returns its ledger, with the skips that the server has yet to
+    /// record.
     pub fn inspect(config: &Config, reader: &Reader) -> Result<(Present, Ledger)> {
         let store = Store::inspect(config)?;
         let mut ledger = Ledger::load(&config.dirs().member);
@@ -47,25 +49,38 @@ impl Present {
             }
             Store::Missing | Store::Unfinished => Present::Missing,
             Store::Unreadable(why) => Present::Unreadable(why),
-            Store::Corrupt { contents, cause, losses, .. } => Present::Corrupt { contents, cause, losses },
-            Store::Intact(Summary { revision, keys, .. }) => Present::Intact(Contents { revision, keys }),
+            Store::Corrupt { contents, cause, losses, .. } => {
+                Present::Corrupt { contents, cause, losses }
+            }
+            Store::Intact(Summary { revision, keys, .. }) => {
+                Present::Intact(Contents { revision, keys })
+            }
         };
         Ok((present, ledger))
     }
 
     /// Improves on a salvage with losses, if the store's WAL continues its last backup in `source`.
-    pub fn or_rolled_forward(self, source: &Source, config: &Config, reader: &Reader) -> Result<Present> {
+    pub fn or_rolled_forward(
+        self,
+        source: &Source,
+        config: &Config,
+        reader: &Reader,
+    ) -> Result<Present> {
         if !self.has_losses() && !matches!(self, Present::Unreadable(_)) {
             return Ok(self);
         }
         match reader.roll_forward(source, &config.dirs()) {
             Ok(None) => Ok(self),
-            Ok(Some(Salvage { stats, losses, .. })) => {
-                Ok(Present::RolledForward { contents: Contents { revision: stats.current, keys: stats.keys }, losses })
-            }
+            Ok(Some(Salvage { stats, losses, .. })) => Ok(Present::RolledForward {
+                contents: Contents { revision: stats.current, keys: stats.keys },
+                losses,
+            }),
             Err(OpenError::NeedsIdentity(fault)) => Err(fault.into()),
             Err(error) => {
-                println_escaped!("Note: the last backup cannot repair the present store: {}.", error.into_fault().cause());
+                println_escaped!(
+                    "Note: the last backup cannot repair the present store: {}.",
+                    error.into_fault().cause()
+                );
                 Ok(self)
             }
         }

@@ -3,15 +3,17 @@
 //! An interruption leaves one of three states, and a rerun continues from each:
 //!
 //! 1. The old store is in place, and a reboot starts it.
-//! 2. There is no store, but there is a staging directory, on which the server refuses to start. The chosen state is still at its
-//!    source or, if it is a salvage, in the journal.
+//! 2. There is no store, but there is a staging directory, on which the server refuses to start.
+//!    The chosen state is still at its source or, if it is a salvage, in the journal.
 //! 3. The restored store is in place, and the journal says that only its start remains.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use bramble_core::backup::{Encoding, OpenError, RestoreOptions, SnapshotWriter, Source, Target, save};
+use bramble_core::backup::{
+    Encoding, OpenError, RestoreOptions, SnapshotWriter, Source, Target, save,
+};
 use bramble_core::escape::shell_argument;
 use bramble_core::ext::{ConfigExt as _, FaultExt as _};
 use bramble_core::plural::counted;
@@ -49,8 +51,14 @@ pub fn replace(
     let prepare = || {
         journal::create()?;
         let planned = candidate.backup.is_some().then_some(candidate.state);
-        let (state, old_revision) = final_state(service, candidate.backup, candidate.rolls_forward.then_some(source), reader)?;
-        let dated = planned.unwrap_or_else(|| DatedRevision::new(state.contents.revision, &[state.lease_renewal]));
+        let (state, old_revision) = final_state(
+            service,
+            candidate.backup,
+            candidate.rolls_forward.then_some(source),
+            reader,
+        )?;
+        let dated = planned
+            .unwrap_or_else(|| DatedRevision::new(state.contents.revision, &[state.lease_renewal]));
         let revision = traces.new_revision(dated, old_revision);
         files.put_back()?;
         journal::begin(source, request, candidate.file.as_ref(), revision)?;
@@ -67,9 +75,13 @@ pub fn replace(
     files.update_carried(service)?;
     let mut options = RestoreOptions::default();
     options.bump_revision = revision.abs_diff(state.contents.revision);
-    let restored = with_progress(|progress| state.backup.restore(&service.restore_config(), options, progress));
+    let restored = with_progress(|progress| {
+        state.backup.restore(&service.restore_config(), options, progress)
+    });
     let restored = restored.map_err(|fault| {
-        let kept = old_store.map_or("The service has no store".into(), |dir| format!("The old store is in {}", dir.display()));
+        let kept = old_store.map_or("The service has no store".into(), |dir| {
+            format!("The old store is in {}", dir.display())
+        });
         let error = failure(format!("cannot write the new store: {}", fault.cause()));
         error.outcome(kept).remedy("Remove the cause and run this command again")
     })?;
@@ -89,12 +101,15 @@ pub fn start(service: &Service, request: &RestoreArgs, resumption: Resumption) -
     refresh_or_warn(&service.config.dirs(), None);
     service.start()?;
     if device() != written_to {
-        return Err(failure("starting the service has mounted a disk over the restored store").remedy("Run this command again"));
+        return Err(failure("starting the service has mounted a disk over the restored store")
+            .remedy("Run this command again"));
     }
     println_lossy!("bramble.service serves the restored store.");
     connect();
     let cluster = ServiceRecord::find(&carried);
-    if let (Some(board), Some(_), false) = (&cluster.board, &record, Path::new(NODE_PASSWORD).exists()) {
+    if let (Some(board), Some(_), false) =
+        (&cluster.board, &record, Path::new(NODE_PASSWORD).exists())
+    {
         node::forget_password(service, board);
     }
     resumption.apply(service);
@@ -114,16 +129,24 @@ fn print_cluster_step(boards: &[Board], record: Option<&K3sRecord>, identities: 
         boards => Vec::from_iter(boards.iter().map(Board::argument)).join(" "),
     };
     // A pipe from the shell cannot be read again.
-    let word = |file: &String| if Path::new(file).is_file() { shell_argument(file) } else { "FILE".to_owned() };
-    let flags: String = identities.iter().map(|file| format!(" --identity {}", word(file))).collect();
+    let word = |file: &String| {
+        if Path::new(file).is_file() { shell_argument(file) } else { "FILE".to_owned() }
+    };
+    let flags: String =
+        identities.iter().map(|file| format!(" --identity {}", word(file))).collect();
     println_escaped!(
         "Next, install Bramble on the other boards, and run here or on a laptop: bramble cluster init {arguments} --ssh{flags}"
     );
 }
 
-/// Returns the state to restore, and the revision of the stopped store, which may have had writes since it was inspected.
-/// A salvage starts from the last backup in `base`, if that is given.
-fn final_state(service: &Service, backup: Option<Checked>, base: Option<&Source>, reader: &Reader) -> Result<(Checked, i64)> {
+/// Returns the state to restore, and the revision of the stopped store, which may have had writes
+/// since it was inspected. A salvage starts from the last backup in `base`, if that is given.
+fn final_state(
+    service: &Service,
+    backup: Option<Checked>,
+    base: Option<&Source>,
+    reader: &Reader,
+) -> Result<(Checked, i64)> {
     let config = &service.config;
     let salvage = Path::new(SALVAGE);
     let mut old_revision = 0;
@@ -132,15 +155,19 @@ fn final_state(service: &Service, backup: Option<Checked>, base: Option<&Source>
         journal::remove_salvage()?;
         let store = match base {
             Some(source) => {
-                let rolled = reader.roll_forward(source, &config.dirs()).map_err(OpenError::into_fault)?;
-                Ok(rolled.ok_or_else(|| failure("the store has changed meanwhile").remedy("Run this command again"))?)
+                let rolled =
+                    reader.roll_forward(source, &config.dirs()).map_err(OpenError::into_fault)?;
+                Ok(rolled.ok_or_else(|| {
+                    failure("the store has changed meanwhile").remedy("Run this command again")
+                })?)
             }
             None => with_elapsed("Reading the store", || member.salvage(false)),
         };
         old_revision = store.as_ref().map_or(0, |store| store.stats.current);
         if backup.is_none() {
             let view = store?.view;
-            let writer = SnapshotWriter::new(Target::open(salvage)?, salvage, &Encoding::default())?;
+            let writer =
+                SnapshotWriter::new(Target::open(salvage)?, salvage, &Encoding::default())?;
             with_progress(|progress| save(view, writer, progress))?;
         }
     }

@@ -1,4 +1,5 @@
-//! Gathers what is known about the revisions that clients have seen, which the restored store must exceed.
+//! Gathers what is known about the revisions that clients have seen, which the restored store must
+//! exceed.
 
 use bramble_core::data_dir::DataDir;
 use bramble_core::host::unix_time;
@@ -13,7 +14,8 @@ use crate::terminal::Plan;
 /// The traces of used revisions, apart from the old store.
 pub struct Traces {
     used: Vec<DatedRevision>,
-    /// The revision that an interrupted run has chosen but never served, or 0. A rerun need not bump it again.
+    /// The revision that an interrupted run has chosen but never served, or 0. A rerun need not
+    /// bump it again.
     reserved: i64,
 }
 
@@ -21,13 +23,17 @@ impl Traces {
     /// Reads the records of earlier restores, and asks the peers.
     pub fn gather(service: &Service, candidate: &Candidate, journal: &LastRestore) -> Traces {
         let data_dir = &service.config.data_dir;
-        let is_reserved = journal.is_unfinished() && journal.last.is_plausible() && DataDir::at(data_dir).staging().exists();
+        let is_reserved = journal.is_unfinished()
+            && journal.last.is_plausible()
+            && DataDir::at(data_dir).staging().exists();
         let mut used = candidate.listed.clone();
         if !is_reserved {
             used.push(journal.last);
         }
         used.extend(DatedRevision::of_last_restore(data_dir));
-        used.extend(service.probe_others().iter().map(|peer| DatedRevision::new(peer.revision, &[])));
+        used.extend(
+            service.probe_others().iter().map(|peer| DatedRevision::new(peer.revision, &[])),
+        );
         used.retain(DatedRevision::is_plausible);
         Traces { used, reserved: if is_reserved { journal.last.revision } else { 0 } }
     }
@@ -46,7 +52,8 @@ impl Traces {
                  or reboot every node afterwards.",
             );
         }
-        let revision = self.new_revision(candidate.state, present.contents().map_or(0, |store| store.revision));
+        let revision = self
+            .new_revision(candidate.state, present.contents().map_or(0, |store| store.revision));
         if revision >= REVISION_LIMIT_32_BIT {
             plan.say(format!(
                 "Warning: the revision will be about {revision}, which is past 2^31. A 32-bit kube-apiserver 1.31 to 1.36 then \

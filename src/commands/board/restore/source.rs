@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use bramble_core::backup::{
-    Backup, BackupFile, Choice, Contents, Destination, HashCheck, Identities, OpenError, Opened, Progress, ReadOptions, Replayed,
-    Source, Timeline, salvage_with_backup,
+    Backup, BackupFile, Choice, Contents, Destination, HashCheck, Identities, OpenError, Opened,
+    Progress, ReadOptions, Replayed, Source, Timeline, salvage_with_backup,
 };
 use bramble_core::config::lossless;
 use bramble_core::data_dir::DataDir;
@@ -21,8 +21,8 @@ use crate::board::machine::service::Service;
 use crate::terminal::progress::with_progress;
 use crate::terminal::{Result, failure, print_lines};
 
-/// Classifies the command's argument. Without one, the source is the service's backup destination. The service's own store is named
-/// as its configuration names it.
+/// Classifies the command's argument. Without one, the source is the service's backup destination.
+/// The service's own store is named as its configuration names it.
 pub fn resolve(argument: Option<&str>, service: &Service) -> Result<Source> {
     let Some(text) = argument else { return Ok(Source::Scheduled(readable_destination(service))) };
     if Destination::is_url(text) {
@@ -30,8 +30,10 @@ pub fn resolve(argument: Option<&str>, service: &Service) -> Result<Source> {
     }
     let given = lossless::path(text);
     let data_dir = &service.config.data_dir;
-    let path = retry_as_owner(&given, || fs::canonicalize(&given)).map_err(|error| Fault::io("open", &given, &error))?;
-    let is_own = fs::canonicalize(data_dir).is_ok_and(|own| path == own || path == DataDir::at(&own).member);
+    let path = retry_as_owner(&given, || fs::canonicalize(&given))
+        .map_err(|error| Fault::io("open", &given, &error))?;
+    let is_own =
+        fs::canonicalize(data_dir).is_ok_and(|own| path == own || path == DataDir::at(&own).member);
     Ok(if is_own { Source::Store(data_dir.clone()) } else { Source::at(&path)? })
 }
 
@@ -65,30 +67,51 @@ pub struct Reader {
 impl Reader {
     /// Checks the file `name`.
     pub fn open(&self, destination: &Destination, name: &str) -> Result<Checked> {
-        let checked =
-            with_progress(|progress| Ok(Checked::new(destination.open_backup(name, self.options(), progress)?, progress)?));
+        let checked = with_progress(|progress| {
+            Ok(Checked::new(destination.open_backup(name, self.options(), progress)?, progress)?)
+        });
         checked.map_err(|error| {
             let verb = if matches!(error, OpenError::Unusable(_)) { "restore" } else { "read" };
-            failure(format!("cannot {verb} {}: {}", destination.locate(name), error.into_fault().cause()))
+            failure(format!(
+                "cannot {verb} {}: {}",
+                destination.locate(name),
+                error.into_fault().cause()
+            ))
         })
     }
 
-    /// Replays and checks `choice`, and returns the state with its full backup. Returns `None` if all its backups are damaged.
-    pub fn replay(&self, timeline: &Timeline, choice: &Choice<'_>) -> Result<Option<(BackupFile, Checked)>> {
+    /// Replays and checks `choice`, and returns the state with its full backup. Returns `None` if
+    /// all its backups are damaged.
+    pub fn replay(
+        &self,
+        timeline: &Timeline,
+        choice: &Choice<'_>,
+    ) -> Result<Option<(BackupFile, Checked)>> {
         let opened = with_progress(|progress| timeline.open(choice, self.options(), progress));
         let Opened { state, damaged } = opened.map_err(OpenError::into_fault)?;
         print_lines("Skipping the damaged backup: ", damaged.iter().map(|fault| fault.cause()));
         let Some((chain, Replayed { backup, time, pieces, .. })) = state else { return Ok(None) };
-        Ok(Some((chain.full.clone(), Checked { time, pieces, ..with_progress(|progress| Checked::new(backup, progress))? })))
+        Ok(Some((
+            chain.full.clone(),
+            Checked { time, pieces, ..with_progress(|progress| Checked::new(backup, progress))? },
+        )))
     }
 
     /// How every backup is read.
     pub fn options(&self) -> ReadOptions<'_> {
-        ReadOptions { identities: &self.identities, scratch: &self.scratch, check: HashCheck::Required }
+        ReadOptions {
+            identities: &self.identities,
+            scratch: &self.scratch,
+            check: HashCheck::Required,
+        }
     }
 
     /// Replays the WAL of the member in `dirs` onto its last backup, if `source` may have that.
-    pub fn roll_forward(&self, source: &Source, dirs: &DataDir) -> Result<Option<Salvage>, OpenError> {
+    pub fn roll_forward(
+        &self,
+        source: &Source,
+        dirs: &DataDir,
+    ) -> Result<Option<Salvage>, OpenError> {
         let Source::Scheduled(destination) = source else { return Ok(None) };
         with_progress(|progress| salvage_with_backup(dirs, destination, self.options(), progress))
     }

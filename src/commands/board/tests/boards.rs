@@ -1,4 +1,5 @@
-//! A model of five boards. The product's planners make every decision, and the model only carries them out.
+//! A model of five boards. The product's planners make every decision, and the model only carries
+//! them out.
 
 use bramble_core::pb::etcdserverpb::Member;
 
@@ -45,7 +46,9 @@ pub fn number(name: &str) -> usize {
 }
 
 fn accept_each_other(one: &Folder, other: &Folder) -> bool {
-    let refuses = |one: &Folder, other: &Folder| other.keys.iter().any(|key| one.record.revoked.contains(key));
+    let refuses = |one: &Folder, other: &Folder| {
+        other.keys.iter().any(|key| one.record.revoked.contains(key))
+    };
     one.ca == other.ca && !refuses(one, other) && !refuses(other, one)
 }
 
@@ -89,13 +92,21 @@ impl Boards {
 
     /// Whether the member on `at` responds to a holder of `folder`.
     fn responds(&self, at: usize, folder: &Folder) -> bool {
-        self.running(at).is_some_and(|own| own.board.addresses[0] == self.hosts[at].address && accept_each_other(own, folder))
+        self.running(at).is_some_and(|own| {
+            own.board.addresses[0] == self.hosts[at].address && accept_each_other(own, folder)
+        })
     }
 
     /// The members that are connected to the one on `at`, including itself.
     fn connected(&self, at: usize) -> Vec<usize> {
-        let Some(own) = self.running(at).filter(|own| self.responds(at, own)) else { return Vec::new() };
-        (0..COUNT).filter(|&other| self.hosts[other].cluster == self.hosts[at].cluster && self.responds(other, own)).collect()
+        let Some(own) = self.running(at).filter(|own| self.responds(at, own)) else {
+            return Vec::new();
+        };
+        (0..COUNT)
+            .filter(|&other| {
+                self.hosts[other].cluster == self.hosts[at].cluster && self.responds(other, own)
+            })
+            .collect()
     }
 
     pub fn has_quorum(&self, at: usize) -> bool {
@@ -114,7 +125,9 @@ impl Boards {
         let Some(at) = self.find(address) else { return Machine::Unreachable("no route".into()) };
         let Some(Folder { board, ca, keys, record }) = self.hosts[at].installed.clone() else {
             let cluster = self.cluster(at);
-            return Machine::Standalone { keys: (cluster.members.len() == 1).then_some(cluster.has_data.into()) };
+            return Machine::Standalone {
+                keys: (cluster.members.len() == 1).then_some(cluster.has_data.into()),
+            };
         };
         let is_running = self.running(at).is_some();
         let is_leader = self.has_quorum(at);
@@ -125,14 +138,29 @@ impl Boards {
             is_learner: false,
         };
         let members = self.cluster(at).members.iter().filter(|_| is_running).map(view).collect();
-        Machine::Installed(Box::new(Card { name: board.name, ca, keys, record, is_running, members, can_change_ca: true }))
+        Machine::Installed(Box::new(Card {
+            name: board.name,
+            ca,
+            keys,
+            record,
+            is_running,
+            members,
+            can_change_ca: true,
+        }))
     }
 
     fn summary(&self, at: usize) -> Summary {
         let Cluster { members, has_data } = self.cluster(at).clone();
         let usage = (has_data || members.len() > 1).then_some(Usage::Keys);
         let Host { cluster, member, .. } = self.hosts[at];
-        Summary { cluster_id: cluster as u64, member_id: member, keys: has_data.into(), members, usage, ..Summary::default() }
+        Summary {
+            cluster_id: cluster as u64,
+            member_id: member,
+            keys: has_data.into(),
+            members,
+            usage,
+            ..Summary::default()
+        }
     }
 
     fn view(&self, at: usize) -> ClusterView {
@@ -158,18 +186,35 @@ impl Boards {
     fn others(&self, folder: &Folder) -> Others<ClusterView> {
         match self.responding_peers(folder).into_iter().find(|&at| self.has_quorum(at)) {
             Some(at) => Others::Running(self.view(at)),
-            None if self.peers(folder).iter().all(|peer| peer.is_some_and(|at| self.running(at).is_none())) => Others::Idle,
+            None if self
+                .peers(folder)
+                .iter()
+                .all(|peer| peer.is_some_and(|at| self.running(at).is_none())) =>
+            {
+                Others::Idle
+            }
             None => Others::Unknown("no quorum".into()),
         }
     }
 
-    /// Runs `cluster install`. The operator gives up no store and founds no empty cluster. Returns the warnings.
-    pub fn install(&mut self, step: &Install, folder: Folder, certificate: u64) -> Result<Vec<String>, String> {
+    /// Runs `cluster install`. The operator gives up no store and founds no empty cluster. Returns
+    /// the warnings.
+    pub fn install(
+        &mut self,
+        step: &Install,
+        folder: Folder,
+        certificate: u64,
+    ) -> Result<Vec<String>, String> {
         let at = self.find(&step.board.addresses[0]).ok_or("no route")?;
-        let is_update = self.has_quorum(at) && self.running(at).is_some_and(|own| own.ca == folder.ca);
+        let is_update =
+            self.has_quorum(at) && self.running(at).is_some_and(|own| own.ca == folder.ca);
         let facts = InstallFacts {
             installed: self.hosts[at].installed.clone(),
-            peers: self.responding_peers(&folder).into_iter().map(|peer| self.running(peer).unwrap().record.clone()).collect(),
+            peers: self
+                .responding_peers(&folder)
+                .into_iter()
+                .map(|peer| self.running(peer).unwrap().record.clone())
+                .collect(),
             others: if is_update { Others::Running(self.view(at)) } else { self.others(&folder) },
             is_running_member: self.running(at).is_some(),
             has_certificate: self.hosts[at].certificate == certificate,
@@ -178,19 +223,26 @@ impl Boards {
             folder,
         };
         let (record, warnings) = facts.record().map_err(|error| error.to_string())?;
-        let (action, question) =
-            facts.decide(&record.roster, || Ok(Store::Intact(self.summary(at)))).map_err(|error| error.to_string())?;
+        let (action, question) = facts
+            .decide(&record.roster, || Ok(Store::Intact(self.summary(at))))
+            .map_err(|error| error.to_string())?;
         if matches!(question, Some(Doubt::FoundEmpty | Doubt::GiveUp(_))) {
             return Err(format!("{question:?}"));
         }
         let folder = Folder { record, ..facts.folder };
         for known in &facts.peers {
-            assert_eq!(folder.record.revoked.count_missing(&known.revoked), 0, "a peer's revocation is ignored");
+            assert_eq!(
+                folder.record.revoked.count_missing(&known.revoked),
+                0,
+                "a peer's revocation is ignored"
+            );
         }
         match (&action, &facts.others) {
             (Action::Update, _) => {
                 let removed = self.remove(at, &step.remove, &folder);
-                if !step.no_wait && facts.installed.as_ref().unwrap().record.revoked == folder.record.revoked {
+                if !step.no_wait
+                    && facts.installed.as_ref().unwrap().record.revoked == folder.record.revoked
+                {
                     removed?;
                 }
             }
@@ -222,7 +274,9 @@ impl Boards {
         let host = &mut self.hosts[at];
         host.is_stopped = false;
         let board = &host.installed.as_ref().unwrap().board;
-        for member in self.clusters[host.cluster].members.iter_mut().filter(|member| member.id == host.member) {
+        for member in
+            self.clusters[host.cluster].members.iter_mut().filter(|member| member.id == host.member)
+        {
             member.name.clone_from(&board.name);
             member.peer_ur_ls = vec![board.url(PEER_PORT)];
             member.client_ur_ls = vec![board.url(CLIENT_PORT)];
@@ -236,7 +290,8 @@ impl Boards {
             }
             let mut members = self.cluster(at).members.clone();
             members.retain(|member| member.name != *name);
-            let running = self.connected(at).into_iter().filter(|&other| other != number(name)).count();
+            let running =
+                self.connected(at).into_iter().filter(|&other| other != number(name)).count();
             if !self.has_quorum(at) || 2 * running <= members.len() {
                 return Err("the other members would have no quorum".into());
             }
@@ -245,16 +300,28 @@ impl Boards {
         Ok(())
     }
 
-    fn join(&mut self, at: usize, board: &Board, folder: &Folder, cluster: &ClusterView) -> Result<(), String> {
+    fn join(
+        &mut self,
+        at: usize,
+        board: &Board,
+        folder: &Folder,
+        cluster: &ClusterView,
+    ) -> Result<(), String> {
         let mut members = cluster.members.clone();
         let id = self.next_id();
-        while let Some(step) = admission_step(&folder.record.roster, board, &members).map_err(|error| error.to_string())? {
+        while let Some(step) = admission_step(&folder.record.roster, board, &members)
+            .map_err(|error| error.to_string())?
+        {
             match step {
-                MemberChange::Remove(dead) if number(&dead.name) != at && self.running(number(&dead.name)).is_some() => {
+                MemberChange::Remove(dead)
+                    if number(&dead.name) != at && self.running(number(&dead.name)).is_some() =>
+                {
                     return Err("still running".into());
                 }
                 MemberChange::Remove(dead) => members.retain(|member| member.id != dead.id),
-                MemberChange::AddLearner(url) => members.push(Member { id, peer_ur_ls: vec![url], ..Member::default() }),
+                MemberChange::AddLearner(url) => {
+                    members.push(Member { id, peer_ur_ls: vec![url], ..Member::default() })
+                }
                 MemberChange::SetPeerUrl(_, url) => members[0].peer_ur_ls = vec![url],
                 MemberChange::Dismiss(_) | MemberChange::Promote(_) => unreachable!(),
             }
@@ -268,16 +335,29 @@ impl Boards {
     /// Runs `cluster rejoin`. The operator gives up no history.
     pub fn rejoin(&mut self, at: usize) -> Result<(), String> {
         let is_reachable = |folder: &Folder| self.find(&folder.board.addresses[0]) == Some(at);
-        let folder = self.hosts[at].installed.clone().filter(is_reachable).filter(|_| !self.has_quorum(at)).ok_or("refused")?;
+        let folder = self.hosts[at]
+            .installed
+            .clone()
+            .filter(is_reachable)
+            .filter(|_| !self.has_quorum(at))
+            .ok_or("refused")?;
         let Others::Running(cluster) = self.others(&folder) else { return Err("no quorum".into()) };
-        if rejoin::decide(&self.summary(at), None, &folder.board, &cluster).map_err(|error| error.to_string())? != Fate::Replace {
+        if rejoin::decide(&self.summary(at), None, &folder.board, &cluster)
+            .map_err(|error| error.to_string())?
+            != Fate::Replace
+        {
             return Err("not confirmed".into());
         }
         assert!(
             self.clusters[cluster.id as usize].has_data || !self.cluster(at).has_data,
             "data is given up for an empty cluster"
         );
-        self.join(at, &Board { replaces: vec![folder.board.name.clone()], ..folder.board.clone() }, &folder, &cluster)?;
+        self.join(
+            at,
+            &Board { replaces: vec![folder.board.name.clone()], ..folder.board.clone() },
+            &folder,
+            &cluster,
+        )?;
         self.start(at);
         Ok(())
     }

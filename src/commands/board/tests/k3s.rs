@@ -1,5 +1,5 @@
-//! Runs `switch`, `leave` and `restore`, whole or interrupted, between k3s's own actions. The decisions are the real ones; k3s and the
-//! commands' steps are models.
+//! Runs `switch`, `leave` and `restore`, whole or interrupted, between k3s's own actions. The
+//! decisions are the real ones; k3s and the commands' steps are models.
 //!
 //! - k3s runs on the store's cluster, or the status has a finding. It has no warning otherwise.
 //! - The steps that the status prints lead to a k3s that runs on that cluster, with every write.
@@ -14,7 +14,9 @@ use crate::board::k3s::model::facts::StoreFacts;
 use crate::board::k3s::model::installation::Activity;
 use crate::board::k3s::model::state::{self, LEAVE, RESTART, RESTORE, SHOW_INSTALLER, SWITCH};
 use crate::board::k3s::model::token::Token;
-use crate::board::k3s::model::{Datastore, Direction, Fit, K3sFacts, Role, State, StoreKind, Tokens};
+use crate::board::k3s::model::{
+    Datastore, Direction, Fit, K3sFacts, Role, State, StoreKind, Tokens,
+};
 use crate::board::k3s::single::plan::{self, Choice, Leave, Switch};
 
 const EVENTS: usize = 25;
@@ -76,7 +78,9 @@ impl Board {
         let datastore = match k3s {
             K3s { drop_in: Some(_), .. } => Datastore::Bramble,
             K3s { sqlite: Some(_), .. } => Datastore::Sqlite("state.db".into()),
-            K3s { has_tombstone: true, .. } | K3s { token: Some(_), extracted: Some(_), .. } => Datastore::Missing,
+            K3s { has_tombstone: true, .. } | K3s { token: Some(_), extracted: Some(_), .. } => {
+                Datastore::Missing
+            }
             _ if self.is_running() => Datastore::Missing,
             _ => Datastore::None,
         };
@@ -92,7 +96,9 @@ impl Board {
         };
         K3sFacts {
             tokens: Tokens {
-                configured: k3s.password.and_then(|password| Token::parse(password.to_string().as_bytes())),
+                configured: k3s
+                    .password
+                    .and_then(|password| Token::parse(password.to_string().as_bytes())),
                 file: k3s.token.map(Cluster::token),
                 carried: self.carried.map(Cluster::token),
                 has_cas: k3s.extracted.is_some(),
@@ -139,9 +145,14 @@ impl Board {
             _ => return,
         };
         let password = k3s.password.or(k3s.token.map(|token| token.password)).unwrap_or(id);
-        let new = Cluster { password, writes: 0, ..k3s.extracted.unwrap_or(Cluster { password, ca: id, key: id, writes: 0 }) };
+        let new = Cluster {
+            password,
+            writes: 0,
+            ..k3s.extracted.unwrap_or(Cluster { password, ca: id, key: id, writes: 0 })
+        };
         let cluster = datastore.get_or_insert(new);
-        let extracted = k3s.extracted.get_or_insert(if cluster.password == password { *cluster } else { new });
+        let extracted =
+            k3s.extracted.get_or_insert(if cluster.password == password { *cluster } else { new });
         if cluster.password == password && extracted.has_keys_of(*cluster) {
             cluster.writes += 1;
             k3s.token = Some(*cluster);
@@ -223,7 +234,9 @@ impl Board {
                 board.recover(false);
             }
         };
-        let retire = |board: &mut Board| board.k3s.has_tombstone |= board.k3s.sqlite.take().is_some() || board.k3s.role.is_some();
+        let retire = |board: &mut Board| {
+            board.k3s.has_tombstone |= board.k3s.sqlite.take().is_some() || board.k3s.role.is_some()
+        };
         self.run(Direction::Switch, &[&prepare, &commit, &put_back, &retire], count);
         true
     }
@@ -250,7 +263,8 @@ impl Board {
 
     /// Also restarts k3s if the command says so.
     fn restore(&mut self, (state, is_closed): (Cluster, bool)) {
-        let is_extracted = self.store.is_some_and(|old| old.has_keys_of(state) && old.password == state.password);
+        let is_extracted =
+            self.store.is_some_and(|old| old.has_keys_of(state) && old.password == state.password);
         self.store = Some(state);
         self.carried = Some(state);
         self.is_closed |= is_closed;
@@ -290,15 +304,26 @@ impl Board {
             6 => self.k3s.drop_in = None,
             7 | 8 => self.rotate(random),
             9..=13 => {
-                _ = self.switch([None, None, Some(Choice::Continue), Some(Choice::Fresh)][index(random, 4)], kind == 9, count)
+                _ = self.switch(
+                    [None, None, Some(Choice::Continue), Some(Choice::Fresh)][index(random, 4)],
+                    kind == 9,
+                    count,
+                )
             }
             14 => _ = self.leave(count),
-            15 | 16 if !self.backups.is_empty() => self.restore(self.backups[index(random, self.backups.len())]),
+            15 | 16 if !self.backups.is_empty() => {
+                self.restore(self.backups[index(random, self.backups.len())])
+            }
             // A new card. k3s's directory survives if it is on another disk.
             17 => {
                 let on_disk = K3s { role: None, password: None, drop_in: None, ..self.k3s.clone() };
                 let k3s = if random.below(2) == 0 { on_disk } else { K3s::default() };
-                *self = Board { k3s, backups: self.backups.clone(), last_id: self.last_id, ..Board::default() };
+                *self = Board {
+                    k3s,
+                    backups: self.backups.clone(),
+                    last_id: self.last_id,
+                    ..Board::default()
+                };
             }
             // Release 0.4.0 has left the converted database in place.
             18 if self.k3s.has_tombstone && self.runs_on_store() => {
@@ -309,16 +334,25 @@ impl Board {
         }
         self.follow_files();
         self.backups.extend(self.store.map(|store| (store, self.is_closed)));
-        println!("event {kind} with {count} steps: {:?}, {:?}, {:?}", self.k3s, self.store, self.journal);
+        println!(
+            "event {kind} with {count} steps: {:?}, {:?}, {:?}",
+            self.k3s, self.store, self.journal
+        );
     }
 
     fn check_status(&self) {
         let report = state::assess(&self.facts());
         if let Some(store) = self.store {
-            assert_eq!(self.carried.map(|token| token.password), Some(store.password), "the token that fits is lost");
+            assert_eq!(
+                self.carried.map(|token| token.password),
+                Some(store.password),
+                "the token that fits is lost"
+            );
             let is_stopped = self.k3s.role == Some(Role::Server(Activity::Stopped));
             assert!(
-                self.runs_on_store() || report.problem().is_some() || is_stopped && !report.findings.is_empty(),
+                self.runs_on_store()
+                    || report.problem().is_some()
+                    || is_stopped && !report.findings.is_empty(),
                 "{report:?}"
             );
         }
@@ -329,7 +363,8 @@ impl Board {
         }
     }
 
-    /// Obeys the status until it has no warning. Where it offers a choice, the owner keeps the store's cluster.
+    /// Obeys the status until it has no warning. Where it offers a choice, the owner keeps the
+    /// store's cluster.
     fn follow_status(mut self) {
         let is_copy = self.store.is_some() && State::of(&self.facts()) == State::NotSwitched;
         assert!(
@@ -342,12 +377,21 @@ impl Board {
             let report = state::assess(&facts);
             let Some(finding) = report.findings.first() else {
                 let served = if self.k3s.drop_in.is_some() { self.store } else { self.k3s.sqlite };
-                let has_newest =
-                    |newest: Cluster| served.is_some_and(|served| served.ca == newest.ca && served.writes >= newest.writes);
-                return assert!(newest.is_none_or(has_newest) && (self.is_running() || self.store.is_none()), "{self:?}");
+                let has_newest = |newest: Cluster| {
+                    served.is_some_and(|served| {
+                        served.ca == newest.ca && served.writes >= newest.writes
+                    })
+                };
+                return assert!(
+                    newest.is_none_or(has_newest) && (self.is_running() || self.store.is_none()),
+                    "{self:?}"
+                );
             };
             // k3s's own datastore is broken, and Bramble has no other data.
-            if State::of(&facts) == State::NotSwitched && facts.is_installed() && self.has_unusable_sqlite() {
+            if State::of(&facts) == State::NotSwitched
+                && facts.is_installed()
+                && self.has_unusable_sqlite()
+            {
                 return assert!(matches!(facts.store.kind, StoreKind::Empty | StoreKind::Copy));
             }
             println!("obeying {finding:?}");
@@ -355,15 +399,22 @@ impl Board {
                 self.k3s.password = None;
                 continue;
             }
-            let choice = (plan::switch(&self.facts(), None, true) == Ok(Switch::Ask)).then_some(Choice::Continue);
+            let choice = (plan::switch(&self.facts(), None, true) == Ok(Switch::Ask))
+                .then_some(Choice::Continue);
             match finding.command.as_deref().unwrap() {
-                SWITCH => assert!(self.switch(choice, false, WHOLE), "{:?}", plan::switch(&self.facts(), choice, false)),
+                SWITCH => assert!(
+                    self.switch(choice, false, WHOLE),
+                    "{:?}",
+                    plan::switch(&self.facts(), choice, false)
+                ),
                 LEAVE => assert!(self.leave(WHOLE), "{:?}", plan::leave(&self.facts())),
                 RESTORE => self.restore(*self.backups.last().unwrap()),
                 RESTART => self.restart(),
                 SHOW_INSTALLER => self.install(None),
                 _ if facts.role == Role::Agent => return assert_eq!(self.k3s.drop_in, None),
-                _ if finding.message.contains(state::CONTINUE) => assert!(self.switch(Some(Choice::Continue), false, WHOLE)),
+                _ if finding.message.contains(state::CONTINUE) => {
+                    assert!(self.switch(Some(Choice::Continue), false, WHOLE))
+                }
                 command => panic!("unknown step: {command}"),
             }
         }
@@ -385,5 +436,8 @@ fn status_leads_k3s_back_to_the_newest_data() {
         }
         board.follow_status();
     }
-    assert!(super::seeds().count() < 100 || states.len() == 8, "the sequences reach only {states:?}");
+    assert!(
+        super::seeds().count() < 100 || states.len() == 8,
+        "the sequences reach only {states:?}"
+    );
 }

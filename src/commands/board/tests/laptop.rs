@@ -1,4 +1,5 @@
-//! A model of the CA's directory, and of the commands that run there. It checks the properties of each command.
+//! A model of the CA's directory, and of the commands that run there. It checks the properties of
+//! each command.
 
 use std::collections::BTreeMap;
 
@@ -45,8 +46,11 @@ impl Laptop {
             return Err("no directory".into());
         }
         let inspect = |address: &str| boards.inspect(address);
-        let survey =
-            if run.has_ssh { explore(command.addresses(&self.directory), &self.directory, &inspect) } else { Survey::new() };
+        let survey = if run.has_ssh {
+            explore(command.addresses(&self.directory), &self.directory, &inspect)
+        } else {
+            Survey::new()
+        };
         let plan = plan(command, &self.directory, &survey).map_err(|error| error.to_string())?;
         let is_seen = |at: &usize| {
             survey
@@ -54,7 +58,8 @@ impl Laptop {
                 .and_then(|machine| machine.card())
                 .is_some_and(|card| plan.directory.owns(card))
         };
-        let serving: Vec<usize> = (0..COUNT).filter(|&at| boards.serves_data(at)).filter(is_seen).collect();
+        let serving: Vec<usize> =
+            (0..COUNT).filter(|&at| boards.serves_data(at)).filter(is_seen).collect();
         let revoked = keys_to_refuse(command, &serving, boards);
         self.save(&plan, boards);
         let reports = self.install(&plan, run, boards);
@@ -66,7 +71,9 @@ impl Laptop {
         if !reports.is_empty() {
             return Err(reports.join("; "));
         }
-        for at in now.into_iter().filter(|&at| serving.iter().any(|&old| boards.hosts[old].cluster == boards.hosts[at].cluster)) {
+        for at in now.into_iter().filter(|&at| {
+            serving.iter().any(|&old| boards.hosts[old].cluster == boards.hosts[at].cluster)
+        }) {
             let list = &boards.running(at).unwrap().record.revoked;
             // The only board's revocation has no steps, and says so.
             assert!(
@@ -81,10 +88,13 @@ impl Laptop {
         self.directory = Directory { clients: vec!["app".into()], ..plan.directory.clone() };
         self.directory.ca.get_or_insert_with(|| new_hash(boards));
         let record = &mut self.directory.record;
-        for name in record.roster.boards.iter().map(|board| board.name.clone()).chain([folder_name("app")]) {
+        for name in
+            record.roster.boards.iter().map(|board| board.name.clone()).chain([folder_name("app")])
+        {
             let kept = self.folders.remove(&name).filter(|(key, _)| !record.revoked.contains(key));
             let (key, certificate) = kept.unwrap_or_else(|| (new_hash(boards), boards.next_id()));
-            let certificate = if plan.renewed.contains(&name) { boards.next_id() } else { certificate };
+            let certificate =
+                if plan.renewed.contains(&name) { boards.next_id() } else { certificate };
             record.issued.0.insert(key.clone(), name.clone());
             self.folders.insert(name, (key, certificate));
         }
@@ -100,8 +110,16 @@ impl Laptop {
             let name = &step.board.name;
             let (key, certificate) = self.folders[name].clone();
             let board = record.roster.get(name).unwrap().clone();
-            let folder = Folder { board, ca: self.directory.ca.clone().unwrap(), keys: vec![key], record: record.clone() };
-            let outcome = steps.next().ok_or("interrupted".to_owned()).and_then(|_| boards.install(step, folder, certificate));
+            let folder = Folder {
+                board,
+                ca: self.directory.ca.clone().unwrap(),
+                keys: vec![key],
+                record: record.clone(),
+            };
+            let outcome = steps
+                .next()
+                .ok_or("interrupted".to_owned())
+                .and_then(|_| boards.install(step, folder, certificate));
             reports.extend(outcome.clone().unwrap_or_else(|why| vec![format!("{name}: {why}")]));
             outcome.is_ok()
         });
@@ -115,11 +133,15 @@ impl Laptop {
 /// The keys that the `serving` members refuse, and those in use that `command` revokes.
 fn keys_to_refuse(command: &Command, serving: &[usize], boards: &Boards) -> Vec<Fingerprint> {
     let revoked_name = match command {
-        Command::Revoke { name, .. } | Command::Replace { dead: name, revokes: true, .. } => name.as_str(),
+        Command::Revoke { name, .. } | Command::Replace { dead: name, revokes: true, .. } => {
+            name.as_str()
+        }
         _ => "",
     };
     let mut keys = Vec::new();
-    for Folder { board, record, keys: own, .. } in serving.iter().map(|&at| boards.running(at).unwrap()) {
+    for Folder { board, record, keys: own, .. } in
+        serving.iter().map(|&at| boards.running(at).unwrap())
+    {
         if board.name == revoked_name {
             keys.extend(own.iter().cloned());
             continue;

@@ -1,7 +1,9 @@
-//! Runs the planners through random sequences of commands, dead boards, new cards and stale directories.
+//! Runs the planners through random sequences of commands, dead boards, new cards and stale
+//! directories.
 //!
 //! - No store with data is replaced unasked, and `--ssh` ends no quorum unasked.
-//! - After a command that reports nothing, no serving member accepts a key that the command or another member has revoked.
+//! - After a command that reports nothing, no serving member accepts a key that the command or
+//!   another member has revoked.
 //! - From every state, the manual's steps lead back to a full cluster with the data.
 //!
 //! `k3s.rs` does the same for one board and its k3s, and `servers.rs` for a switch of several.
@@ -79,8 +81,10 @@ impl World {
                 return false;
             }
         };
-        let run =
-            Run { has_ssh: random.below(5) > 0, installs: if random.below(5) == 0 { index(random, 3) } else { usize::MAX } };
+        let run = Run {
+            has_ssh: random.below(5) > 0,
+            installs: if random.below(5) == 0 { index(random, 3) } else { usize::MAX },
+        };
         let outcome = self.laptop.run(&command, run, &mut self.boards);
         self.copies.push(self.laptop.clone());
         outcome.is_ok()
@@ -103,9 +107,12 @@ impl World {
     fn survivor(&self) -> Option<usize> {
         let Boards { hosts, .. } = &self.boards;
         let is_usable = |&at: &usize| {
-            let mut records = hosts.iter().filter_map(|host| Some(&host.installed.as_ref()?.record));
-            let is_valid =
-                hosts[at].installed.as_ref().is_some_and(|own| records.all(|record| !record.revoked.contains(&own.keys[0])));
+            let mut records =
+                hosts.iter().filter_map(|host| Some(&host.installed.as_ref()?.record));
+            let is_valid = hosts[at]
+                .installed
+                .as_ref()
+                .is_some_and(|own| records.all(|record| !record.revoked.contains(&own.keys[0])));
             is_valid && self.boards.is_listed(at) && self.boards.cluster(at).has_data
         };
         (0..COUNT).filter(is_usable).max_by_key(|&at| self.boards.has_quorum(at))
@@ -134,13 +141,17 @@ impl World {
         let directory = &self.laptop.directory;
         let own = self.boards.running(survivor).unwrap();
         let has_pending_removal = directory.record.roster.get(&own.board.name).is_none()
-            || (0..COUNT).filter_map(|at| self.boards.running(at)).any(|card| directory.record.revoked.contains(&card.keys[0]));
+            || (0..COUNT)
+                .filter_map(|at| self.boards.running(at))
+                .any(|card| directory.record.revoked.contains(&card.keys[0]));
         if directory.ca.as_ref() != Some(&own.ca) || has_pending_removal {
             self.laptop = Laptop::default();
             _ = self.run(&Command::NewCa(address.clone()));
         }
         _ = self.run(&Command::Sync(address));
-        _ = self.run(&Command::Move(self.listed().into_iter().map(|at| self.boards.board(at)).collect()));
+        _ = self.run(&Command::Move(
+            self.listed().into_iter().map(|at| self.boards.board(at)).collect(),
+        ));
         for member in self.boards.cluster(survivor).members.clone() {
             if !self.listed().contains(&number(&member.name)) {
                 _ = self.run(&Command::Add(vec![self.boards.board(number(&member.name))]));
@@ -148,12 +159,17 @@ impl World {
         }
         for at in self.listed() {
             if !self.boards.serves_data(at) {
-                _ = self.run(&Command::Replace { dead: format!("pi{at}"), successor: None, revokes: false });
+                _ = self.run(&Command::Replace {
+                    dead: format!("pi{at}"),
+                    successor: None,
+                    revokes: false,
+                });
             }
         }
         self.run(&Command::Sync(Vec::new())).unwrap();
         let listed = self.listed();
-        assert!(listed.iter().all(|&at| self.boards.serves_data(at) && self.boards.cluster(at).members.len() == listed.len()));
+        assert!(listed.iter().all(|&at| self.boards.serves_data(at)
+            && self.boards.cluster(at).members.len() == listed.len()));
         true
     }
 
@@ -192,7 +208,12 @@ fn commands_hold_in_any_order() {
             Err(_) => failed.push(seed),
         }
     }
-    println!("{runs} sequences: {successes} commands without a report, {survivals} ways back without a backup");
+    println!(
+        "{runs} sequences: {successes} commands without a report, {survivals} ways back without a backup"
+    );
     assert_eq!(failed, [0; 0], "replay one with SEED and RUNS=1");
-    assert!(runs < 100 || successes > runs && survivals > runs / 2, "the sequences hardly exercise the commands");
+    assert!(
+        runs < 100 || successes > runs && survivals > runs / 2,
+        "the sequences hardly exercise the commands"
+    );
 }

@@ -1,7 +1,9 @@
-//! Runs the planner of `k3s switch --ssh` and `k3s leave --ssh` on modelled boards, which fail after any part of any step.
+//! Runs the planner of `k3s switch --ssh` and `k3s leave --ssh` on modelled boards, which fail
+//! after any part of any step.
 //!
-//! Whatever could start after a reboot counts as running, and gets a write after every change. No two stores may serve, each
-//! that serves must have every write, and either command must reach its goal from every state.
+//! Whatever could start after a reboot counts as running, and gets a write after every change. No
+//! two stores may serve, each that serves must have every write, and either command must reach its
+//! goal from every state.
 
 use std::collections::BTreeSet;
 
@@ -52,7 +54,8 @@ struct World {
 
 impl World {
     fn new(seed: u64, count: usize) -> World {
-        let boards = vec![Board { etcd: Some(Member { cluster: 0, writes: 0 }), ..Board::default() }; count];
+        let boards =
+            vec![Board { etcd: Some(Member { cluster: 0, writes: 0 }), ..Board::default() }; count];
         World {
             random: SimRandom::new(seed),
             boards,
@@ -67,27 +70,36 @@ impl World {
     fn record(&self, at: usize) -> Handover {
         let names = NAMES[..self.boards.len()].iter().map(|name| (*name).to_owned()).collect();
         let board = &self.boards[at];
-        board
-            .record
-            .clone()
-            .unwrap_or(Handover::new(if board.is_installed { Direction::Leave } else { Direction::Switch }, names))
+        board.record.clone().unwrap_or(Handover::new(
+            if board.is_installed { Direction::Leave } else { Direction::Switch },
+            names,
+        ))
     }
 
     fn reports(&self) -> Vec<Report> {
         let report = |at: usize| {
-            let has_reached = Some(if self.boards[at].etcd.is_some() { Direction::Leave } else { Direction::Switch });
+            let has_reached = Some(if self.boards[at].etcd.is_some() {
+                Direction::Leave
+            } else {
+                Direction::Switch
+            });
             let server = Some(Server { has_joined: at != 1, has_reached, ..Server::default() });
             Report { record: self.record(at), server, ..Report::default() }
         };
         (0..self.boards.len()).map(report).collect()
     }
 
-    /// The running members of `cluster`, if they are a quorum. Only a bare majority is up to date afterwards.
+    /// The running members of `cluster`, if they are a quorum. Only a bare majority is up to date
+    /// afterwards.
     fn quorum(&mut self, cluster: usize) -> Option<Vec<&mut Member>> {
         let running = self.boards.iter_mut().flat_map(|board| {
-            [board.etcd.as_mut().filter(|_| !board.is_held), board.store.as_mut().filter(|_| board.is_enabled)]
+            [
+                board.etcd.as_mut().filter(|_| !board.is_held),
+                board.store.as_mut().filter(|_| board.is_enabled),
+            ]
         });
-        let mut members = Vec::from_iter(running.flatten().filter(|member| member.cluster == cluster));
+        let mut members =
+            Vec::from_iter(running.flatten().filter(|member| member.cluster == cluster));
         while members.len() > self.sizes[cluster] / 2 + 1 {
             members.swap_remove(index(&self.random, members.len()));
         }
@@ -96,20 +108,32 @@ impl World {
 
     /// Checks the store that k3s would use now, writes to it, and returns it.
     fn serve(&mut self) -> Option<usize> {
-        let bramble = self.boards.iter().filter(|board| board.is_enabled).find_map(|board| board.store);
+        let bramble =
+            self.boards.iter().filter(|board| board.is_enabled).find_map(|board| board.store);
         let mut used = BTreeSet::new();
         for board in self.boards.iter().filter(|board| !board.is_held) {
-            assert!(board.etcd.is_some() || board.has_endpoint || board.joins, "k3s founds an empty store: {:#?}", self.boards);
+            assert!(
+                board.etcd.is_some() || board.has_endpoint || board.joins,
+                "k3s founds an empty store: {:#?}",
+                self.boards
+            );
             assert!(board.etcd.is_none() || !board.is_enabled, "Bramble takes etcd's ports");
             used.extend(
-                board.etcd.or(bramble.filter(|_| board.has_endpoint && self.works_on_bramble)).map(|member| member.cluster),
+                board
+                    .etcd
+                    .or(bramble.filter(|_| board.has_endpoint && self.works_on_bramble))
+                    .map(|member| member.cluster),
             );
         }
         assert!(used.len() <= 1, "two stores serve: {:#?}", self.boards);
         let cluster = used.pop_first()?;
         let writes = self.writes;
         let members = self.quorum(cluster)?;
-        assert_eq!(members.iter().map(|member| member.writes).max(), Some(writes), "a write is lost");
+        assert_eq!(
+            members.iter().map(|member| member.writes).max(),
+            Some(writes),
+            "a write is lost"
+        );
         members.into_iter().for_each(|member| member.writes = writes + 1);
         self.writes += 1;
         Some(cluster)
@@ -144,13 +168,20 @@ impl World {
             Step::Prepare(_) => self.enter(at, Stage::Prepared, |_| {}),
             Step::Hold => {
                 self.part(at, |board| board.is_held = true)?;
-                let log_end = Some(LogEnd { index: self.boards[at].etcd.unwrap().writes, ..LogEnd::default() });
-                self.enter(at, Stage::Held, |record| (record.log_end, record.etcd_member) = (log_end, Some("old".into())))
+                let log_end = Some(LogEnd {
+                    index: self.boards[at].etcd.unwrap().writes,
+                    ..LogEnd::default()
+                });
+                self.enter(at, Stage::Held, |record| {
+                    (record.log_end, record.etcd_member) = (log_end, Some("old".into()))
+                })
             }
             Step::Convert => {
                 let store = self.found(self.boards[at].etcd);
                 self.part(at, |board| board.store = Some(store))?;
-                self.enter(at, Stage::Converted, |record| record.converted = Some(store.writes as i64))
+                self.enter(at, Stage::Converted, |record| {
+                    record.converted = Some(store.writes as i64)
+                })
             }
             Step::Retire => {
                 self.part(at, |board| board.has_endpoint = true)?;
@@ -158,9 +189,15 @@ impl World {
                 self.enter(at, Stage::Retired, |_| {})
             }
             Step::Install(founds, _) => {
-                let source = if *founds { &self.boards[at] } else { self.boards.iter().find(|board| board.is_enabled).unwrap() };
+                let source = if *founds {
+                    &self.boards[at]
+                } else {
+                    self.boards.iter().find(|board| board.is_enabled).unwrap()
+                };
                 let store = Some(source.store.unwrap());
-                self.part(at, |board| *board = Board { store, is_installed: true, is_enabled: true, ..board.clone() })?;
+                self.part(at, |board| {
+                    *board = Board { store, is_installed: true, is_enabled: true, ..board.clone() }
+                })?;
                 self.enter(at, Stage::Installed, |_| {})
             }
             Step::Start => {
@@ -191,13 +228,19 @@ impl World {
             Step::Drain(converted) => {
                 self.part(at, |board| board.is_enabled = false)?;
                 let index = self.boards[at].store.unwrap().writes;
-                let end =
-                    LogEnd { term: 0, index, contents: Some((index as i64, 0)), is_unchanged: *converted == Some(index as i64) };
+                let end = LogEnd {
+                    term: 0,
+                    index,
+                    contents: Some((index as i64, 0)),
+                    is_unchanged: *converted == Some(index as i64),
+                };
                 self.enter(at, Stage::Drained, |record| record.log_end = Some(end))
             }
             Step::Restore => {
                 self.enter(at, Stage::Drained, |record| record.etcd_member = None)?;
-                self.part(at, |board| *board = Board { etcd: None, retired: None, ..board.clone() })?;
+                self.part(at, |board| {
+                    *board = Board { etcd: None, retired: None, ..board.clone() }
+                })?;
                 self.part(at, |board| board.has_endpoint = false)?;
                 let etcd = self.found(self.boards[at].store);
                 self.part(at, |board| board.etcd = Some(etcd))?;
@@ -211,7 +254,9 @@ impl World {
                 self.enter(at, Stage::Reverted, |_| {})
             }
             Step::Join(_) => {
-                self.part(at, |board| *board = Board { joins: true, etcd: None, retired: None, ..board.clone() })?;
+                self.part(at, |board| {
+                    *board = Board { joins: true, etcd: None, retired: None, ..board.clone() }
+                })?;
                 self.part(at, |board| board.has_endpoint = false)?;
                 self.take_towards_etcd(at, &Step::Release)
             }
@@ -223,26 +268,39 @@ impl World {
                 self.enter(at, Stage::Released, |_| {})
             }
             Step::Clean => {
-                self.part(at, |board| *board = Board { etcd: board.etcd, record: board.record.take(), ..Board::default() })?;
+                self.part(at, |board| {
+                    *board =
+                        Board { etcd: board.etcd, record: board.record.take(), ..Board::default() }
+                })?;
                 self.part(at, |board| board.record = None)
             }
             _ => unreachable!(),
         }
     }
 
-    /// Returns whether every step has succeeded. After a failure, each other board of the round may or may not take its step.
+    /// Returns whether every step has succeeded. After a failure, each other board of the round may
+    /// or may not take its step.
     fn run(&mut self, goal: Direction) -> bool {
         let goal = if plan::is_returning(&self.reports()) { Direction::Leave } else { goal };
-        plan::check(&NAMES[..self.boards.len()], &self.reports(), goal).unwrap_or_else(|why| panic!("{why}: {:#?}", self.boards));
+        plan::check(&NAMES[..self.boards.len()], &self.reports(), goal)
+            .unwrap_or_else(|why| panic!("{why}: {:#?}", self.boards));
         for _ in 0..50 {
-            let Some((step, boards)) = plan::next(&self.reports(), goal).unwrap() else { return true };
+            let Some((step, boards)) = plan::next(&self.reports(), goal).unwrap() else {
+                return true;
+            };
             let mut has_failed = false;
             for at in boards {
-                assert!(step.stages().contains(&self.record(at).stage), "{step:?}: {:#?}", self.boards);
+                assert!(
+                    step.stages().contains(&self.record(at).stage),
+                    "{step:?}: {:#?}",
+                    self.boards
+                );
                 let failing = self.failure.take_if(|(steps, _)| *steps == 0);
                 self.failure = self.failure.map(|(steps, parts)| (steps - 1, parts));
-                self.parts_left =
-                    failing.map_or(if has_failed { self.random.below(MAX_PARTS) } else { MAX_PARTS }, |(_, parts)| parts);
+                self.parts_left = failing.map_or(
+                    if has_failed { self.random.below(MAX_PARTS) } else { MAX_PARTS },
+                    |(_, parts)| parts,
+                );
                 has_failed |= self.take_towards_bramble(at, &step).is_none() || failing.is_some();
             }
             if has_failed {
@@ -257,8 +315,11 @@ impl World {
         self.failure = None;
         self.works_on_bramble = true;
         assert!(self.run(goal) && self.run(goal) && self.serve().is_some());
-        let is_there =
-            |board: &Board| board.record.is_none() && !board.is_held && board.etcd.is_some() == (goal == Direction::Leave);
+        let is_there = |board: &Board| {
+            board.record.is_none()
+                && !board.is_held
+                && board.etcd.is_some() == (goal == Direction::Leave)
+        };
         assert!(self.boards.iter().all(is_there), "{:#?}", self.boards);
     }
 }
@@ -267,8 +328,11 @@ const GOALS: [Direction; 2] = [Direction::Switch, Direction::Leave];
 
 #[test]
 fn each_board_fails_at_each_part_of_each_step() {
-    for (count, works_on_bramble) in plan::SERVERS.flat_map(|count| [(count, true), (count, false)]) {
-        for (failure, goal) in (0..12 * count as u64 * MAX_PARTS).flat_map(|failure| GOALS.map(|goal| (failure, goal))) {
+    for (count, works_on_bramble) in plan::SERVERS.flat_map(|count| [(count, true), (count, false)])
+    {
+        for (failure, goal) in
+            (0..12 * count as u64 * MAX_PARTS).flat_map(|failure| GOALS.map(|goal| (failure, goal)))
+        {
             let mut world = World {
                 works_on_bramble,
                 failure: Some((failure / MAX_PARTS, failure % MAX_PARTS)),
@@ -312,7 +376,9 @@ fn reports_at(stages: [Stage; 3]) -> Vec<Report> {
 fn stores_that_the_owner_has_both_started_are_refused() {
     let reports = reports_at([Stage::Releasing, Stage::Started, Stage::Drained]);
     for goal in GOALS {
-        assert!(plan::check(&NAMES[..3], &reports, goal).unwrap_err().cause.contains("started by hand"));
+        assert!(
+            plan::check(&NAMES[..3], &reports, goal).unwrap_err().cause.contains("started by hand")
+        );
     }
 }
 
@@ -327,7 +393,9 @@ fn return_needs_only_a_majority_of_readable_stores() {
 
 #[test]
 fn server_joins_after_the_one_that_it_names_but_awaits_no_other() {
-    for (last, follows, expected) in [(Stage::Drained, Some(2), 2), (Stage::Releasing, Some(2), 2), (Stage::Releasing, None, 1)] {
+    for (last, follows, expected) in
+        [(Stage::Drained, Some(2), 2), (Stage::Releasing, Some(2), 2), (Stage::Releasing, None, 1)]
+    {
         let mut reports = reports_at([Stage::Released, Stage::Drained, last]);
         reports[1].server.as_mut().unwrap().follows = follows;
         assert_eq!(plan::next(&reports, Direction::Leave).unwrap().unwrap().1, [expected]);
@@ -344,7 +412,12 @@ fn servers_with_other_settings_or_datastores_are_refused() {
             .cause
             .contains("embedded-registry differs between a and c")
     );
-    assert!(plan::check(&NAMES[..3], &reports, Direction::Switch).unwrap_err().cause.contains("k3s on a has a datastore"));
+    assert!(
+        plan::check(&NAMES[..3], &reports, Direction::Switch)
+            .unwrap_err()
+            .cause
+            .contains("k3s on a has a datastore")
+    );
 }
 
 #[test]
@@ -352,7 +425,11 @@ fn cluster_is_given_up_only_once_every_server_has_deserted_it() {
     for (stages, deserted, expected) in [
         ([Stage::Bramble; 3], [true, true, true], Some((Step::Abandon, vec![0, 1, 2]))),
         ([Stage::Bramble; 3], [true, true, false], Some((Step::Pause, vec![0, 1, 2]))),
-        ([Stage::Released, Stage::Bramble, Stage::Bramble], [false, true, true], Some((Step::Abandon, vec![1, 2]))),
+        (
+            [Stage::Released, Stage::Bramble, Stage::Bramble],
+            [false, true, true],
+            Some((Step::Abandon, vec![1, 2])),
+        ),
         ([Stage::Released, Stage::Bramble, Stage::Bramble], [false, true, false], None),
     ] {
         let mut reports = reports_at(stages);
@@ -360,6 +437,9 @@ fn cluster_is_given_up_only_once_every_server_has_deserted_it() {
             report.is_deserted = is_deserted;
         }
         let checked = plan::check(&NAMES[..3], &reports, Direction::Leave).ok();
-        assert_eq!(checked.and_then(|()| plan::next(&reports, Direction::Leave).unwrap()), expected);
+        assert_eq!(
+            checked.and_then(|()| plan::next(&reports, Direction::Leave).unwrap()),
+            expected
+        );
     }
 }

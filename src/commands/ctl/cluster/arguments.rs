@@ -18,7 +18,8 @@ const DEFAULT_DIR: &str = "bramble-cluster";
 /// The default of `--days`.
 const DEFAULT_DAYS: u16 = 3650;
 
-/// Defines a command that writes boards' folders, and adds the options that all such commands have. argh cannot share fields.
+/// Defines a command that writes boards' folders, and adds the options that all such commands have.
+/// argh cannot share fields.
 macro_rules! folder_command {
     ($(#[$($attribute:tt)*])* struct $name:ident { $($fields:tt)* }) => {
         #[derive(ArgsInfo, FromArgs)]
@@ -26,7 +27,8 @@ macro_rules! folder_command {
         #[argh(subcommand)]
         pub struct $name {
             $($fields)*
-            /// inspect the boards and install the folders through ssh, instead of printing the steps
+            /// inspect the boards and install the folders through ssh, instead of printing the
+            /// steps
             #[argh(switch)]
             ssh: bool,
             /// the user on the boards (default: as ssh is configured)
@@ -64,10 +66,12 @@ folder_command! {
         example = "{command_name} pi1=192.168.1.11 pi2=192.168.1.12 pi3=192.168.1.13 --ssh\n{command_name} pi1 pi2=pi2.local pi3=192.168.1.13,10.0.0.13"
     )]
     struct Init {
-        /// NAME or NAME=ADDRESS[,ADDRESS...]; the one with data keeps it (without --ssh, name it first)
+        /// NAME or NAME=ADDRESS[,ADDRESS...]; the one with data keeps it (without --ssh, name it
+        /// first)
         #[argh(positional, arg_name = "board...")]
         pub boards: Vec<String>,
-        /// file with the secret key of encrypted backups, which have a new card's own settings (repeatable)
+        /// file with the secret key of encrypted backups, which have a new card's own settings
+        /// (repeatable)
         #[argh(option, arg_name = "file")]
         pub identity: Vec<String>,
     }
@@ -80,7 +84,8 @@ folder_command! {
         /// NAME or NAME=ADDRESS[,ADDRESS...]
         #[argh(positional, arg_name = "board...")]
         pub boards: Vec<String>,
-        /// file with the secret key of encrypted backups, which have a new card's own settings (repeatable)
+        /// file with the secret key of encrypted backups, which have a new card's own settings
+        /// (repeatable)
         #[argh(option, arg_name = "file")]
         pub identity: Vec<String>,
     }
@@ -99,7 +104,8 @@ folder_command! {
         /// also revoke the keys on the dead board's card
         #[argh(switch)]
         pub revoke: bool,
-        /// file with the secret key of encrypted backups, which have a new card's own settings (repeatable)
+        /// file with the secret key of encrypted backups, which have a new card's own settings
+        /// (repeatable)
         #[argh(option, arg_name = "file")]
         pub identity: Vec<String>,
     }
@@ -138,7 +144,8 @@ folder_command! {
         /// the name of a board, also a former one, or of a client
         #[argh(positional)]
         pub name: String,
-        /// the board still has its card, which was copied: give it the new keys, and keep its member
+        /// the board still has its card, which was copied: give it the new keys, and keep its
+        /// member
         #[argh(switch)]
         pub keep: bool,
     }
@@ -151,7 +158,8 @@ folder_command! {
         /// the address of a board, if all have moved since this copy of the directory
         #[argh(positional, arg_name = "[address...]")]
         pub addresses: Vec<String>,
-        /// file with the secret key of encrypted backups, which have a new card's own settings (repeatable)
+        /// file with the secret key of encrypted backups, which have a new card's own settings
+        /// (repeatable)
         #[argh(option, arg_name = "file")]
         pub identity: Vec<String>,
     }
@@ -196,9 +204,15 @@ fn run(command: &Command, identities: &[String], options: &Options) -> Result<()
     if !identities.is_empty() && !options.ssh.is_enabled {
         return Err(Exit::bad_args("--identity needs --ssh"));
     }
-    let identities = Identities::read_text(&Vec::from_iter(identities.iter().map(|file| lossless::path(file))))?;
+    let identities =
+        Identities::read_text(&Vec::from_iter(identities.iter().map(|file| lossless::path(file))))?;
     let boards = coordinator::run(command, options)?;
-    Ok(grow::invite(command, &boards, &Terms { identities, accepts_loss: options.consent.yes }, &options.ssh)?)
+    Ok(grow::invite(
+        command,
+        &boards,
+        &Terms { identities, accepts_loss: options.consent.yes },
+        &options.ssh,
+    )?)
 }
 
 /// Validates `--out` and `--days`.
@@ -220,6 +234,7 @@ pub fn parse_boards(texts: &[String]) -> Result<Vec<Board>, Exit> {
 
 /// Parses addresses of boards. As in the other commands, a name may precede each.
 pub fn parse_addresses(texts: &[String]) -> Result<Vec<String>, Exit> {
-    let parse = |text: &String| parse_address(text.split_once('=').map_or(text, |(_, address)| address));
+    let parse =
+        |text: &String| parse_address(text.split_once('=').map_or(text, |(_, address)| address));
     texts.iter().map(|text| parse(text).map_err(Exit::bad_args)).collect()
 }

@@ -12,11 +12,18 @@ use crate::frontend::session::KUBEADM_PKI;
 const KUBEADM_FILES: [&str; 3] = ["ca.crt", "healthcheck-client.crt", "healthcheck-client.key"];
 const KUBEADM_MANIFESTS: &str = "/etc/kubernetes/manifests";
 
-/// Makes the client certificate of an installed folder, of `k3s switch --tls` or of kubeadm the default. It has no effect if a flag
-/// or a variable says where or how to connect.
+/// Makes the client certificate of an installed folder, of `k3s switch --tls` or of kubeadm the
+/// default. It has no effect if a flag or a variable says where or how to connect.
 pub fn use_installed_certificates(line: &mut CommandLine) {
-    let connection_flags =
-        ["endpoints", "discovery-srv", "cacert", "cert", "key", "insecure-transport", "insecure-skip-tls-verify"];
+    let connection_flags = [
+        "endpoints",
+        "discovery-srv",
+        "cacert",
+        "cert",
+        "key",
+        "insecure-transport",
+        "insecure-skip-tls-verify",
+    ];
     if connection_flags.iter().any(|name| line.is_given(name)) {
         return;
     }
@@ -34,8 +41,10 @@ pub fn use_installed_certificates(line: &mut CommandLine) {
     }
 }
 
-/// A node keeps the certificates after a move to an external datastore, but not the manifest. The pod has no manifests at all.
+/// A node keeps the certificates after a move to an external datastore, but not the manifest. The
+/// pod has no manifests at all.
 fn has_stacked_etcd() -> bool {
     let manifests = Path::new(KUBEADM_MANIFESTS);
-    Path::new(KUBEADM_PKI).join(KUBEADM_FILES[1]).exists() && (manifests.join("etcd.yaml").exists() || !manifests.exists())
+    Path::new(KUBEADM_PKI).join(KUBEADM_FILES[1]).exists()
+        && (manifests.join("etcd.yaml").exists() || !manifests.exists())
 }

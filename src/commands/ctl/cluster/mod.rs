@@ -17,7 +17,10 @@ use crate::frontend::native::Run;
 use crate::frontend::output::Format;
 use crate::frontend::session::invocation;
 use crate::terminal::Consent;
-use arguments::{Add, Client, Init, Move, NewCa, Remove, Renew, Replace, Revoke, Sync, parse_addresses, parse_boards};
+use arguments::{
+    Add, Client, Init, Move, NewCa, Remove, Renew, Replace, Revoke, Sync, parse_addresses,
+    parse_boards,
+};
 
 pub use defaults::use_installed_certificates;
 
@@ -99,7 +102,8 @@ struct Recover {
     dry_run: bool,
 }
 
-/// Move this board's store aside, and join the recovered or restored cluster. Run it as root on each other board.
+/// Move this board's store aside, and join the recovered or restored cluster. Run it as root on
+/// each other board.
 #[derive(ArgsInfo, FromArgs)]
 #[argh(subcommand, name = "rejoin", example = "sudo {command_name} pi1")]
 struct Rejoin {
@@ -120,33 +124,62 @@ impl Run for Cluster {
         match self.command {
             Subcommand::Status(ClusterStatus { check }) => Status { check }.run(line),
             _ if let Err(exit) = Format::require_simple(line, "cluster") => Err(exit),
-            Subcommand::Init(init) => init.run(&Command::Init(parse_boards(&init.boards)?), &init.identity),
-            Subcommand::Install(Install { folder, new_cluster, no_wait, remove, yes, dry_run }) => {
-                Ok(install::run(&folder, &InstallArgs { new_cluster, no_wait, remove, yes }, &invocation(dry_run, yes)?)?)
+            Subcommand::Init(init) => {
+                init.run(&Command::Init(parse_boards(&init.boards)?), &init.identity)
             }
-            Subcommand::Add(add) => add.run(&Command::Add(parse_boards(&add.boards)?), &add.identity),
+            Subcommand::Install(Install { folder, new_cluster, no_wait, remove, yes, dry_run }) => {
+                Ok(install::run(
+                    &folder,
+                    &InstallArgs { new_cluster, no_wait, remove, yes },
+                    &invocation(dry_run, yes)?,
+                )?)
+            }
+            Subcommand::Add(add) => {
+                add.run(&Command::Add(parse_boards(&add.boards)?), &add.identity)
+            }
             Subcommand::Replace(replace) => {
-                let successor = replace.board.as_deref().map(Board::parse).transpose().map_err(Exit::bad_args)?;
-                replace
-                    .run(&Command::Replace { dead: replace.dead.clone(), successor, revokes: replace.revoke }, &replace.identity)
+                let successor = replace
+                    .board
+                    .as_deref()
+                    .map(Board::parse)
+                    .transpose()
+                    .map_err(Exit::bad_args)?;
+                replace.run(
+                    &Command::Replace {
+                        dead: replace.dead.clone(),
+                        successor,
+                        revokes: replace.revoke,
+                    },
+                    &replace.identity,
+                )
             }
             Subcommand::Renew(renew) => renew.run(&Command::Renew, &[]),
-            Subcommand::Move(moved) if moved.boards.is_empty() || moved.boards.iter().any(|text| !text.contains('=')) => {
+            Subcommand::Move(moved)
+                if moved.boards.is_empty()
+                    || moved.boards.iter().any(|text| !text.contains('=')) =>
+            {
                 Err(Exit::bad_args("name each board with its new address, as NAME=ADDRESS"))
             }
             Subcommand::Move(moved) => moved.run(&Command::Move(parse_boards(&moved.boards)?), &[]),
-            Subcommand::Remove(remove) if remove.boards.is_empty() => Err(Exit::bad_args("name at least one board")),
+            Subcommand::Remove(remove) if remove.boards.is_empty() => {
+                Err(Exit::bad_args("name at least one board"))
+            }
             Subcommand::Remove(remove) => remove.run(&Command::Remove(remove.boards.clone()), &[]),
             Subcommand::Client(client) => Ok(clients::issue(&client.options()?, &client.name)?),
-            Subcommand::Revoke(revoke) => {
-                revoke.run(&Command::Revoke { name: revoke.name.clone(), keeps_card: revoke.keep }, &[])
+            Subcommand::Revoke(revoke) => revoke
+                .run(&Command::Revoke { name: revoke.name.clone(), keeps_card: revoke.keep }, &[]),
+            Subcommand::Sync(sync) => {
+                sync.run(&Command::Sync(parse_addresses(&sync.addresses)?), &sync.identity)
             }
-            Subcommand::Sync(sync) => sync.run(&Command::Sync(parse_addresses(&sync.addresses)?), &sync.identity),
-            Subcommand::NewCa(new_ca) => new_ca.run(&Command::NewCa(parse_addresses(&new_ca.addresses)?), &[]),
+            Subcommand::NewCa(new_ca) => {
+                new_ca.run(&Command::NewCa(parse_addresses(&new_ca.addresses)?), &[])
+            }
             Subcommand::Recover(Recover { board, yes, dry_run }) => {
                 Ok(recover::run(board.as_deref(), &invocation(dry_run, yes)?)?)
             }
-            Subcommand::Rejoin(Rejoin { board, yes, dry_run }) => Ok(rejoin::run(board.as_deref(), &invocation(dry_run, yes)?)?),
+            Subcommand::Rejoin(Rejoin { board, yes, dry_run }) => {
+                Ok(rejoin::run(board.as_deref(), &invocation(dry_run, yes)?)?)
+            }
         }
     }
 }

@@ -17,8 +17,12 @@ use crate::frontend::native_help::listed_flags;
 use crate::frontend::session;
 
 /// Flags of `completion`.
-pub const FLAGS: &[Flag] =
-    &[flag("complete", Form::Text, "", "used by the scripts: list the completions of this word after the given arguments")];
+pub const FLAGS: &[Flag] = &[flag(
+    "complete",
+    Form::Text,
+    "",
+    "used by the scripts: list the completions of this word after the given arguments",
+)];
 
 /// Each shell and its script, in which `PROGRAM` stands for the program's name.
 const SCRIPTS: [(&str, &str); 4] = [
@@ -31,15 +35,22 @@ const SCRIPTS: [(&str, &str); 4] = [
 /// `completion SHELL`, for the commands below `root`.
 pub fn completion(root: &Command, line: &CommandLine) -> Result<(), Exit> {
     if line.is_given("complete") {
-        for (candidate, about) in candidates(root, &line.program, &line.args, line.text("complete")) {
+        for (candidate, about) in candidates(root, &line.program, &line.args, line.text("complete"))
+        {
             println_lossy!("{candidate}\t{about}");
         }
         return Ok(());
     }
-    let [shell] = &line.args[..] else { return Err(Exit::error(format!("accepts 1 arg(s), received {}", line.args.len()))) };
+    let [shell] = &line.args[..] else {
+        return Err(Exit::error(format!("accepts 1 arg(s), received {}", line.args.len())));
+    };
     let Some((_, script)) = SCRIPTS.iter().find(|(name, _)| name == shell) else {
         let command = format!("{} completion", line.program);
-        return Err(Exit::error(format!("invalid argument {} for {}", quote(shell), quote(&command))));
+        return Err(Exit::error(format!(
+            "invalid argument {} for {}",
+            quote(shell),
+            quote(&command)
+        )));
     };
     println_lossy!("{}", script.trim_end().replace("PROGRAM", &line.program));
     Ok(())
@@ -58,13 +69,24 @@ impl Node {
         let Command { name, about, flags, action, .. } = command;
         match action {
             Action::Native(native) => Node { about, ..Node::native(name, &(native.info)()) },
-            _ => Node { name, about, flags: flags.to_vec(), subcommands: command.subcommands().iter().map(Node::new).collect() },
+            _ => Node {
+                name,
+                about,
+                flags: flags.to_vec(),
+                subcommands: command.subcommands().iter().map(Node::new).collect(),
+            },
         }
     }
 
     fn native(name: &'static str, info: &CommandInfoWithArgs) -> Node {
-        let subcommands = info.commands.iter().map(|sub| Node::native(sub.name, &sub.command)).collect();
-        Node { name, about: info.description, flags: listed_flags(info).map(to_flag).collect(), subcommands }
+        let subcommands =
+            info.commands.iter().map(|sub| Node::native(sub.name, &sub.command)).collect();
+        Node {
+            name,
+            about: info.description,
+            flags: listed_flags(info).map(to_flag).collect(),
+            subcommands,
+        }
     }
 }
 
@@ -89,8 +111,11 @@ impl<'a> Position<'a> {
                 continue;
             }
             if word.starts_with('-') {
-                at.value_of = at.flag(word).filter(|flag| flag.form != Form::Bool).map(|flag| flag.name);
-            } else if let Some(subcommand) = at.command.subcommands.iter().find(|command| command.name == word) {
+                at.value_of =
+                    at.flag(word).filter(|flag| flag.form != Form::Bool).map(|flag| flag.name);
+            } else if let Some(subcommand) =
+                at.command.subcommands.iter().find(|command| command.name == word)
+            {
                 at.flags.extend(&subcommand.flags);
                 at.command = subcommand;
             } else {
@@ -108,14 +133,23 @@ impl<'a> Position<'a> {
 }
 
 /// The words that can replace `word` after `earlier`, each with a description of one line.
-fn candidates(root: &Command, program: &str, earlier: &[String], word: &str) -> Vec<(String, &'static str)> {
+fn candidates(
+    root: &Command,
+    program: &str,
+    earlier: &[String],
+    word: &str,
+) -> Vec<(String, &'static str)> {
     let root = Node::new(root);
     let at = Position::after(&root, earlier);
-    let plain = |prefix: &str, words: &[&str]| words.iter().map(|word| (format!("{prefix}{word}"), "")).collect();
+    let plain = |prefix: &str, words: &[&str]| {
+        words.iter().map(|word| (format!("{prefix}{word}"), "")).collect()
+    };
     let mut all: Vec<(String, &str)> = match (at.value_of, word.split_once('=')) {
         _ if earlier.iter().any(|word| word == "--") => Vec::new(),
         (Some(name), _) => plain("", values(name)),
-        (None, Some((name, _))) => plain(&format!("{name}="), at.flag(name).map_or(&[], |flag| values(flag.name))),
+        (None, Some((name, _))) => {
+            plain(&format!("{name}="), at.flag(name).map_or(&[], |flag| values(flag.name)))
+        }
         _ if word.starts_with('-') => {
             let own = at.flags.iter().map(|flag| (format!("--{}", flag.name), flag.about));
             let is_server = program != "etcdctl" && at.command.name.is_empty();
@@ -124,12 +158,19 @@ fn candidates(root: &Command, program: &str, earlier: &[String], word: &str) -> 
         _ => match (at.command.name, at.arguments) {
             ("completion", 0) => plain("", &SCRIPTS.map(|(shell, _)| shell)),
             ("grant-permission", 1) => plain("", &["read", "write", "readwrite"]),
-            (_, 0) => at.command.subcommands.iter().map(|command| (command.name.to_owned(), command.about)).collect(),
+            (_, 0) => at
+                .command
+                .subcommands
+                .iter()
+                .map(|command| (command.name.to_owned(), command.about))
+                .collect(),
             _ => Vec::new(),
         },
     };
     all.retain(|(candidate, _)| candidate.starts_with(word));
-    all.into_iter().map(|(candidate, about)| (candidate, about.lines().next().unwrap_or_default())).collect()
+    all.into_iter()
+        .map(|(candidate, about)| (candidate, about.lines().next().unwrap_or_default()))
+        .collect()
 }
 
 /// The values of a flag that accepts only a few.
@@ -147,7 +188,10 @@ fn values(flag: &str) -> &'static [&'static str] {
 /// The flags of the server, which the program runs when it gets no command.
 fn server_flags() -> Vec<(String, &'static str)> {
     let help = config::help();
-    let names = help.lines().filter(|line| line.starts_with("  --")).filter_map(|line| line.split_whitespace().next());
+    let names = help
+        .lines()
+        .filter(|line| line.starts_with("  --"))
+        .filter_map(|line| line.split_whitespace().next());
     names.map(|name| (name.to_owned(), "server flag")).collect()
 }
 
@@ -160,7 +204,11 @@ mod tests {
     fn complete(program: &str, line: &str) -> String {
         let mut words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let word = words.pop().unwrap();
-        candidates(&ROOT, program, &words, &word).into_iter().map(|(candidate, _)| candidate).collect::<Vec<_>>().join(" ")
+        candidates(&ROOT, program, &words, &word)
+            .into_iter()
+            .map(|(candidate, _)| candidate)
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     #[test]

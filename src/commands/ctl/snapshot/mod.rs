@@ -22,9 +22,18 @@ use crate::terminal::progress::with_progress;
 
 pub use save::{SAVE, encoding_for, save};
 
-const WAL_DIR: Flag = flag("wal-dir", Form::Text, "", "the member's WAL directory, if it is outside the data directory");
-pub(super) const IDENTITY: Flag =
-    flag("identity", Form::Text, "", "file with the age secret key of an encrypted backup; may be repeated");
+const WAL_DIR: Flag = flag(
+    "wal-dir",
+    Form::Text,
+    "",
+    "the member's WAL directory, if it is outside the data directory",
+);
+pub(super) const IDENTITY: Flag = flag(
+    "identity",
+    Form::Text,
+    "",
+    "file with the age secret key of an encrypted backup; may be repeated",
+);
 
 /// Flags of `snapshot status`.
 pub const STATUS: &[Flag] = &[IDENTITY, AT, MEMBER, HISTORY];
@@ -35,29 +44,75 @@ pub const FILES: &[Flag] = &[
     AT,
     MEMBER,
     HISTORY,
-    flag("extract", Form::Text, "", "write the files below this directory; existing files are never replaced"),
+    flag(
+        "extract",
+        Form::Text,
+        "",
+        "write the files below this directory; existing files are never replaced",
+    ),
 ];
 
 /// Flags of `snapshot export`.
-pub const EXPORT: &[Flag] =
-    &[IDENTITY, AT, MEMBER, HISTORY, flag("format", Form::Text, "", "kine-sql: input for the sqlite3 program (required)")];
-
-/// Flags of `snapshot restore`.
-pub const RESTORE: &[Flag] = &[
-    flag("data-dir", Form::Text, "", "data directory to create, which must be missing or empty (NAME.etcd)"),
-    WAL_DIR,
-    flag("name", Form::Text, "default", "name of this member"),
-    flag("initial-cluster", Form::Text, "default=http://localhost:2380", "all members of the new cluster, as NAME=PEER_URL,..."),
-    flag("initial-cluster-token", Form::Text, "etcd-cluster", "token from which the new cluster's ids are derived"),
-    flag("initial-advertise-peer-urls", Form::Text, "http://localhost:2380", "peer URLs of this member"),
-    flag("bump-revision", Form::Number, "0", "raise the revision by this much; use 50000000 for Kubernetes"),
-    switch("mark-compacted", "compact all history, so that watchers re-list; required with --bump-revision"),
-    switch("skip-hash-check", "accept a missing or wrong SHA-256, as in a db file copied from a data directory"),
+pub const EXPORT: &[Flag] = &[
     IDENTITY,
     AT,
     MEMBER,
     HISTORY,
-    flag("initial-memory-map-size", Form::Number, "0", "ignored; accepted for compatibility with etcdutl"),
+    flag("format", Form::Text, "", "kine-sql: input for the sqlite3 program (required)"),
+];
+
+/// Flags of `snapshot restore`.
+pub const RESTORE: &[Flag] = &[
+    flag(
+        "data-dir",
+        Form::Text,
+        "",
+        "data directory to create, which must be missing or empty (NAME.etcd)",
+    ),
+    WAL_DIR,
+    flag("name", Form::Text, "default", "name of this member"),
+    flag(
+        "initial-cluster",
+        Form::Text,
+        "default=http://localhost:2380",
+        "all members of the new cluster, as NAME=PEER_URL,...",
+    ),
+    flag(
+        "initial-cluster-token",
+        Form::Text,
+        "etcd-cluster",
+        "token from which the new cluster's ids are derived",
+    ),
+    flag(
+        "initial-advertise-peer-urls",
+        Form::Text,
+        "http://localhost:2380",
+        "peer URLs of this member",
+    ),
+    flag(
+        "bump-revision",
+        Form::Number,
+        "0",
+        "raise the revision by this much; use 50000000 for Kubernetes",
+    ),
+    switch(
+        "mark-compacted",
+        "compact all history, so that watchers re-list; required with --bump-revision",
+    ),
+    switch(
+        "skip-hash-check",
+        "accept a missing or wrong SHA-256, as in a db file copied from a data directory",
+    ),
+    IDENTITY,
+    AT,
+    MEMBER,
+    HISTORY,
+    flag(
+        "initial-memory-map-size",
+        Form::Number,
+        "0",
+        "ignored; accepted for compatibility with etcdutl",
+    ),
 ];
 
 /// `snapshot status FILE|DIR|URL`
@@ -67,8 +122,15 @@ pub fn status(line: &CommandLine) -> Result<(), Exit> {
     let identities = read_identities(&line.texts(IDENTITY.name))?;
     let status = named.inspect(&identities, |backup, progress| backup.status(progress))?;
     // Programs get etcdutl's columns, which have no heading. etcdutl reads no directory of backups.
-    if matches!(named.source, Source::Scheduled(_)) && out.format == Format::Simple && io::stdout().is_terminal() {
-        println_lossy!("That state has {}, and takes {}.", counted(status.keys, "key"), format_bytes(status.size));
+    if matches!(named.source, Source::Scheduled(_))
+        && out.format == Format::Simple
+        && io::stdout().is_terminal()
+    {
+        println_lossy!(
+            "That state has {}, and takes {}.",
+            counted(status.keys, "key"),
+            format_bytes(status.size)
+        );
         return Ok(());
     }
     show(&status, &mut out)
@@ -84,7 +146,9 @@ pub fn files(line: &CommandLine) -> Result<(), Exit> {
     let identities = read_identities(&line.texts(IDENTITY.name))?;
     let backup = named.inspect(&identities, |backup, _| Ok(backup))?;
     if backup.attachments.is_empty() {
-        return Err(Exit::error("the backup carries no usable files. --include and --backup-include add them to new backups"));
+        return Err(Exit::error(
+            "the backup carries no usable files. --include and --backup-include add them to new backups",
+        ));
     }
     if line.is_given("extract") {
         let paths = backup.attachments.extract(&lossless::path(line.text("extract")))?;
@@ -94,7 +158,12 @@ pub fn files(line: &CommandLine) -> Result<(), Exit> {
         return Ok(());
     }
     for file in backup.attachments.iter() {
-        println_escaped!("{:04o} {:>7} {}", file.mode(), file.contents().len(), file.path().display());
+        println_escaped!(
+            "{:04o} {:>7} {}",
+            file.mode(),
+            file.contents().len(),
+            file.path().display()
+        );
     }
     Ok(())
 }
@@ -119,8 +188,8 @@ pub fn export(line: &CommandLine) -> Result<(), Exit> {
 /// `snapshot restore FILE|DIR|URL`. Like etcdutl, it reports on stderr only.
 pub fn restore(line: &CommandLine) -> Result<(), Exit> {
     let named = Named::from_line("restore", line)?;
-    let bump_revision =
-        u64::try_from(line.number("bump-revision")).map_err(|_| Exit::error("--bump-revision cannot be negative"))?;
+    let bump_revision = u64::try_from(line.number("bump-revision"))
+        .map_err(|_| Exit::error("--bump-revision cannot be negative"))?;
     if (bump_revision > 0) != line.is_on("mark-compacted") {
         return Err(Exit::bad_args("--mark-compacted required if --revision-bump > 0"));
     }
@@ -142,6 +211,14 @@ pub fn restore(line: &CommandLine) -> Result<(), Exit> {
 }
 
 fn member_config(line: &CommandLine) -> Result<Box<Config>, Exit> {
-    let names = ["name", "data-dir", "wal-dir", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls"];
-    server_config(&names.map(|name| format!("--{name}={}", line.text(name))), &[]).map_err(Exit::error)
+    let names = [
+        "name",
+        "data-dir",
+        "wal-dir",
+        "initial-cluster",
+        "initial-cluster-token",
+        "initial-advertise-peer-urls",
+    ];
+    server_config(&names.map(|name| format!("--{name}={}", line.text(name))), &[])
+        .map_err(Exit::error)
 }

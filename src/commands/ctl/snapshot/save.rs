@@ -4,7 +4,9 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use bramble_core::backup::{self, Attachments, Compression, Encoding, Progress, Recipient, SnapshotWriter, Target, Verifier};
+use bramble_core::backup::{
+    self, Attachments, Compression, Encoding, Progress, Recipient, SnapshotWriter, Target, Verifier,
+};
 use bramble_core::config::lossless;
 use bramble_core::config::value::Form;
 use bramble_core::escape;
@@ -23,10 +25,25 @@ use crate::terminal::progress::{with_elapsed, with_progress};
 
 /// Flags of `snapshot save`.
 pub const SAVE: &[Flag] = &[
-    flag("data-dir", Form::Text, "", "read this data directory or member directory of a stopped member instead of an endpoint"),
+    flag(
+        "data-dir",
+        Form::Text,
+        "",
+        "read this data directory or member directory of a stopped member instead of an endpoint",
+    ),
     WAL_DIR,
-    flag("recipient", Form::List, "", "encrypt to these age public keys (age1...); name the file *.db.gz.age"),
-    flag("include", Form::Text, "", "carry this small file or directory in a gzipped backup; may be repeated"),
+    flag(
+        "recipient",
+        Form::List,
+        "",
+        "encrypt to these age public keys (age1...); name the file *.db.gz.age",
+    ),
+    flag(
+        "include",
+        Form::Text,
+        "",
+        "carry this small file or directory in a gzipped backup; may be repeated",
+    ),
 ];
 
 struct Saved {
@@ -38,7 +55,9 @@ struct Saved {
 
 /// `snapshot save FILE`
 pub fn save(line: &CommandLine) -> Result<(), Exit> {
-    let [name] = &line.args[..] else { return Err(Exit::bad_args("snapshot save expects one argument <filename>")) };
+    let [name] = &line.args[..] else {
+        return Err(Exit::bad_args("snapshot save expects one argument <filename>"));
+    };
     let path = lossless::path(name);
     let recipients = line.list("recipient");
     // An unset shell variable must not turn encryption off.
@@ -51,7 +70,8 @@ pub fn save(line: &CommandLine) -> Result<(), Exit> {
     } else {
         let mut session = Session::open(line)?;
         // etcdctl has one exit code for every failure of the transfer.
-        save_running(line, &mut session, &path, &encoding).map_err(|exit| Exit::interrupted(exit.text))?
+        save_running(line, &mut session, &path, &encoding)
+            .map_err(|exit| Exit::interrupted(exit.text))?
     };
     if is_on_stdout {
         return Ok(());
@@ -64,28 +84,45 @@ pub fn save(line: &CommandLine) -> Result<(), Exit> {
 }
 
 /// The encoding that the name `path` and the values of `--recipient` and `--include` ask for.
-pub fn encoding_for(path: &Path, recipients: &[String], includes: &[String]) -> Result<Encoding, Exit> {
+pub fn encoding_for(
+    path: &Path,
+    recipients: &[String],
+    includes: &[String],
+) -> Result<Encoding, Exit> {
     let invalid = |why| Exit::bad_args(format!("invalid --recipient: {why}"));
-    let recipients: Vec<Recipient> = recipients.iter().map(|text| text.parse()).collect::<Result<_, _>>().map_err(invalid)?;
+    let recipients: Vec<Recipient> =
+        recipients.iter().map(|text| text.parse()).collect::<Result<_, _>>().map_err(invalid)?;
     backup::check_recipients(&recipients).map_err(invalid)?;
     let is_named_age = path.extension().is_some_and(|extension| extension == "age");
     if is_named_age && recipients.is_empty() {
-        return Err(Exit::bad_args(format!("{path:?} is named like an encrypted file: add --recipient age1...")));
+        return Err(Exit::bad_args(format!(
+            "{path:?} is named like an encrypted file: add --recipient age1..."
+        )));
     }
-    // The name of a stream says nothing, and encrypted data cannot be compressed further down a pipe.
+    // The name of a stream says nothing, and encrypted data cannot be compressed further down a
+    // pipe.
     let is_stream = Target::is_stream(path);
     let compression = match Compression::of_name(path) {
-        Compression::None if is_stream && !(recipients.is_empty() && includes.is_empty()) => Compression::Gzip,
+        Compression::None if is_stream && !(recipients.is_empty() && includes.is_empty()) => {
+            Compression::Gzip
+        }
         named => named,
     };
     if !recipients.is_empty() && !is_named_age && !is_stream {
-        return Err(Exit::bad_args("with --recipient, the file's name must end with .age, as in backup.db.gz.age"));
+        return Err(Exit::bad_args(
+            "with --recipient, the file's name must end with .age, as in backup.db.gz.age",
+        ));
     }
     if !includes.is_empty() && compression != Compression::Gzip {
         return Err(Exit::bad_args("with --include, the file's name must end with .gz or .gz.age"));
     }
     let includes: Vec<PathBuf> = includes.iter().map(|text| lossless::path(text)).collect();
-    Ok(Encoding { compression, recipients, attachments: Attachments::collect(&includes)?, ..Encoding::default() })
+    Ok(Encoding {
+        compression,
+        recipients,
+        attachments: Attachments::collect(&includes)?,
+        ..Encoding::default()
+    })
 }
 
 fn save_stopped(line: &CommandLine, path: &Path, encoding: &Encoding) -> Result<Saved, Exit> {
@@ -101,16 +138,29 @@ fn save_stopped(line: &CommandLine, path: &Path, encoding: &Encoding) -> Result<
     }
     let file = SnapshotWriter::new(target, path, encoding)?;
     with_progress(|progress| backup::save(verified.view, file, progress))?;
-    eprintln_lossy!("Saved {} at revision {}", counted(verified.stats.keys, "key"), verified.stats.current);
-    // A power cut can raise the revision of a store that was never written to, so the revision alone does not tell.
+    eprintln_lossy!(
+        "Saved {} at revision {}",
+        counted(verified.stats.keys, "key"),
+        verified.stats.current
+    );
+    // A power cut can raise the revision of a store that was never written to, so the revision
+    // alone does not tell.
     if verified.stats.keys == 0 {
-        let finding = if verified.stats.current <= 1 { "has never had a key" } else { "has no keys" };
-        print_warnings(&[format!("this store {finding}. Check that --data-dir names the store that you meant to save")]);
+        let finding =
+            if verified.stats.current <= 1 { "has never had a key" } else { "has no keys" };
+        print_warnings(&[format!(
+            "this store {finding}. Check that --data-dir names the store that you meant to save"
+        )]);
     }
     Ok(Saved { is_on_stdout, version: String::new() })
 }
 
-fn save_running(line: &CommandLine, session: &mut Session, path: &Path, encoding: &Encoding) -> Result<Saved, Exit> {
+fn save_running(
+    line: &CommandLine,
+    session: &mut Session,
+    path: &Path,
+    encoding: &Encoding,
+) -> Result<Saved, Exit> {
     let endpoints = session.endpoints();
     if endpoints.len() != 1 {
         return Err(Exit::error(format!(
@@ -123,17 +173,24 @@ fn save_running(line: &CommandLine, session: &mut Session, path: &Path, encoding
     let mut file = SnapshotWriter::new(target, path, encoding)?;
     // As in etcdctl, the transfer has no time limit by default.
     let limit = line.is_given("command-timeout").then_some(session.timeout);
-    let downloaded = with_progress(|progress| block_on(timeout_after(limit, download(session, &mut file, progress))));
+    let downloaded = with_progress(|progress| {
+        block_on(timeout_after(limit, download(session, &mut file, progress)))
+    });
     let version = downloaded.ok_or(Failure::TimedOut { because: None })??;
     with_elapsed("Syncing", || file.commit())?;
     Ok(Saved { is_on_stdout, version })
 }
 
 /// Returns the server's storage version.
-async fn download(session: &mut Session, file: &mut SnapshotWriter, progress: Progress<'_>) -> Result<String, Exit> {
+async fn download(
+    session: &mut Session,
+    file: &mut SnapshotWriter,
+    progress: Progress<'_>,
+) -> Result<String, Exit> {
     // The transfer may have no time limit, but connecting has one.
     session.client.connection(Some(Instant::now() + session.timeout)).await?;
-    let (connection, call) = session.client.start_stream(SnapshotRequest::PATH, &SnapshotRequest {}, None).await?;
+    let (connection, call) =
+        session.client.start_stream(SnapshotRequest::PATH, &SnapshotRequest {}, None).await?;
     let mut verifier = Verifier::default();
     let mut version = String::new();
     let mut done = 0;

@@ -1,4 +1,5 @@
-//! Gives the commands on a status page the flags with which that page was fetched. The server cannot know them.
+//! Gives the commands on a status page the flags with which that page was fetched. The server
+//! cannot know them.
 
 use bramble_core::config::is_board_certificate;
 use bramble_core::escape::shell_argument;
@@ -7,8 +8,17 @@ use bramble_core::finding::{COMMAND_LABEL, Finding};
 use crate::frontend::flags::CommandLine;
 
 /// The commands in findings that connect to the member. The others act on a board.
-const CLIENT_COMMANDS: [&str; 7] = ["alarm", "compaction", "defrag", "endpoint", "member", "registry", "snapshot"];
-const FLAGS: [&str; 7] = ["endpoints", "cacert", "cert", "key", "insecure-transport", "insecure-skip-tls-verify", "user"];
+const CLIENT_COMMANDS: [&str; 7] =
+    ["alarm", "compaction", "defrag", "endpoint", "member", "registry", "snapshot"];
+const FLAGS: [&str; 7] = [
+    "endpoints",
+    "cacert",
+    "cert",
+    "key",
+    "insecure-transport",
+    "insecure-skip-tls-verify",
+    "user",
+];
 
 /// The flags, each after a space.
 pub struct ConnectionFlags(String);
@@ -16,33 +26,46 @@ pub struct ConnectionFlags(String);
 impl ConnectionFlags {
     pub fn new(line: &CommandLine, endpoint: &str) -> ConnectionFlags {
         // The next command inherits a variable, and would refuse a flag beside it.
-        let is_variable = |name: &str| std::env::var_os(format!("ETCDCTL_{}", name.to_uppercase().replace('-', "_"))).is_some();
+        let is_variable = |name: &str| {
+            std::env::var_os(format!("ETCDCTL_{}", name.to_uppercase().replace('-', "_"))).is_some()
+        };
         // It also finds the board's own certificate again.
         let is_default = !line.is_given("endpoints") && is_board_certificate(line.text("key"));
-        let flags = FLAGS.into_iter().filter(|name| line.is_given(name) && !is_variable(name) && !is_default).map(|name| {
-            let value = match name {
-                "endpoints" => endpoint,
-                // The command asks for the password.
-                "user" => line.text(name).split(':').next().unwrap_or_default(),
-                _ => line.text(name),
-            };
-            format!(" --{name}={}", shell_argument(value))
-        });
+        let flags = FLAGS
+            .into_iter()
+            .filter(|name| line.is_given(name) && !is_variable(name) && !is_default)
+            .map(|name| {
+                let value = match name {
+                    "endpoints" => endpoint,
+                    // The command asks for the password.
+                    "user" => line.text(name).split(':').next().unwrap_or_default(),
+                    _ => line.text(name),
+                };
+                format!(" --{name}={}", shell_argument(value))
+            });
         ConnectionFlags(flags.collect())
     }
 
     /// Completes a finding's command.
     pub fn add_to(&self, finding: &Finding) -> Finding {
-        finding.clone().run(finding.command.as_ref().map(|command| format!("{command}{}", self.needed_by(command))))
+        finding.clone().run(
+            finding.command.as_ref().map(|command| format!("{command}{}", self.needed_by(command))),
+        )
     }
 
     /// Completes one line of a page that the member has rendered.
     pub fn add_to_line(&self, line: &str) -> String {
-        format!("{line}{}", self.needed_by(line.trim_start().strip_prefix(COMMAND_LABEL).unwrap_or_default()))
+        format!(
+            "{line}{}",
+            self.needed_by(line.trim_start().strip_prefix(COMMAND_LABEL).unwrap_or_default())
+        )
     }
 
     fn needed_by(&self, command: &str) -> &str {
-        let name = command.trim_start_matches("sudo ").strip_prefix("bramble ").and_then(|rest| rest.split(' ').next());
+        let name = command
+            .trim_start_matches("sudo ")
+            .strip_prefix("bramble ")
+            .and_then(|rest| rest.split(' ').next());
         if name.is_some_and(|name| CLIENT_COMMANDS.contains(&name)) { &self.0 } else { "" }
     }
 }

@@ -1,4 +1,5 @@
-//! `status`: prints the status page of each endpoint or only its problems, and explains why a server does not respond.
+//! `status`: prints the status page of each endpoint or only its problems, and explains why a
+//! server does not respond.
 
 mod connection;
 mod problem;
@@ -27,7 +28,8 @@ use crate::terminal::{LABEL_WIDTH, wrap_for};
 use connection::ConnectionFlags;
 use problem::critical;
 
-/// How long the first request may take. The command then looks for the cause, before it waits for the rest of its timeout.
+/// How long the first request may take. The command then looks for the cause, before it waits for
+/// the rest of its timeout.
 const FIRST_ATTEMPT: Duration = Duration::from_secs(1);
 
 /// How long a report that the page must not lack may take.
@@ -53,7 +55,8 @@ impl Run for Status {
             Format::Simple | Format::Json => "application/json",
             format => return Err(format.unsupported()),
         };
-        // Any user can learn why the service is down, and a program still gets the finding `client-certificate`.
+        // Any user can learn why the service is down, and a program still gets the finding
+        // `client-certificate`.
         if let Err(exit) = check_key_is_readable(line)
             && session.out.format == Format::Simple
             && !is_service_down()
@@ -71,9 +74,16 @@ impl Run for Status {
             let code = page.as_ref().err().map(|outage| outage.code);
             match page {
                 _ if self.check => {
-                    let problems = page.map_or_else(|outage| outage.problems(), |page| problem::on_page(&page));
+                    let problems = page
+                        .map_or_else(|outage| outage.problems(), |page| problem::on_page(&page));
                     if !problems.is_empty() {
-                        print_problems(&mut session, endpoint, endpoints.len() > 1, &problems, &flags)?;
+                        print_problems(
+                            &mut session,
+                            endpoint,
+                            endpoints.len() > 1,
+                            &problems,
+                            &flags,
+                        )?;
                         failed = code.or(Some(1));
                     }
                 }
@@ -92,7 +102,8 @@ fn is_service_down() -> bool {
     service::installed_unit().is_some_and(|unit| !unit.is_running())
 }
 
-/// Lets the page show the board's state as of now, if this user is root. A stalled disk or server must not hold the page up.
+/// Lets the page show the board's state as of now, if this user is root. A stalled disk or server
+/// must not hold the page up.
 fn refresh_reports() {
     if rustix::process::geteuid().is_root() {
         let publish = || {
@@ -100,12 +111,21 @@ fn refresh_reports() {
             report::publish();
         };
         // An outdated report would hide an unfinished change of k3s's datastore.
-        let is_switching = [SWITCH_JOURNAL, HANDOVER_JOURNAL].iter().any(|record| Path::new(record).exists());
-        block_on(timeout_after(Some(if is_switching { REPORT_TIMEOUT } else { FIRST_ATTEMPT }), smol::unblock(publish)));
+        let is_switching =
+            [SWITCH_JOURNAL, HANDOVER_JOURNAL].iter().any(|record| Path::new(record).exists());
+        block_on(timeout_after(
+            Some(if is_switching { REPORT_TIMEOUT } else { FIRST_ATTEMPT }),
+            smol::unblock(publish),
+        ));
     }
 }
 
-fn print_page(session: &mut Session, at: usize, page: &[u8], flags: &ConnectionFlags) -> Result<(), Exit> {
+fn print_page(
+    session: &mut Session,
+    at: usize,
+    page: &[u8],
+    flags: &ConnectionFlags,
+) -> Result<(), Exit> {
     if at > 0 && session.out.format == Format::Simple {
         session.out.line("");
     }
@@ -127,13 +147,19 @@ fn print_problems(
     flags: &ConnectionFlags,
 ) -> Result<(), Exit> {
     if session.out.format == Format::Json {
-        session.out.line(escape::json(&serde_json::json!({ "endpoint": endpoint, "findings": problems }).to_string()));
+        session.out.line(escape::json(
+            &serde_json::json!({ "endpoint": endpoint, "findings": problems }).to_string(),
+        ));
         return session.out.flush();
     }
     if needs_heading {
         session.out.line(format!("{}:", escape::text(endpoint)));
     }
-    session.out.lines(problems.iter().map(|problem| wrap_for(stdout(), &flags.add_to(problem).to_string(), LABEL_WIDTH)));
+    session.out.lines(
+        problems
+            .iter()
+            .map(|problem| wrap_for(stdout(), &flags.add_to(problem).to_string(), LABEL_WIDTH)),
+    );
     session.out.flush()
 }
 
@@ -183,7 +209,11 @@ impl Miss {
     fn of(failure: Failure, dial_error: Option<ErrorKind>) -> Miss {
         match failure {
             Failure::TimedOut { because: None } => Miss::Silent,
-            Failure::TimedOut { because: Some(why) } if dial_error == Some(ErrorKind::ConnectionRefused) => Miss::Refused(why),
+            Failure::TimedOut { because: Some(why) }
+                if dial_error == Some(ErrorKind::ConnectionRefused) =>
+            {
+                Miss::Refused(why)
+            }
             Failure::TimedOut { because: Some(why) } => Miss::Unreachable(why),
             Failure::Options(why) => Miss::BadSettings(why, dial_error),
             Failure::Lost(why) => Miss::Rejected(why),
@@ -201,11 +231,16 @@ struct PageRequest<'a> {
 }
 
 impl PageRequest<'_> {
-    /// Fetches the page. A server that may be starting gets the whole timeout, on which scripts rely. One that systemd shows is
-    /// not going to respond gets less, unless the user has chosen a timeout.
+    /// Fetches the page. A server that may be starting gets the whole timeout, on which scripts
+    /// rely. One that systemd shows is not going to respond gets less, unless the user has chosen a
+    /// timeout.
     fn fetch(&self) -> Result<Bytes, Box<Outage>> {
         let timeout = self.session.timeout;
-        let first = if self.line.is_given("command-timeout") { timeout } else { FIRST_ATTEMPT.min(timeout) };
+        let first = if self.line.is_given("command-timeout") {
+            timeout
+        } else {
+            FIRST_ATTEMPT.min(timeout)
+        };
         let miss = match self.attempt(first) {
             Ok(page) => return Ok(page),
             Err(miss) => miss,
@@ -213,7 +248,9 @@ impl PageRequest<'_> {
         let service = self.local_service();
         let is_final = match miss {
             Miss::BadSettings(..) | Miss::Rejected(_) | Miss::Answered(_) => true,
-            Miss::Refused(_) | Miss::Unreachable(_) => service.as_ref().is_some_and(|service| !service.is_starting()),
+            Miss::Refused(_) | Miss::Unreachable(_) => {
+                service.as_ref().is_some_and(|service| !service.is_starting())
+            }
             Miss::Silent => false,
         };
         if is_final || first == timeout {
@@ -230,17 +267,26 @@ impl PageRequest<'_> {
             let remaining = deadline.saturating_duration_since(Instant::now());
             timeout_after(Some(remaining), connection.get("/status", self.accept)).await.transpose()
         });
-        let (code, body) = response.map_err(|failure| Miss::of(failure, client.dial_error()))?.ok_or(Miss::Silent)?;
+        let (code, body) = response
+            .map_err(|failure| Miss::of(failure, client.dial_error()))?
+            .ok_or(Miss::Silent)?;
         match (code, body.strip_prefix(b"starting: ")) {
             (200, _) => Ok(body),
-            (503, Some(phase)) => Err(Miss::Answered(format!("the server is starting: {}", escape::bytes(phase.trim_ascii())))),
-            _ => Err(Miss::Answered(format!("HTTP {code}. If it is an etcd server, use `endpoint status`"))),
+            (503, Some(phase)) => Err(Miss::Answered(format!(
+                "the server is starting: {}",
+                escape::bytes(phase.trim_ascii())
+            ))),
+            _ => Err(Miss::Answered(format!(
+                "HTTP {code}. If it is an etcd server, use `endpoint status`"
+            ))),
         }
     }
 
     /// The installed service, unless the user has named an endpoint that is not one of its URLs.
     fn local_service(&self) -> Option<Unit> {
-        service::installed_unit().filter(|service| !names_endpoints(self.line) || service::listens_at(service, self.endpoint))
+        service::installed_unit().filter(|service| {
+            !names_endpoints(self.line) || service::listens_at(service, self.endpoint)
+        })
     }
 
     fn outage(&self, miss: Miss, service: Option<Unit>) -> Box<Outage> {
@@ -258,11 +304,16 @@ impl PageRequest<'_> {
             | Miss::Rejected(why)
             | Miss::Answered(why) => why,
         };
-        Box::new(Outage { code, error: format!("cannot get the status of {}: {cause}", self.endpoint), diagnosis })
+        Box::new(Outage {
+            code,
+            error: format!("cannot get the status of {}: {cause}", self.endpoint),
+            diagnosis,
+        })
     }
 }
 
-/// Describes the server at the default endpoint, on a machine without systemd or without the package.
+/// Describes the server at the default endpoint, on a machine without systemd or without the
+/// package.
 fn diagnose_without_service(miss: &Miss) -> Option<Finding> {
     match miss {
         Miss::Refused(_) => Some(critical(
@@ -277,6 +328,8 @@ fn diagnose_without_service(miss: &Miss) -> Option<Finding> {
              with --endpoints set to its --listen-peer-urls or --listen-metrics-urls.",
             None,
         )),
-        Miss::Unreachable(_) | Miss::BadSettings(..) | Miss::Rejected(_) | Miss::Answered(_) => None,
+        Miss::Unreachable(_) | Miss::BadSettings(..) | Miss::Rejected(_) | Miss::Answered(_) => {
+            None
+        }
     }
 }

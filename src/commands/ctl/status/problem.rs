@@ -1,4 +1,5 @@
-//! The problems that `status` prints: the findings of a status page, and the reasons why there is no page.
+//! The problems that `status` prints: the findings of a status page, and the reasons why there is
+//! no page.
 
 use bramble_core::finding::{Finding, Severity};
 use serde::Deserialize as _;
@@ -19,7 +20,8 @@ pub fn on_page(page: &[u8]) -> Vec<Finding> {
     let Some(errors) = page["errors"].as_array() else {
         return vec![critical("no-status", "The response is not a status page of Bramble.", None)];
     };
-    let errors = errors.iter().filter_map(Value::as_str).map(|error| critical("error", error, None));
+    let errors =
+        errors.iter().filter_map(Value::as_str).map(|error| critical("error", error, None));
     let warnings = page["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
     errors.chain(warnings.map(|text| Finding::new("warning", Severity::Warning, text))).collect()
 }

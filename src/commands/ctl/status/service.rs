@@ -1,7 +1,8 @@
 //! Explains from systemd's state why `bramble.service` does not respond. This needs no privileges.
 //!
-//! The server reports each phase of its startup, and the cause of its exit, as the unit's status text. systemd clears that text
-//! at the next start, a second later, and only then is the journal needed.
+//! The server reports each phase of its startup, and the cause of its exit, as the unit's status
+//! text. systemd clears that text at the next start, a second later, and only then is the journal
+//! needed.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -28,15 +29,26 @@ pub fn installed_unit() -> Option<Unit> {
 /// Whether `endpoint` has the address of one of the service's URLs.
 pub fn listens_at(unit: &Unit, endpoint: &str) -> bool {
     let metrics = variable(unit, "ETCD_LISTEN_METRICS_URLS").unwrap_or_default();
-    let urls = [client_urls(unit, "ETCD_LISTEN_CLIENT_URLS"), client_urls(unit, "ETCD_ADVERTISE_CLIENT_URLS"), metrics];
-    urls.iter().flat_map(|urls| urls.split(',')).any(|url| !url.is_empty() && address(url) == address(endpoint))
+    let urls = [
+        client_urls(unit, "ETCD_LISTEN_CLIENT_URLS"),
+        client_urls(unit, "ETCD_ADVERTISE_CLIENT_URLS"),
+        metrics,
+    ];
+    urls.iter()
+        .flat_map(|urls| urls.split(','))
+        .any(|url| !url.is_empty() && address(url) == address(endpoint))
 }
 
-/// The problems that explain `miss`. There are none if the error of the request says all that is known.
+/// The problems that explain `miss`. There are none if the error of the request says all that is
+/// known.
 pub fn diagnose(unit: &Unit, miss: &Miss, endpoint: &str) -> Vec<Finding> {
     let mut causes = outage::causes(unit);
     // Beside a cause, only the server's own report adds anything.
-    if causes.is_empty() || unit.is_starting() || unit.is_running() || reported_failure(unit).is_some() {
+    if causes.is_empty()
+        || unit.is_starting()
+        || unit.is_running()
+        || reported_failure(unit).is_some()
+    {
         causes.extend(describe_unit(unit, miss, endpoint));
     }
     causes
@@ -45,11 +57,17 @@ pub fn diagnose(unit: &Unit, miss: &Miss, endpoint: &str) -> Vec<Finding> {
 fn describe_unit(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Finding> {
     Some(match unit.property("LoadState") {
         _ if unit.is_running() => return describe_running(unit, miss, endpoint),
-        "masked" => stopped("bramble.service is masked.", "sudo systemctl unmask bramble && sudo systemctl start bramble"),
+        "masked" => stopped(
+            "bramble.service is masked.",
+            "sudo systemctl unmask bramble && sudo systemctl start bramble",
+        ),
         "bad-setting" | "error" => failing("its unit file is invalid", "systemctl status bramble"),
-        // A failing service also ends in this state if the server exits while it is being turned off.
+        // A failing service also ends in this state if the server exits while it is being turned
+        // off.
         _ if unit.state == UnitState::Failed && is_disabled(unit) => describe_stop(unit, miss),
-        _ if matches!(unit.state, UnitState::Restarting | UnitState::Failed) => describe_failure(unit),
+        _ if matches!(unit.state, UnitState::Restarting | UnitState::Failed) => {
+            describe_failure(unit)
+        }
         _ if unit.is_stopped() && !matches!(unit.property("Job"), "" | "0") => {
             starting("waiting for the network or for its data disk.", "systemctl list-jobs")
         }
@@ -83,7 +101,10 @@ fn describe_running(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Finding>
     let url = urls.split(',').next().unwrap_or_default();
     let (id, message, command) = match miss {
         Miss::Silent => {
-            let message = format!("bramble.service runs ({}), but does not respond.", unit.property("StatusText"));
+            let message = format!(
+                "bramble.service runs ({}), but does not respond.",
+                unit.property("StatusText")
+            );
             ("service-unresponsive", message, SHOW_LOG.to_owned())
         }
         Miss::BadSettings(_, Some(std::io::ErrorKind::PermissionDenied)) => {
@@ -92,13 +113,16 @@ fn describe_running(unit: &Unit, miss: &Miss, endpoint: &str) -> Option<Finding>
         }
         Miss::Answered(_) => return None,
         _ if url.starts_with("https:") => return Some(describe_tls(unit, url)),
-        _ if !listens_at(unit, endpoint) => ("service-elsewhere", format!("bramble.service runs at {url}."), status_at(url)),
+        _ if !listens_at(unit, endpoint) => {
+            ("service-elsewhere", format!("bramble.service runs at {url}."), status_at(url))
+        }
         _ => return None,
     };
     Some(critical(id, message, Some(&command)))
 }
 
-/// Only the operator knows where their own certificates are, so there is a command only if it needs none of them.
+/// Only the operator knows where their own certificates are, so there is a command only if it needs
+/// none of them.
 fn describe_tls(unit: &Unit, url: &str) -> Finding {
     let ca = variable(unit, "ETCD_TRUSTED_CA_FILE");
     let (accepted, flags) = match ca {
@@ -107,8 +131,10 @@ fn describe_tls(unit: &Unit, url: &str) -> Finding {
     };
     let metrics = variable(unit, "ETCD_LISTEN_METRICS_URLS").unwrap_or_default();
     let command = metrics.split(',').find(|url| url.starts_with("http:")).map(status_at);
-    let command = command.or_else(|| is_board_certificate(ca?).then(|| "sudo bramble status".to_owned()));
-    let message = format!("bramble.service runs, but accepts only {accepted}: {url} needs {flags}.");
+    let command =
+        command.or_else(|| is_board_certificate(ca?).then(|| "sudo bramble status".to_owned()));
+    let message =
+        format!("bramble.service runs, but accepts only {accepted}: {url} needs {flags}.");
     critical("client-certificate", message, command.as_deref())
 }
 
@@ -140,11 +166,15 @@ fn describe_start(unit: &Unit) -> Finding {
     if reported_failure(unit).is_some() {
         return describe_failure(unit);
     }
-    let phase = Some(unit.property("StatusText")).filter(|text| !text.is_empty()).unwrap_or("no progress reported yet");
+    let phase = Some(unit.property("StatusText"))
+        .filter(|text| !text.is_empty())
+        .unwrap_or("no progress reported yet");
     let phase = phase.strip_prefix(STARTING_STATUS).unwrap_or(phase);
     let restarts = match unit.property("NRestarts") {
         "" | "0" => String::new(),
-        count => format!(". It has exited before (automatic restarts: {count}){}", quote_last_error()),
+        count => {
+            format!(". It has exited before (automatic restarts: {count}){}", quote_last_error())
+        }
     };
     starting(&format!("{phase}{restarts}."), "sudo journalctl -u bramble -f")
 }
@@ -179,21 +209,26 @@ fn failing(cause: &str, command: &str) -> Finding {
     critical("service-failing", format!("bramble.service is failing: {cause}."), Some(command))
 }
 
-/// A sentence with the service's last error since the boot. It is empty if this user cannot read the journal, or if a volatile
-/// journal has dropped the line.
+/// A sentence with the service's last error since the boot. It is empty if this user cannot read
+/// the journal, or if a volatile journal has dropped the line.
 fn quote_last_error() -> String {
     let args = "--boot --unit=bramble --identifier=bramble --priority=err --lines=1 --output=cat --quiet --no-pager";
     let output = Command::new("journalctl").args(args.split(' ')).stdin(Stdio::null()).output();
-    let line = output.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned()).unwrap_or_default();
+    let line = output
+        .map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+        .unwrap_or_default();
     if line.is_empty() { line } else { format!(". The last error in its log: {line}") }
 }
 
-/// The address of a URL or an endpoint, with one spelling for all hosts that include the loopback interface.
+/// The address of a URL or an endpoint, with one spelling for all hosts that include the loopback
+/// interface.
 fn address(text: &str) -> String {
     let endpoint = Endpoint::parse(text);
     let authority = endpoint.authority();
     match authority.rsplit_once(':') {
-        Some(("localhost" | "127.0.0.1" | "0.0.0.0" | "[::1]" | "[::]", port)) => format!("localhost:{port}"),
+        Some(("localhost" | "127.0.0.1" | "0.0.0.0" | "[::1]" | "[::]", port)) => {
+            format!("localhost:{port}")
+        }
         Some(_) => authority,
         None => format!("{:?}", endpoint.address),
     }

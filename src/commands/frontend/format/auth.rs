@@ -4,8 +4,8 @@ use bramble_core::go::{quote, quote_bytes};
 use bramble_core::pb::authpb::Permission;
 use bramble_core::pb::authpb::permission::Type;
 use bramble_core::pb::etcdserverpb::{
-    AuthRoleGetResponse, AuthRoleListResponse, AuthStatusResponse, AuthUserAddResponse, AuthUserGetResponse,
-    AuthUserListResponse, ResponseHeader,
+    AuthRoleGetResponse, AuthRoleListResponse, AuthStatusResponse, AuthUserAddResponse,
+    AuthUserGetResponse, AuthUserListResponse, ResponseHeader,
 };
 
 use super::{Printable, encoded, header_lines, json};
@@ -49,7 +49,10 @@ impl Printable for Acknowledged {
 
 impl Printable for AuthStatusResponse {
     fn simple(&self, out: &mut Output) {
-        out.line(format_args!("Authentication Status: {}\nAuthRevision: {}", self.enabled, self.auth_revision));
+        out.line(format_args!(
+            "Authentication Status: {}\nAuthRevision: {}",
+            self.enabled, self.auth_revision
+        ));
     }
 
     fn json(&self, _: bool) -> String {
@@ -100,7 +103,11 @@ impl Printable for AuthRoleListResponse {
 
     fn fields(&self, out: &mut Output) -> bool {
         header_lines(&self.header, out);
-        out.line(self.roles.iter().fold("\"Roles\" :".to_owned(), |line, role| line + " " + &quote(role)));
+        out.line(
+            self.roles
+                .iter()
+                .fold("\"Roles\" :".to_owned(), |line, role| line + " " + &quote(role)),
+        );
         true
     }
 
@@ -126,7 +133,9 @@ impl Printable for RoleDetails<'_> {
             if *name == ROOT_NAME && response.perm.is_empty() {
                 out.line("\t[, <open ended>");
             }
-            let permits = |permission: &&Permission| [access, Type::Readwrite].map(i32::from).contains(&permission.perm_type);
+            let permits = |permission: &&Permission| {
+                [access, Type::Readwrite].map(i32::from).contains(&permission.perm_type)
+            };
             for permission in response.perm.iter().filter(permits) {
                 permission_line(permission, out);
             }
@@ -136,9 +145,13 @@ impl Printable for RoleDetails<'_> {
     fn fields(&self, out: &mut Output) -> bool {
         header_lines(&self.1.header, out);
         for permission in &self.1.perm {
-            let name = Type::try_from(permission.perm_type).map(|kind| kind.as_str_name().to_owned());
+            let name =
+                Type::try_from(permission.perm_type).map(|kind| kind.as_str_name().to_owned());
             // etcdctl prints two spaces here.
-            out.field("PermType", format_args!(" {}", name.unwrap_or_else(|_| permission.perm_type.to_string())));
+            out.field(
+                "PermType",
+                format_args!(" {}", name.unwrap_or_else(|_| permission.perm_type.to_string())),
+            );
             out.field("Key", quote_bytes(&permission.key));
             out.field("RangeEnd", quote_bytes(&permission.range_end));
         }

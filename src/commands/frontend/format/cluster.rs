@@ -2,7 +2,8 @@
 
 use bramble_core::go::{format_bytes, quote};
 use bramble_core::pb::etcdserverpb::{
-    AlarmResponse, AlarmType, HashKvResponse, Member, MemberListResponse, MoveLeaderResponse, ResponseHeader, StatusResponse,
+    AlarmResponse, AlarmType, HashKvResponse, Member, MemberListResponse, MoveLeaderResponse,
+    ResponseHeader, StatusResponse,
 };
 use prost::Message;
 use serde::Serialize;
@@ -70,7 +71,12 @@ pub struct MembershipChange {
 
 impl MembershipChange {
     /// The result of removing, updating or promoting the member `id`.
-    pub fn new(action: &'static str, id: u64, header: Option<ResponseHeader>, members: Vec<Member>) -> MembershipChange {
+    pub fn new(
+        action: &'static str,
+        id: u64,
+        header: Option<ResponseHeader>,
+        members: Vec<Member>,
+    ) -> MembershipChange {
         // The three responses have the same encoding as that of `member list`.
         let message = MemberListResponse { header, members: members.clone() }.encode_to_vec();
         MembershipChange { action, id, header, added: None, members, message }
@@ -120,7 +126,8 @@ impl Printable for AlarmResponse {
 
 /// The name of an alarm type, or its number if it is unknown.
 fn kind(alarm: i32) -> String {
-    AlarmType::try_from(alarm).map_or_else(|_| alarm.to_string(), |kind| kind.as_str_name().to_owned())
+    AlarmType::try_from(alarm)
+        .map_or_else(|_| alarm.to_string(), |kind| kind.as_str_name().to_owned())
 }
 
 /// The result of one endpoint's health check.
@@ -145,8 +152,12 @@ impl Printable for HealthReport {
     fn simple(&self, out: &mut Output) {
         for Health { endpoint, took, error, .. } in &self.0 {
             match error.is_empty() {
-                true => out.line(format_args!("{endpoint} is healthy: successfully committed proposal: took = {took}")),
-                false => eprintln_lossy!("{endpoint} is unhealthy: failed to commit proposal: {error}"),
+                true => out.line(format_args!(
+                    "{endpoint} is healthy: successfully committed proposal: took = {took}"
+                )),
+                false => {
+                    eprintln_lossy!("{endpoint} is unhealthy: failed to commit proposal: {error}")
+                }
             }
         }
     }
@@ -168,9 +179,17 @@ impl Printable for HealthReport {
 
     fn table(&self) -> Option<Table> {
         let row = |health: &Health| {
-            vec![health.endpoint.clone(), health.is_healthy.to_string(), health.took.clone(), health.error.clone()]
+            vec![
+                health.endpoint.clone(),
+                health.is_healthy.to_string(),
+                health.took.clone(),
+                health.error.clone(),
+            ]
         };
-        Some(Table { columns: vec!["endpoint", "health", "took", "error"], rows: self.0.iter().map(row).collect() })
+        Some(Table {
+            columns: vec!["endpoint", "health", "took", "error"],
+            rows: self.0.iter().map(row).collect(),
+        })
     }
 }
 
@@ -213,7 +232,11 @@ impl Printable for StatusReport {
         let row = |(endpoint, status): &(String, StatusResponse)| {
             let member = status.header.unwrap_or_default().member_id;
             let downgrade = status.downgrade_info.clone().unwrap_or_default();
-            let in_use = status.db_size_in_use.saturating_mul(100).checked_div(status.db_size).unwrap_or(100);
+            let in_use = status
+                .db_size_in_use
+                .saturating_mul(100)
+                .checked_div(status.db_size)
+                .unwrap_or(100);
             vec![
                 endpoint.clone(),
                 format!("{member:x}"),
@@ -278,7 +301,10 @@ impl Printable for HashReport {
         let row = |(endpoint, response): &(String, HashKvResponse)| {
             vec![endpoint.clone(), response.hash.to_string(), response.hash_revision.to_string()]
         };
-        Some(Table { columns: vec!["endpoint", "hash", "hash_revision"], rows: self.0.iter().map(row).collect() })
+        Some(Table {
+            columns: vec!["endpoint", "hash", "hash_revision"],
+            rows: self.0.iter().map(row).collect(),
+        })
     }
 }
 

@@ -243,12 +243,17 @@ pub fn delete_range(response: &pb::DeleteRangeResponse) -> DeleteRange<'_> {
 }
 
 pub fn txn(response: &pb::TxnResponse) -> Txn<'_> {
-    let results = response.responses.iter().filter_map(|op| op.response.as_ref()).map(|result| match result {
-        Response::ResponseRange(response) => TxnResult::Range(range(response)),
-        Response::ResponsePut(response) => TxnResult::Put(put(response)),
-        Response::ResponseDeleteRange(response) => TxnResult::DeleteRange(delete_range(response)),
-        Response::ResponseTxn(response) => TxnResult::Txn(txn(response)),
-    });
+    let results =
+        response.responses.iter().filter_map(|op| op.response.as_ref()).map(
+            |result| match result {
+                Response::ResponseRange(response) => TxnResult::Range(range(response)),
+                Response::ResponsePut(response) => TxnResult::Put(put(response)),
+                Response::ResponseDeleteRange(response) => {
+                    TxnResult::DeleteRange(delete_range(response))
+                }
+                Response::ResponseTxn(response) => TxnResult::Txn(txn(response)),
+            },
+        );
     let responses = results.map(|response| TxnOp { response }).collect();
     Txn { header: header(&response.header), succeeded: response.succeeded, responses }
 }
@@ -302,7 +307,12 @@ pub fn watch(response: &pb::WatchResponse) -> String {
 }
 
 /// Encodes the response of any `member` command. `added` is set only by `member add`.
-pub fn members(header: &Option<pb::ResponseHeader>, added: Option<&pb::Member>, members: &[pb::Member], hex: bool) -> String {
+pub fn members(
+    header: &Option<pb::ResponseHeader>,
+    added: Option<&pb::Member>,
+    members: &[pb::Member],
+    hex: bool,
+) -> String {
     to_string(&Members {
         header: Header::new(header, hex),
         member: added.map(|member| Member::new(member, hex)),
@@ -311,7 +321,11 @@ pub fn members(header: &Option<pb::ResponseHeader>, added: Option<&pb::Member>, 
 }
 
 pub fn alarms(response: &pb::AlarmResponse) -> String {
-    let alarms = response.alarms.iter().map(|alarm| Alarm { member_id: alarm.member_id, alarm: alarm.alarm }).collect();
+    let alarms = response
+        .alarms
+        .iter()
+        .map(|alarm| Alarm { member_id: alarm.member_id, alarm: alarm.alarm })
+        .collect();
     to_string(&Alarms { header: header(&response.header), alarms })
 }
 
@@ -337,7 +351,10 @@ pub fn statuses(responses: &[(String, pb::StatusResponse)]) -> String {
             is_learner: response.is_learner,
             storage_version: &response.storage_version,
             db_size_quota: response.db_size_quota,
-            downgrade_info: downgrade.map(|info| DowngradeInfo { enabled: info.enabled, target_version: &info.target_version }),
+            downgrade_info: downgrade.map(|info| DowngradeInfo {
+                enabled: info.enabled,
+                target_version: &info.target_version,
+            }),
         };
         EndpointStatus { endpoint, status }
     });
@@ -354,17 +371,33 @@ pub fn hashes(responses: &[(String, pb::HashKvResponse)]) -> String {
     }
     let items = responses.iter().map(|(endpoint, response)| {
         let pb::HashKvResponse { hash, compact_revision, hash_revision, .. } = *response;
-        EndpointHash { endpoint, hash: HashKv { header: header(&response.header), hash, compact_revision, hash_revision } }
+        EndpointHash {
+            endpoint,
+            hash: HashKv {
+                header: header(&response.header),
+                hash,
+                compact_revision,
+                hash_revision,
+            },
+        }
     });
     list(&items.collect::<Vec<_>>())
 }
 
 pub fn auth_status(response: &pb::AuthStatusResponse) -> String {
-    to_string(&AuthStatus { header: header(&response.header), enabled: response.enabled, auth_revision: response.auth_revision })
+    to_string(&AuthStatus {
+        header: header(&response.header),
+        enabled: response.enabled,
+        auth_revision: response.auth_revision,
+    })
 }
 
 /// Encodes a response that lists either users or roles.
-pub fn names(response_header: &Option<pb::ResponseHeader>, users: &[String], roles: &[String]) -> String {
+pub fn names(
+    response_header: &Option<pb::ResponseHeader>,
+    users: &[String],
+    roles: &[String],
+) -> String {
     to_string(&Names { header: header(response_header), users, roles })
 }
 
@@ -380,7 +413,12 @@ pub fn role(response: &pb::AuthRoleGetResponse) -> String {
 // The Go client's lease responses embed the header, so its fields appear at the top level.
 
 /// Encodes the response to a grant or a renewal. Only that to a grant has an `error`.
-pub fn lease_ttl(response_header: &Option<pb::ResponseHeader>, id: i64, ttl: i64, error: Option<&str>) -> String {
+pub fn lease_ttl(
+    response_header: &Option<pb::ResponseHeader>,
+    id: i64,
+    ttl: i64,
+    error: Option<&str>,
+) -> String {
     #[derive(Serialize)]
     #[serde(rename_all = "UPPERCASE")]
     struct Grant<'a> {
@@ -405,7 +443,8 @@ pub fn lease_time_to_live(response: &pb::LeaseTimeToLiveResponse) -> String {
         granted_ttl: i64,
         keys: Option<Vec<Base64<'a>>>,
     }
-    let keys = (!response.keys.is_empty()).then(|| response.keys.iter().map(|key| Base64(key)).collect());
+    let keys =
+        (!response.keys.is_empty()).then(|| response.keys.iter().map(|key| Base64(key)).collect());
     let pb::LeaseTimeToLiveResponse { id, ttl, granted_ttl, .. } = *response;
     to_string(&TimeToLive { header: header(&response.header), id, ttl, granted_ttl, keys })
 }
@@ -435,6 +474,7 @@ pub fn snapshot_status(status: &SnapshotStatus) -> String {
         total_size: u64,
         version: &'a str,
     }
-    let SnapshotStatus { hash, revision, keys: total_key, size: total_size, ref version, .. } = *status;
+    let SnapshotStatus { hash, revision, keys: total_key, size: total_size, ref version, .. } =
+        *status;
     to_string(&Snapshot { hash, revision, total_key, total_size, version })
 }

@@ -3,7 +3,9 @@
 use bramble_core::go::quote_bytes;
 use bramble_core::json::to_string;
 use bramble_core::pb::etcdserverpb::response_op::Response;
-use bramble_core::pb::etcdserverpb::{DeleteRangeResponse, PutResponse, RangeResponse, ResponseOp, TxnResponse, WatchResponse};
+use bramble_core::pb::etcdserverpb::{
+    DeleteRangeResponse, PutResponse, RangeResponse, ResponseOp, TxnResponse, WatchResponse,
+};
 use bramble_core::pb::mvccpb::KeyValue;
 
 use super::{Printable, encoded, header_lines, json, lease};
@@ -11,9 +13,13 @@ use crate::frontend::output::Output;
 
 /// Writes each key and each value on a line of its own.
 fn lines<'a>(kvs: impl IntoIterator<Item = &'a KeyValue>, out: &mut Output) {
-    let hex = |bytes: &[u8]| bytes.iter().flat_map(|byte| format!("\\x{byte:02x}").into_bytes()).collect::<Vec<u8>>();
+    let hex = |bytes: &[u8]| {
+        bytes.iter().flat_map(|byte| format!("\\x{byte:02x}").into_bytes()).collect::<Vec<u8>>()
+    };
     let has_keys = !out.values_only;
-    for part in kvs.into_iter().flat_map(|kv| [has_keys.then_some(&kv.key), Some(&kv.value)]).flatten() {
+    for part in
+        kvs.into_iter().flat_map(|kv| [has_keys.then_some(&kv.key), Some(&kv.value)]).flatten()
+    {
         match out.hex {
             true => out.bytes(&hex(part)),
             false => out.bytes(part),
@@ -159,6 +165,11 @@ impl Printable for WatchResponse {
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
-        encoded(&WatchResponse { watch_id: 0, cancel_reason: String::new(), fragment: false, ..self.clone() })
+        encoded(&WatchResponse {
+            watch_id: 0,
+            cancel_reason: String::new(),
+            fragment: false,
+            ..self.clone()
+        })
     }
 }

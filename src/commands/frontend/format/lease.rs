@@ -2,7 +2,8 @@
 
 use bramble_core::go::quote_bytes;
 use bramble_core::pb::etcdserverpb::{
-    LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseRevokeResponse, LeaseTimeToLiveResponse,
+    LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseRevokeResponse,
+    LeaseTimeToLiveResponse,
 };
 
 use super::{Printable, encoded, header_lines, json, lease, lease_id};
@@ -77,8 +78,12 @@ impl Printable for TimeToLive {
         if response.granted_ttl == 0 && response.ttl == -1 {
             return out.line(format_args!("lease {} already expired", lease_id(response.id)));
         }
-        let text =
-            format!("lease {} granted with TTL({}s), remaining({}s)", lease_id(response.id), response.granted_ttl, response.ttl);
+        let text = format!(
+            "lease {} granted with TTL({}s), remaining({}s)",
+            lease_id(response.id),
+            response.granted_ttl,
+            response.ttl
+        );
         out.bytes(text.as_bytes());
         if *with_keys {
             out.bytes(b", attached keys([");

@@ -33,8 +33,8 @@ impl Serialize for JsonRow<'_> {
     }
 }
 
-/// A table whose `simple` format is aligned columns without borders. It keeps its rows compressed, because it may have one
-/// for each key of a store.
+/// A table whose `simple` format is aligned columns without borders. It keeps its rows compressed,
+/// because it may have one for each key of a store.
 pub struct Listing {
     columns: &'static [&'static str],
     /// The width of each column in characters, including escapes.
@@ -50,7 +50,11 @@ struct Row {
 
 impl Listing {
     pub(crate) fn new(columns: &'static [&'static str]) -> Listing {
-        Listing { columns, widths: columns.iter().map(|name| name.len()).collect(), rows: Spool::default() }
+        Listing {
+            columns,
+            widths: columns.iter().map(|name| name.len()).collect(),
+            rows: Spool::default(),
+        }
     }
 
     /// Adds a row, with one cell per column.
@@ -82,7 +86,13 @@ impl Listing {
                 out.bytes(b"[");
                 for (at, row) in rows.enumerate() {
                     out.bytes(if at == 0 { b"" } else { b"," });
-                    out.bytes(escape::json(&bramble_core::json::to_string(&JsonRow { columns, cells: &row })).as_bytes());
+                    out.bytes(
+                        escape::json(&bramble_core::json::to_string(&JsonRow {
+                            columns,
+                            cells: &row,
+                        }))
+                        .as_bytes(),
+                    );
                 }
                 out.line("]");
             }
@@ -96,10 +106,19 @@ fn escaped(row: &[String]) -> Vec<String> {
     row.iter().map(|cell| escape::text(cell)).collect()
 }
 
-fn print_aligned(columns: &[&str], widths: &[usize], rows: impl Iterator<Item = Vec<String>>, out: &mut Output) {
+fn print_aligned(
+    columns: &[&str],
+    widths: &[usize],
+    rows: impl Iterator<Item = Vec<String>>,
+    out: &mut Output,
+) {
     let header: Vec<String> = columns.iter().map(|name| name.to_uppercase()).collect();
     for row in std::iter::once(header).chain(rows) {
-        let cells: Vec<String> = row.iter().zip(widths).map(|(cell, width)| format!("{cell}{}", padding(cell, *width))).collect();
+        let cells: Vec<String> = row
+            .iter()
+            .zip(widths)
+            .map(|(cell, width)| format!("{cell}{}", padding(cell, *width)))
+            .collect();
         out.line(cells.join("  ").trim_end());
     }
 }

@@ -13,7 +13,9 @@ use bramble_core::pb::etcdserverpb::ResponseHeader;
 use prost::Message;
 
 pub use auth::{Acknowledged, RoleDetails, UserDetails};
-pub use cluster::{HashReport, Health, HealthReport, LeaderTransfer, MembershipChange, StatusReport};
+pub use cluster::{
+    HashReport, Health, HealthReport, LeaderTransfer, MembershipChange, StatusReport,
+};
 pub use lease::{Revoked, TimeToLive};
 pub use listing::Listing;
 
@@ -21,7 +23,8 @@ use super::output::{Output, Table};
 
 /// A response that can be printed.
 pub trait Printable {
-    /// Writes the human-readable `simple` format. The default is the rows of the table, as comma-separated lines.
+    /// Writes the human-readable `simple` format. The default is the rows of the table, as
+    /// comma-separated lines.
     fn simple(&self, out: &mut Output) {
         for row in self.table().expect("a response without a table implements `simple`").rows {
             out.line(row.join(", "));

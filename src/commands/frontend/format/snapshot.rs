@@ -23,8 +23,17 @@ impl Printable for SnapshotStatus {
 
     fn table(&self) -> Option<Table> {
         let SnapshotStatus { hash, revision, keys, size, version, .. } = self;
-        let row = vec![format!("{hash:x}"), revision.to_string(), keys.to_string(), format_bytes(*size), version.clone()];
-        Some(Table { columns: vec!["hash", "revision", "total keys", "total size", "version"], rows: vec![row] })
+        let row = vec![
+            format!("{hash:x}"),
+            revision.to_string(),
+            keys.to_string(),
+            format_bytes(*size),
+            version.clone(),
+        ];
+        Some(Table {
+            columns: vec!["hash", "revision", "total keys", "total size", "version"],
+            rows: vec![row],
+        })
     }
 }
 
@@ -38,11 +47,17 @@ impl Printable for HashKv {
 
     fn json(&self, _: bool) -> String {
         let HashKv { hash, revision, compact_revision, .. } = self;
-        format!(r#"{{"hash":{hash},"hashRevision":{revision},"compactRevision":{compact_revision}}}"#)
+        format!(
+            r#"{{"hash":{hash},"hashRevision":{revision},"compactRevision":{compact_revision}}}"#
+        )
     }
 
     fn table(&self) -> Option<Table> {
-        let row = vec![self.hash.to_string(), self.revision.to_string(), self.compact_revision.to_string()];
+        let row = vec![
+            self.hash.to_string(),
+            self.revision.to_string(),
+            self.compact_revision.to_string(),
+        ];
         Some(Table { columns: vec!["hash", "hash revision", "compact revision"], rows: vec![row] })
     }
 }

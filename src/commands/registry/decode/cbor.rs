@@ -1,11 +1,13 @@
-//! Decodes the CBOR (RFC 8949) that Kubernetes writes: JSON's data model, with definite lengths and with strings as byte
-//! strings. That subset takes less code than the adapter for a library would.
+//! Decodes the CBOR (RFC 8949) that Kubernetes writes: JSON's data model, with definite lengths and
+//! with strings as byte strings. That subset takes less code than the adapter for a library would.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Map, Value};
 
-use super::{Decoder, MEMBER_BYTES, OBJECT_BYTES, Result, Undecodable, deeper, float, malformed, text};
+use super::{
+    Decoder, MEMBER_BYTES, OBJECT_BYTES, Result, Undecodable, deeper, float, malformed, text,
+};
 
 /// The tag of a byte string whose JSON form is base64 (section 3.4.5.2).
 const BASE64_TAG: u64 = 22;
@@ -33,7 +35,10 @@ impl Decoder {
             0x00..=0x1f => argument.into(),
             0x20..=0x3f => (!i64::try_from(argument).map_err(|_| invalid())?).into(),
             0x40..=0x7f => {
-                let bytes = usize::try_from(argument).ok().and_then(|length| input.split_off(..length)).ok_or_else(invalid)?;
+                let bytes = usize::try_from(argument)
+                    .ok()
+                    .and_then(|length| input.split_off(..length))
+                    .ok_or_else(invalid)?;
                 Value::String(if is_base64 { BASE64_STANDARD.encode(bytes) } else { text(bytes) })
             }
             0x80..=0x9f => {
@@ -49,7 +54,9 @@ impl Decoder {
                 let depth = deeper(depth)?;
                 let mut members = Map::new();
                 for _ in 0..argument {
-                    let Value::String(name) = self.cbor_item(input, depth)? else { return Err(invalid()) };
+                    let Value::String(name) = self.cbor_item(input, depth)? else {
+                        return Err(invalid());
+                    };
                     members.insert(name, self.cbor_item(input, depth)?);
                 }
                 Value::Object(members)
@@ -64,12 +71,16 @@ impl Decoder {
     }
 }
 
-/// Removes the head of an item from `input`, and returns its initial byte and its argument (section 3).
+/// Removes the head of an item from `input`, and returns its initial byte and its argument (section
+/// 3).
 fn take_head(input: &mut &[u8]) -> Option<(u8, u64)> {
     let initial = *input.split_off_first()?;
     let argument = match initial & 31 {
         small @ 0..24 => small.into(),
-        size @ 24..28 => input.split_off(..1 << (size - 24))?.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte)),
+        size @ 24..28 => input
+            .split_off(..1 << (size - 24))?
+            .iter()
+            .fold(0, |sum, byte| sum << 8 | u64::from(*byte)),
         _ => return None,
     };
     Some((initial, argument))

@@ -1,11 +1,12 @@
-//! Converts a CustomResourceDefinition from `v1beta1` to `v1`. The API server still stores `v1beta1`, but it has neither served
-//! nor accepted that version since Kubernetes 1.22.
+//! Converts a CustomResourceDefinition from `v1beta1` to `v1`. The API server still stores
+//! `v1beta1`, but it has neither served nor accepted that version since Kubernetes 1.22.
 
 use serde_json::{Map, Value};
 
 use super::{Decoder, MEMBER_BYTES, OBJECT_BYTES, Result};
 
-/// The fields that `v1beta1` holds once in `spec` if all versions agree, with their names in a version of `v1`.
+/// The fields that `v1beta1` holds once in `spec` if all versions agree, with their names in a
+/// version of `v1`.
 const SHARED_FIELDS: [(&str, &str); 4] = [
     ("validation", "schema"),
     ("subresources", "subresources"),
@@ -14,10 +15,14 @@ const SHARED_FIELDS: [(&str, &str); 4] = [
 ];
 
 impl Decoder {
-    /// Converts `object` if it is a `v1beta1` CustomResourceDefinition that lists its versions, as all do since Kubernetes 1.11.
+    /// Converts `object` if it is a `v1beta1` CustomResourceDefinition that lists its versions, as
+    /// all do since Kubernetes 1.11.
     pub(super) fn upgrade_definition(&mut self, object: &mut Value) -> Result<()> {
-        let is_old = object["apiVersion"] == "apiextensions.k8s.io/v1beta1" && object["kind"] == "CustomResourceDefinition";
-        let Some(Value::Object(spec)) = object.get_mut("spec").filter(|spec| is_old && spec["versions"].is_array()) else {
+        let is_old = object["apiVersion"] == "apiextensions.k8s.io/v1beta1"
+            && object["kind"] == "CustomResourceDefinition";
+        let Some(Value::Object(spec)) =
+            object.get_mut("spec").filter(|spec| is_old && spec["versions"].is_array())
+        else {
             return Ok(());
         };
         spec.remove("version");
@@ -47,14 +52,25 @@ impl Decoder {
 }
 
 /// Returns the objects in the list `name`.
-fn objects<'p>(parent: &'p mut Map<String, Value>, name: &str) -> impl Iterator<Item = &'p mut Map<String, Value>> {
-    parent.get_mut(name).and_then(Value::as_array_mut).into_iter().flatten().filter_map(Value::as_object_mut)
+fn objects<'p>(
+    parent: &'p mut Map<String, Value>,
+    name: &str,
+) -> impl Iterator<Item = &'p mut Map<String, Value>> {
+    parent
+        .get_mut(name)
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_object_mut)
 }
 
 /// Moves the settings of a conversion webhook into `webhook`.
 fn nest_webhook(conversion: &mut Map<String, Value>) {
     let mut webhook = Map::new();
-    for (old, new) in [("webhookClientConfig", "clientConfig"), ("conversionReviewVersions", "conversionReviewVersions")] {
+    for (old, new) in [
+        ("webhookClientConfig", "clientConfig"),
+        ("conversionReviewVersions", "conversionReviewVersions"),
+    ] {
         if let Some(value) = conversion.remove(old) {
             webhook.insert(new.to_owned(), value);
         }
@@ -69,7 +85,9 @@ fn memory_bytes(value: &Value) -> usize {
     let contents = match value {
         Value::String(text) => text.len(),
         Value::Array(items) => items.iter().map(memory_bytes).sum(),
-        Value::Object(members) => members.iter().fold(OBJECT_BYTES, |sum, (name, value)| sum + name.len() + memory_bytes(value)),
+        Value::Object(members) => members
+            .iter()
+            .fold(OBJECT_BYTES, |sum, (name, value)| sum + name.len() + memory_bytes(value)),
         _ => 0,
     };
     MEMBER_BYTES + contents

@@ -25,16 +25,19 @@ const ENCRYPTED: &[u8] = b"k8s:enc:";
 /// The self-described CBOR tag (RFC 8949, section 3.4.6).
 pub const CBOR: &[u8] = &[0xd9, 0xd9, 0xf7];
 
-/// The deepest nesting of objects and lists. It bounds the recursion of all code that walks a decoded value.
+/// The deepest nesting of objects and lists. It bounds the recursion of all code that walks a
+/// decoded value.
 const MAX_DEPTH: usize = 100;
-/// The most memory that the structure of one decoded value may take. Two stored bytes can decode to several objects.
+/// The most memory that the structure of one decoded value may take. Two stored bytes can decode to
+/// several objects.
 const MAX_MEMORY_BYTES: usize = 64 << 20;
 /// The estimated memory of a list item, or of an object's member with its name.
 const MEMBER_BYTES: usize = 128;
 /// The estimated memory of the first B-tree node of an object.
 const OBJECT_BYTES: usize = 640;
 
-/// The reason why a value is not shown as an object. It never quotes the value, which may be a Secret.
+/// The reason why a value is not shown as an object. It never quotes the value, which may be a
+/// Secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Undecodable {
     /// The value is encrypted at rest, by the given provider and key, such as `aescbc:v1:key1`.
@@ -52,10 +55,18 @@ pub enum Undecodable {
 impl fmt::Display for Undecodable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Undecodable::Encrypted(provider) => write!(f, "the value is encrypted by {}", provider.escape_debug()),
+            Undecodable::Encrypted(provider) => {
+                write!(f, "the value is encrypted by {}", provider.escape_debug())
+            }
             Undecodable::Malformed(cause) => write!(f, "the value is malformed: {cause}"),
-            Undecodable::TooDeep => write!(f, "the value is nested more than {MAX_DEPTH} levels deep"),
-            Undecodable::TooLarge => write!(f, "the value needs more than {} MiB of memory to decode", MAX_MEMORY_BYTES >> 20),
+            Undecodable::TooDeep => {
+                write!(f, "the value is nested more than {MAX_DEPTH} levels deep")
+            }
+            Undecodable::TooLarge => write!(
+                f,
+                "the value needs more than {} MiB of memory to decode",
+                MAX_MEMORY_BYTES >> 20
+            ),
             Undecodable::NotAnObject => f.write_str("the value is not a Kubernetes object"),
         }
     }
@@ -67,7 +78,8 @@ fn malformed(cause: &str) -> Undecodable {
     Undecodable::Malformed(cause.to_owned())
 }
 
-/// Decodes a stored value into a JSON object. A protobuf field that the schema lacks is named by its number: `#7`.
+/// Decodes a stored value into a JSON object. A protobuf field that the schema lacks is named by
+/// its number: `#7`.
 ///
 /// The result has no `metadata.resourceVersion`: the API server takes that from the key's revision.
 pub fn decode(value: &[u8]) -> Result<Value> {
@@ -77,7 +89,9 @@ pub fn decode(value: &[u8]) -> Result<Value> {
     let mut decoder = Decoder { memory_left: MAX_MEMORY_BYTES };
     let mut object = match value.strip_prefix(PROTOBUF) {
         Some(envelope) => decoder.protobuf(envelope)?,
-        None if value.starts_with(CBOR) || value.trim_ascii_start().starts_with(b"{") => decoder.document(value, 0)?,
+        None if value.starts_with(CBOR) || value.trim_ascii_start().starts_with(b"{") => {
+            decoder.document(value, 0)?
+        }
         None => Value::Null,
     };
     decoder.upgrade_definition(&mut object)?;
@@ -85,22 +99,35 @@ pub fn decode(value: &[u8]) -> Result<Value> {
     if object.is_object() { Ok(object) } else { Err(Undecodable::NotAnObject) }
 }
 
-/// Adds the phase of a new PersistentVolumeClaim. The API server stores the other defaults, but adds this one as it reads.
+/// Adds the phase of a new PersistentVolumeClaim. The API server stores the other defaults, but
+/// adds this one as it reads.
 fn default_claim_phase(object: &mut Value) {
     let is_claim = object["apiVersion"] == "v1" && object["kind"] == "PersistentVolumeClaim";
-    if is_claim && let Some(Value::Object(status)) = object.get_mut("status").filter(|status| status["phase"].is_null()) {
+    if is_claim
+        && let Some(Value::Object(status)) =
+            object.get_mut("status").filter(|status| status["phase"].is_null())
+    {
         status.insert("phase".to_owned(), "Pending".into());
     }
 }
 
-/// Returns the provider, its version and the key name of an encrypted value, such as `aescbc:v1:key1`.
+/// Returns the provider, its version and the key name of an encrypted value, such as
+/// `aescbc:v1:key1`.
 ///
-/// A name may have colons, so only the API server's configuration tells for certain where it ends. k3s ends its names with a time.
+/// A name may have colons, so only the API server's configuration tells for certain where it ends.
+/// k3s ends its names with a time.
 pub fn encryption_provider(value: &[u8]) -> Option<String> {
     let parts = Vec::from_iter(value.strip_prefix(ENCRYPTED)?.splitn(7, |byte| *byte == b':'));
-    let joined = |count| Some(String::from_utf8_lossy(&parts.get(..count)?.join(&b':')).into_owned());
-    let ends_with_time = |name: &String| name.match_indices('-').any(|(at, _)| name[at + 1..].parse::<jiff::Timestamp>().is_ok());
-    [6, 5].into_iter().filter_map(joined).find(ends_with_time).or_else(|| joined(parts.len().min(3)))
+    let joined =
+        |count| Some(String::from_utf8_lossy(&parts.get(..count)?.join(&b':')).into_owned());
+    let ends_with_time = |name: &String| {
+        name.match_indices('-').any(|(at, _)| name[at + 1..].parse::<jiff::Timestamp>().is_ok())
+    };
+    [6, 5]
+        .into_iter()
+        .filter_map(joined)
+        .find(ends_with_time)
+        .or_else(|| joined(parts.len().min(3)))
 }
 
 /// Returns whether a stored value is protobuf. In other encodings, `#7` is an ordinary name.
@@ -125,8 +152,8 @@ fn is_unknown_field(name: &str) -> bool {
     name.strip_prefix('#').is_some_and(|number| number.parse::<u32>().is_ok())
 }
 
-/// Replaces the contents of a Secret by their sizes. The keys, the type and the metadata stay, except for the annotations:
-/// `kubectl apply` repeats the contents in one.
+/// Replaces the contents of a Secret by their sizes. The keys, the type and the metadata stay,
+/// except for the annotations: `kubectl apply` repeats the contents in one.
 pub fn hide_secret(secret: &mut Value) {
     for (name, value) in secret.as_object_mut().into_iter().flatten() {
         match name.as_str() {
@@ -156,7 +183,8 @@ fn hide_members(value: &mut Value, is_base64: bool) {
     }
 }
 
-/// Decodes one value within the limits. In its methods, `depth` is the number of enclosing objects and lists.
+/// Decodes one value within the limits. In its methods, `depth` is the number of enclosing objects
+/// and lists.
 struct Decoder {
     memory_left: usize,
 }
@@ -174,7 +202,8 @@ impl Decoder {
         }
         self.reserve_for_json(bytes, depth)?;
         // A syntax error gives a position and no contents.
-        serde_json::from_slice(bytes).map_err(|error| Undecodable::Malformed(format!("invalid JSON: {error}")))
+        serde_json::from_slice(bytes)
+            .map_err(|error| Undecodable::Malformed(format!("invalid JSON: {error}")))
     }
 
     /// Applies the limits to JSON before the parser allocates anything.
@@ -190,7 +219,11 @@ impl Decoder {
                 b'{' | b'[' => {
                     depth = deeper(depth)?;
                     if !matches!(json.get(at), Some(b'}' | b']')) {
-                        self.reserve(if *byte == b'{' { OBJECT_BYTES + MEMBER_BYTES } else { MEMBER_BYTES })?;
+                        self.reserve(if *byte == b'{' {
+                            OBJECT_BYTES + MEMBER_BYTES
+                        } else {
+                            MEMBER_BYTES
+                        })?;
                     }
                 }
                 b'}' | b']' => depth = depth.saturating_sub(1),

@@ -8,13 +8,17 @@ use time::OffsetDateTime;
 
 use super::super::schema::{self, Field, Shape, Type};
 use super::wire::{Wire, first_fields, is_text, take_field};
-use super::{Decoder, MAX_DEPTH, MEMBER_BYTES, OBJECT_BYTES, Result, Undecodable, deeper, float, malformed, text};
+use super::{
+    Decoder, MAX_DEPTH, MEMBER_BYTES, OBJECT_BYTES, Result, Undecodable, deeper, float, malformed,
+    text,
+};
 
 /// Go's zero time, January 1 of the year 1, in seconds since 1970. Its JSON is null.
 const ZERO_TIME: i64 = -62_135_596_800;
 
 /// The only field of a [`Type::Strings`] message.
-const STRINGS: Field = Field { number: 1, name: "items", omit_empty: false, shape: Shape::List, item: Type::String };
+const STRINGS: Field =
+    Field { number: 1, name: "items", omit_empty: false, shape: Shape::List, item: Type::String };
 
 /// The contents of a field, or `None` if the field is absent.
 type Contents<'m> = Option<Wire<'m>>;
@@ -49,16 +53,21 @@ fn parts(contents: Contents<'_>) -> Result<[Contents<'_>; 3]> {
 }
 
 impl Decoder {
-    /// Decodes a `runtime.Unknown`: field 1 is the type {1 apiVersion, 2 kind}, and field 2 the object.
+    /// Decodes a `runtime.Unknown`: field 1 is the type {1 apiVersion, 2 kind}, and field 2 the
+    /// object.
     pub(super) fn protobuf(&mut self, envelope: &[u8]) -> Result<Value> {
-        let [type_meta @ Some(_), object @ Some(_), _] = parts(Some(Wire::Bytes(envelope)))? else { return Err(invalid()) };
+        let [type_meta @ Some(_), object @ Some(_), _] = parts(Some(Wire::Bytes(envelope)))? else {
+            return Err(invalid());
+        };
         let [api_version, kind, _] = parts(type_meta)?;
         let api_version = text(bytes(api_version)?);
         let kind = text(bytes(kind)?);
         let message = bytes(object)?;
         let mut object = match schema::kind(&api_version, &kind) {
             Some(fields) => self.object(fields, message, 0)?,
-            None => self.object(schema::any_kind(), message, 0).or_else(|_| self.object(&[], message, 0))?,
+            None => self
+                .object(schema::any_kind(), message, 0)
+                .or_else(|_| self.object(&[], message, 0))?,
         };
         object.insert("apiVersion".to_owned(), api_version.into());
         object.insert("kind".to_owned(), kind.into());
@@ -66,13 +75,26 @@ impl Decoder {
     }
 
     /// Decodes a message into a JSON object.
-    fn object(&mut self, fields: &[Field], message: &[u8], depth: usize) -> Result<Map<String, Value>> {
+    fn object(
+        &mut self,
+        fields: &[Field],
+        message: &[u8],
+        depth: usize,
+    ) -> Result<Map<String, Value>> {
         let depth = deeper(depth)?;
         let mut object = Map::new();
-        for (field, value) in fields.iter().zip(self.present_fields(fields, message, &mut object, depth)?) {
+        for (field, value) in
+            fields.iter().zip(self.present_fields(fields, message, &mut object, depth)?)
+        {
             let value = match value {
                 // The API server writes every field that is not a pointer, even if it is zero.
-                Some(value) if field.omit_empty && field.shape == Shape::Single && self.is_zero(field.item, &value) => continue,
+                Some(value)
+                    if field.omit_empty
+                        && field.shape == Shape::Single
+                        && self.is_zero(field.item, &value) =>
+                {
+                    continue;
+                }
                 Some(value) => value,
                 None if field.omit_empty => continue,
                 None => self.absent(field, depth)?,
@@ -86,7 +108,12 @@ impl Decoder {
         Ok(object)
     }
 
-    fn insert(&mut self, object: &mut Map<String, Value>, name: String, value: Value) -> Result<()> {
+    fn insert(
+        &mut self,
+        object: &mut Map<String, Value>,
+        name: String,
+        value: Value,
+    ) -> Result<()> {
         self.reserve(if object.is_empty() { OBJECT_BYTES + MEMBER_BYTES } else { MEMBER_BYTES })?;
         object.insert(name, value);
         Ok(())
@@ -131,14 +158,22 @@ impl Decoder {
     }
 
     /// Adds one occurrence of a field to its value.
-    fn add_known(&mut self, field: &Field, contents: Wire<'_>, value: &mut Option<Value>, depth: usize) -> Result<()> {
+    fn add_known(
+        &mut self,
+        field: &Field,
+        contents: Wire<'_>,
+        value: &mut Option<Value>,
+        depth: usize,
+    ) -> Result<()> {
         let value = value.get_or_insert_with(|| match field.shape {
             Shape::Single | Shape::Pointer => Value::Null,
             Shape::List => Value::Array(Vec::new()),
             Shape::Map => Value::Object(Map::new()),
         });
         match (field.shape, value, contents) {
-            (Shape::List, Value::Array(list), Wire::Bytes(mut packed)) if matches!(field.item, Type::Integer | Type::Bool) => {
+            (Shape::List, Value::Array(list), Wire::Bytes(mut packed))
+                if matches!(field.item, Type::Integer | Type::Bool) =>
+            {
                 while !packed.is_empty() {
                     let number = decode_varint(&mut packed).map_err(|_| invalid())?;
                     let item = self.item(field.item, Some(Wire::Number(number)), deeper(depth)?)?;
@@ -159,10 +194,18 @@ impl Decoder {
         Ok(())
     }
 
-    /// Adds one occurrence of a field that the schema lacks, as `#NUMBER`. A repeated field becomes a list.
+    /// Adds one occurrence of a field that the schema lacks, as `#NUMBER`. A repeated field becomes
+    /// a list.
     ///
-    /// Bytes are shown as text if they look like text, as a message if they parse as one, and otherwise as base64.
-    fn add_unknown(&mut self, number: u32, contents: Wire<'_>, object: &mut Map<String, Value>, depth: usize) -> Result<()> {
+    /// Bytes are shown as text if they look like text, as a message if they parse as one, and
+    /// otherwise as base64.
+    fn add_unknown(
+        &mut self,
+        number: u32,
+        contents: Wire<'_>,
+        object: &mut Map<String, Value>,
+        depth: usize,
+    ) -> Result<()> {
         // Each level leaves room for a list.
         let depth = deeper(depth)?;
         let value = match contents {
@@ -205,18 +248,33 @@ impl Decoder {
                 [] => Value::Null,
                 document => self.document(document, depth)?,
             },
-            Type::Strings => self.alternative(&[STRINGS], contents, depth)?.unwrap_or(Value::Array(Vec::new())),
-            Type::Union(index) => match self.alternative(schema::message(index), contents, depth)? {
-                Some(value) => value,
-                None => self.absent(&schema::message(index)[0], depth)?,
-            },
-            Type::Message(index) => self.object(schema::message(index), bytes(contents)?, depth)?.into(),
+            Type::Strings => {
+                self.alternative(&[STRINGS], contents, depth)?.unwrap_or(Value::Array(Vec::new()))
+            }
+            Type::Union(index) => {
+                match self.alternative(schema::message(index), contents, depth)? {
+                    Some(value) => value,
+                    None => self.absent(&schema::message(index)[0], depth)?,
+                }
+            }
+            Type::Message(index) => {
+                self.object(schema::message(index), bytes(contents)?, depth)?.into()
+            }
         })
     }
 
     /// Returns the value of the last of `fields` that a message has.
-    fn alternative(&mut self, fields: &[Field], contents: Contents<'_>, depth: usize) -> Result<Option<Value>> {
-        Ok(self.present_fields(fields, bytes(contents)?, &mut Map::new(), depth)?.into_iter().flatten().next_back())
+    fn alternative(
+        &mut self,
+        fields: &[Field],
+        contents: Contents<'_>,
+        depth: usize,
+    ) -> Result<Option<Value>> {
+        Ok(self
+            .present_fields(fields, bytes(contents)?, &mut Map::new(), depth)?
+            .into_iter()
+            .flatten()
+            .next_back())
     }
 }
 
@@ -228,7 +286,9 @@ fn time(contents: Contents<'_>, with_microseconds: bool) -> Result<Value> {
     if bytes(contents)?.is_empty() || (seconds, microseconds) == (ZERO_TIME, 0) {
         return Ok(Value::Null);
     }
-    let utc = OffsetDateTime::from_unix_timestamp(seconds).ok().filter(|_| (0..1_000_000).contains(&microseconds));
+    let utc = OffsetDateTime::from_unix_timestamp(seconds)
+        .ok()
+        .filter(|_| (0..1_000_000).contains(&microseconds));
     let utc = utc.ok_or_else(|| malformed("a time is out of range"))?;
     let (hour, minute, second) = utc.to_hms();
     let fraction = if with_microseconds { format!(".{microseconds:06}") } else { String::new() };

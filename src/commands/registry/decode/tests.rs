@@ -30,7 +30,11 @@ fn stored(api_version: &str, kind: &str, fields: &[Vec<u8>]) -> Vec<u8> {
 
 /// A CustomResourceDefinition whose only version has the given schema.
 fn definition(schema: &[Vec<u8>]) -> Vec<u8> {
-    stored("apiextensions.k8s.io/v1", "CustomResourceDefinition", &[field(2, field(7, field(4, message(1, schema))))])
+    stored(
+        "apiextensions.k8s.io/v1",
+        "CustomResourceDefinition",
+        &[field(2, field(7, field(4, message(1, schema))))],
+    )
 }
 
 fn cbor(bytes: &[u8]) -> Result<Value> {
@@ -41,7 +45,17 @@ fn cbor(bytes: &[u8]) -> Result<Value> {
 fn metadata_has_times_and_managed_fields() {
     let manager = message(17, &[field(1, "kubectl"), field(7, field(1, r#"{"f:data":{}}"#))]);
     let times = [message(8, &[varint(1, 86_400), varint(2, 5000)]), field(9, "")];
-    let metadata = message(1, &[field(1, "web"), field(2, ""), varint(7, 0), times.concat(), entry(11, "app", ""), manager]);
+    let metadata = message(
+        1,
+        &[
+            field(1, "web"),
+            field(2, ""),
+            varint(7, 0),
+            times.concat(),
+            entry(11, "app", ""),
+            manager,
+        ],
+    );
     let renewed = field(2, message(4, &[varint(1, -1), varint(2, 5999)]));
     let expected = json!({
         "apiVersion": "coordination.k8s.io/v1",
@@ -55,16 +69,26 @@ fn metadata_has_times_and_managed_fields() {
         },
         "spec": {"renewTime": "1969-12-31T23:59:59.000005Z"},
     });
-    assert_eq!(decode(&stored("coordination.k8s.io/v1", "Lease", &[metadata, renewed])), Ok(expected));
+    assert_eq!(
+        decode(&stored("coordination.k8s.io/v1", "Lease", &[metadata, renewed])),
+        Ok(expected)
+    );
 }
 
 #[test]
 fn pod_has_quantities_ports_and_inlined_structs() {
     let probe = |number, port: &[Vec<u8>]| field(number, field(1, field(3, message(1, port))));
-    let probes = [probe(10, &[varint(1, 1), varint(2, 0), field(3, "http")]), probe(11, &[varint(1, 0), varint(2, 80)])];
-    let container = message(2, &[field(2, "nginx"), field(8, entry(1, "cpu", field(1, "250m"))), probes.concat()]);
+    let probes = [
+        probe(10, &[varint(1, 1), varint(2, 0), field(3, "http")]),
+        probe(11, &[varint(1, 0), varint(2, 80)]),
+    ];
+    let container = message(
+        2,
+        &[field(2, "nginx"), field(8, entry(1, "cpu", field(1, "250m"))), probes.concat()],
+    );
     let security = message(14, &[varint(2, 0), varint(4, -1), field(4, [2, 3])]);
-    let pod = decode(&stored("v1", "Pod", &[message(2, &[container, varint(11, 0), security])])).unwrap();
+    let pod =
+        decode(&stored("v1", "Pod", &[message(2, &[container, varint(11, 0), security])])).unwrap();
     let expected = json!({
         "containers": [{
             "name": "",
@@ -82,14 +106,27 @@ fn pod_has_quantities_ports_and_inlined_structs() {
 fn absent_lists_and_bytes_are_null() {
     assert_eq!(decode(&stored("v1", "Pod", &[])).unwrap()["spec"], json!({"containers": null}));
     let extra = [entry(6, "a", field(1, "x")), entry(6, "b", "")];
-    let request = decode(&stored("certificates.k8s.io/v1", "CertificateSigningRequest", &[message(2, &extra)])).unwrap();
-    assert_eq!(request["spec"], json!({"request": null, "signerName": "", "extra": {"a": ["x"], "b": []}}));
+    let request = decode(&stored(
+        "certificates.k8s.io/v1",
+        "CertificateSigningRequest",
+        &[message(2, &extra)],
+    ))
+    .unwrap();
+    assert_eq!(
+        request["spec"],
+        json!({"request": null, "signerName": "", "extra": {"a": ["x"], "b": []}})
+    );
 }
 
 #[test]
 fn new_claim_is_pending() {
-    let status = |fields: &[Vec<u8>]| decode(&stored("v1", "PersistentVolumeClaim", fields)).unwrap()["status"].clone();
-    assert_eq!((status(&[]), status(&[field(3, field(1, "Bound"))])), (json!({"phase": "Pending"}), json!({"phase": "Bound"})));
+    let status = |fields: &[Vec<u8>]| {
+        decode(&stored("v1", "PersistentVolumeClaim", fields)).unwrap()["status"].clone()
+    };
+    assert_eq!(
+        (status(&[]), status(&[field(3, field(1, "Bound"))])),
+        (json!({"phase": "Pending"}), json!({"phase": "Bound"}))
+    );
 }
 
 #[test]
@@ -98,7 +135,14 @@ fn schemas_have_unions_and_doubles() {
     let string = field(5, "string");
     let items = field(24, field(1, &string));
     let additional = message(30, &[varint(1, 1), field(2, &string)]);
-    let schema = [field(8, field(1, "[1]")), double(9, 5.0), double(11, 0.5), items, additional, field(33, varint(1, 0))];
+    let schema = [
+        field(8, field(1, "[1]")),
+        double(9, 5.0),
+        double(11, 0.5),
+        items,
+        additional,
+        field(33, varint(1, 0)),
+    ];
     let expected = json!({
         "default": [1],
         "maximum": 5,
@@ -107,18 +151,30 @@ fn schemas_have_unions_and_doubles() {
         "additionalProperties": {"type": "string"},
         "additionalItems": false,
     });
-    assert_eq!(decode(&definition(&schema)).unwrap()["spec"]["versions"][0]["schema"]["openAPIV3Schema"], expected);
-    assert_eq!(decode(&definition(&[double(9, f64::NAN)])), Err(malformed("a number is not finite")));
+    assert_eq!(
+        decode(&definition(&schema)).unwrap()["spec"]["versions"][0]["schema"]["openAPIV3Schema"],
+        expected
+    );
+    assert_eq!(
+        decode(&definition(&[double(9, f64::NAN)])),
+        Err(malformed("a number is not finite"))
+    );
 }
 
 #[test]
 fn unknown_fields_and_kinds_are_kept_by_number() {
-    let fields = [message(1, &[field(1, "a"), varint(99, 1)]), message(2, &[field(1, "b"), field(1, "c"), field(2, [0xff])])];
+    let fields = [
+        message(1, &[field(1, "a"), varint(99, 1)]),
+        message(2, &[field(1, "b"), field(1, "c"), field(2, [0xff])]),
+    ];
     let mut object = decode(&stored("example.com/v1", "Future", &fields)).unwrap();
     assert_eq!(object["metadata"], json!({"name": "a", "#99": 1}));
     assert_eq!(object["#2"], json!({"#1": ["b", "c"], "#2": "/w=="}));
     assert_eq!(drop_unknown_fields(&mut object), 2);
-    assert_eq!(object, json!({"apiVersion": "example.com/v1", "kind": "Future", "metadata": {"name": "a"}}));
+    assert_eq!(
+        object,
+        json!({"apiVersion": "example.com/v1", "kind": "Future", "metadata": {"name": "a"}})
+    );
     assert_eq!(decode(&stored("v1", "Future", &[varint(1, 7)])).unwrap()["#1"], 7);
 }
 
@@ -143,7 +199,12 @@ fn stored_definitions_become_v1() {
         ],
         "conversion": {"webhook": {"clientConfig": {}, "conversionReviewVersions": ["v1"]}},
     });
-    assert_eq!(object, Ok(json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "spec": spec})));
+    assert_eq!(
+        object,
+        Ok(
+            json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "spec": spec})
+        )
+    );
     let copies = json!({"versions": vec![json!({}); 1000], "validation": "x".repeat(MAX_MEMORY_BYTES / 1000)});
     assert_eq!(decode_spec(copies), Err(Undecodable::TooLarge));
 }
@@ -151,16 +212,31 @@ fn stored_definitions_become_v1() {
 #[test]
 fn json_numbers_are_exact() {
     let object = decode(br#"{"a":[9223372036854775807,-9223372036854775808,2.2250738585072011e-308,0.9999999999999999]}"#);
-    assert_eq!(object, Ok(json!({"a": [i64::MAX, i64::MIN, 2.225073858507201e-308, 0.9999999999999999]})));
+    assert_eq!(
+        object,
+        Ok(json!({"a": [i64::MAX, i64::MIN, 2.225073858507201e-308, 0.9999999999999999]}))
+    );
 }
 
 #[test]
 fn cbor_decodes_to_json() {
-    assert_eq!(cbor(b"\x85\x19\x01\x00\x38\x63\xf4\xf6\xa0"), Ok(json!([256, -100, false, null, {}])));
+    assert_eq!(
+        cbor(b"\x85\x19\x01\x00\x38\x63\xf4\xf6\xa0"),
+        Ok(json!([256, -100, false, null, {}]))
+    );
     assert_eq!(cbor(b"\x83\x41x\x61y\xd6\x41\xff"), Ok(json!(["x", "y", "/w=="])));
-    assert_eq!(cbor(b"\x83\xf9\xbe\x00\xf9\x00\x01\xfa\x47\xc3\x50\x00"), Ok(json!([-1.5, 5.960464477539063e-8, 100_000])));
-    for invalid in [&b""[..], b"\x00\x00", b"\x9f\xff", b"\xa1\x01\x01", b"\x9b\xff\xff\xff\xff\xff\xff\xff\xff", b"\xf9\x7c\x00"]
-    {
+    assert_eq!(
+        cbor(b"\x83\xf9\xbe\x00\xf9\x00\x01\xfa\x47\xc3\x50\x00"),
+        Ok(json!([-1.5, 5.960464477539063e-8, 100_000]))
+    );
+    for invalid in [
+        &b""[..],
+        b"\x00\x00",
+        b"\x9f\xff",
+        b"\xa1\x01\x01",
+        b"\x9b\xff\xff\xff\xff\xff\xff\xff\xff",
+        b"\xf9\x7c\x00",
+    ] {
         assert!(matches!(cbor(invalid), Err(Undecodable::Malformed(_))), "{invalid:?}");
     }
 }
@@ -168,7 +244,8 @@ fn cbor_decodes_to_json() {
 #[test]
 fn secret_contents_are_hidden() {
     let metadata = message(1, &[field(1, "db"), entry(12, "applied", "hunter2")]);
-    let fields = [metadata, entry(2, "password", "hunter2"), field(3, "Opaque"), field(9, "hunter2")];
+    let fields =
+        [metadata, entry(2, "password", "hunter2"), field(3, "Opaque"), field(9, "hunter2")];
     let mut secret = decode(&stored("v1", "Secret", &fields)).unwrap();
     hide_secret(&mut secret);
     let hidden = "(hidden, 7 bytes)";
@@ -183,12 +260,24 @@ fn secret_contents_are_hidden() {
 #[test]
 fn undecodable_values_give_the_cause() {
     let message = |value: &[u8]| decode(value).unwrap_err().to_string();
-    assert_eq!(message(b"k8s:enc:aescbc:v1:key\x1b:\0\0"), r"the value is encrypted by aescbc:v1:key\u{1b}");
+    assert_eq!(
+        message(b"k8s:enc:aescbc:v1:key\x1b:\0\0"),
+        r"the value is encrypted by aescbc:v1:key\u{1b}"
+    );
     assert_eq!(message(b"k8s\0\xff"), "the value is malformed: invalid protobuf");
-    assert_eq!(message(&stored("v1", "Pod", &[varint(2, 1)])), "the value is malformed: a protobuf field has the wrong type");
+    assert_eq!(
+        message(&stored("v1", "Pod", &[varint(2, 1)])),
+        "the value is malformed: a protobuf field has the wrong type"
+    );
     let far_future = field(1, field(8, varint(1, i64::MAX)));
-    assert_eq!(message(&stored("v1", "Pod", &[far_future])), "the value is malformed: a time is out of range");
-    assert_eq!(message(br#"{"a":secret"#), "the value is malformed: invalid JSON: expected value at line 1 column 6");
+    assert_eq!(
+        message(&stored("v1", "Pod", &[far_future])),
+        "the value is malformed: a time is out of range"
+    );
+    assert_eq!(
+        message(br#"{"a":secret"#),
+        "the value is malformed: invalid JSON: expected value at line 1 column 6"
+    );
     for value in [&b""[..], b"12345", b"[]", b"\xd9\xd9\xf7\x00"] {
         assert_eq!(decode(value), Err(Undecodable::NotAnObject));
     }
@@ -196,7 +285,8 @@ fn undecodable_values_give_the_cause() {
 
 #[test]
 fn depth_is_limited() {
-    let json = |depth: usize| format!("{}\"[\\\"[\"{}", r#"{"a":"#.repeat(depth), "}".repeat(depth));
+    let json =
+        |depth: usize| format!("{}\"[\\\"[\"{}", r#"{"a":"#.repeat(depth), "}".repeat(depth));
     assert!(decode(json(MAX_DEPTH).as_bytes()).is_ok());
     assert_eq!(decode(json(MAX_DEPTH + 1).as_bytes()), Err(Undecodable::TooDeep));
     assert_eq!(cbor(&[0x81; 100_000]), Err(Undecodable::TooDeep));
@@ -214,8 +304,12 @@ fn memory_is_limited() {
     assert_eq!(decode(json.as_bytes()), Err(Undecodable::TooLarge));
     // Each of these empty containers decodes to an object with two members.
     let pod = stored("v1", "Pod", &[field(2, field(2, "").repeat(1000))]);
-    let decode_within = |memory_left| Decoder { memory_left }.protobuf(&pod[PROTOBUF.len()..]).map(drop);
-    assert_eq!((decode_within(500_000), decode_within(2_000_000)), (Err(Undecodable::TooLarge), Ok(())));
+    let decode_within =
+        |memory_left| Decoder { memory_left }.protobuf(&pod[PROTOBUF.len()..]).map(drop);
+    assert_eq!(
+        (decode_within(500_000), decode_within(2_000_000)),
+        (Err(Undecodable::TooLarge), Ok(()))
+    );
     let list = [CBOR, b"\x98\x64", &[0; 100]].concat();
     assert_eq!(Decoder { memory_left: 10_000 }.document(&list, 0), Err(Undecodable::TooLarge));
 }

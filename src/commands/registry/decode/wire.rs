@@ -11,13 +11,18 @@ pub enum Wire<'m> {
     Bytes(&'m [u8]),
 }
 
-/// Removes the first field from `message`, and returns its number and contents. `None` if it is malformed.
+/// Removes the first field from `message`, and returns its number and contents. `None` if it is
+/// malformed.
 pub fn take_field<'m>(message: &mut &'m [u8]) -> Option<(u32, Wire<'m>)> {
     let (number, wire_type) = decode_key(message).ok()?;
     let contents = match wire_type {
         WireType::Varint => Wire::Number(decode_varint(message).ok()?),
-        WireType::SixtyFourBit => Wire::Number(u64::from_le_bytes(message.split_off(..8)?.try_into().ok()?)),
-        WireType::ThirtyTwoBit => Wire::Number(u32::from_le_bytes(message.split_off(..4)?.try_into().ok()?).into()),
+        WireType::SixtyFourBit => {
+            Wire::Number(u64::from_le_bytes(message.split_off(..8)?.try_into().ok()?))
+        }
+        WireType::ThirtyTwoBit => {
+            Wire::Number(u32::from_le_bytes(message.split_off(..4)?.try_into().ok()?).into())
+        }
         WireType::LengthDelimited => {
             let length = usize::try_from(decode_varint(message).ok()?).ok()?;
             Wire::Bytes(message.split_off(..length)?)
@@ -27,7 +32,8 @@ pub fn take_field<'m>(message: &mut &'m [u8]) -> Option<(u32, Wire<'m>)> {
     Some((number, contents))
 }
 
-/// Returns the last occurrence of each of the fields 1 to 3 of a message. `None` if the message is malformed.
+/// Returns the last occurrence of each of the fields 1 to 3 of a message. `None` if the message is
+/// malformed.
 pub fn first_fields(mut message: &[u8]) -> Option<[Option<Wire<'_>>; 3]> {
     let mut found = [None; 3];
     while !message.is_empty() {
@@ -38,8 +44,10 @@ pub fn first_fields(mut message: &[u8]) -> Option<[Option<Wire<'_>>; 3]> {
     Some(found)
 }
 
-/// Returns whether bytes look like text. A message whose first field number is below 4 starts with a control character.
+/// Returns whether bytes look like text. A message whose first field number is below 4 starts with
+/// a control character.
 pub fn is_text(bytes: &[u8]) -> bool {
     let text = std::str::from_utf8(bytes).unwrap_or("\0");
-    !text.starts_with(char::is_control) && !text.contains(|c: char| c.is_control() && !c.is_whitespace())
+    !text.starts_with(char::is_control)
+        && !text.contains(|c: char| c.is_control() && !c.is_whitespace())
 }

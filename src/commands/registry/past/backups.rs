@@ -20,36 +20,61 @@ pub struct Backups {
 impl Backups {
     /// Ignores `--at`.
     pub fn list(view: &View, line: &CommandLine) -> Result<Backups, Exit> {
-        let named = Named::new(view.backup.as_deref(), Selection { at: None, ..view.selection.clone() }, line)?;
+        let named = Named::new(
+            view.backup.as_deref(),
+            Selection { at: None, ..view.selection.clone() },
+            line,
+        )?;
         let backup::Source::Scheduled(destination) = &named.source else {
             return Err(Exit::bad_args(
                 "this command needs a directory or URL with scheduled backups. For a file, use `registry diff FILE`",
             ));
         };
-        let timeline = Timeline::list(destination, named.selection.member.as_deref(), view.identities()?)?;
-        let lacks_identity = view.identity_files.is_empty() && timeline.chains.iter().any(|chain| chain.full.is_encrypted);
+        let timeline =
+            Timeline::list(destination, named.selection.member.as_deref(), view.identities()?)?;
+        let lacks_identity = view.identity_files.is_empty()
+            && timeline.chains.iter().any(|chain| chain.full.is_encrypted);
         Ok(Backups { named, timeline, lacks_identity })
     }
 
     /// The chains of all members of the running cluster.
     pub fn ancestry(&self) -> Result<Ancestry<'_>, Exit> {
         let Backups { named, timeline, .. } = self;
-        let now = Selection { at: Some(At::Time(system_time() + Duration::from_secs(2))), ..named.selection.clone() };
+        let now = Selection {
+            at: Some(At::Time(system_time() + Duration::from_secs(2))),
+            ..named.selection.clone()
+        };
         let running = timeline
             .choose_or_refuse(&named.selection, &named.requester)
             .or_else(|_| timeline.choose_or_refuse(&now, &named.requester));
         // Without the key, the headers that tell which backups belong together are unreadable too.
-        let hint = if self.lacks_identity { "they are encrypted, so add --identity FILE. Without it, " } else { "" };
-        let running = running
-            .map_err(|fault| Exit::error(format!("cannot read the backups in {}: {hint}{fault}", timeline.destination)))?;
+        let hint = if self.lacks_identity {
+            "they are encrypted, so add --identity FILE. Without it, "
+        } else {
+            ""
+        };
+        let running = running.map_err(|fault| {
+            Exit::error(format!(
+                "cannot read the backups in {}: {hint}{fault}",
+                timeline.destination
+            ))
+        })?;
         Ok(Ancestry::to(&running, &named.selection, &timeline.related_histories()))
     }
 
     /// The revision of the last saved state of `ancestry` before `at`, or 0.
     pub fn revision_before(&self, ancestry: &Ancestry<'_>, at: At) -> i64 {
         let starts = ancestry.histories.iter().filter_map(|history| {
-            let then = Selection { member: Some(history.member().to_owned()), history: Some(history.number()), at: Some(at) };
-            if let Answer::Chosen(start) = self.timeline.choose(&then, &self.named.requester) { Some(start) } else { None }
+            let then = Selection {
+                member: Some(history.member().to_owned()),
+                history: Some(history.number()),
+                at: Some(at),
+            };
+            if let Answer::Chosen(start) = self.timeline.choose(&then, &self.named.requester) {
+                Some(start)
+            } else {
+                None
+            }
         });
         let Some(start) = starts.max_by_key(|start| start.end().revision) else { return 0 };
         print_warnings(&start.warnings);

@@ -1,4 +1,5 @@
-//! Dates revisions. The store records no times, but the names of backups do, and so do the Leases of the control plane.
+//! Dates revisions. The store records no times, but the names of backups do, and so do the Leases
+//! of the control plane.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -23,12 +24,14 @@ impl Clock {
         *known = time.min(*known);
     }
 
-    /// Adds the time in a write, if it has one. These Leases are renewed every 10 and every 2 seconds.
+    /// Adds the time in a write, if it has one. These Leases are renewed every 10 and every 2
+    /// seconds.
     pub fn add_write(&mut self, name: &Name, revision: i64, value: &[u8]) {
         let is_system_lease = name.resource == "leases" && name.namespace == "kube-system";
         if is_system_lease
             && (name.name.starts_with("apiserver-") || name.name == "kube-controller-manager")
-            && let Some(renewed) = decode(value).ok().and_then(|lease| time(&lease["spec"]["renewTime"]))
+            && let Some(renewed) =
+                decode(value).ok().and_then(|lease| time(&lease["spec"]["renewTime"]))
         {
             self.add(revision, renewed);
         }
@@ -39,7 +42,8 @@ impl Clock {
         self.0.range(revision..).next().map(|(_, time)| *time)
     }
 
-    /// The last revision that is known to precede `at`, or 0. Every command resolves its moment here, by the rule of a restore.
+    /// The last revision that is known to precede `at`, or 0. Every command resolves its moment
+    /// here, by the rule of a restore.
     pub fn last_before(&self, at: At) -> i64 {
         let limit = match at {
             At::Revision(revision) => return revision,
@@ -59,11 +63,16 @@ impl Clock {
     pub fn highest_by(&self, at: At) -> i64 {
         match at {
             At::Revision(revision) => revision,
-            At::Time(limit) => self.0.iter().find(|(_, time)| **time > limit).map_or(i64::MAX, |(revision, _)| *revision),
+            At::Time(limit) => self
+                .0
+                .iter()
+                .find(|(_, time)| **time > limit)
+                .map_or(i64::MAX, |(revision, _)| *revision),
         }
     }
 
-    /// Whether some seconds are known to have passed after revision `first`, and before revision `last`.
+    /// Whether some seconds are known to have passed after revision `first`, and before revision
+    /// `last`.
     pub fn has_pause(&self, first: i64, last: i64) -> bool {
         self.least_time_between(first, last) >= MIN_PAUSE
     }

@@ -1,4 +1,5 @@
-//! Everything that is still known about the objects: the server's key history, merged with the backups of all members.
+//! Everything that is still known about the objects: the server's key history, merged with the
+//! backups of all members.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -58,9 +59,11 @@ pub struct Past<'v> {
 /// The part of the past that a command keeps.
 #[derive(Clone, Copy)]
 pub enum Scope {
-    /// Only the dates and the known revisions, as far as this moment. That takes no memory for the objects.
+    /// Only the dates and the known revisions, as far as this moment. That takes no memory for the
+    /// objects.
     DatesUpTo(At),
-    /// All objects. The function selects those whose values are needed, and the others get empty ones.
+    /// All objects. The function selects those whose values are needed, and the others get empty
+    /// ones.
     Objects(fn(&Name) -> bool),
 }
 
@@ -88,19 +91,25 @@ impl<'v> Past<'v> {
     /// Adds the server's key history, or its writes since the last call.
     pub fn read_server(&mut self, server: &mut Source) -> Result<(), Exit> {
         let keys = match self.scope {
-            Scope::DatesUpTo(_) => Keys::under(&format!("{}kube-system/", names::path("leases", &self.view.prefix))),
+            Scope::DatesUpTo(_) => {
+                Keys::under(&format!("{}kube-system/", names::path("leases", &self.view.prefix)))
+            }
             Scope::Objects(_) => Keys::under(&self.view.path).of_large_values(),
         };
         let known = self.server_revision;
         let last = server.revision(&self.view.path)?;
         if last < known {
-            return Err(Exit::error("the store has gone back to an earlier revision: run the command again"));
+            return Err(Exit::error(
+                "the store has gone back to an earlier revision: run the command again",
+            ));
         }
         let continues = known > 0 && !server.is_compacted(&self.view.path, known)?;
         let first = if continues {
             self.versions.continue_from(known);
             if last > known {
-                server.replay(&keys, known + 1, Until::Revision(last), false, &mut |write| self.add_write(&write))?;
+                server.replay(&keys, known + 1, Until::Revision(last), false, &mut |write| {
+                    self.add_write(&write)
+                })?;
             }
             known
         } else {
@@ -114,9 +123,14 @@ impl<'v> Past<'v> {
         Ok(())
     }
 
-    /// Adds the backups from `since` on, and then the server's latest writes. Nothing changes if that fails, or if the backups are
-    /// another store's.
-    pub fn read_backups(&mut self, backups: &Backups, since: Option<At>, server: Option<&mut Source>) -> Result<Relation, Exit> {
+    /// Adds the backups from `since` on, and then the server's latest writes. Nothing changes if
+    /// that fails, or if the backups are another store's.
+    pub fn read_backups(
+        &mut self,
+        backups: &Backups,
+        since: Option<At>,
+        server: Option<&mut Source>,
+    ) -> Result<Relation, Exit> {
         let end = self.values.end();
         let before = (self.versions.clone(), self.clock.clone(), self.server_revision);
         let result = self.add_chains(backups, since).and_then(|()| match server {
@@ -133,23 +147,31 @@ impl<'v> Past<'v> {
     /// Prints the revision that stands for `since`, and returns it.
     pub fn announce(&self, since: At) -> i64 {
         let revision = self.clock.last_before(since);
-        eprintln_lossy!("Using the changes since {}", self.describe(revision.max(self.versions.start())));
+        eprintln_lossy!(
+            "Using the changes since {}",
+            self.describe(revision.max(self.versions.start()))
+        );
         revision
     }
 
     /// A revision and its date, as in `revision 7, written by 2027-01-15T08:00:00Z`.
     pub fn describe(&self, revision: i64) -> String {
-        let date = self.clock.date(revision).map(|date| format!(", written by {}", format_time(date)));
+        let date =
+            self.clock.date(revision).map(|date| format!(", written by {}", format_time(date)));
         format!("revision {revision}{}", date.unwrap_or_default())
     }
 
     /// One clause for each span after revision `after` of which nothing is known.
     pub fn describe_unseen(&self, after: i64) -> Vec<String> {
-        let date = |revision| self.clock.date(revision).map_or("an unknown time".into(), format_time);
+        let date =
+            |revision| self.clock.date(revision).map_or("an unknown time".into(), format_time);
         let mut clauses = Vec::new();
         let start = self.versions.start();
         if start > after.max(1) {
-            clauses.push(format!("the known changes reach back only to {} (revision {start})", date(start)));
+            clauses.push(format!(
+                "the known changes reach back only to {} (revision {start})",
+                date(start)
+            ));
         }
         clauses.extend(self.versions.gaps().filter(|(_, next)| *next > after).map(|(last, next)| {
             format!(
@@ -163,9 +185,14 @@ impl<'v> Past<'v> {
     }
 
     fn relation(&self) -> Relation {
-        let lacks_cluster = self.cluster_uid.is_some() && self.versions.current(&system_namespace()).is_none();
+        let lacks_cluster =
+            self.cluster_uid.is_some() && self.versions.current(&system_namespace()).is_none();
         let is_ahead = self.versions.end() > self.server_revision;
-        if self.has_conflict || lacks_cluster || is_ahead { Relation::OtherStore } else { Relation::SameStore }
+        if self.has_conflict || lacks_cluster || is_ahead {
+            Relation::OtherStore
+        } else {
+            Relation::SameStore
+        }
     }
 
     fn add_chains(&mut self, backups: &Backups, since: Option<At>) -> Result<(), Exit> {
@@ -173,7 +200,9 @@ impl<'v> Past<'v> {
         let after = since.map_or(0, |since| backups.revision_before(&ancestry, since));
         let mut has_read_one = false;
         let mut locked = Vec::new();
-        let chains = Vec::from_iter(ancestry.chains.iter().filter(|chain| chain.highest_revision() >= after));
+        let chains = Vec::from_iter(
+            ancestry.chains.iter().filter(|chain| chain.highest_revision() >= after),
+        );
         if let Scope::Objects(_) = self.scope {
             // The chains of other members, and further full backups, mostly repeat the same values.
             let own = || chains.iter().filter(|chain| chain.full.member == chains[0].full.member);
@@ -181,11 +210,15 @@ impl<'v> Past<'v> {
             self.values.check_space(full + own().map(|chain| chain.log_bytes()).sum::<u64>())?;
         }
         for chain in chains {
-            if has_read_one && matches!(self.scope, Scope::DatesUpTo(at) if self.clock.highest_by(at) <= self.versions.end()) {
+            if has_read_one
+                && matches!(self.scope, Scope::DatesUpTo(at) if self.clock.highest_by(at) <= self.versions.end())
+            {
                 break;
             }
             // Even a backup that adds nothing shows whether it is of this store.
-            if has_read_one && self.versions.covers(chain.full.revision.max(after), chain.highest_revision()) {
+            if has_read_one
+                && self.versions.covers(chain.full.revision.max(after), chain.highest_revision())
+            {
                 continue;
             }
             match self.add_chain(chain, backups) {
@@ -196,24 +229,35 @@ impl<'v> Past<'v> {
             }
         }
         if !has_read_one {
-            let unusable = || Exit::error(format!("no backup in {} is usable", backups.timeline.destination));
+            let unusable =
+                || Exit::error(format!("no backup in {} is usable", backups.timeline.destination));
             return Err(locked.pop().map_or_else(unusable, Exit::from));
         }
-        print_warnings(&Vec::from_iter(locked.iter().map(|fault| format!("skipped a backup: {fault}"))));
+        print_warnings(&Vec::from_iter(
+            locked.iter().map(|fault| format!("skipped a backup: {fault}")),
+        ));
         Ok(())
     }
 
     fn add_chain(&mut self, chain: &Chain, backups: &Backups) -> Result<(), OpenError> {
-        let options = backups.named.options(self.view.identities().expect("listing the backups has read them"));
+        let options = backups
+            .named
+            .options(self.view.identities().expect("listing the backups has read them"));
         let mut scanned = with_progress(|progress| {
-            chain.scan(&backups.timeline.destination, options, progress, &mut |revision, row, is_current| {
-                let successor = if is_current { Successor::Known } else { Successor::Unknown };
-                self.add(row.key, revision.main, row.create_revision, row.value, successor)
-            })
+            chain.scan(
+                &backups.timeline.destination,
+                options,
+                progress,
+                &mut |revision, row, is_current| {
+                    let successor = if is_current { Successor::Known } else { Successor::Unknown };
+                    self.add(row.key, revision.main, row.create_revision, row.value, successor)
+                },
+            )
         })?;
         print_warnings(&scanned.warnings);
         // The revisions that a restore has skipped hide no write.
-        if let Some(Origin::Restored { from, to }) = chain.lineage.as_ref().map(|lineage| &lineage.origin)
+        if let Some(Origin::Restored { from, to }) =
+            chain.lineage.as_ref().map(|lineage| &lineage.origin)
             && scanned.spans[0].contains(to)
         {
             scanned.spans[0] = *from.min(scanned.spans[0].start())..=*scanned.spans[0].end();
@@ -222,7 +266,8 @@ impl<'v> Past<'v> {
         for state in chain.states() {
             if let Some(time) = state.time {
                 // The time in a full backup's name is rounded down.
-                self.clock.add(state.revision, time + Duration::from_secs((state.piece == 0).into()));
+                self.clock
+                    .add(state.revision, time + Duration::from_secs((state.piece == 0).into()));
             }
         }
         Ok(())
@@ -232,7 +277,14 @@ impl<'v> Past<'v> {
         Ok(self.add(&kv.key, kv.mod_revision, kv.create_revision, &kv.value, Successor::Known)?)
     }
 
-    fn add(&mut self, key: &[u8], revision: i64, created: i64, value: &[u8], successor: Successor) -> Result<(), Fault> {
+    fn add(
+        &mut self,
+        key: &[u8],
+        revision: i64,
+        created: i64,
+        value: &[u8],
+        successor: Successor,
+    ) -> Result<(), Fault> {
         let Some(name) = Name::parse(key, &self.view.prefix) else { return Ok(()) };
         self.clock.add_write(&name, revision, value);
         let Scope::Objects(needs_value) = self.scope else { return Ok(()) };

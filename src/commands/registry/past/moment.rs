@@ -1,7 +1,7 @@
 //! Opens the state that `--at` names.
 //!
-//! A [`Past`] resolves the moment to a revision. The state is then streamed from the source that has that revision, because an
-//! index of all objects would not fit a small board's memory.
+//! A [`Past`] resolves the moment to a revision. The state is then streamed from the source that
+//! has that revision, because an index of all objects would not fit a small board's memory.
 
 use bramble_core::backup::{self, Answer, At, Choice, Keyspace, Selection, format_time};
 use bramble_core::escape;
@@ -20,15 +20,24 @@ pub fn open(view: &View, at: At, line: &CommandLine) -> Result<Source, Exit> {
     {
         return Ok(server);
     }
-    let mut named = Named::new(view.backup.as_deref(), Selection { at: Some(at), ..view.selection.clone() }, line)?;
+    let mut named = Named::new(
+        view.backup.as_deref(),
+        Selection { at: Some(at), ..view.selection.clone() },
+        line,
+    )?;
     if !matches!(named.source, backup::Source::Scheduled(_)) {
         return Source::of_backup(&named, view.identities()?);
     }
     let backups = Backups::list(view, line)?;
-    let choose = |at| backups.timeline.choose(&Selection { at: Some(at), ..view.selection.clone() }, &backups.named.requester);
+    let choose = |at| {
+        backups
+            .timeline
+            .choose(&Selection { at: Some(at), ..view.selection.clone() }, &backups.named.requester)
+    };
     if matches!(at, At::Time(_))
         && let Answer::Chosen(saved) = choose(at)
-        && let Some(revision) = tolerate(refine(view, &backups, at, &saved), "the key history in the backups")
+        && let Some(revision) =
+            tolerate(refine(view, &backups, at, &saved), "the key history in the backups")
     {
         named.selection.at = Some(At::Revision(revision));
     }
@@ -37,8 +46,12 @@ pub fn open(view: &View, at: At, line: &CommandLine) -> Result<Source, Exit> {
             Answer::Chosen(saved) if saved.end().revision == revision => warn_without_log(&saved),
             Answer::Ambiguous(_) => {}
             Answer::Chosen(_) | Answer::None(_) => {
-                let mut found = tolerate(in_next_backup(view, &backups, revision), "the next backup");
-                if found.is_none() && view.backup.is_some() && view.selection.member.is_none() && view.selection.history.is_none()
+                let mut found =
+                    tolerate(in_next_backup(view, &backups, revision), "the next backup");
+                if found.is_none()
+                    && view.backup.is_some()
+                    && view.selection.member.is_none()
+                    && view.selection.history.is_none()
                 {
                     found = tolerate(on_server(view, exact, line), "the server's key history");
                 }
@@ -77,7 +90,8 @@ fn on_server(view: &View, at: At, line: &CommandLine) -> Result<Option<Source>, 
     Ok(Some(source))
 }
 
-/// Finds a revision that is closer to `at` than the `saved` state, unless a restore has rewound that state.
+/// Finds a revision that is closer to `at` than the `saved` state, unless a restore has rewound
+/// that state.
 fn refine(view: &View, backups: &Backups, at: At, saved: &Choice<'_>) -> Result<Option<i64>, Exit> {
     if !backups.ancestry()?.histories.contains(&saved.history) {
         return Ok(None);
@@ -87,7 +101,8 @@ fn refine(view: &View, backups: &Backups, at: At, saved: &Choice<'_>) -> Result<
     Ok(match past.clock.highest_by(at) {
         // Without a later date, the replay has to warn that the backups end too early.
         i64::MAX => None,
-        // The clock of the backups has trailed the API server's, by which the saved state is too late.
+        // The clock of the backups has trailed the API server's, by which the saved state is too
+        // late.
         highest if highest <= saved.end().revision => resolve(&past, at, 0),
         _ => resolve(&past, at, saved.end().revision),
     })
@@ -108,25 +123,37 @@ fn resolve(past: &Past<'_>, at: At, after: i64) -> Option<i64> {
 fn warn_without_log(saved: &Choice<'_>) {
     if saved.replays.iter().all(|(chain, _)| chain.piece_count() == 0) {
         let time = saved.end().time.map_or("it was taken".into(), format_time);
-        print_warnings(&[format!("this backup has no log, so any changes after {time} are left out")]);
+        print_warnings(&[format!(
+            "this backup has no log, so any changes after {time} are left out"
+        )]);
     }
 }
 
 /// Each full backup also has the key history of its last minutes.
 fn in_next_backup(view: &View, backups: &Backups, revision: i64) -> Result<Option<Source>, Exit> {
-    let later = backups.ancestry()?.chains.into_iter().map(|chain| &chain.full).filter(|full| full.revision > revision);
+    let later = backups
+        .ancestry()?
+        .chains
+        .into_iter()
+        .map(|chain| &chain.full)
+        .filter(|full| full.revision > revision);
     let Some(next) = later.min_by_key(|full| full.revision) else { return Ok(None) };
     let destination = &backups.timeline.destination;
     let location = destination.locate(&next.name);
     let options = backups.named.options(view.identities()?);
     let mut keyspace = with_progress(|progress| {
-        let backup = destination.open_backup(&next.name, options, progress).map_err(backup::OpenError::into_fault)?;
+        let backup = destination
+            .open_backup(&next.name, options, progress)
+            .map_err(backup::OpenError::into_fault)?;
         Keyspace::of(backup, location.clone(), progress)
     })?;
     if revision < keyspace.compacted {
         return Ok(None);
     }
     keyspace.revision = revision;
-    eprintln_lossy!("Using revision {revision}, from the key history in {}", escape::text(&location));
+    eprintln_lossy!(
+        "Using revision {revision}, from the key history in {}",
+        escape::text(&location)
+    );
     Ok(Some(Source::Backup(keyspace)))
 }

@@ -15,7 +15,8 @@ use super::super::lifecycle::may_be_terminating;
 
 /// A file beyond this size leaves as much space free, because the store may be on the same disk.
 const RESERVED_BYTES: u64 = 64 << 20;
-/// The assumed ratio of the values' size to that of compressed backups. [`Values::push`] still guards against a higher one.
+/// The assumed ratio of the values' size to that of compressed backups. [`Values::push`] still
+/// guards against a higher one.
 const EXPANSION: u64 = 5;
 
 /// The place of a value. The default is the empty value.
@@ -38,7 +39,12 @@ pub struct Values {
 
 impl Values {
     pub fn new() -> Values {
-        Values { dir: scratch_dir(Path::new("")), file: None, length: 0, read_error: OnceCell::new() }
+        Values {
+            dir: scratch_dir(Path::new("")),
+            file: None,
+            length: 0,
+            read_error: OnceCell::new(),
+        }
     }
 
     /// Fails unless the values of backups with this size will probably fit.
@@ -48,7 +54,10 @@ impl Values {
         if self.free_bytes() >= needed {
             return Ok(());
         }
-        let cause = format!("these backups need about {}, and a later --since needs less", format_bytes(needed));
+        let cause = format!(
+            "these backups need about {}, and a later --since needs less",
+            format_bytes(needed)
+        );
         Err(unusable(&self.dir, &io::Error::other(cause)))
     }
 
@@ -68,7 +77,9 @@ impl Values {
         };
         let file = match &self.file {
             Some(file) => file,
-            None => self.file.insert(scratch_file(&self.dir).map_err(|error| unusable(&self.dir, &error))?),
+            None => self
+                .file
+                .insert(scratch_file(&self.dir).map_err(|error| unusable(&self.dir, &error))?),
         };
         file.write_all_at(value, slot.offset).map_err(|error| unusable(&self.dir, &error))?;
         self.length += u64::from(slot.bytes);
@@ -109,5 +120,8 @@ impl Values {
 }
 
 fn unusable(dir: &Path, error: &io::Error) -> Fault {
-    Fault::new(format!("cannot use a temporary file in {}: {error}. Set TMPDIR to another directory", dir.display()))
+    Fault::new(format!(
+        "cannot use a temporary file in {}: {error}. Set TMPDIR to another directory",
+        dir.display()
+    ))
 }

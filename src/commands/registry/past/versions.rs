@@ -1,6 +1,7 @@
 //! Merges the writes that several sources have of each object. This module does no I/O.
 //!
-//! Each source is one *pass*: a chain of backups, or the server's key history. Passes may overlap, and come in any order.
+//! Each source is one *pass*: a chain of backups, or the server's key history. Passes may overlap,
+//! and come in any order.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -58,16 +59,27 @@ impl Versions {
     /// The write to `name` that has exactly this revision.
     pub fn written_at(&self, name: &Name, revision: i64) -> Option<&Version> {
         let versions = self.of(name);
-        versions.binary_search_by_key(&revision, |version| version.revision).ok().map(|at| &versions[at])
+        versions
+            .binary_search_by_key(&revision, |version| version.revision)
+            .ok()
+            .map(|at| &versions[at])
     }
 
     /// Adds a write to the unfinished pass.
-    pub fn add(&mut self, name: Name, revision: i64, created: i64, value: Slot, successor: Successor) {
+    pub fn add(
+        &mut self,
+        name: Name,
+        revision: i64,
+        created: i64,
+        value: Slot,
+        successor: Successor,
+    ) {
         let versions = self.objects.entry(name).or_insert_with(|| Vec::with_capacity(1));
         let successor = Some(successor);
         match versions.binary_search_by_key(&revision, |version| version.revision) {
             Ok(at) => versions[at].successor = successor,
-            Err(at) => versions.insert(at, Version { revision, created, until: revision, value, successor }),
+            Err(at) => versions
+                .insert(at, Version { revision, created, until: revision, value, successor }),
         }
     }
 
@@ -88,7 +100,8 @@ impl Versions {
             for version in versions.iter_mut().rev() {
                 let Some(successor) = version.successor.take() else { continue };
                 if successor == Successor::Unknown {
-                    let before_gap = spans.iter().map(|span| *span.end()).find(|last| *last >= version.revision);
+                    let before_gap =
+                        spans.iter().map(|span| *span.end()).find(|last| *last >= version.revision);
                     limit = limit.min(before_gap.unwrap_or(end));
                 }
                 version.until = version.until.max(limit);
@@ -137,17 +150,23 @@ impl Versions {
 
     /// The names from `first` on that have its resource.
     pub fn names_from(&self, first: Name) -> impl Iterator<Item = &Name> {
-        self.objects.range(&first..).map(|(name, _)| name).take_while(move |name| name.resource == first.resource)
+        self.objects
+            .range(&first..)
+            .map(|(name, _)| name)
+            .take_while(move |name| name.resource == first.resource)
     }
 
     /// The existing objects of `resource`.
     pub fn existing(&self, resource: &str) -> impl Iterator<Item = (&Name, &Version)> {
-        self.names_from(Name::cluster_wide(resource, "")).filter_map(|name| Some((name, self.current(name)?)))
+        self.names_from(Name::cluster_wide(resource, ""))
+            .filter_map(|name| Some((name, self.current(name)?)))
     }
 
     /// The last known put before or at `revision`, unless it is known to have been deleted by then.
     pub fn at(&self, name: &Name, revision: i64) -> Option<&Version> {
-        let generation = self.generations(name).find(|generation| generation.gone_by.is_none_or(|gone| gone > revision))?;
+        let generation = self
+            .generations(name)
+            .find(|generation| generation.gone_by.is_none_or(|gone| gone > revision))?;
         generation.puts.iter().rfind(|put| put.revision <= revision)
     }
 
@@ -162,13 +181,22 @@ impl Versions {
     }
 
     /// The objects that have had `name`, oldest first.
-    pub fn generations<'v>(&'v self, name: &Name) -> impl Iterator<Item = Generation<'v>> + use<'v> {
+    pub fn generations<'v>(
+        &'v self,
+        name: &Name,
+    ) -> impl Iterator<Item = Generation<'v>> + use<'v> {
         self.objects.get_key_value(name).into_iter().flat_map(move |(name, versions)| {
-            versions.chunk_by(|a, b| a.created == b.created).filter(|puts| puts[0].created > 0).map(move |puts| {
-                let until = puts[puts.len() - 1].until;
-                let next_span = self.spans.iter().find(|span| *span.end() > until);
-                Generation { name, puts, gone_by: next_span.map(|span| (until + 1).max(*span.start())) }
-            })
+            versions.chunk_by(|a, b| a.created == b.created).filter(|puts| puts[0].created > 0).map(
+                move |puts| {
+                    let until = puts[puts.len() - 1].until;
+                    let next_span = self.spans.iter().find(|span| *span.end() > until);
+                    Generation {
+                        name,
+                        puts,
+                        gone_by: next_span.map(|span| (until + 1).max(*span.start())),
+                    }
+                },
+            )
         })
     }
 
@@ -185,7 +213,8 @@ mod tests {
     #[test]
     fn passes_agree_in_either_order() {
         let name = Name::cluster_wide("namespaces", "shop");
-        // The rows of two passes, as revision and creation; then each generation's last revision, and the first without it.
+        // The rows of two passes, as revision and creation; then each generation's last revision,
+        // and the first without it.
         for (first, second, expected) in [
             (&[(2, 2, Known), (19, 0, Known)][..], &[][..], &[(18, Some(19))][..]),
             (&[(2, 2, Known)], &[], &[(20, Some(30))]),
@@ -205,7 +234,12 @@ mod tests {
                     }
                     versions.end_pass(spans);
                 }
-                assert_eq!(Vec::from_iter(versions.generations(&name).map(|one| (one.last().until, one.gone_by))), expected);
+                assert_eq!(
+                    Vec::from_iter(
+                        versions.generations(&name).map(|one| (one.last().until, one.gone_by))
+                    ),
+                    expected
+                );
                 assert_eq!(Vec::from_iter(versions.gaps()), [(14, 18), (20, 30)]);
             }
         }

@@ -1,7 +1,7 @@
 //! Prints a decoded object as kubectl does, a line at a time.
 //!
-//! The output differs from kubectl's in one way: every character that a terminal would interpret is escaped, where kubectl
-//! prints some of them raw. Parsers read the same value from both.
+//! The output differs from kubectl's in one way: every character that a terminal would interpret is
+//! escaped, where kubectl prints some of them raw. Parsers read the same value from both.
 
 mod plain;
 #[cfg(test)]
@@ -32,7 +32,8 @@ pub fn compact(value: &Value) -> String {
 /// Receives the finished lines of indented JSON. `None` keeps everything on one line.
 type Printer<'p> = Option<&'p mut dyn FnMut(&str)>;
 
-/// serde_json's printer differs from Go's in its floats and escapes, and would need as much code to configure.
+/// serde_json's printer differs from Go's in its floats and escapes, and would need as much code to
+/// configure.
 fn write_json(value: &Value, line: &mut String, print: &mut Printer<'_>, depth: usize) {
     let new_line = |line: &mut String, print: &mut Printer<'_>, depth: usize| {
         if let Some(print) = print {
@@ -73,8 +74,12 @@ fn write_string(text: &str, line: &mut String, escape_html: bool) {
     for c in text.chars() {
         match c {
             '"' | '\\' => line.extend(['\\', c]),
-            '\x08'..='\n' | '\x0c' | '\r' => line.extend(['\\', char::from(b"btnvfr"[c as usize - 8])]),
-            _ if is_unsafe(c) || escape_html && matches!(c, '<' | '>' | '&') => drop(write!(line, "\\u{:04x}", u32::from(c))),
+            '\x08'..='\n' | '\x0c' | '\r' => {
+                line.extend(['\\', char::from(b"btnvfr"[c as usize - 8])])
+            }
+            _ if is_unsafe(c) || escape_html && matches!(c, '<' | '>' | '&') => {
+                drop(write!(line, "\\u{:04x}", u32::from(c)))
+            }
             _ => line.push(c),
         }
     }
@@ -89,13 +94,15 @@ fn json_number(number: &Number) -> String {
     }
 }
 
-/// Formats a float with the fewest digits that identify it. An exponent outside `positional` is written out, with at least
-/// `exponent_digits` digits.
+/// Formats a float with the fewest digits that identify it. An exponent outside `positional` is
+/// written out, with at least `exponent_digits` digits.
 fn format_float(float: f64, positional: std::ops::Range<i32>, exponent_digits: usize) -> String {
     let scientific = format!("{float:e}");
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or_default();
     match exponent.parse::<i32>() {
-        Ok(exponent) if !positional.contains(&exponent) => format!("{mantissa}e{exponent:+0width$}", width = exponent_digits + 1),
+        Ok(exponent) if !positional.contains(&exponent) => {
+            format!("{mantissa}e{exponent:+0width$}", width = exponent_digits + 1)
+        }
         // kubectl reads -0 as the integer 0.
         _ => (float + 0.0).to_string(),
     }

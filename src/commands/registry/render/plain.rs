@@ -1,4 +1,5 @@
-//! Decides whether a string needs quotes in YAML. Kubernetes reads YAML 1.1, in which `no` is a boolean and `1_000` a number.
+//! Decides whether a string needs quotes in YAML. Kubernetes reads YAML 1.1, in which `no` is a
+//! boolean and `1_000` a number.
 
 use time::{Date, Month};
 
@@ -9,7 +10,11 @@ const KEYWORDS: &str = "y Y yes Yes YES n N no No NO true True TRUE false False 
 /// Returns whether a parser would take part of an unquoted string for syntax, or trim it.
 pub fn has_indicator(text: &str) -> bool {
     match text.as_bytes() {
-        [b'-' | b'?'] | [b'-' | b'?', b' ', ..] | [b'-', b'-', b'-', ..] | [b'.', b'.', b'.', ..] | [.., b' ' | b':'] => true,
+        [b'-' | b'?']
+        | [b'-' | b'?', b' ', ..]
+        | [b'-', b'-', b'-', ..]
+        | [b'.', b'.', b'.', ..]
+        | [.., b' ' | b':'] => true,
         [first, ..] if b" #,[]{}&*!|>'\"%@`".contains(first) => true,
         bytes => bytes.windows(2).any(|pair| matches!(pair, b": " | b" #")),
     }
@@ -20,17 +25,23 @@ pub fn is_typed(text: &str) -> bool {
     match text.as_bytes().first() {
         None => true,
         _ if text.len() <= 5 && KEYWORDS.split(' ').any(|keyword| keyword == text) => true,
-        // Go ignores all underscores, except that after a leading dot each must stand between digits.
+        // Go ignores all underscores, except that after a leading dot each must stand between
+        // digits.
         Some(b'.') if !underscores_separate_digits(text.as_bytes()) => false,
         Some(b'.' | b'+' | b'-' | b'0'..=b'9') => {
-            is_number(&text.replace('_', "")) || is_sexagesimal(text) || timestamp(text.as_bytes()).is_some()
+            is_number(&text.replace('_', ""))
+                || is_sexagesimal(text)
+                || timestamp(text.as_bytes()).is_some()
         }
         Some(_) => false,
     }
 }
 
 fn underscores_separate_digits(text: &[u8]) -> bool {
-    !text.ends_with(b"_") && text.windows(3).all(|three| matches!(three, [b'0'..=b'9', b'_', b'0'..=b'9']) || three[1] != b'_')
+    !text.ends_with(b"_")
+        && text
+            .windows(3)
+            .all(|three| matches!(three, [b'0'..=b'9', b'_', b'0'..=b'9']) || three[1] != b'_')
 }
 
 fn without_sign(text: &str) -> &str {
@@ -56,11 +67,14 @@ fn is_sexagesimal(text: &str) -> bool {
         first.as_bytes().first().is_some_and(u8::is_ascii_digit)
             && is_digits(first)
             && is_digits(fraction)
-            && rest.split(':').all(|part| matches!(part.as_bytes(), [b'0'..=b'9'] | [b'0'..=b'5', b'0'..=b'9']))
+            && rest
+                .split(':')
+                .all(|part| matches!(part.as_bytes(), [b'0'..=b'9'] | [b'0'..=b'5', b'0'..=b'9']))
     })
 }
 
-/// Recognises `2006-1-2`, `2006-1-2 15:4:5.9` and `2006-1-2T15:4:5.9` with a zone. The fraction is optional.
+/// Recognises `2006-1-2`, `2006-1-2 15:4:5.9` and `2006-1-2T15:4:5.9` with a zone. The fraction is
+/// optional.
 fn timestamp(mut text: &[u8]) -> Option<()> {
     let year = take_number(&mut text, 4..=4, b"-")?;
     let month = Month::try_from(take_number(&mut text, 1..=2, b"-")? as u8).ok()?;
@@ -75,7 +89,9 @@ fn timestamp(mut text: &[u8]) -> Option<()> {
     }
     match (separator, text) {
         (b' ', []) | (b'T' | b't', b"Z") => Some(()),
-        (b'T' | b't', [b'+' | b'-', b'0'..=b'2', b'0'..=b'9', b':', b'0'..=b'6', b'0'..=b'9']) => Some(()),
+        (b'T' | b't', [b'+' | b'-', b'0'..=b'2', b'0'..=b'9', b':', b'0'..=b'6', b'0'..=b'9']) => {
+            Some(())
+        }
         _ => None,
     }
 }
@@ -85,8 +101,14 @@ fn count_digits(text: &[u8]) -> usize {
 }
 
 /// Removes a number of `length` digits, and then `end`, from the start of `text`.
-fn take_number(text: &mut &[u8], length: std::ops::RangeInclusive<usize>, end: &[u8]) -> Option<i32> {
+fn take_number(
+    text: &mut &[u8],
+    length: std::ops::RangeInclusive<usize>,
+    end: &[u8],
+) -> Option<i32> {
     let (digits, rest) = text.split_at(count_digits(text));
     *text = rest.strip_prefix(end)?;
-    length.contains(&digits.len()).then(|| digits.iter().fold(0, |sum, digit| sum * 10 + i32::from(digit - b'0')))
+    length
+        .contains(&digits.len())
+        .then(|| digits.iter().fold(0, |sum, digit| sum * 10 + i32::from(digit - b'0')))
 }

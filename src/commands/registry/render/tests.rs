@@ -18,16 +18,26 @@ fn scalar(text: &str) -> String {
 #[test]
 fn collections_are_indented_as_in_kubectl() {
     let value = json!({"b": [{"x": null, "z": [true]}, [1, 2], []], "a": {"c": {}}});
-    assert_eq!(printed(yaml, &value), "a:\n  c: {}\nb:\n- x: null\n  z:\n  - true\n- - 1\n  - 2\n- []");
+    assert_eq!(
+        printed(yaml, &value),
+        "a:\n  c: {}\nb:\n- x: null\n  z:\n  - true\n- - 1\n  - 2\n- []"
+    );
     assert_eq!(compact(&value), r#"{"a":{"c":{}},"b":[{"x":null,"z":[true]},[1,2],[]]}"#);
-    assert_eq!(printed(json, &json!({"a": [1, {}], "b": 2})), "{\n    \"a\": [\n        1,\n        {}\n    ],\n    \"b\": 2\n}");
+    assert_eq!(
+        printed(json, &json!({"a": [1, {}], "b": 2})),
+        "{\n    \"a\": [\n        1,\n        {}\n    ],\n    \"b\": 2\n}"
+    );
 }
 
 #[test]
 fn numbers_are_formatted_as_in_go() {
     let numbers = json!([u64::MAX, 1.0, -0.0, 0.00001, -1.5e-7, 1234567.5, 1e20, 1e21]);
-    assert_eq!(compact(&numbers), "[18446744073709551615,1,0,0.00001,-1.5e-7,1234567.5,100000000000000000000,1e+21]");
-    let expected = "- 18446744073709551615 - 1 - 0 - 1e-05 - -1.5e-07 - 1.2345675e+06 - 1e+20 - 1e+21";
+    assert_eq!(
+        compact(&numbers),
+        "[18446744073709551615,1,0,0.00001,-1.5e-7,1234567.5,100000000000000000000,1e+21]"
+    );
+    let expected =
+        "- 18446744073709551615 - 1 - 0 - 1e-05 - -1.5e-07 - 1.2345675e+06 - 1e+20 - 1e+21";
     assert_eq!(printed(yaml, &numbers).replace('\n', " "), expected);
 }
 
@@ -40,10 +50,37 @@ fn control_characters_are_escaped() {
 
 #[test]
 fn yaml_quotes_only_ambiguous_strings() {
-    for plain in ["web", "-a", "a:b", "a#b", "10.0.0.1", "250m", "12e4567", "1:60", "2026-02-30", "0x", ".9_", "+inf", "it's"] {
+    for plain in [
+        "web",
+        "-a",
+        "a:b",
+        "a#b",
+        "10.0.0.1",
+        "250m",
+        "12e4567",
+        "1:60",
+        "2026-02-30",
+        "0x",
+        ".9_",
+        "+inf",
+        "it's",
+    ] {
         assert_eq!(scalar(plain), plain);
     }
-    for typed in ["", "no", "~", "80", "1_0", "-.5", "1e3", "0x1F", "1:30", "2026-1-2", "2026-01-02T03:04:05.6+01:00", "<<"] {
+    for typed in [
+        "",
+        "no",
+        "~",
+        "80",
+        "1_0",
+        "-.5",
+        "1e3",
+        "0x1F",
+        "1:30",
+        "2026-1-2",
+        "2026-01-02T03:04:05.6+01:00",
+        "<<",
+    ] {
         assert_eq!(scalar(typed), format!("\"{typed}\""));
     }
     for syntax in ["*", "-", "- a", "---", "a: b", "a:", "a #b", " a", "a ", "{}"] {

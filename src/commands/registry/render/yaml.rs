@@ -1,7 +1,7 @@
 //! Prints YAML in kubectl's layout, which is that of Go's `yaml.v2`.
 //!
-//! Rust's YAML libraries order keys, choose quotes and fold long lines differently, so their output cannot be compared with
-//! kubectl's by `diff`.
+//! Rust's YAML libraries order keys, choose quotes and fold long lines differently, so their output
+//! cannot be compared with kubectl's by `diff`.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -61,7 +61,8 @@ impl Writer<'_> {
                 }
             }
             Value::Object(members) if !members.is_empty() => {
-                // The order of keys is not transitive, which `sort` may answer with a panic. A heap does not.
+                // The order of keys is not transitive, which `sort` may answer with a panic. A heap
+                // does not.
                 let mut sorted = BinaryHeap::new();
                 for key in members.keys() {
                     sorted.push(std::cmp::Reverse(Key(key)));
@@ -124,14 +125,18 @@ impl Writer<'_> {
         }
     }
 
-    /// Writes the inside of a plain or quoted scalar. With an `indent`, a long line is broken at a space.
+    /// Writes the inside of a plain or quoted scalar. With an `indent`, a long line is broken at a
+    /// space.
     fn folded(&mut self, text: &str, quote: Option<char>, indent: Option<usize>) {
         let is_double = quote == Some('"');
         for (at, c) in text.char_indices() {
             match (c, indent) {
-                (' ', Some(indent)) if self.column > FOLD_COLUMN && at > 0 && !text[..at].ends_with(' ') => {
+                (' ', Some(indent))
+                    if self.column > FOLD_COLUMN && at > 0 && !text[..at].ends_with(' ') =>
+                {
                     match text.as_bytes().get(at + 1) {
-                        // A parser drops the spaces at the start of a line, unless the first is escaped.
+                        // A parser drops the spaces at the start of a line, unless the first is
+                        // escaped.
                         Some(b' ') if is_double => {
                             self.new_line(indent);
                             self.push('\\');
@@ -140,14 +145,17 @@ impl Writer<'_> {
                         Some(_) => self.new_line(indent),
                     }
                 }
-                _ if is_double && (matches!(c, '"' | '\\') || is_unprintable(c)) => self.write(&escape(c)),
+                _ if is_double && (matches!(c, '"' | '\\') || is_unprintable(c)) => {
+                    self.write(&escape(c))
+                }
                 ('\'', _) if quote == Some('\'') => self.write("''"),
                 _ => self.push(c),
             }
         }
     }
 
-    /// Writes a literal block. Its header gives the indentation if a parser cannot infer that, and the final newlines.
+    /// Writes a literal block. Its header gives the indentation if a parser cannot infer that, and
+    /// the final newlines.
     fn literal(&mut self, text: &str, indent: usize) {
         self.write(if text.starts_with([' ', '\n']) { "|2" } else { "|" });
         let lines = text.strip_suffix('\n');
@@ -163,7 +171,8 @@ impl Writer<'_> {
     }
 }
 
-/// Returns whether a character is escaped. kubectl also escapes those outside the Basic Multilingual Plane.
+/// Returns whether a character is escaped. kubectl also escapes those outside the Basic
+/// Multilingual Plane.
 fn is_unprintable(c: char) -> bool {
     is_unsafe(c) || c == '\u{feff}' || c > '\u{fffd}'
 }
@@ -186,22 +195,28 @@ fn escape(c: char) -> String {
     format!("\\{letter}")
 }
 
-/// Formats a number. kubectl converts JSON to YAML, so a whole number counts as an integer if it fits in 64 bits.
+/// Formats a number. kubectl converts JSON to YAML, so a whole number counts as an integer if it
+/// fits in 64 bits.
 fn yaml_number(number: &Number) -> String {
     let json = json_number(number);
     match number.as_f64() {
-        Some(float) if json.parse::<i64>().is_err() && json.parse::<u64>().is_err() => format_float(float, -4..6, 2),
+        Some(float) if json.parse::<i64>().is_err() && json.parse::<u64>().is_err() => {
+            format_float(float, -4..6, 2)
+        }
         _ => json,
     }
 }
 
-/// A key in kubectl's order: letters follow all other characters, and runs of digits compare as numbers.
+/// A key in kubectl's order: letters follow all other characters, and runs of digits compare as
+/// numbers.
 #[derive(PartialEq, Eq)]
 struct Key<'k>(&'k str);
 
 impl Ord for Key<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
-        let Some(((at, a), b)) = self.0.char_indices().zip(other.0.chars()).find(|((_, a), b)| a != b) else {
+        let Some(((at, a), b)) =
+            self.0.char_indices().zip(other.0.chars()).find(|((_, a), b)| a != b)
+        else {
             return self.0.len().cmp(&other.0.len());
         };
         if a.is_alphabetic() || b.is_alphabetic() {
@@ -212,7 +227,9 @@ impl Ord for Key<'_> {
         let start = i64::from((a == '0' || b == '0') && digits_before.any(|digit| digit != b'0'));
         let number = |key: &str| {
             let digits = key[at..].bytes().take_while(u8::is_ascii_digit);
-            digits.fold((start, 0), |(sum, count), digit| (sum.wrapping_mul(10).wrapping_add((digit - b'0').into()), count + 1))
+            digits.fold((start, 0), |(sum, count), digit| {
+                (sum.wrapping_mul(10).wrapping_add((digit - b'0').into()), count + 1)
+            })
         };
         (number(self.0), a).cmp(&(number(other.0), b))
     }

@@ -25,9 +25,14 @@ pub enum Address {
 }
 
 impl Address {
-    /// The IPAddress object that stands for a cluster IP since Kubernetes 1.33. The API server creates a missing one at once.
+    /// The IPAddress object that stands for a cluster IP since Kubernetes 1.33. The API server
+    /// creates a missing one at once.
     pub fn record(&self) -> Option<Name> {
-        if let Address::ClusterIp(ip) = self { Some(Name::cluster_wide("ipaddresses", &ip.to_string())) } else { None }
+        if let Address::ClusterIp(ip) = self {
+            Some(Name::cluster_wide("ipaddresses", &ip.to_string()))
+        } else {
+            None
+        }
     }
 }
 
@@ -45,21 +50,31 @@ pub fn of_service(service: &Value) -> Vec<Address> {
     let spec = &service["spec"];
     let ports = items(&spec["ports"]);
     let cluster_ips = items(&spec["clusterIPs"]).iter().chain([&spec["clusterIP"]]);
-    let mut addresses = Vec::from_iter(cluster_ips.filter_map(|ip| text(ip).parse().ok()).map(Address::ClusterIp));
-    let node_ports = ports.iter().map(|port| &port["nodePort"]).chain([&spec["healthCheckNodePort"]]);
+    let mut addresses =
+        Vec::from_iter(cluster_ips.filter_map(|ip| text(ip).parse().ok()).map(Address::ClusterIp));
+    let node_ports =
+        ports.iter().map(|port| &port["nodePort"]).chain([&spec["healthCheckNodePort"]]);
     addresses.extend(node_ports.filter_map(Value::as_u64).map(Address::NodePort));
-    let balanced = items(&service["status"]["loadBalancer"]["ingress"]).iter().map(|ingress| &ingress["ip"]);
+    let balanced =
+        items(&service["status"]["loadBalancer"]["ingress"]).iter().map(|ingress| &ingress["ip"]);
     for ip in balanced.chain(items(&spec["externalIPs"])).filter_map(Value::as_str) {
-        let external =
-            |port: &Value| Some(Address::External(format!("{ip}:{}/{}", port["port"].as_u64()?, text(&port["protocol"]))));
+        let external = |port: &Value| {
+            Some(Address::External(format!(
+                "{ip}:{}/{}",
+                port["port"].as_u64()?,
+                text(&port["protocol"])
+            )))
+        };
         addresses.extend(ports.iter().filter_map(external));
     }
     addresses
 }
 
-/// Marks those of `addresses` that are in the range of a `RangeAllocation`. Returns `None` if that changes nothing.
+/// Marks those of `addresses` that are in the range of a `RangeAllocation`. Returns `None` if that
+/// changes nothing.
 ///
-/// The API server repairs its bitmaps only every three minutes, and could give an address to a second Service meanwhile.
+/// The API server repairs its bitmaps only every three minutes, and could give an address to a
+/// second Service meanwhile.
 pub fn allocate(mut allocation: Value, addresses: &[Address]) -> Option<Value> {
     let before = BASE64_STANDARD.decode(text(&allocation["data"])).ok()?;
     // The bitmap is a big-endian number.
@@ -73,24 +88,30 @@ pub fn allocate(mut allocation: Value, addresses: &[Address]) -> Option<Value> {
     (bytes != before).then_some(allocation)
 }
 
-/// The bit of `address` in a `range` such as `30000-32767` or `10.43.0.0/16`. A network's own address has none.
+/// The bit of `address` in a `range` such as `30000-32767` or `10.43.0.0/16`. A network's own
+/// address has none.
 fn offset(range: &str, address: &Address) -> Option<usize> {
     let (offset, size): (u128, u128) = match address {
         Address::NodePort(port) => {
             let (first, last) = range.split_once('-')?;
             let first = first.parse().ok()?;
-            (port.checked_sub(first)?.into(), u128::from(last.parse::<u64>().ok()?.checked_sub(first)?) + 1)
+            (
+                port.checked_sub(first)?.into(),
+                u128::from(last.parse::<u64>().ok()?.checked_sub(first)?) + 1,
+            )
         }
         Address::ClusterIp(ip) => {
             let (network, length) = range.split_once('/')?;
             let length = length.parse().ok()?;
             let (distance, last) = match (ip, network.parse().ok()?) {
-                (IpAddr::V4(ip), IpAddr::V4(network)) => {
-                    (u128::from(ip.to_bits().checked_sub(network.to_bits())?), u128::from(u32::MAX.checked_shr(length)?))
-                }
-                (IpAddr::V6(ip), IpAddr::V6(network)) => {
-                    (ip.to_bits().checked_sub(network.to_bits())?, u128::MAX.checked_shr(length)?.min(0xffff))
-                }
+                (IpAddr::V4(ip), IpAddr::V4(network)) => (
+                    u128::from(ip.to_bits().checked_sub(network.to_bits())?),
+                    u128::from(u32::MAX.checked_shr(length)?),
+                ),
+                (IpAddr::V6(ip), IpAddr::V6(network)) => (
+                    ip.to_bits().checked_sub(network.to_bits())?,
+                    u128::MAX.checked_shr(length)?.min(0xffff),
+                ),
                 _ => return None,
             };
             (distance.checked_sub(1)?, last)
@@ -121,7 +142,9 @@ mod tests {
         ] {
             let marked = allocate(json!({"range": range, "data": "AQ=="}), &addresses);
             assert_eq!(
-                marked.map(|marked| BASE64_STANDARD.decode(text(&marked["data"])).unwrap()).as_deref(),
+                marked
+                    .map(|marked| BASE64_STANDARD.decode(text(&marked["data"])).unwrap())
+                    .as_deref(),
                 expected,
                 "{range}"
             );

@@ -1,4 +1,5 @@
-//! Decides whether one object can return, in which form, and what it needs. This takes the place of the API server's checks.
+//! Decides whether one object can return, in which form, and what it needs. This takes the place of
+//! the API server's checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,11 +28,13 @@ pub type Refusal = String;
 /// How an object depends on another.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Need {
-    /// Its namespace, its definition or its volume. That comes first, and must not change meanwhile.
+    /// Its namespace, its definition or its volume. That comes first, and must not change
+    /// meanwhile.
     Foundation,
     /// That comes first, or the garbage collector deletes the object.
     Owner,
-    /// The Service of a webhook or an API, or a claim that a StatefulSet would replace with an empty one. It must not be left out.
+    /// The Service of a webhook or an API, or a claim that a StatefulSet would replace with an
+    /// empty one. It must not be left out.
     Companion,
 }
 
@@ -51,7 +54,14 @@ pub struct Candidate<'c> {
 impl<'c> Candidate<'c> {
     /// A change of the existing value `put`, which needs nothing.
     pub fn over(put: &'c Version, edited: Option<Vec<u8>>) -> Candidate<'c> {
-        Candidate { put, edited, needs: Vec::new(), addresses: Vec::new(), is_opaque: false, is_removal: false }
+        Candidate {
+            put,
+            edited,
+            needs: Vec::new(),
+            addresses: Vec::new(),
+            is_opaque: false,
+            is_removal: false,
+        }
     }
 }
 
@@ -79,9 +89,14 @@ impl<'a, 'c> Admission<'a, 'c> {
     ) -> Self {
         let mut holders = BTreeMap::new();
         for (name, put) in cluster.past.versions.existing("services") {
-            holders.extend(addresses::of_service(&cluster.object(name, put)).into_iter().map(|address| (address, name)));
+            holders.extend(
+                addresses::of_service(&cluster.object(name, put))
+                    .into_iter()
+                    .map(|address| (address, name)),
+            );
         }
-        let mut resources = Vec::from_iter(cluster.past.versions.names().map(|name| name.resource.as_str()));
+        let mut resources =
+            Vec::from_iter(cluster.past.versions.names().map(|name| name.resource.as_str()));
         resources.dedup();
         Admission {
             cluster,
@@ -95,7 +110,8 @@ impl<'a, 'c> Admission<'a, 'c> {
         }
     }
 
-    /// An existing object gets its value from [`Admission::rescue`], because that depends on which of its owners return.
+    /// An existing object gets its value from [`Admission::rescue`], because that depends on which
+    /// of its owners return.
     pub fn admit(&mut self, deletion: &Deletion<'c>) -> Result<Candidate<'c>, Refusal> {
         let name = deletion.name;
         if let Some(put) = self.cluster.past.versions.current(name) {
@@ -118,8 +134,12 @@ impl<'a, 'c> Admission<'a, 'c> {
         let edited = match name.resource.as_str() {
             "jobs" if !has_finished(name, &object) => return Err(UNFINISHED.to_owned()),
             "pods" if runs_once(&object) => return Err(UNFINISHED.to_owned()),
-            "resourceclaims" if object["status"]["allocation"].is_object() => return Err("the device may be in use".to_owned()),
-            VOLUMES if is_reclaimed(&object) => return Err("the files would be deleted with the claim".to_owned()),
+            "resourceclaims" if object["status"]["allocation"].is_object() => {
+                return Err("the device may be in use".to_owned());
+            }
+            VOLUMES if is_reclaimed(&object) => {
+                return Err("the files would be deleted with the claim".to_owned());
+            }
             "pods" => Some(as_new_pod(object, deletion.begun_by)),
             "cronjobs" if !deletion.is_exact() => self.with_missed_runs(object, deletion),
             CLAIMS => self.bind(object, put.until, &mut candidate.needs)?,
@@ -133,7 +153,8 @@ impl<'a, 'c> Admission<'a, 'c> {
         Ok(candidate)
     }
 
-    /// The value that takes `deletion` back while the `candidates` return, or `None` if the object has it.
+    /// The value that takes `deletion` back while the `candidates` return, or `None` if the object
+    /// has it.
     pub fn rescue(
         &mut self,
         deletion: &Deletion<'c>,
@@ -143,7 +164,9 @@ impl<'a, 'c> Admission<'a, 'c> {
         let object = cluster.current(deletion.name).unwrap_or_default();
         let mut kept = Vec::new();
         for reference in items(&object["metadata"]["ownerReferences"]) {
-            if self.owner(deletion.name, reference).is_some_and(|owner| candidates.contains_key(owner) || cluster.is_live(owner))
+            if self
+                .owner(deletion.name, reference)
+                .is_some_and(|owner| candidates.contains_key(owner) || cluster.is_live(owner))
             {
                 kept.push(reference);
             }
@@ -155,7 +178,8 @@ impl<'a, 'c> Admission<'a, 'c> {
     fn check_release(&self, deletion: &Deletion<'c>) -> Result<(), Refusal> {
         let is_new = |record: &Name| {
             let current = self.cluster.past.versions.current(record);
-            current.is_some_and(|put| put.created > deletion.intact_at()) && !self.returned.contains(record)
+            current.is_some_and(|put| put.created > deletion.intact_at())
+                && !self.returned.contains(record)
         };
         if records_beside(self.cluster, deletion.name).iter().any(|(record, _)| is_new(record)) {
             return Err("Helm has installed the release again".to_owned());
@@ -163,15 +187,23 @@ impl<'a, 'c> Admission<'a, 'c> {
         Ok(())
     }
 
-    fn foundations(&mut self, name: &Name, object: &Value) -> Result<Vec<(&'c Name, Need)>, Refusal> {
+    fn foundations(
+        &mut self,
+        name: &Name,
+        object: &Value,
+    ) -> Result<Vec<(&'c Name, Need)>, Refusal> {
         let mut needs = Vec::new();
         if !name.namespace.is_empty() {
-            needs.push((self.known(&Name::cluster_wide(NAMESPACES, &name.namespace))?, Need::Foundation));
+            needs.push((
+                self.known(&Name::cluster_wide(NAMESPACES, &name.namespace))?,
+                Need::Foundation,
+            ));
         }
         if let Some(definition) = name.definition() {
             let definition = self.known(&definition)?;
             if !self.custom_types.contains_key(definition) {
-                let types = CustomTypes::of(&self.future(definition).ok_or_else(|| is_gone(definition))?);
+                let types =
+                    CustomTypes::of(&self.future(definition).ok_or_else(|| is_gone(definition))?);
                 self.custom_types.insert(definition, types);
             }
             self.custom_types[definition].check(name, object)?;
@@ -183,32 +215,59 @@ impl<'a, 'c> Admission<'a, 'c> {
     fn needs(&mut self, name: &Name, object: &Value) -> Result<Vec<(&'c Name, Need)>, Refusal> {
         let mut needs = self.foundations(name, object)?;
         for reference in items(&object["metadata"]["ownerReferences"]) {
-            let missing =
-                || format!("the owner, {} {}, is gone or was created again", text(&reference["kind"]), text(&reference["name"]));
+            let missing = || {
+                format!(
+                    "the owner, {} {}, is gone or was created again",
+                    text(&reference["kind"]),
+                    text(&reference["name"])
+                )
+            };
             needs.push((self.owner(name, reference).ok_or_else(missing)?, Need::Owner));
         }
         for service in backends(name, object).into_iter().filter(|service| service.is_object()) {
             needs.push((
-                self.known(&Name::new("services", text(&service["namespace"]), text(&service["name"])))?,
+                self.known(&Name::new(
+                    "services",
+                    text(&service["namespace"]),
+                    text(&service["name"]),
+                ))?,
                 Need::Companion,
             ));
         }
         for template in items(&object["spec"]["volumeClaimTemplates"]) {
-            let stem = Name::new(CLAIMS, &name.namespace, &format!("{}-{}-", text(&template["metadata"]["name"]), name.name));
-            let is_own = |claim: &&Name| claim.namespace == stem.namespace && claim.name.starts_with(&stem.name);
+            let stem = Name::new(
+                CLAIMS,
+                &name.namespace,
+                &format!("{}-{}-", text(&template["metadata"]["name"]), name.name),
+            );
+            let is_own = |claim: &&Name| {
+                claim.namespace == stem.namespace && claim.name.starts_with(&stem.name)
+            };
             let claims = self.cluster.past.versions.names_from(stem.clone()).take_while(is_own);
-            needs.extend(claims.filter(|claim| self.wanted.contains_key(claim)).map(|claim| (claim, Need::Companion)));
+            needs.extend(
+                claims
+                    .filter(|claim| self.wanted.contains_key(claim))
+                    .map(|claim| (claim, Need::Companion)),
+            );
         }
         Ok(needs)
     }
 
     fn known(&self, name: &Name) -> Result<&'c Name, Refusal> {
-        self.cluster.past.versions.generations(name).next().map(|generation| generation.name).ok_or_else(|| is_gone(name))
+        self.cluster
+            .past
+            .versions
+            .generations(name)
+            .next()
+            .map(|generation| generation.name)
+            .ok_or_else(|| is_gone(name))
     }
 
     /// The object as it will be after the undo, unless it is left out.
     fn future(&self, name: &Name) -> Option<Value> {
-        self.cluster.current(name).or_else(|| Some(self.cluster.object(name, self.wanted.get(name)?.intact?)))
+        self.cluster
+            .current(name)
+            .or_else(|| Some(self.cluster.object(name, self.wanted.get(name)?.intact?)))
     }
 
     /// A reference has the owner's kind, but neither its resource nor its scope.
@@ -218,19 +277,28 @@ impl<'a, 'c> Admission<'a, 'c> {
             return Some(owner);
         }
         let is_owner = |name: &Name| match self.future(name) {
-            Some(Value::Null) => names::built_in(&text(&reference["kind"]).to_lowercase()) == Some(&name.resource),
+            Some(Value::Null) => {
+                names::built_in(&text(&reference["kind"]).to_lowercase()) == Some(&name.resource)
+            }
             object => object.is_some_and(|object| uid(&object) == wanted_uid),
         };
         let scopes = [dependent.namespace.as_str(), ""];
-        let mut names =
-            self.resources.iter().flat_map(|resource| scopes.map(|scope| Name::new(resource, scope, text(&reference["name"]))));
+        let mut names = self.resources.iter().flat_map(|resource| {
+            scopes.map(|scope| Name::new(resource, scope, text(&reference["name"])))
+        });
         let owner = self.known(&names.find(is_owner)?).ok()?;
         self.owners.insert(wanted_uid.to_owned(), owner);
         Some(owner)
     }
 
-    /// Returns the claim to write instead, if it has lost its files. A retained volume still has the claim's UID, and binds again.
-    fn bind(&self, mut claim: Value, intact_at: i64, needs: &mut Vec<(&'c Name, Need)>) -> Result<Option<Value>, Refusal> {
+    /// Returns the claim to write instead, if it has lost its files. A retained volume still has
+    /// the claim's UID, and binds again.
+    fn bind(
+        &self,
+        mut claim: Value,
+        intact_at: i64,
+        needs: &mut Vec<(&'c Name, Need)>,
+    ) -> Result<Option<Value>, Refusal> {
         let Some(name) = volume_of(&claim) else { return Ok(None) };
         let Some(volume) = self.future(&name) else {
             unbind_claim(&mut claim);
@@ -238,18 +306,32 @@ impl<'a, 'c> Admission<'a, 'c> {
         };
         let holder = &volume["spec"]["claimRef"];
         let differs = |field: &&str| {
-            holder[field].is_string() && claim["metadata"][field].is_string() && holder[field] != claim["metadata"][field]
+            holder[field].is_string()
+                && claim["metadata"][field].is_string()
+                && holder[field] != claim["metadata"][field]
         };
         if ["namespace", "name", "uid"].iter().any(differs) {
             return Err(format!("{name} belongs to another claim now"));
         }
-        if is_reclaimed(&volume) && holder["uid"].is_string() || is_terminating(&volume) && !self.wanted.contains_key(&name) {
-            return Err(format!("{name} is about to be deleted with its files. {}, and repeat this", advice_to_retain(&name)));
+        if is_reclaimed(&volume) && holder["uid"].is_string()
+            || is_terminating(&volume) && !self.wanted.contains_key(&name)
+        {
+            return Err(format!(
+                "{name} is about to be deleted with its files. {}, and repeat this",
+                advice_to_retain(&name)
+            ));
         }
         needs.push((self.known(&name)?, Need::Foundation));
         // A new volume may have the name of one that was reclaimed.
-        let own = self.cluster.past.versions.generations(&name).find(|generation| generation.gone_by > Some(intact_at));
-        Ok(own.is_some_and(|own| is_reclaimed(&self.cluster.object(&name, own.last()))).then_some(claim))
+        let own = self
+            .cluster
+            .past
+            .versions
+            .generations(&name)
+            .find(|generation| generation.gone_by > Some(intact_at));
+        Ok(own
+            .is_some_and(|own| is_reclaimed(&self.cluster.object(&name, own.last())))
+            .then_some(claim))
     }
 
     fn reserve(&mut self, name: &'c Name, service: &Value) -> Result<Vec<Address>, Refusal> {
@@ -260,7 +342,9 @@ impl<'a, 'c> Admission<'a, 'c> {
             }
             let record = address.record().and_then(|record| self.cluster.current(&record));
             let parent = record.as_ref().map(|record| &record["spec"]["parentRef"]);
-            if parent.is_some_and(|parent| parent["namespace"] != name.namespace || parent["name"] != name.name) {
+            if parent.is_some_and(|parent| {
+                parent["namespace"] != name.namespace || parent["name"] != name.name
+            }) {
                 return Err(format!("the {address} is allocated again"));
             }
         }
@@ -287,7 +371,10 @@ pub fn volume_of(claim: &Value) -> Option<Name> {
 /// A sentence, without its full stop, for a volume whose files may still exist.
 pub fn advice_to_retain(volume: &Name) -> String {
     let patch = r#"{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}"#;
-    format!("To keep what is left, run `kubectl patch pv {} -p '{patch}'` now", shell_argument(&volume.name))
+    format!(
+        "To keep what is left, run `kubectl patch pv {} -p '{patch}'` now",
+        shell_argument(&volume.name)
+    )
 }
 
 /// The references to the Services that the API server calls on behalf of `object`.
@@ -296,13 +383,17 @@ fn backends<'o>(name: &Name, object: &'o Value) -> Vec<&'o Value> {
         "apiservices" => vec![&object["spec"]["service"]],
         DEFINITIONS => vec![&object["spec"]["conversion"]["webhook"]["clientConfig"]["service"]],
         "mutatingwebhookconfigurations" | "validatingwebhookconfigurations" => {
-            items(&object["webhooks"]).iter().map(|webhook| &webhook["clientConfig"]["service"]).collect()
+            items(&object["webhooks"])
+                .iter()
+                .map(|webhook| &webhook["clientConfig"]["service"])
+                .collect()
         }
         _ => Vec::new(),
     }
 }
 
-/// A kubelet remembers the UID of a Pod that has ended, and another Pod may have its address and its place on the node.
+/// A kubelet remembers the UID of a Pod that has ended, and another Pod may have its address and
+/// its place on the node.
 fn as_new_pod(mut pod: Value, deleted_at: i64) -> Value {
     let new_uid = format!("{}{deleted_at:012x}", uid(&pod).get(..UID_STEM).unwrap_or_default());
     set(&mut pod["metadata"], "uid", &new_uid);

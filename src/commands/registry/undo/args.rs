@@ -8,7 +8,8 @@ use super::super::{View, names};
 use super::mistakes::Query;
 use crate::terminal::{Consent, Exit};
 
-/// Bring deleted or terminating Kubernetes objects back. Without a name, list the last day's deletions to choose from.
+/// Bring deleted or terminating Kubernetes objects back. Without a name, list the last day's
+/// deletions to choose from.
 #[derive(ArgsInfo, FromArgs)]
 #[argh(
     example = "sudo {command_name}\nsudo {command_name} -n shop --dry-run\nsudo {command_name} deployment shop/web --yes\n\
@@ -24,7 +25,8 @@ pub struct Undo {
     /// undo the last deletion in this namespace, or look for NAME there
     #[argh(option, short = 'n')]
     namespace: Option<String>,
-    /// undo the deletions since a revision, a time (14:30) or an age (10m); without a name, --yes takes them all
+    /// undo the deletions since a revision, a time (14:30) or an age (10m); without a name, --yes
+    /// takes them all
     #[argh(option, arg_name = "moment")]
     since: Option<At>,
     /// the same as --since
@@ -74,12 +76,25 @@ impl Undo {
             )
         };
         // An unset variable must not select a default.
-        if self.object.len() > 2 || self.object.iter().chain(&self.namespace).any(String::is_empty) {
+        if self.object.len() > 2 || self.object.iter().chain(&self.namespace).any(String::is_empty)
+        {
             return Err(usage());
         }
-        let object = if self.object.is_empty() { None } else { Some(Target::parse(&self.object, "undo").map_err(|_| usage())?) };
-        let query = Query { object, namespace: self.namespace.as_deref().unwrap_or_default(), since: self.since.or(self.at) };
+        let object = if self.object.is_empty() {
+            None
+        } else {
+            Some(Target::parse(&self.object, "undo").map_err(|_| usage())?)
+        };
+        let query = Query {
+            object,
+            namespace: self.namespace.as_deref().unwrap_or_default(),
+            since: self.since.or(self.at),
+        };
         let lacks_subject = self.yes && !query.has_name() && query.since.is_none();
-        if lacks_subject || self.since.is_some() && self.at.is_some() { Err(usage()) } else { Ok(query) }
+        if lacks_subject || self.since.is_some() && self.at.is_some() {
+            Err(usage())
+        } else {
+            Ok(query)
+        }
     }
 }

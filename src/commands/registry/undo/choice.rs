@@ -32,18 +32,26 @@ impl Command<'_> {
         Ok(is_read)
     }
 
-    /// Finds the named mistake. The backups take long to read, so the search goes back only as far as necessary.
+    /// Finds the named mistake. The backups take long to read, so the search goes back only as far
+    /// as necessary.
     pub fn find(&mut self, query: &Query<'_>) -> Result<Mistake> {
-        let select = |cluster: &Cluster<'_>| mistakes::select(cluster, &deletions::find(cluster), query);
+        let select =
+            |cluster: &Cluster<'_>| mistakes::select(cluster, &deletions::find(cluster), query);
         let mut found = select(&self.cluster);
-        let steps =
-            if query.since.is_some() { vec![query.since] } else { vec![Some(At::Time(system_time() - DEFAULT_SPAN)), None] };
+        let steps = if query.since.is_some() {
+            vec![query.since]
+        } else {
+            vec![Some(At::Time(system_time() - DEFAULT_SPAN)), None]
+        };
         let mut searched_from = i64::MAX;
         for since in steps {
             let past = &self.cluster.past;
             let start = past.versions.start();
-            let is_whole = |first| start == 1 || first >= searched_from || past.clock.has_pause(start, first);
-            if found.as_ref().is_some_and(|mistake| is_whole(first_revision(past, mistake, query.since)))
+            let is_whole =
+                |first| start == 1 || first >= searched_from || past.clock.has_pause(start, first);
+            if found
+                .as_ref()
+                .is_some_and(|mistake| is_whole(first_revision(past, mistake, query.since)))
                 || !self.read_backups(since)?
             {
                 break;
@@ -53,8 +61,11 @@ impl Command<'_> {
         }
         let past = &self.cluster.past;
         past.values.check()?;
-        print_warnings(&past.describe_unseen(found.as_ref().map_or(0, |mistake| first_revision(past, mistake, query.since))));
-        let when = query.since.map_or(String::new(), |at| format!(" of something that existed at {at}"));
+        print_warnings(&past.describe_unseen(
+            found.as_ref().map_or(0, |mistake| first_revision(past, mistake, query.since)),
+        ));
+        let when =
+            query.since.map_or(String::new(), |at| format!(" of something that existed at {at}"));
         if let Some(since) = query.since {
             past.announce(since);
         }
@@ -62,8 +73,13 @@ impl Command<'_> {
             if let Some(ignored) = mistakes::ignored(&self.cluster, query) {
                 return Err(report::never_returns(ignored, past.view));
             }
-            let cause = format!("found no such deletion{when}, in the changes since {}", past.describe(past.versions.start()));
-            return Err(failure(cause).unchanged().remedy("To list the deletions, run: sudo bramble undo"));
+            let cause = format!(
+                "found no such deletion{when}, in the changes since {}",
+                past.describe(past.versions.start())
+            );
+            return Err(failure(cause)
+                .unchanged()
+                .remedy("To list the deletions, run: sudo bramble undo"));
         };
         if query.object.is_some() {
             return Ok(found);
@@ -82,7 +98,11 @@ impl Command<'_> {
         let since = since.unwrap_or(At::Time(system_time() - DEFAULT_SPAN));
         let has_backups = self.read_backups(Some(since))?;
         let cluster = &self.cluster;
-        let after = if is_given { cluster.past.announce(since) } else { cluster.past.clock.last_before(since) };
+        let after = if is_given {
+            cluster.past.announce(since)
+        } else {
+            cluster.past.clock.last_before(since)
+        };
         let deletions = deletions::find(cluster);
         let found = mistakes::list(cluster, &deletions, after);
         cluster.past.values.check()?;
@@ -91,7 +111,12 @@ impl Command<'_> {
             let mut listing = Listing::new(&["time", "name", "objects", "revision"]);
             for (mistake, count) in found {
                 let time = format_time(report::date(cluster, mistake.begun_by));
-                listing.push(vec![time, mistake.title, count.to_string(), mistake.intact_at.to_string()]);
+                listing.push(vec![
+                    time,
+                    mistake.title,
+                    count.to_string(),
+                    mistake.intact_at.to_string(),
+                ]);
             }
             listing.show(&mut out)?;
             return Ok(None);
@@ -99,12 +124,21 @@ impl Command<'_> {
         print_lines("", report::deleted_nodes(cluster, after));
         if found.is_empty() {
             let start = cluster.past.describe(after.max(cluster.past.versions.start()));
-            let more = if has_backups { "To look further back, add an age such as --since 7d" } else { "No backup was searched" };
+            let more = if has_backups {
+                "To look further back, add an age such as --since 7d"
+            } else {
+                "No backup was searched"
+            };
             println_escaped!("Found nothing to undo since {start}. {more}.");
             return Ok(None);
         }
         for (index, (mistake, count)) in found.iter().enumerate() {
-            println_escaped!("{}) {}, {}", terminal::label(index), report::headline(cluster, mistake), report::objects(*count));
+            println_escaped!(
+                "{}) {}, {}",
+                terminal::label(index),
+                report::headline(cluster, mistake),
+                report::objects(*count)
+            );
         }
         if !self.consent.can_ask() {
             println_lossy!(
@@ -112,14 +146,21 @@ impl Command<'_> {
             );
             return Ok(None);
         }
-        let chosen = pick(&deletions, &Vec::from_iter(found.into_iter().map(|(mistake, _)| mistake)))?;
-        let chosen = self.separate(&deletions, chosen, &Query { object: None, namespace: "", since: None })?;
+        let chosen =
+            pick(&deletions, &Vec::from_iter(found.into_iter().map(|(mistake, _)| mistake)))?;
+        let chosen =
+            self.separate(&deletions, chosen, &Query { object: None, namespace: "", since: None })?;
         self.catch_up()?;
         Ok(Some(chosen))
     }
 
     /// Lets the operator choose among the deletions that only a gap in the history has merged.
-    fn separate(&self, deletions: &[Deletion<'_>], mistake: Mistake, query: &Query<'_>) -> Result<Mistake> {
+    fn separate(
+        &self,
+        deletions: &[Deletion<'_>],
+        mistake: Mistake,
+        query: &Query<'_>,
+    ) -> Result<Mistake> {
         let cluster = &self.cluster;
         let after = match query.since {
             None => i64::MAX,
@@ -140,7 +181,10 @@ impl Command<'_> {
         }
         let view = cluster.past.view;
         for part in &parts {
-            println_escaped!("  {} --yes", report::undo_command(part.roots()[0], part.intact_at, view));
+            println_escaped!(
+                "  {} --yes",
+                report::undo_command(part.roots()[0], part.intact_at, view)
+            );
         }
         let all = report::since_command(query.namespace, mistake.intact_at, view);
         Err(failure("it is unknown which of these were the mistake")
@@ -148,20 +192,27 @@ impl Command<'_> {
             .remedy(format!("Run the lines that you want, or for all: {all} --yes")))
     }
 
-    /// Warns of the other deletions at the moment of `mistake`. Returns the error with which a script learns of them, unless it
-    /// has excluded them by a name or a moment.
+    /// Warns of the other deletions at the moment of `mistake`. Returns the error with which a
+    /// script learns of them, unless it has excluded them by a name or a moment.
     pub fn mention_neighbours(&self, mistake: &Mistake, query: &Query<'_>) -> Option<CommandError> {
         let deletions = deletions::find(&self.cluster);
         let is_whole_namespace = query.object.is_none() && !query.namespace.is_empty();
-        let namespaces = if is_whole_namespace { [query.namespace].into() } else { mistake.namespaces() };
+        let namespaces =
+            if is_whole_namespace { [query.namespace].into() } else { mistake.namespaces() };
         let mut error = None;
         for namespace in namespaces {
             let others = mistake.neighbours(&self.cluster, &deletions, namespace);
-            let Some(since) = others.iter().map(|other| other.intact_at().min(mistake.intact_at)).min() else { continue };
+            let Some(since) =
+                others.iter().map(|other| other.intact_at().min(mistake.intact_at)).min()
+            else {
+                continue;
+            };
             let names = enumerate(&Vec::from_iter(others.iter().map(|other| other.name)));
             let command = report::since_command(namespace, since, self.cluster.past.view);
-            let problem = failure(format!("this undo does not cover {names}, deleted within about 20 s of it"))
-                .remedy(format!("To undo it all, run: {command}"));
+            let problem = failure(format!(
+                "this undo does not cover {names}, deleted within about 20 s of it"
+            ))
+            .remedy(format!("To undo it all, run: {command}"));
             println_escaped!("Warning: {problem}");
             error = Some(problem);
         }
@@ -175,13 +226,18 @@ impl Command<'_> {
             let is_chosen = other.roots().iter().any(|root| chosen.roots().contains(root));
             if !is_chosen && other.roots().iter().any(|root| root.belongs_to(namespace)) {
                 let headline = report::headline(&self.cluster, &other);
-                println_escaped!("Also deleted: {headline}. To include that, use --since {}.", other.intact_at);
+                println_escaped!(
+                    "Also deleted: {headline}. To include that, use --since {}.",
+                    other.intact_at
+                );
             }
         }
     }
 }
 
 fn pick(deletions: &[Deletion<'_>], mistakes: &[Mistake]) -> Result<Mistake> {
-    let chosen = Vec::from_iter(terminal::choose_several(mistakes.len())?.into_iter().map(|index| &mistakes[index]));
+    let chosen = Vec::from_iter(
+        terminal::choose_several(mistakes.len())?.into_iter().map(|index| &mistakes[index]),
+    );
     Ok(Mistake::union(deletions, &chosen).expect("the mistakes consist of these deletions"))
 }

@@ -24,7 +24,10 @@ impl Cluster<'_> {
     /// The object that `put` has written. It is null if it cannot be decoded or decrypted.
     pub fn object(&self, name: &Name, put: &Version) -> Value {
         let bytes = self.bytes(put);
-        let plain = self.keyring.as_ref().and_then(|keyring| keyring.open(name, &self.past.view.prefix, &bytes));
+        let plain = self
+            .keyring
+            .as_ref()
+            .and_then(|keyring| keyring.open(name, &self.past.view.prefix, &bytes));
         decode(&plain.unwrap_or(bytes)).unwrap_or_default()
     }
 
@@ -35,7 +38,9 @@ impl Cluster<'_> {
     /// Whether the object exists, and is not terminating.
     pub fn is_live(&self, name: &Name) -> bool {
         let current = self.past.versions.current(name);
-        current.is_some_and(|put| !put.value.may_be_terminating || !is_terminating(&self.object(name, put)))
+        current.is_some_and(|put| {
+            !put.value.may_be_terminating || !is_terminating(&self.object(name, put))
+        })
     }
 
     /// The object as it is now.

@@ -1,4 +1,5 @@
-//! Decides how the controller manager can be restarted, so that it forgets the deletions that it has seen.
+//! Decides how the controller manager can be restarted, so that it forgets the deletions that it
+//! has seen.
 
 use std::time::Duration;
 
@@ -16,7 +17,8 @@ use crate::terminal::Result;
 
 /// An API server renews its Lease every 10 seconds.
 const MAX_API_SERVER_LEASE_AGE: Duration = Duration::from_secs(60);
-/// An older Lease is left from an election that has been turned off. A kubelet delays a restart by up to five minutes.
+/// An older Lease is left from an election that has been turned off. A kubelet delays a restart by
+/// up to five minutes.
 const MAX_ELECTION_LEASE_AGE: Duration = Duration::from_secs(360);
 
 /// The way to write while no controller manager runs.
@@ -37,7 +39,8 @@ pub enum Restart {
 pub struct ControlPlane {
     /// The number of running API servers.
     api_servers: usize,
-    /// The [`election::exit_time`], if the controller managers hold an election whose Lease can be rewritten.
+    /// The [`election::exit_time`], if the controller managers hold an election whose Lease can be
+    /// rewritten.
     election: Option<Duration>,
     k3s: Option<LocalServer>,
     /// Whether an undo was interrupted while the controller manager may have been stopped.
@@ -52,15 +55,25 @@ impl ControlPlane {
         let mut plane = ControlPlane::default();
         let mut api_server_renewal = None;
         let mut election = Value::Null;
-        source.list(&Keys::under(&format!("{}kube-system/", names::path("leases", prefix))), 0, &mut |write| {
-            let Some((name, lease)) = Name::parse(&write.kv.key, prefix).zip(decode(&write.kv.value).ok()) else { return Ok(()) };
-            if name.name.starts_with("apiserver-") {
-                api_server_renewal = api_server_renewal.max(time(&lease["spec"]["renewTime"]));
-            } else if name == election::lease_name() && encode(lease.clone(), &write.kv.value).is_ok() {
-                election = lease;
-            }
-            Ok(())
-        })?;
+        source.list(
+            &Keys::under(&format!("{}kube-system/", names::path("leases", prefix))),
+            0,
+            &mut |write| {
+                let Some((name, lease)) =
+                    Name::parse(&write.kv.key, prefix).zip(decode(&write.kv.value).ok())
+                else {
+                    return Ok(());
+                };
+                if name.name.starts_with("apiserver-") {
+                    api_server_renewal = api_server_renewal.max(time(&lease["spec"]["renewTime"]));
+                } else if name == election::lease_name()
+                    && encode(lease.clone(), &write.kv.value).is_ok()
+                {
+                    election = lease;
+                }
+                Ok(())
+            },
+        )?;
         source.list(&Keys::under(&names::path("masterleases", prefix)), 0, &mut |_| {
             plane.api_servers += 1;
             Ok(())
@@ -77,8 +90,13 @@ impl ControlPlane {
             plane.is_interrupted = election::is_held_by_undo(&election);
         }
         if prefix == PREFIX {
-            plane.k3s =
-                LocalServer::of_store(source.get(&election::lease_name().key(prefix), 0)?.header.unwrap_or_default().cluster_id);
+            plane.k3s = LocalServer::of_store(
+                source
+                    .get(&election::lease_name().key(prefix), 0)?
+                    .header
+                    .unwrap_or_default()
+                    .cluster_id,
+            );
         }
         Ok(plane)
     }
@@ -86,7 +104,8 @@ impl ControlPlane {
     pub fn restart(&self) -> Restart {
         let sole_server = if self.api_servers <= 1 { self.k3s } else { None };
         // Its settings overrule a Lease from before a switch.
-        let election = if sole_server.is_some_and(|k3s| !k3s.holds_election) { None } else { self.election };
+        let election =
+            if sole_server.is_some_and(|k3s| !k3s.holds_election) { None } else { self.election };
         match (election, sole_server) {
             (Some(exit_time), _) if self.api_servers > 0 => Restart::Election(exit_time),
             (_, Some(k3s)) if k3s.is_stopped && !self.is_interrupted => Restart::AlreadyStopped,
@@ -118,7 +137,8 @@ mod tests {
             (1, None, None, false, Unavailable),
             (0, Some(time), None, false, AlreadyStopped),
         ] {
-            let plane = ControlPlane { api_servers, election, k3s, is_interrupted, has_plain_leases: true };
+            let plane =
+                ControlPlane { api_servers, election, k3s, is_interrupted, has_plain_leases: true };
             assert_eq!(plane.restart(), expected, "{api_servers} {election:?} {k3s:?}");
         }
     }

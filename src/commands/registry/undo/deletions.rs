@@ -6,16 +6,20 @@ use serde_json::Value;
 
 use super::super::fields::{items, text};
 use super::super::lifecycle::{
-    has_finished, helm_record, is_bookkeeping, is_namespace_default, is_reclaimed, is_released, is_terminating, is_uninstalling,
+    has_finished, helm_record, is_bookkeeping, is_namespace_default, is_reclaimed, is_released,
+    is_terminating, is_uninstalling,
 };
 use super::super::names::{CLAIMS, DEFINITIONS, NAMESPACES, Name, VOLUMES};
 use super::super::past::{Generation, Version};
 use super::cluster::{Cluster, uid};
 
-/// The resources that their controller creates again. What else an operator owns may hold state, so it returns.
-const RECREATED: [&str; 6] = ["pods", "replicasets", "controllerrevisions", "endpointslices", "endpoints", "resourceclaims"];
+/// The resources that their controller creates again. What else an operator owns may hold state, so
+/// it returns.
+const RECREATED: [&str; 6] =
+    ["pods", "replicasets", "controllerrevisions", "endpointslices", "endpoints", "resourceclaims"];
 /// The labels of objects that a controller maintains without owning them.
-const MAINTAINED_LABELS: [&str; 2] = ["kube-aggregator.kubernetes.io/automanaged", "svccontroller.k3s.cattle.io/svcname"];
+const MAINTAINED_LABELS: [&str; 2] =
+    ["kube-aggregator.kubernetes.io/automanaged", "svccontroller.k3s.cattle.io/svcname"];
 /// k3s uninstalls a release when the object of this resource with its name is deleted.
 pub const K3S_CHARTS: &str = "helmcharts.helm.cattle.io";
 
@@ -24,7 +28,8 @@ pub struct Deletion<'c> {
     pub name: &'c Name,
     /// The revision that created the object.
     pub created: i64,
-    /// That revision, or the one at which an earlier deletion was taken back. With the name, it identifies this deletion.
+    /// That revision, or the one at which an earlier deletion was taken back. With the name, it
+    /// identifies this deletion.
     pub since: i64,
     /// The last known value before the deletion began.
     pub intact: Option<&'c Version>,
@@ -63,12 +68,15 @@ impl Deletion<'_> {
 
     /// Whether the object is not as it was before.
     pub fn is_open(&self, cluster: &Cluster<'_>) -> bool {
-        !self.was_undone() && (self.ended_by.is_none() || self.is_replaced || !cluster.exists(self.name))
+        !self.was_undone()
+            && (self.ended_by.is_none() || self.is_replaced || !cluster.exists(self.name))
     }
 
     /// Whether this object is the namespace, the definition or an owner of `part`.
     pub fn contains(&self, part: &Deletion<'_>) -> bool {
-        part.links().into_iter().any(|link| link == Link::Owner(&self.uid) || Some(link) == self.as_container())
+        part.links()
+            .into_iter()
+            .any(|link| link == Link::Owner(&self.uid) || Some(link) == self.as_container())
     }
 
     /// Whether every write up to the deletion is known.
@@ -86,9 +94,13 @@ pub fn find<'c>(cluster: &'c Cluster<'_>) -> Vec<Deletion<'c>> {
         let first = deletions.len();
         let generations = Vec::from_iter(versions.generations(name));
         for (at, generation) in generations.iter().enumerate().rev() {
-            let is_marked = |put: &Version| put.value.may_be_terminating && is_terminating(&cluster.object(name, put));
+            let is_marked = |put: &Version| {
+                put.value.may_be_terminating && is_terminating(&cluster.object(name, put))
+            };
             // Only an undo makes an object stop terminating.
-            let episodes = Vec::from_iter(generation.puts.chunk_by(|put, next| !is_marked(put) || is_marked(next)));
+            let episodes = Vec::from_iter(
+                generation.puts.chunk_by(|put, next| !is_marked(put) || is_marked(next)),
+            );
             for (number, puts) in episodes.iter().enumerate().rev() {
                 let since = if number == 0 { puts[0].created } else { puts[0].revision };
                 let taken_back_by = episodes.get(number + 1).map(|next| next[0].revision);
@@ -103,7 +115,8 @@ pub fn find<'c>(cluster: &'c Cluster<'_>) -> Vec<Deletion<'c>> {
             }
             if at > 0 {
                 let first = &generation.puts[0];
-                later_identities.push((identity(&cluster.object(name, first), first), first.created));
+                later_identities
+                    .push((identity(&cluster.object(name, first), first), first.created));
             }
         }
         deletions[first..].reverse();
@@ -125,7 +138,10 @@ pub fn root_of(deletions: &[Deletion<'_>], index: usize) -> usize {
 
 /// The index of the last deletion of `name`.
 pub fn last_of(deletions: &[Deletion<'_>], name: &Name) -> Option<usize> {
-    deletions.partition_point(|deletion| deletion.name <= name).checked_sub(1).filter(|at| deletions[*at].name == name)
+    deletions
+        .partition_point(|deletion| deletion.name <= name)
+        .checked_sub(1)
+        .filter(|at| deletions[*at].name == name)
 }
 
 /// Whether Kubernetes creates the object again, or has no more use for it.
@@ -140,18 +156,27 @@ pub fn is_derived(cluster: &Cluster<'_>, name: &Name, object: &Value) -> bool {
     };
     let has_selector = |service: Value| service["spec"]["selector"].is_object();
     match name.resource.as_str() {
-        _ if is_bookkeeping(name) || items(&metadata["ownerReferences"]).iter().any(recreates) => true,
+        _ if is_bookkeeping(name) || items(&metadata["ownerReferences"]).iter().any(recreates) => {
+            true
+        }
         _ if MAINTAINED_LABELS.iter().any(|label| metadata["labels"][label].is_string()) => true,
-        "endpoints" => cluster.last_known(&Name::new("services", &name.namespace, &name.name)).is_some_and(has_selector),
+        "endpoints" => cluster
+            .last_known(&Name::new("services", &name.namespace, &name.name))
+            .is_some_and(has_selector),
         VOLUMES => is_reclaimed(object),
         _ => is_namespace_default(name, object),
     }
 }
 
-/// Sets [`Deletion::is_replaced`] for the deletions of one name. Those after the present object's were of its stand-ins.
+/// Sets [`Deletion::is_replaced`] for the deletions of one name. Those after the present object's
+/// were of its stand-ins.
 fn mark_replaced(cluster: &Cluster<'_>, deletions: &mut [Deletion<'_>]) {
     let Some(name) = deletions.first().map(|deletion| deletion.name) else { return };
-    let (CLAIMS | "secrets", Some(put)) = (name.resource.as_str(), cluster.past.versions.current(name)) else { return };
+    let (CLAIMS | "secrets", Some(put)) =
+        (name.resource.as_str(), cluster.past.versions.current(name))
+    else {
+        return;
+    };
     let present = cluster.object(name, put);
     let contents = if name.resource == CLAIMS { "/spec/volumeName" } else { "/data" };
     for deletion in deletions {
@@ -160,7 +185,8 @@ fn mark_replaced(cluster: &Cluster<'_>, deletions: &mut [Deletion<'_>]) {
         if identity(&old, intact) == identity(&present, put) {
             return;
         }
-        let is_equal = old.pointer(contents).is_some() && old.pointer(contents) == present.pointer(contents);
+        let is_equal =
+            old.pointer(contents).is_some() && old.pointer(contents) == present.pointer(contents);
         deletion.is_replaced = !deletion.was_undone() && !is_equal && helm_record(name).is_none();
     }
 }
@@ -174,7 +200,10 @@ fn deletion_of<'c>(
 ) -> Option<Deletion<'c>> {
     let Generation { name, puts, gone_by } = generation;
     // This spares decoding most of the store.
-    if gone_by.is_none() && !generation.last().value.may_be_terminating && helm_record(name).is_none() {
+    if gone_by.is_none()
+        && !generation.last().value.may_be_terminating
+        && helm_record(name).is_none()
+    {
         return None;
     }
     let ends_release = is_newest_record(cluster, name, generation.last().until);
@@ -196,7 +225,9 @@ fn deletion_of<'c>(
         return None;
     }
     let intact = puts[..count].last();
-    let returned = intact.and_then(|put| later_identities.iter().rfind(|(later, _)| *later == identity(&object, put)));
+    let returned = intact.and_then(|put| {
+        later_identities.iter().rfind(|(later, _)| *later == identity(&object, put))
+    });
     Some(Deletion {
         name,
         created: puts[0].created,
@@ -211,7 +242,10 @@ fn deletion_of<'c>(
         ends_release,
         undone_by: taken_back_by.or(returned.map(|(_, created)| *created)),
         uid: uid(&object).to_owned(),
-        owner_uids: items(&object["metadata"]["ownerReferences"]).iter().map(|owner| text(&owner["uid"]).to_owned()).collect(),
+        owner_uids: items(&object["metadata"]["ownerReferences"])
+            .iter()
+            .map(|owner| text(&owner["uid"]).to_owned())
+            .collect(),
         release: release_of(name, &object),
     })
 }
@@ -227,10 +261,18 @@ fn is_routine(name: &Name, object: &Value) -> bool {
         NAMESPACES | DEFINITIONS => false,
         // An owner creates most objects again, but it cannot replace a claim's files.
         _ if name.resource != CLAIMS && !items(&metadata["ownerReferences"]).is_empty() => true,
-        _ if metadata["generateName"].is_string() || metadata["annotations"]["helm.sh/hook"].is_string() => true,
-        "jobs" => object["spec"]["ttlSecondsAfterFinished"].is_number() && has_finished(name, object),
+        _ if metadata["generateName"].is_string()
+            || metadata["annotations"]["helm.sh/hook"].is_string() =>
+        {
+            true
+        }
+        "jobs" => {
+            object["spec"]["ttlSecondsAfterFinished"].is_number() && has_finished(name, object)
+        }
         "pods" => runs_once(object),
-        "secrets" => name.name.starts_with("bootstrap-token-") || name.name.ends_with(".node-password.k3s"),
+        "secrets" => {
+            name.name.starts_with("bootstrap-token-") || name.name.ends_with(".node-password.k3s")
+        }
         _ => false,
     }
 }
@@ -244,7 +286,8 @@ fn release_of(name: &Name, object: &Value) -> Option<(String, String)> {
     let annotation = |key: &str| object["metadata"]["annotations"][key].as_str().map(str::to_owned);
     match helm_record(name) {
         Some((release, _)) => Some((name.namespace.clone(), release.to_owned())),
-        None => annotation("meta.helm.sh/release-namespace").zip(annotation("meta.helm.sh/release-name")),
+        None => annotation("meta.helm.sh/release-namespace")
+            .zip(annotation("meta.helm.sh/release-name")),
     }
 }
 
@@ -252,10 +295,16 @@ fn release_of(name: &Name, object: &Value) -> Option<(String, String)> {
 pub fn records_beside<'c>(cluster: &'c Cluster<'_>, record: &Name) -> Vec<(&'c Name, u32)> {
     let Some((release, _)) = helm_record(record) else { return Vec::new() };
     let stem = record.name.trim_end_matches(|c: char| c.is_ascii_digit());
-    let names = cluster.past.versions.names_from(Name::new(&record.resource, &record.namespace, stem));
-    let similar = names.take_while(|name| name.namespace == record.namespace && name.name.starts_with(stem));
+    let names =
+        cluster.past.versions.names_from(Name::new(&record.resource, &record.namespace, stem));
+    let similar =
+        names.take_while(|name| name.namespace == record.namespace && name.name.starts_with(stem));
     similar
-        .filter_map(|name| helm_record(name).filter(|(other, _)| *other == release).map(|(_, version)| (name, version)))
+        .filter_map(|name| {
+            helm_record(name)
+                .filter(|(other, _)| *other == release)
+                .map(|(_, version)| (name, version))
+        })
         .collect()
 }
 
@@ -264,18 +313,25 @@ fn is_newest_record(cluster: &Cluster<'_>, name: &Name, revision: i64) -> bool {
     let Some((_, own)) = helm_record(name) else { return false };
     let outlives = |other: &Name| {
         // After a gap, the newer record is first seen at the revision that lacks this one.
-        let next = cluster.past.versions.gaps().find(|(last, _)| *last == revision).map_or(revision, |(_, next)| next);
+        let next = cluster
+            .past
+            .versions
+            .gaps()
+            .find(|(last, _)| *last == revision)
+            .map_or(revision, |(_, next)| next);
         [revision, next].iter().any(|revision| cluster.past.versions.at(other, *revision).is_some())
     };
     !records_beside(cluster, name).iter().any(|(other, version)| *version > own && outlives(other))
 }
 
-/// Whether the last write to a record that cannot be decrypted was probably that of `helm uninstall`.
+/// Whether the last write to a record that cannot be decrypted was probably that of
+/// `helm uninstall`.
 fn seems_uninstalled(cluster: &Cluster<'_>, record: Generation<'_>) -> bool {
     let last = record.last();
     let namespace = Name::cluster_wide(NAMESPACES, &record.name.namespace);
     let then = cluster.past.versions.at(&namespace, last.until);
-    let went_with_namespace = then.is_some_and(|put| is_terminating(&cluster.object(&namespace, put)));
+    let went_with_namespace =
+        then.is_some_and(|put| is_terminating(&cluster.object(&namespace, put)));
     record.puts.len() > 1 && record.gone_by == Some(last.until + 1) && !went_with_namespace
 }
 
@@ -303,7 +359,8 @@ impl Deletion<'_> {
 
     /// The links to its possible causes.
     fn links(&self) -> Vec<Link<'_>> {
-        let mut links = vec![Link::Namespace(&self.name.namespace), Link::Definition(&self.name.resource)];
+        let mut links =
+            vec![Link::Namespace(&self.name.namespace), Link::Definition(&self.name.resource)];
         links.extend(self.release.as_ref().map(Link::Release));
         if self.ends_release
             && let Some((_, release)) = &self.release
@@ -328,7 +385,8 @@ fn link_causes(cluster: &Cluster<'_>, deletions: &mut [Deletion<'_>]) {
         let explains = |link: &Link<'_>, cause: &Deletion<'_>| {
             // The garbage collector may take any time, but only while the owner is away.
             let end = if matches!(link, Link::Owner(_)) { cause.undone_by } else { cause.ended_by };
-            let is_over = end.is_some_and(|end| cluster.past.clock.has_pause(end, effect.intact_at()));
+            let is_over =
+                end.is_some_and(|end| cluster.past.clock.has_pause(end, effect.intact_at()));
             effect.created <= cause.begun_by && effect.begun_by > cause.intact_at() && !is_over
         };
         let mut candidates = Vec::new();
@@ -348,17 +406,23 @@ fn link_causes(cluster: &Cluster<'_>, deletions: &mut [Deletion<'_>]) {
     for (at, candidates) in causes.iter().enumerate() {
         set_cause(deletions, at, candidates.first().copied());
     }
-    // A deletion that was undone explains a controller's late reaction, but not the effects of the next mistake.
+    // A deletion that was undone explains a controller's late reaction, but not the effects of the
+    // next mistake.
     for (at, candidates) in causes.iter().enumerate() {
-        let is_outdated = |cause: usize| deletions[cause].undone_by.is_some_and(|back| back <= deletions[at].intact_at());
+        let is_outdated = |cause: usize| {
+            deletions[cause].undone_by.is_some_and(|back| back <= deletions[at].intact_at())
+        };
         if deletions[at].cause.is_some_and(is_outdated) {
-            let is_next_mistake = |cause: &usize| !is_outdated(*cause) && !deletions[root_of(deletions, *cause)].is_routine;
+            let is_next_mistake = |cause: &usize| {
+                !is_outdated(*cause) && !deletions[root_of(deletions, *cause)].is_routine
+            };
             set_cause(deletions, at, candidates.iter().copied().find(is_next_mistake));
         }
     }
 }
 
-/// Within a gap, each of two deletions can seem to precede the other, so a `cause` that would close a cycle is ignored.
+/// Within a gap, each of two deletions can seem to precede the other, so a `cause` that would close
+/// a cycle is ignored.
 fn set_cause(deletions: &mut [Deletion<'_>], effect: usize, cause: Option<usize>) {
     if cause.is_some_and(|cause| lineage(deletions, cause).all(|ancestor| ancestor != effect)) {
         deletions[effect].cause = cause;

@@ -1,8 +1,9 @@
 //! Stops the controller manager by holding the Lease of its leader election.
 //!
-//! client-go's leader (`tools/leaderelection`) sleeps for its retry period after a renewal, tries until its renew deadline, and
-//! then exits. Like any other candidate, this one relies on those two together not exceeding the Lease's duration: 2 + 10 of 15 s
-//! by default, and 5 + 24 of 30 s with the settings of `cluster init`.
+//! client-go's leader (`tools/leaderelection`) sleeps for its retry period after a renewal, tries
+//! until its renew deadline, and then exits. Like any other candidate, this one relies on those two
+//! together not exceeding the Lease's duration: 2 + 10 of 15 s by default, and 5 + 24 of 30 s with
+//! the settings of `cluster init`.
 
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, JoinHandle};
@@ -21,12 +22,14 @@ use super::write::{MIN_TIMEOUT, guarded_put, has_revision, unique_name};
 use crate::client::Client;
 use crate::terminal::{Exit, Result, failure};
 
-/// The Lease's duration while an undo holds it, and so the time after which it is free if the undo is killed.
+/// The Lease's duration while an undo holds it, and so the time after which it is free if the undo
+/// is killed.
 const HOLD_SECONDS: u64 = 20;
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 /// The time in which the leader's last response arrives, and its process exits.
 const EXIT_MARGIN: Duration = Duration::from_secs(2);
-/// An undo's identity ends with this and the leader's own duration, which the next undo needs if this one is killed.
+/// An undo's identity ends with this and the leader's own duration, which the next undo needs if
+/// this one is killed.
 const DURATION_MARK: &str = "_suspends_";
 /// A Lease with a longer duration is not taken.
 const MAX_LEASE_SECONDS: u64 = 300;
@@ -42,7 +45,8 @@ pub fn is_held_by_undo(lease: &Value) -> bool {
     holder(lease).contains(DURATION_MARK)
 }
 
-/// The time that the leader may take to exit once `lease` is taken. `None` if its duration is unusable.
+/// The time that the leader may take to exit once `lease` is taken. `None` if its duration is
+/// unusable.
 pub fn exit_time(lease: &Value) -> Option<Duration> {
     Some(Duration::from_secs(leaders_seconds(lease)?) + EXIT_MARGIN)
 }
@@ -79,15 +83,21 @@ impl Leadership {
         let taken = lease.update(&claim)?.ok_or_else(unusable)?;
         let exited_by = Instant::now() + exit_time(&taken).ok_or_else(unusable)?;
         let (release, released) = mpsc::channel();
-        let renewer = thread::Builder::new().name("election".into()).spawn(move || lease.hold(&taken, &released));
-        let renewer = renewer.map_err(|error| failure(format!("cannot start a thread: {error}")))?;
+        let renewer = thread::Builder::new()
+            .name("election".into())
+            .spawn(move || lease.hold(&taken, &released));
+        let renewer =
+            renewer.map_err(|error| failure(format!("cannot start a thread: {error}")))?;
         Ok(Leadership { exited_by, release, renewer: Some(renewer) })
     }
 
     /// Whether the former leader must have exited. Fails if another candidate has taken the Lease.
     pub fn is_exclusive(&self) -> Result<bool> {
         if self.renewer.as_ref().is_some_and(JoinHandle::is_finished) {
-            return Err(failure(format!("a controller manager or another undo has taken {}", lease_name())));
+            return Err(failure(format!(
+                "a controller manager or another undo has taken {}",
+                lease_name()
+            )));
         }
         Ok(Instant::now() >= self.exited_by)
     }
@@ -111,8 +121,9 @@ impl Lease {
     /// Renews the `taken` Lease until it is lost or `released`.
     fn hold(&mut self, taken: &Value, released: &mpsc::Receiver<()>) {
         let identity = holder(taken);
-        let mut pass_to =
-            |next: &str, seconds| self.update(&|lease| (holder(lease) == identity).then(|| (next.to_owned(), seconds)));
+        let mut pass_to = |next: &str, seconds| {
+            self.update(&|lease| (holder(lease) == identity).then(|| (next.to_owned(), seconds)))
+        };
         while released.recv_timeout(RENEWAL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
             // After an error, the next renewal shows whether the Lease is still held.
             if matches!(pass_to(identity, HOLD_SECONDS), Ok(None)) {
@@ -123,11 +134,16 @@ impl Lease {
         _ = pass_to("", leaders_seconds(taken).unwrap_or(HOLD_SECONDS));
     }
 
-    /// Sets the holder and the duration that `decide` returns for the current value. Returns the new value, if there is one.
-    fn update(&mut self, decide: &dyn Fn(&Value) -> Option<(String, u64)>) -> Result<Option<Value>, Exit> {
+    /// Sets the holder and the duration that `decide` returns for the current value. Returns the
+    /// new value, if there is one.
+    fn update(
+        &mut self,
+        decide: &dyn Fn(&Value) -> Option<(String, u64)>,
+    ) -> Result<Option<Value>, Exit> {
         for _ in 0..MAX_ATTEMPTS {
             let read = RangeRequest { key: self.key.clone().into(), ..RangeRequest::default() };
-            let stored = self.client.call_blocking(&read, Some(MIN_TIMEOUT))?.kvs.pop().unwrap_or_default();
+            let stored =
+                self.client.call_blocking(&read, Some(MIN_TIMEOUT))?.kvs.pop().unwrap_or_default();
             let mut lease = decode(&stored.value).unwrap_or_default();
             let Some((holder, seconds)) = decide(&lease) else { return Ok(None) };
             lease["spec"]["holderIdentity"] = holder.into();
@@ -135,7 +151,8 @@ impl Lease {
             // The API server reads only this precision.
             lease["spec"]["renewTime"] = timestamp(system_time(), 6).into();
             let value = encode(lease.clone(), &stored.value).map_err(Exit::error)?;
-            let write = guarded_put(vec![has_revision(&self.key, stored.mod_revision)], &self.key, value);
+            let write =
+                guarded_put(vec![has_revision(&self.key, stored.mod_revision)], &self.key, value);
             if self.client.call_blocking(&write, Some(MIN_TIMEOUT))?.succeeded {
                 return Ok(Some(lease));
             }

@@ -1,4 +1,5 @@
-//! Carries an undo out: takes the deletions in progress back, writes while the controller manager is stopped, and observes the result.
+//! Carries an undo out: takes the deletions in progress back, writes while the controller manager
+//! is stopped, and observes the result.
 //!
 //! Every write follows a new plan on the latest state, so the next run can continue from any point.
 
@@ -23,7 +24,8 @@ use crate::terminal::{Result, failure};
 
 /// How long Kubernetes may take to show the result.
 const MAX_OBSERVATION: Duration = Duration::from_secs(120);
-/// The same for controllers that needed a restart, but got none. They need no time to start, and may never recover.
+/// The same for controllers that needed a restart, but got none. They need no time to start, and
+/// may never recover.
 const MAX_STALE_OBSERVATION: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How many plans in a row may have something to write.
@@ -44,14 +46,31 @@ pub struct Execution<'e, 'a> {
 }
 
 impl<'e, 'a> Execution<'e, 'a> {
-    pub fn new(command: &'e mut Command<'a>, mistake: &'e mut Mistake, agreed: BTreeSet<Name>) -> Self {
+    pub fn new(
+        command: &'e mut Command<'a>,
+        mistake: &'e mut Mistake,
+        agreed: BTreeSet<Name>,
+    ) -> Self {
         let outcome = Outcome { agreed, ..Outcome::default() };
-        Execution { command, mistake, outcome, status: StatusLine::default(), probe: Probe::default(), last_loss: 0, rewrites: 0 }
+        Execution {
+            command,
+            mistake,
+            outcome,
+            status: StatusLine::default(),
+            probe: Probe::default(),
+            last_loss: 0,
+            rewrites: 0,
+        }
     }
 
-    /// Writes, with a `restart` if the mistake needs one, and then reports what the store really holds.
+    /// Writes, with a `restart` if the mistake needs one, and then reports what the store really
+    /// holds.
     pub fn run(mut self, plane: &ControlPlane, restart: Option<Restart>) -> Result<()> {
-        let limit = if restart == Some(Restart::Unavailable) { MAX_STALE_OBSERVATION } else { MAX_OBSERVATION };
+        let limit = if restart == Some(Restart::Unavailable) {
+            MAX_STALE_OBSERVATION
+        } else {
+            MAX_OBSERVATION
+        };
         let result = self.write_while_stopped(restart).and_then(|()| match plane.restart() {
             Restart::AlreadyStopped => self.write(Phase::All).map(drop),
             _ => self.observe(limit, restart.is_some() && plane.has_plain_leases),
@@ -60,8 +79,14 @@ impl<'e, 'a> Execution<'e, 'a> {
         let cluster = &self.command.cluster;
         result.map_err(|error| {
             error
-                .outcome(format!("At least {} returned", report::objects(self.outcome.written.len())))
-                .remedy(format!("To continue, run: {}", report::repeat_command(self.mistake, cluster.past.view)))
+                .outcome(format!(
+                    "At least {} returned",
+                    report::objects(self.outcome.written.len())
+                ))
+                .remedy(format!(
+                    "To continue, run: {}",
+                    report::repeat_command(self.mistake, cluster.past.view)
+                ))
         })?;
         self.outcome.report(cluster, self.mistake, &plan(cluster, self.mistake)?, plane.restart())
     }
@@ -104,17 +129,23 @@ impl<'e, 'a> Execution<'e, 'a> {
             if awaited.is_none() && !self.outcome.awaits_collector || Instant::now() >= deadline {
                 return Ok(());
             }
-            self.status.show(awaited.as_deref().unwrap_or("Waiting for the garbage collector to accept the objects"));
+            self.status.show(
+                awaited
+                    .as_deref()
+                    .unwrap_or("Waiting for the garbage collector to accept the objects"),
+            );
             sleep(POLL_INTERVAL);
             // A new Pod can make the collector examine its owner, so the probe follows the Pods.
             if awaited.is_none() {
-                self.probe.advance(&mut self.command.source, &self.command.cluster.past.view.prefix)?;
+                self.probe
+                    .advance(&mut self.command.source, &self.command.cluster.past.view.prefix)?;
             }
             awaited = self.write(Phase::All)?;
         }
     }
 
-    /// Plans and writes until nothing of `phase` is left. Returns a line of progress if Kubernetes has yet to do something.
+    /// Plans and writes until nothing of `phase` is left. Returns a line of progress if Kubernetes
+    /// has yet to do something.
     fn write(&mut self, phase: Phase) -> Result<Option<String>> {
         for _ in 0..MAX_ROUNDS {
             self.command.catch_up()?;
@@ -128,10 +159,14 @@ impl<'e, 'a> Execution<'e, 'a> {
                 }
             }
             let (preparations, steps) = plan.next_writes(phase);
-            if std::mem::replace(&mut self.last_loss, plan.last_loss) != plan.last_loss || !steps.is_empty() {
+            if std::mem::replace(&mut self.last_loss, plan.last_loss) != plan.last_loss
+                || !steps.is_empty()
+            {
                 self.probe = Probe::default();
             }
-            if phase == Phase::All && steps.iter().any(|step| self.outcome.written.contains(step.name)) {
+            if phase == Phase::All
+                && steps.iter().any(|step| self.outcome.written.contains(step.name))
+            {
                 self.rewrites += 1;
             }
             if self.rewrites > MAX_REWRITES {
@@ -150,7 +185,9 @@ impl<'e, 'a> Execution<'e, 'a> {
         match phase {
             // The rest is taken back once the controllers have stopped.
             Phase::Rescue => Ok(None),
-            Phase::Create | Phase::All => Err(failure("other clients keep changing or deleting the objects of this undo")),
+            Phase::Create | Phase::All => {
+                Err(failure("other clients keep changing or deleting the objects of this undo"))
+            }
         }
     }
 }
@@ -159,6 +196,8 @@ fn progress(plan: &UndoPlan<'_>) -> Option<String> {
     match (plan.awaited().len(), plan.without_pods.len()) {
         (0, 0) => None,
         (0, count) => Some(format!("Waiting for the Pods of {}", counted(count, "workload"))),
-        (count, _) => Some(format!("Waiting for Kubernetes to finish deleting {}", report::objects(count))),
+        (count, _) => {
+            Some(format!("Waiting for Kubernetes to finish deleting {}", report::objects(count)))
+        }
     }
 }

@@ -1,4 +1,5 @@
-//! Decides whether the API server can still read a stored value. One that it cannot read fails every list of its resource.
+//! Decides whether the API server can still read a stored value. One that it cannot read fails
+//! every list of its resource.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,8 @@ use super::super::names::{DEFINITIONS, Name};
 use super::super::render::compact;
 use super::cluster::Cluster;
 
-/// The formats of the existing objects, which the API server evidently reads. Each resource is surveyed on first use.
+/// The formats of the existing objects, which the API server evidently reads. Each resource is
+/// surveyed on first use.
 #[derive(Default)]
 pub struct Formats {
     providers: BTreeMap<String, BTreeSet<String>>,
@@ -19,14 +21,23 @@ pub struct Formats {
 }
 
 impl Formats {
-    /// Checks the stored `bytes`, whose decoded `object` may be null. The error is the reason to leave it out.
-    pub fn check(&mut self, cluster: &Cluster<'_>, name: &Name, bytes: &[u8], object: &Value) -> Result<(), String> {
+    /// Checks the stored `bytes`, whose decoded `object` may be null. The error is the reason to
+    /// leave it out.
+    pub fn check(
+        &mut self,
+        cluster: &Cluster<'_>,
+        name: &Name,
+        bytes: &[u8],
+        object: &Value,
+    ) -> Result<(), String> {
         self.check_key(cluster, name, &provider(cluster, bytes), object)?;
         if object.is_null() {
             // These have neither versions nor addresses to check.
             let is_plain_data = matches!(name.resource.as_str(), "secrets" | "configmaps");
             return match decode(bytes) {
-                Err(problem) if !is_plain_data || provider(cluster, bytes) == IDENTITY => Err(problem.to_string()),
+                Err(problem) if !is_plain_data || provider(cluster, bytes) == IDENTITY => {
+                    Err(problem.to_string())
+                }
                 _ => Ok(()),
             };
         }
@@ -39,38 +50,65 @@ impl Formats {
         }
         let in_use = self.api_versions.entry(name.resource.clone()).or_insert_with(|| {
             let existing = cluster.past.versions.existing(&name.resource);
-            existing.map(|(name, put)| text(&cluster.object(name, put)["apiVersion"]).to_owned()).collect()
+            existing
+                .map(|(name, put)| text(&cluster.object(name, put)["apiVersion"]).to_owned())
+                .collect()
         });
-        if in_use.contains(version) { Ok(()) } else { Err(format!("Kubernetes may have retired {version} since")) }
+        if in_use.contains(version) {
+            Ok(())
+        } else {
+            Err(format!("Kubernetes may have retired {version} since"))
+        }
     }
 
-    fn check_key(&mut self, cluster: &Cluster<'_>, name: &Name, own: &str, object: &Value) -> Result<(), String> {
+    fn check_key(
+        &mut self,
+        cluster: &Cluster<'_>,
+        name: &Name,
+        own: &str,
+        object: &Value,
+    ) -> Result<(), String> {
         let in_use = self.providers.entry(name.resource.clone()).or_insert_with(|| {
-            cluster.past.versions.existing(&name.resource).map(|(_, put)| provider(cluster, &cluster.bytes(put))).collect()
+            cluster
+                .past
+                .versions
+                .existing(&name.resource)
+                .map(|(_, put)| provider(cluster, &cluster.bytes(put)))
+                .collect()
         });
         let group = text(&object["apiVersion"]).split_once('/').map_or("", |(group, _)| group);
-        let configured = cluster.keyring.as_ref().map(|keyring| keyring.providers(&name.resource, group));
+        let configured =
+            cluster.keyring.as_ref().map(|keyring| keyring.providers(&name.resource, group));
         let is_usable = match &configured {
             None => in_use.contains(own) || own == IDENTITY && in_use.is_empty(),
             Some(providers) if own == IDENTITY => providers.contains(&own),
             // A key with the same name may have taken its place.
             Some(_) if object.is_null() && !own.starts_with("kms:") => false,
             // A further key that no object uses is about to be removed, or has not been loaded yet.
-            Some(providers) => providers.first() == Some(&own) || providers.contains(&own) && in_use.contains(own),
+            Some(providers) => {
+                providers.first() == Some(&own) || providers.contains(&own) && in_use.contains(own)
+            }
         };
         match configured {
             _ if is_usable => Ok(()),
-            _ if own == IDENTITY => Err("the API server may now read only encrypted values".to_owned()),
+            _ if own == IDENTITY => {
+                Err("the API server may now read only encrypted values".to_owned())
+            }
             Some(_) if cluster.keyring.as_ref().is_some_and(|keyring| keyring.is_generated) => {
                 Err(format!("the key {own} has been retired"))
             }
-            Some(_) => Err(format!("the key {own} has been retired. Make it the API server's first key again, and repeat this")),
-            None => Err(format!("the key {own} may have been retired. To check it, run this with sudo beside an API server")),
+            Some(_) => Err(format!(
+                "the key {own} has been retired. Make it the API server's first key again, and repeat this"
+            )),
+            None => Err(format!(
+                "the key {own} may have been retired. To check it, run this with sudo beside an API server"
+            )),
         }
     }
 }
 
-/// Encodes an object in place of the `stored` value. The API server reads JSON wherever it writes protobuf.
+/// Encodes an object in place of the `stored` value. The API server reads JSON wherever it writes
+/// protobuf.
 pub fn encode(mut object: Value, stored: &[u8]) -> Result<Vec<u8>, String> {
     if encryption_provider(stored).is_some() || drop_unknown_fields(&mut object) > 0 {
         return Err("the value needs a change, but is encrypted or has fields that this release does not know".to_owned());
@@ -80,7 +118,10 @@ pub fn encode(mut object: Value, stored: &[u8]) -> Result<Vec<u8>, String> {
 
 fn provider(cluster: &Cluster<'_>, value: &[u8]) -> String {
     let configured = cluster.keyring.as_ref().and_then(|keyring| keyring.provider_of(value));
-    configured.map(str::to_owned).or_else(|| encryption_provider(value)).unwrap_or_else(|| IDENTITY.to_owned())
+    configured
+        .map(str::to_owned)
+        .or_else(|| encryption_provider(value))
+        .unwrap_or_else(|| IDENTITY.to_owned())
 }
 
 /// The types of the objects that a CustomResourceDefinition can decode.

@@ -1,5 +1,6 @@
-//! Finds what a returning object could destroy or block: a provisioner deletes volumes, an operator runs finalizers, and a webhook
-//! without a server refuses requests. Nothing in the store tells which workload is a provisioner or an operator.
+//! Finds what a returning object could destroy or block: a provisioner deletes volumes, an operator
+//! runs finalizers, and a webhook without a server refuses requests. Nothing in the store tells
+//! which workload is a provisioner or an operator.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,21 +28,34 @@ pub fn released_volumes<'c>(cluster: &'c Cluster<'_>) -> Vec<(&'c Name, &'c Vers
         match text(&volume["status"]["phase"]) {
             "Released" => true,
             // The phase lags while no controller manager runs.
-            "Bound" => cluster.current(&claim).is_none_or(|claim| !claim.is_null() && holder["uid"] != uid(&claim)),
+            "Bound" => cluster
+                .current(&claim)
+                .is_none_or(|claim| !claim.is_null() && holder["uid"] != uid(&claim)),
             _ => false,
         }
     };
     let is_doomed = |volume: Value| is_reclaimed(&volume) && is_released(&volume);
-    cluster.past.versions.existing(VOLUMES).filter(|(name, put)| is_doomed(cluster.object(name, put))).collect()
+    cluster
+        .past
+        .versions
+        .existing(VOLUMES)
+        .filter(|(name, put)| is_doomed(cluster.object(name, put)))
+        .collect()
 }
 
 /// Whether Pods can start again once the deletion of `name` is taken back.
 pub fn revives_workloads(cluster: &Cluster<'_>, name: &Name) -> bool {
-    is_workload(name) || name.resource == NAMESPACES && workloads::in_namespace(cluster, &name.name).next().is_some()
+    is_workload(name)
+        || name.resource == NAMESPACES
+            && workloads::in_namespace(cluster, &name.name).next().is_some()
 }
 
 /// The change that gives a volume the policy Retain.
-pub fn retain<'c>(cluster: &Cluster<'_>, name: &Name, put: &'c Version) -> Result<Candidate<'c>, Refusal> {
+pub fn retain<'c>(
+    cluster: &Cluster<'_>,
+    name: &Name,
+    put: &'c Version,
+) -> Result<Candidate<'c>, Refusal> {
     let mut volume = cluster.object(name, put);
     set(&mut volume["spec"], "persistentVolumeReclaimPolicy", "Retain");
     Ok(Candidate::over(put, Some(encode(volume, &cluster.bytes(put))?)))
@@ -51,20 +65,30 @@ pub fn would_reclaim(volume: &Name) -> Refusal {
     format!("{volume} is released, and a provisioner that returns would delete its files")
 }
 
-/// The gates among the `candidates` whose Service would have no Pod, although these and the `returned` workloads get theirs.
+/// The gates among the `candidates` whose Service would have no Pod, although these and the
+/// `returned` workloads get theirs.
 pub fn unserved_gates<'c>(
     cluster: &Cluster<'_>,
     candidates: &BTreeMap<&'c Name, Candidate<'c>>,
     returned: &BTreeSet<&'c Name>,
 ) -> Vec<(&'c Name, Refusal)> {
-    let future = |name: &Name| cluster.current(name).or_else(|| Some(cluster.object(name, candidates.get(name)?.put)));
+    let future = |name: &Name| {
+        cluster.current(name).or_else(|| Some(cluster.object(name, candidates.get(name)?.put)))
+    };
     let mut refusals = Vec::new();
     for (gate, candidate) in candidates.iter().filter(|(name, _)| is_gate(name)) {
         let workloads = candidates.keys().filter(|name| is_workload(name)).chain(returned);
         let starting = Vec::from_iter(workloads.filter_map(|name| Some((*name, future(name)?))));
-        for (service, _) in candidate.needs.iter().filter(|(needed, _)| needed.resource == "services") {
-            if future(service).is_some_and(|object| !is_served(cluster, &service.namespace, &object, &starting)) {
-                refusals.push((*gate, format!("no Pod would answer for {service}. Bring its workload back first")));
+        for (service, _) in
+            candidate.needs.iter().filter(|(needed, _)| needed.resource == "services")
+        {
+            if future(service)
+                .is_some_and(|object| !is_served(cluster, &service.namespace, &object, &starting))
+            {
+                refusals.push((
+                    *gate,
+                    format!("no Pod would answer for {service}. Bring its workload back first"),
+                ));
             }
         }
     }
@@ -75,18 +99,23 @@ pub fn would_finalize(stuck: &Name) -> Refusal {
     format!("{stuck} is still being deleted, and an operator that returns could finish that")
 }
 
-/// The reason to withhold the workloads, if a custom resource outside the mistake has been terminating since about its time.
+/// The reason to withhold the workloads, if a custom resource outside the mistake has been
+/// terminating since about its time.
 pub fn terminating_stranger(
     cluster: &Cluster<'_>,
     deletions: &[Deletion<'_>],
     mistake: &Mistake,
     wanted: &BTreeMap<&Name, &Deletion<'_>>,
 ) -> Option<Refusal> {
-    let is_stranger =
-        |other: &Deletion<'_>| other.ended_by.is_none() && other.name.definition().is_some() && !wanted.contains_key(other.name);
+    let is_stranger = |other: &Deletion<'_>| {
+        other.ended_by.is_none()
+            && other.name.definition().is_some()
+            && !wanted.contains_key(other.name)
+    };
     (0..deletions.len()).filter(|at| is_stranger(&deletions[*at])).find_map(|at| {
         let root = &deletions[root_of(deletions, at)];
-        let is_recent = !root.is_routine && !cluster.past.clock.has_pause(deletions[at].begun_by, mistake.intact_at);
+        let is_recent = !root.is_routine
+            && !cluster.past.clock.has_pause(deletions[at].begun_by, mistake.intact_at);
         let command = format!("sudo bramble undo {}", shell_argument(&root.name.to_string()));
         is_recent.then(|| format!("{}. First run `{command}`", would_finalize(deletions[at].name)))
     })

@@ -52,20 +52,26 @@ impl Mistake {
 
     /// Several mistakes as one.
     pub fn union(deletions: &[Deletion<'_>], mistakes: &[&Mistake]) -> Option<Mistake> {
-        let roots = BTreeSet::from_iter(mistakes.iter().flat_map(|mistake| mistake.root_indexes(deletions)));
+        let roots = BTreeSet::from_iter(
+            mistakes.iter().flat_map(|mistake| mistake.root_indexes(deletions)),
+        );
         Mistake::of(deletions, &Vec::from_iter(roots))
     }
 
     fn root_indexes<'a>(&'a self, deletions: &'a [Deletion<'_>]) -> impl Iterator<Item = usize> {
-        (0..deletions.len()).filter(|at| self.roots.contains(&(deletions[*at].name.clone(), deletions[*at].since)))
+        (0..deletions.len())
+            .filter(|at| self.roots.contains(&(deletions[*at].name.clone(), deletions[*at].since)))
     }
 
-    /// One mistake for each root, if a gap hides whether they belong together, or whether they followed revision `after`.
+    /// One mistake for each root, if a gap hides whether they belong together, or whether they
+    /// followed revision `after`.
     pub fn doubtful_parts(&self, deletions: &[Deletion<'_>], after: i64) -> Vec<Mistake> {
         let roots = || self.root_indexes(deletions).map(|at| &deletions[at]);
         let is_in_doubt = roots().any(|root| !root.is_exact() && root.intact_at() < after);
-        let is_whole =
-            |root: &Deletion<'_>| root.name.resource == NAMESPACES && roots().all(|other| other.name.belongs_to(&root.name.name));
+        let is_whole = |root: &Deletion<'_>| {
+            root.name.resource == NAMESPACES
+                && roots().all(|other| other.name.belongs_to(&root.name.name))
+        };
         if self.roots.len() < 2 || !is_in_doubt || roots().any(is_whole) {
             return Vec::new();
         }
@@ -79,35 +85,58 @@ impl Mistake {
 
     /// The namespaces of those objects, and those among them.
     pub fn namespaces(&self) -> BTreeSet<&str> {
-        self.roots.iter().map(|(name, _)| namespace_of(name)).filter(|namespace| !namespace.is_empty()).collect()
+        self.roots
+            .iter()
+            .map(|(name, _)| namespace_of(name))
+            .filter(|namespace| !namespace.is_empty())
+            .collect()
     }
 
-    /// The other deletions in `namespace` that began at about the same moment, and are neither routine nor undone.
+    /// The other deletions in `namespace` that began at about the same moment, and are neither
+    /// routine nor undone.
     pub fn neighbours<'d, 'c>(
         &self,
         cluster: &Cluster<'_>,
         deletions: &'d [Deletion<'c>],
         namespace: &str,
     ) -> Vec<&'d Deletion<'c>> {
-        let own = BTreeSet::from_iter(self.members(deletions).into_iter().map(|member| member.name));
-        let last = self.root_indexes(deletions).map(|at| deletions[at].begun_by).max().unwrap_or(self.begun_by);
+        let own =
+            BTreeSet::from_iter(self.members(deletions).into_iter().map(|member| member.name));
+        let last = self
+            .root_indexes(deletions)
+            .map(|at| deletions[at].begun_by)
+            .max()
+            .unwrap_or(self.begun_by);
         let is_near = |other: &Deletion<'_>| {
             let spans = [(other.begun_by, self.begun_by), (last, other.begun_by)];
-            other.is_exact() && spans.iter().all(|(from, to)| cluster.past.clock.least_time_between(*from, *to) < SAME_MOMENT)
+            other.is_exact()
+                && spans.iter().all(|(from, to)| {
+                    cluster.past.clock.least_time_between(*from, *to) < SAME_MOMENT
+                })
         };
-        let deliberate =
-            (0..deletions.len()).filter(|at| !deletions[root_of(deletions, *at)].is_routine).map(|at| &deletions[at]);
-        let others = deliberate.filter(|other| other.name.belongs_to(namespace) && !own.contains(other.name));
+        let deliberate = (0..deletions.len())
+            .filter(|at| !deletions[root_of(deletions, *at)].is_routine)
+            .map(|at| &deletions[at]);
+        let others = deliberate
+            .filter(|other| other.name.belongs_to(namespace) && !own.contains(other.name));
         others.filter(|other| other.is_open(cluster) && is_near(other)).collect()
     }
 
-    /// The deletions of those objects, and the deletions that they have caused or would have caused.
+    /// The deletions of those objects, and the deletions that they have caused or would have
+    /// caused.
     pub fn members<'d, 'c>(&self, deletions: &'d [Deletion<'c>]) -> Vec<&'d Deletion<'c>> {
         let mut roots = BTreeSet::from_iter(self.root_indexes(deletions));
-        // A controller that has already seen a deletion finishes its pass, even after that deletion is taken back.
-        let is_just_back = |at: &usize| deletions[*at].was_taken_back && deletions[*at].ended_by > Some(self.undone_from);
+        // A controller that has already seen a deletion finishes its pass, even after that deletion
+        // is taken back.
+        let is_just_back = |at: &usize| {
+            deletions[*at].was_taken_back && deletions[*at].ended_by > Some(self.undone_from)
+        };
         let is_own = |at: &usize| lineage(deletions, *at).any(|cause| roots.contains(&cause));
-        let rescued = Vec::from_iter((0..deletions.len()).filter(|at| is_just_back(at) && is_own(at)).map(|at| &deletions[at]));
+        let rescued = Vec::from_iter(
+            (0..deletions.len())
+                .filter(|at| is_just_back(at) && is_own(at))
+                .map(|at| &deletions[at]),
+        );
         let is_late_part = |part: &Deletion<'_>| {
             part.begun_by > self.undone_from
                 && part.begun_by <= self.controllers_stopped_by
@@ -115,15 +144,18 @@ impl Mistake {
                 && rescued.iter().any(|whole| whole.name == part.name || whole.contains(part))
         };
         roots.extend((0..deletions.len()).filter(|at| is_late_part(&deletions[*at])));
-        let (mut members, mut others): (Vec<_>, Vec<_>) =
-            (0..deletions.len()).partition(|at| lineage(deletions, *at).any(|cause| roots.contains(&cause)));
-        // The operator may have named one part of a namespace, whose dependents went with that namespace too.
+        let (mut members, mut others): (Vec<_>, Vec<_>) = (0..deletions.len())
+            .partition(|at| lineage(deletions, *at).any(|cause| roots.contains(&cause)));
+        // The operator may have named one part of a namespace, whose dependents went with that
+        // namespace too.
         let origins = BTreeSet::from_iter(members.iter().map(|at| root_of(deletions, *at)));
         others.retain(|at| origins.contains(&root_of(deletions, *at)));
         let mut examined = 0;
         while let Some(whole) = members.get(examined).map(|at| &deletions[*at]) {
-            let is_part =
-                |part: &Deletion<'_>| part.owner_uids.contains(&whole.uid) || whole.ends_release && part.release == whole.release;
+            let is_part = |part: &Deletion<'_>| {
+                part.owner_uids.contains(&whole.uid)
+                    || whole.ends_release && part.release == whole.release
+            };
             members.extend(others.extract_if(.., |at| is_part(&deletions[*at])));
             examined += 1;
         }
@@ -147,14 +179,22 @@ impl Query<'_> {
     }
 }
 
-/// The mistakes after revision `after` whose objects are not back, newest first, each with the number of those.
-pub fn list(cluster: &Cluster<'_>, deletions: &[Deletion<'_>], after: i64) -> Vec<(Mistake, usize)> {
+/// The mistakes after revision `after` whose objects are not back, newest first, each with the
+/// number of those.
+pub fn list(
+    cluster: &Cluster<'_>,
+    deletions: &[Deletion<'_>],
+    after: i64,
+) -> Vec<(Mistake, usize)> {
     let mut absent = vec![0; deletions.len()];
     for (at, deletion) in deletions.iter().enumerate() {
-        absent[root_of(deletions, at)] +=
-            usize::from(deletion.is_open(cluster) && (deletion.intact.is_some() || deletion.ended_by.is_none()));
+        absent[root_of(deletions, at)] += usize::from(
+            deletion.is_open(cluster) && (deletion.intact.is_some() || deletion.ended_by.is_none()),
+        );
     }
-    let counted = |roots: Vec<usize>| Some((Mistake::of(deletions, &roots)?, roots.iter().map(|root| absent[*root]).sum()));
+    let counted = |roots: Vec<usize>| {
+        Some((Mistake::of(deletions, &roots)?, roots.iter().map(|root| absent[*root]).sum()))
+    };
     bursts(cluster, deletions)
         .into_iter()
         .rev()
@@ -163,15 +203,25 @@ pub fn list(cluster: &Cluster<'_>, deletions: &[Deletion<'_>], after: i64) -> Ve
         .collect()
 }
 
-/// The last mistake that matches, even if it is undone. With a moment: all that has been deleted since, of what existed then.
-pub fn select(cluster: &Cluster<'_>, deletions: &[Deletion<'_>], query: &Query<'_>) -> Option<Mistake> {
+/// The last mistake that matches, even if it is undone. With a moment: all that has been deleted
+/// since, of what existed then.
+pub fn select(
+    cluster: &Cluster<'_>,
+    deletions: &[Deletion<'_>],
+    query: &Query<'_>,
+) -> Option<Mistake> {
     let clock = &cluster.past.clock;
-    let (after, created_by) = query.since.map_or((0, i64::MAX), |at| (clock.last_before(at), clock.highest_by(at)));
+    let (after, created_by) =
+        query.since.map_or((0, i64::MAX), |at| (clock.last_before(at), clock.highest_by(at)));
     let is_in_time = |at: &usize| {
         let deletion = &deletions[*at];
         let first = cluster.past.versions.generations(deletion.name).next();
         // A deletion that was stuck before the moment is not among everything since.
-        let last_change = if query.has_name() { deletion.ended_by.unwrap_or(i64::MAX) } else { deletion.begun_by };
+        let last_change = if query.has_name() {
+            deletion.ended_by.unwrap_or(i64::MAX)
+        } else {
+            deletion.begun_by
+        };
         last_change > after && first.is_some_and(|first| first.last().created <= created_by)
     };
     let mut bursts = bursts(cluster, deletions);
@@ -182,7 +232,8 @@ pub fn select(cluster: &Cluster<'_>, deletions: &[Deletion<'_>], query: &Query<'
         Some(target) => {
             let mut named = named(cluster, deletions, target, query.namespace);
             named.retain(is_in_time);
-            let with_companions = |at: usize| match bursts.iter().find(|roots| roots.contains(&at)) {
+            let with_companions = |at: usize| match bursts.iter().find(|roots| roots.contains(&at))
+            {
                 Some(roots) if deletions[at].name.resource == NAMESPACES => roots.clone(),
                 _ => vec![at],
             };
@@ -190,7 +241,8 @@ pub fn select(cluster: &Cluster<'_>, deletions: &[Deletion<'_>], query: &Query<'
         }
         None if query.namespace.is_empty() => bursts,
         None => {
-            let inside = (0..deletions.len()).filter(|at| deletions[*at].name.belongs_to(query.namespace));
+            let inside =
+                (0..deletions.len()).filter(|at| deletions[*at].name.belongs_to(query.namespace));
             let concerned = BTreeSet::from_iter(inside.map(|at| root_of(deletions, at)));
             bursts.retain(|roots| roots.iter().any(|root| concerned.contains(root)));
             bursts
@@ -219,10 +271,15 @@ fn bursts(cluster: &Cluster<'_>, deletions: &[Deletion<'_>]) -> Vec<Vec<usize>> 
         let continues = |burst: &Burst<'_>| {
             let previous = &deletions[burst.roots[burst.roots.len() - 1]];
             // A gap hides whether a cluster-wide object went at the same time.
-            let may_go_together = (burst.namespace.is_empty() || namespace.is_empty()) && root.is_exact() && previous.is_exact();
+            let may_go_together = (burst.namespace.is_empty() || namespace.is_empty())
+                && root.is_exact()
+                && previous.is_exact();
             // Helm marks the objects that belong to a release.
             let is_separate = root.ends_release || previous.ends_release && !is_namespace;
-            let follows = || root.created < previous.begun_by && !cluster.past.clock.has_pause(previous.begun_by, root.begun_by);
+            let follows = || {
+                root.created < previous.begun_by
+                    && !cluster.past.clock.has_pause(previous.begun_by, root.begun_by)
+            };
             (burst.namespace == namespace || may_go_together) && !is_separate && follows()
         };
         match bursts.iter_mut().rfind(|burst| continues(burst)) {
@@ -254,14 +311,21 @@ fn split_name<'t>(target: &'t Target, namespace: &'t str) -> (&'t str, &'t str) 
 }
 
 /// The deletions of the object that `target` names, oldest first.
-fn named(cluster: &Cluster<'_>, deletions: &[Deletion<'_>], target: &Target, namespace: &str) -> Vec<usize> {
+fn named(
+    cluster: &Cluster<'_>,
+    deletions: &[Deletion<'_>],
+    target: &Target,
+    namespace: &str,
+) -> Vec<usize> {
     let word = target.resource.to_lowercase();
     let (namespace, name) = split_name(target, namespace);
     let has_resource = |object: &Name| match names::built_in(&word) {
         Some(resource) => object.resource == resource,
         None => {
-            let definition = object.definition().and_then(|definition| cluster.last_known(&definition));
-            object.resource == names::plural(&word) || definition.is_some_and(|known| defined_as(&known["spec"], &word).is_some())
+            let definition =
+                object.definition().and_then(|definition| cluster.last_known(&definition));
+            object.resource == names::plural(&word)
+                || definition.is_some_and(|known| defined_as(&known["spec"], &word).is_some())
         }
     };
     let is_named = |deletion: &Deletion<'_>| match helm_record(deletion.name) {
@@ -270,7 +334,10 @@ fn named(cluster: &Cluster<'_>, deletions: &[Deletion<'_>], target: &Target, nam
         _ => deletion.name.name == name && has_resource(deletion.name),
     };
     let found = deletions.iter().enumerate().filter(|(_, deletion)| is_named(deletion));
-    BTreeSet::from_iter(found.map(|(at, deletion)| (deletion.begun_by, at))).into_iter().map(|(_, at)| at).collect()
+    BTreeSet::from_iter(found.map(|(at, deletion)| (deletion.begun_by, at)))
+        .into_iter()
+        .map(|(_, at)| at)
+        .collect()
 }
 
 /// The namespace that the object is, or is in.
@@ -294,7 +361,9 @@ fn title(deletion: &Deletion<'_>) -> String {
     match (resource.as_str(), helm_record(deletion.name)) {
         (NAMESPACES, _) => format!("namespace {name}"),
         (DEFINITIONS, _) => format!("CRD {name}"),
-        (_, Some((release, _))) if deletion.ends_release => format!("Helm release {namespace}/{release}"),
+        (_, Some((release, _))) if deletion.ends_release => {
+            format!("Helm release {namespace}/{release}")
+        }
         _ => deletion.name.to_string(),
     }
 }

@@ -1,4 +1,5 @@
-//! `undo`: writes deleted and terminating objects back to the store as they were, with their UIDs, owners, status and field managers.
+//! `undo`: writes deleted and terminating objects back to the store as they were, with their UIDs,
+//! owners, status and field managers.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -71,11 +72,16 @@ impl Run for Undo {
         let view = self.view();
         view.identities()?;
         let source = Source::Server(Box::new(Server::open(line)?));
-        let cluster = Cluster { past: Past::new(&view, Scope::Objects(|name| name.resource != "nodes")), keyring: None };
-        let mut command = Command { line, consent: self.consent(), source, cluster, shown: Vec::new() };
+        let cluster = Cluster {
+            past: Past::new(&view, Scope::Objects(|name| name.resource != "nodes")),
+            keyring: None,
+        };
+        let mut command =
+            Command { line, consent: self.consent(), source, cluster, shown: Vec::new() };
         // The key history comes first, because the next compaction may take it.
         command.catch_up()?;
-        let chosen = if is_direct { command.find(&query).map(Some) } else { command.choose(query.since) };
+        let chosen =
+            if is_direct { command.find(&query).map(Some) } else { command.choose(query.since) };
         let Ok(Some(mut mistake)) = chosen else {
             // The deletion may no longer be in the history, but k3s must run again.
             if is_noted(query.since) {
@@ -109,7 +115,8 @@ struct Proposal {
 }
 
 impl Command<'_> {
-    /// Reads the server's new writes, and the API server's keys. Those of a stopped API server stay valid.
+    /// Reads the server's new writes, and the API server's keys. Those of a stopped API server stay
+    /// valid.
     fn catch_up(&mut self) -> Result<()> {
         self.cluster.past.read_server(&mut self.source)?;
         if let Some(keyring) = api_server::keyring(&server(&mut self.source).session.endpoints()) {
@@ -118,7 +125,8 @@ impl Command<'_> {
         Ok(())
     }
 
-    /// It has no endpoints, because the survey of the control plane has shown whether the store is this board's.
+    /// It has no endpoints, because the survey of the control plane has shown whether the store is
+    /// this board's.
     fn invocation(&self) -> Invocation {
         Invocation { consent: self.consent, endpoints: Vec::new() }
     }
@@ -133,19 +141,27 @@ impl Command<'_> {
             }
         }
         self.ask_about_volumes(mistake)?;
-        let Some(Proposal { description, objects, restart }) = self.propose(mistake, since, &plane)? else { return Ok(()) };
+        let Some(Proposal { description, objects, restart }) =
+            self.propose(mistake, since, &plane)?
+        else {
+            return Ok(());
+        };
         let invocation = self.invocation();
         let note = report::repeat_command(mistake, view);
         let execution = Execution::new(self, mistake, objects);
-        let execute_if = |is_agreed| if is_agreed { execution.run(&plane, restart) } else { Ok(()) };
+        let execute_if =
+            |is_agreed| if is_agreed { execution.run(&plane, restart) } else { Ok(()) };
         if restart == Some(Restart::K3s) {
-            operation::run(Kind::Undo, Some(note), &invocation, |operation| execute_if(operation.agree(&description)?))
+            operation::run(Kind::Undo, Some(note), &invocation, |operation| {
+                execute_if(operation.agree(&description)?)
+            })
         } else {
             execute_if(invocation.consent.agree(&description)?)
         }
     }
 
-    /// Lets an operator give up the released volumes for whose sake the workloads would be withheld.
+    /// Lets an operator give up the released volumes for whose sake the workloads would be
+    /// withheld.
     fn ask_about_volumes(&mut self, mistake: &mut Mistake) -> Result<()> {
         if !self.consent.can_ask() || self.consent.dry_run {
             return Ok(());
@@ -166,12 +182,19 @@ impl Command<'_> {
     }
 
     /// Describes the plan. If there is nothing to do, it prints that, and returns `None`.
-    fn propose(&mut self, mistake: &Mistake, since: Option<At>, plane: &ControlPlane) -> Result<Option<Proposal>> {
+    fn propose(
+        &mut self,
+        mistake: &Mistake,
+        since: Option<At>,
+        plane: &ControlPlane,
+    ) -> Result<Option<Proposal>> {
         let cluster = &self.cluster;
         let plan = plan(cluster, mistake)?;
         let has_work = plan.has_work() || plane.is_interrupted;
-        let restart = (has_work && plan.needs_restart || plane.is_interrupted).then(|| plane.restart());
-        let survivors = plan.changed_survivors(cluster, first_revision(&cluster.past, mistake, since));
+        let restart =
+            (has_work && plan.needs_restart || plane.is_interrupted).then(|| plane.restart());
+        let survivors =
+            plan.changed_survivors(cluster, first_revision(&cluster.past, mistake, since));
         let mut lines = vec![format!("Deleted: {}", report::headline(cluster, mistake))];
         lines.extend(report::summary(cluster, mistake, &plan, &survivors));
         lines.extend(restart.map(report::restart));
@@ -189,22 +212,30 @@ impl Command<'_> {
                     .unchanged()
                     .remedy("Take any steps above. To see what remains, run: sudo bramble undo"));
             }
-            println_escaped!("Nothing is left to undo of this deletion. To list the others, run: sudo bramble undo");
+            println_escaped!(
+                "Nothing is left to undo of this deletion. To list the others, run: sudo bramble undo"
+            );
             return Ok(None);
         }
         check_store(server(&mut self.source), &plan)?;
         Ok(Some(Proposal {
-            description: Plan { lines, risks: Vec::new(), question: Question::Always("Undo it?".into()) },
+            description: Plan {
+                lines,
+                risks: Vec::new(),
+                question: Question::Always("Undo it?".into()),
+            },
             objects: plan.rescues.iter().chain(&plan.steps).map(|step| step.name.clone()).collect(),
             restart,
         }))
     }
 }
 
-/// Whether this board has the note of an interrupted undo that goes back to `since`. The note is a [`report::repeat_command`].
+/// Whether this board has the note of an interrupted undo that goes back to `since`. The note is a
+/// [`report::repeat_command`].
 fn is_noted(since: Option<At>) -> bool {
     let Some(At::Revision(revision)) = since else { return false };
-    pending::note(Kind::Undo).is_some_and(|line| format!("{line} ").contains(&format!(" --since {revision} ")))
+    pending::note(Kind::Undo)
+        .is_some_and(|line| format!("{line} ").contains(&format!(" --since {revision} ")))
 }
 
 fn server(source: &mut Source) -> &mut Server {
@@ -225,15 +256,20 @@ fn first_revision(past: &Past<'_>, mistake: &Mistake, at: Option<At>) -> i64 {
 /// Fails unless the store can take the plan. At its quota, it would refuse Kubernetes's writes too.
 fn check_store(server: &mut Server, plan: &UndoPlan<'_>) -> Result<()> {
     if server.may_be_stale {
-        return Err(failure("this member cannot write").unchanged().remedy("Run: sudo bramble status"));
+        return Err(failure("this member cannot write")
+            .unchanged()
+            .remedy("Run: sudo bramble status"));
     }
     // The user may lack the permission for this request.
     let Ok(status) = server.session.call(&StatusRequest {}) else { return Ok(()) };
     // Pages can be half empty.
-    let needed = 2 * plan.steps.iter().map(|step| i64::from(step.candidate.put.value.bytes)).sum::<i64>();
+    let needed =
+        2 * plan.steps.iter().map(|step| i64::from(step.candidate.put.value.bytes)).sum::<i64>();
     if status.db_size_quota > 0 && status.db_size_in_use + needed > status.db_size_quota {
-        let cause =
-            format!("the objects need up to {}, which would exceed the store's quota", format_bytes(needed.unsigned_abs()));
+        let cause = format!(
+            "the objects need up to {}, which would exceed the store's quota",
+            format_bytes(needed.unsigned_abs())
+        );
         return Err(failure(cause).unchanged().remedy("Raise the quota, or undo fewer objects"));
     }
     Ok(())

@@ -1,7 +1,8 @@
 //! Orders the writes of an undo.
 //!
-//! An object follows all that it needs, and a dependent follows its owner directly. Both are then in the Raft log before an operator
-//! can see the owner, and create another password or an empty volume.
+//! An object follows all that it needs, and a dependent follows its owner directly. Both are then
+//! in the Raft log before an operator can see the owner, and create another password or an empty
+//! volume.
 
 use std::collections::BTreeMap;
 
@@ -11,14 +12,20 @@ use super::admission::{Candidate, Need};
 
 /// The longest chain of objects that need each other. A longer one is taken for a cycle.
 const MAX_DEPTH: u8 = 16;
-/// The resources that can make the API server refuse other objects, among them the Pods that would answer for them.
-const GATES: [&str; 4] =
-    ["mutatingwebhookconfigurations", "validatingwebhookconfigurations", "validatingadmissionpolicybindings", "apiservices"];
+/// The resources that can make the API server refuse other objects, among them the Pods that would
+/// answer for them.
+const GATES: [&str; 4] = [
+    "mutatingwebhookconfigurations",
+    "validatingwebhookconfigurations",
+    "validatingadmissionpolicybindings",
+    "apiservices",
+];
 
 /// An object's place among the writes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
-    /// It is one of the [`GATES`] or needs one, and so returns only once the workloads have their Pods.
+    /// It is one of the [`GATES`] or needs one, and so returns only once the workloads have their
+    /// Pods.
     pub awaits_pods: bool,
     /// Any of the others may own such an object.
     is_opaque: bool,
@@ -66,7 +73,10 @@ fn place(
         family: if has_owner { 0 } else { index },
         depth: 0,
     };
-    for (needed, _) in candidate.needs.iter().filter(|(needed, need)| *need != Need::Companion && candidates.contains_key(needed))
+    for (needed, _) in candidate
+        .needs
+        .iter()
+        .filter(|(needed, need)| *need != Need::Companion && candidates.contains_key(needed))
     {
         let before = *places.get(needed).filter(|before| before.depth < MAX_DEPTH)?;
         place = place.max(Place { depth: before.depth + 1, ..before });

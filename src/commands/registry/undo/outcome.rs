@@ -32,15 +32,27 @@ pub struct Outcome {
 
 impl Outcome {
     /// Prints the result, and fails unless it is complete. `plan` has what remains to be done.
-    pub fn report(&self, cluster: &Cluster<'_>, mistake: &Mistake, plan: &UndoPlan<'_>, restart: Restart) -> Result<()> {
+    pub fn report(
+        &self,
+        cluster: &Cluster<'_>,
+        mistake: &Mistake,
+        plan: &UndoPlan<'_>,
+        restart: Restart,
+    ) -> Result<()> {
         println_lossy!("Brought back {}.", report::objects(self.written.len()));
         if !plan.workloads.is_empty() && plan.without_pods.is_empty() {
-            println_lossy!("Kubernetes has created the Pods of {}.", counted(plan.workloads.len(), "workload"));
+            println_lossy!(
+                "Kubernetes has created the Pods of {}.",
+                counted(plan.workloads.len(), "workload")
+            );
         }
         print_lines("", report::omissions(cluster, plan));
         let repeat = report::repeat_command(mistake, cluster.past.view);
         let lost = Vec::from_iter(self.written.iter().filter(|name| is_lost(cluster, plan, name)));
-        let skipped = self.agreed.difference(&self.written).filter(|name| !cluster.is_live(name) || plan.replaced.contains(name));
+        let skipped = self
+            .agreed
+            .difference(&self.written)
+            .filter(|name| !cluster.is_live(name) || plan.replaced.contains(name));
         let mut missing = plan.missing();
         missing.extend(skipped.chain(plan.rescues.iter().chain(&plan.steps).map(|step| step.name)));
         missing.retain(|name| !lost.contains(name));
@@ -50,7 +62,10 @@ impl Outcome {
             problems.push(enumerate(&Vec::from_iter(missing)));
         }
         if !lost.is_empty() {
-            problems.push(format!("Kubernetes or another client has again deleted {}", enumerate(&lost)));
+            problems.push(format!(
+                "Kubernetes or another client has again deleted {}",
+                enumerate(&lost)
+            ));
         }
         if !plan.without_pods.is_empty() {
             problems.push(format!("Pods are missing for {}", enumerate(&plan.without_pods)));
@@ -61,10 +76,16 @@ impl Outcome {
                 "Restart kube-controller-manager, or k3s on every server".to_owned()
             }
             (_, Some(workload)) => {
-                format!("Find the cause with `kubectl -n {} get pods,events`", shell_argument(&workload.namespace))
+                format!(
+                    "Find the cause with `kubectl -n {} get pods,events`",
+                    shell_argument(&workload.namespace)
+                )
             }
             _ if problems.is_empty() && self.awaits_collector => {
-                problems.push("the garbage collector has not examined the objects, so it may yet delete some".to_owned());
+                problems.push(
+                    "the garbage collector has not examined the objects, so it may yet delete some"
+                        .to_owned(),
+                );
                 "Make sure that the controller manager runs".to_owned()
             }
             _ => "Take any steps above".to_owned(),
@@ -78,16 +99,24 @@ impl Outcome {
 
     fn check_files(&self, cluster: &Cluster<'_>) -> Result<()> {
         if !self.emptied.is_empty() {
-            let cause = format!("the files of {} are missing", enumerate(&Vec::from_iter(&self.emptied)));
-            return Err(
-                failure(cause).remedy("Copy them from your own backup into the new volumes, which `kubectl get pv` lists")
-            );
+            let cause =
+                format!("the files of {} are missing", enumerate(&Vec::from_iter(&self.emptied)));
+            return Err(failure(cause).remedy(
+                "Copy them from your own backup into the new volumes, which `kubectl get pv` lists",
+            ));
         }
         let claims = self.written.iter().filter(|name| name.resource == CLAIMS);
-        let retained = Vec::from_iter(claims.filter_map(|claim| self.prepared.get(&volume_of(&cluster.current(claim)?)?)));
+        let retained = Vec::from_iter(
+            claims.filter_map(|claim| self.prepared.get(&volume_of(&cluster.current(claim)?)?)),
+        );
         if !retained.is_empty() {
-            let cause = format!("a provisioner may have begun to delete the files of {}", enumerate(&retained));
-            return Err(failure(cause).remedy("Check them, and copy any missing ones from your own backup"));
+            let cause = format!(
+                "a provisioner may have begun to delete the files of {}",
+                enumerate(&retained)
+            );
+            return Err(
+                failure(cause).remedy("Check them, and copy any missing ones from your own backup")
+            );
         }
         Ok(())
     }

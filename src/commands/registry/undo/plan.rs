@@ -7,7 +7,9 @@ use bramble_core::host::system_time;
 
 use super::super::decode::decode;
 use super::super::fields::{text, time};
-use super::super::lifecycle::{has_changed, helm_record, is_namespace_default, is_reclaimed, is_terminating};
+use super::super::lifecycle::{
+    has_changed, helm_record, is_namespace_default, is_reclaimed, is_terminating,
+};
 use super::super::names::{CLAIMS, DEFINITIONS, NAMESPACES, Name};
 use super::super::past::Version;
 use super::addresses::{RANGES, allocate};
@@ -62,11 +64,13 @@ pub struct Omission<'c> {
 /// The decisions about one mistake.
 #[derive(Default)]
 pub struct UndoPlan<'c> {
-    /// The released volumes that get the policy Retain before the rescues, which cannot wait and may start their provisioner.
+    /// The released volumes that get the policy Retain before the rescues, which cannot wait and
+    /// may start their provisioner.
     pub retentions: Vec<Step<'c>>,
     /// The terminating objects to take back. Nothing is created until there are none.
     pub rescues: Vec<Step<'c>>,
-    /// The blank default ServiceAccounts that a rescued namespace has got during this undo, in the place of deleted ones.
+    /// The blank default ServiceAccounts that a rescued namespace has got during this undo, in the
+    /// place of deleted ones.
     stand_ins: Vec<Step<'c>>,
     /// The changed bitmaps of the allocators.
     allocations: Vec<Step<'c>>,
@@ -75,13 +79,15 @@ pub struct UndoPlan<'c> {
     /// The number of steps before the first gate.
     ungated: usize,
     pub omitted: BTreeMap<Refusal, Vec<Omission<'c>>>,
-    /// The Pods and the released volumes whose deletion has to end first, each with the time at which it began.
+    /// The Pods and the released volumes whose deletion has to end first, each with the time at
+    /// which it began.
     awaited: BTreeMap<&'c Name, Option<SystemTime>>,
     /// The volumes that are deleted with their files when their claims have gone.
     pub endangered: BTreeSet<Name>,
     /// The released volumes for whose sake the workloads are withheld.
     pub spared: Vec<&'c Name>,
-    /// The claims and Secrets that cannot return, because a newer one has the name, each with its last intact value.
+    /// The claims and Secrets that cannot return, because a newer one has the name, each with its
+    /// last intact value.
     pub displaced: BTreeMap<&'c Name, &'c Version>,
     /// The other objects that exist again under the same name, but are not the deleted ones.
     pub replaced: BTreeSet<&'c Name>,
@@ -100,7 +106,11 @@ pub struct UndoPlan<'c> {
 }
 
 impl<'c> UndoPlan<'c> {
-    pub fn new(cluster: &'c Cluster<'c>, deletions: &[Deletion<'c>], mistake: &Mistake) -> UndoPlan<'c> {
+    pub fn new(
+        cluster: &'c Cluster<'c>,
+        deletions: &[Deletion<'c>],
+        mistake: &Mistake,
+    ) -> UndoPlan<'c> {
         let members = mistake.members(deletions);
         let mut plan = UndoPlan::default();
         let mut states = plan.classify(cluster, deletions, &members);
@@ -111,7 +121,8 @@ impl<'c> UndoPlan<'c> {
         plan.add_allocations(cluster);
         plan.add_stand_ins(cluster, mistake);
 
-        let owners = BTreeSet::from_iter(states.wanted.values().flat_map(|deletion| &deletion.owner_uids));
+        let owners =
+            BTreeSet::from_iter(states.wanted.values().flat_map(|deletion| &deletion.owner_uids));
         plan.needs_restart = !plan.rescues.is_empty()
             || !states.taken_back.is_empty()
             || plan.steps.iter().any(|step| is_container(step.name))
@@ -121,7 +132,10 @@ impl<'c> UndoPlan<'c> {
 
     /// Whether anything is left to write or to wait for.
     pub fn has_work(&self) -> bool {
-        !(self.rescues.is_empty() && self.steps.is_empty() && self.without_pods.is_empty() && self.awaited().is_empty())
+        !(self.rescues.is_empty()
+            && self.steps.is_empty()
+            && self.without_pods.is_empty()
+            && self.awaited().is_empty())
     }
 
     /// The changes to other objects that must come first, and the objects to write next.
@@ -133,7 +147,8 @@ impl<'c> UndoPlan<'c> {
         if phase == Phase::Create && !self.stand_ins.is_empty() {
             return (&self.stand_ins, &[]);
         }
-        let are_gates_due = phase == Phase::All && self.ungated == 0 && self.without_pods.is_empty();
+        let are_gates_due =
+            phase == Phase::All && self.ungated == 0 && self.without_pods.is_empty();
         (&self.allocations, if are_gates_due { &self.steps } else { &self.steps[..self.ungated] })
     }
 
@@ -162,19 +177,26 @@ impl<'c> UndoPlan<'c> {
     pub fn changed_survivors(&self, cluster: &'c Cluster<'c>, revision: i64) -> Vec<&'c Name> {
         let versions = &cluster.past.versions;
         let has_changed = |name: &Name| {
-            let Some((old, new)) = versions.at(name, revision).zip(versions.current(name)) else { return false };
+            let Some((old, new)) = versions.at(name, revision).zip(versions.current(name)) else {
+                return false;
+            };
             if old.value.checksum == new.value.checksum {
                 return false;
             }
             let [before, now] = [old, new].map(|put| cluster.object(name, put));
             let has_returned = old.created != new.created && uid(&before) == uid(&now);
-            !has_returned && !is_derived(cluster, name, &now) && (now.is_null() || has_changed(&before, &now))
+            !has_returned
+                && !is_derived(cluster, name, &now)
+                && (now.is_null() || has_changed(&before, &now))
         };
-        let is_beside = |name: &Name| !name.namespace.is_empty() && self.namespaces.contains(name.namespace.as_str());
+        let is_beside = |name: &Name| {
+            !name.namespace.is_empty() && self.namespaces.contains(name.namespace.as_str())
+        };
         versions
             .names()
             .filter(|name| {
-                self.replaced.contains(name) || is_beside(name) && !self.displaced.contains_key(name) && has_changed(name)
+                self.replaced.contains(name)
+                    || is_beside(name) && !self.displaced.contains_key(name) && has_changed(name)
             })
             .collect()
     }
@@ -190,8 +212,13 @@ impl<'c> UndoPlan<'c> {
             let name = deletion.name;
             self.namespaces.insert(&name.namespace);
             self.last_loss = self.last_loss.max(deletion.begun_by);
-            let is_deleted_again = || last_of(deletions, name).is_some_and(|last| deletions[last].since != deletion.since);
-            if deletion.was_undone() && is_deleted_again() && cluster.current(name).is_some_and(|now| uid(&now) != deletion.uid) {
+            let is_deleted_again = || {
+                last_of(deletions, name).is_some_and(|last| deletions[last].since != deletion.since)
+            };
+            if deletion.was_undone()
+                && is_deleted_again()
+                && cluster.current(name).is_some_and(|now| uid(&now) != deletion.uid)
+            {
                 self.recreated.insert(name);
             }
             match deletion.ended_by {
@@ -201,10 +228,14 @@ impl<'c> UndoPlan<'c> {
                     None => _ = states.wanted.insert(name, deletion),
                 },
                 Some(_) if deletion.was_taken_back => _ = states.taken_back.insert(name, deletion),
-                Some(_) if deletion.is_replaced => self.displaced.extend(deletion.intact.map(|put| (name, put))),
+                Some(_) if deletion.is_replaced => {
+                    self.displaced.extend(deletion.intact.map(|put| (name, put)))
+                }
                 Some(_) if deletion.was_undone() => {
                     states.returned.insert(name);
-                    states.wanted.extend(collected_again(cluster, deletions, name).map(|again| (name, again)));
+                    states.wanted.extend(
+                        collected_again(cluster, deletions, name).map(|again| (name, again)),
+                    );
                 }
                 Some(_) if cluster.exists(name) => _ = self.replaced.insert(name),
                 Some(_) => _ = states.wanted.entry(name).or_insert(deletion),
@@ -215,15 +246,19 @@ impl<'c> UndoPlan<'c> {
 
     fn add_workloads(&mut self, cluster: &'c Cluster<'c>, states: &States<'_, 'c>) {
         self.workloads.extend(states.returned.iter().filter(|name| is_workload(name)));
-        for &name in states.taken_back.keys().chain(states.wanted.keys()).filter(|name| cluster.exists(name)) {
+        for &name in
+            states.taken_back.keys().chain(states.wanted.keys()).filter(|name| cluster.exists(name))
+        {
             if name.resource == NAMESPACES {
                 self.workloads.extend(workloads::in_namespace(cluster, &name.name));
             } else {
                 self.workloads.insert(name);
             }
         }
-        self.workloads
-            .retain(|name| cluster.is_live(name) && expected_pods(name, &cluster.current(name).unwrap_or_default()) > 0);
+        self.workloads.retain(|name| {
+            cluster.is_live(name)
+                && expected_pods(name, &cluster.current(name).unwrap_or_default()) > 0
+        });
         self.without_pods = workloads::lacking_pods(cluster, &self.workloads);
     }
 
@@ -250,15 +285,21 @@ impl<'c> UndoPlan<'c> {
         loop {
             refusals.extend(hazards::unserved_gates(cluster, &candidates, &self.workloads));
             refusals.extend(unmet_needs(cluster, &candidates, wanted));
-            let (existing, absent): (Vec<_>, Vec<_>) = candidates.keys().copied().partition(|name| cluster.exists(name));
+            let (existing, absent): (Vec<_>, Vec<_>) =
+                candidates.keys().copied().partition(|name| cluster.exists(name));
             for name in existing {
                 match admission.rescue(wanted[name], &candidates) {
-                    Ok(value) => _ = candidates.entry(name).and_modify(|candidate| candidate.edited = value),
+                    Ok(value) => {
+                        _ = candidates.entry(name).and_modify(|candidate| candidate.edited = value)
+                    }
                     Err(refusal) => _ = refusals.insert(name, refusal),
                 }
             }
-            let stuck = wanted.values().find(|deletion| deletion.ended_by.is_none() && !candidates.contains_key(deletion.name));
-            if let Some(refusal) = stuck.map(|stuck| hazards::would_finalize(stuck.name)).or(hazard.clone())
+            let stuck = wanted.values().find(|deletion| {
+                deletion.ended_by.is_none() && !candidates.contains_key(deletion.name)
+            });
+            if let Some(refusal) =
+                stuck.map(|stuck| hazards::would_finalize(stuck.name)).or(hazard.clone())
                 && absent.iter().any(|name| is_workload(name))
             {
                 for name in absent.into_iter().filter(|name| is_workload(name) || is_gate(name)) {
@@ -276,7 +317,11 @@ impl<'c> UndoPlan<'c> {
         // A rescued object may since have lost its finalizer, or an owner that was going to return.
         for (name, deletion) in &states.taken_back {
             let current = cluster.past.versions.current(name);
-            let Some(put) = current.filter(|put| put.created == deletion.created && cluster.is_live(name)) else { continue };
+            let Some(put) =
+                current.filter(|put| put.created == deletion.created && cluster.is_live(name))
+            else {
+                continue;
+            };
             match admission.rescue(deletion, &candidates) {
                 Ok(None) => {}
                 Ok(value) => _ = candidates.insert(name, Candidate::over(put, value)),
@@ -286,7 +331,8 @@ impl<'c> UndoPlan<'c> {
         candidates
     }
 
-    /// Keeps the released volumes from a provisioner among the `candidates`. Returns the rescues that this rules out.
+    /// Keeps the released volumes from a provisioner among the `candidates`. Returns the rescues
+    /// that this rules out.
     fn protect_volumes(
         &mut self,
         cluster: &'c Cluster<'c>,
@@ -299,7 +345,8 @@ impl<'c> UndoPlan<'c> {
             .copied()
             .filter(|name| hazards::revives_workloads(cluster, name))
             .partition(|name| cluster.exists(name));
-        let is_reviving = !rescued.is_empty() || !states.taken_back.is_empty() && !self.without_pods.is_empty();
+        let is_reviving =
+            !rescued.is_empty() || !states.taken_back.is_empty() && !self.without_pods.is_empty();
         let mut refusals = BTreeMap::new();
         for (volume, put) in hazards::released_volumes(cluster) {
             if mistake.abandoned_volumes.contains(volume) {
@@ -312,7 +359,8 @@ impl<'c> UndoPlan<'c> {
                         self.endangered.remove(volume);
                         continue;
                     }
-                    Err(_) => refusals.extend(rescued.iter().map(|name| (*name, hazards::would_reclaim(volume)))),
+                    Err(_) => refusals
+                        .extend(rescued.iter().map(|name| (*name, hazards::would_reclaim(volume)))),
                 }
             }
             if is_reviving || !absent.is_empty() {
@@ -331,7 +379,8 @@ impl<'c> UndoPlan<'c> {
         }
         // These would delete the others again.
         self.rescues.sort_by_key(|step| !is_container(step.name));
-        let mut order = Vec::from_iter(places(&candidates).into_iter().map(|(name, place)| (place, name)));
+        let mut order =
+            Vec::from_iter(places(&candidates).into_iter().map(|(name, place)| (place, name)));
         order.sort_unstable();
         self.ungated = order.partition_point(|(place, _)| !place.awaits_pods);
         for (_, name) in order {
@@ -353,29 +402,54 @@ impl<'c> UndoPlan<'c> {
     }
 
     fn add_endangered(&mut self, cluster: &Cluster<'_>, name: &Name) {
-        let goes_too = |claim: &Name| claim == name || name.resource == NAMESPACES && claim.namespace == name.name;
-        for (claim, put) in cluster.past.versions.existing(CLAIMS).filter(|(claim, _)| goes_too(claim)) {
+        let goes_too = |claim: &Name| {
+            claim == name || name.resource == NAMESPACES && claim.namespace == name.name
+        };
+        for (claim, put) in
+            cluster.past.versions.existing(CLAIMS).filter(|(claim, _)| goes_too(claim))
+        {
             let volume = volume_of(&cluster.object(claim, put));
-            self.endangered.extend(volume.filter(|volume| cluster.current(volume).is_some_and(|volume| is_reclaimed(&volume))));
+            self.endangered.extend(volume.filter(|volume| {
+                cluster.current(volume).is_some_and(|volume| is_reclaimed(&volume))
+            }));
         }
     }
 
-    /// Adds the retained or terminating volumes of the wanted claims, whenever they were deleted, and notes those that are being reclaimed.
-    fn add_volumes<'d>(&mut self, cluster: &'c Cluster<'c>, deletions: &'d [Deletion<'c>], wanted: &mut DeletionsByName<'d, 'c>) {
-        for claim in Vec::from_iter(wanted.values().copied().filter(|deletion| deletion.name.resource == CLAIMS)) {
+    /// Adds the retained or terminating volumes of the wanted claims, whenever they were deleted,
+    /// and notes those that are being reclaimed.
+    fn add_volumes<'d>(
+        &mut self,
+        cluster: &'c Cluster<'c>,
+        deletions: &'d [Deletion<'c>],
+        wanted: &mut DeletionsByName<'d, 'c>,
+    ) {
+        for claim in Vec::from_iter(
+            wanted.values().copied().filter(|deletion| deletion.name.resource == CLAIMS),
+        ) {
             let name = claim.intact.and_then(|put| volume_of(&cluster.object(claim.name, put)));
-            let Some(volume) = name.and_then(|name| cluster.past.versions.generations(&name).last()) else { continue };
+            let Some(volume) =
+                name.and_then(|name| cluster.past.versions.generations(&name).last())
+            else {
+                continue;
+            };
             let last = last_of(deletions, volume.name).map(|at| &deletions[at]);
-            if let Some(last) = last.filter(|last| last.created == volume.last().created && !last.was_taken_back) {
+            if let Some(last) =
+                last.filter(|last| last.created == volume.last().created && !last.was_taken_back)
+            {
                 wanted.insert(last.name, last);
             }
             if volume.gone_by.is_some() || claim.ended_by.is_none() {
                 continue;
             }
             let object = cluster.object(volume.name, volume.last());
-            if is_reclaimed(&object) && matches!(text(&object["status"]["phase"]), "Bound" | "Released") {
+            if is_reclaimed(&object)
+                && matches!(text(&object["status"]["phase"]), "Bound" | "Released")
+            {
                 self.endangered.insert(volume.name.clone());
-                self.awaited.insert(volume.name, claim.ended_by.and_then(|gone_by| cluster.past.clock.date(gone_by)));
+                self.awaited.insert(
+                    volume.name,
+                    claim.ended_by.and_then(|gone_by| cluster.past.clock.date(gone_by)),
+                );
             }
         }
     }
@@ -384,8 +458,9 @@ impl<'c> UndoPlan<'c> {
         if deletion.ended_by.is_none() {
             self.add_endangered(cluster, deletion.name);
         }
-        let exportable =
-            deletion.intact.filter(|put| decode(&cluster.bytes(put)).is_ok() && helm_record(deletion.name).is_none());
+        let exportable = deletion.intact.filter(|put| {
+            decode(&cluster.bytes(put)).is_ok() && helm_record(deletion.name).is_none()
+        });
         self.omitted
             .entry(refusal)
             .or_default()
@@ -398,17 +473,23 @@ impl<'c> UndoPlan<'c> {
                 && put.created > mistake.undone_from
                 && is_namespace_default(name, &cluster.object(name, put))
             {
-                self.stand_ins.push(Step { name, candidate: Candidate { is_removal: true, ..Candidate::over(put, None) } });
+                self.stand_ins.push(Step {
+                    name,
+                    candidate: Candidate { is_removal: true, ..Candidate::over(put, None) },
+                });
             }
         }
     }
 
     fn add_allocations(&mut self, cluster: &'c Cluster<'c>) {
-        let addresses = Vec::from_iter(self.steps.iter().flat_map(|step| &step.candidate.addresses).cloned());
+        let addresses =
+            Vec::from_iter(self.steps.iter().flat_map(|step| &step.candidate.addresses).cloned());
         for (name, put) in cluster.past.versions.existing(RANGES) {
             // An encrypted bitmap is left to the API server's repair.
             let marked = allocate(cluster.object(name, put), &addresses);
-            if let Some(Ok(value)) = marked.map(|allocation| encode(allocation, &cluster.bytes(put))) {
+            if let Some(Ok(value)) =
+                marked.map(|allocation| encode(allocation, &cluster.bytes(put)))
+            {
                 self.allocations.push(Step { name, candidate: Candidate::over(put, Some(value)) });
             }
         }
@@ -421,10 +502,15 @@ fn is_container(name: &Name) -> bool {
 }
 
 /// The last deletion of a dependent that had returned, if it was probably the garbage collector's.
-fn collected_again<'d, 'c>(cluster: &Cluster<'_>, deletions: &'d [Deletion<'c>], name: &Name) -> Option<&'d Deletion<'c>> {
+fn collected_again<'d, 'c>(
+    cluster: &Cluster<'_>,
+    deletions: &'d [Deletion<'c>],
+    name: &Name,
+) -> Option<&'d Deletion<'c>> {
     let last = last_of(deletions, name)?;
     let root = &deletions[root_of(deletions, last)];
-    let is_dependent = !root.owner_uids.is_empty() && (root.is_routine || root.name.resource == CLAIMS);
+    let is_dependent =
+        !root.owner_uids.is_empty() && (root.is_routine || root.name.resource == CLAIMS);
     (!cluster.is_live(name) && is_dependent).then(|| &deletions[last])
 }
 
@@ -444,9 +530,11 @@ fn unmet_needs<'c>(
     let mut obstacles = BTreeMap::new();
     let mut refusals = Vec::new();
     for (name, candidate) in candidates {
-        let mut refusal = (!places.contains_key(name)).then(|| "the owners form a cycle".to_owned());
+        let mut refusal =
+            (!places.contains_key(name)).then(|| "the owners form a cycle".to_owned());
         for (needed, _) in &candidate.needs {
-            refusal = refusal.or(obstacles.entry(*needed).or_insert_with(|| obstacle(needed)).clone());
+            refusal =
+                refusal.or(obstacles.entry(*needed).or_insert_with(|| obstacle(needed)).clone());
         }
         refusals.extend(refusal.map(|refusal| (*name, refusal)));
     }

@@ -1,7 +1,8 @@
 //! Observes that the garbage collector has examined the returned objects.
 //!
-//! The probe is a Lease whose owner has never existed. The collector deletes it after it has taken all earlier objects from its
-//! queue. For the same reason, a probe that an interrupted undo leaves behind needs no cleanup.
+//! The probe is a Lease whose owner has never existed. The collector deletes it after it has taken
+//! all earlier objects from its queue. For the same reason, a probe that an interrupted undo leaves
+//! behind needs no cleanup.
 
 use bramble_core::backup::format_time;
 use bramble_core::host::system_time;
@@ -13,7 +14,8 @@ use super::server;
 use super::write::{MIN_TIMEOUT, guarded_put, unique_name};
 use crate::terminal::Exit;
 
-/// The collector has several workers, and a new one queues its objects in any order. So the first probe can overtake an object.
+/// The collector has several workers, and a new one queues its objects in any order. So the first
+/// probe can overtake an object.
 const PROBES: usize = 2;
 
 /// A sequence of probes.
@@ -25,7 +27,8 @@ pub struct Probe {
 }
 
 impl Probe {
-    /// Whether the collector has examined everything that was written before the first [`Probe::advance`].
+    /// Whether the collector has examined everything that was written before the first
+    /// [`Probe::advance`].
     pub fn has_passed(&self) -> bool {
         self.collected >= PROBES
     }
@@ -51,7 +54,8 @@ impl Probe {
             "creationTimestamp": format_time(system_time()),
             "ownerReferences": [owner],
         });
-        let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata});
+        let lease =
+            json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata});
         let key = Name::new("leases", "kube-system", &name).key(prefix);
         let request = guarded_put(Vec::new(), &key, lease.to_string().into_bytes());
         server(source).session.client.call_blocking(&request, Some(MIN_TIMEOUT))?;

@@ -38,7 +38,8 @@ pub fn date(cluster: &Cluster<'_>, revision: i64) -> SystemTime {
 
 /// The time of day in this machine's zone, after the date unless that is today.
 fn local_time(time: SystemTime) -> String {
-    let local = |time| Timestamp::try_from(time).ok().map(|time| TimeZone::system().to_datetime(time));
+    let local =
+        |time| Timestamp::try_from(time).ok().map(|time| TimeZone::system().to_datetime(time));
     let Some((then, now)) = local(time).zip(local(system_time())) else { return format_time(time) };
     let day = if then.date() == now.date() { String::new() } else { format!("{} ", then.date()) };
     format!("{day}{:02}:{:02}", then.hour(), then.minute())
@@ -49,12 +50,19 @@ pub fn objects(count: usize) -> String {
 }
 
 /// The lines about what returns, and about the `survivors` that have changed.
-pub fn summary(cluster: &Cluster<'_>, mistake: &Mistake, plan: &UndoPlan<'_>, survivors: &[&Name]) -> Vec<String> {
+pub fn summary(
+    cluster: &Cluster<'_>,
+    mistake: &Mistake,
+    plan: &UndoPlan<'_>,
+    survivors: &[&Name],
+) -> Vec<String> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for step in &plan.steps {
         *counts.entry(&step.name.resource).or_default() += 1;
     }
-    let kinds = Vec::from_iter(counts.iter().map(|(resource, count)| format!("{resource} ({count})"))).join(", ");
+    let kinds =
+        Vec::from_iter(counts.iter().map(|(resource, count)| format!("{resource} ({count})")))
+            .join(", ");
     let mut lines = Vec::new();
     if let roots @ [_, _, ..] = &mistake.roots()[..] {
         lines.push(format!(
@@ -64,21 +72,29 @@ pub fn summary(cluster: &Cluster<'_>, mistake: &Mistake, plan: &UndoPlan<'_>, su
     }
     if !plan.rescues.is_empty() {
         let names = enumerate(&Vec::from_iter(plan.rescues.iter().map(|step| step.name)));
-        lines.push(format!("- Stop the deletion of {names}. A finalizer may have done a part of its work."));
+        lines.push(format!(
+            "- Stop the deletion of {names}. A finalizer may have done a part of its work."
+        ));
     }
     if !plan.steps.is_empty() {
-        lines.push(format!("- Write {} straight to the store: {kinds}.", objects(plan.steps.len())));
+        lines
+            .push(format!("- Write {} straight to the store: {kinds}.", objects(plan.steps.len())));
     }
     lines.extend(plan.steps.iter().filter_map(|step| grant(cluster, step)));
-    let has_volume = |step: &Step<'_>| step.candidate.needs.iter().any(|(needed, _)| needed.resource == VOLUMES);
+    let has_volume =
+        |step: &Step<'_>| step.candidate.needs.iter().any(|(needed, _)| needed.resource == VOLUMES);
     for (words, names) in [
         (
             "Of these, the cluster-wide ones are",
-            &names(plan, &|step| step.name.namespace.is_empty() && step.name.resource != NAMESPACES)[..],
+            &names(plan, &|step| {
+                step.name.namespace.is_empty() && step.name.resource != NAMESPACES
+            })[..],
         ),
         (
             "These claims get their volumes back",
-            &names(plan, &|step| step.name.resource == CLAIMS && has_volume(step) && step.candidate.edited.is_none()),
+            &names(plan, &|step| {
+                step.name.resource == CLAIMS && has_volume(step) && step.candidate.edited.is_none()
+            }),
         ),
         ("Wait for Kubernetes to finish deleting these", &plan.awaited()),
         ("These have yet to get their Pods", &plan.without_pods),
@@ -107,18 +123,28 @@ pub fn restart(restart: Restart) -> String {
     }
 }
 
-/// Describes an object that grants access. A role or an account does so through the bindings that still name it.
+/// Describes an object that grants access. A role or an account does so through the bindings that
+/// still name it.
 fn grant(cluster: &Cluster<'_>, step: &Step<'_>) -> Option<String> {
     let object = || cluster.object(step.name, step.candidate.put);
     let detail = match step.name.resource.as_str() {
         "rolebindings" | "clusterrolebindings" => {
             let binding = object();
-            let subjects = Vec::from_iter(items(&binding["subjects"]).iter().map(|subject| text(&subject["name"])));
-            format!(", the role {} for {}", text(&binding["roleRef"]["name"]), subjects.join(" and "))
+            let subjects = Vec::from_iter(
+                items(&binding["subjects"]).iter().map(|subject| text(&subject["name"])),
+            );
+            format!(
+                ", the role {} for {}",
+                text(&binding["roleRef"]["name"]),
+                subjects.join(" and ")
+            )
         }
         "roles" | "clusterroles" | "serviceaccounts" => String::new(),
         "secrets"
-            if matches!(text(&object()["type"]), "kubernetes.io/service-account-token" | "bootstrap.kubernetes.io/token") =>
+            if matches!(
+                text(&object()["type"]),
+                "kubernetes.io/service-account-token" | "bootstrap.kubernetes.io/token"
+            ) =>
         {
             ", a token".to_owned()
         }
@@ -131,10 +157,13 @@ fn grant(cluster: &Cluster<'_>, step: &Step<'_>) -> Option<String> {
 pub fn warnings(cluster: &Cluster<'_>, plan: &UndoPlan<'_>) -> Vec<String> {
     let mut lines = endangered_volumes(plan);
     for claim in plan.steps.iter().filter(|step| step.name.resource == CLAIMS) {
-        let earlier = cluster.past.versions.generations(claim.name).map(|generation| generation.last());
+        let earlier =
+            cluster.past.versions.generations(claim.name).map(|generation| generation.last());
         let own = kept_volume(cluster, claim.name, claim.candidate.put);
         for put in earlier.filter(|put| put.created < claim.candidate.put.created) {
-            if let Some(volume) = kept_volume(cluster, claim.name, put).filter(|volume| Some(volume) != own.as_ref()) {
+            if let Some(volume) =
+                kept_volume(cluster, claim.name, put).filter(|volume| Some(volume) != own.as_ref())
+            {
                 let command = undo_command(claim.name, put.until, cluster.past.view);
                 lines.push(format!(
                     "Warning: {volume} has the files of an earlier {}. For those, first run: {command}",
@@ -144,12 +173,18 @@ pub fn warnings(cluster: &Cluster<'_>, plan: &UndoPlan<'_>) -> Vec<String> {
         }
     }
     for (words, names) in [
-        ("the files of these claims are gone with their volumes, so they get new, empty ones", plan.emptied()),
+        (
+            "the files of these claims are gone with their volumes, so they get new, empty ones",
+            plan.emptied(),
+        ),
         (
             "these released volumes get the policy Retain, because a rescued provisioner would delete their files",
             plan.retentions.iter().map(|step| step.name).collect(),
         ),
-        ("these cannot be decrypted here, so their owners are not checked", names(plan, &|step| step.candidate.is_opaque)),
+        (
+            "these cannot be decrypted here, so their owners are not checked",
+            names(plan, &|step| step.candidate.is_opaque),
+        ),
     ] {
         if !names.is_empty() {
             lines.push(format!("Warning: {words}: {}.", enumerate(&names)));
@@ -165,7 +200,9 @@ pub fn omissions(cluster: &Cluster<'_>, plan: &UndoPlan<'_>) -> Vec<String> {
     for (refusal, omissions) in &plan.omitted {
         let names = Vec::from_iter(omissions.iter().map(|omission| omission.name));
         lines.push(format!("Warning: left out {}, because {refusal}.", enumerate(&names)));
-        let commands = omissions.iter().filter_map(|omission| Some(export_advice(omission.name, omission.exportable_at?, view)));
+        let commands = omissions.iter().filter_map(|omission| {
+            Some(export_advice(omission.name, omission.exportable_at?, view))
+        });
         lines.extend(commands.take(MAX_COMMANDS).map(|advice| format!("  {advice}")));
     }
     lines.extend(plan.displaced.iter().flat_map(|(name, put)| exchange(cluster, name, put)));
@@ -183,20 +220,23 @@ pub fn never_returns(deleted: Generation<'_>, view: &View) -> CommandError {
         VOLUMES => "its reclaim policy has given up its files",
         _ => "Kubernetes creates such an object again when it needs one",
     };
-    failure(format!("{name} was deleted, but undo leaves it out, because {reason}")).unchanged().remedy(export_advice(
-        name,
-        deleted.last().until,
-        view,
-    ))
+    failure(format!("{name} was deleted, but undo leaves it out, because {reason}"))
+        .unchanged()
+        .remedy(export_advice(name, deleted.last().until, view))
 }
 
 /// One line for each Node that has been absent since a revision after `after`.
 pub fn deleted_nodes(cluster: &Cluster<'_>, after: i64) -> Vec<String> {
     let versions = &cluster.past.versions;
-    let nodes = versions.names_from(Name::cluster_wide("nodes", "")).filter_map(|name| versions.generations(name).last());
+    let nodes = versions
+        .names_from(Name::cluster_wide("nodes", ""))
+        .filter_map(|name| versions.generations(name).last());
     let line = |node: Generation<'_>| {
         let command = undo_command(node.name, node.last().until, cluster.past.view);
-        format!("Note: {} was deleted, and cannot be undone. For the next steps, run: {command}", node.name)
+        format!(
+            "Note: {} was deleted, and cannot be undone. For the next steps, run: {command}",
+            node.name
+        )
     };
     nodes.filter(|node| node.gone_by > Some(after)).map(line).collect()
 }
@@ -210,22 +250,42 @@ fn exchange(cluster: &Cluster<'_>, name: &Name, put: &Version) -> Vec<String> {
     ];
     let lead = format!("Warning: left out {name}, because a new one has its name.");
     if name.resource != CLAIMS {
-        return [vec![format!("{lead} To give that up, stop any operator that creates it, and run:")], steps].concat();
+        return [
+            vec![format!("{lead} To give that up, stop any operator that creates it, and run:")],
+            steps,
+        ]
+        .concat();
     }
-    let Some(volume) = kept_volume(cluster, name, put) else { return vec![format!("{lead} No free volume has its files.")] };
-    for (set, current) in cluster.past.versions.existing("statefulsets").filter(|(set, _)| set.namespace == name.namespace) {
+    let Some(volume) = kept_volume(cluster, name, put) else {
+        return vec![format!("{lead} No free volume has its files.")];
+    };
+    for (set, current) in cluster
+        .past
+        .versions
+        .existing("statefulsets")
+        .filter(|(set, _)| set.namespace == name.namespace)
+    {
         let spec = &cluster.object(set, current)["spec"];
-        let creates = |template: &Value| name.name.starts_with(&format!("{}-{}-", text(&template["metadata"]["name"]), set.name));
+        let creates = |template: &Value| {
+            name.name.starts_with(&format!("{}-{}-", text(&template["metadata"]["name"]), set.name))
+        };
         // With that policy, scaling down would delete the claims of the other replicas.
         if items(&spec["volumeClaimTemplates"]).iter().any(creates)
             && spec["persistentVolumeClaimRetentionPolicy"]["whenScaled"] != "Delete"
         {
-            let scale = |replicas| format!("{kubectl} scale statefulset {} --replicas={replicas}", shell_argument(&set.name));
-            steps = [vec![scale(0)], steps, vec![scale(spec["replicas"].as_u64().unwrap_or(1))]].concat();
+            let scale = |replicas| {
+                format!(
+                    "{kubectl} scale statefulset {} --replicas={replicas}",
+                    shell_argument(&set.name)
+                )
+            };
+            steps = [vec![scale(0)], steps, vec![scale(spec["replicas"].as_u64().unwrap_or(1))]]
+                .concat();
         }
     }
     let is_endangered = cluster.current(&volume).is_some_and(|volume| is_reclaimed(&volume));
-    let urgent = if is_endangered { format!(" {}.", advice_to_retain(&volume)) } else { String::new() };
+    let urgent =
+        if is_endangered { format!(" {}.", advice_to_retain(&volume)) } else { String::new() };
     let text = format!(
         "{lead} Its files are in {volume}.{urgent} To give up the new claim and its files, which no Pod may use then, run:"
     );
@@ -235,13 +295,17 @@ fn exchange(cluster: &Cluster<'_>, name: &Name, put: &Version) -> Vec<String> {
 /// The volume of a claim that is gone, if that exists and has no other claim.
 fn kept_volume(cluster: &Cluster<'_>, name: &Name, put: &Version) -> Option<Name> {
     let claim = cluster.object(name, put);
-    let is_free = |volume: Value| is_released(&volume) || volume["spec"]["claimRef"]["uid"] == claim["metadata"]["uid"];
+    let is_free = |volume: Value| {
+        is_released(&volume) || volume["spec"]["claimRef"]["uid"] == claim["metadata"]["uid"]
+    };
     volume_of(&claim).filter(|volume| cluster.current(volume).is_some_and(is_free))
 }
 
 /// The warnings that cannot wait.
 pub fn endangered_volumes(plan: &UndoPlan<'_>) -> Vec<String> {
-    let warning = |volume| format!("Warning: {volume} is about to lose its files. {}.", advice_to_retain(volume));
+    let warning = |volume| {
+        format!("Warning: {volume} is about to lose its files. {}.", advice_to_retain(volume))
+    };
     plan.endangered.iter().map(warning).collect()
 }
 
@@ -265,13 +329,20 @@ pub fn repeat_command(mistake: &Mistake, view: &View) -> String {
 
 /// The command for the deletions after `revision` in `namespace`, or in all if that is empty.
 pub fn since_command(namespace: &str, revision: i64, view: &View) -> String {
-    let scope = if namespace.is_empty() { String::new() } else { format!(" -n {}", shell_argument(namespace)) };
+    let scope = if namespace.is_empty() {
+        String::new()
+    } else {
+        format!(" -n {}", shell_argument(namespace))
+    };
     command(&format!("undo{scope} --since {revision}"), view)
 }
 
 fn export_advice(name: &Name, revision: i64, view: &View) -> String {
     let reveal = if name.resource == "secrets" { " --show-secrets" } else { "" };
-    let words = format!("registry get {} --at {revision} --export{reveal}", shell_argument(&name.to_string()));
+    let words = format!(
+        "registry get {} --at {revision} --export{reveal}",
+        shell_argument(&name.to_string())
+    );
     format!("To export it: {}", command(&words, view))
 }
 
@@ -284,7 +355,11 @@ fn command(words: &str, view: &View) -> String {
         ("etcd-prefix", Some(&view.prefix).filter(|prefix| *prefix != PREFIX)),
     ];
     let history = view.selection.history.map(|number| number.to_string());
-    let more = view.identity_files.iter().map(|file| ("identity", Some(file))).chain([("history", history.as_ref())]);
+    let more = view
+        .identity_files
+        .iter()
+        .map(|file| ("identity", Some(file)))
+        .chain([("history", history.as_ref())]);
     for (flag, value) in flags.into_iter().chain(more) {
         if let Some(value) = value {
             command += &format!(" --{flag} {}", shell_argument(value));

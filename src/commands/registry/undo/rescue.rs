@@ -10,10 +10,12 @@ use super::cluster::Cluster;
 use super::deletions::Deletion;
 use super::formats::{Formats, encode};
 
-/// The value to write over the object of `deletion`, or `None` if it needs no change. The error is the reason to leave it out.
+/// The value to write over the object of `deletion`, or `None` if it needs no change. The error is
+/// the reason to leave it out.
 ///
-/// `stays` tells whether the owner in a reference exists after the undo. The garbage collector ignores an object that it has seen
-/// terminating, but after its restart it would delete one whose owners are gone.
+/// `stays` tells whether the owner in a reference exists after the undo. The garbage collector
+/// ignores an object that it has seen terminating, but after its restart it would delete one whose
+/// owners are gone.
 pub fn rescued_value(
     cluster: &Cluster<'_>,
     formats: &mut Formats,
@@ -27,7 +29,8 @@ pub fn rescued_value(
     let mut object = current.clone();
     if is_terminating(&object) {
         // An outdated value may have finalizers that no controller would remove any more.
-        let finalizers = if deletion.is_exact() { items(&intact["metadata"]["finalizers"]) } else { &[] };
+        let finalizers =
+            if deletion.is_exact() { items(&intact["metadata"]["finalizers"]) } else { &[] };
         remove_deletion(&mut object, finalizers);
     }
     if name.resource == NAMESPACES {
@@ -39,8 +42,8 @@ pub fn rescued_value(
     if object == current {
         return Ok(None);
     }
-    let is_equivalent =
-        !has_changed(&intact, &object) && intact["metadata"]["ownerReferences"] == object["metadata"]["ownerReferences"];
+    let is_equivalent = !has_changed(&intact, &object)
+        && intact["metadata"]["ownerReferences"] == object["metadata"]["ownerReferences"];
     match (encode(object, &cluster.bytes(put)), deletion.intact) {
         (Err(_), Some(earlier)) if is_equivalent => {
             let bytes = cluster.bytes(earlier);
@@ -53,10 +56,19 @@ pub fn rescued_value(
 
 /// Removes the marks of a deletion, and adds the `earlier` finalizers that it has removed.
 fn remove_deletion(object: &mut Value, earlier: &[Value]) {
-    let is_added = |finalizer: &&Value| !earlier.contains(finalizer) && !TRANSIENT_FINALIZERS.contains(&text(finalizer));
-    let finalizers =
-        Vec::from_iter(earlier.iter().chain(items(&object["metadata"]["finalizers"]).iter().filter(is_added)).cloned());
-    remove(object, "/metadata/deletionTimestamp /metadata/deletionGracePeriodSeconds /metadata/finalizers");
+    let is_added = |finalizer: &&Value| {
+        !earlier.contains(finalizer) && !TRANSIENT_FINALIZERS.contains(&text(finalizer))
+    };
+    let finalizers = Vec::from_iter(
+        earlier
+            .iter()
+            .chain(items(&object["metadata"]["finalizers"]).iter().filter(is_added))
+            .cloned(),
+    );
+    remove(
+        object,
+        "/metadata/deletionTimestamp /metadata/deletionGracePeriodSeconds /metadata/finalizers",
+    );
     if !finalizers.is_empty() {
         object["metadata"]["finalizers"] = finalizers.into();
     }
@@ -65,14 +77,21 @@ fn remove_deletion(object: &mut Value, earlier: &[Value]) {
     }
 }
 
-/// The namespace controller removes its finalizer after its last pass, even if the namespace was rescued during that pass.
+/// The namespace controller removes its finalizer after its last pass, even if the namespace was
+/// rescued during that pass.
 fn reactivate(namespace: &mut Value, intact: &Value) {
     if namespace["status"]["phase"] == "Terminating" {
         remove(namespace, "/status/conditions");
         set(&mut namespace["status"], "phase", "Active");
     }
-    let spec = if intact.is_null() { json!({"finalizers": ["kubernetes"]}) } else { intact["spec"].clone() };
-    if namespace.is_object() && items(&namespace["spec"]["finalizers"]).len() < items(&spec["finalizers"]).len() {
+    let spec = if intact.is_null() {
+        json!({"finalizers": ["kubernetes"]})
+    } else {
+        intact["spec"].clone()
+    };
+    if namespace.is_object()
+        && items(&namespace["spec"]["finalizers"]).len() < items(&spec["finalizers"]).len()
+    {
         namespace["spec"] = spec;
     }
 }

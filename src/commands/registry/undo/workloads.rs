@@ -28,11 +28,18 @@ pub fn is_workload(name: &Name) -> bool {
 }
 
 /// The existing workloads in `namespace`, other than Pods.
-pub fn in_namespace<'c>(cluster: &'c Cluster<'_>, namespace: &str) -> impl Iterator<Item = &'c Name> {
-    WORKLOADS.into_iter().filter(|resource| *resource != "pods").flat_map(move |resource| existing(cluster, resource, namespace))
+pub fn in_namespace<'c>(
+    cluster: &'c Cluster<'_>,
+    namespace: &str,
+) -> impl Iterator<Item = &'c Name> {
+    WORKLOADS
+        .into_iter()
+        .filter(|resource| *resource != "pods")
+        .flat_map(move |resource| existing(cluster, resource, namespace))
 }
 
-/// The number of Pods that a controller creates for `object` without waiting for any to become ready.
+/// The number of Pods that a controller creates for `object` without waiting for any to become
+/// ready.
 pub fn expected_pods(name: &Name, object: &Value) -> u64 {
     let spec = &object["spec"];
     let replicas = spec["replicas"].as_u64().unwrap_or(0);
@@ -56,23 +63,34 @@ pub fn lacking_pods<'c>(cluster: &Cluster<'_>, workloads: &BTreeSet<&'c Name>) -
         for owner in active_pods(cluster, namespace).filter_map(|pod| controller(&pod)) {
             *counts.entry(owner).or_default() += 1;
         }
-        for set in existing(cluster, "replicasets", namespace).filter_map(|name| cluster.current(name)) {
+        for set in
+            existing(cluster, "replicasets", namespace).filter_map(|name| cluster.current(name))
+        {
             if let Some((owner, count)) = controller(&set).zip(counts.get(uid(&set)).copied()) {
                 *counts.entry(owner).or_default() += count;
             }
         }
     }
     let lacks_pods = |name: &&Name| {
-        cluster.current(name).is_some_and(|object| counts.get(uid(&object)).copied().unwrap_or(0) < expected_pods(name, &object))
+        cluster.current(name).is_some_and(|object| {
+            counts.get(uid(&object)).copied().unwrap_or(0) < expected_pods(name, &object)
+        })
     };
     workloads.iter().copied().filter(lacks_pods).collect()
 }
 
-/// Whether a `service` in `namespace` selects a Pod that exists, or that one of the `starting` workloads will have.
-pub fn is_served(cluster: &Cluster<'_>, namespace: &str, service: &Value, starting: &[(&Name, Value)]) -> bool {
+/// Whether a `service` in `namespace` selects a Pod that exists, or that one of the `starting`
+/// workloads will have.
+pub fn is_served(
+    cluster: &Cluster<'_>,
+    namespace: &str,
+    service: &Value,
+    starting: &[(&Name, Value)],
+) -> bool {
     // Without a selector, its endpoints are outside the cluster.
     let Some(selector) = service["spec"]["selector"].as_object() else { return true };
-    let is_selected = |pod: &Value| selector.iter().all(|(key, value)| pod["metadata"]["labels"][key] == *value);
+    let is_selected =
+        |pod: &Value| selector.iter().all(|(key, value)| pod["metadata"]["labels"][key] == *value);
     let will_serve = |(name, object): &(&Name, Value)| match name.resource.as_str() {
         _ if name.namespace != namespace => false,
         "pods" => is_selected(object),
@@ -82,17 +100,24 @@ pub fn is_served(cluster: &Cluster<'_>, namespace: &str, service: &Value, starti
 }
 
 fn active_pods(cluster: &Cluster<'_>, namespace: &str) -> impl Iterator<Item = Value> {
-    existing(cluster, "pods", namespace)
-        .filter_map(|name| cluster.current(name).filter(|pod| !is_terminating(pod) && !has_finished(name, pod)))
+    existing(cluster, "pods", namespace).filter_map(|name| {
+        cluster.current(name).filter(|pod| !is_terminating(pod) && !has_finished(name, pod))
+    })
 }
 
-fn existing<'c>(cluster: &'c Cluster<'_>, resource: &str, namespace: &str) -> impl Iterator<Item = &'c Name> {
+fn existing<'c>(
+    cluster: &'c Cluster<'_>,
+    resource: &str,
+    namespace: &str,
+) -> impl Iterator<Item = &'c Name> {
     let names = cluster.past.versions.names_from(Name::new(resource, namespace, ""));
     names.take_while(move |name| name.namespace == namespace).filter(|name| cluster.exists(name))
 }
 
 /// The UID of the object's managing owner.
 fn controller(object: &Value) -> Option<String> {
-    let owner = items(&object["metadata"]["ownerReferences"]).iter().find(|owner| owner["controller"] == true)?;
+    let owner = items(&object["metadata"]["ownerReferences"])
+        .iter()
+        .find(|owner| owner["controller"] == true)?;
     Some(text(&owner["uid"]).to_owned())
 }

@@ -1,7 +1,8 @@
 //! Writes the steps of a plan, each guarded by the facts on which it was decided.
 //!
-//! Each object gets a transaction of its own. A client of the API server resumes a watch after the last resource version that it has
-//! seen, and would miss further objects of that revision. The transactions are pipelined, so they share their syncs.
+//! Each object gets a transaction of its own. A client of the API server resumes a watch after the
+//! last resource version that it has seen, and would miss further objects of that revision. The
+//! transactions are pipelined, so they share their syncs.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, UNIX_EPOCH};
@@ -9,7 +10,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use bramble_core::host::system_time;
 use bramble_core::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use bramble_core::pb::etcdserverpb::request_op::Request;
-use bramble_core::pb::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, TxnResponse};
+use bramble_core::pb::etcdserverpb::{
+    Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, TxnResponse,
+};
 
 use super::super::names::{NAMESPACES, Name};
 use super::admission::Need;
@@ -25,7 +28,8 @@ const MAX_BYTES_IN_FLIGHT: u32 = 2 << 20;
 /// A card can take seconds for one sync.
 pub const MIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Writes `steps`, and adds them to `written`. Returns false if a comparison has failed, so that the plan is outdated.
+/// Writes `steps`, and adds them to `written`. Returns false if a comparison has failed, so that
+/// the plan is outdated.
 pub fn write(
     session: &mut Session,
     cluster: &Cluster<'_>,
@@ -37,12 +41,20 @@ pub fn write(
 
 /// A name that no other undo uses.
 pub fn unique_name() -> String {
-    format!("bramble-undo-{:x}", system_time().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos())
+    format!(
+        "bramble-undo-{:x}",
+        system_time().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos()
+    )
 }
 
 pub fn guarded_put(compare: Vec<Compare>, key: &str, value: Vec<u8>) -> TxnRequest {
-    let put = PutRequest { key: key.to_owned().into(), value: value.into(), ..PutRequest::default() };
-    TxnRequest { compare, success: vec![RequestOp { request: Some(Request::RequestPut(put)) }], failure: Vec::new() }
+    let put =
+        PutRequest { key: key.to_owned().into(), value: value.into(), ..PutRequest::default() };
+    TxnRequest {
+        compare,
+        success: vec![RequestOp { request: Some(Request::RequestPut(put)) }],
+        failure: Vec::new(),
+    }
 }
 
 /// The revision of an absent key is 0.
@@ -50,7 +62,12 @@ pub fn has_revision(key: &str, revision: i64) -> Compare {
     comparison(key, CompareTarget::Mod, CompareResult::Equal, TargetUnion::ModRevision(revision))
 }
 
-fn comparison(key: &str, target: CompareTarget, result: CompareResult, value: TargetUnion) -> Compare {
+fn comparison(
+    key: &str,
+    target: CompareTarget,
+    result: CompareResult,
+    value: TargetUnion,
+) -> Compare {
     Compare {
         key: key.to_owned().into(),
         target: target.into(),
@@ -67,7 +84,10 @@ fn pipeline(
     written: &mut BTreeSet<Name>,
 ) -> Result<bool, Exit> {
     let timeout = session.timeout.max(MIN_TIMEOUT);
-    let connection = session.client.connected().ok_or_else(|| Exit::error("the connection to the store is lost"))?;
+    let connection = session
+        .client
+        .connected()
+        .ok_or_else(|| Exit::error("the connection to the store is lost"))?;
     let mut unsent = steps.iter();
     let mut in_flight: VecDeque<(CallId, &Step<'_>)> = VecDeque::new();
     let mut bytes = 0;
@@ -115,23 +135,40 @@ fn transaction(cluster: &Cluster<'_>, Step { name, candidate }: &Step<'_>) -> Tx
     let versions = &cluster.past.versions;
     let key = |name: &Name| name.key(&cluster.past.view.prefix);
     let guard = |name: &Name, target, result, value| comparison(&key(name), target, result, value);
-    let is_unchanged = |name: &Name| has_revision(&key(name), versions.current(name).map_or(0, |put| put.revision));
+    let is_unchanged = |name: &Name| {
+        has_revision(&key(name), versions.current(name).map_or(0, |put| put.revision))
+    };
     let mut compare = vec![is_unchanged(name)];
-    compare.extend(candidate.addresses.iter().filter_map(|address| address.record()).map(|record| is_unchanged(&record)));
-    // An existing object keeps its place. Its revision stands for the value, and so the UID, that the plan has checked.
+    compare.extend(
+        candidate
+            .addresses
+            .iter()
+            .filter_map(|address| address.record())
+            .map(|record| is_unchanged(&record)),
+    );
+    // An existing object keeps its place. Its revision stands for the value, and so the UID, that
+    // the plan has checked.
     let needs = if cluster.exists(name) { &[][..] } else { &candidate.needs };
     for &(needed, need) in needs {
         compare.push(match (need, versions.current(needed)) {
             (Need::Companion, _) => continue,
             (Need::Foundation, Some(_)) => is_unchanged(needed),
-            (Need::Owner, Some(put)) => {
-                guard(needed, CompareTarget::Create, CompareResult::Equal, TargetUnion::CreateRevision(put.created))
-            }
+            (Need::Owner, Some(put)) => guard(
+                needed,
+                CompareTarget::Create,
+                CompareResult::Equal,
+                TargetUnion::CreateRevision(put.created),
+            ),
             // A second write could be the start of another deletion.
             _ if needed.resource == NAMESPACES => {
                 guard(needed, CompareTarget::Version, CompareResult::Equal, TargetUnion::Version(1))
             }
-            _ => guard(needed, CompareTarget::Version, CompareResult::Greater, TargetUnion::Version(0)),
+            _ => guard(
+                needed,
+                CompareTarget::Version,
+                CompareResult::Greater,
+                TargetUnion::Version(0),
+            ),
         });
     }
     if candidate.is_removal {

@@ -17,12 +17,18 @@ pub struct Access {
 }
 
 impl Access {
-    /// Reads `--cors` and `--host-whitelist`. The advertised hosts are allowed too, because the member list sends clients there.
+    /// Reads `--cors` and `--host-whitelist`. The advertised hosts are allowed too, because the
+    /// member list sends clients there.
     pub fn of(config: &Config) -> Access {
         let mut hosts = config.host_whitelist.clone();
         if !allows_any(&hosts) {
-            let advertised = config.advertise_client_urls.iter().filter_map(|url| Url::parse(url).ok());
-            hosts.extend(advertised.filter(|url| url.scheme == Scheme::Http).map(|url| url.hostname().to_owned()));
+            let advertised =
+                config.advertise_client_urls.iter().filter_map(|url| Url::parse(url).ok());
+            hosts.extend(
+                advertised
+                    .filter(|url| url.scheme == Scheme::Http)
+                    .map(|url| url.hostname().to_owned()),
+            );
         }
         Access { origins: config.cors.clone(), hosts }
     }
@@ -44,25 +50,46 @@ impl Access {
         Some(error(StatusCode::MISDIRECTED_REQUEST, &text))
     }
 
-    /// Returns the rejection if a page of another origin has sent the request. CORS headers only keep such a page from reading
-    /// the response: a browser sends a plain-text POST without asking first, and opens a WebSocket too (RFC 6455 §10.2).
+    /// Returns the rejection if a page of another origin has sent the request. CORS headers only
+    /// keep such a page from reading the response: a browser sends a plain-text POST without asking
+    /// first, and opens a WebSocket too (RFC 6455 §10.2).
     pub fn reject_origin<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
-        let origin = request.headers().get(header::ORIGIN).filter(|_| !allows_any(&self.origins))?.to_str().unwrap_or_default();
+        let origin = request
+            .headers()
+            .get(header::ORIGIN)
+            .filter(|_| !allows_any(&self.origins))?
+            .to_str()
+            .unwrap_or_default();
         let is_own = origin.split_once("://").is_some_and(|(_, own)| own == authority(request));
         let is_allowed = is_own || self.origins.iter().any(|allowed| allowed == origin);
-        (!is_allowed).then(|| error(StatusCode::FORBIDDEN, "the request's origin is not in this server's --cors (ETCD_CORS)"))
+        (!is_allowed).then(|| {
+            error(
+                StatusCode::FORBIDDEN,
+                "the request's origin is not in this server's --cors (ETCD_CORS)",
+            )
+        })
     }
 
     /// Adds the CORS headers if the request's origin is allowed.
     pub fn add_headers<B>(&self, request: &Request<B>, headers: &mut HeaderMap) {
         let origin = match request.headers().get(header::ORIGIN) {
             _ if allows_any(&self.origins) => HeaderValue::from_static(ANY),
-            Some(origin) if self.origins.iter().any(|allowed| allowed.as_bytes() == origin.as_bytes()) => origin.clone(),
+            Some(origin)
+                if self.origins.iter().any(|allowed| allowed.as_bytes() == origin.as_bytes()) =>
+            {
+                origin.clone()
+            }
             _ => return,
         };
-        headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE"));
+        headers.insert(
+            header::ACCESS_CONTROL_ALLOW_METHODS,
+            HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE"),
+        );
         headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-        headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static("accept, content-type, authorization"));
+        headers.insert(
+            header::ACCESS_CONTROL_ALLOW_HEADERS,
+            HeaderValue::from_static("accept, content-type, authorization"),
+        );
     }
 }
 
@@ -81,7 +108,9 @@ fn host<B>(request: &Request<B>) -> &str {
     let host = authority(request);
     match host.rsplit_once(':') {
         // As in Go, an IPv6 address loses its brackets only if it has a port.
-        Some((name, _port)) if name.starts_with('[') && name.ends_with(']') => &name[1..name.len() - 1],
+        Some((name, _port)) if name.starts_with('[') && name.ends_with(']') => {
+            &name[1..name.len() - 1]
+        }
         Some((name, _port)) if !name.contains([':', '[']) => name,
         _ => host,
     }
@@ -104,10 +133,18 @@ mod tests {
             ("::1", "::1"),
             ("", ""),
         ] {
-            let request = Request::builder().uri("/version").header("host", given).body(Bytes::new()).unwrap();
+            let request = Request::builder()
+                .uri("/version")
+                .header("host", given)
+                .body(Bytes::new())
+                .unwrap();
             assert_eq!(host(&request), host_is);
         }
-        let request = Request::builder().uri("http://bar:1/version").header("host", "foo").body(Bytes::new()).unwrap();
+        let request = Request::builder()
+            .uri("http://bar:1/version")
+            .header("host", "foo")
+            .body(Bytes::new())
+            .unwrap();
         assert_eq!(host(&request), "bar");
     }
 }

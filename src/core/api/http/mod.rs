@@ -49,7 +49,8 @@ use vars::RaftStatus;
 pub use peers::PeerEndpoints;
 pub(crate) use starting::MetricsEndpoints;
 
-/// The server state that the endpoints read. It is a trait so that tests can fake an unhealthy server.
+/// The server state that the endpoints read. It is a trait so that tests can fake an unhealthy
+/// server.
 trait ServerView: Send + Sync + 'static {
     /// The active alarms.
     fn alarms(&self) -> Vec<AlarmMember>;
@@ -64,7 +65,11 @@ trait ServerView: Send + Sync + 'static {
     /// Collects the data for `/status`. May block briefly.
     fn member_status(&self) -> MemberStatus;
     /// Identifies a caller and returns its read permissions. Invalid credentials permit nothing.
-    fn read_permissions(&self, metadata: HeaderMetadata, common_name: Option<String>) -> BoxFuture<MayRead>;
+    fn read_permissions(
+        &self,
+        metadata: HeaderMetadata,
+        common_name: Option<String>,
+    ) -> BoxFuture<MayRead>;
     /// Collects the data for `/debug/vars`. May block briefly.
     fn raft_status(&self) -> Option<RaftStatus>;
     /// Writes the metrics that are computed at scrape time. May block briefly.
@@ -92,7 +97,12 @@ impl ServerView for Handle {
     fn read(&self, serializable: bool) -> BoxFuture<Result<(), Error>> {
         let server = self.clone();
         Box::pin(async move {
-            let request = RangeRequest { key: "health".into(), limit: 1, serializable, ..RangeRequest::default() };
+            let request = RangeRequest {
+                key: "health".into(),
+                limit: 1,
+                serializable,
+                ..RangeRequest::default()
+            };
             #[expect(clippy::disallowed_methods, reason = "a health probe returns no key")]
             server.range(&request).await.map(drop)
         })
@@ -100,10 +110,18 @@ impl ServerView for Handle {
 
     fn write_stall(&self) -> Option<String> {
         match (self.disk_stall(), self.absence()) {
-            (Some(pending), _) => Some(format!("the disk has completed no write for {}s", pending.as_secs())),
-            (None, Some(absence)) => Some(format!("this member is out of service because it {}", absence.describe())),
-            (None, None) if self.cannot_dial_leader() => Some("this member cannot connect to the leader".to_owned()),
-            (None, None) => self.is_commit_stalled().then(|| "no write was committed within the request timeout".to_owned()),
+            (Some(pending), _) => {
+                Some(format!("the disk has completed no write for {}s", pending.as_secs()))
+            }
+            (None, Some(absence)) => {
+                Some(format!("this member is out of service because it {}", absence.describe()))
+            }
+            (None, None) if self.cannot_dial_leader() => {
+                Some("this member cannot connect to the leader".to_owned())
+            }
+            (None, None) => self
+                .is_commit_stalled()
+                .then(|| "no write was committed within the request timeout".to_owned()),
         }
     }
 
@@ -111,12 +129,17 @@ impl ServerView for Handle {
         MemberStatus::of(self)
     }
 
-    fn read_permissions(&self, metadata: HeaderMetadata, common_name: Option<String>) -> BoxFuture<MayRead> {
+    fn read_permissions(
+        &self,
+        metadata: HeaderMetadata,
+        common_name: Option<String>,
+    ) -> BoxFuture<MayRead> {
         let server = self.clone();
         Box::pin(async move {
             let caller = identify(&server, &metadata, common_name.as_deref()).await.ok();
-            let may_read =
-                move |key: &[u8], end: &[u8]| caller.as_ref().is_some_and(|caller| server.check_read(caller, key, end).is_ok());
+            let may_read = move |key: &[u8], end: &[u8]| {
+                caller.as_ref().is_some_and(|caller| server.check_read(caller, key, end).is_ok())
+            };
             Box::new(may_read) as MayRead
         })
     }
@@ -144,7 +167,8 @@ pub struct HttpEndpoints {
     /// Whether the listener also serves gRPC. With neither gRPC nor the gateway, reaching it gives
     /// no access to keys.
     serves_grpc: bool,
-    /// Whether `bramble cluster install` has set up the listener, whose clients then all have certificates.
+    /// Whether `bramble cluster install` has set up the listener, whose clients then all have
+    /// certificates.
     is_on_board: bool,
     /// Whether the member runs as the packaged service.
     is_service: bool,
@@ -158,9 +182,19 @@ impl HttpEndpoints {
 
     /// For `--listen-client-urls` and `--listen-client-http-urls`. The JSON gateway calls `api`,
     /// unless `config` disables it.
-    pub fn clients_with_gateway(config: &Config, server: Handle, timers: Arc<dyn Timers>, api: Arc<Api>) -> Arc<HttpEndpoints> {
-        let gateway = config.enable_grpc_gateway.then(|| Gateway::new(config, server.clone(), timers.clone(), api));
-        Arc::new(HttpEndpoints { gateway, ..HttpEndpoints::new(config, server, timers, Some(Access::of(config))) })
+    pub fn clients_with_gateway(
+        config: &Config,
+        server: Handle,
+        timers: Arc<dyn Timers>,
+        api: Arc<Api>,
+    ) -> Arc<HttpEndpoints> {
+        let gateway = config
+            .enable_grpc_gateway
+            .then(|| Gateway::new(config, server.clone(), timers.clone(), api));
+        Arc::new(HttpEndpoints {
+            gateway,
+            ..HttpEndpoints::new(config, server, timers, Some(Access::of(config)))
+        })
     }
 
     /// For `--listen-metrics-urls`.
@@ -168,7 +202,12 @@ impl HttpEndpoints {
         Arc::new(HttpEndpoints::new(config, server, timers, None))
     }
 
-    fn new(config: &Config, server: Handle, timers: Arc<dyn Timers>, access: Option<Access>) -> HttpEndpoints {
+    fn new(
+        config: &Config,
+        server: Handle,
+        timers: Arc<dyn Timers>,
+        access: Option<Access>,
+    ) -> HttpEndpoints {
         if config.extensive_metrics {
             crate::api::metrics::enable_method_timing();
         }
@@ -199,11 +238,18 @@ impl HttpEndpoints {
             respond(StatusCode::OK, None, "")
         } else {
             match path(request).as_ref() {
-                "/version" => only_get(request, || version::respond(self.server.cluster_version().as_deref())),
+                "/version" => {
+                    only_get(request, || version::respond(self.server.cluster_version().as_deref()))
+                }
                 "/debug/vars" if request.method() == Method::GET => vars::serve(self).await,
                 "/debug/vars" => method_not_allowed(),
-                "/v3" if self.gateway.is_some() => redirect::to_path(request, "/v3/".to_owned()).unwrap_or_else(not_found),
-                path if self.is_on_board && request.method() == Method::GET && path.starts_with("/board/") => {
+                "/v3" if self.gateway.is_some() => {
+                    redirect::to_path(request, "/v3/".to_owned()).unwrap_or_else(not_found)
+                }
+                path if self.is_on_board
+                    && request.method() == Method::GET
+                    && path.starts_with("/board/") =>
+                {
                     board_files::serve(&path["/board/".len()..]).await
                 }
                 _ => self.route_common(peer, request).await,
@@ -240,7 +286,11 @@ impl HttpEndpoints {
 }
 
 impl Endpoints for HttpEndpoints {
-    fn answer(self: Arc<Self>, peer: Arc<Peer>, request: Request<Bytes>) -> BoxFuture<Response<Body>> {
+    fn answer(
+        self: Arc<Self>,
+        peer: Arc<Peer>,
+        request: Request<Bytes>,
+    ) -> BoxFuture<Response<Body>> {
         Box::pin(async move { self.route_client(&peer, &request).await })
     }
 
@@ -258,7 +308,8 @@ impl Endpoints for HttpEndpoints {
 
     fn exchange(self: Arc<Self>, exchange: Exchange) -> BoxFuture<Response<Payload>> {
         Box::pin(async move {
-            let (gateway, access) = self.gateway.as_ref().zip(self.access.as_ref()).expect("checked by `is_exchange`");
+            let (gateway, access) =
+                self.gateway.as_ref().zip(self.access.as_ref()).expect("checked by `is_exchange`");
             gateway.serve(access, exchange).await
         })
     }
@@ -276,7 +327,11 @@ fn only_get(request: &Request<Bytes>, handler: impl FnOnce() -> Response<Body>) 
 const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
 
 /// Builds a response with a complete body.
-fn respond(status: StatusCode, content_type: Option<&'static str>, body: impl Into<Bytes>) -> Response<Body> {
+fn respond(
+    status: StatusCode,
+    content_type: Option<&'static str>,
+    body: impl Into<Bytes>,
+) -> Response<Body> {
     let body: Bytes = body.into();
     let length = HeaderValue::from(body.len());
     let mut response = Response::new(Body::Whole(body));
@@ -292,7 +347,9 @@ fn respond(status: StatusCode, content_type: Option<&'static str>, body: impl In
 /// Builds a plain-text response that browsers must not sniff as another type.
 fn plain(status: StatusCode, text: impl Into<Bytes>) -> Response<Body> {
     let mut response = respond(status, Some(PLAIN_TEXT), text);
-    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+        .headers_mut()
+        .insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
 }
 

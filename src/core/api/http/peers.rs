@@ -29,19 +29,25 @@ impl PeerEndpoints {
 
     /// The other members, from the running server or else from its files.
     pub(crate) fn relay_peers(&self) -> RelayPeers {
-        self.server.get().and_then(Handle::relay_peers).unwrap_or_else(|| self.waiting.relay_peers())
+        self.server
+            .get()
+            .and_then(Handle::relay_peers)
+            .unwrap_or_else(|| self.waiting.relay_peers())
     }
 
     pub(crate) fn wait_status(&self) -> &WaitStatus {
         &self.waiting
     }
 
-    /// The client listeners stay silent meanwhile, because a gRPC client would send requests to any that completes a handshake.
+    /// The client listeners stay silent meanwhile, because a gRPC client would send requests to any
+    /// that completes a handshake.
     fn respond_while_starting(&self, request: &Request<Bytes>) -> Response<Body> {
         match (path(request).as_ref(), self.waiting.report()) {
             ("/status", _) => only_get(request, starting::phase),
             // A browser sends no DELETE to another origin without that origin's consent.
-            ("/waiting", _) if request.method() == Method::DELETE && self.waiting.choose() => plain(StatusCode::OK, "ok\n"),
+            ("/waiting", _) if request.method() == Method::DELETE && self.waiting.choose() => {
+                plain(StatusCode::OK, "ok\n")
+            }
             ("/waiting", Some(report)) => only_get(request, || {
                 let report = serde_json::json!({ "state": report.state.name(), "lastIndex": report.last_index, "text": report.to_string() });
                 respond(StatusCode::OK, Some("application/json"), json::to_string(&report) + "\n")
@@ -53,7 +59,8 @@ impl PeerEndpoints {
     fn members(server: &Handle) -> Response<Body> {
         let members = server.members();
         let members: Vec<MemberJson<'_>> = members.iter().map(MemberJson::of).collect();
-        let mut response = respond(StatusCode::OK, Some("application/json"), json::to_string(&members) + "\n");
+        let mut response =
+            respond(StatusCode::OK, Some("application/json"), json::to_string(&members) + "\n");
         let cluster = format!("{:x}", server.header(0).cluster_id);
         let cluster = HeaderValue::from_str(&cluster).expect("hex digits are a valid header value");
         response.headers_mut().insert("X-Etcd-Cluster-Id", cluster);
@@ -69,7 +76,9 @@ impl Endpoints for PeerEndpoints {
             };
             match path(&request).as_ref() {
                 "/members" => only_get(&request, || PeerEndpoints::members(server)),
-                "/version" => only_get(&request, || version::respond(server.cluster_version().as_deref())),
+                "/version" => {
+                    only_get(&request, || version::respond(server.cluster_version().as_deref()))
+                }
                 _ => error(StatusCode::NOT_FOUND, "404 page not found"),
             }
         })

@@ -28,8 +28,15 @@ struct Health<'a> {
 /// The response of `/health`: a success, or a failure with this reason.
 pub(super) fn health_response(failure: Option<&str>) -> Response<Body> {
     match failure {
-        None => respond(StatusCode::OK, Some(PLAIN_TEXT), json::to_string(&Health { health: "true", reason: "" })),
-        Some(reason) => error(StatusCode::SERVICE_UNAVAILABLE, &json::to_string(&Health { health: "false", reason })),
+        None => respond(
+            StatusCode::OK,
+            Some(PLAIN_TEXT),
+            json::to_string(&Health { health: "true", reason: "" }),
+        ),
+        Some(reason) => error(
+            StatusCode::SERVICE_UNAVAILABLE,
+            &json::to_string(&Health { health: "false", reason }),
+        ),
     }
 }
 
@@ -43,7 +50,12 @@ enum Check {
 }
 
 impl Check {
-    const ALL: [Check; 4] = [Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
+    const ALL: [Check; 4] = [
+        Check::DataCorruption,
+        Check::SerializableRead,
+        Check::LinearizableRead,
+        Check::NonLearner,
+    ];
 
     fn name(self) -> &'static str {
         match self {
@@ -91,7 +103,8 @@ impl Probe {
     /// Parses a request path.
     pub fn find(path: &str) -> Option<Probe> {
         let path = path.strip_prefix('/')?;
-        let (list, check) = path.split_once('/').map_or((path, None), |(list, check)| (list, Some(check)));
+        let (list, check) =
+            path.split_once('/').map_or((path, None), |(list, check)| (list, Some(check)));
         let list = List::ALL.into_iter().find(|candidate| candidate.name() == list)?;
         let only = match check {
             Some(check) => Some(*list.checks().iter().find(|candidate| candidate.name() == check)?),
@@ -114,12 +127,14 @@ struct CheckMetrics {
 
 /// Indexed by list, then check.
 static CHECK_METRICS: [[CheckMetrics; Check::ALL.len()]; List::ALL.len()] = [const {
-    [const { CheckMetrics { passes_now: Gauge::new(), passed: Counter::new(), failed: Counter::new() } }; Check::ALL.len()]
+    [const { CheckMetrics { passes_now: Gauge::new(), passed: Counter::new(), failed: Counter::new() } };
+        Check::ALL.len()]
 }; List::ALL.len()];
 
 impl HttpEndpoints {
-    /// `/health`: checks the alarms, the leader, the progress of writes and a read. `exclude` names alarms to ignore.
-    /// `serializable=true` is for liveness probes, and skips the leader and the writes: a restart would repair neither.
+    /// `/health`: checks the alarms, the leader, the progress of writes and a read. `exclude` names
+    /// alarms to ignore. `serializable=true` is for liveness probes, and skips the leader and the
+    /// writes: a restart would repair neither.
     pub(super) async fn health(&self, query: &Query<'_>) -> Response<Body> {
         let serializable = query.first("serializable") == Some("true");
         match self.failure_reason(query, serializable).await {
@@ -139,10 +154,14 @@ impl HttpEndpoints {
 
     async fn failure_reason(&self, query: &Query<'_>, serializable: bool) -> Option<String> {
         let alarms = self.server.alarms();
-        let mut names = alarms.iter().map(|alarm| AlarmType::try_from(alarm.alarm).unwrap_or_default());
+        let mut names =
+            alarms.iter().map(|alarm| AlarmType::try_from(alarm.alarm).unwrap_or_default());
         // Corruption takes precedence. etcd lists its alarms in no reliable order.
-        let counts = |kind: AlarmType| !query.all("exclude").any(|excluded| excluded == kind.as_str_name());
-        if let Some(kind) = names.by_ref().filter(|kind| counts(*kind)).max_by_key(|kind| *kind as i32) {
+        let counts =
+            |kind: AlarmType| !query.all("exclude").any(|excluded| excluded == kind.as_str_name());
+        if let Some(kind) =
+            names.by_ref().filter(|kind| counts(*kind)).max_by_key(|kind| *kind as i32)
+        {
             return Some(format!("ALARM {}", kind.as_str_name()));
         }
         if !serializable && !self.server.has_leader() {
@@ -155,7 +174,12 @@ impl HttpEndpoints {
     }
 
     /// `/livez`, `/readyz` and their single checks.
-    pub(super) async fn probe(&self, probe: Probe, path: &str, query: &Query<'_>) -> Response<Body> {
+    pub(super) async fn probe(
+        &self,
+        probe: Probe,
+        path: &str,
+        query: &Query<'_>,
+    ) -> Response<Body> {
         let checks: Vec<Check> = match probe.only {
             Some(check) => vec![check],
             None => wanted(probe.list, path, query),
@@ -191,7 +215,11 @@ impl HttpEndpoints {
     async fn run_check(&self, check: Check) -> Result<(), String> {
         match check {
             Check::DataCorruption => {
-                let corrupt = self.server.alarms().iter().any(|alarm| alarm.alarm == AlarmType::Corrupt as i32);
+                let corrupt = self
+                    .server
+                    .alarms()
+                    .iter()
+                    .any(|alarm| alarm.alarm == AlarmType::Corrupt as i32);
                 if corrupt { Err("alarm activated: CORRUPT".to_owned()) } else { Ok(()) }
             }
             Check::SerializableRead => self.read(true).await,
@@ -200,26 +228,32 @@ impl HttpEndpoints {
                 Some(why) => Err(why),
                 None => self.read(false).await,
             },
-            Check::NonLearner if self.server.is_learner() => Err("not supported for learner".to_owned()),
+            Check::NonLearner if self.server.is_learner() => {
+                Err("not supported for learner".to_owned())
+            }
             Check::NonLearner => Ok(()),
         }
     }
 
-    /// False while writes stall: the log may be on the stalled disk, and would then block this thread's clients.
+    /// False while writes stall: the log may be on the stalled disk, and would then block this
+    /// thread's clients.
     fn may_log(&self) -> bool {
         self.server.write_stall().is_none()
     }
 
     /// Reads a key, with a timeout.
     async fn read(&self, serializable: bool) -> Result<(), String> {
-        let read = with_timeout(&*self.timers, self.read_timeout, self.server.read(serializable)).await;
-        read.unwrap_or(Err(Error::DeadlineExceeded)).map_err(|error| Status::from(error).message.into_owned())
+        let read =
+            with_timeout(&*self.timers, self.read_timeout, self.server.read(serializable)).await;
+        read.unwrap_or(Err(Error::DeadlineExceeded))
+            .map_err(|error| Status::from(error).message.into_owned())
     }
 }
 
 /// The checks of `list` that `exclude` does not name.
 fn wanted(list: List, path: &str, query: &Query<'_>) -> Vec<Check> {
-    let known = |name: &str| name.is_empty() || list.checks().iter().any(|check| check.name() == name);
+    let known =
+        |name: &str| name.is_empty() || list.checks().iter().any(|check| check.name() == name);
     // Only a debug message, because probes repeat and any client can send one.
     if let Some(unknown) = query.all("exclude").find(|name| !known(name)) {
         log::debug!(path:% = path, check:? = unknown; "cannot exclude an unknown health check");

@@ -23,7 +23,13 @@ pub fn parse(query: &str) -> Query<'_> {
         let (name, value) = str::split_once(pair, '=').unwrap_or((pair, ""));
         Some((unescape(name, true)?, unescape(value, true)?))
     };
-    Query(query.split('&').filter(|part| !part.is_empty() && !part.contains(';')).filter_map(pair).collect())
+    Query(
+        query
+            .split('&')
+            .filter(|part| !part.is_empty() && !part.contains(';'))
+            .filter_map(pair)
+            .collect(),
+    )
 }
 
 /// Decodes percent-encoding. Returns `None` if a `%` is not followed by two hex digits, or if the
@@ -54,7 +60,9 @@ mod tests {
 
     #[test]
     fn bare_repeated_and_escaped_names_parse() {
-        let query = parse("verbose&exclude=a&x=%4eO+SPACE&exclude=b=c&&bad=%zz&cut=%4&semi;colon=1&latin=%ff");
+        let query = parse(
+            "verbose&exclude=a&x=%4eO+SPACE&exclude=b=c&&bad=%zz&cut=%4&semi;colon=1&latin=%ff",
+        );
         assert_eq!(query.first("verbose"), Some(""));
         assert_eq!(query.all("exclude").collect::<Vec<_>>(), ["a", "b=c"]);
         assert_eq!(query.first("x"), Some("NO SPACE"));

@@ -98,7 +98,10 @@ mod tests {
         };
         assert_eq!(fetch("GET", "/health?a=1"), None);
         let page = "<a href=\"/health?a=1&amp;b\">Temporary Redirect</a>.\n\n".to_owned();
-        assert_eq!(fetch("GET", "/x/../health?a=1&b"), Some((307, "/health?a=1&b".to_owned(), page)));
+        assert_eq!(
+            fetch("GET", "/x/../health?a=1&b"),
+            Some((307, "/health?a=1&b".to_owned(), page))
+        );
         assert_eq!(fetch("POST", "//health?"), Some((307, "/health".to_owned(), String::new())));
     }
 }

@@ -1,5 +1,5 @@
-//! The endpoints of metrics listeners, which also respond while the server starts. As in etcd, a member that waits for its peers
-//! is alive and not ready.
+//! The endpoints of metrics listeners, which also respond while the server starts. As in etcd, a
+//! member that waits for its peers is alive and not ready.
 
 use std::sync::{Arc, OnceLock};
 
@@ -14,7 +14,8 @@ use crate::net::BoxFuture;
 use crate::rpc::service::{Body, Endpoints, Peer};
 use crate::server::progress;
 
-/// The endpoints for `--listen-metrics-urls`. They describe the startup until [`MetricsEndpoints::open`] is called.
+/// The endpoints for `--listen-metrics-urls`. They describe the startup until
+/// [`MetricsEndpoints::open`] is called.
 #[derive(Default)]
 pub(crate) struct MetricsEndpoints {
     started: OnceLock<Arc<HttpEndpoints>>,
@@ -28,7 +29,11 @@ impl MetricsEndpoints {
 }
 
 impl Endpoints for MetricsEndpoints {
-    fn answer(self: Arc<Self>, peer: Arc<Peer>, request: Request<Bytes>) -> BoxFuture<Response<Body>> {
+    fn answer(
+        self: Arc<Self>,
+        peer: Arc<Peer>,
+        request: Request<Bytes>,
+    ) -> BoxFuture<Response<Body>> {
         match self.started.get() {
             Some(endpoints) => endpoints.clone().answer(peer, request),
             None => Box::pin(async move { respond_while_starting(&request) }),
@@ -50,11 +55,15 @@ fn respond_while_starting(request: &Request<Bytes>) -> Response<Body> {
         "/metrics" => respond(StatusCode::OK, Some(CONTENT_TYPE), metrics()),
         "/status" => only_get(request, phase),
         "/health" => only_get(request, || {
-            let is_serializable = query::parse(request.uri().query().unwrap_or("")).first("serializable") == Some("true");
+            let is_serializable = query::parse(request.uri().query().unwrap_or(""))
+                .first("serializable")
+                == Some("true");
             health_response((!is_serializable).then_some("RAFT NO LEADER"))
         }),
         path => match Probe::find(path) {
-            Some(probe) if probe.is_liveness() => only_get(request, || plain(StatusCode::OK, "ok\n")),
+            Some(probe) if probe.is_liveness() => {
+                only_get(request, || plain(StatusCode::OK, "ok\n"))
+            }
             Some(_) => only_get(request, phase),
             None => not_found(),
         },

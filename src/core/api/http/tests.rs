@@ -25,7 +25,13 @@ struct Fake {
 
 impl Fake {
     fn healthy() -> Fake {
-        Fake { alarms: Vec::new(), leader: true, learner: false, version: Some("3.7.0"), reads: [Some(Ok(())), Some(Ok(()))] }
+        Fake {
+            alarms: Vec::new(),
+            leader: true,
+            learner: false,
+            version: Some("3.7.0"),
+            reads: [Some(Ok(())), Some(Ok(()))],
+        }
     }
 }
 
@@ -110,9 +116,14 @@ fn open() -> Access {
 /// Code, headers and body.
 type Fetched = (u16, HeaderMap, Vec<u8>);
 
-fn fetch_with(endpoints: &Arc<HttpEndpoints>, tls: bool, request: http::request::Builder) -> Fetched {
+fn fetch_with(
+    endpoints: &Arc<HttpEndpoints>,
+    tls: bool,
+    request: http::request::Builder,
+) -> Fetched {
     let peer = Arc::new(Peer { addr: PeerAddr::Local, tls, common_name: None });
-    let response = smol::block_on(endpoints.clone().answer(peer, request.body(Bytes::new()).unwrap()));
+    let response =
+        smol::block_on(endpoints.clone().answer(peer, request.body(Bytes::new()).unwrap()));
     let (head, body) = response.into_parts();
     let Body::Whole(body) = body else { panic!("these responses are not chunked") };
     assert_eq!(head.headers[header::CONTENT_LENGTH].to_str().unwrap(), body.len().to_string());
@@ -137,7 +148,11 @@ fn expected(code: u16, body: &str) -> (u16, String) {
 fn status_format_follows_accept() {
     let endpoints = endpoints(Fake::healthy(), None);
     for (accept, content_type, begins) in [
-        ("text/html,application/xhtml+xml,*/*;q=0.8", "text/html; charset=utf-8", "<!doctype html>"),
+        (
+            "text/html,application/xhtml+xml,*/*;q=0.8",
+            "text/html; charset=utf-8",
+            "<!doctype html>",
+        ),
         ("application/json", "application/json", "{\"name\":\"pi1\""),
         ("*/*", "text/plain; charset=utf-8", "member    pi1"),
     ] {
@@ -161,7 +176,9 @@ fn version_works_without_a_cluster_version() {
 
 #[test]
 fn health_checks_alarms_leader_then_read() {
-    let unhealthy = |reason: &str| expected(503, &format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}\n"));
+    let unhealthy = |reason: &str| {
+        expected(503, &format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}\n"))
+    };
     let failing = || Fake { reads: [Some(Ok(())), Some(Err(Error::Timeout))], ..Fake::healthy() };
     assert_eq!(get(Fake::healthy(), "/health"), expected(200, HEALTHY));
     assert_eq!(get(failing(), "/health"), unhealthy("RANGE ERROR:etcdserver: request timed out"));
@@ -169,7 +186,8 @@ fn health_checks_alarms_leader_then_read() {
     assert_eq!(get(leaderless(), "/health"), unhealthy("RAFT NO LEADER"));
     let alarmed = || Fake { alarms: vec![AlarmType::Nospace], ..leaderless() };
     assert_eq!(get(alarmed(), "/health"), unhealthy("ALARM NOSPACE"));
-    let corrupt = || Fake { alarms: vec![AlarmType::Nospace, AlarmType::Corrupt], ..Fake::healthy() };
+    let corrupt =
+        || Fake { alarms: vec![AlarmType::Nospace, AlarmType::Corrupt], ..Fake::healthy() };
     assert_eq!(get(corrupt(), "/health"), unhealthy("ALARM CORRUPT"));
     assert_eq!(get(corrupt(), "/health?exclude=CORRUPT"), unhealthy("ALARM NOSPACE"));
     assert_eq!(get(corrupt(), "/health?exclude=CORRUPT&exclude=NOSPACE"), expected(200, HEALTHY));
@@ -178,7 +196,11 @@ fn health_checks_alarms_leader_then_read() {
 
 #[test]
 fn serializable_health_needs_no_leader() {
-    let alone = || Fake { leader: false, reads: [Some(Ok(())), Some(Err(Error::NoLeader))], ..Fake::healthy() };
+    let alone = || Fake {
+        leader: false,
+        reads: [Some(Ok(())), Some(Err(Error::NoLeader))],
+        ..Fake::healthy()
+    };
     assert_eq!(get(alone(), "/health?serializable=true"), expected(200, HEALTHY));
     assert_eq!(get(alone(), "/health?serializable=TRUE").0, 503);
     assert_eq!(get(alone(), "/health?serializable=false&serializable=true").0, 503);
@@ -199,7 +221,10 @@ fn stuck_read_times_out() {
 #[test]
 fn probes_list_checks_when_verbose_or_failing() {
     assert_eq!(get(Fake::healthy(), "/livez"), expected(200, "ok\n"));
-    assert_eq!(get(Fake::healthy(), "/livez?verbose"), expected(200, "[+]serializable_read ok\nok\n"));
+    assert_eq!(
+        get(Fake::healthy(), "/livez?verbose"),
+        expected(200, "[+]serializable_read ok\nok\n")
+    );
     assert_eq!(get(Fake::healthy(), "/readyz"), expected(200, "ok\n"));
     let all = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\nok\n";
     assert_eq!(get(Fake::healthy(), "/readyz?verbose=0"), expected(200, all));
@@ -214,22 +239,43 @@ fn probes_list_checks_when_verbose_or_failing() {
     assert_eq!(get(failing_all(), "/readyz"), expected(503, lines));
     assert_eq!(get(failing_all(), "/readyz?verbose"), expected(503, lines));
     assert_eq!(get(failing_all(), "/livez"), expected(200, "ok\n"));
-    assert_eq!(get(Fake { alarms: vec![AlarmType::Nospace], ..Fake::healthy() }, "/readyz"), expected(200, "ok\n"));
+    assert_eq!(
+        get(Fake { alarms: vec![AlarmType::Nospace], ..Fake::healthy() }, "/readyz"),
+        expected(200, "ok\n")
+    );
 }
 
 #[test]
 fn checks_can_be_excluded_or_run_alone() {
     let corrupt = || Fake { alarms: vec![AlarmType::Corrupt], ..Fake::healthy() };
-    assert_eq!(get(corrupt(), "/readyz?exclude=data_corruption&exclude=unknown&exclude="), expected(200, "ok\n"));
+    assert_eq!(
+        get(corrupt(), "/readyz?exclude=data_corruption&exclude=unknown&exclude="),
+        expected(200, "ok\n")
+    );
     let some = "[+]serializable_read ok\n[+]non_learner ok\nok\n";
-    assert_eq!(get(corrupt(), "/readyz?exclude=data_corruption&exclude=linearizable_read&verbose"), expected(200, some));
+    assert_eq!(
+        get(corrupt(), "/readyz?exclude=data_corruption&exclude=linearizable_read&verbose"),
+        expected(200, some)
+    );
     assert_eq!(get(corrupt(), "/livez?exclude=serializable_read&verbose"), expected(200, "ok\n"));
     let failed = "[-]data_corruption failed: alarm activated: CORRUPT\n\n";
     assert_eq!(get(corrupt(), "/readyz/data_corruption"), expected(503, failed));
-    assert_eq!(get(corrupt(), "/readyz/non_learner?verbose"), expected(200, "[+]non_learner ok\nok\n"));
+    assert_eq!(
+        get(corrupt(), "/readyz/non_learner?verbose"),
+        expected(200, "[+]non_learner ok\nok\n")
+    );
     // `exclude` does not apply to a single check.
-    assert_eq!(get(corrupt(), "/readyz/data_corruption?exclude=data_corruption"), expected(503, failed));
-    for missing in ["/livez/linearizable_read", "/livez/serializable_read/x", "/readyz/", "/livez/", "/readyz/nope"] {
+    assert_eq!(
+        get(corrupt(), "/readyz/data_corruption?exclude=data_corruption"),
+        expected(503, failed)
+    );
+    for missing in [
+        "/livez/linearizable_read",
+        "/livez/serializable_read/x",
+        "/readyz/",
+        "/livez/",
+        "/readyz/nope",
+    ] {
         assert_eq!(get(corrupt(), missing), expected(404, "404 page not found\n"), "{missing}");
     }
 }
@@ -237,18 +283,29 @@ fn checks_can_be_excluded_or_run_alone() {
 #[test]
 fn unknown_paths_and_methods_are_rejected() {
     let clients = endpoints(Fake::healthy(), Some(open()));
-    for missing in ["/", "/nope", "/version/", "/health/", "/metrics/", "/v3", "/debug/pprof", "/%ff"] {
+    for missing in
+        ["/", "/nope", "/version/", "/health/", "/metrics/", "/v3", "/debug/pprof", "/%ff"]
+    {
         for method in ["GET", "POST", "HEAD"] {
-            assert_eq!(fetch(&clients, method, missing), expected(404, "404 page not found\n"), "{method} {missing}");
+            assert_eq!(
+                fetch(&clients, method, missing),
+                expected(404, "404 page not found\n"),
+                "{method} {missing}"
+            );
         }
     }
     for gateway in ["/v3/kv/range", "/v3beta/watch", "/v3/"] {
         let (code, body) = fetch(&clients, "POST", gateway);
-        assert_eq!((code, body.as_str()), (404, "404 page not found\n"), "{gateway} without the gateway");
+        assert_eq!(
+            (code, body.as_str()),
+            (404, "404 page not found\n"),
+            "{gateway} without the gateway"
+        );
     }
     for path in ["/version", "/health", "/livez", "/readyz", "/readyz/non_learner"] {
         for method in ["POST", "PUT", "HEAD", "DELETE"] {
-            let (code, headers, body) = fetch_with(&clients, false, Request::builder().method(method).uri(path));
+            let (code, headers, body) =
+                fetch_with(&clients, false, Request::builder().method(method).uri(path));
             assert_eq!((code, &body[..]), (405, &b"Method Not Allowed\n"[..]), "{method} {path}");
             assert_eq!(
                 (&headers[header::ALLOW], &headers[header::X_CONTENT_TYPE_OPTIONS]),
@@ -284,7 +341,8 @@ fn responses_have_content_types() {
 fn metrics_listener_has_no_access_control() {
     let metrics = endpoints(Fake::healthy(), None);
     for path in ["/metrics", "/health", "/livez", "/readyz", "/readyz/non_learner"] {
-        let (code, headers, _) = fetch_with(&metrics, false, Request::builder().uri(path).header("host", "anything"));
+        let (code, headers, _) =
+            fetch_with(&metrics, false, Request::builder().uri(path).header("host", "anything"));
         assert_eq!(code, 200, "{path}");
         assert!(!headers.contains_key(header::ACCESS_CONTROL_ALLOW_ORIGIN));
     }
@@ -304,10 +362,14 @@ fn cors_headers_follow_the_origin_list() {
         }
         let (code, headers, _) = fetch_with(&clients, false, request);
         assert_eq!(code, if method == "OPTIONS" { 200 } else { 404 });
-        let value = |name| headers.get(name).map(|value: &HeaderValue| value.to_str().unwrap().to_owned());
+        let value =
+            |name| headers.get(name).map(|value: &HeaderValue| value.to_str().unwrap().to_owned());
         let origin = value(header::ACCESS_CONTROL_ALLOW_ORIGIN);
         let methods = "POST, GET, OPTIONS, PUT, DELETE".to_owned();
-        assert_eq!(value(header::ACCESS_CONTROL_ALLOW_METHODS), origin.is_some().then_some(methods));
+        assert_eq!(
+            value(header::ACCESS_CONTROL_ALLOW_METHODS),
+            origin.is_some().then_some(methods)
+        );
         let names = "accept, content-type, authorization".to_owned();
         assert_eq!(value(header::ACCESS_CONTROL_ALLOW_HEADERS), origin.is_some().then_some(names));
         origin
@@ -315,7 +377,10 @@ fn cors_headers_follow_the_origin_list() {
     for method in ["GET", "OPTIONS"] {
         assert_eq!(allowed(&["*"], method, None).as_deref(), Some("*"));
         assert_eq!(allowed(&["http://a:1", "*"], method, Some("http://x")).as_deref(), Some("*"));
-        assert_eq!(allowed(&["http://a:1", "http://b:2"], method, Some("http://b:2")).as_deref(), Some("http://b:2"));
+        assert_eq!(
+            allowed(&["http://a:1", "http://b:2"], method, Some("http://b:2")).as_deref(),
+            Some("http://b:2")
+        );
         assert_eq!(allowed(&["http://a:1"], method, Some("http://b:2")), None);
         assert_eq!(allowed(&["http://a:1"], method, None), None);
     }
@@ -323,13 +388,20 @@ fn cors_headers_follow_the_origin_list() {
 
 #[test]
 fn host_whitelist_applies_to_plaintext() {
-    let clients = endpoints(Fake::healthy(), Some(Access { hosts: vec!["localhost".into(), "foo.com".into()], ..open() }));
+    let clients = endpoints(
+        Fake::healthy(),
+        Some(Access { hosts: vec!["localhost".into(), "foo.com".into()], ..open() }),
+    );
     let code = |tls, host: &str, method: &str| {
         let request = Request::builder().method(method).uri("/version").header("host", host);
         let (code, headers, body) = fetch_with(&clients, tls, request);
         if code == 421 {
             assert!(!headers.contains_key(header::ACCESS_CONTROL_ALLOW_ORIGIN));
-            assert!(String::from_utf8(body).unwrap().contains(&format!("{host:?} is not in this server's --host-whitelist")));
+            assert!(
+                String::from_utf8(body)
+                    .unwrap()
+                    .contains(&format!("{host:?} is not in this server's --host-whitelist"))
+            );
         }
         code
     };
@@ -347,7 +419,10 @@ fn metrics_are_gzipped_on_request() {
     let scrape = |accepts: &str| {
         let request = Request::builder().uri("/metrics").header("accept-encoding", accepts);
         let (_, headers, body) = fetch_with(&metrics, false, request);
-        (headers.get(header::CONTENT_ENCODING).map(|coding| coding.to_str().unwrap().to_owned()), body)
+        (
+            headers.get(header::CONTENT_ENCODING).map(|coding| coding.to_str().unwrap().to_owned()),
+            body,
+        )
     };
     for accepts in ["gzip", "br, GZIP;q=0.5", "deflate,gzip ; q=1"] {
         let (coding, body) = scrape(accepts);
@@ -375,7 +450,9 @@ fn head_has_the_headers_of_get_and_no_body() {
     use crate::rpc::conn::{ConnectionServer, ListenerServices, Settings};
 
     let over_a_socket = |request: &str| {
-        let Ok(Command::Serve(config)) = crate::config::read(Program::Bramble, &[], &[]) else { panic!("defaults are sound") };
+        let Ok(Command::Serve(config)) = crate::config::read(Program::Bramble, &[], &[]) else {
+            panic!("defaults are sound")
+        };
         let (ours, theirs) = UnixStream::pair().unwrap();
         (&theirs).write_all(request.as_bytes()).unwrap();
         let timers = Arc::new(SystemTimers::new(Host::real().clock));
@@ -392,10 +469,16 @@ fn head_has_the_headers_of_get_and_no_body() {
         let mut raw = String::new();
         (&theirs).read_to_string(&mut raw).unwrap();
         let (head, body) = raw.split_once("\r\n\r\n").unwrap();
-        let head = head.lines().filter(|line| !line.starts_with("date:")).map(str::to_owned).collect::<Vec<_>>();
+        let head = head
+            .lines()
+            .filter(|line| !line.starts_with("date:"))
+            .map(str::to_owned)
+            .collect::<Vec<_>>();
         (head, body.to_owned())
     };
-    let request = |method, path| over_a_socket(&format!("{method} {path} HTTP/1.1\r\nhost: h\r\nconnection: close\r\n\r\n"));
+    let request = |method, path| {
+        over_a_socket(&format!("{method} {path} HTTP/1.1\r\nhost: h\r\nconnection: close\r\n\r\n"))
+    };
     let (get, body) = request("GET", "/nope");
     assert_eq!((&*get[0], &*body), ("HTTP/1.1 404 Not Found", "404 page not found\n"));
     let (head, body) = request("HEAD", "/nope");

@@ -52,16 +52,23 @@ impl RaftStatus {
 pub async fn serve(endpoints: &HttpEndpoints) -> Response<Body> {
     let server = endpoints.server.clone();
     let vars = Vars {
-        cmdline: redact(std::env::args_os().map(|argument| argument.to_string_lossy().into_owned())),
+        cmdline: redact(
+            std::env::args_os().map(|argument| argument.to_string_lossy().into_owned()),
+        ),
         file_descriptor_limit: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
         raft_status: smol::unblock(move || server.raft_status()).await,
     };
-    respond(StatusCode::OK, Some("application/json; charset=utf-8"), crate::json::to_string(&vars) + "\n")
+    respond(
+        StatusCode::OK,
+        Some("application/json; charset=utf-8"),
+        crate::json::to_string(&vars) + "\n",
+    )
 }
 
 /// Replaces the values of [`SECRET_FLAGS`], whether they follow `=` or are the next argument.
 fn redact(arguments: impl Iterator<Item = String>) -> Vec<String> {
-    let is_secret = |flag: &str| flag.starts_with('-') && SECRET_FLAGS.contains(&flag.trim_start_matches('-'));
+    let is_secret =
+        |flag: &str| flag.starts_with('-') && SECRET_FLAGS.contains(&flag.trim_start_matches('-'));
     let mut follows_secret_flag = false;
     let redact = |argument: String| {
         if std::mem::replace(&mut follows_secret_flag, is_secret(&argument)) {
@@ -81,7 +88,9 @@ mod tests {
 
     #[test]
     fn secrets_are_redacted() {
-        let arguments = "bramble --name=a --discovery-password=p -discovery-user u:p --name b".split(' ').map(str::to_owned);
+        let arguments = "bramble --name=a --discovery-password=p -discovery-user u:p --name b"
+            .split(' ')
+            .map(str::to_owned);
         assert_eq!(
             redact(arguments).join(" "),
             "bramble --name=a --discovery-password=REDACTED -discovery-user REDACTED --name b"

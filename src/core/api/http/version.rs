@@ -17,6 +17,10 @@ struct Versions<'a> {
 
 /// Builds the response. `cluster` is `None` until the members have agreed on a version.
 pub fn respond(cluster: Option<&str>) -> Response<Body> {
-    let versions = Versions { etcdserver: ETCD_VERSION, etcdcluster: cluster.unwrap_or("not_decided"), storage: STORAGE_VERSION };
+    let versions = Versions {
+        etcdserver: ETCD_VERSION,
+        etcdcluster: cluster.unwrap_or("not_decided"),
+        storage: STORAGE_VERSION,
+    };
     super::respond(StatusCode::OK, Some("application/json"), json::to_string(&versions))
 }

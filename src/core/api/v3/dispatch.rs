@@ -10,7 +10,10 @@ use bytes::Bytes;
 use futures_lite::future;
 use prost::Message;
 
-use super::{Api, auth, cluster, concurrency, decode_streamed, health, kv, lease, maintenance, snapshot, watch};
+use super::{
+    Api, auth, cluster, concurrency, decode_streamed, health, kv, lease, maintenance, snapshot,
+    watch,
+};
 use crate::api::context::{RequestContext, requires_leader};
 use crate::api::methods::{Mode, OnLearner, Permission, Rpc, method_table};
 use crate::api::metrics::{self, CallType};
@@ -28,7 +31,8 @@ const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(10), Duration:
 /// How long a write waits for a backlog to clear: etcd's default request timeout.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// Enforces a [`Permission`]. It expands to nothing for the frequent methods, whose handlers check keys.
+/// Enforces a [`Permission`]. It expands to nothing for the frequent methods, whose handlers check
+/// keys.
 macro_rules! authorize {
     (Keys, $api:ident, $ctx:ident) => {};
     ($permission:ident, $api:ident, $ctx:ident) => {
@@ -127,9 +131,12 @@ impl Api {
         let mut waited = Duration::ZERO;
         loop {
             match self.run_unary_handler(method, ctx, message.clone()).await {
-                // Proposals or checkpoints are backlogged, here or on the leader. The write is in no
-                // log, so it can wait here, covered by the request budget, and be proposed again.
-                Err(status) if status == OVERLOADED && waited < BACKLOG_TIMEOUT => self.timers.sleep(delay).await,
+                // Proposals or checkpoints are backlogged, here or on the leader. The write is in
+                // no log, so it can wait here, covered by the request budget, and be proposed
+                // again.
+                Err(status) if status == OVERLOADED && waited < BACKLOG_TIMEOUT => {
+                    self.timers.sleep(delay).await
+                }
                 Err(status) if status == OVERLOADED => return Err(reject(Rejection::WriteBacklog)),
                 outcome => return outcome,
             }
@@ -138,8 +145,8 @@ impl Api {
         }
     }
 
-    /// Runs a streaming method until it ends, the server stops, or a leader that the client requires
-    /// is lost. Panics if `method` is a unary one.
+    /// Runs a streaming method until it ends, the server stops, or a leader that the client
+    /// requires is lost. Panics if `method` is a unary one.
     pub(crate) fn call_stream(
         &self,
         method: Rpc,
@@ -147,7 +154,8 @@ impl Api {
         requests: impl Inbound,
         responses: impl Outbound,
     ) -> impl Future<Output = Result<(), Status>> {
-        // Most streams have no end of their own, and would otherwise delay shutdown, or stay silent at a member that is behind.
+        // Most streams have no end of their own, and would otherwise delay shutdown, or stay silent
+        // at a member that is behind.
         let stopping = async move {
             if method.mode() == Mode::Download {
                 future::pending::<()>().await;
@@ -162,7 +170,10 @@ impl Api {
             self.server.leader_lost().await;
             Err(Error::NoLeader.into())
         };
-        future::or(self.run_stream_handler(method, ctx, requests, responses), future::or(stopping, leader_lost))
+        future::or(
+            self.run_stream_handler(method, ctx, requests, responses),
+            future::or(stopping, leader_lost),
+        )
     }
 }
 
@@ -171,7 +182,9 @@ fn learner_serves(method: Rpc, message: &Bytes) -> bool {
     match method.on_learner() {
         OnLearner::Allow => true,
         // An undecodable request passes here, so that it gets the decoding error.
-        OnLearner::IfSerializable => RangeRequest::decode(message.clone()).map_or(true, |range| range.serializable),
+        OnLearner::IfSerializable => {
+            RangeRequest::decode(message.clone()).map_or(true, |range| range.serializable)
+        }
         OnLearner::Reject => false,
     }
 }
@@ -194,12 +207,20 @@ impl Services for Api {
         Rpc::find(service, method)
     }
 
-    fn unary(self: Arc<Self>, method: MethodId, call: Call, message: Bytes) -> BoxFuture<Result<UnaryResponse, Status>> {
+    fn unary(
+        self: Arc<Self>,
+        method: MethodId,
+        call: Call,
+        message: Bytes,
+    ) -> BoxFuture<Result<UnaryResponse, Status>> {
         let method = Rpc::of(method);
-        // The future of `call_unary` is as large as its largest handler's, so the frequent methods get their own.
+        // The future of `call_unary` is as large as its largest handler's, so the frequent methods
+        // get their own.
         macro_rules! own_future {
             (read $mode:ident, $handler:path) => {{
-                debug_assert!(method.mode() == Mode::$mode && method.permission() == Permission::Keys);
+                debug_assert!(
+                    method.mode() == Mode::$mode && method.permission() == Permission::Keys
+                );
                 Box::pin(async move {
                     let api = &*self;
                     let ctx = &RequestContext::of(&call);
@@ -207,7 +228,9 @@ impl Services for Api {
                 })
             }};
             (write $mode:ident, $handler:path) => {{
-                debug_assert!(method.mode() == Mode::$mode && method.permission() == Permission::Keys);
+                debug_assert!(
+                    method.mode() == Mode::$mode && method.permission() == Permission::Keys
+                );
                 Box::pin(async move {
                     let api = &*self;
                     let ctx = &RequestContext::of(&call);
@@ -224,7 +247,9 @@ impl Services for Api {
             Rpc::Range if !self.server.is_learner() => own_future!(read Unary, kv::range),
             Rpc::Txn if !self.server.is_learner() => own_future!(write UnaryEncoded, kv::txn),
             Rpc::Put if !self.server.is_learner() => own_future!(write Unary, kv::put),
-            _ => Box::pin(async move { self.call_unary(method, &RequestContext::of(&call), message).await }),
+            _ => Box::pin(async move {
+                self.call_unary(method, &RequestContext::of(&call), message).await
+            }),
         }
     }
 
@@ -235,7 +260,9 @@ impl Services for Api {
         requests: RequestStream,
         responses: ResponseSender,
     ) -> BoxFuture<Result<(), Status>> {
-        Box::pin(async move { self.call_stream(Rpc::of(method), &RequestContext::of(&call), requests, responses).await })
+        Box::pin(async move {
+            self.call_stream(Rpc::of(method), &RequestContext::of(&call), requests, responses).await
+        })
     }
 
     fn started(&self, method: MethodId) {

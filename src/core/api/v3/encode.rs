@@ -95,7 +95,9 @@ pub fn message(message: &impl Message) -> UnaryResponse {
 
 /// Encodes a `PutResponse`.
 pub fn put(response: &PutResponse) -> UnaryResponse {
-    let (Some(header), None) = (&response.header, &response.prev_kv) else { return message(response) };
+    let (Some(header), None) = (&response.header, &response.prev_kv) else {
+        return message(response);
+    };
     let mut short = StackMessage::new();
     short.header(header);
     UnaryResponse::Whole(Bytes::copy_from_slice(short.bytes()))
@@ -103,8 +105,14 @@ pub fn put(response: &PutResponse) -> UnaryResponse {
 
 /// Encodes a `TxnResponse`. Each create and update of Kubernetes is a transaction with one put.
 pub fn txn(response: &TxnResponse) -> UnaryResponse {
-    let [ResponseOp { response: Some(Response::ResponsePut(put)) }] = &response.responses[..] else { return message(response) };
-    let (Some(header), Some(put_header), None) = (&response.header, &put.header, &put.prev_kv) else { return message(response) };
+    let [ResponseOp { response: Some(Response::ResponsePut(put)) }] = &response.responses[..]
+    else {
+        return message(response);
+    };
+    let (Some(header), Some(put_header), None) = (&response.header, &put.header, &put.prev_kv)
+    else {
+        return message(response);
+    };
     let mut outer = StackMessage::new();
     let mut inner = StackMessage::new();
     inner.header(put_header);
@@ -138,7 +146,12 @@ pub fn header(buf: &mut BytesMut, header: &ResponseHeader) {
 ///
 /// # Errors
 /// A fault if the checkpoint cannot be read.
-pub fn rows(buf: &mut BytesMut, rows: &mut Rows, max_rows: usize, max_bytes: usize) -> Result<usize, Fault> {
+pub fn rows(
+    buf: &mut BytesMut,
+    rows: &mut Rows,
+    max_rows: usize,
+    max_bytes: usize,
+) -> Result<usize, Fault> {
     if max_rows == 0 || buf.len() >= max_bytes {
         return Ok(0);
     }
@@ -204,7 +217,12 @@ mod tests {
     fn headers() -> impl Iterator<Item = ResponseHeader> {
         NUMBERS.into_iter().enumerate().map(|(at, revision)| {
             let other = |step: usize| NUMBERS[(at + step) % NUMBERS.len()].cast_unsigned();
-            ResponseHeader { cluster_id: other(1), member_id: other(2), revision, raft_term: other(3) }
+            ResponseHeader {
+                cluster_id: other(1),
+                member_id: other(2),
+                revision,
+                raft_term: other(3),
+            }
         })
     }
 
@@ -219,19 +237,32 @@ mod tests {
     fn bytes_match_prost() {
         for header in headers() {
             let prev_kv = Some(KeyValue { key: "key".into(), ..KeyValue::default() });
-            for response in [PutResponse { header: Some(header), prev_kv: None }, PutResponse { header: Some(header), prev_kv }] {
+            for response in [
+                PutResponse { header: Some(header), prev_kv: None },
+                PutResponse { header: Some(header), prev_kv },
+            ] {
                 assert_eq!(whole(put(&response)), response.encode_to_vec());
                 let op = ResponseOp { response: Some(Response::ResponsePut(response)) };
                 for (succeeded, puts) in [(false, 1), (true, 0), (true, 1), (true, 2)] {
-                    let response = TxnResponse { header: Some(header), succeeded, responses: vec![op.clone(); puts] };
+                    let response = TxnResponse {
+                        header: Some(header),
+                        succeeded,
+                        responses: vec![op.clone(); puts],
+                    };
                     assert_eq!(whole(txn(&response)), response.encode_to_vec());
                 }
             }
             for number in NUMBERS {
-                let response = LeaseKeepAliveResponse { header: Some(header), id: number, ttl: number };
+                let response =
+                    LeaseKeepAliveResponse { header: Some(header), id: number, ttl: number };
                 assert_eq!(keep_alive(&header, number, number), response.encode_to_vec());
                 let more = number == 1;
-                let response = RangeResponse { header: Some(header), more, count: number, ..RangeResponse::default() };
+                let response = RangeResponse {
+                    header: Some(header),
+                    more,
+                    count: number,
+                    ..RangeResponse::default()
+                };
                 let mut range = BytesMut::new();
                 super::header(&mut range, &header);
                 assert_eq!([&range[..], &tail(more, number)].concat(), response.encode_to_vec());

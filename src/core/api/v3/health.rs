@@ -16,7 +16,11 @@ use crate::rpc::service::UnaryResponse;
 use crate::rpc::stream::{self, Outbound};
 
 /// `Check`.
-pub async fn check(_api: &Api, _ctx: &RequestContext<'_>, request: HealthCheckRequest) -> Result<UnaryResponse, Status> {
+pub async fn check(
+    _api: &Api,
+    _ctx: &RequestContext<'_>,
+    request: HealthCheckRequest,
+) -> Result<UnaryResponse, Status> {
     match status_of(&request) {
         ServingStatus::ServiceUnknown => Err(Status::new(Code::NotFound, "unknown service")),
         status => Ok(encode::message(&HealthCheckResponse { status: status.into() })),

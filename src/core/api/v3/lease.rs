@@ -11,8 +11,9 @@ use crate::auth::{Access, Caller};
 use crate::error::Error;
 use crate::grpc::Status;
 use crate::pb::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest,
-    LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseLeasesRequest,
+    LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use crate::rpc::service::UnaryResponse;
 use crate::rpc::stream::{self, Inbound, Outbound};
@@ -22,28 +23,49 @@ use crate::server::RequestError;
 const MAX_IN_FLIGHT: usize = 64;
 
 /// `LeaseGrant`.
-pub async fn grant(api: &Api, _ctx: &RequestContext<'_>, request: LeaseGrantRequest) -> Result<UnaryResponse, Status> {
+pub async fn grant(
+    api: &Api,
+    _ctx: &RequestContext<'_>,
+    request: LeaseGrantRequest,
+) -> Result<UnaryResponse, Status> {
     let (granted, revision) = api.server.lease_grant(request).await?;
     let header = Some(api.server.header(revision));
-    Ok(encode::message(&LeaseGrantResponse { header, id: granted.id, ttl: granted.ttl, ..LeaseGrantResponse::default() }))
+    Ok(encode::message(&LeaseGrantResponse {
+        header,
+        id: granted.id,
+        ttl: granted.ttl,
+        ..LeaseGrantResponse::default()
+    }))
 }
 
 /// `LeaseRevoke`.
-pub async fn revoke(api: &Api, ctx: &RequestContext<'_>, request: LeaseRevokeRequest) -> Result<UnaryResponse, Status> {
+pub async fn revoke(
+    api: &Api,
+    ctx: &RequestContext<'_>,
+    request: LeaseRevokeRequest,
+) -> Result<UnaryResponse, Status> {
     let revision = api.server.lease_revoke_as(&api.identify(ctx).await?, request.id).await?;
     Ok(encode::message(&LeaseRevokeResponse { header: Some(api.server.header(revision)) }))
 }
 
-/// `LeaseTimeToLive`. An unknown lease has a TTL of -1, as in etcd. Listing its keys requires permission to read all of them.
-pub async fn time_to_live(api: &Api, ctx: &RequestContext<'_>, request: LeaseTimeToLiveRequest) -> Result<UnaryResponse, Status> {
+/// `LeaseTimeToLive`. An unknown lease has a TTL of -1, as in etcd. Listing its keys requires
+/// permission to read all of them.
+pub async fn time_to_live(
+    api: &Api,
+    ctx: &RequestContext<'_>,
+    request: LeaseTimeToLiveRequest,
+) -> Result<UnaryResponse, Status> {
     let times = api.server.lease_times(request.id, request.keys).await;
-    let mut response = LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..LeaseTimeToLiveResponse::default() };
+    let mut response =
+        LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..LeaseTimeToLiveResponse::default() };
     match times {
         Ok(times) => {
             // The keys come from the leader, and may be more than this member knows of.
             let check = |caller: &Caller| match api.server.check_root(caller) {
                 Ok(()) => Ok(()),
-                Err(_) => times.keys.iter().try_for_each(|key| api.server.check_read(caller, key, b"")),
+                Err(_) => {
+                    times.keys.iter().try_for_each(|key| api.server.check_read(caller, key, b""))
+                }
             };
             api.check_caller(ctx, check).await?;
             response.ttl = times.remaining_secs;
@@ -58,9 +80,16 @@ pub async fn time_to_live(api: &Api, ctx: &RequestContext<'_>, request: LeaseTim
 }
 
 /// `LeaseLeases`. It requires permission to read the keys of all leases.
-pub async fn leases(api: &Api, ctx: &RequestContext<'_>, _: LeaseLeasesRequest) -> Result<UnaryResponse, Status> {
+pub async fn leases(
+    api: &Api,
+    ctx: &RequestContext<'_>,
+    _: LeaseLeasesRequest,
+) -> Result<UnaryResponse, Status> {
     let ids = api.server.leases();
-    api.check_caller(ctx, |caller| ids.iter().try_for_each(|id| api.server.check_lease(caller, Access::Read, *id))).await?;
+    api.check_caller(ctx, |caller| {
+        ids.iter().try_for_each(|id| api.server.check_lease(caller, Access::Read, *id))
+    })
+    .await?;
     let leases = ids.into_iter().map(|id| LeaseStatus { id }).collect();
     Ok(encode::message(&LeaseLeasesResponse { header: Some(api.current_header()), leases }))
 }
@@ -123,7 +152,11 @@ enum Next {
 }
 
 /// Renews one lease. An unknown or expired lease gets a TTL of 0.
-async fn renew(api: &Api, ctx: &RequestContext<'_>, request: LeaseKeepAliveRequest) -> Result<Bytes, Status> {
+async fn renew(
+    api: &Api,
+    ctx: &RequestContext<'_>,
+    request: LeaseKeepAliveRequest,
+) -> Result<Bytes, Status> {
     let header = api.current_header();
     let ttl = match api.server.lease_renew_as(&api.identify(ctx).await?, request.id).await {
         Ok(ttl) => ttl,

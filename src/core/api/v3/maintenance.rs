@@ -17,17 +17,25 @@ use crate::mvcc::HashKv;
 use crate::pb::etcdserverpb::alarm_request::AlarmAction;
 use crate::pb::etcdserverpb::downgrade_request::DowngradeAction;
 use crate::pb::etcdserverpb::{
-    AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, DowngradeInfo, DowngradeRequest,
-    DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse,
-    StatusRequest, StatusResponse,
+    AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, DowngradeInfo,
+    DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse,
+    MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse,
 };
 use crate::raft::MemberId;
 use crate::rpc::service::UnaryResponse;
 
 /// `Status`. Works without a leader.
-pub async fn status(api: &Api, _ctx: &RequestContext<'_>, _: StatusRequest) -> Result<UnaryResponse, Status> {
+pub async fn status(
+    api: &Api,
+    _ctx: &RequestContext<'_>,
+    _: StatusRequest,
+) -> Result<UnaryResponse, Status> {
     let server = api.server.clone();
-    let status = if server.may_leave_service() { disk_reads::spawn(move || server.status()).await } else { server.status() }?;
+    let status = if server.may_leave_service() {
+        disk_reads::spawn(move || server.status()).await
+    } else {
+        server.status()
+    }?;
     Ok(encode::message(&StatusResponse {
         header: Some(api.current_header()),
         version: ETCD_VERSION.to_owned(),
@@ -51,11 +59,17 @@ fn as_signed(bytes: u64) -> i64 {
 
 /// `Alarm`. An unknown action, on which etcd crashes, is rejected. An unknown alarm type cannot be
 /// raised, and matches nothing when listing or clearing.
-pub async fn alarm(api: &Api, ctx: &RequestContext<'_>, request: AlarmRequest) -> Result<UnaryResponse, Status> {
+pub async fn alarm(
+    api: &Api,
+    ctx: &RequestContext<'_>,
+    request: AlarmRequest,
+) -> Result<UnaryResponse, Status> {
     if request.action != AlarmAction::Get as i32 {
         api.authorize(ctx, Permission::Root).await?;
     }
-    let Ok(action) = AlarmAction::try_from(request.action) else { return Err(Error::UnknownAlarmAction.into()) };
+    let Ok(action) = AlarmAction::try_from(request.action) else {
+        return Err(Error::UnknownAlarmAction.into());
+    };
     let known_type = AlarmType::try_from(request.alarm).is_ok();
     let alarms = match action {
         AlarmAction::Activate if !known_type => return Err(Error::UnknownAlarmAction.into()),
@@ -66,23 +80,37 @@ pub async fn alarm(api: &Api, ctx: &RequestContext<'_>, request: AlarmRequest) -
 }
 
 /// `Defragment`. The response has no header, as in etcd.
-pub async fn defragment(api: &Api, _ctx: &RequestContext<'_>, _: DefragmentRequest) -> Result<UnaryResponse, Status> {
+pub async fn defragment(
+    api: &Api,
+    _ctx: &RequestContext<'_>,
+    _: DefragmentRequest,
+) -> Result<UnaryResponse, Status> {
     api.server.defragment().await?;
     Ok(encode::message(&DefragmentResponse::default()))
 }
 
-/// `Hash`: hashes the keys, users and roles. Members differ in how much compacted history they have removed,
-/// so only hashes from the same member are comparable.
-pub async fn hash(api: &Api, _ctx: &RequestContext<'_>, _: HashRequest) -> Result<UnaryResponse, Status> {
+/// `Hash`: hashes the keys, users and roles. Members differ in how much compacted history they have
+/// removed, so only hashes from the same member are comparable.
+pub async fn hash(
+    api: &Api,
+    _ctx: &RequestContext<'_>,
+    _: HashRequest,
+) -> Result<UnaryResponse, Status> {
     let hashed = hash_history(api, 0, &metrics::HASH).await?;
-    let auth = api.server.read_auth(|auth| if auth.is_used() { auth.to_stored().encode_to_vec() } else { Vec::new() });
+    let auth = api.server.read_auth(|auth| {
+        if auth.is_used() { auth.to_stored().encode_to_vec() } else { Vec::new() }
+    });
     let hash = crc32c::crc32c_append(hashed.hash, &auth);
     Ok(encode::message(&HashResponse { header: Some(api.server.header(hashed.current)), hash }))
 }
 
 /// `HashKV`: hashes the history up to a revision. Members with the same compaction revision agree
 /// on it.
-pub async fn hash_kv(api: &Api, _ctx: &RequestContext<'_>, request: HashKvRequest) -> Result<UnaryResponse, Status> {
+pub async fn hash_kv(
+    api: &Api,
+    _ctx: &RequestContext<'_>,
+    request: HashKvRequest,
+) -> Result<UnaryResponse, Status> {
     let hashed = hash_history(api, request.revision, &metrics::HASH_REV).await?;
     Ok(encode::message(&HashKvResponse {
         header: Some(api.server.header(hashed.current)),
@@ -93,7 +121,11 @@ pub async fn hash_kv(api: &Api, _ctx: &RequestContext<'_>, request: HashKvReques
 }
 
 /// Hashes on the blocking pool, because it reads the whole store.
-async fn hash_history(api: &Api, revision: i64, took: &'static metrics::Histogram) -> Result<HashKv, Error> {
+async fn hash_history(
+    api: &Api,
+    revision: i64,
+    took: &'static metrics::Histogram,
+) -> Result<HashKv, Error> {
     let server = api.server.clone();
     smol::unblock(move || {
         let start = Instant::now();
@@ -105,34 +137,52 @@ async fn hash_history(api: &Api, revision: i64, took: &'static metrics::Histogra
 }
 
 /// `MoveLeader`. The response has no header, as in etcd.
-pub async fn move_leader(api: &Api, _ctx: &RequestContext<'_>, request: MoveLeaderRequest) -> Result<UnaryResponse, Status> {
+pub async fn move_leader(
+    api: &Api,
+    _ctx: &RequestContext<'_>,
+    request: MoveLeaderRequest,
+) -> Result<UnaryResponse, Status> {
     api.server.move_leader(Some(MemberId(request.target_id))).await?;
     Ok(encode::message(&MoveLeaderResponse::default()))
 }
 
 /// `Downgrade`. Validation behaves as in etcd, and cancelling does nothing. Enabling fails, because
-/// the target is an older version of etcd, whose protocol and storage format Bramble does not implement.
-pub async fn downgrade(api: &Api, _ctx: &RequestContext<'_>, request: DowngradeRequest) -> Result<UnaryResponse, Status> {
-    let action =
-        DowngradeAction::try_from(request.action).map_err(|_| Status::new(Code::Unknown, "etcdserver: unknown method"))?;
+/// the target is an older version of etcd, whose protocol and storage format Bramble does not
+/// implement.
+pub async fn downgrade(
+    api: &Api,
+    _ctx: &RequestContext<'_>,
+    request: DowngradeRequest,
+) -> Result<UnaryResponse, Status> {
+    let action = DowngradeAction::try_from(request.action)
+        .map_err(|_| Status::new(Code::Unknown, "etcdserver: unknown method"))?;
     let target = match action {
         DowngradeAction::Cancel => None,
-        DowngradeAction::Validate | DowngradeAction::Enable => Some(
-            MinorVersion::parse(&request.version)
-                .ok_or_else(|| Status::new(Code::InvalidArgument, "etcdserver: wrong downgrade target version format"))?,
-        ),
+        DowngradeAction::Validate | DowngradeAction::Enable => {
+            Some(MinorVersion::parse(&request.version).ok_or_else(|| {
+                Status::new(
+                    Code::InvalidArgument,
+                    "etcdserver: wrong downgrade target version format",
+                )
+            })?)
+        }
     };
-    let cluster = api
-        .server
-        .cluster_version()
-        .as_deref()
-        .and_then(MinorVersion::parse)
-        .ok_or_else(|| Status::new(Code::FailedPrecondition, "etcdserver: cluster version not found during downgrade"))?;
+    let cluster =
+        api.server.cluster_version().as_deref().and_then(MinorVersion::parse).ok_or_else(|| {
+            Status::new(
+                Code::FailedPrecondition,
+                "etcdserver: cluster version not found during downgrade",
+            )
+        })?;
     if target.is_some_and(|target| Some(target) != cluster.before()) {
-        return Err(Status::new(Code::InvalidArgument, "etcdserver: invalid downgrade target version"));
+        return Err(Status::new(
+            Code::InvalidArgument,
+            "etcdserver: invalid downgrade target version",
+        ));
     }
     if action == DowngradeAction::Enable {
-        let text = "bramble: a downgrade is not supported: no older version of bramble reads this data";
+        let text =
+            "bramble: a downgrade is not supported: no older version of bramble reads this data";
         return Err(Status::new(Code::Unimplemented, text));
     }
     let version = format!("{}.{}", cluster.major, cluster.minor);
@@ -174,7 +224,9 @@ impl MinorVersion {
 
 /// Whether `text` is empty or a dot-separated list of semver identifiers.
 fn is_identifier(text: &str) -> bool {
-    let is_word = |word: &str| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+    let is_word = |word: &str| {
+        !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+    };
     text.is_empty() || text.split('.').all(is_word)
 }
 
@@ -188,7 +240,9 @@ mod tests {
         for text in ["3.6", "3.6.0", "3.6.1-rc", "3.06", "03.6", "3.6.0+build.5", "3.6.0-rc.1+x"] {
             assert_eq!(MinorVersion::parse(text), minor, "{text}");
         }
-        for text in ["", "3", "abc", "3.6-alpha", "3.6.", "3.6.0-rc_1", "3.6.0-a..b", "3.6.0.0", "v3.6"] {
+        for text in
+            ["", "3", "abc", "3.6-alpha", "3.6.", "3.6.0-rc_1", "3.6.0-a..b", "3.6.0.0", "v3.6"]
+        {
             assert_eq!(MinorVersion::parse(text), None, "{text}");
         }
     }

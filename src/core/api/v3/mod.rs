@@ -82,12 +82,28 @@ impl Api {
         };
         let offload = Arc::new(|work: Work| smol::unblock(work).detach());
         let Limits { progress_interval, max_request_bytes, .. } = limits;
-        let watches =
-            WatchServer::new(header, timers.clone(), host.random.clone(), offload, progress_interval, max_request_bytes);
-        let [large_reads, large_writes] = [(); 2].map(|()| Arc::new(Semaphore::new(kv::LARGE_TRANSACTIONS)));
+        let watches = WatchServer::new(
+            header,
+            timers.clone(),
+            host.random.clone(),
+            offload,
+            progress_interval,
+            max_request_bytes,
+        );
+        let [large_reads, large_writes] =
+            [(); 2].map(|()| Arc::new(Semaphore::new(kv::LARGE_TRANSACTIONS)));
         let downloads = Arc::new(Semaphore::new(snapshot::MAX_DOWNLOADS));
         let concurrency = concurrency::Concurrency::new(server.clone(), timers.clone());
-        Arc::new(Api { server, limits, timers, large_reads, large_writes, downloads, watches, concurrency })
+        Arc::new(Api {
+            server,
+            limits,
+            timers,
+            large_reads,
+            large_writes,
+            downloads,
+            watches,
+            concurrency,
+        })
     }
 
     /// A response header with the current revision.
@@ -104,7 +120,11 @@ impl Api {
     }
 
     /// Decodes a unary request and then checks its metadata, in etcd's order.
-    fn decode_and_check<M: Message + Default>(&self, ctx: &RequestContext<'_>, message: Bytes) -> Result<M, Status> {
+    fn decode_and_check<M: Message + Default>(
+        &self,
+        ctx: &RequestContext<'_>,
+        message: Bytes,
+    ) -> Result<M, Status> {
         let request = M::decode(message).map_err(Status::undecodable)?;
         self.check_metadata(ctx, CallType::Unary)?;
         Ok(request)
@@ -117,6 +137,10 @@ impl Api {
 
 /// Decodes a message of a stream. grpc-go's error text differs from that for a unary request.
 fn decode_streamed<M: Message + Default>(message: Bytes) -> Result<M, Status> {
-    M::decode(message)
-        .map_err(|why| Status::new(Code::Internal, format!("grpc: failed to unmarshal the received message: {why}")))
+    M::decode(message).map_err(|why| {
+        Status::new(
+            Code::Internal,
+            format!("grpc: failed to unmarshal the received message: {why}"),
+        )
+    })
 }

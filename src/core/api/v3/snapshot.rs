@@ -41,20 +41,31 @@ pub async fn download(
     }
     // A lagging member must not use permissions that have been revoked.
     api.authorize(ctx, Permission::Root).await?;
-    let mut export = SnapshotStream::start(api.server.state_view().await?, permit).map_err(failed)?;
-    while let Some(mut chunk) = export.next().await.map_err(|fault| failed(api.server.on_read_fault(fault)))? {
+    let mut export =
+        SnapshotStream::start(api.server.state_view().await?, permit).map_err(failed)?;
+    while let Some(mut chunk) =
+        export.next().await.map_err(|fault| failed(api.server.on_read_fault(fault)))?
+    {
         let send = async {
             while !chunk.bytes.is_empty() {
                 let blob = chunk.bytes.split_to(chunk.bytes.len().min(BLOB_BYTES));
                 let remaining_bytes = chunk.remaining + chunk.bytes.len() as u64;
-                let response = SnapshotResponse { header: None, remaining_bytes, blob, version: STORAGE_VERSION.to_owned() };
+                let response = SnapshotResponse {
+                    header: None,
+                    remaining_bytes,
+                    blob,
+                    version: STORAGE_VERSION.to_owned(),
+                };
                 stream::send(responses, response.encode_to_vec().into()).await?;
             }
             Ok::<(), ClientGone>(())
         };
         let Some(sent) = with_timeout(&*api.timers, STALL_TIMEOUT, send).await else {
             log::warn!(client:% = ctx.client(); "dropped a snapshot download because the client stopped reading");
-            return Err(Status::new(Code::DeadlineExceeded, format!("bramble: snapshot download stalled for {STALL_TIMEOUT:?}")));
+            return Err(Status::new(
+                Code::DeadlineExceeded,
+                format!("bramble: snapshot download stalled for {STALL_TIMEOUT:?}"),
+            ));
         };
         sent?;
     }

@@ -29,7 +29,9 @@ use crate::error::{Error, Fault};
 use crate::grpc::{Code, Status};
 use crate::host::Random;
 use crate::metrics::Rejection;
-use crate::mvcc::watch::{Delivery, EventBatch, MAX_BATCH_BYTES, NewWatch, PageRead, Refusal, WatchOptions, WatchStream};
+use crate::mvcc::watch::{
+    Delivery, EventBatch, MAX_BATCH_BYTES, NewWatch, PageRead, Refusal, WatchOptions, WatchStream,
+};
 use crate::mvcc::{Event, History, HistoryError};
 use crate::net::BoxFuture;
 use crate::net::timers::Timers;
@@ -115,10 +117,15 @@ pub(super) async fn watch(
     requests: impl Inbound,
     responses: impl Outbound,
 ) -> Result<(), Status> {
-    // Verify the token now, because creating a watch cannot wait. An invalid one fails each creation.
+    // Verify the token now, because creating a watch cannot wait. An invalid one fails each
+    // creation.
     let _ = api.identify(ctx).await;
     let access = Some(WatchAccess::new(&api.server, ctx));
-    let watches = if responses.takes_pieces() { api.server.open_bulk_watch_stream() } else { api.server.open_watch_stream() };
+    let watches = if responses.takes_pieces() {
+        api.server.open_bulk_watch_stream()
+    } else {
+        api.server.open_watch_stream()
+    };
     match api.watches.serve_checked(watches, access, requests, responses).await {
         Ok(status) => Err(status),
         Err(fault) => {
@@ -144,7 +151,16 @@ impl WatchServer {
         let max_fragment_bytes = max_request_bytes.saturating_add(GRPC_OVERHEAD);
         let pages = FairSemaphore::new();
         let lookups = FairSemaphore::new();
-        WatchServer { header: Box::new(header), timers, random, offload, pages, lookups, progress_interval, max_fragment_bytes }
+        WatchServer {
+            header: Box::new(header),
+            timers,
+            random,
+            offload,
+            pages,
+            lookups,
+            progress_interval,
+            max_fragment_bytes,
+        }
     }
 
     /// Serves one stream and returns the status that ends it. A half-closed stream keeps running.
@@ -152,7 +168,12 @@ impl WatchServer {
     ///
     /// # Errors
     /// The store cannot be read, which is fatal.
-    pub async fn serve(&self, watches: WatchStream, requests: impl Inbound, responses: impl Outbound) -> Result<Status, Fault> {
+    pub async fn serve(
+        &self,
+        watches: WatchStream,
+        requests: impl Inbound,
+        responses: impl Outbound,
+    ) -> Result<Status, Fault> {
         self.serve_checked(watches, None, requests, responses).await
     }
 
@@ -198,7 +219,8 @@ impl WatchServer {
     /// Adds up to 10% of jitter, so that streams opened together do not stay synchronised.
     fn jittered_interval(&self) -> Duration {
         let share = (self.random.next_u64() >> 32) as u32;
-        self.progress_interval + (self.progress_interval / 10).mul_f64(f64::from(share) / f64::from(u32::MAX))
+        self.progress_interval
+            + (self.progress_interval / 10).mul_f64(f64::from(share) / f64::from(u32::MAX))
     }
 }
 
@@ -245,7 +267,8 @@ struct Session<'a, I, O> {
     /// Events that did not fit into the last response with their previous rows, or that wait for a
     /// lookup permit. They precede any new delivery.
     deferred: Option<EventBatch>,
-    /// A long response whose next piece waits for the client or for a lookup permit. It precedes `deferred`.
+    /// A long response whose next piece waits for the client or for a lookup permit. It precedes
+    /// `deferred`.
     long: Option<Box<LongResponse>>,
     /// The piece of a long response that is being encoded.
     encoding: Option<Read<EncodedPiece>>,
@@ -271,7 +294,9 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
         let mut progress = 0;
         while turn < PER_TURN {
             let requests = self.requests.as_mut().filter(|_| !self.watches.is_congested());
-            let Some(Poll::Ready(request)) = requests.map(|requests| requests.poll_next(cx)) else { break };
+            let Some(Poll::Ready(request)) = requests.map(|requests| requests.poll_next(cx)) else {
+                break;
+            };
             turn += 1;
             match request {
                 Some(request) => self.handle_request(request?, &mut progress)?,
@@ -318,12 +343,16 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
             self.page_permit = None;
             // The response budget may have filled up during the wait for the permit.
             if self.responses.poll_ready_for_bulk(cx)?.is_ready() {
-                self.reading = self.watches.next_page().map(|catch_up| self.offload(permit, move || catch_up.read()));
+                self.reading = self
+                    .watches
+                    .next_page()
+                    .map(|catch_up| self.offload(permit, move || catch_up.read()));
             }
             return Poll::Ready(Ok(()));
         }
         let Some(reading) = &mut self.reading else { return Poll::Pending };
-        let (page, permit) = ready!(Pin::new(reading).poll(cx)).expect("offloaded work always runs");
+        let (page, permit) =
+            ready!(Pin::new(reading).poll(cx)).expect("offloaded work always runs");
         self.reading = None;
         if self.looking_up.is_none() && self.encoding.is_none() {
             // Reuse the permit for the lookup. Otherwise pages would pile up while their streams
@@ -348,13 +377,16 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
     /// delivery.
     fn poll_delivery(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), End>> {
         if let Some(encoding) = &mut self.encoding {
-            let (piece, _permit) = ready!(Pin::new(encoding).poll(cx)).expect("offloaded work always runs");
+            let (piece, _permit) =
+                ready!(Pin::new(encoding).poll(cx)).expect("offloaded work always runs");
             self.encoding = None;
             return Poll::Ready(self.send_piece(piece));
         }
         if let Some((_, found)) = &mut self.looking_up {
-            // Capacity was checked before the lookup. Waiting again would leave its result uncharged.
-            let (prev_rows, _permit) = ready!(Pin::new(found).poll(cx)).expect("offloaded work always runs");
+            // Capacity was checked before the lookup. Waiting again would leave its result
+            // uncharged.
+            let (prev_rows, _permit) =
+                ready!(Pin::new(found).poll(cx)).expect("offloaded work always runs");
             let (batch, _) = self.looking_up.take().expect("matched above");
             self.encode_first(batch, &prev_rows?)?;
         } else {
@@ -363,10 +395,15 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
                 None => None,
             };
             self.lookup_permit = None;
-            // Deferred events need their previous rows from the disk. Other events share their rows.
+            // Deferred events need their previous rows from the disk. Other events share their
+            // rows.
             let responses = &mut self.responses;
             let reads_disk = self.deferred.is_some() || self.long.is_some();
-            ready!(if reads_disk { responses.poll_ready_for_bulk(cx) } else { responses.poll_ready(cx) })?;
+            ready!(if reads_disk {
+                responses.poll_ready_for_bulk(cx)
+            } else {
+                responses.poll_ready(cx)
+            })?;
             if self.unsent.is_empty() {
                 ready!(self.poll_messages(cx, permit))?;
             }
@@ -381,7 +418,11 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
 
     /// Encodes the next delivery or starts its lookup, for which `permit` is used. If there is no
     /// delivery, requests history for watchers that are behind.
-    fn poll_messages(&mut self, cx: &mut Context<'_>, permit: Option<Permit>) -> Poll<Result<(), End>> {
+    fn poll_messages(
+        &mut self,
+        cx: &mut Context<'_>,
+        permit: Option<Permit>,
+    ) -> Poll<Result<(), End>> {
         if self.long.is_some() {
             self.encode_piece(permit);
             return Poll::Ready(Ok(()));
@@ -409,7 +450,11 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
         Poll::Ready(Ok(()))
     }
 
-    fn offload<T: Send + 'static>(&self, permit: Permit, work: impl FnOnce() -> T + Send + 'static) -> Read<T> {
+    fn offload<T: Send + 'static>(
+        &self,
+        permit: Permit,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Read<T> {
         let (sender, receiver) = oneshot::channel();
         // The send fails if the stream has ended meanwhile.
         (self.server.offload)(Box::new(move || drop(sender.send((work(), permit)))));
@@ -432,7 +477,8 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
             return self.encode_first(batch, &prev_rows);
         }
         let Some(permit) = permit else {
-            (self.deferred, self.lookup_permit) = (Some(batch), Some(self.server.lookups.acquire()));
+            (self.deferred, self.lookup_permit) =
+                (Some(batch), Some(self.server.lookups.acquire()));
             return Ok(());
         };
         let events = batch.events.clone();
@@ -443,10 +489,16 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
     }
 
     /// Encodes the transactions that `prev_rows` reaches, and defers the rest.
-    fn encode_first(&mut self, mut batch: EventBatch, prev_rows: &[Option<Bytes>]) -> Result<(), End> {
+    fn encode_first(
+        &mut self,
+        mut batch: EventBatch,
+        prev_rows: &[Option<Bytes>],
+    ) -> Result<(), End> {
         let last = batch.events[prev_rows.len() - 1].revision.main;
-        let unread = batch.events[prev_rows.len()..].partition_point(|event| event.revision.main == last);
-        self.deferred = Some(batch.split_off(prev_rows.len() + unread)).filter(|rest| !rest.events.is_empty());
+        let unread =
+            batch.events[prev_rows.len()..].partition_point(|event| event.revision.main == last);
+        self.deferred =
+            Some(batch.split_off(prev_rows.len() + unread)).filter(|rest| !rest.events.is_empty());
         if unread == 0 {
             return self.encode(&batch, prev_rows);
         }
@@ -456,14 +508,21 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
 
     fn start_long_response(&mut self, batch: EventBatch) {
         let header = self.header.encode((self.server.header)(batch.revision)).to_vec();
-        self.long =
-            Some(Box::new(LongResponse::new(batch, self.watches.history().clone(), header, self.server.max_fragment_bytes)));
+        self.long = Some(Box::new(LongResponse::new(
+            batch,
+            self.watches.history().clone(),
+            header,
+            self.server.max_fragment_bytes,
+        )));
     }
 
     fn encode_piece(&mut self, permit: Option<Permit>) {
         match permit {
             Some(permit) => {
-                self.encoding = self.long.take().map(|mut long| self.offload(permit, move || (long.next_piece(), long)))
+                self.encoding = self
+                    .long
+                    .take()
+                    .map(|mut long| self.offload(permit, move || (long.next_piece(), long)))
             }
             None => self.lookup_permit = Some(self.server.lookups.acquire()),
         }
@@ -491,28 +550,54 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
     fn encode(&mut self, batch: &EventBatch, prev_rows: &[Option<Bytes>]) -> Result<(), End> {
         let mut longest = 0;
         let header = (self.server.header)(batch.revision);
-        response::encode(&mut self.header, header, batch, prev_rows, self.server.max_fragment_bytes, |message| {
-            longest = longest.max(message.parts().iter().map(Bytes::len).sum());
-            self.unsent.push_back(message);
-        });
+        response::encode(
+            &mut self.header,
+            header,
+            batch,
+            prev_rows,
+            self.server.max_fragment_bytes,
+            |message| {
+                longest = longest.max(message.parts().iter().map(Bytes::len).sum());
+                self.unsent.push_back(message);
+            },
+        );
         Ok(check_length(longest)?)
     }
 
     /// Builds the response for a delivery other than events.
     fn control_response(&mut self, delivery: &Delivery) -> WatchResponse {
-        let at = |revision| WatchResponse { header: Some((self.server.header)(revision)), ..WatchResponse::default() };
+        let at = |revision| WatchResponse {
+            header: Some((self.server.header)(revision)),
+            ..WatchResponse::default()
+        };
         match *delivery {
-            Delivery::Created { watch_id, revision } => WatchResponse { watch_id, created: true, ..at(revision) },
-            Delivery::Refused { revision, refusal } => {
-                let denial = self.access.as_mut().filter(|_| refusal == Refusal::Compacted).and_then(WatchAccess::next_denial);
-                let cancel_reason = denial.unwrap_or_else(|| cancel_reason_of(refusal));
-                WatchResponse { watch_id: NO_WATCH, created: true, canceled: true, cancel_reason, ..at(revision) }
+            Delivery::Created { watch_id, revision } => {
+                WatchResponse { watch_id, created: true, ..at(revision) }
             }
-            Delivery::Canceled { watch_id, revision } => WatchResponse { watch_id, canceled: true, ..at(revision) },
+            Delivery::Refused { revision, refusal } => {
+                let denial = self
+                    .access
+                    .as_mut()
+                    .filter(|_| refusal == Refusal::Compacted)
+                    .and_then(WatchAccess::next_denial);
+                let cancel_reason = denial.unwrap_or_else(|| cancel_reason_of(refusal));
+                WatchResponse {
+                    watch_id: NO_WATCH,
+                    created: true,
+                    canceled: true,
+                    cancel_reason,
+                    ..at(revision)
+                }
+            }
+            Delivery::Canceled { watch_id, revision } => {
+                WatchResponse { watch_id, canceled: true, ..at(revision) }
+            }
             Delivery::Compacted { watch_id, compact_revision } => {
                 WatchResponse { watch_id, canceled: true, compact_revision, ..at(0) }
             }
-            Delivery::Progress { watch_id, revision } => WatchResponse { watch_id: watch_id.unwrap_or(NO_WATCH), ..at(revision) },
+            Delivery::Progress { watch_id, revision } => {
+                WatchResponse { watch_id: watch_id.unwrap_or(NO_WATCH), ..at(revision) }
+            }
             Delivery::Events(_) => unreachable!("events are encoded by `response`"),
         }
     }
@@ -520,7 +605,9 @@ impl<I: Inbound, O: Outbound> Session<'_, I, O> {
 
 fn check_length(bytes: usize) -> Result<(), Status> {
     if bytes > MAX_MESSAGE_BYTES {
-        let text = format!("grpc: trying to send message larger than max ({bytes} vs. {MAX_MESSAGE_BYTES})");
+        let text = format!(
+            "grpc: trying to send message larger than max ({bytes} vs. {MAX_MESSAGE_BYTES})"
+        );
         return Err(Status::new(Code::ResourceExhausted, text));
     }
     Ok(())
@@ -533,8 +620,13 @@ type EncodedPiece = (Result<Option<Piece>, HistoryError>, Box<LongResponse>);
 type PrevRows = Vec<Option<Bytes>>;
 
 /// Looks up the previous rows of as many whole transactions as fit into one response. The size is
-/// known only now, and most clients reject messages above 4 MiB. It stops within a transaction at `max_bytes`.
-fn look_up(history: &dyn History, events: &[Arc<Event>], max_bytes: usize) -> Result<PrevRows, Fault> {
+/// known only now, and most clients reject messages above 4 MiB. It stops within a transaction at
+/// `max_bytes`.
+fn look_up(
+    history: &dyn History,
+    events: &[Arc<Event>],
+    max_bytes: usize,
+) -> Result<PrevRows, Fault> {
     let mut prev_rows = Vec::new();
     let mut bytes = 0;
     history.each_prev_row(events, &mut |row| {
@@ -542,7 +634,10 @@ fn look_up(history: &dyn History, events: &[Arc<Event>], max_bytes: usize) -> Re
         bytes += event.kv.len() + row.as_ref().map_or(0, Bytes::len);
         prev_rows.push(row);
         bytes < MAX_BATCH_BYTES
-            || bytes < max_bytes && events.get(prev_rows.len()).is_some_and(|next| next.revision.main == event.revision.main)
+            || bytes < max_bytes
+                && events
+                    .get(prev_rows.len())
+                    .is_some_and(|next| next.revision.main == event.revision.main)
     })?;
     Ok(prev_rows)
 }

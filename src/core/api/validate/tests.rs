@@ -23,7 +23,11 @@ fn put_op(key: &str) -> RequestOp {
 fn delete_op(key: &str, range_end: &str) -> RequestOp {
     let key = key.to_owned().into();
     let range_end = range_end.to_owned().into();
-    op(Request::RequestDeleteRange(DeleteRangeRequest { key, range_end, ..DeleteRangeRequest::default() }))
+    op(Request::RequestDeleteRange(DeleteRangeRequest {
+        key,
+        range_end,
+        ..DeleteRangeRequest::default()
+    }))
 }
 
 fn range_op(serializable: bool) -> RequestOp {
@@ -45,8 +49,15 @@ fn limit_one_may_still_read_many_rows() {
         may_return_many(&then(vec![op(Request::RequestRange(range))]))
     };
     assert!(!many(range_of("a")));
-    assert!(!many(RangeRequest { sort_target: SortTarget::Create as i32, ..range_of("a") }), "the index knows");
-    assert!(many(RangeRequest { sort_target: SortTarget::Create as i32, revision: 5, ..range_of("a") }));
+    assert!(
+        !many(RangeRequest { sort_target: SortTarget::Create as i32, ..range_of("a") }),
+        "the index knows"
+    );
+    assert!(many(RangeRequest {
+        sort_target: SortTarget::Create as i32,
+        revision: 5,
+        ..range_of("a")
+    }));
     assert!(many(RangeRequest { sort_target: SortTarget::Value as i32, ..range_of("a") }));
 }
 
@@ -63,17 +74,25 @@ fn empty_key_is_rejected() {
 #[test]
 fn oversized_txn_is_rejected_before_decoding() {
     let empty = |count| vec![op(None); count];
-    let is_too_long = |txn: &TxnRequest| encoded_txn(&txn.encode_to_vec(), 2) == Err(PrecheckError::TooManyOps);
+    let is_too_long =
+        |txn: &TxnRequest| encoded_txn(&txn.encode_to_vec(), 2) == Err(PrecheckError::TooManyOps);
     // The bound is 1024 for two operations.
     assert!(is_too_long(&then(empty(1025))) && !is_too_long(&then(empty(1024))));
     let failure = TxnRequest { failure: empty(1025), ..TxnRequest::default() };
     let compare = TxnRequest { compare: vec![Compare::default(); 1025], ..TxnRequest::default() };
     assert!(is_too_long(&failure) && is_too_long(&compare));
-    assert!(is_too_long(&then(vec![nested(empty(500), empty(30)), nested(vec![nested(empty(500), vec![])], vec![])])));
+    assert!(is_too_long(&then(vec![
+        nested(empty(500), empty(30)),
+        nested(vec![nested(empty(500), vec![])], vec![])
+    ])));
     let long = PutRequest { value: vec![0x12; 5000].into(), ..put_of("a") };
     let long = then(vec![op(Request::RequestPut(long))]).encode_to_vec();
     assert_eq!(encoded_txn(&long, 2), Ok(()), "a value is not counted");
-    assert_eq!(encoded_txn(&[&long[..], &[0x7a, 1, 0xff]].concat(), 2), Ok(()), "an unknown field is accepted");
+    assert_eq!(
+        encoded_txn(&[&long[..], &[0x7a, 1, 0xff]].concat(), 2),
+        Ok(()),
+        "an unknown field is accepted"
+    );
 }
 
 #[test]
@@ -81,10 +100,16 @@ fn overrunning_field_is_malformed() {
     // The operation's length ends one byte into its nested transaction, so the outer message
     // appears to continue with field 0.
     let inner = [&[0x78, 0][..], &[0x12, 0].repeat(2047)].concat();
-    assert_eq!(encoded_txn(&[&[0x12, 4, 0x22, 0x80, 0x20][..], &inner].concat(), 2), Err(PrecheckError::Malformed));
+    assert_eq!(
+        encoded_txn(&[&[0x12, 4, 0x22, 0x80, 0x20][..], &inner].concat(), 2),
+        Err(PrecheckError::Malformed)
+    );
     // Here it appears to continue with one field that covers the rest.
     let inner = [&[0x78, 0x7a, 0x80, 0x20][..], &[0], &[0x12, 0].repeat(2047), &[0]].concat();
-    assert_eq!(encoded_txn(&[&[0x12, 4, 0x22, 0x84, 0x20][..], &inner].concat(), 2), Err(PrecheckError::Malformed));
+    assert_eq!(
+        encoded_txn(&[&[0x12, 4, 0x22, 0x84, 0x20][..], &inner].concat(), 2),
+        Err(PrecheckError::Malformed)
+    );
 }
 
 #[test]
@@ -92,7 +117,10 @@ fn key_is_checked_before_sort_options() {
     let unknown_order = |key| RangeRequest { sort_order: 3, ..range_of(key) };
     assert_eq!(range(&unknown_order("a")), Err(Error::InvalidSortOption));
     assert_eq!(range(&unknown_order("")), Err(Error::EmptyKey));
-    assert_eq!(range(&RangeRequest { sort_target: 5, ..range_of("a") }), Err(Error::InvalidSortOption));
+    assert_eq!(
+        range(&RangeRequest { sort_target: 5, ..range_of("a") }),
+        Err(Error::InvalidSortOption)
+    );
     assert_eq!(range(&RangeRequest { sort_order: 2, sort_target: 4, ..range_of("a") }), Ok(()));
 }
 
@@ -112,15 +140,24 @@ fn range_stream_rejects_sorting_and_filters() {
     assert_eq!(stream(SortOrder::Descend, SortTarget::Key, 4), Err(Error::StreamSort));
     let min_create = RangeRequest { min_create_revision: -1, ..range_of("a") };
     assert_eq!(range_stream(&min_create), Err(Error::StreamRevisionFilter));
-    assert_eq!(range_stream(&RangeRequest { sort_order: 9, ..range_of("a") }), Err(Error::InvalidSortOption));
+    assert_eq!(
+        range_stream(&RangeRequest { sort_order: 9, ..range_of("a") }),
+        Err(Error::InvalidSortOption)
+    );
 }
 
 #[test]
 fn ignored_put_fields_must_be_empty() {
     let with_value = PutRequest { ignore_value: true, value: "v".into(), ..put_of("a") };
     assert_eq!(put(&with_value), Err(Error::ValueProvided));
-    assert_eq!(put(&PutRequest { ignore_lease: true, lease: 7, ..put_of("a") }), Err(Error::LeaseProvided));
-    assert_eq!(put(&PutRequest { ignore_lease: true, lease: 7, ..with_value }), Err(Error::ValueProvided));
+    assert_eq!(
+        put(&PutRequest { ignore_lease: true, lease: 7, ..put_of("a") }),
+        Err(Error::LeaseProvided)
+    );
+    assert_eq!(
+        put(&PutRequest { ignore_lease: true, lease: 7, ..with_value }),
+        Err(Error::ValueProvided)
+    );
     assert_eq!(put(&PutRequest { ignore_lease: true, ignore_value: true, ..put_of("a") }), Ok(()));
 }
 
@@ -130,7 +167,10 @@ fn op_limit_applies_per_list() {
     let compares = |count| vec![Compare { key: "a".into(), ..Compare::default() }; count];
     let full = TxnRequest { compare: compares(4), success: reads(4), failure: reads(4) };
     assert_eq!(txn(&full, 4), Ok(()));
-    assert_eq!(txn(&TxnRequest { compare: compares(5), ..full.clone() }, 4), Err(Error::TooManyOps));
+    assert_eq!(
+        txn(&TxnRequest { compare: compares(5), ..full.clone() }, 4),
+        Err(Error::TooManyOps)
+    );
     assert_eq!(txn(&TxnRequest { success: reads(5), ..full.clone() }, 4), Err(Error::TooManyOps));
     assert_eq!(txn(&TxnRequest { failure: reads(5), ..full }, 4), Err(Error::TooManyOps));
 }
@@ -154,12 +194,21 @@ fn nested_txn_gets_the_remaining_op_limit() {
 
 #[test]
 fn nesting_limit_keeps_entries_decodable() {
-    let deep = |levels: usize| (0..levels).fold(then(vec![put_op("a")]), |inner, _| then(vec![op(Request::RequestTxn(inner))]));
+    let deep = |levels: usize| {
+        (0..levels)
+            .fold(then(vec![put_op("a")]), |inner, _| then(vec![op(Request::RequestTxn(inner))]))
+    };
     assert_eq!(txn(&deep(MAX_NESTED), 128), Ok(()));
     assert_eq!(txn(&deep(MAX_NESTED + 1), 128), Err(Error::TooManyOps));
-    let entry = crate::pb::etcdserverpb::InternalRaftRequest { txn: Some(deep(MAX_NESTED)), ..Default::default() };
+    let entry = crate::pb::etcdserverpb::InternalRaftRequest {
+        txn: Some(deep(MAX_NESTED)),
+        ..Default::default()
+    };
     let bytes = prost::Message::encode_to_vec(&entry);
-    assert_eq!(<crate::pb::etcdserverpb::InternalRaftRequest as prost::Message>::decode(&bytes[..]), Ok(entry));
+    assert_eq!(
+        <crate::pb::etcdserverpb::InternalRaftRequest as prost::Message>::decode(&bytes[..]),
+        Ok(entry)
+    );
 }
 
 #[test]
@@ -167,9 +216,13 @@ fn empty_op_is_rejected() {
     assert_eq!(txn(&then(vec![op(None)]), 128), Err(Error::KeyNotFound));
     assert_eq!(txn(&then(vec![nested(vec![], vec![op(None)])]), 128), Err(Error::KeyNotFound));
     // The first in order: compares, then both branches.
-    let mixed = TxnRequest { success: vec![op(None)], failure: vec![put_op("")], ..TxnRequest::default() };
+    let mixed =
+        TxnRequest { success: vec![op(None)], failure: vec![put_op("")], ..TxnRequest::default() };
     assert_eq!(txn(&mixed, 128), Err(Error::KeyNotFound));
-    assert_eq!(txn(&TxnRequest { compare: vec![Compare::default()], ..mixed }, 128), Err(Error::EmptyKey));
+    assert_eq!(
+        txn(&TxnRequest { compare: vec![Compare::default()], ..mixed }, 128),
+        Err(Error::EmptyKey)
+    );
 }
 
 #[test]
@@ -192,19 +245,29 @@ fn duplicate_writes_are_rejected() {
         // Both nested branches conflict with the enclosing list, but not with each other.
         (vec![nested(vec![put_op("a")], vec![put_op("a")])], Ok(())),
         (vec![nested(vec![put_op("a")], vec![put_op("a")]), put_op("a")], refused.clone()),
-        (vec![nested(vec![], vec![put_op("a")]), nested(vec![put_op("a")], vec![])], refused.clone()),
+        (
+            vec![nested(vec![], vec![put_op("a")]), nested(vec![put_op("a")], vec![])],
+            refused.clone(),
+        ),
         (vec![nested(vec![delete_op("a", "c")], vec![put_op("b")])], Ok(())),
         (vec![nested(vec![delete_op("a", "c")], vec![]), put_op("b")], refused.clone()),
         (vec![nested(vec![put_op("b")], vec![]), delete_op("a", "c")], refused.clone()),
         // Order counts between two transactions.
-        (vec![nested(vec![delete_op("b", "")], vec![]), nested(vec![put_op("b")], vec![])], refused),
+        (
+            vec![nested(vec![delete_op("b", "")], vec![]), nested(vec![put_op("b")], vec![])],
+            refused,
+        ),
         (vec![nested(vec![put_op("b")], vec![]), nested(vec![delete_op("b", "")], vec![])], Ok(())),
     ] {
         assert_eq!(txn(&then(list.clone()), 128), expected, "success: {list:?}");
         let otherwise = TxnRequest { failure: list.clone(), ..TxnRequest::default() };
         assert_eq!(txn(&otherwise, 128), expected, "failure: {list:?}");
     }
-    let both_branches = TxnRequest { success: vec![put_op("a")], failure: vec![put_op("a")], ..TxnRequest::default() };
+    let both_branches = TxnRequest {
+        success: vec![put_op("a")],
+        failure: vec![put_op("a")],
+        ..TxnRequest::default()
+    };
     assert_eq!(txn(&both_branches, 128), Ok(()));
 }
 
@@ -225,7 +288,13 @@ fn only_ranges_are_read_only() {
 /// A naive implementation of the duplicate check, with lists instead of sets.
 fn reference_model(list: &[RequestOp]) -> Option<(Vec<&[u8]>, Vec<&DeleteRangeRequest>)> {
     let contains = |deletes: &[&DeleteRangeRequest], key: &[u8]| {
-        deletes.iter().any(|d| if d.range_end.is_empty() { key == d.key } else { key >= &d.key[..] && key < &d.range_end[..] })
+        deletes.iter().any(|d| {
+            if d.range_end.is_empty() {
+                key == d.key
+            } else {
+                key >= &d.key[..] && key < &d.range_end[..]
+            }
+        })
     };
     let mut puts: Vec<&[u8]> = Vec::new();
     let mut deletes = Vec::new();
@@ -305,5 +374,8 @@ fn duplicate_check_matches_the_reference_model() {
         assert_eq!(Writes::of(&list).is_ok(), plain, "seed {seed}: {list:?}");
         accepted += u32::from(plain && list.len() > 1);
     }
-    assert!((2_000..18_000).contains(&accepted), "unbalanced generator: {accepted} of 20000 lists accepted");
+    assert!(
+        (2_000..18_000).contains(&accepted),
+        "unbalanced generator: {accepted} of 20000 lists accepted"
+    );
 }

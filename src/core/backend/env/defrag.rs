@@ -28,8 +28,8 @@ impl Backend {
     /// Rewrites the file without its free pages. Writes wait throughout; reads wait only while the
     /// files are swapped.
     ///
-    /// It reads through the page cache and verifies the new file on the device, so it also repairs a
-    /// file that only the device holds corrupt.
+    /// It reads through the page cache and verifies the new file on the device, so it also repairs
+    /// a file that only the device holds corrupt.
     ///
     /// While `has_other_writers` returns true, the rewrite uses at most half of the disk's time.
     ///
@@ -37,11 +37,15 @@ impl Backend {
     /// The inner error means that disk space, permissions or a process limit prevented the rewrite;
     /// the old file stays in use. A fault means that the old file is corrupt, the disk failed, or
     /// the swap failed.
-    pub fn defragment(&self, has_other_writers: &dyn Fn() -> bool) -> Result<io::Result<()>, Fault> {
+    pub fn defragment(
+        &self,
+        has_other_writers: &dyn Fn() -> bool,
+    ) -> Result<io::Result<()>, Fault> {
         self.defragment_unless(has_other_writers, &|| false)
     }
 
-    /// Like [`Backend::defragment`], but gives up with `Interrupted` once `must_cancel` returns true.
+    /// Like [`Backend::defragment`], but gives up with `Interrupted` once `must_cancel` returns
+    /// true.
     pub(crate) fn defragment_unless(
         &self,
         has_other_writers: &dyn Fn() -> bool,
@@ -75,15 +79,17 @@ impl Backend {
         self.swap_in(&copy, Arc::new(ledger))?;
         // Keep the old file open across the rename. Otherwise the rename would free all its blocks
         // at once and stall other I/O.
-        if let Err(error) = old.and_then(|old| throttle::truncate_gradually(&old, has_other_writers)) {
+        if let Err(error) =
+            old.and_then(|old| throttle::truncate_gradually(&old, has_other_writers))
+        {
             log::debug!(error:% = error; "cannot truncate the old checkpoint file gradually");
         }
         metrics::DEFRAG.observe(started.elapsed());
         Ok(Ok(()))
     }
 
-    /// Writes a compacted copy, verifies that the device holds the same entries in it, and returns its
-    /// ledger.
+    /// Writes a compacted copy, verifies that the device holds the same entries in it, and returns
+    /// its ledger.
     fn verified_copy(
         &self,
         copy: &Path,
@@ -110,7 +116,13 @@ impl Backend {
         };
         let verified = verified.and_then(|new| new.compare_device(copy, &mut pace()).map(|()| new));
         let describe = |fault: Fault| {
-            fault.leading_to(format!("the copy {} fails verification: {}", copy.display(), fault.cause())).into_corruption()
+            fault
+                .leading_to(format!(
+                    "the copy {} fails verification: {}",
+                    copy.display(),
+                    fault.cause()
+                ))
+                .into_corruption()
         };
         let new = verified.map_err(describe)?;
         Ok(if is_cancelled() { Err(io::ErrorKind::Interrupted.into()) } else { Ok(new) })
@@ -126,19 +138,31 @@ impl Backend {
     ) -> Result<io::Result<()>, Fault> {
         let needed = self.size()?.in_use + MIN_FREE_BYTES;
         if free_bytes(&self.path).is_ok_and(|free| free < needed) {
-            let why = format!("not enough free disk space: the defragmented file needs {needed} bytes");
+            let why =
+                format!("not enough free disk space: the defragmented file needs {needed} bytes");
             return Ok(Err(io::Error::new(io::ErrorKind::StorageFull, why)));
         }
         let generation = self.generation()?;
         let env = generation.env();
         let copied = thread::scope(|scope| {
             remove_if_exists(copy)?;
-            let mut file = fs::OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(copy)?;
+            let mut file = fs::OpenOptions::new()
+                .read(true)
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(copy)?;
             inherit_owner(&file, &fs::metadata(&self.path)?)?;
             // LMDB copies as fast as it can. The pipe applies backpressure.
             let (pages, sink) = io::pipe()?;
-            let into =
-                move || sigbus::in_lmdb(|| env.copy_to_file(&mut fs::File::from(OwnedFd::from(sink)), CompactionOption::Enabled));
+            let into = move || {
+                sigbus::in_lmdb(|| {
+                    env.copy_to_file(
+                        &mut fs::File::from(OwnedFd::from(sink)),
+                        CompactionOption::Enabled,
+                    )
+                })
+            };
             let copier = thread::Builder::new().name("copy".into()).spawn_scoped(scope, into)?;
             // Report a write error from this side: LMDB would only see a broken pipe.
             throttle::write(pages, &mut file, has_other_writers, is_cancelled)?;
@@ -148,7 +172,9 @@ impl Backend {
         match copied {
             Ok(()) => Ok(Ok(())),
             Err(heed::Error::Io(error))
-                if is_no_space(&error) || is_resource_denied(&error) || error.kind() == io::ErrorKind::Interrupted =>
+                if is_no_space(&error)
+                    || is_resource_denied(&error)
+                    || error.kind() == io::ErrorKind::Interrupted =>
             {
                 Ok(Err(error))
             }
@@ -165,7 +191,9 @@ impl Backend {
         let path = &self.path;
         check_claim(path).map_err(|e| Fault::io("replace", path, &e))?;
         // LMDB would create an empty file if `copy` were missing.
-        self.reopen(copy, ledger, || fs::metadata(copy).map(drop).map_err(|e| Fault::io("open", copy, &e)))?;
+        self.reopen(copy, ledger, || {
+            fs::metadata(copy).map(drop).map_err(|e| Fault::io("open", copy, &e))
+        })?;
         // The file is opened under its unique name and renamed afterwards. heed refuses to open one
         // path twice, and a reader may still hold the file that was at the final path before a
         // snapshot replaced it.
@@ -184,15 +212,23 @@ mod tests {
     #[test]
     fn cancellation_at_any_step_keeps_the_old_file() {
         let dir = tempfile::tempdir().unwrap();
-        let backend = Backend::open(&dir.path().join("db"), Options { map_bytes: 64 << 20, no_fsync: true }).unwrap();
-        backend.write(|writer| (0..20_u8).try_for_each(|n| writer.put(Table::Row, &[n], &[n; 100_000]))).unwrap();
+        let backend =
+            Backend::open(&dir.path().join("db"), Options { map_bytes: 64 << 20, no_fsync: true })
+                .unwrap();
+        backend
+            .write(|writer| {
+                (0..20_u8).try_for_each(|n| writer.put(Table::Row, &[n], &[n; 100_000]))
+            })
+            .unwrap();
         backend.write(|writer| (0..10).try_for_each(|n| writer.delete(Table::Row, &[n]))).unwrap();
         let state = || (backend.size().unwrap().file, fs::read_dir(dir.path()).unwrap().count());
         let before = state();
         let completes = |step: u32| {
             assert_eq!(state(), before);
             let calls = Cell::new(0);
-            let result = backend.defragment_unless(&|| false, &|| calls.replace(calls.get() + 1) == step).unwrap();
+            let result = backend
+                .defragment_unless(&|| false, &|| calls.replace(calls.get() + 1) == step)
+                .unwrap();
             assert_eq!(result.is_ok(), calls.get() <= step);
             result.is_ok()
         };
@@ -203,7 +239,9 @@ mod tests {
     #[test]
     fn cancelled_comparison_starts_no_copy() {
         let dir = tempfile::tempdir().unwrap();
-        let backend = Backend::open(&dir.path().join("db"), Options { map_bytes: 64 << 20, no_fsync: true }).unwrap();
+        let backend =
+            Backend::open(&dir.path().join("db"), Options { map_bytes: 64 << 20, no_fsync: true })
+                .unwrap();
         backend.write(|writer| writer.put(Table::Row, b"a", b"1")).unwrap();
         let copy = dir.path().join("copy");
         let copied = backend.verified_copy(&copy, &|| false, &|| true).unwrap();

@@ -37,11 +37,14 @@ impl Backend {
         match &error {
             heed::Error::Mdb(MdbError::MapFull) => {
                 let limit = self.map_bytes().unwrap_or(self.options.map_bytes);
-                WriteError::Full(format!("{} has reached its limit of {limit} bytes", self.path.display()))
+                WriteError::Full(format!(
+                    "{} has reached its limit of {limit} bytes",
+                    self.path.display()
+                ))
             }
-            heed::Error::Io(e) if is_no_space(e) || self.is_short_write(e) => {
-                WriteError::Full(format!("no disk space to {operation} {}: {e}", self.path.display()))
-            }
+            heed::Error::Io(e) if is_no_space(e) || self.is_short_write(e) => WriteError::Full(
+                format!("no disk space to {operation} {}: {e}", self.path.display()),
+            ),
             _ => WriteError::Fault(self.fault(operation, &error)),
         }
     }
@@ -60,8 +63,8 @@ impl Backend {
     }
 }
 
-/// Converts an LMDB error to a fault. Anything but a full, read-only or absent disk or a denied resource counts as
-/// corruption, including an unreadable sector.
+/// Converts an LMDB error to a fault. Anything but a full, read-only or absent disk or a denied
+/// resource counts as corruption, including an unreadable sector.
 pub(super) fn fault(path: &Path, operation: &str, error: &heed::Error) -> Fault {
     let message = format!("cannot {operation} the checkpoint {}: {error}", path.display());
     let heed::Error::Io(error) = error else { return Fault::corrupt(message) };

@@ -31,7 +31,11 @@ pub(super) fn remove_temporary_files(path: &Path) -> Result<(), Fault> {
     };
     for entry in names {
         let temporary = entry.map_err(|e| Fault::io("list", dir, &e))?.path();
-        let Some(rest) = temporary.file_name().and_then(|file| file.to_str()?.strip_prefix(name.to_str()?)) else { continue };
+        let Some(rest) =
+            temporary.file_name().and_then(|file| file.to_str()?.strip_prefix(name.to_str()?))
+        else {
+            continue;
+        };
         let rest = rest.strip_suffix("-lock").unwrap_or(rest);
         if rest.starts_with('.') && (rest.ends_with(".new") || rest.ends_with(".compact")) {
             remove_if_exists(&temporary).map_err(|e| Fault::io("remove", &temporary, &e))?;
@@ -56,7 +60,9 @@ pub(super) fn lock_path(path: &Path) -> PathBuf {
 /// A killed process may have left a commit or a rename in the page cache only. Startup releases the
 /// WAL segments that the checkpoint covers, so a power cut could otherwise lose both.
 pub(super) fn make_durable(path: &Path) -> Result<(), Fault> {
-    fs::File::open(path).and_then(|file| file.sync_data()).map_err(|e| Fault::io("sync", path, &e))?;
+    fs::File::open(path)
+        .and_then(|file| file.sync_data())
+        .map_err(|e| Fault::io("sync", path, &e))?;
     sync_parent(path)
 }
 

@@ -33,7 +33,8 @@ impl Backend {
         let env = unsafe { builder.open(path) }.map_err(|error| fault(path, "open", &error))?;
         let lmdb = Lmdb::try_new(env, |env| {
             let tree = env.open_databases_and_commit(env.read_txn()?, |opener, txn| {
-                let tree = opener.open_database(txn, None)?.expect("the unnamed database always exists");
+                let tree =
+                    opener.open_database(txn, None)?.expect("the unnamed database always exists");
                 Ok::<_, heed::Error>(CommitOrAbort::<_, ()>::Commit(tree))
             })?;
             Ok(tree.unwrap_commit())
@@ -65,7 +66,8 @@ impl Backend {
         Ok(!has_content(path)?)
     }
 
-    /// The applied index of a later commit that the file has lost entirely, if there is a record of one.
+    /// The applied index of a later commit that the file has lost entirely, if there is a record of
+    /// one.
     pub(crate) fn lost_index(&self) -> Result<Option<u64>, Fault> {
         let Some(head) = Head::read(&self.path) else { return Ok(None) };
         Ok(self.ledger()?.is_behind(&head)?.then_some(head.seal.applied))

@@ -9,7 +9,10 @@ use std::sync::{Arc, Mutex, RwLock};
 use heed::{CommitOrAbort, Env, EnvFlags, EnvOpenOptions, WithoutTls};
 
 use super::error::{fault, is_broken};
-use super::files::{initial_temp_path, lock_path, make_durable, remove_if_exists, remove_temporary_files, unique_sibling};
+use super::files::{
+    initial_temp_path, lock_path, make_durable, remove_if_exists, remove_temporary_files,
+    unique_sibling,
+};
 use super::{Backend, Generation, Lmdb, MAP_UNIT, MAX_32_BIT_MAP_BYTES, Options};
 use crate::backend::head::Head;
 use crate::backend::ledger::PageLedger;
@@ -55,7 +58,10 @@ impl Backend {
         // A process that died during a read leaves its slot in an on-disk lock file, where it would
         // pin old pages.
         let generation = backend.generation()?;
-        generation.env().clear_stale_readers().map_err(|e| backend.fault("check the readers of", &e))?;
+        generation
+            .env()
+            .clear_stale_readers()
+            .map_err(|e| backend.fault("check the readers of", &e))?;
         Ok(backend)
     }
 
@@ -69,7 +75,8 @@ impl Backend {
         let needs_reopen = {
             let generation = self.generation()?;
             let env = generation.env();
-            is_broken(&env.read_txn()) || (env.info().map_size as u64) < map_bytes(self.options.map_bytes)
+            is_broken(&env.read_txn())
+                || (env.info().map_size as u64) < map_bytes(self.options.map_bytes)
         };
         if !needs_reopen {
             return Ok(());
@@ -137,7 +144,9 @@ fn create_empty(path: &Path) -> Result<(), Fault> {
         lmdb.borrow_owner().clone().prepare_for_closing()
     };
     closing.wait();
-    fs::File::open(&temporary).and_then(|file| file.sync_all()).map_err(|e| Fault::io("sync", &temporary, &e))?;
+    fs::File::open(&temporary)
+        .and_then(|file| file.sync_all())
+        .map_err(|e| Fault::io("sync", &temporary, &e))?;
     fs::rename(&temporary, path).map_err(|e| Fault::io("rename", &temporary, &e))?;
     let lock = lock_path(&temporary);
     remove_if_exists(&lock).map_err(|e| Fault::io("remove", &lock, &e))
@@ -168,11 +177,13 @@ pub(super) fn has_content(path: &Path) -> Result<bool, Fault> {
 /// would raise SIGBUS.
 pub(super) fn allocate_lock_file(path: &Path) -> Result<(), Fault> {
     let lock = lock_path(path);
-    let file = fs::OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&lock);
+    let file =
+        fs::OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&lock);
     let file = file.map_err(|e| Fault::io("open", &lock, &e))?;
     let len = file.metadata().map_err(|e| Fault::io("stat", &lock, &e))?.len();
     if len < LOCK_FILE_BYTES {
-        file.write_all_at(&vec![0; LOCK_FILE_BYTES as usize], 0).map_err(|e| Fault::io("write", &lock, &e))?;
+        file.write_all_at(&vec![0; LOCK_FILE_BYTES as usize], 0)
+            .map_err(|e| Fault::io("write", &lock, &e))?;
     }
     Ok(())
 }
@@ -185,7 +196,8 @@ fn open_env(path: &Path, options: Options) -> Result<Env<WithoutTls>, Fault> {
     }
     let file_bytes = fs::metadata(path).map_or(0, |file| file.len());
     let mut map_bytes =
-        usize::try_from(map_bytes(options.map_bytes.max(file_bytes + file_bytes / 2))).unwrap_or(MAX_32_BIT_MAP_BYTES as usize);
+        usize::try_from(map_bytes(options.map_bytes.max(file_bytes + file_bytes / 2)))
+            .unwrap_or(MAX_32_BIT_MAP_BYTES as usize);
     loop {
         let mut builder = EnvOpenOptions::new().read_txn_without_tls();
         builder.map_size(map_bytes).max_readers(MAX_READERS).max_dbs(0);
@@ -203,7 +215,8 @@ fn open_env(path: &Path, options: Options) -> Result<Env<WithoutTls>, Fault> {
             Ok(env) => return Ok(env),
             // Small 32-bit boards may lack that much contiguous address space, so try half.
             Err(heed::Error::Io(e))
-                if e.raw_os_error() == Some(rustix::io::Errno::NOMEM.raw_os_error()) && map_bytes > 64 << 20 =>
+                if e.raw_os_error() == Some(rustix::io::Errno::NOMEM.raw_os_error())
+                    && map_bytes > 64 << 20 =>
             {
                 map_bytes = (map_bytes / 2).next_multiple_of(MAP_UNIT as usize);
             }
@@ -229,7 +242,8 @@ impl MemoryLock {
     /// then uses a regular file.
     fn link(path: &Path) -> Option<MemoryLock> {
         let link = lock_path(path);
-        let memory = rustix::fs::memfd_create("bramble-readers", rustix::fs::MemfdFlags::CLOEXEC).ok()?;
+        let memory =
+            rustix::fs::memfd_create("bramble-readers", rustix::fs::MemfdFlags::CLOEXEC).ok()?;
         let name = format!("/proc/self/fd/{}", rustix::fd::AsRawFd::as_raw_fd(&memory));
         fs::metadata(&name).ok()?;
         // A crash or an earlier on-disk lock file may occupy the path.

@@ -37,7 +37,15 @@ impl Backend {
             let stat = generation.tree().stat(&txn).map_err(|e| self.fault("read", &e))?;
             generation.ledger.check_size(&version, stat.entries as u64, stat.leaf_pages as u64)?;
             let _open = metrics::READ_TRANSACTIONS.hold();
-            return Ok(Reader { txn, generation, version, key: Vec::new(), rows: Joiner::default(), was_split: false, _open });
+            return Ok(Reader {
+                txn,
+                generation,
+                version,
+                key: Vec::new(),
+                rows: Joiner::default(),
+                was_split: false,
+                _open,
+            });
         }
     }
 
@@ -60,7 +68,11 @@ impl Backend {
     ///
     /// # Errors
     /// Fails if `each` does, or if the file is corrupt.
-    pub fn load(&self, table: Table, mut each: impl FnMut(&[u8], &[u8]) -> Result<(), Fault>) -> Result<(), Fault> {
+    pub fn load(
+        &self,
+        table: Table,
+        mut each: impl FnMut(&[u8], &[u8]) -> Result<(), Fault>,
+    ) -> Result<(), Fault> {
         let _write_lock = self.writer.lock().expect("a writer panicked");
         let mut rows = Joiner::default();
         self.ledger()?.verify(&mut |key, value| match rows
@@ -70,11 +82,13 @@ impl Backend {
             Some((key, value)) if key[0] == table as u8 => each(&key[1..], value),
             _ => Ok(()),
         })?;
-        rows.end().map_err(|missing| incomplete_row_fault(&self.path, &[Table::Row as u8], missing))?;
+        rows.end()
+            .map_err(|missing| incomplete_row_fault(&self.path, &[Table::Row as u8], missing))?;
         self.save_head()
     }
 
-    /// Has no effect, because [`Backend::load`] reads ahead by itself. Releases up to 0.2.0 needed it.
+    /// Has no effect, because [`Backend::load`] reads ahead by itself. Releases up to 0.2.0 needed
+    /// it.
     #[doc(hidden)]
     pub fn read_ahead(&self) -> ReadAhead {
         ReadAhead { _private: () }
@@ -104,8 +118,8 @@ impl Reader {
         let Reader { txn, generation, version, key, rows, was_split, .. } = self;
         let path = generation.ledger.path();
         let found = in_lmdb(|| find(generation.tree(), txn, path, key, rows, was_split))?;
-        // A row never changes, so one with a valid checksum is right even on a stale page. Any other
-        // result depends on the pages that led to it.
+        // A row never changes, so one with a valid checksum is right even on a stale page. Any
+        // other result depends on the pages that led to it.
         if found.is_none() || table != Table::Row {
             CheckedTree::of(&generation.ledger, version)?.check_path(key)?;
         }
@@ -132,12 +146,15 @@ impl Reader {
                 return Ok(stored.map(|stored| stored.len().saturating_sub(CRC_BYTES)));
             }
         }
-        let next = tree.get_greater_than_or_equal_to(txn, key).map_err(|e| fault(path, "read", &e))?;
+        let next =
+            tree.get_greater_than_or_equal_to(txn, key).map_err(|e| fault(path, "read", &e))?;
         let Some((found_key, stored)) = next else { return Ok(None) };
         *was_split = found_key.len() > key.len();
         match found_key.strip_prefix(&key[..]) {
             Some([]) => Ok(Some(stored.len().saturating_sub(CRC_BYTES))),
-            Some([0]) => verify_checksum(found_key, stored).map(parts::whole_len).ok_or_else(|| checksum_fault(path, found_key)),
+            Some([0]) => verify_checksum(found_key, stored)
+                .map(parts::whole_len)
+                .ok_or_else(|| checksum_fault(path, found_key)),
             _ => Ok(None),
         }
     }
@@ -159,16 +176,24 @@ impl Reader {
         let path = self.generation.ledger.path();
         let mut rows = Joiner::default();
         // LMDB's cursor would skip the rows that a stale page lacks.
-        CheckedTree::of(&self.generation.ledger, &self.version)?.scan(&low, &[table as u8 + 1], &mut |key, stored| {
-            let value = verify_checksum(key, stored).ok_or_else(|| checksum_fault(path, key))?;
-            match rows.take(key, value).map_err(|missing| incomplete_row_fault(path, key, missing))? {
-                Some((key, value)) if key != SEAL_KEY => {
-                    let _paused = ReadGuard::pause();
-                    each(&key[1..], value)
+        CheckedTree::of(&self.generation.ledger, &self.version)?.scan(
+            &low,
+            &[table as u8 + 1],
+            &mut |key, stored| {
+                let value =
+                    verify_checksum(key, stored).ok_or_else(|| checksum_fault(path, key))?;
+                match rows
+                    .take(key, value)
+                    .map_err(|missing| incomplete_row_fault(path, key, missing))?
+                {
+                    Some((key, value)) if key != SEAL_KEY => {
+                        let _paused = ReadGuard::pause();
+                        each(&key[1..], value)
+                    }
+                    _ => Ok(true),
                 }
-                _ => Ok(true),
-            }
-        })?;
+            },
+        )?;
         rows.end().map_err(|missing| incomplete_row_fault(path, &[table as u8 + 1], missing))
     }
 }
@@ -191,12 +216,16 @@ fn find<'t>(
     // A cursor finds the whole row or all of its parts in one descent, but it allocates.
     for found in tree.prefix_iter(txn, key).map_err(|e| fault(path, "read", &e))? {
         let (found_key, stored) = found.map_err(|e| fault(path, "read", &e))?;
-        let value = verify_checksum(found_key, stored).ok_or_else(|| checksum_fault(path, found_key))?;
+        let value =
+            verify_checksum(found_key, stored).ok_or_else(|| checksum_fault(path, found_key))?;
         *was_split = found_key.len() > key.len();
         if !*was_split {
             return Ok(Some(value));
         }
-        if rows.add(found_key, value).map_err(|missing| incomplete_row_fault(path, found_key, missing))? {
+        if rows
+            .add(found_key, value)
+            .map_err(|missing| incomplete_row_fault(path, found_key, missing))?
+        {
             return Ok(Some(rows.row()));
         }
     }
@@ -204,14 +233,25 @@ fn find<'t>(
 }
 
 /// Reads one LMDB entry and verifies its checksum.
-fn entry<'t>(tree: &Tree<'_>, txn: &'t RoTxn<'_, WithoutTls>, path: &Path, key: &[u8]) -> Result<Option<&'t [u8]>, Fault> {
+fn entry<'t>(
+    tree: &Tree<'_>,
+    txn: &'t RoTxn<'_, WithoutTls>,
+    path: &Path,
+    key: &[u8],
+) -> Result<Option<&'t [u8]>, Fault> {
     match tree.get(txn, key) {
         Ok(None) => Ok(None),
-        Ok(Some(stored)) => verify_checksum(key, stored).map(Some).ok_or_else(|| checksum_fault(path, key)),
+        Ok(Some(stored)) => {
+            verify_checksum(key, stored).map(Some).ok_or_else(|| checksum_fault(path, key))
+        }
         Err(error) => Err(fault(path, "read", &error)),
     }
 }
 
 fn incomplete_row_fault(path: &Path, key: &[u8], _: Missing) -> Fault {
-    Fault::corrupt(format!("{} is corrupt: the row before or at {} is incomplete", path.display(), hex(key)))
+    Fault::corrupt(format!(
+        "{} is corrupt: the row before or at {} is incomplete",
+        path.display(),
+        hex(key)
+    ))
 }

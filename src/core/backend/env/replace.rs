@@ -20,8 +20,10 @@ impl Backend {
     /// Returns a fault if the file cannot be created.
     pub fn create_staged(path: &Path, options: Options) -> Result<Backend, WriteError> {
         let staging_path = unique_sibling(path, "new");
-        let lmdb = Lmdb::open(&staging_path, Options { no_fsync: true, ..options }).map_err(WriteError::Fault)?;
-        let ledger = Arc::new(PageLedger::open(&staging_path, path, None).map_err(WriteError::Fault)?);
+        let lmdb = Lmdb::open(&staging_path, Options { no_fsync: true, ..options })
+            .map_err(WriteError::Fault)?;
+        let ledger =
+            Arc::new(PageLedger::open(&staging_path, path, None).map_err(WriteError::Fault)?);
         Ok(Backend {
             path: path.to_owned(),
             staging_path: Mutex::new(Some(staging_path)),
@@ -43,7 +45,9 @@ impl Backend {
             if self.options.no_fsync {
                 return Ok(());
             }
-            fs::File::open(&current_path).and_then(|file| file.sync_all()).map_err(|e| Fault::io("sync", &current_path, &e))
+            fs::File::open(&current_path)
+                .and_then(|file| file.sync_all())
+                .map_err(|e| Fault::io("sync", &current_path, &e))
         })
     }
 
@@ -53,9 +57,12 @@ impl Backend {
     /// # Errors
     /// Fails on an I/O error. The path then holds one of the two files, intact.
     pub fn install(&self) -> Result<(), Fault> {
-        let Some(staging_path) = self.staging_path.lock().expect("a writer panicked").take() else { return Ok(()) };
+        let Some(staging_path) = self.staging_path.lock().expect("a writer panicked").take() else {
+            return Ok(());
+        };
         let _write_lock = self.writer.lock().expect("a writer panicked");
-        fs::rename(&staging_path, &self.path).map_err(|e| Fault::io("rename onto", &self.path, &e))?;
+        fs::rename(&staging_path, &self.path)
+            .map_err(|e| Fault::io("rename onto", &self.path, &e))?;
         if !self.options.no_fsync {
             sync_parent(&self.path)?;
         }
@@ -68,7 +75,9 @@ impl Backend {
 impl Drop for Backend {
     /// Removes a staged file that was never installed.
     fn drop(&mut self) {
-        let Some(staging_path) = self.staging_path.get_mut().ok().and_then(Option::take) else { return };
+        let Some(staging_path) = self.staging_path.get_mut().ok().and_then(Option::take) else {
+            return;
+        };
         for file in [&staging_path, &lock_path(&staging_path)] {
             if let Err(error) = remove_if_exists(file) {
                 log::debug!(path:% = file.display(), error:% = error; "cannot remove a staged file; the next startup will");

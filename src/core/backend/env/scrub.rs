@@ -12,8 +12,9 @@ impl Backend {
     /// verified when they were loaded or written, which covers structure, row checksums and digest.
     ///
     /// It writes nothing, holds no lock while it reads, and leaves the page cache alone. After each
-    /// read of at most 256 KiB it calls `pace` with the bytes read, and stops if that returns false.
-    /// After a defragmentation it starts again, and it stops if a snapshot has replaced the file.
+    /// read of at most 256 KiB it calls `pace` with the bytes read, and stops if that returns
+    /// false. After a defragmentation it starts again, and it stops if a snapshot has replaced the
+    /// file.
     ///
     /// # Errors
     /// A corruption fault if a page differs or is unreadable, or if the file was deleted.
@@ -27,8 +28,13 @@ impl Backend {
             let path = self.current_path();
             let is_current = || self.ledger().is_ok_and(|current| Arc::ptr_eq(&current, &ledger));
             let is_replaced = || ledger.file().metadata().is_ok_and(|file| file.nlink() == 0);
-            if is_replaced() && self.path.metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
-                return Err(Fault::corrupt(format!("{} was deleted while in use", self.path.display())));
+            if is_replaced()
+                && self.path.metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+            {
+                return Err(Fault::corrupt(format!(
+                    "{} was deleted while in use",
+                    self.path.display()
+                )));
             }
             let mut is_stopped = false;
             let compared = ledger.compare_device(&path, &mut |bytes| {

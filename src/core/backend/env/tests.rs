@@ -69,7 +69,8 @@ fn scan_stays_in_its_table() {
 #[test]
 fn full_map_is_reported_and_recoverable() {
     let (_dir, backend) = open();
-    let filled = (0..100u32).find_map(|n| backend.write(|w| w.put(Table::Row, &n.to_be_bytes(), &[0; 1 << 20])).err());
+    let filled = (0..100u32)
+        .find_map(|n| backend.write(|w| w.put(Table::Row, &n.to_be_bytes(), &[0; 1 << 20])).err());
     assert!(matches!(filled, Some(WriteError::Full(_))), "{filled:?}");
     backend.write(|w| w.delete(Table::Row, &0u32.to_be_bytes())).unwrap();
     assert_eq!(value(&backend, Table::Row, &0u32.to_be_bytes()), None);
@@ -82,12 +83,18 @@ fn deletions_succeed_with_a_small_map() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("db");
     let large = Backend::open(&path, OPTIONS).unwrap();
-    large.write(|w| (0..5000u32).try_for_each(|n| w.put(Table::Row, &n.to_be_bytes(), &[7; 1000]))).unwrap();
+    large
+        .write(|w| (0..5000u32).try_for_each(|n| w.put(Table::Row, &n.to_be_bytes(), &[7; 1000])))
+        .unwrap();
     large.defragment(&|| false).unwrap().unwrap();
     drop(large);
     let small = Backend::open(&path, Options { map_bytes: 1 << 20, ..OPTIONS }).unwrap();
     for _ in 0..2 {
-        small.write(|w| (0..5000u32).step_by(50).try_for_each(|n| w.delete(Table::Row, &n.to_be_bytes()))).unwrap();
+        small
+            .write(|w| {
+                (0..5000u32).step_by(50).try_for_each(|n| w.delete(Table::Row, &n.to_be_bytes()))
+            })
+            .unwrap();
         small.defragment(&|| false).unwrap().unwrap();
     }
 }
@@ -115,7 +122,8 @@ fn defragmentation_keeps_mode_and_cleans_up() {
     backend.defragment(&|| true).unwrap().unwrap();
     let mode = fs::metadata(dir.path().join("db")).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
-    let mut names: Vec<_> = fs::read_dir(dir.path()).unwrap().map(|e| e.unwrap().file_name()).collect();
+    let mut names: Vec<_> =
+        fs::read_dir(dir.path()).unwrap().map(|e| e.unwrap().file_name()).collect();
     names.sort();
     assert_eq!(names, ["db"]);
 }
@@ -127,12 +135,17 @@ fn defragmentation_preserves_hard_linked_file() {
     let kept = dir.path().join("kept");
     fs::hard_link(dir.path().join("db"), &kept).unwrap();
     backend.defragment(&|| false).unwrap().unwrap();
-    assert_eq!(value(&Backend::open(&kept, OPTIONS).unwrap(), Table::Row, b"k").as_deref(), Some(&b"v"[..]));
+    assert_eq!(
+        value(&Backend::open(&kept, OPTIONS).unwrap(), Table::Row, b"k").as_deref(),
+        Some(&b"v"[..])
+    );
 }
 
 #[test]
 fn resource_limit_is_not_corruption() {
-    let message = |errno| fault(Path::new("db"), "open", &io::Error::from_raw_os_error(errno).into()).to_string();
+    let message = |errno| {
+        fault(Path::new("db"), "open", &io::Error::from_raw_os_error(errno).into()).to_string()
+    };
     assert!(!message(libc::EMFILE).contains("Restore a backup"));
     assert!(message(libc::EIO).contains("Restore a backup"));
 }
@@ -169,7 +182,8 @@ fn installed_file_reopens_while_old_one_is_read() {
     assert_eq!(value(&new, Table::Row, b"k").as_deref(), Some(&b"new"[..]));
     assert_eq!(value(&old, Table::Row, b"k").as_deref(), Some(&b"old"[..]));
     assert!(sigbus::map_of(&path).is_some(), "the signal handler can find the map");
-    let names: Vec<_> = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    let names: Vec<_> =
+        fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(names, ["db"]);
 }
 
@@ -215,7 +229,11 @@ fn lock_file_is_preallocated() {
     let dir = tempfile::tempdir().unwrap();
     allocate_lock_file(&dir.path().join("db")).unwrap();
     let lock = fs::metadata(dir.path().join("db-lock")).unwrap();
-    assert!(lock.blocks() * 512 >= lock.len() && lock.len() >= LOCK_FILE_BYTES, "{} blocks", lock.blocks());
+    assert!(
+        lock.blocks() * 512 >= lock.len() && lock.len() >= LOCK_FILE_BYTES,
+        "{} blocks",
+        lock.blocks()
+    );
 }
 
 #[test]
@@ -271,7 +289,8 @@ fn lock_file_is_in_memory() {
         backend.defragment(&|| true).unwrap().unwrap();
         assert_eq!(value(backend, Table::Meta, b"a").as_deref(), Some(&b"1"[..]));
     }
-    let mut names: Vec<_> = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    let mut names: Vec<_> =
+        fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     names.sort();
     assert_eq!(names, ["db", "other"]);
 }

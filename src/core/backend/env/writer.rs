@@ -18,7 +18,10 @@ impl Backend {
     ///
     /// # Errors
     /// Returns the error of `fill` or of the commit. The batch is then not written.
-    pub fn write(&self, fill: impl FnOnce(&mut Writer<'_>) -> Result<(), WriteError>) -> Result<(), WriteError> {
+    pub fn write(
+        &self,
+        fill: impl FnOnce(&mut Writer<'_>) -> Result<(), WriteError>,
+    ) -> Result<(), WriteError> {
         let _write_lock = self.writer.lock().expect("a writer panicked");
         let written = self.commit(fill);
         if matches!(written, Err(WriteError::Full(_))) {
@@ -31,7 +34,10 @@ impl Backend {
     }
 
     /// Returns whether the batch changed anything.
-    fn commit(&self, fill: impl FnOnce(&mut Writer<'_>) -> Result<(), WriteError>) -> Result<bool, WriteError> {
+    fn commit(
+        &self,
+        fill: impl FnOnce(&mut Writer<'_>) -> Result<(), WriteError>,
+    ) -> Result<bool, WriteError> {
         let generation = self.generation().map_err(WriteError::Fault)?;
         let digest = generation.ledger.verified_digest().map_err(WriteError::Fault)?;
         let txn = generation.env().write_txn().map_err(|e| self.write_error("start writing", e))?;
@@ -40,8 +46,17 @@ impl Backend {
         let tree = generation.tree();
         let stat = tree.stat(&txn).map_err(|e| self.write_error("start writing", e))?;
         let last_leaf = LastLeaf::new(stat.page_size as usize, stat.leaf_pages);
-        let mut writer =
-            Writer { txn, tree, guard, digest, has_changes: false, last_leaf, backend: self, key: Vec::new(), value: Vec::new() };
+        let mut writer = Writer {
+            txn,
+            tree,
+            guard,
+            digest,
+            has_changes: false,
+            last_leaf,
+            backend: self,
+            key: Vec::new(),
+            value: Vec::new(),
+        };
         // LMDB spills the pages of a large batch to the file before the commit.
         self.pace(|| fill(&mut writer))?;
         if !writer.has_changes {
@@ -91,7 +106,8 @@ impl Writer<'_> {
     fn put_entry(&mut self) -> Result<(), WriteError> {
         self.guard.before_put(&self.key).map_err(WriteError::Fault)?;
         let old = self.stored_checksum()?;
-        in_lmdb(|| self.tree.put(&mut self.txn, &self.key, &self.value)).map_err(|e| self.backend.write_error("write", e))?;
+        in_lmdb(|| self.tree.put(&mut self.txn, &self.key, &self.value))
+            .map_err(|e| self.backend.write_error("write", e))?;
         old.inspect(|old| self.digest.remove(&self.key, old));
         self.digest.add(&self.key, &self.value);
         self.has_changes = true;
@@ -100,15 +116,21 @@ impl Writer<'_> {
 
     /// The checksum of the entry at the current key, if there is one.
     fn stored_checksum(&self) -> Result<Option<[u8; CRC_BYTES]>, WriteError> {
-        let stored = in_lmdb(|| self.tree.get(&self.txn, &self.key).map(|stored| stored?.first_chunk().copied()));
+        let stored = in_lmdb(|| {
+            self.tree.get(&self.txn, &self.key).map(|stored| stored?.first_chunk().copied())
+        });
         stored.map_err(|e| self.backend.write_error("read", e))
     }
 
     /// Writes the batch's last entry, which records its digest.
     fn seal(&mut self) -> Result<Seal, WriteError> {
         self.guard.before_put(APPLIED_KEY).map_err(WriteError::Fault)?;
-        let applied = self.tree.get(&self.txn, APPLIED_KEY).map_err(|e| self.backend.write_error("read", e))?;
-        let applied = applied.and_then(|stored| applied_index(stored.get(CRC_BYTES..)?)).unwrap_or(0);
+        let applied = self
+            .tree
+            .get(&self.txn, APPLIED_KEY)
+            .map_err(|e| self.backend.write_error("read", e))?;
+        let applied =
+            applied.and_then(|stored| applied_index(stored.get(CRC_BYTES..)?)).unwrap_or(0);
         let seal = Seal { digest: self.digest, txn: self.txn.id() as u64, applied };
         SEAL_KEY.clone_into(&mut self.key);
         add_checksum(&self.key, &seal.encode(), &mut self.value);
@@ -123,7 +145,10 @@ impl Writer<'_> {
     pub fn append(&mut self, table: Table, key: &[u8], value: &[u8]) -> Result<(), WriteError> {
         tree_key(table, key, &mut self.key);
         self.guard.before_append().map_err(WriteError::Fault)?;
-        let appended = if may_be_split(&self.key) && !self.last_leaf.keeps_whole(value.len()) && self.is_highest_key()? {
+        let appended = if may_be_split(&self.key)
+            && !self.last_leaf.keeps_whole(value.len())
+            && self.is_highest_key()?
+        {
             self.append_parts(value)
         } else {
             add_checksum(&self.key, value, &mut self.value);
@@ -137,7 +162,8 @@ impl Writer<'_> {
     }
 
     fn is_highest_key(&self) -> Result<bool, WriteError> {
-        let last = in_lmdb(|| self.tree.last(&self.txn)).map_err(|e| self.backend.write_error("read", e))?;
+        let last = in_lmdb(|| self.tree.last(&self.txn))
+            .map_err(|e| self.backend.write_error("read", e))?;
         Ok(last.is_none_or(|(last, _)| last < &self.key[..]))
     }
 
@@ -145,7 +171,12 @@ impl Writer<'_> {
         for number in 0.. {
             let (part, rest) = row.split_at(self.last_leaf.next_part_len(row.len()));
             self.key.push(number);
-            add_checksum_to_part(&self.key, &parts::encode_remaining(row.len()), part, &mut self.value);
+            add_checksum_to_part(
+                &self.key,
+                &parts::encode_remaining(row.len()),
+                part,
+                &mut self.value,
+            );
             self.append_entry()?;
             self.key.pop();
             row = rest;
@@ -157,10 +188,16 @@ impl Writer<'_> {
     }
 
     fn append_entry(&mut self) -> heed::Result<()> {
-        in_lmdb(|| self.tree.put_with_flags(&mut self.txn, PutFlags::APPEND, &self.key, &self.value))?;
+        in_lmdb(|| {
+            self.tree.put_with_flags(&mut self.txn, PutFlags::APPEND, &self.key, &self.value)
+        })?;
         self.digest.add(&self.key, &self.value);
         self.has_changes = true;
-        self.last_leaf.appended(self.key.len(), self.value.len(), self.tree.stat(&self.txn)?.leaf_pages);
+        self.last_leaf.appended(
+            self.key.len(),
+            self.value.len(),
+            self.tree.stat(&self.txn)?.leaf_pages,
+        );
         Ok(())
     }
 
@@ -187,7 +224,8 @@ impl Writer<'_> {
     fn delete_entry(&mut self) -> Result<bool, WriteError> {
         self.guard.before_delete(&self.key).map_err(WriteError::Fault)?;
         let Some(old) = self.stored_checksum()? else { return Ok(false) };
-        in_lmdb(|| self.tree.delete(&mut self.txn, &self.key)).map_err(|e| self.backend.write_error("write", e))?;
+        in_lmdb(|| self.tree.delete(&mut self.txn, &self.key))
+            .map_err(|e| self.backend.write_error("write", e))?;
         self.digest.remove(&self.key, &old);
         self.has_changes = true;
         Ok(true)

@@ -1,7 +1,8 @@
-//! Enters a commit in the ledger, by reading back the pages that it wrote and those that it replaced.
+//! Enters a commit in the ledger, by reading back the pages that it wrote and those that it
+//! replaced.
 //!
-//! LMDB copies on write, so a page of the new tree is either shared with the old tree, together with
-//! everything below it, or has a number that the old tree does not use.
+//! LMDB copies on write, so a page of the new tree is either shared with the old tree, together
+//! with everything below it, or has a number that the old tree does not use.
 
 use std::collections::BTreeSet;
 
@@ -45,7 +46,11 @@ impl Observer for Written<'_> {
         let sum = PageSums::sum_of(bytes);
         self.pages.push((page, sum));
         let old = self.ledger.sums().live(page);
-        if old.is_none_or(|old| old == sum) { Ok(()) } else { Err(self.ledger.changed(page, bytes.len() as u64)) }
+        if old.is_none_or(|old| old == sum) {
+            Ok(())
+        } else {
+            Err(self.ledger.changed(page, bytes.len() as u64))
+        }
     }
 }
 
@@ -84,7 +89,8 @@ impl PageLedger {
         Ok(())
     }
 
-    /// Updates the page checksums. Returns the new meta page, and the pages that hold the free list.
+    /// Updates the page checksums. Returns the new meta page, and the pages that hold the free
+    /// list.
     fn read_back(&self, seal: Seal) -> Result<(Meta, Vec<u64>), Fault> {
         let meta = Meta::newest(&self.path, &self.file)?;
         if meta.txn != seal.txn {
@@ -104,7 +110,10 @@ impl PageLedger {
             sums.set(*page, *sum);
         }
         if !is_current || listed.pages.iter().any(|page| sums.is_live(*page)) {
-            return Err(meta.corrupt(&self.path, "the free list is not that of the last commit: the disk has lost a write"));
+            return Err(meta.corrupt(
+                &self.path,
+                "the free list is not that of the last commit: the disk has lost a write",
+            ));
         }
         Ok((meta, free_list.pages.into_iter().map(|(page, _)| page).collect()))
     }
@@ -122,10 +131,13 @@ impl PageLedger {
             Ok(())
         })?;
         let mut replaced = Replaced { ledger: self, shared: &written.shared, pages: Vec::new() };
-        Walk::new(self.source(), old_meta, &mut replaced)?.main_tree(None, &mut |key, stored| {
-            found.digest.remove(key, stored);
-            Ok(())
-        })?;
+        Walk::new(self.source(), old_meta, &mut replaced)?.main_tree(
+            None,
+            &mut |key, stored| {
+                found.digest.remove(key, stored);
+                Ok(())
+            },
+        )?;
         if found.seal != Some(seal) || found.digest != seal.digest {
             return Err(meta.corrupt(&self.path, WRONG_DIGEST));
         }

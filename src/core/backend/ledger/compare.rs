@@ -20,12 +20,14 @@ const CHUNK_BYTES: usize = 256 << 10;
 pub(in crate::backend) type Pace<'a> = &'a mut dyn FnMut(usize) -> bool;
 
 impl PageLedger {
-    /// Compares the file at `path` as the device holds it. Direct reads neither use nor evict the page
-    /// cache. A file system without them gets plain reads.
+    /// Compares the file at `path` as the device holds it. Direct reads neither use nor evict the
+    /// page cache. A file system without them gets plain reads.
     pub fn compare_device(&self, path: &Path, pace: Pace<'_>) -> Result<(), Fault> {
         let inode = self.inode()?;
         let direct = OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(path).ok();
-        let direct = direct.filter(|file| file.metadata().is_ok_and(|file| file.ino() == inode) && supports_direct_reads(file));
+        let direct = direct.filter(|file| {
+            file.metadata().is_ok_and(|file| file.ino() == inode) && supports_direct_reads(file)
+        });
         self.compare_pages(direct.as_ref().unwrap_or(&self.file), pace)
     }
 
@@ -49,10 +51,16 @@ impl PageLedger {
     }
 
     /// Returns whether to continue.
-    fn compare_meta_pages(&self, file: &File, buffer: &mut [u8], pace: Pace<'_>) -> Result<bool, Fault> {
+    fn compare_meta_pages(
+        &self,
+        file: &File,
+        buffer: &mut [u8],
+        pace: Pace<'_>,
+    ) -> Result<bool, Fault> {
         loop {
             let meta = self.last().meta;
-            let read = read_up_to(file, 0, buffer).map_err(|error| self.source().unreadable(0, &error))?;
+            let read =
+                read_up_to(file, 0, buffer).map_err(|error| self.source().unreadable(0, &error))?;
             let checked = self.check_meta_in(&buffer[..read], meta);
             // The second commit after `meta` overwrites its page.
             if checked.is_ok() || self.last().meta == meta {
@@ -65,14 +73,22 @@ impl PageLedger {
     }
 
     /// Compares the pages from `first` on that fit in `buffer`. Returns the bytes read.
-    fn compare_chunk(&self, file: &File, first: u64, page_bytes: usize, buffer: &mut [u8]) -> Result<usize, Fault> {
+    fn compare_chunk(
+        &self,
+        file: &File,
+        first: u64,
+        page_bytes: usize,
+        buffer: &mut [u8],
+    ) -> Result<usize, Fault> {
         let numbers = (first..).take(buffer.len() / page_bytes);
-        let expected: Vec<(u64, u32)> = numbers.filter_map(|number| Some((number, self.sums().live(number)?))).collect();
+        let expected: Vec<(u64, u32)> =
+            numbers.filter_map(|number| Some((number, self.sums().live(number)?))).collect();
         if expected.is_empty() {
             return Ok(0);
         }
         let offset = first * page_bytes as u64;
-        let read = read_up_to(file, offset, buffer).map_err(|error| self.source().unreadable(offset, &error))?;
+        let read = read_up_to(file, offset, buffer)
+            .map_err(|error| self.source().unreadable(offset, &error))?;
         for (number, sum) in expected {
             let start = (number - first) as usize * page_bytes;
             let found = buffer[..read].get(start..start + page_bytes).map(PageSums::sum_of);

@@ -43,7 +43,13 @@ impl<'a> WriteGuard<'a> {
         let tree = CheckedTree { ledger, meta: ledger.check_meta()? };
         let free_list_pages = ledger.last().free_list_pages.clone();
         free_list_pages.into_iter().try_for_each(|page| tree.read_any(page).map(drop))?;
-        Ok(WriteGuard { tree, checked: BTreeSet::new(), branches: BTreeMap::new(), leaf: None, is_end_checked: false })
+        Ok(WriteGuard {
+            tree,
+            checked: BTreeSet::new(),
+            branches: BTreeMap::new(),
+            leaf: None,
+            is_end_checked: false,
+        })
     }
 
     /// Checks the path to `key`.
@@ -53,11 +59,15 @@ impl<'a> WriteGuard<'a> {
 
     /// Checks the path to the last leaf.
     pub fn before_append(&mut self) -> Result<(), Fault> {
-        if std::mem::replace(&mut self.is_end_checked, true) { Ok(()) } else { self.check_path(&[u8::MAX], false) }
+        if std::mem::replace(&mut self.is_end_checked, true) {
+            Ok(())
+        } else {
+            self.check_path(&[u8::MAX], false)
+        }
     }
 
-    /// Checks the path to `key`, and the neighbours with which LMDB may rebalance its pages. Repeated
-    /// merges can reach further, which [`PageLedger::record_commit`] checks afterwards.
+    /// Checks the path to `key`, and the neighbours with which LMDB may rebalance its pages.
+    /// Repeated merges can reach further, which [`PageLedger::record_commit`] checks afterwards.
     pub fn before_delete(&mut self, key: &[u8]) -> Result<(), Fault> {
         self.check_path(key, true)
     }
@@ -69,12 +79,17 @@ impl<'a> WriteGuard<'a> {
 
     fn check_path(&mut self, key: &[u8], with_neighbours: bool) -> Result<(), Fault> {
         let Some(height) = self.tree.meta.main.depth.checked_sub(1) else { return Ok(()) };
-        if !self.leaf.as_ref().is_some_and(|leaf| leaf.covers(key) && (leaf.has_checked_neighbours || !with_neighbours)) {
+        if !self.leaf.as_ref().is_some_and(|leaf| {
+            leaf.covers(key) && (leaf.has_checked_neighbours || !with_neighbours)
+        }) {
             self.leaf = Some(self.descend(key, height, with_neighbours)?);
         }
         // LMDB frees as many overflow pages as the first one says.
-        let overflow = self.leaf.iter().flat_map(|leaf| &leaf.overflows).find(|(other, ..)| other == key);
-        overflow.map_or(Ok(()), |(_, page, bytes)| self.tree.read_overflow(*page, *bytes, false).map(drop))
+        let overflow =
+            self.leaf.iter().flat_map(|leaf| &leaf.overflows).find(|(other, ..)| other == key);
+        overflow.map_or(Ok(()), |(_, page, bytes)| {
+            self.tree.read_overflow(*page, *bytes, false).map(drop)
+        })
     }
 
     fn descend(&mut self, key: &[u8], height: u16, with_neighbours: bool) -> Result<Leaf, Fault> {
@@ -90,11 +105,22 @@ impl<'a> WriteGuard<'a> {
             Value::Overflow { page, bytes } => Some((leaf.key(at).to_vec(), page, bytes)),
             Value::Inline(_) => None,
         };
-        Ok(Leaf { bounds, has_checked_neighbours: with_neighbours, overflows: (0..leaf.len()).filter_map(overflow).collect() })
+        Ok(Leaf {
+            bounds,
+            has_checked_neighbours: with_neighbours,
+            overflows: (0..leaf.len()).filter_map(overflow).collect(),
+        })
     }
 
-    /// Checks a branch page. Returns its child that covers `key`, and narrows `bounds` to that child.
-    fn check_branch(&mut self, number: u64, key: &[u8], with_neighbours: bool, bounds: &mut Bounds) -> Result<u64, Fault> {
+    /// Checks a branch page. Returns its child that covers `key`, and narrows `bounds` to that
+    /// child.
+    fn check_branch(
+        &mut self,
+        number: u64,
+        key: &[u8],
+        with_neighbours: bool,
+        bounds: &mut Bounds,
+    ) -> Result<u64, Fault> {
         let bytes = match self.branches.entry(number) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => new.insert(self.tree.read_page(number, Kind::Branch)?),
@@ -102,7 +128,10 @@ impl<'a> WriteGuard<'a> {
         let page = Page::checked(bytes, Kind::Branch);
         let at = page.find(key);
         for neighbour in [at.wrapping_sub(1), at + 1] {
-            if with_neighbours && neighbour < page.len() && self.checked.insert(page.child(neighbour)) {
+            if with_neighbours
+                && neighbour < page.len()
+                && self.checked.insert(page.child(neighbour))
+            {
                 self.tree.read_any(page.child(neighbour))?;
             }
         }

@@ -80,7 +80,9 @@ impl Recorder {
 
 impl Observer for &Recorder {
     fn on_page(&mut self, page: u64, bytes: Option<&[u8]>) -> Result<(), Fault> {
-        self.sums.borrow_mut().set(page, PageSums::sum_of(bytes.expect("this observer reads whole values")));
+        self.sums
+            .borrow_mut()
+            .set(page, PageSums::sum_of(bytes.expect("this observer reads whole values")));
         if let Some(list) = self.list.borrow_mut().as_mut() {
             list.push(page);
         }

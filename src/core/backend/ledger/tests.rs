@@ -68,9 +68,14 @@ impl Sample {
     /// Asserts that every way to read returns the last commit, or a fault.
     fn check(&self) -> Result<(), Fault> {
         let mut reader = self.backend().reader()?;
-        assert_eq!(reader.get(Table::Meta, b"applied_index")?, Some(&self.commits.to_be_bytes()[..]));
+        assert_eq!(
+            reader.get(Table::Meta, b"applied_index")?,
+            Some(&self.commits.to_be_bytes()[..])
+        );
         let mut scanned = Rows::new();
-        reader.scan(Table::Row, b"", |key, value| Ok(scanned.insert(key.to_vec(), value.to_vec()).is_none()))?;
+        reader.scan(Table::Row, b"", |key, value| {
+            Ok(scanned.insert(key.to_vec(), value.to_vec()).is_none())
+        })?;
         assert!(scanned == self.rows, "a scan returned other rows");
         for (key, value) in &self.rows {
             assert_eq!(reader.get(Table::Row, key)?, Some(&value[..]));
@@ -89,7 +94,12 @@ impl Sample {
     }
 
     fn overwrite(&self, at: u64, bytes: &[u8]) {
-        fs::OpenOptions::new().write(true).open(&self.path).unwrap().write_all_at(bytes, at).unwrap();
+        fs::OpenOptions::new()
+            .write(true)
+            .open(&self.path)
+            .unwrap()
+            .write_all_at(bytes, at)
+            .unwrap();
     }
 
     /// Commits once more, as the disk loses the `nth` changed page. Returns that page's number.
@@ -98,7 +108,12 @@ impl Sample {
         self.commit().unwrap();
         let after = fs::read(&self.path).unwrap();
         let size = self.meta().page_bytes as usize;
-        let (number, (old, _)) = before.chunks(size).zip(after.chunks(size)).enumerate().filter(|(_, (a, b))| a != b).nth(nth)?;
+        let (number, (old, _)) = before
+            .chunks(size)
+            .zip(after.chunks(size))
+            .enumerate()
+            .filter(|(_, (a, b))| a != b)
+            .nth(nth)?;
         self.overwrite((number * size) as u64, old);
         Some(number)
     }
@@ -109,12 +124,16 @@ impl Sample {
         self.commits += u64::from(is_applied_moved);
         let mut options = heed::EnvOpenOptions::new();
         // SAFETY: the backend is closed, so nothing else uses the file.
-        let env = unsafe { options.map_size(64 << 20).flags(heed::EnvFlags::NO_SUB_DIR).open(&self.path) }.unwrap();
+        let env = unsafe {
+            options.map_size(64 << 20).flags(heed::EnvFlags::NO_SUB_DIR).open(&self.path)
+        }
+        .unwrap();
         // This row is stored in one piece.
         let removed = key(2);
         self.rows.remove(&removed);
         let committed = env.create_databases_and_commit(env.write_txn().unwrap(), |opener, txn| {
-            let tree: heed::Database<'_, heed::types::Bytes, heed::types::Bytes> = opener.create_database(txn, None)?;
+            let tree: heed::Database<'_, heed::types::Bytes, heed::types::Bytes> =
+                opener.create_database(txn, None)?;
             let mut bytes = Vec::new();
             add_checksum(b"mapplied_index", &self.commits.to_be_bytes(), &mut bytes);
             tree.put(txn, b"mapplied_index", &bytes)?;
@@ -133,7 +152,10 @@ fn for_each_lost_write(check: impl Fn(&mut Sample, usize)) {
         for nth in 0.. {
             let mut sample = Sample::new(commits);
             let Some(page) = sample.lose_write(nth) else {
-                assert!(nth >= 4, "a commit writes a meta page, the root, leaves and the free list");
+                assert!(
+                    nth >= 4,
+                    "a commit writes a meta page, the root, leaves and the free list"
+                );
                 break;
             };
             check(&mut sample, page);
@@ -143,7 +165,10 @@ fn for_each_lost_write(check: impl Fn(&mut Sample, usize)) {
 
 #[track_caller]
 fn assert_corrupt<T>(result: Result<T, Fault>, page: usize) {
-    assert!(result.is_err_and(|fault| fault.is_corruption()), "the loss of page {page} is not reported");
+    assert!(
+        result.is_err_and(|fault| fault.is_corruption()),
+        "the loss of page {page} is not reported"
+    );
 }
 
 #[test]
@@ -169,7 +194,10 @@ fn lost_write_is_neither_served_nor_built_on() {
         match sample.commit() {
             // The commit did not touch the page.
             Ok(()) => assert_corrupt(sample.backend().scrub(&mut |_| true), page),
-            Err(fault) => assert!(fault.is_corruption() && fs::read(&sample.path).unwrap() == before, "page {page}: {fault}"),
+            Err(fault) => assert!(
+                fault.is_corruption() && fs::read(&sample.path).unwrap() == before,
+                "page {page}: {fault}"
+            ),
         }
     });
 }
@@ -181,7 +209,11 @@ fn lost_write_fails_the_scrub_and_is_not_rewritten() {
         assert_corrupt(sample.backend().scrub(&mut |_| true), page);
         assert_corrupt(sample.backend().defragment(&|| false), page);
         assert!(fs::read(&sample.path).unwrap() == before);
-        assert_eq!(fs::read_dir(sample.path.parent().unwrap()).unwrap().count(), 2, "a temporary file remains");
+        assert_eq!(
+            fs::read_dir(sample.path.parent().unwrap()).unwrap().count(),
+            2,
+            "a temporary file remains"
+        );
     });
 }
 
@@ -199,7 +231,9 @@ fn scrub_runs_beside_commits_and_defragmentation() {
             }
         });
         for n in 0..60 {
-            backend.write(|writer| writer.put(Table::Row, &key(n % 7), &vec![n as u8; 100_000])).unwrap();
+            backend
+                .write(|writer| writer.put(Table::Row, &key(n % 7), &vec![n as u8; 100_000]))
+                .unwrap();
             if n % 20 == 10 {
                 backend.defragment(&|| false).unwrap().unwrap();
             }

@@ -18,7 +18,12 @@ pub(in crate::backend) struct CheckedTree<'a> {
 impl<'a> CheckedTree<'a> {
     /// The tree that a reader of `version` sees. Waits while that commit is being read back.
     pub fn of(ledger: &'a PageLedger, version: &Version) -> Result<CheckedTree<'a>, Fault> {
-        let failed = || Fault::corrupt(format!("{} is corrupt: its last commit failed verification", ledger.path.display()));
+        let failed = || {
+            Fault::corrupt(format!(
+                "{} is corrupt: its last commit failed verification",
+                ledger.path.display()
+            ))
+        };
         Ok(CheckedTree { ledger, meta: version.wait().ok_or_else(failed)? })
     }
 
@@ -40,7 +45,13 @@ impl<'a> CheckedTree<'a> {
     }
 
     /// Returns whether the scan continues after this subtree.
-    fn scan_subtree(&self, number: u64, height: u16, (low, high): (&[u8], &[u8]), each: ScanVisitor<'_>) -> Result<bool, Fault> {
+    fn scan_subtree(
+        &self,
+        number: u64,
+        height: u16,
+        (low, high): (&[u8], &[u8]),
+        each: ScanVisitor<'_>,
+    ) -> Result<bool, Fault> {
         let kind = Kind::at_height(height);
         let bytes = self.read_page(number, kind)?;
         let page = Page::checked(&bytes, kind);
@@ -50,7 +61,8 @@ impl<'a> CheckedTree<'a> {
             let continues = match kind {
                 // LMDB ignores the key of a branch page's first node.
                 Kind::Branch => {
-                    (at == first || key < high) && self.scan_subtree(page.child(at), height - 1, (low, high), each)?
+                    (at == first || key < high)
+                        && self.scan_subtree(page.child(at), height - 1, (low, high), each)?
                 }
                 Kind::Leaf => key < low || key < high && self.visit(key, page.value(at), each)?,
             };
@@ -70,11 +82,22 @@ impl<'a> CheckedTree<'a> {
         }
     }
 
-    /// Reads a value's overflow pages: all of them if `is_whole`, otherwise the first. Only the first
-    /// is compared with the ledger, because it holds the checksum of the others.
-    pub(super) fn read_overflow(&self, number: u64, bytes: u64, is_whole: bool) -> Result<Vec<u8>, Fault> {
+    /// Reads a value's overflow pages: all of them if `is_whole`, otherwise the first. Only the
+    /// first is compared with the ledger, because it holds the checksum of the others.
+    pub(super) fn read_overflow(
+        &self,
+        number: u64,
+        bytes: u64,
+        is_whole: bool,
+    ) -> Result<Vec<u8>, Fault> {
         let mut pages = Vec::new();
-        self.ledger.source().read_overflow(self.meta.page_bytes, number, bytes, is_whole, &mut pages)?;
+        self.ledger.source().read_overflow(
+            self.meta.page_bytes,
+            number,
+            bytes,
+            is_whole,
+            &mut pages,
+        )?;
         self.ledger.check_page(number, &pages[..self.meta.page_bytes as usize])?;
         Ok(pages)
     }
@@ -83,13 +106,17 @@ impl<'a> CheckedTree<'a> {
     pub(super) fn read_page(&self, number: u64, kind: Kind) -> Result<Vec<u8>, Fault> {
         let bytes = self.read_any(number)?;
         let checked = Page::check(&bytes, number, kind, &mut Vec::new());
-        checked.map_err(|what| self.ledger.source().corrupt(number * self.meta.page_bytes, what))?;
+        checked
+            .map_err(|what| self.ledger.source().corrupt(number * self.meta.page_bytes, what))?;
         Ok(bytes)
     }
 
     /// Reads a page of any type.
     pub(super) fn read_any(&self, number: u64) -> Result<Vec<u8>, Fault> {
-        let bytes = self.ledger.source().read_new(number * self.meta.page_bytes, self.meta.page_bytes as usize)?;
+        let bytes = self
+            .ledger
+            .source()
+            .read_new(number * self.meta.page_bytes, self.meta.page_bytes as usize)?;
         self.ledger.check_page(number, &bytes)?;
         Ok(bytes)
     }

@@ -26,7 +26,13 @@ pub struct Summary {
 impl Summary {
     /// Summarises `view`, with the first row of `revision`.
     pub fn of(view: &mut StateView, revision: i64) -> Result<Summary, Fault> {
-        let StateView { applied: _, skips: _, keyspace, leases, tables: Tables { alarms, auth, membership } } = view;
+        let StateView {
+            applied: _,
+            skips: _,
+            keyspace,
+            leases,
+            tables: Tables { alarms, auth, membership },
+        } = view;
         leases.sort_unstable_by_key(|lease| lease.id.0);
         let tables = Header {
             compacted: keyspace.compacted(),
@@ -40,7 +46,9 @@ impl Summary {
         };
         let mut row = None;
         keyspace.seek(revision);
-        keyspace.page(1, |at, bytes| row = row.or_else(|| (at.main == revision).then(|| digest(&SHA256, bytes))))?;
+        keyspace.page(1, |at, bytes| {
+            row = row.or_else(|| (at.main == revision).then(|| digest(&SHA256, bytes)))
+        })?;
         Ok(Summary { tables, row })
     }
 
@@ -48,29 +56,47 @@ impl Summary {
         self.row.is_some()
     }
 
-    /// The digests are keyed with that of the full backup, so that the names in an encrypted log confirm no guess at a value.
+    /// The digests are keyed with that of the full backup, so that the names in an encrypted log
+    /// confirm no guess at a value.
     pub fn mark(&self, base: &str) -> Mark {
         let key = hmac::Key::new(hmac::HMAC_SHA256, base.as_bytes());
-        let short = |bytes: &[u8]| u32::from_be_bytes(*hmac::sign(&key, bytes).as_ref().first_chunk().expect("it has 32 bytes"));
-        Mark { row: short(self.row.as_ref().map_or(&[], Digest::as_ref)), tables: short(&self.tables.encode_to_vec()) }
+        let short = |bytes: &[u8]| {
+            u32::from_be_bytes(
+                *hmac::sign(&key, bytes).as_ref().first_chunk().expect("it has 32 bytes"),
+            )
+        };
+        Mark {
+            row: short(self.row.as_ref().map_or(&[], Digest::as_ref)),
+            tables: short(&self.tables.encode_to_vec()),
+        }
     }
 
-    /// A header, without a position, that leads from `earlier` to this state. Without `earlier`, it leads there from any state.
+    /// A header, without a position, that leads from `earlier` to this state. Without `earlier`, it
+    /// leads there from any state.
     pub(super) fn changes_since(&self, earlier: Option<&Summary>) -> Header {
         let mut header = self.tables.clone();
         if let Some(earlier) = earlier {
             header.has_all_leases = false;
             header.leases.retain(|lease| earlier.lease(lease.id) != Some(lease));
-            header.revoked = earlier.tables.leases.iter().map(|lease| lease.id).filter(|id| self.lease(*id).is_none()).collect();
+            header.revoked = earlier
+                .tables
+                .leases
+                .iter()
+                .map(|lease| lease.id)
+                .filter(|id| self.lease(*id).is_none())
+                .collect();
             header.auth.take_if(|_| self.tables.auth == earlier.tables.auth);
         }
         header
     }
 
-    /// Whether only leases and compactions lie between `earlier` and this state, apart from the rows.
+    /// Whether only leases and compactions lie between `earlier` and this state, apart from the
+    /// rows.
     pub(super) fn differs_only_in_leases(&self, earlier: &Summary) -> bool {
         let Header { auth, alarms, membership, .. } = &self.tables;
-        *auth == earlier.tables.auth && *alarms == earlier.tables.alarms && *membership == earlier.tables.membership
+        *auth == earlier.tables.auth
+            && *alarms == earlier.tables.alarms
+            && *membership == earlier.tables.membership
     }
 
     fn lease(&self, id: i64) -> Option<&Lease> {
@@ -78,8 +104,13 @@ impl Summary {
     }
 }
 
-/// Sends the piece that `header` describes, with the rows of `keyspace`. The last chunk is its checksum.
-pub fn write_piece(header: &Header, mut keyspace: StoreSnapshot, producer: &Producer) -> Result<(), Fault> {
+/// Sends the piece that `header` describes, with the rows of `keyspace`. The last chunk is its
+/// checksum.
+pub fn write_piece(
+    header: &Header,
+    mut keyspace: StoreSnapshot,
+    producer: &Producer,
+) -> Result<(), Fault> {
     let mut pause = producer.throttle(&keyspace, Pace::Background);
     let mut context = Context::new(&SHA256);
     let mut chunk = Vec::new();
@@ -91,7 +122,10 @@ pub fn write_piece(header: &Header, mut keyspace: StoreSnapshot, producer: &Prod
             failure = failure.take().or_else(|| record.write(&mut chunk).err());
         })?;
         if let Some(error) = failure {
-            return Err(Fault::new(format!("cannot encode the changes after revision {}: {error}", header.from)));
+            return Err(Fault::new(format!(
+                "cannot encode the changes after revision {}: {error}",
+                header.from
+            )));
         }
         if !has_more {
             chunk.push(END);
@@ -100,7 +134,10 @@ pub fn write_piece(header: &Header, mut keyspace: StoreSnapshot, producer: &Prod
         producer.send(Chunk { bytes: std::mem::take(&mut chunk).into(), remaining: 0 })?;
         if !has_more {
             drop(keyspace);
-            return producer.send(Chunk { bytes: Bytes::copy_from_slice(context.finish().as_ref()), remaining: 0 });
+            return producer.send(Chunk {
+                bytes: Bytes::copy_from_slice(context.finish().as_ref()),
+                remaining: 0,
+            });
         }
         pause()?;
     }

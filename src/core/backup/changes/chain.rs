@@ -1,7 +1,9 @@
-//! The names of a log's files: `NUMBER-TIME-revREVISION-MARK.gz`, and `.age` after that if encrypted.
+//! The names of a log's files: `NUMBER-TIME-revREVISION-MARK.gz`, and `.age` after that if
+//! encrypted.
 //!
-//! Each log has a directory beside its full backup. That keeps the listing of full backups short, and stays within the entries
-//! that FAT allows in one directory. The names alone tell what can be restored, and whether a store may continue the log.
+//! Each log has a directory beside its full backup. That keeps the listing of full backups short,
+//! and stays within the entries that FAT allows in one directory. The names alone tell what can be
+//! restored, and whether a store may continue the log.
 
 use std::io;
 use std::time::{Duration, SystemTime};
@@ -37,7 +39,13 @@ pub struct Piece {
 
 impl Piece {
     /// The name of a piece whose state was taken before `now`.
-    pub fn name(number: u32, now: SystemTime, revision: i64, mark: Mark, is_encrypted: bool) -> String {
+    pub fn name(
+        number: u32,
+        now: SystemTime,
+        revision: i64,
+        mark: Mark,
+        is_encrypted: bool,
+    ) -> String {
         let time = compact_time(now + Duration::from_secs(1));
         let suffix = if is_encrypted { ".age" } else { "" };
         format!("{number:06}-{time}-rev{revision}-{:08x}{:08x}.gz{suffix}", mark.row, mark.tables)
@@ -104,8 +112,11 @@ impl Chain {
     /// Lists the log of `full`.
     pub fn list(destination: &Destination, full: &BackupFile) -> Result<Chain, Fault> {
         let mut pieces = log_of(destination, full).list_if_present(Piece::parse)?;
-        // If a delayed upload has arrived beside its repetition, the repetition sorts first: the log continues from it.
-        pieces.sort_by(|a, b| a.number.cmp(&b.number).then(plain_name(&b.name).cmp(plain_name(&a.name))));
+        // If a delayed upload has arrived beside its repetition, the repetition sorts first: the
+        // log continues from it.
+        pieces.sort_by(|a, b| {
+            a.number.cmp(&b.number).then(plain_name(&b.name).cmp(plain_name(&a.name)))
+        });
         Ok(Chain { pieces, ..Chain::of(full.clone()) })
     }
 
@@ -125,18 +136,24 @@ impl Chain {
         (needed, None)
     }
 
-    /// The full backup, with the revision and time that a replay up to `stop` reaches if every piece is intact.
+    /// The full backup, with the revision and time that a replay up to `stop` reaches if every
+    /// piece is intact.
     pub fn end(&self, stop: Stop) -> BackupFile {
         let Some(last) = self.plan(stop).0.pop() else { return self.full.clone() };
-        let revision = if let Stop::Revision(limit) = stop { last.revision.min(limit) } else { last.revision };
+        let revision =
+            if let Stop::Revision(limit) = stop { last.revision.min(limit) } else { last.revision };
         BackupFile { revision, time: Some(last.time), ..self.full.clone() }
     }
 
     /// The listed states, in the order in which they were saved.
     pub fn states(&self) -> impl Iterator<Item = SavedState> {
-        let pieces =
-            self.pieces.iter().map(|piece| SavedState { piece: piece.number, revision: piece.revision, time: Some(piece.time) });
-        std::iter::once(SavedState { piece: 0, revision: self.full.revision, time: self.full.time }).chain(pieces)
+        let pieces = self.pieces.iter().map(|piece| SavedState {
+            piece: piece.number,
+            revision: piece.revision,
+            time: Some(piece.time),
+        });
+        std::iter::once(SavedState { piece: 0, revision: self.full.revision, time: self.full.time })
+            .chain(pieces)
     }
 
     /// Whether it is known to come from a store that was never used.
@@ -145,7 +162,8 @@ impl Chain {
         self.lineage.as_ref().is_some_and(is_blank) && self.highest_revision() == self.full.revision
     }
 
-    /// Whether the chain takes one of the places of `--backup-retention`, as all did before release 0.5.
+    /// Whether the chain takes one of the places of `--backup-retention`, as all did before release
+    /// 0.5.
     pub fn is_scheduled(&self) -> bool {
         self.lineage.as_ref().is_none_or(|lineage| lineage.is_scheduled)
     }
@@ -182,11 +200,20 @@ impl Destination {
     }
 
     /// Opens the backup called `name`.
-    pub fn open_backup(&self, name: &str, options: ReadOptions<'_>, progress: Progress<'_>) -> Result<Backup, OpenError> {
+    pub fn open_backup(
+        &self,
+        name: &str,
+        options: ReadOptions<'_>,
+        progress: Progress<'_>,
+    ) -> Result<Backup, OpenError> {
         match self.local_path(name) {
             // An unreadable sector makes a file unusable, whereas a broken download may pass.
             Some(path) => Backup::open(&path, options, progress),
-            None => Backup::from_reader(&mut self.open(name).map_err(OpenError::Unavailable)?, options, progress),
+            None => Backup::from_reader(
+                &mut self.open(name).map_err(OpenError::Unavailable)?,
+                options,
+                progress,
+            ),
         }
     }
 }
@@ -202,7 +229,11 @@ pub fn log_name(full: &BackupFile) -> String {
 }
 
 /// Removes the log of `full`, the last piece first, so that an interruption leaves a shorter chain.
-pub fn remove_log(destination: &Destination, full: &BackupFile, on_progress: &dyn Fn()) -> Result<(), Fault> {
+pub fn remove_log(
+    destination: &Destination,
+    full: &BackupFile,
+    on_progress: &dyn Fn(),
+) -> Result<(), Fault> {
     let log = log_of(destination, full);
     for piece in Chain::list(destination, full)?.pieces.iter().rev() {
         log.remove(&piece.name)?;
@@ -219,15 +250,19 @@ pub fn remove_log(destination: &Destination, full: &BackupFile, on_progress: &dy
 /// Removes the files that interrupted writes have left in `log`.
 pub fn remove_partial_pieces(log: &Destination) -> Result<(), Fault> {
     let Destination::Directory(dir) = log else { return Ok(()) };
-    let partial = log.list_if_present(|name, _| Piece::parse(name.strip_suffix(PARTIAL_SUFFIX)?, 0).map(|_| dir.join(name)))?;
+    let partial = log.list_if_present(|name, _| {
+        Piece::parse(name.strip_suffix(PARTIAL_SUFFIX)?, 0).map(|_| dir.join(name))
+    })?;
     partial.iter().try_for_each(|path| directory::remove(path))
 }
 
-/// Whether a piece of unknown size seems whole. Only a local one without encryption can be checked to its end.
+/// Whether a piece of unknown size seems whole. Only a local one without encryption can be checked
+/// to its end.
 pub fn seems_whole(log: &Destination, piece: &Piece) -> Result<bool, Fault> {
     let is_checkable = !log.is_remote() && plain_name(&piece.name) == piece.name;
     Ok(piece.bytes >= MIN_PIECE_BYTES
-        && (!is_checkable || io::copy(&mut GzDecoder::new(log.open(&piece.name)?), &mut io::sink()).is_ok()))
+        && (!is_checkable
+            || io::copy(&mut GzDecoder::new(log.open(&piece.name)?), &mut io::sink()).is_ok()))
 }
 
 /// Opens a scheduled backup. The error names it.

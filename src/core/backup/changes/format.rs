@@ -71,8 +71,8 @@ pub struct Header {
 }
 
 impl Header {
-    /// Whether a compaction may have removed rows before they were sent. A lost tombstone would resurrect its key, so such a
-    /// piece also lists the earlier rows that remain.
+    /// Whether a compaction may have removed rows before they were sent. A lost tombstone would
+    /// resurrect its key, so such a piece also lists the earlier rows that remain.
     pub fn is_overtaken(&self) -> bool {
         self.compacted > self.from + 1
     }
@@ -115,11 +115,15 @@ impl<'a> Record<'a> {
         };
         let revision = Revision::from_key(&read_array::<{ Revision::KEY_BYTES }>(input)?);
         let revision = revision.ok_or_else(|| io::Error::other("a revision is out of range"))?;
-        Ok(Some(Record { revision, row: if has_row { Some(read_field(input, buffer)?) } else { None } }))
+        Ok(Some(Record {
+            revision,
+            row: if has_row { Some(read_field(input, buffer)?) } else { None },
+        }))
     }
 }
 
-/// Reads and validates one piece. Nothing in it counts before [`PieceReader::next`] has returned `None`.
+/// Reads and validates one piece. Nothing in it counts before [`PieceReader::next`] has returned
+/// `None`.
 pub struct PieceReader<R> {
     pub header: Header,
     input: Hashing<R>,
@@ -135,10 +139,13 @@ impl<R: Read> PieceReader<R> {
         }
         let version = u32::from_be_bytes(read_array(&mut input)?);
         if version != VERSION {
-            return Err(io::Error::other(format!("it has format version {version}, and this release reads {VERSION}")));
+            return Err(io::Error::other(format!(
+                "it has format version {version}, and this release reads {VERSION}"
+            )));
         }
         let mut buffer = Vec::new();
-        let header = Header::decode(read_field(&mut input, &mut buffer)?).ok().filter(Header::is_valid);
+        let header =
+            Header::decode(read_field(&mut input, &mut buffer)?).ok().filter(Header::is_valid);
         let header = header.ok_or_else(|| io::Error::other("its header is malformed"))?;
         Ok(PieceReader { header, input, buffer, last: Revision::default() })
     }
@@ -149,11 +156,18 @@ impl<R: Read> PieceReader<R> {
             let digest = self.input.digest();
             let stored: Checksum = read_array(&mut self.input)?;
             let is_intact = digest_text(&stored) == digest && self.input.read(&mut [0])? == 0;
-            return if is_intact { Ok(None) } else { Err(io::Error::other("its SHA-256 does not match")) };
+            return if is_intact {
+                Ok(None)
+            } else {
+                Err(io::Error::other("its SHA-256 does not match"))
+            };
         };
         let main = record.revision.main;
         let is_valid = match record.row {
-            Some(row) => main > self.header.from && RowFields::parse(row).is_some_and(|row| row.is_valid(main)),
+            Some(row) => {
+                main > self.header.from
+                    && RowFields::parse(row).is_some_and(|row| row.is_valid(main))
+            }
             None => main <= self.header.from && self.header.is_overtaken(),
         };
         if !is_valid || main > self.header.revision || record.revision <= self.last {
@@ -182,7 +196,11 @@ fn read_field<'a>(input: &mut impl Read, buffer: &'a mut Vec<u8>) -> io::Result<
 }
 
 fn check_length(length: usize) -> io::Result<()> {
-    if length > MAX_FIELD_BYTES { Err(io::Error::other("a record exceeds 128 MiB")) } else { Ok(()) }
+    if length > MAX_FIELD_BYTES {
+        Err(io::Error::other("a record exceeds 128 MiB"))
+    } else {
+        Ok(())
+    }
 }
 
 fn read_array<const N: usize>(input: &mut impl Read) -> io::Result<[u8; N]> {

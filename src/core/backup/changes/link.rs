@@ -1,6 +1,8 @@
-//! The state that the log's thread shares with the threads that take full backups, and with the shutdown.
+//! The state that the log's thread shares with the threads that take full backups, and with the
+//! shutdown.
 //!
-//! The log has a thread of its own so that it continues while a full backup is written or an old one is removed.
+//! The log has a thread of its own so that it continues while a full backup is written or an old
+//! one is removed.
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
@@ -63,7 +65,12 @@ impl Link {
 
     /// Waits until no piece of an earlier chain is being written, for at most `timeout`.
     pub fn wait_for_switch(&self, timeout: Duration) {
-        drop(self.0.1.wait_timeout_while(self.lock(), timeout, |state| state.is_base_new).expect(POISONED));
+        drop(
+            self.0
+                .1
+                .wait_timeout_while(self.lock(), timeout, |state| state.is_base_new)
+                .expect(POISONED),
+        );
     }
 
     /// Whether a new full backup is needed even if the last one equals the state.
@@ -86,7 +93,14 @@ impl Link {
         let mut state = self.lock();
         state.is_stopping = true;
         self.0.1.notify_all();
-        if self.0.1.wait_timeout_while(state, FLUSH_TIMEOUT, |state| !state.is_stopped).expect(POISONED).1.timed_out() {
+        if self
+            .0
+            .1
+            .wait_timeout_while(state, FLUSH_TIMEOUT, |state| !state.is_stopped)
+            .expect(POISONED)
+            .1
+            .timed_out()
+        {
             log::warn!(timeout:? = FLUSH_TIMEOUT; "stopping before the last changes have reached the backup log");
         }
     }

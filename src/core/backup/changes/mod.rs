@@ -1,4 +1,5 @@
-//! The backup log: the changes since a full backup, in numbered pieces. A full backup and its log form a chain.
+//! The backup log: the changes since a full backup, in numbered pieces. A full backup and its log
+//! form a chain.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -7,8 +8,9 @@
 //! | [`sender`], [`link`] | Send a piece per interval; coordinate that with the full backups |
 //! | [`replay`], [`rows`] | Apply a log to its full backup |
 //!
-//! A piece is read from a view of the store, as a full backup is. So requests do no work for the log, nothing is queued for an
-//! absent destination, and only committed changes are sent, under any leader.
+//! A piece is read from a view of the store, as a full backup is. So requests do no work for the
+//! log, nothing is queued for an absent destination, and only committed changes are sent, under any
+//! leader.
 
 mod capture;
 mod chain;

@@ -1,5 +1,5 @@
-//! Applies a log to its full backup. A piece counts only once all of it is verified, so a replay always ends at a state that
-//! the store has had.
+//! Applies a log to its full backup. A piece counts only once all of it is verified, so a replay
+//! always ends at a state that the store has had.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, Read};
@@ -32,7 +32,8 @@ use crate::server::{Alarms, Tables};
 
 /// The TTL of a lease that began and ended within one piece, so that only its keys are known.
 const UNKNOWN_LEASE_TTL_SECS: i64 = 60;
-/// Most kept rows of a piece beyond those that the chain has. A Raft snapshot can bring compacted rows back for a moment.
+/// Most kept rows of a piece beyond those that the chain has. A Raft snapshot can bring compacted
+/// rows back for a moment.
 const MAX_UNKNOWN_ROWS: usize = 1 << 20;
 /// The largest piece that is downloaded ahead of its turn.
 const MAX_PREFETCHED_BYTES: u64 = 256 << 10;
@@ -64,9 +65,11 @@ pub struct Scanned {
 }
 
 impl Chain {
-    /// Applies the log to `full`, which is this chain's full backup, up to `stop`. It writes only unnamed scratch files.
+    /// Applies the log to `full`, which is this chain's full backup, up to `stop`. It writes only
+    /// unnamed scratch files.
     ///
-    /// A piece that is missing, damaged or foreign ends the replay. One that cannot be fetched or decrypted fails it.
+    /// A piece that is missing, damaged or foreign ends the replay. One that cannot be fetched or
+    /// decrypted fails it.
     pub fn replay(
         &self,
         destination: &Destination,
@@ -77,7 +80,8 @@ impl Chain {
     ) -> Result<Replayed, OpenError> {
         let (mut end, replay) = self.read(destination, full, stop, options, progress)?;
         if let Some(replay) = replay {
-            end.backup.database = replay.finish(&end.backup.database, progress).map_err(OpenError::Unavailable)?;
+            end.backup.database =
+                replay.finish(&end.backup.database, progress).map_err(OpenError::Unavailable)?;
         }
         Ok(end)
     }
@@ -100,7 +104,8 @@ impl Chain {
         }
         spans.push(start..=end.revision);
         let rows = replay.map_or_else(|| Rows::new(options.scratch), |replay| Ok(replay.rows));
-        rows.and_then(|mut rows| rows.scan_all(&end.backup.database, end.revision, visit)).map_err(OpenError::Unavailable)?;
+        rows.and_then(|mut rows| rows.scan_all(&end.backup.database, end.revision, visit))
+            .map_err(OpenError::Unavailable)?;
         Ok(Scanned { spans, warnings: end.backup.warnings })
     }
 
@@ -129,7 +134,8 @@ impl Chain {
         };
         let mut applied = None;
         if !pieces.is_empty() {
-            let mut replay = Replay::new(&end.backup.database, limit.unwrap_or(i64::MAX), options, progress)?;
+            let mut replay =
+                Replay::new(&end.backup.database, limit.unwrap_or(i64::MAX), options, progress)?;
             let stopped = prefetch(&log, &pieces, &|piece| download(&log, piece), |downloads| {
                 replay.apply_all(&log, &pieces, downloads, &mut end, progress)
             });
@@ -137,9 +143,12 @@ impl Chain {
             end.revision = replay.revision;
             applied = Some(replay);
         }
-        let unreached = limit.filter(|limit| *limit > end.revision).map(|limit| format!("the backups lack revision {limit}"));
-        end.shortfall =
-            cause.or(unreached).map(|cause| format!("the replay ends at {}: {cause}", describe_state(end.revision, end.time)));
+        let unreached = limit
+            .filter(|limit| *limit > end.revision)
+            .map(|limit| format!("the backups lack revision {limit}"));
+        end.shortfall = cause.or(unreached).map(|cause| {
+            format!("the replay ends at {}: {cause}", describe_state(end.revision, end.time))
+        });
         end.backup.warnings.extend(end.shortfall.clone());
         Ok((end, applied))
     }
@@ -168,7 +177,12 @@ struct Replay<'a> {
 }
 
 impl<'a> Replay<'a> {
-    fn new(full: &Database, limit: i64, options: ReadOptions<'a>, progress: Progress<'_>) -> Result<Replay<'a>, OpenError> {
+    fn new(
+        full: &Database,
+        limit: i64,
+        options: ReadOptions<'a>,
+        progress: Progress<'_>,
+    ) -> Result<Replay<'a>, OpenError> {
         let mut base_rows = 0;
         let revision = check_rows(full, progress, &mut |_| base_rows += 1)?;
         Ok(Replay {
@@ -183,7 +197,11 @@ impl<'a> Replay<'a> {
             gaps: Vec::new(),
             leases: read_leases(full)?.into_iter().map(|lease| (lease.id.0, lease)).collect(),
             later_leases: BTreeMap::new(),
-            tables: Tables { alarms: read_alarms(full)?, auth: auth::read(full)?, membership: Default::default() },
+            tables: Tables {
+                alarms: read_alarms(full)?,
+                auth: auth::read(full)?,
+                membership: Default::default(),
+            },
         })
     }
 
@@ -224,7 +242,11 @@ impl<'a> Replay<'a> {
         let mut source = WatchedReader { reader: &mut file, failure: None };
         let result = self.unpack(&mut source, piece);
         // A disk that has dropped out may return, so the operator decides whether a piece is lost.
-        let unreadable = |fault| Fault::new(format!("{fault}. Try again, or move the piece away to restore the state before it"));
+        let unreadable = |fault| {
+            Fault::new(format!(
+                "{fault}. Try again, or move the piece away to restore the state before it"
+            ))
+        };
         source.failure.map_or(result, |fault| Err(OpenError::Unavailable(unreadable(fault))))
     }
 
@@ -235,8 +257,11 @@ impl<'a> Replay<'a> {
             return self.read(&mut source, piece);
         }
         match self.options.identities.decrypt(&head, source) {
-            // A chain has one set of recipients, so the key to its full backup fits every piece that belongs to it.
-            Err(OpenError::NeedsIdentity(_)) if !self.options.identities.is_empty() || !piece.name.ends_with(".age") => {
+            // A chain has one set of recipients, so the key to its full backup fits every piece
+            // that belongs to it.
+            Err(OpenError::NeedsIdentity(_))
+                if !self.options.identities.is_empty() || !piece.name.ends_with(".age") =>
+            {
                 Err(Fault::new("it is damaged, or encrypted to another key").into())
             }
             plaintext => self.read(&mut plaintext?, piece),
@@ -244,16 +269,23 @@ impl<'a> Replay<'a> {
     }
 
     fn read(&mut self, compressed: &mut dyn Read, piece: &Piece) -> Result<Header, OpenError> {
-        let mut reader = PieceReader::new(BufReader::new(MultiGzDecoder::new(compressed))).map_err(damaged)?;
+        let mut reader =
+            PieceReader::new(BufReader::new(MultiGzDecoder::new(compressed))).map_err(damaged)?;
         let Header { base, previous, from, revision, .. } = &reader.header;
-        if (base, previous, *from, *revision) != (&self.base, &self.previous, self.revision, piece.revision) {
-            return Err(Fault::new("it belongs to another backup, or to another place in the log").into());
+        if (base, previous, *from, *revision)
+            != (&self.base, &self.previous, self.revision, piece.revision)
+        {
+            return Err(
+                Fault::new("it belongs to another backup, or to another place in the log").into()
+            );
         }
         let mut kept = Vec::new();
         while let Some(record) = reader.next().map_err(damaged)? {
             match record.row {
                 Some(_) => self.rows.push(&record).map_err(OpenError::Unavailable)?,
-                None if kept.len() < self.base_rows + self.rows.count() + MAX_UNKNOWN_ROWS => kept.push(record.revision),
+                None if kept.len() < self.base_rows + self.rows.count() + MAX_UNKNOWN_ROWS => {
+                    kept.push(record.revision)
+                }
                 None => return Err(Fault::new("it refers to more rows than the backup has").into()),
             }
         }
@@ -264,7 +296,8 @@ impl<'a> Replay<'a> {
 
     /// Moves to the end of a verified piece, or to the limit within it. An error changes nothing.
     fn advance(&mut self, header: &Header, kept: Vec<Revision>) -> Result<(), Fault> {
-        let auth = header.auth.clone().map(AuthState::from_stored).transpose().map_err(Fault::new)?;
+        let auth =
+            header.auth.clone().map(AuthState::from_stored).transpose().map_err(Fault::new)?;
         if header.is_overtaken() {
             if self.limit < header.compacted {
                 return Err(Fault::new(format!(
@@ -278,7 +311,8 @@ impl<'a> Replay<'a> {
         }
         let leases = header.leases.iter().map(|lease| (lease.id, lease.record()));
         if self.limit < header.revision {
-            // Leases, auth and compactions have no revision, so their order among the piece's rows is unknown.
+            // Leases, auth and compactions have no revision, so their order among the piece's rows
+            // is unknown.
             self.revision = self.limit.max(self.revision);
             self.later_leases = leases.collect();
             return Ok(());
@@ -301,18 +335,30 @@ impl<'a> Replay<'a> {
 
     /// Loads the state as a member would, and exports it.
     fn finish(self, full: &Database, progress: Progress<'_>) -> Result<Database, Fault> {
-        let Replay { options, rows, revision, compacted, mut leases, later_leases, tables, .. } = self;
-        let mut checkpoint = CheckpointBuilder::unnamed(options.scratch, full.size() + rows.bytes())?;
+        let Replay { options, rows, revision, compacted, mut leases, later_leases, tables, .. } =
+            self;
+        let mut checkpoint =
+            CheckpointBuilder::unnamed(options.scratch, full.size() + rows.bytes())?;
         for id in rows.copy(full, revision, compacted, &mut checkpoint)? {
-            let unknown = LeaseRecord { id: LeaseId(id), ttl_secs: UNKNOWN_LEASE_TTL_SECS, remaining_secs: None };
+            let unknown = LeaseRecord {
+                id: LeaseId(id),
+                ttl_secs: UNKNOWN_LEASE_TTL_SECS,
+                remaining_secs: None,
+            };
             leases.entry(id).or_insert_with(|| *later_leases.get(&id).unwrap_or(&unknown));
         }
-        let view = checkpoint.into_view(InitialState { revision, compacted, leases: leases.into_values().collect(), tables })?;
+        let view = checkpoint.into_view(InitialState {
+            revision,
+            compacted,
+            leases: leases.into_values().collect(),
+            tables,
+        })?;
         Ok(Backup::of_view(view, options.scratch, progress)?.database)
     }
 }
 
-/// The bytes of a small piece in a bucket. Any other piece is streamed, as is one whose download fails here.
+/// The bytes of a small piece in a bucket. Any other piece is streamed, as is one whose download
+/// fails here.
 fn download(log: &Destination, piece: &Piece) -> Option<Vec<u8>> {
     if !log.is_remote() || piece.bytes > MAX_PREFETCHED_BYTES {
         return None;

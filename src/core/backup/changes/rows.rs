@@ -1,4 +1,5 @@
-//! The rows of a full backup and of its log, which a scratch file holds until the end of the replay is known.
+//! The rows of a full backup and of its log, which a scratch file holds until the end of the replay
+//! is known.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -19,7 +20,8 @@ const ROW_OVERHEAD_BYTES: u64 = 64;
 
 type Visitor<'a> = &'a mut dyn FnMut(Revision, &RowFields<'_>) -> Result<(), Fault>;
 /// The last argument is false if a write that the log lacks may have superseded the row.
-pub type HistoryVisitor<'a> = &'a mut dyn FnMut(Revision, &RowFields<'_>, bool) -> Result<(), Fault>;
+pub type HistoryVisitor<'a> =
+    &'a mut dyn FnMut(Revision, &RowFields<'_>, bool) -> Result<(), Fault>;
 
 /// Rows in revision order.
 pub struct Rows<'a> {
@@ -60,7 +62,10 @@ impl<'a> Rows<'a> {
         let mut bytes = Vec::new();
         self.count += 1;
         self.bytes += record.row.map_or(0, <[u8]>::len) as u64 + ROW_OVERHEAD_BYTES;
-        record.write(&mut bytes).and_then(|()| self.file.write_all(&bytes)).map_err(|error| unusable(self.scratch, &error))
+        record
+            .write(&mut bytes)
+            .and_then(|()| self.file.write_all(&bytes))
+            .map_err(|error| unusable(self.scratch, &error))
     }
 
     /// Drops the rows up to revision `through` that are not among `kept`, which is sorted.
@@ -74,9 +79,11 @@ impl<'a> Rows<'a> {
         revision.main > self.kept_through || self.kept.binary_search(&revision).is_ok()
     }
 
-    /// Writes the rows that a store at `revision` has after a compaction at `compacted`, and returns the leases of its keys.
+    /// Writes the rows that a store at `revision` has after a compaction at `compacted`, and
+    /// returns the leases of its keys.
     ///
-    /// Loading the checkpoint would compact it too, but most of a long log would first be written and indexed.
+    /// Loading the checkpoint would compact it too, but most of a long log would first be written
+    /// and indexed.
     pub fn copy(
         mut self,
         full: &Database,
@@ -98,7 +105,11 @@ impl<'a> Rows<'a> {
             if at.main <= compacted && visible.get(row.key) != Some(&at) {
                 return Ok(());
             }
-            _ = if row.lease == 0 { leased.remove(row.key) } else { leased.insert(row.key.into(), row.lease) };
+            _ = if row.lease == 0 {
+                leased.remove(row.key)
+            } else {
+                leased.insert(row.key.into(), row.lease)
+            };
             checkpoint.append_row(at, encode_row(row))
         })?;
         Ok(leased.into_values().collect())
@@ -106,11 +117,18 @@ impl<'a> Rows<'a> {
 
     /// Visits the rows up to revision `through`.
     fn scan(&mut self, full: &Database, through: i64, visit: Visitor<'_>) -> Result<(), Fault> {
-        self.scan_all(full, through, &mut |at, row, exists| if exists { visit(at, row) } else { Ok(()) })
+        self.scan_all(full, through, &mut |at, row, exists| {
+            if exists { visit(at, row) } else { Ok(()) }
+        })
     }
 
     /// Also visits the rows that [`Rows::retain`] has dropped.
-    pub fn scan_all(&mut self, full: &Database, through: i64, visit: HistoryVisitor<'_>) -> Result<(), Fault> {
+    pub fn scan_all(
+        &mut self,
+        full: &Database,
+        through: i64,
+        visit: HistoryVisitor<'_>,
+    ) -> Result<(), Fault> {
         full.scan(schema::KEY, &mut |key, value| {
             let (key, row) = schema::decode_row(key, value)?;
             let is_wanted = !value.is_empty() && key.revision.main <= through;
@@ -120,9 +138,12 @@ impl<'a> Rows<'a> {
         let mut input = BufReader::with_capacity(BUFFER_BYTES, self.file.get_ref());
         let mut buffer = Vec::new();
         for _ in 0..self.count {
-            let record = Record::read(&mut input, &mut buffer).map_err(|error| unusable(self.scratch, &error))?;
-            let parsed = record.and_then(|record| Some((record.revision, RowFields::parse(record.row?)?)));
-            let (revision, row) = parsed.ok_or_else(|| corrupt("a temporary file cannot be read back"))?;
+            let record = Record::read(&mut input, &mut buffer)
+                .map_err(|error| unusable(self.scratch, &error))?;
+            let parsed =
+                record.and_then(|record| Some((record.revision, RowFields::parse(record.row?)?)));
+            let (revision, row) =
+                parsed.ok_or_else(|| corrupt("a temporary file cannot be read back"))?;
             if revision.main > through {
                 break;
             }

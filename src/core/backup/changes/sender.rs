@@ -1,13 +1,17 @@
-//! Sends a piece per interval, and asks for a full backup when the log is long or cannot be continued.
+//! Sends a piece per interval, and asks for a full backup when the log is long or cannot be
+//! continued.
 //!
-//! The log's end is kept only in memory, to spare the card. After a restart or a failure, it is found by listing the destination.
+//! The log's end is kept only in memory, to spare the card. After a restart or a failure, it is
+//! found by listing the destination.
 
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
 
 use super::capture::{Summary, write_piece};
-use super::chain::{Chain, Piece, Stop, log_name, log_of, plain_name, remove_partial_pieces, seems_whole};
+use super::chain::{
+    Chain, Piece, Stop, log_name, log_of, plain_name, remove_partial_pieces, seems_whole,
+};
 use super::format::Header;
 use super::link::{Base, Link};
 use crate::backup::destination::Destination;
@@ -31,7 +35,8 @@ const LONG_BYTES: u64 = 256 << 20;
 const ASSUMED_RATIO: u64 = 4;
 /// The chain is listed after this many pieces, because a lost file makes all later ones useless.
 const AUDIT_PIECES: u32 = 60;
-/// Leases and Events alone wait for this many intervals, because each file costs a stick about 70 kB of writes.
+/// Leases and Events alone wait for this many intervals, because each file costs a stick about 70
+/// kB of writes.
 const DEFERRED_INTERVALS: u32 = 12;
 /// The limit on that wait. Kubernetes compacts revisions after five minutes.
 const MAX_DEFERRAL: Duration = Duration::from_secs(120);
@@ -42,12 +47,14 @@ pub fn requests_per_month(interval: Duration) -> u64 {
     Duration::from_secs(30 * 24 * 3600).div_duration_f64(interval) as u64
 }
 
-/// The free space below which a log asks for the next full backup, so that this still fits and older chains can make room.
+/// The free space below which a log asks for the next full backup, so that this still fits and
+/// older chains can make room.
 pub fn log_headroom(full_bytes: u64) -> u64 {
     2 * full_bytes + MIN_HEADROOM_BYTES
 }
 
-/// Writes one member's log. It blocks on the destination, and holds no view of the store while it does.
+/// Writes one member's log. It blocks on the destination, and holds no view of the store while it
+/// does.
 pub struct LogSender {
     destination: Destination,
     encoding: Encoding,
@@ -62,7 +69,8 @@ pub struct LogSender {
     sizes: Vec<u64>,
     /// The name and digest of a piece that may have arrived, but was not verified.
     unverified: Option<(String, String)>,
-    /// The schedule repeats a failed full backup with a backoff, which only the return of the destination cuts short.
+    /// The schedule repeats a failed full backup with a backoff, which only the return of the
+    /// destination cuts short.
     has_requested_full: bool,
 }
 
@@ -113,8 +121,15 @@ impl From<Fault> for Unsent {
 }
 
 impl LogSender {
-    pub fn new(destination: Destination, recipients: Vec<Recipient>, server: Handle, link: Link, ledger: Ledger) -> LogSender {
-        let encoding = Encoding { compression: Compression::Gzip, recipients, ..Encoding::default() };
+    pub fn new(
+        destination: Destination,
+        recipients: Vec<Recipient>,
+        server: Handle,
+        link: Link,
+        ledger: Ledger,
+    ) -> LogSender {
+        let encoding =
+            Encoding { compression: Compression::Gzip, recipients, ..Encoding::default() };
         LogSender {
             destination,
             encoding,
@@ -132,12 +147,22 @@ impl LogSender {
     /// Runs until the member stops.
     pub fn run(mut self, interval: Duration) {
         let mut delay = interval;
-        let deferral = interval.saturating_mul(DEFERRED_INTERVALS).min(MAX_DEFERRAL).saturating_sub(interval / 2);
+        let deferral = interval
+            .saturating_mul(DEFERRED_INTERVALS)
+            .min(MAX_DEFERRAL)
+            .saturating_sub(interval / 2);
         let mut current_at = Instant::now();
         loop {
             let (base, is_stopping) = self.link.wait(delay);
             if base.is_some() {
-                self = LogSender { base, tail: None, sizes: Vec::new(), unverified: None, has_requested_full: false, ..self };
+                self = LogSender {
+                    base,
+                    tail: None,
+                    sizes: Vec::new(),
+                    unverified: None,
+                    has_requested_full: false,
+                    ..self
+                };
             }
             let started = Instant::now();
             match self.step(!is_stopping && started - current_at < deferral) {
@@ -159,12 +184,14 @@ impl LogSender {
             if is_stopping {
                 return self.link.set_stopped();
             }
-            // A view suspends index pruning, which must get its turn even if every piece takes longer than the interval.
+            // A view suspends index pruning, which must get its turn even if every piece takes
+            // longer than the interval.
             delay = interval.saturating_sub(started.elapsed()).max(interval / 4);
         }
     }
 
-    /// Brings the log up to date, and returns its revision. Returns `None` if the changes can wait, and it `may_defer` them.
+    /// Brings the log up to date, and returns its revision. Returns `None` if the changes can wait,
+    /// and it `may_defer` them.
     fn step(&mut self, may_defer: bool) -> Result<Option<i64>, Unsent> {
         if self.server.revision() == 1 {
             return Ok(Some(1));
@@ -188,8 +215,9 @@ impl LogSender {
         }
         let extended = self.extend(&base, &mut tail);
         // A new chain gains no space unless the log is larger than its full backup.
-        let is_worth_replacing =
-            extended.as_ref().map_or(true, |is_sent| *is_sent && self.sizes.iter().sum::<u64>() > base.file.bytes);
+        let is_worth_replacing = extended
+            .as_ref()
+            .map_or(true, |is_sent| *is_sent && self.sizes.iter().sum::<u64>() > base.file.bytes);
         if extended.as_ref().is_err_and(Fault::is_no_space)
             || is_worth_replacing && base.reserve.shortfall(log_headroom(base.file.bytes)) > 0
         {
@@ -204,7 +232,10 @@ impl LogSender {
 
     /// Whether there are changes since `tail`, and all are Leases and Events.
     fn can_wait(&self, tail: &Tail) -> Result<bool, Fault> {
-        let Some(sent) = tail.summary.as_ref().filter(|_| self.server.revision() > tail.revision) else { return Ok(false) };
+        let Some(sent) = tail.summary.as_ref().filter(|_| self.server.revision() > tail.revision)
+        else {
+            return Ok(false);
+        };
         let mut view = trusted_view(&self.server)?;
         let mut inspect = || {
             Ok(has_only_ephemeral_rows(&mut view.keyspace, tail.revision)?
@@ -222,7 +253,8 @@ impl LogSender {
 
     /// Checks that the destination has the whole chain, and returns its end.
     fn list(&mut self, base: &Base) -> Result<Tail, Unsent> {
-        let backups = self.destination.backups().inspect_err(|_| self.has_requested_full = false)?;
+        let backups =
+            self.destination.backups().inspect_err(|_| self.has_requested_full = false)?;
         if !backups.contains(&base.file) {
             BACKUPS.log_ends_at(1);
             return Err(Unsent::Gap("the last one is missing or truncated"));
@@ -249,21 +281,26 @@ impl LogSender {
 
     /// Finds the end of the chain, and checks that the store has that state in its history.
     ///
-    /// It may not: a power cut can take writes that were already sent, and the card may be an old image.
+    /// It may not: a power cut can take writes that were already sent, and the card may be an old
+    /// image.
     fn find_tail(&mut self, base: &Base) -> Result<Tail, Unsent> {
         let tail = self.list(base)?;
         let transfer = self.transfer(base);
         remove_partial_pieces(&transfer.destination)?;
         self.ledger.abort_upload(&self.destination);
-        if self.unverified.take().is_some_and(|(name, digest)| name == tail.name && transfer.check(&name, &digest).is_err()) {
+        if self.unverified.take().is_some_and(|(name, digest)| {
+            name == tail.name && transfer.check(&name, &digest).is_err()
+        }) {
             return Err(Unsent::Gap("the last piece cannot be verified"));
         }
         if base.is_fresh && tail.number == 0 {
             return Ok(tail);
         }
         if self.server.revision() < tail.revision {
-            // A restarted member applies the end of its WAL only once a leader has committed it again.
-            block_on(self.server.read_index()).map_err(|_| Fault::new("the member has yet to catch up with a leader"))?;
+            // A restarted member applies the end of its WAL only once a leader has committed it
+            // again.
+            block_on(self.server.read_index())
+                .map_err(|_| Fault::new("the member has yet to catch up with a leader"))?;
         }
         let mut view = trusted_view(&self.server)?;
         if view.keyspace.revision() < tail.revision {
@@ -274,7 +311,8 @@ impl LogSender {
         if view.keyspace.compacted() > tail.revision {
             return Err(Unsent::Gap("the changes since the last piece are compacted"));
         }
-        let summary = Summary::of(&mut view, tail.revision).map_err(|fault| self.server.on_read_fault(fault))?;
+        let summary = Summary::of(&mut view, tail.revision)
+            .map_err(|fault| self.server.on_read_fault(fault))?;
         let is_comparable = summary.has_row() || view.keyspace.revision() == tail.revision;
         if !is_comparable || summary.mark(&base.digest).row != tail.mark.row {
             if summary.has_row() {
@@ -291,7 +329,8 @@ impl LogSender {
         let mut view = trusted_view(&self.server)?;
         let now = host::system_time();
         let revision = view.keyspace.revision();
-        let summary = Summary::of(&mut view, revision).map_err(|fault| self.server.on_read_fault(fault))?;
+        let summary =
+            Summary::of(&mut view, revision).map_err(|fault| self.server.on_read_fault(fault))?;
         let mark = summary.mark(&base.digest);
         if revision == tail.revision && mark.tables == tail.mark.tables {
             return Ok(false);
@@ -306,8 +345,9 @@ impl LogSender {
             ..summary.changes_since(tail.summary.as_ref())
         };
         let keyspace = view.keyspace;
-        let stream =
-            SnapshotStream::of(self.destination.stall_timeout(), move |producer| write_piece(&header, keyspace, producer))?;
+        let stream = SnapshotStream::of(self.destination.stall_timeout(), move |producer| {
+            write_piece(&header, keyspace, producer)
+        })?;
         let number = tail.number + 1;
         if let (1, Destination::Directory(dir)) = (number, log_of(&self.destination, &base.file)) {
             // Under a mount point whose disk has gone, a piece would be accepted and useless.
@@ -321,17 +361,25 @@ impl LogSender {
     }
 
     /// Writes and verifies a piece, and returns its uncompressed size.
-    fn upload(&mut self, base: &Base, name: &str, mut stream: SnapshotStream) -> Result<u64, Fault> {
+    fn upload(
+        &mut self,
+        base: &Base,
+        name: &str,
+        mut stream: SnapshotStream,
+    ) -> Result<u64, Fault> {
         let transfer = self.transfer(base);
         base.reserve.check(0)?;
         let mut bytes = 0;
         let mut next_chunk = || {
             base.reserve.check(0)?;
-            let chunk = block_on(stream.next()).map_err(|fault| self.server.on_read_fault(fault))?;
+            let chunk =
+                block_on(stream.next()).map_err(|fault| self.server.on_read_fault(fault))?;
             Ok(chunk.map(|chunk| chunk.bytes).inspect(|chunk| bytes += chunk.len() as u64))
         };
         let path = format!("{}/{name}", log_name(&base.file));
-        let encoded = transfer.encode(name, &self.encoding, &mut next_chunk, &mut |id| self.ledger.begin_upload(&path, id))?;
+        let encoded = transfer.encode(name, &self.encoding, &mut next_chunk, &mut |id| {
+            self.ledger.begin_upload(&path, id)
+        })?;
         self.unverified = Some((name.to_owned(), encoded.file_digest.clone()));
         let size = encoded.bytes;
         transfer.commit_without_download(name, encoded)?;
@@ -343,6 +391,9 @@ impl LogSender {
 
     /// Nothing reads the watchdog: a hang shows in the age of the unsaved changes.
     fn transfer(&self, base: &Base) -> Transfer {
-        Transfer { destination: log_of(&self.destination, &base.file), watchdog: Watchdog::new(STALL_TIMEOUT) }
+        Transfer {
+            destination: log_of(&self.destination, &base.file),
+            watchdog: Watchdog::new(STALL_TIMEOUT),
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! An HTTP agent that resolves names and verifies certificates like the rest of Bramble.
 //!
-//! ureq's own resolver cannot find `.local` names in a static binary, and its TLS refuses certificates that Go's tools accept,
-//! such as a self-signed one that is its own CA.
+//! ureq's own resolver cannot find `.local` names in a static binary, and its TLS refuses
+//! certificates that Go's tools accept, such as a self-signed one that is its own CA.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -14,7 +14,8 @@ use ureq::config::Config;
 use ureq::http::Uri;
 use ureq::unversioned::resolver::{ResolvedSocketAddrs, Resolver};
 use ureq::unversioned::transport::{
-    Buffers, ConnectionDetails, Connector, Either, LazyBuffers, NextTimeout, TcpConnector, Transport, TransportAdapter,
+    Buffers, ConnectionDetails, Connector, Either, LazyBuffers, NextTimeout, TcpConnector,
+    Transport, TransportAdapter,
 };
 use ureq::{Agent, Error};
 
@@ -44,7 +45,11 @@ pub fn new(tls: Option<Arc<ClientConfig>>, idle_timeout: Duration) -> Agent {
         .timeout_connect(Some(idle_timeout))
         .timeout_per_read(Some(idle_timeout))
         .timeout_per_write(Some(idle_timeout));
-    Agent::with_parts(config.build(), ().chain(TcpConnector::default()).chain(TlsConnector(tls)), NameResolver)
+    Agent::with_parts(
+        config.build(),
+        ().chain(TcpConnector::default()).chain(TlsConnector(tls)),
+        NameResolver,
+    )
 }
 
 #[derive(Debug)]
@@ -52,8 +57,10 @@ struct NameResolver;
 
 impl Resolver for NameResolver {
     fn resolve(&self, uri: &Uri, _: &Config, _: NextTimeout) -> Result<ResolvedSocketAddrs, Error> {
-        let port = uri.port_u16().unwrap_or(if uri.scheme_str() == Some("https") { 443 } else { 80 });
-        let found = smol::block_on(reach::resolve(&format!("{}:{port}", uri.host().unwrap_or_default())))?;
+        let port =
+            uri.port_u16().unwrap_or(if uri.scheme_str() == Some("https") { 443 } else { 80 });
+        let found =
+            smol::block_on(reach::resolve(&format!("{}:{port}", uri.host().unwrap_or_default())))?;
         let mut addresses = self.empty();
         for address in found.into_iter().take(MAX_ADDRESSES) {
             addresses.push(address);
@@ -68,16 +75,24 @@ struct TlsConnector(Option<Arc<ClientConfig>>);
 impl<In: Transport> Connector<In> for TlsConnector {
     type Out = Either<In, TlsTransport>;
 
-    fn connect(&self, details: &ConnectionDetails<'_>, tcp: Option<In>) -> Result<Option<Self::Out>, Error> {
+    fn connect(
+        &self,
+        details: &ConnectionDetails<'_>,
+        tcp: Option<In>,
+    ) -> Result<Option<Self::Out>, Error> {
         let tcp = tcp.ok_or(Error::ConnectionFailed)?;
         let Some(config) = &self.0 else { return Ok(Some(Either::A(tcp))) };
         let host = details.uri.host().unwrap_or_default().replace(['[', ']'], "");
         let name = ServerName::try_from(host).map_err(io::Error::other)?;
-        let mut connection = ClientConnection::new(config.clone(), name).map_err(io::Error::other)?;
+        let mut connection =
+            ClientConnection::new(config.clone(), name).map_err(io::Error::other)?;
         let mut socket = TransportAdapter::new(tcp.boxed(), details.current_time.clone());
         socket.set_timeout(details.timeout);
         connection.complete_io(&mut socket)?;
-        let buffers = LazyBuffers::new(details.config.input_buffer_size(), details.config.output_buffer_size());
+        let buffers = LazyBuffers::new(
+            details.config.input_buffer_size(),
+            details.config.output_buffer_size(),
+        );
         Ok(Some(Either::B(TlsTransport { stream: StreamOwned::new(connection, socket), buffers })))
     }
 }

@@ -1,4 +1,5 @@
-//! A client for a prefix in an S3 bucket. rusty-s3 signs the requests and ureq sends them, blocking the calling thread.
+//! A client for a prefix in an S3 bucket. rusty-s3 signs the requests and ureq sends them, blocking
+//! the calling thread.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -35,7 +36,8 @@ const MAX_PAGES: usize = 1000;
 /// Limit on the memory of a listing's selected entries: about 60,000 backups.
 const MAX_LISTING_BYTES: usize = 12 << 20;
 
-/// A prefix in a bucket. Each operation reads the credentials again, and one after a failure the CA file, so both can be rotated.
+/// A prefix in a bucket. Each operation reads the credentials again, and one after a failure the CA
+/// file, so both can be rotated.
 #[derive(Clone, Debug)]
 pub struct Bucket {
     settings: BucketSettings,
@@ -67,7 +69,11 @@ impl Bucket {
                     action.with_continuation_token(token);
                 }
                 let page = xml::page(&client.text(&action, &[])?).ok_or_else(|| client.not_s3())?;
-                for (name, size) in page.objects.iter().filter_map(|(key, size)| Some((key.strip_prefix(prefix)?, *size))) {
+                for (name, size) in page
+                    .objects
+                    .iter()
+                    .filter_map(|(key, size)| Some((key.strip_prefix(prefix)?, *size)))
+                {
                     let Some(entry) = select(name, size) else { continue };
                     // An entry holds its name, and at most as much again in parts of it.
                     selected_bytes += size_of::<T>() + 2 * name.len();
@@ -82,12 +88,17 @@ impl Bucket {
                 match page.next {
                     None => return Ok(selected),
                     next if next == token => {
-                        return Err("the server repeats one page of the listing: check it and any proxy".into());
+                        return Err(
+                            "the server repeats one page of the listing: check it and any proxy"
+                                .into(),
+                        );
                     }
                     next => token = next,
                 }
             }
-            Err(format!("it has more than {MAX_PAGES} pages of objects: give the backups a prefix of their own"))
+            Err(format!(
+                "it has more than {MAX_PAGES} pages of objects: give the backups a prefix of their own"
+            ))
         };
         list().map_err(|why| Fault::new(format!("cannot list {self}: {why}")))
     }
@@ -96,8 +107,17 @@ impl Bucket {
     pub fn open(&self, name: &str) -> Result<impl Read + use<>, Fault> {
         let open = || {
             let client = self.client()?;
-            let response = client.send(&client.bucket.get_object(Some(&client.keys), &self.key(name)), &[], None)?;
-            Ok(Download { body: response.into_body().into_reader(), client, started: Instant::now(), bytes: 0 })
+            let response = client.send(
+                &client.bucket.get_object(Some(&client.keys), &self.key(name)),
+                &[],
+                None,
+            )?;
+            Ok(Download {
+                body: response.into_body().into_reader(),
+                client,
+                started: Instant::now(),
+                bytes: 0,
+            })
         };
         open().map_err(|why| self.fault("read", name, why))
     }
@@ -109,38 +129,50 @@ impl Bucket {
     }
 
     pub fn remove(&self, name: &str) -> Result<(), Fault> {
-        let remove = |client: Client| client.text(&client.bucket.delete_object(Some(&client.keys), &self.key(name)), &[]);
+        let remove = |client: Client| {
+            client.text(&client.bucket.delete_object(Some(&client.keys), &self.key(name)), &[])
+        };
         self.client().and_then(remove).map(drop).map_err(|why| self.fault("remove", name, why))
     }
 
     /// Discards the parts of an upload that an earlier attempt left open.
     pub fn abort(&self, name: &str, upload_id: &str) -> Result<(), Fault> {
-        let aborted = self.client().and_then(|client| upload::abort(&client, &self.key(name), upload_id));
+        let aborted =
+            self.client().and_then(|client| upload::abort(&client, &self.key(name), upload_id));
         aborted.map_err(|why| self.fault("abort the upload of", name, why))
     }
 
     /// Appends a segment to the prefix.
     pub fn join(&self, segment: &str) -> Bucket {
-        Bucket { settings: BucketSettings { prefix: self.key(segment) + "/", ..self.settings.clone() }, ..self.clone() }
+        Bucket {
+            settings: BucketSettings { prefix: self.key(segment) + "/", ..self.settings.clone() },
+            ..self.clone()
+        }
     }
 
     /// Splits the last segment off the prefix.
     pub fn split_last(&self) -> Option<(Bucket, String)> {
         let path = self.settings.prefix.strip_suffix('/')?;
         let (parent, name) = path.split_at(path.rfind('/').map_or(0, |slash| slash + 1));
-        Some((Bucket::new(BucketSettings { prefix: parent.to_owned(), ..self.settings.clone() }), name.to_owned()))
+        Some((
+            Bucket::new(BucketSettings { prefix: parent.to_owned(), ..self.settings.clone() }),
+            name.to_owned(),
+        ))
     }
 
     /// The environment variables that make a server use this bucket, including the secret keys.
     pub fn variables(&self) -> Result<Vec<(&'static str, String)>, Fault> {
-        let keys = keys::load(&self.settings.keys).map_err(|why| Fault::new(format!("cannot use {self}: {why}")))?;
+        let keys = keys::load(&self.settings.keys)
+            .map_err(|why| Fault::new(format!("cannot use {self}: {why}")))?;
         let mut variables = vec![
             ("ETCD_BACKUP_URL", self.settings.url()),
             ("AWS_ACCESS_KEY_ID", keys.id),
             ("AWS_SECRET_ACCESS_KEY", keys.secret),
         ];
         variables.extend(keys.session_token.map(|token| ("AWS_SESSION_TOKEN", token)));
-        variables.extend(self.settings.ca_file.iter().map(|path| ("AWS_CA_BUNDLE", path.display().to_string())));
+        variables.extend(
+            self.settings.ca_file.iter().map(|path| ("AWS_CA_BUNDLE", path.display().to_string())),
+        );
         Ok(variables)
     }
 
@@ -163,7 +195,8 @@ impl fmt::Display for Bucket {
     }
 }
 
-/// The body of an object. It fails below the rate that an upload must reach, so that a trickle cannot last forever.
+/// The body of an object. It fails below the rate that an upload must reach, so that a trickle
+/// cannot last forever.
 struct Download {
     body: ureq::BodyReader<'static>,
     client: Client,
@@ -173,7 +206,9 @@ struct Download {
 
 impl Read for Download {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = if self.started.elapsed().as_secs() / REQUEST_TIMEOUT.as_secs() > self.bytes / PART_BYTES as u64 {
+        let count = if self.started.elapsed().as_secs() / REQUEST_TIMEOUT.as_secs()
+            > self.bytes / PART_BYTES as u64
+        {
             Err(ureq::Error::Timeout(ureq::Timeout::Global))
         } else {
             self.body.read(buffer).map_err(ureq::Error::from)

@@ -21,13 +21,22 @@ pub struct Upload {
     /// The id of the open multipart upload. An object of one part needs none.
     id: Option<String>,
     etags: Vec<String>,
-    /// A write has failed. An encoder that flushes when it is dropped must not wait for the server again.
+    /// A write has failed. An encoder that flushes when it is dropped must not wait for the server
+    /// again.
     has_failed: bool,
 }
 
 impl Upload {
     pub(super) fn new(client: Client, key: String, location: String) -> Upload {
-        Upload { client, key, location, part: Vec::with_capacity(PART_BYTES), id: None, etags: Vec::new(), has_failed: false }
+        Upload {
+            client,
+            key,
+            location,
+            part: Vec::with_capacity(PART_BYTES),
+            id: None,
+            etags: Vec::new(),
+            has_failed: false,
+        }
     }
 
     /// The id of the multipart upload, once that has begun.
@@ -42,20 +51,33 @@ impl Upload {
 
     fn complete(&mut self) -> Result<(), String> {
         let Some(id) = self.id.clone() else {
-            return self.client.text(&self.client.bucket.put_object(Some(&self.client.keys), &self.key), &self.part).map(drop);
+            return self
+                .client
+                .text(
+                    &self.client.bucket.put_object(Some(&self.client.keys), &self.key),
+                    &self.part,
+                )
+                .map(drop);
         };
         self.send_part(&id)?;
         let Client { bucket, keys, .. } = &self.client;
-        let action = bucket.complete_multipart_upload(Some(keys), &self.key, &id, self.etags.iter().map(String::as_str));
+        let action = bucket.complete_multipart_upload(
+            Some(keys),
+            &self.key,
+            &id,
+            self.etags.iter().map(String::as_str),
+        );
         self.client.text(&action, action.clone().body().as_bytes())?;
         self.id = None;
         Ok(())
     }
 
-    /// Takes what fits into the current part. The upload begins one call before its first part is sent, so that the caller can
-    /// record the id first.
+    /// Takes what fits into the current part. The upload begins one call before its first part is
+    /// sent, so that the caller can record the id first.
     fn append(&mut self, bytes: &[u8]) -> Result<usize, String> {
-        if let Some(id) = self.id.clone().filter(|_| self.part.len() == PART_BYTES && !bytes.is_empty()) {
+        if let Some(id) =
+            self.id.clone().filter(|_| self.part.len() == PART_BYTES && !bytes.is_empty())
+        {
             self.send_part(&id)?;
         }
         let count = bytes.len().min(PART_BYTES - self.part.len());
@@ -68,7 +90,10 @@ impl Upload {
 
     /// Begins the multipart upload, and returns its id.
     fn begin(&self) -> Result<String, String> {
-        let text = self.client.text(&self.client.bucket.create_multipart_upload(Some(&self.client.keys), &self.key), &[])?;
+        let text = self.client.text(
+            &self.client.bucket.create_multipart_upload(Some(&self.client.keys), &self.key),
+            &[],
+        )?;
         xml::upload_id(&text).ok_or_else(|| self.client.not_s3())
     }
 
@@ -77,7 +102,11 @@ impl Upload {
         let number = number.ok_or("it exceeds 48 GiB: back up to a directory instead")?;
         let action = self.client.bucket.upload_part(Some(&self.client.keys), &self.key, number, id);
         let response = self.client.send(&action, &self.part, Some(REQUEST_TIMEOUT))?;
-        let etag = response.headers().get("etag").and_then(|etag| etag.to_str().ok()).ok_or_else(|| self.client.not_s3())?;
+        let etag = response
+            .headers()
+            .get("etag")
+            .and_then(|etag| etag.to_str().ok())
+            .ok_or_else(|| self.client.not_s3())?;
         self.etags.push(etag.to_owned());
         self.part.clear();
         Ok(())

@@ -1,4 +1,5 @@
-//! Parses S3's responses by the local names of their elements. Servers differ in the namespace, and some in the root's name.
+//! Parses S3's responses by the local names of their elements. Servers differ in the namespace, and
+//! some in the root's name.
 
 use percent_encoding::percent_decode_str;
 use xmlparser::{ElementEnd, Reference, Stream, Token, Tokenizer};
@@ -32,7 +33,9 @@ pub fn page(text: &str) -> Option<Page> {
             [_, "NextContinuationToken"] if !value.is_empty() => next = Some(value),
             [_, "EncodingType"] => is_url_encoded = value == "url",
             // A web page must not pass for an empty bucket.
-            [root] if !root.starts_with("ListBucket") && !root.starts_with("ListObjects") => return None,
+            [root] if !root.starts_with("ListBucket") && !root.starts_with("ListObjects") => {
+                return None;
+            }
             _ => {}
         }
         Some(())
@@ -60,7 +63,8 @@ pub fn upload_id(text: &str) -> Option<String> {
     id
 }
 
-/// Passes each element's path and text to `on_end`, children first. Returns `None` if that does, or if `text` is malformed.
+/// Passes each element's path and text to `on_end`, children first. Returns `None` if that does, or
+/// if `text` is malformed.
 fn visit(text: &str, on_end: &mut dyn FnMut(&[&str], String) -> Option<()>) -> Option<()> {
     let mut path = Vec::new();
     let mut value = String::new();
@@ -73,7 +77,11 @@ fn visit(text: &str, on_end: &mut dyn FnMut(&[&str], String) -> Option<()>) -> O
             }
             Token::Text { text } => unescape(&text, &mut value)?,
             Token::Cdata { text, .. } => value.push_str(&text),
-            Token::ElementEnd { end: ElementEnd::Close(_, local), .. } if path.last() != Some(&local.as_str()) => return None,
+            Token::ElementEnd { end: ElementEnd::Close(_, local), .. }
+                if path.last() != Some(&local.as_str()) =>
+            {
+                return None;
+            }
             Token::ElementEnd { end: ElementEnd::Close(..) | ElementEnd::Empty, .. } => {
                 on_end(&path, std::mem::take(&mut value))?;
                 path.pop();
@@ -111,10 +119,18 @@ mod tests {
                 let object = "<Contents>\n <Key>a+%2B&amp;&#98;</Key><Owner><ID/></Owner><Size>7</Size></Contents>";
                 page(&format!("<?xml version='1.0'?>\n<ListBucketResult{namespace}>{object}{rest}</ListBucketResult>")).unwrap()
             };
-            assert_eq!(listing("<EncodingType>url</EncodingType>"), Page { objects: vec![("a +&b".into(), 7)], next: None });
+            assert_eq!(
+                listing("<EncodingType>url</EncodingType>"),
+                Page { objects: vec![("a +&b".into(), 7)], next: None }
+            );
             let first = listing("<NextContinuationToken><![CDATA[<]]></NextContinuationToken>");
-            assert_eq!(first, Page { objects: vec![("a+%2B&b".into(), 7)], next: Some("<".into()) });
-            let begun = format!("<InitiateMultipartUpload{namespace}><UploadId>1</UploadId></InitiateMultipartUpload>");
+            assert_eq!(
+                first,
+                Page { objects: vec![("a+%2B&b".into(), 7)], next: Some("<".into()) }
+            );
+            let begun = format!(
+                "<InitiateMultipartUpload{namespace}><UploadId>1</UploadId></InitiateMultipartUpload>"
+            );
             assert_eq!(upload_id(&begun).unwrap(), "1");
         }
     }
@@ -124,8 +140,14 @@ mod tests {
         let within = |inner: &str| format!("<ListBucketResult>{inner}</ListBucketResult>");
         assert!(page(&within("")).is_some());
         let nested = "<a>".repeat(100) + &"</a>".repeat(100);
-        let bad = ["<IsTruncated>true</IsTruncated>", "<Contents/>", "<a></b>", "&other;", &nested].map(within);
-        for text in bad.iter().map(String::as_str).chain(["", "<html/>", "<ListAllMyBucketsResult/>", "<ListBucketResult>"]) {
+        let bad = ["<IsTruncated>true</IsTruncated>", "<Contents/>", "<a></b>", "&other;", &nested]
+            .map(within);
+        for text in bad.iter().map(String::as_str).chain([
+            "",
+            "<html/>",
+            "<ListAllMyBucketsResult/>",
+            "<ListBucketResult>",
+        ]) {
             assert_eq!(page(text), None, "{text}");
         }
     }

@@ -15,18 +15,30 @@ pub struct Ancestry<'t> {
 
 impl<'t> Ancestry<'t> {
     /// The ancestry that ends with `choice`, as far as `selection` admits its histories.
-    pub fn to(choice: &Choice<'t>, selection: &Selection, related: &RelatedHistories<'t>) -> Ancestry<'t> {
+    pub fn to(
+        choice: &Choice<'t>,
+        selection: &Selection,
+        related: &RelatedHistories<'t>,
+    ) -> Ancestry<'t> {
         let is_selected = |history: History<'t>| {
-            selection.history.is_none() && selection.member.as_ref().is_none_or(|name| history.is_of(name))
+            selection.history.is_none()
+                && selection.member.as_ref().is_none_or(|name| history.is_of(name))
         };
         let has_all_writes = |later: History<'t>, earlier| {
-            related.succeeds(later, earlier) && (resumes(later, earlier) || is_restored_from_end(later, earlier))
+            related.succeeds(later, earlier)
+                && (resumes(later, earlier) || is_restored_from_end(later, earlier))
         };
         let mut members = vec![choice.history];
         members.extend(only(&related.all, &|peer| {
-            peer != choice.history && choice.replays.iter().any(|(chain, _)| chain.full.is_in_history_of(peer.oldest()))
+            peer != choice.history
+                && choice
+                    .replays
+                    .iter()
+                    .any(|(chain, _)| chain.full.is_in_history_of(peer.oldest()))
         }));
-        let histories = related.closure(members, &|later, earlier| is_selected(earlier) && has_all_writes(later, earlier));
+        let histories = related.closure(members, &|later, earlier| {
+            is_selected(earlier) && has_all_writes(later, earlier)
+        });
         let chains = histories.iter().flat_map(|history| history.0).collect();
         Ancestry { histories, chains }
     }

@@ -23,17 +23,25 @@ pub enum At {
 }
 
 impl At {
-    /// A sentence with the time as it was understood, and its distance from the state that was `reached`.
+    /// A sentence with the time as it was understood, and its distance from the state that was
+    /// `reached`.
     pub fn describe_miss(self, reached: Option<SystemTime>) -> Option<String> {
         let At::Time(time) = self else { return None };
         let miss = span_with_min_count(time.duration_since(reached?).ok()?, 2);
-        Some(format!("Requested: {}. The nearest saved state is {miss} earlier", self.with_local_time()))
+        Some(format!(
+            "Requested: {}. The nearest saved state is {miss} earlier",
+            self.with_local_time()
+        ))
     }
 
-    /// The time in this machine's zone and in UTC, as in `2027-01-15T09:00:00+01 (2027-01-15T08:00:00Z)`.
+    /// The time in this machine's zone and in UTC, as in `2027-01-15T09:00:00+01
+    /// (2027-01-15T08:00:00Z)`.
     fn with_local_time(self) -> String {
         let local = if let At::Time(time) = self { Timestamp::try_from(time).ok() } else { None };
-        match local.map(|time| (time, TimeZone::system().to_offset(time))).filter(|(_, offset)| *offset != Offset::UTC) {
+        match local
+            .map(|time| (time, TimeZone::system().to_offset(time)))
+            .filter(|(_, offset)| *offset != Offset::UTC)
+        {
             Some((time, offset)) => format!("{:.0}{offset} ({self})", offset.to_datetime(time)),
             None => self.to_string(),
         }
@@ -46,7 +54,9 @@ impl At {
         }
         let time = match parse_age(text) {
             Some(age) => now.checked_sub(age)?,
-            None => UNIX_EPOCH.checked_add(parse_time(text, now.try_into().ok()?, zone)?.as_duration().try_into().ok()?)?,
+            None => UNIX_EPOCH.checked_add(
+                parse_time(text, now.try_into().ok()?, zone)?.as_duration().try_into().ok()?,
+            )?,
         };
         (time >= UNIX_EPOCH).then_some(At::Time(time))
     }
@@ -65,12 +75,16 @@ fn parse_age(text: &str) -> Option<Duration> {
     for name in ["second", "sec", "minute", "min", "hour", "hr", "day", "week"] {
         units = units.replace(&format!("{name}s"), name).replace(name, &name[..1]);
     }
-    Interval::parse(&units).ok().filter(|Interval(age)| age.0 >= 0).map(|Interval(age)| age.to_duration())
+    Interval::parse(&units)
+        .ok()
+        .filter(|Interval(age)| age.0 >= 0)
+        .map(|Interval(age)| age.to_duration())
 }
 
 /// Parses a date, a time of day, or both. A time of day alone is its last occurrence.
 ///
-/// Where the clocks change, the earlier reading counts, so that a restore errs towards leaving a mistake out.
+/// Where the clocks change, the earlier reading counts, so that a restore errs towards leaving a
+/// mistake out.
 fn parse_time(text: &str, now: Timestamp, zone: TimeZone) -> Option<Timestamp> {
     if let Ok(exact) = text.replace(" +", "+").replace(" -", "-").parse() {
         return Some(exact);
@@ -79,9 +93,12 @@ fn parse_time(text: &str, now: Timestamp, zone: TimeZone) -> Option<Timestamp> {
     let zone = if utc.is_some() { TimeZone::UTC } else { zone };
     let text = utc.unwrap_or(text).trim_end();
     let today = zone.to_datetime(now).date();
-    let instant = |date: Date, time: Time| zone.to_ambiguous_timestamp(date.to_datetime(time)).earlier().ok();
+    let instant =
+        |date: Date, time: Time| zone.to_ambiguous_timestamp(date.to_datetime(time)).earlier().ok();
     if let Some(time) = parse_time_of_day(text) {
-        return instant(today, time).filter(|instant| *instant <= now).or_else(|| instant(today.yesterday().ok()?, time));
+        return instant(today, time)
+            .filter(|instant| *instant <= now)
+            .or_else(|| instant(today.yesterday().ok()?, time));
     }
     let (day, time) = text.split_once([' ', 'T']).unwrap_or((text, "0:00"));
     let date = match day {
@@ -94,9 +111,9 @@ fn parse_time(text: &str, now: Timestamp, zone: TimeZone) -> Option<Timestamp> {
 
 /// jiff would accept and ignore an offset, and needs two digits for the hour.
 fn parse_time_of_day(text: &str) -> Option<Time> {
-    let (hour, rest) = text
-        .split_once(':')
-        .filter(|(hour, _)| !hour.is_empty() && text.chars().all(|c| c.is_ascii_digit() || ":.".contains(c)))?;
+    let (hour, rest) = text.split_once(':').filter(|(hour, _)| {
+        !hour.is_empty() && text.chars().all(|c| c.is_ascii_digit() || ":.".contains(c))
+    })?;
     format!("{hour:0>2}:{rest}").parse().ok()
 }
 
@@ -126,20 +143,44 @@ mod tests {
     /// Parses at 09:00 on 2027-01-15 in central Europe.
     fn understood(text: &str) -> Option<String> {
         let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
-        At::parse(text, UNIX_EPOCH + Duration::from_secs(1_800_000_000), zone).map(|at| at.to_string())
+        At::parse(text, UNIX_EPOCH + Duration::from_secs(1_800_000_000), zone)
+            .map(|at| at.to_string())
     }
 
     #[test]
     fn typed_moments_are_understood() {
         for (texts, expected) in [
             (&["1430"][..], "revision 1430"),
-            (&["10m", "10min", " 10 minutes ago ", "600 secs", "8:50", "07:50 UTC", "today 08:50:00"], "2027-01-15T07:50:00Z"),
             (
-                &["2 hours ago", "1 hr 60 min", "2027-01-15 7:00", "2027-01-15 06:00:00 UTC", "2027-01-15 01:00 -0500"],
+                &[
+                    "10m",
+                    "10min",
+                    " 10 minutes ago ",
+                    "600 secs",
+                    "8:50",
+                    "07:50 UTC",
+                    "today 08:50:00",
+                ],
+                "2027-01-15T07:50:00Z",
+            ),
+            (
+                &[
+                    "2 hours ago",
+                    "1 hr 60 min",
+                    "2027-01-15 7:00",
+                    "2027-01-15 06:00:00 UTC",
+                    "2027-01-15 01:00 -0500",
+                ],
                 "2027-01-15T06:00:00Z",
             ),
             (
-                &["14:30", "yesterday 14:30", "2027-01-14T14:30", "2027-01-14T15:30+02:00", "20270114T133000Z"],
+                &[
+                    "14:30",
+                    "yesterday 14:30",
+                    "2027-01-14T14:30",
+                    "2027-01-14T15:30+02:00",
+                    "20270114T133000Z",
+                ],
                 "2027-01-14T13:30:00Z",
             ),
             (&["2026-07-01"], "2026-06-30T22:00:00Z"),

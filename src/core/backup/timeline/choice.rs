@@ -38,27 +38,43 @@ impl Choice<'_> {
         chain.end(stop)
     }
 
-    /// A phrase about the history's beginning, with a leading separator. It is empty if there is nothing to say.
+    /// A phrase about the history's beginning, with a leading separator. It is empty if there is
+    /// nothing to say.
     pub fn origin(&self) -> String {
         let origin = self.history.lineage().and_then(Lineage::describe);
-        origin.filter(|_| self.history.number() > 1).map(|origin| format!("; it {origin}")).unwrap_or_default()
+        origin
+            .filter(|_| self.history.number() > 1)
+            .map(|origin| format!("; it {origin}"))
+            .unwrap_or_default()
     }
 }
 
 /// Chooses among `chains`, which are sorted by member and then oldest first.
-pub fn choose<'t>(chains: &'t [Chain], selection: &Selection, requester: &Requester, now: SystemTime) -> Answer<'t> {
+pub fn choose<'t>(
+    chains: &'t [Chain],
+    selection: &Selection,
+    requester: &Requester,
+    now: SystemTime,
+) -> Answer<'t> {
     let query = Query { related: RelatedHistories::of(chains), selection, requester, now };
     let scope = Scope::of(&query.related, selection, requester);
     let mut candidates = query.without_copies(query.candidates(&scope.histories));
     candidates.sort_by_key(|history| (history.member(), Reverse(history.number())));
-    let options = Vec::from_iter(candidates.iter().filter_map(|history| query.within(*history, &scope.histories)));
+    let options = Vec::from_iter(
+        candidates.iter().filter_map(|history| query.within(*history, &scope.histories)),
+    );
     if options.is_empty() {
-        return Answer::None(
-            query.explain_absence(candidates.first().or(scope.histories.iter().min_by_key(|history| history.began()))),
-        );
+        return Answer::None(query.explain_absence(
+            candidates.first().or(scope.histories.iter().min_by_key(|history| history.began())),
+        ));
     }
-    let is_mixed = selection.history.is_none() && candidates.iter().any(|history| history.is_mixed());
-    if scope.has_strangers || is_mixed || !query.have_same_writes(&candidates) || contradict_each_other(&options) {
+    let is_mixed =
+        selection.history.is_none() && candidates.iter().any(|history| history.is_mixed());
+    if scope.has_strangers
+        || is_mixed
+        || !query.have_same_writes(&candidates)
+        || contradict_each_other(&options)
+    {
         return Answer::Ambiguous(options);
     }
     let mut choice = query.merge(options);
@@ -77,66 +93,108 @@ struct Query<'q, 't> {
 impl<'t> Query<'_, 't> {
     /// Those of `histories` that could have the wanted state.
     fn candidates(&self, histories: &[History<'t>]) -> Vec<History<'t>> {
-        // A successor under another name may be a rehearsal, so it does not displace the store that is still on this board.
+        // A successor under another name may be a rehearsal, so it does not displace the store that
+        // is still on this board.
         let replaces = |earlier: History<'t>, later: History<'t>| {
-            self.related.succeeds(later, earlier) && (self.requester.names(later) || !self.requester.has_written(earlier))
+            self.related.succeeds(later, earlier)
+                && (self.requester.names(later) || !self.requester.has_written(earlier))
         };
-        let follows = |earlier: History<'t>, later: History<'t>| later.follows(earlier) || replaces(earlier, later);
+        let follows = |earlier: History<'t>, later: History<'t>| {
+            later.follows(earlier) || replaces(earlier, later)
+        };
         match self.selection.at {
             None => {
                 let current = self.last_of(histories, &replaces);
-                let damaged = current.iter().find(|history| self.requester.is_damaged && self.requester.has_written(**history));
-                only(&current, &|history| damaged.is_none_or(|own| *own == history || own.member() != history.member()))
+                let damaged = current.iter().find(|history| {
+                    self.requester.is_damaged && self.requester.has_written(**history)
+                });
+                only(&current, &|history| {
+                    damaged.is_none_or(|own| *own == history || own.member() != history.member())
+                })
             }
-            Some(At::Time(time)) => self.last_of(&only(histories, &|history| self.locate(history, time).had_begun), &follows),
+            Some(At::Time(time)) => self.last_of(
+                &only(histories, &|history| self.locate(history, time).had_begun),
+                &follows,
+            ),
             Some(At::Revision(revision)) => {
-                // A store that may still run has revisions beyond its backups, and a history's first backups may have expired.
+                // A store that may still run has revisions beyond its backups, and a history's
+                // first backups may have expired.
                 let is_inherited = |history| {
-                    histories.iter().any(|earlier| resumes(history, *earlier) && revision <= earlier.highest_revision())
+                    histories.iter().any(|earlier| {
+                        resumes(history, *earlier) && revision <= earlier.highest_revision()
+                    })
                 };
-                let begun = only(histories, &|history| history.first_revision() <= revision && !is_inherited(history));
+                let begun = only(histories, &|history| {
+                    history.first_revision() <= revision && !is_inherited(history)
+                });
                 let running = self.last_of(histories, &follows);
-                let spanning = only(&begun, &|history| revision <= history.highest_revision() || running.contains(&history));
+                let spanning = only(&begun, &|history| {
+                    revision <= history.highest_revision() || running.contains(&history)
+                });
                 if spanning.is_empty() { self.last_of(&begun, &replaces) } else { spanning }
             }
         }
     }
 
-    /// Those of `histories` from which no steps lead to another of them. If wrong dates make the steps a circle, all remain.
-    fn last_of(&self, histories: &[History<'t>], is_step: &dyn Fn(History<'t>, History<'t>) -> bool) -> Vec<History<'t>> {
+    /// Those of `histories` from which no steps lead to another of them. If wrong dates make the
+    /// steps a circle, all remain.
+    fn last_of(
+        &self,
+        histories: &[History<'t>],
+        is_step: &dyn Fn(History<'t>, History<'t>) -> bool,
+    ) -> Vec<History<'t>> {
         preferring(histories, &|history| {
             let is_passed = histories.iter().rev().any(|later| is_step(history, *later));
-            !is_passed && !self.related.closure(vec![history], is_step)[1..].iter().any(|later| histories.contains(later))
+            !is_passed
+                && !self.related.closure(vec![history], is_step)[1..]
+                    .iter()
+                    .any(|later| histories.contains(later))
         })
     }
 
-    /// Leaves out the copies of the requester's cluster that have run beside its store, on other boards.
+    /// Leaves out the copies of the requester's cluster that have run beside its store, on other
+    /// boards.
     fn without_copies(&self, candidates: Vec<History<'t>>) -> Vec<History<'t>> {
-        let Some(&own) = candidates.iter().find(|history| self.requester.has_written(**history)) else { return candidates };
+        let Some(&own) = candidates.iter().find(|history| self.requester.has_written(**history))
+        else {
+            return candidates;
+        };
         only(&candidates, &|other| {
-            let is_of_cluster = other == own || self.requester.names(other) || are_peers(own, other);
+            let is_of_cluster =
+                other == own || self.requester.names(other) || are_peers(own, other);
             is_of_cluster || self.related.succeeds(other, own) || !own.overlaps(other)
         })
     }
 
-    /// Whether all of `candidates`, which are sorted by member, are different members of one Raft cluster.
+    /// Whether all of `candidates`, which are sorted by member, are different members of one Raft
+    /// cluster.
     fn have_same_writes(&self, candidates: &[History<'t>]) -> bool {
-        let are_configured = |a, b| self.requester.names(a) && self.requester.names(b) && is_same_cluster(a, b) != Some(false);
+        let are_configured = |a, b| {
+            self.requester.names(a)
+                && self.requester.names(b)
+                && is_same_cluster(a, b) != Some(false)
+        };
         let is_linked = |a, b| candidates.contains(&b) && (are_peers(a, b) || are_configured(a, b));
         candidates.windows(2).all(|pair| pair[0].member() != pair[1].member())
             && self.related.closure(vec![candidates[0]], &is_linked).len() == candidates.len()
     }
 
-    /// Chooses among members that have had the same writes. The others' backups stand in for damaged ones.
+    /// Chooses among members that have had the same writes. The others' backups stand in for
+    /// damaged ones.
     fn merge(&self, mut options: Vec<Choice<'t>>) -> Choice<'t> {
         if let Some(At::Time(time)) = self.selection.at {
-            // Their clocks may differ, so of those that come near the time, the most cautious one counts.
-            let near =
-                options.iter().map(Choice::end).filter(|end| unix_secs(end.time) + USUAL_MISS.as_secs() >= unix_secs(time));
+            // Their clocks may differ, so of those that come near the time, the most cautious one
+            // counts.
+            let near = options
+                .iter()
+                .map(Choice::end)
+                .filter(|end| unix_secs(end.time) + USUAL_MISS.as_secs() >= unix_secs(time));
             let limit = near.map(|end| end.revision).min().unwrap_or(i64::MAX);
             options.retain(|option| option.end().revision <= limit);
         }
-        let is_own = |option: &Choice<'_>| self.requester.name.as_ref().is_some_and(|name| option.history.is_of(name));
+        let is_own = |option: &Choice<'_>| {
+            self.requester.name.as_ref().is_some_and(|name| option.history.is_of(name))
+        };
         options.sort_by_cached_key(|option| Reverse((option.end().revision, is_own(option))));
         let mut best = options.remove(0);
         best.replays.extend(options.into_iter().flat_map(|option| option.replays));
@@ -144,7 +202,8 @@ impl<'t> Query<'_, 't> {
         best
     }
 
-    /// A warning if the newest state is wanted, and another member of the cluster has saved a later one than `choice`.
+    /// A warning if the newest state is wanted, and another member of the cluster has saved a later
+    /// one than `choice`.
     fn describe_newer(&self, choice: &Choice<'t>) -> Option<String> {
         if self.selection.at.is_some() || self.selection.history.is_some() {
             return None;
@@ -153,8 +212,10 @@ impl<'t> Query<'_, 't> {
         let others = only(&self.related.family(vec![choice.history]), &|other| {
             other.member() != chosen.member && is_clearly_newer(other, choice.history)
         });
-        let ends = others.into_iter().chain(self.related.last_successor(choice.history)).map(History::end);
-        let end = ends.filter(|end| end.revision > chosen.revision).max_by_key(|end| end.revision)?;
+        let ends =
+            others.into_iter().chain(self.related.last_successor(choice.history)).map(History::end);
+        let end =
+            ends.filter(|end| end.revision > chosen.revision).max_by_key(|end| end.revision)?;
         let member = &end.member;
         let state = describe_state(end.revision, end.time);
         Some(format!(
@@ -165,15 +226,22 @@ impl<'t> Query<'_, 't> {
 
     fn explain_absence(&self, earliest: Option<&History<'t>>) -> String {
         let all = &self.related.all;
-        let is_unknown = |name: &String| !all.is_empty() && !all.iter().any(|history| history.is_of(name));
+        let is_unknown =
+            |name: &String| !all.is_empty() && !all.iter().any(|history| history.is_of(name));
         match earliest.map(|history| history.oldest()).zip(self.selection.at) {
             Some((first, at)) => {
-                format!("no backup reaches back to {at}: the earliest state is {}", describe_state(first.revision, first.time))
+                format!(
+                    "no backup reaches back to {at}: the earliest state is {}",
+                    describe_state(first.revision, first.time)
+                )
             }
             None if self.selection.member.as_ref().is_some_and(is_unknown) => {
                 let mut names = Vec::from_iter(all.iter().map(|history| history.member()));
                 names.dedup();
-                format!("there is no backup with this member's name: it has the backups of {}", names.join(", "))
+                format!(
+                    "there is no backup with this member's name: it has the backups of {}",
+                    names.join(", ")
+                )
             }
             None => "it has no such scheduled backup".to_owned(),
         }
@@ -183,7 +251,8 @@ impl<'t> Query<'_, 't> {
         Located::find(history, &self.related.predecessors(history), time, self.now)
     }
 
-    /// The wanted state of `history`, unless its backups begin later. `all` are the histories in scope.
+    /// The wanted state of `history`, unless its backups begin later. `all` are the histories in
+    /// scope.
     fn within(&self, history: History<'t>, all: &[History<'t>]) -> Option<Choice<'t>> {
         let at = self.selection.at;
         let mut warnings = Vec::new();
@@ -198,7 +267,9 @@ impl<'t> Query<'_, 't> {
             Some(at @ At::Time(time)) => {
                 if time > self.now {
                     let now = At::Time(self.now);
-                    warnings.push(format!("{at} is in the future: it is now {now}. Check the time zone and the clock"));
+                    warnings.push(format!(
+                        "{at} is in the future: it is now {now}. Check the time zone and the clock"
+                    ));
                 }
                 warnings.extend(self.describe_wrong_clock(history, all, time));
                 let located = self.locate(history, time);
@@ -209,14 +280,25 @@ impl<'t> Query<'_, 't> {
         (!replays.is_empty()).then_some(Choice { history, replays, at, warnings })
     }
 
-    /// A warning if `history` or a later one has a state that is dated before `time`, but is not trusted.
-    fn describe_wrong_clock(&self, history: History<'t>, all: &[History<'t>], time: SystemTime) -> Option<String> {
+    /// A warning if `history` or a later one has a state that is dated before `time`, but is not
+    /// trusted.
+    fn describe_wrong_clock(
+        &self,
+        history: History<'t>,
+        all: &[History<'t>],
+        time: SystemTime,
+    ) -> Option<String> {
         let later = only(all, &|other| {
-            other.member() == history.member() && other.number() >= history.number() || self.related.succeeds(other, history)
+            other.member() == history.member() && other.number() >= history.number()
+                || self.related.succeeds(other, history)
         });
-        let (other, state) = later.into_iter().rev().find_map(|other| Some((other, self.locate(other, time).doubtful?)))?;
+        let (other, state) = later
+            .into_iter()
+            .rev()
+            .find_map(|other| Some((other, self.locate(other, time).doubtful?)))?;
         let is_only_member = all.iter().all(|history| history.member() == other.member());
-        let member = if is_only_member { String::new() } else { format!("--member {} ", other.member()) };
+        let member =
+            if is_only_member { String::new() } else { format!("--member {} ", other.member()) };
         Some(format!(
             "a clock was wrong: {} follows a state with a later date, and is left out. To select it: {member}--history {} --at {}",
             describe_state(state.revision, state.time),
@@ -228,12 +310,19 @@ impl<'t> Query<'_, 't> {
 
 /// Puts the replay that reaches furthest first.
 fn rank(replays: &mut [(&Chain, Stop)]) {
-    replays.sort_by_cached_key(|(chain, stop)| Reverse((chain.end(*stop).revision, chain.full.sequence)));
+    replays.sort_by_cached_key(|(chain, stop)| {
+        Reverse((chain.end(*stop).revision, chain.full.sequence))
+    });
 }
 
-/// Whether one member has saved a much lower revision long after another, as in a cluster that was set up anew.
+/// Whether one member has saved a much lower revision long after another, as in a cluster that was
+/// set up anew.
 fn contradict_each_other(options: &[Choice<'_>]) -> bool {
     let ends = Vec::from_iter(options.iter().map(Choice::end));
-    let is_later = |one: &BackupFile, other: &BackupFile| unix_secs(one.time) > unix_secs(other.time) + USUAL_MISS.as_secs();
-    ends.iter().any(|one| ends.iter().any(|other| is_later(one, other) && is_far_behind(one.revision, other.revision)))
+    let is_later = |one: &BackupFile, other: &BackupFile| {
+        unix_secs(one.time) > unix_secs(other.time) + USUAL_MISS.as_secs()
+    };
+    ends.iter().any(|one| {
+        ends.iter().any(|other| is_later(one, other) && is_far_behind(one.revision, other.revision))
+    })
 }

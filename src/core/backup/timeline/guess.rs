@@ -1,10 +1,12 @@
-//! Guesses at a lineage that nothing records: that of backups before release 0.5, of a renamed board, and of a store without backups.
+//! Guesses at a lineage that nothing records: that of backups before release 0.5, of a renamed
+//! board, and of a store without backups.
 
 use crate::backup::changes::{Chain, Stop};
 use crate::backup::names::{is_far_behind, unix_secs};
 use crate::server::RESTORE_MARGIN;
 
-/// The least gap in revisions that indicates a restore. It is below the margin, because a recovered member may have lagged.
+/// The least gap in revisions that indicates a restore. It is below the margin, because a recovered
+/// member may have lagged.
 const RESTORE_GAP: i64 = RESTORE_MARGIN as i64 / 10 * 9;
 /// A state counts as nearly empty if another has more than this many times its keys.
 const NEARLY_EMPTY_RATIO: usize = 4;
@@ -23,22 +25,28 @@ pub fn is_nearly_empty(keys: usize, earlier_keys: usize) -> bool {
 
 /// Whether the history `later` has taken the place of `earlier`. Both are oldest first.
 ///
-/// A reinstalled board can pass the lost one by the revisions that it skips after a power cut, but its backups are smaller. A history
-/// that went on after a restore was not replaced by it: the restore was a rehearsal on another board.
+/// A reinstalled board can pass the lost one by the revisions that it skips after a power cut, but
+/// its backups are smaller. A history that went on after a restore was not replaced by it: the
+/// restore was a rehearsal on another board.
 pub fn replaces(later: &[Chain], earlier: &[Chain]) -> bool {
-    let (Some(first), Some(last), Some(old)) = (later.first(), later.last(), earlier.last()) else { return false };
+    let (Some(first), Some(last), Some(old)) = (later.first(), later.last(), earlier.last()) else {
+        return false;
+    };
     let highest = highest_revision(earlier);
-    let has_ended = unix_secs(old.end(Stop::End).time) <= unix_secs(first.full.time) + ROUNDING_SECS;
+    let has_ended =
+        unix_secs(old.end(Stop::End).time) <= unix_secs(first.full.time) + ROUNDING_SECS;
     has_ended
         && first.full.revision >= highest
         && (follows_restore(last.full.revision, highest) || last.full.bytes >= old.full.bytes)
 }
 
-/// Whether `other` could be a board's backups under an earlier name: they are far ahead of its `own`, and from another period.
+/// Whether `other` could be a board's backups under an earlier name: they are far ahead of its
+/// `own`, and from another period.
 pub fn may_be_predecessor(other: &[Chain], own: &[Chain]) -> bool {
     let first = |chains: &[Chain]| chains.iter().filter_map(|chain| chain.full.time).min();
     let last = |chains: &[Chain]| chains.iter().filter_map(|chain| chain.end(Stop::End).time).max();
-    is_far_behind(highest_revision(own), highest_revision(other)) && (last(other) < first(own) || last(own) < first(other))
+    is_far_behind(highest_revision(own), highest_revision(other))
+        && (last(other) < first(own) || last(own) < first(other))
 }
 
 /// The highest revision that any of `chains` names.

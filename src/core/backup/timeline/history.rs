@@ -68,19 +68,24 @@ impl<'t> History<'t> {
         self.oldest().history()
     }
 
-    /// The revision at which the store began, as far as that is known. Its backups from then may have expired.
+    /// The revision at which the store began, as far as that is known. Its backups from then may
+    /// have expired.
     pub fn first_revision(self) -> i64 {
         if self.oldest().is_first() {
             return self.oldest().revision;
         }
-        if let Some(Handover::Converted { revision } | Handover::Renamed { revision, .. }) = self.handover() {
+        if let Some(Handover::Converted { revision } | Handover::Renamed { revision, .. }) =
+            self.handover()
+        {
             return *revision;
         }
         match self.origin() {
             Some(Origin::Fresh) => 1,
-            Some(Origin::Restored { to: revision, .. } | Origin::Replicated { revision } | Origin::Reverted { revision, .. }) => {
-                *revision
-            }
+            Some(
+                Origin::Restored { to: revision, .. }
+                | Origin::Replicated { revision }
+                | Origin::Reverted { revision, .. },
+            ) => *revision,
             Some(Origin::Unrecorded) | None => self.oldest().revision,
         }
     }
@@ -96,35 +101,47 @@ impl<'t> History<'t> {
 
     /// Whether two stores have used this number, as after the merger of two directories.
     pub fn is_mixed(self) -> bool {
-        let recorded =
-            || self.0.iter().filter_map(|chain| chain.lineage.as_ref()).filter(|lineage| lineage.origin != Origin::Unrecorded);
+        let recorded = || {
+            self.0
+                .iter()
+                .filter_map(|chain| chain.lineage.as_ref())
+                .filter(|lineage| lineage.origin != Origin::Unrecorded)
+        };
         let is_out_of_order = |pair: &[Chain]| {
             let [a, b] = [&pair[0].full, &pair[1].full];
             a.revision > b.revision || a.sequence == b.sequence && a.revision != b.revision
         };
-        recorded().zip(recorded().skip(1)).any(|(a, b)| a.store != b.store) || self.0.windows(2).any(is_out_of_order)
+        recorded().zip(recorded().skip(1)).any(|(a, b)| a.store != b.store)
+            || self.0.windows(2).any(is_out_of_order)
     }
 
-    /// Whether the store was never used. It has backups only because a power cut has raised its revision.
+    /// Whether the store was never used. It has backups only because a power cut has raised its
+    /// revision.
     pub fn is_blank(self) -> bool {
         self.0.iter().all(Chain::is_blank)
     }
 
-    /// Whether `earlier` is the same member's, and had saved its last state when this history began.
+    /// Whether `earlier` is the same member's, and had saved its last state when this history
+    /// began.
     pub fn follows(self, earlier: History<'_>) -> bool {
         self.member() == earlier.member()
             && self.number() > earlier.number()
             && match self.recorded() {
                 Some(lineage) => {
-                    self.is_same_store(earlier) || lineage.earlier.get(&earlier.number()) >= Some(&earlier.highest_revision())
+                    self.is_same_store(earlier)
+                        || lineage.earlier.get(&earlier.number())
+                            >= Some(&earlier.highest_revision())
                 }
                 None => guess::replaces(self.0, earlier.0),
             }
     }
 
-    /// Whether this history follows `earlier` on purpose. A store that began afresh or went back may be an accident.
+    /// Whether this history follows `earlier` on purpose. A store that began afresh or went back
+    /// may be an accident.
     pub fn replaces(self, earlier: History<'_>) -> bool {
-        let is_meant = |lineage: &Lineage| self.is_same_store(earlier) || lineage.origin.supersedes(earlier.highest_revision());
+        let is_meant = |lineage: &Lineage| {
+            self.is_same_store(earlier) || lineage.origin.supersedes(earlier.highest_revision())
+        };
         self.follows(earlier) && self.recorded().is_none_or(is_meant)
     }
 

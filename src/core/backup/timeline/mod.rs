@@ -1,4 +1,5 @@
-//! The scheduled backups in one destination, and the choice of a state among them. Every reader gets its answer here.
+//! The scheduled backups in one destination, and the choice of a state among them. Every reader
+//! gets its answer here.
 //!
 //! | Module | Job |
 //! |---|---|

@@ -40,19 +40,32 @@ pub struct Opened<'t> {
 }
 
 impl Timeline {
-    /// Lists the chains of all members. If `member` is given, a failure to read another one's is no error.
-    pub fn list(destination: &Destination, member: Option<&str>, identities: &Identities) -> Result<Timeline, Fault> {
-        let is_wanted = |full: &BackupFile| member.is_none_or(|name| full.member == name || full.is_of(name));
+    /// Lists the chains of all members. If `member` is given, a failure to read another one's is no
+    /// error.
+    pub fn list(
+        destination: &Destination,
+        member: Option<&str>,
+        identities: &Identities,
+    ) -> Result<Timeline, Fault> {
+        let is_wanted =
+            |full: &BackupFile| member.is_none_or(|name| full.member == name || full.is_of(name));
         let list = |full: &BackupFile| match Chain::list(destination, full) {
             Err(_) if !is_wanted(full) => Ok(Chain::of(full.clone())),
             listed => listed,
         };
-        let mut chains = prefetch(destination, &destination.backups()?, &list, |chains| chains.collect::<Result<Vec<_>, _>>())?;
+        let mut chains = prefetch(destination, &destination.backups()?, &list, |chains| {
+            chains.collect::<Result<Vec<_>, _>>()
+        })?;
         for member in chains.chunk_by_mut(|a, b| a.full.member == b.full.member) {
             for (newer, chain) in member.iter_mut().rev().enumerate() {
                 let headers = match read_headers(destination, &chain.full, identities) {
-                    // A failed download may pass, and the answer depends on this record. Older backups may be in an archive.
-                    Err(fault) if newer == 0 && destination.is_remote() && is_wanted(&chain.full) => return Err(fault),
+                    // A failed download may pass, and the answer depends on this record. Older
+                    // backups may be in an archive.
+                    Err(fault)
+                        if newer == 0 && destination.is_remote() && is_wanted(&chain.full) =>
+                    {
+                        return Err(fault);
+                    }
                     read => read.unwrap_or_default(),
                 };
                 chain.token = k3s_token(&headers.attachments);
@@ -80,8 +93,13 @@ impl Timeline {
         choose(&self.chains, selection, requester, host::system_time())
     }
 
-    /// Like [`Timeline::choose`], for a caller that cannot ask. The error lists the flags that settle a question.
-    pub fn choose_or_refuse(&self, selection: &Selection, requester: &Requester) -> Result<Choice<'_>, Fault> {
+    /// Like [`Timeline::choose`], for a caller that cannot ask. The error lists the flags that
+    /// settle a question.
+    pub fn choose_or_refuse(
+        &self,
+        selection: &Selection,
+        requester: &Requester,
+    ) -> Result<Choice<'_>, Fault> {
         let options = match self.choose(selection, requester) {
             Answer::Chosen(choice) => return Ok(choice),
             Answer::None(why) => return Err(Fault::new(why)),
@@ -99,12 +117,18 @@ impl Timeline {
         };
         let flags = Vec::from_iter(options.iter().map(describe)).join(", or ");
         // The lineage, which links the histories, is encrypted with its backup.
-        let needs_identity = self.chains.iter().any(|chain| chain.full.is_encrypted && chain.lineage.is_none());
-        let remedy = if needs_identity { "Add --identity FILE, because backups are encrypted, or choose" } else { "Choose" };
+        let needs_identity =
+            self.chains.iter().any(|chain| chain.full.is_encrypted && chain.lineage.is_none());
+        let remedy = if needs_identity {
+            "Add --identity FILE, because backups are encrypted, or choose"
+        } else {
+            "Choose"
+        };
         Err(Fault::new(format!("several histories could be meant. {remedy} one with {flags}")))
     }
 
-    /// Replays `choice`, or as much of it as is intact. An error says nothing about the backups, so it is no reason to use older ones.
+    /// Replays `choice`, or as much of it as is intact. An error says nothing about the backups, so
+    /// it is no reason to use older ones.
     pub fn open<'t>(
         &self,
         choice: &Choice<'t>,
@@ -120,7 +144,9 @@ impl Timeline {
                 break;
             }
             let full = open_full(&self.destination, &chain.full, options, progress);
-            match full.and_then(|full| chain.replay(&self.destination, full, stop, options, progress)) {
+            match full
+                .and_then(|full| chain.replay(&self.destination, full, stop, options, progress))
+            {
                 Ok(replayed) if replayed.revision > reached => {
                     let worse = opened.state.replace((chain, replayed));
                     warnings.extend(worse.and_then(|(_, worse)| worse.shortfall));
@@ -156,20 +182,32 @@ fn unusual_miss(at: At, chain: &Chain, reached: Option<SystemTime>) -> Option<St
         .then(|| format!("the nearest saved state is {span} older than requested{cause}. Any writes in that time are left out"))
 }
 
-/// Only a token in its long form identifies a cluster: it has the hash of the CA, whereas a password may be reused.
+/// Only a token in its long form identifies a cluster: it has the hash of the CA, whereas a
+/// password may be reused.
 fn k3s_token(attachments: &Attachments) -> Option<Fingerprint> {
-    let token = attachments.iter().find(|file| file.path().ends_with("server/token") && file.contents().starts_with(b"K10"))?;
+    let token = attachments.iter().find(|file| {
+        file.path().ends_with("server/token") && file.contents().starts_with(b"K10")
+    })?;
     Some(Fingerprint::of(token.contents().trim_ascii()))
 }
 
 /// The result is empty for a backup that is damaged, or encrypted to another key.
-pub fn read_headers(destination: &Destination, full: &BackupFile, identities: &Identities) -> Result<Headers, Fault> {
+pub fn read_headers(
+    destination: &Destination,
+    full: &BackupFile,
+    identities: &Identities,
+) -> Result<Headers, Fault> {
     let mut file = WatchedReader { reader: &mut destination.open(&full.name)?, failure: None };
     let head = read_head(&mut file).unwrap_or_default();
     let mut source = head.as_slice().chain(&mut file as &mut dyn Read);
     let headers = match head.starts_with(encryption::MAGIC) {
-        true => identities.decrypt(&head, BufReader::new(source)).map(|mut plain| Headers::read(&mut plain)).unwrap_or_default(),
+        true => identities
+            .decrypt(&head, BufReader::new(source))
+            .map(|mut plain| Headers::read(&mut plain))
+            .unwrap_or_default(),
         false => Headers::read(&mut source),
     };
-    file.failure.map_or(Ok(headers), |fault| Err(Fault::new(format!("cannot read {}: {fault}", destination.locate(&full.name)))))
+    file.failure.map_or(Ok(headers), |fault| {
+        Err(Fault::new(format!("cannot read {}: {fault}", destination.locate(&full.name))))
+    })
 }

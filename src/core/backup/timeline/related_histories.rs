@@ -1,8 +1,9 @@
 //! Relates histories to each other, whatever their members are called.
 //!
-//! Every relation needs evidence, because unrelated clusters may share a destination. etcd's cluster id is no evidence: single boards
-//! have the same one, and keep it when they grow. Nor does belonging to one cluster order two histories, because a rehearsed restore
-//! or a cloned card runs beside its original.
+//! Every relation needs evidence, because unrelated clusters may share a destination. etcd's
+//! cluster id is no evidence: single boards have the same one, and keep it when they grow. Nor does
+//! belonging to one cluster order two histories, because a rehearsed restore or a cloned card runs
+//! beside its original.
 
 use super::guess::ROUNDING_SECS;
 use super::history::History;
@@ -23,14 +24,22 @@ impl<'t> RelatedHistories<'t> {
     pub fn of(chains: &'t [Chain]) -> RelatedHistories<'t> {
         let all = History::all(chains);
         let pairs = all.iter().flat_map(|later| all.iter().map(|earlier| (*later, *earlier)));
-        let successions = pairs.filter(|&(later, earlier)| later != earlier && takes_over(later, earlier, &all)).collect();
+        let successions = pairs
+            .filter(|&(later, earlier)| later != earlier && takes_over(later, earlier, &all))
+            .collect();
         RelatedHistories { all, successions }
     }
 
     /// The chains of the clusters to which the backups that match `is_known` belong.
     pub fn related_chains(&self, is_known: &dyn Fn(&BackupFile) -> bool) -> Vec<&'t Chain> {
-        let family = self.family(self.all.iter().copied().filter(|history| is_known(history.oldest())).collect());
-        self.all.iter().filter(|history| family.contains(history)).flat_map(|history| history.0).collect()
+        let family = self.family(
+            self.all.iter().copied().filter(|history| is_known(history.oldest())).collect(),
+        );
+        self.all
+            .iter()
+            .filter(|history| family.contains(history))
+            .flat_map(|history| history.0)
+            .collect()
     }
 
     /// The history that has last taken the place of `history`, directly or not.
@@ -50,15 +59,22 @@ impl<'t> RelatedHistories<'t> {
 
     /// The histories of other members whose place `history` has taken.
     pub(super) fn predecessors(&self, history: History<'t>) -> Vec<History<'t>> {
-        self.all.iter().copied().filter(|other| other.member() != history.member() && self.succeeds(history, *other)).collect()
+        self.all
+            .iter()
+            .copied()
+            .filter(|other| other.member() != history.member() && self.succeeds(history, *other))
+            .collect()
     }
 
     /// `known`, and all histories that may belong to the same cluster as one of them.
     pub(super) fn family(&self, known: Vec<History<'t>>) -> Vec<History<'t>> {
-        let descends = |later: History<'t>, earlier| self.succeeds(later, earlier) || is_renamed_from(later, earlier);
+        let descends = |later: History<'t>, earlier| {
+            self.succeeds(later, earlier) || is_renamed_from(later, earlier)
+        };
         self.closure(known, &|a, b| {
-            is_same_cluster(a, b)
-                .unwrap_or_else(|| a.member() == b.member() || descends(a, b) || descends(b, a) || are_peers(a, b))
+            is_same_cluster(a, b).unwrap_or_else(|| {
+                a.member() == b.member() || descends(a, b) || descends(b, a) || are_peers(a, b)
+            })
         })
     }
 
@@ -81,12 +97,19 @@ impl<'t> RelatedHistories<'t> {
     }
 }
 
-/// Whether both histories hold the same Kubernetes cluster. `None` if that is unknown: different tokens may be a rotation.
+/// Whether both histories hold the same Kubernetes cluster. `None` if that is unknown: different
+/// tokens may be a rotation.
 pub fn is_same_cluster(a: History<'_>, b: History<'_>) -> Option<bool> {
-    let uid = |history: History<'_>| history.0.iter().rev().find_map(|chain| chain.lineage.as_ref()?.kubernetes);
+    let uid = |history: History<'_>| {
+        history.0.iter().rev().find_map(|chain| chain.lineage.as_ref()?.kubernetes)
+    };
     match uid(a).zip(uid(b)) {
         Some((a, b)) => Some(a == b),
-        None => a.0.iter().any(|one| one.token.is_some() && b.0.iter().any(|other| other.token == one.token)).then_some(true),
+        None => {
+            a.0.iter()
+                .any(|one| one.token.is_some() && b.0.iter().any(|other| other.token == one.token))
+                .then_some(true)
+        }
     }
 }
 
@@ -97,36 +120,51 @@ pub fn are_peers(a: History<'_>, b: History<'_>) -> bool {
     }
     // Release 0.5 recorded only that there were peers.
     let has_unnamed_peers = |history: History<'_>| {
-        history.0.iter().any(|chain| chain.has_peers && chain.lineage.as_ref().is_some_and(|lineage| lineage.peers.is_empty()))
+        history.0.iter().any(|chain| {
+            chain.has_peers
+                && chain.lineage.as_ref().is_some_and(|lineage| lineage.peers.is_empty())
+        })
     };
     match is_same_cluster(a, b) {
         // The last full backup of one may precede the other's joining.
-        Some(true) => names_as_peer(a, b) || names_as_peer(b, a) || has_unnamed_peers(a) || has_unnamed_peers(b),
+        Some(true) => {
+            names_as_peer(a, b)
+                || names_as_peer(b, a)
+                || has_unnamed_peers(a)
+                || has_unnamed_peers(b)
+        }
         Some(false) => false,
         None => names_as_peer(a, b) && names_as_peer(b, a),
     }
 }
 
-/// Whether `later` has all the writes of `earlier` and continues its revisions, after a rename, a second conversion or a rejoin.
+/// Whether `later` has all the writes of `earlier` and continues its revisions, after a rename, a
+/// second conversion or a rejoin.
 pub fn resumes(later: History<'_>, earlier: History<'_>) -> bool {
     if matches!(later.origin(), Some(Origin::Replicated { .. })) && later.replaces(earlier) {
         return is_same_cluster(later, earlier) != Some(false);
     }
     let continues_from = |revision: i64| {
-        is_same_cluster(later, earlier) == Some(true) && revision >= earlier.highest_revision() && begins_after(later, earlier)
+        is_same_cluster(later, earlier) == Some(true)
+            && revision >= earlier.highest_revision()
+            && begins_after(later, earlier)
     };
     match later.handover() {
         // An old image of the card does not know the later backups.
         Some(Handover::Renamed { revision, last }) => {
-            earlier.0.last().is_some_and(|chain| chain.full.name == *last) && *revision >= earlier.highest_revision()
+            earlier.0.last().is_some_and(|chain| chain.full.name == *last)
+                && *revision >= earlier.highest_revision()
         }
         Some(Handover::Converted { revision }) => continues_from(*revision),
         Some(Handover::None) => false,
         // Release 0.5 recorded no rename, but repeated the store's origin under the new name.
         None => {
-            let may_be_renamed = later.member() != earlier.member() && later.origin() == earlier.origin();
+            let may_be_renamed =
+                later.member() != earlier.member() && later.origin() == earlier.origin();
             let first = later.0[0].lineage.as_ref();
-            may_be_renamed && first.is_some_and(|lineage| continues_from(lineage.continues)) && !are_peers(later, earlier)
+            may_be_renamed
+                && first.is_some_and(|lineage| continues_from(lineage.continues))
+                && !are_peers(later, earlier)
         }
     }
 }
@@ -138,39 +176,52 @@ pub fn is_restored_from_end(later: History<'_>, earlier: History<'_>) -> bool {
 
 /// Decides [`RelatedHistories::succeeds`].
 fn takes_over(later: History<'_>, earlier: History<'_>, all: &[History<'_>]) -> bool {
-    if later.replaces(earlier) && !has_borrowed_name(later, earlier, all) || resumes(later, earlier) {
+    if later.replaces(earlier) && !has_borrowed_name(later, earlier, all) || resumes(later, earlier)
+    {
         return true;
     }
-    let is_beyond = later.origin().is_some_and(|origin| origin.supersedes(earlier.highest_revision().saturating_add(1)));
+    let is_beyond = later
+        .origin()
+        .is_some_and(|origin| origin.supersedes(earlier.highest_revision().saturating_add(1)));
     if later.member() == earlier.member() || !is_beyond || are_peers(later, earlier) {
         return false;
     }
     match is_same_cluster(later, earlier) {
-        Some(is_same) => is_same && (is_restored_from_end(later, earlier) || begins_after(later, earlier)),
+        Some(is_same) => {
+            is_same && (is_restored_from_end(later, earlier) || begins_after(later, earlier))
+        }
         None => {
             // An equal revision is no evidence if a history with the member's own name explains it.
-            let spans = |own: &History<'_>| (own.first_revision()..=own.highest_revision()).contains(&earlier.highest_revision());
-            let is_explained = || all.iter().any(|own| own.member() == later.member() && spans(own));
+            let spans = |own: &History<'_>| {
+                (own.first_revision()..=own.highest_revision())
+                    .contains(&earlier.highest_revision())
+            };
+            let is_explained =
+                || all.iter().any(|own| own.member() == later.member() && spans(own));
             let is_source = is_restored_from_end(later, earlier) && !is_explained();
             is_source || names_as_peer(earlier, later) && begins_after(later, earlier)
         }
     }
 }
 
-/// Whether `later` came from another member, to a name that the cluster of `earlier` uses. All new cards have the same host name.
+/// Whether `later` came from another member, to a name that the cluster of `earlier` uses. All new
+/// cards have the same host name.
 fn has_borrowed_name(later: History<'_>, earlier: History<'_>, all: &[History<'_>]) -> bool {
     let relatives = || all.iter().filter(|other| is_same_cluster(later, **other) == Some(true));
     is_same_cluster(later, earlier) == Some(false)
         && relatives().any(|other| other.member() != later.member())
-        && !relatives().any(|other| other.member() == later.member() && other.number() < earlier.number())
+        && !relatives()
+            .any(|other| other.member() == later.member() && other.number() < earlier.number())
 }
 
-/// Whether `earlier` had saved its last state when `later` began. Between two members, only the dates can tell.
+/// Whether `earlier` had saved its last state when `later` began. Between two members, only the
+/// dates can tell.
 fn begins_after(later: History<'_>, earlier: History<'_>) -> bool {
     if later.member() == earlier.member() {
         return later.follows(earlier);
     }
-    earlier.began() <= later.began() && earlier.ended() <= later.began().saturating_add(ROUNDING_SECS)
+    earlier.began() <= later.began()
+        && earlier.ended() <= later.began().saturating_add(ROUNDING_SECS)
 }
 
 fn is_restored_beyond(later: History<'_>, earlier: History<'_>) -> bool {

@@ -1,4 +1,5 @@
-//! Finds the histories that a query concerns. The requester's name only says where to start looking.
+//! Finds the histories that a query concerns. The requester's name only says where to start
+//! looking.
 
 use super::at::At;
 use super::dates::USUAL_MISS;
@@ -33,8 +34,18 @@ pub struct Requester {
 impl Requester {
     /// The board whose member has `config`, and whose store has `ledger`.
     pub fn of(config: &Config, ledger: &Ledger) -> Requester {
-        let peers = config.initial_cluster.iter().map(|(name, _)| name.clone()).filter(|name| *name != config.name).collect();
-        Requester { name: Some(config.name.clone()), peers, written: ledger.last_file(), is_damaged: false }
+        let peers = config
+            .initial_cluster
+            .iter()
+            .map(|(name, _)| name.clone())
+            .filter(|name| *name != config.name)
+            .collect();
+        Requester {
+            name: Some(config.name.clone()),
+            peers,
+            written: ledger.last_file(),
+            is_damaged: false,
+        }
     }
 
     /// Whether `history` has the name of the board or of one of its peers.
@@ -43,7 +54,9 @@ impl Requester {
     }
 
     pub(super) fn has_written(&self, history: History<'_>) -> bool {
-        self.written.as_ref().is_some_and(|written| history.0.iter().any(|chain| chain.full.name == written.name))
+        self.written
+            .as_ref()
+            .is_some_and(|written| history.0.iter().any(|chain| chain.full.name == written.name))
     }
 }
 
@@ -56,9 +69,16 @@ pub struct Scope<'t> {
 }
 
 impl<'t> Scope<'t> {
-    pub fn of(related: &RelatedHistories<'t>, selection: &Selection, requester: &Requester) -> Scope<'t> {
+    pub fn of(
+        related: &RelatedHistories<'t>,
+        selection: &Selection,
+        requester: &Requester,
+    ) -> Scope<'t> {
         let mut scope = match &selection.member {
-            Some(name) => Scope { histories: only(&related.all, &|history| history.is_of(name)), has_strangers: false },
+            Some(name) => Scope {
+                histories: only(&related.all, &|history| history.is_of(name)),
+                has_strangers: false,
+            },
             None => Scope::of_cluster(related, requester),
         };
         if let Some(number) = selection.history {
@@ -72,45 +92,68 @@ impl<'t> Scope<'t> {
     }
 
     fn of_cluster(related: &RelatedHistories<'t>, requester: &Requester) -> Scope<'t> {
-        let own = only(&related.all, &|history| requester.names(history) || requester.has_written(history));
-        let current = only(&related.all, &|history| !history.is_blank() && !related.is_superseded(history));
+        let own = only(&related.all, &|history| {
+            requester.names(history) || requester.has_written(history)
+        });
+        let current =
+            only(&related.all, &|history| !history.is_blank() && !related.is_superseded(history));
         if own.is_empty() {
-            let family = related
-                .family(only(&related.all, &|history| current.first().is_some_and(|first| first.member() == history.member())));
-            return Scope { histories: related.all.clone(), has_strangers: current.iter().any(|other| !family.contains(other)) };
+            let family = related.family(only(&related.all, &|history| {
+                current.first().is_some_and(|first| first.member() == history.member())
+            }));
+            return Scope {
+                histories: related.all.clone(),
+                has_strangers: current.iter().any(|other| !family.contains(other)),
+            };
         }
         // A store that has backups here knows its cluster, whereas a new card may have any name.
         let is_new_card = !own.iter().any(|history| requester.has_written(*history));
-        // Every new card boots with the same name, which any of the clusters may have had for a while.
-        let has_former_name = is_new_card && own.iter().all(|history| related.is_superseded(*history));
+        // Every new card boots with the same name, which any of the clusters may have had for a
+        // while.
+        let has_former_name =
+            is_new_card && own.iter().all(|history| related.is_superseded(*history));
         let family = related.family(own);
         let used = only(&family, &|history| !history.is_blank());
         let may_be_predecessor = |other: History<'t>, own: History<'t>| {
-            let has_run_beside = related.all.iter().any(|any| any.member() == other.member() && any.overlaps(own));
+            let has_run_beside =
+                related.all.iter().any(|any| any.member() == other.member() && any.overlaps(own));
             !has_run_beside && guess::may_be_predecessor(other.0, own.0)
         };
         let is_rival = |other: History<'t>| {
-            let is_newest = is_new_card && used.iter().all(|own| related.is_superseded(*own) || is_clearly_newer(other, *own));
+            let is_newest = is_new_card
+                && used
+                    .iter()
+                    .all(|own| related.is_superseded(*own) || is_clearly_newer(other, *own));
             has_former_name || is_newest || used.iter().all(|own| may_be_predecessor(other, *own))
         };
         let has_strangers = current.iter().any(|other| !family.contains(other) && is_rival(*other));
-        Scope { histories: only(&related.all, &|history| has_strangers || family.contains(&history)), has_strangers }
+        Scope {
+            histories: only(&related.all, &|history| has_strangers || family.contains(&history)),
+            has_strangers,
+        }
     }
 }
 
 /// Whether `other` ends later than `history`, by more than the logs of two running members differ.
 pub fn is_clearly_newer(other: History<'_>, history: History<'_>) -> bool {
     let is_far_ahead = is_far_behind(history.highest_revision(), other.highest_revision());
-    other.ended() > history.ended() + if is_far_ahead { ROUNDING_SECS } else { USUAL_MISS.as_secs() }
+    other.ended()
+        > history.ended() + if is_far_ahead { ROUNDING_SECS } else { USUAL_MISS.as_secs() }
 }
 
 /// The histories that match, in their order.
-pub fn only<'t>(histories: &[History<'t>], is_kept: &dyn Fn(History<'t>) -> bool) -> Vec<History<'t>> {
+pub fn only<'t>(
+    histories: &[History<'t>],
+    is_kept: &dyn Fn(History<'t>) -> bool,
+) -> Vec<History<'t>> {
     histories.iter().copied().filter(|history| is_kept(*history)).collect()
 }
 
 /// The preferred histories, or all if none is.
-pub fn preferring<'t>(histories: &[History<'t>], is_preferred: &dyn Fn(History<'t>) -> bool) -> Vec<History<'t>> {
+pub fn preferring<'t>(
+    histories: &[History<'t>],
+    is_preferred: &dyn Fn(History<'t>) -> bool,
+) -> Vec<History<'t>> {
     let preferred = only(histories, is_preferred);
     if preferred.is_empty() { histories.to_vec() } else { preferred }
 }

@@ -14,13 +14,17 @@ fn wildcard_listener_advertises_default_host() {
 
 #[test]
 fn initial_cluster_must_list_this_member() {
-    let fault = |args: &[&str]| config_of(args).verify_bootstrap(no_resolver).unwrap_err().to_string();
+    let fault =
+        |args: &[&str]| config_of(args).verify_bootstrap(no_resolver).unwrap_err().to_string();
     assert!(config_of(&[]).verify_bootstrap(no_resolver).is_ok());
     assert_eq!(
         fault(&["--initial-cluster=a=http://localhost:2380"]),
         "couldn't find local name \"default\" in the initial cluster configuration"
     );
-    assert_eq!(fault(&["--initial-cluster="]), "couldn't find local name \"default\" in the initial cluster configuration");
+    assert_eq!(
+        fault(&["--initial-cluster="]),
+        "couldn't find local name \"default\" in the initial cluster configuration"
+    );
     assert_eq!(
         fault(&["--initial-cluster=default=http://localhost:1"]),
         "--initial-cluster has default=http://localhost:1 but missing from --initial-advertise-peer-urls=http://localhost:2380 \
@@ -35,18 +39,28 @@ fn initial_cluster_must_list_this_member() {
                 default=http://localhost:2380,default=http://localhost:2381";
     assert_eq!(fault(&[two, "--initial-cluster=default=http://localhost:2380"]), text);
     // A joining member's URLs were registered by `member add`, so only its name is checked.
-    let joins = ["--initial-cluster-state=existing", "--initial-cluster=default=http://localhost:1"];
+    let joins =
+        ["--initial-cluster-state=existing", "--initial-cluster=default=http://localhost:1"];
     assert!(config_of(&joins).verify_bootstrap(no_resolver).is_ok());
 }
 
 #[test]
 fn differing_urls_are_resolved() {
-    let args = ["--initial-cluster=default=http://node1:2380", "--initial-advertise-peer-urls=http://10.0.0.1:2380"];
+    let args = [
+        "--initial-cluster=default=http://node1:2380",
+        "--initial-advertise-peer-urls=http://10.0.0.1:2380",
+    ];
     let config = config_of(&args);
     let resolver = |host: &str| match host {
         "node1:2380" => Ok(vec!["10.0.0.1:2380".to_owned()]),
         other => Err(format!("no {other}")),
     };
     assert!(config.verify_bootstrap(resolver).is_ok());
-    assert!(config.verify_bootstrap(no_resolver).unwrap_err().to_string().contains("(failed to resolve node1:2380)"));
+    assert!(
+        config
+            .verify_bootstrap(no_resolver)
+            .unwrap_err()
+            .to_string()
+            .contains("(failed to resolve node1:2380)")
+    );
 }

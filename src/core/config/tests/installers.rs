@@ -16,9 +16,16 @@ fn kubeadm_flags_are_accepted() {
     let args: Vec<&str> = args.split_whitespace().collect();
     let config = config_of(&args);
     assert_eq!(config.notices, []);
-    assert!(config.initial_corrupt_check && config.client_tls.client_cert_auth && config.peer_tls.client_cert_auth);
+    assert!(
+        config.initial_corrupt_check
+            && config.client_tls.client_cert_auth
+            && config.peer_tls.client_cert_auth
+    );
     assert_eq!(config.listen_client_urls.iter().map(|u| u.tls).collect::<Vec<_>>(), [true, true]);
-    assert_eq!(config.listen_metrics_urls[0].addr, ListenAddr::Tcp("127.0.0.1:2381".parse().unwrap()));
+    assert_eq!(
+        config.listen_metrics_urls[0].addr,
+        ListenAddr::Tcp("127.0.0.1:2381".parse().unwrap())
+    );
     assert_eq!(config.watch_progress_notify_interval, Duration::from_secs(5));
     assert_eq!(config.peer_tls.trusted_ca_file, Some("/etc/kubernetes/pki/etcd/ca.crt".into()));
     assert!(config.verify_bootstrap(no_resolver).is_ok());
@@ -62,7 +69,12 @@ socket-options:
   reuse-port: true
 ",
     );
-    assert!(config.initial_corrupt_check && config.socket_reuse_address && config.socket_reuse_port && config.log.json);
+    assert!(
+        config.initial_corrupt_check
+            && config.socket_reuse_address
+            && config.socket_reuse_port
+            && config.log.json
+    );
     assert_eq!(config.watch_progress_notify_interval, Duration::from_secs(5));
     assert_eq!(config.client_tls.key_file, Some("/tls/server-client.key".into()));
     assert_eq!(config.peer_tls.allowed_cns, ["node1", "node2"]);
@@ -96,10 +108,14 @@ fn deprecated_flags_are_accepted_with_a_notice() {
     ignored.dedup();
     let gone = "enable-v2 proxy-dial-timeout experimental-enable-lease-checkpoint vv snapshot";
     assert_eq!(ignored, gone.split(' ').collect::<Vec<_>>());
-    let no_effect = config.notices.iter().filter(|notice| notice.message == "flag has no effect in Bramble");
+    let no_effect =
+        config.notices.iter().filter(|notice| notice.message == "flag has no effect in Bramble");
     let no_effect: Vec<&str> = no_effect.map(|notice| notice.fields[0].1.as_str()).collect();
     assert_eq!(no_effect, ["max-snapshots", "proxy", "v2-deprecation"]);
-    assert_eq!(notice_fields(&config, "feature gate has no effect in Bramble"), ["PriorityRequest"]);
+    assert_eq!(
+        notice_fields(&config, "feature gate has no effect in Bramble"),
+        ["PriorityRequest"]
+    );
     assert_eq!(cause_of(&["--proxy=on"], &[]), {
         let why = "the v2 proxy has been removed from etcd: only off is accepted";
         ConfigErrorKind::Usage(format!("invalid value \"on\" for flag -proxy: {why}"))

@@ -18,9 +18,18 @@ fn strings(args: &[&str]) -> Vec<String> {
     args.iter().map(|arg| (*arg).to_owned()).collect()
 }
 
-fn read_as(program: Program, args: &[&str], env: &[(&str, &str)]) -> Result<Command, Box<ConfigError>> {
-    let env: Vec<(String, String)> = env.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
-    let reader = Reader { program, default_host: || Some([192, 168, 7, 9].into()), memory: || Some(512 << 20) };
+fn read_as(
+    program: Program,
+    args: &[&str],
+    env: &[(&str, &str)],
+) -> Result<Command, Box<ConfigError>> {
+    let env: Vec<(String, String)> =
+        env.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
+    let reader = Reader {
+        program,
+        default_host: || Some([192, 168, 7, 9].into()),
+        memory: || Some(512 << 20),
+    };
     reader.read(&strings(args), &env).map(|(command, _)| command)
 }
 
@@ -59,7 +68,12 @@ fn yaml_config(text: &str) -> Config {
 
 fn notice_fields(config: &Config, message: &str) -> Vec<String> {
     let about = |notice: &&Notice| notice.message == message;
-    config.notices.iter().filter(about).flat_map(|notice| notice.fields.iter().map(|(_, value)| value.clone())).collect()
+    config
+        .notices
+        .iter()
+        .filter(about)
+        .flat_map(|notice| notice.fields.iter().map(|(_, value)| value.clone()))
+        .collect()
 }
 
 fn no_resolver(host: &str) -> Result<Vec<String>, String> {

@@ -64,7 +64,9 @@ const FRAGMENTS: [&str; 40] = [
 fn random_flags_and_variables_never_panic() {
     let random = SimRandom::new(seed());
     for _ in 0..20_000 {
-        let word = |random: &SimRandom| (0..random.index(4)).map(|_| pick(random, &FRAGMENTS)).collect::<String>();
+        let word = |random: &SimRandom| {
+            (0..random.index(4)).map(|_| pick(random, &FRAGMENTS)).collect::<String>()
+        };
         let flag = |random: &SimRandom| FLAGS[random.index(FLAGS.len())].name;
         let mut args = Vec::new();
         for _ in 0..random.index(5) {
@@ -74,12 +76,16 @@ fn random_flags_and_variables_never_panic() {
                 _ => args.push(format!("-{}={}", flag(&random), word(&random))),
             }
         }
-        let args: Vec<&str> = args.iter().map(String::as_str).filter(|arg| !arg.contains("config-file")).collect();
+        let args: Vec<&str> =
+            args.iter().map(String::as_str).filter(|arg| !arg.contains("config-file")).collect();
         let key = table::variable(flag(&random));
         let value = word(&random);
-        let env = [(key.as_str(), value.as_str())].map(|(k, v)| if k == "ETCD_CONFIG_FILE" { ("ETCD_X", v) } else { (k, v) });
+        let env = [(key.as_str(), value.as_str())]
+            .map(|(k, v)| if k == "ETCD_CONFIG_FILE" { ("ETCD_X", v) } else { (k, v) });
         if let Err(refusal) = read_as(Program::Etcd, &args, &env) {
-            let (ConfigErrorKind::Usage(text) | ConfigErrorKind::Flags(text) | ConfigErrorKind::Conflict(text)) = refusal.cause;
+            let (ConfigErrorKind::Usage(text)
+            | ConfigErrorKind::Flags(text)
+            | ConfigErrorKind::Conflict(text)) = refusal.cause;
             assert!(!text.is_empty(), "{args:?} {env:?}");
         }
     }
@@ -95,7 +101,11 @@ fn random_files_never_panic() {
                 0 => text.push_str(FLAGS[random.index(FLAGS.len())].name),
                 1 => text.push_str(pick(
                     &random,
-                    &["client-transport-security:\n  ", "socket-options:", "discovery-config:\n client:\n  "],
+                    &[
+                        "client-transport-security:\n  ",
+                        "socket-options:",
+                        "discovery-config:\n client:\n  ",
+                    ],
                 )),
                 2 => text.push_str(pick(&random, &["\n", ": ", "\n  ", "\n- "])),
                 _ => text.push_str(pick(&random, &FRAGMENTS)),

@@ -28,7 +28,9 @@ fn sample(flag: &Flag) -> &'static str {
 
 fn raw_of(args: &[&str]) -> String {
     match flags::read(&strings(args)) {
-        Ok(flags::CommandLine::Flags { settings, positional: None, .. }) => format!("{:?}", flags::raw_args(&settings).unwrap()),
+        Ok(flags::CommandLine::Flags { settings, positional: None, .. }) => {
+            format!("{:?}", flags::raw_args(&settings).unwrap())
+        }
         other => panic!("{args:?}: {other:?}"),
     }
 }
@@ -43,14 +45,21 @@ fn every_flag_is_read_in_every_spelling() {
         assert_ne!(wanted, nothing, "{name}");
         assert_eq!(raw_of(&[&format!("-{name}={value}")]), wanted, "{name}");
         assert_eq!(raw_of(&[&format!("--{name}={value}"), "--"]), wanted, "{name}");
-        let repeated = raw_of(&[&format!("--{name}={}", second_sample(flag)), &format!("--{name}={value}")]);
+        let repeated =
+            raw_of(&[&format!("--{name}={}", second_sample(flag)), &format!("--{name}={value}")]);
         if ["backup-recipient", "backup-include"].contains(&name) {
-            assert_eq!(repeated, raw_of(&[&format!("--{name}={},{value}", second_sample(flag))]), "both count: {name}");
+            assert_eq!(
+                repeated,
+                raw_of(&[&format!("--{name}={},{value}", second_sample(flag))]),
+                "both count: {name}"
+            );
         } else {
             assert_eq!(repeated, wanted, "last wins: {name}");
         }
         if flag.form == Form::Bool {
-            for on in [vec![format!("--{name}")], vec![format!("-{name}")], vec![format!("--{name}=T")]] {
+            for on in
+                [vec![format!("--{name}")], vec![format!("-{name}")], vec![format!("--{name}=T")]]
+            {
                 let on: Vec<&str> = on.iter().map(String::as_str).collect();
                 assert_eq!(raw_of(&on), raw_of(&[&format!("--{name}=true")]), "{name}");
             }
@@ -87,7 +96,9 @@ fn every_flag_is_read_from_its_variable() {
 
 #[test]
 fn every_flag_is_read_from_a_file() {
-    for flag in FLAGS.iter().filter(|flag| !["version", "config-file", "discovery"].contains(&flag.name)) {
+    for flag in
+        FLAGS.iter().filter(|flag| !["version", "config-file", "discovery"].contains(&flag.name))
+    {
         let value = sample(flag);
         let value = match flag.form {
             Form::Bool | Form::Number => value.to_owned(),
@@ -96,7 +107,11 @@ fn every_flag_is_read_from_a_file() {
             Form::List => format!("[{value}]"),
         };
         let (block, key) = block_and_key(flag.name);
-        let text = if block.is_empty() { format!("{key}: {value}\n") } else { format!("{block}:\n  {key}: {value}\n") };
+        let text = if block.is_empty() {
+            format!("{key}: {value}\n")
+        } else {
+            format!("{block}:\n  {key}: {value}\n")
+        };
         let mut notices = Vec::new();
         let settings = file::parse("FILE", &text, &mut notices).unwrap();
         let wanted = raw_of(&[&format!("--{}={}", flag.name, sample(flag))]);

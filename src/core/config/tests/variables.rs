@@ -7,7 +7,10 @@ fn flag_conflicts_with_its_variable() {
     for (args, env) in [
         (["--name=y"], ("ETCD_NAME", "x")),
         (["--name=y"], ("ETCD_NAME", "")),
-        (["--watch-progress-notify-interval=5s"], ("ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL", "5s")),
+        (
+            ["--watch-progress-notify-interval=5s"],
+            ("ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL", "5s"),
+        ),
     ] {
         assert_eq!(cause_of(&args, &[env]), ConfigErrorKind::Conflict(env.0.into()));
     }
@@ -24,8 +27,14 @@ fn malformed_and_unknown_variables_are_reported() {
         ConfigErrorKind::Flags(text) => text,
         other => panic!("{other:?}"),
     };
-    assert_eq!(text(("ETCD_SNAPSHOT_COUNT", "x")), "invalid value \"x\" for ETCD_SNAPSHOT_COUNT: parse error");
-    assert_eq!(text(("ETCD_CLIENT_CERT_AUTH", "x")), "invalid value \"x\" for ETCD_CLIENT_CERT_AUTH: parse error");
+    assert_eq!(
+        text(("ETCD_SNAPSHOT_COUNT", "x")),
+        "invalid value \"x\" for ETCD_SNAPSHOT_COUNT: parse error"
+    );
+    assert_eq!(
+        text(("ETCD_CLIENT_CERT_AUTH", "x")),
+        "invalid value \"x\" for ETCD_CLIENT_CERT_AUTH: parse error"
+    );
     let env = [
         ("ETCD_FOO", "x"),
         ("ETCD_VERSION", "3"),
@@ -41,7 +50,10 @@ fn malformed_and_unknown_variables_are_reported() {
         notice_fields(&config, "unrecognized environment variable"),
         ["ETCD_DATA_DIR=", "ETCD_FOO=x", "ETCD_ROOT_PASSWORD=***"]
     );
-    assert_eq!(notice_fields(&config, "cannot set special environment variable"), ["ETCD_VERSION", "3"]);
+    assert_eq!(
+        notice_fields(&config, "cannot set special environment variable"),
+        ["ETCD_VERSION", "3"]
+    );
     assert!(!format!("{:?}", config.notices).contains("secret"));
 }
 

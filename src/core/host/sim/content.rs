@@ -65,7 +65,9 @@ impl Content {
     /// Whether the range overlaps an unsynced write.
     pub(super) fn is_dirty(&self, offset: u64, len: usize) -> bool {
         let overlaps = |dirty: &Dirty| match dirty {
-            Dirty::Write(at, data) => (*at as u64) < offset + len as u64 && offset < (at + data.len()) as u64,
+            Dirty::Write(at, data) => {
+                (*at as u64) < offset + len as u64 && offset < (at + data.len()) as u64
+            }
             Dirty::SetLen(_) => false,
         };
         self.dirty.iter().any(overlaps)
@@ -81,7 +83,11 @@ impl Content {
 
     /// Simulates a power cut that may also destroy each flash page with an unsynced write. The page
     /// then holds noise, zeros, ones or stale contents.
-    pub(super) fn lose_pages(&mut self, FlashPages { size, shift }: FlashPages, random: &SimRandom) {
+    pub(super) fn lose_pages(
+        &mut self,
+        FlashPages { size, shift }: FlashPages,
+        random: &SimRandom,
+    ) {
         let pages = |dirty: &Dirty| match dirty {
             Dirty::Write(at, data) => (at + shift) / size..(at + shift + data.len()).div_ceil(size),
             Dirty::SetLen(_) => 0..0,
@@ -90,7 +96,9 @@ impl Content {
         self.lose(random);
         for page in written.into_iter().filter(|_| random.below(3) > 0) {
             let kind = random.below(4);
-            for at in (page * size).saturating_sub(shift)..((page + 1) * size - shift).min(self.durable.len()) {
+            for at in (page * size).saturating_sub(shift)
+                ..((page + 1) * size - shift).min(self.durable.len())
+            {
                 self.durable[at] = match kind {
                     0 => random.next_u64().to_le_bytes()[0],
                     1 => 0,
@@ -108,7 +116,9 @@ impl Content {
         let lose_all = !keep_all && random.below(3) == 0;
         for dirty in std::mem::take(&mut self.dirty) {
             match dirty {
-                Dirty::SetLen(len) if keep_all || (!lose_all && random.below(2) == 0) => self.durable.resize(len, 0),
+                Dirty::SetLen(len) if keep_all || (!lose_all && random.below(2) == 0) => {
+                    self.durable.resize(len, 0)
+                }
                 Dirty::SetLen(_) => {}
                 Dirty::Write(at, data) => {
                     let mut from = 0;
@@ -119,7 +129,9 @@ impl Content {
                             _ if lose_all => {}
                             0..4 => put(&mut self.durable, at + from, &data[from..to]),
                             4 => {
-                                let torn = from + usize::try_from(random.below((to - from) as u64)).unwrap_or(0);
+                                let torn = from
+                                    + usize::try_from(random.below((to - from) as u64))
+                                        .unwrap_or(0);
                                 put(&mut self.durable, at + from, &data[from..torn]);
                             }
                             _ => {}

@@ -1,5 +1,5 @@
-//! A simulated disk that can lose, reorder and tear unsynced writes, destroy flash pages, fail syncs,
-//! fill up and stall.
+//! A simulated disk that can lose, reorder and tear unsynced writes, destroy flash pages, fail
+//! syncs, fill up and stall.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -112,7 +112,10 @@ impl Change {
     /// The directory whose sync makes the change durable.
     fn dir(&self) -> Option<&Path> {
         match self {
-            Change::MakeDir(path) | Change::Create(path, _) | Change::Rename(path, _) | Change::Remove(path) => path.parent(),
+            Change::MakeDir(path)
+            | Change::Create(path, _)
+            | Change::Rename(path, _)
+            | Change::Remove(path) => path.parent(),
         }
     }
 }
@@ -198,7 +201,10 @@ impl SimDisk {
 
     /// Returns an independent copy of the disk.
     pub fn fork(&self) -> SimDisk {
-        SimDisk(Arc::new(SharedDisk { state: Mutex::new(self.state().clone()), syncing: Condvar::new() }))
+        SimDisk(Arc::new(SharedDisk {
+            state: Mutex::new(self.state().clone()),
+            syncing: Condvar::new(),
+        }))
     }
 
     /// Returns the operation counts.
@@ -216,8 +222,8 @@ impl SimDisk {
         self.state().direct = direct;
     }
 
-    /// Lets a power cut destroy the whole flash pages that have unsynced writes, including their synced
-    /// contents. With `None`, it harms only the sectors being written.
+    /// Lets a power cut destroy the whole flash pages that have unsynced writes, including their
+    /// synced contents. With `None`, it harms only the sectors being written.
     pub fn set_flash_pages(&self, pages: Option<FlashPages>) {
         self.state().flash_pages = pages;
     }
@@ -303,7 +309,12 @@ impl SimDisk {
     /// Blocks until a sync is being held.
     pub fn await_held_sync(&self) {
         let state = self.state();
-        drop(self.0.syncing.wait_while(state, |state| state.held == 0).expect("another test thread panicked"));
+        drop(
+            self.0
+                .syncing
+                .wait_while(state, |state| state.held == 0)
+                .expect("another test thread panicked"),
+        );
     }
 
     /// Lets held syncs proceed.
@@ -414,7 +425,11 @@ impl Disk for SimDisk {
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state();
-        let missing: Vec<_> = path.ancestors().filter(|dir| !state.live.dirs.contains(*dir)).map(PathBuf::from).collect();
+        let missing: Vec<_> = path
+            .ancestors()
+            .filter(|dir| !state.live.dirs.contains(*dir))
+            .map(PathBuf::from)
+            .collect();
         missing.into_iter().rev().try_for_each(|dir| state.change_tree(Change::MakeDir(dir)))
     }
 
@@ -424,8 +439,15 @@ impl Disk for SimDisk {
         if !state.live.dirs.contains(dir) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let entries = state.live.files.keys().chain(&state.live.dirs).filter(|path| path.parent() == Some(dir));
-        let mut names: Vec<String> = entries.filter_map(|path| Some(path.file_name()?.to_string_lossy().into_owned())).collect();
+        let entries = state
+            .live
+            .files
+            .keys()
+            .chain(&state.live.dirs)
+            .filter(|path| path.parent() == Some(dir));
+        let mut names: Vec<String> = entries
+            .filter_map(|path| Some(path.file_name()?.to_string_lossy().into_owned()))
+            .collect();
         names.sort();
         Ok(names)
     }
@@ -454,7 +476,9 @@ impl Disk for SimDisk {
         if !state.count_sync() {
             return Err(io::Error::other("the sync failed"));
         }
-        let (now, later) = std::mem::take(&mut state.pending).into_iter().partition(|change| change.dir() == Some(dir));
+        let (now, later) = std::mem::take(&mut state.pending)
+            .into_iter()
+            .partition(|change| change.dir() == Some(dir));
         state.pending = later;
         let now: Vec<Change> = now;
         for change in &now {
@@ -486,7 +510,11 @@ struct SimFile {
 impl SimFile {
     fn state(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.disk.state();
-        if state.boot == self.boot { Ok(state) } else { Err(io::Error::other("this file was opened before the crash")) }
+        if state.boot == self.boot {
+            Ok(state)
+        } else {
+            Err(io::Error::other("this file was opened before the crash"))
+        }
     }
 
     /// Waits while syncs are held.
@@ -494,7 +522,12 @@ impl SimFile {
         if state.holding {
             state.held += 1;
             self.disk.0.syncing.notify_all();
-            state = self.disk.0.syncing.wait_while(state, |state| state.holding).expect("another test thread panicked");
+            state = self
+                .disk
+                .0
+                .syncing
+                .wait_while(state, |state| state.holding)
+                .expect("another test thread panicked");
             state.held -= 1;
         }
         state
@@ -550,7 +583,10 @@ impl File for SimFile {
         let state = self.state()?;
         state.alive()?;
         let at = usize::try_from(offset).map_err(io::Error::other)?;
-        let bytes = state.files[self.file].live.get(at..at + buf.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
+        let bytes = state.files[self.file]
+            .live
+            .get(at..at + buf.len())
+            .ok_or(io::ErrorKind::UnexpectedEof)?;
         buf.copy_from_slice(bytes);
         Ok(())
     }
@@ -572,7 +608,10 @@ impl File for SimFile {
         }
         let mut state = self.hold(state);
         state.counts.syncs += 1;
-        assert!(!state.files[self.file].is_dirty(offset, buf.len()), "a direct write overlaps unsynced data");
+        assert!(
+            !state.files[self.file].is_dirty(offset, buf.len()),
+            "a direct write overlaps unsynced data"
+        );
         if self.write(&mut state, buf, offset)? {
             return state.alive().map(|()| true);
         }

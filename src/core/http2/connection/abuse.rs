@@ -39,26 +39,36 @@ impl<H> Connection<H> {
         }
     }
 
-    /// Lets the client pause a request indefinitely without [`Connection::probe_stall`] reporting it.
+    /// Lets the client pause a request indefinitely without [`Connection::probe_stall`] reporting
+    /// it.
     pub(crate) fn allow_idle(&mut self, id: StreamId) {
         self.streams[id.slot].may_idle = true;
     }
 
     /// Whether the client held up a transfer at this call and at the previous one, and has moved
-    /// fewer than `min_bytes` in between. The transfer is a response that lacks flow-control window,
-    /// an incomplete frame or header block, or an incomplete request that may not idle.
+    /// fewer than `min_bytes` in between. The transfer is a response that lacks flow-control
+    /// window, an incomplete frame or header block, or an incomplete request that may not idle.
     ///
-    /// While the socket is full, windows are ignored: the client cannot return what it has not seen.
+    /// While the socket is full, windows are ignored: the client cannot return what it has not
+    /// seen.
     pub(crate) fn probe_stall(&mut self, is_socket_full: bool, min_bytes: u64) -> bool {
         let awaits_window = !self.window_waiters.is_empty() && !is_socket_full;
         let in_frame = self.block.is_some() || !self.partial.is_empty();
-        let before = std::mem::replace(&mut self.probe, Probe { awaits_window, in_frame, ..Probe::default() });
+        let before = std::mem::replace(
+            &mut self.probe,
+            Probe { awaits_window, in_frame, ..Probe::default() },
+        );
         let mut sent = before.sent_by_freed;
         let mut has_stalled = false;
         let mut awaits_input = before.in_frame && in_frame;
         for (_, stream) in &mut self.streams {
-            let is_blocked = stream.is_blocked && stream.send_window <= 0 && !stream.is_send_closed() && !is_socket_full;
-            has_stalled |= std::mem::replace(&mut stream.was_blocked, is_blocked) && is_blocked && stream.sent < min_bytes;
+            let is_blocked = stream.is_blocked
+                && stream.send_window <= 0
+                && !stream.is_send_closed()
+                && !is_socket_full;
+            has_stalled |= std::mem::replace(&mut stream.was_blocked, is_blocked)
+                && is_blocked
+                && stream.sent < min_bytes;
             sent += std::mem::take(&mut stream.sent);
             // A request without window is waiting for the server.
             let is_open = !stream.is_remote_closed && stream.reset.is_none();

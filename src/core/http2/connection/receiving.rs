@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use super::abuse::KEPT_STREAMS;
-use super::{Connection, ConnectionError, MAX_WINDOW, Outcome, PartialBlock, Phase, Request, SHUTDOWN_PING, connection_error};
+use super::{
+    Connection, ConnectionError, MAX_WINDOW, Outcome, PartialBlock, Phase, Request, SHUTDOWN_PING,
+    connection_error,
+};
 use crate::http2::PREFACE;
 use crate::http2::frame::{self, FrameHeader, MAX_FRAME_SIZE, Reason, flag, kind, setting, u32_at};
 use crate::http2::headers::{HeadersBuilder, HeadersResult, RequestHeaders};
@@ -33,7 +36,8 @@ impl<H> Connection<H> {
         while !bytes.is_empty() {
             if self.partial.is_empty()
                 && let Some(header) = parse_frame_header(bytes)?
-                && let Some((payload, rest)) = bytes[frame::HEADER_LEN..].split_at_checked(header.length)
+                && let Some((payload, rest)) =
+                    bytes[frame::HEADER_LEN..].split_at_checked(header.length)
             {
                 self.handle_frame(header, payload)?;
                 bytes = rest;
@@ -47,8 +51,8 @@ impl<H> Connection<H> {
             let count = bytes.len().min(wanted - self.partial.len());
             self.partial.extend_from_slice(&bytes[..count]);
             bytes = &bytes[count..];
-            if let Some(header) =
-                parse_frame_header(&self.partial)?.filter(|header| self.partial.len() == frame::HEADER_LEN + header.length)
+            if let Some(header) = parse_frame_header(&self.partial)?
+                .filter(|header| self.partial.len() == frame::HEADER_LEN + header.length)
             {
                 let whole = std::mem::take(&mut self.partial);
                 self.handle_frame(header, &whole[frame::HEADER_LEN..])?;
@@ -59,9 +63,14 @@ impl<H> Connection<H> {
 
     fn handle_frame(&mut self, header: FrameHeader, payload: &[u8]) -> Outcome {
         if self.block.is_some() && header.kind != kind::CONTINUATION {
-            return connection_error(Reason::PROTOCOL_ERROR, "header block interrupted by another frame");
+            return connection_error(
+                Reason::PROTOCOL_ERROR,
+                "header block interrupted by another frame",
+            );
         }
-        if !std::mem::replace(&mut self.has_settings, true) && (header.kind != kind::SETTINGS || header.has(flag::ACK)) {
+        if !std::mem::replace(&mut self.has_settings, true)
+            && (header.kind != kind::SETTINGS || header.has(flag::ACK))
+        {
             return connection_error(Reason::PROTOCOL_ERROR, "the first frame is not SETTINGS");
         }
         match header.kind {
@@ -70,7 +79,9 @@ impl<H> Connection<H> {
             kind::PRIORITY => self.handle_priority(header, payload),
             kind::RST_STREAM => self.handle_rst_stream(header, payload),
             kind::SETTINGS => self.handle_settings(header, payload),
-            kind::PUSH_PROMISE => connection_error(Reason::PROTOCOL_ERROR, "PUSH_PROMISE from a client"),
+            kind::PUSH_PROMISE => {
+                connection_error(Reason::PROTOCOL_ERROR, "PUSH_PROMISE from a client")
+            }
             kind::PING => self.handle_ping(header, payload),
             kind::GOAWAY => self.handle_go_away(header, payload),
             kind::WINDOW_UPDATE => self.handle_window_update(header, payload),
@@ -91,7 +102,10 @@ impl<H> Connection<H> {
         let length = payload.len() as u32;
         self.receive_window -= i64::from(length);
         if self.receive_window < 0 {
-            return connection_error(Reason::FLOW_CONTROL_ERROR, "DATA exceeds the connection flow-control window");
+            return connection_error(
+                Reason::FLOW_CONTROL_ERROR,
+                "DATA exceeds the connection flow-control window",
+            );
         }
         let Some(slot) = self.open_streams.get(number) else {
             // The frame may have been in flight when the stream closed.
@@ -105,8 +119,11 @@ impl<H> Connection<H> {
         } else if stream.receive_window + stream.window_slack < 0 && self.enforces_stream_window {
             Some(Reason::FLOW_CONTROL_ERROR)
         } else {
-            stream.content_remaining = stream.content_remaining.map(|left| left.wrapping_sub(data.len() as u64));
-            let is_wrong = stream.content_remaining.is_some_and(|left| left > i64::MAX as u64 || (ends && left > 0));
+            stream.content_remaining =
+                stream.content_remaining.map(|left| left.wrapping_sub(data.len() as u64));
+            let is_wrong = stream
+                .content_remaining
+                .is_some_and(|left| left > i64::MAX as u64 || (ends && left > 0));
             is_wrong.then_some(Reason::PROTOCOL_ERROR)
         };
         if let Some(reason) = reason {
@@ -127,12 +144,18 @@ impl<H> Connection<H> {
     fn handle_headers(&mut self, header: FrameHeader, payload: &[u8]) -> Outcome {
         let number = header.stream;
         if number.is_multiple_of(2) {
-            return connection_error(Reason::PROTOCOL_ERROR, "HEADERS with an even stream identifier");
+            return connection_error(
+                Reason::PROTOCOL_ERROR,
+                "HEADERS with an even stream identifier",
+            );
         }
         let mut bytes = unpadded(header, payload)?;
         if header.has(flag::PRIORITY) {
             let Some((priority, rest)) = bytes.split_at_checked(5) else {
-                return connection_error(Reason::FRAME_SIZE_ERROR, "HEADERS frame too short for its priority");
+                return connection_error(
+                    Reason::FRAME_SIZE_ERROR,
+                    "HEADERS frame too short for its priority",
+                );
             };
             if u32_at(priority, 0) & 0x7fff_ffff == number {
                 return connection_error(Reason::PROTOCOL_ERROR, "stream depends on itself");
@@ -143,7 +166,12 @@ impl<H> Connection<H> {
         if header.has(flag::END_HEADERS) {
             return self.handle_header_block(number, ends_stream, bytes);
         }
-        self.block = Some(PartialBlock { stream: number, ends_stream, bytes: bytes.to_vec(), continuations: 0 });
+        self.block = Some(PartialBlock {
+            stream: number,
+            ends_stream,
+            bytes: bytes.to_vec(),
+            continuations: 0,
+        });
         Ok(())
     }
 
@@ -176,11 +204,16 @@ impl<H> Connection<H> {
         if matches!(self.phase, Phase::Draining(last) if number > last) {
             return Ok(());
         }
-        let slot = self.streams.insert(Stream::new(number, self.settings.stream_window, self.initial_window));
+        let slot = self.streams.insert(Stream::new(
+            number,
+            self.settings.stream_window,
+            self.initial_window,
+        ));
         if !self.enforces_stream_window {
             // A client may take window for a frame, acknowledge SETTINGS on another thread, and
             // only then write the frame. Go's net/http does.
-            self.streams[slot].window_slack = i64::from(self.widest_stream_window - self.settings.stream_window);
+            self.streams[slot].window_slack =
+                i64::from(self.widest_stream_window - self.settings.stream_window);
         }
         self.had_burst |= slot >= KEPT_STREAMS;
         self.open_streams.push(number, slot);
@@ -214,8 +247,13 @@ impl<H> Connection<H> {
 
     /// Decodes request headers through the cache. A block decodes to the same fields while the
     /// dynamic table is unchanged, and most clients repeat a few blocks.
-    fn decode_headers(&mut self, block: &[u8]) -> Result<Result<Arc<RequestHeaders>, HeadersResult>, ConnectionError> {
-        if let Some((_, head)) = self.header_cache.iter().find(|(header_cache, _)| **header_cache == *block) {
+    fn decode_headers(
+        &mut self,
+        block: &[u8],
+    ) -> Result<Result<Arc<RequestHeaders>, HeadersResult>, ConnectionError> {
+        if let Some((_, head)) =
+            self.header_cache.iter().find(|(header_cache, _)| **header_cache == *block)
+        {
             return Ok(Ok(head.clone()));
         }
         let mut reader = HeadersBuilder::new(self.settings.max_header_list_size as usize);
@@ -238,7 +276,11 @@ impl<H> Connection<H> {
         let Some(slot) = self.open_streams.get(number) else {
             // Trailers may have been in flight when the stream closed. Ignoring a new request here
             // would leave the client waiting forever, so that is an error (RFC 9113 §5.1.1).
-            return if is_pseudo { connection_error(Reason::PROTOCOL_ERROR, "request on a closed stream") } else { Ok(()) };
+            return if is_pseudo {
+                connection_error(Reason::PROTOCOL_ERROR, "request on a closed stream")
+            } else {
+                Ok(())
+            };
         };
         let stream = &mut self.streams[slot];
         if stream.is_remote_closed {
@@ -259,7 +301,10 @@ impl<H> Connection<H> {
         if table_changed != Ok(false) {
             self.header_cache.clear();
         }
-        table_changed.map_err(|_| ConnectionError { reason: Reason::COMPRESSION_ERROR, why: "HPACK decoding failed" })
+        table_changed.map_err(|_| ConnectionError {
+            reason: Reason::COMPRESSION_ERROR,
+            why: "HPACK decoding failed",
+        })
     }
 
     fn handle_priority(&mut self, header: FrameHeader, payload: &[u8]) -> Outcome {
@@ -311,10 +356,16 @@ impl<H> Connection<H> {
             match u16::from_be_bytes([pair[0], pair[1]]) {
                 setting::HEADER_TABLE_SIZE => self.encoder.set_max_size(value as usize),
                 setting::ENABLE_PUSH if value > 1 => {
-                    return connection_error(Reason::PROTOCOL_ERROR, "SETTINGS_ENABLE_PUSH must be 0 or 1");
+                    return connection_error(
+                        Reason::PROTOCOL_ERROR,
+                        "SETTINGS_ENABLE_PUSH must be 0 or 1",
+                    );
                 }
                 setting::INITIAL_WINDOW_SIZE if i64::from(value) > MAX_WINDOW => {
-                    return connection_error(Reason::FLOW_CONTROL_ERROR, "flow-control window exceeds 2^31 - 1");
+                    return connection_error(
+                        Reason::FLOW_CONTROL_ERROR,
+                        "flow-control window exceeds 2^31 - 1",
+                    );
                 }
                 // The last value in the frame wins (RFC 9113 §6.5.3).
                 setting::INITIAL_WINDOW_SIZE => window = i64::from(value),
@@ -322,7 +373,12 @@ impl<H> Connection<H> {
                     // Accept a larger limit but do not use it: larger frames would delay other
                     // streams.
                     MAX_FRAME_SIZE..0x100_0000 => {}
-                    _ => return connection_error(Reason::PROTOCOL_ERROR, "SETTINGS_MAX_FRAME_SIZE must be 2^14 to 2^24 - 1"),
+                    _ => {
+                        return connection_error(
+                            Reason::PROTOCOL_ERROR,
+                            "SETTINGS_MAX_FRAME_SIZE must be 2^14 to 2^24 - 1",
+                        );
+                    }
                 },
                 _ => {}
             }
@@ -330,14 +386,19 @@ impl<H> Connection<H> {
         if window != self.initial_window {
             self.set_initial_window(window)?;
         }
-        self.outgoing.put(&FrameHeader { length: 0, kind: kind::SETTINGS, flags: flag::ACK, stream: 0 }.bytes());
+        self.outgoing.put(
+            &FrameHeader { length: 0, kind: kind::SETTINGS, flags: flag::ACK, stream: 0 }.bytes(),
+        );
         Ok(())
     }
 
     /// Applies a new SETTINGS_INITIAL_WINDOW_SIZE, also to open streams (RFC 9113 §6.9.2).
     fn set_initial_window(&mut self, window: i64) -> Outcome {
         if !self.window_changes.allows() {
-            return connection_error(Reason::ENHANCE_YOUR_CALM, "too many SETTINGS_INITIAL_WINDOW_SIZE changes");
+            return connection_error(
+                Reason::ENHANCE_YOUR_CALM,
+                "too many SETTINGS_INITIAL_WINDOW_SIZE changes",
+            );
         }
         let more = window - self.initial_window;
         self.initial_window = window;
@@ -350,7 +411,10 @@ impl<H> Connection<H> {
             }
         }
         if widest > MAX_WINDOW {
-            return connection_error(Reason::FLOW_CONTROL_ERROR, "flow-control window exceeds 2^31 - 1");
+            return connection_error(
+                Reason::FLOW_CONTROL_ERROR,
+                "flow-control window exceeds 2^31 - 1",
+            );
         }
         Ok(())
     }
@@ -385,16 +449,25 @@ impl<H> Connection<H> {
 
     fn handle_window_update(&mut self, header: FrameHeader, payload: &[u8]) -> Outcome {
         if payload.len() != 4 {
-            return connection_error(Reason::FRAME_SIZE_ERROR, "WINDOW_UPDATE with an invalid length");
+            return connection_error(
+                Reason::FRAME_SIZE_ERROR,
+                "WINDOW_UPDATE with an invalid length",
+            );
         }
         let more = i64::from(u32_at(payload, 0) & 0x7fff_ffff);
         if header.stream == 0 {
             self.send_window += more;
             if more == 0 {
-                return connection_error(Reason::PROTOCOL_ERROR, "WINDOW_UPDATE with a zero increment");
+                return connection_error(
+                    Reason::PROTOCOL_ERROR,
+                    "WINDOW_UPDATE with a zero increment",
+                );
             }
             if self.send_window > MAX_WINDOW {
-                return connection_error(Reason::FLOW_CONTROL_ERROR, "flow-control window exceeds 2^31 - 1");
+                return connection_error(
+                    Reason::FLOW_CONTROL_ERROR,
+                    "flow-control window exceeds 2^31 - 1",
+                );
             }
             self.grant_next_turn();
             return Ok(());
@@ -416,8 +489,14 @@ impl<H> Connection<H> {
     /// Returns the frame's stream identifier, if the client has opened that stream. Any other is a
     /// connection error (RFC 9113 §5.1).
     fn non_idle_stream(&self, header: FrameHeader) -> Result<u32, ConnectionError> {
-        if header.stream == 0 || header.stream.is_multiple_of(2) || header.stream > self.last_stream_id {
-            return Err(ConnectionError { reason: Reason::PROTOCOL_ERROR, why: "frame on a stream that was never opened" });
+        if header.stream == 0
+            || header.stream.is_multiple_of(2)
+            || header.stream > self.last_stream_id
+        {
+            return Err(ConnectionError {
+                reason: Reason::PROTOCOL_ERROR,
+                why: "frame on a stream that was never opened",
+            });
         }
         Ok(header.stream)
     }
@@ -434,21 +513,32 @@ impl<H> Connection<H> {
 
 /// Parses the frame header, if `bytes` contains all of it. An oversized frame is rejected here,
 /// before its payload is buffered (RFC 9113 §4.2).
-pub(in crate::http2) fn parse_frame_header(bytes: &[u8]) -> Result<Option<FrameHeader>, ConnectionError> {
+pub(in crate::http2) fn parse_frame_header(
+    bytes: &[u8],
+) -> Result<Option<FrameHeader>, ConnectionError> {
     let header = (bytes.len() >= frame::HEADER_LEN).then(|| FrameHeader::read(bytes));
     match header {
-        Some(header) if header.length > MAX_FRAME_SIZE => {
-            Err(ConnectionError { reason: Reason::FRAME_SIZE_ERROR, why: "frame larger than 16384 bytes" })
-        }
+        Some(header) if header.length > MAX_FRAME_SIZE => Err(ConnectionError {
+            reason: Reason::FRAME_SIZE_ERROR,
+            why: "frame larger than 16384 bytes",
+        }),
         header => Ok(header),
     }
 }
 
 /// A frame's payload without its padding.
-pub(in crate::http2) fn unpadded(header: FrameHeader, payload: &[u8]) -> Result<&[u8], ConnectionError> {
+pub(in crate::http2) fn unpadded(
+    header: FrameHeader,
+    payload: &[u8],
+) -> Result<&[u8], ConnectionError> {
     if !header.has(flag::PADDED) {
         return Ok(payload);
     }
-    let cut = payload.split_first().and_then(|(&padding, rest)| rest.get(..rest.len().checked_sub(usize::from(padding))?));
-    cut.ok_or(ConnectionError { reason: Reason::PROTOCOL_ERROR, why: "padding exceeds the frame payload" })
+    let cut = payload
+        .split_first()
+        .and_then(|(&padding, rest)| rest.get(..rest.len().checked_sub(usize::from(padding))?));
+    cut.ok_or(ConnectionError {
+        reason: Reason::PROTOCOL_ERROR,
+        why: "padding exceeds the frame payload",
+    })
 }

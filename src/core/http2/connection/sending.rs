@@ -11,7 +11,12 @@ use crate::http2::stream::{StreamId, register_waker};
 impl<H> Connection<H> {
     /// Waits for flow-control window, and returns how many of the `wanted` bytes may be sent. The
     /// window is not reserved, so the caller must send them immediately.
-    pub fn poll_capacity(&mut self, id: StreamId, wanted: usize, cx: &Context<'_>) -> Poll<Result<usize, Reason>> {
+    pub fn poll_capacity(
+        &mut self,
+        id: StreamId,
+        wanted: usize,
+        cx: &Context<'_>,
+    ) -> Poll<Result<usize, Reason>> {
         let stream = &mut self.streams[id.slot];
         if let Some(reason) = stream.reset {
             return Poll::Ready(Err(reason));
@@ -22,7 +27,8 @@ impl<H> Connection<H> {
         stream.is_blocked = !(is_next && stream.send_window > 0 && self.send_window > 0);
         if !stream.is_blocked {
             self.turn = None;
-            let capacity = usize::try_from(stream.send_window.min(self.send_window)).unwrap_or(usize::MAX);
+            let capacity =
+                usize::try_from(stream.send_window.min(self.send_window)).unwrap_or(usize::MAX);
             return Poll::Ready(Ok(capacity.min(wanted)));
         }
         register_waker(&mut stream.writer, cx);
@@ -70,7 +76,11 @@ impl<H> Connection<H> {
     }
 
     /// Sends trailers, which end the response.
-    pub fn send_trailers<'a>(&mut self, id: StreamId, fields: impl IntoIterator<Item = (&'a [u8], &'a [u8], bool)>) {
+    pub fn send_trailers<'a>(
+        &mut self,
+        id: StreamId,
+        fields: impl IntoIterator<Item = (&'a [u8], &'a [u8], bool)>,
+    ) {
         self.send_block(id, None, fields, true);
     }
 
@@ -125,7 +135,14 @@ impl<H> Connection<H> {
     ///
     /// # Panics
     /// If they exceed the window that [`Connection::poll_capacity`] returned.
-    pub fn send_data(&mut self, id: StreamId, prefix: &[u8], mut body: Bytes, held: Option<H>, ends: bool) {
+    pub fn send_data(
+        &mut self,
+        id: StreamId,
+        prefix: &[u8],
+        mut body: Bytes,
+        held: Option<H>,
+        ends: bool,
+    ) {
         let stream = &mut self.streams[id.slot];
         if stream.is_send_closed() {
             return;
@@ -135,14 +152,19 @@ impl<H> Connection<H> {
         stream.send_window -= length;
         self.send_window -= length;
         stream.sent += left as u64;
-        assert!(left == 0 || (stream.send_window >= 0 && self.send_window >= 0), "DATA exceeds the send window");
+        assert!(
+            left == 0 || (stream.send_window >= 0 && self.send_window >= 0),
+            "DATA exceeds the send window"
+        );
         stream.is_local_closed = ends;
         let mut prefix = Some(prefix);
         loop {
             let now = left.min(MAX_FRAME_SIZE);
             left -= now;
             let flags = if ends && left == 0 { flag::END_STREAM } else { 0 };
-            self.outgoing.put(&FrameHeader { length: now, kind: kind::DATA, flags, stream: id.number }.bytes());
+            self.outgoing.put(
+                &FrameHeader { length: now, kind: kind::DATA, flags, stream: id.number }.bytes(),
+            );
             let first = prefix.take().unwrap_or_default();
             self.outgoing.put(first);
             self.outgoing.put_body(body.split_to(now - first.len()));
@@ -182,12 +204,14 @@ impl<H> Connection<H> {
     }
 
     pub(super) fn put_window_update(&mut self, stream: u32, more: u32) {
-        self.outgoing.put(&FrameHeader { length: 4, kind: kind::WINDOW_UPDATE, flags: 0, stream }.bytes());
+        self.outgoing
+            .put(&FrameHeader { length: 4, kind: kind::WINDOW_UPDATE, flags: 0, stream }.bytes());
         self.outgoing.put(&more.to_be_bytes());
     }
 
     pub(super) fn put_reset(&mut self, stream: u32, reason: Reason) {
-        self.outgoing.put(&FrameHeader { length: 4, kind: kind::RST_STREAM, flags: 0, stream }.bytes());
+        self.outgoing
+            .put(&FrameHeader { length: 4, kind: kind::RST_STREAM, flags: 0, stream }.bytes());
         self.outgoing.put(&reason.0.to_be_bytes());
     }
 
@@ -197,7 +221,10 @@ impl<H> Connection<H> {
     }
 
     pub(super) fn put_go_away(&mut self, last: u32, reason: Reason, debug_data: &[u8]) {
-        self.outgoing.put(&FrameHeader { length: 8 + debug_data.len(), kind: kind::GOAWAY, flags: 0, stream: 0 }.bytes());
+        self.outgoing.put(
+            &FrameHeader { length: 8 + debug_data.len(), kind: kind::GOAWAY, flags: 0, stream: 0 }
+                .bytes(),
+        );
         self.outgoing.put(&last.to_be_bytes());
         self.outgoing.put(&reason.0.to_be_bytes());
         self.outgoing.put(debug_data);

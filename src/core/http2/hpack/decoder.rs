@@ -97,6 +97,10 @@ impl Cursor<'_> {
         let length = self.integer(7)?;
         let (text, rest) = self.0.split_at_checked(length).ok_or(Malformed)?;
         self.0 = rest;
-        if is_huffman { huffman::decode(text).map(Bytes::from).ok_or(Malformed) } else { Ok(Bytes::copy_from_slice(text)) }
+        if is_huffman {
+            huffman::decode(text).map(Bytes::from).ok_or(Malformed)
+        } else {
+            Ok(Bytes::copy_from_slice(text))
+        }
     }
 }

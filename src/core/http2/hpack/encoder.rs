@@ -64,7 +64,10 @@ impl Encoder {
         }
         put_string(block, value);
         if should_index {
-            self.table.insert(Field { name: Bytes::copy_from_slice(name), value: Bytes::copy_from_slice(value) });
+            self.table.insert(Field {
+                name: Bytes::copy_from_slice(name),
+                value: Bytes::copy_from_slice(value),
+            });
         }
     }
 }

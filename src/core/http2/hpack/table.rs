@@ -94,7 +94,9 @@ const STATIC: [(&str, &str); 61] = [
 /// Searches the static table. Returns the index of an exact match and the index of a name match.
 pub fn find_static(name: &[u8], value: &[u8]) -> (Option<usize>, Option<usize>) {
     let named = STATIC.iter().position(|(known, _)| known.as_bytes() == name);
-    let whole = STATIC.iter().position(|(known, text)| known.as_bytes() == name && text.as_bytes() == value);
+    let whole = STATIC
+        .iter()
+        .position(|(known, text)| known.as_bytes() == name && text.as_bytes() == value);
     (whole.map(|at| at + 1), named.map(|at| at + 1))
 }
 
@@ -115,9 +117,10 @@ impl Table {
     pub fn get(&self, index: usize) -> Option<Field> {
         let at = index.checked_sub(1)?;
         match STATIC.get(at) {
-            Some((name, value)) => {
-                Some(Field { name: Bytes::from_static(name.as_bytes()), value: Bytes::from_static(value.as_bytes()) })
-            }
+            Some((name, value)) => Some(Field {
+                name: Bytes::from_static(name.as_bytes()),
+                value: Bytes::from_static(value.as_bytes()),
+            }),
             None => self.fields.get(at - STATIC.len()).cloned(),
         }
     }

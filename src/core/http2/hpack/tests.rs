@@ -4,7 +4,10 @@ use super::*;
 fn fields(decoder: &mut Decoder, block: &[u8]) -> Result<Vec<(String, String)>, Malformed> {
     let mut fields = Vec::new();
     decoder.decode(block, |field| {
-        fields.push((String::from_utf8(field.name.to_vec()).unwrap(), String::from_utf8(field.value.to_vec()).unwrap()));
+        fields.push((
+            String::from_utf8(field.name.to_vec()).unwrap(),
+            String::from_utf8(field.value.to_vec()).unwrap(),
+        ));
     })?;
     Ok(fields)
 }
@@ -14,14 +17,23 @@ fn owned(fields: &[(&str, &str)]) -> Vec<(String, String)> {
 }
 
 fn hex(text: &str) -> Vec<u8> {
-    let digits: Vec<u8> = text.bytes().filter_map(|digit| (digit as char).to_digit(16)).map(|digit| digit as u8).collect();
+    let digits: Vec<u8> = text
+        .bytes()
+        .filter_map(|digit| (digit as char).to_digit(16))
+        .map(|digit| digit as u8)
+        .collect();
     digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect()
 }
 
 /// RFC 7541, C.3 and C.4: three requests on one connection, without and with Huffman coding.
 #[test]
 fn rfc_requests_decode() {
-    let first = [(":method", "GET"), (":scheme", "http"), (":path", "/"), (":authority", "www.example.com")];
+    let first = [
+        (":method", "GET"),
+        (":scheme", "http"),
+        (":path", "/"),
+        (":authority", "www.example.com"),
+    ];
     let second = [&first[..], &[("cache-control", "no-cache")]].concat();
     let third = [
         (":method", "GET"),
@@ -36,14 +48,22 @@ fn rfc_requests_decode() {
             "828684be58086e6f2d6361636865",
             "828785bf400a637573746f6d2d6b65790c637573746f6d2d76616c7565",
         ],
-        ["828684418cf1e3c2e5f23a6ba0ab90f4ff", "828684be5886a8eb10649cbf", "828785bf408825a849e95ba97d7f8925a849e95bb8e8b4bf"],
+        [
+            "828684418cf1e3c2e5f23a6ba0ab90f4ff",
+            "828684be5886a8eb10649cbf",
+            "828785bf408825a849e95ba97d7f8925a849e95bb8e8b4bf",
+        ],
     ] {
         let mut decoder = Decoder::new();
         assert_eq!(fields(&mut decoder, &hex(blocks[0])), Ok(owned(&first)));
         assert_eq!(fields(&mut decoder, &hex(blocks[1])), Ok(owned(&second)));
         assert_eq!(fields(&mut decoder, &hex(blocks[2])), Ok(owned(&third)));
         assert_eq!(fields(&mut decoder, &hex("828684c0")), Ok(owned(&first)));
-        assert_eq!(decoder.decode(&hex("828684c0"), |_| {}), Ok(false), "the dynamic table is unchanged");
+        assert_eq!(
+            decoder.decode(&hex("828684c0"), |_| {}),
+            Ok(false),
+            "the dynamic table is unchanged"
+        );
         assert_eq!(decoder.decode(&hex("828684400161016282"), |_| {}), Ok(true));
     }
 }
@@ -62,7 +82,11 @@ fn malformed_blocks_are_rejected() {
     ] {
         assert_eq!(fields(&mut Decoder::new(), &hex(block)), Err(Malformed), "{why}");
     }
-    assert_eq!(fields(&mut Decoder::new(), &hex("3fe11f82")), Ok(owned(&[(":method", "GET")])), "a size of 4096 is the bound");
+    assert_eq!(
+        fields(&mut Decoder::new(), &hex("3fe11f82")),
+        Ok(owned(&[(":method", "GET")])),
+        "a size of 4096 is the bound"
+    );
 }
 
 #[test]
@@ -78,8 +102,12 @@ fn repeated_fields_are_indexed() {
         encoder.field(&mut block, b"grpc-message", b"why", false);
         block
     };
-    let expected =
-        owned(&[(":status", "200"), ("content-type", "application/grpc"), ("grpc-status", "0"), ("grpc-message", "why")]);
+    let expected = owned(&[
+        (":status", "200"),
+        ("content-type", "application/grpc"),
+        ("grpc-status", "0"),
+        ("grpc-message", "why"),
+    ]);
     let lengths: Vec<usize> = (0..3)
         .map(|_| {
             let block = send(&mut encoder);

@@ -12,10 +12,13 @@ use crate::error::Fault;
 use crate::host::crc32c;
 use crate::mvcc::{Revision, RowFields};
 use crate::raft::HardState;
-use crate::server::offline::{CheckpointBuilder, InitialState, LogStart, MemberBuilder, StagedMember};
+use crate::server::offline::{
+    CheckpointBuilder, InitialState, LogStart, MemberBuilder, StagedMember,
+};
 
 impl Source {
-    /// Builds and verifies the files that replace `db`, with WAL number `wal_number` under `wal_root`. Also returns warnings.
+    /// Builds and verifies the files that replace `db`, with WAL number `wal_number` under
+    /// `wal_root`. Also returns warnings.
     pub(super) fn stage(
         &self,
         db: &Path,
@@ -32,10 +35,17 @@ impl Source {
         let Imported { state, warnings } = imported.map_err(|fault| self.in_db(&fault))?;
         self.verify_rows(&mut checkpoint, &state, progress)?;
         let start = if plan.is_fresh_restore {
-            // Other members may have been restored by Bramble from the same snapshot, and must arrive at the same position.
+            // Other members may have been restored by Bramble from the same snapshot, and must
+            // arrive at the same position.
             LogStart::of_new_cluster(&state, log.identity, wal_number)
         } else {
-            LogStart { identity: log.identity, applied: plan.base, kept: plan.kept, wal_number, hard_state: self.hard_state() }
+            LogStart {
+                identity: log.identity,
+                applied: plan.base,
+                kept: plan.kept,
+                wal_number,
+                hard_state: self.hard_state(),
+            }
         };
         let staged = checkpoint.continue_with_log(state, start, wal_root).and_then(|mut member| {
             if !plan.is_fresh_restore {
@@ -51,9 +61,14 @@ impl Source {
     fn hard_state(&self) -> HardState {
         let stored = self.log.hard_state;
         let commit = self.plan.committed.index;
-        // etcd writes the hard state after the entries, so a crash can leave it a term behind. It has not voted in that term.
+        // etcd writes the hard state after the entries, so a crash can leave it a term behind. It
+        // has not voted in that term.
         let term = self.plan.last.term;
-        if term > stored.term { HardState { term, vote: None, commit } } else { HardState { commit, ..stored } }
+        if term > stored.term {
+            HardState { term, vote: None, commit }
+        } else {
+            HardState { commit, ..stored }
+        }
     }
 
     fn copy_log(&self, member: &mut MemberBuilder, progress: Progress<'_>) -> Result<(), Fault> {
@@ -65,11 +80,15 @@ impl Source {
             if request.id.index > plan.base.index {
                 done += bytes;
                 progress("Replaying the WAL", done, plan.tail_bytes);
-                if let Some(Ambiguity::IfDenied { strict, lenient }) = request.ambiguity(&self.rules)
+                if let Some(Ambiguity::IfDenied { strict, lenient }) =
+                    request.ambiguity(&self.rules)
                     && member.rejects(strict)?
                     && !member.rejects(lenient)?
                 {
-                    return Err(ambiguous(request.id, "is a transaction that exceeds its user's permissions"));
+                    return Err(ambiguous(
+                        request.id,
+                        "is a transaction that exceeds its user's permissions",
+                    ));
                 }
             }
             if plan.refused.contains(&request.id.index) {
@@ -80,7 +99,12 @@ impl Source {
     }
 
     /// Reads the rows of the source and of the checkpoint again, and compares them.
-    fn verify_rows(&self, checkpoint: &mut CheckpointBuilder, state: &InitialState, progress: Progress<'_>) -> Result<(), Fault> {
+    fn verify_rows(
+        &self,
+        checkpoint: &mut CheckpointBuilder,
+        state: &InitialState,
+        progress: Progress<'_>,
+    ) -> Result<(), Fault> {
         let leases: BTreeSet<i64> = state.leases.iter().map(|lease| lease.id.0).collect();
         let mut source = RowDigest::default();
         let mut copy = RowDigest::default();
@@ -101,7 +125,10 @@ impl Source {
     }
 
     /// Calls `visit(revision, row, encoded length)` for each row of the database.
-    pub(super) fn scan_rows(&self, visit: &mut dyn FnMut(Revision, &RowFields<'_>, usize)) -> Result<(), Fault> {
+    pub(super) fn scan_rows(
+        &self,
+        visit: &mut dyn FnMut(Revision, &RowFields<'_>, usize),
+    ) -> Result<(), Fault> {
         let scanned = self.database.scan(schema::KEY, &mut |key, value| {
             let (key, row) = schema::decode_row(key, value)?;
             // An empty row only carries the store's revision.
@@ -126,8 +153,18 @@ impl RowDigest {
     fn add(&mut self, revision: Revision, row: &RowFields<'_>, leases: &BTreeSet<i64>) {
         let RowFields { key, create_revision, mod_revision, version, value, lease } = *row;
         let lease = if leases.contains(&lease) { lease } else { 0 };
-        let numbers = [revision.main, revision.sub.into(), create_revision, mod_revision, version, lease, key.len() as i64];
+        let numbers = [
+            revision.main,
+            revision.sub.into(),
+            create_revision,
+            mod_revision,
+            version,
+            lease,
+            key.len() as i64,
+        ];
         self.rows += 1;
-        self.crc = [numbers.map(i64::to_le_bytes).as_flattened(), key, value].into_iter().fold(self.crc, crc32c::crc32c_append);
+        self.crc = [numbers.map(i64::to_le_bytes).as_flattened(), key, value]
+            .into_iter()
+            .fold(self.crc, crc32c::crc32c_append);
     }
 }

@@ -31,8 +31,14 @@ impl Version {
     /// If it is outside 3.4 to 3.7.
     pub fn of(database: &Database) -> Result<Version, Fault> {
         let unknown = |kind: &str, [major, minor, _]: [u32; 3]| {
-            let remedy = if [major, minor] < [3, 4] { "Upgrade etcd to 3.4 first" } else { "Use a newer Bramble" };
-            Fault::new(format!("it has {kind} version {major}.{minor}, and this release reads etcd 3.4 to 3.7. {remedy}"))
+            let remedy = if [major, minor] < [3, 4] {
+                "Upgrade etcd to 3.4 first"
+            } else {
+                "Use a newer Bramble"
+            };
+            Fault::new(format!(
+                "it has {kind} version {major}.{minor}, and this release reads etcd 3.4 to 3.7. {remedy}"
+            ))
         };
         let version = match schema::storage_version(database)? {
             Some([3, 7, _]) => Version::V3_7,
@@ -43,8 +49,11 @@ impl Version {
             None => Version::V3_4,
         };
         let Some(text) = database.get(CLUSTER, CLUSTER_VERSION)? else { return Ok(version) };
-        match schema::parse_version(&text).ok_or_else(|| corrupt("the cluster version is malformed"))? {
-            // etcd records its storage version some seconds after its first start. No member is older than the cluster.
+        match schema::parse_version(&text)
+            .ok_or_else(|| corrupt("the cluster version is malformed"))?
+        {
+            // etcd records its storage version some seconds after its first start. No member is
+            // older than the cluster.
             [3, 7, _] => Ok(Version::V3_7),
             [3, 6, _] => Ok(version.max(Version::V3_6)),
             // A new cluster has version 3.0 until all its members have started.
@@ -78,7 +87,11 @@ pub fn consistent_term(database: &Database) -> Result<Option<Term>, Fault> {
 }
 
 fn log_number(database: &Database, key: &[u8]) -> Result<Option<u64>, Fault> {
-    let parse = |value: Vec<u8>| value.try_into().ok().map(u64::from_be_bytes).filter(|number| *number <= MAX_LOG_NUMBER);
+    let parse = |value: Vec<u8>| {
+        value.try_into().ok().map(u64::from_be_bytes).filter(|number| *number <= MAX_LOG_NUMBER)
+    };
     let value = database.get(schema::META, key)?;
-    value.map(|value| parse(value).ok_or_else(|| corrupt("its position in the log is malformed"))).transpose()
+    value
+        .map(|value| parse(value).ok_or_else(|| corrupt("its position in the log is malformed")))
+        .transpose()
 }

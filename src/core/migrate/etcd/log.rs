@@ -1,7 +1,7 @@
 //! The Raft log and hard state that etcd's WAL describes.
 //!
-//! A later record can replace earlier entries, so one scan finds where the surviving entries are, and later passes read only
-//! those. No pass holds more than one entry in memory.
+//! A later record can replace earlier entries, so one scan finds where the surviving entries are,
+//! and later passes read only those. No pass holds more than one entry in memory.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,8 @@ pub struct Log {
     pub hard_state: HardState,
     /// The last entries of the Raft snapshots that etcd would accept, oldest first.
     pub snapshots: Vec<LogId>,
-    /// The last file lacks the preallocated space after its records, as it does if it was truncated or its successor is missing.
+    /// The last file lacks the preallocated space after its records, as it does if it was truncated
+    /// or its successor is missing.
     pub may_be_truncated: bool,
     files: Vec<PathBuf>,
     /// The surviving entries, with consecutive indexes.
@@ -33,7 +34,8 @@ struct Span {
     last: Index,
 }
 
-/// Lists the files in `dir` that are named as etcd names its WAL files, with their sequence numbers, in order.
+/// Lists the files in `dir` that are named as etcd names its WAL files, with their sequence
+/// numbers, in order.
 pub fn list_files(dir: &Path) -> Result<Vec<(u64, PathBuf)>, Fault> {
     let names = match OsDisk.list(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -67,16 +69,22 @@ impl Log {
                     return Err(reader.corrupt("the file belongs to another member"));
                 }
                 Record::Metadata(_) => {}
-                Record::Entry(entry) => add_entry(&mut spans, entry.id, at, snapshots.last().map(|(at, _)| *at)),
+                Record::Entry(entry) => {
+                    add_entry(&mut spans, entry.id, at, snapshots.last().map(|(at, _)| *at))
+                }
                 Record::HardState(found) => hard_state = found,
                 Record::Snapshot(last) => snapshots.push((at, last)),
             }
         }
-        let identity = identity.filter(|identity| identity.member_id != 0).ok_or_else(|| reader.corrupt("it names no member"))?;
+        let identity = identity
+            .filter(|identity| identity.member_id != 0)
+            .ok_or_else(|| reader.corrupt("it names no member"))?;
         let may_be_truncated = reader.is_at_end_of_file();
-        let mut log = Log { identity, hard_state, snapshots: Vec::new(), may_be_truncated, files, spans };
+        let mut log =
+            Log { identity, hard_state, snapshots: Vec::new(), may_be_truncated, files, spans };
         // etcd records a received snapshot before the commit index that makes it count.
-        for (at, last) in snapshots.into_iter().filter(|(_, last)| last.index <= hard_state.commit) {
+        for (at, last) in snapshots.into_iter().filter(|(_, last)| last.index <= hard_state.commit)
+        {
             if log.id_at(last.index).is_some_and(|own| own != last) {
                 // The snapshot replaced a log that conflicted with it (Raft paper, figure 13).
                 log.spans.drain(..log.spans.partition_point(|span| span.start < at));
@@ -93,7 +101,8 @@ impl Log {
         Ok(log)
     }
 
-    /// Whether terms never decrease along the log, and the snapshots agree with each other and with the entries.
+    /// Whether terms never decrease along the log, and the snapshots agree with each other and with
+    /// the entries.
     fn has_consistent_terms(&self) -> bool {
         let fits = |last: &LogId| {
             self.id_at(last.index).is_none_or(|own| own == *last)
@@ -111,7 +120,9 @@ impl Log {
 
     /// The last entry, or the default if there is none.
     pub fn last(&self) -> LogId {
-        self.spans.last().map_or(LogId::default(), |span| LogId { term: span.term, index: span.last })
+        self.spans
+            .last()
+            .map_or(LogId::default(), |span| LogId { term: span.term, index: span.last })
     }
 
     /// The entry at `index`, if the log has it.
@@ -129,7 +140,11 @@ impl Log {
     ///
     /// # Errors
     /// Any error of `visit`, or if a file has changed since the scan.
-    pub fn read(&self, after: Index, visit: &mut dyn FnMut(Entry) -> Result<(), Fault>) -> Result<(), Fault> {
+    pub fn read(
+        &self,
+        after: Index,
+        visit: &mut dyn FnMut(Entry) -> Result<(), Fault>,
+    ) -> Result<(), Fault> {
         for span in self.spans.iter().filter(|span| span.last > after) {
             let mut reader = Reader::open(&self.files, span.start)?;
             let mut next = LogId { term: span.term, index: span.first };
@@ -141,7 +156,9 @@ impl Log {
                             visit(entry)?;
                         }
                     }
-                    Some((_, Record::Entry(_))) | None => return Err(reader.corrupt("the file changed while it was read")),
+                    Some((_, Record::Entry(_))) | None => {
+                        return Err(reader.corrupt("the file changed while it was read"));
+                    }
                     Some(_) => {}
                 }
             }
@@ -158,14 +175,20 @@ fn consecutive_files(dir: &Path) -> Result<Vec<PathBuf>, Fault> {
             dir.display()
         )));
     }
-    if let Some([(_, before), (_, after)]) = files.windows(2).find(|pair| pair[1].0 - pair[0].0 != 1) {
-        return Err(Fault::new(format!("a WAL file is missing between {} and {}", before.display(), after.display())));
+    if let Some([(_, before), (_, after)]) =
+        files.windows(2).find(|pair| pair[1].0 - pair[0].0 != 1)
+    {
+        return Err(Fault::new(format!(
+            "a WAL file is missing between {} and {}",
+            before.display(),
+            after.display()
+        )));
     }
     Ok(files.into_iter().map(|(_, path)| path).collect())
 }
 
-/// Records the entry `id`, which replaces any entry at its index and all later ones (Raft paper §5.3). `snapshot` is the position
-/// of the last snapshot record, which no span may cross.
+/// Records the entry `id`, which replaces any entry at its index and all later ones (Raft paper
+/// §5.3). `snapshot` is the position of the last snapshot record, which no span may cross.
 fn add_entry(spans: &mut Vec<Span>, id: LogId, at: Position, snapshot: Option<Position>) {
     let previous = Index(id.index.0 - 1);
     if let Some(span) = spans.last_mut()

@@ -56,7 +56,8 @@ impl MemberJson {
     /// Returns `None` unless the peer URLs are valid.
     pub fn into_member(self, id: MemberId) -> Option<Member> {
         let peer_urls = self.peer_urls.filter(|urls| !urls.is_empty())?;
-        let peer_urls = peer_urls.iter().map(|url| Some(Url::parse(url).ok()?.text)).collect::<Option<_>>()?;
+        let peer_urls =
+            peer_urls.iter().map(|url| Some(Url::parse(url).ok()?.text)).collect::<Option<_>>()?;
         let client_urls = self.client_urls.unwrap_or_default();
         Some(Member { id, name: self.name, peer_urls, client_urls, learner: self.is_learner })
     }
@@ -80,7 +81,9 @@ impl ConfChange {
         let json = MemberJson::parse(&context)?;
         match kind {
             ADD_VOTER if json.is_promotion => Some(ConfChange::Membership(Change::Promote(id))),
-            ADD_VOTER | ADD_LEARNER => Some(ConfChange::Membership(Change::Add(json.into_member(id)?))),
+            ADD_VOTER | ADD_LEARNER => {
+                Some(ConfChange::Membership(Change::Add(json.into_member(id)?)))
+            }
             UPDATE => Some(ConfChange::Update(id, json.into_member(id)?.peer_urls)),
             _ => None,
         }
@@ -100,7 +103,9 @@ pub fn read_buckets(database: &Database) -> Result<Membership, Fault> {
     let mut removed = Vec::new();
     database.scan(MEMBERS, &mut |key, value| {
         let id = id(key)?;
-        members.push(MemberJson::parse(value).and_then(|json| json.into_member(id)).ok_or_else(malformed)?);
+        members.push(
+            MemberJson::parse(value).and_then(|json| json.into_member(id)).ok_or_else(malformed)?,
+        );
         Ok(())
     })?;
     database.scan(REMOVED_MEMBERS, &mut |key, _| id(key).map(|id| removed.push(id)))?;

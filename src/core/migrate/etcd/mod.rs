@@ -1,7 +1,8 @@
 //! Converts the data directory of a stopped member of etcd 3.4 to 3.7.
 //!
-//! Each member converts alone and keeps its Raft state: its ids, term and vote, and its log, entry for entry. To Raft the
-//! conversion is a restart. `docs/internals/migration.md` has the safety argument.
+//! Each member converts alone and keeps its Raft state: its ids, term and vote, and its log, entry
+//! for entry. To Raft the conversion is a restart. `docs/internals/migration.md` has the safety
+//! argument.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -54,7 +55,8 @@ use peers::OnTlsFailure;
 
 pub use startup::prepare_data_dir;
 
-/// A data directory of etcd that has been read and found convertible. etcd cannot open it while this value exists.
+/// A data directory of etcd that has been read and found convertible. etcd cannot open it while
+/// this value exists.
 pub struct Source {
     /// The file that `database` reads.
     path: PathBuf,
@@ -66,10 +68,12 @@ pub struct Source {
 }
 
 impl Source {
-    /// Locks and reads a `member` directory, without changing it. `config` supplies the flags that etcd's entries depend on.
+    /// Locks and reads a `member` directory, without changing it. `config` supplies the flags that
+    /// etcd's entries depend on.
     ///
     /// # Errors
-    /// If the directory is in use, incomplete, corrupt, of an unknown version, or holds keys of the v2 API.
+    /// If the directory is in use, incomplete, corrupt, of an unknown version, or holds keys of the
+    /// v2 API.
     pub fn open(member: &Path, wal_dir: Option<&Path>, config: &Config) -> Result<Source, Fault> {
         let DataDir { db, wal, .. } = DataDir::of_member(member).with_wal(wal_dir);
         let lock = lock(&db)?;
@@ -79,7 +83,13 @@ impl Source {
         let rules = Rules { version, cluster_id: log.identity.cluster_id, min_lease_ttl_secs };
         let snap_dir = parent(&db);
         let max_learners = config.max_learners;
-        let plan = Plan::make(&plan::Inputs { database: &database, log: &log, snap_dir, rules: &rules, max_learners })?;
+        let plan = Plan::make(&plan::Inputs {
+            database: &database,
+            log: &log,
+            snap_dir,
+            rules: &rules,
+            max_learners,
+        })?;
         Ok(Source { path, database, log, rules, plan, _lock: lock })
     }
 
@@ -91,7 +101,8 @@ impl Source {
     fn check_peers(&self, tls: &Tls, on_tls_failure: OnTlsFailure) -> Result<(), Fault> {
         let mut members = self.plan.members.list();
         members.retain(|member| member.id.0 != self.log.identity.member_id);
-        // The members of a restored cluster have no common past, so the peer URLs may still belong to the old one.
+        // The members of a restored cluster have no common past, so the peer URLs may still belong
+        // to the old one.
         if members.is_empty() || self.plan.is_fresh_restore {
             Ok(())
         } else {
@@ -109,7 +120,8 @@ impl Source {
         self.plan.members.list().iter().map(Member::from).collect()
     }
 
-    /// The last entry of etcd's log. Every write changes it, including those that leave the revision unchanged.
+    /// The last entry of etcd's log. Every write changes it, including those that leave the
+    /// revision unchanged.
     pub fn last_entry(&self) -> LogId {
         self.plan.last
     }
@@ -125,7 +137,11 @@ impl Source {
             progress("Reading", done, self.database.size());
             footprint.add_row(bytes);
             revision = at.main;
-            _ = if row.is_tombstone() { keys.remove(row.key) } else { keys.contains(row.key) || keys.insert(row.key.into()) };
+            _ = if row.is_tombstone() {
+                keys.remove(row.key)
+            } else {
+                keys.contains(row.key) || keys.insert(row.key.into())
+            };
         })?;
         let mut compacted = -1;
         let mut leases = 0;
@@ -153,13 +169,22 @@ impl Source {
         let Plan { base, last, members, has_peers, .. } = &self.plan;
         let tail = last.index.0 - base.index.0;
         let members = members.list().len();
-        let tail = (tail > 0).then(|| format!("{tail} WAL entries follow the state in etcd's database, and are converted too"));
-        let peers = has_peers.then(|| format!("this is one of {members} members: stop etcd on all of them, and convert each"));
+        let tail = (tail > 0).then(|| {
+            format!("{tail} WAL entries follow the state in etcd's database, and are converted too")
+        });
+        let peers = has_peers.then(|| {
+            format!("this is one of {members} members: stop etcd on all of them, and convert each")
+        });
         tail.into_iter().chain(peers).collect()
     }
 
     /// Writes and verifies a checkpoint at `db` and a WAL in `wal_root`, outside etcd's directory.
-    pub fn convert(&self, db: &Path, wal_root: &Path, progress: Progress<'_>) -> Result<Vec<String>, Fault> {
+    pub fn convert(
+        &self,
+        db: &Path,
+        wal_root: &Path,
+        progress: Progress<'_>,
+    ) -> Result<Vec<String>, Fault> {
         let (staged, warnings) = self.stage(db, wal_root, 0, progress)?;
         staged.install().map(|_| warnings)
     }
@@ -187,12 +212,16 @@ fn lock(db: &Path) -> Result<File, Fault> {
     // Another process may have replaced the file and released its lock since the file was opened.
     let inode = |metadata: io::Result<fs::Metadata>| metadata.map(|metadata| metadata.ino()).ok();
     if is_locked_elsewhere || inode(file.metadata()) != inode(fs::metadata(db)) {
-        return Err(Fault::new(format!("{} is in use by another process. Stop etcd first", db.display())));
+        return Err(Fault::new(format!(
+            "{} is in use by another process. Stop etcd first",
+            db.display()
+        )));
     }
     Ok(file)
 }
 
-/// Opens `db`, or the database of a Raft snapshot that etcd had received and not yet renamed to `db`.
+/// Opens `db`, or the database of a Raft snapshot that etcd had received and not yet renamed to
+/// `db`.
 fn open_current_database(db: &Path, log: &Log) -> Result<(PathBuf, Database, Version), Fault> {
     let (database, version, index) = open_database(db)?;
     let snapshot = log.snapshots.last().map_or(Index(0), |last| last.index);
@@ -206,7 +235,10 @@ fn open_current_database(db: &Path, log: &Log) -> Result<(PathBuf, Database, Ver
     {
         return Ok((received, database, version));
     }
-    Err(Fault::new(format!("{} is outdated: it ends at entry {index}, but the WAL has a snapshot at {snapshot}", db.display())))
+    Err(Fault::new(format!(
+        "{} is outdated: it ends at entry {index}, but the WAL has a snapshot at {snapshot}",
+        db.display()
+    )))
 }
 
 /// Returns the database at `path`, its version and its consistent index.

@@ -1,4 +1,5 @@
-//! Detects members that still run etcd. Bramble cannot talk to them, and they might go on without this member.
+//! Detects members that still run etcd. Bramble cannot talk to them, and they might go on without
+//! this member.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,8 @@ use crate::net::tls::explain_connect_error;
 use crate::server::Member;
 use crate::transport::{Dial, Network};
 
-/// How long a peer has to respond. One that does not counts as stopped, which is safe: Raft treats it as a failed member.
+/// How long a peer has to respond. One that does not counts as stopped, which is safe: Raft treats
+/// it as a failed member.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// etcd's members measure their latency with this request. Bramble does not serve the path.
 const PROBE: &[u8] = b"GET /raft/probing HTTP/1.1\r\nHost: etcd\r\nConnection: close\r\n\r\n";
@@ -30,7 +32,11 @@ pub enum OnTlsFailure {
 }
 
 /// Fails if etcd responds at a peer URL of one of `peers`.
-pub fn check_stopped(peers: &[Member], tls: &Tls, on_tls_failure: OnTlsFailure) -> Result<(), Fault> {
+pub fn check_stopped(
+    peers: &[Member],
+    tls: &Tls,
+    on_tls_failure: OnTlsFailure,
+) -> Result<(), Fault> {
     let network = Network::new(tls)?;
     let timers = SystemTimers::new(Host::real().clock);
     let probe = async |member: &Member, url: &String| {
@@ -40,17 +46,27 @@ pub fn check_stopped(peers: &[Member], tls: &Tls, on_tls_failure: OnTlsFailure) 
                 Ok(true) => Some(format!(
                     "etcd is still running on another member ({peer}). Stop etcd on all members, and then start Bramble on each"
                 )),
-                Err(why) if on_tls_failure == OnTlsFailure::Refuse && listens_for_tls(&network, url).await => Some(format!(
-                    "another member ({peer}) is running, and may be etcd: {why}. Stop it, or set --peer-cert-file, \
+                Err(why)
+                    if on_tls_failure == OnTlsFailure::Refuse
+                        && listens_for_tls(&network, url).await =>
+                {
+                    Some(format!(
+                        "another member ({peer}) is running, and may be etcd: {why}. Stop it, or set --peer-cert-file, \
                      --peer-key-file and --peer-trusted-ca-file so that it can be identified"
-                )),
+                    ))
+                }
                 Ok(false) | Err(_) => None,
             }
         };
         with_timeout(&timers, PROBE_TIMEOUT, check).await.flatten()
     };
-    let probes = peers.iter().flat_map(|member| member.peer_urls.iter().map(|url| probe(member, url)));
-    smol::block_on(join_all(probes)).into_iter().flatten().next().map_or(Ok(()), |refusal| Err(Fault::new(refusal)))
+    let probes =
+        peers.iter().flat_map(|member| member.peer_urls.iter().map(|url| probe(member, url)));
+    smol::block_on(join_all(probes))
+        .into_iter()
+        .flatten()
+        .next()
+        .map_or(Ok(()), |refusal| Err(Fault::new(refusal)))
 }
 
 async fn runs_etcd(network: &Arc<Network>, url: &str) -> Result<bool, String> {

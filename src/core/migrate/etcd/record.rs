@@ -1,7 +1,8 @@
 //! Reads the records of etcd's WAL files, one at a time.
 //!
-//! A frame is 8 little-endian bytes, a record, and padding to a multiple of 8. The low 56 bits give the record's length, and the
-//! next 3 the padding's. A length of 0 ends a file. A record's CRC-32C covers its data and that of all earlier records.
+//! A frame is 8 little-endian bytes, a record, and padding to a multiple of 8. The low 56 bits give
+//! the record's length, and the next 3 the padding's. A length of 0 ends a file. A record's CRC-32C
+//! covers its data and that of all earlier records.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
@@ -94,7 +95,8 @@ pub enum Record {
     Snapshot(LogId),
 }
 
-/// The place of a record, from which reading can resume. Positions sort in the order in which etcd wrote them.
+/// The place of a record, from which reading can resume. Positions sort in the order in which etcd
+/// wrote them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
     /// Index into the list of files.
@@ -119,12 +121,18 @@ impl<'a> Reader<'a> {
         let open = || {
             let mut file = File::open(path)?;
             file.seek(SeekFrom::Start(at.offset))?;
-            Ok(Reader { files, file_bytes: file.metadata()?.len(), file: BufReader::with_capacity(CHUNK_BYTES, file), at })
+            Ok(Reader {
+                files,
+                file_bytes: file.metadata()?.len(),
+                file: BufReader::with_capacity(CHUNK_BYTES, file),
+                at,
+            })
         };
         open().map_err(|error: io::Error| Fault::io("open", path, &error))
     }
 
-    /// Returns the next record, or `None` at the end of the WAL. An interrupted last write counts as the end.
+    /// Returns the next record, or `None` at the end of the WAL. An interrupted last write counts
+    /// as the end.
     ///
     /// # Errors
     /// If a file is unreadable or corrupt.
@@ -135,7 +143,10 @@ impl<'a> Reader<'a> {
                 if self.is_in_last_file() {
                     return self.check_rest_is_unsynced().map(|()| None);
                 }
-                *self = Reader::open(self.files, Position { file: at.file + 1, offset: 0, crc: at.crc })?;
+                *self = Reader::open(
+                    self.files,
+                    Position { file: at.file + 1, offset: 0, crc: at.crc },
+                )?;
                 continue;
             };
             let is_seed = message.kind == CRC_SEED;
@@ -152,19 +163,28 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Whether the file ends at the current position. etcd preallocates the file that it appends to.
+    /// Whether the file ends at the current position. etcd preallocates the file that it appends
+    /// to.
     pub fn is_at_end_of_file(&self) -> bool {
         self.at.offset == self.file_bytes
     }
 
     /// A fault for a defect at the current position.
     pub fn corrupt(&self, cause: &str) -> Fault {
-        Fault::new(format!("{} is corrupt at byte {}: {cause}", self.path().display(), self.at.offset))
+        Fault::new(format!(
+            "{} is corrupt at byte {}: {cause}",
+            self.path().display(),
+            self.at.offset
+        ))
     }
 
-    /// Returns a record with a valid checksum and the length of its frame, or `None` at the end of the file's records.
+    /// Returns a record with a valid checksum and the length of its frame, or `None` at the end of
+    /// the file's records.
     fn read_frame(&mut self) -> Result<Option<(RecordMessage, u64)>, Fault> {
-        let Some(remaining) = self.file_bytes.checked_sub(self.at.offset + FRAME_HEADER_BYTES) else { return Ok(None) };
+        let Some(remaining) = self.file_bytes.checked_sub(self.at.offset + FRAME_HEADER_BYTES)
+        else {
+            return Ok(None);
+        };
         let mut header = [0; 8];
         self.read(&mut header)?;
         let (length, padding) = frame_lengths(header);
@@ -175,24 +195,36 @@ impl<'a> Reader<'a> {
             return Err(self.corrupt("a record is longer than 256 MiB"));
         }
         if length + padding > remaining {
-            return if self.is_in_last_file() { Ok(None) } else { Err(self.corrupt("a record is cut short")) };
+            return if self.is_in_last_file() {
+                Ok(None)
+            } else {
+                Err(self.corrupt("a record is cut short"))
+            };
         }
         let mut frame = vec![0; (length + padding) as usize];
         self.read(&mut frame)?;
         let frame = Bytes::from(frame);
-        let is_intact =
-            |record: &RecordMessage| record.kind == CRC_SEED || record.crc == crc32c::crc32c_append(self.at.crc, &record.data);
+        let is_intact = |record: &RecordMessage| {
+            record.kind == CRC_SEED
+                || record.crc == crc32c::crc32c_append(self.at.crc, &record.data)
+        };
         match RecordMessage::decode(frame.slice(..length as usize)).ok().filter(is_intact) {
             Some(record) => Ok(Some((record, FRAME_HEADER_BYTES + length + padding))),
-            None if self.is_in_last_file() && has_blank_sector(&frame, self.at.offset + FRAME_HEADER_BYTES) => Ok(None),
+            None if self.is_in_last_file()
+                && has_blank_sector(&frame, self.at.offset + FRAME_HEADER_BYTES) =>
+            {
+                Ok(None)
+            }
             None => Err(self.corrupt("a record has a wrong checksum")),
         }
     }
 
-    /// Fails if the data after the last readable record cannot be the remains of one interrupted write.
+    /// Fails if the data after the last readable record cannot be the remains of one interrupted
+    /// write.
     ///
-    /// A write consists of entries followed by a hard state, and etcd syncs it before it starts the next. Any record after such
-    /// a pair therefore proves that the unreadable part had been synced, and may have been acknowledged.
+    /// A write consists of entries followed by a hard state, and etcd syncs it before it starts the
+    /// next. Any record after such a pair therefore proves that the unreadable part had been
+    /// synced, and may have been acknowledged.
     fn check_rest_is_unsynced(&self) -> Result<(), Fault> {
         let blank = vec![0; CHUNK_BYTES];
         let mut chunk = vec![0; CHUNK_BYTES];
@@ -200,7 +232,10 @@ impl<'a> Reader<'a> {
         let mut previous = [0; 2];
         while offset + PREFIX_BYTES as u64 <= self.file_bytes {
             let chunk = &mut chunk[..(self.file_bytes - offset).min(CHUNK_BYTES as u64) as usize];
-            self.file.get_ref().read_exact_at(chunk, offset).map_err(|error| Fault::io("read", self.path(), &error))?;
+            self.file
+                .get_ref()
+                .read_exact_at(chunk, offset)
+                .map_err(|error| Fault::io("read", self.path(), &error))?;
             let mut at = if *chunk == blank[..chunk.len()] { chunk.len() as u64 } else { 0 };
             while at + PREFIX_BYTES as u64 <= chunk.len() as u64 {
                 let Some((kind, frame_bytes)) = recognise_frame(&chunk[at as usize..]) else {
@@ -237,13 +272,18 @@ fn frame_lengths(header: [u8; 8]) -> (u64, u64) {
     (u64::from_le_bytes(header) & ((1 << 56) - 1), padding.into())
 }
 
-/// Whether the share of `bytes` in some sector is all zero, as in a torn write. `bytes` start at `offset` of their file.
+/// Whether the share of `bytes` in some sector is all zero, as in a torn write. `bytes` start at
+/// `offset` of their file.
 fn has_blank_sector(bytes: &[u8], offset: u64) -> bool {
-    let (first, rest) = bytes.split_at(bytes.len().min((SECTOR_BYTES - offset % SECTOR_BYTES) as usize));
-    std::iter::once(first).chain(rest.chunks(SECTOR_BYTES as usize)).any(|share| share.iter().all(|byte| *byte == 0))
+    let (first, rest) =
+        bytes.split_at(bytes.len().min((SECTOR_BYTES - offset % SECTOR_BYTES) as usize));
+    std::iter::once(first)
+        .chain(rest.chunks(SECTOR_BYTES as usize))
+        .any(|share| share.iter().all(|byte| *byte == 0))
 }
 
-/// The record type and length of the frame that starts `bytes`, if its header agrees with the length of its record's data.
+/// The record type and length of the frame that starts `bytes`, if its header agrees with the
+/// length of its record's data.
 fn recognise_frame(bytes: &[u8]) -> Option<(u64, u64)> {
     let (header, record) = bytes.split_first_chunk::<8>()?;
     let (length, padding) = frame_lengths(*header);
@@ -260,8 +300,10 @@ fn recognise_frame(bytes: &[u8]) -> Option<(u64, u64)> {
 }
 
 fn decode(RecordMessage { kind, data, .. }: RecordMessage) -> Option<Record> {
-    let log_id =
-        |term: u64, index: u64| (term.max(index) <= MAX_LOG_NUMBER).then_some(LogId { term: Term(term), index: Index(index) });
+    let log_id = |term: u64, index: u64| {
+        (term.max(index) <= MAX_LOG_NUMBER)
+            .then_some(LogId { term: Term(term), index: Index(index) })
+    };
     Some(match kind {
         METADATA => {
             let MetadataMessage { member_id, cluster_id } = Message::decode(data).ok()?;
@@ -269,13 +311,22 @@ fn decode(RecordMessage { kind, data, .. }: RecordMessage) -> Option<Record> {
         }
         ENTRY => {
             let EntryMessage { kind, term, index, data } = Message::decode(data).ok()?;
-            let kind = *[EntryKind::Normal, EntryKind::ConfChange].get(usize::try_from(kind).ok()?)?;
-            Record::Entry(Entry { id: log_id(term, index).filter(|_| term > 0 && index > 0)?, kind, data })
+            let kind =
+                *[EntryKind::Normal, EntryKind::ConfChange].get(usize::try_from(kind).ok()?)?;
+            Record::Entry(Entry {
+                id: log_id(term, index).filter(|_| term > 0 && index > 0)?,
+                kind,
+                data,
+            })
         }
         HARD_STATE => {
             let HardStateMessage { term, vote, commit } = Message::decode(data).ok()?;
             let LogId { term, index: commit } = log_id(term, commit)?;
-            Record::HardState(HardState { term, vote: (vote != 0).then_some(MemberId(vote)), commit })
+            Record::HardState(HardState {
+                term,
+                vote: (vote != 0).then_some(MemberId(vote)),
+                commit,
+            })
         }
         SNAPSHOT => {
             let SnapshotMessage { index, term } = Message::decode(data).ok()?;

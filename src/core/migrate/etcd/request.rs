@@ -1,6 +1,8 @@
-//! Decodes etcd's log entries, and translates each into one of Bramble's with the same index, term and effect.
+//! Decodes etcd's log entries, and translates each into one of Bramble's with the same index, term
+//! and effect.
 //!
-//! Both programs log an `InternalRaftRequest` with the same field numbers, so most entries keep their bytes.
+//! Both programs log an `InternalRaftRequest` with the same field numbers, so most entries keep
+//! their bytes.
 
 use base64::Engine;
 use bytes::Bytes;
@@ -14,14 +16,16 @@ use super::v2_request;
 use crate::error::Fault;
 use crate::pb::etcdserverpb::request_op::Request as Op;
 use crate::pb::etcdserverpb::{
-    AuthRoleGrantPermissionRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, LeaseGrantRequest, MemberAttrSetRequest,
-    MemberAttributes, MemberUpdateRequest, RangeRequest, RequestHeader, RequestOp, TxnRequest,
+    AuthRoleGrantPermissionRequest, AuthUserAddRequest, AuthUserChangePasswordRequest,
+    LeaseGrantRequest, MemberAttrSetRequest, MemberAttributes, MemberUpdateRequest, RangeRequest,
+    RequestHeader, RequestOp, TxnRequest,
 };
 use crate::raft::{Entry, EntryKind, LogId};
 
 // Field numbers of `InternalRaftRequest`.
 const ID: u32 = 1;
-/// A nested v2 request. It is also the number of the method in a v2 request that is logged by itself.
+/// A nested v2 request. It is also the number of the method in a v2 request that is logged by
+/// itself.
 const V2: u32 = 2;
 const TXN: u32 = 6;
 const LEASE_GRANT: u32 = 8;
@@ -32,10 +36,11 @@ const ROLE_GRANT_PERMISSION: u32 = 1203;
 const MEMBER_ATTRIBUTES: u32 = 1301;
 /// Bramble's own field for new peer URLs.
 const MEMBER_UPDATE: u32 = 2000;
-/// The other requests that change state: put, delete, compaction, lease revocation and checkpoint, alarm, and auth changes.
+/// The other requests that change state: put, delete, compaction, lease revocation and checkpoint,
+/// alarm, and auth changes.
 const VERBATIM: [u32; 14] = [4, 5, 7, 9, 10, 11, 1000, 1011, 1101, 1104, 1105, 1200, 1201, 1204];
-/// Reads; authentication, whose token ends with the process and whose password must not be copied; and requests about etcd's
-/// own version.
+/// Reads; authentication, whose token ends with the process and whose password must not be copied;
+/// and requests about etcd's own version.
 const WITHOUT_EFFECT: [u32; 10] = [3, 1012, 1013, 1102, 1106, 1107, 1202, 1300, 1302, 9900];
 
 /// etcd's default. A constant, because every member must compute the same hash.
@@ -66,12 +71,13 @@ pub enum Body {
     GrantPermission(AuthRoleGrantPermissionRequest),
 }
 
-/// Why the effect of an entry may depend on etcd's patch release, which the directory does not record.
+/// Why the effect of an entry may depend on etcd's patch release, which the directory does not
+/// record.
 pub enum Ambiguity {
     /// It does in any state. The text describes the request.
     Always(&'static str),
-    /// It does if `strict` is denied and `lenient` is not. Both are entries without effect that need the permissions which
-    /// newer and older releases check.
+    /// It does if `strict` is denied and `lenient` is not. Both are entries without effect that
+    /// need the permissions which newer and older releases check.
     IfDenied { strict: Bytes, lenient: Bytes },
 }
 
@@ -79,7 +85,8 @@ pub enum Ambiguity {
 pub struct Rules {
     pub version: Version,
     pub cluster_id: u64,
-    /// etcd raises a lease's TTL to this when it applies the grant, and Bramble before it proposes one.
+    /// etcd raises a lease's TTL to this when it applies the grant, and Bramble before it proposes
+    /// one.
     pub min_lease_ttl_secs: i64,
 }
 
@@ -90,19 +97,25 @@ impl Request {
     /// If it is malformed or of an unknown kind.
     pub fn decode(Entry { id, kind, data }: Entry) -> Result<Request, Fault> {
         let decoded = match kind {
-            EntryKind::ConfChange => {
-                ConfChange::decode(data.clone()).map(|change| (Body::ConfChange(change), Default::default()))
-            }
+            EntryKind::ConfChange => ConfChange::decode(data.clone())
+                .map(|change| (Body::ConfChange(change), Default::default())),
             EntryKind::Normal if data.is_empty() => Some((Body::NoOp, RequestHeader::default())),
             EntryKind::Normal => decode_normal(&data),
         };
-        let unknown = || Fault::new(format!("entry {} of the WAL is malformed, or was written by an unknown version", id.index));
+        let unknown = || {
+            Fault::new(format!(
+                "entry {} of the WAL is malformed, or was written by an unknown version",
+                id.index
+            ))
+        };
         decoded.map(|(body, header)| Request { id, body, header, data }).ok_or_else(unknown)
     }
 
     /// The entry for Bramble's log.
     pub fn translate(self, rules: &Rules) -> Entry {
-        let hash = self.plain_password(rules).map(|password| hash_password(password, rules.cluster_id, self.id));
+        let hash = self
+            .plain_password(rules)
+            .map(|password| hash_password(password, rules.cluster_id, self.id));
         let Request { id, body, header, data } = self;
         let data = match body {
             Body::ConfChange(ConfChange::Membership(change)) => {
@@ -114,29 +127,37 @@ impl Request {
             Body::NoOp | Body::V2(_) => Bytes::new(),
             Body::Verbatim | Body::Txn(_) | Body::GrantPermission(_) => data,
             Body::MemberAttributes(request) => encode(MEMBER_ATTRIBUTES, &request, &header),
-            Body::LeaseGrant(grant) => {
-                encode(LEASE_GRANT, &LeaseGrantRequest { ttl: grant.ttl.max(rules.min_lease_ttl_secs), ..grant }, &header)
-            }
+            Body::LeaseGrant(grant) => encode(
+                LEASE_GRANT,
+                &LeaseGrantRequest { ttl: grant.ttl.max(rules.min_lease_ttl_secs), ..grant },
+                &header,
+            ),
             Body::UserAdd(mut request) => {
-                (request.password, request.hashed_password) = (String::new(), hash.unwrap_or(request.hashed_password));
+                (request.password, request.hashed_password) =
+                    (String::new(), hash.unwrap_or(request.hashed_password));
                 encode(USER_ADD, &request, &header)
             }
             Body::ChangePassword(mut request) => {
-                (request.password, request.hashed_password) = (String::new(), hash.unwrap_or(request.hashed_password));
+                (request.password, request.hashed_password) =
+                    (String::new(), hash.unwrap_or(request.hashed_password));
                 encode(USER_CHANGE_PASSWORD, &request, &header)
             }
         };
         Entry { id, kind: EntryKind::Normal, data }
     }
 
-    /// The password that etcd hashes when it applies this entry. etcd 3.4 logs it in plain text, and hashes an empty one too.
+    /// The password that etcd hashes when it applies this entry. etcd 3.4 logs it in plain text,
+    /// and hashes an empty one too.
     pub fn plain_password(&self, rules: &Rules) -> Option<&str> {
         let (plain, hashed) = match &self.body {
-            Body::UserAdd(add) if add.options.is_none_or(|options| !options.no_password) => (&add.password, &add.hashed_password),
+            Body::UserAdd(add) if add.options.is_none_or(|options| !options.no_password) => {
+                (&add.password, &add.hashed_password)
+            }
             Body::ChangePassword(change) => (&change.password, &change.hashed_password),
             _ => return None,
         };
-        (hashed.is_empty() && (!plain.is_empty() || rules.version == Version::V3_4)).then_some(plain)
+        (hashed.is_empty() && (!plain.is_empty() || rules.version == Version::V3_4))
+            .then_some(plain)
     }
 
     /// Whether, and why, patch releases of the same version may differ in applying this entry.
@@ -145,16 +166,26 @@ impl Request {
             return Some(Ambiguity::Always("sets a password of more than 72 bytes"));
         }
         match &self.body {
-            Body::GrantPermission(AuthRoleGrantPermissionRequest { perm: Some(perm), .. }) if rules.version < Version::V3_6 => {
-                let is_ordered = perm.range_end.is_empty() || perm.range_end[..] == [0] || perm.key < perm.range_end;
-                (perm.key.is_empty() || !is_ordered).then_some(Ambiguity::Always("grants a permission on an empty range"))
+            Body::GrantPermission(AuthRoleGrantPermissionRequest { perm: Some(perm), .. })
+                if rules.version < Version::V3_6 =>
+            {
+                let is_ordered = perm.range_end.is_empty()
+                    || perm.range_end[..] == [0]
+                    || perm.key < perm.range_end;
+                (perm.key.is_empty() || !is_ordered)
+                    .then_some(Ambiguity::Always("grants a permission on an empty range"))
             }
             Body::Txn(txn) if rules.version < Version::V3_7 => {
                 let strict = all_operations(txn);
-                let lenient: Vec<RequestOp> = strict.iter().cloned().filter_map(as_checked_by_older_releases).collect();
-                // Without comparisons the failure branch never runs, but its permissions are checked.
-                let probe = |failure| encode(TXN, &TxnRequest { failure, ..TxnRequest::default() }, &self.header);
-                (strict != lenient).then(|| Ambiguity::IfDenied { strict: probe(strict), lenient: probe(lenient) })
+                let lenient: Vec<RequestOp> =
+                    strict.iter().cloned().filter_map(as_checked_by_older_releases).collect();
+                // Without comparisons the failure branch never runs, but its permissions are
+                // checked.
+                let probe = |failure| {
+                    encode(TXN, &TxnRequest { failure, ..TxnRequest::default() }, &self.header)
+                };
+                (strict != lenient)
+                    .then(|| Ambiguity::IfDenied { strict: probe(strict), lenient: probe(lenient) })
             }
             _ => None,
         }
@@ -172,9 +203,12 @@ fn decode_normal(data: &Bytes) -> Option<(Body, RequestHeader)> {
             continue;
         }
         let mut message = Bytes::new();
-        encoding::bytes::merge(wire_type, &mut message, &mut rest, DecodeContext::default()).ok()?;
+        encoding::bytes::merge(wire_type, &mut message, &mut rest, DecodeContext::default())
+            .ok()?;
         match field {
-            V2 if v2_request::Request::is_method(&message) => return Some((decode_v2(data.clone())?, header)),
+            V2 if v2_request::Request::is_method(&message) => {
+                return Some((decode_v2(data.clone())?, header));
+            }
             HEADER => header = Message::decode(message).ok()?,
             _ if command.is_some() => return None,
             _ => command = Some((field, message)),
@@ -203,7 +237,10 @@ fn decode_v2(data: Bytes) -> Option<Body> {
         return Some(Body::V2(request));
     };
     let attributes = MemberAttributes { name, client_urls: client_urls.unwrap_or_default() };
-    Some(Body::MemberAttributes(MemberAttrSetRequest { member_id: member.0, member_attributes: Some(attributes) }))
+    Some(Body::MemberAttributes(MemberAttrSetRequest {
+        member_id: member.0,
+        member_attributes: Some(attributes),
+    }))
 }
 
 fn encode(field: u32, message: &impl Message, header: &RequestHeader) -> Bytes {
@@ -213,18 +250,27 @@ fn encode(field: u32, message: &impl Message, header: &RequestHeader) -> Bytes {
     data.into()
 }
 
-/// Hashes a password as etcd 3.5 and later do before they log it. The salt is unique to the entry and the same on every member.
+/// Hashes a password as etcd 3.5 and later do before they log it. The salt is unique to the entry
+/// and the same on every member.
 fn hash_password(password: &str, cluster_id: u64, entry: LogId) -> String {
-    let seed = digest(&SHA256, [cluster_id, entry.term.0, entry.index.0].map(u64::to_be_bytes).as_flattened());
+    let seed = digest(
+        &SHA256,
+        [cluster_id, entry.term.0, entry.index.0].map(u64::to_be_bytes).as_flattened(),
+    );
     let salt = *seed.as_ref().first_chunk().expect("SHA-256 has 32 bytes");
     let hash = bcrypt::hash_with_salt(password, BCRYPT_COST, salt).expect("the cost is valid");
     base64::engine::general_purpose::STANDARD.encode(hash.format_for_version(bcrypt::Version::TwoA))
 }
 
-/// Operations that need the same permissions as `txn`: a read for each comparison, and both branches.
+/// Operations that need the same permissions as `txn`: a read for each comparison, and both
+/// branches.
 fn all_operations(txn: &TxnRequest) -> Vec<RequestOp> {
     let reads = txn.compare.iter().map(|compare| {
-        let range = RangeRequest { key: compare.key.clone(), range_end: compare.range_end.clone(), ..RangeRequest::default() };
+        let range = RangeRequest {
+            key: compare.key.clone(),
+            range_end: compare.range_end.clone(),
+            ..RangeRequest::default()
+        };
         RequestOp { request: Some(Op::RequestRange(range)) }
     });
     reads.chain(txn.success.iter().chain(&txn.failure).cloned()).collect()

@@ -1,7 +1,8 @@
 //! Converts etcd's data directory in place when the server starts on it.
 //!
-//! The new checkpoint and WAL are written beside etcd's files, and one rename onto `snap/db` commits the conversion. Before that
-//! rename the directory is still etcd's, and the next start converts it again. After it, etcd refuses the directory.
+//! The new checkpoint and WAL are written beside etcd's files, and one rename onto `snap/db`
+//! commits the conversion. Before that rename the directory is still etcd's, and the next start
+//! converts it again. After it, etcd refuses the directory.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -24,7 +25,8 @@ const WAL_NUMBER: u64 = 1;
 /// Converts the data directory if it is etcd's. Call this before the server opens the directory.
 ///
 /// # Errors
-/// If a restore into the directory has not finished, or if the directory is etcd's and cannot be converted.
+/// If a restore into the directory has not finished, or if the directory is etcd's and cannot be
+/// converted.
 pub fn prepare_data_dir(config: &Config) -> Result<(), Fault> {
     let dirs = config.dirs();
     let staging = dirs.staging();
@@ -40,12 +42,16 @@ pub fn prepare_data_dir(config: &Config) -> Result<(), Fault> {
         return Ok(());
     }
     convert(config, &dirs.db, &dirs.wal).map_err(|fault| {
-        fault.leading_to(format!("cannot convert etcd's data directory {}: {}", config.data_dir.display(), fault.cause()))
+        fault.leading_to(format!(
+            "cannot convert etcd's data directory {}: {}",
+            config.data_dir.display(),
+            fault.cause()
+        ))
     })
 }
 
-/// etcd's WAL beside a missing or unrecognisable database counts, or the server would start with an empty store. An I/O error
-/// does not: opening the checkpoint reports it.
+/// etcd's WAL beside a missing or unrecognisable database counts, or the server would start with an
+/// empty store. An I/O error does not: opening the checkpoint reports it.
 fn belongs_to_etcd(dirs: &DataDir) -> bool {
     let db = &dirs.db;
     let mut head = Vec::new();
@@ -54,10 +60,13 @@ fn belongs_to_etcd(dirs: &DataDir) -> bool {
         _ => {}
     }
     let has_checkpoint_magic = crate::backup::is_checkpoint(&head);
-    // After a conversion, etcd's WAL stays behind. A member that has run since may have lost its checkpoint, or set it aside.
+    // After a conversion, etcd's WAL stays behind. A member that has run since may have lost its
+    // checkpoint, or set it aside.
     let has_run = dirs.repair_log().exists();
-    let is_checkpoint = has_checkpoint_magic || (has_run || !head.is_empty()) && db.with_extension("etcd").exists();
-    bbolt::has_magic(&head) || !is_checkpoint && list_files(&dirs.wal).is_ok_and(|files| !files.is_empty())
+    let is_checkpoint =
+        has_checkpoint_magic || (has_run || !head.is_empty()) && db.with_extension("etcd").exists();
+    bbolt::has_magic(&head)
+        || !is_checkpoint && list_files(&dirs.wal).is_ok_and(|files| !files.is_empty())
 }
 
 fn convert(config: &Config, db: &Path, wal_dir: &Path) -> Result<(), Fault> {
@@ -73,7 +82,11 @@ fn convert(config: &Config, db: &Path, wal_dir: &Path) -> Result<(), Fault> {
     let mut footprint = Footprint::default();
     source.scan_rows(&mut |_, _, bytes| footprint.add_row(bytes))?;
     remove_unfinished_checkpoints(parent(db))?;
-    space::check(parent(db), footprint.bytes() + source.plan.tail_bytes, config.quota_backend_bytes)?;
+    space::check(
+        parent(db),
+        footprint.bytes() + source.plan.tail_bytes,
+        config.quota_backend_bytes,
+    )?;
     let (staged, warnings) = source.stage(db, wal_dir, WAL_NUMBER, &|_, _, _| {})?;
     for warning in &warnings {
         log::warn!("{warning}");
@@ -91,19 +104,26 @@ fn convert(config: &Config, db: &Path, wal_dir: &Path) -> Result<(), Fault> {
 /// Frees the space that an interrupted conversion has taken, so that it counts as available.
 fn remove_unfinished_checkpoints(dir: &Path) -> Result<(), Fault> {
     let names = OsDisk.list(dir).map_err(|error| Fault::io("list", dir, &error))?;
-    let mut unfinished = names.iter().filter(|name| name.starts_with("db.") && name.ends_with(".new")).map(|name| dir.join(name));
-    unfinished.try_for_each(|path| fs::remove_file(&path).map_err(|error| Fault::io("remove", &path, &error)))
+    let mut unfinished = names
+        .iter()
+        .filter(|name| name.starts_with("db.") && name.ends_with(".new"))
+        .map(|name| dir.join(name));
+    unfinished.try_for_each(|path| {
+        fs::remove_file(&path).map_err(|error| Fault::io("remove", &path, &error))
+    })
 }
 
 /// Makes `original` a durable hard link to `db`.
 fn keep_original(db: &Path, original: &Path) -> Result<(), Fault> {
     let inode = |path: &Path| fs::symlink_metadata(path).map(|metadata| metadata.ino()).ok();
     if inode(original) != inode(db) {
-        // An earlier link is outdated if etcd has run since and replaced its database, as defragmentation does.
+        // An earlier link is outdated if etcd has run since and replaced its database, as
+        // defragmentation does.
         if inode(original).is_some() {
             fs::remove_file(original).map_err(|error| Fault::io("remove", original, &error))?;
         }
-        fs::hard_link(db, original).map_err(|error| Fault::io("create the hard link", original, &error))?;
+        fs::hard_link(db, original)
+            .map_err(|error| Fault::io("create the hard link", original, &error))?;
     }
     sync_dir(parent(db))
 }

@@ -1,7 +1,8 @@
 //! Writes a database that continues a single member of etcd with a newer state.
 //!
-//! The database has the keys and leases of the newer state, and the member's other buckets. Its consistent index is the last
-//! entry of the member's WAL. etcd skips every entry up to that index, so it starts on its old WAL and applies none of them again.
+//! The database has the keys and leases of the newer state, and the member's other buckets. Its
+//! consistent index is the last entry of the member's WAL. etcd skips every entry up to that index,
+//! so it starts on its old WAL and applies none of them again.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -15,14 +16,19 @@ use crate::error::Fault;
 use crate::pending_file::PendingFile;
 
 impl Source {
-    /// Replaces the file `db` with this member's database, updated to `newer`. That state must include the member's whole log.
+    /// Replaces the file `db` with this member's database, updated to `newer`. That state must
+    /// include the member's whole log.
     pub fn write_updated(&self, newer: &Backup, db: &Path) -> Result<(), Fault> {
         let meta = self.updated_meta(&newer.database)?;
         let mut contents = |builder: &mut Builder<'_>| {
             self.database.buckets().try_for_each(|bucket| {
                 match bucket {
-                    schema::META => meta.iter().try_for_each(|(key, value)| builder.put(key, value))?,
-                    schema::KEY | schema::LEASE => newer.database.scan(bucket, &mut |key, value| builder.put(key, value))?,
+                    schema::META => {
+                        meta.iter().try_for_each(|(key, value)| builder.put(key, value))?
+                    }
+                    schema::KEY | schema::LEASE => {
+                        newer.database.scan(bucket, &mut |key, value| builder.put(key, value))?
+                    }
                     _ => self.database.scan(bucket, &mut |key, value| builder.put(key, value))?,
                 }
                 builder.end_bucket(bucket)
@@ -30,7 +36,10 @@ impl Source {
         };
         let layout = Layout::measure(self.database.page_bytes(), &mut contents)?;
         let mut file = PendingFile::create(db)?;
-        layout.write(&mut |bytes| file.write_all(bytes).map_err(|error| Fault::io("write", db, &error)), &mut contents)?;
+        layout.write(
+            &mut |bytes| file.write_all(bytes).map_err(|error| Fault::io("write", db, &error)),
+            &mut contents,
+        )?;
         file.commit()
     }
 
@@ -46,7 +55,8 @@ impl Source {
         let last = self.last_entry();
         meta.insert(CONSISTENT_INDEX.to_vec(), last.index.0.to_be_bytes().to_vec());
         // etcd 3.4 has no term here, and the key would make its database look like that of 3.5.
-        meta.entry(CONSISTENT_TERM.to_vec()).and_modify(|term| *term = last.term.0.to_be_bytes().to_vec());
+        meta.entry(CONSISTENT_TERM.to_vec())
+            .and_modify(|term| *term = last.term.0.to_be_bytes().to_vec());
         Ok(meta)
     }
 }

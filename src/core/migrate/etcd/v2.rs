@@ -1,5 +1,6 @@
-//! etcd's v2 store, a tree that is saved in `*.snap` files. Up to etcd 3.5 it is the reliable record of the membership, under
-//! `/0`, and it may hold the keys of v2 clients, under `/1`, which the database lacks.
+//! etcd's v2 store, a tree that is saved in `*.snap` files. Up to etcd 3.5 it is the reliable
+//! record of the membership, under `/0`, and it may hold the keys of v2 clients, under `/1`, which
+//! the database lacks.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -62,10 +63,14 @@ impl Node {
         directory.into_iter().flat_map(|node| &node.children).flatten()
     }
 
-    /// Adds this node, which is at `path`, and all below it to `keys`. The JSON parser bounds the depth.
+    /// Adds this node, which is at `path`, and all below it to `keys`. The JSON parser bounds the
+    /// depth.
     fn add_to(&self, keys: &mut UserKeys, path: &str) {
         let expiry = Expiry::parse(&self.expire_time);
-        keys.insert(path, if self.children.is_some() { Item::Directory(expiry) } else { Item::Key(expiry) });
+        keys.insert(
+            path,
+            if self.children.is_some() { Item::Directory(expiry) } else { Item::Key(expiry) },
+        );
         for (name, child) in self.list(&[]) {
             child.add_to(keys, &format!("{path}/{name}"));
         }
@@ -87,28 +92,43 @@ impl Store {
     pub fn read(dir: &Path, last: LogId) -> Result<Store, Fault> {
         let path = dir.join(format!("{:016x}-{:016x}.snap", last.term.0, last.index.0));
         let mut bytes = Vec::new();
-        let read = File::open(&path).and_then(|file| file.take(MAX_SNAP_BYTES + 1).read_to_end(&mut bytes));
+        let read = File::open(&path)
+            .and_then(|file| file.take(MAX_SNAP_BYTES + 1).read_to_end(&mut bytes));
         if read.map_err(|error| Fault::io("read", &path, &error))? as u64 > MAX_SNAP_BYTES {
             return Err(user_data_fault(&format!("{} is larger than 8 MiB", path.display())));
         }
-        Store::decode(bytes.into()).ok_or_else(|| Fault::new(format!("{} is corrupt", path.display())))
+        Store::decode(bytes.into())
+            .ok_or_else(|| Fault::new(format!("{} is corrupt", path.display())))
     }
 
     fn decode(bytes: Bytes) -> Option<Store> {
-        let file = SnapFile::decode(bytes).ok().filter(|file| file.crc == crc32c::crc32c(&file.snapshot))?;
-        let StoreJson { root } = serde_json::from_slice(&RaftSnapshot::decode(file.snapshot).ok()?.data).ok()?;
-        let members: Option<Vec<Member>> = root.list(&["0", "members"]).map(|(id, node)| member(parse_id(id)?, node)).collect();
-        let removed: Option<Vec<MemberId>> = root.list(&["0", "removed_members"]).map(|(id, _)| parse_id(id)).collect();
+        let file = SnapFile::decode(bytes)
+            .ok()
+            .filter(|file| file.crc == crc32c::crc32c(&file.snapshot))?;
+        let StoreJson { root } =
+            serde_json::from_slice(&RaftSnapshot::decode(file.snapshot).ok()?.data).ok()?;
+        let members: Option<Vec<Member>> =
+            root.list(&["0", "members"]).map(|(id, node)| member(parse_id(id)?, node)).collect();
+        let removed: Option<Vec<MemberId>> =
+            root.list(&["0", "removed_members"]).map(|(id, _)| parse_id(id)).collect();
         let mut user_keys = UserKeys::default();
         for (name, node) in root.list(&["1"]) {
             node.add_to(&mut user_keys, name);
         }
-        Some(Store { membership: Membership::of(members.filter(|members| !members.is_empty())?, removed?, None), user_keys })
+        Some(Store {
+            membership: Membership::of(
+                members.filter(|members| !members.is_empty())?,
+                removed?,
+                None,
+            ),
+            user_keys,
+        })
     }
 }
 
 fn member(id: MemberId, node: &Node) -> Option<Member> {
-    let member = MemberJson::parse(node.child("raftAttributes")?.value.as_bytes())?.into_member(id)?;
+    let member =
+        MemberJson::parse(node.child("raftAttributes")?.value.as_bytes())?.into_member(id)?;
     let Some(attributes) = node.child("attributes") else { return Some(member) };
     let MemberJson { name, client_urls, .. } = MemberJson::parse(attributes.value.as_bytes())?;
     Some(Member { name, client_urls: client_urls.unwrap_or_default(), ..member })

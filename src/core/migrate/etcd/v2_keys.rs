@@ -1,7 +1,8 @@
 //! Tracks which keys of the v2 API may exist, because a conversion would drop them.
 //!
-//! The log holds requests without their results, and values are not tracked, so the outcome of some requests is unknown. The
-//! model then errs towards a key that exists: it may refuse a directory without keys, but never accepts one that has a key.
+//! The log holds requests without their results, and values are not tracked, so the outcome of some
+//! requests is unknown. The model then errs towards a key that exists: it may refuse a directory
+//! without keys, but never accepts one that has a key.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,9 +29,13 @@ impl Expiry {
         if nanos < 946_684_800_000_000_000 { Expiry::NEVER } else { Expiry(nanos) }
     }
 
-    /// Parses a time as Go writes it, such as `2026-01-02T03:04:05.678+01:00`. Any other text means no expiry.
+    /// Parses a time as Go writes it, such as `2026-01-02T03:04:05.678+01:00`. Any other text means
+    /// no expiry.
     pub fn parse(text: &str) -> Expiry {
-        let nanos = text.parse::<jiff::Timestamp>().ok().and_then(|time| time.as_nanosecond().try_into().ok());
+        let nanos = text
+            .parse::<jiff::Timestamp>()
+            .ok()
+            .and_then(|time| time.as_nanosecond().try_into().ok());
         nanos.map_or(Expiry::NEVER, Expiry::from_nanos)
     }
 }
@@ -40,7 +45,8 @@ impl Expiry {
 pub enum Item {
     /// A key that may exist, at most until its expiry.
     Key(Expiry),
-    /// A directory, which holds no data itself. If it has an expiry, then it certainly exists and that expiry is exact.
+    /// A directory, which holds no data itself. If it has an expiry, then it certainly exists and
+    /// that expiry is exact.
     Directory(Expiry),
     /// Anything, until the path is deleted recursively.
     Unknown,
@@ -62,8 +68,14 @@ impl Item {
             (None, true) if request.creates() => Item::Directory(new),
             (Some(Item::Key(_)), false) if request.replaces() => Item::Key(new),
             (Some(Item::Key(old)), false) => Item::Key(old.max(new)),
-            (Some(Item::Directory(old)), _) if old != Expiry::NEVER && request.updates_directory() => Item::Directory(new),
-            (Some(Item::Directory(Expiry::NEVER)), true) if new == Expiry::NEVER => Item::Directory(new),
+            (Some(Item::Directory(old)), _)
+                if old != Expiry::NEVER && request.updates_directory() =>
+            {
+                Item::Directory(new)
+            }
+            (Some(Item::Directory(Expiry::NEVER)), true) if new == Expiry::NEVER => {
+                Item::Directory(new)
+            }
             _ => Item::Unknown,
         }
     }
@@ -74,15 +86,18 @@ impl Item {
 pub struct UserKeys {
     items: BTreeMap<String, Item>,
     tracked_bytes: usize,
-    /// No item expires before this. etcd logs a `SYNC` twice a second, and most of them need no search.
+    /// No item expires before this. etcd logs a `SYNC` twice a second, and most of them need no
+    /// search.
     next_expiry: Option<Expiry>,
 }
 
 impl UserKeys {
     /// Records the contents of `path`.
     pub fn insert(&mut self, path: &str, item: Item) {
-        let is_trackable = path.len() <= MAX_PATH_BYTES && self.tracked_bytes < MAX_TRACKED_BYTES / 2;
-        let (path, item) = if is_trackable { (path, item) } else { (top_level_name(path), Item::Unknown) };
+        let is_trackable =
+            path.len() <= MAX_PATH_BYTES && self.tracked_bytes < MAX_TRACKED_BYTES / 2;
+        let (path, item) =
+            if is_trackable { (path, item) } else { (top_level_name(path), Item::Unknown) };
         self.next_expiry = Some(self.next_expiry.unwrap_or(Expiry::NEVER).min(item.expiry()));
         if self.items.insert(path.to_owned(), item).is_none() {
             self.tracked_bytes += path.len() + ITEM_BYTES;
@@ -94,11 +109,16 @@ impl UserKeys {
     /// # Errors
     /// If there are too many keys to track.
     pub fn apply(&mut self, request: &Request) -> Result<(), Fault> {
-        let path = request.path.strip_prefix(b"/1/").filter(|path| !path.is_empty()).map(String::from_utf8_lossy);
+        let path = request
+            .path
+            .strip_prefix(b"/1/")
+            .filter(|path| !path.is_empty())
+            .map(String::from_utf8_lossy);
         match (request.method.as_str(), path) {
             ("SYNC", _) => self.expire(request.time),
             ("PUT", Some(path)) => self.write(&path, |old| Item::after_put(old, request)),
-            // The new key's name is not logged, so one empty name stands for all such keys of a directory.
+            // The new key's name is not logged, so one empty name stands for all such keys of a
+            // directory.
             ("POST", Some(path)) => self.write(&format!("{path}/"), |old| match old {
                 _ if request.is_directory => Item::Unknown,
                 Some(old) => Item::Key(old.expiry().max(Expiry::from_nanos(request.expiration))),
@@ -110,7 +130,8 @@ impl UserKeys {
         if self.tracked_bytes > MAX_TRACKED_BYTES { self.check_no_key() } else { Ok(()) }
     }
 
-    /// Fails if a key may be left at `now`, the time since 1970. etcd would delete the expired ones when it starts.
+    /// Fails if a key may be left at `now`, the time since 1970. etcd would delete the expired ones
+    /// when it starts.
     pub fn check_empty(&mut self, now: Duration) -> Result<(), Fault> {
         self.expire(i64::try_from(now.as_nanos()).unwrap_or(0));
         self.check_no_key()
@@ -118,7 +139,10 @@ impl UserKeys {
 
     fn check_no_key(&self) -> Result<(), Fault> {
         match self.items.iter().find(|(_, item)| !matches!(item, Item::Directory(_))) {
-            Some((path, _)) => Err(user_data_fault(&format!("one key is {:?}", format!("/{}", top_level_name(path))))),
+            Some((path, _)) => Err(user_data_fault(&format!(
+                "one key is {:?}",
+                format!("/{}", top_level_name(path))
+            ))),
             None => Ok(()),
         }
     }
@@ -129,7 +153,9 @@ impl UserKeys {
             match self.items.get(&path[..end]) {
                 None => self.insert(&path[..end], Item::Directory(Expiry::NEVER)),
                 Some(Item::Directory(_)) => {}
-                Some(Item::Key(_) | Item::Unknown) => return self.insert(&path[..end], Item::Unknown),
+                Some(Item::Key(_) | Item::Unknown) => {
+                    return self.insert(&path[..end], Item::Unknown);
+                }
             }
         }
         self.insert(path, change(self.items.get(path).copied()));
@@ -137,9 +163,16 @@ impl UserKeys {
 
     fn delete(&mut self, path: &str, request: &Request) {
         match self.items.get(path) {
-            Some(item) if !request.compares() && (request.is_recursive || matches!(item, Item::Key(_))) => self.remove(path),
+            Some(item)
+                if !request.compares()
+                    && (request.is_recursive || matches!(item, Item::Key(_))) =>
+            {
+                self.remove(path)
+            }
             // The directory may be gone, and a later write would create it again without an expiry.
-            Some(Item::Directory(expiry)) if *expiry != Expiry::NEVER => self.insert(path, Item::Unknown),
+            Some(Item::Directory(expiry)) if *expiry != Expiry::NEVER => {
+                self.insert(path, Item::Unknown)
+            }
             _ => {}
         }
     }
@@ -148,8 +181,12 @@ impl UserKeys {
     fn expire(&mut self, nanos: i64) {
         let is_due = |expiry: Expiry| expiry != Expiry::NEVER && expiry.0 <= nanos;
         if self.next_expiry.is_some_and(is_due) {
-            let due: Vec<String> =
-                self.items.iter().filter(|(_, item)| is_due(item.expiry())).map(|(path, _)| path.clone()).collect();
+            let due: Vec<String> = self
+                .items
+                .iter()
+                .filter(|(_, item)| is_due(item.expiry()))
+                .map(|(path, _)| path.clone())
+                .collect();
             for path in &due {
                 self.remove(path);
             }
@@ -160,7 +197,8 @@ impl UserKeys {
     /// Removes `path` and everything below it.
     fn remove(&mut self, path: &str) {
         // `0` is the character after `/`.
-        let below = self.items.range(format!("{path}/")..format!("{path}0")).map(|(path, _)| path.clone());
+        let below =
+            self.items.range(format!("{path}/")..format!("{path}0")).map(|(path, _)| path.clone());
         for path in below.chain([path.to_owned()]).collect::<Vec<_>>() {
             if self.items.remove(&path).is_some() {
                 self.tracked_bytes -= path.len() + ITEM_BYTES;
@@ -188,9 +226,21 @@ mod tests {
     #[test]
     fn times_are_parsed_as_go_writes_them() {
         assert_eq!(Expiry::parse("2001-09-09T01:46:40Z"), Expiry(1_000_000_000_000_000_000));
-        assert_eq!(Expiry::parse("2001-09-09T07:16:40.25+05:30"), Expiry(1_000_000_000_250_000_000));
-        assert_eq!(Expiry::parse("2001-09-08T20:46:40.000000001-05:00"), Expiry(1_000_000_000_000_000_001));
-        for text in ["0001-01-01T00:00:00Z", "1970-01-02T00:00:00Z", "9999-01-01T00:00:00Z", "2001-09-09T01:46:40", ""] {
+        assert_eq!(
+            Expiry::parse("2001-09-09T07:16:40.25+05:30"),
+            Expiry(1_000_000_000_250_000_000)
+        );
+        assert_eq!(
+            Expiry::parse("2001-09-08T20:46:40.000000001-05:00"),
+            Expiry(1_000_000_000_000_000_001)
+        );
+        for text in [
+            "0001-01-01T00:00:00Z",
+            "1970-01-02T00:00:00Z",
+            "9999-01-01T00:00:00Z",
+            "2001-09-09T01:46:40",
+            "",
+        ] {
             assert_eq!(Expiry::parse(text), Expiry::NEVER, "{text}");
         }
     }

@@ -1,8 +1,10 @@
-//! Writes the current state of a snapshot as SQL, from which the `sqlite3` program creates kine's database.
+//! Writes the current state of a snapshot as SQL, from which the `sqlite3` program creates kine's
+//! database.
 //!
-//! kine has one row per revision, so it cannot hold a history in which one revision deletes several keys, as the expiry of a
-//! lease does. The export therefore has each key's current row only, followed by the row that marks the history as compacted.
-//! That last row also carries the store's revision, so a client that has seen every event continues without a new list.
+//! kine has one row per revision, so it cannot hold a history in which one revision deletes several
+//! keys, as the expiry of a lease does. The export therefore has each key's current row only,
+//! followed by the row that marks the history as compacted. That last row also carries the store's
+//! revision, so a client that has seen every event continues without a new list.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -17,7 +19,8 @@ use crate::migrate::sqlite::Database;
 use crate::mvcc::RowFields;
 use crate::plural::counted;
 
-/// `.bail` keeps the rows out of a database that already has the table. kine creates its indexes at every start.
+/// `.bail` keeps the rows out of a database that already has the table. kine creates its indexes at
+/// every start.
 const PROLOGUE: &str = ".bail on\nBEGIN;\nCREATE TABLE kine (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT, created INTEGER, \
                         deleted INTEGER, create_revision INTEGER, prev_revision INTEGER, lease INTEGER, value BLOB, old_value BLOB);\n";
 
@@ -39,16 +42,24 @@ impl<'a> KineExport<'a> {
     pub fn new(backup: &'a Backup, progress: Progress<'_>) -> Result<KineExport<'a>, Fault> {
         let mut live: BTreeMap<Box<[u8]>, i64> = BTreeMap::new();
         let revision = check_rows(&backup.database, progress, &mut |row| {
-            _ = if row.is_tombstone() { live.remove(row.key) } else { live.insert(row.key.into(), row.mod_revision) };
+            _ = if row.is_tombstone() {
+                live.remove(row.key)
+            } else {
+                live.insert(row.key.into(), row.mod_revision)
+            };
         })?;
-        // kine reserves both names, and its versions encode kube-apiserver's key differently. kube-apiserver creates it again.
+        // kine reserves both names, and its versions encode kube-apiserver's key differently.
+        // kube-apiserver creates it again.
         live.remove(COMPACT_REV_KEY);
         live.remove(APISERVER_COMPACT_REV_KEY);
         let mut revisions: Vec<i64> = live.values().copied().collect();
         revisions.sort_unstable();
         revisions.dedup();
         let leases = read_leases(&backup.database)?;
-        let ttls = leases.iter().map(|lease| (lease.id.0, lease.remaining_secs.unwrap_or(lease.ttl_secs))).collect();
+        let ttls = leases
+            .iter()
+            .map(|lease| (lease.id.0, lease.remaining_secs.unwrap_or(lease.ttl_secs)))
+            .collect();
         Ok(KineExport { backup, renumbered: live.len() - revisions.len(), live, ttls, revision })
     }
 
@@ -79,7 +90,9 @@ impl<'a> KineExport<'a> {
         out.write_all(PROLOGUE.as_bytes()).map_err(unwritable)?;
         self.scan(progress, &mut |row| write_insert(out, &row).map_err(unwritable))?;
         let id = self.last_id();
-        let last = format!("INSERT INTO kine VALUES ({id}, 'compact_rev_key', 1, 0, 0, {id}, 0, X'', NULL);\nCOMMIT;\n");
+        let last = format!(
+            "INSERT INTO kine VALUES ({id}, 'compact_rev_key', 1, 0, 0, {id}, 0, X'', NULL);\nCOMMIT;\n"
+        );
         out.write_all(last.as_bytes()).and_then(|()| out.flush()).map_err(unwritable)
     }
 
@@ -90,14 +103,22 @@ impl<'a> KineExport<'a> {
         let kine = Kine::open(Database::open(path)?, History::Keep, progress)?;
         let mut found = Checksums::default();
         kine.scan("Comparing", progress, &mut |_, row| found.add(&row))?;
-        if found == expected && kine.revision == self.last_id() && kine.compacted == self.last_id() {
+        if found == expected && kine.revision == self.last_id() && kine.compacted == self.last_id()
+        {
             return Ok(());
         }
-        Err(Fault::new(format!("{} differs from the store that it was made from. Check the disk", path.display())))
+        Err(Fault::new(format!(
+            "{} differs from the store that it was made from. Check the disk",
+            path.display()
+        )))
     }
 
     /// Visits the current row of each key, with its id as `mod_revision` and its TTL as `lease`.
-    fn scan(&self, progress: Progress<'_>, visit: &mut dyn FnMut(RowFields<'_>) -> Result<(), Fault>) -> Result<(), Fault> {
+    fn scan(
+        &self,
+        progress: Progress<'_>,
+        visit: &mut dyn FnMut(RowFields<'_>) -> Result<(), Fault>,
+    ) -> Result<(), Fault> {
         let database = &self.backup.database;
         let mut previous = 0;
         let mut spare_id = self.revision;
@@ -124,13 +145,22 @@ fn write_insert(out: &mut dyn Write, row: &RowFields<'_>) -> io::Result<()> {
     let is_created = create_revision == id;
     write!(out, "INSERT INTO kine VALUES ({id}, CAST(X'")?;
     out.write_all(&hex(key))?;
-    write!(out, "' AS TEXT), {}, 0, {}, 0, {lease}, X'", u8::from(is_created), if is_created { 0 } else { create_revision })?;
+    write!(
+        out,
+        "' AS TEXT), {}, 0, {}, 0, {lease}, X'",
+        u8::from(is_created),
+        if is_created { 0 } else { create_revision }
+    )?;
     out.write_all(&hex(value))?;
     out.write_all(b"', NULL);\n")
 }
 
 fn hex(bytes: &[u8]) -> Vec<u8> {
-    bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]).map(|digit| b"0123456789abcdef"[usize::from(digit)]).collect()
+    bytes
+        .iter()
+        .flat_map(|byte| [byte >> 4, byte & 0xf])
+        .map(|digit| b"0123456789abcdef"[usize::from(digit)])
+        .collect()
 }
 
 /// The checksum of each row by its id, without the version, which kine lacks.
@@ -140,10 +170,13 @@ struct Checksums(BTreeMap<i64, u32>);
 impl Checksums {
     fn add(&mut self, row: &RowFields<'_>) -> Result<(), Fault> {
         let numbers = [row.create_revision, row.lease, row.key.len() as i64].map(i64::to_be_bytes);
-        let checksum = [row.key, row.value].into_iter().fold(crc32c(numbers.as_flattened()), crc32c_append);
+        let checksum =
+            [row.key, row.value].into_iter().fold(crc32c(numbers.as_flattened()), crc32c_append);
         match self.0.insert(row.mod_revision, checksum) {
             None => Ok(()),
-            Some(_) => Err(schema::corrupt(&format!("revision {} is out of order", row.mod_revision))),
+            Some(_) => {
+                Err(schema::corrupt(&format!("revision {} is out of order", row.mod_revision)))
+            }
         }
     }
 }

@@ -1,13 +1,17 @@
-//! kine's SQLite file, which k3s keeps as `state.db`, as the source of a migration. [`export`] is the way back.
+//! kine's SQLite file, which k3s keeps as `state.db`, as the source of a migration. [`export`] is
+//! the way back.
 //!
-//! The table `kine` has one row per revision, and its rowid is the revision. It lacks two things that etcd's API needs:
+//! The table `kine` has one row per revision, and its rowid is the revision. It lacks two things
+//! that etcd's API needs:
 //!
 //! - **Versions.** They are counted from 1 over the rows that remain of each key.
-//! - **Leases.** A row has only a TTL, which kine also returns as the lease id. Each distinct TTL becomes a lease with that id,
-//!   so the keys expire as they would after a restart of kine, and a client can go on using an id that it has cached.
+//! - **Leases.** A row has only a TTL, which kine also returns as the lease id. Each distinct TTL
+//!   becomes a lease with that id, so the keys expire as they would after a restart of kine, and a
+//!   client can go on using an id that it has cached.
 //!
-//! kine's compaction can stall, and the file then grows to many times the live data. [`History::Drop`] reads the whole table
-//! once, and afterwards only the pages that hold a current row.
+//! kine's compaction can stall, and the file then grows to many times the live data.
+//! [`History::Drop`] reads the whole table once, and afterwards only the pages that hold a current
+//! row.
 
 mod export;
 mod keys;
@@ -54,23 +58,32 @@ pub(super) struct Kine {
 
 impl Kine {
     /// Reads `database` once for its revisions, leases and keys.
-    pub fn open(database: Database, history: History, progress: Progress<'_>) -> Result<Kine, Fault> {
+    pub fn open(
+        database: Database,
+        history: History,
+        progress: Progress<'_>,
+    ) -> Result<Kine, Fault> {
         let table = find_table(&database)?;
         let mut revision = last_issued_id(&database)?.max(1);
         let mut compacted = 0;
         let mut leases = BTreeSet::new();
         let mut keys = LiveKeys::default();
-        database.scan(&table, &|_| true, &|done, total| progress("Checking", done, total), |id, columns| {
-            revision = revision.max(id);
-            let row = Row::parse(id, &columns)?;
-            keys.apply(id, &row);
-            match row {
-                Row::Compaction(revision) => compacted = compacted.max(revision),
-                Row::Put { lease, .. } if lease != 0 => _ = leases.insert(lease),
-                Row::Put { .. } | Row::Delete { .. } | Row::Gap => {}
-            }
-            Ok(())
-        })?;
+        database.scan(
+            &table,
+            &|_| true,
+            &|done, total| progress("Checking", done, total),
+            |id, columns| {
+                revision = revision.max(id);
+                let row = Row::parse(id, &columns)?;
+                keys.apply(id, &row);
+                match row {
+                    Row::Compaction(revision) => compacted = compacted.max(revision),
+                    Row::Put { lease, .. } if lease != 0 => _ = leases.insert(lease),
+                    Row::Put { .. } | Row::Delete { .. } | Row::Gap => {}
+                }
+                Ok(())
+            },
+        )?;
         // A compaction removes tombstones, so it may have removed the last row.
         revision = revision.max(compacted);
         let compacted = match history {
@@ -79,7 +92,15 @@ impl Kine {
             History::Keep => compacted,
         };
         let current_rows = (history == History::Drop).then(|| keys.current_rows(revision));
-        Ok(Kine { database, table, revision, compacted, leases, current_rows, current_bytes: keys.store_bytes() })
+        Ok(Kine {
+            database,
+            table,
+            revision,
+            compacted,
+            leases,
+            current_rows,
+            current_bytes: keys.store_bytes(),
+        })
     }
 
     /// Findings that do not prevent the migration.
@@ -91,21 +112,30 @@ impl Kine {
 
     /// Reads every row.
     pub fn survey(&self, progress: Progress<'_>) -> Result<Survey, Fault> {
-        let survey = Survey::take(self.compacted, self.leases.clone(), |visit| self.scan("Reading", progress, visit))?;
+        let survey = Survey::take(self.compacted, self.leases.clone(), |visit| {
+            self.scan("Reading", progress, visit)
+        })?;
         Ok(survey.at_least(self.revision))
     }
 
-    /// Writes the rows to `checkpoint`, and returns the rest of the state for a cluster of `members`.
+    /// Writes the rows to `checkpoint`, and returns the rest of the state for a cluster of
+    /// `members`.
     pub fn import(
         &self,
         members: Vec<Member>,
         checkpoint: &mut CheckpointBuilder,
         progress: Progress<'_>,
     ) -> Result<Imported, Fault> {
-        self.scan("Converting", progress, &mut |revision, row| checkpoint.append_row(revision, encode_row(&row)))?;
+        self.scan("Converting", progress, &mut |revision, row| {
+            checkpoint.append_row(revision, encode_row(&row))
+        })?;
         // kine never expires a key with a negative TTL.
         let ttl_secs = |id: i64| if id < 0 { MAX_TTL_SECS } else { id.min(MAX_TTL_SECS) };
-        let lease = |id: &i64| LeaseRecord { id: LeaseId(*id), ttl_secs: ttl_secs(*id), remaining_secs: None };
+        let lease = |id: &i64| LeaseRecord {
+            id: LeaseId(*id),
+            ttl_secs: ttl_secs(*id),
+            remaining_secs: None,
+        };
         let state = InitialState {
             revision: self.revision,
             compacted: self.compacted,
@@ -121,27 +151,38 @@ impl Kine {
     }
 
     /// Passes each put and delete that is imported to `visit`, as etcd would have stored it.
-    fn scan(&self, step: &'static str, progress: Progress<'_>, visit: RowVisitor<'_>) -> Result<(), Fault> {
+    fn scan(
+        &self,
+        step: &'static str,
+        progress: Progress<'_>,
+        visit: RowVisitor<'_>,
+    ) -> Result<(), Fault> {
         let current = self.current_rows.as_ref();
-        let is_wanted = |ids: RangeInclusive<i64>| current.is_none_or(|rows| rows.range(ids).next().is_some());
+        let is_wanted =
+            |ids: RangeInclusive<i64>| current.is_none_or(|rows| rows.range(ids).next().is_some());
         let mut keys = LiveKeys::default();
         let mut count = 0;
-        self.database.scan(&self.table, &is_wanted, &|done, total| progress(step, done, total), |id, columns| {
-            count += 1;
-            let row = Row::parse(id, &columns)?;
-            let version = current.map_or_else(|| keys.apply(id, &row), |rows| rows[&id]);
-            let fields = match &row {
-                Row::Compaction(_) | Row::Gap => return Ok(()),
-                Row::Delete { key } => RowFields { key, ..RowFields::default() },
-                &Row::Put { ref key, value, create_revision, lease, .. } => {
-                    RowFields { key, create_revision, mod_revision: id, version, value, lease }
+        self.database.scan(
+            &self.table,
+            &is_wanted,
+            &|done, total| progress(step, done, total),
+            |id, columns| {
+                count += 1;
+                let row = Row::parse(id, &columns)?;
+                let version = current.map_or_else(|| keys.apply(id, &row), |rows| rows[&id]);
+                let fields = match &row {
+                    Row::Compaction(_) | Row::Gap => return Ok(()),
+                    Row::Delete { key } => RowFields { key, ..RowFields::default() },
+                    &Row::Put { ref key, value, create_revision, lease, .. } => {
+                        RowFields { key, create_revision, mod_revision: id, version, value, lease }
+                    }
+                };
+                if !fields.is_valid(id) {
+                    return Err(corrupt(&format!("row {id} is inconsistent")));
                 }
-            };
-            if !fields.is_valid(id) {
-                return Err(corrupt(&format!("row {id} is inconsistent")));
-            }
-            visit(Revision::first_of(id), fields)
-        })?;
+                visit(Revision::first_of(id), fields)
+            },
+        )?;
         if current.is_some_and(|rows| rows.len() != count) {
             self.check_unchanged()?;
             return Err(corrupt("a row cannot be found by its id"));
@@ -150,18 +191,27 @@ impl Kine {
     }
 }
 
-/// The highest id that kine has issued. Clients may know it even if its row has been deleted, so it must not be used again.
+/// The highest id that kine has issued. Clients may know it even if its row has been deleted, so it
+/// must not be used again.
 fn last_issued_id(database: &Database) -> Result<i64, Fault> {
     let id = database.last_rowid("kine")?;
-    if id > MAX_REVISION { Err(corrupt("sqlite_sequence has a value that kine does not write")) } else { Ok(id) }
+    if id > MAX_REVISION {
+        Err(corrupt("sqlite_sequence has a value that kine does not write"))
+    } else {
+        Ok(id)
+    }
 }
 
 /// Columns are read by position, so their names are checked against the `CREATE TABLE` statement.
 fn find_table(database: &Database) -> Result<Table, Fault> {
     let table = database.table("kine")?;
-    let table = table.ok_or_else(|| Fault::new("it is an SQLite database without the table `kine`, so k3s did not write it"))?;
+    let table = table.ok_or_else(|| {
+        Fault::new("it is an SQLite database without the table `kine`, so k3s did not write it")
+    })?;
     let definitions = table.sql.split_once('(').map_or("", |(_, definitions)| definitions);
-    let names = definitions.split(',').map(|column| column.split_whitespace().next().unwrap_or("").trim_matches(['"', '`']));
+    let names = definitions
+        .split(',')
+        .map(|column| column.split_whitespace().next().unwrap_or("").trim_matches(['"', '`']));
     if !names.eq(COLUMNS) {
         return Err(Fault::new(format!(
             "its table `kine` has an unknown schema. This release reads the columns {}",

@@ -7,10 +7,20 @@ use crate::migrate::sqlite::{Value, corrupt};
 use crate::mvcc::Revision;
 
 /// The table's columns, in order.
-pub(super) const COLUMNS: [&str; 9] =
-    ["id", "name", "created", "deleted", "create_revision", "prev_revision", "lease", "value", "old_value"];
+pub(super) const COLUMNS: [&str; 9] = [
+    "id",
+    "name",
+    "created",
+    "deleted",
+    "create_revision",
+    "prev_revision",
+    "lease",
+    "value",
+    "old_value",
+];
 
-/// The key in which kube-apiserver coordinates compactions. kine uses the name for its own compacted revision.
+/// The key in which kube-apiserver coordinates compactions. kine uses the name for its own
+/// compacted revision.
 pub(super) const COMPACT_REV_KEY: &[u8] = b"compact_rev_key";
 /// The name under which kine stores kube-apiserver's key instead.
 pub(super) const APISERVER_COMPACT_REV_KEY: &[u8] = b"compact_rev_key_apiserver";
@@ -49,17 +59,21 @@ impl<'a> Row<'a> {
         let [_, name, created, deleted, create_revision, prev_revision, lease, value, _] = *columns;
         let name = match name {
             Value::Bytes(name) if !name.is_empty() => Cow::Borrowed(name),
-            // Older versions declare the column as INTEGER, so SQLite stores a key of digits as a number.
+            // Older versions declare the column as INTEGER, so SQLite stores a key of digits as a
+            // number.
             Value::Integer(name) => Cow::Owned(name.to_string().into_bytes()),
             Value::Bytes(_) | Value::Null | Value::Real => return None,
         };
         if *name == *COMPACT_REV_KEY {
-            return integer(prev_revision).filter(|revision| (0..=MAX_REVISION).contains(revision)).map(Row::Compaction);
+            return integer(prev_revision)
+                .filter(|revision| (0..=MAX_REVISION).contains(revision))
+                .map(Row::Compaction);
         }
         let is_compact_rev_key = *name == *APISERVER_COMPACT_REV_KEY;
         let key = if is_compact_rev_key { Cow::Borrowed(COMPACT_REV_KEY) } else { name };
         if boolean(deleted)? {
-            let is_gap = key.strip_prefix(b"gap-").is_some_and(|number| number == id.to_string().as_bytes());
+            let is_gap =
+                key.strip_prefix(b"gap-").is_some_and(|number| number == id.to_string().as_bytes());
             return Some(if is_gap { Row::Gap } else { Row::Delete { key } });
         }
         let value = match value {
@@ -67,11 +81,19 @@ impl<'a> Row<'a> {
             Value::Null => b"",
             Value::Integer(_) | Value::Real => return None,
         };
-        let (version, value) = if is_compact_rev_key { split_version(value) } else { (None, value) };
+        let (version, value) =
+            if is_compact_rev_key { split_version(value) } else { (None, value) };
         let create_revision = if boolean(created)? { id } else { integer(create_revision)? };
-        // The store requires a version in this range. With another one, kube-apiserver skips a compaction and reads it anew.
+        // The store requires a version in this range. With another one, kube-apiserver skips a
+        // compaction and reads it anew.
         let version = version.filter(|version| (1..=id).contains(version));
-        (1..=id).contains(&create_revision).then_some(Row::Put { key, value, create_revision, lease: integer(lease)?, version })
+        (1..=id).contains(&create_revision).then_some(Row::Put {
+            key,
+            value,
+            create_revision,
+            lease: integer(lease)?,
+            version,
+        })
     }
 }
 
@@ -101,7 +123,20 @@ mod tests {
 
     /// Row 9, which updates or deletes a key that revision 3 created.
     fn row<'a>(name: Value<'a>, deleted: i64, value: &'a [u8]) -> Result<Row<'a>, Fault> {
-        Row::parse(9, &[Null, name, Integer(0), Integer(deleted), Integer(3), Integer(5), Null, Bytes(value), Null])
+        Row::parse(
+            9,
+            &[
+                Null,
+                name,
+                Integer(0),
+                Integer(deleted),
+                Integer(3),
+                Integer(5),
+                Null,
+                Bytes(value),
+                Null,
+            ],
+        )
     }
 
     fn put<'a>(key: &'a [u8], value: &'a [u8], version: Option<i64>) -> Row<'a> {
@@ -111,8 +146,14 @@ mod tests {
     #[test]
     fn rows_of_older_versions_are_read() {
         assert_eq!(row(Integer(42), 0, b"v").unwrap(), put(b"42", b"v", None));
-        assert_eq!(row(Bytes(APISERVER_COMPACT_REV_KEY), 0, b"4").unwrap(), put(COMPACT_REV_KEY, b"0", Some(4)));
-        assert_eq!(row(Bytes(b"k"), 1, b"old value").unwrap(), Row::Delete { key: b"k"[..].into() });
+        assert_eq!(
+            row(Bytes(APISERVER_COMPACT_REV_KEY), 0, b"4").unwrap(),
+            put(COMPACT_REV_KEY, b"0", Some(4))
+        );
+        assert_eq!(
+            row(Bytes(b"k"), 1, b"old value").unwrap(),
+            Row::Delete { key: b"k"[..].into() }
+        );
     }
 
     #[test]
@@ -124,6 +165,10 @@ mod tests {
 
     #[test]
     fn impossible_values_are_refused() {
-        assert!(row(Null, 0, b"").is_err() && row(Bytes(b""), 0, b"").is_err() && row(Bytes(b"k"), 2, b"").is_err());
+        assert!(
+            row(Null, 0, b"").is_err()
+                && row(Bytes(b""), 0, b"").is_err()
+                && row(Bytes(b"k"), 2, b"").is_err()
+        );
     }
 }

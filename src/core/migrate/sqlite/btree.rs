@@ -12,16 +12,19 @@ const INTERIOR_PAGE: u8 = 5;
 const LEAF_PAGE: u8 = 13;
 /// SQLite's own limit on the depth of a b-tree.
 const MAX_DEPTH: usize = 20;
-/// Largest record that is read into memory. A row of kine holds two values, each within its request limit of 2 MiB.
+/// Largest record that is read into memory. A row of kine holds two values, each within its request
+/// limit of 2 MiB.
 const MAX_RECORD_BYTES: u64 = 16 << 20;
 
 /// Receives the rowid and the record of each row.
 type Visitor<'a> = &'a mut dyn FnMut(i64, &[u8]) -> Result<(), Fault>;
 
-/// Returns whether the caller wants any rowid in a range, which is never empty. A scan skips the pages of the others.
+/// Returns whether the caller wants any rowid in a range, which is never empty. A scan skips the
+/// pages of the others.
 pub type Filter<'a> = &'a dyn Fn(RangeInclusive<i64>) -> bool;
 
-/// Visits the wanted rows of the table at page `root`. `progress` receives the bytes read so far and the size of the database.
+/// Visits the wanted rows of the table at page `root`. `progress` receives the bytes read so far
+/// and the size of the database.
 pub(super) fn scan(
     pager: &Pager,
     root: u32,
@@ -30,14 +33,16 @@ pub(super) fn scan(
     visit: Visitor<'_>,
 ) -> Result<(), Fault> {
     let pages = Pages { pager, progress, seen: BTreeMap::new(), count: 0 };
-    Walk { pages, is_wanted, visit, lower_bound: None, record: Vec::new(), overflow: Vec::new() }.descend(root, 1)
+    Walk { pages, is_wanted, visit, lower_bound: None, record: Vec::new(), overflow: Vec::new() }
+        .descend(root, 1)
 }
 
 /// Reads each page at most once, which ends cycles and bounds the time of a scan.
 struct Pages<'a> {
     pager: &'a Pager,
     progress: &'a dyn Fn(u64, u64),
-    /// One bit per page read, in words of 64 pages. It is sparse because the page count comes from the file.
+    /// One bit per page read, in words of 64 pages. It is sparse because the page count comes from
+    /// the file.
     seen: BTreeMap<u32, u64>,
     count: u64,
 }
@@ -79,7 +84,8 @@ impl Walk<'_, '_> {
         self.pages.read(number, &mut page)?;
         let node = Node::parse(&page, if number == 1 { HEADER_BYTES } else { 0 });
         let node = node.filter(|node| depth == 1 || !node.cells.is_empty());
-        let Node { cells, last_child } = node.ok_or_else(|| corrupt(&format!("page {number} is malformed")))?;
+        let Node { cells, last_child } =
+            node.ok_or_else(|| corrupt(&format!("page {number} is malformed")))?;
         for cell in cells {
             match cell {
                 Cell::Child { page, max_rowid } => {
@@ -106,10 +112,19 @@ impl Walk<'_, '_> {
         if is_in_order { Ok(()) } else { Err(corrupt(&format!("row {rowid} is out of order"))) }
     }
 
-    /// Assembles a record of `length` bytes from its `local` part and the chain of overflow pages that starts at `next`.
-    fn read_record(&mut self, rowid: i64, length: u64, local: &[u8], mut next: u32) -> Result<(), Fault> {
+    /// Assembles a record of `length` bytes from its `local` part and the chain of overflow pages
+    /// that starts at `next`.
+    fn read_record(
+        &mut self,
+        rowid: i64,
+        length: u64,
+        local: &[u8],
+        mut next: u32,
+    ) -> Result<(), Fault> {
         if length > MAX_RECORD_BYTES {
-            return Err(Fault::new(format!("row {rowid} has {length} bytes, above the limit of {MAX_RECORD_BYTES}")));
+            return Err(Fault::new(format!(
+                "row {rowid} has {length} bytes, above the limit of {MAX_RECORD_BYTES}"
+            )));
         }
         let length = length as usize;
         self.record.clear();
@@ -119,9 +134,14 @@ impl Walk<'_, '_> {
             self.pages.read(next, &mut self.overflow)?;
             next = u32_at(&self.overflow, 0);
             let content = &self.overflow[4..];
-            self.record.extend_from_slice(&content[..content.len().min(length - self.record.len())]);
+            self.record
+                .extend_from_slice(&content[..content.len().min(length - self.record.len())]);
         }
-        if next == 0 { Ok(()) } else { Err(corrupt(&format!("row {rowid} has too many overflow pages"))) }
+        if next == 0 {
+            Ok(())
+        } else {
+            Err(corrupt(&format!("row {rowid} has too many overflow pages")))
+        }
     }
 }
 
@@ -157,17 +177,24 @@ impl<'a> Node<'a> {
             _ => return None,
         };
         let count = u16_at(page, start + 3)?;
-        let content = u16_at(page, start + 5).map(|offset| if offset == 0 { 65_536 } else { offset })?;
+        let content =
+            u16_at(page, start + 5).map(|offset| if offset == 0 { 65_536 } else { offset })?;
         if pointers + 2 * count > content {
             return None;
         }
-        // Cells, freeblocks and fragments fill the content area exactly. Otherwise cells overlap, or a row has been lost.
-        let mut used = usize::from(page[start + 7]) + freeblock_bytes(page, u16_at(page, start + 1)?)?;
+        // Cells, freeblocks and fragments fill the content area exactly. Otherwise cells overlap,
+        // or a row has been lost.
+        let mut used =
+            usize::from(page[start + 7]) + freeblock_bytes(page, u16_at(page, start + 1)?)?;
         let mut cells = Vec::with_capacity(count);
         for index in 0..count {
             let offset = u16_at(page, pointers + 2 * index).filter(|offset| *offset >= content)?;
             let mut rest = page.get(offset..)?;
-            cells.push(if last_child.is_some() { Cell::child(&mut rest)? } else { Cell::row(&mut rest, page.len() as u64)? });
+            cells.push(if last_child.is_some() {
+                Cell::child(&mut rest)?
+            } else {
+                Cell::row(&mut rest, page.len() as u64)?
+            });
             used += (page.len() - offset - rest.len()).max(4);
         }
         (content + used == page.len()).then_some(Node { cells, last_child })
@@ -176,14 +203,18 @@ impl<'a> Node<'a> {
 
 impl<'a> Cell<'a> {
     fn child(bytes: &mut &[u8]) -> Option<Cell<'a>> {
-        Some(Cell::Child { page: u32_at(bytes.split_off(..4)?, 0), max_rowid: varint(bytes)?.cast_signed() })
+        Some(Cell::Child {
+            page: u32_at(bytes.split_off(..4)?, 0),
+            max_rowid: varint(bytes)?.cast_signed(),
+        })
     }
 
     fn row(bytes: &mut &'a [u8], usable_bytes: u64) -> Option<Cell<'a>> {
         let length = varint(bytes)?;
         let rowid = varint(bytes)?.cast_signed();
         let local = bytes.split_off(..local_bytes(length, usable_bytes) as usize)?;
-        let overflow = if local.len() as u64 == length { 0 } else { u32_at(bytes.split_off(..4)?, 0) };
+        let overflow =
+            if local.len() as u64 == length { 0 } else { u32_at(bytes.split_off(..4)?, 0) };
         Some(Cell::Row { rowid, length, local, overflow })
     }
 }

@@ -49,7 +49,9 @@ impl Input {
     /// Fills `buffer` from `offset`.
     pub fn read(&self, buffer: &mut [u8], offset: u64) -> Result<(), Fault> {
         self.file.read_exact_at(buffer, offset).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => super::corrupt(&format!("{:?} is truncated", self.path)),
+            io::ErrorKind::UnexpectedEof => {
+                super::corrupt(&format!("{:?} is truncated", self.path))
+            }
             _ => Fault::io("read", &self.path, &error),
         })
     }
@@ -74,25 +76,33 @@ impl Files {
         Ok(Files { main, wal: Input::open(with_suffix(&path, "-wal"))?, stamps })
     }
 
-    /// Like [`Files::open`], for a compressed or encrypted database at `path` whose contents are in `main`.
+    /// Like [`Files::open`], for a compressed or encrypted database at `path` whose contents are in
+    /// `main`.
     pub fn open_packed(path: &Path, main: File, unpack: Unpack<'_>) -> Result<Files, Fault> {
         let open = |suffix| {
             let Some(path) = find_companion(path, suffix) else { return Ok(None) };
             // Refuses anything but a readable regular file.
             Input::open(path.clone())?;
-            let file = unpack(&path).map_err(|fault| Fault::new(format!("{path:?}: {}", fault.cause())))?;
+            let file = unpack(&path)
+                .map_err(|fault| Fault::new(format!("{path:?}: {}", fault.cause())))?;
             Input::unpacked(file, path).map(Some)
         };
         check_not_hot(open("-journal")?)?;
-        Ok(Files { main: Input::unpacked(main, path.to_owned())?, wal: open("-wal")?, stamps: stamps(path) })
+        Ok(Files {
+            main: Input::unpacked(main, path.to_owned())?,
+            wal: open("-wal")?,
+            stamps: stamps(path),
+        })
     }
 
-    /// Fails if another process has opened or changed the database. A reader cannot lock out a writer in WAL mode, so the
-    /// caller checks this after its last read.
+    /// Fails if another process has opened or changed the database. A reader cannot lock out a
+    /// writer in WAL mode, so the caller checks this after its last read.
     pub fn check_unchanged(&self) -> Result<(), Fault> {
         check_unlocked(&self.main)?;
         if stamps(&self.main.path) != self.stamps {
-            return Err(Fault::new("it changed while it was read. Stop k3s or kine, and keep it from restarting"));
+            return Err(Fault::new(
+                "it changed while it was read. Stop k3s or kine, and keep it from restarting",
+            ));
         }
         Ok(())
     }
@@ -104,12 +114,14 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     path
 }
 
-/// Finds the file with `suffix` that belongs to a packed database. For `state.db.gz.age` and `-wal`, that is
-/// `state.db-wal.gz.age`, `state.db-wal.gz` or `state.db-wal`.
+/// Finds the file with `suffix` that belongs to a packed database. For `state.db.gz.age` and
+/// `-wal`, that is `state.db-wal.gz.age`, `state.db-wal.gz` or `state.db-wal`.
 fn find_companion(packed: &Path, suffix: &str) -> Option<PathBuf> {
     let mut plain = packed.to_owned();
     let mut extensions = String::new();
-    while let Some(extension) = LAYER_EXTENSIONS.into_iter().find(|known| plain.extension() == Some(known.as_ref())) {
+    while let Some(extension) =
+        LAYER_EXTENSIONS.into_iter().find(|known| plain.extension() == Some(known.as_ref()))
+    {
         extensions.insert_str(0, &format!(".{extension}"));
         plain.set_extension("");
     }
@@ -125,7 +137,9 @@ fn find_companion(packed: &Path, suffix: &str) -> Option<PathBuf> {
 }
 
 fn stamps(path: &Path) -> [Stamp; 2] {
-    ["", "-wal"].map(|suffix| fs::metadata(with_suffix(path, suffix)).ok().map(|file| (file.len(), file.modified().ok())))
+    ["", "-wal"].map(|suffix| {
+        fs::metadata(with_suffix(path, suffix)).ok().map(|file| (file.len(), file.modified().ok()))
+    })
 }
 
 /// In WAL mode, every connection holds a POSIX read lock on the database for as long as it is open.
@@ -134,14 +148,17 @@ fn check_unlocked(main: &Input) -> Result<(), Fault> {
         Ok(None) => Ok(()),
         Ok(Some(Flock { pid, .. })) => {
             // A process in another pid namespace has no pid here.
-            let holder = pid.map_or("another process".to_owned(), |pid| format!("process {}", pid.as_raw_nonzero()));
+            let holder = pid.map_or("another process".to_owned(), |pid| {
+                format!("process {}", pid.as_raw_nonzero())
+            });
             Err(Fault::new(format!("it is in use by {holder}. Stop k3s or kine first")))
         }
         Err(error) => Err(Fault::io("check the locks of", &main.path, &error.into())),
     }
 }
 
-/// A rollback journal is hot unless it is empty or its header is zeroed. The database then holds half a transaction.
+/// A rollback journal is hot unless it is empty or its header is zeroed. The database then holds
+/// half a transaction.
 fn check_not_hot(journal: Option<Input>) -> Result<(), Fault> {
     let Some(journal) = journal.filter(|journal| journal.length > 0) else { return Ok(()) };
     let mut first = [0];

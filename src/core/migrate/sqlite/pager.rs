@@ -1,4 +1,5 @@
-//! Validates the database header (section 1.3 of SQLite's file format), and reads the newest committed version of a page.
+//! Validates the database header (section 1.3 of SQLite's file format), and reads the newest
+//! committed version of a page.
 
 use super::files::Files;
 use super::wal::WalIndex;
@@ -34,7 +35,12 @@ impl Pager {
         if !page_bytes.is_power_of_two() || page_bytes < 512 {
             return Err(corrupt("its page size is invalid"));
         }
-        let wal = files.wal.as_ref().map(|wal| WalIndex::read(wal, page_bytes)).transpose()?.unwrap_or_default();
+        let wal = files
+            .wal
+            .as_ref()
+            .map(|wal| WalIndex::read(wal, page_bytes))
+            .transpose()?
+            .unwrap_or_default();
         if let (Some(file), Some(offset)) = (&files.wal, wal.offsets.get(&1)) {
             file.read(&mut header, *offset)?;
         }
@@ -44,7 +50,14 @@ impl Pager {
             return Err(corrupt("its pages have too many reserved bytes"));
         }
         let page_count = page_count(&header, files.main.length / page_bytes as u64, &wal)?;
-        Ok(Pager { files, is_wal_mode: header[19] == WAL_READ_VERSION, page_count, page_bytes, usable_bytes, wal })
+        Ok(Pager {
+            files,
+            is_wal_mode: header[19] == WAL_READ_VERSION,
+            page_count,
+            page_bytes,
+            usable_bytes,
+            wal,
+        })
     }
 
     /// Reads the usable bytes of page `number`, which is between 1 and the page count.
@@ -73,8 +86,10 @@ fn check_supported(header: &[u8; HEADER_BYTES]) -> Result<(), Fault> {
 
 fn page_count(header: &[u8; HEADER_BYTES], file_pages: u64, wal: &WalIndex) -> Result<u32, Fault> {
     // The header's count is valid only if the two change counters agree.
-    let declared = Some(u32_at(header, 28)).filter(|count| *count > 0 && header[24..28] == header[92..96]);
-    let count = wal.page_count.or(declared).unwrap_or(u32::try_from(file_pages).unwrap_or(u32::MAX));
+    let declared =
+        Some(u32_at(header, 28)).filter(|count| *count > 0 && header[24..28] == header[92..96]);
+    let count =
+        wal.page_count.or(declared).unwrap_or(u32::try_from(file_pages).unwrap_or(u32::MAX));
     // With a WAL, the main file may be shorter. A missing page is then noticed when it is read.
     if wal.page_count.is_none() && u64::from(count) > file_pages {
         return Err(corrupt(&format!("it is truncated to {file_pages} of {count} pages")));

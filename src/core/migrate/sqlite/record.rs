@@ -11,7 +11,8 @@ pub enum Value<'a> {
     Bytes(&'a [u8]),
 }
 
-/// Consumes a varint: up to eight bytes of seven bits, most significant first, and then one of eight bits.
+/// Consumes a varint: up to eight bytes of seven bits, most significant first, and then one of
+/// eight bits.
 pub(super) fn varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for _ in 0..8 {
@@ -24,7 +25,8 @@ pub(super) fn varint(bytes: &mut &[u8]) -> Option<u64> {
     Some(number << 8 | u64::from(*bytes.split_off_first()?))
 }
 
-/// The first `N` columns of a record. Returns `None` if it has fewer, or if the columns do not fill it exactly.
+/// The first `N` columns of a record. Returns `None` if it has fewer, or if the columns do not fill
+/// it exactly.
 pub(super) fn decode<const N: usize>(record: &[u8]) -> Option<[Value<'_>; N]> {
     let mut rest = record;
     let header_bytes = usize::try_from(varint(&mut rest)?).ok()?;
@@ -57,7 +59,9 @@ fn value<'a>(serial_type: u64, body: &mut &'a [u8]) -> Option<Value<'a>> {
 
 /// A big-endian two's-complement integer of one to eight bytes.
 fn signed(bytes: &[u8]) -> i64 {
-    bytes[1..].iter().fold(bytes[0].cast_signed().into(), |number: i64, byte| number << 8 | i64::from(*byte))
+    bytes[1..]
+        .iter()
+        .fold(bytes[0].cast_signed().into(), |number: i64, byte| number << 8 | i64::from(*byte))
 }
 
 #[cfg(test)]
@@ -74,7 +78,13 @@ mod tests {
     #[test]
     fn columns_must_fill_the_record() {
         let record = [6, 0, 2, 9, 5, 17, 0xff, 0xfe, 1, 0, 0, 0, 0, 0, b'h', b'i'];
-        let columns = [Value::Null, Value::Integer(-2), Value::Integer(1), Value::Integer(1 << 40), Value::Bytes(b"hi")];
+        let columns = [
+            Value::Null,
+            Value::Integer(-2),
+            Value::Integer(1),
+            Value::Integer(1 << 40),
+            Value::Bytes(b"hi"),
+        ];
         assert_eq!(decode(&record), Some(columns));
         assert_eq!(decode(&record), Some([Value::Null]));
         assert_eq!(decode::<6>(&record), None);

@@ -1,7 +1,8 @@
 //! Indexes the committed frames of a WAL file (section 4 of SQLite's file format).
 //!
-//! The file is a header followed by frames, each of which holds one page. A frame is valid if it has the header's salts and
-//! continues the running checksum. The valid frames count up to the last one that commits a transaction.
+//! The file is a header followed by frames, each of which holds one page. A frame is valid if it
+//! has the header's salts and continues the running checksum. The valid frames count up to the last
+//! one that commits a transaction.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +34,9 @@ impl Checksum {
     }
 
     fn append(self, bytes: &[u8], is_big_endian: bool) -> Checksum {
-        let word = |pair: &[u8], offset| if is_big_endian { u32_at(pair, offset) } else { u32_at(pair, offset).swap_bytes() };
+        let word = |pair: &[u8], offset| {
+            if is_big_endian { u32_at(pair, offset) } else { u32_at(pair, offset).swap_bytes() }
+        };
         Checksum(bytes.chunks_exact(8).fold(self.0, |[first, second], pair| {
             let first = first.wrapping_add(word(pair, 0)).wrapping_add(second);
             [first, second.wrapping_add(word(pair, 4)).wrapping_add(first)]
@@ -61,14 +64,24 @@ impl WalIndex {
             let page = u32_at(&frame, 0);
             let pages_at_commit = u32_at(&frame, 4);
             let stored = Checksum::stored_at(&frame, 16);
-            let computed = || previous.append(&frame[..8], is_big_endian).append(&frame[FRAME_HEADER_BYTES..], is_big_endian);
+            let computed = || {
+                previous
+                    .append(&frame[..8], is_big_endian)
+                    .append(&frame[FRAME_HEADER_BYTES..], is_big_endian)
+            };
             let is_valid = page != 0 && frame[8..16] == *salts && computed() == stored;
             previous = stored;
             match (is_valid, first_invalid) {
-                // A torn write, or a frame from before the file was last reused, unless a commit follows.
+                // A torn write, or a frame from before the file was last reused, unless a commit
+                // follows.
                 (false, _) => first_invalid = first_invalid.or(Some(offset)),
                 (true, Some(invalid)) if pages_at_commit != 0 => {
-                    return Err(corrupt(wal, &format!("committed transactions follow the invalid frame at byte {invalid}")));
+                    return Err(corrupt(
+                        wal,
+                        &format!(
+                            "committed transactions follow the invalid frame at byte {invalid}"
+                        ),
+                    ));
                 }
                 (true, Some(_)) => {}
                 (true, None) => {
@@ -89,7 +102,10 @@ fn read_header(wal: &Input, page_bytes: usize) -> Result<[u8; HEADER_BYTES], Fau
     wal.read(&mut header, 0)?;
     let magic = u32_at(&header, 0);
     let version = u32_at(&header, 4);
-    if magic & !1 != MAGIC || Checksum::default().append(&header[..24], magic & 1 == 1) != Checksum::stored_at(&header, 24) {
+    if magic & !1 != MAGIC
+        || Checksum::default().append(&header[..24], magic & 1 == 1)
+            != Checksum::stored_at(&header, 24)
+    {
         return Err(corrupt(wal, "its header is invalid"));
     }
     if version != VERSION {

@@ -1,4 +1,5 @@
-//! Compares the tree with a `BTreeMap` under random operations, and checks its invariants and its size.
+//! Compares the tree with a `BTreeMap` under random operations, and checks its invariants and its
+//! size.
 
 use std::collections::BTreeMap;
 
@@ -17,12 +18,19 @@ struct Pair {
 impl Pair {
     fn write(&mut self, key: &[u8], is_put: bool) {
         self.main += 1;
-        let row = KeyMetadata { revision: Revision::first_of(self.main), create_revision: i64::from(is_put), version: 1 };
+        let row = KeyMetadata {
+            revision: Revision::first_of(self.main),
+            create_revision: i64::from(is_put),
+            version: 1,
+        };
         self.tree.append(key, &mut |index| {
             assert_eq!(index.map(KeyIndex::entries), self.model.get(key).map(KeyIndex::entries));
             row
         });
-        self.model.entry(key.to_vec()).and_modify(|index| index.append(row)).or_insert_with(|| KeyIndex::new(row));
+        self.model
+            .entry(key.to_vec())
+            .and_modify(|index| index.append(row))
+            .or_insert_with(|| KeyIndex::new(row));
     }
 
     /// Compacts the keys from `first` on, at a revision above all writes.
@@ -43,8 +51,14 @@ impl Pair {
     fn check_range(&self, range: &KeyRange<'_>, main: i64) {
         let expected: Vec<_> = self.model.iter().filter(|(key, _)| range.contains(key)).collect();
         let found = self.tree.range(range).map(|(key, index)| (key.to_vec(), index.entries()));
-        assert!(found.eq(expected.iter().map(|(key, index)| (key.to_vec(), index.entries()))), "{range:?}");
-        assert_eq!(self.tree.count(range, main), expected.iter().filter(|(_, index)| index.at(main).is_some()).count());
+        assert!(
+            found.eq(expected.iter().map(|(key, index)| (key.to_vec(), index.entries()))),
+            "{range:?}"
+        );
+        assert_eq!(
+            self.tree.count(range, main),
+            expected.iter().filter(|(_, index)| index.at(main).is_some()).count()
+        );
     }
 
     /// Checks the whole tree, and returns its height.
@@ -52,7 +66,10 @@ impl Pair {
         self.check_range(&KeyRange::From(b""), self.main);
         assert_eq!(self.tree.len(), self.model.len());
         let live = self.model.iter().filter(|(_, index)| index.live().is_some());
-        assert_eq!(self.tree.estimated_bytes(), live.map(|(key, _)| KEY_OVERHEAD + key.len() as u64).sum::<u64>());
+        assert_eq!(
+            self.tree.estimated_bytes(),
+            live.map(|(key, _)| KEY_OVERHEAD + key.len() as u64).sum::<u64>()
+        );
         for (key, index) in &self.model {
             assert_eq!(self.tree.get(key).map(KeyIndex::entries), Some(index.entries()));
         }
@@ -73,7 +90,9 @@ fn check_node(node: &Node) -> usize {
         Items::Branch(children) => {
             assert!(children.len() >= 2 && children.len() == node.keys.len() + 1);
             assert_eq!(node.live, children.iter().map(|child| child.live).sum::<usize>());
-            assert!(children.iter().all(|child| child.newest <= node.newest && child.keys.len() > 0));
+            assert!(
+                children.iter().all(|child| child.newest <= node.newest && child.keys.len() > 0)
+            );
             let heights: Vec<_> = children.iter().map(check_node).collect();
             assert!(heights.iter().all(|height| *height == heights[0]));
             heights[0] + 1
@@ -81,9 +100,12 @@ fn check_node(node: &Node) -> usize {
     }
 }
 
-/// A key that is often a prefix of others, or differs from them only in trailing zeros or after `padding` bytes.
+/// A key that is often a prefix of others, or differs from them only in trailing zeros or after
+/// `padding` bytes.
 fn random_key(rng: &mut Rng, padding: usize) -> Vec<u8> {
-    let mut key = [&b""[..], b"/registry/pods/", b"/registry/pods/team/", b"/registry/secrets/"][rng.below(4)].to_vec();
+    let mut key = [&b""[..], b"/registry/pods/", b"/registry/pods/team/", b"/registry/secrets/"]
+        [rng.below(4)]
+    .to_vec();
     key.resize(key.len() + padding * rng.below(3), b'x');
     key.extend((0..rng.below(9)).map(|_| [0, 1, b'x', 0xff][rng.below(4)]));
     key
@@ -109,7 +131,9 @@ fn tree_matches_a_btree_map_as_it_grows_and_shrinks() {
                 let first = random_key(&mut rng, padding);
                 let end = random_key(&mut rng, padding);
                 let main = pair.main - rng.below(writes) as i64 * rng.below(2) as i64;
-                for range in [KeyRange::One(&first), KeyRange::From(&first), KeyRange::Between(&first, &end)] {
+                for range in
+                    [KeyRange::One(&first), KeyRange::From(&first), KeyRange::Between(&first, &end)]
+                {
                     pair.check_range(&range, main);
                 }
             }
@@ -129,17 +153,21 @@ fn every_key_and_separator_works_as_a_bound() {
     let keys: Vec<_> = (0..200).map(|n| format!("{n:03}").into_bytes()).collect();
     keys.iter().for_each(|key| pair.write(key, true));
     for key in keys.iter().flat_map(|key| [&key[..], &key[..2]]) {
-        for range in [KeyRange::From(key), KeyRange::Between(b"", key), KeyRange::Between(key, key)] {
+        for range in [KeyRange::From(key), KeyRange::Between(b"", key), KeyRange::Between(key, key)]
+        {
             pair.check_range(&range, 150);
         }
     }
 }
 
-/// The heap bytes of a subtree whose keys have one revision each, with 16 bytes of overhead per allocation.
+/// The heap bytes of a subtree whose keys have one revision each, with 16 bytes of overhead per
+/// allocation.
 fn heap_bytes(node: &Node) -> usize {
     let items = match &node.items {
         Items::Leaf(indexes) => indexes.capacity() * size_of::<KeyIndex>(),
-        Items::Branch(children) => children.capacity() * size_of::<Node>() + children.iter().map(heap_bytes).sum::<usize>(),
+        Items::Branch(children) => {
+            children.capacity() * size_of::<Node>() + children.iter().map(heap_bytes).sum::<usize>()
+        }
     };
     items + size_of::<(SortedKeys, [usize; 2])>() + node.keys.heap_bytes() + 4 * 16
 }
@@ -150,7 +178,10 @@ fn kubernetes_keys_take_under_80_bytes_in_any_order() {
     for stride in [1, KEYS - 1, 6151] {
         let mut pair = Pair::default();
         for n in (0..KEYS).map(|n| n * stride % KEYS) {
-            pair.write(format!("/registry/pods/team-{:03}/web-7d4b9c8f6d-{n:07}", n / 500).as_bytes(), true);
+            pair.write(
+                format!("/registry/pods/team-{:03}/web-7d4b9c8f6d-{n:07}", n / 500).as_bytes(),
+                true,
+            );
         }
         let per_key = heap_bytes(&pair.tree.root) / KEYS;
         assert!(per_key < 80, "{per_key} bytes per key with stride {stride}");

@@ -59,8 +59,15 @@ fn compacted_revision_alone_needs_a_checkpoint() {
 
 #[test]
 fn corrupt_checkpoint_is_rejected() {
-    let valid =
-        |main| encode_row(&RowFields { key: b"k", create_revision: 1, mod_revision: main, version: 1, ..RowFields::default() });
+    let valid = |main| {
+        encode_row(&RowFields {
+            key: b"k",
+            create_revision: 1,
+            mod_revision: main,
+            version: 1,
+            ..RowFields::default()
+        })
+    };
     let key = |main, sub| Revision { main, sub }.to_key().to_vec();
     let number = |n: i64| n.to_be_bytes().to_vec();
     type Rows = Vec<(Table, Vec<u8>, Bytes)>;
@@ -72,10 +79,19 @@ fn corrupt_checkpoint_is_rejected() {
         ("mod_revision differs from the row key", vec![(Table::Row, key(3, 0), valid(2))]),
         (
             "row above the current revision",
-            vec![(Table::Row, key(3, 0), valid(3)), (Table::Meta, b"revision".to_vec(), number(2).into())],
+            vec![
+                (Table::Row, key(3, 0), valid(3)),
+                (Table::Meta, b"revision".to_vec(), number(2).into()),
+            ],
         ),
-        ("current revision too large", vec![(Table::Meta, b"revision".to_vec(), number(i64::MAX).into())]),
-        ("current revision is not 8 bytes", vec![(Table::Meta, b"revision".to_vec(), Bytes::from_static(b"2"))]),
+        (
+            "current revision too large",
+            vec![(Table::Meta, b"revision".to_vec(), number(i64::MAX).into())],
+        ),
+        (
+            "current revision is not 8 bytes",
+            vec![(Table::Meta, b"revision".to_vec(), Bytes::from_static(b"2"))],
+        ),
         (
             "compacted revision above the current one",
             vec![
@@ -87,8 +103,12 @@ fn corrupt_checkpoint_is_rejected() {
     for (what, rows) in cases {
         let dir = tempfile::tempdir().unwrap();
         let file = backend(&dir);
-        file.write(|writer| rows.iter().try_for_each(|(table, key, row)| writer.put(*table, key, row))).unwrap();
-        let fault = Store::open(file, |_, _| {}).err().unwrap_or_else(|| panic!("accepted: {what}"));
+        file.write(|writer| {
+            rows.iter().try_for_each(|(table, key, row)| writer.put(*table, key, row))
+        })
+        .unwrap();
+        let fault =
+            Store::open(file, |_, _| {}).err().unwrap_or_else(|| panic!("accepted: {what}"));
         assert!(fault.needs_new_store(), "{what}: {fault}");
     }
 }

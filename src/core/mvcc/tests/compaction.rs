@@ -51,7 +51,11 @@ fn pinned_row_survives_compaction() {
     let store = open(&backend);
     write_put(&store, "k", "old");
     checkpoint_fully(&store, &backend);
-    let mut rows = store.range(&RangeRequest { key: b"k".to_vec().into(), ..RangeRequest::default() }).unwrap().unwrap().rows;
+    let mut rows = store
+        .range(&RangeRequest { key: b"k".to_vec().into(), ..RangeRequest::default() })
+        .unwrap()
+        .unwrap()
+        .rows;
     rows.release_reader();
     write_put(&store, "k", "new");
     store.batch().compact(3).unwrap();
@@ -143,5 +147,9 @@ fn revision_survives_compaction_of_all_keys() {
     drop(store);
     let store = open(&file);
     assert_eq!((store.stats().current, store.stats().compacted, store.stats().keys), (7, 7, 0));
-    assert_eq!(page_revisions(&store, 7), (vec![7], 8), "a watch at the compacted revision still sees the deletion");
+    assert_eq!(
+        page_revisions(&store, 7),
+        (vec![7], 8),
+        "a watch at the compacted revision still sees the deletion"
+    );
 }

@@ -31,11 +31,20 @@ fn hashes_match_etcd() {
     let ops = [
         Request::RequestPut(put(b"c", b"1")),
         Request::RequestPut(put(b"d", b"2")),
-        Request::RequestDeleteRange(DeleteRangeRequest { key: b"b".to_vec().into(), ..DeleteRangeRequest::default() }),
+        Request::RequestDeleteRange(DeleteRangeRequest {
+            key: b"b".to_vec().into(),
+            ..DeleteRangeRequest::default()
+        }),
     ];
     let success = ops.into_iter().map(|op| RequestOp { request: Some(op) }).collect();
-    store.batch().txn(&TxnRequest { success, ..TxnRequest::default() }, &lease_exists).unwrap().unwrap();
-    let of = |revisions: std::ops::RangeInclusive<i64>| revisions.map(|revision| hash(revision).unwrap()).collect::<Vec<_>>();
+    store
+        .batch()
+        .txn(&TxnRequest { success, ..TxnRequest::default() }, &lease_exists)
+        .unwrap()
+        .unwrap();
+    let of = |revisions: std::ops::RangeInclusive<i64>| {
+        revisions.map(|revision| hash(revision).unwrap()).collect::<Vec<_>>()
+    };
     let all = [2587454935, 535221974, 1523780942, 3909293975, 3004811756, 597029551, 904886545];
     assert_eq!(of(2..=8), all);
     assert_eq!(
@@ -105,7 +114,12 @@ fn compacted_store(dir: &TempDir) -> (Arc<Backend>, Store) {
 }
 
 /// Runs `hashing` on another thread while this one compacts to `to` and deletes the rows.
-fn while_compacting<T: Send>(store: &Store, backend: &Backend, to: i64, hashing: impl FnOnce() -> T + Send) -> T {
+fn while_compacting<T: Send>(
+    store: &Store,
+    backend: &Backend,
+    to: i64,
+    hashing: impl FnOnce() -> T + Send,
+) -> T {
     let barrier = Barrier::new(2);
     thread::scope(|scope| {
         let hashing = scope.spawn(|| {
@@ -137,7 +151,10 @@ fn hash_in_progress_pins_its_rows() {
         let after = hash();
         assert_ne!(before.hash, after.hash);
         for hash in hashed {
-            assert!(hash == before || hash == after, "round {round}: {hash:?} is neither {before:?} nor {after:?}");
+            assert!(
+                hash == before || hash == after,
+                "round {round}: {hash:?} is neither {before:?} nor {after:?}"
+            );
         }
     }
 }
@@ -156,18 +173,29 @@ fn hash_overtaken_by_compaction_fails() {
         let before = hash();
         let hashed = while_compacting(&store, &backend, if all_deleted { 6 } else { 5 }, hash);
         let after = if all_deleted { hash() } else { Err(Error::Compacted) };
-        assert!([before.clone(), after, Err(Error::Compacted)].contains(&hashed), "round {round}: {hashed:?} and not {before:?}");
+        assert!(
+            [before.clone(), after, Err(Error::Compacted)].contains(&hashed),
+            "round {round}: {hashed:?} and not {before:?}"
+        );
     }
 }
 
-/// The hash that a compaction at `revision` keeps. If no key exists then, it has no compacted row, unlike an ordinary hash.
+/// The hash that a compaction at `revision` keeps. If no key exists then, it has no compacted row,
+/// unlike an ordinary hash.
 fn compaction_hash(store: &Store, revision: i64) -> HashKv {
     let hash = store.hash_kv(revision).unwrap().unwrap();
     if !store.state().is_empty_at(revision) {
         return hash;
     }
     let mut checksum = Checksum::of_bucket_name();
-    store.scan_rows(hash.compact_revision + 1..=revision, |_| true, |_, at, row| checksum.add_row(at, row)).unwrap().unwrap();
+    store
+        .scan_rows(
+            hash.compact_revision + 1..=revision,
+            |_| true,
+            |_, at, row| checksum.add_row(at, row),
+        )
+        .unwrap()
+        .unwrap();
     HashKv { hash: checksum.crc, ..hash }
 }
 
@@ -196,7 +224,11 @@ fn cached_hash_survives_compaction_at_its_revision() {
         assert_eq!(cached(hash), Ok(HashKv { current: store.current(), ..*hash }));
     }
     let uncached = store.hash_kv(store.current()).unwrap().unwrap();
-    assert_eq!(uncached.compact_revision, store.current(), "members compare the rows that they hold");
+    assert_eq!(
+        uncached.compact_revision,
+        store.current(),
+        "members compare the rows that they hold"
+    );
 }
 
 #[test]
@@ -215,11 +247,16 @@ fn deferred_hashes_equal_those_from_before_each_compaction() {
                 1..3 => {
                     for hash in expected.iter().rev().take(10) {
                         let cached = store.hash_kv_cached(hash.revision).unwrap();
-                        assert_eq!(cached, Ok(HashKv { current: store.current(), ..*hash }), "seed {seed}, step {step}");
+                        assert_eq!(
+                            cached,
+                            Ok(HashKv { current: store.current(), ..*hash }),
+                            "seed {seed}, step {step}"
+                        );
                     }
                 }
                 3..20 if compacted < store.current() => {
-                    let revision = compacted + 1 + random.below(store.current().abs_diff(compacted)) as i64;
+                    let revision =
+                        compacted + 1 + random.below(store.current().abs_diff(compacted)) as i64;
                     expected.push(compaction_hash(&store, revision));
                     store.batch().compact(revision).unwrap();
                 }
@@ -242,14 +279,23 @@ fn compaction_scans_the_store_only_after_many_changes() {
     let backend = backend(&dir);
     let store = open(&backend);
     let mut expected = Vec::new();
-    for (changed, deferred) in [(3 * MAX_REMOVED_ROWS, 1), (1, 2), (MAX_REMOVED_ROWS, 3), (2 * MAX_REMOVED_ROWS, 1)] {
+    for (changed, deferred) in
+        [(3 * MAX_REMOVED_ROWS, 1), (1, 2), (MAX_REMOVED_ROWS, 3), (2 * MAX_REMOVED_ROWS, 1)]
+    {
         write_many(&store, 0..changed, "value");
         expected.push(store.hash_kv(0).unwrap().unwrap());
         store.batch().compact(store.current()).unwrap();
         checkpoint_fully(&store, &backend);
-        assert_eq!(store.hash_cache.lock().unwrap().deferred.len(), deferred, "after {changed} changes");
+        assert_eq!(
+            store.hash_cache.lock().unwrap().deferred.len(),
+            deferred,
+            "after {changed} changes"
+        );
     }
     for hash in expected {
-        assert_eq!(store.hash_kv_cached(hash.revision).unwrap(), Ok(HashKv { current: store.current(), ..hash }));
+        assert_eq!(
+            store.hash_kv_cached(hash.revision).unwrap(),
+            Ok(HashKv { current: store.current(), ..hash })
+        );
     }
 }

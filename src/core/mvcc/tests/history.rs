@@ -13,7 +13,9 @@ fn page_limits_scanned_rows() {
     let dir = tempfile::tempdir().unwrap();
     let backend = backend(&dir);
     let store = open(&backend);
-    let op = |n: usize| RequestOp { request: Some(Request::RequestPut(put(format!("{n}").as_bytes(), b""))) };
+    let op = |n: usize| RequestOp {
+        request: Some(Request::RequestPut(put(format!("{n}").as_bytes(), b""))),
+    };
     let request = TxnRequest { success: (0..5000).map(op).collect(), ..TxnRequest::default() };
     for _ in 2..=4 {
         store.batch().txn(&request, &lease_exists).unwrap().unwrap();
@@ -23,7 +25,11 @@ fn page_limits_scanned_rows() {
             checkpoint_fully(&store, &backend);
         }
         let page = store.page(2, usize::MAX, &|_| false).unwrap();
-        assert_eq!((page.next, page.current, page.events.len()), (4, 4, 0), "10,000 rows, and not into the third transaction");
+        assert_eq!(
+            (page.next, page.current, page.events.len()),
+            (4, 4, 0),
+            "10,000 rows, and not into the third transaction"
+        );
         let page = store.page(4, usize::MAX, &all_keys).unwrap();
         assert_eq!((page.next, page.events.len()), (5, 5000));
     }
@@ -52,7 +58,10 @@ fn page_ends_with_the_row_that_reaches_max_bytes() {
     assert_eq!((all.next, all.events.len()), (10, 8));
     let count = |max_bytes| store.page(2, max_bytes, &all_keys).unwrap().events.len();
     let row = (1..1000).find(|max_bytes| count(*max_bytes) > 1).expect("a row is short") - 1;
-    assert_eq!([0, 1, row, row + 1, 3 * row, 3 * row + 1, 7 * row + 1].map(count), [1, 1, 1, 2, 3, 4, 8]);
+    assert_eq!(
+        [0, 1, row, row + 1, 3 * row, 3 * row + 1, 7 * row + 1].map(count),
+        [1, 1, 1, 2, 3, 4, 8]
+    );
 }
 
 #[test]
@@ -86,7 +95,8 @@ fn no_prev_kv_at_the_compacted_revision() {
     // The index is not pruned yet, so it still has the earlier revision.
     store.batch().compact(3).unwrap();
     let page = store.page(3, usize::MAX, &all_keys).unwrap();
-    let before: Vec<_> = page.events.iter().map(|event| event.prev.revision.map(|prev| prev.main)).collect();
+    let before: Vec<_> =
+        page.events.iter().map(|event| event.prev.revision.map(|prev| prev.main)).collect();
     assert_eq!(before, [None, Some(3)]);
 }
 
@@ -95,10 +105,13 @@ fn no_prev_kv_at_the_compacted_revision() {
 fn recreated_key_has_no_prev_kv() {
     let (_dir, store) = fresh();
     write_put(&store, "b", "0");
-    let delete = DeleteRangeRequest { key: b"a".to_vec().into(), range_end: vec![0].into(), prev_kv: false };
+    let delete =
+        DeleteRangeRequest { key: b"a".to_vec().into(), range_end: vec![0].into(), prev_kv: false };
     let ops = [Request::RequestDeleteRange(delete), Request::RequestPut(put(b"b", b"1"))];
-    let request =
-        TxnRequest { success: ops.map(|op| RequestOp { request: Some(op) }).into_iter().collect(), ..TxnRequest::default() };
+    let request = TxnRequest {
+        success: ops.map(|op| RequestOp { request: Some(op) }).into_iter().collect(),
+        ..TxnRequest::default()
+    };
     let mut batch = store.batch();
     let written = batch.txn(&request, &lease_exists).unwrap().unwrap();
     let published: Vec<_> = written.changes.iter().map(|change| batch.event(change)).collect();
@@ -125,7 +138,8 @@ fn prev_rows_are_found_across_a_checkpoint() {
     let dir = tempfile::tempdir().unwrap();
     let backend = backend(&dir);
     let store = open(&backend);
-    let values: Vec<String> = (0..40).map(|n| "v".repeat([2048, 2100, 10, 9000, 1100][n % 5] + n)).collect();
+    let values: Vec<String> =
+        (0..40).map(|n| "v".repeat([2048, 2100, 10, 9000, 1100][n % 5] + n)).collect();
     for (n, value) in values.iter().enumerate() {
         write_put(&store, &format!("{n}"), value);
         if n == 19 {

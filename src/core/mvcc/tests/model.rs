@@ -11,8 +11,8 @@ use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::response_op::Response;
 use crate::pb::etcdserverpb::{
-    Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader,
-    ResponseOp, TxnRequest, TxnResponse,
+    Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,
+    RangeResponse, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 use crate::pb::mvccpb::KeyValue;
 
@@ -86,8 +86,10 @@ impl Model {
         if at < self.compacted {
             return Err(Error::Compacted);
         }
-        let order = SortOrder::try_from(request.sort_order).map_err(|_| Error::InvalidSortOption)?;
-        let target = SortTarget::try_from(request.sort_target).map_err(|_| Error::InvalidSortOption)?;
+        let order =
+            SortOrder::try_from(request.sort_order).map_err(|_| Error::InvalidSortOption)?;
+        let target =
+            SortTarget::try_from(request.sort_target).map_err(|_| Error::InvalidSortOption)?;
         let found = self.at(at);
         let mut kvs: Vec<KeyValue> = found
             .values()
@@ -95,12 +97,17 @@ impl Model {
             .filter(|kv| in_range(&kv.key, &request.key, &request.range_end))
             .collect();
         let count = kvs.len() as i64;
-        let mut response = RangeResponse { header: header(current), count, ..RangeResponse::default() };
+        let mut response =
+            RangeResponse { header: header(current), count, ..RangeResponse::default() };
         if request.count_only {
             return Ok(response);
         }
-        let filters =
-            [request.min_mod_revision, request.max_mod_revision, request.min_create_revision, request.max_create_revision];
+        let filters = [
+            request.min_mod_revision,
+            request.max_mod_revision,
+            request.min_create_revision,
+            request.max_create_revision,
+        ];
         if request.limit > 0 && order == SortOrder::None && filters == [0; 4] {
             kvs.truncate((request.limit as usize).saturating_add(1));
         }
@@ -148,7 +155,8 @@ impl Model {
     }
 
     fn write(&mut self, start: i64, kv: KeyValue) {
-        let sub = self.history.iter().filter(|write| write.revision.main == start + 1).count() as u32;
+        let sub =
+            self.history.iter().filter(|write| write.revision.main == start + 1).count() as u32;
         self.history.push(Write { revision: Revision { main: start + 1, sub }, kv });
     }
 
@@ -159,7 +167,11 @@ impl Model {
             create_revision: old.as_ref().map_or(start + 1, |old| old.create_revision),
             mod_revision: start + 1,
             version: old.as_ref().map_or(0, |old| old.version) + 1,
-            value: if request.ignore_value { old.clone().unwrap().value } else { request.value.clone() },
+            value: if request.ignore_value {
+                old.clone().unwrap().value
+            } else {
+                request.value.clone()
+            },
             lease: if request.ignore_lease { old.clone().unwrap().lease } else { request.lease },
         };
         self.write(start, kv);
@@ -168,8 +180,11 @@ impl Model {
 
     fn delete_at(&mut self, start: i64, request: &DeleteRangeRequest) -> DeleteRangeResponse {
         let now = self.at(i64::MAX);
-        let targets: Vec<KeyValue> =
-            now.values().map(|write| write.kv.clone()).filter(|kv| in_range(&kv.key, &request.key, &request.range_end)).collect();
+        let targets: Vec<KeyValue> = now
+            .values()
+            .map(|write| write.kv.clone())
+            .filter(|kv| in_range(&kv.key, &request.key, &request.range_end))
+            .collect();
         for kv in &targets {
             self.write(start, KeyValue { key: kv.key.clone(), ..KeyValue::default() });
         }
@@ -225,9 +240,14 @@ impl Model {
 
     fn holds(&self, compare: &Compare) -> bool {
         let now = self.at(i64::MAX);
-        let kvs: Vec<_> = now.values().map(|w| &w.kv).filter(|kv| in_range(&kv.key, &compare.key, &compare.range_end)).collect();
+        let kvs: Vec<_> = now
+            .values()
+            .map(|w| &w.kv)
+            .filter(|kv| in_range(&kv.key, &compare.key, &compare.range_end))
+            .collect();
         if kvs.is_empty() {
-            return compare.target != CompareTarget::Value as i32 && compared(compare, &KeyValue::default());
+            return compare.target != CompareTarget::Value as i32
+                && compared(compare, &KeyValue::default());
         }
         kvs.iter().all(|kv| compared(compare, kv))
     }
@@ -240,14 +260,20 @@ impl Model {
     ) -> Result<(), Error> {
         for op in if path.next().unwrap() { &request.success } else { &request.failure } {
             match op.request.as_ref().unwrap() {
-                Request::RequestRange(range) if range.revision > self.current => return Err(Error::FutureRevision),
-                Request::RequestRange(range) if range.revision != 0 && range.revision < self.compacted => {
+                Request::RequestRange(range) if range.revision > self.current => {
+                    return Err(Error::FutureRevision);
+                }
+                Request::RequestRange(range)
+                    if range.revision != 0 && range.revision < self.compacted =>
+                {
                     return Err(Error::Compacted);
                 }
                 Request::RequestRange(_) => {}
                 Request::RequestPut(put) => {
                     self.check_put(put)?;
-                    let gone = deletes.iter().any(|delete| in_range(&put.key, &delete.key, &delete.range_end));
+                    let gone = deletes
+                        .iter()
+                        .any(|delete| in_range(&put.key, &delete.key, &delete.range_end));
                     if gone && (put.ignore_value || put.ignore_lease) {
                         return Err(Error::KeyNotFound);
                     }
@@ -259,14 +285,23 @@ impl Model {
         Ok(())
     }
 
-    fn run(&mut self, start: i64, request: &TxnRequest, path: &mut impl Iterator<Item = bool>) -> TxnResponse {
+    fn run(
+        &mut self,
+        start: i64,
+        request: &TxnRequest,
+        path: &mut impl Iterator<Item = bool>,
+    ) -> TxnResponse {
         let succeeded = path.next().unwrap();
         let mut responses = Vec::new();
         for op in if succeeded { &request.success } else { &request.failure } {
             let response = match op.request.as_ref().unwrap() {
-                Request::RequestRange(range) => Response::ResponseRange(self.range(range, self.seen(start)).unwrap()),
+                Request::RequestRange(range) => {
+                    Response::ResponseRange(self.range(range, self.seen(start)).unwrap())
+                }
                 Request::RequestPut(put) => Response::ResponsePut(self.put_at(start, put)),
-                Request::RequestDeleteRange(delete) => Response::ResponseDeleteRange(self.delete_at(start, delete)),
+                Request::RequestDeleteRange(delete) => {
+                    Response::ResponseDeleteRange(self.delete_at(start, delete))
+                }
                 Request::RequestTxn(nested) => Response::ResponseTxn(self.run(start, nested, path)),
             };
             responses.push(ResponseOp { response: Some(response) });
@@ -279,7 +314,10 @@ impl Model {
         let mut left = Vec::new();
         for write in &self.history {
             let main = write.revision.main;
-            let next = self.history.iter().find(|later| later.revision > write.revision && later.kv.key == write.kv.key);
+            let next = self
+                .history
+                .iter()
+                .find(|later| later.revision > write.revision && later.kv.key == write.kv.key);
             let newest = next.is_none_or(|next| next.revision.main > self.compacted);
             if main > self.compacted || newest && (!write.is_delete() || main == self.compacted) {
                 left.push(write.revision);
@@ -295,7 +333,8 @@ impl Model {
         let left = self.left();
         for write in self.history.iter().filter(|write| write.revision.main <= upto) {
             let Revision { main, sub } = write.revision;
-            let kept = seen.get(&write.kv.key[..]).is_some_and(|seen| seen.revision == write.revision);
+            let kept =
+                seen.get(&write.kv.key[..]).is_some_and(|seen| seen.revision == write.revision);
             let counts = match main > self.compacted {
                 true => true,
                 false if main == self.compacted && write.is_delete() => false,
@@ -318,14 +357,18 @@ fn compared(compare: &Compare, kv: &KeyValue) -> bool {
     let union = compare.target_union.as_ref();
     let ordering = match CompareTarget::try_from(compare.target) {
         Err(_) => std::cmp::Ordering::Equal,
-        Ok(CompareTarget::Version) => kv.version.cmp(&union.map_or(0, |u| if let TargetUnion::Version(n) = u { *n } else { 0 })),
-        Ok(CompareTarget::Create) => {
-            kv.create_revision.cmp(&union.map_or(0, |u| if let TargetUnion::CreateRevision(n) = u { *n } else { 0 }))
+        Ok(CompareTarget::Version) => kv
+            .version
+            .cmp(&union.map_or(0, |u| if let TargetUnion::Version(n) = u { *n } else { 0 })),
+        Ok(CompareTarget::Create) => kv
+            .create_revision
+            .cmp(&union.map_or(0, |u| if let TargetUnion::CreateRevision(n) = u { *n } else { 0 })),
+        Ok(CompareTarget::Mod) => kv
+            .mod_revision
+            .cmp(&union.map_or(0, |u| if let TargetUnion::ModRevision(n) = u { *n } else { 0 })),
+        Ok(CompareTarget::Lease) => {
+            kv.lease.cmp(&union.map_or(0, |u| if let TargetUnion::Lease(n) = u { *n } else { 0 }))
         }
-        Ok(CompareTarget::Mod) => {
-            kv.mod_revision.cmp(&union.map_or(0, |u| if let TargetUnion::ModRevision(n) = u { *n } else { 0 }))
-        }
-        Ok(CompareTarget::Lease) => kv.lease.cmp(&union.map_or(0, |u| if let TargetUnion::Lease(n) = u { *n } else { 0 })),
         Ok(CompareTarget::Value) => match union {
             Some(TargetUnion::Value(value)) => kv.value.cmp(value),
             _ => kv.value[..].cmp(b""),

@@ -91,24 +91,39 @@ impl Run {
         match entry.clone() {
             Entry::Put(request, expected) => {
                 let got = batch.put(&request, &lease_exists).unwrap();
-                assert_eq!(got.and_then(|w| (w.response, written = w.changes).0), expected, "{request:?}");
+                assert_eq!(
+                    got.and_then(|w| (w.response, written = w.changes).0),
+                    expected,
+                    "{request:?}"
+                );
             }
             Entry::Delete(request, expected) => {
                 let got = batch.delete_range(&request).unwrap();
-                assert_eq!(got.and_then(|w| (w.response, written = w.changes).0), Ok(expected), "{request:?}");
+                assert_eq!(
+                    got.and_then(|w| (w.response, written = w.changes).0),
+                    Ok(expected),
+                    "{request:?}"
+                );
             }
             Entry::Txn(request, expected) => {
                 let got = batch.txn(&request, &lease_exists).unwrap();
-                assert_eq!(got.and_then(|w| (w.response, written = w.changes).0), expected, "{request:?}");
+                assert_eq!(
+                    got.and_then(|w| (w.response, written = w.changes).0),
+                    expected,
+                    "{request:?}"
+                );
             }
-            Entry::Compact(revision, expected) => assert_eq!(batch.compact(revision), expected, "compact {revision}"),
+            Entry::Compact(revision, expected) => {
+                assert_eq!(batch.compact(revision), expected, "compact {revision}")
+            }
         }
         // The events must be the same on first apply and on replay, when the model is already
         // ahead.
         let events: Vec<_> = written.iter().map(|change| batch.event(change)).collect();
         drop(batch);
         for (event, change) in events.iter().zip(&written) {
-            let write = self.model.history.iter().find(|write| write.revision == change.revision).unwrap();
+            let write =
+                self.model.history.iter().find(|write| write.revision == change.revision).unwrap();
             assert_eq!((change.lease, change.deleted), (write.kv.lease, write.is_delete()));
             check_event(self.store(), &self.model, event, write);
         }
@@ -147,7 +162,11 @@ impl Run {
         PutRequest {
             key: self.key().into(),
             value: if ignore_value { Vec::new() } else { value }.into(),
-            lease: if ignore_lease || self.rng.one_in(2) { 0 } else { self.rng.below(LEASES as usize + 1) as i64 },
+            lease: if ignore_lease || self.rng.one_in(2) {
+                0
+            } else {
+                self.rng.below(LEASES as usize + 1) as i64
+            },
             prev_kv: self.rng.one_in(2),
             ignore_value,
             ignore_lease,
@@ -156,11 +175,21 @@ impl Run {
 
     fn random_delete(&mut self) -> DeleteRangeRequest {
         let range_end = if self.rng.one_in(2) { Vec::new() } else { self.range_end() };
-        DeleteRangeRequest { key: self.key().into(), range_end: range_end.into(), prev_kv: self.rng.one_in(2) }
+        DeleteRangeRequest {
+            key: self.key().into(),
+            range_end: range_end.into(),
+            prev_kv: self.rng.one_in(2),
+        }
     }
 
     fn random_range(&mut self) -> RangeRequest {
-        let mut bound = |chance| if self.rng.one_in(chance) { self.rng.below(self.model.current as usize + 2) as i64 } else { 0 };
+        let mut bound = |chance| {
+            if self.rng.one_in(chance) {
+                self.rng.below(self.model.current as usize + 2) as i64
+            } else {
+                0
+            }
+        };
         let bounds = [bound(8), bound(8), bound(8), bound(8)];
         RangeRequest {
             key: self.key().into(),
@@ -258,7 +287,9 @@ impl Run {
 
     fn txn(&mut self) {
         let request = self.random_txn(0, &mut Vec::new());
-        let reads = |ops: &[RequestOp]| ops.iter().all(|op| matches!(op.request, Some(Request::RequestRange(_))));
+        let reads = |ops: &[RequestOp]| {
+            ops.iter().all(|op| matches!(op.request, Some(Request::RequestRange(_))))
+        };
         let read_only = reads(&request.success) && reads(&request.failure);
         let response = self.model.txn(&request);
         if read_only {
@@ -268,11 +299,13 @@ impl Run {
         self.log(Entry::Txn(request, response));
     }
 
-    /// Puts enough keys to fill several leaves of the key tree, between the keys of the other operations.
+    /// Puts enough keys to fill several leaves of the key tree, between the keys of the other
+    /// operations.
     fn put_many(&mut self) {
         let op = |n: usize| {
             let key = [self.key(), n.to_string().into_bytes()].concat();
-            let request = PutRequest { lease: self.rng.below(LEASES as usize) as i64, ..put(&key, b"v") };
+            let request =
+                PutRequest { lease: self.rng.below(LEASES as usize) as i64, ..put(&key, b"v") };
             RequestOp { request: Some(Request::RequestPut(request)) }
         };
         let request = TxnRequest { success: (0..150).map(op).collect(), ..TxnRequest::default() };
@@ -331,12 +364,16 @@ impl Run {
         self.backend = None;
         let backend = backend(&self.dir);
         let mut leased = Vec::new();
-        let store = Store::open(backend.clone(), |key, lease| leased.push((key.to_vec(), lease))).unwrap();
+        let store =
+            Store::open(backend.clone(), |key, lease| leased.push((key.to_vec(), lease))).unwrap();
         self.backend = Some(backend);
         self.store = Some(store);
         let (entries, model) = self.durable.clone();
         let expected = model.at(i64::MAX).into_iter().filter(|(_, write)| write.kv.lease != 0);
-        assert_eq!(leased, expected.map(|(key, write)| (key.to_vec(), write.kv.lease)).collect::<Vec<_>>());
+        assert_eq!(
+            leased,
+            expected.map(|(key, write)| (key.to_vec(), write.kv.lease)).collect::<Vec<_>>()
+        );
         assert_eq!(self.store().stats().current, model.current);
         let newest = std::mem::replace(&mut self.model, model);
         for revision in self.model.compacted.max(1)..=self.model.current {
@@ -402,7 +439,11 @@ impl Run {
             .model
             .history
             .iter()
-            .filter(|write| write.revision.main >= from && wanted(&write.kv.key) && left.contains(&write.revision))
+            .filter(|write| {
+                write.revision.main >= from
+                    && wanted(&write.kv.key)
+                    && left.contains(&write.revision)
+            })
             .collect();
         // If one transaction put and deleted a key, compaction at that revision removes the put at
         // some later time.
@@ -426,7 +467,10 @@ impl Run {
         let mut rows = self.store().range(&request).unwrap().unwrap().rows;
         // The test has one thread, so an open reader would deadlock defragmentation.
         rows.release_reader();
-        self.pending_reads.push(PendingRead { rows, expected: expected.kvs.into_iter().collect::<Vec<_>>().into_iter() });
+        self.pending_reads.push(PendingRead {
+            rows,
+            expected: expected.kvs.into_iter().collect::<Vec<_>>().into_iter(),
+        });
     }
 
     fn continue_read(&mut self) {
@@ -438,7 +482,10 @@ impl Run {
         let PendingRead { rows, expected } = &mut self.pending_reads[at];
         let mut lengths = Vec::new();
         rows.lengths(|length| lengths.push(length)).unwrap();
-        assert_eq!(lengths, expected.as_slice().iter().map(KeyValue::encoded_len).collect::<Vec<_>>());
+        assert_eq!(
+            lengths,
+            expected.as_slice().iter().map(KeyValue::encoded_len).collect::<Vec<_>>()
+        );
         let mut taken = 0;
         rows.take_while(|row| {
             assert_eq!(KeyValue::decode(row).unwrap(), expected.next().unwrap());
@@ -463,7 +510,11 @@ impl Run {
         }
         checkpoint_fully(self.store(), self.backend());
         assert!(self.store().is_compaction_finished(self.model.compacted));
-        assert_eq!(stored_revisions(self.backend()), self.model.left(), "rows left after compaction");
+        assert_eq!(
+            stored_revisions(self.backend()),
+            self.model.left(),
+            "rows left after compaction"
+        );
         assert!(self.store().checkpoint().is_empty());
         self.durable = (self.log.len(), self.model.clone());
         self.reopen();
@@ -475,7 +526,10 @@ fn check_event(store: &Store, model: &Model, event: &Event, write: &Write) {
     let kind = if write.is_delete() { EventKind::Delete } else { EventKind::Put };
     assert_eq!((event.kind, &event.key[..]), (kind, &write.kv.key[..]));
     let mod_revision = write.revision.main;
-    assert_eq!(KeyValue::decode(event.kv.clone()).unwrap(), KeyValue { mod_revision, ..write.kv.clone() });
+    assert_eq!(
+        KeyValue::decode(event.kv.clone()).unwrap(),
+        KeyValue { mod_revision, ..write.kv.clone() }
+    );
     let prev = store.prev_row(event).unwrap().map(|row| KeyValue::decode(row).unwrap());
     let before = model.at(mod_revision - 1);
     let creates = write.kv.create_revision == mod_revision;

@@ -28,7 +28,9 @@ fn random_step(store: &Store, backend: &Backend, rng: &mut Rng, taken: &mut Opti
 /// The contents of the store at every readable revision up to `up_to`.
 fn contents(store: &Store, up_to: i64) -> Vec<Vec<KeyValue>> {
     let from = store.stats().compacted.max(1);
-    (from..=up_to).map(|revision| drain(&mut store.range(&everything(revision)).unwrap().unwrap().rows)).collect()
+    (from..=up_to)
+        .map(|revision| drain(&mut store.range(&everything(revision)).unwrap().unwrap().rows))
+        .collect()
 }
 
 #[test]
@@ -46,12 +48,15 @@ fn snapshot_is_isolated_from_later_changes() {
         let expected = contents(&store, snapshot.revision());
         let mut rows = Vec::new();
         while snapshot.page(1, |revision, row| rows.push((revision, row.to_vec()))).unwrap() {
-            (0..rng.below(6)).for_each(|_| random_step(&store, &backend, &mut rng, &mut checkpoint));
+            (0..rng.below(6))
+                .for_each(|_| random_step(&store, &backend, &mut rng, &mut checkpoint));
         }
 
         let restored = Arc::new(Backend::open(&dir.path().join("restored"), OPTIONS).unwrap());
         let fill = |writer: &mut crate::backend::Writer<'_>| {
-            rows.iter().try_for_each(|(revision, row)| writer.append(Table::Row, &revision.to_key(), row))?;
+            rows.iter().try_for_each(|(revision, row)| {
+                writer.append(Table::Row, &revision.to_key(), row)
+            })?;
             snapshot
                 .meta_entries()
                 .into_iter()

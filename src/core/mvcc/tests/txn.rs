@@ -23,7 +23,11 @@ fn only_stored_rows_that_the_chosen_branch_returns_are_prefetched() {
     ] {
         let mut prefetch = Prefetch { state: &store.state(), is_heard, rows: Vec::new() };
         prefetch.add_path(&Path { succeeded: true, steps: vec![Step::Op(&request)] });
-        assert_eq!(Vec::from_iter(prefetch.rows.iter().map(|row| row.main)), expected, "{request:?}");
+        assert_eq!(
+            Vec::from_iter(prefetch.rows.iter().map(|row| row.main)),
+            expected,
+            "{request:?}"
+        );
     }
     let written = store.bounded_batch().put(&with_prev_kv, &lease_exists).unwrap().unwrap();
     assert_eq!(written.response.unwrap().prev_kv.unwrap().value, "stored");
@@ -34,7 +38,8 @@ fn first_invalid_operation_decides_the_error() {
     let (_dir, store) = fresh();
     write_put(&store, "k", "v");
     let range = Request::RequestRange(everything(99));
-    let bad_put = Request::RequestPut(PutRequest { lease: 1234, ignore_value: true, ..put(b"missing", b"") });
+    let bad_put =
+        Request::RequestPut(PutRequest { lease: 1234, ignore_value: true, ..put(b"missing", b"") });
     let lost = Request::RequestPut(PutRequest { ignore_value: true, ..put(b"k", b"") });
     let delete = Request::RequestDeleteRange(DeleteRangeRequest {
         key: b"a".to_vec().into(),
@@ -50,7 +55,10 @@ fn first_invalid_operation_decides_the_error() {
     assert_eq!(error_of(&[&bad_put, &range]), Error::LeaseNotFound);
     assert_eq!(error_of(&[&delete, &lost]), Error::KeyNotFound);
     store.batch().compact(2).unwrap();
-    assert_eq!(error_of(&[&delete, &Request::RequestRange(everything(1)), &bad_put]), Error::Compacted);
+    assert_eq!(
+        error_of(&[&delete, &Request::RequestRange(everything(1)), &bad_put]),
+        Error::Compacted
+    );
     assert_eq!(store.current(), 2, "no write was applied");
 }
 
@@ -79,7 +87,11 @@ fn put_and_delete_of_one_key_is_allowed() {
     let events: Vec<_> = written.changes.iter().map(|change| batch.event(change)).collect();
     drop(batch);
     for event in &events {
-        assert_eq!(event.prev.revision, Some(Revision::first_of(2)), "prev_kv is the row before the transaction");
+        assert_eq!(
+            event.prev.revision,
+            Some(Revision::first_of(2)),
+            "prev_kv is the row before the transaction"
+        );
     }
     assert_eq!(run_range(&store, &everything(0)).unwrap().count, 0);
     assert_eq!(run_range(&store, &everything(2)).unwrap().count, 1);
@@ -94,11 +106,16 @@ fn oversized_response_fails_but_write_is_applied() {
     let range = || RequestOp { request: Some(Request::RequestRange(everything(0))) };
     let ranges = |times: usize| std::iter::repeat_with(range).take(times);
     let write = RequestOp { request: Some(Request::RequestPut(put(b"b", b"1"))) };
-    let request = TxnRequest { success: ranges(100).chain([write]).collect(), ..TxnRequest::default() };
+    let request =
+        TxnRequest { success: ranges(100).chain([write]).collect(), ..TxnRequest::default() };
     let written = store.batch().txn(&request, &lease_exists).unwrap().unwrap();
     assert_eq!((written.response.unwrap_err(), written.changes.len()), (Error::AnswerTooLarge, 1));
     assert_eq!(run_range(&store, &everything(0)).unwrap().count, 2);
-    let reads = |times| store.read_txn(&TxnRequest { success: ranges(times).collect(), ..TxnRequest::default() }).unwrap();
+    let reads = |times| {
+        store
+            .read_txn(&TxnRequest { success: ranges(times).collect(), ..TxnRequest::default() })
+            .unwrap()
+    };
     assert_eq!(reads(100).err(), Some(Error::AnswerTooLarge));
     assert_eq!(reads(10).unwrap().responses.len(), 10);
 }
@@ -121,13 +138,18 @@ fn value_compares_agree_in_memory_and_on_disk() {
     };
     let holds = |compares: &[Compare]| {
         let count = |key: &'static str| {
-            let range = RangeRequest { key: key.into(), count_only: true, ..RangeRequest::default() };
+            let range =
+                RangeRequest { key: key.into(), count_only: true, ..RangeRequest::default() };
             vec![RequestOp { request: Some(Request::RequestRange(range)) }]
         };
-        let request = TxnRequest { compare: compares.to_vec(), success: count("a"), failure: count("none") };
+        let request =
+            TxnRequest { compare: compares.to_vec(), success: count("a"), failure: count("none") };
         let read = store.read_txn(&request).unwrap().unwrap().response;
-        let written = store.batch().txn(&request, &lease_exists).unwrap().unwrap().response.unwrap();
-        let Some(Response::ResponseRange(counted)) = &read.responses[0].response else { unreachable!("the request was a range") };
+        let written =
+            store.batch().txn(&request, &lease_exists).unwrap().unwrap().response.unwrap();
+        let Some(Response::ResponseRange(counted)) = &read.responses[0].response else {
+            unreachable!("the request was a range")
+        };
         assert_eq!((read.succeeded, counted.count == 1), (written.succeeded, written.succeeded));
         read.succeeded
     };
@@ -161,8 +183,12 @@ fn range_is_allowed_at_but_not_below_compacted_revision() {
     }
     store.batch().compact(3).unwrap();
     let read = |revision| {
-        let success = vec![RequestOp { request: Some(Request::RequestRange(everything(revision))) }];
+        let success =
+            vec![RequestOp { request: Some(Request::RequestRange(everything(revision))) }];
         store.read_txn(&TxnRequest { success, ..TxnRequest::default() }).unwrap().map(drop)
     };
-    assert_eq!([2, 3, 4, 5].map(read), [Err(Error::Compacted), Ok(()), Ok(()), Err(Error::FutureRevision)]);
+    assert_eq!(
+        [2, 3, 4, 5].map(read),
+        [Err(Error::Compacted), Ok(()), Ok(()), Err(Error::FutureRevision)]
+    );
 }

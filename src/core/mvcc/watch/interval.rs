@@ -218,8 +218,16 @@ mod tests {
 
     fn random_interval(rng: &mut Rng) -> Interval {
         let start: Arc<[u8]> = rng.key().into();
-        let end = if rng.one_in(8) { End::Open } else { End::Before([&start[..], &rng.key()].concat().into()) };
-        let end = if rng.one_in(2) { end } else { End::Before([&[start[0] + 1], &start[1..]].concat().into()) };
+        let end = if rng.one_in(8) {
+            End::Open
+        } else {
+            End::Before([&start[..], &rng.key()].concat().into())
+        };
+        let end = if rng.one_in(2) {
+            end
+        } else {
+            End::Before([&[start[0] + 1], &start[1..]].concat().into())
+        };
         Interval { start, end }
     }
 
@@ -229,7 +237,8 @@ mod tests {
         let (right, right_end) = assert_invariants(&node.right);
         assert!(left.abs_diff(right) <= 1, "subtree heights {left} and {right}");
         assert_eq!(node.height, 1 + left.max(right));
-        let max_end = [left_end, right_end, Some(node.interval.end.clone())].into_iter().flatten().max();
+        let max_end =
+            [left_end, right_end, Some(node.interval.end.clone())].into_iter().flatten().max();
         assert_eq!(Some(node.max_end.clone()), max_end);
         (node.height, max_end)
     }
@@ -258,7 +267,8 @@ mod tests {
                 tree.stab(&key, &mut |value| found.push(*value));
                 naive.sort();
                 let holds = |i: &Interval| i.start[..] <= key[..] && i.end.is_past(&key);
-                let expected: Vec<u64> = naive.iter().filter(|(i, _)| holds(i)).map(|(_, value)| *value).collect();
+                let expected: Vec<u64> =
+                    naive.iter().filter(|(i, _)| holds(i)).map(|(_, value)| *value).collect();
                 assert_eq!(found, expected, "at {key:?}");
             }
         }

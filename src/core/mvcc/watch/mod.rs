@@ -45,7 +45,9 @@ use watchers::{Slot, Watchers};
 
 // Names from the first release.
 #[doc(hidden)]
-pub use self::{DEFAULT_MEMORY_BUDGET as MOST_BYTES, MAX_BATCH_BYTES as JOINED_BYTES, WatchHub as Hub};
+pub use self::{
+    DEFAULT_MEMORY_BUDGET as MOST_BYTES, MAX_BATCH_BYTES as JOINED_BYTES, WatchHub as Hub,
+};
 
 /// The parameters of a `WatchCreateRequest`.
 #[derive(Clone, Debug, Default)]
@@ -190,21 +192,48 @@ impl WatchHub {
 
     /// Like [`WatchHub::new`], with a budget of `bytes` for watches and another of `bytes` for
     /// queued events.
-    pub fn with_memory_budget(bytes: usize, history: Arc<dyn History>, published: i64) -> Arc<WatchHub> {
-        WatchHub::with_limits(history, published, Limits { watches: bytes, queues: bytes, ..LIMITS })
+    pub fn with_memory_budget(
+        bytes: usize,
+        history: Arc<dyn History>,
+        published: i64,
+    ) -> Arc<WatchHub> {
+        WatchHub::with_limits(
+            history,
+            published,
+            Limits { watches: bytes, queues: bytes, ..LIMITS },
+        )
     }
 
     /// Like [`WatchHub::new`], with the budgets of a `--memory-limit` of `limit`.
-    pub(crate) fn for_limit(limit: Option<u64>, history: Arc<dyn History>, published: i64) -> Arc<WatchHub> {
-        let limits = Limits { watches: BudgetKind::Watches.bytes(limit), queues: BudgetKind::Events.bytes(limit), ..LIMITS };
+    pub(crate) fn for_limit(
+        limit: Option<u64>,
+        history: Arc<dyn History>,
+        published: i64,
+    ) -> Arc<WatchHub> {
+        let limits = Limits {
+            watches: BudgetKind::Watches.bytes(limit),
+            queues: BudgetKind::Events.bytes(limit),
+            ..LIMITS
+        };
         WatchHub::with_limits(history, published, limits)
     }
 
     fn with_limits(history: Arc<dyn History>, published: i64, limits: Limits) -> Arc<WatchHub> {
-        let state = Mutex::new(HubState { published, synced: Watchers::default(), matches: Matches::default() });
+        let state = Mutex::new(HubState {
+            published,
+            synced: Watchers::default(),
+            matches: Matches::default(),
+        });
         let watches = Budget::new(limits.watches);
         let queues = Budget::new(limits.queues);
-        Arc::new(WatchHub { history, limits, watches, queues, counters: Counters::default(), state })
+        Arc::new(WatchHub {
+            history,
+            limits,
+            watches,
+            queues,
+            counters: Counters::default(),
+            state,
+        })
     }
 
     /// Queues applied events for the synced watchers. `events` must be whole transactions in
@@ -224,7 +253,12 @@ impl WatchHub {
         }
     }
 
-    fn publish_transaction(&self, state: &mut HubState, transaction: &[Arc<Event>], wakers: &mut Vec<Waker>) {
+    fn publish_transaction(
+        &self,
+        state: &mut HubState,
+        transaction: &[Arc<Event>],
+        wakers: &mut Vec<Waker>,
+    ) {
         let HubState { published, synced, matches, .. } = state;
         let main = transaction[0].revision.main;
         assert!(main > *published, "event of revision {main} after {published}");
@@ -249,24 +283,35 @@ impl WatchHub {
         self.skip_to(revision, Watchers::slots);
     }
 
-    /// Like [`WatchHub::publish`], for a batch that may end with a bulk deletion, whose `unlisted` keys have no events. The
-    /// watchers of that transaction become unsynced.
-    pub(crate) fn publish_bounded(&self, events: &[Arc<Event>], unlisted: &[KeySet], revision: i64) {
+    /// Like [`WatchHub::publish`], for a batch that may end with a bulk deletion, whose `unlisted`
+    /// keys have no events. The watchers of that transaction become unsynced.
+    pub(crate) fn publish_bounded(
+        &self,
+        events: &[Arc<Event>],
+        unlisted: &[KeySet],
+        revision: i64,
+    ) {
         if unlisted.is_empty() {
             return self.publish(events, revision);
         }
-        let (earlier, listed) = events.split_at(events.partition_point(|event| event.revision.main < revision));
+        let (earlier, listed) =
+            events.split_at(events.partition_point(|event| event.revision.main < revision));
         self.publish(earlier, revision - 1);
         self.skip_to(revision, |synced| {
             let mut slots = BTreeSet::new();
-            for key in unlisted.iter().flat_map(KeySet::keys).chain(listed.iter().map(|event| event.key.to_vec())) {
+            for key in unlisted
+                .iter()
+                .flat_map(KeySet::keys)
+                .chain(listed.iter().map(|event| event.key.to_vec()))
+            {
                 synced.matching(&key, &mut |slot, _| _ = slots.insert(slot));
             }
             slots.into_iter().collect()
         });
     }
 
-    /// Advances to `revision` without its events, which the `affected` watchers then read from history.
+    /// Advances to `revision` without its events, which the `affected` watchers then read from
+    /// history.
     fn skip_to(&self, revision: i64, affected: impl FnOnce(&Watchers<Synced>) -> Vec<Slot>) {
         let mut wakers = Vec::new();
         let mut state = self.lock();
@@ -277,7 +322,11 @@ impl WatchHub {
             queue.demote(range, watcher, &mut wakers);
             self.counters.slow_watchers.fetch_add(1, Ordering::Relaxed);
         }
-        assert!(revision >= state.published, "revision {revision} is below published revision {}", state.published);
+        assert!(
+            revision >= state.published,
+            "revision {revision} is below published revision {}",
+            state.published
+        );
         state.published = revision;
         drop(state);
         for waker in wakers {
@@ -308,7 +357,12 @@ struct Matches(Vec<(Slot, u32)>);
 impl Matches {
     const RETAINED_CAPACITY: usize = 4096;
 
-    fn find<T>(&mut self, watchers: &Watchers<T>, transaction: &[Arc<Event>], wants: impl Fn(&T, &Event) -> bool) {
+    fn find<T>(
+        &mut self,
+        watchers: &Watchers<T>,
+        transaction: &[Arc<Event>],
+        wants: impl Fn(&T, &Event) -> bool,
+    ) {
         self.0.clear();
         for (index, event) in (0..).zip(transaction) {
             watchers.matching(&event.key, &mut |slot, watcher| {
@@ -323,10 +377,16 @@ impl Matches {
         }
     }
 
-    fn by_watcher(&self, transaction: &[Arc<Event>]) -> impl Iterator<Item = (Slot, Vec<Arc<Event>>)> {
-        self.0
-            .chunk_by(|a, b| a.0 == b.0)
-            .map(|matches| (matches[0].0, matches.iter().map(|(_, index)| transaction[*index as usize].clone()).collect()))
+    fn by_watcher(
+        &self,
+        transaction: &[Arc<Event>],
+    ) -> impl Iterator<Item = (Slot, Vec<Arc<Event>>)> {
+        self.0.chunk_by(|a, b| a.0 == b.0).map(|matches| {
+            (
+                matches[0].0,
+                matches.iter().map(|(_, index)| transaction[*index as usize].clone()).collect(),
+            )
+        })
     }
 
     fn shrink(&mut self) {

@@ -85,14 +85,29 @@ pub struct EventBatch {
     last_main: i64,
     /// Whether the watch receives progress notifications while it has no events.
     pub(super) progress_notify: bool,
-    /// A bulk deletion and the watch's filters, in place of `events`. Only a stream that has asked for this gets one.
+    /// A bulk deletion and the watch's filters, in place of `events`. Only a stream that has asked
+    /// for this gets one.
     pub(crate) bulk: Option<Box<(BulkEvents, WatchOptions)>>,
 }
 
 impl EventBatch {
-    fn new(watcher: &Watcher, revision: i64, events: Vec<Arc<Event>>, last_main: i64) -> EventBatch {
+    fn new(
+        watcher: &Watcher,
+        revision: i64,
+        events: Vec<Arc<Event>>,
+        last_main: i64,
+    ) -> EventBatch {
         let WatchOptions { prev_kv, fragment, progress_notify, .. } = watcher.options;
-        EventBatch { watch_id: watcher.id, revision, events, prev_kv, fragment, last_main, progress_notify, bulk: None }
+        EventBatch {
+            watch_id: watcher.id,
+            revision,
+            events,
+            prev_kv,
+            fragment,
+            last_main,
+            progress_notify,
+            bulk: None,
+        }
     }
 
     /// Keeps the first `events` events and returns the rest as a new batch.
@@ -104,8 +119,23 @@ impl EventBatch {
 #[cfg(test)]
 impl EventBatch {
     /// Builds a batch for tests of response encoding.
-    pub(crate) fn of(watch_id: i64, revision: i64, events: Vec<Arc<Event>>, prev_kv: bool, fragment: bool) -> EventBatch {
-        EventBatch { watch_id, revision, events, prev_kv, fragment, last_main: revision, progress_notify: false, bulk: None }
+    pub(crate) fn of(
+        watch_id: i64,
+        revision: i64,
+        events: Vec<Arc<Event>>,
+        prev_kv: bool,
+        fragment: bool,
+    ) -> EventBatch {
+        EventBatch {
+            watch_id,
+            revision,
+            events,
+            prev_kv,
+            fragment,
+            last_main: revision,
+            progress_notify: false,
+            bulk: None,
+        }
     }
 }
 
@@ -147,7 +177,12 @@ const EVENT_OVERHEAD: usize = 200;
 /// the watcher requested `prev_kv`. A shared event is charged in full to each watcher, so the limit
 /// holds whichever releases it first.
 pub(super) fn cost_of(events: &[Arc<Event>]) -> usize {
-    events.iter().map(|event| event.kv.len() + event.prev.row.as_ref().map_or(0, Bytes::len) + EVENT_OVERHEAD).sum()
+    events
+        .iter()
+        .map(|event| {
+            event.kv.len() + event.prev.row.as_ref().map_or(0, Bytes::len) + EVENT_OVERHEAD
+        })
+        .sum()
 }
 
 impl Queue {
@@ -224,19 +259,25 @@ impl Queue {
     pub(super) fn push_bulk(&self, watcher: &mut Watcher, events: BulkEvents, revision: i64) {
         // Later events must not join an earlier batch.
         watcher.last_batch = None;
-        let batch =
-            EventBatch { bulk: Some(Box::new((events, watcher.options))), ..EventBatch::new(watcher, revision, Vec::new(), 0) };
+        let batch = EventBatch {
+            bulk: Some(Box::new((events, watcher.options))),
+            ..EventBatch::new(watcher, revision, Vec::new(), 0)
+        };
         let mut state = self.lock();
         state.held.add(EVENT_OVERHEAD);
-        state.deliveries.push_back(QueueEntry { delivery: Delivery::Events(batch), cost: EVENT_OVERHEAD });
+        state
+            .deliveries
+            .push_back(QueueEntry { delivery: Delivery::Events(batch), cost: EVENT_OVERHEAD });
     }
 
     /// Queues a control response, even if the queue is full. The caller bounds their number.
     pub(super) fn push(&self, delivery: Delivery) {
         let mut state = self.lock();
         // Coalesce consecutive stream-wide progress notifications: only the latest matters.
-        if let (Delivery::Progress { watch_id: None, revision }, Some(QueueEntry { delivery: last, .. })) =
-            (&delivery, state.deliveries.back_mut())
+        if let (
+            Delivery::Progress { watch_id: None, revision },
+            Some(QueueEntry { delivery: last, .. }),
+        ) = (&delivery, state.deliveries.back_mut())
             && let Delivery::Progress { watch_id: None, revision: earlier } = last
         {
             *earlier = *revision;
@@ -329,7 +370,11 @@ impl QueueState {
         if let Some(QueueEntry { delivery: Delivery::Events(batch), cost: batch_cost }) =
             self.mergeable_batch(watcher, cost, limits)
         {
-            assert!(batch.last_main < events[0].revision.main, "events for watch {} are out of order", batch.watch_id);
+            assert!(
+                batch.last_main < events[0].revision.main,
+                "events for watch {} are out of order",
+                batch.watch_id
+            );
             batch.events.extend(events);
             batch.last_main = last_main;
             batch.revision = batch.revision.max(revision);
@@ -342,7 +387,12 @@ impl QueueState {
     }
 
     /// The watcher's last batch, if it is still queued and can grow by `cost` bytes.
-    fn mergeable_batch(&mut self, watcher: &Watcher, cost: usize, limits: &Limits) -> Option<&mut QueueEntry> {
+    fn mergeable_batch(
+        &mut self,
+        watcher: &Watcher,
+        cost: usize,
+        limits: &Limits,
+    ) -> Option<&mut QueueEntry> {
         let seq = watcher.last_batch.filter(|seq| *seq >= self.barrier)?;
         let index = usize::try_from(seq.checked_sub(self.first_seq)?).ok()?;
         self.deliveries.get_mut(index).filter(|entry| entry.cost + cost <= limits.response)

@@ -159,11 +159,20 @@ impl WatchStream {
         self.next_id - 1
     }
 
-    fn register(&mut self, state: &mut HubState, id: i64, range: WatchedKeys, new: &NewWatch, now: i64) {
+    fn register(
+        &mut self,
+        state: &mut HubState,
+        id: i64,
+        range: WatchedKeys,
+        new: &NewWatch,
+        now: i64,
+    ) {
         let next = if new.start_revision == 0 { now + 1 } else { new.start_revision };
         let watcher = Watcher { id, next, options: new.options, last_batch: None, in_page: false };
         let location = if next > state.published {
-            Location::Synced(state.synced.insert(range, Synced { queue: self.queue.clone(), watcher }))
+            Location::Synced(
+                state.synced.insert(range, Synced { queue: self.queue.clone(), watcher }),
+            )
         } else {
             self.hub.counters.slow_watchers.fetch_add(1, Ordering::Relaxed);
             Location::Unsynced(Arc::make_mut(&mut self.unsynced).insert(range, watcher))
@@ -224,7 +233,8 @@ impl WatchStream {
         let hub = self.hub.clone();
         let state = hub.lock();
         self.collect_demoted();
-        let is_current = !self.watches.is_empty() && self.watches.values().all(|watch| watch.is_current(&state));
+        let is_current =
+            !self.watches.is_empty() && self.watches.values().all(|watch| watch.is_current(&state));
         for _ in 0..times {
             if is_current && !self.queue.is_full() {
                 self.queue.push(Delivery::Progress { watch_id: None, revision: state.published });
@@ -242,9 +252,13 @@ impl WatchStream {
         let hub = self.hub.clone();
         let state = hub.lock();
         self.collect_demoted();
-        for (watch_id, watch) in self.watches.iter_mut().filter(|(_, watch)| watch.progress_notify) {
+        for (watch_id, watch) in self.watches.iter_mut().filter(|(_, watch)| watch.progress_notify)
+        {
             if watch.is_quiet && watch.is_current(&state) && !self.queue.is_full() {
-                self.queue.push(Delivery::Progress { watch_id: Some(*watch_id), revision: state.published });
+                self.queue.push(Delivery::Progress {
+                    watch_id: Some(*watch_id),
+                    revision: state.published,
+                });
             }
             watch.is_quiet = true;
         }
@@ -311,7 +325,8 @@ impl WatchStream {
         let history = self.hub.history.clone();
         let unsynced = self.unsynced.clone();
         let limits = &self.hub.limits;
-        let max_bytes = if self.hub.queues.has_capacity() { limits.page } else { limits.low_memory_page };
+        let max_bytes =
+            if self.hub.queues.has_capacity() { limits.page } else { limits.low_memory_page };
         Some(CatchUp { history, unsynced, from, max_bytes, store: self.store.clone() })
     }
 
@@ -332,7 +347,9 @@ impl WatchStream {
         self.is_reading = false;
         match read.0 {
             Ok((page, bulk)) => self.deliver(&page, bulk),
-            Err(HistoryError::Compacted(compact_revision)) => self.cancel_compacted(compact_revision),
+            Err(HistoryError::Compacted(compact_revision)) => {
+                self.cancel_compacted(compact_revision)
+            }
             Err(HistoryError::Fault(fault)) => return Err(fault),
         }
         self.resync();
@@ -347,7 +364,9 @@ impl WatchStream {
         let mut spent = 0;
         let limit = self.queue.limit();
         for transaction in page.events.chunk_by(|a, b| a.revision.main == b.revision.main) {
-            matches.find(unsynced, transaction, |watcher: &Watcher, event: &Event| watcher.in_page && watcher.wants(event));
+            matches.find(unsynced, transaction, |watcher: &Watcher, event: &Event| {
+                watcher.in_page && watcher.wants(event)
+            });
             for (slot, events) in matches.by_watcher(transaction) {
                 let watcher = unsynced.get_mut(slot);
                 let cost = queue::cost_of(&events);
@@ -362,9 +381,15 @@ impl WatchStream {
         }
         for slot in unsynced.slots() {
             let Watcher { in_page, next, .. } = *unsynced.get(slot);
-            if let Some((main, store)) = bulk.filter(|main| in_page && next <= *main).zip(self.store.as_ref()) {
+            if let Some((main, store)) =
+                bulk.filter(|main| in_page && next <= *main).zip(self.store.as_ref())
+            {
                 let (start, end) = unsynced.keys(slot).bounds();
-                self.queue.push_bulk(unsynced.get_mut(slot), BulkEvents::new(store.clone(), main, start, end), page.current);
+                self.queue.push_bulk(
+                    unsynced.get_mut(slot),
+                    BulkEvents::new(store.clone(), main, start, end),
+                    page.current,
+                );
             }
             let watcher = unsynced.get_mut(slot);
             if std::mem::take(&mut watcher.in_page) {
@@ -381,7 +406,10 @@ impl WatchStream {
                 continue;
             }
             let (_, watcher) = unsynced.remove(slot);
-            self.watches.get_mut(&watcher.id).expect("every unsynced watcher has a watch").location = Location::Compacted;
+            self.watches
+                .get_mut(&watcher.id)
+                .expect("every unsynced watcher has a watch")
+                .location = Location::Compacted;
             self.queue.push(Delivery::Compacted { watch_id: watcher.id, compact_revision });
             self.hub.counters.slow_watchers.fetch_sub(1, Ordering::Relaxed);
             self.hub.counters.watchers.fetch_sub(1, Ordering::Relaxed);
@@ -401,8 +429,10 @@ impl WatchStream {
                 }
                 let (range, watcher) = unsynced.remove(*slot);
                 let id = watcher.id;
-                let slot = state.synced.insert(range, Synced { queue: self.queue.clone(), watcher });
-                self.watches.get_mut(&id).expect("every unsynced watcher has a watch").location = Location::Synced(slot);
+                let slot =
+                    state.synced.insert(range, Synced { queue: self.queue.clone(), watcher });
+                self.watches.get_mut(&id).expect("every unsynced watcher has a watch").location =
+                    Location::Synced(slot);
                 hub.counters.slow_watchers.fetch_sub(1, Ordering::Relaxed);
             }
         }
@@ -416,7 +446,8 @@ impl WatchStream {
             watcher.in_page = false;
             let id = watcher.id;
             let slot = Arc::make_mut(&mut self.unsynced).insert(range, watcher);
-            self.watches.get_mut(&id).expect("every demoted watcher has a watch").location = Location::Unsynced(slot);
+            self.watches.get_mut(&id).expect("every demoted watcher has a watch").location =
+                Location::Unsynced(slot);
         }
     }
 }
@@ -432,7 +463,8 @@ impl Watch {
     fn is_current(&self, state: &HubState) -> bool {
         match self.location {
             Location::Synced(slot) => {
-                self.start_revision <= state.published && state.synced.get(slot).watcher.next <= state.published + 1
+                self.start_revision <= state.published
+                    && state.synced.get(slot).watcher.next <= state.published + 1
             }
             Location::Unsynced(_) | Location::Compacted => false,
         }

@@ -8,7 +8,10 @@ use bytes::Bytes;
 use super::WatchHub;
 use crate::error::Fault;
 use crate::host::sim::SimRandom;
-use crate::mvcc::{Event, EventKind, History, HistoryError, HistoryPage, Prev, Revision, RowFields, encode_delete, encode_row};
+use crate::mvcc::{
+    Event, EventKind, History, HistoryError, HistoryPage, Prev, Revision, RowFields, encode_delete,
+    encode_row,
+};
 
 /// Generates keys and ranges. The same seed reproduces the same run.
 pub(crate) struct Rng(SimRandom);
@@ -80,7 +83,8 @@ impl FakeHistory {
         self.0.lock().unwrap().is_broken = true;
     }
 
-    /// Applies one transaction; returns its events, not yet published. Deletions of absent keys change nothing.
+    /// Applies one transaction; returns its events, not yet published. Deletions of absent keys
+    /// change nothing.
     pub(crate) fn apply(&self, changes: &[Change<'_>]) -> Vec<Arc<Event>> {
         let mut state = self.0.lock().unwrap();
         let main = state.current + 1;
@@ -104,9 +108,12 @@ impl FakeHistory {
                 None => encode_delete(key.as_bytes(), main),
             };
             let kind = if value.is_some() { EventKind::Put } else { EventKind::Delete };
-            let prev = Prev { revision: old.as_ref().map(|old| Revision::first_of(old.0)), row: None };
+            let prev =
+                Prev { revision: old.as_ref().map(|old| Revision::first_of(old.0)), row: None };
             match value {
-                Some(_) => state.rows.insert(key.as_bytes().to_vec(), (main, create_revision, kv.clone())),
+                Some(_) => {
+                    state.rows.insert(key.as_bytes().to_vec(), (main, create_revision, kv.clone()))
+                }
                 None => state.rows.remove(key.as_bytes()),
             };
             if let Some((_, _, row)) = old {
@@ -155,7 +162,12 @@ impl History for FakeHistory {
         FakeHistory::current(self)
     }
 
-    fn page(&self, from: i64, max_bytes: usize, wanted: &dyn Fn(&[u8]) -> bool) -> Result<HistoryPage, HistoryError> {
+    fn page(
+        &self,
+        from: i64,
+        max_bytes: usize,
+        wanted: &dyn Fn(&[u8]) -> bool,
+    ) -> Result<HistoryPage, HistoryError> {
         let state = self.0.lock().unwrap();
         if state.is_broken {
             return Err(HistoryError::Fault(Fault::new("broken")));
@@ -163,10 +175,12 @@ impl History for FakeHistory {
         if from < state.compacted {
             return Err(HistoryError::Compacted(state.compacted));
         }
-        let mut page = HistoryPage { events: Vec::new(), next: state.current + 1, current: state.current };
+        let mut page =
+            HistoryPage { events: Vec::new(), next: state.current + 1, current: state.current };
         let mut scanned = 0;
         let mut bytes = 0;
-        let rest = &state.events[state.events.partition_point(|event| event.revision.main < from)..];
+        let rest =
+            &state.events[state.events.partition_point(|event| event.revision.main < from)..];
         for transaction in rest.chunk_by(|a, b| a.revision.main == b.revision.main) {
             if scanned >= state.page_rows || bytes >= max_bytes {
                 page.next = transaction[0].revision.main;

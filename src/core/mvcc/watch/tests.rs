@@ -12,7 +12,9 @@ use std::task::{Context, Poll, Waker};
 
 use super::queue::Queue;
 use super::testing::{Change, FakeHistory, Rng};
-use super::{Delivery, Limits, NewWatch, Refusal, WatchHub, WatchOptions, WatchStream, WatchedKeys, Watcher};
+use super::{
+    Delivery, Limits, NewWatch, Refusal, WatchHub, WatchOptions, WatchStream, WatchedKeys, Watcher,
+};
 use crate::mvcc::{Event, EventKind};
 
 fn new_hub() -> (Arc<FakeHistory>, Arc<WatchHub>) {
@@ -39,11 +41,16 @@ fn summarize(delivery: &Delivery) -> String {
         Delivery::Created { watch_id, revision } => format!("{watch_id} created rev={revision}"),
         Delivery::Refused { revision, refusal } => format!("refused {refusal:?} rev={revision}"),
         Delivery::Canceled { watch_id, revision } => format!("{watch_id} canceled rev={revision}"),
-        Delivery::Compacted { watch_id, compact_revision } => format!("{watch_id} compacted at {compact_revision}"),
-        Delivery::Progress { watch_id: Some(id), revision } => format!("{id} progress rev={revision}"),
+        Delivery::Compacted { watch_id, compact_revision } => {
+            format!("{watch_id} compacted at {compact_revision}")
+        }
+        Delivery::Progress { watch_id: Some(id), revision } => {
+            format!("{id} progress rev={revision}")
+        }
         Delivery::Progress { watch_id: None, revision } => format!("all progress rev={revision}"),
         Delivery::Events(batch) => {
-            let events: Vec<String> = batch.events.iter().map(|event| summarize_event(event)).collect();
+            let events: Vec<String> =
+                batch.events.iter().map(|event| summarize_event(event)).collect();
             format!("{} {} rev={}", batch.watch_id, events.join(" "), batch.revision)
         }
     }
@@ -69,4 +76,11 @@ fn drain(stream: &mut WatchStream) -> Vec<String> {
     responses
 }
 
-const SMALL: Limits = Limits { queue: 3000, per_watch: 300, page: 2000, response: 1500, control_responses: 8, ..super::LIMITS };
+const SMALL: Limits = Limits {
+    queue: 3000,
+    per_watch: 300,
+    page: 2000,
+    response: 1500,
+    control_responses: 8,
+    ..super::LIMITS
+};

@@ -28,8 +28,12 @@ impl WatchedKeys {
         }
         Some(match range {
             KeyRange::One(key) => WatchedKeys::Key(key.into()),
-            KeyRange::From(start) => WatchedKeys::Span(Interval { start: start.into(), end: End::Open }),
-            KeyRange::Between(start, end) => WatchedKeys::Span(Interval { start: start.into(), end: End::Before(end.into()) }),
+            KeyRange::From(start) => {
+                WatchedKeys::Span(Interval { start: start.into(), end: End::Open })
+            }
+            KeyRange::Between(start, end) => {
+                WatchedKeys::Span(Interval { start: start.into(), end: End::Before(end.into()) })
+            }
         })
     }
 
@@ -38,7 +42,9 @@ impl WatchedKeys {
         match self {
             WatchedKeys::Key(key) => (key.to_vec(), Some([key, &[0][..]].concat())),
             WatchedKeys::Span(Interval { start, end: End::Open }) => (start.to_vec(), None),
-            WatchedKeys::Span(Interval { start, end: End::Before(end) }) => (start.to_vec(), Some(end.to_vec())),
+            WatchedKeys::Span(Interval { start, end: End::Before(end) }) => {
+                (start.to_vec(), Some(end.to_vec()))
+            }
         }
     }
 }
@@ -73,9 +79,12 @@ impl<T> Watchers<T> {
     /// Adds a watcher.
     pub fn insert(&mut self, range: WatchedKeys, watcher: T) -> Slot {
         let entry = self.all.vacant_entry();
-        let slot = Slot(u32::try_from(entry.key()).expect("fewer than 2^32 watchers fit into memory"));
+        let slot =
+            Slot(u32::try_from(entry.key()).expect("fewer than 2^32 watchers fit into memory"));
         let members = match &range {
-            WatchedKeys::Key(key) => self.by_key.entry(key.clone()).or_insert_with(|| Vec::with_capacity(1)),
+            WatchedKeys::Key(key) => {
+                self.by_key.entry(key.clone()).or_insert_with(|| Vec::with_capacity(1))
+            }
             WatchedKeys::Span(span) => {
                 if self.by_span.get_mut(span).is_none() {
                     self.by_span.insert(span.clone(), Vec::with_capacity(1));
@@ -160,7 +169,10 @@ mod tests {
     use crate::mvcc::watch::testing::Rng;
 
     fn span(start: &str, end: &str) -> Option<WatchedKeys> {
-        Some(WatchedKeys::Span(Interval { start: start.as_bytes().into(), end: End::Before(end.as_bytes().into()) }))
+        Some(WatchedKeys::Span(Interval {
+            start: start.as_bytes().into(),
+            end: End::Before(end.as_bytes().into()),
+        }))
     }
 
     #[test]
@@ -169,8 +181,14 @@ mod tests {
         assert_eq!(WatchedKeys::new(b"", b""), Some(WatchedKeys::Key((*b"\0").into())));
         assert_eq!(WatchedKeys::new(b"a", b"b"), span("a", "b"));
         assert_eq!(WatchedKeys::new(b"", b"b"), span("\0", "b"));
-        assert_eq!(WatchedKeys::new(b"a", b"\0"), Some(WatchedKeys::Span(Interval { start: (*b"a").into(), end: End::Open })));
-        assert_eq!(WatchedKeys::new(b"", b"\0"), Some(WatchedKeys::Span(Interval { start: (*b"\0").into(), end: End::Open })));
+        assert_eq!(
+            WatchedKeys::new(b"a", b"\0"),
+            Some(WatchedKeys::Span(Interval { start: (*b"a").into(), end: End::Open }))
+        );
+        assert_eq!(
+            WatchedKeys::new(b"", b"\0"),
+            Some(WatchedKeys::Span(Interval { start: (*b"\0").into(), end: End::Open }))
+        );
         assert_eq!(WatchedKeys::new(b"b", b"b"), None);
         assert_eq!(WatchedKeys::new(b"b", b"a"), None);
     }
@@ -202,7 +220,8 @@ mod tests {
                     [0] => start <= &key[..],
                     _ => start <= &key[..] && &key[..] < end,
                 };
-                let mut expected: Vec<u64> = naive.iter().filter(|(_, s, e, _)| holds(s, e)).map(|w| w.3).collect();
+                let mut expected: Vec<u64> =
+                    naive.iter().filter(|(_, s, e, _)| holds(s, e)).map(|w| w.3).collect();
                 expected.sort();
                 assert_eq!(found, expected);
                 assert_eq!(watchers.len(), naive.len());

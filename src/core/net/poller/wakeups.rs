@@ -56,7 +56,8 @@ pub(crate) fn wake(target: Target, sleeper: &Arc<impl Sleeper>) {
         return sleeper.interrupt();
     }
     DEFERRED.with_borrow_mut(|deferred| {
-        if !deferred.iter().any(|other| std::ptr::addr_eq(Arc::as_ptr(other), Arc::as_ptr(sleeper))) {
+        if !deferred.iter().any(|other| std::ptr::addr_eq(Arc::as_ptr(other), Arc::as_ptr(sleeper)))
+        {
             deferred.push(sleeper.clone());
         }
     });

@@ -12,8 +12,8 @@ use super::file::{self, Record};
 use super::{Answer, Host, LookupError, MAX_ANSWER_HOSTS, MAX_PEER_ENTRIES, Query, Source};
 use crate::net::timers::Timers;
 
-/// How long an answer is used without a new lookup. The C library does not report TTLs. Only a new connection
-/// causes a lookup, so a short time costs little.
+/// How long an answer is used without a new lookup. The C library does not report TTLs. Only a new
+/// connection causes a lookup, so a short time costs little.
 pub(super) const ANSWER_TTL: Duration = Duration::from_secs(5);
 /// How long a failure is reported without a new lookup.
 pub(super) const FAILURE_TTL: Duration = Duration::from_secs(2);
@@ -25,8 +25,8 @@ pub(super) const MAX_ENTRIES: usize = 256;
 pub(super) const MAX_THREADS: usize = 16;
 /// Stack size of a lookup thread, in bytes.
 const STACK_BYTES: usize = 512 << 10;
-/// Initial and maximum pause after a write of the address file. It doubles with each write, which bounds the flash
-/// wear from answers that keep changing.
+/// Initial and maximum pause after a write of the address file. It doubles with each write, which
+/// bounds the flash wear from answers that keep changing.
 const SAVE_PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(600));
 /// Minimum pause after a failed write of the address file.
 const SAVE_RETRY: Duration = Duration::from_secs(30);
@@ -82,20 +82,25 @@ impl Cache {
         self.state.lock().expect("lock poisoned")
     }
 
-    /// Returns the answer to `query`, after a lookup if it has expired. An unfinished lookup is awaited until it is
-    /// [`STALE_AFTER`] old and, unless there is a stale answer, for `wait`.
+    /// Returns the answer to `query`, after a lookup if it has expired. An unfinished lookup is
+    /// awaited until it is [`STALE_AFTER`] old and, unless there is a stale answer, for `wait`.
     pub async fn get(self: Arc<Self>, query: Query, wait: Duration) -> Answer {
         let deadline = self.now().saturating_add(wait);
         self.request(&query);
         loop {
             let changed = self.changed.listen();
-            let found = self.state().find(&query).map(|entry| (entry.answer.clone(), entry.pending_since));
+            let found =
+                self.state().find(&query).map(|entry| (entry.answer.clone(), entry.pending_since));
             let Some((mut answer, pending_since)) = found else {
                 let why = format!("more than {MAX_ENTRIES} DNS lookups are in progress");
                 return Answer { error: Some(LookupError::Unavailable(why)), ..Answer::default() };
             };
             let Some(since) = pending_since else { return answer };
-            let until = if answer.valid().is_empty() { deadline.max(since + STALE_AFTER) } else { since + STALE_AFTER };
+            let until = if answer.valid().is_empty() {
+                deadline.max(since + STALE_AFTER)
+            } else {
+                since + STALE_AFTER
+            };
             let remaining = until.saturating_sub(self.now());
             if remaining.is_zero() {
                 let why = match query.source {
@@ -114,7 +119,10 @@ impl Cache {
         let now = self.now();
         let source = query.source;
         let mut state = self.state();
-        let Some(entry) = state.touch(query).filter(|entry| entry.pending_since.is_none() && now >= entry.expires) else {
+        let Some(entry) = state
+            .touch(query)
+            .filter(|entry| entry.pending_since.is_none() && now >= entry.expires)
+        else {
             return;
         };
         entry.pending_since = Some(now);
@@ -125,7 +133,9 @@ impl Cache {
         match spawn("dns", Box::new(move || cache.run_lookups(source))) {
             Ok(()) => state.threads[source as usize] += 1,
             Err(error) => {
-                let error = LookupError::Unavailable(format!("cannot start a thread for the DNS lookup: {error}"));
+                let error = LookupError::Unavailable(format!(
+                    "cannot start a thread for the DNS lookup: {error}"
+                ));
                 state.find(query).expect("inserted above").finish(Err(error), now);
             }
         }
@@ -134,14 +144,17 @@ impl Cache {
     /// Performs the pending lookups of `source` until there are none.
     fn run_lookups(self: &Arc<Self>, source: Source) {
         let mut state = self.state();
-        let is_queued = |entry: &Entry| entry.query.source == source && entry.pending_since.is_some() && !entry.is_running;
+        let is_queued = |entry: &Entry| {
+            entry.query.source == source && entry.pending_since.is_some() && !entry.is_running
+        };
         while let Some(entry) = state.entries.iter_mut().find(|entry| is_queued(entry)) {
             entry.is_running = true;
             let query = entry.query.clone();
             drop(state);
             let result = (self.lookup)(&query);
             state = self.state();
-            let entry = state.find(&query).expect("an entry with an unfinished lookup is not evicted");
+            let entry =
+                state.find(&query).expect("an entry with an unfinished lookup is not evicted");
             let before = entry.answer.clone();
             entry.finish(result, self.now());
             let after = entry.answer.clone();
@@ -164,7 +177,9 @@ impl Cache {
     pub fn mark_as_peer(self: &Arc<Self>, host: &Host) {
         let mut state = self.state();
         let mut is_new = false;
-        for entry in state.entries.iter_mut().filter(|entry| entry.query.host == *host && !entry.is_peer) {
+        for entry in
+            state.entries.iter_mut().filter(|entry| entry.query.host == *host && !entry.is_peer)
+        {
             (entry.is_peer, is_new) = (true, true);
         }
         if is_new {
@@ -179,7 +194,8 @@ impl Cache {
         for (query, hosts) in records {
             let Some(entry) = state.touch(&query) else { continue };
             entry.is_peer = true;
-            // Anything that this process has learnt is newer, including that the record is withdrawn.
+            // Anything that this process has learnt is newer, including that the record is
+            // withdrawn.
             if entry.answer.last_known.is_empty() {
                 entry.answer.last_known = hosts;
             }
@@ -197,15 +213,20 @@ impl Cache {
         if let Some(path) = state.path.clone().filter(|_| !state.is_saving) {
             let cache = self.clone();
             // If the thread cannot start, the next change tries again.
-            state.is_saving = spawn("dns-save", Box::new(move || cache.save_while_dirty(&path))).is_ok();
+            state.is_saving =
+                spawn("dns-save", Box::new(move || cache.save_while_dirty(&path))).is_ok();
         }
     }
 
     fn save_while_dirty(&self, path: &Path) {
         let mut state = self.state();
         while std::mem::take(&mut state.is_dirty) {
-            let peers = state.entries.iter().filter(|entry| entry.is_peer && !entry.answer.valid().is_empty());
-            let records: Vec<Record> = peers.map(|entry| (entry.query.clone(), entry.answer.last_known.clone())).collect();
+            let peers = state
+                .entries
+                .iter()
+                .filter(|entry| entry.is_peer && !entry.answer.valid().is_empty());
+            let records: Vec<Record> =
+                peers.map(|entry| (entry.query.clone(), entry.answer.last_known.clone())).collect();
             let doubled = (state.save_pause * 2).clamp(SAVE_PAUSE.0, SAVE_PAUSE.1);
             drop(state);
             let saved = file::save(path, &records);
@@ -238,22 +259,26 @@ impl State {
         self.entries.iter_mut().find(|entry| entry.query == *query)
     }
 
-    /// Finds or creates the entry for `query`, and makes it the most recently used. Returns `None` if the cache is
-    /// full and no entry can be evicted.
+    /// Finds or creates the entry for `query`, and makes it the most recently used. Returns `None`
+    /// if the cache is full and no entry can be evicted.
     fn touch(&mut self, query: &Query) -> Option<&mut Entry> {
         let entry = match self.entries.iter().position(|entry| entry.query == *query) {
             Some(index) => self.entries.remove(index),
             None => Entry::new(query.clone()),
         };
         if self.entries.len() == MAX_ENTRIES {
-            let evicted = self.entries.iter().position(|entry| !entry.is_peer && entry.pending_since.is_none())?;
+            let evicted = self
+                .entries
+                .iter()
+                .position(|entry| !entry.is_peer && entry.pending_since.is_none())?;
             self.entries.remove(evicted);
         }
         self.entries.push(entry);
         self.entries.last_mut()
     }
 
-    /// Unmarks the least recently used peers beyond the limit, such as members that were removed long ago.
+    /// Unmarks the least recently used peers beyond the limit, such as members that were removed
+    /// long ago.
     fn limit_peers(&mut self) {
         self.entries
             .iter_mut()
@@ -278,7 +303,9 @@ impl Entry {
 
     fn finish(&mut self, result: Result<Vec<Host>, LookupError>, now: Duration) {
         (self.pending_since, self.is_running) = (None, false);
-        match result.and_then(|hosts| if hosts.is_empty() { Err(LookupError::NotFound) } else { Ok(hosts) }) {
+        match result
+            .and_then(|hosts| if hosts.is_empty() { Err(LookupError::NotFound) } else { Ok(hosts) })
+        {
             Ok(mut hosts) => {
                 hosts.truncate(MAX_ANSWER_HOSTS);
                 self.answer = Answer { last_known: hosts, is_withdrawn: false, error: None };
@@ -301,7 +328,9 @@ fn log_change(host: &Host, before: &Answer, after: &Answer) {
         (None, Some(error)) => {
             log::warn!(host:% = host, error:% = error, "last-known":% = last_known; "DNS lookup of a peer failed");
         }
-        (Some(_), None) => log::info!(host:% = host, answer:% = last_known; "DNS lookup of a peer succeeded again"),
+        (Some(_), None) => {
+            log::info!(host:% = host, answer:% = last_known; "DNS lookup of a peer succeeded again")
+        }
         _ => {}
     }
 }

@@ -1,5 +1,5 @@
-//! The address file, `member/peer-addresses`: the last answers about peers, so that a member can restart while DNS is
-//! down. It is only a cache, so a missing or invalid file counts as empty.
+//! The address file, `member/peer-addresses`: the last answers about peers, so that a member can
+//! restart while DNS is down. It is only a cache, so a missing or invalid file counts as empty.
 //!
 //! ```text
 //! bramble-peer-addresses 1
@@ -9,7 +9,8 @@
 //! crc32c 0123abcd
 //! ```
 //!
-//! Each line has the source, the host that was looked up, and the answer. The checksum covers all earlier lines.
+//! Each line has the source, the host that was looked up, and the answer. The checksum covers all
+//! earlier lines.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -30,11 +31,13 @@ const MAX_BYTES: usize = (MAX_PEER_ENTRIES + 1) * (MAX_ANSWER_HOSTS + 2) * (MAX_
 /// A query and its answer.
 pub type Record = (Query, Vec<Host>);
 
-/// The contents of a file with `records`. They are sorted, so that round-robin DNS does not change the file.
+/// The contents of a file with `records`. They are sorted, so that round-robin DNS does not change
+/// the file.
 pub fn encode(records: &[Record]) -> String {
     let line = |(query, hosts): &Record| {
         let source = if query.source == Source::Dns { "dns" } else { "mdns" };
-        let hosts: Vec<String> = BTreeSet::from_iter(hosts).into_iter().map(Host::to_string).collect();
+        let hosts: Vec<String> =
+            BTreeSet::from_iter(hosts).into_iter().map(Host::to_string).collect();
         format!("{source} {} {}\n", query.host, hosts.join(" "))
     };
     let mut text = HEADER.to_owned();
@@ -52,7 +55,10 @@ fn checksum_line(text: &str) -> String {
 /// # Errors
 /// The reason why it is invalid.
 pub fn decode(bytes: &[u8]) -> Result<Vec<Record>, &'static str> {
-    let text = str::from_utf8(bytes).ok().filter(|text| text.starts_with(HEADER)).ok_or("unknown format")?;
+    let text = str::from_utf8(bytes)
+        .ok()
+        .filter(|text| text.starts_with(HEADER))
+        .ok_or("unknown format")?;
     let (body, checksum) = text.split_at(text.rfind("crc32c ").ok_or("no checksum")?);
     if checksum != checksum_line(body) {
         return Err("wrong checksum");

@@ -26,7 +26,8 @@ impl Interface {
     }
 }
 
-/// The addresses of the interfaces that are running and support multicast. Tunnels are left out, as in Avahi.
+/// The addresses of the interfaces that are running and support multicast. Tunnels are left out, as
+/// in Avahi.
 pub(in crate::net) fn list() -> io::Result<Vec<Interface>> {
     const REQUIRED: c_uint = (libc::IFF_UP | libc::IFF_RUNNING | libc::IFF_MULTICAST) as c_uint;
     const EXCLUDED: c_uint = libc::IFF_POINTOPOINT as c_uint;
@@ -41,10 +42,17 @@ pub(in crate::net) fn list() -> io::Result<Vec<Interface>> {
     while let Some(entry) = unsafe { next.as_ref() } {
         next = entry.ifa_next;
         // SAFETY: `getifaddrs` sets both pointers to null or to complete socket addresses.
-        let addresses = unsafe { read_address(entry.ifa_addr).zip(read_address(entry.ifa_netmask)) };
-        if let Some((address, netmask)) = addresses.filter(|_| entry.ifa_flags & (REQUIRED | EXCLUDED) == REQUIRED) {
+        let addresses =
+            unsafe { read_address(entry.ifa_addr).zip(read_address(entry.ifa_netmask)) };
+        if let Some((address, netmask)) =
+            addresses.filter(|_| entry.ifa_flags & (REQUIRED | EXCLUDED) == REQUIRED)
+        {
             // SAFETY: the name is NUL-terminated.
-            found.push(Interface { index: unsafe { libc::if_nametoindex(entry.ifa_name) }, address, netmask });
+            found.push(Interface {
+                index: unsafe { libc::if_nametoindex(entry.ifa_name) },
+                address,
+                netmask,
+            });
         }
     }
     // SAFETY: the list came from `getifaddrs`, and no reference into it remains.
@@ -62,8 +70,18 @@ unsafe fn read_address(address: *const libc::sockaddr) -> Option<IpAddr> {
     // SAFETY: by the caller's guarantee, the family gives the type behind the pointer.
     unsafe {
         match c_int::from(address.as_ref()?.sa_family) {
-            libc::AF_INET => Some(address.cast::<libc::sockaddr_in>().read_unaligned().sin_addr.s_addr.to_ne_bytes().into()),
-            libc::AF_INET6 => Some(address.cast::<libc::sockaddr_in6>().read_unaligned().sin6_addr.s6_addr.into()),
+            libc::AF_INET => Some(
+                address
+                    .cast::<libc::sockaddr_in>()
+                    .read_unaligned()
+                    .sin_addr
+                    .s_addr
+                    .to_ne_bytes()
+                    .into(),
+            ),
+            libc::AF_INET6 => {
+                Some(address.cast::<libc::sockaddr_in6>().read_unaligned().sin6_addr.s6_addr.into())
+            }
             _ => None,
         }
     }

@@ -1,7 +1,7 @@
 //! One-shot multicast DNS queries (RFC 6762 §5.1), over IPv4 and IPv6 on every interface.
 //!
-//! Queries come from an ephemeral port, so responders reply by unicast (§6.7), and port 5353 stays with the host's
-//! own responder.
+//! Queries come from an ephemeral port, so responders reply by unicast (§6.7), and port 5353 stays
+//! with the host's own responder.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -20,47 +20,75 @@ const GROUP_V4: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 251);
 const GROUP_V6: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 0xfb);
 /// How long responders have. It allows for three transmissions.
 const TIMEOUT: Duration = Duration::from_millis(3500);
-/// How long responders have for this host's own name. They are asked because another host may have claimed it. The
-/// lookup ends before its callers fall back to DNS.
+/// How long responders have for this host's own name. They are asked because another host may have
+/// claimed it. The lookup ends before its callers fall back to DNS.
 const OWN_NAME_TIMEOUT: Duration = Duration::from_millis(400);
-/// How long further responses are collected after a sufficient one: the other address family's, or another
-/// interface's. A responder may delay a response by 120 ms (RFC 6762 §6).
+/// How long further responses are collected after a sufficient one: the other address family's, or
+/// another interface's. A responder may delay a response by 120 ms (RFC 6762 §6).
 const LINGER: Duration = Duration::from_millis(150);
 /// A record with a TTL of 0 announces its own removal (RFC 6762 §10.1).
 const MIN_TTL: u32 = 1;
 
-/// Looks up `host`. mDNS has no negative responses, so the error is never [`LookupError::NotFound`]. Blocks.
+/// Looks up `host`. mDNS has no negative responses, so the error is never
+/// [`LookupError::NotFound`]. Blocks.
 pub(super) fn lookup(host: &Host) -> Result<Vec<Host>, LookupError> {
     let interfaces = interfaces::list().map_err(|error| {
-        LookupError::Unavailable(format!("cannot list the network interfaces for mDNS, which needs AF_NETLINK: {error}"))
+        LookupError::Unavailable(format!(
+            "cannot list the network interfaces for mDNS, which needs AF_NETLINK: {error}"
+        ))
     })?;
     let is_own = host.local_name().is_some_and(is_own_name);
-    let families = [false, true].into_iter().filter(|is_ipv6| interfaces.iter().any(|own| own.address.is_ipv6() == *is_ipv6));
+    let families = [false, true]
+        .into_iter()
+        .filter(|is_ipv6| interfaces.iter().any(|own| own.address.is_ipv6() == *is_ipv6));
     let mut query = MulticastQuery::new(Question::for_host(host, &random_id), &interfaces);
-    let outcome = exchange(families.map(socket).collect(), if is_own { OWN_NAME_TIMEOUT } else { TIMEOUT }, &mut query);
+    let outcome = exchange(
+        families.map(socket).collect(),
+        if is_own { OWN_NAME_TIMEOUT } else { TIMEOUT },
+        &mut query,
+    );
     match outcome {
         _ if !query.found.is_empty() => Ok(query.found()),
         // This host runs no responder.
         _ if is_own => Ok(own_addresses(&interfaces)),
         Ok(()) => Err(LookupError::Unavailable("no host responded to mDNS".into())),
-        Err(error) => Err(LookupError::Unavailable(format!("cannot send an mDNS query on any interface: {error}"))),
+        Err(error) => Err(LookupError::Unavailable(format!(
+            "cannot send an mDNS query on any interface: {error}"
+        ))),
     }
 }
 
 /// Whether `name` is the first label of this host's name.
 fn is_own_name(name: &str) -> bool {
     let system = rustix::system::uname();
-    system.nodename().to_bytes().split(|byte| *byte == b'.').next().is_some_and(|own| own.eq_ignore_ascii_case(name.as_bytes()))
+    system
+        .nodename()
+        .to_bytes()
+        .split(|byte| *byte == b'.')
+        .next()
+        .is_some_and(|own| own.eq_ignore_ascii_case(name.as_bytes()))
 }
 
 fn own_addresses(interfaces: &[Interface]) -> Vec<Host> {
-    let addresses: BTreeSet<Host> = interfaces.iter().map(|own| scoped(own.address, own.index)).collect();
-    if addresses.is_empty() { vec![Host::Address(Ipv4Addr::LOCALHOST.into(), 0)] } else { addresses.into_iter().collect() }
+    let addresses: BTreeSet<Host> =
+        interfaces.iter().map(|own| scoped(own.address, own.index)).collect();
+    if addresses.is_empty() {
+        vec![Host::Address(Ipv4Addr::LOCALHOST.into(), 0)]
+    } else {
+        addresses.into_iter().collect()
+    }
 }
 
 /// `address` with the interface that it needs, if it is an IPv6 link-local address.
 fn scoped(address: IpAddr, interface: u32) -> Host {
-    Host::Address(address, if matches!(address, IpAddr::V6(address) if address.is_unicast_link_local()) { interface } else { 0 })
+    Host::Address(
+        address,
+        if matches!(address, IpAddr::V6(address) if address.is_unicast_link_local()) {
+            interface
+        } else {
+            0
+        },
+    )
 }
 
 /// Validates and collects the responses to one lookup.
@@ -85,14 +113,21 @@ impl<'a> MulticastQuery<'a> {
     pub fn add_response(&mut self, bytes: &[u8], from: SocketAddr) {
         let Some(interface) = self.interface_of(from) else { return };
         for question in &self.questions {
-            let Some(Response::Records(records)) = question.read_response(bytes, MIN_TTL) else { continue };
+            let Some(Response::Records(records)) = question.read_response(bytes, MIN_TTL) else {
+                continue;
+            };
             let room = MAX_ANSWER_HOSTS - self.found.len();
-            self.found.extend(records.into_iter().filter_map(|record| validate(record, from.ip(), interface)).take(room));
+            self.found.extend(
+                records
+                    .into_iter()
+                    .filter_map(|record| validate(record, from.ip(), interface))
+                    .take(room),
+            );
         }
     }
 
-    /// The interface whose link `from` is on. `None` if `from` is not on a local link (RFC 6762 §11), or is not a
-    /// responder's port (§6).
+    /// The interface whose link `from` is on. `None` if `from` is not on a local link (RFC 6762
+    /// §11), or is not a responder's port (§6).
     fn interface_of(&self, from: SocketAddr) -> Option<u32> {
         match from {
             _ if from.port() != PORT => None,
@@ -106,22 +141,33 @@ impl<'a> MulticastQuery<'a> {
     fn send_on(&self, socket: &UdpSocket, interface: &Interface) -> io::Result<()> {
         let group: SocketAddr = match interface.address {
             IpAddr::V4(address) => {
-                sockopt::set_ip_multicast_if_with_ifindex(socket, &GROUP_V4, &address, interface.index)?;
+                sockopt::set_ip_multicast_if_with_ifindex(
+                    socket,
+                    &GROUP_V4,
+                    &address,
+                    interface.index,
+                )?;
                 (GROUP_V4, PORT).into()
             }
             IpAddr::V6(_) => SocketAddrV6::new(GROUP_V6, PORT, 0, interface.index).into(),
         };
-        self.questions.iter().try_for_each(|question| socket.send_to(&question.encode(false), group).map(drop))
+        self.questions
+            .iter()
+            .try_for_each(|question| socket.send_to(&question.encode(false), group).map(drop))
     }
 }
 
-/// Returns `record` if a responder at `from` may claim it: any host on the link can respond, so it must not speak
-/// for a name outside `.local`, or point at this host's loopback interface.
+/// Returns `record` if a responder at `from` may claim it: any host on the link can respond, so it
+/// must not speak for a name outside `.local`, or point at this host's loopback interface.
 fn validate(record: Host, from: IpAddr, interface: u32) -> Option<Host> {
-    let Host::Address(address, _) = record else { return record.local_name().is_some().then_some(record) };
+    let Host::Address(address, _) = record else {
+        return record.local_name().is_some().then_some(record);
+    };
     let address = address.to_canonical();
-    let is_unicast = !address.is_unspecified() && !address.is_multicast() && address != Ipv4Addr::BROADCAST;
-    (is_unicast && (!address.is_loopback() || from.is_loopback())).then(|| scoped(address, interface))
+    let is_unicast =
+        !address.is_unspecified() && !address.is_multicast() && address != Ipv4Addr::BROADCAST;
+    (is_unicast && (!address.is_loopback() || from.is_loopback()))
+        .then(|| scoped(address, interface))
 }
 
 impl Querier for MulticastQuery<'_> {
@@ -159,20 +205,33 @@ mod tests {
             address: address.parse().unwrap(),
             netmask: netmask.parse().unwrap(),
         };
-        let interfaces = [interface(2, "10.0.0.1", "255.255.255.0"), interface(3, "fe80::1", "ffff:ffff:ffff:ffff::")];
+        let interfaces = [
+            interface(2, "10.0.0.1", "255.255.255.0"),
+            interface(3, "fe80::1", "ffff:ffff:ffff:ffff::"),
+        ];
         let questions = || Question::for_host(&host(asked), &|| 7);
         let mut query = MulticastQuery::new(questions(), &interfaces);
         for question in questions() {
-            query.add_response(&response(&question.encode(false), records.to_vec()), from.parse().unwrap());
+            query.add_response(
+                &response(&question.encode(false), records.to_vec()),
+                from.parse().unwrap(),
+            );
         }
         query.found()
     }
 
     #[test]
     fn link_local_address_gets_the_responders_interface() {
-        let records = ["fe80::2", "fd00::2", "10.0.0.2"].map(|address| record("pi2.local", address).with_cache_flush(true));
-        assert_eq!(found("pi2.local", "10.0.0.2:5353", &records), hosts("10.0.0.2 fd00::2 fe80::2%2"));
-        assert_eq!(found("Pi2.local.", "[fe80::2%3]:5353", &records), hosts("10.0.0.2 fd00::2 fe80::2%3"));
+        let records = ["fe80::2", "fd00::2", "10.0.0.2"]
+            .map(|address| record("pi2.local", address).with_cache_flush(true));
+        assert_eq!(
+            found("pi2.local", "10.0.0.2:5353", &records),
+            hosts("10.0.0.2 fd00::2 fe80::2%2")
+        );
+        assert_eq!(
+            found("Pi2.local.", "[fe80::2%3]:5353", &records),
+            hosts("10.0.0.2 fd00::2 fe80::2%3")
+        );
     }
 
     #[test]
@@ -184,11 +243,21 @@ mod tests {
 
     #[test]
     fn unusable_records_are_ignored() {
-        let addresses = ["0.0.0.0", "127.0.0.1", "224.0.0.1", "255.255.255.255", "::", "::1", "::ffff:127.0.0.1", "ff02::1"];
+        let addresses = [
+            "0.0.0.0",
+            "127.0.0.1",
+            "224.0.0.1",
+            "255.255.255.255",
+            "::",
+            "::1",
+            "::ffff:127.0.0.1",
+            "ff02::1",
+        ];
         let mut records = addresses.map(|address| record("pi2.local", address)).to_vec();
         records.push(ResourceRecord { ttl: 0, ..record("pi2.local", "10.0.0.2") });
         assert_eq!(found("pi2.local", "10.0.0.2:5353", &records), []);
-        let names = ["pi2.example.com", "pi2.local"].map(|name| record("2.0.0.10.in-addr.arpa", name));
+        let names =
+            ["pi2.example.com", "pi2.local"].map(|name| record("2.0.0.10.in-addr.arpa", name));
         assert_eq!(found("10.0.0.2", "10.0.0.2:5353", &names), hosts("pi2.local"));
     }
 

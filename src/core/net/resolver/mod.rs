@@ -16,7 +16,8 @@
 //! Invariants:
 //! - A lookup outlives its callers, so a slow answer serves the next attempt.
 //! - Lookups run on their own threads, never on the blocking pool.
-//! - An answer stays valid until a later answer replaces or withdraws it. Silence does neither (RFC 8767).
+//! - An answer stays valid until a later answer replaces or withdraws it. Silence does neither (RFC
+//!   8767).
 
 mod cache;
 mod exchange;
@@ -56,23 +57,27 @@ const MAX_PEER_ENTRIES: usize = 64;
 /// Longest host name, in bytes, with a trailing dot (RFC 1035 §2.3.4).
 const MAX_NAME_LEN: usize = 254;
 
-/// A name or an address. Looking up a name yields addresses, and looking up an address yields names.
+/// A name or an address. Looking up a name yields addresses, and looking up an address yields
+/// names.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Host {
-    /// An address, with the index of its interface if it is an IPv6 link-local address, and otherwise 0.
+    /// An address, with the index of its interface if it is an IPv6 link-local address, and
+    /// otherwise 0.
     Address(IpAddr, u32),
     /// A name without white space or control characters.
     Name(String),
 }
 
 impl Host {
-    /// Parses the text that `Display` writes. Returns `None` if it can be neither an address nor a name.
+    /// Parses the text that `Display` writes. Returns `None` if it can be neither an address nor a
+    /// name.
     pub fn parse(text: &str) -> Option<Host> {
         let (address, scope) = text.split_once('%').unwrap_or((text, "0"));
         if let (Ok(address), Ok(scope)) = (address.parse(), scope.parse()) {
             return Some(Host::Address(address, scope));
         }
-        let is_valid = (1..=MAX_NAME_LEN).contains(&text.len()) && !text.contains(|c: char| c.is_whitespace() || c.is_control());
+        let is_valid = (1..=MAX_NAME_LEN).contains(&text.len())
+            && !text.contains(|c: char| c.is_whitespace() || c.is_control());
         is_valid.then(|| Host::Name(text.to_owned()))
     }
 
@@ -87,7 +92,9 @@ impl Host {
     /// The socket address with `port`, or `None` for a name.
     pub(crate) fn with_port(&self, port: u16) -> Option<SocketAddr> {
         match *self {
-            Host::Address(IpAddr::V6(address), scope) => Some(SocketAddrV6::new(address, port, 0, scope).into()),
+            Host::Address(IpAddr::V6(address), scope) => {
+                Some(SocketAddrV6::new(address, port, 0, scope).into())
+            }
             Host::Address(address, _) => Some(SocketAddr::new(address, port)),
             Host::Name(_) => None,
         }
@@ -180,7 +187,10 @@ impl Resolver {
                 Source::Mdns if system::is_in_hosts_file(&query.host) => Err(LookupError::NotFound),
                 Source::Mdns => mdns::lookup(&query.host),
             };
-            Resolver::new(Box::new(lookup), Arc::new(SystemTimers::new(crate::host::Host::real().clock)))
+            Resolver::new(
+                Box::new(lookup),
+                Arc::new(SystemTimers::new(crate::host::Host::real().clock)),
+            )
         });
         &GLOBAL
     }
@@ -189,24 +199,29 @@ impl Resolver {
         Resolver { cache: Cache::new(lookup, timers) }
     }
 
-    /// Looks up `host` in one source. Waits for about `wait`, or only briefly if there is a stale answer.
+    /// Looks up `host` in one source. Waits for about `wait`, or only briefly if there is a stale
+    /// answer.
     pub fn query(&self, source: Source, host: &Host, wait: Duration) -> BoxFuture<Answer> {
         Box::pin(self.cache.clone().get(Query { source, host: host.clone() }, wait))
     }
 
     /// The addresses of `host`. Waits like [`Resolver::query`].
     ///
-    /// For a `.local` name, the order is `/etc/hosts`, a prompt mDNS responder, DNS (RFC 6762 §3). A name with more
-    /// labels, such as Kubernetes' `*.cluster.local`, belongs to DNS unless DNS denies it (RFC 6762 Appendix G).
+    /// For a `.local` name, the order is `/etc/hosts`, a prompt mDNS responder, DNS (RFC 6762 §3).
+    /// A name with more labels, such as Kubernetes' `*.cluster.local`, belongs to DNS unless DNS
+    /// denies it (RFC 6762 Appendix G).
     pub async fn addresses(&self, host: &Host, wait: Duration) -> Answer {
         if let Host::Address(..) = host {
             return Answer { last_known: vec![host.clone()], ..Answer::default() };
         }
-        let Some(local_name) = host.local_name() else { return self.query(Source::Dns, host, wait).await };
+        let Some(local_name) = host.local_name() else {
+            return self.query(Source::Dns, host, wait).await;
+        };
         let began = self.cache.now();
         let is_subdomain = local_name.contains('.');
         let found = if is_subdomain {
-            Some(self.query(Source::Dns, host, wait).await).filter(|dns| dns.error != Some(LookupError::NotFound))
+            Some(self.query(Source::Dns, host, wait).await)
+                .filter(|dns| dns.error != Some(LookupError::NotFound))
         } else {
             self.prompt_local_answer(host).await
         };
@@ -219,17 +234,22 @@ impl Resolver {
             let answer = self.query(source, host, wait).await;
             if answer.valid().is_empty() { Ok(answer) } else { Err(answer) }
         };
-        match future::try_zip(stop_if_found(Source::Dns), stop_if_found(Source::Mdns)).boxed().await {
+        match future::try_zip(stop_if_found(Source::Dns), stop_if_found(Source::Mdns)).boxed().await
+        {
             Err(found) => found,
             Ok((dns, _)) if is_subdomain => dns,
             Ok((dns, mdns)) => {
-                let both = mdns.error.zip(dns.error.as_ref()).map(|(mdns, dns)| format!("{mdns}, and {dns}"));
+                let both = mdns
+                    .error
+                    .zip(dns.error.as_ref())
+                    .map(|(mdns, dns)| format!("{mdns}, and {dns}"));
                 Answer { error: both.map(LookupError::Unavailable), ..dns }
             }
         }
     }
 
-    /// The addresses of a `.local` name that are known within [`cache::STALE_AFTER`], with those from mDNS first.
+    /// The addresses of a `.local` name that are known within [`cache::STALE_AFTER`], with those
+    /// from mDNS first.
     async fn prompt_local_answer(&self, host: &Host) -> Option<Answer> {
         // Both lookups run at once, so that their delays do not add up.
         self.cache.request(&Query { source: Source::Dns, host: host.clone() });
@@ -243,17 +263,19 @@ impl Resolver {
         }
         // A silent responder may have missed one query, or the name may have moved to DNS for good.
         let mut last_known = mdns.valid().to_vec();
-        last_known.extend(dns.valid().iter().filter(|address| !mdns.valid().contains(address)).cloned());
+        last_known
+            .extend(dns.valid().iter().filter(|address| !mdns.valid().contains(address)).cloned());
         Some(Answer { last_known, ..dns })
     }
 
-    /// Marks `host`, which was just looked up, as a peer's. Its answers then stay in the cache and in the address file.
+    /// Marks `host`, which was just looked up, as a peer's. Its answers then stay in the cache and
+    /// in the address file.
     pub fn mark_as_peer(&self, host: &Host) {
         self.cache.mark_as_peer(host);
     }
 
-    /// Loads the peers' last known addresses from the `member` directory, and keeps them there from now on. The caller
-    /// must hold the directory's lock. Blocks.
+    /// Loads the peers' last known addresses from the `member` directory, and keeps them there from
+    /// now on. The caller must hold the directory's lock. Blocks.
     pub fn persist_in(&self, member_dir: &Path) {
         let path = member_dir.join(file::NAME);
         self.cache.restore(file::load(&path), path);

@@ -28,8 +28,9 @@ pub enum Response {
 }
 
 impl Question {
-    /// The questions that look up `host`: A and then AAAA for a name, PTR for an address. `next_id` supplies their
-    /// ids, which should be random. Returns none if the name is not a valid DNS name.
+    /// The questions that look up `host`: A and then AAAA for a name, PTR for an address. `next_id`
+    /// supplies their ids, which should be random. Returns none if the name is not a valid DNS
+    /// name.
     pub fn for_host(host: &Host, next_id: &dyn Fn() -> u16) -> Vec<Question> {
         let (name, kinds): (String, &[TYPE]) = match host {
             Host::Name(name) => (name.clone(), &[TYPE::A, TYPE::AAAA]),
@@ -50,17 +51,25 @@ impl Question {
         if is_recursive {
             packet.set_flags(PacketFlag::RECURSION_DESIRED);
         }
-        packet.questions.push(simple_dns::Question::new(self.name.clone(), self.kind.into(), CLASS::IN.into(), false));
+        packet.questions.push(simple_dns::Question::new(
+            self.name.clone(),
+            self.kind.into(),
+            CLASS::IN.into(),
+            false,
+        ));
         packet.build_bytes_vec().expect("writing to a vector does not fail")
     }
 
-    /// Parses `bytes`. Returns `None` unless they are a response that repeats this question and its id (RFC 5452 §9.1,
-    /// RFC 6762 §6.7). Records about other names are ignored, and so are those with a TTL below `min_ttl` seconds.
+    /// Parses `bytes`. Returns `None` unless they are a response that repeats this question and its
+    /// id (RFC 5452 §9.1, RFC 6762 §6.7). Records about other names are ignored, and so are those
+    /// with a TTL below `min_ttl` seconds.
     pub fn read_response(&self, bytes: &[u8], min_ttl: u32) -> Option<Response> {
         let packet = self.parse_response(bytes)?;
         let records = self.records(&packet, min_ttl);
         Some(match packet.rcode() {
-            RCODE::NoError if records.is_empty() && packet.has_flags(PacketFlag::TRUNCATION) => Response::Failure,
+            RCODE::NoError if records.is_empty() && packet.has_flags(PacketFlag::TRUNCATION) => {
+                Response::Failure
+            }
             RCODE::NoError => Response::Records(records),
             RCODE::NameError => Response::Records(Vec::new()),
             _ => Response::Failure,
@@ -73,13 +82,28 @@ impl Question {
             return None;
         }
         let packet = Packet::parse(bytes).ok()?;
-        let is_repeated = packet.questions.iter().any(|asked| asked.qname == self.name && asked.qtype == self.kind.into());
-        (packet.has_flags(PacketFlag::RESPONSE) && packet.opcode() == OPCODE::StandardQuery && is_repeated).then_some(packet)
+        let is_repeated = packet
+            .questions
+            .iter()
+            .any(|asked| asked.qname == self.name && asked.qtype == self.kind.into());
+        (packet.has_flags(PacketFlag::RESPONSE)
+            && packet.opcode() == OPCODE::StandardQuery
+            && is_repeated)
+            .then_some(packet)
     }
 
     /// The data of the records about this question's name, after following its aliases.
-    pub(super) fn answers<'a>(&'a self, packet: &'a Packet<'a>, min_ttl: u32) -> Vec<&'a RData<'a>> {
-        let answers = || packet.answers.iter().filter(|record| record.class == CLASS::IN && record.ttl >= min_ttl);
+    pub(super) fn answers<'a>(
+        &'a self,
+        packet: &'a Packet<'a>,
+        min_ttl: u32,
+    ) -> Vec<&'a RData<'a>> {
+        let answers = || {
+            packet
+                .answers
+                .iter()
+                .filter(|record| record.class == CLASS::IN && record.ttl >= min_ttl)
+        };
         let mut name: &Name<'_> = &self.name;
         for _ in 0..MAX_ALIASES {
             let alias = answers().find_map(|record| match &record.rdata {
@@ -94,14 +118,17 @@ impl Question {
 
     /// The addresses or names that answer this question.
     pub(super) fn records(&self, packet: &Packet<'_>, min_ttl: u32) -> Vec<Host> {
-        let hosts = self.answers(packet, min_ttl).into_iter().filter_map(|data| match (data, self.kind) {
-            (RData::A(a), TYPE::A) => Some(Host::Address(Ipv4Addr::from(a.address).into(), 0)),
-            (RData::AAAA(aaaa), TYPE::AAAA) => Some(Host::Address(Ipv6Addr::from(aaaa.address).into(), 0)),
-            (RData::PTR(ptr), TYPE::PTR) if ptr.0.is_valid_hostname() => {
-                Host::parse(&ptr.0.to_string()).filter(|host| matches!(host, Host::Name(_)))
-            }
-            _ => None,
-        });
+        let hosts =
+            self.answers(packet, min_ttl).into_iter().filter_map(|data| match (data, self.kind) {
+                (RData::A(a), TYPE::A) => Some(Host::Address(Ipv4Addr::from(a.address).into(), 0)),
+                (RData::AAAA(aaaa), TYPE::AAAA) => {
+                    Some(Host::Address(Ipv6Addr::from(aaaa.address).into(), 0))
+                }
+                (RData::PTR(ptr), TYPE::PTR) if ptr.0.is_valid_hostname() => {
+                    Host::parse(&ptr.0.to_string()).filter(|host| matches!(host, Host::Name(_)))
+                }
+                _ => None,
+            });
         hosts.take(MAX_ANSWER_HOSTS).collect()
     }
 }
@@ -109,7 +136,9 @@ impl Question {
 /// The name under which the PTR records of `address` are published (RFC 1035 §3.5, RFC 3596 §2.5).
 fn reverse_name(address: IpAddr) -> String {
     match address {
-        IpAddr::V4(address) => format!("{}.in-addr.arpa", Ipv4Addr::from(address.to_bits().swap_bytes())),
+        IpAddr::V4(address) => {
+            format!("{}.in-addr.arpa", Ipv4Addr::from(address.to_bits().swap_bytes()))
+        }
         IpAddr::V6(address) => {
             let mut name = String::new();
             for byte in address.octets().iter().rev() {
@@ -135,7 +164,10 @@ mod tests {
     #[test]
     fn only_the_response_to_the_question_is_read() {
         let asked = question("pi1.lan");
-        let good = response(&asked.encode(true), vec![record("PI1.lan", "10.0.0.1"), record("pi2.lan", "10.0.0.2")]);
+        let good = response(
+            &asked.encode(true),
+            vec![record("PI1.lan", "10.0.0.1"), record("pi2.lan", "10.0.0.2")],
+        );
         assert_eq!(asked.read_response(&good, 0), Some(Response::Records(hosts("10.0.0.1"))));
         // The id, the response bit and the opcode.
         for (index, bit) in [(1, 1), (2, 0x80), (2, 0x10)] {
@@ -163,17 +195,26 @@ mod tests {
     #[test]
     fn aliases_are_followed_but_not_forever() {
         let name = |text| Name::new(text).unwrap();
-        let alias = |from, to| ResourceRecord::new(name(from), CLASS::IN, 60, RData::CNAME(CNAME(name(to))));
+        let alias = |from, to| {
+            ResourceRecord::new(name(from), CLASS::IN, 60, RData::CNAME(CNAME(name(to))))
+        };
         let asked = question("a.lan");
         let read = |records| asked.read_response(&response(&asked.encode(true), records), 0);
-        let chain = vec![record("c.lan", "10.0.0.3"), alias("b.lan", "c.lan"), alias("a.lan", "b.lan")];
+        let chain =
+            vec![record("c.lan", "10.0.0.3"), alias("b.lan", "c.lan"), alias("a.lan", "b.lan")];
         assert_eq!(read(chain), Some(Response::Records(hosts("10.0.0.3"))));
-        assert_eq!(read(vec![alias("a.lan", "b.lan"), alias("b.lan", "a.lan")]), Some(Response::Records(Vec::new())));
+        assert_eq!(
+            read(vec![alias("a.lan", "b.lan"), alias("b.lan", "a.lan")]),
+            Some(Response::Records(Vec::new()))
+        );
     }
 
     #[test]
     fn reverse_names() {
         assert_eq!(reverse_name([10, 2, 3, 4].into()), "4.3.2.10.in-addr.arpa");
-        assert_eq!(reverse_name("fd00::1a".parse().unwrap()), format!("a.1.{}d.f.ip6.arpa", "0.".repeat(28)));
+        assert_eq!(
+            reverse_name("fd00::1a".parse().unwrap()),
+            format!("a.1.{}d.f.ip6.arpa", "0.".repeat(28))
+        );
     }
 }

@@ -19,23 +19,28 @@ pub(in crate::net) struct Settings {
 
 impl Settings {
     pub fn load() -> Settings {
-        Settings::parse(&String::from_utf8_lossy(&std::fs::read("/etc/resolv.conf").unwrap_or_default()))
+        Settings::parse(&String::from_utf8_lossy(
+            &std::fs::read("/etc/resolv.conf").unwrap_or_default(),
+        ))
     }
 
     pub fn parse(text: &str) -> Settings {
         let mut settings = Settings { servers: Vec::new(), search: Vec::new(), ndots: 1 };
         for line in text.lines() {
-            let mut words = line.split_whitespace().take_while(|word| !word.starts_with(['#', ';']));
+            let mut words =
+                line.split_whitespace().take_while(|word| !word.starts_with(['#', ';']));
             match words.next() {
-                Some("nameserver") => {
-                    settings.servers.extend(words.next().and_then(|word| Host::parse_address(word)?.with_port(PORT)))
-                }
+                Some("nameserver") => settings.servers.extend(
+                    words.next().and_then(|word| Host::parse_address(word)?.with_port(PORT)),
+                ),
                 Some("search" | "domain") => {
                     let domains = words.filter(|domain| *domain != ".").take(MAX_SEARCH_DOMAINS);
                     settings.search = domains.map(str::to_owned).collect();
                 }
                 Some("options") => {
-                    settings.ndots = words.find_map(|word| word.strip_prefix("ndots:")?.parse().ok()).unwrap_or(settings.ndots);
+                    settings.ndots = words
+                        .find_map(|word| word.strip_prefix("ndots:")?.parse().ok())
+                        .unwrap_or(settings.ndots);
                 }
                 _ => {}
             }
@@ -53,8 +58,12 @@ impl Settings {
             Host::Name(name) if !name.ends_with('.') => name,
             _ => return vec![host.clone()],
         };
-        let mut candidates: Vec<Host> = self.search.iter().map(|domain| Host::Name(format!("{name}.{domain}"))).collect();
-        candidates.insert(if name.matches('.').count() >= self.ndots { 0 } else { candidates.len() }, host.clone());
+        let mut candidates: Vec<Host> =
+            self.search.iter().map(|domain| Host::Name(format!("{name}.{domain}"))).collect();
+        candidates.insert(
+            if name.matches('.').count() >= self.ndots { 0 } else { candidates.len() },
+            host.clone(),
+        );
         candidates
     }
 }
@@ -66,8 +75,9 @@ mod tests {
 
     #[test]
     fn search_domains_follow_ndots() {
-        let settings =
-            Settings::parse("# comment\nnameserver 10.0.0.53 # router\ndomain old\nsearch a b\noptions edns0 ndots:2\n");
+        let settings = Settings::parse(
+            "# comment\nnameserver 10.0.0.53 # router\ndomain old\nsearch a b\noptions edns0 ndots:2\n",
+        );
         assert_eq!(settings.servers, ["10.0.0.53:53".parse().unwrap()]);
         assert_eq!(settings.candidates(&host("pi.x")), hosts("pi.x.a pi.x.b pi.x"));
         assert_eq!(settings.candidates(&host("pi.x.y")), hosts("pi.x.y pi.x.y.a pi.x.y.b"));
@@ -78,6 +88,9 @@ mod tests {
 
     #[test]
     fn link_local_name_server_keeps_its_interface() {
-        assert_eq!(Settings::parse("nameserver fe80::1%lo").servers, ["[fe80::1%1]:53".parse().unwrap()]);
+        assert_eq!(
+            Settings::parse("nameserver fe80::1%lo").servers,
+            ["[fe80::1%1]:53".parse().unwrap()]
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! Looks up etcd's SRV records (RFC 2782) at the name servers of `/etc/resolv.conf`. A process needs them once, so they
-//! are not cached.
+//! Looks up etcd's SRV records (RFC 2782) at the name servers of `/etc/resolv.conf`. A process
+//! needs them once, so they are not cached.
 
 use simple_dns::Packet;
 use simple_dns::rdata::RData;
@@ -29,8 +29,10 @@ impl Service {
     /// The `https` and the `http` form of `service`, with etcd's optional `suffix`.
     pub fn both(service: &str, suffix: &str, domain: &str) -> [Service; 2] {
         let dash = if suffix.is_empty() { "" } else { "-" };
-        [("-ssl", true), ("", false)]
-            .map(|(ssl, is_tls)| Service { name: format!("_{service}{ssl}{dash}{suffix}._tcp.{domain}"), is_tls })
+        [("-ssl", true), ("", false)].map(|(ssl, is_tls)| Service {
+            name: format!("_{service}{ssl}{dash}{suffix}._tcp.{domain}"),
+            is_tls,
+        })
     }
 
     /// The URL of `target`.
@@ -59,7 +61,11 @@ impl Record for Target {
             RData::SRV(srv) if srv.target.is_valid_hostname() => {
                 let host = srv.target.to_string().trim_end_matches('.').to_ascii_lowercase();
                 // The root as a target means that the service is not offered.
-                (!host.is_empty()).then_some(Target { priority: srv.priority, host, port: srv.port })
+                (!host.is_empty()).then_some(Target {
+                    priority: srv.priority,
+                    host,
+                    port: srv.port,
+                })
             }
             _ => None,
         };
@@ -67,12 +73,16 @@ impl Record for Target {
     }
 }
 
-/// Checks that all `targets` are in `domain`. Anyone can get a certificate from a public CA for a name of their own, so
-/// such a certificate proves nothing about a target that an unauthenticated DNS response has chosen.
+/// Checks that all `targets` are in `domain`. Anyone can get a certificate from a public CA for a
+/// name of their own, so such a certificate proves nothing about a target that an unauthenticated
+/// DNS response has chosen.
 pub fn check_within(targets: &[Target], domain: &str) -> Result<(), String> {
     let suffix = format!(".{}", domain.trim_end_matches('.').to_ascii_lowercase());
     match targets.iter().find(|target| !format!(".{}", target.host).ends_with(&suffix)) {
-        Some(target) => Err(format!("the SRV target {} is outside {domain}, so a public CA cannot vouch for it", target.host)),
+        Some(target) => Err(format!(
+            "the SRV target {} is outside {domain}, so a public CA cannot vouch for it",
+            target.host
+        )),
         None => Ok(()),
     }
 }

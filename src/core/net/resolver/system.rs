@@ -1,7 +1,7 @@
 //! Looks up a host in `/etc/hosts`, and then in DNS.
 //!
-//! The C library is not used. musl discards a response that takes 5 s, returns no address if a home router fails the AAAA query,
-//! and cannot tell a missing PTR record from a silent name server.
+//! The C library is not used. musl discards a response that takes 5 s, returns no address if a home
+//! router fails the AAAA query, and cannot tell a missing PTR record from a silent name server.
 
 use std::cmp::Reverse;
 use std::net::{IpAddr, Ipv4Addr};
@@ -13,10 +13,12 @@ use super::{Host, LookupError, unicast};
 pub(super) fn lookup(host: &Host) -> Result<Vec<Host>, LookupError> {
     let host = match host {
         Host::Address(address, _) => &Host::Address(address.to_canonical(), 0),
-        Host::Name(name) => match Host::parse_address(name).or_else(|| parse_numbers_and_dots(name)) {
-            Some(address) => return Ok(vec![address]),
-            None => host,
-        },
+        Host::Name(name) => {
+            match Host::parse_address(name).or_else(|| parse_numbers_and_dots(name)) {
+                Some(address) => return Ok(vec![address]),
+                None => host,
+            }
+        }
     };
     let mut found = find_in_hosts(&read_hosts_file(), host);
     if found.is_empty() {
@@ -26,7 +28,8 @@ pub(super) fn lookup(host: &Host) -> Result<Vec<Host>, LookupError> {
     Ok(found)
 }
 
-/// Parses the forms of inet_aton(3), such as `127.1`, in which the last number fills the remaining bytes.
+/// Parses the forms of inet_aton(3), such as `127.1`, in which the last number fills the remaining
+/// bytes.
 fn parse_numbers_and_dots(text: &str) -> Option<Host> {
     let parse = |part: &str| match part.strip_prefix("0x") {
         Some(digits) => u32::from_str_radix(digits, 16).ok(),
@@ -57,7 +60,8 @@ pub fn find_in_hosts(text: &str, host: &Host) -> Vec<Host> {
     });
     match host {
         Host::Name(name) => {
-            let matching = entries.filter(|(_, names)| names.clone().any(|listed| listed.eq_ignore_ascii_case(name)));
+            let matching = entries
+                .filter(|(_, names)| names.clone().any(|listed| listed.eq_ignore_ascii_case(name)));
             matching.filter_map(|(address, _)| Host::parse_address(address)).collect()
         }
         Host::Address(wanted, _) => {
@@ -68,7 +72,8 @@ pub fn find_in_hosts(text: &str, host: &Host) -> Vec<Host> {
     }
 }
 
-/// The address from which this host would reach `host`, or `None` without a route. Connecting a UDP socket sends no packet.
+/// The address from which this host would reach `host`, or `None` without a route. Connecting a UDP
+/// socket sends no packet.
 pub(in crate::net) fn source_address(host: &Host) -> Option<IpAddr> {
     const ANY_PORT: u16 = 9;
     let destination = host.with_port(ANY_PORT)?;
@@ -77,19 +82,22 @@ pub(in crate::net) fn source_address(host: &Host) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip())
 }
 
-/// Ranks a destination by rules 1, 2, 5 and 6 of RFC 6724 §6: it has a route, its source has the same scope and label, and it
-/// has a high precedence. Higher is better.
+/// Ranks a destination by rules 1, 2, 5 and 6 of RFC 6724 §6: it has a route, its source has the
+/// same scope and label, and it has a high precedence. Higher is better.
 fn preference(host: &Host, source: Option<IpAddr>) -> (bool, bool, u8) {
     let Host::Address(address, _) = *host else { return (false, false, 0) };
     let is_link_local = |address| match address {
         IpAddr::V4(address) => address.is_link_local(),
         IpAddr::V6(address) => address.is_unicast_link_local(),
     };
-    let is_alike = |source| is_link_local(source) == is_link_local(address) && precedence(source) == precedence(address);
+    let is_alike = |source| {
+        is_link_local(source) == is_link_local(address) && precedence(source) == precedence(address)
+    };
     (source.is_some(), source.is_some_and(is_alike), precedence(address))
 }
 
-/// The precedence in the default policy table of RFC 6724 §2.1. Each of these rows has its own label.
+/// The precedence in the default policy table of RFC 6724 §2.1. Each of these rows has its own
+/// label.
 fn precedence(address: IpAddr) -> u8 {
     let IpAddr::V6(address) = address.to_canonical() else { return 35 };
     match address.segments() {
@@ -138,7 +146,8 @@ mod tests {
             ("2001:db8::1", "fd00::2"),
             ("2001:db8::1", "no route"),
         ];
-        let ranks = best_first.map(|(address, source)| preference(&host(address), source.parse().ok()));
+        let ranks =
+            best_first.map(|(address, source)| preference(&host(address), source.parse().ok()));
         assert!(ranks.is_sorted_by(|better, worse| better > worse), "{ranks:?}");
     }
 }

@@ -79,14 +79,21 @@ impl MockResolver {
         let lookup = move |query: &Query| {
             let mut script = shared.0.lock().unwrap();
             script.lookups.push(query.clone());
-            let script = shared.1.wait_while(script, |script| script.is_stalled && query.source == Source::Dns).unwrap();
+            let script = shared
+                .1
+                .wait_while(script, |script| script.is_stalled && query.source == Source::Dns)
+                .unwrap();
             let missing = match query.source {
                 Source::Dns => LookupError::NotFound,
                 Source::Mdns => LookupError::Unavailable("mDNS is silent".into()),
             };
             script.results.get(query).cloned().unwrap_or(Err(missing))
         };
-        MockResolver { resolver: Resolver::new(Box::new(lookup), Arc::new(timers.clone())), timers, script }
+        MockResolver {
+            resolver: Resolver::new(Box::new(lookup), Arc::new(timers.clone())),
+            timers,
+            script,
+        }
     }
 
     pub fn script(&self) -> MutexGuard<'_, Script> {

@@ -46,7 +46,10 @@ fn slow_lookup_is_shared_and_outlives_its_callers() {
     mock.set(Dns, "pi2", Ok("10.0.0.2"));
     mock.stall(true);
     for _ in 0..3 {
-        assert_eq!(lookup_taking(&mock, "pi2", WAIT).error.unwrap().to_string(), "DNS has not responded yet");
+        assert_eq!(
+            lookup_taking(&mock, "pi2", WAIT).error.unwrap().to_string(),
+            "DNS has not responded yet"
+        );
     }
     mock.stall(false);
     mock.settle();
@@ -63,7 +66,11 @@ fn stale_answer_is_served_until_the_new_one_arrives() {
     mock.expire();
     mock.stall(true);
     assert_eq!(lookup_taking(&mock, "pi2", STALE_AFTER).valid(), hosts("10.0.0.2"));
-    assert_eq!(lookup(&mock, "pi2").valid(), hosts("10.0.0.2"), "a later caller does not wait again");
+    assert_eq!(
+        lookup(&mock, "pi2").valid(),
+        hosts("10.0.0.2"),
+        "a later caller does not wait again"
+    );
     mock.stall(false);
     mock.settle();
     assert_eq!(lookup(&mock, "pi2").valid(), hosts("10.0.0.9"));
@@ -122,7 +129,14 @@ fn entries_and_threads_are_bounded() {
 #[test]
 fn local_name_prefers_mdns_unless_it_has_more_labels() {
     let mock = MockResolver::new();
-    for name in ["both.local", "pi2.LOCAL.", "a.b.local", "pi2.lan", "down.cluster.local", "svc.cluster.local"] {
+    for name in [
+        "both.local",
+        "pi2.LOCAL.",
+        "a.b.local",
+        "pi2.lan",
+        "down.cluster.local",
+        "svc.cluster.local",
+    ] {
         mock.set(Mdns, name, Ok("10.0.0.2"));
     }
     for name in ["both.local", "dns.local", "svc.cluster.local"] {
@@ -137,7 +151,10 @@ fn local_name_prefers_mdns_unless_it_has_more_labels() {
     assert_eq!(lookup(&mock, "dns.local").valid(), hosts("10.0.0.1"));
     assert_eq!(lookup(&mock, "pi2.LOCAL.").valid(), hosts("10.0.0.2"));
     assert_eq!(lookup(&mock, "a.b.local").valid(), hosts("10.0.0.2"));
-    assert_eq!(lookup(&mock, "off.local").error.unwrap().to_string(), "mDNS is silent, and no such host in DNS or /etc/hosts");
+    assert_eq!(
+        lookup(&mock, "off.local").error.unwrap().to_string(),
+        "mDNS is silent, and no such host in DNS or /etc/hosts"
+    );
 }
 
 #[test]
@@ -157,7 +174,11 @@ fn current_mdns_answer_beats_a_stale_dns_answer() {
 fn stale_mdns_answer_precedes_the_dns_answer_until_it_is_withdrawn() {
     let mock = MockResolver::new();
     mock.set(Dns, "pi2.local", Ok("10.0.0.1"));
-    let steps = [(Ok("10.0.0.2"), "10.0.0.2"), (Err(down()), "10.0.0.2 10.0.0.1"), (Err(LookupError::NotFound), "10.0.0.1")];
+    let steps = [
+        (Ok("10.0.0.2"), "10.0.0.2"),
+        (Err(down()), "10.0.0.2 10.0.0.1"),
+        (Err(LookupError::NotFound), "10.0.0.1"),
+    ];
     for (result, valid) in steps {
         mock.set(Mdns, "pi2.local", result);
         mock.expire();
@@ -239,7 +260,10 @@ fn file_keeps_the_most_recent_peers() {
 #[test]
 fn format_1_is_stable_and_corruption_is_detected() {
     let records = file::decode(FORMAT_1.as_bytes()).unwrap();
-    assert_eq!(records[2], (Query { source: Mdns, host: host("pi3.local") }, hosts("10.0.0.3 fe80::3%2")));
+    assert_eq!(
+        records[2],
+        (Query { source: Mdns, host: host("pi3.local") }, hosts("10.0.0.3 fe80::3%2"))
+    );
     assert_eq!(file::encode(&records), FORMAT_1);
     for index in 0..FORMAT_1.len() {
         let mut bytes = FORMAT_1.as_bytes().to_vec();

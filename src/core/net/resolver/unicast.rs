@@ -14,11 +14,11 @@ use super::{Host, LookupError};
 
 /// How long the name servers have to respond.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// How long IPv4 addresses wait for the response to the AAAA query, which some routers never send. It covers one
-/// retransmission.
+/// How long IPv4 addresses wait for the response to the AAAA query, which some routers never send.
+/// It covers one retransmission.
 const AAAA_WAIT: Duration = Duration::from_secs(2);
-/// How long a later name server's records wait for an earlier server, which may be switched off. It covers one retransmission,
-/// and is shorter than a dialer's patience.
+/// How long a later name server's records wait for an earlier server, which may be switched off. It
+/// covers one retransmission, and is shorter than a dialer's patience.
 const PRECEDENCE_WAIT: Duration = Duration::from_millis(1500);
 /// The same for a later name server's denial. It is the default `timeout` of resolv.conf(5).
 const DENIAL_WAIT: Duration = Duration::from_secs(5);
@@ -45,15 +45,16 @@ impl Record for Host {
     }
 }
 
-/// The records of `subject` in the first search domain that has any. A failure in an earlier domain fails the lookup, because
-/// that domain might have other records. Blocks.
+/// The records of `subject` in the first search domain that has any. A failure in an earlier domain
+/// fails the lookup, because that domain might have other records. Blocks.
 pub(super) fn lookup<R: Record>(subject: &Host) -> Result<Vec<R>, LookupError> {
     lookup_with(&Settings::load(), subject)
 }
 
 fn lookup_with<R: Record>(settings: &Settings, subject: &Host) -> Result<Vec<R>, LookupError> {
     for candidate in settings.candidates(subject) {
-        let found = ask(&settings.servers, R::questions(&candidate)).map_err(LookupError::Unavailable)?;
+        let found =
+            ask(&settings.servers, R::questions(&candidate)).map_err(LookupError::Unavailable)?;
         if !found.is_empty() {
             return Ok(found);
         }
@@ -61,12 +62,15 @@ fn lookup_with<R: Record>(settings: &Settings, subject: &Host) -> Result<Vec<R>,
     Err(LookupError::NotFound)
 }
 
-/// Sends `questions` to all `servers` at once. For each, the response of the earliest server that does not fail counts.
+/// Sends `questions` to all `servers` at once. For each, the response of the earliest server that
+/// does not fail counts.
 fn ask<R: Record>(servers: &[SocketAddr], questions: Vec<Question>) -> Result<Vec<R>, String> {
     if questions.is_empty() {
         return Ok(Vec::new());
     }
-    let connect = |server: &SocketAddr| socket(server.is_ipv6()).and_then(|socket| socket.connect(server).map(|()| socket));
+    let connect = |server: &SocketAddr| {
+        socket(server.is_ipv6()).and_then(|socket| socket.connect(server).map(|()| socket))
+    };
     let sockets: Vec<_> = servers.iter().map(connect).collect();
     let connected = sockets.iter().flatten().filter_map(|socket| socket.peer_addr().ok()).collect();
     let mut query = UnicastQuery::new(connected, questions);
@@ -86,9 +90,11 @@ fn ask<R: Record>(servers: &[SocketAddr], questions: Vec<Question>) -> Result<Ve
     error.filter(|_| found.is_empty()).map_or(Ok(found), Err)
 }
 
-/// Explains an exchange without a result. `has_failed` says whether a name server reported a failure.
+/// Explains an exchange without a result. `has_failed` says whether a name server reported a
+/// failure.
 fn describe_failure(servers: &[SocketAddr], has_failed: bool, outcome: &io::Result<()>) -> String {
-    let servers = servers.iter().map(|server| server.ip().to_string()).collect::<Vec<_>>().join(", ");
+    let servers =
+        servers.iter().map(|server| server.ip().to_string()).collect::<Vec<_>>().join(", ");
     match outcome {
         _ if has_failed => format!("the DNS server ({servers}) reports a failure"),
         Err(error) => format!("the DNS server ({servers}) is unreachable: {error}"),
@@ -122,7 +128,10 @@ fn complete<R: Record>(question: &Question, response: Response<R>) -> Result<Vec
         return Ok(records);
     }
     let why = match exchange_over_tcp(server, &question.encode(true), TIMEOUT) {
-        Ok(bytes) => match question.parse_response(&bytes).and_then(|packet| Response::read(question, &packet, server)) {
+        Ok(bytes) => match question
+            .parse_response(&bytes)
+            .and_then(|packet| Response::read(question, &packet, server))
+        {
             Some(Response { records, is_truncated: false, .. }) => return Ok(records),
             _ => describe_failure(&[server], true, &Ok(())),
         },
@@ -149,13 +158,18 @@ struct UnicastQuery<R> {
 
 impl<R> UnicastQuery<R> {
     fn new(servers: Vec<SocketAddr>, questions: Vec<Question>) -> UnicastQuery<R> {
-        let pending = questions.into_iter().map(|question| Pending { question, responses: BTreeMap::new(), failed: Vec::new() });
+        let pending = questions.into_iter().map(|question| Pending {
+            question,
+            responses: BTreeMap::new(),
+            failed: Vec::new(),
+        });
         UnicastQuery { pending: pending.collect(), servers, unreachable: Vec::new() }
     }
 
     /// Whether no further response can change the result of `pending`.
     fn is_settled(&self, pending: &Pending<R>) -> bool {
-        let mut earlier = self.servers.iter().take_while(|server| !pending.responses.contains_key(server));
+        let mut earlier =
+            self.servers.iter().take_while(|server| !pending.responses.contains_key(server));
         earlier.all(|server| pending.failed.contains(server) || self.unreachable.contains(server))
     }
 
@@ -181,7 +195,9 @@ impl<R: Record> Querier for UnicastQuery<R> {
     }
 
     fn receive(&mut self, bytes: &[u8], from: SocketAddr) -> Option<Duration> {
-        for pending in self.pending.iter_mut().filter(|pending| !pending.responses.contains_key(&from)) {
+        for pending in
+            self.pending.iter_mut().filter(|pending| !pending.responses.contains_key(&from))
+        {
             let Some(packet) = pending.question.parse_response(bytes) else { continue };
             if let Some(response) = Response::read(&pending.question, &packet, from) {
                 pending.responses.insert(from, response);
@@ -207,7 +223,8 @@ mod tests {
     use super::*;
     use crate::net::resolver::testing::{host, hosts, record, response};
 
-    /// Looks up `name` in the search domains `a` and `b`, on a name server that fails most AAAA queries and has no TCP.
+    /// Looks up `name` in the search domains `a` and `b`, on a name server that fails most AAAA
+    /// queries and has no TCP.
     fn lookup_on_mock_server(name: &str) -> Result<Vec<Host>, LookupError> {
         let server = UdpSocket::bind("127.0.0.1:0").unwrap();
         let address = server.local_addr().unwrap();
@@ -218,8 +235,12 @@ mod tests {
                 let asked = Packet::parse(query).unwrap().questions.remove(0);
                 let (records, rcode) = match asked.qname.to_string().as_str() {
                     "silent6.a" if asked.qtype == TYPE::AAAA.into() => continue,
-                    "dual.a" if asked.qtype == TYPE::AAAA.into() => (vec![record("dual.a", "fd00::4")], 0),
-                    name @ ("silent6.a" | "dual.a" | "truncated.a") => (vec![record(name, "10.0.0.4")], 0),
+                    "dual.a" if asked.qtype == TYPE::AAAA.into() => {
+                        (vec![record("dual.a", "fd00::4")], 0)
+                    }
+                    name @ ("silent6.a" | "dual.a" | "truncated.a") => {
+                        (vec![record(name, "10.0.0.4")], 0)
+                    }
                     _ if asked.qtype == TYPE::AAAA.into() => (Vec::new(), 2),
                     "broken.a" => (Vec::new(), 2),
                     name @ ("pi.b" | "broken.b") => (vec![record(name, "10.0.0.2")], 0),
@@ -234,7 +255,10 @@ mod tests {
         };
         thread::scope(|scope| {
             scope.spawn(serve);
-            let result = lookup_with(&Settings { servers: vec![address], ..Settings::parse("search a b") }, &host(name));
+            let result = lookup_with(
+                &Settings { servers: vec![address], ..Settings::parse("search a b") },
+                &host(name),
+            );
             server.send_to(&[], address).unwrap();
             result
         })
@@ -244,18 +268,27 @@ mod tests {
     fn first_existing_candidate_wins_unless_an_earlier_one_failed() {
         assert_eq!(lookup_on_mock_server("pi"), Ok(hosts("10.0.0.2")));
         assert_eq!(lookup_on_mock_server("other"), Err(LookupError::NotFound));
-        assert_eq!(lookup_on_mock_server("broken").unwrap_err().to_string(), "the DNS server (127.0.0.1) reports a failure");
+        assert_eq!(
+            lookup_on_mock_server("broken").unwrap_err().to_string(),
+            "the DNS server (127.0.0.1) reports a failure"
+        );
     }
 
     #[test]
     fn later_server_waits_until_the_earlier_ones_have_failed() {
         let servers = [1, 2, 3].map(|number| SocketAddr::from(([10, 0, 0, number], 53)));
         let respond = |query: &mut UnicastQuery<Host>, server: usize, rcode: u8| {
-            let mut bytes = response(&query.pending[0].question.encode(true), vec![record("pi", "10.0.0.9")]);
+            let mut bytes =
+                response(&query.pending[0].question.encode(true), vec![record("pi", "10.0.0.9")]);
             bytes[3] |= rcode;
             query.receive(&bytes, servers[server])
         };
-        let new_query = || UnicastQuery::new(servers.into(), Host::questions(&host("pi")).into_iter().take(1).collect());
+        let new_query = || {
+            UnicastQuery::new(
+                servers.into(),
+                Host::questions(&host("pi")).into_iter().take(1).collect(),
+            )
+        };
         for (rcode, wait) in [(0, PRECEDENCE_WAIT), (3, DENIAL_WAIT)] {
             assert_eq!(respond(&mut new_query(), 0, rcode), Some(Duration::ZERO));
             let mut query = new_query();

@@ -18,8 +18,8 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::net::resolver::{Answer, Host, LookupError, Resolver, Source};
 
-/// How long a connection waits for lookups. It is shorter than the peer's time limit for the handshake, and slower
-/// lookups serve the peer's next attempt.
+/// How long a connection waits for lookups. It is shorter than the peer's time limit for the
+/// handshake, and slower lookups serve the peer's next attempt.
 const LOOKUP_WAIT: Duration = Duration::from_secs(4);
 
 /// The subject alternative names of a certificate.
@@ -59,10 +59,12 @@ async fn check_names(resolver: &Resolver, names: &Names, from: IpAddr) -> Result
 }
 
 impl Names {
-    /// The lookups that can show a match: each name, and `from` with the source of its reverse lookup.
+    /// The lookups that can show a match: each name, and `from` with the source of its reverse
+    /// lookup.
     fn lookups(&self, from: IpAddr) -> Vec<(Host, Option<Source>)> {
         let hosts = || self.hosts.iter().filter_map(|host| Some((host, Host::parse(host)?)));
-        let mut lookups: Vec<_> = hosts().filter(|(text, _)| !is_wildcard(text)).map(|(_, host)| (host, None)).collect();
+        let mut lookups: Vec<_> =
+            hosts().filter(|(text, _)| !is_wildcard(text)).map(|(_, host)| (host, None)).collect();
         if !self.hosts.is_empty() {
             lookups.push((Host::Address(from, 0), Some(Source::Dns)));
         }
@@ -80,25 +82,36 @@ impl Names {
         }
     }
 
-    /// The reason for refusing the peer. It blames the certificate only if no lookup that matters has failed.
+    /// The reason for refusing the peer. It blames the certificate only if no lookup that matters
+    /// has failed.
     fn explain_mismatch(&self, from: IpAddr, answers: &[(Host, Answer)]) -> String {
         // Most networks have no reverse records, so those matter only for wildcards.
         let has_wildcard = self.hosts.iter().any(|host| is_wildcard(host));
-        let relevant = || answers.iter().filter(|(host, _)| has_wildcard || matches!(host, Host::Name(_)));
+        let relevant =
+            || answers.iter().filter(|(host, _)| has_wildcard || matches!(host, Host::Name(_)));
         let failed = |is_missing: bool| {
-            let errors = relevant().filter_map(|(host, answer)| Some((host, answer.error.as_ref()?)));
-            let first =
-                errors.filter(|(_, error)| (**error == LookupError::NotFound) == is_missing).min_by_key(|(host, _)| *host);
-            first.map(|(host, error)| format!("cannot look up {}: {error}", host.to_string().escape_debug()))
+            let errors =
+                relevant().filter_map(|(host, answer)| Some((host, answer.error.as_ref()?)));
+            let first = errors
+                .filter(|(_, error)| (**error == LookupError::NotFound) == is_missing)
+                .min_by_key(|(host, _)| *host);
+            first.map(|(host, error)| {
+                format!("cannot look up {}: {error}", host.to_string().escape_debug())
+            })
         };
-        let has_no_records = self.addresses.is_empty() && relevant().all(|(_, answer)| answer.error.is_some());
+        let has_no_records =
+            self.addresses.is_empty() && relevant().all(|(_, answer)| answer.error.is_some());
         if let Some(why) = failed(false).or_else(|| failed(true).filter(|_| has_no_records)) {
-            return format!("cannot verify the peer's address {from}: {why}. Repair DNS, or name the peer by its IP address");
+            return format!(
+                "cannot verify the peer's address {from}: {why}. Repair DNS, or name the peer by its IP address"
+            );
         }
         let addresses: Vec<String> = self.addresses.iter().map(IpAddr::to_string).collect();
         let hosts: Vec<String> = self.hosts.iter().map(|host| format!("{host:?}")).collect();
         let mismatch = match (addresses.join(", "), hosts.join(" ")) {
-            (addresses, hosts) if hosts.is_empty() => format!("x509: certificate is valid for {addresses}, not {from}"),
+            (addresses, hosts) if hosts.is_empty() => {
+                format!("x509: certificate is valid for {addresses}, not {from}")
+            }
             (_, hosts) => format!("tls: \"{from}\" does not match any of DNSNames [{hosts}]"),
         };
         let missing = failed(true).map(|why| format!(" ({why})")).unwrap_or_default();
@@ -122,7 +135,10 @@ fn matches_san(name: &str, host: &str) -> bool {
 fn names(certificate: &CertificateDer<'_>) -> Result<Names, String> {
     let (_, parsed) = X509Certificate::from_der(certificate).map_err(|error| error.to_string())?;
     let mut names = Names::default();
-    let Some(extension) = parsed.subject_alternative_name().map_err(|error| error.to_string())? else { return Ok(names) };
+    let Some(extension) = parsed.subject_alternative_name().map_err(|error| error.to_string())?
+    else {
+        return Ok(names);
+    };
     for name in &extension.value.general_names {
         match name {
             GeneralName::DNSName(host) => names.hosts.push((*host).to_owned()),
@@ -169,13 +185,17 @@ mod tests {
 
     #[test]
     fn last_answer_decides_while_dns_is_down() {
-        for (san, asked, right, wrong) in
-            [("pi2.lan", "pi2.lan", "10.0.0.2", "10.0.0.9"), ("*.lan", "10.0.0.2", "pi2.lan", "pi2.example")]
-        {
+        for (san, asked, right, wrong) in [
+            ("pi2.lan", "pi2.lan", "10.0.0.2", "10.0.0.9"),
+            ("*.lan", "10.0.0.2", "pi2.lan", "pi2.example"),
+        ] {
             let mock = MockResolver::new();
-            for (result, expected) in
-                [(Ok(right), true), (Ok(wrong), false), (Ok(right), true), (Err(LookupError::NotFound), false)]
-            {
+            for (result, expected) in [
+                (Ok(right), true),
+                (Ok(wrong), false),
+                (Ok(right), true),
+                (Err(LookupError::NotFound), false),
+            ] {
                 for result in [result, Err(down())] {
                     mock.set(Source::Dns, asked, result.clone());
                     assert_eq!(check_host(&mock, san).is_ok(), expected, "{san} with {result:?}");
@@ -200,12 +220,19 @@ mod tests {
         for error in [down(), LookupError::NotFound] {
             mock.set(Source::Dns, "pi2.lan", Err(error.clone()));
             let why = check_host(&mock, "pi2.lan").unwrap_err();
-            assert!(why.contains(&format!("cannot look up pi2.lan: {error}")) && !why.contains("certificate"), "{why}");
+            assert!(
+                why.contains(&format!("cannot look up pi2.lan: {error}"))
+                    && !why.contains("certificate"),
+                "{why}"
+            );
         }
         mock.set(Source::Dns, "pi2.lan", Ok("10.0.0.9"));
         mock.set(Source::Dns, "10.0.0.2", Err(down()));
         let why = check_host(&mock, "pi2.lan").unwrap_err();
-        assert!(why.starts_with(r#"tls: "10.0.0.2" does not match any of DNSNames ["pi2.lan"]"#), "{why}");
+        assert!(
+            why.starts_with(r#"tls: "10.0.0.2" does not match any of DNSNames ["pi2.lan"]"#),
+            "{why}"
+        );
         assert!(!check_host(&mock, "pi\n\x1b").unwrap_err().contains(['\n', '\x1b']));
     }
 }

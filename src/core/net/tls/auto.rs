@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    KeyPair, KeyUsagePurpose,
 };
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -35,11 +36,18 @@ pub fn with_auto_certificate(tls: &Tls, dir: &Path, hosts: &[String]) -> Result<
     let files = Files { cert: dir.join("cert.pem"), key: dir.join("key.pem") };
     if !files.are_usable() {
         // If the wall clock is not set yet, an expiry counted from it would already be in the past.
-        let years = (unix_time() >= MIN_VALID_UNIX_TIME).then_some(tls.self_signed_validity_years.max(1));
-        files
-            .create(dir, hosts, years)
-            .map_err(|why| Fault::new(format!("cannot generate a self-signed certificate in {}: {why}", dir.display())))?;
-        let validity = years.map_or("unlimited, because the clock is not set".to_owned(), |years| format!("{years} year(s)"));
+        let years =
+            (unix_time() >= MIN_VALID_UNIX_TIME).then_some(tls.self_signed_validity_years.max(1));
+        files.create(dir, hosts, years).map_err(|why| {
+            Fault::new(format!(
+                "cannot generate a self-signed certificate in {}: {why}",
+                dir.display()
+            ))
+        })?;
+        let validity = years
+            .map_or("unlimited, because the clock is not set".to_owned(), |years| {
+                format!("{years} year(s)")
+            });
         log::warn!(path:% = files.cert.display(), hosts:% = hosts.join(","), validity:% = validity; "generated a self-signed certificate");
     }
     Ok(Tls { cert_file: Some(files.cert), key_file: Some(files.key), ..tls.clone() })
@@ -64,7 +72,8 @@ impl Files {
             }
             Err(why) => {
                 log::warn!(error:% = why; "replacing the unusable self-signed certificate; keeping its files as *.old");
-                // The cause may be repairable, and clients may trust this certificate. A missing file is no error.
+                // The cause may be repairable, and clients may trust this certificate. A missing
+                // file is no error.
                 for path in [&self.cert, &self.key] {
                     _ = fs::rename(path, path.with_extension("old"));
                 }
@@ -75,16 +84,23 @@ impl Files {
 
     fn expiry(&self) -> Result<Duration, String> {
         let chain = files::key_pair(&self.cert, &self.key)?.cert;
-        let (_, parsed) = X509Certificate::from_der(&chain[0]).map_err(|error| error.to_string())?;
+        let (_, parsed) =
+            X509Certificate::from_der(&chain[0]).map_err(|error| error.to_string())?;
         Ok(Duration::from_secs(u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0)))
     }
 
     fn create(&self, dir: &Path, hosts: &[String], years: Option<u32>) -> Result<(), String> {
         let key = KeyPair::generate().map_err(|error| error.to_string())?;
-        let certificate = params(hosts, years)?.self_signed(&key).map_err(|error| error.to_string())?;
-        DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|error| error.to_string())?;
+        let certificate =
+            params(hosts, years)?.self_signed(&key).map_err(|error| error.to_string())?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(dir)
+            .map_err(|error| error.to_string())?;
         // Write the key first: a certificate without its key would look like a corrupt pair.
-        replace(&self.key, key.serialize_pem().as_bytes(), 0o600).map_err(|error| error.to_string())?;
+        replace(&self.key, key.serialize_pem().as_bytes(), 0o600)
+            .map_err(|error| error.to_string())?;
         replace(&self.cert, certificate.pem().as_bytes(), 0o644).map_err(|error| error.to_string())
     }
 }
@@ -102,7 +118,8 @@ fn params(hosts: &[String], years: Option<u32>) -> Result<CertificateParams, Str
         KeyUsagePurpose::KeyCertSign,
         KeyUsagePurpose::CrlSign,
     ];
-    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    params.extended_key_usages =
+        vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     // Valid since 1970, for clients whose clock is not set yet.
     params.not_before = UNIX_EPOCH.into();
     // Without `years`, rcgen's default expiry applies: the year 4096.

@@ -15,7 +15,8 @@ use crate::config::Tls;
 use crate::error::Fault;
 use crate::net::stream::Stream;
 
-/// How long a handshake waits for the check of the files. A member whose disk stalls must still reach its peers.
+/// How long a handshake waits for the check of the files. A member whose disk stalls must still
+/// reach its peers.
 const RELOAD_PATIENCE: Duration = Duration::from_millis(300);
 
 /// Performs the client side of TLS handshakes.
@@ -34,8 +35,9 @@ impl TlsConnector {
     /// Performs the handshake. The server's certificate must be valid for `host`, a name or an IP
     /// address. The error explains a failure to the operator.
     pub async fn connect(self: Arc<Self>, stream: Stream, host: &str) -> io::Result<Stream> {
-        let name = ServerName::try_from(host.to_owned())
-            .map_err(|_| io::Error::other(format!("{host:?} is neither a host name nor an IP address")))?;
+        let name = ServerName::try_from(host.to_owned()).map_err(|_| {
+            io::Error::other(format!("{host:?} is neither a host name nor an IP address"))
+        })?;
         let files = self.files.clone();
         // While another check waits for the disk, this one would only take a further thread.
         if files.file_versions.try_lock().is_ok() {
@@ -51,6 +53,8 @@ impl TlsConnector {
             }
             None => Ok(Stream::new(stream)),
         });
-        watched.map_err(|error| io::Error::new(error.kind(), explain(&error, Role::PeerDialer, Some(&self.files.tls))))
+        watched.map_err(|error| {
+            io::Error::new(error.kind(), explain(&error, Role::PeerDialer, Some(&self.files.tls)))
+        })
     }
 }

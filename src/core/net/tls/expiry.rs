@@ -72,7 +72,10 @@ pub fn expiry_warnings() -> Vec<String> {
         let verb = if expiry.has_passed(now) { "expired" } else { "expires" };
         let file = expiry.file.escape_debug();
         let time = rfc3339(expiry.not_after);
-        format!("The certificate \"{}\" in {file} {verb} at {time}. Renew it, or remove it if it is unused.", expiry.subject)
+        format!(
+            "The certificate \"{}\" in {file} {verb} at {time}. Renew it, or remove it if it is unused.",
+            expiry.subject
+        )
     };
     expiries().into_iter().filter(|expiry| expiry.is_near(now)).map(warning).collect()
 }
@@ -84,7 +87,10 @@ pub fn register(source: Weak<dyn Source>) {
         monitor.sources.push(source);
         monitor.sources.len() == 1
     });
-    if is_first && let Err(error) = thread::Builder::new().name("certificates".into()).spawn(check_periodically) {
+    if is_first
+        && let Err(error) =
+            thread::Builder::new().name("certificates".into()).spawn(check_periodically)
+    {
         log::error!(error:% = error; "cannot start the thread that checks certificates for expiry");
     }
     log_warnings();
@@ -122,7 +128,8 @@ pub fn read(tls: &Tls) -> Vec<Expiry> {
 
 fn read_file(file: &Path) -> Vec<Expiry> {
     let ders = files::certificates("certificate", file).unwrap_or_default();
-    let all: Vec<_> = ders.iter().filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1)).collect();
+    let all: Vec<_> =
+        ders.iter().filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1)).collect();
     let current = all.iter().filter(|old| !all.iter().any(|new| is_renewal(new, old)));
     let expiry = |certificate: &X509Certificate<'_>| Expiry {
         file: file.display().to_string(),
@@ -133,7 +140,8 @@ fn read_file(file: &Path) -> Vec<Expiry> {
     current.map(expiry).collect()
 }
 
-/// Whether the CA `new` takes over from `old` without a gap, so that the expiry of `old` is harmless.
+/// Whether the CA `new` takes over from `old` without a gap, so that the expiry of `old` is
+/// harmless.
 fn is_renewal(new: &X509Certificate<'_>, old: &X509Certificate<'_>) -> bool {
     let validity = new.validity();
     let end = old.validity().not_after;
@@ -158,7 +166,9 @@ impl Monitor {
     /// Selects the certificates to log at `now`: each once a day, and as soon as it has expired.
     fn take_due(&mut self, mut expiries: Vec<Expiry>, now: i64) -> Vec<Expiry> {
         self.logged_at.retain(|expiry, at| {
-            (now - *at).abs() < DAY_SECS && expiry.has_passed(*at) == expiry.has_passed(now) && expiries.contains(expiry)
+            (now - *at).abs() < DAY_SECS
+                && expiry.has_passed(*at) == expiry.has_passed(now)
+                && expiries.contains(expiry)
         });
         expiries.retain(|expiry| expiry.is_near(now) && !self.logged_at.contains_key(expiry));
         self.logged_at.extend(expiries.iter().map(|expiry| (expiry.clone(), now)));
@@ -181,7 +191,12 @@ mod tests {
     #[test]
     fn warnings_start_30_days_ahead_and_repeat_daily() {
         let not_after = 100 * DAY_SECS;
-        let expiry = Expiry { file: "ca.crt".into(), subject: "CN=ca".into(), serial: "01".into(), not_after };
+        let expiry = Expiry {
+            file: "ca.crt".into(),
+            subject: "CN=ca".into(),
+            serial: "01".into(),
+            not_after,
+        };
         let mut monitor = Monitor::default();
         for (now, is_due) in [
             (70 * DAY_SECS - 1, false),
@@ -192,7 +207,11 @@ mod tests {
             (not_after + 1, true),
             (not_after + 2, false),
         ] {
-            assert_eq!(monitor.take_due(vec![expiry.clone()], now).len(), usize::from(is_due), "at {now}");
+            assert_eq!(
+                monitor.take_due(vec![expiry.clone()], now).len(),
+                usize::from(is_due),
+                "at {now}"
+            );
         }
     }
 }

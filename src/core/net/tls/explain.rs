@@ -4,7 +4,9 @@
 use std::io;
 use std::path::PathBuf;
 
-use rustls::{AlertDescription as Alert, CertificateError, Error, InvalidMessage, PeerIncompatible};
+use rustls::{
+    AlertDescription as Alert, CertificateError, Error, InvalidMessage, PeerIncompatible,
+};
 
 use crate::config::Tls;
 use crate::time_text::rfc3339;
@@ -139,7 +141,9 @@ impl Explainer<'_> {
         use CertificateError as Bad;
         const INVALID_TIME: &str = "x509: certificate has expired or is not yet valid";
         let Terms { remote, local, .. } = self.terms;
-        let time = |time: &rustls::pki_types::UnixTime| rfc3339(i64::try_from(time.as_secs()).unwrap_or(i64::MAX));
+        let time = |time: &rustls::pki_types::UnixTime| {
+            rfc3339(i64::try_from(time.as_secs()).unwrap_or(i64::MAX))
+        };
         let why = match error {
             Bad::UnknownIssuer | Bad::BadSignature => format!(
                 "x509: certificate signed by unknown authority: the {remote}'s certificate is not signed by {}: add its CA to {}, \
@@ -183,8 +187,14 @@ impl Explainer<'_> {
     fn alert(&self, alert: Alert) -> String {
         let Terms { remote, local, remote_cas, client_pair_flags, .. } = self.terms;
         let remedy = match alert {
-            Alert::CertificateRequired => return format!("the {remote} requires a client certificate: set {client_pair_flags}"),
-            Alert::ProtocolVersion => return format!("the {remote} shares no TLS version: {CHECK_VERSIONS}"),
+            Alert::CertificateRequired => {
+                return format!(
+                    "the {remote} requires a client certificate: set {client_pair_flags}"
+                );
+            }
+            Alert::ProtocolVersion => {
+                return format!("the {remote} shares no TLS version: {CHECK_VERSIONS}");
+            }
             Alert::HandshakeFailure | Alert::InsufficientSecurity => {
                 return format!(
                     "the {remote} shares no cipher suite or signature algorithm, or requires a client certificate: check \
@@ -194,16 +204,31 @@ impl Explainer<'_> {
             Alert::UnknownCA | Alert::DecryptError => format!("add its CA to {remote_cas}"),
             Alert::CertificateExpired => format!("renew it, or check the {remote}'s clock"),
             Alert::CertificateRevoked => "issue a new one".into(),
-            Alert::BadCertificate | Alert::CertificateUnknown | Alert::UnsupportedCertificate | Alert::AccessDenied => {
-                let needs = if self.is_listener() { format!("the host that the {remote} dials") } else { "clientAuth".into() };
-                format!("check that its CA is in {remote_cas} and that it is valid for {needs}; the {remote} logs the reason")
+            Alert::BadCertificate
+            | Alert::CertificateUnknown
+            | Alert::UnsupportedCertificate
+            | Alert::AccessDenied => {
+                let needs = if self.is_listener() {
+                    format!("the host that the {remote} dials")
+                } else {
+                    "clientAuth".into()
+                };
+                format!(
+                    "check that its CA is in {remote_cas} and that it is valid for {needs}; the {remote} logs the reason"
+                )
             }
             _ => return format!("the {remote} aborted the handshake: see the {remote}'s log"),
         };
         // Go sends `bad_certificate` in most cases for which other libraries send a specific alert.
-        let alias =
-            if alert == Alert::BadCertificate { "" } else { " (with etcd, often \"remote error: tls: bad certificate\")" };
-        format!("the {remote} rejected {local}'s certificate, {}: {remedy}{alias}", self.own_certificate())
+        let alias = if alert == Alert::BadCertificate {
+            ""
+        } else {
+            " (with etcd, often \"remote error: tls: bad certificate\")"
+        };
+        format!(
+            "the {remote} rejected {local}'s certificate, {}: {remedy}{alias}",
+            self.own_certificate()
+        )
     }
 
     fn incompatible(&self, why: &PeerIncompatible) -> String {
@@ -227,11 +252,13 @@ impl Explainer<'_> {
             Why::NoKxGroupsInCommon => format!(
                 "tls: no key exchanges supported by both client and server: the {remote} must offer X25519, P-256, P-384 or P-521"
             ),
-            Why::NoSignatureSchemesInCommon | Why::NoCertificateRequestSignatureSchemesInCommon => format!(
-                "tls: peer doesn't support any of the certificate's signature algorithms: upgrade the {remote}, or use a P-256 or \
+            Why::NoSignatureSchemesInCommon | Why::NoCertificateRequestSignatureSchemesInCommon => {
+                format!(
+                    "tls: peer doesn't support any of the certificate's signature algorithms: upgrade the {remote}, or use a P-256 or \
                  RSA key for {}",
-                self.own_certificate()
-            ),
+                    self.own_certificate()
+                )
+            }
             why => format!("tls: the {remote}'s TLS library is incompatible ({why:?}): upgrade it"),
         }
     }
@@ -248,7 +275,9 @@ impl Explainer<'_> {
         match (self.role, &tls.client_cert_file) {
             (Role::Client, file) => with_path(self.terms.cert_flag, file.as_ref()),
             (Role::PeerDialer, Some(file)) => with_path("--peer-client-cert-file", Some(file)),
-            (Role::ClientListener, _) if tls.auto_tls => with_path("--auto-tls", tls.cert_file.as_ref()),
+            (Role::ClientListener, _) if tls.auto_tls => {
+                with_path("--auto-tls", tls.cert_file.as_ref())
+            }
             _ if tls.auto_tls => with_path("--peer-auto-tls", tls.cert_file.as_ref()),
             _ => with_path(self.terms.cert_flag, tls.cert_file.as_ref()),
         }
@@ -266,7 +295,9 @@ fn with_path(flag: &str, path: Option<&PathBuf>) -> String {
 fn name_mismatch(host: &str, names: &[String]) -> String {
     let is_address = |name: &str| name.parse::<std::net::IpAddr>().is_ok();
     if is_address(host) && !names.iter().any(|name| is_address(name)) {
-        return format!("x509: cannot validate certificate for {host} because it doesn't contain any IP SANs");
+        return format!(
+            "x509: cannot validate certificate for {host} because it doesn't contain any IP SANs"
+        );
     }
     if names.is_empty() {
         return format!("x509: certificate is not valid for any names, but wanted to match {host}");

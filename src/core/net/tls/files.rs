@@ -11,7 +11,9 @@ use rustls::pki_types::CertificateDer;
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
-use rustls::{CipherSuite, ClientConfig, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion};
+use rustls::{
+    CipherSuite, ClientConfig, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion,
+};
 
 use super::clients::ClientVerifier;
 use super::keys::{EcdsaFormat, PrivateKey, TlsKey};
@@ -33,7 +35,9 @@ pub fn server_config(tls: &Tls) -> Result<Arc<ServerConfig>, String> {
     let provider = Arc::new(provider(&tls.cipher_suites)?);
     let builder = ServerConfig::builder_with_details(provider, Arc::new(TlsClock))
         .with_protocol_versions(&versions(tls)?)
-        .map_err(|error| format!("the TLS versions and --cipher-suites are incompatible: {error}"))?;
+        .map_err(|error| {
+            format!("the TLS versions and --cipher-suites are incompatible: {error}")
+        })?;
     let builder = match client_verifier(tls)? {
         Some(verifier) => builder.with_client_cert_verifier(Arc::new(verifier)),
         None => builder.with_no_client_auth(),
@@ -55,13 +59,15 @@ pub fn client_config(tls: &Tls) -> Result<Arc<ClientConfig>, String> {
     let provider = Arc::new(provider(&tls.cipher_suites)?);
     let builder = ClientConfig::builder_with_details(provider, Arc::new(TlsClock))
         .with_protocol_versions(&versions(tls)?)
-        .map_err(|error| format!("the TLS versions and --cipher-suites are incompatible: {error}"))?;
+        .map_err(|error| {
+            format!("the TLS versions and --cipher-suites are incompatible: {error}")
+        })?;
     let builder = builder.dangerous().with_custom_certificate_verifier(server_verifier(tls)?);
     let own = [(&tls.client_cert_file, &tls.client_key_file), (&tls.cert_file, &tls.key_file)];
     let mut config = match own.into_iter().find_map(|(cert, key)| cert.as_ref().zip(key.as_ref())) {
-        Some((cert_file, key_file)) => {
-            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key_pair(cert_file, key_file)?)))
-        }
+        Some((cert_file, key_file)) => builder.with_client_cert_resolver(Arc::new(
+            SingleCertAndKey::from(key_pair(cert_file, key_file)?),
+        )),
         None => builder.with_no_client_auth(),
     };
     // Session resumption would skip verifying the server's chain, which may have expired.
@@ -93,9 +99,14 @@ fn load_ca_file(ca_file: &Path) -> Result<TrustStore, String> {
     let mut trusted = TrustStore::default();
     let certificates = certificates("CA", ca_file)?;
     let count = certificates.len();
-    let rejections: Vec<_> = certificates.into_iter().filter_map(|ca| trusted.add(ca).err()).collect();
+    let rejections: Vec<_> =
+        certificates.into_iter().filter_map(|ca| trusted.add(ca).err()).collect();
     if rejections.len() == count {
-        return Err(format!("cannot use a CA certificate in {}: {}", ca_file.display(), rejections[0]));
+        return Err(format!(
+            "cannot use a CA certificate in {}: {}",
+            ca_file.display(),
+            rejections[0]
+        ));
     }
     for why in rejections {
         log::warn!(path:% = ca_file.display(), error:% = why; "ignoring an unusable CA certificate");
@@ -109,8 +120,16 @@ fn server_verifier(tls: &Tls) -> Result<Arc<dyn ServerCertVerifier>, String> {
         None if tls.auto_tls => return Ok(Arc::new(TrustAll)),
         None => system_cas::load(),
     };
-    let revoked = if tls.trusted_ca_file.is_some() { revocations(tls)?.for_servers() } else { Revocations::default() };
-    Ok(Arc::new(ServerVerifier { trusted, revoked, names: AllowedNames::new(&tls.allowed_cns, &tls.allowed_hostnames) }))
+    let revoked = if tls.trusted_ca_file.is_some() {
+        revocations(tls)?.for_servers()
+    } else {
+        Revocations::default()
+    };
+    Ok(Arc::new(ServerVerifier {
+        trusted,
+        revoked,
+        names: AllowedNames::new(&tls.allowed_cns, &tls.allowed_hostnames),
+    }))
 }
 
 fn client_verifier(tls: &Tls) -> Result<Option<ClientVerifier>, String> {
@@ -138,11 +157,16 @@ pub fn revocations(tls: &Tls) -> Result<Revocations, String> {
 pub fn certificates(kind: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let text = read(kind, path)?;
     // etcd ignores the labels in a CA file, so it also reads OpenSSL's old one.
-    let is_certificate = |label: &str| label == "CERTIFICATE" || kind == "CA" && label == "X509 CERTIFICATE";
+    let is_certificate =
+        |label: &str| label == "CERTIFICATE" || kind == "CA" && label == "X509 CERTIFICATE";
     let blocks = pem::blocks(&text).into_iter().filter(|block| is_certificate(&block.label));
     let found: Vec<CertificateDer<'_>> = blocks.map(|block| block.der.into()).collect();
     if found.is_empty() {
-        return Err(format!("the {kind} file {} {}", path.display(), pem::explain_missing("certificate", &text)));
+        return Err(format!(
+            "the {kind} file {} {}",
+            path.display(),
+            pem::explain_missing("certificate", &text)
+        ));
     }
     Ok(found)
 }
@@ -151,16 +175,25 @@ pub fn certificates(kind: &str, path: &Path) -> Result<Vec<CertificateDer<'stati
 fn private_key(path: &Path) -> Result<PrivateKey, String> {
     let text = read("private key", path)?;
     let path = path.display();
-    let block =
-        pem::blocks(&text).into_iter().find(|block| block.label == "PRIVATE KEY" || block.label.ends_with(" PRIVATE KEY"));
-    let block = block.ok_or_else(|| format!("the private key file {path} {}", pem::explain_missing("private key", &text)))?;
-    PrivateKey::parse(&block, EcdsaFormat::Der).map_err(|why| format!("cannot use the private key in {path}: {why}"))
+    let block = pem::blocks(&text)
+        .into_iter()
+        .find(|block| block.label == "PRIVATE KEY" || block.label.ends_with(" PRIVATE KEY"));
+    let block = block.ok_or_else(|| {
+        format!("the private key file {path} {}", pem::explain_missing("private key", &text))
+    })?;
+    PrivateKey::parse(&block, EcdsaFormat::Der)
+        .map_err(|why| format!("cannot use the private key in {path}: {why}"))
 }
 
 fn read(kind: &str, path: &Path) -> Result<Vec<u8>, String> {
     let bytes = fs::read(path).map_err(|error| {
-        let needs_root = error.kind() == std::io::ErrorKind::PermissionDenied && crate::config::is_board_certificate(path);
-        let remedy = if needs_root { ". Only root may use this store: run the command with sudo" } else { "" };
+        let needs_root = error.kind() == std::io::ErrorKind::PermissionDenied
+            && crate::config::is_board_certificate(path);
+        let remedy = if needs_root {
+            ". Only root may use this store: run the command with sudo"
+        } else {
+            ""
+        };
         format!("cannot read the {kind} file {}: {error}{remedy}", path.display())
     })?;
     if bytes.is_empty() {
@@ -174,19 +207,27 @@ fn versions(tls: &Tls) -> Result<Vec<&'static SupportedProtocolVersion>, String>
         return Err("--tls-min-version is above --tls-max-version".into());
     }
     let all = [(TlsVersion::Tls12, &TLS12), (TlsVersion::Tls13, &TLS13)];
-    let wanted = all.into_iter().filter(|(version, _)| (tls.min_version..=tls.max_version).contains(version));
+    let wanted = all
+        .into_iter()
+        .filter(|(version, _)| (tls.min_version..=tls.max_version).contains(version));
     Ok(wanted.map(|(_, version)| version).collect())
 }
 
 /// A crypto provider with the named TLS 1.2 suites (all, if none is named) and all TLS 1.3 suites,
 /// the fastest for this CPU first.
 fn provider(names: &[String]) -> Result<CryptoProvider, String> {
-    #[allow(deprecated, reason = "ring lacks post-quantum key exchange, but the alternative needs a large C library")]
+    #[allow(
+        deprecated,
+        reason = "ring lacks post-quantum key exchange, but the alternative needs a large C library"
+    )]
     let mut provider = ring::default_provider();
     provider.kx_groups.push(&Secp521r1);
     if !names.is_empty() {
-        let wanted: Vec<CipherSuite> = names.iter().map(|name| suite(name)).collect::<Result<_, _>>()?;
-        provider.cipher_suites.retain(|suite| suite.tls13().is_some() || wanted.contains(&suite.suite()));
+        let wanted: Vec<CipherSuite> =
+            names.iter().map(|name| suite(name)).collect::<Result<_, _>>()?;
+        provider
+            .cipher_suites
+            .retain(|suite| suite.tls13().is_some() || wanted.contains(&suite.suite()));
     }
     if !has_aes() {
         put_chacha20_first(&mut provider.cipher_suites);
@@ -220,13 +261,22 @@ pub fn put_chacha20_first(suites: &mut [SupportedCipherSuite]) {
 /// Looks up a cipher suite by Go's name.
 fn suite(name: &str) -> Result<CipherSuite, String> {
     Ok(match name {
-        "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256" => CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
-        "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384" => CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,
-        "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305" | "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256" => {
+        "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256" => {
+            CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256
+        }
+        "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384" => {
+            CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384
+        }
+        "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305"
+        | "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256" => {
             CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256
         }
-        "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256" => CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
-        "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384" => CipherSuite::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,
+        "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256" => {
+            CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256
+        }
+        "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384" => {
+            CipherSuite::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384
+        }
         "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305" | "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256" => {
             CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256
         }

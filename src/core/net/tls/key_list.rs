@@ -5,7 +5,8 @@
 //! 9f86d081…b0f00a08 pi3      the SHA-256 of a key's SubjectPublicKeyInfo in DER, and the key's owner
 //! ```
 //!
-//! As a revocation list it covers every certificate for a key. An X.509 CRL needs the serial number of each.
+//! As a revocation list it covers every certificate for a key. An X.509 CRL needs the serial number
+//! of each.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +27,9 @@ pub struct KeyList(pub BTreeMap<Fingerprint, String>);
 impl Fingerprint {
     /// The fingerprint of a SubjectPublicKeyInfo in DER.
     pub fn of_key(der: &[u8]) -> Fingerprint {
-        Fingerprint(digest(&SHA256, der).as_ref().iter().map(|byte| format!("{byte:02x}")).collect())
+        Fingerprint(
+            digest(&SHA256, der).as_ref().iter().map(|byte| format!("{byte:02x}")).collect(),
+        )
     }
 
     /// The fingerprint of the key in a DER certificate. `None` if the certificate is malformed.
@@ -44,7 +47,8 @@ impl Fingerprint {
     }
 
     fn parse(word: &str) -> Option<Fingerprint> {
-        let is_valid = word.len() == 2 * SHA256.output_len() && word.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let is_valid = word.len() == 2 * SHA256.output_len()
+            && word.bytes().all(|byte| byte.is_ascii_hexdigit());
         is_valid.then(|| Fingerprint(word.to_ascii_lowercase()))
     }
 }
@@ -59,7 +63,9 @@ impl KeyList {
     pub fn parse(text: &str) -> Result<KeyList, String> {
         let mut lines = word_lines(text);
         if lines.next().is_none_or(|words| words != [MAGIC, VERSION]) {
-            return Err(format!("it does not start with \"{MAGIC} {VERSION}\": it is damaged, or a newer release wrote it"));
+            return Err(format!(
+                "it does not start with \"{MAGIC} {VERSION}\": it is damaged, or a newer release wrote it"
+            ));
         }
         let entry = |words: Vec<&str>| match Fingerprint::parse(words[0]) {
             Some(key) => Ok((key, words[1..].join(" "))),
@@ -70,7 +76,8 @@ impl KeyList {
 
     /// The text of the file.
     pub fn to_text(&self) -> String {
-        let entries: String = self.0.iter().map(|(Fingerprint(hash), owner)| format!("{hash} {owner}\n")).collect();
+        let entries: String =
+            self.0.iter().map(|(Fingerprint(hash), owner)| format!("{hash} {owner}\n")).collect();
         format!("{MAGIC} {VERSION}\n{entries}")
     }
 
@@ -97,11 +104,14 @@ impl KeyList {
     }
 }
 
-/// The words of each line that has any. It skips `#` comments and a byte order mark, and accepts any line ending.
+/// The words of each line that has any. It skips `#` comments and a byte order mark, and accepts
+/// any line ending.
 pub fn word_lines(text: &str) -> impl Iterator<Item = Vec<&str>> {
     let lines = text.trim_start_matches('\u{feff}').split(['\n', '\r']);
     let uncommented = lines.map(|line| line.split_once('#').map_or(line, |(content, _)| content));
-    uncommented.map(|line| line.split_whitespace().collect::<Vec<_>>()).filter(|words| !words.is_empty())
+    uncommented
+        .map(|line| line.split_whitespace().collect::<Vec<_>>())
+        .filter(|words| !words.is_empty())
 }
 
 #[cfg(test)]
@@ -117,7 +127,10 @@ mod tests {
         let list = KeyList::parse(&text).unwrap();
         assert!(list.contains(&Fingerprint::of_key(b"abc")));
         assert_eq!(list.to_text(), text);
-        let edited = format!("\u{feff}# keys\r\nbramble-keys\t1 \r\n\r\n{} pi3 # stolen", ABC.to_uppercase());
+        let edited = format!(
+            "\u{feff}# keys\r\nbramble-keys\t1 \r\n\r\n{} pi3 # stolen",
+            ABC.to_uppercase()
+        );
         assert_eq!(KeyList::parse(&edited), Ok(list));
     }
 

@@ -51,9 +51,13 @@ pub(crate) use revocable::revoked_key_prefixes;
 
 // Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{Negotiated as Secured, explain_accept_error as reason, explain_connect_error as refusal_of_server};
+pub use self::{
+    Negotiated as Secured, explain_accept_error as reason,
+    explain_connect_error as refusal_of_server,
+};
 
-/// The ALPN token by which a client asks for the member that it has dialed, and is never relayed. No server selects it.
+/// The ALPN token by which a client asks for the member that it has dialed, and is never relayed.
+/// No server selects it.
 pub const NO_RELAY_PROTOCOL: &[u8] = b"bramble-direct";
 
 /// How many handshakes of one acceptor may sign at once. It leaves cores for established
@@ -77,7 +81,8 @@ struct Reloadable<C> {
     /// The purpose of the files, as named in messages.
     purpose: &'static str,
     build: fn(&Tls) -> Result<Arc<C>, String>,
-    /// The files' versions at the last load, whether or not it succeeded. A reload holds this lock, and may block on the disk.
+    /// The files' versions at the last load, whether or not it succeeded. A reload holds this lock,
+    /// and may block on the disk.
     file_versions: Mutex<Vec<Option<FileVersion>>>,
     loaded: Mutex<Loaded<C>>,
 }
@@ -144,7 +149,13 @@ impl TlsAcceptor {
         let files = Reloadable::new(tls, purpose, files::server_config)?;
         let checks_address = role == Role::PeerListener && !tls.skip_client_san_verification;
         let signers = Arc::new(Semaphore::new(MAX_CONCURRENT_SIGNATURES));
-        Ok(Arc::new(TlsAcceptor { files, revocations: RevocationMonitor::of(tls)?, checks_address, role, signers }))
+        Ok(Arc::new(TlsAcceptor {
+            files,
+            revocations: RevocationMonitor::of(tls)?,
+            checks_address,
+            role,
+            signers,
+        }))
     }
 
     /// Whether this acceptor was created by [`TlsAcceptor::for_peers`].
@@ -168,7 +179,11 @@ impl TlsAcceptor {
     }
 
     /// Performs the handshake. `from` is the client's IP address, or `None` on a Unix socket.
-    pub async fn accept(self: Arc<Self>, stream: Stream, from: Option<IpAddr>) -> io::Result<Negotiated> {
+    pub async fn accept(
+        self: Arc<Self>,
+        stream: Stream,
+        from: Option<IpAddr>,
+    ) -> io::Result<Negotiated> {
         let hello = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
         let files = self.files.clone();
         let permit = self.signers.acquire_arc().await;
@@ -189,7 +204,8 @@ impl TlsAcceptor {
         if let (true, Some(from), Some(certificate)) = (self.checks_address, from, certificate) {
             address::check(certificate, from).await.map_err(io::Error::other)?;
         }
-        let common_name = certificate.filter(|_| self.files.tls.client_cert_auth).and_then(x509::common_name);
+        let common_name =
+            certificate.filter(|_| self.files.tls.client_cert_auth).and_then(x509::common_name);
         let stream = match &self.revocations {
             Some(monitor) => {
                 let keys = remote_keys(connection.peer_certificates());
@@ -202,11 +218,17 @@ impl TlsAcceptor {
 }
 
 impl<C: Send + Sync + 'static> Reloadable<C> {
-    fn new(tls: &Tls, purpose: &'static str, build: fn(&Tls) -> Result<Arc<C>, String>) -> Result<Arc<Reloadable<C>>, Fault> {
+    fn new(
+        tls: &Tls,
+        purpose: &'static str,
+        build: fn(&Tls) -> Result<Arc<C>, String>,
+    ) -> Result<Arc<Reloadable<C>>, Fault> {
         let file_versions = Mutex::new(file_versions(tls));
-        let config = build(tls).map_err(|why| Fault::new(format!("cannot set up TLS for {purpose}: {why}")))?;
+        let config = build(tls)
+            .map_err(|why| Fault::new(format!("cannot set up TLS for {purpose}: {why}")))?;
         let loaded = Mutex::new(Loaded::new(config, tls));
-        let files = Arc::new(Reloadable { tls: tls.clone(), purpose, build, file_versions, loaded });
+        let files =
+            Arc::new(Reloadable { tls: tls.clone(), purpose, build, file_versions, loaded });
         expiry::register(Arc::<Self>::downgrade(&files));
         Ok(files)
     }
@@ -249,7 +271,9 @@ impl<C: Send + Sync + 'static> expiry::Source for Reloadable<C> {
 
 fn file_versions(tls: &Tls) -> Vec<Option<FileVersion>> {
     let client_files = [&tls.client_cert_file, &tls.client_key_file];
-    let files = [&tls.cert_file, &tls.key_file, &tls.trusted_ca_file, &tls.crl_file].into_iter().chain(client_files);
+    let files = [&tls.cert_file, &tls.key_file, &tls.trusted_ca_file, &tls.crl_file]
+        .into_iter()
+        .chain(client_files);
     files.map(|file| file.as_deref().and_then(file_version)).collect()
 }
 

@@ -28,7 +28,9 @@ impl AllowedNames {
                 return Ok(());
             }
             (format!("its common name is {name:?}, not one of {:?}", self.common_names), "cn")
-        } else if self.hostnames.is_empty() || self.hostnames.iter().any(|name| verify_hostname(certificate, name).is_ok()) {
+        } else if self.hostnames.is_empty()
+            || self.hostnames.iter().any(|name| verify_hostname(certificate, name).is_ok())
+        {
             return Ok(());
         } else {
             (format!("it is valid for none of {:?}", self.hostnames), "hostname")
@@ -37,6 +39,9 @@ impl AllowedNames {
             "client certificate authentication failed: the certificate has no allowed name: {cause}: reissue it, or extend \
              --client-cert-allowed-{flag} (--peer-cert-allowed-{flag} for peers)"
         );
-        Err(CertificateError::Other(OtherError(Arc::from(Box::<dyn std::error::Error + Send + Sync>::from(why)))).into())
+        Err(CertificateError::Other(OtherError(Arc::from(Box::<
+            dyn std::error::Error + Send + Sync,
+        >::from(why))))
+        .into())
     }
 }

@@ -8,14 +8,17 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
-    GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true).with_decode_padding_mode(DecodePaddingMode::Indifferent),
+    GeneralPurposeConfig::new()
+        .with_decode_allow_trailing_bits(true)
+        .with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
 /// One well-formed block of a PEM file.
 pub struct Block {
     /// The text after `BEGIN`, such as `CERTIFICATE`.
     pub label: String,
-    /// Whether the block has headers, as a key that OpenSSL has encrypted in its legacy format does.
+    /// Whether the block has headers, as a key that OpenSSL has encrypted in its legacy format
+    /// does.
     pub has_headers: bool,
     /// The decoded content.
     pub der: Vec<u8>,
@@ -28,10 +31,20 @@ pub fn blocks(file: &[u8]) -> Vec<Block> {
     let mut open: Option<Block> = None;
     for line in String::from_utf8_lossy(file).split(['\n', '\r']).map(str::trim_end) {
         if let Some(label) = line.strip_prefix("-----BEGIN ") {
-            open = label.strip_suffix("-----").map(|label| Block { label: label.into(), has_headers: false, der: Vec::new() });
+            open = label.strip_suffix("-----").map(|label| Block {
+                label: label.into(),
+                has_headers: false,
+                der: Vec::new(),
+            });
         } else if let Some(end) = line.strip_prefix("-----END ") {
-            let closed = open.take().filter(|block| end.strip_prefix(&block.label).is_some_and(|rest| rest.starts_with("-----")));
-            blocks.extend(closed.and_then(|block| Some(Block { der: BASE64.decode(&block.der).ok()?, ..block })));
+            let closed = open.take().filter(|block| {
+                end.strip_prefix(&block.label).is_some_and(|rest| rest.starts_with("-----"))
+            });
+            blocks.extend(
+                closed.and_then(|block| {
+                    Some(Block { der: BASE64.decode(&block.der).ok()?, ..block })
+                }),
+            );
         } else if let Some(block) = &mut open {
             if block.der.is_empty() && line.contains(':') {
                 block.has_headers = true;
@@ -51,9 +64,14 @@ pub(super) fn explain_missing(kind: &str, file: &[u8]) -> String {
     if String::from_utf8_lossy(file).matches("-----BEGIN ").count() > blocks.len() {
         "is malformed PEM: check that it is complete, and that its BEGIN and END lines are not indented".into()
     } else if let Some(block) = blocks.first() {
-        format!("contains no PEM {kind}, but a block of type {:?}: check that the file flags are not switched", block.label)
+        format!(
+            "contains no PEM {kind}, but a block of type {:?}: check that the file flags are not switched",
+            block.label
+        )
     } else if matches!(file, [DER_SEQUENCE, 0x80..=0xff, ..]) {
-        format!("contains no PEM {kind}, but looks like DER or PKCS #12: convert it to PEM with openssl")
+        format!(
+            "contains no PEM {kind}, but looks like DER or PKCS #12: convert it to PEM with openssl"
+        )
     } else {
         format!("contains no PEM {kind} (tls: failed to find any PEM data)")
     }
@@ -67,7 +85,13 @@ mod tests {
     fn malformed_blocks_and_other_text_are_skipped() {
         let file = b"Bag Attributes: \xff\n-----BEGIN CUT-----\nAQ\n-----BEGIN A-----  \r\nComment: x\r\n\r\n AQ\tID\r\n-----END A-----\r\n\
             -----BEGIN B-----\n!\n-----END B-----\n-----BEGIN C-----\nAQID\n-----END CD-----\n-----BEGIN E F-----\nBA==\n-----END E F-----";
-        let found: Vec<_> = blocks(file).into_iter().map(|block| (block.label, block.has_headers, block.der)).collect();
-        assert_eq!(found, [("A".to_owned(), true, vec![1, 2, 3]), ("E F".to_owned(), false, vec![4])]);
+        let found: Vec<_> = blocks(file)
+            .into_iter()
+            .map(|block| (block.label, block.has_headers, block.der))
+            .collect();
+        assert_eq!(
+            found,
+            [("A".to_owned(), true, vec![1, 2, 3]), ("E F".to_owned(), false, vec![4])]
+        );
     }
 }

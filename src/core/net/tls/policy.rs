@@ -1,4 +1,5 @@
-//! Summarises the demands of a client listener, so that two members can tell whether one may stand in for the other.
+//! Summarises the demands of a client listener, so that two members can tell whether one may stand
+//! in for the other.
 
 use ring::digest::{Context, SHA256};
 
@@ -8,11 +9,13 @@ use crate::config::Tls;
 /// The names under which a client reaches its own host.
 const LOOPBACK_NAMES: [&str; 3] = ["127.0.0.1", "::1", "localhost"];
 
-/// A SHA-256 digest. Listeners with the same one admit the same clients as the same users, and their certificates are valid for
-/// the same loopback names. Members exchange it, so its input is part of the peer protocol.
+/// A SHA-256 digest. Listeners with the same one admit the same clients as the same users, and
+/// their certificates are valid for the same loopback names. Members exchange it, so its input is
+/// part of the peer protocol.
 pub(crate) type AccessPolicy = [u8; 32];
 
-/// Reads the files of `tls`. Returns `None` if no other listener could take this one's local clients.
+/// Reads the files of `tls`. Returns `None` if no other listener could take this one's local
+/// clients.
 pub(super) fn read(tls: &Tls) -> Option<AccessPolicy> {
     // The pattern is exhaustive, so that a new setting needs a decision here.
     let Tls {
@@ -33,12 +36,16 @@ pub(super) fn read(tls: &Tls) -> Option<AccessPolicy> {
         skip_client_san_verification: _,
     } = tls;
     let chain = files::certificates("certificate", cert_file.as_ref()?).ok()?;
-    let names: Vec<&str> = LOOPBACK_NAMES.into_iter().filter(|name| x509::verify_hostname(&chain[0], name).is_ok()).collect();
+    let names: Vec<&str> = LOOPBACK_NAMES
+        .into_iter()
+        .filter(|name| x509::verify_hostname(&chain[0], name).is_ok())
+        .collect();
     // A client that trusts one member's self-signed certificate does not trust another's.
     if names.is_empty() || *auto_tls {
         return None;
     }
-    let cas = trusted_ca_file.as_ref().map(|file| files::certificates("CA", file)).transpose().ok()?;
+    let cas =
+        trusted_ca_file.as_ref().map(|file| files::certificates("CA", file)).transpose().ok()?;
     let mut digest = Context::new(&SHA256);
     digest.update(&[u8::from(*client_cert_auth), *min_version as u8, *max_version as u8]);
     add_set(&mut digest, &names);

@@ -1,7 +1,7 @@
 //! Closes established connections when the remote side's key is revoked.
 //!
-//! One thread per revocation list checks the file. It does so independently of the other TLS files, so that a certificate
-//! that fails to reload cannot hold back a revocation.
+//! One thread per revocation list checks the file. It does so independently of the other TLS files,
+//! so that a certificate that fails to reload cannot hold back a revocation.
 
 use std::io;
 use std::path::Path;
@@ -33,7 +33,8 @@ static MONITORS: Mutex<Vec<Weak<RevocationMonitor>>> = Mutex::new(Vec::new());
 /// Applies one revocation list to established connections.
 pub struct RevocationMonitor {
     file: Arc<Reloadable<Revocations>>,
-    /// One lock covers both fields, so a new connection is either checked against a list or closed when it is applied.
+    /// One lock covers both fields, so a new connection is either checked against a list or closed
+    /// when it is applied.
     state: Mutex<State>,
 }
 
@@ -60,14 +61,23 @@ struct Revocable<S> {
 
 /// The keys of the chain that the remote side has presented.
 pub fn remote_keys(chain: Option<&[CertificateDer<'_>]>) -> Vec<Fingerprint> {
-    chain.unwrap_or_default().iter().filter_map(|certificate| Fingerprint::of_certificate(certificate)).collect()
+    chain
+        .unwrap_or_default()
+        .iter()
+        .filter_map(|certificate| Fingerprint::of_certificate(certificate))
+        .collect()
 }
 
-/// The [`Fingerprint::prefix`] of each key that this process refuses because of the list at `path`, in ascending order.
+/// The [`Fingerprint::prefix`] of each key that this process refuses because of the list at `path`,
+/// in ascending order.
 pub fn revoked_key_prefixes(path: &Path) -> Vec<u32> {
     let monitors = MONITORS.lock().expect("a panic aborts the process");
-    let monitor = monitors.iter().filter_map(Weak::upgrade).find(|known| known.file.tls.crl_file.as_deref() == Some(path));
-    let applied = monitor.map(|monitor| monitor.state.lock().expect("a panic aborts the process").applied.clone());
+    let monitor = monitors
+        .iter()
+        .filter_map(Weak::upgrade)
+        .find(|known| known.file.tls.crl_file.as_deref() == Some(path));
+    let applied = monitor
+        .map(|monitor| monitor.state.lock().expect("a panic aborts the process").applied.clone());
     applied.iter().flat_map(|list| list.keys.0.keys()).map(Fingerprint::prefix).collect()
 }
 
@@ -77,7 +87,11 @@ impl RevocationMonitor {
         let (Some(path), Some(_)) = (&tls.crl_file, &tls.trusted_ca_file) else { return Ok(None) };
         let mut monitors = MONITORS.lock().expect("a panic aborts the process");
         monitors.retain(|monitor| monitor.strong_count() > 0);
-        if let Some(shared) = monitors.iter().filter_map(Weak::upgrade).find(|known| known.file.tls.crl_file == tls.crl_file) {
+        if let Some(shared) = monitors
+            .iter()
+            .filter_map(Weak::upgrade)
+            .find(|known| known.file.tls.crl_file == tls.crl_file)
+        {
             return Ok(Some(shared));
         }
         let monitor = RevocationMonitor::start(path)?;
@@ -87,7 +101,9 @@ impl RevocationMonitor {
 
     fn start(path: &Path) -> Result<Arc<RevocationMonitor>, Fault> {
         let tls = Tls { crl_file: Some(path.to_owned()), ..Tls::default() };
-        let file = Reloadable::new(&tls, "established connections", |tls| files::revocations(tls).map(Arc::new))?;
+        let file = Reloadable::new(&tls, "established connections", |tls| {
+            files::revocations(tls).map(Arc::new)
+        })?;
         let state = Mutex::new(State { applied: file.current(), connections: Vec::new() });
         let monitor = Arc::new(RevocationMonitor { file, state });
         let weak = Arc::downgrade(&monitor);
@@ -97,7 +113,9 @@ impl RevocationMonitor {
             }
         };
         let spawned = thread::Builder::new().name("revocations".into()).spawn(check_periodically);
-        spawned.map_err(|error| Fault::new(format!("cannot start the thread that checks {}: {error}", path.display())))?;
+        spawned.map_err(|error| {
+            Fault::new(format!("cannot start the thread that checks {}: {error}", path.display()))
+        })?;
         Ok(monitor)
     }
 
@@ -144,7 +162,8 @@ impl Connection {
         self.writer.wake();
     }
 
-    /// Runs `operation` unless the key is revoked. `waker` is the one for the operation's direction.
+    /// Runs `operation` unless the key is revoked. `waker` is the one for the operation's
+    /// direction.
     fn poll<T>(
         &self,
         waker: &AtomicWaker,
@@ -153,7 +172,11 @@ impl Connection {
     ) -> Poll<io::Result<T>> {
         // Register first, so that a revocation after the load wakes the task.
         waker.register(cx.waker());
-        if self.is_revoked.load(Ordering::Acquire) { Poll::Ready(Err(revoked_error())) } else { operation(cx) }
+        if self.is_revoked.load(Ordering::Acquire) {
+            Poll::Ready(Err(revoked_error()))
+        } else {
+            operation(cx)
+        }
     }
 }
 
@@ -163,19 +186,31 @@ fn revoked_error() -> io::Error {
 }
 
 impl<S: Io> AsyncRead for Revocable<S> {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut [u8],
+    ) -> Poll<io::Result<usize>> {
         let Revocable { io, connection } = self.get_mut();
         connection.poll(&connection.reader, cx, |cx| Pin::new(io).poll_read(cx, buffer))
     }
 }
 
 impl<S: Io> AsyncWrite for Revocable<S> {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let Revocable { io, connection } = self.get_mut();
         connection.poll(&connection.writer, cx, |cx| Pin::new(io).poll_write(cx, bytes))
     }
 
-    fn poll_write_vectored(self: Pin<&mut Self>, cx: &mut Context<'_>, slices: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         let Revocable { io, connection } = self.get_mut();
         connection.poll(&connection.writer, cx, |cx| Pin::new(io).poll_write_vectored(cx, slices))
     }

@@ -1,7 +1,7 @@
 //! The file of `--client-crl-file` or `--peer-crl-file`: X.509 CRLs, or a [`KeyList`].
 //!
-//! As in etcd, a CRL applies only to the handshakes of a listener. A revoked key is also refused on outbound connections,
-//! and [`super::revocable`] closes its established ones.
+//! As in etcd, a CRL applies only to the handshakes of a listener. A revoked key is also refused on
+//! outbound connections, and [`super::revocable`] closes its established ones.
 
 use std::collections::HashSet;
 use std::iter;
@@ -40,18 +40,29 @@ impl Revocations {
 
     /// The revoked serial numbers and keys, in no particular order.
     pub(super) fn entries(&self) -> Vec<&[u8]> {
-        self.serials.iter().map(Vec::as_slice).chain(self.keys.0.keys().map(Fingerprint::as_bytes)).collect()
+        self.serials
+            .iter()
+            .map(Vec::as_slice)
+            .chain(self.keys.0.keys().map(Fingerprint::as_bytes))
+            .collect()
     }
 
     /// Rejects a chain that has a revoked certificate.
-    pub fn check(&self, end_entity: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
+    pub fn check(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+    ) -> Result<(), Error> {
         if self.serials.is_empty() && self.keys.0.is_empty() {
             return Ok(());
         }
         for certificate in iter::once(end_entity).chain(intermediates) {
-            let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
+            let (_, parsed) = X509Certificate::from_der(certificate)
+                .map_err(|_| CertificateError::BadEncoding)?;
             let serial = without_leading_zeros(parsed.raw_serial());
-            if self.serials.contains(&serial) || self.keys.contains(&Fingerprint::of_key(parsed.public_key().raw)) {
+            if self.serials.contains(&serial)
+                || self.keys.contains(&Fingerprint::of_key(parsed.public_key().raw))
+            {
                 return Err(CertificateError::Revoked.into());
             }
         }
@@ -64,7 +75,9 @@ impl Revocations {
 fn revoked_serials(file: &[u8]) -> Result<HashSet<Vec<u8>>, String> {
     let is_pem = file.trim_ascii_start().starts_with(b"-----BEGIN");
     let lists = if is_pem {
-        CertificateRevocationListDer::pem_slice_iter(file).collect::<Result<_, _>>().map_err(|error| error.to_string())?
+        CertificateRevocationListDer::pem_slice_iter(file)
+            .collect::<Result<_, _>>()
+            .map_err(|error| error.to_string())?
     } else {
         vec![CertificateRevocationListDer::from(file)]
     };
@@ -73,8 +86,12 @@ fn revoked_serials(file: &[u8]) -> Result<HashSet<Vec<u8>>, String> {
     }
     let mut serials = HashSet::new();
     for list in &lists {
-        let (_, list) = CertificateRevocationList::from_der(list).map_err(|error| error.to_string())?;
-        serials.extend(list.iter_revoked_certificates().map(|revoked| without_leading_zeros(revoked.raw_serial())));
+        let (_, list) =
+            CertificateRevocationList::from_der(list).map_err(|error| error.to_string())?;
+        serials.extend(
+            list.iter_revoked_certificates()
+                .map(|revoked| without_leading_zeros(revoked.raw_serial())),
+        );
     }
     Ok(serials)
 }

@@ -42,7 +42,10 @@ impl SupportedKxGroup for Secp521r1 {
 impl ActiveKeyExchange for Exchange {
     fn complete(self: Box<Self>, remote_key: &[u8]) -> Result<SharedSecret, Error> {
         // Decoding checks that the point is on the curve and is not the identity.
-        let point = remote_key.starts_with(&[UNCOMPRESSED]).then(|| PublicKey::from_sec1_bytes(remote_key).ok()).flatten();
+        let point = remote_key
+            .starts_with(&[UNCOMPRESSED])
+            .then(|| PublicKey::from_sec1_bytes(remote_key).ok())
+            .flatten();
         let shared = self.secret.diffie_hellman(&point.ok_or(PeerMisbehaved::InvalidKeyShare)?);
         Ok(SharedSecret::from(&shared.raw_secret_bytes()[..]))
     }
@@ -67,7 +70,10 @@ mod tests {
         let other = start();
         let mut point = one.pub_key().to_vec();
         let others_point = other.pub_key().to_vec();
-        assert_eq!(one.complete(&others_point).unwrap().secret_bytes(), other.complete(&point).unwrap().secret_bytes());
+        assert_eq!(
+            one.complete(&others_point).unwrap().secret_bytes(),
+            other.complete(&point).unwrap().secret_bytes()
+        );
         let compressed = [&[2][..], &point[1..=SCALAR_LEN]].concat();
         point[100] ^= 1;
         for invalid in [&point[..], &compressed, &[0], &[]] {

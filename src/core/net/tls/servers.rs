@@ -39,8 +39,8 @@ impl ServerCertVerifier for ServerVerifier {
     handshake_methods!();
 }
 
-/// Accepts any well-formed certificate, as etcd does with `--peer-auto-tls`: traffic is encrypted, but the
-/// server is not authenticated.
+/// Accepts any well-formed certificate, as etcd does with `--peer-auto-tls`: traffic is encrypted,
+/// but the server is not authenticated.
 #[derive(Debug)]
 pub struct TrustAll;
 

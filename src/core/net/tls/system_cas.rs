@@ -23,8 +23,12 @@ const DIRECTORIES: &str = "/etc/ssl/certs:/etc/pki/tls/certs";
 
 /// Loads the system's CAs. Unreadable files and unusable certificates are skipped.
 pub fn load() -> TrustStore {
-    let files = bundle().into_iter().chain(files_in_directories().into_iter().filter_map(|path| fs::read(path).ok()));
-    let blocks = files.flat_map(|file| pem::blocks(&file)).filter(|block| block.label == "CERTIFICATE" && !block.has_headers);
+    let files = bundle()
+        .into_iter()
+        .chain(files_in_directories().into_iter().filter_map(|path| fs::read(path).ok()));
+    let blocks = files
+        .flat_map(|file| pem::blocks(&file))
+        .filter(|block| block.label == "CERTIFICATE" && !block.has_headers);
     let mut trusted = TrustStore::default();
     for block in blocks {
         let _ = trusted.add(block.der.into());
@@ -40,10 +44,15 @@ fn bundle() -> Option<Vec<u8>> {
 }
 
 fn files_in_directories() -> Vec<PathBuf> {
-    let list = env::var_os("SSL_CERT_DIR").filter(|list| !list.is_empty()).unwrap_or_else(|| DIRECTORIES.into());
-    let entries = env::split_paths(&list).filter_map(|dir| fs::read_dir(dir).ok()).flatten().flatten();
+    let list = env::var_os("SSL_CERT_DIR")
+        .filter(|list| !list.is_empty())
+        .unwrap_or_else(|| DIRECTORIES.into());
+    let entries =
+        env::split_paths(&list).filter_map(|dir| fs::read_dir(dir).ok()).flatten().flatten();
     // `openssl rehash` adds a link to each file of the same directory.
-    let is_alias =
-        |path: &PathBuf| fs::read_link(path).is_ok_and(|target| !target.as_os_str().as_encoded_bytes().contains(&b'/'));
+    let is_alias = |path: &PathBuf| {
+        fs::read_link(path)
+            .is_ok_and(|target| !target.as_os_str().as_encoded_bytes().contains(&b'/'))
+    };
     entries.map(|entry| entry.path()).filter(|path| !is_alias(path) && path.is_file()).collect()
 }

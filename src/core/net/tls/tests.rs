@@ -6,8 +6,8 @@ use std::sync::Arc;
 use futures_lite::{AsyncReadExt, AsyncWriteExt};
 use futures_rustls::TlsConnector as Connector;
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, IsCa, Issuer, KeyIdMethod, KeyPair,
-    RevokedCertParams, SerialNumber, date_time_ymd,
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, IsCa, Issuer,
+    KeyIdMethod, KeyPair, RevokedCertParams, SerialNumber, date_time_ymd,
 };
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
@@ -43,7 +43,9 @@ impl TestCa {
     }
 
     pub fn sign(&self, common_name: &str, serial: u64, names: &[&str]) -> Pair {
-        let mut params = CertificateParams::new(names.iter().map(|name| name.to_string()).collect::<Vec<_>>()).unwrap();
+        let mut params =
+            CertificateParams::new(names.iter().map(|name| name.to_string()).collect::<Vec<_>>())
+                .unwrap();
         params.distinguished_name.push(DnType::CommonName, common_name);
         params.serial_number = Some(SerialNumber::from(serial));
         let key = KeyPair::generate().unwrap();
@@ -125,7 +127,13 @@ pub struct Client<'a> {
 
 impl Default for Client<'_> {
     fn default() -> Self {
-        Client { pair: None, versions: vec![&TLS12, &TLS13], suites: None, groups: None, alpn: &[b"h2"] }
+        Client {
+            pair: None,
+            versions: vec![&TLS12, &TLS13],
+            suites: None,
+            groups: None,
+            alpn: &[b"h2"],
+        }
     }
 }
 
@@ -148,7 +156,12 @@ impl Client<'_> {
         let mut config = match self.pair {
             Some(pair) => {
                 let chain = vec![CertificateDer::from_pem_slice(pair.cert.as_bytes()).unwrap()];
-                builder.with_client_auth_cert(chain, PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).unwrap()).unwrap()
+                builder
+                    .with_client_auth_cert(
+                        chain,
+                        PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).unwrap(),
+                    )
+                    .unwrap()
             }
             None => builder.with_no_client_auth(),
         };
@@ -166,12 +179,14 @@ struct Handshake {
 
 fn handshake(acceptor: &Arc<TlsAcceptor>, client: Client<'_>) -> Handshake {
     let (near, far) = pipe();
-    let connect = Connector::from(Arc::new(client.config())).connect("localhost".try_into().unwrap(), near);
+    let connect =
+        Connector::from(Arc::new(client.config())).connect("localhost".try_into().unwrap(), near);
     smol::block_on(async {
         let server = acceptor.clone().accept(Stream::new(far), None);
         let client = async {
             let mut stream = connect.await?;
-            let name = x509::common_name(&stream.get_ref().1.peer_certificates().unwrap()[0]).unwrap();
+            let name =
+                x509::common_name(&stream.get_ref().1.peer_certificates().unwrap()[0]).unwrap();
             // With TLS 1.3, a client learns of a rejection only on its first read.
             let mut byte = [0];
             stream.read_exact(&mut byte).await?;
@@ -199,7 +214,10 @@ fn trusted_client_is_accepted_with_its_common_name() {
     let acceptor = TlsAcceptor::new(&files.mutual()).unwrap();
     let pair = files.authority.sign("apiserver", 7, &[]);
     for version in [&TLS12, &TLS13] {
-        let outcome = handshake(&acceptor, Client { pair: Some(&pair), versions: vec![version], ..Client::default() });
+        let outcome = handshake(
+            &acceptor,
+            Client { pair: Some(&pair), versions: vec![version], ..Client::default() },
+        );
         assert_eq!(outcome.client.unwrap(), "server");
         assert_eq!(outcome.server.unwrap().common_name.as_deref(), Some("apiserver"));
     }
@@ -215,7 +233,10 @@ fn untrusted_clients_are_rejected() {
         for version in [&TLS12, &TLS13] {
             let versions = || vec![version];
             rejection(handshake(&acceptor, Client { versions: versions(), ..Client::default() }));
-            rejection(handshake(&acceptor, Client { versions: versions(), pair: Some(&stranger), ..Client::default() }));
+            rejection(handshake(
+                &acceptor,
+                Client { versions: versions(), pair: Some(&stranger), ..Client::default() },
+            ));
         }
     }
 }
@@ -225,7 +246,13 @@ fn no_common_name_without_mutual_tls() {
     let files = Files::new();
     let acceptor = TlsAcceptor::new(&files.server()).unwrap();
     let pair = files.authority.sign("apiserver", 7, &[]);
-    assert_eq!(handshake(&acceptor, Client { pair: Some(&pair), ..Client::default() }).server.unwrap().common_name, None);
+    assert_eq!(
+        handshake(&acceptor, Client { pair: Some(&pair), ..Client::default() })
+            .server
+            .unwrap()
+            .common_name,
+        None
+    );
 }
 
 #[test]
@@ -238,7 +265,10 @@ fn alpn_selects_the_protocol() {
         (&[b"http/1.1"], Protocol::Http1),
         (&[], Protocol::Unsaid),
     ] {
-        assert_eq!(handshake(&acceptor, Client { alpn, ..Client::default() }).server.unwrap().protocol, protocol);
+        assert_eq!(
+            handshake(&acceptor, Client { alpn, ..Client::default() }).server.unwrap().protocol,
+            protocol
+        );
     }
 }
 
@@ -249,7 +279,8 @@ fn rotated_files_apply_to_the_next_handshake() {
     let old = files.authority.sign("client", 7, &[]);
     let new_authority = TestCa::new();
     let new = new_authority.sign("client", 7, &[]);
-    let name = |pair| handshake(&acceptor, Client { pair: Some(pair), ..Client::default() }).client.ok();
+    let name =
+        |pair| handshake(&acceptor, Client { pair: Some(pair), ..Client::default() }).client.ok();
     assert_eq!((name(&old).as_deref(), name(&new).as_deref()), (Some("server"), None));
 
     files.write_pair(&files.authority.sign("renewed", 2, &["localhost"]));
@@ -337,12 +368,16 @@ fn sessions_are_not_resumed() {
     let pair = files.authority.sign("client", 3, &[]);
     for version in [&TLS12, &TLS13] {
         // A client that would resume its session if it could.
-        let config = Arc::new(Client { pair: Some(&pair), versions: vec![version], ..Client::default() }.config());
+        let config = Arc::new(
+            Client { pair: Some(&pair), versions: vec![version], ..Client::default() }.config(),
+        );
         for _ in 0..3 {
             let (near, far) = pipe();
-            let connect = Connector::from(config.clone()).connect("localhost".try_into().unwrap(), near);
+            let connect =
+                Connector::from(config.clone()).connect("localhost".try_into().unwrap(), near);
             let server = async {
-                let mut stream = acceptor.clone().accept(Stream::new(far), None).await.unwrap().stream;
+                let mut stream =
+                    acceptor.clone().accept(Stream::new(far), None).await.unwrap().stream;
                 stream.write_all(b"!").await.unwrap();
                 stream.flush().await.unwrap();
             };
@@ -374,11 +409,17 @@ fn outbound_sessions_are_not_resumed() {
             stream.flush().await.unwrap();
         };
         let connect = async {
-            let mut stream = Connector::from(client.clone()).connect("localhost".try_into().unwrap(), near).await.unwrap();
+            let mut stream = Connector::from(client.clone())
+                .connect("localhost".try_into().unwrap(), near)
+                .await
+                .unwrap();
             stream.read_exact(&mut [0]).await.unwrap();
             stream.get_ref().1.handshake_kind()
         };
-        assert_eq!(smol::block_on(futures_lite::future::zip(accept, connect)).1, Some(rustls::HandshakeKind::Full));
+        assert_eq!(
+            smol::block_on(futures_lite::future::zip(accept, connect)).1,
+            Some(rustls::HandshakeKind::Full)
+        );
     }
 }
 
@@ -392,14 +433,22 @@ fn ca_expires_without_a_reload() {
     let key = KeyPair::generate().unwrap();
     let mut trusted = x509::TrustStore::default();
     trusted.add(params.self_signed(&key).unwrap().der().clone()).unwrap();
-    let leaf = CertificateParams::default().signed_by(&KeyPair::generate().unwrap(), &Issuer::new(params, key)).unwrap();
+    let leaf = CertificateParams::default()
+        .signed_by(&KeyPair::generate().unwrap(), &Issuer::new(params, key))
+        .unwrap();
     let verify = |secs| {
-        let now = rustls::pki_types::UnixTime::since_unix_epoch(std::time::Duration::from_secs(secs));
-        trusted.verify(leaf.der(), &[], x509::Purpose::Client, now).map_err(|why| explain_accept_error(&io::Error::other(why)))
+        let now =
+            rustls::pki_types::UnixTime::since_unix_epoch(std::time::Duration::from_secs(secs));
+        trusted
+            .verify(leaf.der(), &[], x509::Purpose::Client, now)
+            .map_err(|why| explain_accept_error(&io::Error::other(why)))
     };
     assert_eq!(verify(last_second), Ok(()));
     let why = verify(last_second + 1).unwrap_err();
-    assert!(why.contains(r#""CN=ca\u{1b}[2J""#) && why.contains("2030-01-01T00:00:00Z: renew it"), "{why}");
+    assert!(
+        why.contains(r#""CN=ca\u{1b}[2J""#) && why.contains("2030-01-01T00:00:00Z: renew it"),
+        "{why}"
+    );
 }
 
 #[test]
@@ -415,7 +464,8 @@ fn only_allowed_names_are_accepted() {
         (&[], &["x.example.org", "nobody"], false, true),
     ] {
         let owned = |names: &[&str]| names.iter().map(|name| name.to_string()).collect();
-        let tls = Tls { allowed_cns: owned(cns), allowed_hostnames: owned(hostnames), ..files.mutual() };
+        let tls =
+            Tls { allowed_cns: owned(cns), allowed_hostnames: owned(hostnames), ..files.mutual() };
         let acceptor = TlsAcceptor::new(&tls).unwrap();
         for (pair, is_allowed) in [(&alice, alice_allowed), (&bob, bob_allowed)] {
             let outcome = handshake(&acceptor, Client { pair: Some(pair), ..Client::default() });
@@ -427,15 +477,20 @@ fn only_allowed_names_are_accepted() {
 #[test]
 fn versions_and_suites_are_enforced() {
     let files = Files::new();
-    let accepts = |tls: &Tls, client| handshake(&TlsAcceptor::new(tls).unwrap(), client).client.is_ok();
+    let accepts =
+        |tls: &Tls, client| handshake(&TlsAcceptor::new(tls).unwrap(), client).client.is_ok();
     let only = |version| Client { versions: vec![version], ..Client::default() };
     let new = Tls { min_version: TlsVersion::Tls13, ..files.server() };
     assert!(!accepts(&new, only(&TLS12)) && accepts(&new, only(&TLS13)));
     let old = Tls { max_version: TlsVersion::Tls12, ..files.server() };
     assert!(accepts(&old, only(&TLS12)) && !accepts(&old, only(&TLS13)));
 
-    let suites = Tls { cipher_suites: vec!["TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256".into()], ..files.server() };
-    let with = |suite| Client { suites: Some(vec![suite]), versions: vec![&TLS12], ..Client::default() };
+    let suites = Tls {
+        cipher_suites: vec!["TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256".into()],
+        ..files.server()
+    };
+    let with =
+        |suite| Client { suites: Some(vec![suite]), versions: vec![&TLS12], ..Client::default() };
     assert!(accepts(&suites, with(CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256)));
     assert!(!accepts(&suites, with(CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384)));
     assert!(accepts(&suites, only(&TLS13)));
@@ -461,7 +516,11 @@ fn client_may_offer_only_p521_for_the_key_exchange() {
     let files = Files::new();
     let acceptor = TlsAcceptor::new(&files.server()).unwrap();
     for version in [&TLS12, &TLS13] {
-        let client = Client { groups: Some(vec![&secp521r1::Secp521r1]), versions: vec![version], ..Client::default() };
+        let client = Client {
+            groups: Some(vec![&secp521r1::Secp521r1]),
+            versions: vec![version],
+            ..Client::default()
+        };
         assert_eq!(handshake(&acceptor, client).client.unwrap(), "server");
     }
 }
@@ -471,11 +530,22 @@ fn unusable_ca_does_not_affect_the_others() {
     let files = Files::new();
     let unusable = "-----BEGIN CERTIFICATE-----\nAQID\n-----END CERTIFICATE-----\n";
     files.write("ca.pem", unusable);
-    assert!(TlsAcceptor::new(&files.mutual()).err().unwrap().to_string().contains("cannot use a CA certificate in"));
+    assert!(
+        TlsAcceptor::new(&files.mutual())
+            .err()
+            .unwrap()
+            .to_string()
+            .contains("cannot use a CA certificate in")
+    );
     files.write("ca.pem", format!("{unusable}{}", files.authority.pem));
     let pair = files.authority.sign("client", 7, &[]);
     assert!(
-        handshake(&TlsAcceptor::new(&files.mutual()).unwrap(), Client { pair: Some(&pair), ..Client::default() }).client.is_ok()
+        handshake(
+            &TlsAcceptor::new(&files.mutual()).unwrap(),
+            Client { pair: Some(&pair), ..Client::default() }
+        )
+        .client
+        .is_ok()
     );
 }
 
@@ -496,16 +566,34 @@ fn file_errors_name_file_and_cause() {
         (Tls { cert_file: path("text.pem"), ..server() }, ["text.pem", "no PEM certificate"]),
         (Tls { cert_file: path("cut.pem"), ..server() }, ["cut.pem", "malformed PEM"]),
         (Tls { key_file: path("cert.pem"), ..server() }, ["cert.pem", "no PEM private key"]),
-        (Tls { key_file: path("other-key.pem"), ..server() }, ["other-key.pem", "does not belong to the certificate"]),
+        (
+            Tls { key_file: path("other-key.pem"), ..server() },
+            ["other-key.pem", "does not belong to the certificate"],
+        ),
         (Tls { cert_file: None, ..server() }, ["no certificate", "--cert-file"]),
         (Tls { client_cert_auth: true, ..server() }, ["--client-cert-auth", "--trusted-ca-file"]),
         (Tls { trusted_ca_file: path("text.pem"), ..server() }, ["text.pem", "no PEM certificate"]),
-        (Tls { crl_file: path("text.pem"), ..files.mutual() }, ["text.pem", "not a certificate revocation list"]),
-        (Tls { crl_file: path("ca.pem"), ..files.mutual() }, ["ca.pem", "not a certificate revocation list"]),
-        (Tls { cipher_suites: vec!["TLS_RSA_WITH_RC4_128_SHA".into()], ..server() }, ["RC4_128_SHA", "--cipher-suites"]),
-        (Tls { min_version: TlsVersion::Tls13, max_version: TlsVersion::Tls12, ..server() }, ["min", "max"]),
+        (
+            Tls { crl_file: path("text.pem"), ..files.mutual() },
+            ["text.pem", "not a certificate revocation list"],
+        ),
+        (
+            Tls { crl_file: path("ca.pem"), ..files.mutual() },
+            ["ca.pem", "not a certificate revocation list"],
+        ),
+        (
+            Tls { cipher_suites: vec!["TLS_RSA_WITH_RC4_128_SHA".into()], ..server() },
+            ["RC4_128_SHA", "--cipher-suites"],
+        ),
+        (
+            Tls { min_version: TlsVersion::Tls13, max_version: TlsVersion::Tls12, ..server() },
+            ["min", "max"],
+        ),
     ] {
-        let text = TlsAcceptor::new(&tls).err().unwrap_or_else(|| panic!("{parts:?} expected")).to_string();
+        let text = TlsAcceptor::new(&tls)
+            .err()
+            .unwrap_or_else(|| panic!("{parts:?} expected"))
+            .to_string();
         assert!(parts.iter().all(|part| text.contains(part)), "{text:?} should hold {parts:?}");
     }
 }
@@ -553,7 +641,8 @@ fn auto_tls_generates_and_reuses_a_certificate() {
 /// As [`handshake`], for a server certificate without a common name.
 fn handshake_unnamed(acceptor: &Arc<TlsAcceptor>) -> bool {
     let (near, far) = pipe();
-    let connect = Connector::from(Arc::new(Client::default().config())).connect("localhost".try_into().unwrap(), near);
+    let connect = Connector::from(Arc::new(Client::default().config()))
+        .connect("localhost".try_into().unwrap(), near);
     let both = futures_lite::future::zip(acceptor.clone().accept(Stream::new(far), None), connect);
     let (server, client) = smol::block_on(both);
     server.is_ok() && client.is_ok()
@@ -578,11 +667,20 @@ fn configured_certificate_overrides_auto_tls() {
 
 /// Connects one peer from address `from` to another at `host`. Returns the acceptor's and the
 /// connector's error, each empty on success.
-fn peer_handshake(acceptor: &Arc<TlsAcceptor>, connector: &Arc<TlsConnector>, host: &str, from: &str) -> (String, String) {
+fn peer_handshake(
+    acceptor: &Arc<TlsAcceptor>,
+    connector: &Arc<TlsConnector>,
+    host: &str,
+    from: &str,
+) -> (String, String) {
     let (near, far) = pipe();
     smol::block_on(async {
         let server = async {
-            let mut stream = acceptor.clone().accept(Stream::new(far), Some(from.parse().unwrap())).await?.stream;
+            let mut stream = acceptor
+                .clone()
+                .accept(Stream::new(far), Some(from.parse().unwrap()))
+                .await?
+                .stream;
             stream.write_all(b"!").await?;
             stream.flush().await
         };
@@ -604,29 +702,51 @@ fn peers_verify_ca_and_host_name() {
     let strangers = Files::new();
     let acceptor = TlsAcceptor::for_peers(&files.mutual()).unwrap();
     let connector = TlsConnector::new(&files.mutual()).unwrap();
-    let handshake = |connector: &Arc<TlsConnector>, host: &str| peer_handshake(&acceptor, connector, host, "127.0.0.1");
+    let handshake = |connector: &Arc<TlsConnector>, host: &str| {
+        peer_handshake(&acceptor, connector, host, "127.0.0.1")
+    };
     assert_eq!(handshake(&connector, "localhost"), (String::new(), String::new()));
     assert!(handshake(&connector, "10.0.0.9").1.contains("subject alternative name"));
-    assert!(handshake(&connector, "10.0.0.9").1.contains("for 10.0.0.9 because it doesn't contain any IP SANs"));
-    assert!(handshake(&connector, "pi2").1.contains("x509: certificate is valid for localhost, not pi2"));
+    assert!(
+        handshake(&connector, "10.0.0.9")
+            .1
+            .contains("for 10.0.0.9 because it doesn't contain any IP SANs")
+    );
+    assert!(
+        handshake(&connector, "pi2")
+            .1
+            .contains("x509: certificate is valid for localhost, not pi2")
+    );
     assert!(handshake(&connector, "a b").1.contains("neither a host name"));
 
     let stranger = TlsConnector::new(&strangers.mutual()).unwrap();
-    assert!(handshake(&stranger, "localhost").1.contains("not signed by a CA in --peer-trusted-ca-file (/"));
+    assert!(
+        handshake(&stranger, "localhost")
+            .1
+            .contains("not signed by a CA in --peer-trusted-ca-file (/")
+    );
     // A peer that trusts the acceptor but is not trusted by it, then one without a certificate.
     let half = Tls { trusted_ca_file: files.mutual().trusted_ca_file, ..strangers.server() };
     let (server, client) = handshake(&TlsConnector::new(&half).unwrap(), "localhost");
-    assert!(server.contains("not signed by a CA") && client.contains("rejected this member's certificate"), "{server}, {client}");
+    assert!(
+        server.contains("not signed by a CA")
+            && client.contains("rejected this member's certificate"),
+        "{server}, {client}"
+    );
     let nameless = Tls { cert_file: None, key_file: None, ..files.mutual() };
     let (server, client) = handshake(&TlsConnector::new(&nameless).unwrap(), "localhost");
-    assert!(server.contains("presented no certificate") && client.contains("--peer-cert-file"), "{server}, {client}");
+    assert!(
+        server.contains("presented no certificate") && client.contains("--peer-cert-file"),
+        "{server}, {client}"
+    );
 }
 
 /// `openssl req -x509` issues such a certificate: a self-signed CA.
 #[test]
 fn peers_may_share_a_self_signed_certificate() {
     let files = Files::new();
-    let mut params = CertificateParams::new(vec!["localhost".to_owned(), "127.0.0.1".to_owned()]).unwrap();
+    let mut params =
+        CertificateParams::new(vec!["localhost".to_owned(), "127.0.0.1".to_owned()]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let key = KeyPair::generate().unwrap();
     let shared = Pair { cert: params.self_signed(&key).unwrap().pem(), key: key.serialize_pem() };
@@ -634,10 +754,22 @@ fn peers_may_share_a_self_signed_certificate() {
     files.write("ca.pem", &shared.cert);
     let acceptor = TlsAcceptor::for_peers(&files.mutual()).unwrap();
     let connector = TlsConnector::new(&files.mutual()).unwrap();
-    assert_eq!(peer_handshake(&acceptor, &connector, "localhost", "127.0.0.1"), (String::new(), String::new()));
-    assert!(peer_handshake(&acceptor, &connector, "10.0.0.9", "127.0.0.1").1.contains("subject alternative name"));
+    assert_eq!(
+        peer_handshake(&acceptor, &connector, "localhost", "127.0.0.1"),
+        (String::new(), String::new())
+    );
+    assert!(
+        peer_handshake(&acceptor, &connector, "10.0.0.9", "127.0.0.1")
+            .1
+            .contains("subject alternative name")
+    );
     let strangers = Files::new();
-    let (_, client) = peer_handshake(&acceptor, &TlsConnector::new(&strangers.mutual()).unwrap(), "localhost", "127.0.0.1");
+    let (_, client) = peer_handshake(
+        &acceptor,
+        &TlsConnector::new(&strangers.mutual()).unwrap(),
+        "localhost",
+        "127.0.0.1",
+    );
     assert!(client.contains("x509: certificate signed by unknown authority"), "{client}");
 
     params.not_after = date_time_ymd(2001, 1, 1);
@@ -645,7 +777,12 @@ fn peers_may_share_a_self_signed_certificate() {
     files.write("cert.pem", &old);
     files.write("ca.pem", &old);
     let expired = TlsConnector::new(&files.mutual()).unwrap();
-    let (_, client) = peer_handshake(&TlsAcceptor::for_peers(&files.mutual()).unwrap(), &expired, "localhost", "127.0.0.1");
+    let (_, client) = peer_handshake(
+        &TlsAcceptor::for_peers(&files.mutual()).unwrap(),
+        &expired,
+        "localhost",
+        "127.0.0.1",
+    );
     assert!(!client.is_empty(), "an expired certificate was accepted");
 }
 
@@ -655,7 +792,12 @@ fn connector_enforces_allowed_names() {
     let acceptor = TlsAcceptor::for_peers(&files.mutual()).unwrap();
     for (name, is_allowed) in [("server", true), ("other", false)] {
         let restricted = Tls { allowed_cns: vec![name.to_owned()], ..files.mutual() };
-        let (_, client) = peer_handshake(&acceptor, &TlsConnector::new(&restricted).unwrap(), "localhost", "127.0.0.1");
+        let (_, client) = peer_handshake(
+            &acceptor,
+            &TlsConnector::new(&restricted).unwrap(),
+            "localhost",
+            "127.0.0.1",
+        );
         assert_eq!(client.is_empty(), is_allowed, "{name}: {client}");
         assert!(is_allowed || client.contains("no allowed name"), "{client}");
     }
@@ -666,7 +808,9 @@ fn peer_address_must_match_its_certificate() {
     let files = Files::new();
     let connector = TlsConnector::new(&files.mutual()).unwrap();
     let acceptor = TlsAcceptor::for_peers(&files.mutual()).unwrap();
-    let lenient = TlsAcceptor::for_peers(&Tls { skip_client_san_verification: true, ..files.mutual() }).unwrap();
+    let lenient =
+        TlsAcceptor::for_peers(&Tls { skip_client_san_verification: true, ..files.mutual() })
+            .unwrap();
     for (names, from, is_allowed) in [
         (&["localhost", "10.0.0.1"][..], "10.0.0.1", true),
         (&["localhost", "10.0.0.1"], "10.0.0.2", false),
@@ -678,7 +822,11 @@ fn peer_address_must_match_its_certificate() {
         files.write_pair(&files.authority.sign("member", 5, names));
         let (server, _) = peer_handshake(&acceptor, &connector, "localhost", from);
         assert_eq!(server.is_empty(), is_allowed, "{names:?} {from}: {server}");
-        assert!(is_allowed || server.contains(from) && server.contains("--peer-skip-client-san-verification"), "{server}");
+        assert!(
+            is_allowed
+                || server.contains(from) && server.contains("--peer-skip-client-san-verification"),
+            "{server}"
+        );
         assert_eq!(peer_handshake(&lenient, &connector, "localhost", from).0, "");
     }
 }
@@ -686,9 +834,19 @@ fn peer_address_must_match_its_certificate() {
 #[test]
 fn auto_tls_peers_trust_any_certificate() {
     let dir = tempfile::tempdir().unwrap();
-    let auto = Tls { auto_tls: true, min_version: TlsVersion::Tls12, max_version: TlsVersion::Tls13, ..Tls::default() };
-    let tls = |name: &str| with_auto_certificate(&auto, &dir.path().join(name), &["127.0.0.1".into()]).unwrap();
+    let auto = Tls {
+        auto_tls: true,
+        min_version: TlsVersion::Tls12,
+        max_version: TlsVersion::Tls13,
+        ..Tls::default()
+    };
+    let tls = |name: &str| {
+        with_auto_certificate(&auto, &dir.path().join(name), &["127.0.0.1".into()]).unwrap()
+    };
     let acceptor = TlsAcceptor::for_peers(&tls("one")).unwrap();
     let connector = TlsConnector::new(&tls("two")).unwrap();
-    assert_eq!(peer_handshake(&acceptor, &connector, "10.0.0.7", "10.0.0.8"), (String::new(), String::new()));
+    assert_eq!(
+        peer_handshake(&acceptor, &connector, "10.0.0.7", "10.0.0.8"),
+        (String::new(), String::new())
+    );
 }

@@ -49,7 +49,12 @@ impl FinishedCalls {
     /// Total bytes still reserved.
     pub fn bytes(&self) -> usize {
         let reservations = self.lock();
-        reservations.new.iter().chain(reservations.old.iter().map(|(_, reservation)| reservation)).map(Reservation::bytes).sum()
+        reservations
+            .new
+            .iter()
+            .chain(reservations.old.iter().map(|(_, reservation)| reservation))
+            .map(Reservation::bytes)
+            .sum()
     }
 
     fn lock(&self) -> MutexGuard<'_, Reservations> {

@@ -38,7 +38,8 @@ pub struct CallResources {
     pub running: Arc<Budget>,
     /// Budget for unsent unary responses.
     pub replies: Arc<Budget>,
-    /// Budget for unsent stream responses. It is separate so that stalled streams block no unary call.
+    /// Budget for unsent stream responses. It is separate so that stalled streams block no unary
+    /// call.
     pub streamed: Arc<Budget>,
     /// Budget for memory that unary responses retain besides their chunks.
     pub lists: Arc<Budget>,
@@ -74,7 +75,13 @@ struct CallReport {
 impl CallReport {
     fn new(shared: &CallResources, method: MethodId) -> CallReport {
         let CallResources { services, timers, .. } = shared;
-        CallReport { services: services.clone(), timers: timers.clone(), method, since: None, code: Code::Canceled }
+        CallReport {
+            services: services.clone(),
+            timers: timers.clone(),
+            method,
+            since: None,
+            code: Code::Canceled,
+        }
     }
 
     fn start(&mut self) {

@@ -10,7 +10,11 @@ use crate::grpc::{Code, Status};
 use crate::rpc::stream::{CallError, ClientGone, Incoming, RequestStream, ResponseQueue};
 
 /// Runs a streaming call to its end or its `dismissal`, usually in a task of its own.
-pub async fn stream(shared: Arc<CallResources>, mut open_call: OpenCall, dismissal: Option<Arc<Dismissal>>) {
+pub async fn stream(
+    shared: Arc<CallResources>,
+    mut open_call: OpenCall,
+    dismissal: Option<Arc<Dismissal>>,
+) {
     let reservation = open_call.reservation.take();
     if run_stream(&shared, open_call, dismissal).await.is_ok() {
         shared.finished.push(reservation);
@@ -19,12 +23,21 @@ pub async fn stream(shared: Arc<CallResources>, mut open_call: OpenCall, dismiss
 
 /// Returns [`ClientGone`] if no trailers were sent. The connection task is not woken in that case,
 /// so it would never release a reservation in [`super::FinishedCalls`].
-async fn run_stream(shared: &CallResources, open_call: OpenCall, dismissal: Option<Arc<Dismissal>>) -> Result<(), ClientGone> {
+async fn run_stream(
+    shared: &CallResources,
+    open_call: OpenCall,
+    dismissal: Option<Arc<Dismissal>>,
+) -> Result<(), ClientGone> {
     let OpenCall { method, call, encoding, body, mut sender, .. } = open_call;
     let mut report = CallReport::new(shared, method);
     report.start();
     let timer = call.deadline.map(|at| shared.timers.sleep(at.saturating_sub(shared.timers.now())));
-    let incoming = Incoming::new(Reader::new(shared.message_limit, encoding), body, &shared.requests, Code::Internal);
+    let incoming = Incoming::new(
+        Reader::new(shared.message_limit, encoding),
+        body,
+        &shared.requests,
+        Code::Internal,
+    );
     let requests = RequestStream::new(incoming, shared.observer.clone(), method);
     let queue = Arc::new(ResponseQueue::new(&shared.streamed));
     let _abandon = AbandonOnDrop(&queue);

@@ -31,20 +31,29 @@ pub fn unary(shared: Arc<CallResources>, open_call: OpenCall) -> impl Future<Out
             Err(Status::deadline_exceeded().into())
         } else {
             let mut deadline = call.deadline.map(|at| shared.deadlines.wait_until(at, id));
-            // The request stays charged until the handler returns, because the handler keeps it alive.
-            let mut incoming = Incoming::new(Reader::new(shared.message_limit, encoding), body, &shared.requests, Code::Unknown);
+            // The request stays charged until the handler returns, because the handler keeps it
+            // alive.
+            let mut incoming = Incoming::new(
+                Reader::new(shared.message_limit, encoding),
+                body,
+                &shared.requests,
+                Code::Unknown,
+            );
             let mut work = pin!(async {
                 let message = incoming.next().await?.ok_or(Status::new(Code::Unknown, "EOF"))?;
                 let _running = wait_to_run(&shared).await;
                 report.start();
                 shared.services.received(method, message.len());
-                Ok::<UnaryResponse, CallError>(shared.services.clone().unary(method, call, message).await?)
+                Ok::<UnaryResponse, CallError>(
+                    shared.services.clone().unary(method, call, message).await?,
+                )
             });
             poll_fn(|cx| {
                 if let Poll::Ready(outcome) = work.as_mut().poll(cx) {
                     return Poll::Ready(outcome);
                 }
-                if deadline.as_mut().is_some_and(|deadline| Pin::new(deadline).poll(cx).is_ready()) {
+                if deadline.as_mut().is_some_and(|deadline| Pin::new(deadline).poll(cx).is_ready())
+                {
                     return Poll::Ready(Err(Status::deadline_exceeded().into()));
                 }
                 sender.poll_client_gone(cx).map(|()| Err(CallError::ClientGone))
@@ -94,7 +103,9 @@ async fn send_response(
         UnaryResponse::Pieces { total, reserve, pieces } => {
             shared.services.sent(method, u64::from(total));
             // Boxed, to keep the futures of all other calls small.
-            if let Err(why) = Box::pin(send_chunks(shared, total, reserve as usize, pieces, &mut sender)).await? {
+            if let Err(why) =
+                Box::pin(send_chunks(shared, total, reserve as usize, pieces, &mut sender)).await?
+            {
                 log::error!(bytes = total; "reset a stream with an incomplete response: {why}");
                 sender.reset();
                 return Err(ClientGone);
@@ -153,9 +164,14 @@ async fn send_chunks(
             None => return STALLED,
         }
         if at_end {
-            return Ok(if left == 0 { Ok(()) } else { Err("the response is shorter than its declared length") });
+            return Ok(if left == 0 {
+                Ok(())
+            } else {
+                Err("the response is shorter than its declared length")
+            });
         }
-        // The connection then writes this chunk, and the client reads it while the next one is produced. The first may be only a header.
+        // The connection then writes this chunk, and the client reads it while the next one is
+        // produced. The first may be only a header.
         if !is_first && left > 0 {
             yield_now().await;
         }
@@ -163,7 +179,10 @@ async fn send_chunks(
 }
 
 /// Runs `work` unless the client goes away first.
-async fn unless_client_gone<T>(sender: &mut Sender, work: impl Future<Output = T>) -> Result<T, ClientGone> {
+async fn unless_client_gone<T>(
+    sender: &mut Sender,
+    work: impl Future<Output = T>,
+) -> Result<T, ClientGone> {
     let mut work = pin!(work);
     poll_fn(|cx| match sender.poll_client_gone(cx) {
         Poll::Ready(()) => Poll::Ready(Err(ClientGone)),

@@ -1,7 +1,7 @@
 //! Serves an HTTP/1.1 connection with hyper, and then the protocol that it may be upgraded to.
 //!
-//! hyper ends the connection when the client closes it, which drops the request's handler. It misses
-//! that while it holds bytes beyond the current request, so [`HyperIo`] checks too.
+//! hyper ends the connection when the client closes it, which drops the request's handler. It
+//! misses that while it holds bytes beyond the current request, so [`HyperIo`] checks too.
 
 use std::convert::Infallible;
 use std::io;
@@ -31,7 +31,9 @@ use crate::metrics::Rejection;
 use crate::net::BoxFuture;
 use crate::net::stream::{Stream, poll_read_scratch};
 use crate::net::timers::Timers;
-use crate::rpc::service::{BUFFER_GROWTH, Chunks, ExchangeResources, Payload, RESPONSE_STALL_TIMEOUT, Upgrade};
+use crate::rpc::service::{
+    BUFFER_GROWTH, Chunks, ExchangeResources, Payload, RESPONSE_STALL_TIMEOUT, Upgrade,
+};
 
 /// How long a request's headers may take, which also limits the idle time between requests.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -44,7 +46,8 @@ const FREE_INPUT_BYTES: usize = 2 * MAX_READ_BYTES;
 
 /// How often a connection that hyper does not read is checked for a disconnect.
 const DISCONNECT_CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// How long a closing connection discards the rest of a request body that its endpoint has not read.
+/// How long a closing connection discards the rest of a request body that its endpoint has not
+/// read.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The progress of a connection's input.
@@ -71,16 +74,24 @@ pub async fn serve(stream: Stream, conn: Arc<ConnectionContext>, mut registratio
     let input = Arc::<Input>::default();
     let stream = Stream::new(GuardedStream::new(stream, conn.clone()));
     let io = HyperIo::new(stream, conn.timers.clone(), input.clone(), budgets.unread.charge(0));
-    let connection = Arc::new(Connection { resources: conn.resources(&budgets), conn, input, upgrade: Mutex::new(None) });
+    let connection = Arc::new(Connection {
+        resources: conn.resources(&budgets),
+        conn,
+        input,
+        upgrade: Mutex::new(None),
+    });
     if let Err(error) = serve_requests(io, &connection, &mut registration).await {
         log::debug!("remote-addr":% = connection.conn.peer.addr, error:% = error; "HTTP/1.1 connection failed");
         return;
     }
-    let Some((upgraded, serve)) = connection.upgrade.lock().expect("lock poisoned").take() else { return };
+    let Some((upgraded, serve)) = connection.upgrade.lock().expect("lock poisoned").take() else {
+        return;
+    };
     let serve_upgraded = async {
         // This fails if the connection closed before the response was written.
         let Ok(upgraded) = upgraded.await else { return };
-        let parts = upgraded.downcast::<HyperIo>().expect("hyper returns the stream that it was given");
+        let parts =
+            upgraded.downcast::<HyperIo>().expect("hyper returns the stream that it was given");
         // The inner stream may still hold bytes that protocol detection pushed back.
         let mut stream = Stream::new(parts.io.stream);
         stream.unread(parts.read_buf);
@@ -89,14 +100,21 @@ pub async fn serve(stream: Stream, conn: Arc<ConnectionContext>, mut registratio
     future::or(serve_upgraded, registration.reached(Phase::Close)).await;
 }
 
-async fn serve_requests(io: HyperIo, connection: &Arc<Connection>, registration: &mut Registration) -> hyper::Result<()> {
+async fn serve_requests(
+    io: HyperIo,
+    connection: &Arc<Connection>,
+    registration: &mut Registration,
+) -> hyper::Result<()> {
     let service = service_fn(|request| {
         let connection = connection.clone();
         async move { Ok::<_, Infallible>(connection.respond(request).await) }
     });
     let timers = &connection.conn.timers;
     let mut settings = http1::Builder::new();
-    settings.timer(HyperTimer(timers.clone())).header_read_timeout(HEADER_TIMEOUT).max_buf_size(MAX_BUFFER_BYTES);
+    settings
+        .timer(HyperTimer(timers.clone()))
+        .header_read_timeout(HEADER_TIMEOUT)
+        .max_buf_size(MAX_BUFFER_BYTES);
     let mut served = pin!(settings.serve_connection(io, service).with_upgrades());
     let mut draining = false;
     std::future::poll_fn(|cx| {
@@ -122,8 +140,14 @@ impl Connection {
         let mut response = match &self.conn.offer.endpoints {
             Some(endpoints) => {
                 let head = Request::from_parts(parts, ());
-                endpoints::respond(&self.conn, &self.resources, endpoints.clone(), head, chunks_of(body, self.input.clone()))
-                    .await
+                endpoints::respond(
+                    &self.conn,
+                    &self.resources,
+                    endpoints.clone(),
+                    head,
+                    chunks_of(body, self.input.clone()),
+                )
+                .await
             }
             None => {
                 let text = "this address serves gRPC only, over HTTP/2: use one of --listen-client-http-urls\n";
@@ -137,7 +161,8 @@ impl Connection {
             Payload::Chunked(chunks) => HyperBody::Chunks(chunks, self.resources.replies.clone()),
             Payload::Streamed(chunks) => HyperBody::Chunks(chunks, self.resources.streamed.clone()),
             Payload::Upgrade(serve) => {
-                *self.upgrade.lock().expect("lock poisoned") = on_upgrade.map(|on_upgrade| (on_upgrade, serve));
+                *self.upgrade.lock().expect("lock poisoned") =
+                    on_upgrade.map(|on_upgrade| (on_upgrade, serve));
                 HyperBody::Whole(Bytes::new())
             }
         })
@@ -152,13 +177,16 @@ fn date() -> HeaderValue {
     let month = now.month();
     let year = now.year();
     let (hour, minute, second) = now.to_hms();
-    let text = format!("{weekday:.3}, {day:02} {month:.3} {year} {hour:02}:{minute:02}:{second:02} GMT");
+    let text =
+        format!("{weekday:.3}, {day:02} {month:.3} {year} {hour:02}:{minute:02}:{second:02} GMT");
     HeaderValue::try_from(text).expect("a date is ASCII")
 }
 
 fn chunks_of(mut body: Incoming, input: Arc<Input>) -> Chunks {
     // Trailers are ignored.
-    let data = |frame: hyper::Result<Frame<Bytes>>| Ok(frame.map_err(io::Error::other)?.into_data().unwrap_or_default());
+    let data = |frame: hyper::Result<Frame<Bytes>>| {
+        Ok(frame.map_err(io::Error::other)?.into_data().unwrap_or_default())
+    };
     let frames = stream::poll_fn(move |cx| {
         let frame = ready!(Pin::new(&mut body).poll_frame(cx));
         input.unparsed.store(0, Ordering::Relaxed);
@@ -194,11 +222,16 @@ impl http_body::Body for HyperBody {
     type Data = Bytes;
     type Error = io::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         match &mut *self {
             HyperBody::Whole(bytes) if bytes.is_empty() => Poll::Ready(None),
             HyperBody::Whole(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
-            HyperBody::Chunks(chunks, budget) => chunks.poll_next_unpin(cx).map_ok(|chunk| Frame::data(charged(chunk, budget))),
+            HyperBody::Chunks(chunks, budget) => {
+                chunks.poll_next_unpin(cx).map_ok(|chunk| Frame::data(charged(chunk, budget)))
+            }
         }
     }
 
@@ -232,14 +265,32 @@ struct HyperIo {
 }
 
 impl HyperIo {
-    fn new(stream: Stream, timers: Arc<dyn Timers>, input: Arc<Input>, buffer: Reservation) -> HyperIo {
+    fn new(
+        stream: Stream,
+        timers: Arc<dyn Timers>,
+        input: Arc<Input>,
+        buffer: Reservation,
+    ) -> HyperIo {
         let next_check = timers.sleep(DISCONNECT_CHECK_INTERVAL);
-        HyperIo { stream, next_check, timers, stall: None, was_read: false, linger: None, input, buffer }
+        HyperIo {
+            stream,
+            next_check,
+            timers,
+            stall: None,
+            was_read: false,
+            linger: None,
+            input,
+            buffer,
+        }
     }
 
     /// Charges the buffers for `unparsed` bytes of input, unless they are already that large.
     fn charge_input(&mut self, unparsed: usize) -> io::Result<()> {
-        let more = if unparsed > FREE_INPUT_BYTES { (BUFFER_GROWTH * unparsed).saturating_sub(self.buffer.bytes()) } else { 0 };
+        let more = if unparsed > FREE_INPUT_BYTES {
+            (BUFFER_GROWTH * unparsed).saturating_sub(self.buffer.bytes())
+        } else {
+            0
+        };
         if more == 0 || self.buffer.grow(more) {
             return Ok(());
         }
@@ -247,7 +298,8 @@ impl HyperIo {
         Err(io::Error::other("unparsed input exceeds the memory budget"))
     }
 
-    /// Fails if hyper has stopped reading and the client has gone. An idle watch would otherwise never end.
+    /// Fails if hyper has stopped reading and the client has gone. An idle watch would otherwise
+    /// never end.
     fn check_connected(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         while self.next_check.as_mut().poll(cx).is_ready() {
             self.next_check = self.timers.sleep(DISCONNECT_CHECK_INTERVAL);
@@ -261,7 +313,9 @@ impl HyperIo {
     /// Looks for the end of the stream, and pushes back the bytes before it.
     fn read_ahead(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         let mut ahead = Vec::new();
-        while let Poll::Ready(read) = poll_read_scratch(&mut self.stream, cx, MAX_BUFFER_BYTES, |bytes| ahead.extend(bytes)) {
+        while let Poll::Ready(read) =
+            poll_read_scratch(&mut self.stream, cx, MAX_BUFFER_BYTES, |bytes| ahead.extend(bytes))
+        {
             if read? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
@@ -274,11 +328,16 @@ impl HyperIo {
         Ok(())
     }
 
-    /// Discards input until the client closes its side (RFC 9112 §9.6). Data for a closed socket causes a reset, which fails
-    /// the client's write before it has read the response.
+    /// Discards input until the client closes its side (RFC 9112 §9.6). Data for a closed socket
+    /// causes a reset, which fails the client's write before it has read the response.
     fn poll_linger(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if !self.input.has_unread_body.load(Ordering::Relaxed)
-            || self.linger.get_or_insert_with(|| self.timers.sleep(LINGER_TIMEOUT)).as_mut().poll(cx).is_ready()
+            || self
+                .linger
+                .get_or_insert_with(|| self.timers.sleep(LINGER_TIMEOUT))
+                .as_mut()
+                .poll(cx)
+                .is_ready()
         {
             return Poll::Ready(());
         }
@@ -292,22 +351,36 @@ impl HyperIo {
         }
     }
 
-    fn unless_stalled(&mut self, written: Poll<io::Result<usize>>, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    fn unless_stalled(
+        &mut self,
+        written: Poll<io::Result<usize>>,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<usize>> {
         if written.is_ready() {
             self.stall = None;
             return written;
         }
-        ready!(self.stall.get_or_insert_with(|| self.timers.sleep(RESPONSE_STALL_TIMEOUT)).as_mut().poll(cx));
+        ready!(
+            self.stall
+                .get_or_insert_with(|| self.timers.sleep(RESPONSE_STALL_TIMEOUT))
+                .as_mut()
+                .poll(cx)
+        );
         self.stall = None;
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client stopped reading")))
     }
 }
 
 impl Read for HyperIo {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, mut buffer: ReadBufCursor<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        mut buffer: ReadBufCursor<'_>,
+    ) -> Poll<io::Result<()>> {
         self.was_read = true;
         let most = buffer.remaining().min(MAX_READ_BYTES);
-        let count = ready!(poll_read_scratch(&mut self.stream, cx, most, |bytes| buffer.put_slice(bytes)))?;
+        let count =
+            ready!(poll_read_scratch(&mut self.stream, cx, most, |bytes| buffer.put_slice(bytes)))?;
         // hyper's buffer never holds more, even if it has skipped input without delivering any.
         let unparsed = (self.input.unparsed.load(Ordering::Relaxed) + count).min(MAX_BUFFER_BYTES);
         self.input.unparsed.store(unparsed, Ordering::Relaxed);
@@ -316,7 +389,11 @@ impl Read for HyperIo {
 }
 
 impl Write for HyperIo {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
         self.unless_stalled(written, cx)
     }

@@ -56,7 +56,13 @@ const FIELD_OVERHEAD: usize = 96;
 /// Serves a connection, whose preface is still unread, until it closes.
 pub async fn serve(stream: Stream, conn: Arc<ConnectionContext>, registration: Registration) {
     let mut connection = Connection::new(stream, conn.clone(), registration, run_job);
-    match with_timeout(&*conn.timers, PREFACE_TIMEOUT, poll_fn(|cx| connection.poll_established(cx))).await {
+    match with_timeout(
+        &*conn.timers,
+        PREFACE_TIMEOUT,
+        poll_fn(|cx| connection.poll_established(cx)),
+    )
+    .await
+    {
         Some(Ok(())) => {
             poll_fn(|cx| connection.poll_turn(cx)).await;
             if connection.is_over {
@@ -64,7 +70,9 @@ pub async fn serve(stream: Stream, conn: Arc<ConnectionContext>, registration: R
             }
         }
         Some(Err(Closed)) => {}
-        None => log::debug!("remote-addr":% = conn.peer.addr; "closing a connection: no HTTP/2 preface in {PREFACE_TIMEOUT:?}"),
+        None => {
+            log::debug!("remote-addr":% = conn.peer.addr; "closing a connection: no HTTP/2 preface in {PREFACE_TIMEOUT:?}")
+        }
     }
 }
 
@@ -85,10 +93,15 @@ enum Job {
 }
 
 /// Other futures than the far more numerous unary ones are boxed, because they are larger.
-fn run_job(conn: &Arc<ConnectionContext>, job: Job) -> Either<impl Future<Output = ()> + use<>, BoxFuture<()>> {
+fn run_job(
+    conn: &Arc<ConnectionContext>,
+    job: Job,
+) -> Either<impl Future<Output = ()> + use<>, BoxFuture<()>> {
     match job {
         Job::Unary(shared, open_call) => Either::Left(call::unary(shared, open_call)),
-        Job::Stream(shared, open_call, dismissal) => Either::Right(Box::pin(call::stream(shared, open_call, Some(dismissal)))),
+        Job::Stream(shared, open_call, dismissal) => {
+            Either::Right(Box::pin(call::stream(shared, open_call, Some(dismissal))))
+        }
         Job::Http(endpoints, request, resources, reservation, finished) => {
             let conn = conn.clone();
             Either::Right(Box::pin(async move {
@@ -122,7 +135,8 @@ struct Connection<A, F> {
     calls: u64,
     dismissal: Arc<Dismissal>,
     draining: bool,
-    /// The connection has been open while the server was not suspended, so a load balancer may have chosen it.
+    /// The connection has been open while the server was not suspended, so a load balancer may have
+    /// chosen it.
     was_offered: bool,
     has_had_request: bool,
     /// The connection has shut down cleanly, with all output written.
@@ -133,7 +147,12 @@ struct Connection<A, F> {
 struct Closed;
 
 impl<A: Fn(&Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connection<A, F> {
-    fn new(stream: Stream, conn: Arc<ConnectionContext>, registration: Registration, run_job: A) -> Self {
+    fn new(
+        stream: Stream,
+        conn: Arc<ConnectionContext>,
+        registration: Registration,
+        run_job: A,
+    ) -> Self {
         let deadlines = DeadlineQueue::new(conn.timers.clone());
         let budget = conn.memory.of_connection();
         let finished = Arc::<FinishedCalls>::default();
@@ -242,7 +261,9 @@ impl<A: Fn(&Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connectio
         if self.was_offered || self.has_had_request || self.draining {
             self.write(cx)?;
         }
-        let stalled = self.stall.poll(cx, &mut |is_full| self.streams.probe_stall(is_full, MIN_PROGRESS_BYTES));
+        let stalled = self
+            .stall
+            .poll(cx, &mut |is_full| self.streams.probe_stall(is_full, MIN_PROGRESS_BYTES));
         if stalled.is_ready() { Err(Closed) } else { Ok(()) }
     }
 
@@ -295,7 +316,12 @@ impl<A: Fn(&Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connectio
             })
             .await;
         };
-        with_timeout(&*conn.timers, LINGER_TIMEOUT, or(drain_socket, registration.reached(Phase::Close))).await;
+        with_timeout(
+            &*conn.timers,
+            LINGER_TIMEOUT,
+            or(drain_socket, registration.reached(Phase::Close)),
+        )
+        .await;
     }
 
     fn drain(&mut self) {
@@ -314,7 +340,10 @@ impl<A: Fn(&Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connectio
                 Poll::Pending => return Ok(()),
             }
             let mut received = Ok(());
-            let count = match self.socket.poll_read(cx, |bytes| received = self.streams.receive(bytes)) {
+            let count = match self
+                .socket
+                .poll_read(cx, |bytes| received = self.streams.receive(bytes))
+            {
                 Poll::Ready(Ok(count)) => count,
                 Poll::Ready(Err(error)) => {
                     log::debug!("remote-addr":% = self.conn.peer.addr, error:% = error; "HTTP/2 connection failed");
@@ -346,7 +375,12 @@ impl<A: Fn(&Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connectio
         finished
     }
 
-    fn start_request(&mut self, head: Arc<RequestHeaders>, body: RequestBody, writer: ResponseWriter) {
+    fn start_request(
+        &mut self,
+        head: Arc<RequestHeaders>,
+        body: RequestBody,
+        writer: ResponseWriter,
+    ) {
         self.has_had_request = true;
         let content_type = head.get("content-type").unwrap_or_default();
         let is_grpc = is_grpc(content_type);
@@ -363,17 +397,28 @@ impl<A: Fn(&Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connectio
                 self.start_call(shared.clone(), &head, body, sender, reservation);
             }
             (_, None) if is_grpc => {
-                let text = "this address serves HTTP only, no gRPC: use one of --listen-client-urls";
+                let text =
+                    "this address serves HTTP only, no gRPC: use one of --listen-client-urls";
                 self.finished.push(reservation);
-                Sender::new(writer, content_type).reject(200, &Status::new(Code::Unimplemented, text));
+                Sender::new(writer, content_type)
+                    .reject(200, &Status::new(Code::Unimplemented, text));
             }
             (Some(endpoints), _) => {
                 let request = HttpRequest { head, body, writer };
-                let job = Job::Http(endpoints.clone(), request, self.resources.clone(), reservation, self.finished.clone());
+                let job = Job::Http(
+                    endpoints.clone(),
+                    request,
+                    self.resources.clone(),
+                    reservation,
+                    self.finished.clone(),
+                );
                 self.jobs.push((self.run_job)(&self.conn, job));
             }
             (None, _) => {
-                let text = format!("invalid gRPC request content-type {:?}", String::from_utf8_lossy(content_type));
+                let text = format!(
+                    "invalid gRPC request content-type {:?}",
+                    String::from_utf8_lossy(content_type)
+                );
                 let status = Status::new(Code::InvalidArgument, text);
                 self.finished.push(reservation);
                 Sender::new(writer, content_type).reject(415, &status);
@@ -410,10 +455,17 @@ impl<A: Fn(&Arc<ConnectionContext>, Job) -> F, F: Future<Output = ()>> Connectio
         let open_call = |method| OpenCall { id, method, call, encoding, body, sender, reservation };
         let job = match route {
             Route::Unary(method) => Job::Unary(shared, open_call(method)),
-            Route::LightStream(method) => Job::Stream(shared, open_call(method), self.dismissal.clone()),
+            Route::LightStream(method) => {
+                Job::Stream(shared, open_call(method), self.dismissal.clone())
+            }
             Route::ServerStream(method) | Route::BidiStream(method) => {
-                let dismissal = matches!(route, Route::BidiStream(_)).then(|| self.dismissal.clone());
-                return self.conn.executor.spawn(call::stream(shared, open_call(method), dismissal)).detach();
+                let dismissal =
+                    matches!(route, Route::BidiStream(_)).then(|| self.dismissal.clone());
+                return self
+                    .conn
+                    .executor
+                    .spawn(call::stream(shared, open_call(method), dismissal))
+                    .detach();
             }
             Route::UnknownMethod | Route::UnknownService => unreachable!("rejected by `open`"),
         };
@@ -437,10 +489,15 @@ struct Opened {
 
 /// Validates a gRPC request's headers, in grpc-go's order and with its errors. The error includes
 /// the HTTP status.
-fn open(conn: &ConnectionContext, shared: &CallResources, head: &Arc<RequestHeaders>) -> Result<Opened, (u16, Status)> {
+fn open(
+    conn: &ConnectionContext,
+    shared: &CallResources,
+    head: &Arc<RequestHeaders>,
+) -> Result<Opened, (u16, Status)> {
     let timeout = head.get("grpc-timeout").map(|value| parse_timeout(&text(value)));
-    let timeout =
-        timeout.transpose().map_err(|why| (400, Status::new(Code::Internal, format!("malformed grpc-timeout: {why}"))))?;
+    let timeout = timeout.transpose().map_err(|why| {
+        (400, Status::new(Code::Internal, format!("malformed grpc-timeout: {why}")))
+    })?;
     if head.method != "POST" {
         let method = String::from_utf8_lossy(&head.method);
         let text = format!("Received a HEADERS frame with :method {method:?} which should be POST");
@@ -451,19 +508,27 @@ fn open(conn: &ConnectionContext, shared: &CallResources, head: &Arc<RequestHead
         return Err(rejected(Status::deadline_exceeded()));
     }
     let path = text(&head.path);
-    let Some((service, method)) = path.strip_prefix('/').and_then(|path| path.rsplit_once('/')) else {
-        return Err(rejected(Status::new(Code::Unimplemented, format!("malformed method name: {path:?}"))));
+    let Some((service, method)) = path.strip_prefix('/').and_then(|path| path.rsplit_once('/'))
+    else {
+        return Err(rejected(Status::new(
+            Code::Unimplemented,
+            format!("malformed method name: {path:?}"),
+        )));
     };
     let route = shared.services.find(service, method);
     match route {
         Route::UnknownService => {
-            return Err(rejected(Status::new(Code::Unimplemented, format!("unknown service {service}"))));
+            return Err(rejected(Status::new(
+                Code::Unimplemented,
+                format!("unknown service {service}"),
+            )));
         }
         Route::UnknownMethod => {
             let text = format!("unknown method {method} for service {service}");
             return Err(rejected(Status::new(Code::Unimplemented, text)));
         }
-        Route::Unary(_) | Route::ServerStream(_) | Route::BidiStream(_) | Route::LightStream(_) => {}
+        Route::Unary(_) | Route::ServerStream(_) | Route::BidiStream(_) | Route::LightStream(_) => {
+        }
     }
     let encoding = Encoding::parse(head.get("grpc-encoding")).map_err(rejected)?;
     let deadline = timeout.map(|timeout| conn.timers.now().saturating_add(timeout));
@@ -489,5 +554,7 @@ fn header_bytes(head: &RequestHeaders) -> usize {
 
 /// Whether a content type is gRPC's: `application/grpc`, alone or with a subtype after `+` or `;`.
 fn is_grpc(content_type: &[u8]) -> bool {
-    content_type.strip_prefix(b"application/grpc").is_some_and(|rest| matches!(rest, [] | [b'+' | b';', ..]))
+    content_type
+        .strip_prefix(b"application/grpc")
+        .is_some_and(|rest| matches!(rest, [] | [b'+' | b';', ..]))
 }

@@ -22,7 +22,8 @@ use crate::rpc::stream::{ClientGone, RequestBody, ResponseWriter, Segment, heade
 
 /// The largest flow-control window of a request body, in bytes.
 const MAX_BODY_WINDOW: usize = 256 * 1024;
-/// How long a complete response waits for the rest of a request body that its endpoint has not read.
+/// How long a complete response waits for the rest of a request body that its endpoint has not
+/// read.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A request other than gRPC, with both halves of its stream.
@@ -45,19 +46,26 @@ pub async fn serve(
             if endpoints.may_idle(&request) {
                 body.allow_idle();
             }
-            unless_client_gone(endpoints::respond(conn, resources, endpoints, request, chunks_of(body.share())), &mut writer)
-                .await?
+            unless_client_gone(
+                endpoints::respond(conn, resources, endpoints, request, chunks_of(body.share())),
+                &mut writer,
+            )
+            .await?
         }
         None => plain_text(StatusCode::BAD_REQUEST, "malformed HTTP request\n").map(Payload::from),
     };
     let (parts, payload) = response.into_parts();
-    // A response before the end of the request is followed by RST_STREAM, at which curl 7.88 drops the response. A body without
-    // a length may be a stream that never ends.
+    // A response before the end of the request is followed by RST_STREAM, at which curl 7.88 drops
+    // the response. A body without a length may be a stream that never ends.
     if head.content_length.is_some() && matches!(payload, Payload::Whole(_)) {
         with_timeout(&*conn.timers, DISCARD_TIMEOUT, discard(&mut body)).await;
     }
-    let is_empty = head.method == "HEAD" || matches!(&payload, Payload::Whole(bytes) if bytes.is_empty());
-    let fields = parts.headers.iter().map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes(), false));
+    let is_empty =
+        head.method == "HEAD" || matches!(&payload, Payload::Whole(bytes) if bytes.is_empty());
+    let fields = parts
+        .headers
+        .iter()
+        .map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes(), false));
     writer.head(parts.status.as_u16(), fields, is_empty);
     if is_empty {
         return Ok(());
@@ -74,7 +82,8 @@ pub async fn serve(
     }
 }
 
-/// Converts request headers to the form that [`Endpoints`] takes. Returns `None` if they are malformed.
+/// Converts request headers to the form that [`Endpoints`] takes. Returns `None` if they are
+/// malformed.
 fn as_http(head: &RequestHeaders) -> Option<Request<()>> {
     let mut uri = Uri::builder().path_and_query(&*head.path);
     if let Some(authority) = &head.authority {
@@ -107,13 +116,17 @@ fn chunks_of(mut body: RequestBody) -> Chunks {
     chunks.boxed()
 }
 
-/// Reads the rest of a body and drops it. The window does not grow, so this holds no more memory than an idle request.
+/// Reads the rest of a body and drops it. The window does not grow, so this holds no more memory
+/// than an idle request.
 async fn discard(body: &mut RequestBody) {
     while let Some(Ok(_)) = poll_fn(|cx| body.poll(STREAM_WINDOW, cx)).await {}
 }
 
 /// Runs `work` unless the client goes away first.
-async fn unless_client_gone<T>(work: impl Future<Output = T>, writer: &mut ResponseWriter) -> Result<T, ClientGone> {
+async fn unless_client_gone<T>(
+    work: impl Future<Output = T>,
+    writer: &mut ResponseWriter,
+) -> Result<T, ClientGone> {
     let mut work = pin!(work);
     poll_fn(|cx| match work.as_mut().poll(cx) {
         Poll::Ready(done) => Poll::Ready(Ok(done)),
@@ -122,7 +135,8 @@ async fn unless_client_gone<T>(work: impl Future<Output = T>, writer: &mut Respo
     .await
 }
 
-/// Sends a body as flow control allows. Resets the stream if the body fails or the client stops reading.
+/// Sends a body as flow control allows. Resets the stream if the body fails or the client stops
+/// reading.
 async fn send_chunks(
     conn: &ConnectionContext,
     mut writer: ResponseWriter,
@@ -131,7 +145,14 @@ async fn send_chunks(
 ) -> Result<(), ClientGone> {
     while let Some(chunk) = unless_client_gone(chunks.next(), &mut writer).await? {
         let sent = match chunk {
-            Ok(chunk) => with_timeout(&*conn.timers, RESPONSE_STALL_TIMEOUT, send(&mut writer, chunk, budget)).await,
+            Ok(chunk) => {
+                with_timeout(
+                    &*conn.timers,
+                    RESPONSE_STALL_TIMEOUT,
+                    send(&mut writer, chunk, budget),
+                )
+                .await
+            }
             Err(_) => None,
         };
         let Some(sent) = sent else {
@@ -144,7 +165,11 @@ async fn send_chunks(
     Ok(())
 }
 
-async fn send(writer: &mut ResponseWriter, bytes: Bytes, budget: &Arc<Budget>) -> Result<(), ClientGone> {
+async fn send(
+    writer: &mut ResponseWriter,
+    bytes: Bytes,
+    budget: &Arc<Budget>,
+) -> Result<(), ClientGone> {
     let mut segment = Segment::plain(bytes).charged_to(budget);
     poll_fn(|cx| writer.poll_send(&mut segment, cx)).await
 }

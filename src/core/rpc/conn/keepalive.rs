@@ -46,7 +46,11 @@ impl Keepalive {
             if silent {
                 ping();
             }
-            self.timer = Some(self.timers.sleep(if self.ping_pending { self.timeout } else { self.interval }));
+            self.timer = Some(self.timers.sleep(if self.ping_pending {
+                self.timeout
+            } else {
+                self.interval
+            }));
         }
     }
 }
@@ -99,7 +103,8 @@ impl PingPolicy {
         if last.is_some_and(|last| last.saturating_add(pause) > now) {
             self.strikes += 1;
         } else {
-            // grpc-go keeps its strikes, so that three early PINGs close a quiet connection however far apart.
+            // grpc-go keeps its strikes, so that three early PINGs close a quiet connection however
+            // far apart.
             self.strikes = self.strikes.saturating_sub(1);
         }
     }
@@ -124,13 +129,17 @@ mod tests {
         let mut policy = policy();
         let allowed: Vec<bool> = (0..4).map(|at| policy.record(PING, true, secs(at))).collect();
         assert_eq!(allowed, [true, true, true, false]);
-        assert!(!self::policy().record(Activity { pings: 4, has_replied: false }, true, secs(0)), "at once");
+        assert!(
+            !self::policy().record(Activity { pings: 4, has_replied: false }, true, secs(0)),
+            "at once"
+        );
     }
 
     #[test]
     fn occasional_early_pings_do_not_add_up() {
         let mut policy = policy();
-        assert!((0..100).all(|n| policy.record(PING, true, secs(60 * n)) && policy.record(PING, true, secs(60 * n + 1))));
+        assert!((0..100).all(|n| policy.record(PING, true, secs(60 * n))
+            && policy.record(PING, true, secs(60 * n + 1))));
     }
 
     #[test]
@@ -149,8 +158,15 @@ mod tests {
     #[test]
     fn ping_after_a_response_is_free() {
         let mut policy = policy();
-        assert!((0..100).all(|_| policy.record(Activity { pings: 1, has_replied: true }, true, secs(0))));
-        assert!(policy.record(Activity { pings: 3, has_replied: false }, true, secs(0)), "one is free, two are tolerated");
+        assert!((0..100).all(|_| policy.record(
+            Activity { pings: 1, has_replied: true },
+            true,
+            secs(0)
+        )));
+        assert!(
+            policy.record(Activity { pings: 3, has_replied: false }, true, secs(0)),
+            "one is free, two are tolerated"
+        );
         assert!(!policy.record(PING, true, secs(0)));
     }
 

@@ -74,9 +74,10 @@ impl Security {
         match (url.tls, tls) {
             (false, _) => Ok(Security::Plain),
             (true, Some(acceptor)) => Ok(Security::Tls(acceptor.clone())),
-            (true, None) => {
-                Err(Fault::new(format!("cannot listen on {}: TLS needs a certificate, and none is configured", url.url)))
-            }
+            (true, None) => Err(Fault::new(format!(
+                "cannot listen on {}: TLS needs a certificate, and none is configured",
+                url.url
+            ))),
         }
     }
 
@@ -108,9 +109,13 @@ struct Endpoint {
 }
 
 impl Endpoint {
-    /// Logs a rejected connection with etcd's message, and counts that of a local client for the status.
+    /// Logs a rejected connection with etcd's message, and counts that of a local client for the
+    /// status.
     fn log_rejection(&self, addr: &PeerAddr, error: &io::Error) {
-        let why = self.security.acceptor().map_or_else(|| error.to_string(), |acceptor| acceptor.explain(error));
+        let why = self
+            .security
+            .acceptor()
+            .map_or_else(|| error.to_string(), |acceptor| acceptor.explain(error));
         log::warn!("remote-addr":% = addr, url:% = self.url, error:% = why; "rejected connection on {} endpoint", self.kind);
         if self.kind == "client" && addr.ip().is_none_or(is_local) {
             LOCAL_CLIENTS.on_rejected(why, Instant::now());
@@ -136,11 +141,15 @@ impl Accepted {
         match self {
             Accepted::Tcp(socket) => Ok(match adopt(socket.into())? {
                 Ok(adopted) => Stream::new(adopted),
-                Err(socket) => Stream::new(async_net::TcpStream::try_from(TcpStream::from(socket))?),
+                Err(socket) => {
+                    Stream::new(async_net::TcpStream::try_from(TcpStream::from(socket))?)
+                }
             }),
             Accepted::Unix(socket) => Ok(match adopt(socket.into())? {
                 Ok(adopted) => Stream::new(adopted),
-                Err(socket) => Stream::new(async_net::unix::UnixStream::try_from(UnixStream::from(socket))?),
+                Err(socket) => {
+                    Stream::new(async_net::unix::UnixStream::try_from(UnixStream::from(socket))?)
+                }
             }),
         }
     }
@@ -166,11 +175,17 @@ impl Incoming {
 
 impl Listener {
     /// Binds all `urls`. URLs with the same address share a socket, as in etcd.
-    pub fn bind_all(urls: &[ListenUrl], tls: Option<&Arc<TlsAcceptor>>, reuse_port: bool) -> Result<Vec<Listener>, Fault> {
+    pub fn bind_all(
+        urls: &[ListenUrl],
+        tls: Option<&Arc<TlsAcceptor>>,
+        reuse_port: bool,
+    ) -> Result<Vec<Listener>, Fault> {
         let mut listeners: Vec<Listener> = Vec::new();
         for url in urls {
             match listeners.iter_mut().find(|listener| listener.addr == url.addr) {
-                Some(listener) => listener.security = listener.security.clone().and(Security::of(url, tls)?),
+                Some(listener) => {
+                    listener.security = listener.security.clone().and(Security::of(url, tls)?)
+                }
                 None => listeners.push(Listener::bind(url, tls, reuse_port)?),
             }
             log::info!("listening on {}", url.url);
@@ -179,14 +194,27 @@ impl Listener {
     }
 
     /// Binds `url`, with `tls` if its scheme needs it.
-    pub fn bind(url: &ListenUrl, tls: Option<&Arc<TlsAcceptor>>, reuse_port: bool) -> Result<Listener, Fault> {
+    pub fn bind(
+        url: &ListenUrl,
+        tls: Option<&Arc<TlsAcceptor>>,
+        reuse_port: bool,
+    ) -> Result<Listener, Fault> {
         let security = Security::of(url, tls)?;
         let socket = match &url.addr {
             ListenAddr::Tcp(addr) => bind_tcp(*addr, reuse_port).map(Socket::Tcp),
-            ListenAddr::Unix(path) => bind_unix(path).map(|(listener, file)| Socket::Unix(listener, file)),
+            ListenAddr::Unix(path) => {
+                bind_unix(path).map(|(listener, file)| Socket::Unix(listener, file))
+            }
         };
-        let socket = socket.map_err(|error| Fault::os(format!("cannot listen on {}: {error}", url.url), &error))?;
-        Ok(Listener { url: url.url.clone(), addr: url.addr.clone(), socket, security, is_for_metrics: false })
+        let socket = socket
+            .map_err(|error| Fault::os(format!("cannot listen on {}: {error}", url.url), &error))?;
+        Ok(Listener {
+            url: url.url.clone(),
+            addr: url.addr.clone(),
+            socket,
+            security,
+            is_for_metrics: false,
+        })
     }
 
     /// Sets whether the log calls this listener the metrics endpoint.
@@ -221,7 +249,9 @@ impl Listener {
         // The following `accept` reports any error.
         let _ = match &self.socket {
             Socket::Tcp(listener) => Arc::<Async<_>>::from(listener.clone()).readable_owned().await,
-            Socket::Unix(listener, _) => Arc::<Async<_>>::from(listener.clone()).readable_owned().await,
+            Socket::Unix(listener, _) => {
+                Arc::<Async<_>>::from(listener.clone()).readable_owned().await
+            }
         };
     }
 
@@ -265,7 +295,9 @@ impl ConnectionServer {
         loop {
             let permit = self.permit(listener.wait_for_pending()).await;
             match listener.next().await {
-                Ok((socket, addr)) => return Incoming { socket, addr, endpoint: listener.endpoint(), permit },
+                Ok((socket, addr)) => {
+                    return Incoming { socket, addr, endpoint: listener.endpoint(), permit };
+                }
                 // The client disconnected while it was in the backlog.
                 Err(error) if is_transient(&error) => {}
                 Err(error) => {
@@ -286,7 +318,9 @@ impl ConnectionServer {
         let serve = {
             let executor = executor.clone();
             async move {
-                server.serve_accepted(executor, socket, addr, &endpoint, services, registration).await;
+                server
+                    .serve_accepted(executor, socket, addr, &endpoint, services, registration)
+                    .await;
                 drop(permit);
             }
         };
@@ -312,19 +346,27 @@ impl ConnectionServer {
         match futures_lite::future::or(secured, stopped).await {
             Some(Ok(Negotiated { stream, tls, protocol, common_name })) => {
                 let peer = Peer { addr, tls, common_name };
-                self.serve_registered(executor, stream, protocol, peer, services, registration).await;
+                self.serve_registered(executor, stream, protocol, peer, services, registration)
+                    .await;
             }
             // Load balancer probes and port scans end like this, so it is not worth a warning.
             Some(Err(error)) if has_hung_up(&error) => {
                 log::debug!("remote-addr":% = addr, error:% = error; "client disconnected during the TLS handshake");
             }
             Some(Err(error)) => endpoint.log_rejection(&addr, &error),
-            None => endpoint.log_rejection(&addr, &io::Error::other(format!("no TLS handshake in {HANDSHAKE_TIMEOUT:?}"))),
+            None => endpoint.log_rejection(
+                &addr,
+                &io::Error::other(format!("no TLS handshake in {HANDSHAKE_TIMEOUT:?}")),
+            ),
         }
     }
 }
 
-async fn secure(mut stream: Stream, from: Option<IpAddr>, security: Security) -> io::Result<Negotiated> {
+async fn secure(
+    mut stream: Stream,
+    from: Option<IpAddr>,
+    security: Security,
+) -> io::Result<Negotiated> {
     let acceptor = match security {
         Security::Tls(acceptor) => Some(acceptor),
         Security::Either(acceptor) if starts_with_tls(&mut stream).await? => Some(acceptor),
@@ -332,7 +374,9 @@ async fn secure(mut stream: Stream, from: Option<IpAddr>, security: Security) ->
     };
     match acceptor {
         Some(acceptor) => acceptor.accept(stream, from).await,
-        None => Ok(Negotiated { stream, tls: false, protocol: Protocol::Unsaid, common_name: None }),
+        None => {
+            Ok(Negotiated { stream, tls: false, protocol: Protocol::Unsaid, common_name: None })
+        }
     }
 }
 
@@ -372,8 +416,17 @@ fn limit_unsent_bytes(stream: &TcpStream) {
     let bytes: libc::c_int = 64 * 1024;
     let value = (&raw const bytes).cast();
     let length = size_of_val(&bytes) as libc::socklen_t;
-    // SAFETY: The descriptor is open while `stream` is borrowed, and `value` points to `length` bytes.
-    unsafe { libc::setsockopt(stream.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, value, length) };
+    // SAFETY: The descriptor is open while `stream` is borrowed, and `value` points to `length`
+    // bytes.
+    unsafe {
+        libc::setsockopt(
+            stream.as_raw_fd(),
+            libc::IPPROTO_TCP,
+            libc::TCP_NOTSENT_LOWAT,
+            value,
+            length,
+        )
+    };
 }
 
 /// As in Go, 0.0.0.0 also listens on IPv6 where available. Clients that resolve `localhost` to ::1
@@ -391,7 +444,9 @@ fn bind_tcp(addr: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
 
 fn is_without_ipv6(error: &io::Error) -> bool {
     let code = error.raw_os_error();
-    [rustix::io::Errno::AFNOSUPPORT, rustix::io::Errno::ADDRNOTAVAIL].iter().any(|errno| code == Some(errno.raw_os_error()))
+    [rustix::io::Errno::AFNOSUPPORT, rustix::io::Errno::ADDRNOTAVAIL]
+        .iter()
+        .any(|errno| code == Some(errno.raw_os_error()))
 }
 
 /// Builds the socket by hand, because async-net cannot set options before `bind`.
@@ -434,7 +489,10 @@ fn remove_stale(path: &Path) -> io::Result<()> {
         Err(error) => return Err(error),
     };
     if !kind.is_socket() {
-        return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the path exists and is not a socket"));
+        return Err(io::Error::new(
+            io::ErrorKind::AlreadyExists,
+            "the path exists and is not a socket",
+        ));
     }
     if UnixStream::connect(path).is_ok() {
         return Err(io::Error::new(io::ErrorKind::AddrInUse, "another process listens there"));

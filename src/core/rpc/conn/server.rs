@@ -45,7 +45,11 @@ pub struct ConnectionServer {
 impl ConnectionServer {
     /// Creates a server without listeners. `executors` must not be empty; each connection stays on
     /// one of them, together with its streams.
-    pub fn new(settings: Settings, executors: Vec<Arc<Executor<'static>>>, timers: Arc<dyn Timers>) -> Arc<ConnectionServer> {
+    pub fn new(
+        settings: Settings,
+        executors: Vec<Arc<Executor<'static>>>,
+        timers: Arc<dyn Timers>,
+    ) -> Arc<ConnectionServer> {
         let memory = ProcessBudgets::of(&settings);
         ConnectionServer::with_budgets(settings, memory, executors, timers)
     }
@@ -59,29 +63,53 @@ impl ConnectionServer {
         timers: Arc<dyn Timers>,
     ) -> Arc<ConnectionServer> {
         let connections = Arc::new(Semaphore::new(settings.max_connections));
-        Arc::new(ConnectionServer { settings, executors, timers, memory, connections, registry: Arc::default() })
+        Arc::new(ConnectionServer {
+            settings,
+            executors,
+            timers,
+            memory,
+            connections,
+            registry: Arc::default(),
+        })
     }
 
     /// Creates a server for metrics listeners, with the same memory budgets but its own connection
     /// limit, so that monitoring still works when clients have used up theirs. It must be shut down
     /// separately.
     pub fn for_monitors(&self) -> Arc<ConnectionServer> {
-        let settings = Settings { max_connections: ConnectionLimits::get().monitors, makes_room: true, ..self.settings.clone() };
-        ConnectionServer::with_budgets(settings, self.memory.clone(), self.executors.clone(), self.timers.clone())
+        let settings = Settings {
+            max_connections: ConnectionLimits::get().monitors,
+            makes_room: true,
+            ..self.settings.clone()
+        };
+        ConnectionServer::with_budgets(
+            settings,
+            self.memory.clone(),
+            self.executors.clone(),
+            self.timers.clone(),
+        )
     }
 
     /// Serves one connection over any byte stream, until it closes.
-    pub async fn serve(&self, io: impl Io, protocol: Protocol, peer: Peer, services: ListenerServices) {
+    pub async fn serve(
+        &self,
+        io: impl Io,
+        protocol: Protocol,
+        peer: Peer,
+        services: ListenerServices,
+    ) {
         let executor = self.executor();
         let registration = self.register();
-        self.serve_registered(executor, Stream::new(io), protocol, peer, services, registration).await;
+        self.serve_registered(executor, Stream::new(io), protocol, peer, services, registration)
+            .await;
     }
 
     /// Stops accepting calls, gives running calls `limit` to finish, then closes the remaining
     /// connections. Returns when all are closed.
     pub async fn shutdown(&self, limit: Duration) {
         self.registry.enter(Phase::Drain);
-        let ended = with_timeout(&*self.timers, limit, poll_fn(|cx| self.registry.poll_empty(cx))).await;
+        let ended =
+            with_timeout(&*self.timers, limit, poll_fn(|cx| self.registry.poll_empty(cx))).await;
         if ended.is_none() {
             if !limit.is_zero() {
                 log::info!("closing connections whose calls did not finish within {limit:?}");
@@ -91,13 +119,15 @@ impl ConnectionServer {
         }
     }
 
-    /// While suspended, HTTP/2 connections are drained, and a new one gets no output before its first request. gRPC's load balancers
-    /// wait for the server's SETTINGS, and so use other endpoints. Browsers, scrapers and this crate's client do not wait.
+    /// While suspended, HTTP/2 connections are drained, and a new one gets no output before its
+    /// first request. gRPC's load balancers wait for the server's SETTINGS, and so use other
+    /// endpoints. Browsers, scrapers and this crate's client do not wait.
     pub(crate) fn set_suspended(&self, is_suspended: bool) {
         self.registry.set_suspended(is_suspended);
     }
 
-    /// Drains the HTTP/2 connection from `client`, and ends its bidirectional streams, which have no end of their own.
+    /// Drains the HTTP/2 connection from `client`, and ends its bidirectional streams, which have
+    /// no end of their own.
     pub(crate) fn dismiss(&self, client: SocketAddr) {
         self.registry.dismiss(client);
     }
@@ -112,7 +142,10 @@ impl ConnectionServer {
 
     /// Acquires a connection permit. If none is free and eviction is enabled, evicts a connection,
     /// but only once `pending_connection` shows that a new one is waiting.
-    pub(super) async fn permit(&self, pending_connection: impl Future<Output = ()>) -> SemaphoreGuardArc {
+    pub(super) async fn permit(
+        &self,
+        pending_connection: impl Future<Output = ()>,
+    ) -> SemaphoreGuardArc {
         let free = self.connections.acquire_arc();
         if !self.settings.makes_room {
             return free.await;
@@ -130,9 +163,14 @@ impl ConnectionServer {
         self.connections.try_acquire_arc()
     }
 
-    /// The executor with the fewest connections. Each connection holds one reference to its executor.
+    /// The executor with the fewest connections. Each connection holds one reference to its
+    /// executor.
     pub(super) fn executor(&self) -> Arc<Executor<'static>> {
-        self.executors.iter().min_by_key(|executor| Arc::strong_count(executor)).expect("at least one executor").clone()
+        self.executors
+            .iter()
+            .min_by_key(|executor| Arc::strong_count(executor))
+            .expect("at least one executor")
+            .clone()
     }
 
     pub(super) fn timers(&self) -> &Arc<dyn Timers> {
@@ -159,7 +197,11 @@ impl ConnectionServer {
         let detected = match protocol {
             Protocol::Unsaid => {
                 let preface = conn.offer.besides.as_ref().map(|besides| besides.preface);
-                let detection = with_timeout(&*self.timers, DETECTION_TIMEOUT, detect_protocol(&mut stream, preface));
+                let detection = with_timeout(
+                    &*self.timers,
+                    DETECTION_TIMEOUT,
+                    detect_protocol(&mut stream, preface),
+                );
                 let stopped = async {
                     registration.reached(Phase::Drain).await;
                     None
@@ -177,11 +219,18 @@ impl ConnectionServer {
             (Detected::ExtraProtocol, Some(besides)) => {
                 // The port is left out because it differs on every attempt, and repeated warnings
                 // are deduplicated by their text.
-                let address = conn.peer.addr.ip().map_or_else(|| conn.peer.addr.to_string(), |ip| ip.to_string());
-                let served = (besides.serve)(stream, address, Box::new(registration.mark_identified()));
+                let address = conn
+                    .peer
+                    .addr
+                    .ip()
+                    .map_or_else(|| conn.peer.addr.to_string(), |ip| ip.to_string());
+                let served =
+                    (besides.serve)(stream, address, Box::new(registration.mark_identified()));
                 futures_lite::future::or(served, registration.reached(Phase::Close)).await;
             }
-            (Detected::Http1 | Detected::ExtraProtocol, _) => http1::serve(stream, conn, registration).await,
+            (Detected::Http1 | Detected::ExtraProtocol, _) => {
+                http1::serve(stream, conn, registration).await
+            }
         }
     }
 }
@@ -195,7 +244,10 @@ async fn detect_protocol(stream: &mut Stream, besides: Option<&'static [u8]>) ->
         if let Some((_, detected)) = known.iter().find(|(preface, _)| first.starts_with(preface)) {
             break *detected;
         }
-        let Some((preface, _)) = known.iter().find(|(preface, _)| preface.starts_with(&first)) else { break Detected::Http1 };
+        let Some((preface, _)) = known.iter().find(|(preface, _)| preface.starts_with(&first))
+        else {
+            break Detected::Http1;
+        };
         let mut bytes = [0; PREFACE.len()];
         let missing = (preface.len() - first.len()).min(bytes.len());
         match stream.read(&mut bytes[..missing]).await {

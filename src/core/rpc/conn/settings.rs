@@ -68,7 +68,9 @@ impl Settings {
             request_memory: BudgetKind::LargeRequests.bytes(limit),
             call_memory: BudgetKind::Calls.bytes(limit),
             reply_memory: BudgetKind::Responses.bytes(limit),
-            max_connections: ConnectionLimits::get().clients.min(BudgetKind::Connections.bytes(limit) / CONNECTION_MEMORY),
+            max_connections: ConnectionLimits::get()
+                .clients
+                .min(BudgetKind::Connections.bytes(limit) / CONNECTION_MEMORY),
             makes_room: false,
         }
     }
@@ -76,7 +78,11 @@ impl Settings {
     /// The settings for peer listeners. They have their own connection limit and evict unidentified
     /// connections, so that neither clients nor other hosts can lock members out.
     pub fn for_peers(config: &Config) -> Settings {
-        Settings { max_connections: ConnectionLimits::get().members, makes_room: true, ..Settings::of(config) }
+        Settings {
+            max_connections: ConnectionLimits::get().members,
+            makes_room: true,
+            ..Settings::of(config)
+        }
     }
 
     /// The largest request message, in bytes.
@@ -140,7 +146,11 @@ impl ProcessBudgets {
             requests: root(BudgetKind::SmallRequests),
             replies: root(BudgetKind::Responses),
             lists: root(BudgetKind::RowLists),
-            queue: RequestQueue::new(bytes(BudgetKind::LargeRequests), bytes(BudgetKind::Calls) / 2, on_scarce.clone()),
+            queue: RequestQueue::new(
+                bytes(BudgetKind::LargeRequests),
+                bytes(BudgetKind::Calls) / 2,
+                on_scarce.clone(),
+            ),
             on_scarce,
         }
     }
@@ -160,7 +170,11 @@ impl ProcessBudgets {
 
     /// Creates a new connection's access to the queue of large requests.
     pub(super) fn intake(&self, timers: &Arc<dyn Timers>) -> Arc<Intake> {
-        Intake::new(self.queue.clone(), self.calls.child(usize::MAX, INITIAL_WINDOW), timers.clone())
+        Intake::new(
+            self.queue.clone(),
+            self.calls.child(usize::MAX, INITIAL_WINDOW),
+            timers.clone(),
+        )
     }
 
     /// Charges a connection's output buffers to the response budget.
@@ -226,9 +240,13 @@ mod tests {
 
     #[test]
     fn limits_leave_files_for_the_store() {
-        assert_eq!(ConnectionLimits::for_file_limit(65_536), ConnectionLimits { clients: 65_120, members: 256, monitors: 32 });
+        assert_eq!(
+            ConnectionLimits::for_file_limit(65_536),
+            ConnectionLimits { clients: 65_120, members: 256, monitors: 32 }
+        );
         for files in [160, 256, 1024, 4096] {
-            let ConnectionLimits { clients, members, monitors } = ConnectionLimits::for_file_limit(files);
+            let ConnectionLimits { clients, members, monitors } =
+                ConnectionLimits::for_file_limit(files);
             assert_eq!(clients + members + monitors, files - 128);
             assert!(clients > members && members > monitors && monitors > 0);
         }

@@ -84,8 +84,12 @@ impl Registry {
     /// Sets the [`Dismissal`] of the connection from `client`, and wakes it.
     pub(super) fn dismiss(&self, client: SocketAddr) {
         let connections = self.lock();
-        let is_client = |address: &SocketAddr| address.ip() == client.ip().to_canonical() && address.port() == client.port();
-        for (id, (_, dismissal)) in connections.clients.iter().filter(|(_, (address, _))| is_client(address)) {
+        let is_client = |address: &SocketAddr| {
+            address.ip() == client.ip().to_canonical() && address.port() == client.port()
+        };
+        for (id, (_, dismissal)) in
+            connections.clients.iter().filter(|(_, (address, _))| is_client(address))
+        {
             _ = dismissal.set_blocking(());
             if let Some(Some(waker)) = connections.wakers.get(id) {
                 waker.wake_by_ref();
@@ -136,7 +140,8 @@ impl Registration {
         if self.evicted.load(Ordering::Acquire) { Phase::Close } else { self.registry.phase() }
     }
 
-    /// Whether clients should use other servers. [`Registration::poll_phase`] wakes its task when this changes.
+    /// Whether clients should use other servers. [`Registration::poll_phase`] wakes its task when
+    /// this changes.
     pub(super) fn is_suspended(&self) -> bool {
         self.registry.is_suspended.load(Ordering::Acquire)
     }
@@ -162,7 +167,10 @@ impl Registration {
 
     /// Waits until the phase is at least `phase`.
     pub async fn reached(&mut self, phase: Phase) {
-        std::future::poll_fn(|cx| if self.poll_phase(cx) >= phase { Poll::Ready(()) } else { Poll::Pending }).await;
+        std::future::poll_fn(|cx| {
+            if self.poll_phase(cx) >= phase { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
     }
 }
 

@@ -63,7 +63,11 @@ impl StallGuard {
     /// Ready when the connection must be closed. At each check, `probe` receives whether the socket
     /// is full. It returns the total bytes written, and whether the protocol has seen the client
     /// stall since the previous check.
-    pub fn poll(&mut self, cx: &mut Context<'_>, probe: &mut dyn FnMut(bool) -> (u64, bool)) -> Poll<()> {
+    pub fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        probe: &mut dyn FnMut(bool) -> (u64, bool),
+    ) -> Poll<()> {
         loop {
             match &mut self.wait {
                 Wait::Start => {}
@@ -112,7 +116,11 @@ impl GuardedStream {
         GuardedStream { stream, guard: StallGuard::new(conn), written: 0 }
     }
 
-    fn after_write(&mut self, outcome: Poll<io::Result<usize>>, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    fn after_write(
+        &mut self,
+        outcome: Poll<io::Result<usize>>,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<usize>> {
         self.guard.set_socket_full(outcome.is_pending());
         if let Poll::Ready(outcome) = outcome {
             return Poll::Ready(outcome.inspect(|count| self.written += *count as u64));
@@ -123,13 +131,21 @@ impl GuardedStream {
 }
 
 impl AsyncRead for GuardedStream {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut [u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_read(cx, buffer)
     }
 }
 
 impl AsyncWrite for GuardedStream {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[io::IoSlice::new(bytes)])
     }
 

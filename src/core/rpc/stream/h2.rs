@@ -15,7 +15,9 @@ use http::{HeaderMap, HeaderValue};
 use super::segment::Segment;
 use super::traits::ClientGone;
 use crate::grpc::Status;
-use crate::http2::{Activity, Connection, ConnectionError, Reason, Request, RequestHeaders, Settings, StreamId};
+use crate::http2::{
+    Activity, Connection, ConnectionError, Reason, Request, RequestHeaders, Settings, StreamId,
+};
 use crate::memory::{Budget, Reservation};
 use crate::metrics::Rejection;
 use crate::net::stream::Socket;
@@ -66,7 +68,10 @@ impl Streams {
     pub fn new(settings: Settings, unread: &Arc<Budget>, intake: Arc<Intake>) -> Arc<Streams> {
         let http2 = Connection::new(settings);
         let untaken = unread.charge(0);
-        Arc::new(Streams { state: Mutex::new(State { http2, connection_task: None, is_polling: false, untaken }), intake })
+        Arc::new(Streams {
+            state: Mutex::new(State { http2, connection_task: None, is_polling: false, untaken }),
+            intake,
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -87,7 +92,11 @@ impl Streams {
         let mut state = self.lock();
         state.http2.set_time(now);
         state.is_polling = true;
-        if !state.connection_task.as_ref().is_some_and(|connection_task| connection_task.will_wake(cx.waker())) {
+        if !state
+            .connection_task
+            .as_ref()
+            .is_some_and(|connection_task| connection_task.will_wake(cx.waker()))
+        {
             state.connection_task = Some(cx.waker().clone());
         }
     }
@@ -113,7 +122,12 @@ impl Streams {
 
     /// Writes the output if it exceeds `threshold` bytes. Pending if the socket is full and more
     /// than `threshold` bytes remain, not counting response bodies, which have their own budgets.
-    pub fn send(&self, threshold: usize, socket: &mut Socket, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub fn send(
+        &self,
+        threshold: usize,
+        socket: &mut Socket,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
         let mut state = self.lock();
         if state.http2.outgoing() <= threshold {
             return Poll::Ready(Ok(()));
@@ -135,7 +149,9 @@ impl Streams {
     }
 
     /// Returns the next new request.
-    pub fn accept(self: &Arc<Streams>) -> Option<(Arc<RequestHeaders>, RequestBody, ResponseWriter)> {
+    pub fn accept(
+        self: &Arc<Streams>,
+    ) -> Option<(Arc<RequestHeaders>, RequestBody, ResponseWriter)> {
         let Request { id, head } = self.lock().http2.accept()?;
         let stream_ref = || StreamRef { streams: self.clone(), id };
         Some((head, RequestBody(stream_ref()), ResponseWriter(stream_ref())))
@@ -216,7 +232,11 @@ pub struct RequestBody(StreamRef);
 impl RequestBody {
     /// Returns the bytes received so far, or `None` at the end of the body. If there are none, the
     /// client is allowed to send up to `window` bytes.
-    pub fn poll(&mut self, window: usize, cx: &Context<'_>) -> Poll<Option<Result<Bytes, ClientGone>>> {
+    pub fn poll(
+        &mut self,
+        window: usize,
+        cx: &Context<'_>,
+    ) -> Poll<Option<Result<Bytes, ClientGone>>> {
         let StreamRef { streams, id } = &self.0;
         streams
             .change(|http2| http2.poll_body_within(*id, window, cx))
@@ -235,7 +255,8 @@ impl RequestBody {
         self.0.streams.lock().http2.allow_idle(self.0.id);
     }
 
-    /// Like [`Intake::enqueue`], and adapts the windows of the connection's streams to the state of the queue.
+    /// Like [`Intake::enqueue`], and adapts the windows of the connection's streams to the state of
+    /// the queue.
     pub(super) fn enqueue(&self, bytes: usize, buffered: usize) -> Result<Box<Admission>, Status> {
         let intake = self.intake();
         let admission = intake.enqueue(bytes, buffered);
@@ -261,16 +282,26 @@ impl ResponseWriter {
 
     /// Sends the response headers. Each field is a name, a value and whether HPACK should index it.
     /// `ends` also ends the stream.
-    pub fn head<'a>(&mut self, status: u16, fields: impl IntoIterator<Item = (&'a [u8], &'a [u8], bool)>, ends: bool) {
+    pub fn head<'a>(
+        &mut self,
+        status: u16,
+        fields: impl IntoIterator<Item = (&'a [u8], &'a [u8], bool)>,
+        ends: bool,
+    ) {
         self.0.streams.change(|http2| http2.send_headers(self.0.id, status, fields, ends));
     }
 
     /// Queues `segment` as flow control allows. Ready when all of it is queued.
-    pub fn poll_send(&mut self, segment: &mut Segment, cx: &Context<'_>) -> Poll<Result<(), ClientGone>> {
+    pub fn poll_send(
+        &mut self,
+        segment: &mut Segment,
+        cx: &Context<'_>,
+    ) -> Poll<Result<(), ClientGone>> {
         let StreamRef { streams, id } = &self.0;
         streams.change(|http2| {
             while segment.has_remaining() {
-                let window = ready!(http2.poll_capacity(*id, segment.remaining(), cx)).map_err(|_| ClientGone)?;
+                let window = ready!(http2.poll_capacity(*id, segment.remaining(), cx))
+                    .map_err(|_| ClientGone)?;
                 let mut part = segment.split_to(window);
                 let (body, reservation) = part.take_body();
                 http2.send_data(*id, part.prefix(), body, reservation, false);

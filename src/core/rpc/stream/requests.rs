@@ -55,7 +55,11 @@ pub struct RequestStream {
 }
 
 impl RequestStream {
-    pub(in crate::rpc) fn new(incoming: Incoming, observer: Arc<dyn MessageObserver>, method: MethodId) -> RequestStream {
+    pub(in crate::rpc) fn new(
+        incoming: Incoming,
+        observer: Arc<dyn MessageObserver>,
+        method: MethodId,
+    ) -> RequestStream {
         RequestStream { incoming, observer, method, first: None }
     }
 
@@ -79,7 +83,10 @@ impl RequestStream {
         self.report_message(message)
     }
 
-    fn report_message(&self, message: Result<Option<Bytes>, CallError>) -> Option<Result<Bytes, Status>> {
+    fn report_message(
+        &self,
+        message: Result<Option<Bytes>, CallError>,
+    ) -> Option<Result<Bytes, Status>> {
         match message {
             Ok(message) => {
                 let message = message?;
@@ -118,8 +125,20 @@ pub struct Incoming {
 }
 
 impl Incoming {
-    pub fn new(reader: Reader, body: RequestBody, budget: &Arc<Budget>, truncated_code: Code) -> Incoming {
-        Incoming { body, reader, held: budget.charge(0), large: None, compressed: None, truncated_code }
+    pub fn new(
+        reader: Reader,
+        body: RequestBody,
+        budget: &Arc<Budget>,
+        truncated_code: Code,
+    ) -> Incoming {
+        Incoming {
+            body,
+            reader,
+            held: budget.charge(0),
+            large: None,
+            compressed: None,
+            truncated_code,
+        }
     }
 
     /// Returns the next message, or `None` at the end of the body.
@@ -156,9 +175,15 @@ impl Incoming {
             let window = self.window(cx)?;
             match self.body.poll(window, cx) {
                 Poll::Ready(Some(Ok(bytes))) => self.take(bytes)?,
-                Poll::Ready(Some(Err(ClientGone))) => return Poll::Ready(Err(CallError::ClientGone)),
+                Poll::Ready(Some(Err(ClientGone))) => {
+                    return Poll::Ready(Err(CallError::ClientGone));
+                }
                 Poll::Ready(None) if self.reader.may_end() => return Poll::Ready(Ok(None)),
-                Poll::Ready(None) => return Poll::Ready(Err(Status::new(self.truncated_code, "unexpected EOF").into())),
+                Poll::Ready(None) => {
+                    return Poll::Ready(Err(
+                        Status::new(self.truncated_code, "unexpected EOF").into()
+                    ));
+                }
                 Poll::Pending => {
                     if let Some(large) = &mut self.large {
                         large.check_arrival(cx)?;
@@ -172,7 +197,8 @@ impl Incoming {
     /// The bytes that the client may send next: none while a large message waits for admission,
     /// and then all the rest of it.
     fn window(&mut self, cx: &mut Context<'_>) -> Result<usize, Status> {
-        let Some(message) = self.reader.partial().filter(|message| message.length > STREAM_WINDOW) else {
+        let Some(message) = self.reader.partial().filter(|message| message.length > STREAM_WINDOW)
+        else {
             return Ok(STREAM_WINDOW);
         };
         let large = match &mut self.large {
@@ -214,7 +240,8 @@ impl Incoming {
                 // Waiting while holding a reservation could deadlock.
                 self.large = None;
                 self.held.shrink_to(self.reader.held());
-                let large = self.large.insert(self.body.intake().enqueue(message.len(), payload.len())?);
+                let large =
+                    self.large.insert(self.body.intake().enqueue(message.len(), payload.len())?);
                 ready!(large.poll_admitted(cx))?;
             }
             _ if self.held.grow(message.len().saturating_sub(self.held.bytes())) => {}

@@ -36,7 +36,10 @@ impl ResponseSender {
     }
 
     /// Queues the concatenation of `parts` as one message, without copying. It must be under 4 GiB.
-    pub async fn send_parts(&mut self, parts: impl IntoIterator<Item = Bytes>) -> Result<(), ClientGone> {
+    pub async fn send_parts(
+        &mut self,
+        parts: impl IntoIterator<Item = Bytes>,
+    ) -> Result<(), ClientGone> {
         self.ready().await?;
         self.push(parts)
     }
@@ -159,8 +162,17 @@ impl ResponseQueue {
     }
 
     /// Returns the handler's end of the queue.
-    pub fn sender(self: &Arc<ResponseQueue>, observer: Arc<dyn MessageObserver>, method: MethodId) -> ResponseSender {
-        ResponseSender { queue: self.clone(), capacity: CapacityWaiter::of(&self.held), observer, method }
+    pub fn sender(
+        self: &Arc<ResponseQueue>,
+        observer: Arc<dyn MessageObserver>,
+        method: MethodId,
+    ) -> ResponseSender {
+        ResponseSender {
+            queue: self.clone(),
+            capacity: CapacityWaiter::of(&self.held),
+            observer,
+            method,
+        }
     }
 
     /// Records that the handler has returned.
@@ -184,7 +196,11 @@ impl ResponseQueue {
     }
 
     /// Runs `handler` and sends its messages, until it has returned and the queue is empty.
-    pub async fn serve<T>(&self, handler: impl Future<Output = T>, sender: &mut Sender) -> Result<T, ClientGone> {
+    pub async fn serve<T>(
+        &self,
+        handler: impl Future<Output = T>,
+        sender: &mut Sender,
+    ) -> Result<T, ClientGone> {
         let handler = async {
             let outcome = handler.await;
             self.finish();

@@ -101,7 +101,8 @@ mod tests {
                 let mut one = rest.split_to(first);
                 let mut two = rest.split_to(second - first);
                 let mut three = rest;
-                let parts = [&mut one, &mut two, &mut three].map(|part| part.copy_to_bytes(part.remaining()));
+                let parts = [&mut one, &mut two, &mut three]
+                    .map(|part| part.copy_to_bytes(part.remaining()));
                 assert_eq!(parts[0], bytes[..first]);
                 assert_eq!(parts[1], bytes[first..second]);
                 assert_eq!(parts[2], bytes[second..]);

@@ -52,13 +52,18 @@ impl Sender {
             return self.send_status(OK, code, message, None);
         }
         let message = message.map(percent_encode);
-        self.writer.trailers(status_fields(code, message.as_ref().map(|message| message.as_bytes())));
+        self.writer
+            .trailers(status_fields(code, message.as_ref().map(|message| message.as_bytes())));
     }
 
     /// Rejects the call before it starts, with an HTTP status code as well as a gRPC status.
     pub fn reject(self, http: u16, status: &Status) {
         // Needed by a client whose compression is unsupported, and harmless for others.
-        let accepts = (status.code == Code::Unimplemented).then_some((&b"grpc-accept-encoding"[..], &b"gzip"[..], false));
+        let accepts = (status.code == Code::Unimplemented).then_some((
+            &b"grpc-accept-encoding"[..],
+            &b"gzip"[..],
+            false,
+        ));
         self.send_status(http, status.code, Some(&status.message), accepts);
     }
 
@@ -74,7 +79,13 @@ impl Sender {
         }
     }
 
-    fn send_status(mut self, http: u16, code: Code, message: Option<&str>, more: Option<(&[u8], &[u8], bool)>) {
+    fn send_status(
+        mut self,
+        http: u16,
+        code: Code,
+        message: Option<&str>,
+        more: Option<(&[u8], &[u8], bool)>,
+    ) {
         let message = message.map(percent_encode);
         let status = status_fields(code, message.as_ref().map(|message| message.as_bytes()));
         let fields = [content_type_field(&self.content_type)].into_iter().chain(status).chain(more);

@@ -37,8 +37,8 @@ pub trait Outbound {
     /// Ready when one message may be sent.
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ClientGone>>;
 
-    /// Like [`Outbound::poll_ready`], before a message that needs much new memory, such as rows read
-    /// from the disk. It also waits while memory is scarce.
+    /// Like [`Outbound::poll_ready`], before a message that needs much new memory, such as rows
+    /// read from the disk. It also waits while memory is scarce.
     fn poll_ready_for_bulk(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ClientGone>> {
         self.poll_ready(cx)
     }
@@ -64,7 +64,8 @@ pub trait Outbound {
         false
     }
 
-    /// Like [`Outbound::send_whole`] for the next piece of a long message. The first piece comes with the message's `length`.
+    /// Like [`Outbound::send_whole`] for the next piece of a long message. The first piece comes
+    /// with the message's `length`.
     ///
     /// # Errors
     /// The client is gone.
@@ -102,14 +103,20 @@ pub async fn send(responses: &mut impl Outbound, message: Bytes) -> Result<(), C
 }
 
 /// Waits until the client can take a message, then calls [`Outbound::reserve_message`].
-pub async fn reserve(responses: &mut impl Outbound, bytes: usize) -> Result<(Option<Reservation>, usize), ClientGone> {
+pub async fn reserve(
+    responses: &mut impl Outbound,
+    bytes: usize,
+) -> Result<(Option<Reservation>, usize), ClientGone> {
     poll_fn(|cx| responses.poll_ready_for_bulk(cx)).await?;
     Ok(responses.reserve_message(bytes))
 }
 
 /// grpc-go's error for a call that ends without its required request.
 pub fn missing_request() -> Status {
-    Status::new(Code::Internal, "cardinality violation: received no request message from non-client-streaming RPC")
+    Status::new(
+        Code::Internal,
+        "cardinality violation: received no request message from non-client-streaming RPC",
+    )
 }
 
 /// Receives the size of every message on a stream, for metrics.

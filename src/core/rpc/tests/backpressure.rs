@@ -34,7 +34,8 @@ fn start(rig: &Rig, client: &Client, method: &'static str, length: usize) -> Tas
     call
 }
 
-/// Starts a call and sends the first `sent` bytes of a [`LARGE`] message, which must fit the window.
+/// Starts a call and sends the first `sent` bytes of a [`LARGE`] message, which must fit the
+/// window.
 fn start_partial(rig: &Rig, client: &Client, sent: usize) -> (ResponseFuture, SendStream<Bytes>) {
     let client = client.clone();
     rig.run(async move {
@@ -60,7 +61,9 @@ fn burst_is_slowed_on_one_connection_and_on_many() {
         let rig = Rig::with(Settings { request_memory: 200_000, ..settings() });
         let clients: Vec<Client> = (0..connections).map(|_| rig.client()).collect();
         let outcomes = rig.run(async move {
-            let call = async |n: usize| clients[n % connections].call("Echo", &vec![n as u8; 40_000 + 1000 * n]).await;
+            let call = async |n: usize| {
+                clients[n % connections].call("Echo", &vec![n as u8; 40_000 + 1000 * n]).await
+            };
             join_all((0..60).map(call)).await
         });
         for (n, outcome) in outcomes.iter().enumerate() {
@@ -89,7 +92,8 @@ fn waiting_requests_block_nothing_on_their_connection() {
 /// The bytes that the client may send on a new stream before the server has read any.
 fn initial_window(rig: &Rig, client: &Client) -> usize {
     let client = client.clone();
-    let (_response, mut stream) = rig.run(async move { client.begin(post("/test.Service/Echo")).await });
+    let (_response, mut stream) =
+        rig.run(async move { client.begin(post("/test.Service/Echo")).await });
     stream.reserve_capacity(LARGE);
     rig.settle();
     stream.capacity()
@@ -97,7 +101,11 @@ fn initial_window(rig: &Rig, client: &Client) -> usize {
 
 #[test]
 fn window_is_wide_between_a_large_request_and_a_queue() {
-    let rig = Rig::with(Settings { request_memory: 2_000_000, call_memory: 2 * CONNECTION_WINDOW, ..settings() });
+    let rig = Rig::with(Settings {
+        request_memory: 2_000_000,
+        call_memory: 2 * CONNECTION_WINDOW,
+        ..settings()
+    });
     let client = rig.client();
     let other = rig.client();
     assert_ends(start(&rig, &client, "Echo", STREAM_WINDOW), OK);
@@ -105,7 +113,11 @@ fn window_is_wide_between_a_large_request_and_a_queue() {
     assert_ends(start(&rig, &client, "Echo", 30_000), OK);
     assert!(initial_window(&rig, &client) > 10 * STREAM_WINDOW);
     assert_ends(start(&rig, &other, "Echo", 30_000), OK);
-    assert_eq!(initial_window(&rig, &other), STREAM_WINDOW, "the budget allows one wide connection");
+    assert_eq!(
+        initial_window(&rig, &other),
+        STREAM_WINDOW,
+        "the budget allows one wide connection"
+    );
 
     let holder = start(&rig, &client, "Stuck", LARGE);
     let waiting = start(&rig, &client, "Echo", LARGE);
@@ -117,16 +129,22 @@ fn window_is_wide_between_a_large_request_and_a_queue() {
     assert!(initial_window(&rig, &other) > 10 * STREAM_WINDOW);
 }
 
-/// The smaller requests arrive whole, and the larger ones add up to five times the budget for waiting requests.
+/// The smaller requests arrive whole, and the larger ones add up to five times the budget for
+/// waiting requests.
 #[test]
 fn burst_is_slowed_on_a_wide_connection() {
     for length in [20_000, 200_000] {
-        let rig = Rig::with(Settings { request_memory: 400_000, call_memory: 3 * CONNECTION_WINDOW, ..settings() });
+        let rig = Rig::with(Settings {
+            request_memory: 400_000,
+            call_memory: 3 * CONNECTION_WINDOW,
+            ..settings()
+        });
         let client = rig.client();
         assert_ends(start(&rig, &client, "Echo", 30_000), OK);
         assert!(initial_window(&rig, &client) > 10 * STREAM_WINDOW);
-        let outcomes =
-            rig.run(async move { join_all((0..300).map(async |_| client.call("Echo", &vec![7; length]).await)).await });
+        let outcomes = rig.run(async move {
+            join_all((0..300).map(async |_| client.call("Echo", &vec![7; length]).await)).await
+        });
         assert!(outcomes.iter().all(|outcome| outcome.status() == OK), "{length} bytes");
     }
 }
@@ -179,7 +197,8 @@ fn stream_releases_each_message() {
 
 #[test]
 fn compressed_request_waits_for_its_full_length() {
-    let noise = (0..40_000_u32).map(|n| (n.wrapping_mul(n).wrapping_mul(2_654_435_761) >> 24) as u8);
+    let noise =
+        (0..40_000_u32).map(|n| (n.wrapping_mul(n).wrapping_mul(2_654_435_761) >> 24) as u8);
     // The first compresses to less than the window, and the second to more.
     for message in [vec![0; LARGE], noise.chain(vec![0; LARGE - 40_000]).collect()] {
         let rig = tight();
@@ -252,7 +271,11 @@ fn request_in_a_stuck_queue_fails_after_a_minute() {
 
 #[test]
 fn waiting_requests_are_bounded() {
-    let rig = Rig::with(Settings { request_memory: 2_000_000, call_memory: 22 * CALL_BYTES + 20 * STREAM_WINDOW, ..settings() });
+    let rig = Rig::with(Settings {
+        request_memory: 2_000_000,
+        call_memory: 22 * CALL_BYTES + 20 * STREAM_WINDOW,
+        ..settings()
+    });
     let client = rig.client();
     let _holder = start(&rig, &client, "Stuck", LARGE);
     let mut calls: Vec<_> = (0..21).map(|_| start(&rig, &client, "Echo", 900_000)).collect();
@@ -289,7 +312,8 @@ fn stalled_readers_are_closed_only_while_memory_is_scarce() {
             pass_seconds(&rig, 3);
         }
         assert!(closed() >= 17, "{} closed, but 17 made memory scarce", closed());
-        let rest: usize = std::iter::repeat_with(|| reader.read(&rig)).take_while(|count| *count > 0).sum();
+        let rest: usize =
+            std::iter::repeat_with(|| reader.read(&rig)).take_while(|count| *count > 0).sum();
         assert!(rest > 9 * CHUNK_BYTES, "the slow reader was closed, with {rest} bytes");
     }
 }
@@ -301,12 +325,16 @@ fn unfinished_input_is_closed_while_memory_is_scarce() {
         let mut client = RawClient::new(&rig);
         client.call(&rig, "Wait", b"");
         if n.is_multiple_of(2) {
-            client.write(&rig, [frame(1, 0, 3, &[0; 15_000]), frame(9, 0, 3, &[0; 15_000])].concat());
+            client
+                .write(&rig, [frame(1, 0, 3, &[0; 15_000]), frame(9, 0, 3, &[0; 15_000])].concat());
         } else {
             for _ in 0..2 {
                 let stream = client.next;
                 let headers = client.headers("server", "Echo");
-                client.write(&rig, [headers, frame(0, 0, stream, &framed(&[0; 16_000])[..15_000])].concat());
+                client.write(
+                    &rig,
+                    [headers, frame(0, 0, stream, &framed(&[0; 16_000])[..15_000])].concat(),
+                );
             }
         }
         client
@@ -366,7 +394,12 @@ fn flood_limits_recover() {
     client.call(&rig, "Stuck", b"");
     let headers = client.headers("server", "Wait");
     client.write(&rig, headers);
-    let noise = [frame(0, 0, 3, &[]), frame(4, 0, 0, &[0, 4, 0, 1, 0, 0]), frame(4, 0, 0, &[0, 4, 0, 2, 0, 0])].concat();
+    let noise = [
+        frame(0, 0, 3, &[]),
+        frame(4, 0, 0, &[0, 4, 0, 1, 0, 0]),
+        frame(4, 0, 0, &[0, 4, 0, 2, 0, 0]),
+    ]
+    .concat();
     for _ in 0..100 {
         client.write(&rig, noise.repeat(5));
         pass_seconds(&rig, 1);

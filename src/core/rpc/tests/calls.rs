@@ -57,7 +57,8 @@ fn unknown_methods_use_grpc_texts() {
 
 #[test]
 fn malformed_calls_get_an_http_error() {
-    let get = Request::get("http://server/test.Service/Echo").header("content-type", "application/grpc");
+    let get =
+        Request::get("http://server/test.Service/Echo").header("content-type", "application/grpc");
     let outcome = call_once(get, Bytes::new());
     let text = "Received a HEADERS frame with :method \"GET\" which should be POST";
     assert_eq!((outcome.http, outcome.status()), (StatusCode::METHOD_NOT_ALLOWED, ("13", text)));
@@ -70,7 +71,8 @@ fn malformed_calls_get_an_http_error() {
 #[test]
 fn content_subtypes_are_accepted() {
     for subtype in ["application/grpc+proto", "application/grpc;charset=x"] {
-        let request = Request::post("http://server/test.Service/Echo").header("content-type", subtype);
+        let request =
+            Request::post("http://server/test.Service/Echo").header("content-type", subtype);
         let outcome = call_once(request, framed(b"x"));
         assert_eq!(outcome.status(), ("0", ""));
         assert_eq!(outcome.headers["content-type"], subtype.replace(';', "+"));
@@ -81,17 +83,24 @@ fn content_subtypes_are_accepted() {
 fn echoed_client_input_is_truncated() {
     let long = "x".repeat(4000);
     let request = Request::post(format!("http://server/test.Service/{long}"));
-    let outcome = call_once(request.header("content-type", format!("application/grpc+{long}")), framed(b""));
+    let outcome =
+        call_once(request.header("content-type", format!("application/grpc+{long}")), framed(b""));
     assert_eq!(outcome.headers["content-type"], "application/grpc");
     let (code, text) = outcome.status();
-    assert!(code == "12" && text.starts_with("unknown method xxx") && text.len() < 600, "{code}: {text}");
+    assert!(
+        code == "12" && text.starts_with("unknown method xxx") && text.len() < 600,
+        "{code}: {text}"
+    );
 }
 
 #[test]
 fn metadata_reaches_the_handler() {
     let rig = Rig::new();
     let client = rig.client();
-    let request = post("/test.Service/Echo").header("hasleader", "true").header("key-bin", "AAH/").header("bad-bin", "?");
+    let request = post("/test.Service/Echo")
+        .header("hasleader", "true")
+        .header("key-bin", "AAH/")
+        .header("bad-bin", "?");
     rig.run(async move { client.request(request, framed(b"")).await });
     let call = rig.services.seen.lock().unwrap().take().unwrap();
     assert_eq!(call.text("hasleader"), Some("true"));
@@ -130,7 +139,10 @@ fn truncated_message_is_an_error() {
     assert_eq!(outcome.status(), ("2", "unexpected EOF"));
     let outcome = call_once(post("/test.Service/Chat"), framed(b"hello").slice(..7));
     assert_eq!(outcome.status(), ("13", "unexpected EOF"));
-    assert_eq!(call_once(post("/test.Service/Chat"), framed(b"hello").slice(..3)).status(), ("0", ""));
+    assert_eq!(
+        call_once(post("/test.Service/Chat"), framed(b"hello").slice(..3)).status(),
+        ("0", "")
+    );
     assert_eq!(call_once(post("/test.Service/Echo"), Bytes::new()).status(), ("2", "EOF"));
 }
 
@@ -156,7 +168,8 @@ fn gzip_bomb_is_rejected() {
         let outcome = call_once(request, flagged(1, &gzip(&vec![0; size])));
         assert_eq!(outcome.status().0, status);
         if status == "8" {
-            let text = format!("grpc: received message after decompression larger than max {limit}");
+            let text =
+                format!("grpc: received message after decompression larger than max {limit}");
             assert_eq!(outcome.status().1, text);
         }
     }
@@ -183,12 +196,19 @@ fn bad_compression_returns_a_status() {
         assert_eq!(call_once(request, flagged(1, bytes)).status(), ("13", text));
     }
 
-    let outcome = call_once(post("/test.Service/Echo").header("grpc-encoding", "zstd"), flagged(1, b""));
-    assert_eq!(outcome.status(), ("12", "grpc: Decompressor is not installed for grpc-encoding \"zstd\""));
+    let outcome =
+        call_once(post("/test.Service/Echo").header("grpc-encoding", "zstd"), flagged(1, b""));
+    assert_eq!(
+        outcome.status(),
+        ("12", "grpc: Decompressor is not installed for grpc-encoding \"zstd\"")
+    );
     assert_eq!(outcome.headers["grpc-accept-encoding"], "gzip");
 
     let outcome = call_once(post("/test.Service/Echo"), flagged(1, b""));
-    assert_eq!(outcome.status(), ("13", "grpc: compressed flag set with identity or empty encoding"));
+    assert_eq!(
+        outcome.status(),
+        ("13", "grpc: compressed flag set with identity or empty encoding")
+    );
 
     let outcome = call_once(post("/test.Service/Echo"), flagged(2, b""));
     assert_eq!(outcome.status(), ("13", "grpc: received unexpected payload format 2"));
@@ -247,9 +267,13 @@ fn stream_echoes_and_ends_with_ok() {
 
 #[test]
 fn bad_message_ends_stream_after_queued_responses() {
-    let outcome = call_once(post("/test.Service/Chat"), [framed(b"one"), flagged(1, b"two")].concat().into());
+    let outcome =
+        call_once(post("/test.Service/Chat"), [framed(b"one"), flagged(1, b"two")].concat().into());
     assert_eq!(outcome.messages(), ["one"]);
-    assert_eq!(outcome.status(), ("13", "grpc: compressed flag set with identity or empty encoding"));
+    assert_eq!(
+        outcome.status(),
+        ("13", "grpc: compressed flag set with identity or empty encoding")
+    );
 }
 
 #[test]
@@ -267,7 +291,12 @@ fn chunked_response_is_one_message() {
     let outcome = call_once(post("/test.Service/Big"), framed(&[0; 40]));
     let [message] = &outcome.messages()[..] else { panic!("one message") };
     assert_eq!(message.len(), 40 * CHUNK_BYTES);
-    assert!(message.chunks(CHUNK_BYTES).enumerate().all(|(number, chunk)| chunk.iter().all(|byte| *byte == number as u8)));
+    assert!(
+        message
+            .chunks(CHUNK_BYTES)
+            .enumerate()
+            .all(|(number, chunk)| chunk.iter().all(|byte| *byte == number as u8))
+    );
     assert_eq!(outcome.status(), ("0", ""));
 }
 
@@ -327,7 +356,8 @@ fn disconnect_drops_all_handlers() {
     for method in ["Stuck", "Wait", "Stuck", "Wait"] {
         let client = client.clone();
         open.push(rig.run(async move {
-            let (response, mut stream) = client.begin(post(&format!("/test.Service/{method}"))).await;
+            let (response, mut stream) =
+                client.begin(post(&format!("/test.Service/{method}"))).await;
             send(&mut stream, framed(b""), false).await;
             (response, stream)
         }));

@@ -21,7 +21,10 @@ fn dribble(rig: &Rig, pipe: &mut Pipe, bytes: &[u8]) {
 
 fn read_now(pipe: &mut Pipe) -> String {
     let mut buffer = vec![0; 64 * 1024];
-    let read = futures_lite::future::or(async { Some(pipe.read(&mut buffer).await.unwrap()) }, std::future::ready(None));
+    let read = futures_lite::future::or(
+        async { Some(pipe.read(&mut buffer).await.unwrap()) },
+        std::future::ready(None),
+    );
     let count = smol::block_on(read).unwrap_or(0);
     String::from_utf8_lossy(&buffer[..count]).into_owned()
 }
@@ -30,7 +33,10 @@ fn read_now(pipe: &mut Pipe) -> String {
 fn is_closed(pipe: &mut Pipe) -> bool {
     let mut buffer = [0; 1024];
     loop {
-        let read = futures_lite::future::or(async { Some(pipe.read(&mut buffer).await.unwrap()) }, std::future::ready(None));
+        let read = futures_lite::future::or(
+            async { Some(pipe.read(&mut buffer).await.unwrap()) },
+            std::future::ready(None),
+        );
         match smol::block_on(read) {
             Some(0) => return true,
             Some(_) => {}
@@ -85,8 +91,12 @@ fn endpoints_work_over_http2() {
         let get = || Request::get("http://server/health?serializable=true");
         let outcome = client.request(get(), Bytes::new()).await;
         assert_eq!((outcome.http, &outcome.body[..]), (StatusCode::OK, &b"GET /health 0"[..]));
-        let outcome =
-            client.request(Request::post("http://server/v3").header("content-type", "application/json"), "{}".into()).await;
+        let outcome = client
+            .request(
+                Request::post("http://server/v3").header("content-type", "application/json"),
+                "{}".into(),
+            )
+            .await;
         assert_eq!(outcome.body, "POST /v3 2");
         let outcome = client.request(Request::head("http://server/health"), Bytes::new()).await;
         assert_eq!((outcome.http, outcome.body), (StatusCode::OK, Bytes::new()));
@@ -105,7 +115,8 @@ fn oversized_body_is_rejected_on_both_protocols() {
     let client = rig.client();
     let (fits, over) = rig.run(async move {
         let fits = client.request(Request::post("http://server/x"), vec![0; limit].into()).await;
-        let over = client.request(Request::post("http://server/x"), vec![0; limit + 1].into()).await;
+        let over =
+            client.request(Request::post("http://server/x"), vec![0; limit + 1].into()).await;
         (fits, over)
     });
     assert_eq!(fits.body, format!("POST /x {limit}"));
@@ -126,10 +137,14 @@ fn oversized_body_is_rejected_on_both_protocols() {
 #[test]
 fn grpc_only_listener_rejects_http() {
     let rig = Rig::new();
-    let services_for_listener = || ListenerServices { endpoints: None, ..rig.services_for_listener() };
+    let services_for_listener =
+        || ListenerServices { endpoints: None, ..rig.services_for_listener() };
     let client = rig.client_of(rig.dial(services_for_listener()));
     let (call, get) = rig.run(async move {
-        (client.call("Echo", b"x").await, client.request(Request::get("http://server/health"), Bytes::new()).await)
+        (
+            client.call("Echo", b"x").await,
+            client.request(Request::get("http://server/health"), Bytes::new()).await,
+        )
     });
     assert_eq!(call.status(), ("0", ""));
     assert_eq!(get.http, StatusCode::UNSUPPORTED_MEDIA_TYPE);
@@ -144,11 +159,15 @@ fn grpc_only_listener_rejects_http() {
 #[test]
 fn http_only_listener_rejects_grpc() {
     let rig = Rig::new();
-    let client = rig.client_of(rig.dial(ListenerServices { services: None, ..rig.services_for_listener() }));
+    let client =
+        rig.client_of(rig.dial(ListenerServices { services: None, ..rig.services_for_listener() }));
     let (call, get) = rig.run(async move {
         // The rejection must not wait for the end of the request body.
         let (response, _stream) = client.begin(post("/test.Service/Echo")).await;
-        (outcome(response).await, client.request(Request::get("http://server/health"), Bytes::new()).await)
+        (
+            outcome(response).await,
+            client.request(Request::get("http://server/health"), Bytes::new()).await,
+        )
     });
     assert_eq!(call.status().0, "12");
     assert_eq!(get.body, "GET /health 0");
@@ -169,7 +188,8 @@ fn shutdown_drains_running_calls() {
         })
     };
     let connections = rig.connections.clone();
-    let stopped = rig.executor.spawn(async move { connections.shutdown(Duration::from_secs(10)).await });
+    let stopped =
+        rig.executor.spawn(async move { connections.shutdown(Duration::from_secs(10)).await });
     rig.settle();
     assert!(is_closed(&mut idle), "an idle connection has nothing to finish");
     assert!(!stopped.is_finished());
@@ -199,7 +219,8 @@ fn shutdown_closes_connections_at_the_limit() {
     });
     rig.settle();
     let connections = rig.connections.clone();
-    let stopped = rig.executor.spawn(async move { connections.shutdown(Duration::from_secs(10)).await });
+    let stopped =
+        rig.executor.spawn(async move { connections.shutdown(Duration::from_secs(10)).await });
     rig.advance(Duration::from_secs(9));
     assert!(is_closed(&mut silent));
     assert!(!stopped.is_finished());

@@ -24,8 +24,13 @@ fn responses_are_batched_into_few_writes() {
     let before = writes.count();
     // Large enough that, without batching, each response would get its own write.
     let message = vec![0; 2000];
-    let outcomes = rig.run(async move { join_all((0..30).map(|_| client.call("Echo", &message))).await });
-    assert!(outcomes.iter().all(|outcome| outcome.status() == ("0", "") && outcome.messages()[0].len() == 2000));
+    let outcomes =
+        rig.run(async move { join_all((0..30).map(|_| client.call("Echo", &message))).await });
+    assert!(
+        outcomes
+            .iter()
+            .all(|outcome| outcome.status() == ("0", "") && outcome.messages()[0].len() == 2000)
+    );
     // A few writes are needed, because the pipe holds 64 KiB and windows are updated.
     let writes = writes.count() - before;
     assert!(writes < 10, "{writes} writes");
@@ -150,8 +155,10 @@ impl RawClient {
     /// Reads the available bytes and returns their number.
     pub fn read(&mut self, rig: &Rig) -> usize {
         let mut buffer = vec![0; 64 * 1024];
-        let count =
-            smol::block_on(futures_lite::future::or(async { self.pipe.read(&mut buffer).await.unwrap() }, std::future::ready(0)));
+        let count = smol::block_on(futures_lite::future::or(
+            async { self.pipe.read(&mut buffer).await.unwrap() },
+            std::future::ready(0),
+        ));
         rig.settle();
         count
     }
@@ -173,7 +180,8 @@ fn shutdown_lingers_until_the_client_closes() {
     let mut client = RawClient::new(&rig);
     client.call(&rig, "Echo", b"the last word");
     let connections = rig.connections.clone();
-    let stopped = rig.executor.spawn(async move { connections.shutdown(Duration::from_secs(60)).await });
+    let stopped =
+        rig.executor.spawn(async move { connections.shutdown(Duration::from_secs(60)).await });
     rig.settle();
     // Acknowledge the PING that follows the first GOAWAY.
     client.write(&rig, frame(6, 1, 0, b"leaving?"));
@@ -193,7 +201,8 @@ fn draining_connection_closes_with_its_last_stream() {
     let mut client = RawClient::new(&rig);
     client.call(&rig, "Wait", b"");
     let connections = rig.connections.clone();
-    let stopped = rig.executor.spawn(async move { connections.shutdown(Duration::from_secs(3600)).await });
+    let stopped =
+        rig.executor.spawn(async move { connections.shutdown(Duration::from_secs(3600)).await });
     rig.settle();
     client.write(&rig, frame(6, 1, 0, b"leaving?"));
     rig.advance(Duration::from_secs(60));
@@ -265,7 +274,10 @@ fn streams_have_backpressure() {
     assert!((1..=1024).contains(&produced), "{produced} messages of 16 KiB on 10 streams");
     raw.read(&rig);
     while raw.read(&rig) > 0 && rig.services.produced.load(Ordering::SeqCst) < 2 * produced {}
-    assert!(rig.services.produced.load(Ordering::SeqCst) >= 2 * produced, "the streams did not go on");
+    assert!(
+        rig.services.produced.load(Ordering::SeqCst) >= 2 * produced,
+        "the streams did not go on"
+    );
 }
 
 #[test]
@@ -321,7 +333,9 @@ fn small_requests_over_budget_are_rejected() {
     let rig = Rig::with(Settings { request_memory: 100_000, ..settings() });
     let client = rig.client();
     let stuck = client.clone();
-    let stuck = rig.executor.spawn(async move { join_all((0..6).map(|_| stuck.call("Stuck", &[0; 15_000]))).await });
+    let stuck = rig
+        .executor
+        .spawn(async move { join_all((0..6).map(|_| stuck.call("Stuck", &[0; 15_000]))).await });
     rig.settle();
     let call_once = || {
         let client = client.clone();
@@ -400,7 +414,8 @@ fn calls_are_charged_for_their_headers() {
     let _calls: Vec<_> = (0..8)
         .map(|_| {
             let client = client.clone();
-            let request = Request::post(format!("http://{}/test.Service/Stuck", "a".repeat(60_000)));
+            let request =
+                Request::post(format!("http://{}/test.Service/Stuck", "a".repeat(60_000)));
             let request = request.header("content-type", "application/grpc");
             rig.executor.spawn(async move { client.request(request, framed(b"")).await })
         })
@@ -427,7 +442,10 @@ fn keepalive_drops_only_silent_clients() {
     for _ in 0..10 {
         rig.advance(Duration::from_secs(60));
     }
-    assert!(client.ended.lock().unwrap().is_none(), "a client that acknowledges PINGs stays connected");
+    assert!(
+        client.ended.lock().unwrap().is_none(),
+        "a client that acknowledges PINGs stays connected"
+    );
 
     let rig = Rig::with(keepalive);
     let mut raw = RawClient::new(&rig);
@@ -442,7 +460,11 @@ fn keepalive_drops_only_silent_clients() {
 #[test]
 fn zero_keepalive_timeout_never_drops() {
     let hundred = Duration::from_secs(100);
-    let rig = Rig::with(Settings { keepalive_interval: hundred, keepalive_timeout: Duration::ZERO, ..settings() });
+    let rig = Rig::with(Settings {
+        keepalive_interval: hundred,
+        keepalive_timeout: Duration::ZERO,
+        ..settings()
+    });
     let mut raw = RawClient::new(&rig);
     raw.call(&rig, "Stuck", b"");
     (0..10).for_each(|_| rig.advance(hundred));
@@ -451,7 +473,9 @@ fn zero_keepalive_timeout_never_drops() {
 
 #[test]
 fn etcd_client_authorities_are_accepted() {
-    for authority in ["server:2379", "#initially=[http://a:2379;http://b:2379]", "/run/etcd.sock", "a b"] {
+    for authority in
+        ["server:2379", "#initially=[http://a:2379;http://b:2379]", "/run/etcd.sock", "a b"]
+    {
         let rig = Rig::new();
         let mut client = RawClient::new(&rig);
         for _ in 0..3 {

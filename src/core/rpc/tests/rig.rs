@@ -23,7 +23,9 @@ use crate::net::stream::Stream;
 pub use crate::net::testing::{Pipe, TestTimers, Writes, pipe};
 use crate::net::tls::Protocol;
 use crate::rpc::conn::{ConnectionServer, ListenerServices, Settings};
-use crate::rpc::service::{Body, Call, Endpoints, MethodId, Peer, PeerAddr, Route, Services, UnaryResponse};
+use crate::rpc::service::{
+    Body, Call, Endpoints, MethodId, Peer, PeerAddr, Route, Services, UnaryResponse,
+};
 use crate::rpc::stream::{RequestStream, ResponseSender};
 
 /// Test services that record their calls.
@@ -39,7 +41,8 @@ pub struct TestServices {
     pub seen: Mutex<Option<Call>>,
 }
 
-const METHODS: [&str; 10] = ["Echo", "Fail", "Stuck", "Big", "Chat", "Flood", "Wait", "Long", "Ponder", "Huge"];
+const METHODS: [&str; 10] =
+    ["Echo", "Fail", "Stuck", "Big", "Chat", "Flood", "Wait", "Long", "Ponder", "Huge"];
 pub const ECHO: MethodId = MethodId(0);
 pub const STUCK: MethodId = MethodId(2);
 pub const WAIT: MethodId = MethodId(6);
@@ -67,17 +70,25 @@ impl Services for TestServices {
         }
     }
 
-    fn unary(self: Arc<Self>, method: MethodId, call: Call, message: Bytes) -> BoxFuture<Result<UnaryResponse, Status>> {
+    fn unary(
+        self: Arc<Self>,
+        method: MethodId,
+        call: Call,
+        message: Bytes,
+    ) -> BoxFuture<Result<UnaryResponse, Status>> {
         Box::pin(async move {
             *self.seen.lock().unwrap() = Some(call);
             match METHODS[method.0 as usize] {
                 "Echo" => Ok(UnaryResponse::Whole(message)),
-                "Fail" => Err(Status::new(Code::DataLoss, String::from_utf8(message.to_vec()).unwrap())),
+                "Fail" => {
+                    Err(Status::new(Code::DataLoss, String::from_utf8(message.to_vec()).unwrap()))
+                }
                 "Stuck" => {
                     let _counted = DropCounter(self.dropped.clone());
                     std::future::pending().await
                 }
-                // One chunk per request byte. The request "x" declares one byte more than it sends. With "s", the chunks are small.
+                // One chunk per request byte. The request "x" declares one byte more than it sends.
+                // With "s", the chunks are small.
                 "Big" => {
                     let count = message.len();
                     let bytes = if message.starts_with(b"s") { 100 } else { CHUNK_BYTES };
@@ -155,7 +166,9 @@ impl Endpoints for TestEndpoints {
                 std::future::pending::<()>().await;
             }
             let body = match request.uri().path() {
-                "/pieces" => Body::Pieces(Box::pin(stream::iter([Bytes::from("one "), Bytes::from("two")]))),
+                "/pieces" => {
+                    Body::Pieces(Box::pin(stream::iter([Bytes::from("one "), Bytes::from("two")])))
+                }
                 path => Body::from(format!("{} {path} {}", request.method(), request.body().len())),
             };
             Response::new(body)
@@ -194,12 +207,17 @@ impl Rig {
     pub fn with(settings: Settings) -> Rig {
         let executor = Arc::new(Executor::new());
         let timers = TestTimers::default();
-        let connections = ConnectionServer::new(settings, vec![executor.clone()], Arc::new(timers.clone()));
+        let connections =
+            ConnectionServer::new(settings, vec![executor.clone()], Arc::new(timers.clone()));
         Rig { executor, timers, connections, services: Arc::default() }
     }
 
     pub fn services_for_listener(&self) -> ListenerServices {
-        ListenerServices { services: Some(self.services.clone()), endpoints: Some(Arc::new(TestEndpoints)), besides: None }
+        ListenerServices {
+            services: Some(self.services.clone()),
+            endpoints: Some(Arc::new(TestEndpoints)),
+            besides: None,
+        }
     }
 
     /// Runs all tasks until they are idle.
@@ -232,7 +250,9 @@ impl Rig {
         let connections = self.connections.clone();
         let peer = Peer { addr: PeerAddr::Local, tls: false, common_name: None };
         self.executor
-            .spawn(async move { connections.serve(theirs, Protocol::Unsaid, peer, services_for_listener).await })
+            .spawn(async move {
+                connections.serve(theirs, Protocol::Unsaid, peer, services_for_listener).await
+            })
             .detach();
         (ours, writes)
     }
@@ -309,7 +329,11 @@ pub fn post(method: &str) -> http::request::Builder {
 pub struct Wire(pub Stream);
 
 impl tokio::io::AsyncRead for Wire {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let mut bytes = [0; 4096];
         let most = buffer.remaining().min(bytes.len());
         let count = ready!(Pin::new(&mut self.0).poll_read(cx, &mut bytes[..most]))?;
@@ -319,7 +343,11 @@ impl tokio::io::AsyncRead for Wire {
 }
 
 impl tokio::io::AsyncWrite for Wire {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write(cx, bytes)
     }
 
@@ -334,8 +362,11 @@ impl tokio::io::AsyncWrite for Wire {
 
 impl Client {
     pub async fn over(stream: Stream, executor: &Executor<'static>) -> Client {
-        let (requests, mut connection) =
-            h2::client::Builder::new().initial_connection_window_size(1024 * 1024).handshake(Wire(stream)).await.unwrap();
+        let (requests, mut connection) = h2::client::Builder::new()
+            .initial_connection_window_size(1024 * 1024)
+            .handshake(Wire(stream))
+            .await
+            .unwrap();
         let pings = Arc::new(Mutex::new(connection.ping_pong()));
         let ended = Arc::new(Mutex::new(None));
         let ended_slot = ended.clone();
@@ -348,12 +379,18 @@ impl Client {
     }
 
     /// Starts a request and leaves its body open.
-    pub async fn begin(&self, request: http::request::Builder) -> (ResponseFuture, SendStream<Bytes>) {
+    pub async fn begin(
+        &self,
+        request: http::request::Builder,
+    ) -> (ResponseFuture, SendStream<Bytes>) {
         self.try_begin(request).await.unwrap()
     }
 
     /// Fails if the connection accepts no more streams.
-    pub async fn try_begin(&self, request: http::request::Builder) -> Result<(ResponseFuture, SendStream<Bytes>), h2::Error> {
+    pub async fn try_begin(
+        &self,
+        request: http::request::Builder,
+    ) -> Result<(ResponseFuture, SendStream<Bytes>), h2::Error> {
         self.requests.clone().ready().await?.send_request(request.body(()).unwrap(), false)
     }
 

@@ -20,7 +20,9 @@ use crate::net::stream::{Io, Stream};
 use crate::net::timers::SystemTimers;
 use crate::net::tls::TlsAcceptor;
 use crate::net::tls::tests::{Client as TlsClient, Files};
-use crate::rpc::conn::{ConnectionServer, ExtraProtocol, Listener, ListenerServices, MarkIdentified, Settings};
+use crate::rpc::conn::{
+    ConnectionServer, ExtraProtocol, Listener, ListenerServices, MarkIdentified, Settings,
+};
 use crate::rpc::service::PeerAddr;
 
 struct Server {
@@ -42,9 +44,14 @@ impl Server {
     }
 
     fn listen_with(&self, listener: Listener, besides: Option<ExtraProtocol>) {
-        let services_for_listener =
-            ListenerServices { services: Some(self.services.clone()), endpoints: Some(Arc::new(TestEndpoints)), besides };
-        self.executor.spawn(self.connections.clone().accept(listener, services_for_listener)).detach();
+        let services_for_listener = ListenerServices {
+            services: Some(self.services.clone()),
+            endpoints: Some(Arc::new(TestEndpoints)),
+            besides,
+        };
+        self.executor
+            .spawn(self.connections.clone().accept(listener, services_for_listener))
+            .detach();
     }
 
     fn run<T>(&self, future: impl Future<Output = T>) -> T {
@@ -62,7 +69,11 @@ fn tcp(addr: &str, tls: bool) -> ListenUrl {
 }
 
 fn unix(path: &std::path::Path) -> ListenUrl {
-    ListenUrl { tls: false, addr: ListenAddr::Unix(path.to_owned()), url: format!("unix://{}", path.display()) }
+    ListenUrl {
+        tls: false,
+        addr: ListenAddr::Unix(path.to_owned()),
+        url: format!("unix://{}", path.display()),
+    }
 }
 
 #[test]
@@ -146,7 +157,12 @@ fn only_a_stale_socket_is_replaced() {
 fn mutual_tls_calls_carry_the_common_name() {
     let files = Files::new();
     let server = Server::new(settings());
-    let listener = Listener::bind(&tcp("127.0.0.1:0", true), Some(&TlsAcceptor::new(&files.mutual()).unwrap()), false).unwrap();
+    let listener = Listener::bind(
+        &tcp("127.0.0.1:0", true),
+        Some(&TlsAcceptor::new(&files.mutual()).unwrap()),
+        false,
+    )
+    .unwrap();
     let addr = listener.tcp_addr().unwrap();
     server.listen(listener);
     let pair = files.authority.sign("apiserver", 5, &[]);
@@ -155,7 +171,10 @@ fn mutual_tls_calls_carry_the_common_name() {
         // A client that never starts its handshake delays no other client.
         let _mute = TcpStream::connect(addr).await.unwrap();
         let socket = TcpStream::connect(addr).await.unwrap();
-        let socket = TlsConnector::from(config).connect("localhost".try_into().unwrap(), socket).await.unwrap();
+        let socket = TlsConnector::from(config)
+            .connect("localhost".try_into().unwrap(), socket)
+            .await
+            .unwrap();
         let client = server.client(socket).await;
         let message = vec![9; 300_000];
         assert_eq!(client.call("Echo", &message).await.messages(), [message]);
@@ -185,7 +204,9 @@ fn connections_over_the_limit_wait() {
         let socket = TcpStream::connect(addr).await.unwrap();
         let second = server.executor.spawn({
             let executor = server.executor.clone();
-            async move { Client::over(Stream::new(socket), &executor).await.call("Echo", b"second").await }
+            async move {
+                Client::over(Stream::new(socket), &executor).await.call("Echo", b"second").await
+            }
         });
         // The first connection is served many times while the second still waits for a permit.
         for _ in 0..100 {
@@ -208,7 +229,9 @@ fn only_unidentified_connections_are_evicted() {
         Box::pin(async move {
             mark_identified();
             let mut word = *WORD;
-            while stream.read_exact(&mut word).await.is_ok() && stream.write_all(&word).await.is_ok() {}
+            while stream.read_exact(&mut word).await.is_ok()
+                && stream.write_all(&word).await.is_ok()
+            {}
         })
     };
     server.listen_with(listener, Some(ExtraProtocol { preface: WORD, serve: Arc::new(serve) }));

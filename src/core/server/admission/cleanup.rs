@@ -16,14 +16,25 @@ impl Admission {
         self.limits.admits_cleanup
     }
 
-    /// Charges a put of `cost` bytes, which a full store would reject, to the reserve. It adds no key, so it needs no memory.
+    /// Charges a put of `cost` bytes, which a full store would reject, to the reserve. It adds no
+    /// key, so it needs no memory.
     ///
     /// # Errors
     /// `NoSpace` if the reserve is exhausted too, `TooManyRequests` if checkpoints are behind.
-    pub fn charge_cleanup(&self, cleanup: Cleanup, cost: u64, is_leader: bool) -> Result<(), Error> {
-        let ceiling = self.limits.quota_bytes.map(|quota| quota.saturating_add((quota / 10).max(MIN_QUOTA_RESERVE_BYTES)));
-        let lacks_disk =
-            || self.is_checkpoint_full() || self.is_disk_low() && self.unclaimed_disk_bytes() < RESERVED_BYTES / 4 + cost;
+    pub fn charge_cleanup(
+        &self,
+        cleanup: Cleanup,
+        cost: u64,
+        is_leader: bool,
+    ) -> Result<(), Error> {
+        let ceiling = self
+            .limits
+            .quota_bytes
+            .map(|quota| quota.saturating_add((quota / 10).max(MIN_QUOTA_RESERVE_BYTES)));
+        let lacks_disk = || {
+            self.is_checkpoint_full()
+                || self.is_disk_low() && self.unclaimed_disk_bytes() < RESERVED_BYTES / 4 + cost
+        };
         if ceiling.is_some_and(|ceiling| self.used_bytes() + cost > ceiling)
             || self.disk.wal_full.load(Ordering::Relaxed)
             || is_leader && lacks_disk()
@@ -32,9 +43,16 @@ impl Admission {
         }
         self.check_checkpoint(cost, is_leader)?;
         // The other puts must leave room for the one that renews the allowance.
-        let allowed = if cleanup == Cleanup::Compaction { CLEANUP_BYTES } else { CLEANUP_BYTES - CLEANUP_BYTES / 64 };
+        let allowed = if cleanup == Cleanup::Compaction {
+            CLEANUP_BYTES
+        } else {
+            CLEANUP_BYTES - CLEANUP_BYTES / 64
+        };
         let charge = |used: u64| Some(used + cost).filter(|used| *used <= allowed);
-        self.cleanup_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, charge).map(drop).map_err(|_| Error::NoSpace)
+        self.cleanup_bytes
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, charge)
+            .map(drop)
+            .map_err(|_| Error::NoSpace)
     }
 
     /// Renews the allowance for [`Cleanup`] puts.

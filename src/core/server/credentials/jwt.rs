@@ -54,23 +54,39 @@ impl Jwt {
     /// The reason why a key file is unreadable or does not suit the signing method.
     pub fn load(options: &JwtOptions) -> Result<Jwt, String> {
         let read = |path: &Option<PathBuf>| match path {
-            Some(path) => std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display())),
+            Some(path) => std::fs::read(path)
+                .map_err(|error| format!("cannot read {}: {error}", path.display())),
             None => Ok(Vec::new()),
         };
-        Jwt::new(&options.sign_method, &read(&options.private_key)?, &read(&options.public_key)?, options.ttl)
+        Jwt::new(
+            &options.sign_method,
+            &read(&options.private_key)?,
+            &read(&options.public_key)?,
+            options.ttl,
+        )
     }
 
     /// An empty key counts as absent.
-    pub(super) fn new(method: &str, private_key: &[u8], public_key: &[u8], ttl: Duration) -> Result<Jwt, String> {
-        Ok(Jwt { method: method.to_owned(), keys: Keys::parse(method, private_key, public_key)?, ttl, cache: RwLock::default() })
+    pub(super) fn new(
+        method: &str,
+        private_key: &[u8],
+        public_key: &[u8],
+        ttl: Duration,
+    ) -> Result<Jwt, String> {
+        Ok(Jwt {
+            method: method.to_owned(),
+            keys: Keys::parse(method, private_key, public_key)?,
+            ttl,
+            cache: RwLock::default(),
+        })
     }
 
     /// Issues a token for `caller` at Unix time `now`.
     pub fn issue(&self, caller: &Caller, now: Duration) -> Result<String, AuthError> {
         let header = json!({ "alg": self.method, "typ": "JWT" });
-        let claims =
-            json!({ "exp": now.saturating_add(self.ttl).as_secs(), "revision": caller.revision(), "username": caller.name() });
-        let message = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+        let claims = json!({ "exp": now.saturating_add(self.ttl).as_secs(), "revision": caller.revision(), "username": caller.name() });
+        let message =
+            [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
         let signature = self.keys.sign(message.as_bytes()).ok_or(AuthError::VerifyOnly)?;
         Ok(format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature)))
     }
@@ -78,7 +94,9 @@ impl Jwt {
     /// The result of [`Jwt::verify`], if it needs no signature check.
     pub fn cached(&self, token: &[u8], now: Duration) -> Option<Result<Caller, AuthError>> {
         let cache = self.cache.read().expect("a panic aborts the process");
-        let verified = cache.get(token.last_chunk::<16>()?).filter(|verified| secrets_are_equal(&verified.token, token))?;
+        let verified = cache
+            .get(token.last_chunk::<16>()?)
+            .filter(|verified| secrets_are_equal(&verified.token, token))?;
         Some(verified.caller_at(now))
     }
 
@@ -97,7 +115,8 @@ impl Jwt {
         Ok(caller)
     }
 
-    /// The signature is checked first and with the configured method, so the token cannot choose either.
+    /// The signature is checked first and with the configured method, so the token cannot choose
+    /// either.
     fn decode(&self, token: &[u8]) -> Option<Verified> {
         let (message, signature) = str::from_utf8(token).ok()?.rsplit_once('.')?;
         if !self.keys.verify(message.as_bytes(), &URL_SAFE_NO_PAD.decode(signature).ok()?) {
@@ -120,7 +139,11 @@ impl Jwt {
 
 impl Verified {
     fn caller_at(&self, now: Duration) -> Result<Caller, AuthError> {
-        if self.validity.contains(&now.as_secs_f64()) { Ok(self.caller.clone()) } else { Err(AuthError::InvalidToken) }
+        if self.validity.contains(&now.as_secs_f64()) {
+            Ok(self.caller.clone())
+        } else {
+            Err(AuthError::InvalidToken)
+        }
     }
 }
 

@@ -60,21 +60,36 @@ impl Keys {
             "EdDSA" => Method::Ed25519,
             _ => {
                 let methods = "HS, RS, PS or ES followed by 256, 384 or 512, or EdDSA";
-                return Err(format!("auth: invalid auth signature method {method:?}: sign-method must be {methods}"));
+                return Err(format!(
+                    "auth: invalid auth signature method {method:?}: sign-method must be {methods}"
+                ));
             }
         };
-        let unusable =
-            |option: &str| format!("{option} is not an unencrypted PEM file with {}, as {method} needs", asymmetric.key_kind());
-        let private_key = (!private_key.is_empty()).then(|| asymmetric.private_key(private_key)).transpose();
+        let unusable = |option: &str| {
+            format!(
+                "{option} is not an unencrypted PEM file with {}, as {method} needs",
+                asymmetric.key_kind()
+            )
+        };
+        let private_key =
+            (!private_key.is_empty()).then(|| asymmetric.private_key(private_key)).transpose();
         let private_key = private_key.map_err(|why| format!("{}: {why}", unusable("priv-key")))?;
-        let given =
-            (!public_key.is_empty()).then(|| raw_public_key(public_key).ok_or_else(|| unusable("pub-key"))).transpose()?;
+        let given = (!public_key.is_empty())
+            .then(|| raw_public_key(public_key).ok_or_else(|| unusable("pub-key")))
+            .transpose()?;
         let public_key = match (private_key.as_ref().map(|key| key.public_key.clone()), given) {
-            (Some(derived), Some(given)) if derived != given => return Err("auth: public and private keys don't match".into()),
-            (derived, given) => derived.or(given).ok_or_else(|| format!("{MISSING_KEY}: set priv-key or pub-key"))?,
+            (Some(derived), Some(given)) if derived != given => {
+                return Err("auth: public and private keys don't match".into());
+            }
+            (derived, given) => derived
+                .or(given)
+                .ok_or_else(|| format!("{MISSING_KEY}: set priv-key or pub-key"))?,
         };
         let signer = private_key.map(|key| Signer::Asymmetric(Box::new(key), asymmetric.scheme()));
-        Ok(Keys { signer, verifier: asymmetric.verifier(public_key).ok_or_else(|| unusable("pub-key"))? })
+        Ok(Keys {
+            signer,
+            verifier: asymmetric.verifier(public_key).ok_or_else(|| unusable("pub-key"))?,
+        })
     }
 
     fn hmac(algorithm: hmac::Algorithm, secret: &[u8]) -> Result<Keys, String> {
@@ -89,7 +104,9 @@ impl Keys {
     pub fn sign(&self, message: &[u8]) -> Option<Vec<u8>> {
         Some(match self.signer.as_ref()? {
             Signer::Hmac(key) => hmac::sign(key, message).as_ref().to_vec(),
-            Signer::Asymmetric(key, scheme) => key.sign(*scheme, message).expect("the key signed when it was parsed"),
+            Signer::Asymmetric(key, scheme) => {
+                key.sign(*scheme, message).expect("the key signed when it was parsed")
+            }
         })
     }
 
@@ -97,9 +114,8 @@ impl Keys {
         match &self.verifier {
             Verifier::Hmac(key) => hmac::verify(key, message, signature).is_ok(),
             Verifier::Ring(key) => key.verify(message, signature).is_ok(),
-            Verifier::P521(key) => {
-                p521::ecdsa::Signature::from_slice(signature).is_ok_and(|parsed| key.verify(message, &parsed).is_ok())
-            }
+            Verifier::P521(key) => p521::ecdsa::Signature::from_slice(signature)
+                .is_ok_and(|parsed| key.verify(message, &parsed).is_ok()),
         }
     }
 }
@@ -125,7 +141,8 @@ impl Method {
 
     /// Parses a private key, and checks that it can sign with this method.
     fn private_key(self, pem: &[u8]) -> Result<PrivateKey, String> {
-        let key = PrivateKey::parse(&first_key(pem).ok_or("it has no PEM block")?, EcdsaFormat::Fixed)?;
+        let key =
+            PrivateKey::parse(&first_key(pem).ok_or("it has no PEM block")?, EcdsaFormat::Fixed)?;
         if !key.schemes.contains(&self.scheme()) {
             return Err("it is a key of another type".into());
         }
@@ -133,14 +150,18 @@ impl Method {
         Ok(key)
     }
 
-    /// ring parses a public key only when it verifies, so its size is checked here to report a wrong file at startup.
+    /// ring parses a public key only when it verifies, so its size is checked here to report a
+    /// wrong file at startup.
     fn verifier(self, key: Vec<u8>) -> Option<Verifier> {
-        let (algorithm, is_plausible): (&'static dyn alg::VerificationAlgorithm, bool) = match self {
+        let (algorithm, is_plausible): (&'static dyn alg::VerificationAlgorithm, bool) = match self
+        {
             Method::Rsa(_, parameters) => (parameters, key.len() > 2048 / 8),
             Method::P256 => (&alg::ECDSA_P256_SHA256_FIXED, key.len() == 1 + 2 * 32),
             Method::P384 => (&alg::ECDSA_P384_SHA384_FIXED, key.len() == 1 + 2 * 48),
             Method::Ed25519 => (&alg::ED25519, key.len() == alg::ED25519_PUBLIC_KEY_LEN),
-            Method::P521 => return p521::ecdsa::VerifyingKey::from_sec1_bytes(&key).ok().map(Verifier::P521),
+            Method::P521 => {
+                return p521::ecdsa::VerifyingKey::from_sec1_bytes(&key).ok().map(Verifier::P521);
+            }
         };
         is_plausible.then(|| Verifier::Ring(UnparsedPublicKey::new(algorithm, key)))
     }
@@ -156,7 +177,17 @@ fn raw_public_key(pem: &[u8]) -> Option<Vec<u8>> {
     let Block { label, der: contents, .. } = first_key(pem)?;
     match label.as_str() {
         "RSA PUBLIC KEY" => Some(contents),
-        "CERTIFICATE" => Some(X509Certificate::from_der(&contents).ok()?.1.public_key().subject_public_key.data.to_vec()),
-        _ => Some(SubjectPublicKeyInfo::from_der(&contents).ok()?.1.subject_public_key.data.to_vec()),
+        "CERTIFICATE" => Some(
+            X509Certificate::from_der(&contents)
+                .ok()?
+                .1
+                .public_key()
+                .subject_public_key
+                .data
+                .to_vec(),
+        ),
+        _ => {
+            Some(SubjectPublicKeyInfo::from_der(&contents).ok()?.1.subject_public_key.data.to_vec())
+        }
     }
 }

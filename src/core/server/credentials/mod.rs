@@ -38,11 +38,18 @@ impl Credentials {
             TokenType::None => Tokens::None,
             TokenType::Simple => Tokens::Simple,
             TokenType::Jwt(options) => {
-                let jwt = Jwt::load(options).map_err(|cause| Fault::new(format!("cannot set up --auth-token=jwt: {cause}")))?;
+                let jwt = Jwt::load(options).map_err(|cause| {
+                    Fault::new(format!("cannot set up --auth-token=jwt: {cause}"))
+                })?;
                 Tokens::Jwt(Arc::new(jwt))
             }
         };
-        Ok(Credentials { tokens, bcrypt_cost: config.bcrypt_cost, hashing: Workers::new(), verifying: Workers::new() })
+        Ok(Credentials {
+            tokens,
+            bcrypt_cost: config.bcrypt_cost,
+            hashing: Workers::new(),
+            verifying: Workers::new(),
+        })
     }
 }
 
@@ -52,7 +59,9 @@ pub(super) struct Workers(Arc<Semaphore>);
 
 impl Workers {
     fn new() -> Workers {
-        Workers(Arc::new(Semaphore::new((std::thread::available_parallelism().map_or(1, NonZero::get) / 2).max(1))))
+        Workers(Arc::new(Semaphore::new(
+            (std::thread::available_parallelism().map_or(1, NonZero::get) / 2).max(1),
+        )))
     }
 
     /// The permit moves with the work, which runs to its end even if the client cancels.

@@ -17,7 +17,8 @@ fn at(secs: u64) -> Duration {
 }
 
 fn key_file(name: &str) -> Vec<u8> {
-    std::fs::read(format!("{}/../../tests/compat/fixtures/jwt/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap()
+    std::fs::read(format!("{}/../../tests/compat/fixtures/jwt/{name}", env!("CARGO_MANIFEST_DIR")))
+        .unwrap()
 }
 
 fn hs256() -> Jwt {
@@ -52,7 +53,10 @@ fn altered_token_is_invalid_although_the_original_is_cached() {
         let mut altered = token.clone();
         altered[position] ^= 1;
         for bad in [&altered[..], &token[..position]] {
-            assert_eq!((jwt.cached(bad, at(0)), jwt.verify(bad, at(0))), (None, Err(AuthError::InvalidToken)));
+            assert_eq!(
+                (jwt.cached(bad, at(0)), jwt.verify(bad, at(0))),
+                (None, Err(AuthError::InvalidToken))
+            );
         }
     }
 }
@@ -68,7 +72,11 @@ fn header_and_claims_are_checked() {
         (header, r#"{"revision":7}"#, false),
         (r#"{"alg":"none"}"#, r#"{"username":"ann","revision":7}"#, false),
     ] {
-        assert_eq!(hs256().verify(signed(header, claims).as_bytes(), at(100)).is_ok(), is_valid, "{header} {claims}");
+        assert_eq!(
+            hs256().verify(signed(header, claims).as_bytes(), at(100)).is_ok(),
+            is_valid,
+            "{header} {claims}"
+        );
     }
 }
 
@@ -76,15 +84,18 @@ fn header_and_claims_are_checked() {
 fn cache_is_bounded() {
     let jwt = hs256();
     for revision in 0..=MAX_CACHED as u64 {
-        jwt.verify(jwt.issue(&Caller::user("ann", revision), at(0)).unwrap().as_bytes(), at(0)).unwrap();
+        jwt.verify(jwt.issue(&Caller::user("ann", revision), at(0)).unwrap().as_bytes(), at(0))
+            .unwrap();
     }
     assert!((MAX_CACHED / 2..=MAX_CACHED).contains(&jwt.cached_count()));
 }
 
 #[test]
 fn public_key_verifies_but_does_not_sign() {
-    let parameters = b"-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n";
-    let signer = Jwt::new("ES256", &[parameters, &key_file("p256.key")[..]].concat(), b"", TTL).unwrap();
+    let parameters =
+        b"-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n";
+    let signer =
+        Jwt::new("ES256", &[parameters, &key_file("p256.key")[..]].concat(), b"", TTL).unwrap();
     let verifier = Jwt::new("ES256", b"", &key_file("p256.pub"), TTL).unwrap();
     let ann = Caller::user("ann", 7);
     assert_eq!(verifier.issue(&ann, at(0)), Err(AuthError::VerifyOnly));

@@ -1,4 +1,5 @@
-//! Changes to users and roles, and the permission checks of reads. Writes are checked when they are applied.
+//! Changes to users and roles, and the permission checks of reads. Writes are checked when they are
+//! applied.
 
 use futures_channel::oneshot;
 
@@ -42,7 +43,12 @@ impl Handle {
     ///
     /// # Errors
     /// `UserEmpty`, `OldRevision` or `PermissionDenied`.
-    pub fn check_read(&self, caller: &Caller, key: &[u8], range_end: &[u8]) -> Result<(), AuthError> {
+    pub fn check_read(
+        &self,
+        caller: &Caller,
+        key: &[u8],
+        range_end: &[u8],
+    ) -> Result<(), AuthError> {
         self.shared.state.auth.check(|auth| auth.check_range(caller, Access::Read, key, range_end))
     }
 
@@ -52,13 +58,23 @@ impl Handle {
     /// As [`Handle::check_read`].
     pub fn check_txn(&self, caller: &Caller, txn: &TxnRequest) -> Result<(), AuthError> {
         let state = &self.shared.state;
-        state.auth.check(|auth| auth.check_user(caller).and_then(|()| auth.check_txn(caller, txn, state)))
+        state
+            .auth
+            .check(|auth| auth.check_user(caller).and_then(|()| auth.check_txn(caller, txn, state)))
     }
 
-    /// Checks against the local state that `caller` is authenticated and has `access` to all keys of a lease.
-    pub(crate) fn check_lease(&self, caller: &Caller, access: Access, lease: i64) -> Result<(), AuthError> {
+    /// Checks against the local state that `caller` is authenticated and has `access` to all keys
+    /// of a lease.
+    pub(crate) fn check_lease(
+        &self,
+        caller: &Caller,
+        access: Access,
+        lease: i64,
+    ) -> Result<(), AuthError> {
         let state = &self.shared.state;
-        state.auth.check(|auth| auth.check_user(caller).and_then(|()| auth.check_lease(caller, access, lease, state)))
+        state.auth.check(|auth| {
+            auth.check_user(caller).and_then(|()| auth.check_lease(caller, access, lease, state))
+        })
     }
 
     /// Checks against the local state that `caller` has the root role.
@@ -72,7 +88,11 @@ impl Handle {
     /// As [`Handle::put`], or the reason why the change is invalid or denied. A change that holds a
     /// plain password is invalid. A cluster's first change fails unless every member confirms that
     /// it supports auth.
-    pub async fn change_auth(&self, caller: &Caller, change: AuthChange) -> Result<i64, RequestError> {
+    pub async fn change_auth(
+        &self,
+        caller: &Caller,
+        change: AuthChange,
+    ) -> Result<i64, RequestError> {
         if change.has_plain_password() || matches!(change, AuthChange::Login(_)) {
             return Err(AuthError::InvalidManagement.into());
         }
@@ -80,7 +100,8 @@ impl Handle {
             self.read_index().await?;
         }
         if !self.auth_epoch().is_used() {
-            // Any auth entry prevents a rollback to an older release, so one without effect is not logged.
+            // Any auth entry prevents a rollback to an older release, so one without effect is not
+            // logged.
             let mut trial = AuthState::default();
             trial.apply(caller, &change)?;
             if !trial.is_used() {
@@ -88,7 +109,8 @@ impl Handle {
             }
             self.check_members_support_auth().await?;
         }
-        self.submit_for_revision(Request::new(Command::Auth(Box::new(change)), caller.clone())).await
+        self.submit_for_revision(Request::new(Command::Auth(Box::new(change)), caller.clone()))
+            .await
     }
 
     /// Asks every other member, learners included. An older one would exit at the first auth entry.
@@ -99,7 +121,8 @@ impl Handle {
             self.shared.inbox.push(Input::AskPeer(member, question.clone(), responder));
             (member, answer)
         };
-        let others = self.members().into_iter().map(|member| member.id).filter(|id| *id != self.member_id());
+        let others =
+            self.members().into_iter().map(|member| member.id).filter(|id| *id != self.member_id());
         for (member, answer) in others.map(ask).collect::<Vec<_>>() {
             match answer.await {
                 Ok(Ok(answer)) if answer.supports_auth => {}
@@ -121,8 +144,9 @@ impl Handle {
         self.auth_enabled() && caller.is_anonymous()
     }
 
-    /// Denies a caller that [lacks credentials](Handle::lacks_credentials), unless auth was disabled through another member.
-    /// Call it before anything else: such a caller must neither learn about the store nor cause a log entry.
+    /// Denies a caller that [lacks credentials](Handle::lacks_credentials), unless auth was
+    /// disabled through another member. Call it before anything else: such a caller must neither
+    /// learn about the store nor cause a log entry.
     pub(super) async fn deny_anonymous(&self) -> Result<(), RequestError> {
         self.read_index().await?;
         if self.auth_enabled() { Err(AuthError::UserEmpty.into()) } else { Ok(()) }

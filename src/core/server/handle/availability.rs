@@ -31,7 +31,8 @@ impl Handle {
         self.shared.availability.has_symptom(Absence::CannotDialLeader)
     }
 
-    /// Whether another member may leave its clients to this one. Cards that pause together must not make all members leave.
+    /// Whether another member may leave its clients to this one. Cards that pause together must not
+    /// make all members leave.
     pub(super) fn can_stand_in(&self) -> bool {
         let has_usable_leader = self.leader().is_some() && !self.cannot_dial_leader();
         let can_read = !self.shared.availability.has_symptom(Absence::ReadStalled);
@@ -49,19 +50,29 @@ impl Handle {
         _ = self.shared.availability.returned.waiter().recv().await;
     }
 
-    /// Decides from the peers' last answers whether to take clients. A learner that has caught up has none to turn away.
+    /// Decides from the peers' last answers whether to take clients. A learner that has caught up
+    /// has none to turn away.
     pub(in crate::server) fn update_availability(&self, is_connected: impl Fn(MemberId) -> bool) {
         let shared = &*self.shared;
         let has_caught_up = shared.lifecycle.has_caught_up();
-        let others = if shared.raft.is_learner() && has_caught_up { Vec::new() } else { shared.other_voters() };
+        let others = if shared.raft.is_learner() && has_caught_up {
+            Vec::new()
+        } else {
+            shared.other_voters()
+        };
         let followed = self.leader().filter(|leader| *leader != self.member_id());
         let is_joining = !has_caught_up && others.is_empty() && followed.is_some();
         // A joining member knows no other voter yet, and so has no reports. Its leader serves.
-        let peers = if is_joining { Peers { applied: Some(0), have_spare_quorum: false } } else { Peers::of(&others) };
+        let peers = if is_joining {
+            Peers { applied: Some(0), have_spare_quorum: false }
+        } else {
+            Peers::of(&others)
+        };
         let facts = Facts {
             applied: shared.raft.applied().0,
             read_pending: disk_reads::hung_for(),
-            is_catching_up: !has_caught_up && (followed.is_some() || self.leader().is_none() && peers.applied.is_some()),
+            is_catching_up: !has_caught_up
+                && (followed.is_some() || self.leader().is_none() && peers.applied.is_some()),
             is_exhausted: shared.admission.was_short() || shared.admission.is_backlogged(),
             cannot_dial_leader: followed.is_some_and(|leader| !is_connected(leader)),
             peers,
@@ -71,7 +82,10 @@ impl Handle {
             // The log may be on a stalled disk.
             smol::unblock(move || match absence {
                 Some(absence) => {
-                    log::warn!("leaving service: this member {}, so clients must use the others", absence.describe())
+                    log::warn!(
+                        "leaving service: this member {}, so clients must use the others",
+                        absence.describe()
+                    )
                 }
                 None => log::info!("returning to service"),
             })

@@ -13,20 +13,24 @@ use crate::pb::etcdserverpb::AlarmMember;
 use crate::raft::{Index, MemberId};
 use crate::server::availability::Absence;
 use crate::server::health::{
-    Contact, Figures, Filling, FreeSpace, HIGH_REVISION, HealthAnswer, InstalledRoster, K3sReport, Protection, Setup, SyncCounts,
-    kept_files, unfinished_commands,
+    Contact, Figures, Filling, FreeSpace, HIGH_REVISION, HealthAnswer, InstalledRoster, K3sReport,
+    Protection, Setup, SyncCounts, kept_files, unfinished_commands,
 };
-use crate::server::kubernetes::{has_api_server, has_kubernetes, has_only_ephemeral_rows, has_revision_limit, stored_bootstrap};
+use crate::server::kubernetes::{
+    has_api_server, has_kubernetes, has_only_ephemeral_rows, has_revision_limit, stored_bootstrap,
+};
 use crate::server::message::Input;
 use crate::server::repair_log::{History, PowerCut};
 use crate::server::state::membership::Member;
 use crate::server::{progress, verdict};
 
-/// Longest wait for the [`Figures`]. With [`USAGE_PATIENCE`], it is well below a command's default timeout of 5 s.
+/// Longest wait for the [`Figures`]. With [`USAGE_PATIENCE`], it is well below a command's default
+/// timeout of 5 s.
 const FIGURES_PATIENCE: Duration = Duration::from_secs(2);
 /// Longest wait for the space by key prefix. A later call gets the result of a slower measurement.
 const USAGE_PATIENCE: Duration = Duration::from_secs(1);
-/// The space by key prefix is measured again once the store's size has changed by one part in this many.
+/// The space by key prefix is measured again once the store's size has changed by one part in this
+/// many.
 const USAGE_TOLERANCE: u64 = 50;
 /// A growing store is reported if it would be full within this time.
 const FILLING_HORIZON: Duration = Duration::from_secs(2 * 3600);
@@ -46,7 +50,8 @@ pub(crate) struct Health {
     pub relay_target: Option<String>,
     pub alarms: Vec<AlarmMember>,
     pub figures: Figures,
-    /// How long the measurement of `figures` has been blocked. They are then from an earlier call, or zero.
+    /// How long the measurement of `figures` has been blocked. They are then from an earlier call,
+    /// or zero.
     pub blocked_for: Option<Duration>,
     /// Measured only while space is short.
     pub usage: Option<Usage>,
@@ -106,14 +111,17 @@ impl MemberHealth {
 }
 
 impl Handle {
-    /// Collects this member's health. Blocks for at most three seconds, whatever the disk and the event loop do.
+    /// Collects this member's health. Blocks for at most three seconds, whatever the disk and the
+    /// event loop do.
     pub(crate) fn health(&self) -> Health {
         let state = &self.shared.health;
         let server = self.clone();
         let blocked_for = state.figures.refresh(FIGURES_PATIENCE, move || server.figures()).err();
         let figures = state.figures.latest().unwrap_or_default();
-        let is_short_of_space = figures.is_near_quota() || figures.is_disk_low() || figures.is_memory_full;
-        let usage = if is_short_of_space && blocked_for.is_none() { self.usage(&figures) } else { None };
+        let is_short_of_space =
+            figures.is_near_quota() || figures.is_disk_low() || figures.is_memory_full;
+        let usage =
+            if is_short_of_space && blocked_for.is_none() { self.usage(&figures) } else { None };
         let scrubs = state.scrubs().clone();
         let mut history = self.shared.repairs.record().history.clone();
         history.last_scrub = scrubs.last_passed;
@@ -121,7 +129,11 @@ impl Handle {
         Health {
             own: self.member_id().0,
             leader: self.leader().map(|leader| leader.0),
-            members: self.members().into_iter().map(|member| self.member_health(member, &figures)).collect(),
+            members: self
+                .members()
+                .into_iter()
+                .map(|member| self.member_health(member, &figures))
+                .collect(),
             absence: self.absence(),
             relay_target: progress::relay_target(),
             alarms: self.alarms(),
@@ -132,7 +144,9 @@ impl Handle {
             is_disk_stalled: self.disk_stall().is_some(),
             recent_syncs: state.syncs.counts(),
             history,
-            power_cut: state.power_cut.map(|(power_cut, at)| (power_cut, clock.now().saturating_sub(at))),
+            power_cut: state
+                .power_cut
+                .map(|(power_cut, at)| (power_cut, clock.now().saturating_sub(at))),
             scrub_error: scrubs.error,
             integrity: self.integrity(),
             backups: BACKUPS.status(),
@@ -149,7 +163,8 @@ impl Handle {
     }
 
     fn member_health(&self, member: Member, figures: &Figures) -> MemberHealth {
-        let mut contact = self.shared.health.members.contact(member.id, self.shared.host.clock.now());
+        let mut contact =
+            self.shared.health.members.contact(member.id, self.shared.host.clock.now());
         if member.id == self.member_id() {
             let own = self.health_answer();
             contact = Contact {
@@ -164,7 +179,13 @@ impl Handle {
                 ..contact
             };
         }
-        MemberHealth { id: member.id.0, name: member.name, client_urls: member.client_urls, is_learner: member.learner, contact }
+        MemberHealth {
+            id: member.id.0,
+            name: member.name,
+            client_urls: member.client_urls,
+            is_learner: member.learner,
+            contact,
+        }
     }
 
     /// May block on the disk. `None` after a store error, which ends the process.
@@ -173,12 +194,14 @@ impl Handle {
         let dirs = [self.shared.storage.data_dir(), self.shared.storage.wal_root()];
         let is_disk_full = self.shared.admission.is_disk_full();
         let store = &self.shared.state.store;
-        let has_limit = if store.current() >= HIGH_REVISION { has_revision_limit(store) } else { Ok(None) };
+        let has_limit =
+            if store.current() >= HIGH_REVISION { has_revision_limit(store) } else { Ok(None) };
         let roster = self.shared.health.setup.is_managed.then(InstalledRoster::read).flatten();
         // Behind NAT, the others reach this member at an address that its board does not have.
         let is_reached = self.shared.health.members.is_reached(self.shared.host.clock.now());
-        let is_work_saved =
-            BACKUPS.status().map_or(Ok(false), |backups| has_only_ephemeral_rows(&mut store.snapshot(), backups.saved_revision));
+        let is_work_saved = BACKUPS.status().map_or(Ok(false), |backups| {
+            has_only_ephemeral_rows(&mut store.snapshot(), backups.saved_revision)
+        });
         let mut figures = Figures {
             store: self.store_stats(),
             db_bytes: status.db_bytes,
@@ -186,7 +209,10 @@ impl Handle {
             quota_bytes: status.quota_bytes,
             wal_bytes: self.wal_bytes(),
             errors: status.errors,
-            disk: dirs.into_iter().filter_map(|dir| FreeSpace::of(dir.to_owned())).min_by_key(|disk| disk.free_bytes),
+            disk: dirs
+                .into_iter()
+                .filter_map(|dir| FreeSpace::of(dir.to_owned()))
+                .min_by_key(|disk| disk.free_bytes),
             is_disk_full,
             is_memory_full: !is_disk_full && self.shared.admission.shortage().is_some(),
             filling: self.filling(),
@@ -194,12 +220,23 @@ impl Handle {
             written: self.written(),
             // A Raft snapshot can interrupt that read, which is no fault of the disk.
             is_work_saved: is_work_saved.unwrap_or(false),
-            has_api_server: has_api_server(store).map_err(|fault| self.shared.on_read_fault(fault)).ok()?,
-            has_kubernetes: has_kubernetes(store).map_err(|fault| self.shared.on_read_fault(fault)).ok()?,
+            has_api_server: has_api_server(store)
+                .map_err(|fault| self.shared.on_read_fault(fault))
+                .ok()?,
+            has_kubernetes: has_kubernetes(store)
+                .map_err(|fault| self.shared.on_read_fault(fault))
+                .ok()?,
             is_auth_enabled: self.auth_enabled(),
-            bootstrap_key: stored_bootstrap(store).map_err(|fault| self.shared.on_read_fault(fault)).ok()?.map(|data| data.key),
+            bootstrap_key: stored_bootstrap(store)
+                .map_err(|fault| self.shared.on_read_fault(fault))
+                .ok()?
+                .map(|data| data.key),
             k3s: self.shared.health.setup.is_service.then(K3sReport::read).flatten(),
-            unfinished: if self.shared.health.setup.is_service { unfinished_commands() } else { Vec::new() },
+            unfinished: if self.shared.health.setup.is_service {
+                unfinished_commands()
+            } else {
+                Vec::new()
+            },
             moved: roster.as_ref().filter(|_| !is_reached).and_then(InstalledRoster::moved),
             roster,
             has_revision_limit: has_limit.map_err(|fault| self.shared.on_read_fault(fault)).ok()?,
@@ -221,9 +258,18 @@ impl Handle {
     /// May block on the disk.
     fn filling(&self) -> Option<Filling> {
         let rate = self.shared.health.growth.rate();
-        let (time_left, limit) =
-            self.shared.admission.time_left(rate).filter(|(left, _)| !left.is_zero() && *left < FILLING_HORIZON)?;
-        let writer = self.shared.state.store.busiest_writer().map_err(|fault| self.shared.on_read_fault(fault)).ok()?;
+        let (time_left, limit) = self
+            .shared
+            .admission
+            .time_left(rate)
+            .filter(|(left, _)| !left.is_zero() && *left < FILLING_HORIZON)?;
+        let writer = self
+            .shared
+            .state
+            .store
+            .busiest_writer()
+            .map_err(|fault| self.shared.on_read_fault(fault))
+            .ok()?;
         Some(Filling { bytes_per_sec: rate.stored, limit, time_left, writer })
     }
 
@@ -231,13 +277,20 @@ impl Handle {
     fn usage(&self, figures: &Figures) -> Option<Usage> {
         let sampled = &self.shared.health.usage;
         let is_current = |(_, then): &(Usage, Figures)| {
-            then.db_in_use_bytes.abs_diff(figures.db_in_use_bytes) <= figures.db_in_use_bytes / USAGE_TOLERANCE
-                && then.store.keys.abs_diff(figures.store.keys) <= figures.store.keys / USAGE_TOLERANCE as usize
+            then.db_in_use_bytes.abs_diff(figures.db_in_use_bytes)
+                <= figures.db_in_use_bytes / USAGE_TOLERANCE
+                && then.store.keys.abs_diff(figures.store.keys)
+                    <= figures.store.keys / USAGE_TOLERANCE as usize
         };
         if !sampled.latest().as_ref().is_some_and(is_current) {
             let shared = self.shared.clone();
             let before = figures.clone();
-            let measure = move || Some((shared.state.store.usage().map_err(|fault| shared.on_read_fault(fault)).ok()?, before));
+            let measure = move || {
+                Some((
+                    shared.state.store.usage().map_err(|fault| shared.on_read_fault(fault)).ok()?,
+                    before,
+                ))
+            };
             // A slow measurement continues, and serves a later call.
             let _ = sampled.refresh(USAGE_PATIENCE, measure);
         }
@@ -264,7 +317,8 @@ impl Handle {
             applies_cleanup: true,
             is_unavailable: !self.can_stand_in(),
             cannot_dial_leader: self.cannot_dial_leader(),
-            has_headroom: self.shared.admission.had_headroom() && !self.shared.admission.is_nearly_backlogged(),
+            has_headroom: self.shared.admission.had_headroom()
+                && !self.shared.admission.is_nearly_backlogged(),
             used_bytes: self.used_bytes(),
             mean_sync_us: self.shared.health.syncs.counts().mean_us(),
             campaign_term: Some(self.shared.raft.campaign_term().0),
@@ -273,18 +327,21 @@ impl Handle {
         }
     }
 
-    /// Stops this member if `answer` shows that the peers reach another process under its id: that id has answered since this
-    /// process started, `uptime` ago, but this process has never been asked.
+    /// Stops this member if `answer` shows that the peers reach another process under its id: that
+    /// id has answered since this process started, `uptime` ago, but this process has never been
+    /// asked.
     pub(in crate::server) fn check_is_not_a_clone(&self, answer: &HealthAnswer, uptime: Duration) {
-        let has_answered = answer.requester_silence_ms.is_some_and(|ms| Duration::from_millis(ms) + MAX_ANSWER_DELAY < uptime);
+        let has_answered = answer
+            .requester_silence_ms
+            .is_some_and(|ms| Duration::from_millis(ms) + MAX_ANSWER_DELAY < uptime);
         if has_answered && !self.shared.health.members.was_asked() {
             self.shared.inbox.push(Input::Fail(verdict::fault(Verdict::Clone)));
         }
     }
 
-    /// Starts a round of health questions. Returns the members to ask, each of which needs a call of
-    /// [`Handle::on_health_answer`], and the index up to which they should have applied. Unless the round `is_regular`,
-    /// only members that have never answered are asked.
+    /// Starts a round of health questions. Returns the members to ask, each of which needs a call
+    /// of [`Handle::on_health_answer`], and the index up to which they should have applied. Unless
+    /// the round `is_regular`, only members that have never answered are asked.
     pub(in crate::server) fn start_health_round(&self, is_regular: bool) -> (Vec<MemberId>, u64) {
         let tracker = &self.shared.health.members;
         let own = self.member_id();
@@ -294,7 +351,9 @@ impl Handle {
         let committed = tracker.committed().max(self.shared.raft.committed().0);
         if is_regular {
             self.on_health_answer(own, Some(self.health_answer()), committed);
-            self.shared.admission.set_spare_quorum(self.shared.availability.peers().have_spare_quorum);
+            self.shared
+                .admission
+                .set_spare_quorum(self.shared.availability.peers().have_spare_quorum);
         } else {
             members.retain(|member| !tracker.contact(*member, now).has_answered);
         }
@@ -303,7 +362,17 @@ impl Handle {
     }
 
     /// Records the answer of `member`, or that there is none.
-    pub(in crate::server) fn on_health_answer(&self, member: MemberId, answer: Option<HealthAnswer>, committed: u64) {
-        self.shared.health.members.on_answer(member, answer, committed, self.shared.host.clock.now());
+    pub(in crate::server) fn on_health_answer(
+        &self,
+        member: MemberId,
+        answer: Option<HealthAnswer>,
+        committed: u64,
+    ) {
+        self.shared.health.members.on_answer(
+            member,
+            answer,
+            committed,
+            self.shared.host.clock.now(),
+        );
     }
 }

@@ -29,8 +29,8 @@ pub(crate) struct Integrity {
 }
 
 impl Handle {
-    /// Stops the member if `fault`, from a read of a [`StateView`], is corruption. Returns it for the
-    /// caller's own error.
+    /// Stops the member if `fault`, from a read of a [`StateView`], is corruption. Returns it for
+    /// the caller's own error.
     pub(crate) fn on_read_fault(&self, fault: Fault) -> Fault {
         self.shared.on_read_fault(fault)
     }
@@ -64,13 +64,19 @@ impl Handle {
     pub(crate) fn integrity(&self) -> Integrity {
         let now = self.shared.host.clock.unix_time();
         let record = self.shared.repairs.record().clone();
-        let unrepaired = record.unrepaired().map(|incident| format!("corrupt data is not repaired yet: {}", incident.cause));
+        let unrepaired = record
+            .unrepaired()
+            .map(|incident| format!("corrupt data is not repaired yet: {}", incident.cause));
         let recent = record.incidents.iter().filter(|incident| is_recent(incident.time, now));
-        let repaired: Vec<_> = recent.filter_map(|incident| Some((&incident.cause, incident.repair.as_ref()?))).collect();
+        let repaired: Vec<_> = recent
+            .filter_map(|incident| Some((&incident.cause, incident.repair.as_ref()?)))
+            .collect();
         let warning = repaired.last().map(|(cause, repair)| {
             let advice = match repaired.len() {
                 1 => "If it happens again, replace the disk".to_owned(),
-                count => format!("It happened {count} times within {RECENT_DAYS} days: replace the disk"),
+                count => {
+                    format!("It happened {count} times within {RECENT_DAYS} days: replace the disk")
+                }
             };
             format!("corrupt data was repaired ({cause}; {repair}). {advice}")
         });
@@ -80,7 +86,13 @@ impl Handle {
             last_repair: record.incidents.last().and_then(|incident| incident.repair.clone()),
             recent_repairs: repaired.len(),
             errors: unrepaired.into_iter().chain(self.shared.lifecycle.hash_mismatch()).collect(),
-            incomparable: self.shared.lifecycle.incomparable().iter().map(|member| member.0).collect(),
+            incomparable: self
+                .shared
+                .lifecycle
+                .incomparable()
+                .iter()
+                .map(|member| member.0)
+                .collect(),
             warning,
         }
     }

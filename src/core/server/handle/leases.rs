@@ -8,8 +8,8 @@ use crate::error::Error;
 use crate::lease::{LeaseId, Renewal};
 use crate::metrics;
 use crate::pb::etcdserverpb::{
-    LeaseCheckpoint, LeaseCheckpointRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, PeerAnswer,
-    PeerQuestion,
+    LeaseCheckpoint, LeaseCheckpointRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse, PeerAnswer, PeerQuestion,
 };
 use crate::server::message::Input;
 use crate::server::peer::{request_of, unless_denied};
@@ -24,7 +24,9 @@ impl Handle {
         match self.try_renew(id) {
             Some(ttl_secs) => Ok(ttl_secs),
             // Boxed to keep this future small: almost all renewals take the fast path.
-            None => Box::pin(self.lease_renew_as(&self.trusted_caller(), id)).await.map_err(RequestError::for_trusted),
+            None => Box::pin(self.lease_renew_as(&self.trusted_caller(), id))
+                .await
+                .map_err(RequestError::for_trusted),
         }
     }
 
@@ -46,8 +48,13 @@ impl Handle {
 
     /// [`Handle::lease_renew`] on behalf of `caller`, who must be able to write all of the lease's
     /// keys. The leader checks that too, because this member may not know all of them yet.
-    pub(crate) async fn lease_renew_as(&self, caller: &Caller, id: i64) -> Result<i64, RequestError> {
-        let request = PeerQuestion { renew: Some(LeaseKeepAliveRequest { id }), ..request_of(caller) };
+    pub(crate) async fn lease_renew_as(
+        &self,
+        caller: &Caller,
+        id: i64,
+    ) -> Result<i64, RequestError> {
+        let request =
+            PeerQuestion { renew: Some(LeaseKeepAliveRequest { id }), ..request_of(caller) };
         let local = || async {
             match self.check_lease(caller, Access::Write, id) {
                 Ok(()) => self.renew_as_leader(id).await.map(Ok),
@@ -87,7 +94,10 @@ impl Handle {
                 }
                 Renewal::ResetFirst => {
                     let checkpoints = vec![LeaseCheckpoint { id, remaining_ttl: 0 }];
-                    self.propose_for_revision(Command::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints })).await?;
+                    self.propose_for_revision(Command::LeaseCheckpoint(LeaseCheckpointRequest {
+                        checkpoints,
+                    }))
+                    .await?;
                 }
                 Renewal::Expired => {
                     let (responder, revoked) = oneshot::channel();
@@ -111,22 +121,36 @@ impl Handle {
             let LeaseTimeToLiveResponse { ttl, granted_ttl, keys, .. } = response.time_to_live?;
             Some(LeaseTimes { remaining_secs: ttl, granted_secs: granted_ttl, keys })
         };
-        self.at_leader(|| std::future::ready(self.lease_times_as_leader(id, with_keys)), &request, extract).await
+        self.at_leader(
+            || std::future::ready(self.lease_times_as_leader(id, with_keys)),
+            &request,
+            extract,
+        )
+        .await
     }
 
     /// [`Handle::lease_times`] on the leader.
-    pub(super) fn lease_times_as_leader(&self, id: i64, with_keys: bool) -> Result<LeaseTimes, Error> {
+    pub(super) fn lease_times_as_leader(
+        &self,
+        id: i64,
+        with_keys: bool,
+    ) -> Result<LeaseTimes, Error> {
         let lessor = self.shared.lessor();
         let times = lessor.time_to_live(LeaseId(id), self.shared.host.clock.now())?;
         let keys = if with_keys { lessor.keys(LeaseId(id)).cloned().collect() } else { Vec::new() };
-        Ok(LeaseTimes { remaining_secs: times.remaining_secs, granted_secs: times.granted_secs, keys })
+        Ok(LeaseTimes {
+            remaining_secs: times.remaining_secs,
+            granted_secs: times.granted_secs,
+            keys,
+        })
     }
 
-    /// Logs a lease's remaining TTL, as the leader does periodically. The next renewal then has to go
-    /// through the log.
+    /// Logs a lease's remaining TTL, as the leader does periodically. The next renewal then has to
+    /// go through the log.
     #[cfg(test)]
     pub async fn checkpoint_lease(&self, id: i64, remaining_ttl: i64) -> Result<i64, Error> {
         let checkpoints = vec![LeaseCheckpoint { id, remaining_ttl }];
-        self.propose_for_revision(Command::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints })).await
+        self.propose_for_revision(Command::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints }))
+            .await
     }
 }

@@ -24,7 +24,9 @@ impl Handle {
             Tokens::None => Some(Err(AuthError::InvalidToken)),
             Tokens::Jwt(jwt) => jwt.cached(token, clock.unix_time()),
             Tokens::Simple => {
-                let Some(token) = SimpleToken::parse(token) else { return Some(Err(AuthError::InvalidToken)) };
+                let Some(token) = SimpleToken::parse(token) else {
+                    return Some(Err(AuthError::InvalidToken));
+                };
                 let is_applied = token.index <= self.shared.raft.applied().0;
                 let auth = self.shared.state.auth.read();
                 match auth.tokens.user_of(&token, clock.now()) {
@@ -48,7 +50,10 @@ impl Handle {
             let token = token.to_vec();
             let clock = self.shared.host.clock.clone();
             // A request ahead in the queue may have verified the same token.
-            let verify = move || jwt.cached(&token, clock.unix_time()).unwrap_or_else(|| jwt.verify(&token, clock.unix_time()));
+            let verify = move || {
+                jwt.cached(&token, clock.unix_time())
+                    .unwrap_or_else(|| jwt.verify(&token, clock.unix_time()))
+            };
             return self.shared.credentials.verifying.run(verify).await;
         }
         // Another member has issued the token, and this one has yet to apply its entry.
@@ -60,7 +65,8 @@ impl Handle {
     pub(crate) async fn hash_password(&self, plain: String) -> Result<String, AuthError> {
         let random = &self.shared.host.random;
         let credentials = &self.shared.credentials;
-        let salt = (u128::from(random.next_u64()) << 64 | u128::from(random.next_u64())).to_le_bytes();
+        let salt =
+            (u128::from(random.next_u64()) << 64 | u128::from(random.next_u64())).to_le_bytes();
         let cost = credentials.bcrypt_cost;
         credentials.hashing.run(move || password::hash(&plain, cost, salt)).await
     }
@@ -69,19 +75,26 @@ impl Handle {
     ///
     /// # Errors
     /// `NotEnabled`, `AuthFailed`, `NoPasswordUser`, `VerifyOnly`, or as [`Handle::put`].
-    pub(crate) async fn authenticate(&self, name: &str, plain: &str) -> Result<String, RequestError> {
+    pub(crate) async fn authenticate(
+        &self,
+        name: &str,
+        plain: &str,
+    ) -> Result<String, RequestError> {
         self.read_index().await?;
         let mut verified: Option<Bytes> = None;
         for _ in 0..LOGIN_ATTEMPTS {
-            let (hash, caller) = self.read_auth(|auth| (auth.password_hash(name), auth.caller(name)));
+            let (hash, caller) =
+                self.read_auth(|auth| (auth.password_hash(name), auth.caller(name)));
             if hash == Err(AuthError::AuthFailed) {
-                // Take as long as for a wrong password, so that the time does not reveal which users exist.
+                // Take as long as for a wrong password, so that the time does not reveal which
+                // users exist.
                 let _ = self.hash_password(String::new()).await;
             }
             let hash = hash?;
             if verified.as_ref() != Some(&hash) {
                 self.verify_password(plain, hash.clone()).await?;
-                // The token is issued at the revision of the next pass, if the hash is still the same then.
+                // The token is issued at the revision of the next pass, if the hash is still the
+                // same then.
                 verified = Some(hash);
             } else if let Some(token) = self.issue_token(caller).await? {
                 return Ok(token);
@@ -92,7 +105,8 @@ impl Handle {
 
     async fn verify_password(&self, plain: &str, hash: Bytes) -> Result<(), AuthError> {
         let plain = plain.to_owned();
-        let matches = self.shared.credentials.hashing.run(move || password::verify(&plain, &hash)).await;
+        let matches =
+            self.shared.credentials.hashing.run(move || password::verify(&plain, &hash)).await;
         if matches { Ok(()) } else { Err(AuthError::AuthFailed) }
     }
 
@@ -103,7 +117,13 @@ impl Handle {
             Tokens::Jwt(jwt) => {
                 let jwt = jwt.clone();
                 let clock = self.shared.host.clock.clone();
-                Ok(Some(self.shared.credentials.hashing.run(move || jwt.issue(&caller, clock.unix_time())).await?))
+                Ok(Some(
+                    self.shared
+                        .credentials
+                        .hashing
+                        .run(move || jwt.issue(&caller, clock.unix_time()))
+                        .await?,
+                ))
             }
             Tokens::Simple => {
                 let secret = TokenSecret::generate(|| self.shared.host.random.next_u64());

@@ -22,8 +22,14 @@ impl Handle {
     /// # Errors
     /// As [`Handle::put`], `PeerUrlExists`, `TooManyLearners`, `MemberNotEnoughStarted` or
     /// `Unhealthy`.
-    pub async fn member_add(&self, peer_urls: Vec<String>, learner: bool) -> Result<(Member, Vec<Member>), Error> {
-        self.member_add_as(&self.trusted_caller(), peer_urls, learner).await.map_err(RequestError::for_trusted)
+    pub async fn member_add(
+        &self,
+        peer_urls: Vec<String>,
+        learner: bool,
+    ) -> Result<(Member, Vec<Member>), Error> {
+        self.member_add_as(&self.trusted_caller(), peer_urls, learner)
+            .await
+            .map_err(RequestError::for_trusted)
     }
 
     /// [`Handle::member_add`] on behalf of `caller`, who must have the root role.
@@ -44,7 +50,9 @@ impl Handle {
     /// # Errors
     /// As [`Handle::member_add`], `MemberNotFound`, `MemberNotLearner` and `LearnerNotReady`.
     pub async fn member_promote(&self, id: MemberId) -> Result<Vec<Member>, Error> {
-        self.change_members_as(&self.trusted_caller(), Change::Promote(id)).await.map_err(RequestError::for_trusted)
+        self.change_members_as(&self.trusted_caller(), Change::Promote(id))
+            .await
+            .map_err(RequestError::for_trusted)
     }
 
     /// Removes a member, whose process exits when it learns of that. Returns the member list.
@@ -52,15 +60,23 @@ impl Handle {
     /// # Errors
     /// As [`Handle::member_add`] and `MemberNotFound`.
     pub async fn member_remove(&self, id: MemberId) -> Result<Vec<Member>, Error> {
-        self.change_members_as(&self.trusted_caller(), Change::Remove(id)).await.map_err(RequestError::for_trusted)
+        self.change_members_as(&self.trusted_caller(), Change::Remove(id))
+            .await
+            .map_err(RequestError::for_trusted)
     }
 
     /// Changes a member's peer URLs.
     ///
     /// # Errors
     /// As [`Handle::put`], `MemberNotFound`, `PeerUrlExists`.
-    pub async fn member_update(&self, id: MemberId, peer_urls: Vec<String>) -> Result<Vec<Member>, Error> {
-        self.member_update_as(&self.trusted_caller(), id, peer_urls).await.map_err(RequestError::for_trusted)
+    pub async fn member_update(
+        &self,
+        id: MemberId,
+        peer_urls: Vec<String>,
+    ) -> Result<Vec<Member>, Error> {
+        self.member_update_as(&self.trusted_caller(), id, peer_urls)
+            .await
+            .map_err(RequestError::for_trusted)
     }
 
     /// [`Handle::member_update`] on behalf of `caller`, who must have the root role.
@@ -78,7 +94,11 @@ impl Handle {
     }
 
     /// Changes the membership on behalf of `caller`. The leader checks that it has the root role.
-    pub(crate) async fn change_members_as(&self, caller: &Caller, change: Change) -> Result<Vec<Member>, RequestError> {
+    pub(crate) async fn change_members_as(
+        &self,
+        caller: &Caller,
+        change: Change,
+    ) -> Result<Vec<Member>, RequestError> {
         let request = PeerQuestion { change: Some(change.message()), ..request_of(caller) };
         let local = || async {
             match self.check_root(caller) {
@@ -86,8 +106,11 @@ impl Handle {
                 Err(denial) => Ok(Err(denial)),
             }
         };
-        let extract = |response: PeerAnswer| Some((response.cluster?.members.into_iter().map(Member::from).collect(), false));
-        let (members, is_local) = self.at_leader(local, &request, |response| unless_denied(response, extract)).await??;
+        let extract = |response: PeerAnswer| {
+            Some((response.cluster?.members.into_iter().map(Member::from).collect(), false))
+        };
+        let (members, is_local) =
+            self.at_leader(local, &request, |response| unless_denied(response, extract)).await??;
         if !is_local && change != Change::Remove(self.member_id()) {
             // Make the change visible on this member before responding.
             self.read_index().await?;

@@ -33,8 +33,9 @@ use crate::metrics;
 use crate::mvcc::watch::{Counters, WatchStream};
 use crate::mvcc::{BudgetedResponse, HashKv, RangeResult, Stats, StoreResult};
 use crate::pb::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest,
-    PutRequest, PutResponse, RangeRequest, ResponseHeader, TxnRequest, TxnResponse,
+    AlarmMember, AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest,
+    DeleteRangeResponse, LeaseGrantRequest, PutRequest, PutResponse, RangeRequest, ResponseHeader,
+    TxnRequest, TxnResponse,
 };
 use crate::raft::{Index, MemberId, Term};
 
@@ -108,7 +109,8 @@ impl Handle {
     /// # Errors
     /// `NoLeader`, `LeaderChanged`, `Timeout` or `Stopped`.
     pub async fn read_index(&self) -> Result<(), Error> {
-        // A single voter has applied every write that it acknowledged, because responses follow the apply.
+        // A single voter has applied every write that it acknowledged, because responses follow the
+        // apply.
         if self.shared.raft.local_reads_are_linearizable() {
             return Ok(());
         }
@@ -157,8 +159,13 @@ impl Handle {
     ///
     /// # Errors
     /// As [`Handle::submit`].
-    pub async fn delete_range(&self, request: DeleteRangeRequest) -> Result<BudgetedResponse<DeleteRangeResponse>, Error> {
-        self.delete_range_as(&self.trusted_caller(), request).await.map_err(RequestError::for_trusted)
+    pub async fn delete_range(
+        &self,
+        request: DeleteRangeRequest,
+    ) -> Result<BudgetedResponse<DeleteRangeResponse>, Error> {
+        self.delete_range_as(&self.trusted_caller(), request)
+            .await
+            .map_err(RequestError::for_trusted)
     }
 
     /// Runs a transaction through the log.
@@ -175,7 +182,10 @@ impl Handle {
     ///
     /// # Errors
     /// An error from one of its ranges, or `TooManyOps`.
-    pub fn read_txn_local(&self, request: &TxnRequest) -> Result<BudgetedResponse<TxnResponse>, Error> {
+    pub fn read_txn_local(
+        &self,
+        request: &TxnRequest,
+    ) -> Result<BudgetedResponse<TxnResponse>, Error> {
         self.or_fail(self.shared.state.store.read_txn(request))
     }
 
@@ -193,12 +203,17 @@ impl Handle {
     ///
     /// # Errors
     /// As [`Handle::submit`], `LeaseExists` and `LeaseTtlTooLarge`.
-    pub async fn lease_grant(&self, request: LeaseGrantRequest) -> Result<(LeaseGrantRequest, i64), Error> {
+    pub async fn lease_grant(
+        &self,
+        request: LeaseGrantRequest,
+    ) -> Result<(LeaseGrantRequest, i64), Error> {
         let mut request = request;
         self.shared.admit(Some(LEASE_COST))?;
         // The state machine checks these alarms, in this order, before it checks the TTL.
         let alarms = self.alarms();
-        for (kind, error) in [(AlarmType::Corrupt, Error::Corrupt), (AlarmType::Nospace, Error::NoSpace)] {
+        for (kind, error) in
+            [(AlarmType::Corrupt, Error::Corrupt), (AlarmType::Nospace, Error::NoSpace)]
+        {
             if alarms.iter().any(|alarm| alarm.alarm == kind as i32) {
                 return Err(error);
             }
@@ -207,7 +222,9 @@ impl Handle {
             let lessor = self.shared.lessor();
             request.ttl = lessor.effective_ttl_secs(request.ttl)?;
             if request.id == 0 {
-                let mut ids = std::iter::repeat_with(|| (self.shared.host.random.next_u64() >> 1).cast_signed());
+                let mut ids = std::iter::repeat_with(|| {
+                    (self.shared.host.random.next_u64() >> 1).cast_signed()
+                });
                 let free = ids.find(|id| *id != 0 && !lessor.contains(LeaseId(*id)));
                 request.id = free.expect("the iterator is infinite");
             }
@@ -269,8 +286,8 @@ impl Handle {
     }
 
     /// Hashes the history up to a revision (0 for the current one). This blocks the calling thread
-    /// but not writers; do not call it on an executor. At the revision of a recent compaction, it returns
-    /// the hash from before that compaction.
+    /// but not writers; do not call it on an executor. At the revision of a recent compaction, it
+    /// returns the hash from before that compaction.
     ///
     /// # Errors
     /// `Compacted` or `FutureRevision`.
@@ -278,7 +295,8 @@ impl Handle {
         self.or_fail(self.shared.state.store.hash_kv_cached(revision))
     }
 
-    /// Writes everything applied so far into the checkpoint and rewrites its file without free pages.
+    /// Writes everything applied so far into the checkpoint and rewrites its file without free
+    /// pages.
     ///
     /// # Errors
     /// `NoSpace` if the disk cannot hold the new file, `NotDefragmented` on another I/O error, or
@@ -364,7 +382,8 @@ impl Handle {
         self.shared.storage.wal_bytes()
     }
 
-    /// The writes to the WAL's device since startup, if the kernel reports them. Reads `/sys` and `/proc`.
+    /// The writes to the WAL's device since startup, if the kernel reports them. Reads `/sys` and
+    /// `/proc`.
     pub(crate) fn device_wear(&self) -> Option<crate::host::DeviceWear> {
         self.shared.storage.device_wear()
     }

@@ -10,14 +10,16 @@ use crate::auth::{Access, AuthError};
 use crate::error::{Error, Fault};
 use crate::host::disk_reads;
 use crate::pb::etcdserverpb::{
-    self as pb, ClusterState, HashKvResponse, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, MemberListRequest, PeerAnswer,
-    PeerQuestion,
+    self as pb, ClusterState, HashKvResponse, LeaseKeepAliveResponse, LeaseTimeToLiveResponse,
+    MemberListRequest, PeerAnswer, PeerQuestion,
 };
 use crate::raft::{Body, MemberId, Message, Term};
 use crate::server::availability::PATIENCE;
 use crate::server::health::{HEALTH_QUESTION, HealthAnswer};
 use crate::server::message::{Acceptance, Input, Proposal};
-use crate::server::peer::{HashOrigin, NoResponse, caller_of, denial, encode_response, error_code, voters_of};
+use crate::server::peer::{
+    HashOrigin, NoResponse, caller_of, denial, encode_response, error_code, voters_of,
+};
 use crate::server::relay_protocol::RelayQuestion;
 use crate::server::repair_protocol::{RepairRequest, RepairResponse};
 use crate::server::state::command::Command;
@@ -32,7 +34,8 @@ pub const MAX_PEER_RESPONSE_BYTES: usize = 16 << 20;
 
 impl Handle {
     /// Queues a Raft message without blocking. Under overload the message is dropped, which Raft
-    /// tolerates. The announcement of a snapshot belongs to [`Handle::receive_snapshot`], and is dropped too.
+    /// tolerates. The announcement of a snapshot belongs to [`Handle::receive_snapshot`], and is
+    /// dropped too.
     pub fn receive(&self, message: Message) {
         // Raft would discard its log for the sake of a snapshot that has not arrived.
         if !matches!(message.body, Body::Snapshot { .. }) {
@@ -48,20 +51,32 @@ impl Handle {
             return self.relay_offer().encode_to_vec().into();
         }
         if request == HEALTH_QUESTION && from.0 != 0 {
-            let silence = self.shared.health.members.on_question(from, self.shared.host.clock.now());
-            let requester_silence_ms = silence.and_then(|silence| silence.as_millis().try_into().ok());
-            return HealthAnswer { requester_silence_ms, ..self.health_answer() }.encode_to_vec().into();
+            let silence =
+                self.shared.health.members.on_question(from, self.shared.host.clock.now());
+            let requester_silence_ms =
+                silence.and_then(|silence| silence.as_millis().try_into().ok());
+            return HealthAnswer { requester_silence_ms, ..self.health_answer() }
+                .encode_to_vec()
+                .into();
         }
-        if let Some(request) =
-            RepairRequest::decode(&request[..]).ok().filter(|request| from.0 != 0 && *request != RepairRequest::default())
+        if let Some(request) = RepairRequest::decode(&request[..])
+            .ok()
+            .filter(|request| from.0 != 0 && *request != RepairRequest::default())
         {
             let response = self.handle_repair_request(from, request).await;
-            return response.map_or_else(|error| encode_response(Err(error)), |response| response.encode_to_vec().into());
+            return response.map_or_else(
+                |error| encode_response(Err(error)),
+                |response| response.encode_to_vec().into(),
+            );
         }
         let result = match PeerQuestion::decode(request) {
             // A sender that has not joined may only ask for the member list.
             Ok(request) if from.0 == 0 => {
-                let cluster = if request.members.is_some() { Some(self.cluster_for_joiner().await) } else { None };
+                let cluster = if request.members.is_some() {
+                    Some(self.cluster_for_joiner().await)
+                } else {
+                    None
+                };
                 Ok(PeerAnswer { cluster, ..PeerAnswer::default() })
             }
             Ok(request) => self.handle_request(from, request).await,
@@ -83,12 +98,20 @@ impl Handle {
         encode_response(Err(Error::RequestTooLarge))
     }
 
-    async fn handle_repair_request(&self, from: MemberId, request: RepairRequest) -> Result<RepairResponse, Error> {
+    async fn handle_repair_request(
+        &self,
+        from: MemberId,
+        request: RepairRequest,
+    ) -> Result<RepairResponse, Error> {
         let mut response = RepairResponse::default();
         if let Some(query) = request.log {
             if let Some(state) = WaitState::parse(&query.state) {
                 let report = WaitReport { state, last_index: query.last_index };
-                self.shared.health.members.on_wait_report(from, report, self.shared.host.clock.now());
+                self.shared.health.members.on_wait_report(
+                    from,
+                    report,
+                    self.shared.host.clock.now(),
+                );
             }
             let (responder, report) = oneshot::channel();
             self.shared.inbox.push(Input::ReportLog(from, query, responder));
@@ -105,14 +128,18 @@ impl Handle {
     /// or may have lost its disk, so the leader provides a linearizable view if there is a leader.
     async fn cluster_for_joiner(&self) -> ClusterState {
         let cluster = self.cluster();
-        let is_second = voters_of(&cluster).count() == 2 && voters_of(&cluster).any(|voter| !cluster.started.contains(&voter));
+        let is_second = voters_of(&cluster).count() == 2
+            && voters_of(&cluster).any(|voter| !cluster.started.contains(&voter));
         if self.shared.raft.leader().is_none() || is_second {
             // The sender may be the member that the quorum lacks, and the leader may be about to
             // step down.
             return cluster;
         }
-        let request = PeerQuestion { members: Some(MemberListRequest::default()), ..PeerQuestion::default() };
-        let from_leader = self.at_leader(|| self.cluster_as_leader(), &request, |response| response.cluster).await;
+        let request =
+            PeerQuestion { members: Some(MemberListRequest::default()), ..PeerQuestion::default() };
+        let from_leader = self
+            .at_leader(|| self.cluster_as_leader(), &request, |response| response.cluster)
+            .await;
         from_leader.unwrap_or_else(|_| self.cluster())
     }
 
@@ -128,7 +155,11 @@ impl Handle {
         Ok(cluster)
     }
 
-    async fn handle_request(&self, from: MemberId, request: PeerQuestion) -> Result<PeerAnswer, Error> {
+    async fn handle_request(
+        &self,
+        from: MemberId,
+        request: PeerQuestion,
+    ) -> Result<PeerAnswer, Error> {
         if let Err(error) = self.authorize_forwarded(&request) {
             return Ok(denial(error));
         }
@@ -136,9 +167,12 @@ impl Handle {
         if !request.proposals.is_empty() {
             response.taken = self.accept_forwarded(request.proposals, Term(request.term)).await;
         } else if request.probe {
-            // No lock and no event loop: a leader that is only busy must still respond. If a hung read blocks the
-            // event loop, the heartbeats stop too, and after this refusal the followers elect another.
-            if self.shared.raft.leader() != Some(self.member_id()) || disk_reads::hung_for() >= PATIENCE {
+            // No lock and no event loop: a leader that is only busy must still respond. If a hung
+            // read blocks the event loop, the heartbeats stop too, and after this refusal the
+            // followers elect another.
+            if self.shared.raft.leader() != Some(self.member_id())
+                || disk_reads::hung_for() >= PATIENCE
+            {
                 return Err(Error::NotLeader);
             }
             response.leader_term = self.shared.raft.term().0;
@@ -150,7 +184,11 @@ impl Handle {
                 }
                 renewed => renewed?,
             };
-            response.renewed = Some(LeaseKeepAliveResponse { id: renew.id, ttl, ..LeaseKeepAliveResponse::default() });
+            response.renewed = Some(LeaseKeepAliveResponse {
+                id: renew.id,
+                ttl,
+                ..LeaseKeepAliveResponse::default()
+            });
         } else if let Some(query) = request.time_to_live {
             if self.lease_times_as_leader(query.id, false) == Err(Error::NotLeader) {
                 self.await_leadership().await?;
@@ -161,8 +199,13 @@ impl Handle {
             let times = self.lease_times_as_leader(query.id, query.keys)?;
             let ttl = times.remaining_secs;
             let granted_ttl = times.granted_secs;
-            response.time_to_live =
-                Some(LeaseTimeToLiveResponse { id: query.id, ttl, granted_ttl, keys: times.keys, header: None });
+            response.time_to_live = Some(LeaseTimeToLiveResponse {
+                id: query.id,
+                ttl,
+                granted_ttl,
+                keys: times.keys,
+                header: None,
+            });
         } else if let Some(change) = request.change {
             let change = Change::of(change).ok_or(Error::Unhealthy)?;
             self.change_as_leader(change).await?;
@@ -173,7 +216,12 @@ impl Handle {
             let hash = hashed.await.unwrap_or(Err(Error::Stopped))?;
             let compact_revision = hash.compact_revision;
             let hash_revision = hash.revision;
-            response.hash = Some(HashKvResponse { header: None, hash: hash.hash, compact_revision, hash_revision });
+            response.hash = Some(HashKvResponse {
+                header: None,
+                hash: hash.hash,
+                compact_revision,
+                hash_revision,
+            });
         } else if request.lacks_room {
             self.shared.inbox.push(Input::PeerDiskFull(from));
         } else if request.members.is_some() {
@@ -198,10 +246,11 @@ impl Handle {
         response.await.unwrap_or(Err(Error::Stopped))
     }
 
-    /// Appends forwarded proposals to the log, in `term` unless that is 0. Returns an error code for
-    /// each, 0 if it was appended.
+    /// Appends forwarded proposals to the log, in `term` unless that is 0. Returns an error code
+    /// for each, 0 if it was appended.
     async fn accept_forwarded(&self, proposals: Vec<Bytes>, term: Term) -> Vec<u32> {
-        let submitted: Vec<_> = proposals.into_iter().map(|data| self.submit_forwarded(data, term)).collect();
+        let submitted: Vec<_> =
+            proposals.into_iter().map(|data| self.submit_forwarded(data, term)).collect();
         let mut codes = Vec::with_capacity(submitted.len());
         for submitted in submitted {
             let result = match submitted {
@@ -213,14 +262,26 @@ impl Handle {
         codes
     }
 
-    fn submit_forwarded(&self, data: Bytes, term: Term) -> Result<oneshot::Receiver<Result<(), Error>>, Error> {
+    fn submit_forwarded(
+        &self,
+        data: Bytes,
+        term: Term,
+    ) -> Result<oneshot::Receiver<Result<(), Error>>, Error> {
         let (request, id) = Request::decode(data.clone()).map_err(|fault| {
             log::warn!(error:% = fault; "rejecting forwarded proposal");
             Error::RequestTooLarge
         })?;
-        let is_privileged = matches!(request.command, Command::Compaction(_) | Command::Alarm(_) | Command::MemberUpdate(..));
-        if is_privileged && self.auth_enabled() && request.caller.is_anonymous() && !request.requires_root {
-            // The sender has checked nothing: it runs an older release, or has missed that auth was enabled.
+        let is_privileged = matches!(
+            request.command,
+            Command::Compaction(_) | Command::Alarm(_) | Command::MemberUpdate(..)
+        );
+        if is_privileged
+            && self.auth_enabled()
+            && request.caller.is_anonymous()
+            && !request.requires_root
+        {
+            // The sender has checked nothing: it runs an older release, or has missed that auth was
+            // enabled.
             return Err(Error::Unhealthy);
         }
         self.shared.admit_command(&request.command)?;
@@ -235,7 +296,8 @@ impl Handle {
         Ok(result)
     }
 
-    /// Delivers the response to this member's peer request `number`, or the reason why there is none.
+    /// Delivers the response to this member's peer request `number`, or the reason why there is
+    /// none.
     pub fn on_peer_response(&self, number: u64, response: Result<Bytes, NoResponse>) {
         self.shared.inbox.push(Input::PeerResponse(number, response));
     }
@@ -272,7 +334,11 @@ impl Handle {
         ClusterState {
             cluster_id: self.shared.storage.identity().cluster_id,
             members: list.iter().map(pb::Member::from).collect(),
-            started: list.iter().filter(|member| member.has_started()).map(|member| member.id.0).collect(),
+            started: list
+                .iter()
+                .filter(|member| member.has_started())
+                .map(|member| member.id.0)
+                .collect(),
             removed: members.removed().map(|id| id.0).collect(),
             told_by: self.member_id().0,
             is_certain: false,
@@ -300,7 +366,11 @@ impl Handle {
     /// # Errors
     /// A fault to log, which is not fatal here: the snapshot is corrupt or does not match its
     /// announcement.
-    pub fn finish_snapshot(&self, message: Message, snapshot: SnapshotReceiver) -> Result<(), Fault> {
+    pub fn finish_snapshot(
+        &self,
+        message: Message,
+        snapshot: SnapshotReceiver,
+    ) -> Result<(), Fault> {
         let received = snapshot.finish()?;
         self.shared.inbox.push(Input::SnapshotReceived(message, received));
         Ok(())

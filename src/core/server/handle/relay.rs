@@ -1,4 +1,5 @@
-//! The member's part in relaying: its offer to the others, and its list of them. These methods wait for nothing.
+//! The member's part in relaying: its offer to the others, and its list of them. These methods wait
+//! for nothing.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,8 +9,13 @@ use crate::net::tls::TlsAcceptor;
 use crate::server::relay_protocol::{RelayListeners, RelayOffer, RelayPeers, RelayQuestion};
 
 impl Handle {
-    /// Lets other members relay their clients to the listeners that use `tls`, and take them back with `drain`.
-    pub(crate) fn accept_relayed(&self, tls: Arc<TlsAcceptor>, drain: impl Fn(SocketAddr) + Send + Sync + 'static) {
+    /// Lets other members relay their clients to the listeners that use `tls`, and take them back
+    /// with `drain`.
+    pub(crate) fn accept_relayed(
+        &self,
+        tls: Arc<TlsAcceptor>,
+        drain: impl Fn(SocketAddr) + Send + Sync + 'static,
+    ) {
         self.shared.relay_listeners.get_or_init(|| RelayListeners { tls, drain: Box::new(drain) });
     }
 
@@ -20,9 +26,11 @@ impl Handle {
         }
     }
 
-    /// The members that may take this one's clients. `None` while it has yet to learn the membership.
+    /// The members that may take this one's clients. `None` while it has yet to learn the
+    /// membership.
     pub(crate) fn relay_peers(&self) -> Option<RelayPeers> {
-        let (own, others): (Vec<_>, Vec<_>) = self.members().into_iter().partition(|member| member.id == self.member_id());
+        let (own, others): (Vec<_>, Vec<_>) =
+            self.members().into_iter().partition(|member| member.id == self.member_id());
         let peer_urls = others.into_iter().flat_map(|member| member.peer_urls).collect();
         (!own.is_empty()).then_some(RelayPeers {
             cluster_id: self.shared.storage.identity().cluster_id,
@@ -34,14 +42,23 @@ impl Handle {
     pub(super) fn relay_offer(&self) -> RelayOffer {
         let members = self.members();
         let member_ids = members.iter().map(|member| member.id.0).collect();
-        let Some(own) = members.into_iter().find(|member| member.id == self.member_id()) else { return RelayOffer::default() };
+        let Some(own) = members.into_iter().find(|member| member.id == self.member_id()) else {
+            return RelayOffer::default();
+        };
         let lifecycle = &self.shared.lifecycle;
-        let is_running = lifecycle.has_caught_up() && !lifecycle.is_stopping() && !lifecycle.is_removed();
+        let is_running =
+            lifecycle.has_caught_up() && !lifecycle.is_stopping() && !lifecycle.is_removed();
         RelayOffer {
             cluster_id: self.shared.storage.identity().cluster_id,
             is_serving: is_running && !own.learner && self.absence().is_none(),
             has_leader: self.leader().is_some() && !self.cannot_dial_leader(),
-            policy: self.shared.relay_listeners.get().and_then(|own| own.tls.policy()).map(Vec::from).unwrap_or_default(),
+            policy: self
+                .shared
+                .relay_listeners
+                .get()
+                .and_then(|own| own.tls.policy())
+                .map(Vec::from)
+                .unwrap_or_default(),
             name: own.name,
             member_ids,
             can_drain: true,

@@ -9,8 +9,8 @@ use crate::metrics;
 use crate::mvcc::BudgetedResponse;
 use crate::pb::etcdserverpb::alarm_request::AlarmAction;
 use crate::pb::etcdserverpb::{
-    AlarmMember, AlarmRequest, CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, LeaseRevokeRequest, PutRequest,
-    PutResponse, TxnRequest, TxnResponse,
+    AlarmMember, AlarmRequest, CompactionRequest, DeleteRangeRequest, DeleteRangeResponse,
+    LeaseRevokeRequest, PutRequest, PutResponse, TxnRequest, TxnResponse,
 };
 use crate::server::message::{Input, Proposal};
 use crate::server::state::apply::Response;
@@ -39,7 +39,8 @@ impl From<AuthError> for RequestError {
 }
 
 impl RequestError {
-    /// The error for a trusted caller, which is denied only if this member has missed every auth change.
+    /// The error for a trusted caller, which is denied only if this member has missed every auth
+    /// change.
     pub(super) fn for_trusted(self) -> Error {
         match self {
             RequestError::Server(error) => error,
@@ -53,7 +54,11 @@ impl Handle {
     ///
     /// # Errors
     /// Also `UserEmpty`, `OldRevision` and `PermissionDenied`.
-    pub async fn put_as(&self, caller: &Caller, request: PutRequest) -> Result<BudgetedResponse<PutResponse>, RequestError> {
+    pub async fn put_as(
+        &self,
+        caller: &Caller,
+        request: PutRequest,
+    ) -> Result<BudgetedResponse<PutResponse>, RequestError> {
         match self.submit(Request::new(Command::Put(request), caller.clone())).await? {
             Response::Put(response) => Ok(response),
             other => unreachable!("unexpected response to a put: {other:?}"),
@@ -87,11 +92,16 @@ impl Handle {
         self.submit_txn(caller, request, false)
     }
 
-    /// Like [`Handle::txn_as`], but durable before the response even if its keys have relaxed durability.
+    /// Like [`Handle::txn_as`], but durable before the response even if its keys have relaxed
+    /// durability.
     ///
     /// # Errors
     /// As [`Handle::put_as`].
-    pub async fn strict_txn(&self, caller: &Caller, request: TxnRequest) -> Result<BudgetedResponse<TxnResponse>, RequestError> {
+    pub async fn strict_txn(
+        &self,
+        caller: &Caller,
+        request: TxnRequest,
+    ) -> Result<BudgetedResponse<TxnResponse>, RequestError> {
         self.submit_txn(caller, request, true).await
     }
 
@@ -112,24 +122,39 @@ impl Handle {
                 self.check_txn(caller, &txn)?;
                 return Err(error.into());
             }
-            match self.submit(Request { is_strict, ..Request::new(Command::Txn(txn), caller.clone()) }).await? {
+            match self
+                .submit(Request { is_strict, ..Request::new(Command::Txn(txn), caller.clone()) })
+                .await?
+            {
                 Response::Txn(response) => Ok(response),
                 other => unreachable!("unexpected response to a transaction: {other:?}"),
             }
         }
     }
 
-    /// [`Handle::lease_revoke`] on behalf of `caller`, who must be able to write all of the lease's keys.
+    /// [`Handle::lease_revoke`] on behalf of `caller`, who must be able to write all of the lease's
+    /// keys.
     ///
     /// # Errors
     /// As [`Handle::put_as`].
     pub async fn lease_revoke_as(&self, caller: &Caller, id: i64) -> Result<i64, RequestError> {
-        self.submit_for_revision(Request::new(Command::LeaseRevoke(LeaseRevokeRequest { id }), caller.clone())).await
+        self.submit_for_revision(Request::new(
+            Command::LeaseRevoke(LeaseRevokeRequest { id }),
+            caller.clone(),
+        ))
+        .await
     }
 
     /// [`Handle::compact`] on behalf of `caller`, who must have the root role.
-    pub(crate) async fn compact_as(&self, caller: &Caller, request: CompactionRequest) -> Result<i64, RequestError> {
-        let compaction = Request { requires_root: true, ..Request::new(Command::Compaction(request), caller.clone()) };
+    pub(crate) async fn compact_as(
+        &self,
+        caller: &Caller,
+        request: CompactionRequest,
+    ) -> Result<i64, RequestError> {
+        let compaction = Request {
+            requires_root: true,
+            ..Request::new(Command::Compaction(request), caller.clone())
+        };
         let revision = self.submit_for_revision(compaction).await?;
         if request.physical {
             let (responder, result) = oneshot::channel();
@@ -140,9 +165,19 @@ impl Handle {
     }
 
     /// [`Handle::alarm`] on behalf of `caller`, who must have the root role to raise or clear one.
-    pub(crate) async fn alarm_as(&self, caller: &Caller, request: AlarmRequest) -> Result<Vec<AlarmMember>, RequestError> {
+    pub(crate) async fn alarm_as(
+        &self,
+        caller: &Caller,
+        request: AlarmRequest,
+    ) -> Result<Vec<AlarmMember>, RequestError> {
         let requires_root = request.action != AlarmAction::Get as i32;
-        match self.submit(Request { requires_root, ..Request::new(Command::Alarm(request), caller.clone()) }).await? {
+        match self
+            .submit(Request {
+                requires_root,
+                ..Request::new(Command::Alarm(request), caller.clone())
+            })
+            .await?
+        {
             Response::Alarm(alarms) => Ok(alarms),
             other => unreachable!("unexpected response to an alarm request: {other:?}"),
         }
@@ -166,7 +201,13 @@ impl Handle {
         }
         let _pending = metrics::PROPOSALS_PENDING.hold();
         let (responder, result) = oneshot::channel();
-        self.shared.inbox.propose(Proposal { id, request, data, responder: Some(responder), accepted: None })?;
+        self.shared.inbox.propose(Proposal {
+            id,
+            request,
+            data,
+            responder: Some(responder),
+            accepted: None,
+        })?;
         Ok(result.await.unwrap_or(Err(Error::Stopped))??)
     }
 
@@ -180,6 +221,8 @@ impl Handle {
 
     /// Submits a command that needs no permission, and returns the store's revision.
     pub(super) async fn propose_for_revision(&self, command: Command) -> Result<i64, Error> {
-        self.submit_for_revision(Request::new(command, Caller::anonymous())).await.map_err(RequestError::for_trusted)
+        self.submit_for_revision(Request::new(command, Caller::anonymous()))
+            .await
+            .map_err(RequestError::for_trusted)
     }
 }

@@ -35,14 +35,23 @@ impl CommitTracker {
             Some(entry) if is_pending(entry.index) => (entry.index, entry.since),
             _ => (core.last().index, now),
         };
-        let behind = core.matched().filter(|(id, matched)| *id != core.id() && core.conf().is_voter(*id) && *matched < index);
-        *followed = is_pending(index).then(|| Followed { index, since, awaited: behind.map(|(id, _)| id.0).collect() });
+        let behind = core.matched().filter(|(id, matched)| {
+            *id != core.id() && core.conf().is_voter(*id) && *matched < index
+        });
+        *followed = is_pending(index).then(|| Followed {
+            index,
+            since,
+            awaited: behind.map(|(id, _)| id.0).collect(),
+        });
     }
 
     pub fn report(&self, committed: Index, now: Duration) -> Option<Uncommitted> {
         let followed = self.lock();
         let entry = followed.as_ref().filter(|entry| committed < entry.index)?;
-        Some(Uncommitted { age_ms: now.saturating_sub(entry.since).as_millis() as u64, awaited: entry.awaited.clone() })
+        Some(Uncommitted {
+            age_ms: now.saturating_sub(entry.since).as_millis() as u64,
+            awaited: entry.awaited.clone(),
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Followed>> {

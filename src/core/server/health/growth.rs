@@ -38,7 +38,9 @@ impl Growth {
         let samples = self.0.lock().expect("a panic aborts the process");
         let lowest = |bytes: fn(&Footprint) -> u64| {
             let pairs = samples.iter().zip(samples.iter().skip(1));
-            let rates = pairs.map(|((from, old), (to, new))| bytes(new).saturating_sub(bytes(old)) / (*to - *from).as_secs());
+            let rates = pairs.map(|((from, old), (to, new))| {
+                bytes(new).saturating_sub(bytes(old)) / (*to - *from).as_secs()
+            });
             rates.min().filter(|_| samples.len() > INTERVALS).unwrap_or(0)
         };
         Footprint { stored: lowest(|size| size.stored), index: lowest(|size| size.index) }

@@ -1,4 +1,5 @@
-//! The state of this board's k3s. Only root can read k3s's files, so `board::k3s` assesses them, and the server shows the result.
+//! The state of this board's k3s. Only root can read k3s's files, so `board::k3s` assesses them,
+//! and the server shows the result.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -45,12 +46,19 @@ fn write_findings<S: Serializer>(findings: &[Finding], serializer: S) -> Result<
         message: &'a str,
         command: &'a Option<String>,
     }
-    serializer.collect_seq(findings.iter().map(|Finding { id, message, command, .. }| Fields { id, message, command }))
+    serializer.collect_seq(findings.iter().map(|Finding { id, message, command, .. }| Fields {
+        id,
+        message,
+        command,
+    }))
 }
 
 fn read_findings<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Finding>, D::Error> {
     let findings = Vec::<Finding>::deserialize(deserializer)?;
-    Ok(findings.into_iter().map(|finding| Finding { severity: K3sReport::severity(&finding.id), ..finding }).collect())
+    Ok(findings
+        .into_iter()
+        .map(|finding| Finding { severity: K3sReport::severity(&finding.id), ..finding })
+        .collect())
 }
 
 #[cfg(test)]

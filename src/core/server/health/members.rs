@@ -1,7 +1,7 @@
 //! Tracks each member's last contact, lag and version.
 //!
-//! Followers send each other no Raft messages, so every member asks every other one. The answers come from the network
-//! thread, and never decide what is committed.
+//! Followers send each other no Raft messages, so every member asks every other one. The answers
+//! come from the network thread, and never decide what is committed.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -12,16 +12,20 @@ use super::protection::{BackupPlace, Protection};
 use crate::raft::{MemberId, Term};
 use crate::server::waiting::WaitReport;
 
-/// A `PeerQuestion` with only field 100, set to true. An earlier release ignores the field, and responds with no fields.
+/// A `PeerQuestion` with only field 100, set to true. An earlier release ignores the field, and
+/// responds with no fields.
 pub(crate) const HEALTH_QUESTION: &[u8] = &[0xa0, 0x06, 0x01];
 /// A member is unreachable after this long without an answer.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
-/// How long an answer shows that its sender serves. It outlasts one round of questions, but not two.
+/// How long an answer shows that its sender serves. It outlasts one round of questions, but not
+/// two.
 const FRESH_FOR: Duration = Duration::from_millis(1800);
-/// How long a waiting member's report stays valid. Between two reports, it may run into two timeouts of the transport.
+/// How long a waiting member's report stays valid. Between two reports, it may run into two
+/// timeouts of the transport.
 const WAIT_REPORT_TTL: Duration = Duration::from_secs(15);
 
-/// The response to [`HEALTH_QUESTION`]. Its field numbers are unused in `PeerAnswer`, a released struct that cannot grow.
+/// The response to [`HEALTH_QUESTION`]. Its field numbers are unused in `PeerAnswer`, a released
+/// struct that cannot grow.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct HealthAnswer {
     /// Bramble's version. Empty from an earlier release, whose other fields are then unknown too.
@@ -39,7 +43,8 @@ pub(crate) struct HealthAnswer {
     /// The responder supports state transfers, and knows of no corruption in its store.
     #[prost(bool, tag = "105")]
     pub can_send_state: bool,
-    /// The milliseconds since the requester's id last answered the responder's own question, if it ever has.
+    /// The milliseconds since the requester's id last answered the responder's own question, if it
+    /// ever has.
     #[prost(uint64, optional, tag = "106")]
     pub requester_silence_ms: Option<u64>,
     /// The responder knows the log entry that bypasses the NOSPACE alarm.
@@ -109,7 +114,8 @@ pub(crate) struct Contact {
     pub used_bytes: u64,
     /// Zero if it is unknown.
     pub mean_sync: Duration,
-    /// Any campaign of it in a later term has begun after this process did. `None` if it has not told.
+    /// Any campaign of it in a later term has begun after this process did. `None` if it has not
+    /// told.
     pub earlier_campaign_term: Option<Term>,
     /// As of its last answer.
     pub uncommitted: Option<Uncommitted>,
@@ -128,7 +134,10 @@ impl Contact {
 
     /// Whether the member takes clients, and has a leader for them.
     pub fn is_serving(&self) -> bool {
-        self.has_answered && self.silence < FRESH_FOR && self.waiting.is_none() && !self.is_unavailable
+        self.has_answered
+            && self.silence < FRESH_FOR
+            && self.waiting.is_none()
+            && !self.is_unavailable
     }
 
     /// Whether the member can help to commit a write.
@@ -178,11 +187,20 @@ impl MemberTracker {
 
     /// Returns true if the caller should ask `member` now, because no question to it is in flight.
     pub fn claim_question(&self, member: MemberId) -> bool {
-        self.lock().get_mut(&member).is_some_and(|tracked| !std::mem::replace(&mut tracked.is_asked, true))
+        self.lock()
+            .get_mut(&member)
+            .is_some_and(|tracked| !std::mem::replace(&mut tracked.is_asked, true))
     }
 
-    /// Records the answer, if any, to a question that was sent when the entries up to `committed` were committed.
-    pub fn on_answer(&self, member: MemberId, answer: Option<HealthAnswer>, committed: u64, now: Duration) {
+    /// Records the answer, if any, to a question that was sent when the entries up to `committed`
+    /// were committed.
+    pub fn on_answer(
+        &self,
+        member: MemberId,
+        answer: Option<HealthAnswer>,
+        committed: u64,
+        now: Duration,
+    ) {
         let mut members = self.lock();
         let Some(tracked) = members.get_mut(&member) else { return };
         tracked.is_asked = false;
@@ -211,17 +229,23 @@ impl MemberTracker {
             has_headroom: answer.has_headroom,
             used_bytes: answer.used_bytes,
             mean_sync: Duration::from_micros(answer.mean_sync_us),
-            earlier_campaign_term: tracked.contact.earlier_campaign_term.or(answer.campaign_term.map(Term)),
+            earlier_campaign_term: tracked
+                .contact
+                .earlier_campaign_term
+                .or(answer.campaign_term.map(Term)),
             uncommitted: answer.uncommitted,
             waiting: None,
             version: is_known.then_some(answer.version),
         };
     }
 
-    /// Records a question from `member`. Returns the time since that member last answered one itself.
+    /// Records a question from `member`. Returns the time since that member last answered one
+    /// itself.
     pub fn on_question(&self, member: MemberId, now: Duration) -> Option<Duration> {
         *self.asked_at() = Some(now);
-        Some(self.contact(member, now)).filter(|contact| contact.has_answered).map(|contact| contact.silence)
+        Some(self.contact(member, now))
+            .filter(|contact| contact.has_answered)
+            .map(|contact| contact.silence)
     }
 
     pub fn was_asked(&self) -> bool {
@@ -237,9 +261,11 @@ impl MemberTracker {
         self.asked_at.lock().expect("a panic aborts the process")
     }
 
-    /// Records that `member` waits at startup. If it answers questions meanwhile, the report is from a clone.
+    /// Records that `member` waits at startup. If it answers questions meanwhile, the report is
+    /// from a clone.
     pub fn on_wait_report(&self, member: MemberId, report: WaitReport, now: Duration) {
-        if let Some(tracked) = self.lock().get_mut(&member).filter(|tracked| !tracked.is_answering) {
+        if let Some(tracked) = self.lock().get_mut(&member).filter(|tracked| !tracked.is_answering)
+        {
             tracked.contact.waiting = Some(report);
             tracked.reported_at = now;
         }
@@ -249,7 +275,10 @@ impl MemberTracker {
     pub fn contact(&self, member: MemberId, now: Duration) -> Contact {
         let contact = |tracked: &Tracked| Contact {
             silence: now.saturating_sub(tracked.heard_at),
-            waiting: tracked.contact.waiting.filter(|_| now < tracked.reported_at + WAIT_REPORT_TTL),
+            waiting: tracked
+                .contact
+                .waiting
+                .filter(|_| now < tracked.reported_at + WAIT_REPORT_TTL),
             ..tracked.contact.clone()
         };
         self.lock().get(&member).map(contact).unwrap_or_default()

@@ -1,6 +1,7 @@
 //! The measurements behind the health checks, which are in `api/http/findings`.
 //!
-//! They are kept where a reader needs neither the event loop nor the disk, because they matter most when those are stuck.
+//! They are kept where a reader needs neither the event loop nor the disk, because they matter most
+//! when those are stuck.
 
 mod commits;
 mod growth;
@@ -41,7 +42,8 @@ pub(crate) use syncs::SyncCounts;
 pub use unfinished::UNFINISHED_COMMANDS;
 pub(crate) use unfinished::unfinished_commands;
 
-/// The revision from which status reports the approach of 2^31. An idle Kubernetes takes over a year for the rest.
+/// The revision from which status reports the approach of 2^31. An idle Kubernetes takes over a
+/// year for the rest.
 pub(crate) const HIGH_REVISION: i64 = 2_000_000_000;
 
 /// One member's measurements.
@@ -101,7 +103,8 @@ pub(crate) struct Figures {
     /// The store holds a Kubernetes cluster, of any distribution.
     pub has_kubernetes: bool,
     pub is_auth_enabled: bool,
-    /// Whether Kubernetes's control plane fails from revision 2^31 on. `None` if that is unknown, or still far away.
+    /// Whether Kubernetes's control plane fails from revision 2^31 on. `None` if that is unknown,
+    /// or still far away.
     pub has_revision_limit: Option<bool>,
     /// The key of k3s's bootstrap data, if the store has one.
     pub bootstrap_key: Option<String>,
@@ -134,7 +137,12 @@ pub(crate) struct FreeSpace {
 }
 
 impl HealthState {
-    pub fn new(setup: Setup, history: &History, power_cut: Option<PowerCut>, now: Duration) -> HealthState {
+    pub fn new(
+        setup: Setup,
+        history: &History,
+        power_cut: Option<PowerCut>,
+        now: Duration,
+    ) -> HealthState {
         HealthState {
             setup,
             power_cut: power_cut.map(|power_cut| (power_cut, now)),
@@ -165,9 +173,11 @@ impl Figures {
         self.quota_percent() >= 80
     }
 
-    /// Whether less than a twentieth of the disk is free. That margin is at least 64 MiB and at most 1 GiB.
+    /// Whether less than a twentieth of the disk is free. That margin is at least 64 MiB and at
+    /// most 1 GiB.
     pub fn is_disk_low(&self) -> bool {
-        let is_low = |disk: &FreeSpace| disk.free_bytes < (disk.total_bytes / 20).clamp(64 << 20, 1 << 30);
+        let is_low =
+            |disk: &FreeSpace| disk.free_bytes < (disk.total_bytes / 20).clamp(64 << 20, 1 << 30);
         self.is_disk_full || self.disk.as_ref().is_some_and(is_low)
     }
 }
@@ -177,6 +187,10 @@ impl FreeSpace {
     pub fn of(dir: PathBuf) -> Option<FreeSpace> {
         let stat = rustix::fs::statvfs(&dir).ok().filter(|stat| stat.f_blocks > 0)?;
         let free_bytes = stat.f_bavail.saturating_mul(stat.f_frsize);
-        Some(FreeSpace { dir, free_bytes, total_bytes: stat.f_blocks.saturating_mul(stat.f_frsize) })
+        Some(FreeSpace {
+            dir,
+            free_bytes,
+            total_bytes: stat.f_blocks.saturating_mul(stat.f_frsize),
+        })
     }
 }

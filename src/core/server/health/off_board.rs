@@ -1,4 +1,5 @@
-//! Remembers that a member's backups have left its board, because nothing else shows that once its card is replaced.
+//! Remembers that a member's backups have left its board, because nothing else shows that once its
+//! card is replaced.
 
 use super::protection::BackupPlace;
 use crate::server::repair_log::OffBoardBackups;
@@ -10,7 +11,11 @@ const REMEMBER_SECS: u64 = 30 * 24 * 3600;
 pub(crate) type MemberBackups = (u64, String, BackupPlace);
 
 /// The record that follows `last`, at the Unix time `now`.
-pub(crate) fn next_record(last: Option<OffBoardBackups>, members: &[MemberBackups], now: u64) -> Option<OffBoardBackups> {
+pub(crate) fn next_record(
+    last: Option<OffBoardBackups>,
+    members: &[MemberBackups],
+    now: u64,
+) -> Option<OffBoardBackups> {
     let is_recorded = |id: u64| last.as_ref().is_some_and(|last| last.id == id);
     let off_board = members.iter().filter(|(.., place)| *place == BackupPlace::OffBoard);
     // The recorded member stays, because each change costs a write.
@@ -23,7 +28,9 @@ pub(crate) fn next_record(last: Option<OffBoardBackups>, members: &[MemberBackup
         // Only the operator turns backups off.
         (Some(BackupPlace::Off), _) => None,
         (_, Some(ended)) => (now.saturating_sub(ended) < REMEMBER_SECS).then_some(last),
-        (Some(BackupPlace::OnBoard) | None, None) => Some(OffBoardBackups { ended: Some(now), ..last }),
+        (Some(BackupPlace::OnBoard) | None, None) => {
+            Some(OffBoardBackups { ended: Some(now), ..last })
+        }
         (Some(_), None) => Some(last),
     }
 }
@@ -50,9 +57,14 @@ mod tests {
             (&[(2, OffBoard)], 9, Some((2, None))),
             (&[(2, Off)], 10, None),
         ] {
-            let members: Vec<MemberBackups> = places.iter().map(|(id, place)| (*id, String::new(), *place)).collect();
+            let members: Vec<MemberBackups> =
+                places.iter().map(|(id, place)| (*id, String::new(), *place)).collect();
             record = next_record(record, &members, now);
-            assert_eq!(record.as_ref().map(|record| (record.id, record.ended)), expected, "at {now}");
+            assert_eq!(
+                record.as_ref().map(|record| (record.id, record.ended)),
+                expected,
+                "at {now}"
+            );
         }
     }
 }

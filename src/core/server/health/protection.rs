@@ -7,7 +7,8 @@ use crate::host::crc32c::crc32c;
 use crate::metrics::{BACKUPS, BackupStatus};
 use crate::net::tls::revoked_key_prefixes;
 
-/// Most revoked keys in a report, which is sent every second. Longer lists are compared by their length.
+/// Most revoked keys in a report, which is sent every second. Longer lists are compared by their
+/// length.
 const MAX_REVOKED_KEYS: usize = 1024;
 
 /// One member's report.
@@ -20,7 +21,8 @@ pub(crate) struct Protection {
     pub bootstrap_keys: Vec<String>,
     #[prost(uint64, tag = "3")]
     pub revoked_count: u64,
-    /// The start of each revoked key's fingerprint, in ascending order. Empty above [`MAX_REVOKED_KEYS`].
+    /// The start of each revoked key's fingerprint, in ascending order. Empty above
+    /// [`MAX_REVOKED_KEYS`].
     #[prost(fixed32, repeated, tag = "4")]
     pub revoked_keys: Vec<u32>,
     /// Whether its backups are encrypted. Releases before 0.7.0 do not tell.
@@ -48,7 +50,8 @@ pub(crate) enum BackupPlace {
 impl Protection {
     /// This member's report. It waits for no I/O.
     pub fn own(setup: &Setup) -> Protection {
-        let revoked = setup.revocation_list.as_deref().map(revoked_key_prefixes).unwrap_or_default();
+        let revoked =
+            setup.revocation_list.as_deref().map(revoked_key_prefixes).unwrap_or_default();
         let backups = setup.has_backups.then(|| BACKUPS.status().unwrap_or_default());
         Protection {
             backups: backups.as_ref().map_or(BackupPlace::Off, BackupPlace::of).into(),
@@ -63,7 +66,10 @@ impl Protection {
     /// How many of the keys that `other` has revoked this member still accepts, at least.
     pub fn missed_revocations(&self, other: &Protection) -> u64 {
         let is_complete = self.revoked_keys.len() as u64 == self.revoked_count;
-        let missing = other.revoked_keys.iter().filter(|key| is_complete && self.revoked_keys.binary_search(key).is_err());
+        let missing = other
+            .revoked_keys
+            .iter()
+            .filter(|key| is_complete && self.revoked_keys.binary_search(key).is_err());
         other.revoked_count.saturating_sub(self.revoked_count).max(missing.count() as u64)
     }
 }
@@ -93,7 +99,11 @@ mod tests {
 
     #[test]
     fn lists_are_compared_by_their_keys_or_else_by_their_length() {
-        let list = |revoked_count, keys: &[u32]| Protection { revoked_count, revoked_keys: keys.into(), ..Protection::default() };
+        let list = |revoked_count, keys: &[u32]| Protection {
+            revoked_count,
+            revoked_keys: keys.into(),
+            ..Protection::default()
+        };
         for (one, other, expected) in [
             (list(2, &[1, 2]), list(2, &[1, 2]), [0, 0]),
             (list(2, &[1, 2]), list(2, &[1, 3]), [1, 1]),

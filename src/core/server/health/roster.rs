@@ -9,7 +9,8 @@ use crate::escape::is_plain_word;
 use crate::net::local::{is_local, successor_of};
 use crate::net::tls::key_list::word_lines;
 
-/// The names and addresses in the installed `boards.txt`, whose format `board::cluster::pki::roster` owns. They are safe in a shell.
+/// The names and addresses in the installed `boards.txt`, whose format
+/// `board::cluster::pki::roster` owns. They are safe in a shell.
 #[derive(Clone, Debug, Default)]
 pub struct InstalledRoster {
     /// The name of this board.
@@ -29,7 +30,9 @@ pub struct MovedBoard {
 impl InstalledRoster {
     /// `None` if there is no such file. Blocks on the disk.
     pub fn read() -> Option<InstalledRoster> {
-        Some(InstalledRoster::parse(&fs::read_to_string(Path::new(CLUSTER_DIR).join("boards.txt")).ok()?))
+        Some(InstalledRoster::parse(
+            &fs::read_to_string(Path::new(CLUSTER_DIR).join("boards.txt")).ok()?,
+        ))
     }
 
     /// Skips all other lines, so that a running member can read a newer release's file.
@@ -58,11 +61,16 @@ impl InstalledRoster {
 }
 
 impl MovedBoard {
-    /// The message and the command of the finding, which `bramble status` also prints for a member that cannot start.
+    /// The message and the command of the finding, which `bramble status` also prints for a member
+    /// that cannot start.
     pub fn advice(&self) -> (String, String) {
         let MovedBoard { name, old, new } = self;
-        let problem = format!("This board no longer has the address {old}, at which the members and Kubernetes look for it");
-        let Some(new) = new else { return (format!("{problem}: check its network."), "ip address".to_owned()) };
+        let problem = format!(
+            "This board no longer has the address {old}, at which the members and Kubernetes look for it"
+        );
+        let Some(new) = new else {
+            return (format!("{problem}: check its network."), "ip address".to_owned());
+        };
         let message = format!(
             "{problem}: give that address back, or run this where you keep the directory bramble-cluster, adding NAME=ADDRESS for any \
              other board that has moved."

@@ -17,7 +17,10 @@ struct State<T> {
 
 impl<T> Default for Sampled<T> {
     fn default() -> Sampled<T> {
-        Sampled(Arc::new((Mutex::new(State { latest: None, finished: 0, running_since: None }), Condvar::new())))
+        Sampled(Arc::new((
+            Mutex::new(State { latest: None, finished: 0, running_since: None }),
+            Condvar::new(),
+        )))
     }
 }
 
@@ -27,11 +30,16 @@ impl<T: Clone + Send + 'static> Sampled<T> {
         self.lock().latest.clone()
     }
 
-    /// Waits up to `patience` for a measurement that starts after this call. `measure` runs unless another caller's does.
+    /// Waits up to `patience` for a measurement that starts after this call. `measure` runs unless
+    /// another caller's does.
     ///
     /// # Errors
     /// The time for which the measurement in progress has run, if it does not finish in time.
-    pub fn refresh(&self, patience: Duration, measure: impl FnOnce() -> Option<T> + Send + 'static) -> Result<(), Duration> {
+    pub fn refresh(
+        &self,
+        patience: Duration,
+        measure: impl FnOnce() -> Option<T> + Send + 'static,
+    ) -> Result<(), Duration> {
         let mut state = self.lock();
         let wanted = state.finished + 1 + u64::from(state.running_since.is_some());
         // A measurement that already hangs is not waited for again.

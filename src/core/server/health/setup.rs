@@ -1,4 +1,5 @@
-//! The facts about an installation that are fixed at startup: how it is managed, and whether its store survives a reboot.
+//! The facts about an installation that are fixed at startup: how it is managed, and whether its
+//! store survives a reboot.
 
 use std::path::PathBuf;
 
@@ -46,7 +47,8 @@ pub(crate) enum Exposure {
 
 impl Exposure {
     fn of(config: &Config) -> Exposure {
-        let needs_certificate = config.client_tls.trusted_ca_file.is_some() || config.client_tls.client_cert_auth;
+        let needs_certificate =
+            config.client_tls.trusted_ca_file.is_some() || config.client_tls.client_cert_auth;
         let exposures = config.listen_client_urls.iter().map(|listener| match listener.addr {
             // A socket has the permissions of its file.
             ListenAddr::Unix(_) => Exposure::Closed,
@@ -66,9 +68,16 @@ pub(crate) struct VolatileStore {
 }
 
 fn page_url(config: &Config) -> Option<String> {
-    let clients =
-        if config.listen_client_http_urls.is_empty() { &config.listen_client_urls } else { &config.listen_client_http_urls };
-    let address = config.listen_metrics_urls.iter().chain(clients).find_map(|listener| listener.url.strip_prefix("http://"))?;
+    let clients = if config.listen_client_http_urls.is_empty() {
+        &config.listen_client_urls
+    } else {
+        &config.listen_client_http_urls
+    };
+    let address = config
+        .listen_metrics_urls
+        .iter()
+        .chain(clients)
+        .find_map(|listener| listener.url.strip_prefix("http://"))?;
     Some(match address.rsplit_once(':')? {
         ("" | "0.0.0.0" | "[::]", port) => format!("http://127.0.0.1:{port}/status"),
         _ => format!("http://{address}/status"),
@@ -79,7 +88,8 @@ impl Setup {
     /// Inspects the existing directories of `config`, and logs a warning if one is volatile.
     pub fn inspect(config: &Config) -> Setup {
         let mut dirs = [&config.data_dir].into_iter().chain(&config.wal_dir);
-        let volatile = dirs.find_map(|dir| Some(VolatileStore { dir: dir.clone(), kind: volatility(dir)? }));
+        let volatile =
+            dirs.find_map(|dir| Some(VolatileStore { dir: dir.clone(), kind: volatility(dir)? }));
         if let Some(VolatileStore { dir, kind }) = &volatile {
             log::warn!(path:% = dir.display(); "the store is {kind}: save a snapshot, and restore it to a disk");
         }
@@ -89,7 +99,8 @@ impl Setup {
     /// The facts that need no access to the disk.
     pub fn of(config: &Config) -> Setup {
         let files = [&config.peer_tls.cert_file, &config.peer_tls.trusted_ca_file];
-        let has_certificate_in = |dir| files.into_iter().flatten().any(|file| file.starts_with(dir));
+        let has_certificate_in =
+            |dir| files.into_iter().flatten().any(|file| file.starts_with(dir));
         Setup {
             is_service: std::env::var_os(SERVICE_VARIABLE).is_some(),
             is_managed: has_certificate_in(CLUSTER_DIR),
@@ -98,10 +109,23 @@ impl Setup {
             exposure: Exposure::of(config),
             volatile: None,
             page_url: page_url(config),
-            revocation_list: config.peer_tls.crl_file.as_ref().or(config.client_tls.crl_file.as_ref()).cloned(),
+            revocation_list: config
+                .peer_tls
+                .crl_file
+                .as_ref()
+                .or(config.client_tls.crl_file.as_ref())
+                .cloned(),
             has_backups: config.backups.is_some(),
-            recipients: config.backups.as_ref().map(|backups| backups.recipients.clone()).filter(|keys| !keys.is_empty()),
-            backup_dir: config.backups.as_ref().filter(|backups| backups.bucket.is_none()).map(|backups| backups.dir.clone()),
+            recipients: config
+                .backups
+                .as_ref()
+                .map(|backups| backups.recipients.clone())
+                .filter(|keys| !keys.is_empty()),
+            backup_dir: config
+                .backups
+                .as_ref()
+                .filter(|backups| backups.bucket.is_none())
+                .map(|backups| backups.dir.clone()),
         }
     }
 

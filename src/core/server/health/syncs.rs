@@ -1,4 +1,5 @@
-//! The WAL syncs of the last minutes, from differences of the latency histogram. A sync pays nothing for this.
+//! The WAL syncs of the last minutes, from differences of the latency histogram. A sync pays
+//! nothing for this.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
@@ -27,14 +28,24 @@ impl SyncCounts {
     /// The syncs since the process started.
     pub fn total() -> SyncCounts {
         let values = metrics::WAL_FSYNC.values();
-        let is_fast = |(bound, _): &&(String, u64)| bound.parse().is_ok_and(|bound: f64| bound <= SLOW_BOUND_SECS);
+        let is_fast = |(bound, _): &&(String, u64)| {
+            bound.parse().is_ok_and(|bound: f64| bound <= SLOW_BOUND_SECS)
+        };
         let fast = values.buckets.iter().rfind(is_fast).map_or(0, |(_, count)| *count);
-        SyncCounts { all: values.count(), slow: values.count() - fast, time: Duration::from_secs_f64(values.sum) }
+        SyncCounts {
+            all: values.count(),
+            slow: values.count() - fast,
+            time: Duration::from_secs_f64(values.sum),
+        }
     }
 
     /// The mean duration in microseconds; 0 if there are too few syncs.
     pub fn mean_us(self) -> u64 {
-        if self.all < MIN_SYNCS_FOR_MEAN { 0 } else { u64::try_from(self.time.as_micros()).unwrap_or(u64::MAX) / self.all }
+        if self.all < MIN_SYNCS_FOR_MEAN {
+            0
+        } else {
+            u64::try_from(self.time.as_micros()).unwrap_or(u64::MAX) / self.all
+        }
     }
 
     /// The syncs between two totals.

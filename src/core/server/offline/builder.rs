@@ -49,22 +49,35 @@ pub(crate) struct LogStart {
 impl LogStart {
     /// The start of an empty log, for a new cluster that has `state`.
     pub fn of_new_cluster(state: &InitialState, identity: Identity, wal_number: u64) -> LogStart {
-        // An empty member started with the same flags has one entry per member, in the same term. If the restored log ended at
-        // that index, Raft would take the two states for equal. With a higher index, that member receives a Raft snapshot.
-        let index = Index(state.tables.membership.list().len() as u64 + state.revision.unsigned_abs());
+        // An empty member started with the same flags has one entry per member, in the same term.
+        // If the restored log ended at that index, Raft would take the two states for equal. With a
+        // higher index, that member receives a Raft snapshot.
+        let index =
+            Index(state.tables.membership.list().len() as u64 + state.revision.unsigned_abs());
         let applied = LogId { term: FIRST_TERM, index };
         let hard_state = HardState { term: FIRST_TERM, vote: None, commit: index };
         LogStart { identity, applied, kept: applied, hard_state, wal_number }
     }
 
     pub(super) fn position(&self, applied: LogId) -> Position {
-        Position { identity: self.identity, applied, log: self.wal_number, kept: self.kept.min(applied) }
+        Position {
+            identity: self.identity,
+            applied,
+            log: self.wal_number,
+            kept: self.kept.min(applied),
+        }
     }
 
     /// Creates the WAL under `wal_root`, in place of any that an interrupted attempt has left.
     pub(super) fn create_wal(&self, wal_root: &Path) -> Result<Wal, Fault> {
         self.remove_wal(wal_root)?;
-        Wal::create(&Host::real(), &wal_dir(wal_root, self.wal_number), self.identity, self.kept, wal::Options::default())
+        Wal::create(
+            &Host::real(),
+            &wal_dir(wal_root, self.wal_number),
+            self.identity,
+            self.kept,
+            wal::Options::default(),
+        )
     }
 
     /// Removes the WAL under `wal_root`, to which no installed checkpoint may refer.
@@ -88,7 +101,8 @@ impl CheckpointBuilder {
         CheckpointBuilder::create_with(path, expected_bytes, false)
     }
 
-    /// Starts a file in `scratch` that has no name, so that an interrupted process leaves no keys behind. It cannot be installed.
+    /// Starts a file in `scratch` that has no name, so that an interrupted process leaves no keys
+    /// behind. It cannot be installed.
     pub fn unnamed(scratch: &Path, expected_bytes: u64) -> Result<CheckpointBuilder, Fault> {
         let dir = TempDir::with_prefix_in("bramble-scratch-", scratch);
         let dir = dir.map_err(|error| Fault::io("create a directory in", scratch, &error))?;
@@ -96,8 +110,15 @@ impl CheckpointBuilder {
     }
 
     /// Like [`CheckpointBuilder::create`]. With `no_fsync`, the file is never synced.
-    pub(super) fn create_with(path: &Path, expected_bytes: u64, no_fsync: bool) -> Result<CheckpointBuilder, Fault> {
-        let options = backend::Options { map_bytes: expected_bytes.saturating_mul(2).max(64 << 20), no_fsync };
+    pub(super) fn create_with(
+        path: &Path,
+        expected_bytes: u64,
+        no_fsync: bool,
+    ) -> Result<CheckpointBuilder, Fault> {
+        let options = backend::Options {
+            map_bytes: expected_bytes.saturating_mul(2).max(64 << 20),
+            no_fsync,
+        };
         let backend = Backend::create_replacement(path, options)?;
         Ok(CheckpointBuilder { path: path.to_owned(), backend, rows: Vec::new(), row_bytes: 0 })
     }
@@ -110,30 +131,54 @@ impl CheckpointBuilder {
     }
 
     /// Replaces a row that was appended earlier.
-    pub fn rewrite_row(&mut self, revision: Revision, change: impl FnOnce(RowFields<'_>) -> Bytes) -> Result<(), Fault> {
+    pub fn rewrite_row(
+        &mut self,
+        revision: Revision,
+        change: impl FnOnce(RowFields<'_>) -> Bytes,
+    ) -> Result<(), Fault> {
         self.flush()?;
         let key = revision.to_key();
-        let row = change(self.backend.reader()?.get(Table::Row, &key)?.and_then(RowFields::parse).expect("the row was appended"));
+        let row = change(
+            self.backend
+                .reader()?
+                .get(Table::Row, &key)?
+                .and_then(RowFields::parse)
+                .expect("the row was appended"),
+        );
         self.write(|writer| writer.put(Table::Row, &key, &row))
     }
 
     /// Calls `visit` for each row that has been appended, as it is read back from the file.
-    pub fn scan_rows(&mut self, visit: &mut dyn FnMut(Revision, &RowFields<'_>)) -> Result<(), Fault> {
+    pub fn scan_rows(
+        &mut self,
+        visit: &mut dyn FnMut(Revision, &RowFields<'_>),
+    ) -> Result<(), Fault> {
         self.flush()?;
         self.backend.load(Table::Row, |key, row| {
             let parsed = Revision::from_key(key).zip(RowFields::parse(row));
-            parsed.map(|(revision, row)| visit(revision, &row)).ok_or_else(|| Fault::new("a row cannot be read back"))
+            parsed
+                .map(|(revision, row)| visit(revision, &row))
+                .ok_or_else(|| Fault::new("a row cannot be read back"))
         })
     }
 
-    /// Verifies the checkpoint, creates an empty WAL after it in `wal_root`, and renames the file into place.
-    pub fn install(mut self, state: InitialState, identity: Identity, wal_root: &Path) -> Result<Stats, Fault> {
+    /// Verifies the checkpoint, creates an empty WAL after it in `wal_root`, and renames the file
+    /// into place.
+    pub fn install(
+        mut self,
+        state: InitialState,
+        identity: Identity,
+        wal_root: &Path,
+    ) -> Result<Stats, Fault> {
         let start = LogStart::of_new_cluster(&state, identity, 0);
         self.write_state(&state, start.position(start.applied))?;
         let backend = self.into_backend()?;
         backend.sync()?;
         let stored = Stored::read(&backend)?;
-        let stats = LoadedState::load(backend.clone(), stored.leases, stored.tables, LEASE_CONFIG)?.check_leases()?.store.stats();
+        let stats = LoadedState::load(backend.clone(), stored.leases, stored.tables, LEASE_CONFIG)?
+            .check_leases()?
+            .store
+            .stats();
         start.create_wal(wal_root)?;
         backend.install()?;
         Ok(stats)
@@ -143,12 +188,17 @@ impl CheckpointBuilder {
     pub fn into_view(mut self, state: InitialState) -> Result<StateView, Fault> {
         let start = LogStart::of_new_cluster(&state, Identity { cluster_id: 0, member_id: 0 }, 0);
         self.write_state(&state, start.position(start.applied))?;
-        let loaded = LoadedState::load(self.into_backend()?, state.leases, state.tables, LEASE_CONFIG)?;
+        let loaded =
+            LoadedState::load(self.into_backend()?, state.leases, state.tables, LEASE_CONFIG)?;
         Ok(Replay::new(loaded, start.applied).view())
     }
 
     /// Writes everything but the rows.
-    pub(super) fn write_state(&mut self, state: &InitialState, position: Position) -> Result<(), Fault> {
+    pub(super) fn write_state(
+        &mut self,
+        state: &InitialState,
+        position: Position,
+    ) -> Result<(), Fault> {
         let InitialState { revision, compacted, leases, tables } = state;
         self.write(|writer| {
             let put = &mut |table, key: &[u8], value: &[u8]| writer.put(table, key, value);
@@ -161,10 +211,15 @@ impl CheckpointBuilder {
     }
 
     /// Writes the buffered rows and `fill` in one transaction.
-    pub(super) fn write(&mut self, fill: impl FnOnce(&mut Writer<'_>) -> Result<(), WriteError>) -> Result<(), Fault> {
+    pub(super) fn write(
+        &mut self,
+        fill: impl FnOnce(&mut Writer<'_>) -> Result<(), WriteError>,
+    ) -> Result<(), Fault> {
         self.row_bytes = 0;
         let written = self.backend.write(|writer| {
-            self.rows.drain(..).try_for_each(|(revision, row)| writer.append(Table::Row, &revision.to_key(), &row))?;
+            self.rows.drain(..).try_for_each(|(revision, row)| {
+                writer.append(Table::Row, &revision.to_key(), &row)
+            })?;
             fill(writer)
         });
         // A failure here is not corruption of an existing data directory.

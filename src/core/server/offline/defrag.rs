@@ -19,8 +19,9 @@ use crate::server::storage::checkpoint::Stored;
 /// The file is not written through the map, and the map grows to the file's size.
 const MIN_MAP_BYTES: u64 = 64 << 20;
 
-/// Rewrites the checkpoint of `data_dir` without its free pages. One rename replaces it by a verified copy that has the same
-/// owner, so an interruption leaves the member intact. The WAL is not needed.
+/// Rewrites the checkpoint of `data_dir` without its free pages. One rename replaces it by a
+/// verified copy that has the same owner, so an interruption leaves the member intact. The WAL is
+/// not needed.
 pub fn defragment(data_dir: &Path) -> Result<(), Fault> {
     let dirs = DataDir::find(data_dir);
     let db = &dirs.db;
@@ -38,28 +39,36 @@ pub fn defragment(data_dir: &Path) -> Result<(), Fault> {
     })?;
     let Some(backend) = Backend::open_read_only(db)? else { return Ok(()) };
     check_intact(backend, db)?;
-    let backend = Backend::open(db, backend::Options { map_bytes: MIN_MAP_BYTES, no_fsync: false })?;
+    let backend =
+        Backend::open(db, backend::Options { map_bytes: MIN_MAP_BYTES, no_fsync: false })?;
     backend.defragment(&|| false)?.map_err(|error| Fault::io("defragment", db, &error))
 }
 
-/// Opens the lock file. A restored directory has none yet, and the server must be able to open the one that it gets here.
+/// Opens the lock file. A restored directory has none yet, and the server must be able to open the
+/// one that it gets here.
 fn open_lock(dirs: &DataDir, owner: &fs::Metadata) -> io::Result<File> {
     let path = dirs.lock();
     if !path.exists() {
         let new = NamedTempFile::with_prefix_in("lock.", &dirs.member)?;
         inherit_owner(new.as_file(), owner)?;
         match new.persist_noclobber(&path) {
-            Err(failure) if failure.error.kind() != io::ErrorKind::AlreadyExists => return Err(failure.error),
+            Err(failure) if failure.error.kind() != io::ErrorKind::AlreadyExists => {
+                return Err(failure.error);
+            }
             _ => {}
         }
     }
     File::open(path)
 }
 
-/// A rewrite discards the earlier commit and the record of a lost one, which startup needs for a repair.
+/// A rewrite discards the earlier commit and the record of a lost one, which startup needs for a
+/// repair.
 fn check_intact(backend: Backend, db: &Path) -> Result<(), Fault> {
     if let Some(lost) = backend.lost_index()? {
-        return Err(Fault::corrupt(format!("{} has lost its commit at index {lost}", db.display())));
+        return Err(Fault::corrupt(format!(
+            "{} has lost its commit at index {lost}",
+            db.display()
+        )));
     }
     let Stored { leases, tables, .. } = Stored::read(&backend)?;
     LoadedState::load(Arc::new(backend), leases, tables, LEASE_CONFIG)?.check_leases().map(drop)

@@ -22,7 +22,8 @@ use crate::server::storage::checkpoint::Stored;
 use crate::server::storage::{has_had_wal, has_wal, wal_dir};
 use crate::wal::{self, Checkpointed, Identity};
 
-/// A data directory that no server can open while this value exists. It must outlive any view taken from it.
+/// A data directory that no server can open while this value exists. It must outlive any view taken
+/// from it.
 pub struct StoppedMember {
     /// The `member` directory.
     pub(super) member: PathBuf,
@@ -30,7 +31,8 @@ pub struct StoppedMember {
     pub(super) wal: PathBuf,
     scratch_parent: PathBuf,
     scratch: Vec<TempDir>,
-    /// Whether the files are a copy of a running member, whose unsynced writes are therefore all there.
+    /// Whether the files are a copy of a running member, whose unsynced writes are therefore all
+    /// there.
     pub is_live_copy: bool,
     _lock: Option<File>,
 }
@@ -57,24 +59,38 @@ impl Verified {
     }
 }
 
-/// Checks a checkpoint file that no server is writing, and returns its state without that of any WAL.
+/// Checks a checkpoint file that no server is writing, and returns its state without that of any
+/// WAL.
 pub(crate) fn read_checkpoint(path: &Path) -> Result<StateView, Fault> {
     let no_keys = || {
-        Fault::new("the checkpoint has never had a key: any writes were still in the member's WAL. Name its `member` directory")
+        Fault::new(
+            "the checkpoint has never had a key: any writes were still in the member's WAL. Name its `member` directory",
+        )
     };
     let backend = Arc::new(Backend::open_read_only(path)?.ok_or_else(no_keys)?);
     let Stored { applied, leases, tables, .. } = Stored::read(&backend)?;
-    let replay = Replay::new(LoadedState::load(backend, leases, tables, LEASE_CONFIG)?.check_leases()?, applied);
+    let replay = Replay::new(
+        LoadedState::load(backend, leases, tables, LEASE_CONFIG)?.check_leases()?,
+        applied,
+    );
     if replay.state.store.current() <= 1 { Err(no_keys()) } else { Ok(replay.view()) }
 }
 
 impl StoppedMember {
-    /// Locks `data_dir`, which may also be a `member` directory. Temporary files, if any are needed, go below `scratch_parent`.
-    pub fn open(data_dir: &Path, wal_dir: Option<&Path>, scratch_parent: &Path) -> Result<StoppedMember, Fault> {
+    /// Locks `data_dir`, which may also be a `member` directory. Temporary files, if any are
+    /// needed, go below `scratch_parent`.
+    pub fn open(
+        data_dir: &Path,
+        wal_dir: Option<&Path>,
+        scratch_parent: &Path,
+    ) -> Result<StoppedMember, Fault> {
         let dirs = DataDir::find(data_dir).with_wal(wal_dir);
         if let Err(error) = fs::read_dir(&dirs.member) {
             check_stopped(data_dir)?;
-            return Err(Fault::os(format!("{data_dir:?} is not a readable data directory: member: {error}"), &error));
+            return Err(Fault::os(
+                format!("{data_dir:?} is not a readable data directory: member: {error}"),
+                &error,
+            ));
         }
         check_member_stopped(&dirs, data_dir)?;
         wal_dir.map_or(Ok(()), check_wal_dir_stopped)?;
@@ -113,35 +129,52 @@ impl StoppedMember {
         }
     }
 
-    /// Whether the member's first start has yet to create its WAL. The files then hold nothing, and a start continues with them.
+    /// Whether the member's first start has yet to create its WAL. The files then hold nothing, and
+    /// a start continues with them.
     pub fn is_unfinished(&mut self) -> bool {
         !has_had_wal(&DataDir::of_member(&self.member))
             && has_wal(&Host::real(), &self.wal).is_ok_and(|exists| !exists)
-            && self.open_checkpoint().and_then(|backend| Stored::read(&backend)).is_ok_and(|stored| stored.identity.is_none())
+            && self
+                .open_checkpoint()
+                .and_then(|backend| Stored::read(&backend))
+                .is_ok_and(|stored| stored.identity.is_none())
     }
 
-    /// Checks every page and row of the checkpoint and every WAL frame that a start needs, and replays the WAL in memory.
+    /// Checks every page and row of the checkpoint and every WAL frame that a start needs, and
+    /// replays the WAL in memory.
     pub fn verify(&mut self) -> Result<Verified, Fault> {
         let backend = self.open_checkpoint()?;
         let lost_index = backend.lost_index()?.map(Index);
         let Stored { identity, applied, log, kept, leases, tables } = Stored::read(&backend)?;
-        let mut replay = Replay::new(LoadedState::load(backend, leases, tables, LEASE_CONFIG)?.check_leases()?, applied);
+        let mut replay = Replay::new(
+            LoadedState::load(backend, leases, tables, LEASE_CONFIG)?.check_leases()?,
+            applied,
+        );
         let dir = wal_dir(&self.wal, log);
-        let mut recovery = wal::read_only(&dir, Checkpointed { identity, kept: kept.index, applied }, Some(&self.member))?;
+        let mut recovery = wal::read_only(
+            &dir,
+            Checkpointed { identity, kept: kept.index, applied },
+            Some(&self.member),
+        )?;
         if let Some(lost) = lost_index.filter(|lost| recovery.log.last.index < *lost) {
             let db = self.db.display();
-            return Err(Fault::corrupt(format!("{db} had reached index {lost}, but it and the WAL have gone back in time")));
+            return Err(Fault::corrupt(format!(
+                "{db} had reached index {lost}, but it and the WAL have gone back in time"
+            )));
         }
         if recovery.log.last.index < applied.index {
             let dir = dir.display();
             let last = recovery.log.last;
-            return Err(Fault::corrupt(format!("the WAL in {dir} ends at {last}, before the checkpoint at {applied}")));
+            return Err(Fault::corrupt(format!(
+                "the WAL in {dir} ends at {last}, before the checkpoint at {applied}"
+            )));
         }
         if self.is_live_copy {
             recovery.log.may_have_lost = 0;
         }
         replay.apply_recovered(&mut recovery)?;
-        let covered = |damage| format!("{damage}. The checkpoint covers those entries, so nothing is lost");
+        let covered =
+            |damage| format!("{damage}. The checkpoint covers those entries, so nothing is lost");
         let mut notes = Vec::from_iter(recovery.repaired.take().map(covered));
         if let Some(lost) = lost_index {
             notes.push(format!("the checkpoint at index {lost} was replaced by an earlier one, which the WAL continues"));
@@ -152,11 +185,17 @@ impl StoppedMember {
                 notes.push("the member therefore starts only by being replaced, or by forcing a new cluster".to_owned());
             }
         } else if recovery.is_tail_suspect {
-            notes.push("a power cut or disk fault may have destroyed the last acknowledged writes".to_owned());
+            notes.push(
+                "a power cut or disk fault may have destroyed the last acknowledged writes"
+                    .to_owned(),
+            );
         }
         let log = recovery.log;
         if let Some((path, offset)) = log.torn {
-            notes.push(format!("{} ends with an unfinished write at byte {offset}, which is ignored", path.display()));
+            notes.push(format!(
+                "{} ends with an unfinished write at byte {offset}, which is ignored",
+                path.display()
+            ));
         }
         let unconfirmed = log.last.index.0 - log.hard_state.commit.max(applied.index).0;
         if unconfirmed > 0 && replay.state.members().voters().count() > 1 {
@@ -187,9 +226,13 @@ impl StoppedMember {
         }
     }
 
-    pub(super) fn scratch_checkpoint(&mut self, expected_bytes: u64) -> Result<CheckpointBuilder, Fault> {
+    pub(super) fn scratch_checkpoint(
+        &mut self,
+        expected_bytes: u64,
+    ) -> Result<CheckpointBuilder, Fault> {
         let dir = TempDir::with_prefix_in("bramble-scratch-", &self.scratch_parent);
-        let dir = dir.map_err(|error| Fault::io("create a directory in", &self.scratch_parent, &error))?;
+        let dir =
+            dir.map_err(|error| Fault::io("create a directory in", &self.scratch_parent, &error))?;
         let builder = CheckpointBuilder::create(&dir.path().join("db"), expected_bytes)?;
         self.scratch.push(dir);
         Ok(builder)

@@ -1,4 +1,5 @@
-//! Continues a new checkpoint with log entries, to give a member the Raft state that it had in another program.
+//! Continues a new checkpoint with log entries, to give a member the Raft state that it had in
+//! another program.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,7 +21,8 @@ use crate::server::storage::checkpoint::Stored;
 use crate::server::storage::wal_dir;
 use crate::wal::{self, Wal};
 
-/// Bytes of entries per WAL frame, and of rows per checkpoint transaction. Both are held in memory until then.
+/// Bytes of entries per WAL frame, and of rows per checkpoint transaction. Both are held in memory
+/// until then.
 const BATCH_BYTES: usize = 1 << 20;
 
 /// A checkpoint under a temporary name and its WAL, to which entries are added in order.
@@ -55,19 +57,27 @@ impl Expected {
     }
 }
 
-/// A verified checkpoint under a temporary name, and its durable WAL. Dropping it removes the checkpoint.
+/// A verified checkpoint under a temporary name, and its durable WAL. Dropping it removes the
+/// checkpoint.
 pub(crate) struct StagedMember {
     backend: Arc<Backend>,
     stats: Stats,
 }
 
 impl CheckpointBuilder {
-    /// Completes the checkpoint with `state`, and creates a WAL under `wal_root` for the entries that follow.
-    pub fn continue_with_log(mut self, state: InitialState, start: LogStart, wal_root: &Path) -> Result<MemberBuilder, Fault> {
+    /// Completes the checkpoint with `state`, and creates a WAL under `wal_root` for the entries
+    /// that follow.
+    pub fn continue_with_log(
+        mut self,
+        state: InitialState,
+        start: LogStart,
+        wal_root: &Path,
+    ) -> Result<MemberBuilder, Fault> {
         self.write_state(&state, start.position(start.applied))?;
         let db = self.path.clone();
         let backend = self.into_backend()?;
-        let loaded = LoadedState::load(backend.clone(), state.leases, state.tables, LEASE_CONFIG)?.check_leases()?;
+        let loaded = LoadedState::load(backend.clone(), state.leases, state.tables, LEASE_CONFIG)?
+            .check_leases()?;
         let mut builder = MemberBuilder {
             start,
             backend,
@@ -85,8 +95,9 @@ impl CheckpointBuilder {
 }
 
 impl MemberBuilder {
-    /// Adds the next entry. It is logged if it follows [`LogStart::kept`], and applied if it follows [`LogStart::applied`]. The
-    /// effect of an uncommitted entry stays in memory, where only [`MemberBuilder::rejects`] sees it.
+    /// Adds the next entry. It is logged if it follows [`LogStart::kept`], and applied if it
+    /// follows [`LogStart::applied`]. The effect of an uncommitted entry stays in memory, where
+    /// only [`MemberBuilder::rejects`] sees it.
     pub fn add(&mut self, entry: Entry) -> Result<(), Fault> {
         if entry.id.index > self.start.kept.index {
             self.unwritten_bytes += entry.data.len() + size_of::<Entry>();
@@ -104,21 +115,29 @@ impl MemberBuilder {
         self.replay.execute_entry(command).map(|is_accepted| !is_accepted)
     }
 
-    /// Makes both files durable, reads them back as startup would, and compares them with what was written.
+    /// Makes both files durable, reads them back as startup would, and compares them with what was
+    /// written.
     pub fn finish(mut self) -> Result<StagedMember, Fault> {
         self.write_wal()?;
         let MemberBuilder { start, backend, db, replay, wal, wal_root, committed, .. } = self;
         let expected = committed.expect("the caller has added every committed entry");
         let last = wal.last();
-        let has_peers = [&expected.tables, &replay.state.tables()].iter().any(|t| t.membership.list().len() > 1);
+        let has_peers = [&expected.tables, &replay.state.tables()]
+            .iter()
+            .any(|t| t.membership.list().len() > 1);
         // One key index at a time.
         drop((replay, wal));
         backend.sync()?;
         let Stored { applied, kept, leases, tables, .. } = Stored::read(&backend)?;
-        let state = ReplicatedState::new(LoadedState::load(backend.clone(), leases, tables, LEASE_CONFIG)?.check_leases()?);
-        let checkpoint = wal::Checkpointed { identity: Some(start.identity), kept: kept.index, applied };
+        let state = ReplicatedState::new(
+            LoadedState::load(backend.clone(), leases, tables, LEASE_CONFIG)?.check_leases()?,
+        );
+        let checkpoint =
+            wal::Checkpointed { identity: Some(start.identity), kept: kept.index, applied };
         let log = wal::read_only(&wal_dir(&wal_root, start.wal_number), checkpoint, None)?.log;
-        if Expected::of(&state, applied) != expected || (log.last, log.hard_state) != (last, start.hard_state) {
+        if Expected::of(&state, applied) != expected
+            || (log.last, log.hard_state) != (last, start.hard_state)
+        {
             return Err(Fault::new(
                 "verification failed: the new files differ from what was written. Check the disk and the memory",
             ));
@@ -126,18 +145,22 @@ impl MemberBuilder {
         // The WAL's own directory may be new.
         OsDisk.sync_dir(&wal_root).map_err(|error| Fault::io("sync", &wal_root, &error))?;
         if has_peers {
-            DataDir::of_checkpoint(&db).expect("a member is built in a data directory").set(Marker::Unverified)?;
+            DataDir::of_checkpoint(&db)
+                .expect("a member is built in a data directory")
+                .set(Marker::Unverified)?;
         }
         Ok(StagedMember { backend, stats: state.store.stats() })
     }
 
     fn write_wal(&mut self) -> Result<(), Fault> {
         self.unwritten_bytes = 0;
-        let appended = self.wal.append(Some(self.start.hard_state), &std::mem::take(&mut self.unwritten));
+        let appended =
+            self.wal.append(Some(self.start.hard_state), &std::mem::take(&mut self.unwritten));
         appended.map(drop).map_err(|error| error.into_fault(&self.wal_root))
     }
 
-    /// Writes the applied state if its rows take too much memory, and for the last time at the commit index.
+    /// Writes the applied state if its rows take too much memory, and for the last time at the
+    /// commit index.
     fn checkpoint_if_due(&mut self) -> Result<(), Fault> {
         let Replay { state, applied } = &self.replay;
         let is_final = applied.index == self.start.hard_state.commit;

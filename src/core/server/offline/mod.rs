@@ -1,4 +1,5 @@
-//! Works on data directories while no server is running: creates them, verifies, defragments, repairs and salvages them.
+//! Works on data directories while no server is running: creates them, verifies, defragments,
+//! repairs and salvages them.
 
 mod builder;
 mod condition;
@@ -28,5 +29,8 @@ pub use running::{check_stopped, member_of_checkpoint};
 pub use salvage::Salvage;
 
 /// Leases are neither granted by clients nor expired offline, so these values have no effect.
-const LEASE_CONFIG: lease::Config =
-    lease::Config { min_ttl_secs: 1, retry_interval: Duration::ZERO, checkpoint_interval: Duration::ZERO };
+const LEASE_CONFIG: lease::Config = lease::Config {
+    min_ttl_secs: 1,
+    retry_interval: Duration::ZERO,
+    checkpoint_interval: Duration::ZERO,
+};

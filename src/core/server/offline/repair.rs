@@ -26,7 +26,8 @@ use crate::server::storage::checkpoint::Stored;
 use crate::server::storage::{WAL_NUMBERS, wal_dir};
 use crate::wal::{Checkpointed, Identity, Recovered, Wal};
 
-/// The largest WAL that is replayed onto an empty store, in memory, if a backup can be rolled forward instead.
+/// The largest WAL that is replayed onto an empty store, in memory, if a backup can be rolled
+/// forward instead.
 const MAX_REPLAYED_BYTES: u64 = 128 << 20;
 
 /// How far the member is known to have come, from the traces in its checkpoint file.
@@ -37,15 +38,22 @@ pub(super) struct Reached {
 }
 
 impl Reached {
-    /// The traces in the checkpoint `db` and in the copy of its head, either of which may be missing.
+    /// The traces in the checkpoint `db` and in the copy of its head, either of which may be
+    /// missing.
     pub fn by_path(db: &Path) -> Result<Reached, Fault> {
         let of_head = || Reached { index: Index(Backend::index_in_head(db)), revision: 0 };
-        Ok(unless_corrupt(DamagedFile::open(db))?.flatten().map_or_else(of_head, |file| Reached::by(&file)))
+        Ok(unless_corrupt(DamagedFile::open(db))?
+            .flatten()
+            .map_or_else(of_head, |file| Reached::by(&file)))
     }
 
     pub fn by(file: &DamagedFile) -> Reached {
-        let revision = file.last_row().and_then(|key| Revision::from_key(key.get(..Revision::KEY_BYTES)?));
-        Reached { index: Index(file.applied()), revision: revision.map_or(0, |revision| revision.main) }
+        let revision =
+            file.last_row().and_then(|key| Revision::from_key(key.get(..Revision::KEY_BYTES)?));
+        Reached {
+            index: Index(file.applied()),
+            revision: revision.map_or(0, |revision| revision.main),
+        }
     }
 }
 
@@ -60,12 +68,18 @@ pub(crate) fn reached_index(db: &Path) -> Result<Index, Fault> {
 /// The caller holds the data directory's lock, and has no backend open. The repaired file is built
 /// beside the old one and renamed, so a crash leaves one of the two.
 ///
-/// `snap/db.head` belongs to `snap/db`: move or delete them together. While it records a later commit,
-/// a `db` whose meta page was reverted counts as corrupt.
+/// `snap/db.head` belongs to `snap/db`: move or delete them together. While it records a later
+/// commit, a `db` whose meta page was reverted counts as corrupt.
 ///
 /// # Errors
-/// A fault other than corruption, such as a missing permission, or a lack of space for the repaired file.
-pub(crate) fn repair_checkpoint(host: &Host, member: &Path, wal_root: &Path, no_fsync: bool) -> Result<Option<String>, Fault> {
+/// A fault other than corruption, such as a missing permission, or a lack of space for the repaired
+/// file.
+pub(crate) fn repair_checkpoint(
+    host: &Host,
+    member: &Path,
+    wal_root: &Path,
+    no_fsync: bool,
+) -> Result<Option<String>, Fault> {
     let db = DataDir::of_member(member).db;
     let Some(file) = unless_corrupt(DamagedFile::open(&db))?.flatten() else { return Ok(None) };
     let repair = Repair { host, member, db: &db, wal_root, no_fsync, reached: Reached::by(&file) };
@@ -74,13 +88,15 @@ pub(crate) fn repair_checkpoint(host: &Host, member: &Path, wal_root: &Path, no_
         return Ok(None);
     }
     let commits = file.commits();
-    // A WAL that belongs to another member must not replace this file, even if it goes back to the first entry.
+    // A WAL that belongs to another member must not replace this file, even if it goes back to the
+    // first entry.
     let mut owner = None;
     let mut lack_of_space = None;
     // The last attempt starts from an empty store.
     let empty_store = if repair.prefers_backup() { None } else { Some(None) };
     for commit in commits.iter().map(Some).chain(empty_store) {
-        // Everything that can be checked without a copy of the rows comes first, to spare a failing card those writes.
+        // Everything that can be checked without a copy of the rows comes first, to spare a failing
+        // card those writes.
         let Some((stored, bytes)) = unless_corrupt(repair.survey(commit))? else { continue };
         owner = owner.or(stored.identity);
         let applied = stored.applied.index;
@@ -88,7 +104,9 @@ pub(crate) fn repair_checkpoint(host: &Host, member: &Path, wal_root: &Path, no_
         if intact.is_some_and(|index| applied <= index) {
             continue;
         }
-        let Some(wal) = unless_corrupt(repair.continuation(&stored, owner))?.flatten() else { continue };
+        let Some(wal) = unless_corrupt(repair.continuation(&stored, owner))?.flatten() else {
+            continue;
+        };
         if let Err(fault) = repair.check_space(bytes) {
             lack_of_space = Some(fault);
             continue;
@@ -116,10 +134,12 @@ struct Repair<'a> {
 }
 
 impl Repair<'_> {
-    /// Whether the member has an anchored backup, and has pinned more of the WAL for it than a replay may hold in memory.
+    /// Whether the member has an anchored backup, and has pinned more of the WAL for it than a
+    /// replay may hold in memory.
     fn prefers_backup(&self) -> bool {
         let files = fs::read_dir(self.wal_root).into_iter().flatten().flatten();
-        let segments = files.filter(|file| file.file_name().to_str().is_some_and(Wal::is_overwritten_name));
+        let segments =
+            files.filter(|file| file.file_name().to_str().is_some_and(Wal::is_overwritten_name));
         let bytes: u64 = segments.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
         bytes > MAX_REPLAYED_BYTES && DataDir::of_member(self.member).anchor().exists()
     }
@@ -137,25 +157,36 @@ impl Repair<'_> {
             Ok(())
         })?;
         let mut builder = CheckpointBuilder::create_with(self.db, bytes, true)?;
-        builder.write(|writer| tables.iter().try_for_each(|(table, key, value)| writer.put(*table, key, value)))?;
+        builder.write(|writer| {
+            tables.iter().try_for_each(|(table, key, value)| writer.put(*table, key, value))
+        })?;
         Ok((Stored::read(&*builder.into_backend()?)?, bytes))
     }
 
     /// Fails if rows of this size certainly do not fit on the disk.
     fn check_space(&self, bytes: u64) -> Result<(), Fault> {
-        let Some(free) = free_bytes(self.member).ok().filter(|free| *free < bytes) else { return Ok(()) };
-        let needed = fs::metadata(self.db).map_or(0, |file| file.len()).max(bytes).div_ceil(1_000_000);
-        let cause = format!("a repaired copy needs about {needed} MB of disk space, and {} MB are free", free / 1_000_000);
+        let Some(free) = free_bytes(self.member).ok().filter(|free| *free < bytes) else {
+            return Ok(());
+        };
+        let needed =
+            fs::metadata(self.db).map_or(0, |file| file.len()).max(bytes).div_ceil(1_000_000);
+        let cause = format!(
+            "a repaired copy needs about {needed} MB of disk space, and {} MB are free",
+            free / 1_000_000
+        );
         Err(Fault::of(FaultKind::NoSpace, cause))
     }
 
     /// Copies `commit` to a staged file.
     fn copy(&self, commit: Option<&Commit<'_>>, bytes: u64) -> Result<Arc<Backend>, Fault> {
         // Small rows take up to four times their size in LMDB.
-        let mut builder = CheckpointBuilder::create_with(self.db, bytes.saturating_mul(2), self.no_fsync)?;
+        let mut builder =
+            CheckpointBuilder::create_with(self.db, bytes.saturating_mul(2), self.no_fsync)?;
         let mut tables = Vec::new();
         if let Some(commit) = commit {
-            scan_intact(commit, &mut |table, key, value| match Revision::from_key(key).filter(|_| table == Table::Row) {
+            scan_intact(commit, &mut |table, key, value| match Revision::from_key(key)
+                .filter(|_| table == Table::Row)
+            {
                 Some(revision) => builder.append_row(revision, Bytes::copy_from_slice(value)),
                 None => {
                     tables.push((table, key.to_vec(), value.to_vec()));
@@ -163,12 +194,19 @@ impl Repair<'_> {
                 }
             })?;
         }
-        builder.write(|writer| tables.iter().try_for_each(|(table, key, value)| writer.put(*table, key, value)))?;
+        builder.write(|writer| {
+            tables.iter().try_for_each(|(table, key, value)| writer.put(*table, key, value))
+        })?;
         builder.into_backend()
     }
 
-    /// The WAL of `owner` that continues `stored`, unless it ends before the index that the member had reached.
-    fn continuation(&self, stored: &Stored, owner: Option<Identity>) -> Result<Option<Recovered>, Fault> {
+    /// The WAL of `owner` that continues `stored`, unless it ends before the index that the member
+    /// had reached.
+    fn continuation(
+        &self,
+        stored: &Stored,
+        owner: Option<Identity>,
+    ) -> Result<Option<Recovered>, Fault> {
         let Stored { identity, applied, log, kept, .. } = *stored;
         // Without a checkpoint to name the WAL, another one may be the successor of this one.
         for other in WAL_NUMBERS.into_iter().filter(|number| identity.is_none() && *number != log) {
@@ -177,16 +215,30 @@ impl Repair<'_> {
             }
         }
         let checkpoint = Checkpointed { identity: owner, kept: kept.index, applied };
-        let recovery = Wal::inspect(&*self.host.disk, &wal_dir(self.wal_root, log), checkpoint, Some(self.member))?;
+        let recovery = Wal::inspect(
+            &*self.host.disk,
+            &wal_dir(self.wal_root, log),
+            checkpoint,
+            Some(self.member),
+        )?;
         Ok(Some(recovery.log).filter(|wal| wal.last.index >= self.reached.index.max(Index(1))))
     }
 
-    /// Loads `backend` as startup would, and returns whether `wal` takes it to the revision that the member had reached.
-    fn catches_up(&self, backend: &Arc<Backend>, stored: Stored, wal: Recovered) -> Result<bool, Fault> {
-        let loaded = LoadedState::load(backend.clone(), stored.leases, stored.tables, LEASE_CONFIG)?.check_leases()?;
+    /// Loads `backend` as startup would, and returns whether `wal` takes it to the revision that
+    /// the member had reached.
+    fn catches_up(
+        &self,
+        backend: &Arc<Backend>,
+        stored: Stored,
+        wal: Recovered,
+    ) -> Result<bool, Fault> {
+        let loaded =
+            LoadedState::load(backend.clone(), stored.leases, stored.tables, LEASE_CONFIG)?
+                .check_leases()?;
         let mut replay = Replay::new(loaded, stored.applied);
         replay.apply(wal.entries)?;
-        Ok(replay.applied.index == wal.last.index && replay.state.store.current() >= self.reached.revision)
+        Ok(replay.applied.index == wal.last.index
+            && replay.state.store.current() >= self.reached.revision)
     }
 }
 

@@ -25,7 +25,8 @@ impl Replay {
         Replay { state: ReplicatedState::new(loaded), applied }
     }
 
-    /// Applies every entry after the applied one. The stored commit index lags behind acknowledged writes, so it is no limit.
+    /// Applies every entry after the applied one. The stored commit index lags behind acknowledged
+    /// writes, so it is no limit.
     pub fn apply(&mut self, entries: Vec<Entry>) -> Result<(), Fault> {
         for entry in entries {
             if entry.id.index <= self.applied.index {
@@ -36,7 +37,9 @@ impl Replay {
                 break;
             }
             match entry.kind {
-                EntryKind::ConfChange => drop(Applier::default().conf_change(&self.state, entry.data)?),
+                EntryKind::ConfChange => {
+                    drop(Applier::default().conf_change(&self.state, entry.data)?)
+                }
                 EntryKind::Normal if entry.data.is_empty() => {}
                 EntryKind::Normal => self.execute(Request::decode(entry.data)?.0)?,
             }
@@ -45,18 +48,23 @@ impl Replay {
         Ok(())
     }
 
-    /// Applies a recovered WAL. Then skips the revisions that lost writes may have used, as startup does on a sole voter.
+    /// Applies a recovered WAL. Then skips the revisions that lost writes may have used, as startup
+    /// does on a sole voter.
     pub fn apply_recovered(&mut self, recovery: &mut Recovery) -> Result<(), Fault> {
         self.apply(std::mem::take(&mut recovery.log.entries))?;
         let skip = TailLoss::of(recovery).revision_skip(&self.state.members().conf_state());
         skip.map_or(Ok(()), |skip| self.execute(Request::internal(Command::SkipRevisions(skip))))
     }
 
-    /// Executes an encoded command outside the log, and returns whether the state machine accepted it.
+    /// Executes an encoded command outside the log, and returns whether the state machine accepted
+    /// it.
     pub fn execute_entry(&self, data: Bytes) -> Result<bool, Fault> {
         let clock = BootClock::new();
         let mut applier = Applier::default();
-        Ok(matches!(applier.batch(&self.state, &clock).apply(Request::decode(data)?.0, false)?, Ok(Ok(_))))
+        Ok(matches!(
+            applier.batch(&self.state, &clock).apply(Request::decode(data)?.0, false)?,
+            Ok(Ok(_))
+        ))
     }
 
     /// Writes the changes since the last call to `backend`, from which the state was loaded.

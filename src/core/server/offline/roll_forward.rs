@@ -1,7 +1,8 @@
 //! Rebuilds a single member's checkpoint from its anchored backup and its own WAL.
 //!
-//! That loses nothing: the backup is the state at a known entry, and the WAL is an unbroken chain from that entry to at
-//! least as far as any trace in the old checkpoint shows that the member had come.
+//! That loses nothing: the backup is the state at a known entry, and the WAL is an unbroken chain
+//! from that entry to at least as far as any trace in the old checkpoint shows that the member had
+//! come.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -47,40 +48,65 @@ pub(crate) struct RolledForward {
 
 impl<'a> RollForward<'a> {
     /// Checks everything that needs neither the backup nor a write.
-    pub fn check(dirs: &'a DataDir, anchor: &'a Anchor, start: LogId) -> Result<RollForward<'a>, Fault> {
-        let plan = RollForward { anchor, dirs, start, reached: Reached::by_path(&dirs.db)?, log_bytes: 0 };
+    pub fn check(
+        dirs: &'a DataDir,
+        anchor: &'a Anchor,
+        start: LogId,
+    ) -> Result<RollForward<'a>, Fault> {
+        let plan =
+            RollForward { anchor, dirs, start, reached: Reached::by_path(&dirs.db)?, log_bytes: 0 };
         let mut log_bytes = 0;
         let recovery = plan.read_wal(&mut |entry| {
             log_bytes += (entry.data.len() + size_of::<Entry>()) as u64;
             Ok(())
         });
-        let recovery =
-            recovery.map_err(|fault| Fault::new(format!("the WAL does not continue that backup ({})", fault.cause())))?;
+        let recovery = recovery.map_err(|fault| {
+            Fault::new(format!("the WAL does not continue that backup ({})", fault.cause()))
+        })?;
         let last = recovery.log.last.index;
         let mut others = WAL_NUMBERS.into_iter().filter(|number| *number != anchor.wal_number);
         let is_superseded = others.any(|number| Wal::last_seen(&wal_dir(&dirs.wal, number)) > last);
         if recovery.has_lost_synced_frames || last < plan.reached.index || is_superseded {
-            return Err(Fault::new(format!("the WAL ends at index {last}, and the member had come further")));
+            return Err(Fault::new(format!(
+                "the WAL ends at index {last}, and the member had come further"
+            )));
         }
         Ok(RollForward { log_bytes, ..plan })
     }
 
-    /// Starts the checkpoint for a backup of `backup_bytes`: in `scratch` if that is given, and otherwise beside the old one.
-    pub fn builder(&self, backup_bytes: u64, scratch: Option<&Path>) -> Result<CheckpointBuilder, Fault> {
+    /// Starts the checkpoint for a backup of `backup_bytes`: in `scratch` if that is given, and
+    /// otherwise beside the old one.
+    pub fn builder(
+        &self,
+        backup_bytes: u64,
+        scratch: Option<&Path>,
+    ) -> Result<CheckpointBuilder, Fault> {
         // One short entry can add a tombstone for every key.
         let bytes = 2 * (backup_bytes + self.log_bytes);
-        scratch.map_or_else(|| CheckpointBuilder::create(&self.dirs.db, bytes), |dir| CheckpointBuilder::unnamed(dir, bytes))
+        scratch.map_or_else(
+            || CheckpointBuilder::create(&self.dirs.db, bytes),
+            |dir| CheckpointBuilder::unnamed(dir, bytes),
+        )
     }
 
     /// Replays the WAL onto the backup, whose rows are in `builder`.
-    pub fn replay(&self, mut builder: CheckpointBuilder, state: InitialState) -> Result<RolledForward, Fault> {
+    pub fn replay(
+        &self,
+        mut builder: CheckpointBuilder,
+        state: InitialState,
+    ) -> Result<RolledForward, Fault> {
         builder.write_state(&state, self.position(self.start))?;
         let backend = builder.into_backend()?;
-        let loaded = LoadedState::load(backend.clone(), state.leases, state.tables, LEASE_CONFIG)?.check_leases()?;
+        let loaded = LoadedState::load(backend.clone(), state.leases, state.tables, LEASE_CONFIG)?
+            .check_leases()?;
         let mut replay = Replay::new(loaded, self.start);
         let mut recovery = self.read_wal(&mut |entry| {
             replay.apply(vec![entry])?;
-            if replay.state.store.stats().recent_bytes < BATCH_BYTES { Ok(()) } else { self.write(&replay, &backend) }
+            if replay.state.store.stats().recent_bytes < BATCH_BYTES {
+                Ok(())
+            } else {
+                self.write(&replay, &backend)
+            }
         })?;
         self.write(&replay, &backend)?;
         replay.apply(std::mem::take(&mut recovery.log.entries))?;
@@ -90,17 +116,26 @@ impl<'a> RollForward<'a> {
         let rolled = RolledForward { backend, replay, revision, tail_loss };
         rolled.check_reaches(self.reached.revision)?;
         if rolled.replay.state.members().list().len() > 1 {
-            return Err(Fault::new("the member has had peers since that backup, and they may hold later writes"));
+            return Err(Fault::new(
+                "the member has had peers since that backup, and they may hold later writes",
+            ));
         }
         Ok(rolled)
     }
 
     /// Visits the committed entries after the backup, and recovers the others.
-    fn read_wal(&self, each: &mut dyn FnMut(Entry) -> Result<(), Fault>) -> Result<Recovery, Fault> {
+    fn read_wal(
+        &self,
+        each: &mut dyn FnMut(Entry) -> Result<(), Fault>,
+    ) -> Result<Recovery, Fault> {
         let dir = wal_dir(&self.dirs.wal, self.anchor.wal_number);
         let identity = self.anchor.identity();
         let applied = Wal::for_each_committed(&ReadOnlyDisk, &dir, identity, self.start, each)?;
-        wal::read_only(&dir, Checkpointed { identity: Some(identity), kept: applied.index, applied }, Some(&self.dirs.member))
+        wal::read_only(
+            &dir,
+            Checkpointed { identity: Some(identity), kept: applied.index, applied },
+            Some(&self.dirs.member),
+        )
     }
 
     /// Writes the replayed changes. Rows that a replayed compaction has removed are left out.
@@ -116,7 +151,12 @@ impl<'a> RollForward<'a> {
     }
 
     fn position(&self, applied: LogId) -> Position {
-        Position { identity: self.anchor.identity(), applied, log: self.anchor.wal_number, kept: applied }
+        Position {
+            identity: self.anchor.identity(),
+            applied,
+            log: self.anchor.wal_number,
+            kept: applied,
+        }
     }
 }
 
@@ -124,16 +164,21 @@ impl RolledForward {
     /// Fails if the state ends before `revision`, which the member is known to have had.
     pub fn check_reaches(&self, revision: i64) -> Result<(), Fault> {
         match self.revision {
-            last if last < revision => {
-                Err(Fault::new(format!("the WAL ends at revision {last}, and the member had reached {revision}")))
-            }
+            last if last < revision => Err(Fault::new(format!(
+                "the WAL ends at revision {last}, and the member had reached {revision}"
+            ))),
             _ => Ok(()),
         }
     }
 
     pub fn into_salvage(self) -> Salvage {
         let RolledForward { replay, tail_loss, .. } = self;
-        Salvage { stats: replay.state.store.stats(), view: replay.view(), losses: Vec::from_iter(tail_loss), has_peers: false }
+        Salvage {
+            stats: replay.state.store.stats(),
+            view: replay.view(),
+            losses: Vec::from_iter(tail_loss),
+            has_peers: false,
+        }
     }
 
     /// Syncs the checkpoint and verifies it on the device, ready to be installed.

@@ -13,13 +13,17 @@ pub fn member_of_checkpoint(file: &Path) -> Option<PathBuf> {
     (dirs.lock().exists() || dirs.wal.exists()).then_some(dirs.member)
 }
 
-/// Fails if Bramble or etcd runs on `dir`, a data directory or a `member` directory. A member that was renamed within its data
-/// directory while it ran counts too. An unreadable directory passes, and is left for the caller's next step to report.
+/// Fails if Bramble or etcd runs on `dir`, a data directory or a `member` directory. A member that
+/// was renamed within its data directory while it ran counts too. An unreadable directory passes,
+/// and is left for the caller's next step to report.
 pub fn check_stopped(dir: &Path) -> Result<(), Fault> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    let members =
-        entries.filter(|entry| entry.file_name().as_encoded_bytes().starts_with(MEMBER.as_bytes())).map(|entry| entry.path());
-    members.chain([dir.to_owned()]).try_for_each(|member| check_member_stopped(&DataDir::of_member(&member), dir))
+    let members = entries
+        .filter(|entry| entry.file_name().as_encoded_bytes().starts_with(MEMBER.as_bytes()))
+        .map(|entry| entry.path());
+    members
+        .chain([dir.to_owned()])
+        .try_for_each(|member| check_member_stopped(&DataDir::of_member(&member), dir))
 }
 
 /// Fails if a server runs on the store `dirs`. The error names `dir`.

@@ -1,4 +1,5 @@
-//! The part of the repair log that only informs the operator: power cuts, the last scrub, backups, and the sync latency by day.
+//! The part of the repair log that only informs the operator: power cuts, the last scrub, backups,
+//! and the sync latency by day.
 
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ const BASELINE_DAYS: usize = 7;
 /// The latest days, which give the present latency.
 const RECENT_DAYS: usize = 3;
 
-/// Events and measurements from before the last start. Times are in Unix seconds, from a clock that may have been wrong.
+/// Events and measurements from before the last start. Times are in Unix seconds, from a clock that
+/// may have been wrong.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct History {
@@ -44,7 +46,8 @@ pub(crate) struct PowerCut {
     pub time: u64,
     /// The revisions that a sole voter skipped, because writes may have been lost.
     pub skipped_revisions: u32,
-    /// The WAL shows that the disk has lost synced writes. Only the start that has found this reports it.
+    /// The WAL shows that the disk has lost synced writes. Only the start that has found this
+    /// reports it.
     #[serde(skip)]
     pub has_lost_writes: bool,
 }
@@ -81,7 +84,8 @@ impl History {
         if syncs < MIN_SYNCS {
             return;
         }
-        let mut today = SyncDay { day: now.as_secs() / DAY_SECS, syncs, micros: time.as_micros() as u64 };
+        let mut today =
+            SyncDay { day: now.as_secs() / DAY_SECS, syncs, micros: time.as_micros() as u64 };
         if let Some(earlier) = self.sync_days.pop_if(|last| last.day == today.day) {
             today.syncs = today.syncs.saturating_add(earlier.syncs);
             today.micros = today.micros.saturating_add(earlier.micros);
@@ -95,11 +99,14 @@ impl History {
         self.sync_days.iter().map(SyncDay::mean)
     }
 
-    /// `None` until two weeks are recorded. Only the order of the days counts, so a wrong clock does no harm.
+    /// `None` until two weeks are recorded. Only the order of the days counts, so a wrong clock
+    /// does no harm.
     pub fn sync_trend(&self) -> Option<SyncTrend> {
         let days = &self.sync_days;
-        (days.len() >= 2 * BASELINE_DAYS)
-            .then(|| SyncTrend { earlier: median(&days[..BASELINE_DAYS]), recent: median(&days[days.len() - RECENT_DAYS..]) })
+        (days.len() >= 2 * BASELINE_DAYS).then(|| SyncTrend {
+            earlier: median(&days[..BASELINE_DAYS]),
+            recent: median(&days[days.len() - RECENT_DAYS..]),
+        })
     }
 }
 
@@ -125,7 +132,11 @@ mod tests {
         let mut history = History::default();
         let mut trend_after = |days: std::ops::Range<u64>, millis: u64| {
             for day in days.flat_map(|day| [day, day]) {
-                history.add_syncs(100, Duration::from_millis(100 * millis), Duration::from_secs(day * DAY_SECS));
+                history.add_syncs(
+                    100,
+                    Duration::from_millis(100 * millis),
+                    Duration::from_secs(day * DAY_SECS),
+                );
             }
             history.sync_trend().map(|trend| (trend.earlier.as_millis(), trend.recent.as_millis()))
         };

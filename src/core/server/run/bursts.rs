@@ -1,6 +1,8 @@
-//! Tells bursts of writes from the disk's idle time, so that checkpoints and new WAL segments can be written in the latter.
+//! Tells bursts of writes from the disk's idle time, so that checkpoints and new WAL segments can
+//! be written in the latter.
 //!
-//! A slow card serves one request at a time. During a burst, each background write therefore delays the syncs that clients wait for.
+//! A slow card serves one request at a time. During a burst, each background write therefore delays
+//! the syncs that clients wait for.
 
 use std::time::Duration;
 
@@ -8,9 +10,11 @@ use crate::wal::Activity;
 
 /// The WAL is busy while it spends at least one part in this many on syncs.
 const BUSY_DIVISOR: u32 = 5;
-/// The disk is idle once the WAL has not been busy for this long. A chart's installation has shorter pauses.
+/// The disk is idle once the WAL has not been busy for this long. A chart's installation has
+/// shorter pauses.
 const QUIET_TIME: Duration = Duration::from_secs(3);
-/// The mean duration from which a burst's syncs are slow. A faster disk has time for background work too.
+/// The mean duration from which a burst's syncs are slow. A faster disk has time for background
+/// work too.
 const SLOW_MEAN_SYNC: Duration = Duration::from_millis(4);
 
 /// Samples the WAL's activity.
@@ -48,12 +52,14 @@ impl Bursts {
         self.sampled_at >= self.busy_at + QUIET_TIME
     }
 
-    /// Whether writers are waiting for slow syncs, in a burst that has so far written less than `max_bytes`. A longer burst has to pay
-    /// for its background work anyway, so putting that off would only take memory.
+    /// Whether writers are waiting for slow syncs, in a burst that has so far written less than
+    /// `max_bytes`. A longer burst has to pay for its background work anyway, so putting that off
+    /// would only take memory.
     pub fn is_short_and_slow(&self, activity: Activity, max_bytes: u64) -> bool {
         let Some(start) = self.burst_start else { return false };
         let syncs = u32::try_from(activity.syncs - start.syncs).unwrap_or(u32::MAX);
-        activity.bytes - start.bytes < max_bytes && activity.sync_time - start.sync_time >= SLOW_MEAN_SYNC * syncs
+        activity.bytes - start.bytes < max_bytes
+            && activity.sync_time - start.sync_time >= SLOW_MEAN_SYNC * syncs
     }
 }
 
@@ -72,10 +78,15 @@ mod tests {
 
     impl Run {
         fn new() -> Run {
-            Run { bursts: Bursts::new(Duration::ZERO), now: Duration::ZERO, activity: Activity::default() }
+            Run {
+                bursts: Bursts::new(Duration::ZERO),
+                now: Duration::ZERO,
+                activity: Activity::default(),
+            }
         }
 
-        /// Passes `ticks` with `syncs` each, of one byte. Returns whether the disk is then idle, and whether a checkpoint may wait.
+        /// Passes `ticks` with `syncs` each, of one byte. Returns whether the disk is then idle,
+        /// and whether a checkpoint may wait.
         fn pass(&mut self, ticks: u32, syncs: u32, sync_ms: u64) -> (bool, bool) {
             for _ in 0..ticks {
                 self.now += TICK;

@@ -29,8 +29,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 const BURST_FACTOR: u64 = 4;
 /// Fewest bytes of compacted rows that are worth a checkpoint of their own.
 const MIN_RECLAIM_BYTES: u64 = 1 << 20;
-/// Such a checkpoint must free this many times the bytes that it writes. Those become the next compaction's garbage, so a steady load,
-/// such as an idle Kubernetes, would otherwise cause a checkpoint with every compaction.
+/// Such a checkpoint must free this many times the bytes that it writes. Those become the next
+/// compaction's garbage, so a steady load, such as an idle Kubernetes, would otherwise cause a
+/// checkpoint with every compaction.
 const RECLAIM_FACTOR: u64 = 4;
 
 /// Decides when to write a checkpoint, and tracks the requests that wait for one. At most one
@@ -77,10 +78,11 @@ pub(super) struct Checkpoints {
 
     /// The key index is being pruned.
     pruning: bool,
-    /// Checkpoints wait for the running pruning job, because they would write the rows that it finds.
+    /// Checkpoints wait for the running pruning job, because they would write the rows that it
+    /// finds.
     awaits_pruning: bool,
-    /// A due checkpoint has waited for a pruning job. It does not wait for another, so that frequent
-    /// compactions cannot starve it.
+    /// A due checkpoint has waited for a pruning job. It does not wait for another, so that
+    /// frequent compactions cannot starve it.
     has_awaited_pruning: bool,
     /// Compacted rows remain on disk.
     garbage: bool,
@@ -92,7 +94,13 @@ pub(super) struct Checkpoints {
 
 impl Checkpoints {
     /// `applied` is the end of the checkpoint on disk, and `synced` the end of the WAL.
-    pub fn new(shared: Arc<Shared>, thresholds: Thresholds, applied: LogId, synced: Index, now: Duration) -> Checkpoints {
+    pub fn new(
+        shared: Arc<Shared>,
+        thresholds: Thresholds,
+        applied: LogId,
+        synced: Index,
+        now: Duration,
+    ) -> Checkpoints {
         Checkpoints {
             shared,
             thresholds,
@@ -139,8 +147,8 @@ impl Checkpoints {
     /// Defragments the file once it holds everything up to `applied`.
     pub fn request_defragmentation(&mut self, applied: Index, responder: Responder<()>) {
         if applied == Index(0) {
-            // The member has just joined. There is nothing to rewrite, and a checkpoint without members
-            // would be rejected as corrupt.
+            // The member has just joined. There is nothing to rewrite, and a checkpoint without
+            // members would be rejected as corrupt.
             return respond(responder, Ok(()));
         }
         self.defragments.push((applied, responder));
@@ -152,10 +160,12 @@ impl Checkpoints {
         self.requested |= base > self.kept;
     }
 
-    /// Whether the file holds so many compacted rows that checkpoints are written to delete them, however much space there is.
+    /// Whether the file holds so many compacted rows that checkpoints are written to delete them,
+    /// however much space there is.
     pub fn has_much_garbage(&self) -> bool {
         let written = self.shared.admission.recent_bytes();
-        let is_large = self.compacted_bytes >= MIN_RECLAIM_BYTES.max(written.saturating_mul(RECLAIM_FACTOR));
+        let is_large =
+            self.compacted_bytes >= MIN_RECLAIM_BYTES.max(written.saturating_mul(RECLAIM_FACTOR));
         self.garbage && (is_large || self.shared.state.store.has_compaction_backlog())
     }
 
@@ -177,10 +187,12 @@ impl Checkpoints {
     /// When a requested checkpoint may start, if it waits only for time to pass.
     pub fn requested_start(&self) -> Option<Duration> {
         let is_idle = !self.pruning && !self.running && self.full.is_none();
-        (self.requested && is_idle && self.not_before <= self.requests_wait_until).then_some(self.requests_wait_until)
+        (self.requested && is_idle && self.not_before <= self.requests_wait_until)
+            .then_some(self.requests_wait_until)
     }
 
-    /// Samples the load on the disk, and lets the WAL use its idle time. Also notices if space has become short since a compaction.
+    /// Samples the load on the disk, and lets the WAL use its idle time. Also notices if space has
+    /// become short since a compaction.
     pub fn tick(&mut self, now: Duration, io: &Io) {
         self.requested |= !self.running && self.should_reclaim();
         self.bursts.sample(now, io.wal.activity());
@@ -188,7 +200,14 @@ impl Checkpoints {
     }
 
     /// Starts a checkpoint if one was requested or a threshold has been reached.
-    pub fn start_if_due(&mut self, now: Duration, applied: LogId, core: &Core, applier: &mut Applier, io: &Io) {
+    pub fn start_if_due(
+        &mut self,
+        now: Duration,
+        applied: LogId,
+        core: &Core,
+        applier: &mut Applier,
+        io: &Io,
+    ) {
         let limits = &self.thresholds;
         let entries = applied.index.0 - self.written.index.0;
         let is_large = self.shared.admission.recent_bytes() >= limits.recent_bytes
@@ -198,7 +217,12 @@ impl Checkpoints {
             || entries >= limits.entries
             || (entries > 0 || self.garbage) && now >= self.written_at + limits.interval;
         self.has_awaited_pruning = due && (self.has_awaited_pruning || self.awaits_pruning);
-        if due && !self.running && !self.awaits_pruning && now >= self.not_before && self.may_have_space(now) {
+        if due
+            && !self.running
+            && !self.awaits_pruning
+            && now >= self.not_before
+            && self.may_have_space(now)
+        {
             let batch = self.take_batch(applied, core, applier);
             self.running = true;
             self.wal_bytes = io.wal.written_bytes();
@@ -213,9 +237,16 @@ impl Checkpoints {
     }
 
     /// The batch to write during a clean shutdown, if there is anything new.
-    pub fn final_batch(&mut self, applied: LogId, core: &Core, applier: &mut Applier) -> Option<Box<CheckpointBatch>> {
+    pub fn final_batch(
+        &mut self,
+        applied: LogId,
+        core: &Core,
+        applier: &mut Applier,
+    ) -> Option<Box<CheckpointBatch>> {
         match self.unsynced.take() {
-            None if !self.running && applied.index > self.written.index => Some(self.take_batch(applied, core, applier)),
+            None if !self.running && applied.index > self.written.index => {
+                Some(self.take_batch(applied, core, applier))
+            }
             waiting => waiting,
         }
     }
@@ -227,7 +258,8 @@ impl Checkpoints {
 
     /// Records that the WAL is durable up to `up_to`, and submits a batch that waited for that.
     pub fn on_wal_synced(&mut self, up_to: Index, io: &Io) {
-        // This can decrease, because a new leader may truncate the log. A snapshot is durable by itself.
+        // This can decrease, because a new leader may truncate the log. A snapshot is durable by
+        // itself.
         self.synced = up_to.max(self.snapshot);
         if let Some(batch) = self.unsynced.take_if(|batch| batch.position.applied.index <= up_to) {
             io.checkpointer.submit(Job::Checkpoint(batch));
@@ -262,14 +294,30 @@ impl Checkpoints {
         self.requested |= self.is_urgent();
     }
 
-    /// Releases the WAL that a durable checkpoint covers, and serves the requests that waited for it.
-    pub fn on_written(&mut self, applied: LogId, took: Duration, blocked: bool, compacted_bytes: u64, io: &Io) {
+    /// Releases the WAL that a durable checkpoint covers, and serves the requests that waited for
+    /// it.
+    pub fn on_written(
+        &mut self,
+        applied: LogId,
+        took: Duration,
+        blocked: bool,
+        compacted_bytes: u64,
+        io: &Io,
+    ) {
         if applied.index < self.snapshot {
             return;
         }
         let now = self.shared.host.clock.now();
-        assert!(applied.index <= self.synced, "the checkpoint at {applied} is ahead of the WAL, at {}", self.synced);
-        assert!(applied.index >= self.written.index, "the checkpoint has moved back from {} to {applied}", self.written);
+        assert!(
+            applied.index <= self.synced,
+            "the checkpoint at {applied} is ahead of the WAL, at {}",
+            self.synced
+        );
+        assert!(
+            applied.index >= self.written.index,
+            "the checkpoint has moved back from {} to {applied}",
+            self.written
+        );
         self.running = false;
         self.written = applied;
         self.written_kept = Some(self.kept);
@@ -281,9 +329,9 @@ impl Checkpoints {
         self.shared.admission.set_checkpoint_full(false);
         io.wal.release(self.kept);
         self.remeasure();
-        for (_, responder) in
-            self.compactions.extract_if(.., |(revision, _)| self.shared.state.store.is_compaction_finished(*revision))
-        {
+        for (_, responder) in self.compactions.extract_if(.., |(revision, _)| {
+            self.shared.state.store.is_compaction_finished(*revision)
+        }) {
             respond(responder, Ok(()));
         }
         self.garbage = self.has_compacted_rows();
@@ -294,10 +342,18 @@ impl Checkpoints {
         if blocked || !self.garbage {
             self.defragment(applied.index, io);
         }
-        self.blocked_wait =
-            if blocked { (self.blocked_wait * 2).clamp(BLOCKED_RETRY, BLOCKED_RETRY_MAX) } else { Duration::ZERO };
-        // A large compaction takes many checkpoints. Leave the disk to writers for half of the time.
-        let pause = if self.shared.admission.should_yield_to_writes() { took.min(PAUSE_MAX) } else { Duration::ZERO };
+        self.blocked_wait = if blocked {
+            (self.blocked_wait * 2).clamp(BLOCKED_RETRY, BLOCKED_RETRY_MAX)
+        } else {
+            Duration::ZERO
+        };
+        // A large compaction takes many checkpoints. Leave the disk to writers for half of the
+        // time.
+        let pause = if self.shared.admission.should_yield_to_writes() {
+            took.min(PAUSE_MAX)
+        } else {
+            Duration::ZERO
+        };
         self.requests_wait_until = now + pause.max(self.blocked_wait);
         self.requested |= self.is_urgent();
     }
@@ -324,7 +380,8 @@ impl Checkpoints {
     /// Suspends checkpoints until the installed snapshot is durable.
     pub fn on_snapshot_installed(&mut self, last: LogId, wal_bytes: u64) {
         (self.synced, self.snapshot, self.written) = (last.index, last.index, last);
-        (self.running, self.garbage, self.wal_bytes, self.kept) = (true, false, wal_bytes, last.index);
+        (self.running, self.garbage, self.wal_bytes, self.kept) =
+            (true, false, wal_bytes, last.index);
         (self.unsynced, self.written_kept) = (None, None);
         self.leases = LeaseChanges::new();
     }
@@ -347,7 +404,12 @@ impl Checkpoints {
     }
 
     /// Collects all changes since the previous batch.
-    fn take_batch(&mut self, applied: LogId, core: &Core, applier: &mut Applier) -> Box<CheckpointBatch> {
+    fn take_batch(
+        &mut self,
+        applied: LogId,
+        core: &Core,
+        applier: &mut Applier,
+    ) -> Box<CheckpointBatch> {
         let Shared { state, storage, .. } = &*self.shared;
         let mut leases = std::mem::take(&mut self.leases);
         leases.extend(state.lessor().take_changed());
@@ -355,7 +417,12 @@ impl Checkpoints {
         self.kept = kept.index;
         Box::new(CheckpointBatch {
             has_moved: applied != self.written || Some(kept.index) != self.written_kept,
-            position: Position { identity: storage.identity(), applied, log: storage.wal_number(), kept },
+            position: Position {
+                identity: storage.identity(),
+                applied,
+                log: storage.wal_number(),
+                kept,
+            },
             rows: state.store.checkpoint(),
             leases,
             tables: applier.take_tables_changed().then(|| state.tables()),
@@ -372,8 +439,11 @@ impl Checkpoints {
 
     /// Starts one defragmentation for all requests that a checkpoint up to `written` satisfies.
     fn defragment(&mut self, written: Index, io: &Io) {
-        let ready: Vec<_> =
-            self.defragments.extract_if(.., |(index, _)| *index <= written).map(|(_, responder)| responder).collect();
+        let ready: Vec<_> = self
+            .defragments
+            .extract_if(.., |(index, _)| *index <= written)
+            .map(|(_, responder)| responder)
+            .collect();
         if !ready.is_empty() {
             io.checkpointer.submit(Job::Defragment(ready));
         }
@@ -388,11 +458,14 @@ impl Checkpoints {
             && self.bursts.is_short_and_slow(io.wal.activity(), max_bytes)
     }
 
-    /// Whether a checkpoint is worth trying, given that the previous one may have found the disk full.
+    /// Whether a checkpoint is worth trying, given that the previous one may have found the disk
+    /// full.
     fn may_have_space(&self, now: Duration) -> bool {
         let Some((delay, free)) = self.full else { return true };
         // A pending defragmentation runs after the attempt and may free space.
-        now >= self.not_before + delay || self.free_bytes() >= free.saturating_add(FREED_BYTES) || !self.defragments.is_empty()
+        now >= self.not_before + delay
+            || self.free_bytes() >= free.saturating_add(FREED_BYTES)
+            || !self.defragments.is_empty()
     }
 
     /// Whether a checkpoint is needed although no threshold has been reached.
@@ -400,13 +473,16 @@ impl Checkpoints {
         self.should_reclaim() || !self.compactions.is_empty() || !self.defragments.is_empty()
     }
 
-    /// Whether deleting compacted rows justifies a checkpoint now. Otherwise the next regular checkpoint deletes them.
+    /// Whether deleting compacted rows justifies a checkpoint now. Otherwise the next regular
+    /// checkpoint deletes them.
     ///
-    /// Until then they count as used: towards the quota, in the reports to peers, and in every decision about space.
+    /// Until then they count as used: towards the quota, in the reports to peers, and in every
+    /// decision about space.
     fn should_reclaim(&self) -> bool {
         let Shared { admission, state, .. } = &*self.shared;
-        let is_short =
-            admission.exceeds_half_of_quota() || admission.was_disk_full() || state.alarms().is_active(AlarmType::Nospace);
+        let is_short = admission.exceeds_half_of_quota()
+            || admission.was_disk_full()
+            || state.alarms().is_active(AlarmType::Nospace);
         self.garbage && is_short || self.has_much_garbage()
     }
 

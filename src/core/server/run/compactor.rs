@@ -26,7 +26,8 @@ pub(crate) struct Compactor {
 impl Compactor {
     pub fn new(mode: AutoCompaction, now: Duration) -> Compactor {
         // Do not compact at startup: reconnecting watchers need the history that they have missed.
-        let next = if matches!(mode, AutoCompaction::Revision(_)) { now + REVISION_INTERVAL } else { now };
+        let next =
+            if matches!(mode, AutoCompaction::Revision(_)) { now + REVISION_INTERVAL } else { now };
         Compactor { mode, next, samples: VecDeque::new(), last_compaction: now, compacted: 0 }
     }
 
@@ -86,7 +87,9 @@ mod tests {
         let mut compactor = Compactor::new(AutoCompaction::Periodic(minutes(120)), minutes(0));
         let mut compactions = Vec::new();
         for minute in 0..=300 {
-            if let Some(revision) = compactor.due(minutes(minute), 1 + i64::try_from(minute).unwrap()) {
+            if let Some(revision) =
+                compactor.due(minutes(minute), 1 + i64::try_from(minute).unwrap())
+            {
                 compactions.push((minute, revision));
             }
         }

@@ -1,13 +1,15 @@
 //! Corruption checks: members that have applied the same log must hold the same data. Each member
-//! periodically compares its hash with the others', and exits to be repaired if a majority of the voters
-//! agrees on another. No member acts on another's mismatch, so a faulty one cannot harm the rest. With
-//! `--on-corruption=stop`, only the leader compares, and raises the CORRUPT alarm, as in etcd.
+//! periodically compares its hash with the others', and exits to be repaired if a majority of the
+//! voters agrees on another. No member acts on another's mismatch, so a faulty one cannot harm the
+//! rest. With `--on-corruption=stop`, only the leader compares, and raises the CORRUPT alarm, as in
+//! etcd.
 //!
-//! A member that has received a snapshot repeats any error of its sender. It therefore overrules no member until its hash has
-//! matched that of all voters. A member whose hash cannot be compared is asked again soon, and is reported if that persists.
+//! A member that has received a snapshot repeats any error of its sender. It therefore overrules no
+//! member until its hash has matched that of all voters. A member whose hash cannot be compared is
+//! asked again soon, and is reported if that persists.
 //!
-//! Depending on the flags, a starting member also compares before it serves. A member that was converted
-//! from etcd always does, and does not serve until a majority agrees with it.
+//! Depending on the flags, a starting member also compares before it serves. A member that was
+//! converted from etcd always does, and does not serve until a majority agrees with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -30,9 +32,11 @@ use crate::server::peer::encode_request;
 use crate::server::shared::Shared;
 use crate::server::state::command::Command;
 
-/// The delay of the check that follows a snapshot or an incomparable hash. It doubles while hashes stay incomparable.
+/// The delay of the check that follows a snapshot or an incomparable hash. It doubles while hashes
+/// stay incomparable.
 const FOLLOW_UP_DELAY: Duration = Duration::from_secs(60);
-/// Consecutive checks without a comparable hash after which a member is reported. A compaction can overtake a single one.
+/// Consecutive checks without a comparable hash after which a member is reported. A compaction can
+/// overtake a single one.
 const MAX_INCOMPARABLE: u32 = 3;
 
 pub(super) struct ConsistencyCheck {
@@ -50,13 +54,15 @@ pub(super) struct ConsistencyCheck {
     incomparable: BTreeMap<MemberId, u32>,
     /// The members whose hashes were compared, while their mismatch is reported.
     mismatched: Vec<MemberId>,
-    /// The file that marks this member as converted and not yet compared with the others, while it exists.
+    /// The file that marks this member as converted and not yet compared with the others, while it
+    /// exists.
     unverified: Option<PathBuf>,
 }
 
 enum Stage {
     Idle,
-    /// A converted member waits until this time, and until an election has settled the end of etcd's log.
+    /// A converted member waits until this time, and until an election has settled the end of
+    /// etcd's log.
     AwaitingLeader(Duration),
     /// This member is computing its hash.
     Hashing,
@@ -66,7 +72,8 @@ enum Stage {
         since: Duration,
         /// How long this member's hash took.
         took: Duration,
-        /// Members that the request did not reach, or that were behind. It is resent on the next tick.
+        /// Members that the request did not reach, or that were behind. It is resent on the next
+        /// tick.
         unreached: BTreeSet<MemberId>,
         waiting: BTreeSet<MemberId>,
         hashes: BTreeMap<MemberId, HashKv>,
@@ -82,7 +89,8 @@ impl ConsistencyCheck {
         let Settings { checks, election_timeout, request_timeout, .. } = *settings;
         let is_copy = shared.repairs.record().is_copy;
         ConsistencyCheck {
-            unverified: Some(shared.storage.dirs().marker(Marker::Unverified)).filter(|marker| marker.exists()),
+            unverified: Some(shared.storage.dirs().marker(Marker::Unverified))
+                .filter(|marker| marker.exists()),
             shared,
             checks,
             election_timeout,
@@ -101,7 +109,8 @@ impl ConsistencyCheck {
         self.has_compacted = true;
     }
 
-    /// Records that the state is now a copy of the leader's. The record is saved before the snapshot is committed.
+    /// Records that the state is now a copy of the leader's. The record is saved before the
+    /// snapshot is committed.
     pub fn on_snapshot_installed(&mut self, io: &Io) {
         self.shared.repairs.record().is_copy = true;
         io.checkpointer.submit(Job::SaveRepairLog);
@@ -111,7 +120,9 @@ impl ConsistencyCheck {
     /// Starts the initial check, if it is enabled and there are other members.
     pub fn start_initial_check(&mut self, core: &Core, io: &Io) {
         if self.unverified.is_some() {
-            log::info!("waiting for a majority of the members, to compare hashes after the conversion from etcd");
+            log::info!(
+                "waiting for a majority of the members, to compare hashes after the conversion from etcd"
+            );
             self.shared.lifecycle.set_in_initial_check(true);
             self.stage = Stage::AwaitingLeader(Duration::ZERO);
         } else if self.checks.at_start && others(core).next().is_some() {
@@ -122,10 +133,21 @@ impl ConsistencyCheck {
     }
 
     /// Starts a check that is due, or advances the one in progress.
-    pub fn tick(&mut self, now: Duration, core: &Core, forwarding: &mut Forwarding, io: &mut Io) -> Result<(), Fault> {
+    pub fn tick(
+        &mut self,
+        now: Duration,
+        core: &Core,
+        forwarding: &mut Forwarding,
+        io: &mut Io,
+    ) -> Result<(), Fault> {
         match &mut self.stage {
             // The operator has removed a member, which may have ended the mismatch.
-            Stage::Idle if self.mismatched.iter().any(|member| core.conf().members().all(|other| other != *member)) => {
+            Stage::Idle
+                if self
+                    .mismatched
+                    .iter()
+                    .any(|member| core.conf().members().all(|other| other != *member)) =>
+            {
                 self.mismatched.clear();
                 match others(core).next() {
                     Some(_) => self.start(io),
@@ -133,10 +155,13 @@ impl ConsistencyCheck {
                 }
             }
             Stage::Idle => {
-                let is_due = |interval: Duration| !interval.is_zero() && now >= self.last + interval;
-                let follows_up = !self.checks.interval.is_zero() && self.follow_up.take_if(|at| now >= *at).is_some();
-                let due =
-                    follows_up || is_due(self.checks.interval) || self.has_compacted && is_due(self.checks.after_compaction);
+                let is_due =
+                    |interval: Duration| !interval.is_zero() && now >= self.last + interval;
+                let follows_up = !self.checks.interval.is_zero()
+                    && self.follow_up.take_if(|at| now >= *at).is_some();
+                let due = follows_up
+                    || is_due(self.checks.interval)
+                    || self.has_compacted && is_due(self.checks.after_compaction);
                 if due && (core.is_leader() || self.checks.on_corruption == OnCorruption::Repair) {
                     (self.last, self.has_compacted) = (now, false);
                     if others(core).next().is_some() {
@@ -144,13 +169,20 @@ impl ConsistencyCheck {
                     }
                 }
             }
-            Stage::AwaitingLeader(until) if now >= *until && core.has_applied_current_term() => self.start(io),
+            Stage::AwaitingLeader(until) if now >= *until && core.has_applied_current_term() => {
+                self.start(io)
+            }
             Stage::AwaitingLeader(_) | Stage::Hashing => {}
             Stage::Comparing { since, took, unreached, waiting, .. } => {
                 // At startup, give connections a moment but do not wait for unreachable members. A
-                // reachable member hashes as much data as this one, on hardware that may be slower or busy.
+                // reachable member hashes as much data as this one, on hardware that may be slower
+                // or busy.
                 let only_unreached = self.shared.lifecycle.in_initial_check() && waiting.is_empty();
-                let timeout = if only_unreached { self.election_timeout } else { self.request_timeout + *took * 4 };
+                let timeout = if only_unreached {
+                    self.election_timeout
+                } else {
+                    self.request_timeout + *took * 4
+                };
                 if waiting.is_empty() && unreached.is_empty() || now >= *since + timeout {
                     return self.conclude(core, io);
                 }
@@ -162,12 +194,27 @@ impl ConsistencyCheck {
     }
 
     /// Asks the other members for their hashes at the revision of `own`.
-    pub fn on_own_hash(&mut self, own: HashKv, core: &Core, forwarding: &mut Forwarding, io: &mut Io) {
+    pub fn on_own_hash(
+        &mut self,
+        own: HashKv,
+        core: &Core,
+        forwarding: &mut Forwarding,
+        io: &mut Io,
+    ) {
         if matches!(self.stage, Stage::Hashing) {
             let since = self.shared.host.clock.now();
             let took = since.saturating_sub(self.last);
             let (unreached, waiting, hashes, copies, incomparable) = Default::default();
-            self.stage = Stage::Comparing { own, since, took, unreached, waiting, hashes, copies, incomparable };
+            self.stage = Stage::Comparing {
+                own,
+                since,
+                took,
+                unreached,
+                waiting,
+                hashes,
+                copies,
+                incomparable,
+            };
             self.request_hashes(others(core).collect(), forwarding, io);
         }
     }
@@ -175,7 +222,9 @@ impl ConsistencyCheck {
     /// Records another member's hash, and concludes the check if it was the last.
     pub fn on_peer_hash(&mut self, response: PeerHash, core: &Core, io: &Io) -> Result<(), Fault> {
         let PeerHash { member, outcome } = response;
-        let Stage::Comparing { own, unreached, waiting, hashes, copies, incomparable, .. } = &mut self.stage else {
+        let Stage::Comparing { own, unreached, waiting, hashes, copies, incomparable, .. } =
+            &mut self.stage
+        else {
             return Ok(());
         };
         waiting.remove(&member);
@@ -192,7 +241,9 @@ impl ConsistencyCheck {
                 incomparable.insert(member);
                 unreached.insert(member);
             }
-            HashOutcome::Hashed { .. } | HashOutcome::Behind | HashOutcome::Compacted => drop(incomparable.insert(member)),
+            HashOutcome::Hashed { .. } | HashOutcome::Behind | HashOutcome::Compacted => {
+                drop(incomparable.insert(member))
+            }
             HashOutcome::Unheard => drop(unreached.insert(member)),
             HashOutcome::Failed => {}
         }
@@ -205,11 +256,18 @@ impl ConsistencyCheck {
         io.checkpointer.submit(Job::Hash(0, None));
     }
 
-    fn request_hashes(&mut self, members: BTreeSet<MemberId>, forwarding: &mut Forwarding, io: &mut Io) {
+    fn request_hashes(
+        &mut self,
+        members: BTreeSet<MemberId>,
+        forwarding: &mut Forwarding,
+        io: &mut Io,
+    ) {
         let Stage::Comparing { own, waiting, .. } = &mut self.stage else { return };
         waiting.extend(&members);
-        let request =
-            encode_request(&PeerQuestion { hash: Some(HashKvRequest { revision: own.revision }), ..PeerQuestion::default() });
+        let request = encode_request(&PeerQuestion {
+            hash: Some(HashKvRequest { revision: own.revision }),
+            ..PeerQuestion::default()
+        });
         for member in members {
             forwarding.request_hash(member, request.clone(), &mut *io.peers);
         }
@@ -219,7 +277,12 @@ impl ConsistencyCheck {
     fn conclude(&mut self, core: &Core, io: &Io) -> Result<(), Fault> {
         let stage = std::mem::replace(&mut self.stage, Stage::Idle);
         let is_initial = self.shared.lifecycle.in_initial_check();
-        let Stage::Comparing { own, mut hashes, mut copies, incomparable, unreached, waiting, .. } = stage else { return Ok(()) };
+        let Stage::Comparing {
+            own, mut hashes, mut copies, incomparable, unreached, waiting, ..
+        } = stage
+        else {
+            return Ok(());
+        };
         if self.unverified.is_some() {
             hashes.insert(core.id(), own);
             return self.conclude_conversion(core, &own, &hashes);
@@ -239,7 +302,9 @@ impl ConsistencyCheck {
         let majority = majority_hash(core.conf(), &own, &witnesses);
         self.track_incomparable(&incomparable);
         let repairs = self.checks.on_corruption == OnCorruption::Repair;
-        let cause = format!("{id} found data inconsistency with peers: its hash at revision {revision} differs from theirs");
+        let cause = format!(
+            "{id} found data inconsistency with peers: its hash at revision {revision} differs from theirs"
+        );
         if repairs && majority.is_some_and(|hash| hash != own.hash) {
             return Err(Fault::of(FaultKind::Verdict(Verdict::Diverged), cause));
         }
@@ -250,7 +315,9 @@ impl ConsistencyCheck {
         if corrupt.is_empty() && !incomparable.is_empty() {
             log::info!(members:% = list(&incomparable), revision = revision; "corruption check: some hashes are not comparable");
         } else if corrupt.is_empty() {
-            if copies.contains(&id) && core.conf().voters.iter().all(|voter| hashes.contains_key(voter)) {
+            if copies.contains(&id)
+                && core.conf().voters.iter().all(|voter| hashes.contains_key(voter))
+            {
                 self.shared.repairs.record().is_copy = false;
                 io.checkpointer.submit(Job::SaveRepairLog);
             }
@@ -268,14 +335,23 @@ impl ConsistencyCheck {
         Ok(())
     }
 
-    /// Schedules another check if `members` had no comparable hash, and reports those for which that persists.
+    /// Schedules another check if `members` had no comparable hash, and reports those for which
+    /// that persists.
     fn track_incomparable(&mut self, members: &BTreeSet<MemberId>) {
-        let count = |member: &MemberId| self.incomparable.get(member).map_or(1, |count| count.saturating_add(1));
+        let count = |member: &MemberId| {
+            self.incomparable.get(member).map_or(1, |count| count.saturating_add(1))
+        };
         self.incomparable = members.iter().map(|member| (*member, count(member))).collect();
         if let Some(count) = self.incomparable.values().min() {
-            self.follow_up = Some(self.shared.host.clock.now() + FOLLOW_UP_DELAY * 2_u32.saturating_pow(count - 1));
+            self.follow_up = Some(
+                self.shared.host.clock.now() + FOLLOW_UP_DELAY * 2_u32.saturating_pow(count - 1),
+            );
         }
-        let persistent: Vec<MemberId> = members.iter().copied().filter(|id| self.incomparable[id] >= MAX_INCOMPARABLE).collect();
+        let persistent: Vec<MemberId> = members
+            .iter()
+            .copied()
+            .filter(|id| self.incomparable[id] >= MAX_INCOMPARABLE)
+            .collect();
         if !persistent.is_empty() {
             log::warn!(members:% = list(&persistent); "hashes stay incomparable: those members lag, or have diverged");
         }
@@ -294,12 +370,21 @@ impl ConsistencyCheck {
             log::error!(member:% = member, revision = revision; "hash mismatch between members: raising the CORRUPT alarm");
             let action = AlarmAction::Activate as i32;
             let alarm = AlarmType::Corrupt as i32;
-            self.shared.propose_internal(Command::Alarm(AlarmRequest { action, member_id: member.0, alarm }));
+            self.shared.propose_internal(Command::Alarm(AlarmRequest {
+                action,
+                member_id: member.0,
+                alarm,
+            }));
         }
     }
 
     /// Lets a converted member serve, fails its startup, or repeats the comparison.
-    fn conclude_conversion(&mut self, core: &Core, own: &HashKv, hashes: &BTreeMap<MemberId, HashKv>) -> Result<(), Fault> {
+    fn conclude_conversion(
+        &mut self,
+        core: &Core,
+        own: &HashKv,
+        hashes: &BTreeMap<MemberId, HashKv>,
+    ) -> Result<(), Fault> {
         let id = core.id();
         let revision = own.revision;
         match majority_agrees(core.conf(), own, hashes) {
@@ -324,24 +409,44 @@ impl ConsistencyCheck {
                 log::warn!(revision = revision; "hash check after the conversion: no majority has the same hash yet; will retry");
                 let now = self.shared.host.clock.now();
                 // Hashing reads the whole store, so rest at least as long as this attempt took.
-                self.stage = Stage::AwaitingLeader(now + now.saturating_sub(self.last).max(self.election_timeout / 2));
+                self.stage = Stage::AwaitingLeader(
+                    now + now.saturating_sub(self.last).max(self.election_timeout / 2),
+                );
             }
         }
         Ok(())
     }
 }
 
-/// Whether a majority of the voters has the hash `own`; `None` if that depends on voters without a comparable hash. Any two
-/// majorities intersect, so all members that pass have the same data.
-fn majority_agrees(conf: &ConfState, own: &HashKv, hashes: &BTreeMap<MemberId, HashKv>) -> Option<bool> {
-    let comparable = conf.voters.iter().filter_map(|voter| hashes.get(voter)).filter(|hash| is_comparable(hash, own));
-    let (equal, different): (Vec<&HashKv>, Vec<_>) = comparable.partition(|hash| hash.hash == own.hash);
+/// Whether a majority of the voters has the hash `own`; `None` if that depends on voters without a
+/// comparable hash. Any two majorities intersect, so all members that pass have the same data.
+fn majority_agrees(
+    conf: &ConfState,
+    own: &HashKv,
+    hashes: &BTreeMap<MemberId, HashKv>,
+) -> Option<bool> {
+    let comparable = conf
+        .voters
+        .iter()
+        .filter_map(|voter| hashes.get(voter))
+        .filter(|hash| is_comparable(hash, own));
+    let (equal, different): (Vec<&HashKv>, Vec<_>) =
+        comparable.partition(|hash| hash.hash == own.hash);
     let voters = conf.voters.len();
-    if 2 * equal.len() > voters { Some(true) } else { (2 * different.len() >= voters).then_some(false) }
+    if 2 * equal.len() > voters {
+        Some(true)
+    } else {
+        (2 * different.len() >= voters).then_some(false)
+    }
 }
 
-/// The hash that a majority of all voters has, if there is one among those that are comparable to `own`.
-fn majority_hash(conf: &ConfState, own: &HashKv, hashes: &BTreeMap<MemberId, HashKv>) -> Option<u32> {
+/// The hash that a majority of all voters has, if there is one among those that are comparable to
+/// `own`.
+fn majority_hash(
+    conf: &ConfState,
+    own: &HashKv,
+    hashes: &BTreeMap<MemberId, HashKv>,
+) -> Option<u32> {
     let mut comparable = hashes.values().filter(|hash| is_comparable(hash, own));
     comparable.find(|hash| majority_agrees(conf, hash, hashes) == Some(true)).map(|hash| hash.hash)
 }
@@ -370,7 +475,8 @@ fn outliers(own: &HashKv, hashes: &BTreeMap<MemberId, HashKv>) -> Vec<MemberId> 
     if counts.len() <= 1 {
         return Vec::new();
     }
-    let Some(majority) = counts.iter().find(|(_, count)| **count * 2 > all).map(|(hash, _)| *hash) else {
+    let Some(majority) = counts.iter().find(|(_, count)| **count * 2 > all).map(|(hash, _)| *hash)
+    else {
         return vec![MemberId(0)];
     };
     let wrong = hashes.iter().filter(|(_, hash)| comparable(hash) && hash.hash != majority);
@@ -383,43 +489,79 @@ mod tests {
 
     #[test]
     fn minority_hashes_are_outliers() {
-        let hash = |hash, compact_revision| HashKv { hash, compact_revision, revision: 9, current: 9 };
+        let hash =
+            |hash, compact_revision| HashKv { hash, compact_revision, revision: 9, current: 9 };
         let wrong = |hashes: &[HashKv]| {
-            let members: BTreeMap<MemberId, HashKv> = (1..).map(MemberId).zip(hashes.iter().copied()).collect();
+            let members: BTreeMap<MemberId, HashKv> =
+                (1..).map(MemberId).zip(hashes.iter().copied()).collect();
             outliers(&hashes[0], &members).into_iter().map(|member| member.0).collect::<Vec<_>>()
         };
         assert_eq!(wrong(&[hash(1, 3), hash(1, 3), hash(1, 3)]), [0_u64; 0]);
         assert_eq!(wrong(&[hash(1, 3), hash(1, 3), hash(2, 3)]), [3]);
-        assert_eq!(wrong(&[hash(2, 3), hash(1, 3), hash(1, 3)]), [1], "the checking member can be the outlier");
+        assert_eq!(
+            wrong(&[hash(2, 3), hash(1, 3), hash(1, 3)]),
+            [1],
+            "the checking member can be the outlier"
+        );
         assert_eq!(wrong(&[hash(1, 3), hash(2, 3)]), [0], "there is no majority");
         assert_eq!(wrong(&[hash(1, 3), hash(2, 4)]), [0_u64; 0], "the compacted revisions differ");
     }
 
     #[test]
     fn only_a_majority_of_all_voters_can_overrule_a_member() {
-        let hash = |hash, compact_revision| HashKv { hash, compact_revision, revision: 9, current: 9 };
+        let hash =
+            |hash, compact_revision| HashKv { hash, compact_revision, revision: 9, current: 9 };
         let majority = |voters: u64, hashes: &[HashKv]| {
-            let conf = ConfState { voters: (1..=voters).map(MemberId).collect(), learners: vec![MemberId(voters + 1)] };
-            majority_hash(&conf, &hashes[0], &(1..).map(MemberId).zip(hashes.iter().copied()).collect())
+            let conf = ConfState {
+                voters: (1..=voters).map(MemberId).collect(),
+                learners: vec![MemberId(voters + 1)],
+            };
+            majority_hash(
+                &conf,
+                &hashes[0],
+                &(1..).map(MemberId).zip(hashes.iter().copied()).collect(),
+            )
         };
         assert_eq!(majority(3, &[hash(1, 3), hash(2, 3), hash(2, 3)]), Some(2));
         assert_eq!(majority(3, &[hash(1, 3), hash(1, 3), hash(2, 3)]), Some(1));
-        assert_eq!(majority(5, &[hash(1, 3), hash(2, 3), hash(2, 3)]), None, "two voters did not respond");
-        assert_eq!(majority(2, &[hash(1, 3), hash(2, 3), hash(2, 3)]), None, "a learner does not count");
-        assert_eq!(majority(3, &[hash(1, 3), hash(2, 4), hash(2, 4)]), None, "the compacted revisions differ");
+        assert_eq!(
+            majority(5, &[hash(1, 3), hash(2, 3), hash(2, 3)]),
+            None,
+            "two voters did not respond"
+        );
+        assert_eq!(
+            majority(2, &[hash(1, 3), hash(2, 3), hash(2, 3)]),
+            None,
+            "a learner does not count"
+        );
+        assert_eq!(
+            majority(3, &[hash(1, 3), hash(2, 4), hash(2, 4)]),
+            None,
+            "the compacted revisions differ"
+        );
     }
 
     #[test]
     fn converted_member_needs_a_majority_of_voters() {
-        let hash = |hash, compact_revision| HashKv { hash, compact_revision, revision: 9, current: 9 };
-        let conf = ConfState { voters: [1, 2, 3].map(MemberId).into(), learners: vec![MemberId(4)] };
+        let hash =
+            |hash, compact_revision| HashKv { hash, compact_revision, revision: 9, current: 9 };
+        let conf =
+            ConfState { voters: [1, 2, 3].map(MemberId).into(), learners: vec![MemberId(4)] };
         let verdict = |hashes: &[(u64, HashKv)]| {
-            majority_agrees(&conf, &hash(1, 3), &hashes.iter().map(|(id, hash)| (MemberId(*id), *hash)).collect())
+            majority_agrees(
+                &conf,
+                &hash(1, 3),
+                &hashes.iter().map(|(id, hash)| (MemberId(*id), *hash)).collect(),
+            )
         };
         assert_eq!(verdict(&[(1, hash(1, 3)), (2, hash(1, 3)), (3, hash(2, 3))]), Some(true));
         assert_eq!(verdict(&[(1, hash(1, 3)), (2, hash(2, 3)), (3, hash(3, 3))]), Some(false));
         assert_eq!(verdict(&[(1, hash(1, 3)), (2, hash(2, 3))]), None, "the third voter decides");
         assert_eq!(verdict(&[(1, hash(1, 3)), (4, hash(1, 3))]), None, "a learner does not count");
-        assert_eq!(verdict(&[(1, hash(1, 3)), (2, hash(1, 4))]), None, "the compacted revisions differ");
+        assert_eq!(
+            verdict(&[(1, hash(1, 3)), (2, hash(1, 4))]),
+            None,
+            "the compacted revisions differ"
+        );
     }
 }

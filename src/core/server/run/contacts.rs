@@ -31,7 +31,8 @@ impl Contacts {
     /// Records a message from a member.
     pub fn record(&mut self, from: MemberId) {
         let now = self.clock.now();
-        let contact = self.members.entry(from).or_insert(Contact { since: now, last: now, is_down: false });
+        let contact =
+            self.members.entry(from).or_insert(Contact { since: now, last: now, is_down: false });
         if now > contact.last + self.timeout {
             contact.since = now;
         }
@@ -52,7 +53,9 @@ impl Contacts {
     pub fn is_active_for(&self, member: MemberId, period: Duration) -> bool {
         let now = self.clock.now();
         let contact = self.members.get(&member).filter(|contact| !contact.is_down);
-        contact.is_some_and(|contact| now <= contact.last + self.timeout && contact.since + period <= now)
+        contact.is_some_and(|contact| {
+            now <= contact.last + self.timeout && contact.since + period <= now
+        })
     }
 
     /// The number of active voters other than `excluded`. This member counts as active.
@@ -62,10 +65,15 @@ impl Contacts {
 
     /// Whether nothing can be committed without `member`.
     pub fn is_needed_for_quorum(&self, core: &Core, member: MemberId) -> bool {
-        core.conf().is_voter(member) && 2 * self.active_voters_without(core, member) <= core.conf().voters.len()
+        core.conf().is_voter(member)
+            && 2 * self.active_voters_without(core, member) <= core.conf().voters.len()
     }
 
     fn active_voters(&self, core: &Core) -> impl Iterator<Item = MemberId> {
-        core.conf().voters.iter().copied().filter(move |voter| *voter == core.id() || self.is_active(*voter))
+        core.conf()
+            .voters
+            .iter()
+            .copied()
+            .filter(move |voter| *voter == core.id() || self.is_active(*voter))
     }
 }

@@ -1,6 +1,8 @@
-//! Responds to members that wait at startup: describes this member's log, and sends them its applied state.
+//! Responds to members that wait at startup: describes this member's log, and sends them its
+//! applied state.
 //!
-//! The applied state holds only committed entries, so any member may send it, with or without a leader.
+//! The applied state holds only committed entries, so any member may send it, with or without a
+//! leader.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -16,7 +18,8 @@ use crate::server::storage::snapshot::ChunkedSnapshot;
 
 /// Most concurrent transfers. Each holds one chunk in memory.
 const MAX_TRANSFERS: usize = 4;
-/// A transfer is dropped after this long without a request, because it suspends the pruning of the index.
+/// A transfer is dropped after this long without a request, because it suspends the pruning of the
+/// index.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The state transfers that other members have requested, at most one each.
@@ -43,18 +46,31 @@ impl Donor {
         shared: &Arc<Shared>,
         io: &Io,
     ) {
-        let snapshot = match self.transfers.remove(&to).filter(|transfer| transfer.id == request.transfer) {
+        let snapshot = match self
+            .transfers
+            .remove(&to)
+            .filter(|transfer| transfer.id == request.transfer)
+        {
             Some(transfer) => transfer.snapshot,
             None if request.offset > 0 => return respond(responder, Err(Error::Compacted)),
-            None if self.transfers.len() >= MAX_TRANSFERS => return respond(responder, Err(Error::TooManyRequests)),
+            None if self.transfers.len() >= MAX_TRANSFERS => {
+                return respond(responder, Err(Error::TooManyRequests));
+            }
             None => {
-                let applied = digest_at(core, core.applied()).expect("the log reaches back to the applied entry");
+                let applied = digest_at(core, core.applied())
+                    .expect("the log reaches back to the applied entry");
                 log::info!(to:% = to, applied:% = applied.id(); "sending the state to a member that repairs itself");
-                Arc::new(Mutex::new(ChunkedSnapshot::new(shared.snapshot_reader(applied.id()), applied)))
+                Arc::new(Mutex::new(ChunkedSnapshot::new(
+                    shared.snapshot_reader(applied.id()),
+                    applied,
+                )))
             }
         };
         io.checkpointer.submit(Job::ReadChunk(snapshot.clone(), request.offset, responder));
-        self.transfers.insert(to, Transfer { id: request.transfer, snapshot, requested_at: shared.host.clock.now() });
+        self.transfers.insert(
+            to,
+            Transfer { id: request.transfer, snapshot, requested_at: shared.host.clock.now() },
+        );
     }
 
     /// Drops any transfer to `member`, which has abandoned it and is choosing a donor again.
@@ -70,7 +86,8 @@ impl Donor {
 
 /// Describes the log for the sender of `query`.
 pub(super) fn report_log(core: &Core, query: &LogQuery) -> LogReport {
-    let held = |index| digest_at(core, index).expect("the log reaches from the applied entry to the last");
+    let held =
+        |index| digest_at(core, index).expect("the log reaches from the applied entry to the last");
     LogReport {
         term: core.term().0,
         last: held(core.last().index),
@@ -81,5 +98,9 @@ pub(super) fn report_log(core: &Core, query: &LogQuery) -> LogReport {
 }
 
 fn digest_at(core: &Core, index: Index) -> Option<EntryDigest> {
-    if index == core.base().index { Some(EntryDigest::compacted(core.base())) } else { core.entry(index).map(EntryDigest::of) }
+    if index == core.base().index {
+        Some(EntryDigest::compacted(core.base()))
+    } else {
+        core.entry(index).map(EntryDigest::of)
+    }
 }

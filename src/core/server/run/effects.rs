@@ -10,7 +10,10 @@ use super::invariants::Watermarks;
 use crate::error::{Error, Fault, Verdict};
 use crate::metrics;
 use crate::net::poller::wakeups::{Target, WakeBatch};
-use crate::raft::{Body, Effects, Entry, EntryKind, Event, Leadership, MemberId, Message, PersistSeq, Snapshot, Unsynced};
+use crate::raft::{
+    Body, Effects, Entry, EntryKind, Event, Leadership, MemberId, Message, PersistSeq, Snapshot,
+    Unsynced,
+};
 use crate::server::message::{Responder, respond};
 use crate::server::state::apply::{Applied, Applier};
 use crate::server::state::request::Request;
@@ -33,8 +36,19 @@ impl EventLoop {
     }
 
     fn execute(&mut self, effects: Effects) -> Result<(), Fault> {
-        let Effects { install, mut persist, seq, commit, reads, lost_reads, leadership, send_now, send_then, snapshots, removed } =
-            effects;
+        let Effects {
+            install,
+            mut persist,
+            seq,
+            commit,
+            reads,
+            lost_reads,
+            leadership,
+            send_now,
+            send_then,
+            snapshots,
+            removed,
+        } = effects;
         if let Some(snapshot) = install {
             self.install_snapshot(&snapshot, persist.take().unwrap_or_default(), seq)?;
         }
@@ -57,7 +71,9 @@ impl EventLoop {
         for id in lost_reads {
             self.reads.on_lost(id);
         }
-        if let Some(started) = reads.into_iter().filter_map(|read| self.reads.on_confirmed(read)).max() {
+        if let Some(started) =
+            reads.into_iter().filter_map(|read| self.reads.on_confirmed(read)).max()
+        {
             self.leader.on_confirmed(started);
         }
         self.reads.serve(self.applied.index);
@@ -75,7 +91,8 @@ impl EventLoop {
             // Another leader's entries may reuse the indexes of this member's relaxed entries.
             self.proposals.forget_relaxed();
         }
-        let wal_seq = match self.proposals.are_relaxed(&unsynced.entries) && self.is_single_member() {
+        let wal_seq = match self.proposals.are_relaxed(&unsynced.entries) && self.is_single_member()
+        {
             true => self.io.wal.submit_relaxed(unsynced),
             false if self.core.is_leader() => self.io.wal.submit(unsynced),
             false => self.io.wal.submit_replicated(unsynced, self.core.committed()),
@@ -187,9 +204,11 @@ impl EventLoop {
         if outcome.alarm_applied {
             shared.admission.on_alarm_applied();
         }
-        // An `rpc` thread then finds the events and all responses together, and sends them in one write.
+        // An `rpc` thread then finds the events and all responses together, and sends them in one
+        // write.
         let wakeups = WakeBatch::open(Target::Pollers);
-        // Publish the events and the applied index first: a client that has its response must see both.
+        // Publish the events and the applied index first: a client that has its response must see
+        // both.
         shared.hub.publish_bounded(&outcome.events, &outcome.unlisted, outcome.revision);
         shared.raft.set_applied(self.applied.index);
         for (responder, result) in results {
@@ -223,7 +242,9 @@ impl EventLoop {
         if is_removed {
             // The others may not know yet if this member is the leader, or was the leader before a
             // restart and has found its removal in the log.
-            self.presence.on_removed(self.shared.raft.leader().is_some_and(|leader| leader != self.core.id()));
+            self.presence.on_removed(
+                self.shared.raft.leader().is_some_and(|leader| leader != self.core.id()),
+            );
         }
     }
 
@@ -245,9 +266,14 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Replaces the state with the received snapshot. Raft sees it as persisted only after the new WAL
-    /// holds the hard state and the snapshot's file has replaced the checkpoint.
-    fn install_snapshot(&mut self, snapshot: &Snapshot, following: Unsynced, seq: PersistSeq) -> Result<(), Fault> {
+    /// Replaces the state with the received snapshot. Raft sees it as persisted only after the new
+    /// WAL holds the hard state and the snapshot's file has replaced the checkpoint.
+    fn install_snapshot(
+        &mut self,
+        snapshot: &Snapshot,
+        following: Unsynced,
+        seq: PersistSeq,
+    ) -> Result<(), Fault> {
         let ReceivedSnapshot { state, tokens, wal, commit } = self.incoming.take(snapshot.last)?;
         let revision = state.store.current();
         check_revision(revision, self.shared.state.store.current())?;
@@ -274,12 +300,13 @@ impl EventLoop {
     }
 }
 
-/// Fails if a snapshot, which is at a later index, has a lower revision than this member. The leader then lacks writes that this
-/// member has applied.
+/// Fails if a snapshot, which is at a later index, has a lower revision than this member. The
+/// leader then lacks writes that this member has applied.
 fn check_revision(snapshot: i64, own: i64) -> Result<(), Fault> {
     if snapshot >= own {
         return Ok(());
     }
-    let evidence = format!("The leader's snapshot has revision {snapshot}, and this member has reached {own}");
+    let evidence =
+        format!("The leader's snapshot has revision {snapshot}, and this member has reached {own}");
     Err(verdict::fault(Verdict::Conflict).and(&evidence))
 }

@@ -1,9 +1,11 @@
-//! Fast failover: a follower probes a quiet leader, and starts an early election if it stays silent. A member without
-//! a leader also starts one when a voter connects, because that voter may complete a quorum.
+//! Fast failover: a follower probes a quiet leader, and starts an early election if it stays
+//! silent. A member without a leader also starts one when a voter connects, because that voter may
+//! complete a quorum.
 //!
 //! The leader's network thread responds to a probe, so silence means that its process, its board or
-//! its network is down. A leader that is only slow, with a stalled disk or a busy event loop, has the
-//! whole election timeout. Probes also make detection independent of the leader's heartbeat interval.
+//! its network is down. A leader that is only slow, with a stalled disk or a busy event loop, has
+//! the whole election timeout. Probes also make detection independent of the leader's heartbeat
+//! interval.
 
 use std::time::Duration;
 
@@ -22,11 +24,14 @@ const INTERVAL: Duration = Duration::from_millis(100);
 const SILENT_INTERVALS: u32 = 6;
 /// How many election timeouts an early election lasts. Then only the randomized timer remains.
 const ELECTION_TIMEOUTS: u32 = 2;
-/// How long a member waits for a working leader's connection and heartbeat, after another voter has connected.
+/// How long a member waits for a working leader's connection and heartbeat, after another voter has
+/// connected.
 const LEADER_GRACE: Duration = Duration::from_millis(200);
-/// For how long a member ignores candidates that it cannot dial, once per loss of the leader. It covers this member's own first attempt.
+/// For how long a member ignores candidates that it cannot dial, once per loss of the leader. It
+/// covers this member's own first attempt.
 const UNDIALABLE_DELAY: Duration = Duration::from_secs(1);
-/// Marks the number of a peer request as a probe. The other bits hold the term in which it was sent.
+/// Marks the number of a peer request as a probe. The other bits hold the term in which it was
+/// sent.
 const PROBE: u64 = 1 << 63;
 
 pub(super) struct Failover {
@@ -51,8 +56,8 @@ enum State {
     /// Nothing to do until the leader changes, or a voter connects.
     Idle,
     Leading,
-    /// No probe of this leader has had a response. Silence proves nothing yet, because the connection
-    /// for probes may be slow to open, or impossible in this direction.
+    /// No probe of this leader has had a response. Silence proves nothing yet, because the
+    /// connection for probes may be slow to open, or impossible in this direction.
     Connecting(MemberId),
     Watching {
         leader: MemberId,
@@ -99,13 +104,18 @@ impl Failover {
         }
         self.state = match (core.leader(), self.state) {
             (Some(leader), _) if leader == core.id() => State::Leading,
-            // A late message has restored a suspected leader. If that leader is dead, no probe will succeed.
+            // A late message has restored a suspected leader. If that leader is dead, no probe will
+            // succeed.
             (Some(leader), _) if self.is_enabled && self.probed_term == Some(core.term()) => {
                 State::Watching { leader, silent_intervals: 0 }
             }
             (Some(leader), _) => State::Connecting(leader),
             (None, State::Electing(_)) => return,
-            (None, State::Leading | State::Connecting(_) | State::Watching { .. }) if self.is_enabled => self.electing(now),
+            (None, State::Leading | State::Connecting(_) | State::Watching { .. })
+                if self.is_enabled =>
+            {
+                self.electing(now)
+            }
             (None, _) => State::Idle,
         };
         self.due = match self.state {
@@ -115,7 +125,8 @@ impl Failover {
         };
     }
 
-    /// Starts or prolongs an early election if `member`, which has just connected, may complete a quorum.
+    /// Starts or prolongs an early election if `member`, which has just connected, may complete a
+    /// quorum.
     pub fn on_peer_up(&mut self, now: Duration, member: MemberId, core: &mut Core) {
         if !self.is_enabled || core.leader().is_some() || !core.conf().is_voter(member) {
             return;
@@ -145,13 +156,22 @@ impl Failover {
         }
     }
 
-    /// Whether to drop `message` because an early election should rather choose this member than its sender: this member
-    /// could not forward requests to a leader that it cannot dial.
+    /// Whether to drop `message` because an early election should rather choose this member than
+    /// its sender: this member could not forward requests to a leader that it cannot dial.
     ///
-    /// A sender whose log is ahead may be the only possible leader, so it is never ignored. One with an equal log waits for at most
-    /// [`UNDIALABLE_DELAY`]. If it wins, it transfers the leadership.
-    pub fn ignores(&mut self, message: &Message, now: impl FnOnce() -> Duration, core: &Core, peers: &dyn PeerIo) -> bool {
-        let (State::Electing(_), Body::PreVote { last, .. }) = (self.state, &message.body) else { return false };
+    /// A sender whose log is ahead may be the only possible leader, so it is never ignored. One
+    /// with an equal log waits for at most [`UNDIALABLE_DELAY`]. If it wins, it transfers the
+    /// leadership.
+    pub fn ignores(
+        &mut self,
+        message: &Message,
+        now: impl FnOnce() -> Duration,
+        core: &Core,
+        peers: &dyn PeerIo,
+    ) -> bool {
+        let (State::Electing(_), Body::PreVote { last, .. }) = (self.state, &message.body) else {
+            return false;
+        };
         if *last != core.last() || peers.can_reach(message.from) {
             return false;
         }
@@ -170,8 +190,10 @@ impl Failover {
         match &mut self.state {
             State::Connecting(leader) => probe(*leader, core.term(), peers),
             State::Watching { leader, silent_intervals } => {
-                // On a saturated link, entries may arrive while heartbeats and responses are being retransmitted.
-                let earlier = std::mem::replace(&mut self.received_bytes, peers.received_bytes(*leader));
+                // On a saturated link, entries may arrive while heartbeats and responses are being
+                // retransmitted.
+                let earlier =
+                    std::mem::replace(&mut self.received_bytes, peers.received_bytes(*leader));
                 if self.received_bytes != earlier && !self.is_refused {
                     *silent_intervals = 0;
                 }
@@ -188,13 +210,19 @@ impl Failover {
         }
     }
 
-    /// Handles the outcome of a probe. Returns true if the leader of the current term has responded, and
-    /// so shown that it checks the term of forwarded proposals.
-    pub fn on_response(&mut self, number: u64, response: Result<Bytes, NoResponse>, core: &mut Core) -> bool {
+    /// Handles the outcome of a probe. Returns true if the leader of the current term has
+    /// responded, and so shown that it checks the term of forwarded proposals.
+    pub fn on_response(
+        &mut self,
+        number: u64,
+        response: Result<Bytes, NoResponse>,
+        core: &mut Core,
+    ) -> bool {
         let is_current = number & !PROBE == core.term().0;
         let (Ok(bytes), true) = (response, is_current) else { return false };
         let response = decode_response(bytes);
-        self.is_refused = !response.as_ref().is_ok_and(|response| response.leader_term == core.term().0);
+        self.is_refused =
+            !response.as_ref().is_ok_and(|response| response.leader_term == core.term().0);
         let Ok(response) = response else { return false };
         if response.leader_term == 0 && matches!(self.state, State::Connecting(_)) {
             self.state = State::FollowingFirstRelease;
@@ -203,7 +231,11 @@ impl Failover {
             return false;
         }
         if let State::Connecting(leader) | State::Watching { leader, .. } = self.state {
-            self.state = if self.is_enabled { State::Watching { leader, silent_intervals: 0 } } else { State::Idle };
+            self.state = if self.is_enabled {
+                State::Watching { leader, silent_intervals: 0 }
+            } else {
+                State::Idle
+            };
         }
         self.probed_term = Some(core.term());
         core.trust_leader();
@@ -212,5 +244,9 @@ impl Failover {
 }
 
 fn probe(leader: MemberId, term: Term, peers: &mut dyn PeerIo) {
-    peers.probe(leader, PROBE | term.0, encode_request(&PeerQuestion { probe: true, ..PeerQuestion::default() }));
+    peers.probe(
+        leader,
+        PROBE | term.0,
+        encode_request(&PeerQuestion { probe: true, ..PeerQuestion::default() }),
+    );
 }

@@ -1,9 +1,10 @@
 //! Forwards proposals to the leader, and tracks this member's other peer requests.
 //!
-//! A proposal is sent again only if it certainly took no effect; otherwise it could be applied twice.
-//! That is so if the leader rejected it or never received it, or if it was *fenced* and has missed its
-//! term: a leader appends a fenced proposal only in the term that the request names. The client gets
-//! its response when this member applies the entry. While there is no leader, everything waits.
+//! A proposal is sent again only if it certainly took no effect; otherwise it could be applied
+//! twice. That is so if the leader rejected it or never received it, or if it was *fenced* and has
+//! missed its term: a leader appends a fenced proposal only in the term that the request names. The
+//! client gets its response when this member applies the entry. While there is no leader,
+//! everything waits.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
@@ -18,7 +19,9 @@ use crate::pb::etcdserverpb::{HashKvResponse, PeerAnswer, PeerQuestion};
 use crate::raft::{MemberId, Term};
 use crate::server::io::PeerIo;
 use crate::server::message::{Proposal, Responder, respond};
-use crate::server::peer::{HashOrigin, NoResponse, decode_response, encode_request, error_from_code};
+use crate::server::peer::{
+    HashOrigin, NoResponse, decode_response, encode_request, error_from_code,
+};
 use crate::server::state::apply::Applied;
 
 /// A batch of forwarded proposals is closed once it has this many bytes.
@@ -63,8 +66,8 @@ pub(super) struct PeerRequest {
 }
 
 impl PeerRequest {
-    /// Whether handling the request twice does no harm. Of the requests for the leader, only a membership
-    /// change is not idempotent.
+    /// Whether handling the request twice does no harm. Of the requests for the leader, only a
+    /// membership change is not idempotent.
     fn is_idempotent(&self) -> bool {
         PeerQuestion::decode(self.body.clone()).is_ok_and(|request| request.change.is_none())
     }
@@ -104,11 +107,19 @@ pub(super) enum HashOutcome {
 
 impl HashOutcome {
     fn of(response: Result<Bytes, NoResponse>) -> HashOutcome {
-        let is_copy = response.as_ref().is_ok_and(|bytes| HashOrigin::decode(&bytes[..]).is_ok_and(|origin| origin.is_copy));
+        let is_copy = response
+            .as_ref()
+            .is_ok_and(|bytes| HashOrigin::decode(&bytes[..]).is_ok_and(|origin| origin.is_copy));
         match response.map(|bytes| decode_response(bytes).map(|response| response.hash)) {
-            Ok(Ok(Some(HashKvResponse { hash, compact_revision, hash_revision: revision, .. }))) => {
-                HashOutcome::Hashed { hash: HashKv { hash, compact_revision, revision, current: revision }, is_copy }
-            }
+            Ok(Ok(Some(HashKvResponse {
+                hash,
+                compact_revision,
+                hash_revision: revision,
+                ..
+            }))) => HashOutcome::Hashed {
+                hash: HashKv { hash, compact_revision, revision, current: revision },
+                is_copy,
+            },
             Ok(Err(Error::FutureRevision)) => HashOutcome::Behind,
             Ok(Err(Error::Compacted)) => HashOutcome::Compacted,
             Err(NoResponse::Unheard) => HashOutcome::Unheard,
@@ -146,16 +157,25 @@ impl Forwarding {
     }
 
     /// Fails the requests that are older than `timeout`. `cause` maps a start time to the error.
-    pub fn time_out(&mut self, now: Duration, timeout: Duration, cause: impl Fn(Duration) -> Error) {
+    pub fn time_out(
+        &mut self,
+        now: Duration,
+        timeout: Duration,
+        cause: impl Fn(Duration) -> Error,
+    ) {
         // Their clients may have retried, and the request memory budget counts only waiting
         // clients.
         self.waiting.retain(|(_, proposal)| !proposal.is_canceled());
         let is_late = |at: Duration| at + timeout <= now;
-        let late = self.sent.extract_if(|_, sent| is_late(sent.at)).map(|(_, sent)| (sent.at, sent.proposal));
+        let late = self
+            .sent
+            .extract_if(|_, sent| is_late(sent.at))
+            .map(|(_, sent)| (sent.at, sent.proposal));
         let mut late: Vec<(Duration, Proposal)> = late.collect();
         if self.waiting.iter().any(|(at, _)| is_late(*at)) {
-            let (expired, waiting) =
-                std::mem::take(&mut self.waiting).into_iter().partition::<VecDeque<_>, _>(|(at, _)| is_late(*at));
+            let (expired, waiting) = std::mem::take(&mut self.waiting)
+                .into_iter()
+                .partition::<VecDeque<_>, _>(|(at, _)| is_late(*at));
             self.waiting = waiting;
             late.extend(expired);
         }
@@ -194,7 +214,8 @@ impl Forwarding {
         self.last_number
     }
 
-    /// Marks the next batch of proposals as sent in the next peer request, and returns their data and ids.
+    /// Marks the next batch of proposals as sent in the next peer request, and returns their data
+    /// and ids.
     fn next_batch(&mut self, fence: Option<Term>) -> (Vec<Bytes>, Vec<u64>) {
         let mut proposals = Vec::new();
         let mut ids = Vec::new();
@@ -208,7 +229,8 @@ impl Forwarding {
             bytes += proposal.data.len();
             proposals.push(proposal.data.clone());
             ids.push(proposal.id);
-            self.sent.insert(proposal.id, Sent { at, proposal, number: self.last_number + 1, fence });
+            self.sent
+                .insert(proposal.id, Sent { at, proposal, number: self.last_number + 1, fence });
         }
         (proposals, ids)
     }
@@ -222,14 +244,16 @@ impl Forwarding {
         now >= self.not_before
     }
 
-    /// Ends the backoff, and requeues the idempotent requests that an earlier leader has not responded to.
-    /// If that leader has lost power, its connection takes seconds to time out.
+    /// Ends the backoff, and requeues the idempotent requests that an earlier leader has not
+    /// responded to. If that leader has lost power, its connection takes seconds to time out.
     pub fn on_leader_changed(&mut self, leader: Option<MemberId>) {
         self.not_before = Duration::ZERO;
         let Some(leader) = leader else { return };
         for (number, pending) in std::mem::take(&mut self.in_flight) {
             match pending {
-                InFlight::Leader(to, request) if to != leader && request.is_idempotent() => self.unsent.push(request),
+                InFlight::Leader(to, request) if to != leader && request.is_idempotent() => {
+                    self.unsent.push(request)
+                }
                 pending => drop(self.in_flight.insert(number, pending)),
             }
         }
@@ -240,15 +264,17 @@ impl Forwarding {
         self.fenced_term = Some(term);
     }
 
-    /// Requeues the proposals that were fenced to a term before `applied_term`. Terms in the log never
-    /// decrease, so every entry of that term that will ever commit is applied, and none claimed them.
+    /// Requeues the proposals that were fenced to a term before `applied_term`. Terms in the log
+    /// never decrease, so every entry of that term that will ever commit is applied, and none
+    /// claimed them.
     pub fn retry_lost(&mut self, applied_term: Term) {
         if std::mem::replace(&mut self.applied_term, applied_term) == applied_term {
             return;
         }
         let is_lost = |sent: &Sent| sent.fence.is_some_and(|fence| fence < applied_term);
         // Sorted by request id, which is the order of arrival.
-        let lost: BTreeSet<u64> = self.sent.iter().filter(|(_, sent)| is_lost(sent)).map(|(id, _)| *id).collect();
+        let lost: BTreeSet<u64> =
+            self.sent.iter().filter(|(_, sent)| is_lost(sent)).map(|(id, _)| *id).collect();
         for id in lost.iter().rev() {
             if let Some(sent) = self.sent.remove(id) {
                 self.waiting.push_front((sent.at, sent.proposal));
@@ -273,7 +299,11 @@ impl Forwarding {
                 break;
             }
             let number = self.register(InFlight::Proposals(ids));
-            peers.request(leader, number, encode_request(&PeerQuestion { proposals, term, ..PeerQuestion::default() }));
+            peers.request(
+                leader,
+                number,
+                encode_request(&PeerQuestion { proposals, term, ..PeerQuestion::default() }),
+            );
         }
         for request in std::mem::take(&mut self.unsent) {
             let body = request.body.clone();
@@ -283,7 +313,9 @@ impl Forwarding {
 
     /// Takes the queued proposals, for this member to propose as the new leader.
     pub fn take_unsent_proposals(&mut self) -> impl Iterator<Item = (Duration, Proposal)> + use<> {
-        std::mem::take(&mut self.waiting).into_iter().filter(|(_, proposal)| !proposal.is_canceled())
+        std::mem::take(&mut self.waiting)
+            .into_iter()
+            .filter(|(_, proposal)| !proposal.is_canceled())
     }
 
     /// Fails the queued requests with `NotLeader`, so that their callers handle them locally.
@@ -293,14 +325,26 @@ impl Forwarding {
         }
     }
 
-    /// Handles the outcome of peer request `number`, and returns it if it was a hash request. A request
-    /// that is safe to retry is queued again, with a backoff until `retry_at`.
-    pub fn on_response(&mut self, number: u64, response: Result<Bytes, NoResponse>, retry_at: Duration) -> Option<PeerHash> {
+    /// Handles the outcome of peer request `number`, and returns it if it was a hash request. A
+    /// request that is safe to retry is queued again, with a backoff until `retry_at`.
+    pub fn on_response(
+        &mut self,
+        number: u64,
+        response: Result<Bytes, NoResponse>,
+        retry_at: Duration,
+    ) -> Option<PeerHash> {
         match self.in_flight.remove(&number)? {
-            InFlight::Hash(member) => return Some(PeerHash { member, outcome: HashOutcome::of(response) }),
-            InFlight::Proposals(ids) => self.on_proposals_response(number, &ids, response, retry_at),
+            InFlight::Hash(member) => {
+                return Some(PeerHash { member, outcome: HashOutcome::of(response) });
+            }
+            InFlight::Proposals(ids) => {
+                self.on_proposals_response(number, &ids, response, retry_at)
+            }
             InFlight::Peer(request) => {
-                respond(request.responder, response.map_or(Err(Error::TimeoutConnectionLost), decode_response));
+                respond(
+                    request.responder,
+                    response.map_or(Err(Error::TimeoutConnectionLost), decode_response),
+                );
             }
             InFlight::Leader(_, request) => match response.map(decode_response) {
                 Ok(Err(Error::NotLeader)) | Err(NoResponse::Unheard) => {
@@ -308,13 +352,21 @@ impl Forwarding {
                     self.not_before = retry_at;
                 }
                 Ok(result) => respond(request.responder, result),
-                Err(NoResponse::Unknown) => respond(request.responder, Err(Error::TimeoutConnectionLost)),
+                Err(NoResponse::Unknown) => {
+                    respond(request.responder, Err(Error::TimeoutConnectionLost))
+                }
             },
         }
         None
     }
 
-    fn on_proposals_response(&mut self, number: u64, ids: &[u64], response: Result<Bytes, NoResponse>, retry_at: Duration) {
+    fn on_proposals_response(
+        &mut self,
+        number: u64,
+        ids: &[u64],
+        response: Result<Bytes, NoResponse>,
+        retry_at: Duration,
+    ) {
         let errors: Vec<Option<Error>> = match response.map(decode_response) {
             Ok(Ok(response)) => response.taken.into_iter().map(error_from_code).collect(),
             Err(NoResponse::Unheard) => vec![Some(Error::NotLeader); ids.len()],
@@ -328,7 +380,10 @@ impl Forwarding {
                 continue;
             }
             let Some(Sent { at, proposal, .. }) = self.sent.remove(id) else { continue };
-            if matches!(error, Error::NotLeader | Error::NoLeader | Error::LeaderChanged | Error::Stopped) {
+            if matches!(
+                error,
+                Error::NotLeader | Error::NoLeader | Error::LeaderChanged | Error::Stopped
+            ) {
                 self.waiting.push_back((at, proposal));
                 self.not_before = retry_at;
             } else {
@@ -354,9 +409,19 @@ mod tests {
         let (responder, client) = futures_channel::oneshot::channel();
         let request = Request::internal(Command::Put(PutRequest::default()));
         let at = Duration::ZERO;
-        forwarding
-            .queue_proposal(at, Proposal { id: 1, request, data: Bytes::new(), responder: Some(responder), accepted: None });
-        let tick = |forwarding: &mut Forwarding| forwarding.time_out(at, Duration::from_secs(5), |_| Error::Timeout);
+        forwarding.queue_proposal(
+            at,
+            Proposal {
+                id: 1,
+                request,
+                data: Bytes::new(),
+                responder: Some(responder),
+                accepted: None,
+            },
+        );
+        let tick = |forwarding: &mut Forwarding| {
+            forwarding.time_out(at, Duration::from_secs(5), |_| Error::Timeout)
+        };
         tick(&mut forwarding);
         assert_eq!(forwarding.len(), 1);
         drop(client);

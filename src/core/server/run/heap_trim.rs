@@ -41,7 +41,8 @@ impl HeapTrim {
             return false;
         }
         let own = own();
-        self.baseline = if std::mem::take(&mut self.just_trimmed) { own } else { self.baseline.min(own) };
+        self.baseline =
+            if std::mem::take(&mut self.just_trimmed) { own } else { self.baseline.min(own) };
         self.just_trimmed = own >= self.baseline + MIN_GROWTH_BYTES;
         self.just_trimmed
     }
@@ -62,7 +63,13 @@ mod tests {
 
     #[test]
     fn trims_after_a_burst() {
-        play(&[(5, 10, 6, false), (10, 9_000, 40, false), (15, 9_100, 40, true), (20, 9_100, 7, false), (25, 9_100, 7, false)]);
+        play(&[
+            (5, 10, 6, false),
+            (10, 9_000, 40, false),
+            (15, 9_100, 40, true),
+            (20, 9_100, 7, false),
+            (25, 9_100, 7, false),
+        ]);
     }
 
     #[test]

@@ -1,7 +1,8 @@
-//! Copies the last scrub and the day's sync latency into the repair log, so that they survive a reboot.
+//! Copies the last scrub and the day's sync latency into the repair log, so that they survive a
+//! reboot.
 //!
-//! That costs a write, so it happens about once a day, and at a clean shutdown. The start and the end of off-board backups are
-//! rare, and are saved at once.
+//! That costs a write, so it happens about once a day, and at a clean shutdown. The start and the
+//! end of off-board backups are rare, and are saved at once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,8 @@ use crate::server::shared::Shared;
 
 const BACKUP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
-/// Time from one save until a newly passed scrub causes the next. The daily scrub thus shares the daily write.
+/// Time from one save until a newly passed scrub causes the next. The daily scrub thus shares the
+/// daily write.
 const MIN_SAVE_INTERVAL: Duration = Duration::from_secs(23 * 3600);
 /// Time between two saves without such a scrub.
 const MAX_SAVE_INTERVAL: Duration = Duration::from_secs(26 * 3600);
@@ -51,7 +53,8 @@ impl HistoryRecorder {
         self.shared.health.syncs.sample();
         let last_scrub = self.shared.health.scrubs().last_passed;
         let has_new_scrub = last_scrub != self.shared.repairs.record().history.last_scrub;
-        if now >= self.saved_at + if has_new_scrub { MIN_SAVE_INTERVAL } else { MAX_SAVE_INTERVAL } {
+        if now >= self.saved_at + if has_new_scrub { MIN_SAVE_INTERVAL } else { MAX_SAVE_INTERVAL }
+        {
             self.saved_at = now;
             self.save(io);
         }
@@ -60,9 +63,14 @@ impl HistoryRecorder {
     fn record_backups(&self, now: Duration, io: &Io) {
         let members = self.shared.state.members().list().into_iter();
         let place = |id| self.shared.health.members.contact(id, now).backup_place();
-        let members: Vec<MemberBackups> = members.map(|member| (member.id.0, member.name, place(member.id))).collect();
+        let members: Vec<MemberBackups> =
+            members.map(|member| (member.id.0, member.name, place(member.id))).collect();
         let history = &mut self.shared.repairs.record().history;
-        let next = next_record(history.off_board_backups.clone(), &members, self.shared.host.clock.unix_time().as_secs());
+        let next = next_record(
+            history.off_board_backups.clone(),
+            &members,
+            self.shared.host.clock.unix_time().as_secs(),
+        );
         if next != history.off_board_backups {
             history.off_board_backups = next;
             io.checkpointer.submit(Job::SaveRepairLog);

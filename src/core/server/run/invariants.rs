@@ -1,8 +1,9 @@
 //! Asserts the order of a member's indexes and revisions, in release builds too.
 //!
-//! A violation is a bug in Bramble, so the process aborts before a client or the checkpoint sees the result. No input can cause
-//! one: recovery compares the checkpoint with the WAL, Raft validates a peer's indexes, a snapshot with a lower revision is not
-//! installed, and revisions are bounded where they are decoded.
+//! A violation is a bug in Bramble, so the process aborts before a client or the checkpoint sees
+//! the result. No input can cause one: recovery compares the checkpoint with the WAL, Raft
+//! validates a peer's indexes, a snapshot with a lower revision is not installed, and revisions are
+//! bounded where they are decoded.
 
 use crate::raft::Index;
 
@@ -10,8 +11,8 @@ use crate::raft::Index;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Watermarks {
     pub checkpointed: Index,
-    /// The end of the durable WAL. It falls if a new leader truncates the log. It may trail `applied`, which needs only a
-    /// majority's syncs, or none for relaxed keys.
+    /// The end of the durable WAL. It falls if a new leader truncates the log. It may trail
+    /// `applied`, which needs only a majority's syncs, or none for relaxed keys.
     pub synced: Index,
     pub applied: Index,
     pub committed: Index,
@@ -26,7 +27,9 @@ impl Watermarks {
     /// # Panics
     /// If they are out of order, or have moved back.
     pub fn advance(&mut self, next: Watermarks) {
-        let holds = |invariant: bool, violation: &str| assert!(invariant, "{violation}: {next:?}, after {self:?}");
+        let holds = |invariant: bool, violation: &str| {
+            assert!(invariant, "{violation}: {next:?}, after {self:?}")
+        };
         holds(next.checkpointed <= next.synced, "the checkpoint is ahead of the WAL");
         holds(next.checkpointed < next.applied, "a checkpointed entry was applied");
         holds(next.applied <= next.committed, "an uncommitted entry was applied");
@@ -61,7 +64,12 @@ mod tests {
     #[test]
     fn truncation_and_applying_ahead_of_the_wal_are_accepted() {
         assert!(is_accepted(Watermarks { synced: Index(7), last: Index(7), ..AFTER }));
-        assert!(is_accepted(Watermarks { synced: Index(2), applied: Index(7), revision: 6, ..AFTER }));
+        assert!(is_accepted(Watermarks {
+            synced: Index(2),
+            applied: Index(7),
+            revision: 6,
+            ..AFTER
+        }));
     }
 
     #[test]

@@ -14,9 +14,9 @@ use crate::server::shared::Shared;
 const LEADER_LOSS_TIMEOUTS: u32 = 3;
 /// How long after the start of a confirmed round of heartbeats a leader renews leases on its own.
 ///
-/// Safety: a successor needs the vote of a member that acknowledged that round, so it is elected later,
-/// and it extends every lease by at least [`MIN_LEASE_EXTENSION`]. Both are constants of the protocol,
-/// so members may have different timeouts. The difference allows for clock drift.
+/// Safety: a successor needs the vote of a member that acknowledged that round, so it is elected
+/// later, and it extends every lease by at least [`MIN_LEASE_EXTENSION`]. Both are constants of the
+/// protocol, so members may have different timeouts. The difference allows for clock drift.
 const RENEWAL_WINDOW: Duration = Duration::from_millis(200);
 const MIN_LEASE_EXTENSION: Duration = Duration::from_millis(300);
 /// How long a partitioned leader of release 0.1.0 may go on renewing leases: two of its default
@@ -27,7 +27,8 @@ const FIRST_RELEASE_RENEWALS: Duration = Duration::from_secs(10);
 pub(super) struct LeaderState {
     shared: Arc<Shared>,
     election_timeout: Duration,
-    /// The last term in which this member, as leader, applied an entry and started the lease timers.
+    /// The last term in which this member, as leader, applied an entry and started the lease
+    /// timers.
     established: Option<Term>,
     leaderless_since: Option<Duration>,
     /// When this member learned of the current leader.
@@ -51,8 +52,8 @@ impl LeaderState {
         }
     }
 
-    /// Whether this member has applied an entry as leader of the current term. Only then does it know
-    /// all committed entries (Raft paper §8) and the leases' deadlines.
+    /// Whether this member has applied an entry as leader of the current term. Only then does it
+    /// know all committed entries (Raft paper §8) and the leases' deadlines.
     pub fn is_established(&self, core: &Core) -> bool {
         self.established == Some(core.term())
     }
@@ -74,7 +75,11 @@ impl LeaderState {
         }
         // This precedes the vote requests, which wait for the WAL.
         let has_campaigned = core.hard_state().vote == Some(core.id());
-        status.set_campaign_term(if has_campaigned { core.term() } else { Term(core.term().0.saturating_sub(1)) });
+        status.set_campaign_term(if has_campaigned {
+            core.term()
+        } else {
+            Term(core.term().0.saturating_sub(1))
+        });
         let previous = status.set_leader(leadership.term, leadership.leader);
         if leadership.leader.is_some() {
             if previous != leadership.leader {
@@ -103,7 +108,9 @@ impl LeaderState {
     /// The time that a new leader adds to every lease. Clients could not renew while there was no
     /// leader, or they renewed at the old one after it was replaced.
     fn lease_extension(&self) -> Duration {
-        (self.election_timeout * 2).max(MIN_LEASE_EXTENSION).max(self.foreign_renewals_until.saturating_sub(self.now()))
+        (self.election_timeout * 2)
+            .max(MIN_LEASE_EXTENSION)
+            .max(self.foreign_renewals_until.saturating_sub(self.now()))
     }
 
     /// Establishes this leader once it has applied an entry of its own term.
@@ -151,7 +158,12 @@ impl LeaderState {
     }
 
     /// Fails the waiters that are older than `timeout`. `cause` maps a start time to the error.
-    pub fn time_out(&mut self, now: Duration, timeout: Duration, cause: impl Fn(Duration) -> Error) {
+    pub fn time_out(
+        &mut self,
+        now: Duration,
+        timeout: Duration,
+        cause: impl Fn(Duration) -> Error,
+    ) {
         let late = self.waiters.extract_if(.., |(at, _)| *at + timeout <= now);
         for (at, responder) in late {
             respond(responder, Err(cause(at)));
@@ -159,10 +171,15 @@ impl LeaderState {
     }
 
     /// Returns a function that maps the start time of a timed-out request to etcd's error for it.
-    pub fn timeout_cause(&self, core: &Core, contacts: &Contacts) -> impl Fn(Duration) -> Error + use<> {
+    pub fn timeout_cause(
+        &self,
+        core: &Core,
+        contacts: &Contacts,
+    ) -> impl Fn(Duration) -> Error + use<> {
         let leader_since = self.leader_since;
         let leader = core.leader();
-        let is_connected = leader.is_none_or(|leader| leader == core.id() || contacts.is_active(leader));
+        let is_connected =
+            leader.is_none_or(|leader| leader == core.id() || contacts.is_active(leader));
         move |at| match leader {
             Some(_) if leader_since.is_some_and(|since| at < since) => Error::TimeoutLeaderFailed,
             Some(_) if !is_connected => Error::TimeoutConnectionLost,

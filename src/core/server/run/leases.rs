@@ -16,21 +16,34 @@ const REVOKES_PER_TICK: usize = 500;
 const LEASE_CHECKPOINTS_PER_TICK: usize = 1000;
 
 /// The revocations and lease checkpoints that the leader should propose now.
-pub(super) fn due_commands(shared: &Shared, now: Duration) -> impl Iterator<Item = Command> + use<> {
+pub(super) fn due_commands(
+    shared: &Shared,
+    now: Duration,
+) -> impl Iterator<Item = Command> + use<> {
     let (expired, due) = {
         let mut lessor = shared.lessor();
-        (lessor.expired(now, REVOKES_PER_TICK), lessor.checkpoints_due(now, LEASE_CHECKPOINTS_PER_TICK))
+        (
+            lessor.expired(now, REVOKES_PER_TICK),
+            lessor.checkpoints_due(now, LEASE_CHECKPOINTS_PER_TICK),
+        )
     };
     metrics::LEASES_EXPIRED.add(expired.len() as u64);
-    let checkpoints: Vec<_> = due.into_iter().map(|(id, remaining_ttl)| LeaseCheckpoint { id: id.0, remaining_ttl }).collect();
-    let checkpoint = (!checkpoints.is_empty()).then_some(Command::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints }));
-    expired.into_iter().map(|id| Command::LeaseRevoke(LeaseRevokeRequest { id: id.0 })).chain(checkpoint)
+    let checkpoints: Vec<_> = due
+        .into_iter()
+        .map(|(id, remaining_ttl)| LeaseCheckpoint { id: id.0, remaining_ttl })
+        .collect();
+    let checkpoint = (!checkpoints.is_empty())
+        .then_some(Command::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints }));
+    expired
+        .into_iter()
+        .map(|id| Command::LeaseRevoke(LeaseRevokeRequest { id: id.0 }))
+        .chain(checkpoint)
 }
 
 /// Keepalives waiting for an expired lease to be revoked, with their start times.
 ///
-/// A lease is gone only once its revocation is applied. Until then a new leader could extend it, so a
-/// keepalive must not report it as missing.
+/// A lease is gone only once its revocation is applied. Until then a new leader could extend it, so
+/// a keepalive must not report it as missing.
 #[derive(Default)]
 pub(super) struct RevokeWaiters {
     waiters: Vec<(LeaseId, Duration, Responder<()>)>,
@@ -41,7 +54,8 @@ impl RevokeWaiters {
         self.waiters.push((lease, now, responder));
     }
 
-    /// Responds to the waiters whose lease is gone, that have timed out, or that must ask a new leader.
+    /// Responds to the waiters whose lease is gone, that have timed out, or that must ask a new
+    /// leader.
     pub fn poll(&mut self, now: Duration, timeout: Duration, is_leader: bool, shared: &Shared) {
         if self.waiters.is_empty() {
             return;

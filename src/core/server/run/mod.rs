@@ -1,13 +1,13 @@
 //! The event loop. It turns inbox messages and time into WAL writes, applied entries, watch events,
 //! client responses, checkpoint jobs and peer messages.
 //!
-//! [`EventLoop::turn`] processes one batch of inputs and returns. It never waits for the disk: the WAL,
-//! the checkpoint thread and the peers are behind the traits of [`super::io`] and report back through
-//! the inbox. A thread and the simulator can therefore both drive it. Proposals that arrive during a
-//! WAL sync are all written by the next one (group commit).
+//! [`EventLoop::turn`] processes one batch of inputs and returns. It never waits for the disk: the
+//! WAL, the checkpoint thread and the peers are behind the traits of [`super::io`] and report back
+//! through the inbox. A thread and the simulator can therefore both drive it. Proposals that arrive
+//! during a WAL sync are all written by the next one (group commit).
 //!
-//! [`EventLoop`] only coordinates. Its methods are in this file, `effects` and `tick`. Every other file
-//! defines a component that owns its state and does not depend on the loop.
+//! [`EventLoop`] only coordinates. Its methods are in this file, `effects` and `tick`. Every other
+//! file defines a component that owns its state and does not depend on the loop.
 
 mod bursts;
 mod checkpoints;
@@ -162,15 +162,27 @@ impl EventLoop {
             applier: Applier::default(),
             applied,
             recovered: core.last(),
-            watermarks: Watermarks { revision: shared.state.store.current(), ..Watermarks::default() },
-            proposals: Proposals::new(shared.clone(), settings.relaxed.as_ref().map(|(policy, _)| policy.clone())),
+            watermarks: Watermarks {
+                revision: shared.state.store.current(),
+                ..Watermarks::default()
+            },
+            proposals: Proposals::new(
+                shared.clone(),
+                settings.relaxed.as_ref().map(|(policy, _)| policy.clone()),
+            ),
             forwarding: Forwarding::default(),
             reads: Reads::default(),
             reconfig: Reconfig::new(&settings),
             revoke_waiters: RevokeWaiters::default(),
             persisting: Persisting::default(),
             // Every entry that recovery has read is durable.
-            checkpoints: Checkpoints::new(shared.clone(), settings.thresholds, applied, core.last().index, now),
+            checkpoints: Checkpoints::new(
+                shared.clone(),
+                settings.thresholds,
+                applied,
+                core.last().index,
+                now,
+            ),
             incoming: IncomingSnapshot::default(),
             outgoing: OutgoingSnapshots::default(),
             donor: Donor::default(),
@@ -205,7 +217,8 @@ impl EventLoop {
         result
     }
 
-    /// Stops taking requests after a fault. Records corruption or a verdict for the next start. Blocks on the disk.
+    /// Stops taking requests after a fault. Records corruption or a verdict for the next start.
+    /// Blocks on the disk.
     pub fn on_fault(&self, fault: Fault) -> Fault {
         self.shared.inbox.close();
         let fault = verdict::record(self.shared.storage.dirs(), fault);
@@ -266,7 +279,13 @@ impl EventLoop {
         }
         let now = self.now();
         for proposal in queues.proposals.drain(..) {
-            self.proposals.propose(&mut self.core, &mut self.forwarding, self.applied.index, proposal, now);
+            self.proposals.propose(
+                &mut self.core,
+                &mut self.forwarding,
+                self.applied.index,
+                proposal,
+                now,
+            );
         }
         self.process_effects()?;
         if now >= self.ticker.next_due(&self.settings) {
@@ -288,11 +307,15 @@ impl EventLoop {
         Ok(if self.presence.should_exit(now) { Next::Stop } else { Next::Wait })
     }
 
-    /// How long the loop may sleep without input: until the next tick or probe, or until a requested
-    /// checkpoint may start. Leases expire on ticks, which is no later than in etcd (every 500 ms).
+    /// How long the loop may sleep without input: until the next tick or probe, or until a
+    /// requested checkpoint may start. Leases expire on ticks, which is no later than in etcd
+    /// (every 500 ms).
     pub fn until_next(&self) -> Duration {
         let tick = self.ticker.next_due(&self.settings).min(self.failover.next_due());
-        self.checkpoints.requested_start().map_or(tick, |due| due.min(tick)).saturating_sub(self.now())
+        self.checkpoints
+            .requested_start()
+            .map_or(tick, |due| due.min(tick))
+            .saturating_sub(self.now())
     }
 
     /// The Raft core, for the simulator's invariant checks.
@@ -306,7 +329,11 @@ impl EventLoop {
         self.shared.inbox.close();
         self.proposals.stop();
         self.forwarding.stop();
-        let mut last = if clean { self.checkpoints.final_batch(self.applied, &self.core, &mut self.applier) } else { None };
+        let mut last = if clean {
+            self.checkpoints.final_batch(self.applied, &self.core, &mut self.applier)
+        } else {
+            None
+        };
         if let Some(batch) = last.take_if(|batch| self.checkpoints.is_synced(batch)) {
             self.io.checkpointer.submit(Job::Checkpoint(batch));
         }
@@ -322,20 +349,34 @@ impl EventLoop {
 
     fn handle(&mut self, input: Input) -> Result<(), Fault> {
         match input {
-            Input::ReadIndex(responder) => self.reads.request(&mut self.core, self.shared.host.clock.now(), responder)?,
-            Input::ConfirmLeader(responder) => {
-                self.reads.confirm_leader(&mut self.core, self.shared.host.clock.now(), responder)?
+            Input::ReadIndex(responder) => {
+                self.reads.request(&mut self.core, self.shared.host.clock.now(), responder)?
             }
+            Input::ConfirmLeader(responder) => self.reads.confirm_leader(
+                &mut self.core,
+                self.shared.host.clock.now(),
+                responder,
+            )?,
             Input::Raft(message) => self.on_raft_message(message)?,
             Input::StartedMembers(responder) => respond(responder, self.started_members()),
-            Input::ChangeMembership(change, responder) => self.change_membership(change, self.now(), responder)?,
+            Input::ChangeMembership(change, responder) => {
+                self.change_membership(change, self.now(), responder)?
+            }
             Input::TransferLeadership(to, responder) => self.transfer_leadership(to, responder)?,
-            Input::ForwardToLeader(request, responder) => self.forwarding.queue_request(self.now(), request, responder),
+            Input::ForwardToLeader(request, responder) => {
+                self.forwarding.queue_request(self.now(), request, responder)
+            }
             Input::AskPeer(member, body, responder) => {
-                self.forwarding.ask_peer(member, PeerRequest { at: self.now(), body, responder }, &mut *self.io.peers);
+                self.forwarding.ask_peer(
+                    member,
+                    PeerRequest { at: self.now(), body, responder },
+                    &mut *self.io.peers,
+                );
             }
             Input::AwaitLeadership(responder) => self.leader.add_waiter(responder),
-            Input::AwaitRevoke(lease, responder) => self.revoke_waiters.add(lease, self.now(), responder),
+            Input::AwaitRevoke(lease, responder) => {
+                self.revoke_waiters.add(lease, self.now(), responder)
+            }
             Input::PeerResponse(number, response) if Failover::is_probe(number) => {
                 if self.failover.on_response(number, response, &mut self.core) {
                     self.forwarding.enable_fence(self.core.term());
@@ -348,11 +389,15 @@ impl EventLoop {
                 }
             }
             Input::View(responder) => {
-                // A member that has just joined has no state yet, and an empty backup would look valid.
-                let view = (self.applied.index > Index(0)).then(|| self.shared.state.view(self.applied));
+                // A member that has just joined has no state yet, and an empty backup would look
+                // valid.
+                let view =
+                    (self.applied.index > Index(0)).then(|| self.shared.state.view(self.applied));
                 respond(responder, view.ok_or(Error::NoLeader));
             }
-            Input::Hash(revision, responder) => self.io.checkpointer.submit(Job::Hash(revision, Some(responder))),
+            Input::Hash(revision, responder) => {
+                self.io.checkpointer.submit(Job::Hash(revision, Some(responder)))
+            }
             Input::ReportLog(from, query, responder) => {
                 self.check_sender(from)?;
                 self.donor.on_log_query(from);
@@ -375,12 +420,19 @@ impl EventLoop {
                 self.offer_snapshot()?;
             }
             Input::SnapshotSent(to, delivered) => {
-                self.outgoing.on_sent(to, delivered, self.now(), self.contacts.is_needed_for_quorum(&self.core, to));
+                self.outgoing.on_sent(
+                    to,
+                    delivered,
+                    self.now(),
+                    self.contacts.is_needed_for_quorum(&self.core, to),
+                );
             }
             Input::AwaitPhysicalCompaction(revision, responder) => {
                 self.checkpoints.await_physical_compaction(revision, responder)
             }
-            Input::Defragment(responder) => self.checkpoints.request_defragmentation(self.applied.index, responder),
+            Input::Defragment(responder) => {
+                self.checkpoints.request_defragmentation(self.applied.index, responder)
+            }
             Input::Ping(responder) => respond(responder, Ok(())),
             Input::Wal(report) => self.on_wal_report(report)?,
             Input::Checkpoint(outcome) => self.on_checkpoint_outcome(outcome)?,
@@ -398,12 +450,18 @@ impl EventLoop {
         self.check_sender(message.from)?;
         self.contacts.record(message.from);
         self.failover.on_message(&message, || self.shared.host.clock.now());
-        if self.failover.ignores(&message, || self.shared.host.clock.now(), &self.core, &*self.io.peers) {
+        if self.failover.ignores(
+            &message,
+            || self.shared.host.clock.now(),
+            &self.core,
+            &*self.io.peers,
+        ) {
             return Ok(());
         }
-        // Backpressure: while checkpoints are behind, drop appends to bound memory; the leader resends
-        // them. Empty appends are dropped too, or the leader would continue at full speed.
-        let is_throttled = matches!(&message.body, Body::Append { .. }) && self.shared.admission.is_backlogged();
+        // Backpressure: while checkpoints are behind, drop appends to bound memory; the leader
+        // resends them. Empty appends are dropped too, or the leader would continue at full speed.
+        let is_throttled =
+            matches!(&message.body, Body::Append { .. }) && self.shared.admission.is_backlogged();
         if is_throttled || self.presence.withholds_vote(&message, &self.core) {
             Ok(())
         } else {
@@ -432,7 +490,9 @@ impl EventLoop {
             wal::Report::Stalled => {
                 self.shared.admission.set_wal_full(true);
                 self.core.apply_ahead(0);
-                log::error!("the disk is full: writes wait until space is freed (delete files or grow the volume)");
+                log::error!(
+                    "the disk is full: writes wait until space is freed (delete files or grow the volume)"
+                );
                 // A checkpoint may release segments, and reusing those needs no free space.
                 self.reclaim_wal();
                 Ok(())
@@ -449,15 +509,23 @@ impl EventLoop {
             Outcome::Written { applied, took, blocked, compacted_bytes } => {
                 self.checkpoints.on_written(applied, took, blocked, compacted_bytes, &self.io)
             }
-            Outcome::Full(batch) => self.checkpoints.on_disk_full(*batch, &mut self.applier, &self.io),
-            Outcome::Pruned(compacted_bytes) => self.checkpoints.on_pruned(compacted_bytes, &self.io),
+            Outcome::Full(batch) => {
+                self.checkpoints.on_disk_full(*batch, &mut self.applier, &self.io)
+            }
+            Outcome::Pruned(compacted_bytes) => {
+                self.checkpoints.on_pruned(compacted_bytes, &self.io)
+            }
             Outcome::Defragmented => self.checkpoints.remeasure(),
             Outcome::AutoDefragmented(is_done) => {
                 self.checkpoints.remeasure();
                 self.auto_defrag.on_finished(is_done);
             }
-            Outcome::Hashed(own) => self.consistency.on_own_hash(own, &self.core, &mut self.forwarding, &mut self.io),
-            Outcome::Scrubbed(result) => return self.scrubs.on_scrubbed(result, &self.core, &self.io),
+            Outcome::Hashed(own) => {
+                self.consistency.on_own_hash(own, &self.core, &mut self.forwarding, &mut self.io)
+            }
+            Outcome::Scrubbed(result) => {
+                return self.scrubs.on_scrubbed(result, &self.core, &self.io);
+            }
             Outcome::Rewritten(result) => {
                 self.checkpoints.remeasure();
                 self.scrubs.on_rewritten(result, &self.core)?;
@@ -479,13 +547,21 @@ impl EventLoop {
             return false;
         }
         let now = self.now();
-        let Some(leader) = self.core.leader().filter(|_| self.forwarding.may_send(now)) else { return false };
+        let Some(leader) = self.core.leader().filter(|_| self.forwarding.may_send(now)) else {
+            return false;
+        };
         if leader != self.core.id() {
             self.forwarding.send_all(leader, self.core.term(), &mut *self.io.peers);
             return false;
         }
         for (at, proposal) in self.forwarding.take_unsent_proposals() {
-            self.proposals.propose(&mut self.core, &mut self.forwarding, self.applied.index, proposal, at);
+            self.proposals.propose(
+                &mut self.core,
+                &mut self.forwarding,
+                self.applied.index,
+                proposal,
+                at,
+            );
         }
         if self.leader.is_established(&self.core) {
             self.forwarding.return_unsent_requests();
@@ -493,19 +569,38 @@ impl EventLoop {
         true
     }
 
-    /// The members that have acknowledged entries to this leader. Acknowledgements to earlier leaders
-    /// no longer matter: this leader's first entry, and every entry before it, is committed without them.
+    /// The members that have acknowledged entries to this leader. Acknowledgements to earlier
+    /// leaders no longer matter: this leader's first entry, and every entry before it, is committed
+    /// without them.
     fn started_members(&self) -> Result<Vec<MemberId>, Error> {
         if !self.core.is_leader() {
             return Err(Error::NotLeader);
         }
-        Ok(self.core.matched().filter(|(_, matched)| matched.0 > 0).map(|(member, _)| member).collect())
+        Ok(self
+            .core
+            .matched()
+            .filter(|(_, matched)| matched.0 > 0)
+            .map(|(member, _)| member)
+            .collect())
     }
 
-    /// Validates a membership change that was requested at `at`, and proposes, defers or rejects it.
-    fn change_membership(&mut self, change: Change, at: Duration, responder: Responder<Applied>) -> Result<(), Fault> {
-        if let Err(error) = self.reconfig.check_connections(&change, &self.shared, &*self.io.peers, Duration::ZERO) {
-            if self.reconfig.is_nearly_healthy(&change, &self.shared, &*self.io.peers, self.now().saturating_sub(at)) {
+    /// Validates a membership change that was requested at `at`, and proposes, defers or rejects
+    /// it.
+    fn change_membership(
+        &mut self,
+        change: Change,
+        at: Duration,
+        responder: Responder<Applied>,
+    ) -> Result<(), Fault> {
+        if let Err(error) =
+            self.reconfig.check_connections(&change, &self.shared, &*self.io.peers, Duration::ZERO)
+        {
+            if self.reconfig.is_nearly_healthy(
+                &change,
+                &self.shared,
+                &*self.io.peers,
+                self.now().saturating_sub(at),
+            ) {
                 self.reconfig.defer(at, change, responder);
             } else {
                 respond(responder, Err(error));
@@ -513,7 +608,9 @@ impl EventLoop {
             return Ok(());
         }
         let leader_age = self.leader.leader_age();
-        if let Err(error) = self.reconfig.check(&change, &self.shared, &self.core, &self.contacts, leader_age) {
+        if let Err(error) =
+            self.reconfig.check(&change, &self.shared, &self.core, &self.contacts, leader_age)
+        {
             if error == Error::Unhealthy && leader_age < self.settings.election_timeout {
                 // A new leader has not been contacted by all members yet.
                 self.reconfig.defer(at, change, responder);
@@ -523,29 +620,46 @@ impl EventLoop {
             return Ok(());
         }
         if change == Change::Remove(self.core.id()) && self.core.conf().voters.len() > 1 {
-            // Let the next leader propose it. A leader that removes itself may be the only member that
-            // knows of the commit, and in a cluster of two the other would wait forever for its vote.
+            // Let the next leader propose it. A leader that removes itself may be the only member
+            // that knows of the commit, and in a cluster of two the other would wait forever for
+            // its vote.
             self.reconfig.defer(at, change, responder);
-            return if self.transfer.is_running() { Ok(()) } else { self.transfer_leadership(None, oneshot::channel().0) };
+            return if self.transfer.is_running() {
+                Ok(())
+            } else {
+                self.transfer_leadership(None, oneshot::channel().0)
+            };
         }
         match self.proposals.propose_change(&mut self.core, change.encode(), at, responder) {
             Ok(()) => {}
-            Err((ProposeError::ConfChangePending, responder)) => self.reconfig.defer(at, change, responder),
+            Err((ProposeError::ConfChangePending, responder)) => {
+                self.reconfig.defer(at, change, responder)
+            }
             Err((error, responder)) => respond(responder, Err(rejection(error))),
         }
         Ok(())
     }
 
-    fn transfer_leadership(&mut self, to: Option<MemberId>, responder: Responder<()>) -> Result<(), Fault> {
-        let facts =
-            MemberFacts { shared: &self.shared, contacts: &self.contacts, disk_space: &self.disk_space, peers: &*self.io.peers };
+    fn transfer_leadership(
+        &mut self,
+        to: Option<MemberId>,
+        responder: Responder<()>,
+    ) -> Result<(), Fault> {
+        let facts = MemberFacts {
+            shared: &self.shared,
+            contacts: &self.contacts,
+            disk_space: &self.disk_space,
+            peers: &*self.io.peers,
+        };
         self.transfer.start(self.now(), to, responder, &mut self.core, facts)
     }
 
-    /// Whether no other member can rely on this member's log. Relaxed durability requires this: a member
-    /// that lost acknowledged entries could help elect a leader that lacks them (Raft paper §5.4.1).
+    /// Whether no other member can rely on this member's log. Relaxed durability requires this: a
+    /// member that lost acknowledged entries could help elect a leader that lacks them (Raft paper
+    /// §5.4.1).
     fn is_single_member(&self) -> bool {
-        self.core.conf().is_single_member(self.core.id()) && !self.proposals.has_pending_change(self.applied.index)
+        self.core.conf().is_single_member(self.core.id())
+            && !self.proposals.has_pending_change(self.applied.index)
     }
 
     /// Frees WAL space on a full disk: compacts the Raft log as far as allowed, and requests the
@@ -556,6 +670,12 @@ impl EventLoop {
     }
 
     fn compact_log(&mut self) {
-        self.outgoing.compact_log(&mut self.core, self.applied.index, &self.contacts, &self.settings, &self.shared);
+        self.outgoing.compact_log(
+            &mut self.core,
+            self.applied.index,
+            &self.contacts,
+            &self.settings,
+            &self.shared,
+        );
     }
 }

@@ -13,7 +13,8 @@ const MAX_HELD_MESSAGES: usize = 1000;
 pub(super) struct Persisting {
     /// The WAL's sequence number and Raft's, for each batch in flight.
     batches: VecDeque<(u64, PersistSeq)>,
-    /// Votes and acknowledgements that may be sent only once the batch is durable (Raft paper, figure 2).
+    /// Votes and acknowledgements that may be sent only once the batch is durable (Raft paper,
+    /// figure 2).
     held: VecDeque<(PersistSeq, Message)>,
 }
 
@@ -24,7 +25,12 @@ impl Persisting {
     }
 
     /// Sends `messages` as soon as batch `seq` is durable.
-    pub fn send_once_durable(&mut self, messages: Vec<Message>, seq: PersistSeq, peers: &mut dyn PeerIo) {
+    pub fn send_once_durable(
+        &mut self,
+        messages: Vec<Message>,
+        seq: PersistSeq,
+        peers: &mut dyn PeerIo,
+    ) {
         // `seq` is the newest batch, and batches become durable in order.
         if self.batches.is_empty() {
             peers.send(messages);
@@ -34,8 +40,8 @@ impl Persisting {
         }
     }
 
-    /// Completes all batches up to `wal_seq` and sends their messages. Returns the newest batch that
-    /// was completed, if any.
+    /// Completes all batches up to `wal_seq` and sends their messages. Returns the newest batch
+    /// that was completed, if any.
     pub fn complete(&mut self, wal_seq: u64, peers: &mut dyn PeerIo) -> Option<PersistSeq> {
         let mut newest = None;
         while let Some((_, seq)) = self.batches.pop_front_if(|(next, _)| *next <= wal_seq) {

@@ -1,5 +1,5 @@
-//! This member's own standing in the cluster: publishing its attributes, becoming ready, recording its peers,
-//! guarding against a lost disk, and exiting after its removal.
+//! This member's own standing in the cluster: publishing its attributes, becoming ready, recording
+//! its peers, guarding against a lost disk, and exiting after its removal.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,8 +25,8 @@ const REMOVAL_GRACE: Duration = Duration::from_secs(1);
 /// The same, in election timeouts, if it may be the only member that knows. The others may need its
 /// vote before they can learn of the removal from each other.
 const REMOVAL_GRACE_TIMEOUTS: u32 = 4;
-/// Election timeouts after which every campaign that this member may have voted in is over. A campaign
-/// lasts at most two, on a clock that may be slow.
+/// Election timeouts after which every campaign that this member may have voted in is over. A
+/// campaign lasts at most two, on a clock that may be slow.
 const CAMPAIGN_TIMEOUTS: u32 = 3;
 
 pub(super) struct Presence {
@@ -46,13 +46,14 @@ pub(super) struct Presence {
 /// The period after a first start in which a vote from before the loss of a disk may still count.
 struct VotePause {
     until: Duration,
-    /// For each member, the latest term in which it may have won or may yet win with such a vote, as its
-    /// messages show.
+    /// For each member, the latest term in which it may have won or may yet win with such a vote,
+    /// as its messages show.
     last_terms: BTreeMap<MemberId, Term>,
 }
 
 impl VotePause {
-    /// Records what `message` shows about its sender's campaigns. Returns whether it requests a vote.
+    /// Records what `message` shows about its sender's campaigns. Returns whether it requests a
+    /// vote.
     fn observe(&mut self, message: &Message) -> bool {
         let is_request = matches!(message.body, Body::PreVote { .. } | Body::Vote { .. });
         let last_term = match message.body {
@@ -67,11 +68,12 @@ impl VotePause {
         is_request
     }
 
-    /// Whether no rival of the sender of `request` can use an old vote in its term. Followers send each other no Raft messages,
-    /// so their health reports count too.
+    /// Whether no rival of the sender of `request` can use an old vote in its term. Followers send
+    /// each other no Raft messages, so their health reports count too.
     fn is_safe(&self, request: &Message, core: &Core, shared: &Shared) -> bool {
         let now = shared.host.clock.now();
-        let mut rivals = core.conf().voters.iter().filter(|voter| ![core.id(), request.from].contains(voter));
+        let mut rivals =
+            core.conf().voters.iter().filter(|voter| ![core.id(), request.from].contains(voter));
         rivals.all(|voter| {
             let reported = shared.health.members.contact(*voter, now).earlier_campaign_term;
             reported.or(self.last_terms.get(voter).copied()).is_some_and(|last| last < request.term)
@@ -80,9 +82,17 @@ impl VotePause {
 }
 
 impl Presence {
-    pub fn new(shared: Arc<Shared>, settings: &Settings, now: Duration, on_ready: Box<dyn FnOnce() + Send>) -> Presence {
+    pub fn new(
+        shared: Arc<Shared>,
+        settings: &Settings,
+        now: Duration,
+        on_ready: Box<dyn FnOnce() + Send>,
+    ) -> Presence {
         let election_timeout = settings.election_timeout;
-        let pause = || VotePause { until: now + election_timeout * CAMPAIGN_TIMEOUTS, last_terms: BTreeMap::new() };
+        let pause = || VotePause {
+            until: now + election_timeout * CAMPAIGN_TIMEOUTS,
+            last_terms: BTreeMap::new(),
+        };
         Presence {
             shared,
             election_timeout,
@@ -94,11 +104,13 @@ impl Presence {
         }
     }
 
-    /// Whether `message` is a vote request that must be ignored. A member that lost its disk may already
-    /// have voted in the same term, and a second vote could elect two leaders (Raft paper §5.2).
+    /// Whether `message` is a vote request that must be ignored. A member that lost its disk may
+    /// already have voted in the same term, and a second vote could elect two leaders (Raft paper
+    /// §5.2).
     ///
-    /// The pause ends early if every other voter has shown that it holds no such vote for that term.
-    /// Otherwise a new cluster could not replace its first leader for three election timeouts.
+    /// The pause ends early if every other voter has shown that it holds no such vote for that
+    /// term. Otherwise a new cluster could not replace its first leader for three election
+    /// timeouts.
     pub fn withholds_vote(&mut self, message: &Message, core: &Core) -> bool {
         let Some(pause) = &mut self.vote_pause else { return false };
         if self.shared.host.clock.now() >= pause.until {
@@ -106,13 +118,14 @@ impl Presence {
             return false;
         }
         // A ready member has caught up, so it knows the current voters.
-        pause.observe(message) && !(self.on_ready.is_none() && pause.is_safe(message, core, &self.shared))
+        pause.observe(message)
+            && !(self.on_ready.is_none() && pause.is_safe(message, core, &self.shared))
     }
 
     /// Checks the sender of a connection or a message to a single-member cluster.
     ///
-    /// Such a member predates all others and knows every one of them. A message from an unknown member
-    /// with the same cluster id therefore means that this member bootstrapped a second time.
+    /// Such a member predates all others and knows every one of them. A message from an unknown
+    /// member with the same cluster id therefore means that this member bootstrapped a second time.
     pub fn check_sender_is_known(&self, from: MemberId) -> Result<(), Fault> {
         let members = self.shared.state.members();
         if members.get(from).is_some() || members.is_removed(from) {
@@ -129,14 +142,23 @@ impl Presence {
 
     /// Proposes this member's name and client URLs, and a new cluster's version, until they are
     /// applied. Reports the member as ready once it has also caught up.
-    pub fn publish(&mut self, now: Duration, core: &Core, leader: &LeaderState, settings: &Settings, io: &Io) {
+    pub fn publish(
+        &mut self,
+        now: Duration,
+        core: &Core,
+        leader: &LeaderState,
+        settings: &Settings,
+        io: &Io,
+    ) {
         if self.on_ready.is_none() || core.leader().is_none() {
             return;
         }
         let has_caught_up = self.poll_catch_up(core, leader);
         let members = self.shared.state.members();
         let own = members.get(core.id());
-        let is_published = own.is_some_and(|own| own.name == settings.name && own.client_urls == settings.client_urls);
+        let is_published = own.is_some_and(|own| {
+            own.name == settings.name && own.client_urls == settings.client_urls
+        });
         let is_member = own.is_some();
         let has_version = members.cluster_version().is_some();
         drop(members);
@@ -156,17 +178,26 @@ impl Presence {
         }
         self.published_at = Some(now);
         if !is_published {
-            let attributes = MemberAttributes { name: settings.name.clone(), client_urls: settings.client_urls.clone() };
-            let request = MemberAttrSetRequest { member_id: core.id().0, member_attributes: Some(attributes) };
+            let attributes = MemberAttributes {
+                name: settings.name.clone(),
+                client_urls: settings.client_urls.clone(),
+            };
+            let request = MemberAttrSetRequest {
+                member_id: core.id().0,
+                member_attributes: Some(attributes),
+            };
             self.shared.propose_internal(Command::MemberAttributes(request));
         }
         if !has_version && core.is_leader() {
-            self.shared.propose_internal(Command::ClusterVersion(ClusterVersionSetRequest { ver: CLUSTER_VERSION.to_owned() }));
+            self.shared.propose_internal(Command::ClusterVersion(ClusterVersionSetRequest {
+                ver: CLUSTER_VERSION.to_owned(),
+            }));
         }
     }
 
-    /// Whether the member has applied the entries that were committed before its start. Until then, it would serve old data and
-    /// permissions, and a write that it forwards may return inside a snapshot, which has no response for it.
+    /// Whether the member has applied the entries that were committed before its start. Until then,
+    /// it would serve old data and permissions, and a write that it forwards may return inside a
+    /// snapshot, which has no response for it.
     fn poll_catch_up(&mut self, core: &Core, leader: &LeaderState) -> bool {
         let lifecycle = &self.shared.lifecycle;
         match self.catch_up.as_mut().map(oneshot::Receiver::try_recv) {
@@ -184,12 +215,18 @@ impl Presence {
         lifecycle.has_caught_up()
     }
 
-    /// Records the other members' peer URLs in the repair log, where they survive the loss of the checkpoint. A member that
-    /// is still replaying the entries from before its own addition keeps the record as it is.
+    /// Records the other members' peer URLs in the repair log, where they survive the loss of the
+    /// checkpoint. A member that is still replaying the entries from before its own addition keeps
+    /// the record as it is.
     pub fn record_peers(&self, io: &Io) {
         let identity = self.shared.storage.identity();
-        let (own, others): (Vec<_>, Vec<_>) =
-            self.shared.state.members().list().into_iter().partition(|member| member.id.0 == identity.member_id);
+        let (own, others): (Vec<_>, Vec<_>) = self
+            .shared
+            .state
+            .members()
+            .list()
+            .into_iter()
+            .partition(|member| member.id.0 == identity.member_id);
         if own.is_empty() {
             return;
         }
@@ -215,7 +252,11 @@ impl Presence {
             log::error!("the member has been permanently removed from the cluster");
             self.shared.lifecycle.mark_removed();
         }
-        let grace = if others_know { REMOVAL_GRACE } else { self.election_timeout * REMOVAL_GRACE_TIMEOUTS };
+        let grace = if others_know {
+            REMOVAL_GRACE
+        } else {
+            self.election_timeout * REMOVAL_GRACE_TIMEOUTS
+        };
         let exit_at = self.shared.host.clock.now() + grace;
         self.exit_at = Some(self.exit_at.map_or(exit_at, |earlier| earlier.min(exit_at)));
     }
@@ -224,7 +265,10 @@ impl Presence {
     pub fn should_exit(&self, now: Duration) -> bool {
         let is_over = self.exit_at.is_some_and(|at| now >= at);
         if is_over {
-            log::error!("{}", self.shared.removal_fault().describe(self.shared.health.setup.installation()));
+            log::error!(
+                "{}",
+                self.shared.removal_fault().describe(self.shared.health.setup.installation())
+            );
         }
         is_over
     }

@@ -28,13 +28,13 @@ pub(super) struct Proposals {
     queue: Pending,
     relaxed_policy: Option<RelaxedPolicy>,
     relaxed_tail: RelaxedTail,
-    /// The last membership change proposed here. Nothing is relaxed until it is applied, because new
-    /// members may rely on this member's log.
+    /// The last membership change proposed here. Nothing is relaxed until it is applied, because
+    /// new members may rely on this member's log.
     last_change: Index,
 }
 
-/// Proposals in log order. A proposal survives leader changes: it succeeds if the entry applied at its
-/// index has its term, and is lost otherwise (Log Matching, Raft paper §5.3).
+/// Proposals in log order. A proposal survives leader changes: it succeeds if the entry applied at
+/// its index has its term, and is lost otherwise (Log Matching, Raft paper §5.3).
 #[derive(Default)]
 struct Pending {
     proposed: VecDeque<Proposed>,
@@ -62,7 +62,14 @@ impl Proposals {
     }
 
     /// Appends a proposal that arrived at `at` to the log, or queues it for the leader.
-    pub fn propose(&mut self, core: &mut Core, forwarding: &mut Forwarding, applied: Index, proposal: Proposal, at: Duration) {
+    pub fn propose(
+        &mut self,
+        core: &mut Core,
+        forwarding: &mut Forwarding,
+        applied: Index,
+        proposal: Proposal,
+        at: Duration,
+    ) {
         let Proposal { id: request_id, request, data, responder, accepted } = proposal;
         let (term, accepted) = accepted.map(|accepted| (accepted.term, accepted.responder)).unzip();
         if term.is_some_and(|term| term.0 != 0 && term != core.term()) {
@@ -83,9 +90,14 @@ impl Proposals {
                 self.queue.push(Proposed { id, request_id, at, request: Some(request), responder });
                 respond(accepted, Ok(()));
             }
-            Err(ProposeError::NotLeader { .. } | ProposeError::Transferring) if accepted.is_none() => {
+            Err(ProposeError::NotLeader { .. } | ProposeError::Transferring)
+                if accepted.is_none() =>
+            {
                 let data = request.encode(request_id);
-                forwarding.queue_proposal(at, Proposal { id: request_id, request, data, responder, accepted: None });
+                forwarding.queue_proposal(
+                    at,
+                    Proposal { id: request_id, request, data, responder, accepted: None },
+                );
             }
             Err(error) => {
                 metrics::PROPOSALS_FAILED.inc();
@@ -95,8 +107,9 @@ impl Proposals {
         }
     }
 
-    /// Appends a command that the leader decided on by its own clock. It is never forwarded or retried,
-    /// because it may be wrong under another leader: a lease that expired here may have been renewed there.
+    /// Appends a command that the leader decided on by its own clock. It is never forwarded or
+    /// retried, because it may be wrong under another leader: a lease that expired here may have
+    /// been renewed there.
     pub fn propose_as_leader(&mut self, core: &mut Core, applied: Index, command: Command) {
         let relaxed = self.is_relaxed(&command, applied, core);
         let request_id = self.shared.request_ids.next();
@@ -123,23 +136,37 @@ impl Proposals {
         match core.propose(EntryKind::ConfChange, data) {
             Ok(id) => {
                 self.last_change = id.index;
-                self.queue.push(Proposed { id, request_id: 0, at, request: None, responder: Some(responder) });
+                self.queue.push(Proposed {
+                    id,
+                    request_id: 0,
+                    at,
+                    request: None,
+                    responder: Some(responder),
+                });
                 Ok(())
             }
             Err(error) => Err((error, responder)),
         }
     }
 
-    /// Requeues lost proposals whose clients are still waiting. One that has timed out is dropped, so
-    /// that it does not take effect later.
+    /// Requeues lost proposals whose clients are still waiting. One that has timed out is dropped,
+    /// so that it does not take effect later.
     pub fn retry_lost(&mut self, forwarding: &mut Forwarding) {
-        for Proposed { request_id, at, request, responder, .. } in std::mem::take(&mut self.queue.lost) {
+        for Proposed { request_id, at, request, responder, .. } in
+            std::mem::take(&mut self.queue.lost)
+        {
             match (request, responder) {
                 (Some(request), Some(responder)) => {
                     let data = request.encode(request_id);
                     forwarding.queue_proposal(
                         at,
-                        Proposal { id: request_id, request, data, responder: Some(responder), accepted: None },
+                        Proposal {
+                            id: request_id,
+                            request,
+                            data,
+                            responder: Some(responder),
+                            accepted: None,
+                        },
                     );
                 }
                 (_, responder) => respond(responder, Err(Error::LeaderChanged)),
@@ -185,9 +212,16 @@ impl Proposals {
 
     /// Fails the requests that are older than `timeout`. Their entries stay in the log, so the
     /// outcome is unknown. `cause` maps a start time to the error.
-    pub fn time_out(&mut self, now: Duration, timeout: Duration, cause: impl Fn(Duration) -> Error) {
+    pub fn time_out(
+        &mut self,
+        now: Duration,
+        timeout: Duration,
+        cause: impl Fn(Duration) -> Error,
+    ) {
         // Proposals that waited for a leader are not ordered by start time.
-        for proposed in self.queue.proposed.iter_mut().filter(|proposed| proposed.at + timeout <= now) {
+        for proposed in
+            self.queue.proposed.iter_mut().filter(|proposed| proposed.at + timeout <= now)
+        {
             if let Some(responder) = proposed.responder.take() {
                 metrics::PROPOSALS_FAILED.inc();
                 respond(responder, Err(cause(proposed.at)));
@@ -204,7 +238,9 @@ impl Proposals {
 
     fn is_relaxed(&self, command: &Command, applied: Index, core: &Core) -> bool {
         let only_relaxed_pending = self.relaxed_tail.covers(applied, core.last().index);
-        self.relaxed_policy.as_ref().is_some_and(|policy| policy.allows(command, &self.shared.lessor(), only_relaxed_pending))
+        self.relaxed_policy.as_ref().is_some_and(|policy| {
+            policy.allows(command, &self.shared.lessor(), only_relaxed_pending)
+        })
     }
 }
 
@@ -220,19 +256,22 @@ pub(super) fn rejection(error: ProposeError) -> Error {
 
 impl Pending {
     fn push(&mut self, proposed: Proposed) {
-        // The log was truncated since these were appended. Other members may still have them, so their
-        // outcome is unknown.
-        while let Some(unsure) = self.proposed.pop_back_if(|before| before.id.index >= proposed.id.index) {
+        // The log was truncated since these were appended. Other members may still have them, so
+        // their outcome is unknown.
+        while let Some(unsure) =
+            self.proposed.pop_back_if(|before| before.id.index >= proposed.id.index)
+        {
             metrics::PROPOSALS_FAILED.inc();
             respond(unsure.responder, Err(Error::TimeoutLeaderFailed));
         }
         self.proposed.push_back(proposed);
     }
 
-    /// Removes the proposal that became entry `id`. Proposals at earlier indexes are lost, and so are
-    /// those of earlier terms, because terms in the log never decrease.
+    /// Removes the proposal that became entry `id`. Proposals at earlier indexes are lost, and so
+    /// are those of earlier terms, because terms in the log never decrease.
     fn claim(&mut self, id: LogId) -> (Option<Request>, Option<Responder<Applied>>) {
-        let is_decided = |front: &mut Proposed| front.id.index <= id.index || front.id.term < id.term;
+        let is_decided =
+            |front: &mut Proposed| front.id.index <= id.index || front.id.term < id.term;
         while let Some(front) = self.proposed.pop_front_if(is_decided) {
             if front.id == id {
                 return (front.request, front.responder);
@@ -254,7 +293,13 @@ mod tests {
         let at = |term, index| LogId { term: Term(term), index: Index(index) };
         let mut queue = Pending::default();
         for id in [at(5, 10), at(5, 11), at(5, 12), at(7, 13)] {
-            queue.push(Proposed { id, request_id: id.index.0, at: Duration::ZERO, request: None, responder: None });
+            queue.push(Proposed {
+                id,
+                request_id: id.index.0,
+                at: Duration::ZERO,
+                request: None,
+                responder: None,
+            });
         }
         queue.claim(at(5, 10));
         assert_eq!(queue.lost.len(), 0);

@@ -29,12 +29,22 @@ struct Read {
 
 impl Reads {
     /// Submits a read that started at `at` to Raft.
-    pub fn request(&mut self, core: &mut Core, at: Duration, responder: Responder<()>) -> Result<(), Fault> {
+    pub fn request(
+        &mut self,
+        core: &mut Core,
+        at: Duration,
+        responder: Responder<()>,
+    ) -> Result<(), Fault> {
         self.submit(core, Read { at, awaits_apply: true, responder })
     }
 
     /// Like [`Reads::request`], but responds without waiting for the read index to be applied.
-    pub fn confirm_leader(&mut self, core: &mut Core, at: Duration, responder: Responder<()>) -> Result<(), Fault> {
+    pub fn confirm_leader(
+        &mut self,
+        core: &mut Core,
+        at: Duration,
+        responder: Responder<()>,
+    ) -> Result<(), Fault> {
         self.submit(core, Read { at, awaits_apply: false, responder })
     }
 
@@ -45,8 +55,8 @@ impl Reads {
         core.step(Event::ReadIndex(id))
     }
 
-    /// Resubmits lost reads once there is a leader, which is safe because reads change nothing. Returns
-    /// true if there were any.
+    /// Resubmits lost reads once there is a leader, which is safe because reads change nothing.
+    /// Returns true if there were any.
     pub fn retry_lost(&mut self, core: &mut Core) -> Result<bool, Fault> {
         if self.lost.is_empty() || core.leader().is_none() {
             return Ok(false);
@@ -86,7 +96,9 @@ impl Reads {
         // Retried reads are not ordered by start time.
         if self.submitted.iter().any(|(_, read)| is_late(read)) {
             let expired: VecDeque<_>;
-            (expired, self.submitted) = std::mem::take(&mut self.submitted).into_iter().partition(|(_, read)| is_late(read));
+            (expired, self.submitted) = std::mem::take(&mut self.submitted)
+                .into_iter()
+                .partition(|(_, read)| is_late(read));
             late.extend(expired.into_iter().map(|(_, read)| read));
         }
         for Read { responder, .. } in late {

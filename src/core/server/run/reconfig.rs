@@ -1,7 +1,8 @@
 //! Validates membership changes, and queues those that cannot be proposed yet.
 //!
-//! `--strict-reconfig-check` has two parts. As in etcd, the member that receives the request must have been
-//! connected to enough voters for five seconds. The leader also requires that those voters respond to it.
+//! `--strict-reconfig-check` has two parts. As in etcd, the member that receives the request must
+//! have been connected to enough voters for five seconds. The leader also requires that those
+//! voters respond to it.
 
 use std::time::Duration;
 
@@ -15,11 +16,11 @@ use crate::server::shared::Shared;
 use crate::server::state::apply::Applied;
 use crate::server::state::membership::{Change, Membership};
 
-/// How long a member must have been connected and active to count as healthy (etcd's value). A new leader
-/// requires only as much activity as it could have observed.
+/// How long a member must have been connected and active to count as healthy (etcd's value). A new
+/// leader requires only as much activity as it could have observed.
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
-/// How long a change may wait for connections to reach [`HEALTHY_AFTER`]. Scripts count from a new member's ready line, and
-/// its connections to the other followers may come up just after that.
+/// How long a change may wait for connections to reach [`HEALTHY_AFTER`]. Scripts count from a new
+/// member's ready line, and its connections to the other followers may come up just after that.
 const MAX_HEALTH_WAIT: Duration = Duration::from_secs(1);
 
 pub(super) struct Reconfig {
@@ -48,18 +49,29 @@ impl Reconfig {
         std::mem::take(&mut self.deferred)
     }
 
-    /// Checks, on any member, that the voters connected for [`HEALTHY_AFTER`] form a quorum after `change`. Connections count as if
-    /// they had lasted for `wait` longer.
-    pub fn check_connections(&self, change: &Change, shared: &Shared, peers: &dyn PeerIo, wait: Duration) -> Result<(), Error> {
+    /// Checks, on any member, that the voters connected for [`HEALTHY_AFTER`] form a quorum after
+    /// `change`. Connections count as if they had lasted for `wait` longer.
+    pub fn check_connections(
+        &self,
+        change: &Change,
+        shared: &Shared,
+        peers: &dyn PeerIo,
+        wait: Duration,
+    ) -> Result<(), Error> {
         let own = shared.member_id();
         let members = shared.state.members();
-        let is_stable = |id| id == own || peers.connected_for(id).is_some_and(|age| age + wait >= HEALTHY_AFTER);
+        let is_stable = |id| {
+            id == own || peers.connected_for(id).is_some_and(|age| age + wait >= HEALTHY_AFTER)
+        };
         let stable = members.voters().filter(|voter| is_stable(voter.id)).count();
         let voters = members.voters().count();
         let needs_spare_voter = match change {
             Change::Add(_) => voters > 1,
             // The quorum does not depend on a learner or on a disconnected member.
-            Change::Remove(id) => members.voters().any(|voter| voter.id == *id) && (*id == own || peers.can_reach(*id)),
+            Change::Remove(id) => {
+                members.voters().any(|voter| voter.id == *id)
+                    && (*id == own || peers.can_reach(*id))
+            }
             Change::Promote(_) => false,
         };
         if !self.strict || !needs_spare_voter || stable > voters.div_ceil(2) {
@@ -69,12 +81,21 @@ impl Reconfig {
         members.check_quorum_started(change).and(Err(Error::Unhealthy))
     }
 
-    /// Whether a change that has waited for `waited` will pass [`Reconfig::check_connections`] soon, if the connections last.
-    pub fn is_nearly_healthy(&self, change: &Change, shared: &Shared, peers: &dyn PeerIo, waited: Duration) -> bool {
-        self.check_connections(change, shared, peers, MAX_HEALTH_WAIT.saturating_sub(waited)).is_ok()
+    /// Whether a change that has waited for `waited` will pass [`Reconfig::check_connections`]
+    /// soon, if the connections last.
+    pub fn is_nearly_healthy(
+        &self,
+        change: &Change,
+        shared: &Shared,
+        peers: &dyn PeerIo,
+        waited: Duration,
+    ) -> bool {
+        self.check_connections(change, shared, peers, MAX_HEALTH_WAIT.saturating_sub(waited))
+            .is_ok()
     }
 
-    /// Checks a change on the leader, in etcd's order: the strict health checks first, then its validity.
+    /// Checks a change on the leader, in etcd's order: the strict health checks first, then its
+    /// validity.
     pub fn check(
         &self,
         change: &Change,
@@ -109,39 +130,58 @@ impl Reconfig {
         members.check(change)?;
         let learners = members.list().iter().filter(|member| member.learner).count();
         match change {
-            Change::Add(member) if member.learner && learners >= self.max_learners => Err(Error::TooManyLearners),
+            Change::Add(member) if member.learner && learners >= self.max_learners => {
+                Err(Error::TooManyLearners)
+            }
             _ => Ok(()),
         }
     }
 }
 
 /// Whether the voters that have been active for `period` still form a quorum after `change`.
-fn keeps_healthy_quorum(change: &Change, members: &Membership, core: &Core, contacts: &Contacts, period: Duration) -> bool {
+fn keeps_healthy_quorum(
+    change: &Change,
+    members: &Membership,
+    core: &Core,
+    contacts: &Contacts,
+    period: Duration,
+) -> bool {
     let others = members.voters().map(|member| member.id).filter(|id| *id != core.id());
     let inactive = others.filter(|id| !contacts.is_active_for(*id, period)).count();
     let voters = members.voters().count();
     match change {
         // The new member counts towards the quorum and may never start.
         Change::Add(_) => voters == 1 || voters - inactive > voters.div_ceil(2),
-        // An inactive member may be removed if the rest have a quorum without it. It may have just come
-        // back, in which case the cluster could still depend on it.
+        // An inactive member may be removed if the rest have a quorum without it. It may have just
+        // come back, in which case the cluster could still depend on it.
         Change::Remove(id) if *id != core.id() && !contacts.is_active(*id) => {
             let remaining = voters - usize::from(core.conf().is_voter(*id));
             2 * contacts.active_voters_without(core, *id) > remaining
         }
-        Change::Remove(id) if members.get(*id).is_some_and(|member| !member.learner) => voters - inactive > voters.div_ceil(2),
+        Change::Remove(id) if members.get(*id).is_some_and(|member| !member.learner) => {
+            voters - inactive > voters.div_ceil(2)
+        }
         Change::Remove(_) | Change::Promote(_) => true,
     }
 }
 
-/// Whether no quorum could store a write after the removal of `member`. Removing one that stores nothing does no harm.
-fn is_needed_for_writes(member: MemberId, shared: &Shared, core: &Core, contacts: &Contacts) -> bool {
+/// Whether no quorum could store a write after the removal of `member`. Removing one that stores
+/// nothing does no harm.
+fn is_needed_for_writes(
+    member: MemberId,
+    shared: &Shared,
+    core: &Core,
+    contacts: &Contacts,
+) -> bool {
     let can_store = |id: MemberId| {
         if id == core.id() {
             return !shared.admission.was_disk_full() && shared.wal_progress.stall().is_none();
         }
         let report = shared.health.members.contact(id, shared.host.clock.now());
-        contacts.is_active(id) && !report.is_disk_full && !report.is_disk_stalled && report.lag_time < HEALTHY_AFTER
+        contacts.is_active(id)
+            && !report.is_disk_full
+            && !report.is_disk_stalled
+            && report.lag_time < HEALTHY_AFTER
     };
     let remaining = || core.conf().voters.iter().filter(|voter| **voter != member);
     core.conf().is_voter(member)
@@ -153,6 +193,7 @@ fn is_needed_for_writes(member: MemberId, shared: &Shared, core: &Core, contacts
 /// snapshot, because after its promotion commits may depend on it.
 fn has_caught_up(learner: MemberId, core: &Core, contacts: &Contacts) -> bool {
     let matched = core.matched().find(|(member, _)| *member == learner);
-    let is_close = |matched: Index| matched.0 * 10 >= core.committed().0 * 9 && matched >= core.base().index;
+    let is_close =
+        |matched: Index| matched.0 * 10 >= core.committed().0 * 9 && matched >= core.base().index;
     matched.is_some_and(|(_, matched)| is_close(matched)) && contacts.is_active(learner)
 }

@@ -1,9 +1,11 @@
-//! Schedules scrubs, and repairs what they find from the state in memory, while the member keeps serving.
+//! Schedules scrubs, and repairs what they find from the state in memory, while the member keeps
+//! serving.
 //!
-//! A corrupt checkpoint is rewritten from the page cache. A corrupt WAL is made unnecessary: the writer continues in a new
-//! segment, and a checkpoint covers the old ones. Another scrub confirms the repair. If it finds the same part corrupt, the
-//! member exits, and startup repairs it by other means. While that would end the quorum for good, the member stays: every read
-//! verifies its data, so nothing corrupt is served.
+//! A corrupt checkpoint is rewritten from the page cache. A corrupt WAL is made unnecessary: the
+//! writer continues in a new segment, and a checkpoint covers the old ones. Another scrub confirms
+//! the repair. If it finds the same part corrupt, the member exits, and startup repairs it by other
+//! means. While that would end the quorum for good, the member stays: every read verifies its data,
+//! so nothing corrupt is served.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,24 +48,48 @@ enum Stage {
 }
 
 impl Scrubs {
-    /// Startup has just read everything, so the first scrub waits for one interval. After corruption it does not, because
-    /// startup may have read the page cache.
-    pub fn new(shared: Arc<Shared>, settings: &Settings, kept_at_start: Index, now: Duration) -> Scrubs {
+    /// Startup has just read everything, so the first scrub waits for one interval. After
+    /// corruption it does not, because startup may have read the page cache.
+    pub fn new(
+        shared: Arc<Shared>,
+        settings: &Settings,
+        kept_at_start: Index,
+        now: Duration,
+    ) -> Scrubs {
         let interval = settings.checks.scrub_interval;
-        let stage = Stage::Waiting(if settings.checks.scrub_at_start { now } else { now + interval });
-        Scrubs { shared, interval, on_corruption: settings.checks.on_corruption, kept_at_start, stage, repaired: Vec::new() }
+        let stage =
+            Stage::Waiting(if settings.checks.scrub_at_start { now } else { now + interval });
+        Scrubs {
+            shared,
+            interval,
+            on_corruption: settings.checks.on_corruption,
+            kept_at_start,
+            stage,
+            repaired: Vec::new(),
+        }
     }
 
     /// Starts a scrub that is due, or advances the repair of the WAL.
-    pub fn tick(&mut self, now: Duration, core: &mut Core, checkpoints: &mut Checkpoints, io: &Io) -> Result<(), Fault> {
+    pub fn tick(
+        &mut self,
+        now: Duration,
+        core: &mut Core,
+        checkpoints: &mut Checkpoints,
+        io: &Io,
+    ) -> Result<(), Fault> {
         match &self.stage {
             Stage::Waiting(due) if now >= *due && !self.interval.is_zero() => {
                 self.stage = Stage::Running;
-                io.checkpointer.submit(Job::Scrub(checkpoints.written_kept().unwrap_or(self.kept_at_start)));
+                io.checkpointer
+                    .submit(Job::Scrub(checkpoints.written_kept().unwrap_or(self.kept_at_start)));
             }
-            Stage::CoveringWal(last, _) if checkpoints.written_kept().is_some_and(|kept| kept >= *last) => {
+            Stage::CoveringWal(last, _)
+                if checkpoints.written_kept().is_some_and(|kept| kept >= *last) =>
+            {
                 let stage = std::mem::replace(&mut self.stage, Stage::Waiting(now));
-                if let (Stage::CoveringWal(_, fault), OnCorruption::Stop) = (stage, self.on_corruption) {
+                if let (Stage::CoveringWal(_, fault), OnCorruption::Stop) =
+                    (stage, self.on_corruption)
+                {
                     return Err(fault);
                 }
             }
@@ -74,13 +100,21 @@ impl Scrubs {
             Stage::AwaitingExit(damage) if self.may_exit(damage.part, core) => {
                 return Err(damage.fault.leading_to(damage.fault.cause()).into_corruption());
             }
-            Stage::Waiting(_) | Stage::Running | Stage::CoveringWal(..) | Stage::AwaitingExit(_) => {}
+            Stage::Waiting(_)
+            | Stage::Running
+            | Stage::CoveringWal(..)
+            | Stage::AwaitingExit(_) => {}
         }
         Ok(())
     }
 
     /// Handles the result of a scrub.
-    pub fn on_scrubbed(&mut self, result: Result<Option<Damage>, Fault>, core: &Core, io: &Io) -> Result<(), Fault> {
+    pub fn on_scrubbed(
+        &mut self,
+        result: Result<Option<Damage>, Fault>,
+        core: &Core,
+        io: &Io,
+    ) -> Result<(), Fault> {
         self.shared.health.scrubs().error = result.as_ref().err().map(Fault::to_string);
         match result {
             Ok(None) => self.on_passed(io),
@@ -93,8 +127,8 @@ impl Scrubs {
         Ok(())
     }
 
-    /// Handles the end of a rewrite of the checkpoint. If it could not run, the page cache may hold the last good copy, so
-    /// the member keeps running.
+    /// Handles the end of a rewrite of the checkpoint. If it could not run, the page cache may hold
+    /// the last good copy, so the member keeps running.
     pub fn on_rewritten(&mut self, result: Result<bool, Fault>, core: &Core) -> Result<(), Fault> {
         match result {
             Ok(true) => self.stage = Stage::Waiting(Duration::ZERO),
@@ -102,7 +136,9 @@ impl Scrubs {
                 self.repaired.retain(|part| *part != Part::Checkpoint);
                 self.retry_later();
             }
-            Err(fault) if fault.is_corruption() => return self.exit_for(Damage { part: Part::Checkpoint, fault }, core),
+            Err(fault) if fault.is_corruption() => {
+                return self.exit_for(Damage { part: Part::Checkpoint, fault }, core);
+            }
             Err(fault) => return Err(fault),
         }
         Ok(())
@@ -113,18 +149,25 @@ impl Scrubs {
         if self.on_corruption == OnCorruption::Stop || self.may_exit(damage.part, core) {
             return Err(damage.fault);
         }
-        log::warn!("postponing the repair of corrupt data: the quorum needs this member, and no peer could repair it now");
+        log::warn!(
+            "postponing the repair of corrupt data: the quorum needs this member, and no peer could repair it now"
+        );
         self.stage = Stage::AwaitingExit(damage);
         Ok(())
     }
 
-    /// Whether the other voters have a quorum, or one of them can supply the state that repairs `part`.
+    /// Whether the other voters have a quorum, or one of them can supply the state that repairs
+    /// `part`.
     fn may_exit(&self, part: Part, core: &Core) -> bool {
         let now = self.shared.host.clock.now();
         let voters = &core.conf().voters;
-        let contacts = voters.iter().filter(|id| **id != core.id()).map(|id| self.shared.health.members.contact(*id, now));
+        let contacts = voters
+            .iter()
+            .filter(|id| **id != core.id())
+            .map(|id| self.shared.health.members.contact(*id, now));
         let working: Vec<_> = contacts.filter(Contact::is_working).collect();
-        let has_donor = part == Part::Checkpoint && working.iter().any(|contact| contact.can_send_state);
+        let has_donor =
+            part == Part::Checkpoint && working.iter().any(|contact| contact.can_send_state);
         voters.len() == 1 || 2 * working.len() > voters.len() || has_donor
     }
 
@@ -147,9 +190,16 @@ impl Scrubs {
         }
     }
 
-    fn repair(&mut self, Damage { part, fault }: Damage, core: &Core, io: &Io) -> Result<(), Fault> {
+    fn repair(
+        &mut self,
+        Damage { part, fault }: Damage,
+        core: &Core,
+        io: &Io,
+    ) -> Result<(), Fault> {
         // Even a member that is to stop first saves the entries that the WAL has lost.
-        if self.repaired.contains(&part) || part == Part::Checkpoint && self.on_corruption == OnCorruption::Stop {
+        if self.repaired.contains(&part)
+            || part == Part::Checkpoint && self.on_corruption == OnCorruption::Stop
+        {
             return self.exit_for(Damage { part, fault }, core);
         }
         self.repaired.push(part);

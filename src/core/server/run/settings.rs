@@ -63,9 +63,11 @@ pub(crate) struct Checks {
     pub at_start: bool,
     /// Time between comparisons of hashes. Zero disables them.
     pub interval: Duration,
-    /// Hashes are also compared after a compaction, but at least this long after the previous check. Zero disables it.
+    /// Hashes are also compared after a compaction, but at least this long after the previous
+    /// check. Zero disables it.
     pub after_compaction: Duration,
-    /// Whether the operator has asked for the comparisons. Only then may one raise the CORRUPT alarm, which stops all members.
+    /// Whether the operator has asked for the comparisons. Only then may one raise the CORRUPT
+    /// alarm, which stops all members.
     pub may_raise_alarm: bool,
     /// Time between scrubs. Zero disables them.
     pub scrub_interval: Duration,

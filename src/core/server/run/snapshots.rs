@@ -1,5 +1,5 @@
-//! Raft snapshots in flight, and compaction of the in-memory Raft log, which decides when a follower
-//! needs one.
+//! Raft snapshots in flight, and compaction of the in-memory Raft log, which decides when a
+//! follower needs one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,10 +15,11 @@ use crate::server::shared::Shared;
 use crate::server::storage::snapshot::{ReceivedSnapshot, SnapshotCommit};
 
 /// Bytes of entries that the Raft log keeps for followers, unless its budget is smaller. During a
-/// snapshot transfer it uses the whole budget: the transfer is wasted if the entries after it are gone.
+/// snapshot transfer it uses the whole budget: the transfer is wasted if the entries after it are
+/// gone.
 const USUAL_LOG_BYTES: usize = 32 << 20;
-/// The same on a full disk, for entries that no active follower needs. The WAL holds them too, and could by itself keep a
-/// small disk full.
+/// The same on a full disk, for entries that no active follower needs. The WAL holds them too, and
+/// could by itself keep a small disk full.
 const FULL_DISK_LOG_BYTES: usize = 4 << 20;
 /// The Raft log is compacted in steps of up to this many entries.
 const COMPACTION_STEP: u64 = 256;
@@ -38,8 +39,8 @@ const RESEND_DELAY_MAX: Duration = Duration::from_secs(300);
 pub(super) struct IncomingSnapshot {
     /// A snapshot that Raft has not seen yet, with the message that announced it.
     received: Option<(Message, Box<ReceivedSnapshot>)>,
-    /// An installed snapshot that is not durable yet: the sequence number of the new WAL's first batch,
-    /// and the commit to run once that batch is durable.
+    /// An installed snapshot that is not durable yet: the sequence number of the new WAL's first
+    /// batch, and the commit to run once that batch is durable.
     committing: Option<(u64, Option<SnapshotCommit>)>,
     /// The highest WAL sequence number that was held back meanwhile.
     held_back: u64,
@@ -50,9 +51,9 @@ impl IncomingSnapshot {
         self.received = Some((message, snapshot));
     }
 
-    /// The message that offers the received snapshot to Raft, once a leader is known. The sender may
-    /// have lost its leadership, but the snapshot holds only committed entries, so it is attributed to
-    /// the current leader.
+    /// The message that offers the received snapshot to Raft, once a leader is known. The sender
+    /// may have lost its leadership, but the snapshot holds only committed entries, so it is
+    /// attributed to the current leader.
     pub fn message_for(&self, core: &Core) -> Option<Message> {
         let (message, _) = self.received.as_ref()?;
         let from = if message.term >= core.term() { message.from } else { core.leader()? };
@@ -70,7 +71,9 @@ impl IncomingSnapshot {
     pub fn take(&mut self, last: LogId) -> Result<ReceivedSnapshot, Fault> {
         match self.received.take() {
             Some((_, snapshot)) if snapshot.commit.applied() == last => Ok(*snapshot),
-            _ => Err(Fault::new(format!("cannot install the snapshot at {last}: it has not been received"))),
+            _ => Err(Fault::new(format!(
+                "cannot install the snapshot at {last}: it has not been received"
+            ))),
         }
     }
 
@@ -80,10 +83,13 @@ impl IncomingSnapshot {
         self.held_back = 0;
     }
 
-    /// Limits the WAL's progress to the batches that would survive a crash. The new WAL is not found
-    /// by recovery until the snapshot is committed, which this method starts.
+    /// Limits the WAL's progress to the batches that would survive a crash. The new WAL is not
+    /// found by recovery until the snapshot is committed, which this method starts.
     pub fn limit_persisted(&mut self, wal_seq: u64, io: &Io) -> u64 {
-        let Some((first, commit)) = self.committing.as_mut().filter(|(first, _)| wal_seq >= *first) else { return wal_seq };
+        let Some((first, commit)) = self.committing.as_mut().filter(|(first, _)| wal_seq >= *first)
+        else {
+            return wal_seq;
+        };
         self.held_back = self.held_back.max(wal_seq);
         if let Some(commit) = commit.take() {
             io.checkpointer.submit(Job::CommitSnapshot(commit));
@@ -108,7 +114,8 @@ pub(super) struct OutgoingSnapshots {
 
 #[derive(Default)]
 struct Transfer {
-    /// The Raft log is kept after this index. `None` if the transfer failed or the snapshot is installed.
+    /// The Raft log is kept after this index. `None` if the transfer failed or the snapshot is
+    /// installed.
     pinned: Option<Index>,
     /// When the transfer succeeded or failed. `None` while it runs.
     finished_at: Option<Duration>,
@@ -121,12 +128,19 @@ struct Transfer {
 impl OutgoingSnapshots {
     pub fn on_started(&mut self, to: MemberId, applied: Index) {
         let transfer = self.transfers.entry(to).or_default();
-        *transfer = Transfer { pinned: Some(applied), failures: transfer.failures, ..Transfer::default() };
+        *transfer =
+            Transfer { pinned: Some(applied), failures: transfer.failures, ..Transfer::default() };
     }
 
     /// Records the end of a transfer. Raft is informed only after a delay. Otherwise it would send
     /// another snapshot before the receiver has acknowledged this one or freed disk space.
-    pub fn on_sent(&mut self, to: MemberId, delivered: bool, now: Duration, is_needed_for_quorum: bool) {
+    pub fn on_sent(
+        &mut self,
+        to: MemberId,
+        delivered: bool,
+        now: Duration,
+        is_needed_for_quorum: bool,
+    ) {
         let transfer = self.transfers.entry(to).or_default();
         let delay = if delivered {
             transfer.failures = 0;
@@ -152,7 +166,14 @@ impl OutgoingSnapshots {
 
     /// Drops applied entries from the in-memory Raft log, except those needed by an active follower
     /// that is not too far behind. Any other follower will get a snapshot.
-    pub fn compact_log(&mut self, core: &mut Core, applied: Index, contacts: &Contacts, settings: &Settings, shared: &Shared) {
+    pub fn compact_log(
+        &mut self,
+        core: &mut Core,
+        applied: Index,
+        contacts: &Contacts,
+        settings: &Settings,
+        shared: &Shared,
+    ) {
         let conf = core.conf();
         let base = core.base().index;
         if conf.voters.len() + conf.learners.len() == 1 {
@@ -160,19 +181,27 @@ impl OutgoingSnapshots {
             return core.compact(applied);
         }
         let catchup = settings.catchup_entries;
-        let must_shrink = core.log_bytes() > FULL_DISK_LOG_BYTES && shared.admission.was_disk_full();
+        let must_shrink =
+            core.log_bytes() > FULL_DISK_LOG_BYTES && shared.admission.was_disk_full();
         let step = if must_shrink { 1 } else { catchup.clamp(1, COMPACTION_STEP) };
         let usual_bytes = USUAL_LOG_BYTES.min(settings.catchup_bytes);
-        if !must_shrink && applied.0 < base.0.saturating_add(catchup).saturating_add(step) && core.log_bytes() <= usual_bytes {
+        if !must_shrink
+            && applied.0 < base.0.saturating_add(catchup).saturating_add(step)
+            && core.log_bytes() <= usual_bytes
+        {
             return;
         }
         let matched: BTreeMap<MemberId, Index> = core.matched().collect();
         self.unpin_finished(&matched, shared.host.clock.now());
         let pinned = self.transfers.values().filter_map(|transfer| transfer.pinned).min();
-        let followers = matched.iter().filter(|(member, matched)| contacts.is_active(**member) && **matched >= base);
+        let followers = matched
+            .iter()
+            .filter(|(member, matched)| contacts.is_active(**member) && **matched >= base);
         let needed = followers.map(|(_, matched)| *matched).chain(pinned).min();
-        let for_space = if must_shrink { core.compaction_index_for(FULL_DISK_LOG_BYTES) } else { base };
-        let up_to = Index(applied.0.saturating_sub(catchup)).max(for_space).min(needed.unwrap_or(applied));
+        let for_space =
+            if must_shrink { core.compaction_index_for(FULL_DISK_LOG_BYTES) } else { base };
+        let up_to =
+            Index(applied.0.saturating_sub(catchup)).max(for_space).min(needed.unwrap_or(applied));
         // This member's own memory and disk limits take priority over slow followers.
         let for_snapshot = pinned.is_some() && !shared.admission.is_disk_full();
         let max_bytes = if for_snapshot { settings.catchup_bytes } else { usual_bytes };

@@ -1,4 +1,5 @@
-//! Detects that writes make no progress, and logs a WAL write while it hangs. It samples on ticks, so it costs writes nothing.
+//! Detects that writes make no progress, and logs a WAL write while it hangs. It samples on ticks,
+//! so it costs writes nothing.
 
 use std::time::Duration;
 
@@ -6,7 +7,8 @@ use super::unchanged::Unchanged;
 use crate::raft::{Core, Index};
 use crate::server::wal_progress::WalProgress;
 
-/// A WAL write is logged once it has been pending this long. The WAL thread logs shorter ones when they end.
+/// A WAL write is logged once it has been pending this long. The WAL thread logs shorter ones when
+/// they end.
 const HANG: Duration = Duration::from_secs(5);
 /// The time between two warnings doubles up to this, and is reset after this long without a hang.
 const MAX_LOG_INTERVAL: Duration = Duration::from_secs(600);
@@ -23,7 +25,13 @@ pub(super) struct Stalls {
 }
 
 impl Stalls {
-    pub fn tick(&mut self, now: Duration, core: &Core, progress: &WalProgress, request_timeout: Duration) {
+    pub fn tick(
+        &mut self,
+        now: Duration,
+        core: &Core,
+        progress: &WalProgress,
+        request_timeout: Duration,
+    ) {
         let applied = core.applied();
         let waiting = (core.last().index > applied && core.leader().is_some()).then_some(applied);
         progress.set_commit_stalled(self.waiting.observe(waiting, now, request_timeout));
@@ -32,7 +40,9 @@ impl Stalls {
 
     fn log_hang(&mut self, now: Duration, pending: Duration) {
         if let Some(took) = self.logged_hang.take_if(|age| pending < *age) {
-            self.log(move || log::info!(seconds = took.as_secs(); "the disk completes writes again"));
+            self.log(
+                move || log::info!(seconds = took.as_secs(); "the disk completes writes again"),
+            );
         } else if pending >= HANG && self.warnings.is_due(now) {
             self.logged_hang = Some(pending);
             self.log(move || {
@@ -46,7 +56,8 @@ impl Stalls {
         }
     }
 
-    /// Logs on another thread, because the log may be on the stalled disk. Drops the line while the previous one blocks.
+    /// Logs on another thread, because the log may be on the stalled disk. Drops the line while the
+    /// previous one blocks.
     fn log(&mut self, line: impl FnOnce() + Send + 'static) {
         if self.logging.as_ref().is_none_or(smol::Task::is_finished) {
             self.logging = Some(smol::unblock(line));
@@ -68,7 +79,11 @@ impl Backoff {
             return false;
         }
         let was_quiet = now >= self.next + MAX_LOG_INTERVAL;
-        self.interval = if was_quiet { HANG * 2 } else { (self.interval * 2).clamp(HANG * 2, MAX_LOG_INTERVAL) };
+        self.interval = if was_quiet {
+            HANG * 2
+        } else {
+            (self.interval * 2).clamp(HANG * 2, MAX_LOG_INTERVAL)
+        };
         self.next = now + self.interval;
         true
     }

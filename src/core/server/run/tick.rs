@@ -15,8 +15,8 @@ use crate::server::message::{Job, respond};
 use crate::server::peer::encode_request;
 use crate::server::state::command::Command;
 
-/// A tick that is later than this means that the process was paused. Such a tick expires no leases, so
-/// that keepalives sent during the pause are handled first.
+/// A tick that is later than this means that the process was paused. Such a tick expires no leases,
+/// so that keepalives sent during the pause are handled first.
 const PAUSE: Duration = Duration::from_secs(2);
 
 /// Tracks when the loop last ticked.
@@ -57,8 +57,12 @@ impl EventLoop {
         self.outgoing.report_finished(now, &mut self.core)?;
         self.offer_snapshot()?;
         self.check_resources(now);
-        let facts =
-            MemberFacts { shared: &self.shared, contacts: &self.contacts, disk_space: &self.disk_space, peers: &*self.io.peers };
+        let facts = MemberFacts {
+            shared: &self.shared,
+            contacts: &self.contacts,
+            disk_space: &self.disk_space,
+            peers: &*self.io.peers,
+        };
         self.transfer.tick(now, &mut self.core, facts)?;
         let mut rescue = None;
         if self.settings.auto_disarm_nospace {
@@ -72,7 +76,8 @@ impl EventLoop {
         self.shared.health.commits.sample(&self.core, now);
         self.stalls.tick(now, &self.core, &self.shared.wal_progress, self.settings.request_timeout);
         self.sync_relaxed_writes();
-        if self.heap_trim.poll(now, self.applied.index.0, || host::anonymous_memory().unwrap_or(0)) {
+        if self.heap_trim.poll(now, self.applied.index.0, || host::anonymous_memory().unwrap_or(0))
+        {
             self.io.checkpointer.submit(Job::TrimHeap);
         }
         self.leader.check_leader_loss(now, &self.core);
@@ -128,16 +133,22 @@ impl EventLoop {
             0
         });
         let is_leader = self.core.is_leader() && has_peers;
-        self.shared.admission.set_quorum_full(is_leader && self.disk_space.blocks_quorum(&self.core, &self.contacts));
+        self.shared.admission.set_quorum_full(
+            is_leader && self.disk_space.blocks_quorum(&self.core, &self.contacts),
+        );
         if !is_leader && self.disk_space.claim_report(now) {
-            let report = encode_request(&PeerQuestion { lacks_room: true, ..PeerQuestion::default() });
+            let report =
+                encode_request(&PeerQuestion { lacks_room: true, ..PeerQuestion::default() });
             self.forwarding.queue_request(self.now(), report, oneshot::channel().0);
         }
         if let Some(job) = self.reclaim.poll(now, &self.shared, &self.settings) {
             self.io.checkpointer.submit(job);
         }
         // A member without clients admits nothing, which would take the sample.
-        if has_peers && self.shared.wal_progress.stall().is_none() && self.shared.admission.needs_memory_sample() {
+        if has_peers
+            && self.shared.wal_progress.stall().is_none()
+            && self.shared.admission.needs_memory_sample()
+        {
             self.io.checkpointer.submit(Job::SampleMemory);
         }
     }

@@ -1,4 +1,5 @@
-//! Leadership transfer (Raft thesis §3.10): when a leader gives up its role, to which member, and when that has ended.
+//! Leadership transfer (Raft thesis §3.10): when a leader gives up its role, to which member, and
+//! when that has ended.
 
 use std::time::Duration;
 
@@ -94,13 +95,20 @@ impl LeadershipTransfer {
     }
 
     /// Starts a transfer if this leader has a [`Reason`] and a fit successor.
-    pub fn tick(&mut self, now: Duration, core: &mut Core, facts: MemberFacts<'_>) -> Result<(), Fault> {
+    pub fn tick(
+        &mut self,
+        now: Duration,
+        core: &mut Core,
+        facts: MemberFacts<'_>,
+    ) -> Result<(), Fault> {
         let Some(reason) = self.reason(now, core, facts) else { return Ok(()) };
         let retry = if reason == Reason::DiskFull { DISK_FULL_RETRY } else { RETRY };
         if self.is_running() || self.attempted_at.is_some_and(|at| now < at + retry) {
             return Ok(());
         }
-        let Some(Successor { is_fit: true, id: to, .. }) = best_successor(now, core, facts) else { return Ok(()) };
+        let Some(Successor { is_fit: true, id: to, .. }) = best_successor(now, core, facts) else {
+            return Ok(());
+        };
         self.attempted_at = Some(now);
         if reason == Reason::NotDialable {
             log::warn!(to:% = to; "the followers cannot connect to this member's peer URL: transferring leadership");
@@ -116,18 +124,21 @@ impl LeadershipTransfer {
         let is_stuck = self.oldest_persist.observe(core.oldest_outstanding(), now, STUCK_AFTER);
         let full_term = (core.is_leader() && facts.disk_space.is_full()).then(|| core.term());
         let stays_full = self.full_term.observe(full_term, now, DISK_FULL_DELAY);
-        let is_settled = self.led_term.observe(core.is_leader().then(|| core.term()), now, REPORT_DELAY);
+        let is_settled =
+            self.led_term.observe(core.is_leader().then(|| core.term()), now, REPORT_DELAY);
         if !core.is_leader() {
             return None;
         }
         let MemberFacts { shared, .. } = facts;
         // A membership change is not applied ahead.
         let is_held_up = core.applied() < core.committed();
-        let is_near_limit = is_held_up || core.is_lead_half_used() || shared.admission.is_nearly_backlogged();
+        let is_near_limit =
+            is_held_up || core.is_lead_half_used() || shared.admission.is_nearly_backlogged();
         // Of two voters, each is needed for every commit, whichever leads.
         let is_dispensable = core.conf().voters.len() > 2;
         let others = shared.other_voters();
-        let is_dialable = others.iter().any(Contact::is_serving) || !others.iter().any(|other| other.cannot_dial_leader);
+        let is_dialable = others.iter().any(Contact::is_serving)
+            || !others.iter().any(|other| other.cannot_dial_leader);
         let reasons = [
             (Reason::OutOfService, is_dispensable && shared.availability.absence().is_some()),
             (Reason::WalStuck, is_dispensable && is_stuck && core.is_outpaced() && is_near_limit),
@@ -153,7 +164,9 @@ impl LeadershipTransfer {
             Some(to) if core.conf().is_voter(to) => {
                 log::info!(to:% = to; "starting leadership transfer");
                 let deadline = now + self.election_timeout;
-                if let Some(earlier) = self.running.replace(Running { to, is_named, deadline, responder }) {
+                if let Some(earlier) =
+                    self.running.replace(Running { to, is_named, deadline, responder })
+                {
                     respond(earlier.responder, Err(Error::TransferTimeout));
                 }
                 return core.step(Event::Transfer(to));
@@ -167,32 +180,47 @@ impl LeadershipTransfer {
     /// Finishes the transfer if it has succeeded or its deadline has passed.
     pub fn poll(&mut self, now: Duration, core: &Core) {
         let Some(running) = &self.running else { return };
-        let succeeded = core.leader().is_some_and(|leader| leader == running.to || !running.is_named && leader != core.id());
-        let Some(Running { to, deadline, responder, .. }) = self.running.take_if(|running| succeeded || now >= running.deadline)
+        let succeeded = core
+            .leader()
+            .is_some_and(|leader| leader == running.to || !running.is_named && leader != core.id());
+        let Some(Running { to, deadline, responder, .. }) =
+            self.running.take_if(|running| succeeded || now >= running.deadline)
         else {
             return;
         };
         log::info!(to:% = to; "leadership transfer {}", if succeeded { "finished" } else { "timed out" });
-        respond(responder, if succeeded && now < deadline { Ok(()) } else { Err(Error::TransferTimeout) });
+        respond(
+            responder,
+            if succeeded && now < deadline { Ok(()) } else { Err(Error::TransferTimeout) },
+        );
     }
 
     /// Cancels a transfer to a member whose process has exited. This member remains the leader.
     pub fn abort_to(&mut self, member: MemberId, core: &mut Core) -> Result<(), Fault> {
-        let Some(running) = self.running.take_if(|running| running.to == member) else { return Ok(()) };
+        let Some(running) = self.running.take_if(|running| running.to == member) else {
+            return Ok(());
+        };
         respond(running.responder, Err(Error::TransferTimeout));
         core.step(Event::Transfer(core.id()))
     }
 }
 
 fn best_successor(now: Duration, core: &Core, facts: MemberFacts<'_>) -> Option<Successor> {
-    let active = core.matched().filter(|(id, _)| *id != core.id() && core.conf().is_voter(*id) && facts.contacts.is_active(*id));
+    let active = core.matched().filter(|(id, _)| {
+        *id != core.id() && core.conf().is_voter(*id) && facts.contacts.is_active(*id)
+    });
     let describe = |(id, matched): (MemberId, Index)| {
         let report = facts.shared.health.members.contact(id, now);
         let is_connected = facts.peers.can_reach(id);
         let is_current = matched.0 + MAX_TRANSFER_LAG >= core.committed().0;
         let has_working_disk = !facts.disk_space.is_peer_full(id) && !report.is_disk_stalled;
         let would_serve = !report.is_unavailable || report.cannot_dial_leader;
-        Successor { is_fit: is_connected && is_current && has_working_disk && would_serve, is_connected, matched, id }
+        Successor {
+            is_fit: is_connected && is_current && has_working_disk && would_serve,
+            is_connected,
+            matched,
+            id,
+        }
     };
     active.map(describe).max()
 }

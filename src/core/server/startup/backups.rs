@@ -1,6 +1,8 @@
-//! The steps in which a single member turns to its scheduled backups: to repair its checkpoint, or to fill an empty store.
+//! The steps in which a single member turns to its scheduled backups: to repair its checkpoint, or
+//! to fill an empty store.
 //!
-//! The member waits for an absent destination instead of exiting, because a bucket would charge for every restart.
+//! The member waits for an absent destination instead of exiting, because a bucket would charge for
+//! every restart.
 
 use std::time::Duration;
 
@@ -20,12 +22,13 @@ use crate::wal::Wal;
 /// The delay between two attempts. It is a quarter of the time waited, within these bounds.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
-/// The delay after a restore that has downloaded a backup in vain. An empty member has no repair log to record that in.
+/// The delay after a restore that has downloaded a backup in vain. An empty member has no repair
+/// log to record that in.
 const FAILED_RESTORE_DELAY: Duration = Duration::from_secs(3600);
 
 impl Startup<'_> {
-    /// Replaces the checkpoint, which has `defect`, if the anchored backup and the WAL hold every write. Returns a description of
-    /// the repair.
+    /// Replaces the checkpoint, which has `defect`, if the anchored backup and the WAL hold every
+    /// write. Returns a description of the repair.
     pub fn roll_forward(&self, defect: &Fault) -> Result<String, Fault> {
         let failure = self.repairs.record().failed_transfer.clone();
         if let Some(failure) = failure.filter(|failure| self.would_fail_again(failure, defect)) {
@@ -43,32 +46,43 @@ impl Startup<'_> {
     }
 
     fn replace_checkpoint(&self) -> Result<String, Fault> {
-        let (anchor, backups) = self.anchor.as_ref().zip(self.cluster.hooks.backups).expect("the step requires an anchor");
+        let (anchor, backups) = self
+            .anchor
+            .as_ref()
+            .zip(self.cluster.hooks.backups)
+            .expect("the step requires an anchor");
         log::info!(backup:% = anchor.name; "rebuilding the checkpoint from the last backup and the WAL");
         progress::report("repairing: rebuilding the checkpoint from the last backup and the WAL");
         let damaged = DamagedFiles::of(self.host, self.dirs);
         damaged.discard_if_space_is_short()?;
         let last_index = Wal::last_seen(&wal_dir(&self.dirs.wal, anchor.wal_number)).0;
         let remedy = Remedy::RestoreOrRejoin.describe(Setup::of(self.config).installation());
-        let rolled = self.wait_for_backups(WaitReport { state: WaitState::CorruptCheckpoint, last_index }, || {
-            match backups.roll_forward(anchor) {
+        let rolled = self.wait_for_backups(
+            WaitReport { state: WaitState::CorruptCheckpoint, last_index },
+            || match backups.roll_forward(anchor) {
                 Ok(rolled) => Ok(Ok(rolled)),
                 Err(BackupError::Failed(fault)) => Ok(Err(fault)),
                 Err(BackupError::Unavailable(fault)) => {
-                    let why = format!("Its last backup may repair it without loss: {}", fault.cause());
+                    let why =
+                        format!("Its last backup may repair it without loss: {}", fault.cause());
                     Err((format!("{why}. If that backup is gone for good: {remedy}"), RETRY_DELAY))
                 }
-            }
-        });
+            },
+        );
         let backend = rolled??.into_verified()?;
         damaged.keep_checkpoint()?;
         backend.install()?;
         self.repairs.record().replaced_at.push(self.host.clock.unix_time().as_secs());
         damaged.discard_if_space_is_short()?;
-        Ok(format!("rebuilt {} from the backup {} and the WAL", self.dirs.db.display(), anchor.name))
+        Ok(format!(
+            "rebuilt {} from the backup {} and the WAL",
+            self.dirs.db.display(),
+            anchor.name
+        ))
     }
 
-    /// Fills the empty store with the member's newest backup, and waits for as long as there is no such backup.
+    /// Fills the empty store with the member's newest backup, and waits for as long as there is no
+    /// such backup.
     pub fn restore(&self) -> Result<(), Fault> {
         let no_backups = || Fault::new("--restore-if-empty needs --backup-dir or --backup-url");
         let backups = self.cluster.hooks.backups.ok_or_else(no_backups)?;
@@ -93,7 +107,8 @@ impl Startup<'_> {
         if !dirs.has(Marker::Filling) {
             return Ok(());
         }
-        // A release that ignores the marker may have run here since, or an operator may have copied a store in.
+        // A release that ignores the marker may have run here since, or an operator may have copied
+        // a store in.
         if !dirs.boot_marker().exists() && !dirs.repair_log().exists() {
             DamagedFiles::of(self.host, dirs).set_aside()?;
         }
@@ -101,7 +116,11 @@ impl Startup<'_> {
     }
 
     /// Repeats `attempt`, whose error has the reason to wait and the least delay.
-    fn wait_for_backups<T>(&self, report: WaitReport, attempt: impl Fn() -> Result<T, (String, Duration)>) -> Result<T, Fault> {
+    fn wait_for_backups<T>(
+        &self,
+        report: WaitReport,
+        attempt: impl Fn() -> Result<T, (String, Duration)>,
+    ) -> Result<T, Fault> {
         let clock = &self.host.clock;
         let since = clock.now();
         let throttle = LogThrottle::default();
@@ -117,7 +136,8 @@ impl Startup<'_> {
             if throttle.should_log(&status, LOG_INTERVAL, clock.now()) {
                 log::warn!("{status}");
             }
-            let delay = (clock.now().saturating_sub(since) / 4).min(RETRY_DELAY_MAX).max(least_delay);
+            let delay =
+                (clock.now().saturating_sub(since) / 4).min(RETRY_DELAY_MAX).max(least_delay);
             if !self.cluster.io.is_some_and(|io| io.pause(delay)) {
                 break Err(Fault::new(status));
             }

@@ -28,7 +28,8 @@ pub struct Discovery<'a> {
 
 impl Discovery<'_> {
     /// No peer responds and no name resolves.
-    pub const EMPTY: Discovery<'static> = Discovery { ask: &|_| None, resolve: &|host| Err(format!("cannot resolve {host}")) };
+    pub const EMPTY: Discovery<'static> =
+        Discovery { ask: &|_| None, resolve: &|host| Err(format!("cannot resolve {host}")) };
 }
 
 /// Merges several members' views of their cluster into one that can be relied on. Returns `None` if
@@ -36,20 +37,29 @@ impl Discovery<'_> {
 ///
 /// # Errors
 /// The reason why the members have to be asked again.
-pub fn merge_cluster_views(mut views: Vec<ClusterState>) -> Result<Option<ClusterState>, &'static str> {
+pub fn merge_cluster_views(
+    mut views: Vec<ClusterState>,
+) -> Result<Option<ClusterState>, &'static str> {
     if let Some(certain) = views.iter().position(|cluster| cluster.is_certain) {
         return Ok(Some(views.swap_remove(certain)));
     }
     let has_responses = !views.is_empty();
     views.retain(|cluster| !cluster.members.is_empty());
     let Some(latest) = views.iter().max_by_key(|cluster| cluster.applied) else {
-        return if has_responses { Err("the responding members have only just joined") } else { Ok(None) };
+        return if has_responses {
+            Err("the responding members have only just joined")
+        } else {
+            Ok(None)
+        };
     };
     let mut cluster = latest.clone();
     let voters: Vec<u64> = voters_of(&cluster).collect();
     // A member with several URLs responds once for each.
-    let responders: BTreeSet<u64> =
-        views.iter().map(|cluster| cluster.told_by).filter(|member| voters.contains(member)).collect();
+    let responders: BTreeSet<u64> = views
+        .iter()
+        .map(|cluster| cluster.told_by)
+        .filter(|member| voters.contains(member))
+        .collect();
     if 2 * responders.len() > voters.len() {
         return Err("a quorum is running but has no leader yet");
     }
@@ -59,7 +69,8 @@ pub fn merge_cluster_views(mut views: Vec<ClusterState>) -> Result<Option<Cluste
     Ok(Some(cluster))
 }
 
-/// Returns the configuration with the initial members that the `--discovery-*` flags lead to. Blocks.
+/// Returns the configuration with the initial members that the `--discovery-*` flags lead to.
+/// Blocks.
 pub(crate) type FindMembers<'a> = &'a dyn Fn() -> Result<Config, Fault>;
 
 /// Determines the member's [`Origin`] on demand, if this turns out to be its first start.
@@ -81,7 +92,9 @@ pub(super) struct Origin {
 }
 
 fn initial_members(config: &Config) -> Vec<Member> {
-    let member = |urls: &Vec<String>| Member::new(member_id(urls, &config.initial_cluster_token), urls.clone(), false);
+    let member = |urls: &Vec<String>| {
+        Member::new(member_id(urls, &config.initial_cluster_token), urls.clone(), false)
+    };
     Membership::of(config.initial_cluster.iter().map(|(_, urls)| member(urls)), [], None).list()
 }
 
@@ -90,7 +103,8 @@ pub(super) fn new_cluster_id(config: &Config) -> u64 {
     cluster_id(initial_members(config).iter().map(|member| member.id))
 }
 
-/// Explains that the peers belong to cluster `theirs`, while the flags define the new cluster `ours`.
+/// Explains that the peers belong to cluster `theirs`, while the flags define the new cluster
+/// `ours`.
 pub(super) fn describe_other_cluster(theirs: u64, ours: u64) -> String {
     format!(
         "the other members belong to cluster {theirs:x}, but the flags define cluster {ours:x}: --initial-cluster and \
@@ -109,15 +123,21 @@ impl<'a> FirstStart<'a> {
         FirstStart { config, discovery, find_members: None, origin: OnceCell::new() }
     }
 
-    /// Takes the initial members from `find_members`, if present. It is called only if the origin is needed, so a member
-    /// with data never depends on it, and one whose first start was interrupted calls it again.
+    /// Takes the initial members from `find_members`, if present. It is called only if the origin
+    /// is needed, so a member with data never depends on it, and one whose first start was
+    /// interrupted calls it again.
     pub fn finding_members(self, find_members: Option<FindMembers<'a>>) -> FirstStart<'a> {
         FirstStart { find_members, ..self }
     }
 
     /// The first start of a member whose origin is already known.
     pub fn with_origin(config: &Config, origin: Origin) -> FirstStart<'_> {
-        FirstStart { config, discovery: Discovery::EMPTY, find_members: None, origin: origin.into() }
+        FirstStart {
+            config,
+            discovery: Discovery::EMPTY,
+            find_members: None,
+            origin: origin.into(),
+        }
     }
 
     /// Derives the origin from the flags and the other members' responses.
@@ -147,13 +167,15 @@ impl<'a> FirstStart<'a> {
 
     fn own_urls(&self) -> Result<&[String], Fault> {
         let own = self.config.initial_cluster.iter().find(|(name, _)| *name == self.config.name);
-        let (_, urls) =
-            own.ok_or_else(|| Fault::new(format!("--initial-cluster does not name this member, {}", self.config.name)))?;
+        let (_, urls) = own.ok_or_else(|| {
+            Fault::new(format!("--initial-cluster does not name this member, {}", self.config.name))
+        })?;
         Ok(urls)
     }
 
     fn query_peers(&self) -> Option<ClusterState> {
-        let others = self.config.initial_cluster.iter().filter(|(name, _)| *name != self.config.name);
+        let others =
+            self.config.initial_cluster.iter().filter(|(name, _)| *name != self.config.name);
         let urls: Vec<String> = others.flat_map(|(_, urls)| urls.iter().cloned()).collect();
         if urls.is_empty() { None } else { (self.discovery.ask)(&urls) }
     }
@@ -169,11 +191,18 @@ impl<'a> FirstStart<'a> {
         let cluster = self.query_peers();
         if let Some(cluster) = &cluster {
             if cluster.cluster_id != identity.cluster_id {
-                return Err(Fault::new(describe_other_cluster(cluster.cluster_id, identity.cluster_id)));
+                return Err(Fault::new(describe_other_cluster(
+                    cluster.cluster_id,
+                    identity.cluster_id,
+                )));
             }
             check_is_new(own, cluster)?;
         }
-        Ok(Origin { identity, members, may_have_voted: cluster.as_ref().is_some_and(may_have_voted) })
+        Ok(Origin {
+            identity,
+            members,
+            may_have_voted: cluster.as_ref().is_some_and(may_have_voted),
+        })
     }
 
     /// Joins an existing cluster to which this member has been added.
@@ -188,7 +217,8 @@ impl<'a> FirstStart<'a> {
         })?;
         let members: Vec<Member> = cluster.members.iter().cloned().map(Member::from).collect();
         let Some(own) = find_by_urls(&members, &urls, self.discovery) else {
-            let known: Vec<String> = members.iter().map(|member| member.peer_urls.join(",")).collect();
+            let known: Vec<String> =
+                members.iter().map(|member| member.peer_urls.join(",")).collect();
             return Err(Fault::new(format!(
                 "the cluster has no member at {} (its members are at {}): add this member first (etcdctl member add), with \
                  the same peer URLs",
@@ -203,7 +233,11 @@ impl<'a> FirstStart<'a> {
 }
 
 /// The member whose peer URLs are `urls`, in any order.
-pub(super) fn find_by_urls<'m>(members: &'m [Member], urls: &[String], discovery: Discovery<'_>) -> Option<&'m Member> {
+pub(super) fn find_by_urls<'m>(
+    members: &'m [Member],
+    urls: &[String],
+    discovery: Discovery<'_>,
+) -> Option<&'m Member> {
     let sorted = |urls: &[String]| {
         let mut sorted = urls.to_vec();
         sorted.sort_unstable();
@@ -211,8 +245,12 @@ pub(super) fn find_by_urls<'m>(members: &'m [Member], urls: &[String], discovery
     };
     let urls = sorted(urls);
     // The member may have been added with an IP address where the flags have a host name.
-    let resolves_to_own = |member: &&Member| same_urls(&urls, &sorted(&member.peer_urls), discovery.resolve).is_ok();
-    members.iter().find(|member| sorted(&member.peer_urls) == urls).or_else(|| members.iter().find(resolves_to_own))
+    let resolves_to_own =
+        |member: &&Member| same_urls(&urls, &sorted(&member.peer_urls), discovery.resolve).is_ok();
+    members
+        .iter()
+        .find(|member| sorted(&member.peer_urls) == urls)
+        .or_else(|| members.iter().find(resolves_to_own))
 }
 
 fn check_is_new(id: MemberId, cluster: &ClusterState) -> Result<(), Fault> {
@@ -222,7 +260,8 @@ fn check_is_new(id: MemberId, cluster: &ClusterState) -> Result<(), Fault> {
         )));
     }
     if cluster.started.contains(&id.0) {
-        let cause = format!("member {id} has already been bootstrapped, but its data directory is empty");
+        let cause =
+            format!("member {id} has already been bootstrapped, but its data directory is empty");
         return Err(Fault::new(cause).with_remedy(Remedy::MountDisk));
     }
     Ok(())
@@ -237,7 +276,10 @@ mod tests {
     const THREE: &str = "a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380";
 
     fn config(name: &str, cluster: &str, state: &str) -> Config {
-        let url = cluster.split(',').find_map(|pair| pair.strip_prefix(&format!("{name}="))).unwrap_or("http://10.0.0.9:2380");
+        let url = cluster
+            .split(',')
+            .find_map(|pair| pair.strip_prefix(&format!("{name}=")))
+            .unwrap_or("http://10.0.0.9:2380");
         let args = [
             format!("--name={name}"),
             format!("--initial-cluster={cluster}"),
@@ -257,7 +299,8 @@ mod tests {
             others.clone()
         };
         let resolve = |host: &str| Ok(vec![host.replace("pi1", "10.0.0.1")]);
-        let found = FirstStart::new(&config, Discovery { ask: &ask, resolve: &resolve }).origin().cloned();
+        let found =
+            FirstStart::new(&config, Discovery { ask: &ask, resolve: &resolve }).origin().cloned();
         found.map_err(|fault| fault.to_string())
     }
 
@@ -266,7 +309,10 @@ mod tests {
         let [a, b, c] = ["a", "b", "c"].map(|name| origin(name, "new", None).unwrap());
         assert_eq!((&a.members, &a.members), (&b.members, &c.members));
         assert_eq!(a.members.len(), 3);
-        assert!(a.identity.cluster_id == b.identity.cluster_id && a.identity.member_id != b.identity.member_id);
+        assert!(
+            a.identity.cluster_id == b.identity.cluster_id
+                && a.identity.member_id != b.identity.member_id
+        );
         assert!(a.members.iter().all(|member| !member.learner && !member.has_started()));
     }
 
@@ -274,26 +320,46 @@ mod tests {
         let members = of.members.iter().map(pb::Member::from).collect();
         let started = started.to_vec();
         let removed = removed.to_vec();
-        ClusterState { cluster_id: of.identity.cluster_id, members, started, removed, ..ClusterState::default() }
+        ClusterState {
+            cluster_id: of.identity.cluster_id,
+            members,
+            started,
+            removed,
+            ..ClusterState::default()
+        }
     }
 
     #[test]
     fn leader_view_wins_and_leaderless_quorum_is_retried() {
         let a = origin("a", "new", None).unwrap();
         let [one, two, three] = [0, 1, 2].map(|at| a.members[at].id.0);
-        let views = |by, started: &[u64], removed: &[u64]| ClusterState { told_by: by, ..cluster(&a, started, removed) };
+        let views = |by, started: &[u64], removed: &[u64]| ClusterState {
+            told_by: by,
+            ..cluster(&a, started, removed)
+        };
         let certain = ClusterState { is_certain: true, ..views(one, &[one], &[]) };
-        assert_eq!(merge_cluster_views(vec![views(two, &[one, two, three], &[]), certain.clone()]), Ok(Some(certain)));
+        assert_eq!(
+            merge_cluster_views(vec![views(two, &[one, two, three], &[]), certain.clone()]),
+            Ok(Some(certain))
+        );
         assert_eq!(merge_cluster_views(Vec::new()), Ok(None));
         let new = ClusterState { members: Vec::new(), ..views(two, &[], &[]) };
-        assert_eq!(merge_cluster_views(vec![new.clone()]), Err("the responding members have only just joined"));
+        assert_eq!(
+            merge_cluster_views(vec![new.clone()]),
+            Err("the responding members have only just joined")
+        );
         assert_eq!(
             merge_cluster_views(vec![views(one, &[], &[]), views(two, &[], &[])]),
             Err("a quorum is running but has no leader yet")
         );
-        assert!(merge_cluster_views(vec![views(one, &[], &[]), views(one, &[], &[])]).is_ok(), "it has two URLs");
+        assert!(
+            merge_cluster_views(vec![views(one, &[], &[]), views(one, &[], &[])]).is_ok(),
+            "it has two URLs"
+        );
         // The other responders are not voters.
-        let few = merge_cluster_views(vec![views(one, &[two], &[]), new, views(7, &[one], &[8])]).unwrap().unwrap();
+        let few = merge_cluster_views(vec![views(one, &[two], &[]), new, views(7, &[one], &[8])])
+            .unwrap()
+            .unwrap();
         assert_eq!((few.started, few.removed), (vec![two, one], vec![8]));
         // A lagging member knows fewer voters and must not be taken for a quorum.
         let latest = ClusterState { applied: 2, ..views(one, &[], &[]) };
@@ -326,7 +392,11 @@ mod tests {
         let unknown = origin("a", "existing", Some(others.clone())).unwrap_err();
         assert!(unknown.contains("no member at http://10.0.0.1:2380"), "{unknown}");
         // The member was added by host name.
-        others.members.push(pb::Member { id: 7, peer_ur_ls: vec!["http://pi1:2380".into()], ..pb::Member::default() });
+        others.members.push(pb::Member {
+            id: 7,
+            peer_ur_ls: vec!["http://pi1:2380".into()],
+            ..pb::Member::default()
+        });
         assert_eq!(origin("a", "existing", Some(others)).unwrap().identity.member_id, 7);
     }
 

@@ -23,22 +23,27 @@ use crate::wal::{self, Identity};
 
 /// The network of a member that has no transport yet. Every method may block.
 pub(crate) trait StartupIo {
-    /// Collects the views of the members at `urls`, up to the first that `suffices`. After `limit`, it returns none.
+    /// Collects the views of the members at `urls`, up to the first that `suffices`. After `limit`,
+    /// it returns none.
     fn views(
         &self,
         urls: &[String],
         suffices: &dyn Fn(&ClusterState) -> bool,
         limit: Option<Duration>,
     ) -> (Vec<ClusterState>, DiscoveryFailure);
-    /// Sends a peer request to each of `to` as the member `from`, and returns the responses in that order.
+    /// Sends a peer request to each of `to` as the member `from`, and returns the responses in that
+    /// order.
     fn broadcast(&self, from: Identity, to: &[Member], body: Bytes) -> Vec<Result<Bytes, String>>;
-    /// Whether a peer has dialed this process as `identity`, which shows that it is at that member's peer URL.
+    /// Whether a peer has dialed this process as `identity`, which shows that it is at that
+    /// member's peer URL.
     fn is_dialed(&self, identity: Identity) -> bool;
     /// Waits before the next attempt. Returns false instead if the caller should give up.
     fn pause(&self, delay: Duration) -> bool;
 
     fn request(&self, from: Identity, to: &Member, body: Bytes) -> Result<Bytes, String> {
-        self.broadcast(from, std::slice::from_ref(to), body).pop().expect("each member has a result")
+        self.broadcast(from, std::slice::from_ref(to), body)
+            .pop()
+            .expect("each member has a result")
     }
 }
 
@@ -68,7 +73,8 @@ impl From<Fault> for BackupError {
 #[derive(Clone, Copy)]
 pub(crate) struct ClusterAccess<'a> {
     pub discovery: Discovery<'a>,
-    /// `None` if the member has no network, and so can neither be repaired from its peers nor look for a rival.
+    /// `None` if the member has no network, and so can neither be repaired from its peers nor look
+    /// for a rival.
     pub io: Option<&'a dyn StartupIo>,
     /// Runs the search for a rival after the start, unless the caller does that itself.
     pub transport: Option<&'a TransportContext>,
@@ -120,12 +126,15 @@ impl Startup<'_> {
 
     /// Names the members that may take this one's clients.
     pub fn publish_relay_peers(&self, identity: Identity) {
-        if let Some((status, peers)) = self.cluster.hooks.status.zip(relay_peers(self.config, self.repairs, identity)) {
+        if let Some((status, peers)) =
+            self.cluster.hooks.status.zip(relay_peers(self.config, self.repairs, identity))
+        {
             status.set_relay_peers(peers);
         }
     }
 
-    /// Forgets all verdicts, once the files that they apply to are superseded or the operator has overruled them.
+    /// Forgets all verdicts, once the files that they apply to are superseded or the operator has
+    /// overruled them.
     pub fn clear_verdicts(&self) -> Result<(), Fault> {
         self.repairs.record().is_diverged = false;
         Verdict::ALL.into_iter().try_for_each(|verdict| self.dirs.clear(Marker::Verdict(verdict)))
@@ -137,8 +146,8 @@ impl Startup<'_> {
     }
 }
 
-/// The members that may take the clients of this one. A restored or forced member has none, because its former peers may have the
-/// same cluster id and another history.
+/// The members that may take the clients of this one. A restored or forced member has none, because
+/// its former peers may have the same cluster id and another history.
 pub(super) fn relay_peers(
     config: &Config,
     repairs: &RepairLog,
@@ -146,7 +155,8 @@ pub(super) fn relay_peers(
 ) -> Option<RelayPeers> {
     let dirs = config.dirs();
     let is_guarded = repairs.record().is_guarded;
-    let starts_anew = config.force_new_cluster || dirs.has(Marker::Recover) || dirs.has(Marker::Restored);
+    let starts_anew =
+        config.force_new_cluster || dirs.has(Marker::Recover) || dirs.has(Marker::Restored);
     (cluster_id != 0 && !is_guarded && !starts_anew).then(|| RelayPeers {
         cluster_id,
         member_id,
@@ -156,12 +166,14 @@ pub(super) fn relay_peers(
 
 fn peer_urls(config: &Config, repairs: &RepairLog) -> Vec<String> {
     let record = repairs.record();
-    // The flags may be outdated, so they count only if they cannot make a single member wait for peers.
+    // The flags may be outdated, so they count only if they cannot make a single member wait for
+    // peers.
     if record.member_id != 0 && record.peer_urls.is_empty() {
         return Vec::new();
     }
     let others = config.initial_cluster.iter().filter(|(name, _)| *name != config.name);
-    let mut urls: Vec<String> = others.flat_map(|(_, urls)| urls).chain(&record.peer_urls).cloned().collect();
+    let mut urls: Vec<String> =
+        others.flat_map(|(_, urls)| urls).chain(&record.peer_urls).cloned().collect();
     urls.sort_unstable();
     urls.dedup();
     urls

@@ -21,8 +21,8 @@ use crate::wal::Wal;
 const LOCK_WAIT: Duration = Duration::from_secs(10);
 
 impl DataDir {
-    /// Fails if a separate `--wal-dir` has outlived its data directory. Its entries would otherwise be
-    /// replayed as this member's.
+    /// Fails if a separate `--wal-dir` has outlived its data directory. Its entries would otherwise
+    /// be replayed as this member's.
     pub(super) fn check_wal_is_empty(&self, host: &Host) -> Result<(), Fault> {
         if has_wal(host, &self.wal)? {
             return Err(Fault::new(format!(
@@ -48,8 +48,8 @@ impl DataDir {
         first.origin()
     }
 
-    /// Syncs a restored directory. Its files may still be in the page cache, and the writes about to be
-    /// acknowledged depend on all of them.
+    /// Syncs a restored directory. Its files may still be in the page cache, and the writes about
+    /// to be acknowledged depend on all of them.
     pub(super) fn sync_restored(&self) -> Result<(), Fault> {
         for dir in [&self.root, &self.wal] {
             let synced = fs::File::open(dir).and_then(|dir| Ok(rustix::fs::syncfs(dir)?));
@@ -58,11 +58,17 @@ impl DataDir {
         Ok(())
     }
 
-    /// Locks the data directory, and the WAL directory if it is separate. The kernel releases the locks
-    /// when the process exits for any reason.
+    /// Locks the data directory, and the WAL directory if it is separate. The kernel releases the
+    /// locks when the process exits for any reason.
     pub(super) fn acquire_locks(&self, wal_is_separate: bool) -> Result<Vec<fs::File>, Fault> {
         let path = self.lock();
-        let file = fs::OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(&path);
+        let file = fs::OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600)
+            .open(&path);
         let file = lock(file.map_err(|e| Fault::io("open", &path, &e))?, &path, "data")?;
         // The pid is only for another process's error message. A full disk must not prevent
         // startup, because only a running server can free space.
@@ -77,9 +83,13 @@ impl DataDir {
         Ok(locks)
     }
 
-    /// Fails if the device rejects a write to the `lock` file. The member would otherwise start, and exit at its first entry.
+    /// Fails if the device rejects a write to the `lock` file. The member would otherwise start,
+    /// and exit at its first entry.
     pub(super) fn check_is_writable(&self, lock: &fs::File) -> Result<(), Fault> {
-        match write_pid(lock).and_then(|()| lock.sync_data()).map_err(|error| Fault::io("write", &self.lock(), &error)) {
+        match write_pid(lock)
+            .and_then(|()| lock.sync_data())
+            .map_err(|error| Fault::io("write", &self.lock(), &error))
+        {
             Err(fault) if fault.is_from_disk() => Err(fault),
             _ => Ok(()),
         }
@@ -88,10 +98,17 @@ impl DataDir {
     /// Creates any missing directories.
     pub(super) fn create(&self, disk: &dyn Disk) -> Result<(), Fault> {
         for dir in [&self.root, &self.snap] {
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|e| Fault::io("create", dir, &e))?;
+            fs::DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(dir)
+                .map_err(|e| Fault::io("create", dir, &e))?;
         }
         disk.create_dir(&self.wal).map_err(|e| Fault::io("create", &self.wal, &e))?;
-        let mode = fs::metadata(&self.root).map_err(|e| Fault::io("stat", &self.root, &e))?.permissions().mode();
+        let mode = fs::metadata(&self.root)
+            .map_err(|e| Fault::io("stat", &self.root, &e))?
+            .permissions()
+            .mode();
         if mode & 0o077 != 0 {
             let path = self.root.display();
             let mode = format!("{:o}", mode & 0o777);
@@ -100,9 +117,9 @@ impl DataDir {
         Ok(())
     }
 
-    /// On btrfs, makes the WAL and the checkpoint overwrite their blocks in place. Call it under the
-    /// lock, before they are opened. The server also runs with copy-on-write, so a failed rewrite is
-    /// only logged.
+    /// On btrfs, makes the WAL and the checkpoint overwrite their blocks in place. Call it under
+    /// the lock, before they are opened. The server also runs with copy-on-write, so a failed
+    /// rewrite is only logged.
     pub(super) fn disable_copy_on_write(&self) -> Result<(), Fault> {
         let wals = WAL_NUMBERS.map(|number| wal_dir(&self.wal, number));
         for dir in wals.iter().chain([&self.snap]) {
@@ -133,10 +150,12 @@ impl DataDir {
         );
     }
 
-    /// Syncs every directory on the paths to the WAL and the checkpoint, which must be durable before
-    /// the first write is acknowledged. An interrupted start may have created any of them without a sync.
+    /// Syncs every directory on the paths to the WAL and the checkpoint, which must be durable
+    /// before the first write is acknowledged. An interrupted start may have created any of them
+    /// without a sync.
     pub(super) fn sync_ancestors(&self, disk: &dyn Disk) -> Result<(), Fault> {
-        let mut dirs: Vec<&Path> = [&self.snap, &self.wal].into_iter().flat_map(|dir| dir.ancestors()).collect();
+        let mut dirs: Vec<&Path> =
+            [&self.snap, &self.wal].into_iter().flat_map(|dir| dir.ancestors()).collect();
         dirs.sort_unstable();
         dirs.dedup();
         for dir in dirs.into_iter().rev() {
@@ -146,8 +165,11 @@ impl DataDir {
                 Err(error) if dir.starts_with(&self.root) || dir.starts_with(&self.wal) => {
                     return Err(Fault::io("sync", named, &error));
                 }
-                // An ancestor may be searchable but not readable. This process then did not create it.
-                Err(error) => log::debug!(path:% = named.display(), error:% = error; "cannot sync directory"),
+                // An ancestor may be searchable but not readable. This process then did not create
+                // it.
+                Err(error) => {
+                    log::debug!(path:% = named.display(), error:% = error; "cannot sync directory")
+                }
             }
         }
         Ok(())
@@ -170,13 +192,19 @@ fn lock(mut file: fs::File, path: &Path, kind: &str) -> Result<fs::File, Fault> 
         }
         if waited == Duration::ZERO {
             log::warn!(path:% = path.display(); "waiting for another process to release the {kind} directory");
-            progress::report(&format!("waiting for another process to release the {kind} directory"));
+            progress::report(&format!(
+                "waiting for another process to release the {kind} directory"
+            ));
         }
         if waited >= LOCK_WAIT {
             let mut pid = String::new();
             // The pid is only for the message. Reading fails if `file` is a directory.
             let _ = file.read_to_string(&mut pid);
-            let holder = if pid.trim().is_empty() { "another process".to_owned() } else { format!("process {}", pid.trim()) };
+            let holder = if pid.trim().is_empty() {
+                "another process".to_owned()
+            } else {
+                format!("process {}", pid.trim())
+            };
             return Err(Fault::new(format!(
                 "the {kind} directory is in use by {holder}: {} is locked. Stop it first",
                 path.display()
@@ -188,7 +216,8 @@ fn lock(mut file: fs::File, path: &Path, kind: &str) -> Result<fs::File, Fault> 
     Ok(file)
 }
 
-/// Whether a file name is that of the checkpoint, the copy of its head, a WAL segment or a spare segment.
+/// Whether a file name is that of the checkpoint, the copy of its head, a WAL segment or a spare
+/// segment.
 fn is_store_file(name: &str) -> bool {
     matches!(name, "db" | "db.head") || Wal::is_overwritten_name(name)
 }

@@ -30,11 +30,15 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Fetches the cluster's state from the members at `urls`. Returns `None` if they are new too, or
 /// unreachable.
 ///
-/// A member that is to form a new cluster can do nothing alone and may merely have lost its disk, so it
-/// waits until a peer is reachable. Peers of another cluster do not count: they are about to be wiped if
-/// the cluster is being rebuilt in place. Every member waits for peers that have state until they are
-/// ready to respond.
-pub(super) fn discover_cluster(context: &TransportContext, urls: &[String], config: &Config) -> Option<ClusterState> {
+/// A member that is to form a new cluster can do nothing alone and may merely have lost its disk,
+/// so it waits until a peer is reachable. Peers of another cluster do not count: they are about to
+/// be wiped if the cluster is being rebuilt in place. Every member waits for peers that have state
+/// until they are ready to respond.
+pub(super) fn discover_cluster(
+    context: &TransportContext,
+    urls: &[String],
+    config: &Config,
+) -> Option<ClusterState> {
     let new_id = (!config.join_existing).then(|| new_cluster_id(config));
     let is_own = |cluster: &ClusterState| new_id.is_none_or(|id| id == cluster.cluster_id);
     context.is_new.store(true, Ordering::Relaxed);
@@ -42,19 +46,24 @@ pub(super) fn discover_cluster(context: &TransportContext, urls: &[String], conf
     let mut pause = RETRY_DELAY;
     let complaints = LogThrottle::default();
     loop {
-        let (views, mut silence) = block_on(query_views(context, urls, |view| view.is_certain && is_own(view)));
+        let (views, mut silence) =
+            block_on(query_views(context, urls, |view| view.is_certain && is_own(view)));
         let (views, foreign): (Vec<_>, Vec<_>) = views.into_iter().partition(is_own);
         match merge_cluster_views(views) {
             Ok(Some(cluster)) if cluster.is_certain || !silence.may_know => return Some(cluster),
             Ok(_) => {}
-            Err(why) => silence = DiscoveryFailure { why: why.into(), may_know: true, is_new: false },
+            Err(why) => {
+                silence = DiscoveryFailure { why: why.into(), may_know: true, is_new: false }
+            }
         }
         if !silence.may_know && (new_id.is_none() || silence.is_new) {
             log::info!(reason:% = silence.why; "no peer reported an existing cluster");
             return None;
         }
         let (level, why) = match foreign.first().zip(new_id) {
-            Some((theirs, ours)) => (log::Level::Warn, describe_other_cluster(theirs.cluster_id, ours)),
+            Some((theirs, ours)) => {
+                (log::Level::Warn, describe_other_cluster(theirs.cluster_id, ours))
+            }
             None => (log::Level::Info, silence.why),
         };
         if complaints.should_log(&why, LOG_INTERVAL, context.timers.now()) {
@@ -72,9 +81,20 @@ pub(super) async fn query_views(
     urls: &[String],
     suffices: impl Fn(&ClusterState) -> bool,
 ) -> (Vec<ClusterState>, DiscoveryFailure) {
-    let request = encode_request(&PeerQuestion { members: Some(MemberListRequest::default()), ..PeerQuestion::default() });
-    let suffices = |response: &Bytes| read_cluster(response.clone()).is_some_and(|view| suffices(&view));
-    let pending = transport::query_cluster(&context.dial, &*context.timers, urls, request, context.frame_limit, suffices);
+    let request = encode_request(&PeerQuestion {
+        members: Some(MemberListRequest::default()),
+        ..PeerQuestion::default()
+    });
+    let suffices =
+        |response: &Bytes| read_cluster(response.clone()).is_some_and(|view| suffices(&view));
+    let pending = transport::query_cluster(
+        &context.dial,
+        &*context.timers,
+        urls,
+        request,
+        context.frame_limit,
+        suffices,
+    );
     let (responses, failure) = pending.await;
     (responses.into_iter().filter_map(read_cluster).collect(), failure)
 }
@@ -97,7 +117,9 @@ impl StartupIo for StartupLinks<'_> {
     ) -> (Vec<ClusterState>, DiscoveryFailure) {
         let query = query_views(self.context, urls, suffices);
         match limit {
-            Some(limit) => block_on(with_timeout(&*self.context.timers, limit, query)).unwrap_or_default(),
+            Some(limit) => {
+                block_on(with_timeout(&*self.context.timers, limit, query)).unwrap_or_default()
+            }
             None => {
                 wait_for_lookups(urls);
                 block_on(query)
@@ -107,8 +129,9 @@ impl StartupIo for StartupLinks<'_> {
 
     fn broadcast(&self, from: Identity, to: &[Member], body: Bytes) -> Vec<Result<Bytes, String>> {
         let urls: Vec<_> = to.iter().map(|member| dial_urls(member, self.configured)).collect();
-        let requests =
-            to.iter().zip(&urls).map(|(to, urls)| transport::request_as(self.context, on_wire(from), to.id, urls, body.clone()));
+        let requests = to.iter().zip(&urls).map(|(to, urls)| {
+            transport::request_as(self.context, on_wire(from), to.id, urls, body.clone())
+        });
         block_on(join_all(requests))
     }
 
@@ -126,9 +149,13 @@ fn on_wire(identity: Identity) -> transport::Identity {
     transport::Identity { cluster: identity.cluster_id, member: MemberId(identity.member_id) }
 }
 
-/// Waits for the lookups of the hosts in `urls`, so that slow DNS does not make a running member look unreachable.
-/// Dialing reports any failure.
+/// Waits for the lookups of the hosts in `urls`, so that slow DNS does not make a running member
+/// look unreachable. Dialing reports any failure.
 fn wait_for_lookups(urls: &[String]) {
-    let urls: Vec<Url> = urls.iter().filter_map(|url| Url::parse(url).ok()).filter(|url| !url.scheme.unix()).collect();
+    let urls: Vec<Url> = urls
+        .iter()
+        .filter_map(|url| Url::parse(url).ok())
+        .filter(|url| !url.scheme.unix())
+        .collect();
     block_on(join_all(urls.iter().map(|url| resolve(&url.host))));
 }

@@ -1,6 +1,8 @@
-//! Runs a start: gathers the facts, lets [`decide`] choose a step, and takes it, until the member can run or must exit.
+//! Runs a start: gathers the facts, lets [`decide`] choose a step, and takes it, until the member
+//! can run or must exit.
 //!
-//! A member that finds corruption while it runs, and cannot rewrite the data from memory, exits and is repaired here.
+//! A member that finds corruption while it runs, and cannot rewrite the data from memory, exits and
+//! is repaired here.
 
 use super::bootstrap::{FirstStart, Origin};
 use super::context::Startup;
@@ -30,12 +32,14 @@ pub(super) struct Started {
     pub log: RecoveredWal,
     /// Present if the member must watch for a rival while it runs.
     pub guard: Option<Guard>,
-    /// An earlier process found corruption and this one did not, perhaps because it has read only the page cache.
+    /// An earlier process found corruption and this one did not, perhaps because it has read only
+    /// the page cache.
     pub needs_scrub: bool,
 }
 
 impl Startup<'_> {
-    /// Opens the member's files, and repairs them first if necessary. Blocks for as long as the member has to wait.
+    /// Opens the member's files, and repairs them first if necessary. Blocks for as long as the
+    /// member has to wait.
     pub fn run(&self, first: &FirstStart<'_>) -> Result<Started, Fault> {
         // A repair counts only once its result has passed verification.
         let mut repair: Option<String> = None;
@@ -54,7 +58,8 @@ impl Startup<'_> {
             }
             let cause = self.record_cause(facts, defect);
             if step == Step::Rebuild {
-                // A repaired checkpoint that fails verification would otherwise be rebuilt for ever.
+                // A repaired checkpoint that fails verification would otherwise be rebuilt for
+                // ever.
                 match if repair.is_none() { self.rebuild() } else { Ok(None) } {
                     Ok(Some(rebuilt)) => {
                         repair = Some(rebuilt);
@@ -67,7 +72,10 @@ impl Startup<'_> {
             }
             repair = match step {
                 Step::Refuse => return Err(self.refusal(cause)),
-                Step::RollForward => Some(self.roll_forward(&cause).map_err(|why| self.refusal_after_backup(cause, &why))?),
+                Step::RollForward => Some(
+                    self.roll_forward(&cause)
+                        .map_err(|why| self.refusal_after_backup(cause, &why))?,
+                ),
                 _ => self.wait_for_peers(step, facts, cause)?,
             };
         }
@@ -90,17 +98,24 @@ impl Startup<'_> {
             has_tried_rebuild: self.dirs.has(Marker::Discarded)
                 || defect.is_some_and(|defect| self.failed_rebuild(defect).is_some()),
             has_anchor: self.anchor.is_some(),
-            wants_restore: self.restore_if_empty && !self.config.join_existing && record.stage().is_none(),
+            wants_restore: self.restore_if_empty
+                && !self.config.join_existing
+                && record.stage().is_none(),
         }
     }
 
     /// The reason why the member cannot start. Corruption is recorded as an incident.
     fn record_cause(&self, facts: Facts, defect: Option<Fault>) -> Fault {
-        if let Some(defect) = defect.as_ref().filter(|defect| defect.is_corruption() && !self.dirs.has(Marker::Discarded)) {
+        if let Some(defect) = defect
+            .as_ref()
+            .filter(|defect| defect.is_corruption() && !self.dirs.has(Marker::Discarded))
+        {
             self.repairs.record().on_detected(defect.cause(), self.host.clock.unix_time());
             self.repairs.save_or_warn();
         }
-        let verdict = facts.verdict.map(|found| verdict::fault(found).with_remedy(verdict::remedy(self.dirs, found)));
+        let verdict = facts
+            .verdict
+            .map(|found| verdict::fault(found).with_remedy(verdict::remedy(self.dirs, found)));
         defect.or(verdict).unwrap_or_else(|| match facts.wants_restore {
             true => Fault::new(
                 "--restore-if-empty restores only a single member, but --initial-cluster names others: remove one flag",
@@ -109,7 +124,8 @@ impl Startup<'_> {
         })
     }
 
-    /// Rebuilds the checkpoint from the member's own files, if that loses nothing. Returns a description of the repair.
+    /// Rebuilds the checkpoint from the member's own files, if that loses nothing. Returns a
+    /// description of the repair.
     fn rebuild(&self) -> Result<Option<String>, Fault> {
         log::info!("rebuilding the checkpoint from this member's files");
         progress::report("repairing: rebuilding the checkpoint from this member's files");
@@ -126,47 +142,82 @@ impl Startup<'_> {
         failure.filter(|failure| self.would_fail_again(failure, defect))
     }
 
-    /// A repair that only lacks space loses nothing, so that is no reason to recommend a restore. A disk error
-    /// already carries its advice.
+    /// A repair that only lacks space loses nothing, so that is no reason to recommend a restore. A
+    /// disk error already carries its advice.
     fn refusal(&self, cause: Fault) -> Fault {
-        let Some(failure) = self.failed_rebuild(&cause).filter(|_| cause.errno().is_none()) else { return cause };
+        let Some(failure) = self.failed_rebuild(&cause).filter(|_| cause.errno().is_none()) else {
+            return cause;
+        };
         let Some(error) = failure.describe() else { return cause };
-        let cause = if failure.free_bytes.is_some() { Fault::of(FaultKind::NoSpace, cause.cause()) } else { cause };
+        let cause = if failure.free_bytes.is_some() {
+            Fault::of(FaultKind::NoSpace, cause.cause())
+        } else {
+            cause
+        };
         cause.and(&format!("Its repair has failed: {error}"))
     }
 
-    /// Like [`Startup::refusal`], with the reason `why` the backup has not repaired the member either.
+    /// Like [`Startup::refusal`], with the reason `why` the backup has not repaired the member
+    /// either.
     fn refusal_after_backup(&self, cause: Fault, why: &Fault) -> Fault {
         let refusal = self.refusal(cause);
         let refusal = if why.is_no_space() { why.leading_to(refusal.cause()) } else { refusal };
         refusal.and(&format!("Its last backup cannot repair it: {}", why.cause()))
     }
 
-    /// Takes a step that depends on the peers. Returns a description of the repair, if it has completed one.
-    fn wait_for_peers(&self, step: Step, facts: Facts, cause: Fault) -> Result<Option<String>, Fault> {
+    /// Takes a step that depends on the peers. Returns a description of the repair, if it has
+    /// completed one.
+    fn wait_for_peers(
+        &self,
+        step: Step,
+        facts: Facts,
+        cause: Fault,
+    ) -> Result<Option<String>, Fault> {
         let Some(io) = self.cluster.io else { return Err(cause) };
-        let damage = if facts.files == Files::BadCheckpoint { WaitState::CorruptCheckpoint } else { WaitState::CorruptWal };
-        let waiter = Waiter::new(self, io, facts.verdict.map_or(damage, WaitState::Verdict), &cause)?;
+        let damage = if facts.files == Files::BadCheckpoint {
+            WaitState::CorruptCheckpoint
+        } else {
+            WaitState::CorruptWal
+        };
+        let waiter =
+            Waiter::new(self, io, facts.verdict.map_or(damage, WaitState::Verdict), &cause)?;
         match step {
             Step::Hold(verdict) => hold(&waiter, verdict).map(|()| None),
-            Step::Fetch | Step::CatchUp if fetch(&waiter, step == Step::CatchUp)? == Fetched::Installed => {
+            Step::Fetch | Step::CatchUp
+                if fetch(&waiter, step == Step::CatchUp)? == Fetched::Installed =>
+            {
                 self.clear_verdicts().map(|()| Some("fetched the state from a peer".into()))
             }
             _ => replace(&waiter).map(|()| None),
         }
     }
 
-    fn open(&self, facts: Facts, loaded: Loaded<'_>, first: &FirstStart<'_>, repair: Option<String>) -> Result<Started, Fault> {
+    fn open(
+        &self,
+        facts: Facts,
+        loaded: Loaded<'_>,
+        first: &FirstStart<'_>,
+        repair: Option<String>,
+    ) -> Result<Started, Fault> {
         let Loaded { stored, state, wal, was_erased } = loaded;
         let guard = match self.cluster.io.zip(wal.as_ref()) {
-            Some((io, wal)) => StartCheck { start: self, io, mode: facts.mode }.run(&stored, &wal.recovery().log)?,
+            Some((io, wal)) => StartCheck { start: self, io, mode: facts.mode }
+                .run(&stored, &wal.recovery().log)?,
             None => None,
         };
         let record = self.repairs.record().clone();
         let is_replacement = matches!(record.stage(), Some(Stage::SetAside | Stage::CatchingUp));
-        let origin = Origin { identity: record.identity(), members: Vec::new(), may_have_voted: false };
+        let origin =
+            Origin { identity: record.identity(), members: Vec::new(), may_have_voted: false };
         let as_replacement = FirstStart::with_origin(self.config, origin);
-        let log = open_wal(self, facts.mode, &stored, &state.store, wal, if is_replacement { &as_replacement } else { first })?;
+        let log = open_wal(
+            self,
+            facts.mode,
+            &stored,
+            &state.store,
+            wal,
+            if is_replacement { &as_replacement } else { first },
+        )?;
         if facts.verdict.is_some() {
             self.clear_verdicts()?;
         }
@@ -174,12 +225,14 @@ impl Startup<'_> {
         self.dirs.clear(Marker::Recover)?;
         self.dirs.clear(Marker::Discarded)?;
         self.record_start(is_replacement, first.joined_as())?;
-        let needs_scrub = !is_replacement && self.close_incidents(repair, was_erased, log.repaired.as_deref());
+        let needs_scrub =
+            !is_replacement && self.close_incidents(repair, was_erased, log.repaired.as_deref());
         let guard = guard.map(|guard| guard.replaying_to(log.hard_state.commit));
         Ok(Started { stored, state, log, guard, needs_scrub })
     }
 
-    /// Updates the repair log once the WAL is open. `joined` is the identity under which this start has joined a cluster.
+    /// Updates the repair log once the WAL is open. `joined` is the identity under which this start
+    /// has joined a cluster.
     fn record_start(&self, is_replacement: bool, joined: Option<Identity>) -> Result<(), Fault> {
         let peer_urls = self.peer_urls();
         let mut record = self.repairs.record();
@@ -205,9 +258,14 @@ impl Startup<'_> {
         Ok(())
     }
 
-    /// Records how this start has dealt with corruption. `skipped` is the corruption that the recovery of the WAL has passed
-    /// over. Returns whether an incident has ended without a repair.
-    fn close_incidents(&self, repair: Option<String>, was_erased: bool, skipped: Option<&str>) -> bool {
+    /// Records how this start has dealt with corruption. `skipped` is the corruption that the
+    /// recovery of the WAL has passed over. Returns whether an incident has ended without a repair.
+    fn close_incidents(
+        &self,
+        repair: Option<String>,
+        was_erased: bool,
+        skipped: Option<&str>,
+    ) -> bool {
         let now = self.host.clock.unix_time();
         let mut record = self.repairs.record();
         repair.inspect(|repair| record.on_repaired(repair));

@@ -1,15 +1,19 @@
-//! Keeps a restored member, or one that forces a new cluster, from serving beside its former cluster.
+//! Keeps a restored member, or one that forces a new cluster, from serving beside its former
+//! cluster.
 //!
-//! Such a member needs nobody's consent, so Raft does not keep it from diverging from peers that still have a quorum. It
-//! therefore asks them, with the discovery query that every release answers:
+//! Such a member needs nobody's consent, so Raft does not keep it from diverging from peers that
+//! still have a quorum. It therefore asks them, with the discovery query that every release
+//! answers:
 //!
 //! - before it changes a file, so that a refused start changes nothing;
-//! - every second while it runs, and at every later start, until its new cluster has a second voter.
+//! - every second while it runs, and at every later start, until its new cluster has a second
+//!   voter.
 //!
-//! If it finds a *rival*, a cluster with another history and a quorum, it exits. It is always this side that yields: the
-//! peers may run a release that knows none of this, and they have done nothing that Raft does not allow. For the same reason
-//! they are never told that they were removed, which would make them exit. Peers that do not respond count as down.
-//! A sole voter records [`Verdict::Rival`], and so stays down when that quorum ends.
+//! If it finds a *rival*, a cluster with another history and a quorum, it exits. It is always this
+//! side that yields: the peers may run a release that knows none of this, and they have done
+//! nothing that Raft does not allow. For the same reason they are never told that they were
+//! removed, which would make them exit. Peers that do not respond count as down. A sole voter
+//! records [`Verdict::Rival`], and so stays down when that quorum ends.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,13 +42,15 @@ use crate::wal::{Identity, Recovered};
 const QUERY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the first start of a new history waits for peers that are starting or slow.
 const FIRST_START_WAIT: Duration = Duration::from_secs(10);
-/// How long a later start waits for responses. A running peer needs a few round trips, and one without power never responds.
+/// How long a later start waits for responses. A running peer needs a few round trips, and one
+/// without power never responds.
 const RESTART_WAIT: Duration = Duration::from_millis(500);
 
 /// Why a member may have a rival.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
-    /// It is about to remove the other members. With `is_recovery`, `cluster recover` has asked for that.
+    /// It is about to remove the other members. With `is_recovery`, `cluster recover` has asked for
+    /// that.
     Forcing { is_recovery: bool },
     /// It is the only voter of a forced or restored cluster.
     SoleVoter { is_first_start: bool },
@@ -73,8 +79,8 @@ pub(super) struct StartCheck<'a> {
 }
 
 impl StartCheck<'_> {
-    /// Fails if the member has a rival. Otherwise records what later starts must check, and returns the guard for
-    /// [`Guard::watch`] if the member needs one. An ordinary member sends nothing.
+    /// Fails if the member has a rival. Otherwise records what later starts must check, and returns
+    /// the guard for [`Guard::watch`] if the member needs one. An ordinary member sends nothing.
     pub fn run(&self, stored: &Stored, wal: &Recovered) -> Result<Option<Guard>, Fault> {
         let Some((role, others)) = self.role(stored, wal)? else { return Ok(None) };
         let guard = self.guard(wal.identity, role, &others);
@@ -96,8 +102,10 @@ impl StartCheck<'_> {
     /// The member's role, if it may have a rival, and the other members of its store.
     fn role(&self, stored: &Stored, wal: &Recovered) -> Result<Option<(Role, Vec<Member>)>, Fault> {
         let own = MemberId(wal.identity.member_id);
-        // A bootstrapped member has no name before its first leader, and no leader has the first term.
-        let is_restored = wal.last.term == FIRST_TERM && stored.tables.membership.get(own).is_some_and(Member::has_started);
+        // A bootstrapped member has no name before its first leader, and no leader has the first
+        // term.
+        let is_restored = wal.last.term == FIRST_TERM
+            && stored.tables.membership.get(own).is_some_and(Member::has_started);
         let is_first_start = is_restored || self.start.dirs.has(Marker::Restored);
         let mut record = self.start.repairs.record();
         let has_record = record.is_guarded || !record.abandoned.is_empty();
@@ -105,11 +113,14 @@ impl StartCheck<'_> {
             return Ok(None);
         }
         let members = members_at(stored, &wal.entries, Index(u64::MAX))?;
-        let is_sole_voter = is_sole_voter(stored, &wal.entries, wal.hard_state.commit, wal.identity)?;
+        let is_sole_voter =
+            is_sole_voter(stored, &wal.entries, wal.hard_state.commit, wal.identity)?;
         // An interrupted start may have recorded members that it did not remove.
         record.abandoned.retain(|member| members.is_removed(MemberId(member.id)));
         record.is_guarded &= is_sole_voter;
-        let mut others = [members.list(), members_at(stored, &wal.entries, wal.hard_state.commit)?.list()].concat();
+        let mut others =
+            [members.list(), members_at(stored, &wal.entries, wal.hard_state.commit)?.list()]
+                .concat();
         others.retain(|member| member.id != own);
         others.sort_by_key(|member| member.id);
         others.dedup_by_key(|member| member.id);
@@ -118,32 +129,47 @@ impl StartCheck<'_> {
         } else if is_sole_voter {
             (is_first_start || record.is_guarded).then_some(Role::SoleVoter { is_first_start })
         } else {
-            is_restored.then_some(Role::Restored { index: wal.last.index, knows_a_term: wal.hard_state.term > FIRST_TERM })
+            is_restored.then_some(Role::Restored {
+                index: wal.last.index,
+                knows_a_term: wal.hard_state.term > FIRST_TERM,
+            })
         };
         Ok(role.map(|role| (role, others)))
     }
 
     fn guard(&self, identity: Identity, role: Role, others: &[Member]) -> Guard {
-        let Config { initial_cluster, initial_advertise_peer_urls: own_urls, name, .. } = self.start.config;
-        let peers = initial_cluster.iter().filter(|(peer, _)| peer != name && initial_cluster.len() > 1);
+        let Config { initial_cluster, initial_advertise_peer_urls: own_urls, name, .. } =
+            self.start.config;
+        let peers =
+            initial_cluster.iter().filter(|(peer, _)| peer != name && initial_cluster.len() > 1);
         let mut peer_urls: Vec<String> = peers.flat_map(|(_, urls)| urls.clone()).collect();
         let configured_urls = [&peer_urls[..], own_urls].concat();
         peer_urls.extend(others.iter().flat_map(|member| member.peer_urls.clone()));
-        peer_urls.extend(self.start.repairs.record().abandoned.iter().flat_map(|member| member.peer_urls.clone()));
+        peer_urls.extend(
+            self.start
+                .repairs
+                .record()
+                .abandoned
+                .iter()
+                .flat_map(|member| member.peer_urls.clone()),
+        );
         peer_urls.retain(|url| !own_urls.contains(url));
         peer_urls.sort_unstable();
         peer_urls.dedup();
         Guard { identity, role, peer_urls, configured_urls, replayed: Index(0) }
     }
 
-    /// Records that the member is guarded, before the WAL shows that it has left its former cluster.
+    /// Records that the member is guarded, before the WAL shows that it has left its former
+    /// cluster.
     fn record(&self, role: Role, others: Vec<Member>) -> Result<(), Fault> {
         self.start.repairs.record().is_guarded = true;
         if !matches!(role, Role::Forcing { .. }) {
             self.start.repairs.save_or_warn();
             return Ok(());
         }
-        let abandoned = others.into_iter().map(|member| Abandoned { id: member.id.0, peer_urls: member.peer_urls });
+        let abandoned = others
+            .into_iter()
+            .map(|member| Abandoned { id: member.id.0, peer_urls: member.peer_urls });
         self.start.repairs.record().abandoned.extend(abandoned);
         self.start.repairs.save()
     }
@@ -159,9 +185,17 @@ impl Guard {
         let is_patient = !is_restart && !matches!(self.role, Role::Restored { .. });
         let deadline = clock.now() + FIRST_START_WAIT;
         loop {
-            let (views, failure) = io.views(&self.peer_urls, &|view| self.is_rival(view), is_restart.then_some(RESTART_WAIT));
+            let (views, failure) = io.views(
+                &self.peer_urls,
+                &|view| self.is_rival(view),
+                is_restart.then_some(RESTART_WAIT),
+            );
             self.check(&views)?;
-            if !(failure.may_know && is_patient && clock.now() < deadline && io.pause(QUERY_INTERVAL)) {
+            if !(failure.may_know
+                && is_patient
+                && clock.now() < deadline
+                && io.pause(QUERY_INTERVAL))
+            {
                 return Ok(());
             }
         }
@@ -170,7 +204,8 @@ impl Guard {
     /// Queries the peers while the member runs, until it has a rival or can no longer have one.
     pub(super) async fn watch(self, shared: Arc<Shared>, context: TransportContext) {
         loop {
-            let (views, _) = query_views(&context, &self.peer_urls, |view| self.is_rival(view)).await;
+            let (views, _) =
+                query_views(&context, &self.peer_urls, |view| self.is_rival(view)).await;
             if !self.on_views(&shared, &views) {
                 return;
             }
@@ -178,12 +213,16 @@ impl Guard {
         }
     }
 
-    /// Makes the running member exit if `views` show a rival. Returns whether the peers must be asked again.
+    /// Makes the running member exit if `views` show a rival. Returns whether the peers must be
+    /// asked again.
     pub(in crate::server) fn on_views(&self, shared: &Shared, views: &[ClusterState]) -> bool {
         let is_over = match self.role {
             Role::Restored { index, .. } => shared.raft.applied() > index,
             // Until the log is replayed, the members may be those from before the forced removal.
-            _ => shared.raft.applied() >= self.replayed && shared.state.members().voters().count() > 1,
+            _ => {
+                shared.raft.applied() >= self.replayed
+                    && shared.state.members().voters().count() > 1
+            }
         };
         !is_over && self.check(views).map_err(|fault| shared.inbox.push(Input::Fail(fault))).is_ok()
     }
@@ -211,33 +250,52 @@ impl Guard {
         let own = self.identity.member_id;
         if view.cluster_id != self.identity.cluster_id {
             // The address of an abandoned member may have gone to an unrelated cluster.
-            return view.members.iter().flat_map(|member| &member.peer_ur_ls).any(|url| self.configured_urls.contains(url));
+            return view
+                .members
+                .iter()
+                .flat_map(|member| &member.peer_ur_ls)
+                .any(|url| self.configured_urls.contains(url));
         }
         match self.role {
             // A learner relays this member's own view.
             Role::Forcing { .. } | Role::SoleVoter { .. } => view.told_by != own,
-            // A restore with the old token gives the old ids. In a cluster that was restored together with this member, the
-            // leader has applied the restored index, and a member that has never heard of a term has published no URL.
+            // A restore with the old token gives the old ids. In a cluster that was restored
+            // together with this member, the leader has applied the restored index, and a member
+            // that has never heard of a term has published no URL.
             Role::Restored { index, knows_a_term } => {
-                let has_published = view.members.iter().any(|member| member.id == own && !member.client_ur_ls.is_empty());
+                let has_published = view
+                    .members
+                    .iter()
+                    .any(|member| member.id == own && !member.client_ur_ls.is_empty());
                 view.is_certain && view.applied < index.0 || has_published && !knows_a_term
             }
         }
     }
 
-    /// Whether the cluster that `view` describes has a leader, or enough running voters to elect one.
+    /// Whether the cluster that `view` describes has a leader, or enough running voters to elect
+    /// one.
     fn has_quorum(&self, view: &ClusterState, views: &[ClusterState]) -> bool {
         // A recovery is needless if this member only has to start to complete a quorum.
-        let counts_itself = self.role == Role::Forcing { is_recovery: true } && view.cluster_id == self.identity.cluster_id;
-        let is_running = |voter: &u64| match *voter == self.identity.member_id && view.cluster_id == self.identity.cluster_id {
+        let counts_itself = self.role == Role::Forcing { is_recovery: true }
+            && view.cluster_id == self.identity.cluster_id;
+        let is_running = |voter: &u64| match *voter == self.identity.member_id
+            && view.cluster_id == self.identity.cluster_id
+        {
             true => counts_itself,
-            false => views.iter().any(|other| other.cluster_id == view.cluster_id && other.told_by == *voter),
+            false => views
+                .iter()
+                .any(|other| other.cluster_id == view.cluster_id && other.told_by == *voter),
         };
         view.is_certain || 2 * voters_of(view).filter(is_running).count() > voters_of(view).count()
     }
 
     fn refusal(&self, rival: &ClusterState) -> Fault {
-        let urls: Vec<&str> = rival.members.iter().flat_map(|member| &member.peer_ur_ls).map(String::as_str).collect();
+        let urls: Vec<&str> = rival
+            .members
+            .iter()
+            .flat_map(|member| &member.peer_ur_ls)
+            .map(String::as_str)
+            .collect();
         let cluster = format!("cluster {:x} at {}", rival.cluster_id, urls.join(","));
         let second = format!(
             "refusing to serve a second cluster: this member was restored or forced into a new cluster, but its peers run \
@@ -249,7 +307,8 @@ impl Guard {
                  unchanged. Start this member without --force-new-cluster, or stop the other members to give up their data"
             )),
             Role::SoleVoter { .. } => Fault::of(FaultKind::Verdict(Verdict::Rival), second),
-            // This member serves only once a majority has been restored, which ends the former cluster for good.
+            // This member serves only once a majority has been restored, which ends the former
+            // cluster for good.
             Role::Restored { .. } => Fault::new(second).with_remedy(Remedy::ChooseCluster),
         }
     }
@@ -266,12 +325,23 @@ mod tests {
     fn has_rival(role: Role, views: &[ClusterState]) -> bool {
         let identity = Identity { cluster_id: 7, member_id: 1 };
         let configured_urls = ["1", "2", "3"].map(String::from).into();
-        Guard { identity, role, peer_urls: Vec::new(), configured_urls, replayed: Index(0) }.rival(views).is_some()
+        Guard { identity, role, peer_urls: Vec::new(), configured_urls, replayed: Index(0) }
+            .rival(views)
+            .is_some()
     }
 
     fn view(cluster_id: u64, told_by: u64, voters: &[u64]) -> ClusterState {
-        let member = |id: &u64| pb::Member { id: *id, peer_ur_ls: vec![id.to_string()], ..pb::Member::default() };
-        ClusterState { cluster_id, told_by, members: voters.iter().map(member).collect(), ..ClusterState::default() }
+        let member = |id: &u64| pb::Member {
+            id: *id,
+            peer_ur_ls: vec![id.to_string()],
+            ..pb::Member::default()
+        };
+        ClusterState {
+            cluster_id,
+            told_by,
+            members: voters.iter().map(member).collect(),
+            ..ClusterState::default()
+        }
     }
 
     fn led(view: ClusterState) -> ClusterState {
@@ -284,12 +354,18 @@ mod tests {
             for cluster in [7, 8] {
                 let old = |told_by| view(cluster, told_by, &[1, 2, 3]);
                 assert!(has_rival(role, &[led(old(2))]) && has_rival(role, &[old(2), old(3)]));
-                assert!(!has_rival(role, &[old(2), old(2), old(9)]), "a member with two URLs, and a learner");
+                assert!(
+                    !has_rival(role, &[old(2), old(2), old(9)]),
+                    "a member with two URLs, and a learner"
+                );
             }
             assert!(!has_rival(role, &[view(7, 2, &[1, 2, 3]), view(8, 3, &[1, 2, 3])]));
         }
         let recovery = Role::Forcing { is_recovery: true };
-        assert!(has_rival(recovery, &[view(7, 2, &[1, 2, 3])]) && !has_rival(recovery, &[view(7, 2, &[1, 2, 3, 4])]));
+        assert!(
+            has_rival(recovery, &[view(7, 2, &[1, 2, 3])])
+                && !has_rival(recovery, &[view(7, 2, &[1, 2, 3, 4])])
+        );
     }
 
     #[test]

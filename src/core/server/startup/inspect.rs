@@ -1,4 +1,5 @@
-//! Reads and verifies the checkpoint and the WAL, and classifies their condition. It changes no stored data.
+//! Reads and verifies the checkpoint and the WAL, and classifies their condition. It changes no
+//! stored data.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -51,9 +52,15 @@ impl<'a> Startup<'a> {
             Err(defect) if defect.is_corruption() => return self.classify(defect, has_wal),
             loaded => loaded?,
         };
-        let Some(wal) = &loaded.wal else { return Ok(Inspection { files: Files::Empty, defect: None, loaded: Some(loaded) }) };
+        let Some(wal) = &loaded.wal else {
+            return Ok(Inspection { files: Files::Empty, defect: None, loaded: Some(loaded) });
+        };
         let defect = self.lost_promises(&loaded.stored, wal.recovery())?;
-        Ok(Inspection { files: if defect.is_some() { Files::LostTail } else { Files::Intact }, defect, loaded: Some(loaded) })
+        Ok(Inspection {
+            files: if defect.is_some() { Files::LostTail } else { Files::Intact },
+            defect,
+            loaded: Some(loaded),
+        })
     }
 
     fn load(&self, has_wal: bool) -> Result<Loaded<'a>, Fault> {
@@ -68,12 +75,16 @@ impl<'a> Startup<'a> {
         let backend = Arc::new(open_backend(self.host, self.dirs, self.db_options)?);
         let mut stored = Stored::read(&backend)?;
         let leases = std::mem::take(&mut stored.leases);
-        let state = LoadedState::load(backend, leases, stored.tables.clone(), self.lease_config.clone())?.check_leases()?;
+        let state =
+            LoadedState::load(backend, leases, stored.tables.clone(), self.lease_config.clone())?
+                .check_leases()?;
         if has_lost_wal {
             return Err(missing_wal(&self.dirs.wal));
         }
         progress::report("replaying the WAL");
-        let wal = (has_wal || stored.identity.is_some()).then(|| self.read_wal(&stored, is_blank)).transpose()?;
+        let wal = (has_wal || stored.identity.is_some())
+            .then(|| self.read_wal(&stored, is_blank))
+            .transpose()?;
         Ok(Loaded { stored, state, wal, was_erased })
     }
 
@@ -86,21 +97,42 @@ impl<'a> Startup<'a> {
         let dir = wal_dir(&self.dirs.wal, stored.log);
         let snap = self.dirs.snap.display();
         if stored.identity.is_none() && self.dirs.has(Marker::Discarded) {
-            return Err(Fault::corrupt("this member has deleted its checkpoint to make room for a smaller one from a peer"));
+            return Err(Fault::corrupt(
+                "this member has deleted its checkpoint to make room for a smaller one from a peer",
+            ));
         }
-        // A member that has crashed while installing its first snapshot has two WALs as well, but has never had a checkpoint.
+        // A member that has crashed while installing its first snapshot has two WALs as well, but
+        // has never had a checkpoint.
         let has_lost_checkpoint = stored.identity.is_none()
-            && (was_blank || Backend::has_had_commit(&self.dirs.db) || self.repairs.record().unrepaired().is_some());
-        if !Wal::exists(self.host, &dir)? || has_lost_checkpoint && OwnLog::follows_snapshot(self)? {
+            && (was_blank
+                || Backend::has_had_commit(&self.dirs.db)
+                || self.repairs.record().unrepaired().is_some());
+        if !Wal::exists(self.host, &dir)? || has_lost_checkpoint && OwnLog::follows_snapshot(self)?
+        {
             let orphaned = format!(
                 "{} holds a WAL that continues a checkpoint, but {snap} holds none: put the checkpoint back",
                 dir.display()
             );
-            return Err(if stored.identity.is_some() { missing_wal(&dir) } else { Fault::corrupt(orphaned) });
+            return Err(if stored.identity.is_some() {
+                missing_wal(&dir)
+            } else {
+                Fault::corrupt(orphaned)
+            });
         }
-        let checkpoint = Checkpointed { identity: stored.identity, kept: stored.kept.index, applied: stored.applied };
+        let checkpoint = Checkpointed {
+            identity: stored.identity,
+            kept: stored.kept.index,
+            applied: stored.applied,
+        };
         let may_repair = self.on_corruption == OnCorruption::Repair;
-        let wal = Unopened::read(self.host, &dir, checkpoint, self.wal_layout, Some(&boot_marker(self)), may_repair)?;
+        let wal = Unopened::read(
+            self.host,
+            &dir,
+            checkpoint,
+            self.wal_layout,
+            Some(&boot_marker(self)),
+            may_repair,
+        )?;
         let last = wal.recovery().log.last;
         if last.index < stored.applied.index {
             return Err(Fault::corrupt(format!(
@@ -113,8 +145,9 @@ impl<'a> Startup<'a> {
         Ok(wal)
     }
 
-    /// The defect of a WAL that has provably lost synced frames, if other members may rely on them. With a forgotten
-    /// acknowledgement, this member could elect a leader that lacks a committed entry (Raft paper §5.4.1).
+    /// The defect of a WAL that has provably lost synced frames, if other members may rely on them.
+    /// With a forgotten acknowledgement, this member could elect a leader that lacks a committed
+    /// entry (Raft paper §5.4.1).
     fn lost_promises(&self, stored: &Stored, recovery: &Recovery) -> Result<Option<Fault>, Fault> {
         let log = &recovery.log;
         let is_alone = || match log.last.index {
@@ -134,16 +167,25 @@ impl<'a> Startup<'a> {
     /// Tells from the WAL what files that cannot be loaded still hold.
     fn classify(&self, defect: Fault, has_wal: bool) -> Result<Inspection<'a>, Fault> {
         let record = self.repairs.record().clone();
-        let if_absent = if record.has_separate_wal || self.dirs.is_wal_separate() { Files::WrongDisk } else { Files::BadWal };
+        let if_absent = if record.has_separate_wal || self.dirs.is_wal_separate() {
+            Files::WrongDisk
+        } else {
+            Files::BadWal
+        };
         let files = match OwnLog::read(self)? {
             None if has_wal => Files::BadWal,
             None => if_absent,
-            Some(log) if record.member_id != 0 && log.identity != record.identity() => Files::WrongDisk,
+            Some(log) if record.member_id != 0 && log.identity != record.identity() => {
+                Files::WrongDisk
+            }
             Some(log) if log.last().index < reached_index(&self.dirs.db)?.0 => if_absent,
             Some(_) => Files::BadCheckpoint,
         };
-        let defect =
-            if files == Files::WrongDisk { defect.leading_to(defect.cause()).with_remedy(Remedy::MountDisk) } else { defect };
+        let defect = if files == Files::WrongDisk {
+            defect.leading_to(defect.cause()).with_remedy(Remedy::MountDisk)
+        } else {
+            defect
+        };
         Ok(Inspection { files, defect: Some(defect), loaded: None })
     }
 }
@@ -159,7 +201,9 @@ fn missing_wal(dir: &Path) -> Fault {
 /// segment is then deleted, because only a running server can free more space.
 fn open_backend(host: &Host, dirs: &DataDir, options: backend::Options) -> Result<Backend, Fault> {
     let opened = Backend::open(&dirs.db, options);
-    let is_full = |stat: rustix::fs::StatVfs| stat.f_blocks > 0 && stat.f_bavail == 0 || stat.f_files > 0 && stat.f_favail == 0;
+    let is_full = |stat: rustix::fs::StatVfs| {
+        stat.f_blocks > 0 && stat.f_bavail == 0 || stat.f_files > 0 && stat.f_favail == 0
+    };
     let device = |dir: &Path| fs::metadata(dir).map(|meta| meta.dev()).ok();
     let same_device = device(&dirs.snap) == device(&dirs.wal);
     if opened.is_ok() || !same_device || !rustix::fs::statvfs(&dirs.snap).is_ok_and(is_full) {

@@ -1,8 +1,9 @@
 //! Starts a member: bootstraps or recovers its data directory, and spawns its threads.
 //!
-//! `inspect` gathers the facts, `plan` decides, and `execute` acts: through `recovery` if the member can start, and otherwise
-//! through `hold`, `fetch` or `replace`, which all poll the peers in `wait`. A single member turns to its `backups`.
-//! If the disk fails any of that, a member with peers waits in `standby`.
+//! `inspect` gathers the facts, `plan` decides, and `execute` acts: through `recovery` if the
+//! member can start, and otherwise through `hold`, `fetch` or `replace`, which all poll the peers
+//! in `wait`. A single member turns to its `backups`. If the disk fails any of that, a member with
+//! peers waits in `standby`.
 
 mod backups;
 mod bootstrap;
@@ -83,7 +84,15 @@ impl Server {
         context: &TransportContext,
         on_links: impl FnOnce(&Handle, &Links),
     ) -> Result<Server, Fault> {
-        Server::start_with_extra(config, &ExtraConfig::of(config), StartupHooks::default(), host, observer, context, on_links)
+        Server::start_with_extra(
+            config,
+            &ExtraConfig::of(config),
+            StartupHooks::default(),
+            host,
+            observer,
+            context,
+            on_links,
+        )
     }
 
     /// Like [`Server::start_linked`], with the settings that `config` lacks.
@@ -96,7 +105,8 @@ impl Server {
         context: &TransportContext,
         on_links: impl FnOnce(&Handle, &Links),
     ) -> Result<Server, Fault> {
-        let configured = if extra.dial_initial_cluster { config.initial_cluster.clone() } else { Vec::new() };
+        let configured =
+            if extra.dial_initial_cluster { config.initial_cluster.clone() } else { Vec::new() };
         let connect = |own: &Handle| {
             let linked = PeerLinks::new(own, context.clone(), configured.clone());
             on_links(own, linked.links());
@@ -104,13 +114,20 @@ impl Server {
         };
         // The peers' cluster id is compared with that of the discovered members.
         let discovered = &OnceCell::new();
-        let find = hooks.find_members.map(|find| move || find().map(|found| discovered.get_or_init(|| found).clone()));
+        let find = hooks
+            .find_members
+            .map(|find| move || find().map(|found| discovered.get_or_init(|| found).clone()));
         let find_members = find.as_ref().map(|find| find as FindMembers<'_>);
-        let ask = |urls: &[String]| discover_cluster(context, urls, discovered.get().unwrap_or(config));
+        let ask =
+            |urls: &[String]| discover_cluster(context, urls, discovered.get().unwrap_or(config));
         let discovery = Discovery { ask: &ask, resolve: &addresses };
         let io = StartupLinks { context, configured: &configured, status: hooks.status };
-        let cluster =
-            ClusterAccess { discovery, io: Some(&io), transport: Some(context), hooks: StartupHooks { find_members, ..hooks } };
+        let cluster = ClusterAccess {
+            discovery,
+            io: Some(&io),
+            transport: Some(context),
+            hooks: StartupHooks { find_members, ..hooks },
+        };
         Server::start_tuned(config, extra, host, observer, Tuning::default(), cluster, connect)
     }
 
@@ -118,10 +135,22 @@ impl Server {
     ///
     /// # Errors
     /// As [`Server::start_linked`].
-    pub fn start(config: &Config, host: Host, observer: Arc<dyn wal::Observer>) -> Result<Server, Fault> {
+    pub fn start(
+        config: &Config,
+        host: Host,
+        observer: Arc<dyn wal::Observer>,
+    ) -> Result<Server, Fault> {
         // Other members are unreachable, so waiting for a leader is pointless.
         let tuning = Tuning { ready_wait: Duration::from_millis(50), ..Tuning::default() };
-        Server::start_tuned(config, &ExtraConfig::of(config), host, observer, tuning, Discovery::EMPTY, |_| Ok(Box::new(NoPeers)))
+        Server::start_tuned(
+            config,
+            &ExtraConfig::of(config),
+            host,
+            observer,
+            tuning,
+            Discovery::EMPTY,
+            |_| Ok(Box::new(NoPeers)),
+        )
     }
 
     /// Starts a member. `cluster` is queried if it has no usable state, and `connect` creates its
@@ -137,10 +166,16 @@ impl Server {
     ) -> Result<Server, Fault> {
         let cluster = cluster.into();
         let Opened { wal, core, settings, compactor, applied, locks, shared, stopping, guard } =
-            standby::until_disk_works(config, &host, cluster, || open(config, extra, &host, tuning, cluster))?;
+            standby::until_disk_works(config, &host, cluster, || {
+                open(config, extra, &host, tuning, cluster)
+            })?;
         let handle = Handle::new(shared.clone());
         let reports = shared.clone();
-        let wal = wal::Writer::start(wal, observer, Box::new(move |report| reports.inbox.push(Input::Wal(report))))?;
+        let wal = wal::Writer::start(
+            wal,
+            observer,
+            Box::new(move |report| reports.inbox.push(Input::Wal(report))),
+        )?;
         shared.wal_progress.watch(wal.sync_timer(), settings.request_timeout);
         let (ready, is_ready) = sync_channel(1);
         let parts = Parts {
@@ -172,12 +207,13 @@ impl Server {
             let watch = guard.watch(shared.clone(), context.clone());
             context.executor.spawn(future::or(watch, until_closed(ended.clone()))).detach();
         }
-        // Keep waiting for a single member, which becomes the leader as soon as its disk allows, unless it
-        // finds other members in its log. Also wait for the initial corruption check and for the end of a
-        // repair: unchecked or incomplete data must not be served.
+        // Keep waiting for a single member, which becomes the leader as soon as its disk allows,
+        // unless it finds other members in its log. Also wait for the initial corruption check and
+        // for the end of a repair: unchecked or incomplete data must not be served.
         let waited = loop {
             match is_ready.recv_timeout(tuning.ready_wait) {
-                Err(RecvTimeoutError::Timeout) if shared.is_single_member() || shared.lifecycle.in_initial_check() => {}
+                Err(RecvTimeoutError::Timeout)
+                    if shared.is_single_member() || shared.lifecycle.in_initial_check() => {}
                 Err(RecvTimeoutError::Timeout) if shared.repairs.is_catching_up() => {}
                 waited => break waited,
             }
@@ -188,13 +224,18 @@ impl Server {
             Err(RecvTimeoutError::Timeout) if handle.is_catching_up() => {}
             // Requests that need no leader are served anyway.
             Err(RecvTimeoutError::Timeout) => {
-                log::warn!("no leader yet: too few members are reachable, or they are still starting")
+                log::warn!(
+                    "no leader yet: too few members are reachable, or they are still starting"
+                )
             }
             Err(RecvTimeoutError::Disconnected) => {
                 // The event loop exited before the member became ready.
                 let end = thread.join().expect("a panic aborts the process");
-                let why =
-                    if shared.lifecycle.is_removed() { shared.removal_fault() } else { Fault::new("stopped while starting") };
+                let why = if shared.lifecycle.is_removed() {
+                    shared.removal_fault()
+                } else {
+                    Fault::new("stopped while starting")
+                };
                 return Err(end.err().unwrap_or(why));
             }
         }

@@ -41,8 +41,8 @@ const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 /// How soon the revocation of an expired lease is proposed again.
 const LEASE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Entries per checkpoint, as a multiple of `--snapshot-count`. In etcd that flag bounds the log in
-/// memory and rewrites no rows. Here a checkpoint causes flash wear and the log is already bounded in
-/// bytes, so a multiple is enough to bound recovery time.
+/// memory and rewrites no rows. Here a checkpoint causes flash wear and the log is already bounded
+/// in bytes, so a multiple is enough to bound recovery time.
 const ENTRIES_PER_SNAPSHOT_COUNT: u64 = 10;
 
 /// A member whose state is loaded and whose threads have not started.
@@ -70,7 +70,8 @@ pub(crate) fn open(
 ) -> Result<Opened, Fault> {
     let credentials = Credentials::load(&config.auth)?;
     let dirs = config.dirs();
-    let first = FirstStart::new(config, cluster.discovery).finding_members(cluster.hooks.find_members);
+    let first =
+        FirstStart::new(config, cluster.discovery).finding_members(cluster.hooks.find_members);
     if !dirs.member.exists() {
         // Validate before creating anything, so that a rejected start leaves no files behind.
         if config.wal_dir.is_some() {
@@ -86,11 +87,15 @@ pub(crate) fn open(
     if dirs.has(Marker::Restored) && !config.unsafe_no_fsync {
         dirs.sync_restored()?;
     }
-    let options = backend::Options { map_bytes: map_bytes(config.quota_backend_bytes), no_fsync: config.unsafe_no_fsync };
+    let options = backend::Options {
+        map_bytes: map_bytes(config.quota_backend_bytes),
+        no_fsync: config.unsafe_no_fsync,
+    };
     let wal_layout = wal_layout(config, tuning);
     let repairs = RepairLog::load(&dirs, config.unsafe_no_fsync);
     let anchor = cluster.hooks.backups.and_then(|_| Anchor::load(&dirs));
-    // A backup log bridges any gap in the WAL, and causes no early backup that would shrink the pin again.
+    // A backup log bridges any gap in the WAL, and causes no early backup that would shrink the pin
+    // again.
     let has_log = config.backups.as_ref().is_some_and(|backups| backups.log_interval.is_some());
     let pin = if has_log { wal::Pin::default() } else { wal::Pin::growing() };
     pin.set(anchor.as_ref().map(|anchor| anchor.applied().index));
@@ -134,7 +139,10 @@ pub(crate) fn open(
     state.store.count_writes_after(i64::MAX);
     let size = state.store.size()?;
     let quota_bytes = quota_bytes(config.quota_backend_bytes, state.store.backend().map_bytes()?);
-    let storage = Arc::new(Storage::new(host.clone(), log.identity, dirs.clone(), options, wal_layout, stored.log).with_pin(pin));
+    let storage = Arc::new(
+        Storage::new(host.clone(), log.identity, dirs.clone(), options, wal_layout, stored.log)
+            .with_pin(pin),
+    );
     let limits = Limits {
         quota_bytes,
         memory_bytes: config.memory_limit,
@@ -197,11 +205,18 @@ fn health_state(
         history.add_power_cut(power_cut);
     }
     // A store in RAM is then intended. The default directory, however, is as volatile as the store.
-    let is_restored = extra.restore_if_empty && config.backups.as_ref().is_some_and(|backups| !backups.is_default_dir);
-    HealthState::new(if is_restored { Setup::of(config) } else { Setup::inspect(config) }, history, power_cut, host.clock.now())
+    let is_restored = extra.restore_if_empty
+        && config.backups.as_ref().is_some_and(|backups| !backups.is_default_dir);
+    HealthState::new(
+        if is_restored { Setup::of(config) } else { Setup::inspect(config) },
+        history,
+        power_cut,
+        host.clock.now(),
+    )
 }
 
-/// The LMDB map size: the quota, plus space for the pages that copy-on-write needs while it frees others.
+/// The LMDB map size: the quota, plus space for the pages that copy-on-write needs while it frees
+/// others.
 fn map_bytes(quota: Option<u64>) -> u64 {
     match quota {
         Some(quota) => quota.saturating_add(quota / 2).max(256 << 20).saturating_add(1 << 20),
@@ -241,7 +256,8 @@ fn lease_config(config: &Config) -> lease::Config {
 }
 
 fn raft_config(config: &Config, log: &RecoveredWal, host: &Host) -> raft::Config {
-    let ticks = config.election_timeout.as_millis().div_ceil(config.heartbeat_interval.as_millis().max(1));
+    let ticks =
+        config.election_timeout.as_millis().div_ceil(config.heartbeat_interval.as_millis().max(1));
     raft::Config {
         id: MemberId(log.identity.member_id),
         election_ticks: u32::try_from(ticks).unwrap_or(u32::MAX).max(2),
@@ -274,7 +290,10 @@ fn settings(config: &Config, tuning: Tuning, checks: Checks) -> Settings {
         election_timeout: config.election_timeout,
         fast_failover: config.fast_failover,
         shutdown_timeout: tuning.leave_wait,
-        relaxed: config.relaxed.as_ref().map(|relaxed| (RelaxedPolicy::new(relaxed), relaxed.interval)),
+        relaxed: config
+            .relaxed
+            .as_ref()
+            .map(|relaxed| (RelaxedPolicy::new(relaxed), relaxed.interval)),
         name: config.name.clone(),
         client_urls: config.advertise_client_urls.clone(),
         catchup_entries: config.snapshot_catchup_entries,
@@ -293,7 +312,8 @@ fn checks(config: &Config, extra: &ExtraConfig, scrub_at_start: bool) -> Checks 
         at_start: config.initial_corrupt_check,
         interval: extra.hash_check_interval,
         after_compaction: config.compact_hash_check_time,
-        may_raise_alarm: !(config.corrupt_check_time.is_zero() && config.compact_hash_check_time.is_zero()),
+        may_raise_alarm: !(config.corrupt_check_time.is_zero()
+            && config.compact_hash_check_time.is_zero()),
         scrub_interval: extra.scrub_interval,
         scrub_at_start,
         on_corruption: extra.on_corruption,

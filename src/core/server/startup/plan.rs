@@ -1,4 +1,5 @@
-//! Decides the next step of a start from the facts alone. `docs/internals/startup.md` has the table, and a test compares the two.
+//! Decides the next step of a start from the facts alone. `docs/internals/startup.md` has the
+//! table, and a test compares the two.
 
 use crate::error::Verdict;
 
@@ -8,7 +9,8 @@ pub(super) struct Facts {
     pub files: Files,
     pub mode: Mode,
     pub verdict: Option<Verdict>,
-    /// An earlier start has asked the leader to replace this member, and has not set its files aside.
+    /// An earlier start has asked the leader to replace this member, and has not set its files
+    /// aside.
     pub is_replacement_requested: bool,
     /// `--on-corruption` is `repair`.
     pub may_repair: bool,
@@ -33,7 +35,8 @@ pub(super) enum Files {
     BadCheckpoint,
     /// The files can be loaded, but the WAL has lost synced frames on which other members may rely.
     LostTail,
-    /// The state cannot be loaded, and the WAL is missing, corrupt at its end, or behind the checkpoint.
+    /// The state cannot be loaded, and the WAL is missing, corrupt at its end, or behind the
+    /// checkpoint.
     BadWal,
 }
 
@@ -52,9 +55,11 @@ impl Mode {
         self != Mode::Normal
     }
 
-    /// A member with a rival already is a cluster of one, so the flag would only repeat an earlier choice.
+    /// A member with a rival already is a cluster of one, so the flag would only repeat an earlier
+    /// choice.
     fn overrules(self, verdict: Verdict) -> bool {
-        self == Mode::Recover || self == Mode::Force && !matches!(verdict, Verdict::Rival | Verdict::SecondCluster)
+        self == Mode::Recover
+            || self == Mode::Force && !matches!(verdict, Verdict::Rival | Verdict::SecondCluster)
     }
 }
 
@@ -95,8 +100,16 @@ pub(super) fn decide(facts: Facts) -> Step {
         (Files::Empty, None) => Step::Create,
         (Files::Intact, None) => Step::Open,
         (Files::LostTail, None) if facts.mode.forces_new_cluster() => Step::Open,
-        (Files::BadCheckpoint | Files::BadWal, None) if facts.may_repair && !facts.has_tried_rebuild => Step::Rebuild,
-        (Files::BadCheckpoint, None) if facts.may_repair && !facts.has_peers && facts.has_anchor => Step::RollForward,
+        (Files::BadCheckpoint | Files::BadWal, None)
+            if facts.may_repair && !facts.has_tried_rebuild =>
+        {
+            Step::Rebuild
+        }
+        (Files::BadCheckpoint, None)
+            if facts.may_repair && !facts.has_peers && facts.has_anchor =>
+        {
+            Step::RollForward
+        }
         _ if !may_ask_peers => Step::Refuse,
         (Files::BadCheckpoint, None) => Step::Fetch,
         (Files::Intact | Files::BadCheckpoint, Some(Verdict::Outdated)) => Step::CatchUp,
@@ -112,12 +125,25 @@ mod tests {
 
     fn all_facts() -> Vec<Facts> {
         let mut all = Vec::new();
-        for files in [Files::Empty, Files::Intact, Files::WrongDisk, Files::BadCheckpoint, Files::LostTail, Files::BadWal] {
+        for files in [
+            Files::Empty,
+            Files::Intact,
+            Files::WrongDisk,
+            Files::BadCheckpoint,
+            Files::LostTail,
+            Files::BadWal,
+        ] {
             for mode in [Mode::Normal, Mode::Force, Mode::Recover] {
                 for verdict in Verdict::ALL.map(Some).into_iter().chain([None]) {
                     all.extend((0..64).map(|bits| {
-                        let [is_replacement_requested, may_repair, has_peers, has_tried_rebuild, has_anchor, wants_restore] =
-                            [1, 2, 4, 8, 16, 32].map(|bit| bits & bit != 0);
+                        let [
+                            is_replacement_requested,
+                            may_repair,
+                            has_peers,
+                            has_tried_rebuild,
+                            has_anchor,
+                            wants_restore,
+                        ] = [1, 2, 4, 8, 16, 32].map(|bit| bits & bit != 0);
                         Facts {
                             files,
                             mode,
@@ -138,7 +164,8 @@ mod tests {
 
     /// Whether a row of the published table applies.
     fn applies(row: &[&str], facts: Facts) -> bool {
-        let lists = |cell: &str, name: &str| cell == "any" || cell.split(", ").any(|listed| listed == name);
+        let lists =
+            |cell: &str, name: &str| cell == "any" || cell.split(", ").any(|listed| listed == name);
         let verdict = match (facts.verdict.map_or("none", Verdict::name), facts.mode) {
             (name, Mode::Normal) | (name @ ("rival" | "second-cluster"), Mode::Force) => name,
             _ => "none",
@@ -157,18 +184,28 @@ mod tests {
             "restore wanted" => facts.wants_restore,
             other => panic!("unknown condition {other}"),
         };
-        lists(row[1], &format!("{:?}", facts.files)) && lists(row[2], verdict) && row[3].split(", ").all(holds)
+        lists(row[1], &format!("{:?}", facts.files))
+            && lists(row[2], verdict)
+            && row[3].split(", ").all(holds)
     }
 
     #[test]
     fn every_combination_follows_the_published_table() {
         let lines = include_str!("../../../../docs/internals/startup.md").lines();
-        let lines = lines.skip_while(|line| !line.starts_with("| Files | Verdict |")).skip(2).take_while(|line| !line.is_empty());
-        let rows: Vec<Vec<&str>> = lines.map(|line| line.split('|').map(str::trim).collect()).collect();
+        let lines = lines
+            .skip_while(|line| !line.starts_with("| Files | Verdict |"))
+            .skip(2)
+            .take_while(|line| !line.is_empty());
+        let rows: Vec<Vec<&str>> =
+            lines.map(|line| line.split('|').map(str::trim).collect()).collect();
         let mut used = BTreeSet::new();
         for facts in all_facts() {
             let row = rows.iter().position(|row| applies(row, facts)).unwrap();
-            assert_eq!(format!("{:?}", decide(facts)).split('(').next(), Some(rows[row][4]), "{facts:?}");
+            assert_eq!(
+                format!("{:?}", decide(facts)).split('(').next(),
+                Some(rows[row][4]),
+                "{facts:?}"
+            );
             used.insert(row);
         }
         assert_eq!(used.len(), rows.len(), "a row is unreachable");
@@ -179,14 +216,24 @@ mod tests {
         for facts in all_facts() {
             let is_sound = match decide(facts) {
                 Step::Create => facts.files == Files::Empty && !facts.wants_restore,
-                Step::Restore => facts.files == Files::Empty && facts.wants_restore && !facts.has_peers,
-                Step::RollForward => facts.files == Files::BadCheckpoint && facts.may_repair && !facts.has_peers,
-                Step::Open => facts.mode.forces_new_cluster() || facts.files == Files::Intact && facts.verdict.is_none(),
+                Step::Restore => {
+                    facts.files == Files::Empty && facts.wants_restore && !facts.has_peers
+                }
+                Step::RollForward => {
+                    facts.files == Files::BadCheckpoint && facts.may_repair && !facts.has_peers
+                }
+                Step::Open => {
+                    facts.mode.forces_new_cluster()
+                        || facts.files == Files::Intact && facts.verdict.is_none()
+                }
                 Step::Refuse | Step::Hold(_) => true,
                 Step::Rebuild => facts.may_repair && !facts.has_tried_rebuild,
-                Step::Fetch | Step::CatchUp => facts.may_repair && matches!(facts.files, Files::Intact | Files::BadCheckpoint),
+                Step::Fetch | Step::CatchUp => {
+                    facts.may_repair && matches!(facts.files, Files::Intact | Files::BadCheckpoint)
+                }
                 Step::Replace => {
-                    let has_forgotten = matches!(facts.files, Files::LostTail | Files::BadWal) || facts.verdict.is_some();
+                    let has_forgotten = matches!(facts.files, Files::LostTail | Files::BadWal)
+                        || facts.verdict.is_some();
                     facts.may_repair
                         && (has_forgotten || facts.is_replacement_requested)
                         && facts.verdict.is_none_or(Verdict::is_repairable)

@@ -1,4 +1,5 @@
-//! Opens the WAL at startup: creates it, or recovers it and appends what the kind of start requires.
+//! Opens the WAL at startup: creates it, or recovers it and appends what the kind of start
+//! requires.
 
 use bytes::Bytes;
 
@@ -56,7 +57,8 @@ pub(super) fn wal_layout(config: &Config, tuning: Tuning) -> wal::Layout {
 
 pub(super) fn boot_marker(Startup { config, host, dirs, .. }: &Startup<'_>) -> BootMarker {
     let trusts_syncs = config.wal_page_size != AUTO_WAL_PAGE_SIZE;
-    BootMarker::new(host.disk.clone(), &dirs.member, config.unsafe_no_fsync).trusting_syncs(trusts_syncs)
+    BootMarker::new(host.disk.clone(), &dirs.member, config.unsafe_no_fsync)
+        .trusting_syncs(trusts_syncs)
 }
 
 /// Recovers `wal`, which continues `stored`, or creates a WAL if there is none.
@@ -73,7 +75,9 @@ pub(super) fn open_wal(
         Some(unopened) => {
             // These are left over from a snapshot installation that finished or was interrupted.
             let mut others = WAL_NUMBERS.into_iter().filter(|number| *number != stored.log);
-            others.try_for_each(|number| Wal::remove(start.host, &wal_dir(&start.dirs.wal, number)))?;
+            others.try_for_each(|number| {
+                Wal::remove(start.host, &wal_dir(&start.dirs.wal, number))
+            })?;
             let (wal, recovery) = unopened.with_pin(start.pin).open(Some(&mut marker))?;
             resume(start, mode, stored, store, first, wal, recovery)?
         }
@@ -110,7 +114,15 @@ fn resume(
 ) -> Result<RecoveredWal, Fault> {
     let Startup { config, host, dirs, .. } = *start;
     let loss = TailLoss::of(&recovery);
-    let Recovery { log: recovered, base, is_tail_suspect, is_after_power_cut, has_lost_synced_frames, repaired, .. } = recovery;
+    let Recovery {
+        log: recovered,
+        base,
+        is_tail_suspect,
+        is_after_power_cut,
+        has_lost_synced_frames,
+        repaired,
+        ..
+    } = recovery;
     let power_cut = is_after_power_cut.then(|| PowerCut {
         time: host.clock.unix_time().as_secs(),
         skipped_revisions: 0,
@@ -125,7 +137,15 @@ fn resume(
         log::warn!(path:% = path.display(), offset = *at; "truncated a torn write at the end of the WAL: {reason}");
     }
     let wal::Recovered { identity, hard_state, last, entries, .. } = recovered;
-    let mut log = RecoveredWal { wal, identity, hard_state, base: base.unwrap_or(stored.kept), entries, repaired, power_cut };
+    let mut log = RecoveredWal {
+        wal,
+        identity,
+        hard_state,
+        base: base.unwrap_or(stored.kept),
+        entries,
+        repaired,
+        power_cut,
+    };
     if last.index == Index(0) {
         log = resume_first_start(config, host, dirs, first, log)?;
     } else if mode.forces_new_cluster() {
@@ -186,7 +206,9 @@ fn cover_lost_writes(
         }
     }
     if dirs.has(Marker::Recover) && is_single_member {
-        log::warn!("recovered from a lost quorum: revision bumped and history compacted; watchers must re-list");
+        log::warn!(
+            "recovered from a lost quorum: revision bumped and history compacted; watchers must re-list"
+        );
         // An outage is no time to insist on a clock: one that is not set leaves the fixed bump.
         return log.skip_after_restore(dirs, stored, store, host);
     }
@@ -207,7 +229,9 @@ fn cover_lost_writes(
                 config.data_dir.display()
             )));
         }
-        log::warn!("restored from backup: revision bumped and history compacted; watchers must re-list");
+        log::warn!(
+            "restored from backup: revision bumped and history compacted; watchers must re-list"
+        );
         return log.skip_after_restore(dirs, stored, store, host);
     }
     cover_tail_loss(config, stored, log, loss, &conf)
@@ -251,13 +275,27 @@ fn cover_tail_loss(
     );
     // This member has neither voted nor acknowledged anything in the new term, so it can break no
     // promise there. The current leader steps down, and its successor probes this log afresh.
-    log.append(HardState { term: Term(log.hard_state.term.0 + MAX_LOST_TERMS), vote: None, ..log.hard_state }, Vec::new())
+    log.append(
+        HardState {
+            term: Term(log.hard_state.term.0 + MAX_LOST_TERMS),
+            vote: None,
+            ..log.hard_state
+        },
+        Vec::new(),
+    )
 }
 
 /// The membership at `index`: the checkpoint's, plus the changes in `entries`.
-pub(super) fn members_at(stored: &Stored, entries: &[Entry], index: Index) -> Result<Membership, Fault> {
+pub(super) fn members_at(
+    stored: &Stored,
+    entries: &[Entry],
+    index: Index,
+) -> Result<Membership, Fault> {
     let mut members = stored.tables.membership.clone();
-    for entry in entries.iter().filter(|entry| entry.id.index > stored.applied.index && entry.id.index <= index) {
+    for entry in entries
+        .iter()
+        .filter(|entry| entry.id.index > stored.applied.index && entry.id.index <= index)
+    {
         // A change that was rejected when it was applied is rejected again. That depends on the
         // peer URLs at the time, so URL updates are replayed too.
         if entry.kind == EntryKind::ConfChange {
@@ -273,8 +311,16 @@ pub(super) fn members_at(stored: &Stored, entries: &[Entry], index: Index) -> Re
 
 /// Whether the member alone decides what is committed. An uncommitted removal of the last other
 /// voter does not suffice: that voter may have committed other entries since.
-pub(super) fn is_sole_voter(stored: &Stored, entries: &[Entry], commit: Index, identity: wal::Identity) -> Result<bool, Fault> {
-    let is_at = |index| Ok(members_at(stored, entries, index)?.conf_state().voters == [MemberId(identity.member_id)]);
+pub(super) fn is_sole_voter(
+    stored: &Stored,
+    entries: &[Entry],
+    commit: Index,
+    identity: wal::Identity,
+) -> Result<bool, Fault> {
+    let is_at = |index| {
+        Ok(members_at(stored, entries, index)?.conf_state().voters
+            == [MemberId(identity.member_id)])
+    };
     Ok(is_at(commit)? && is_at(Index(u64::MAX))?)
 }
 
@@ -303,12 +349,25 @@ impl RecoveredWal {
         self.discard_own_removal(own, committed)?;
         let mut members = self.members(stored, Index(u64::MAX))?;
         if members.get(own).is_none() {
-            return Err(Fault::new(format!("--force-new-cluster: {own} is not a member of the cluster in this data directory")));
+            return Err(Fault::new(format!(
+                "--force-new-cluster: {own} is not a member of the cluster in this data directory"
+            )));
         }
-        let mut changes: Vec<Change> =
-            members.get(own).filter(|own| own.learner).map(|own| Change::Promote(own.id)).into_iter().collect();
-        changes.extend(members.list().iter().filter(|member| member.id != own).map(|member| Change::Remove(member.id)));
-        let was_alone = self.members(stored, committed)?.list().iter().all(|member| member.id == own);
+        let mut changes: Vec<Change> = members
+            .get(own)
+            .filter(|own| own.learner)
+            .map(|own| Change::Promote(own.id))
+            .into_iter()
+            .collect();
+        changes.extend(
+            members
+                .list()
+                .iter()
+                .filter(|member| member.id != own)
+                .map(|member| Change::Remove(member.id)),
+        );
+        let was_alone =
+            self.members(stored, committed)?.list().iter().all(|member| member.id == own);
         if changes.is_empty() && was_alone {
             log::warn!("--force-new-cluster has nothing to do: this is the cluster's only member");
             return Ok(());
@@ -319,9 +378,12 @@ impl RecoveredWal {
             log::warn!("--force-new-cluster: {change}");
             last = LogId { term: self.hard_state.term, index: Index(last.index.0 + 1) };
             entries.push(Entry { id: last, kind: EntryKind::ConfChange, data: change.encode() });
-            members
-                .change(change)
-                .map_err(|error| Fault::new(format!("--force-new-cluster: membership change rejected: {}", error.in_words())))?;
+            members.change(change).map_err(|error| {
+                Fault::new(format!(
+                    "--force-new-cluster: membership change rejected: {}",
+                    error.in_words()
+                ))
+            })?;
         }
         self.append(HardState { commit: last.index, ..self.hard_state }, entries)
     }
@@ -331,8 +393,11 @@ impl RecoveredWal {
     /// members may still have them together with the removal (Log Matching, Raft paper §5.3).
     fn discard_own_removal(&mut self, own: MemberId, committed: Index) -> Result<(), Fault> {
         let removal = Change::Remove(own).encode();
-        let is_removal =
-            |entry: &Entry| entry.id.index > committed && entry.kind == EntryKind::ConfChange && entry.data == removal;
+        let is_removal = |entry: &Entry| {
+            entry.id.index > committed
+                && entry.kind == EntryKind::ConfChange
+                && entry.data == removal
+        };
         let Some(at) = self.entries.iter().position(is_removal) else { return Ok(()) };
         log::warn!("--force-new-cluster: discarding the uncommitted removal of this member");
         let mut tail = self.entries.split_off(at);
@@ -352,8 +417,20 @@ impl RecoveredWal {
     }
 
     /// Skips the revisions that clients may have seen before a restore or a recovery.
-    fn skip_after_restore(&mut self, dirs: &DataDir, stored: &Stored, store: &Store, host: &Host) -> Result<(), Fault> {
-        let skip = skip_after_restore(dirs, store, stored.applied.index, &self.entries, host.clock.unix_time())?;
+    fn skip_after_restore(
+        &mut self,
+        dirs: &DataDir,
+        stored: &Stored,
+        store: &Store,
+        host: &Host,
+    ) -> Result<(), Fault> {
+        let skip = skip_after_restore(
+            dirs,
+            store,
+            stored.applied.index,
+            &self.entries,
+            host.clock.unix_time(),
+        )?;
         self.skip_revisions(stored, skip)?;
         record_restore(&dirs.root, skip.at_least);
         Ok(())
@@ -364,16 +441,31 @@ impl RecoveredWal {
     /// anything else makes every replay count the same way. A single voter may do this: it acts as
     /// the leader of a new term that has only this entry.
     ///
-    /// A skip that compacts follows the loss of synced entries, and so of their terms, which it skips
-    /// too. The WAL pads such a jump, so that no later power cut destroys the entry.
-    fn skip_revisions(&mut self, stored: &Stored, request: SkipRevisionsRequest) -> Result<(), Fault> {
+    /// A skip that compacts follows the loss of synced entries, and so of their terms, which it
+    /// skips too. The WAL pads such a jump, so that no later power cut destroys the entry.
+    fn skip_revisions(
+        &mut self,
+        stored: &Stored,
+        request: SkipRevisionsRequest,
+    ) -> Result<(), Fault> {
         if let Some(power_cut) = &mut self.power_cut {
             power_cut.skipped_revisions = request.count;
         }
         let terms = if request.compact { MAX_LOST_TERMS } else { 1 };
-        let id = LogId { term: Term(self.hard_state.term.0 + terms), index: Index(self.last_entry(stored).index.0 + 1) };
-        let entry = Entry { id, kind: EntryKind::Normal, data: Request::internal(Command::SkipRevisions(request)).encode(0) };
-        let hard_state = HardState { term: id.term, vote: Some(MemberId(self.identity.member_id)), commit: id.index };
+        let id = LogId {
+            term: Term(self.hard_state.term.0 + terms),
+            index: Index(self.last_entry(stored).index.0 + 1),
+        };
+        let entry = Entry {
+            id,
+            kind: EntryKind::Normal,
+            data: Request::internal(Command::SkipRevisions(request)).encode(0),
+        };
+        let hard_state = HardState {
+            term: id.term,
+            vote: Some(MemberId(self.identity.member_id)),
+            commit: id.index,
+        };
         self.append(hard_state, vec![entry])
     }
 }
@@ -400,7 +492,16 @@ fn bootstrap(mut wal: Wal, origin: &Origin) -> Result<RecoveredWal, Fault> {
         data: Change::Add(member.clone()).encode(),
     };
     let entries: Vec<Entry> = origin.members.iter().enumerate().map(entry).collect();
-    let hard_state = HardState { term: FIRST_TERM, vote: None, commit: Index(entries.len() as u64) };
+    let hard_state =
+        HardState { term: FIRST_TERM, vote: None, commit: Index(entries.len() as u64) };
     wal.append_in_recovery(hard_state, &entries)?;
-    Ok(RecoveredWal { wal, identity, base: LogId::default(), hard_state, entries, repaired: None, power_cut: None })
+    Ok(RecoveredWal {
+        wal,
+        identity,
+        base: LogId::default(),
+        hard_state,
+        entries,
+        repaired: None,
+        power_cut: None,
+    })
 }

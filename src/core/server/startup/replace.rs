@@ -1,16 +1,18 @@
-//! Replaces a corrupt member of a cluster with an empty one, which then receives the data from the leader.
+//! Replaces a corrupt member of a cluster with an empty one, which then receives the data from the
+//! leader.
 //!
-//! The member asks the leader to remove its id and to add a new one at the same peer URLs, as an operator would. Both are
-//! ordinary peer requests, which every release handles.
+//! The member asks the leader to remove its id and to add a new one at the same peer URLs, as an
+//! operator would. Both are ordinary peer requests, which every release handles.
 //!
 //! # Safety
 //!
-//! The member may have forgotten votes and acknowledgements, so its old id never sends another Raft message. To the others
-//! it is a member that has failed for good, and the new id has promised nothing (Raft thesis §3.8). They commit both changes
-//! without this member, so a majority holds every acknowledged write before any file here is moved.
+//! The member may have forgotten votes and acknowledgements, so its old id never sends another Raft
+//! message. To the others it is a member that has failed for good, and the new id has promised
+//! nothing (Raft thesis §3.8). They commit both changes without this member, so a majority holds
+//! every acknowledged write before any file here is moved.
 //!
-//! The new id is added as a voter at once. Until it has caught up, the quorum depends on the same members as it did while the
-//! old id was down, so a phase as a learner would protect nothing.
+//! The new id is added as a voter at once. Until it has caught up, the quorum depends on the same
+//! members as it did while the old id was down, so a phase as a learner would protect nothing.
 
 use super::bootstrap::find_by_urls;
 use super::context::Startup;
@@ -49,19 +51,31 @@ impl Replacer<'_> {
         let Survey { view, members, .. } = survey;
         let own_id = self.waiter.identity().member_id;
         let record = self.start.repairs.record().clone();
-        let own = find_by_urls(members, &self.start.config.initial_advertise_peer_urls, self.start.cluster.discovery);
-        // An id that has started is never started empty again, even if the repair log has lost that stage.
-        let requested = record.replacement.filter(|new| new.stage == Stage::Requested && !view.started.contains(&new.new_id));
+        let own = find_by_urls(
+            members,
+            &self.start.config.initial_advertise_peer_urls,
+            self.start.cluster.discovery,
+        );
+        // An id that has started is never started empty again, even if the repair log has lost that
+        // stage.
+        let requested = record
+            .replacement
+            .filter(|new| new.stage == Stage::Requested && !view.started.contains(&new.new_id));
         if let Some(new) = requested.filter(|new| own.is_some_and(|own| own.id.0 == new.new_id)) {
             // This needs no leader: the cluster may already need the new id to elect one.
             self.set_aside(new)?;
             return Ok(true);
         }
-        let no_leader =
-            || self.waiter.unavailable("It cannot be repaired without a healthy majority of the members", &Remedy::StartOthers);
+        let no_leader = || {
+            self.waiter.unavailable(
+                "It cannot be repaired without a healthy majority of the members",
+                &Remedy::StartOthers,
+            )
+        };
         let leader = survey.leader().ok_or_else(no_leader)?;
         if view.applied < self.waiter.reached.0 {
-            // This majority lacks entries that were committed, so the damaged files may be their last copy.
+            // This majority lacks entries that were committed, so the damaged files may be their
+            // last copy.
             return Err(verdict::fault(Verdict::Conflict).into());
         }
         let own_ids = [own_id, record.replacement.map_or(0, |new| new.new_id)];
@@ -77,21 +91,36 @@ impl Replacer<'_> {
             }
             _ => return Err(self.describe_mismatch(members, MemberId(own_id))),
         };
-        self.request(Identity { cluster_id: view.cluster_id, member_id: new.new_id }, leader, &change)?;
+        self.request(
+            Identity { cluster_id: view.cluster_id, member_id: new.new_id },
+            leader,
+            &change,
+        )?;
         Ok(false)
     }
 
     /// Durably records the start of a replacement of `own`, unless there have been too many.
-    fn begin(&self, Survey { view, members, .. }: &Survey, own: &Member) -> Result<Replacement, Obstacle> {
+    fn begin(
+        &self,
+        Survey { view, members, .. }: &Survey,
+        own: &Member,
+    ) -> Result<Replacement, Obstacle> {
         self.waiter.check_repair_count(MAX_REPAIRS)?;
         let now = self.start.host.clock.unix_time();
         self.damaged.discard()?;
-        let new =
-            Replacement { new_id: self.start.host.random.next_u64().max(1), is_learner: own.learner, stage: Stage::Requested };
+        let new = Replacement {
+            new_id: self.start.host.random.next_u64().max(1),
+            is_learner: own.learner,
+            stage: Stage::Requested,
+        };
         let mut record = self.start.repairs.record();
         record.cluster_id = view.cluster_id;
         record.member_id = own.id.0;
-        record.peer_urls = members.iter().filter(|other| other.id != own.id).flat_map(|other| other.peer_urls.clone()).collect();
+        record.peer_urls = members
+            .iter()
+            .filter(|other| other.id != own.id)
+            .flat_map(|other| other.peer_urls.clone())
+            .collect();
         record.replacement = Some(new);
         record.replaced_at.push(now.as_secs());
         drop(record);
@@ -100,11 +129,18 @@ impl Replacer<'_> {
         Ok(new)
     }
 
-    /// Asks the leader for a membership change. Members trust each other, so the request needs no credentials.
+    /// Asks the leader for a membership change. Members trust each other, so the request needs no
+    /// credentials.
     fn request(&self, from: Identity, leader: &Member, change: &Change) -> Result<(), Obstacle> {
-        let request = PeerQuestion { change: Some(change.message()), ..request_of(&Caller::internal()) };
-        let failed = |why: &str| Obstacle::Unavailable(format!("The leader did not {change}: {why}"));
-        let response = self.waiter.io.request(from, leader, encode_request(&request)).map_err(|why| failed(&why))?;
+        let request =
+            PeerQuestion { change: Some(change.message()), ..request_of(&Caller::internal()) };
+        let failed =
+            |why: &str| Obstacle::Unavailable(format!("The leader did not {change}: {why}"));
+        let response = self
+            .waiter
+            .io
+            .request(from, leader, encode_request(&request))
+            .map_err(|why| failed(&why))?;
         match decode_response(response) {
             Ok(response) if response.cluster.is_some() => Ok(()),
             Ok(_) => Err(failed("permission denied")),
@@ -132,7 +168,9 @@ impl Replacer<'_> {
         let urls = self.start.config.initial_advertise_peer_urls.join(",");
         let listed = member.peer_urls.join(",");
         Obstacle::Refused(
-            format!("the data belongs to member {recorded} at {listed}, but --initial-advertise-peer-urls is {urls}"),
+            format!(
+                "the data belongs to member {recorded} at {listed}, but --initial-advertise-peer-urls is {urls}"
+            ),
             Remedy::Text(format!(
                 "Correct the flag, or move the data to the right machine. If the member's address has changed, run `member update \
                  {recorded} --peer-urls={urls}` with etcdctl or bramble"

@@ -1,4 +1,5 @@
-//! Keeps a member with peers up while its disk prevents a start, because only a running process relays its host's clients.
+//! Keeps a member with peers up while its disk prevents a start, because only a running process
+//! relays its host's clients.
 
 use std::time::Duration;
 
@@ -13,13 +14,15 @@ use crate::server::repair_log::RepairLog;
 use crate::server::waiting::{WaitReport, WaitState};
 use crate::transport::LogThrottle;
 
-/// The delay between two attempts is half the time waited, within these bounds. An attempt may read the whole store.
+/// The delay between two attempts is half the time waited, within these bounds. An attempt may read
+/// the whole store.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 /// The files may be unreadable, so the last index is unknown.
 const REPORT: WaitReport = WaitReport { state: WaitState::UnusableDisk, last_index: 0 };
 
-/// Repeats `open` for as long as it fails because of the disk, and other members could take the clients.
+/// Repeats `open` for as long as it fails because of the disk, and other members could take the
+/// clients.
 pub(super) fn until_disk_works<T>(
     config: &Config,
     host: &Host,
@@ -46,12 +49,15 @@ pub(super) fn until_disk_works<T>(
             return Err(fault);
         }
         status.set_report(Some(REPORT));
-        let text = format!("this member {REPORT}: {}", fault.describe(Setup::of(config).installation()));
+        let text =
+            format!("this member {REPORT}: {}", fault.describe(Setup::of(config).installation()));
         progress::report(&text);
         if throttle.should_log(&text, LOG_INTERVAL, host.clock.now()) {
             log::error!("{text}");
         }
-        if !io.pause((host.clock.now().saturating_sub(since) / 2).clamp(RETRY_DELAY, RETRY_DELAY_MAX)) {
+        if !io
+            .pause((host.clock.now().saturating_sub(since) / 2).clamp(RETRY_DELAY, RETRY_DELAY_MAX))
+        {
             return Err(fault);
         }
     }

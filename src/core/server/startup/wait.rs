@@ -1,4 +1,5 @@
-//! The loop in which a member that cannot start polls its peers. It reports its state, and writes nothing while it waits.
+//! The loop in which a member that cannot start polls its peers. It reports its state, and writes
+//! nothing while it waits.
 
 use std::time::Duration;
 
@@ -85,12 +86,22 @@ pub(super) struct Waiter<'a> {
 }
 
 impl<'a> Waiter<'a> {
-    pub fn new(start: &'a Startup<'a>, io: &'a dyn StartupIo, state: WaitState, cause: &'a Fault) -> Result<Waiter<'a>, Fault> {
+    pub fn new(
+        start: &'a Startup<'a>,
+        io: &'a dyn StartupIo,
+        state: WaitState,
+        cause: &'a Fault,
+    ) -> Result<Waiter<'a>, Fault> {
         let log = OwnLog::read(start)?;
         let reached = reached_index(&start.dirs.db)?;
-        let last_seen =
-            || WAL_NUMBERS.into_iter().map(|number| Wal::last_seen(&wal_dir(&start.dirs.wal, number))).fold(reached, Index::max);
-        let last_index = log.as_ref().map_or_else(last_seen, |log| reached.max(log.last().id().index)).0;
+        let last_seen = || {
+            WAL_NUMBERS
+                .into_iter()
+                .map(|number| Wal::last_seen(&wal_dir(&start.dirs.wal, number)))
+                .fold(reached, Index::max)
+        };
+        let last_index =
+            log.as_ref().map_or_else(last_seen, |log| reached.max(log.last().id().index)).0;
         Ok(Waiter { start, io, cause, log, reached, report: WaitReport { state, last_index } })
     }
 
@@ -113,7 +124,9 @@ impl<'a> Waiter<'a> {
                 Ok(done) => break Ok(done),
                 Err(Obstacle::Unavailable(why)) => format!("{}. {why}", self.report),
                 Err(Obstacle::Refused(why, remedy)) => {
-                    break Err(cause.and(&format!("It was not repaired: {why}")).with_remedy(remedy));
+                    break Err(cause
+                        .and(&format!("It was not repaired: {why}"))
+                        .with_remedy(remedy));
                 }
                 Err(Obstacle::Fault(fault)) => break Err(fault),
             };
@@ -121,7 +134,10 @@ impl<'a> Waiter<'a> {
             if throttle.should_log(&status, LOG_INTERVAL, clock.now()) {
                 log::warn!("this member {status}");
             }
-            if !self.io.pause((clock.now().saturating_sub(since) / 10).clamp(POLL_DELAY, POLL_DELAY_MAX)) {
+            if !self
+                .io
+                .pause((clock.now().saturating_sub(since) / 10).clamp(POLL_DELAY, POLL_DELAY_MAX))
+            {
                 break Err(cause.and(&format!("This member {status}")));
             }
         };
@@ -131,41 +147,76 @@ impl<'a> Waiter<'a> {
 
     /// The obstacle `why`, with the operator's next step.
     pub fn unavailable(&self, why: &str, remedy: &Remedy) -> Obstacle {
-        Obstacle::Unavailable(format!("{why}. {}", remedy.describe(Setup::of(self.start.config).installation())))
+        Obstacle::Unavailable(format!(
+            "{why}. {}",
+            remedy.describe(Setup::of(self.start.config).installation())
+        ))
     }
 
     /// Asks the peers for the membership and their logs, and tells them that this member waits.
     pub fn survey(&self) -> Result<Survey, Obstacle> {
         let own = self.identity();
         let mut urls = self.start.peer_urls();
-        urls.extend(self.start.repairs.record().abandoned.iter().flat_map(|member| member.peer_urls.clone()));
+        urls.extend(
+            self.start
+                .repairs
+                .record()
+                .abandoned
+                .iter()
+                .flat_map(|member| member.peer_urls.clone()),
+        );
         let is_own = |view: &ClusterState| [0, view.cluster_id].contains(&own.cluster_id);
         let (views, failure) = self.io.views(&urls, &|view| view.is_certain && is_own(view), None);
-        let view = match views.into_iter().max_by_key(|view| (is_own(view), view.is_certain, view.applied)) {
+        let view = match views
+            .into_iter()
+            .max_by_key(|view| (is_own(view), view.is_certain, view.applied))
+        {
             Some(view) if is_own(&view) => view,
             Some(view) => {
-                return Err(
-                    self.unavailable(&format!("Its peers belong to another cluster, {:x}", view.cluster_id), &Remedy::Rejoin)
-                );
+                return Err(self.unavailable(
+                    &format!("Its peers belong to another cluster, {:x}", view.cluster_id),
+                    &Remedy::Rejoin,
+                ));
             }
-            None => return Err(self.unavailable(&format!("No peer responds ({})", failure.why), &Remedy::StartOthers)),
+            None => {
+                return Err(self.unavailable(
+                    &format!("No peer responds ({})", failure.why),
+                    &Remedy::StartOthers,
+                ));
+            }
         };
         let members: Vec<Member> = view.members.iter().cloned().map(Member::from).collect();
         let is_admitted = own.member_id != 0 && !view.removed.contains(&own.member_id);
-        let others: Vec<Member> = members.iter().filter(|member| is_admitted && member.id.0 != own.member_id).cloned().collect();
+        let others: Vec<Member> = members
+            .iter()
+            .filter(|member| is_admitted && member.id.0 != own.member_id)
+            .cloned()
+            .collect();
         let request = RepairRequest { log: Some(self.query()), chunk: None };
         let responses = self.io.broadcast(own, &others, request.encode_to_vec().into());
-        let peers = others.into_iter().zip(responses).filter_map(|(member, response)| match response.ok()? {
-            bytes if bytes.is_empty() => Some((member, None)),
-            bytes => Some((member, Some(RepairResponse::decode(bytes).ok()?.log.filter(LogReport::is_in_range)?))),
-        });
+        let peers =
+            others.into_iter().zip(responses).filter_map(|(member, response)| {
+                match response.ok()? {
+                    bytes if bytes.is_empty() => Some((member, None)),
+                    bytes => Some((
+                        member,
+                        Some(
+                            RepairResponse::decode(bytes)
+                                .ok()?
+                                .log
+                                .filter(LogReport::is_in_range)?,
+                        ),
+                    )),
+                }
+            });
         Ok(Survey { view, members, peers: peers.collect() })
     }
 
     fn query(&self) -> LogQuery {
         let WaitReport { state, last_index } = self.report;
         let commit_index = self.log.as_ref().map_or(0, |log| log.hard_state.commit.0);
-        // A member with a verdict may have another history, whose commits say nothing about the peers' logs.
+        // A member with a verdict may have another history, whose commits say nothing about the
+        // peers' logs.
         let base = self
             .log
             .as_ref()
@@ -174,10 +225,13 @@ impl<'a> Waiter<'a> {
         LogQuery { state: state.name().to_owned(), last_index, commit_index, base }
     }
 
-    /// Fails unless this process is where the peers look for `member`. Otherwise it may be a clone, whose repair would evict or
-    /// impersonate the original.
+    /// Fails unless this process is where the peers look for `member`. Otherwise it may be a clone,
+    /// whose repair would evict or impersonate the original.
     pub fn check_is_dialed(&self, survey: &Survey, member: &Member) -> Result<(), Obstacle> {
-        if self.io.is_dialed(Identity { cluster_id: survey.view.cluster_id, member_id: member.id.0 }) {
+        if self
+            .io
+            .is_dialed(Identity { cluster_id: survey.view.cluster_id, member_id: member.id.0 })
+        {
             return Ok(());
         }
         Err(Obstacle::Unavailable(format!(
@@ -187,7 +241,8 @@ impl<'a> Waiter<'a> {
         )))
     }
 
-    /// Fails if the member has been repaired from its peers `limit` times recently. Further repairs would hide a failing disk.
+    /// Fails if the member has been repaired from its peers `limit` times recently. Further repairs
+    /// would hide a failing disk.
     pub fn check_repair_count(&self, limit: usize) -> Result<(), Obstacle> {
         let Some(why) = self.start.repaired_too_often(limit) else { return Ok(()) };
         Err(Obstacle::Refused(why, Remedy::ReplaceDisk(self.start.config.name.clone())))

@@ -19,7 +19,10 @@ impl Alarms {
 
     /// All active alarms.
     pub fn list(&self) -> Vec<AlarmMember> {
-        self.active.iter().map(|(alarm, member_id)| AlarmMember { alarm: *alarm, member_id: *member_id }).collect()
+        self.active
+            .iter()
+            .map(|(alarm, member_id)| AlarmMember { alarm: *alarm, member_id: *member_id })
+            .collect()
     }
 
     /// Whether any member has this alarm.
@@ -32,13 +35,19 @@ impl Alarms {
         let named = AlarmMember { member_id: request.member_id, alarm: request.alarm };
         match AlarmAction::try_from(request.action) {
             Ok(AlarmAction::Get) if request.alarm == AlarmType::None as i32 => self.list(),
-            Ok(AlarmAction::Get) => self.list().into_iter().filter(|a| a.alarm == request.alarm).collect(),
+            Ok(AlarmAction::Get) => {
+                self.list().into_iter().filter(|a| a.alarm == request.alarm).collect()
+            }
             Ok(AlarmAction::Activate) if request.alarm == AlarmType::None as i32 => Vec::new(),
             Ok(AlarmAction::Activate) => {
                 self.active.insert((request.alarm, request.member_id));
                 vec![named]
             }
-            Ok(AlarmAction::Deactivate) if self.active.remove(&(request.alarm, request.member_id)) => vec![named],
+            Ok(AlarmAction::Deactivate)
+                if self.active.remove(&(request.alarm, request.member_id)) =>
+            {
+                vec![named]
+            }
             Ok(AlarmAction::Deactivate) | Err(_) => Vec::new(),
         }
     }
@@ -72,7 +81,10 @@ mod tests {
         assert_eq!(alarms.apply(&request(AlarmAction::Get, 0, AlarmType::Corrupt)), []);
         assert_eq!(Alarms::of(alarms.list()), alarms);
         assert_eq!(Alarms::describe(&alarms.list()[0]), "memberID:7 alarm:NOSPACE");
-        assert_eq!(Alarms::describe(&AlarmMember { member_id: 0, ..alarms.list()[0] }), "alarm:NOSPACE");
+        assert_eq!(
+            Alarms::describe(&AlarmMember { member_id: 0, ..alarms.list()[0] }),
+            "alarm:NOSPACE"
+        );
         assert_eq!(alarms.apply(&request(AlarmAction::Deactivate, 8, AlarmType::Nospace)), []);
         assert_eq!(alarms.apply(&request(AlarmAction::Deactivate, 7, AlarmType::Nospace)).len(), 1);
         assert_eq!(alarms.list(), []);

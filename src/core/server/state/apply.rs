@@ -1,5 +1,5 @@
-//! The state machine: applies committed entries to the keys, leases, alarms, users and membership, in
-//! log order.
+//! The state machine: applies committed entries to the keys, leases, alarms, users and membership,
+//! in log order.
 //!
 //! The outcome of an entry depends only on the log, never on a clock, randomness or local state.
 //! Lease deadlines use the clock, but are not replicated state. `Ok(Err(_))` is a client error that
@@ -20,7 +20,9 @@ use crate::host::Clock;
 use crate::lease::LeaseId;
 use crate::metrics;
 use crate::mvcc::{Batch, BudgetedResponse, Change, Event, KeySet, StoreResult, WriteResult};
-use crate::pb::etcdserverpb::{AlarmMember, AlarmType, DeleteRangeResponse, LeaseGrantRequest, PutResponse, TxnResponse};
+use crate::pb::etcdserverpb::{
+    AlarmMember, AlarmType, DeleteRangeResponse, LeaseGrantRequest, PutResponse, TxnResponse,
+};
 use crate::raft::{ConfState, Index, MemberId};
 
 /// The result of applying a command.
@@ -52,8 +54,8 @@ pub(crate) struct Applier {
     peers_changed: bool,
 }
 
-/// Applies several entries under one store lock. The lessor is locked only briefly, so that keepalives
-/// continue while a write waits for a row from a slow disk.
+/// Applies several entries under one store lock. The lessor is locked only briefly, so that
+/// keepalives continue while a write waits for a row from a slow disk.
 pub(crate) struct ApplyBatch<'a> {
     applier: &'a mut Applier,
     state: &'a ReplicatedState,
@@ -99,7 +101,11 @@ impl Applier {
     }
 
     /// Locks the store for a batch of entries.
-    pub fn batch<'a>(&'a mut self, state: &'a ReplicatedState, clock: &'a dyn Clock) -> ApplyBatch<'a> {
+    pub fn batch<'a>(
+        &'a mut self,
+        state: &'a ReplicatedState,
+        clock: &'a dyn Clock,
+    ) -> ApplyBatch<'a> {
         ApplyBatch {
             applier: self,
             state,
@@ -114,13 +120,19 @@ impl Applier {
     }
 
     /// Applies a membership change. Returns Raft's new configuration and the client's result.
-    pub fn conf_change(&mut self, state: &ReplicatedState, data: Bytes) -> Result<(ConfState, Result<Response, Error>), Fault> {
+    pub fn conf_change(
+        &mut self,
+        state: &ReplicatedState,
+        data: Bytes,
+    ) -> Result<(ConfState, Result<Response, Error>), Fault> {
         let change = super::membership::Change::decode(data)?;
         let mut members = state.members();
         let changed = members.change(change.clone());
         match &changed {
             Ok(()) => log::info!(change:% = change; "membership change applied"),
-            Err(error) => log::warn!(change:% = change, error:? = error; "membership change rejected"),
+            Err(error) => {
+                log::warn!(change:% = change, error:? = error; "membership change rejected")
+            }
         }
         self.tables_changed = true;
         self.peers_changed = true;
@@ -158,7 +170,8 @@ impl ApplyBatch<'_> {
     fn execute(&mut self, command: Command) -> StoreResult<Response> {
         match command {
             Command::Put(request) => {
-                let written = self.batch.put(&request, &|id| self.state.lessor().contains(LeaseId(id)))?;
+                let written =
+                    self.batch.put(&request, &|id| self.state.lessor().contains(LeaseId(id)))?;
                 Ok(self.finish_write(written, Response::Put))
             }
             Command::DeleteRange(request) => {
@@ -166,7 +179,8 @@ impl ApplyBatch<'_> {
                 Ok(self.finish_write(written, Response::DeleteRange))
             }
             Command::Txn(request) => {
-                let written = self.batch.txn(&request, &|id| self.state.lessor().contains(LeaseId(id)))?;
+                let written =
+                    self.batch.txn(&request, &|id| self.state.lessor().contains(LeaseId(id)))?;
                 Ok(self.finish_write(written, Response::Txn))
             }
             Command::Compaction(request) => Ok(self.batch.compact(request.revision).map(|()| {
@@ -187,7 +201,8 @@ impl ApplyBatch<'_> {
                 let mut lessor = self.state.lessor();
                 // Keep the lessor locked, so that no client sees the lease gone at a revision that
                 // still has its keys.
-                let deleted = lessor.revoke(LeaseId(request.id)).map(|keys| self.batch.delete_sorted(keys));
+                let deleted =
+                    lessor.revoke(LeaseId(request.id)).map(|keys| self.batch.delete_sorted(keys));
                 drop(lessor);
                 Ok(deleted.map(|changes| {
                     metrics::LEASES_REVOKED.inc();
@@ -232,7 +247,11 @@ impl ApplyBatch<'_> {
             Command::SkipRevisions(request) => {
                 let from = self.batch.current();
                 self.batch.bump_revision(request.count, request.at_least);
-                self.state.record_skip(Skip { from, to: self.batch.current(), is_deliberate: request.at_least > 0 });
+                self.state.record_skip(Skip {
+                    from,
+                    to: self.batch.current(),
+                    is_deliberate: request.at_least > 0,
+                });
                 if request.compact {
                     self.prune |= self.batch.compact(self.batch.current()).is_ok();
                 }
@@ -291,7 +310,9 @@ impl ApplyBatch<'_> {
             } else {
                 let key = Bytes::copy_from_slice(&change.key);
                 // Only the state machine removes leases, so the write's lease check still holds.
-                lessor.attach(key, LeaseId(change.lease)).expect("the write checked that the lease exists");
+                lessor
+                    .attach(key, LeaseId(change.lease))
+                    .expect("the write checked that the lease exists");
             }
         }
         drop(lessor);

@@ -30,7 +30,11 @@ impl AuthEpoch {
 
     fn of(state: &AuthState) -> AuthEpoch {
         let flag = |is_set: bool, flag: u64| if is_set { flag } else { 0 };
-        AuthEpoch(state.revision() << 2 | flag(state.is_enabled(), Self::ENABLED) | flag(state.is_used(), Self::USED))
+        AuthEpoch(
+            state.revision() << 2
+                | flag(state.is_enabled(), Self::ENABLED)
+                | flag(state.is_used(), Self::USED),
+        )
     }
 
     /// See [`AuthState::is_enabled`].
@@ -46,7 +50,10 @@ impl AuthEpoch {
 
 impl LiveAuth {
     pub fn new(state: AuthState) -> LiveAuth {
-        LiveAuth { epoch: AuthEpoch::of(&state).0.into(), data: RwLock::new(AuthData { state, tokens: SimpleTokens::default() }) }
+        LiveAuth {
+            epoch: AuthEpoch::of(&state).0.into(),
+            data: RwLock::new(AuthData { state, tokens: SimpleTokens::default() }),
+        }
     }
 
     pub fn epoch(&self) -> AuthEpoch {
@@ -59,7 +66,10 @@ impl LiveAuth {
     }
 
     /// Runs a permission check, unless auth is disabled.
-    pub fn check(&self, check: impl FnOnce(&AuthState) -> Result<(), AuthError>) -> Result<(), AuthError> {
+    pub fn check(
+        &self,
+        check: impl FnOnce(&AuthState) -> Result<(), AuthError>,
+    ) -> Result<(), AuthError> {
         if self.epoch().is_enabled() { check(&self.read().state) } else { Ok(()) }
     }
 
@@ -68,8 +78,15 @@ impl LiveAuth {
         self.write().tokens = tokens;
     }
 
-    /// Applies a change, and creates or revokes the tokens that it concerns. Without the entry's `index`, it creates none.
-    pub fn apply(&self, caller: &Caller, change: &AuthChange, index: Option<Index>, now: Duration) -> Result<(), AuthError> {
+    /// Applies a change, and creates or revokes the tokens that it concerns. Without the entry's
+    /// `index`, it creates none.
+    pub fn apply(
+        &self,
+        caller: &Caller,
+        change: &AuthChange,
+        index: Option<Index>,
+        now: Duration,
+    ) -> Result<(), AuthError> {
         let AuthData { state, tokens } = &mut *self.write();
         state.apply(caller, change)?;
         match change {

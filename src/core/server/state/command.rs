@@ -3,8 +3,9 @@
 use crate::auth::AuthChange;
 use crate::metrics::Op;
 use crate::pb::etcdserverpb::{
-    AlarmRequest, ClusterVersionSetRequest, CompactionRequest, DeleteRangeRequest, LeaseCheckpointRequest, LeaseGrantRequest,
-    LeaseRevokeRequest, MemberAttrSetRequest, PutRequest, RequestOp, SkipRevisionsRequest, TxnRequest, request_op,
+    AlarmRequest, ClusterVersionSetRequest, CompactionRequest, DeleteRangeRequest,
+    LeaseCheckpointRequest, LeaseGrantRequest, LeaseRevokeRequest, MemberAttrSetRequest,
+    PutRequest, RequestOp, SkipRevisionsRequest, TxnRequest, request_op,
 };
 use crate::raft::MemberId;
 
@@ -136,9 +137,16 @@ mod tests {
     #[test]
     fn quota_counts_the_larger_branch() {
         let put = |n: usize| crate::pb::etcdserverpb::RequestOp {
-            request: Some(request_op::Request::RequestPut(PutRequest { value: vec![0; n].into(), ..PutRequest::default() })),
+            request: Some(request_op::Request::RequestPut(PutRequest {
+                value: vec![0; n].into(),
+                ..PutRequest::default()
+            })),
         };
-        let txn = TxnRequest { success: vec![put(1), put(2)], failure: vec![put(1000)], ..TxnRequest::default() };
+        let txn = TxnRequest {
+            success: vec![put(1), put(2)],
+            failure: vec![put(1000)],
+            ..TxnRequest::default()
+        };
         assert_eq!(Command::Txn(txn.clone()).growth(), Some(256 + 1000));
         assert!(Command::Txn(txn).grows());
         assert!(!Command::Txn(TxnRequest::default()).grows());

@@ -64,7 +64,12 @@ impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Change::Add(Member { id, peer_urls, learner, .. }) => {
-                write!(f, "add {} {id} at {}", if *learner { "learner" } else { "member" }, peer_urls.join(","))
+                write!(
+                    f,
+                    "add {} {id} at {}",
+                    if *learner { "learner" } else { "member" },
+                    peer_urls.join(",")
+                )
             }
             Change::Promote(id) => write!(f, "promote learner {id}"),
             Change::Remove(id) => write!(f, "remove member {id}"),
@@ -141,10 +146,19 @@ impl Membership {
         self.cluster_version = Some(version);
     }
 
-    /// A digest of what requests change: the ids, the peer URLs and the removals. A start publishes the rest again.
+    /// A digest of what requests change: the ids, the peer URLs and the removals. A start publishes
+    /// the rest again.
     pub(crate) fn digest(&self) -> u64 {
-        let members = self.list().into_iter().map(|member| format!("{:x}={};", member.id.0, member.peer_urls.join(",")));
-        short_sha1(members.chain(self.removed().map(|id| format!("{:x};", id.0))).collect::<String>().as_bytes())
+        let members = self
+            .list()
+            .into_iter()
+            .map(|member| format!("{:x}={};", member.id.0, member.peer_urls.join(",")));
+        short_sha1(
+            members
+                .chain(self.removed().map(|id| format!("{:x};", id.0)))
+                .collect::<String>()
+                .as_bytes(),
+        )
     }
 
     /// Validates a change against the current members.
@@ -155,10 +169,14 @@ impl Membership {
     pub fn check(&self, change: &Change) -> Result<(), Error> {
         match change {
             // etcd reports a removed id as not found.
-            Change::Add(Member { id, .. }) | Change::Promote(id) | Change::Remove(id) if self.is_removed(*id) => {
+            Change::Add(Member { id, .. }) | Change::Promote(id) | Change::Remove(id)
+                if self.is_removed(*id) =>
+            {
                 Err(Error::MemberNotFound)
             }
-            Change::Add(member) if self.members.contains_key(&member.id) => Err(Error::MemberExists),
+            Change::Add(member) if self.members.contains_key(&member.id) => {
+                Err(Error::MemberExists)
+            }
             Change::Add(member) => self.check_urls_free(member.id, &member.peer_urls),
             Change::Promote(id) => match self.members.get(id) {
                 Some(member) if member.learner => Ok(()),
@@ -199,7 +217,9 @@ impl Membership {
     /// # Errors
     /// `MemberNotEnoughStarted`.
     pub fn check_quorum_started(&self, change: &Change) -> Result<(), Error> {
-        let started = |except: Option<MemberId>| self.voters().filter(|m| m.has_started() && Some(m.id) != except).count();
+        let started = |except: Option<MemberId>| {
+            self.voters().filter(|m| m.has_started() && Some(m.id) != except).count()
+        };
         let count = self.voters().count();
         let (voters, started) = match change {
             Change::Add(member) if member.learner => return Ok(()),
@@ -207,7 +227,9 @@ impl Membership {
             Change::Add(_) => (count + 1, started(None)),
             // A learner that has caught up is known to be running.
             Change::Promote(_) => (count + 1, started(None) + 1),
-            Change::Remove(id) if self.members.get(id).is_some_and(|member| !member.learner) => (count - 1, started(Some(*id))),
+            Change::Remove(id) if self.members.get(id).is_some_and(|member| !member.learner) => {
+                (count - 1, started(Some(*id)))
+            }
             Change::Remove(_) => return Ok(()),
         };
         if started < voters / 2 + 1 { Err(Error::MemberNotEnoughStarted) } else { Ok(()) }
@@ -241,12 +263,19 @@ impl Membership {
 
     /// The membership as a Raft configuration.
     pub fn conf_state(&self) -> ConfState {
-        let ids = |learner: bool| self.members.values().filter(|m| m.learner == learner).map(|m| m.id).collect();
+        let ids = |learner: bool| {
+            self.members.values().filter(|m| m.learner == learner).map(|m| m.id).collect()
+        };
         ConfState { voters: ids(false), learners: ids(true) }
     }
 
     fn check_urls_free(&self, id: MemberId, urls: &[String]) -> Result<(), Error> {
-        let taken = self.members.values().filter(|m| m.id != id).flat_map(|m| &m.peer_urls).any(|url| urls.contains(url));
+        let taken = self
+            .members
+            .values()
+            .filter(|m| m.id != id)
+            .flat_map(|m| &m.peer_urls)
+            .any(|url| urls.contains(url));
         if taken { Err(Error::PeerUrlExists) } else { Ok(()) }
     }
 }
@@ -278,14 +307,24 @@ impl From<pb::Member> for Member {
 impl Change {
     /// Converts the change to its protobuf message.
     pub fn message(&self) -> pb::MembershipChange {
-        let of =
-            |kind: Kind, id: &MemberId| pb::MembershipChange { id: id.0, kind: kind as i32, ..pb::MembershipChange::default() };
+        let of = |kind: Kind, id: &MemberId| pb::MembershipChange {
+            id: id.0,
+            kind: kind as i32,
+            ..pb::MembershipChange::default()
+        };
         match self {
             Change::Promote(id) => of(Kind::Promote, id),
             Change::Remove(id) => of(Kind::Remove, id),
             Change::Add(member) => {
                 let pb::Member { id, name, peer_ur_ls, client_ur_ls, is_learner } = member.into();
-                pb::MembershipChange { id, name, peer_ur_ls, client_ur_ls, is_learner, kind: Kind::Add as i32 }
+                pb::MembershipChange {
+                    id,
+                    name,
+                    peer_ur_ls,
+                    client_ur_ls,
+                    is_learner,
+                    kind: Kind::Add as i32,
+                }
             }
         }
     }
@@ -294,7 +333,9 @@ impl Change {
     pub fn of(message: pb::MembershipChange) -> Option<Change> {
         let pb::MembershipChange { id, name, peer_ur_ls, client_ur_ls, is_learner, kind } = message;
         Some(match Kind::try_from(kind).ok()? {
-            Kind::Add => Change::Add(pb::Member { id, name, peer_ur_ls, client_ur_ls, is_learner }.into()),
+            Kind::Add => {
+                Change::Add(pb::Member { id, name, peer_ur_ls, client_ur_ls, is_learner }.into())
+            }
             Kind::Promote => Change::Promote(MemberId(id)),
             Kind::Remove => Change::Remove(MemberId(id)),
         })
@@ -311,7 +352,9 @@ impl Change {
     /// A fault if the entry is malformed or of an unknown kind.
     pub fn decode(data: Bytes) -> Result<Change, Fault> {
         let unreadable = |why: String| {
-            Fault::new(format!("cannot decode a membership change ({why}): it may have been written by a newer bramble"))
+            Fault::new(format!(
+                "cannot decode a membership change ({why}): it may have been written by a newer bramble"
+            ))
         };
         let message = pb::MembershipChange::decode(data).map_err(|e| unreadable(e.to_string()))?;
         let kind = message.kind;
@@ -361,16 +404,24 @@ mod tests {
     #[test]
     fn changes_round_trip() {
         let id = MemberId(7);
-        for change in
-            [Change::Add(started("http://d:1")), Change::Add(learner("http://d:1")), Change::Promote(id), Change::Remove(id)]
-        {
+        for change in [
+            Change::Add(started("http://d:1")),
+            Change::Add(learner("http://d:1")),
+            Change::Promote(id),
+            Change::Remove(id),
+        ] {
             assert_eq!(Change::decode(change.encode()).unwrap(), change);
         }
         // Earlier versions encoded an addition as a plain member.
         let old = pb::Member::from(&member("http://d:1")).encode_to_vec();
         assert_eq!(Change::decode(old.into()).unwrap(), Change::Add(member("http://d:1")));
         let newer = pb::MembershipChange { kind: 9, ..pb::MembershipChange::default() };
-        assert!(Change::decode(newer.encode_to_vec().into()).unwrap_err().to_string().contains("its kind is 9"));
+        assert!(
+            Change::decode(newer.encode_to_vec().into())
+                .unwrap_err()
+                .to_string()
+                .contains("its kind is 9")
+        );
     }
 
     #[test]
@@ -379,13 +430,22 @@ mod tests {
         let b = learner("http://b:1");
         let mut membership = Membership::of([a.clone(), b.clone()], [], None);
         assert_eq!(membership.change(Change::Promote(a.id)), Err(Error::MemberNotLearner));
-        assert_eq!(membership.change(Change::Remove(a.id)), Err(Error::MemberNotEnoughStarted), "no voter would remain");
+        assert_eq!(
+            membership.change(Change::Remove(a.id)),
+            Err(Error::MemberNotEnoughStarted),
+            "no voter would remain"
+        );
         assert_eq!(membership.change(Change::Promote(b.id)), Ok(()));
         assert_eq!(membership.change(Change::Promote(b.id)), Err(Error::MemberNotLearner));
         assert_eq!(membership.change(Change::Remove(a.id)), Ok(()));
         assert_eq!(membership.conf_state().voters, [b.id]);
         assert!(membership.is_removed(a.id) && !membership.is_removed(b.id));
-        for change in [Change::Add(a.clone()), Change::Promote(a.id), Change::Remove(a.id), Change::Remove(MemberId(9))] {
+        for change in [
+            Change::Add(a.clone()),
+            Change::Promote(a.id),
+            Change::Remove(a.id),
+            Change::Remove(MemberId(9)),
+        ] {
             assert_eq!(membership.change(change), Err(Error::MemberNotFound));
         }
     }
@@ -399,14 +459,34 @@ mod tests {
         let not_yet = |url| member(url);
         let add = Change::Add(not_yet("d"));
         let refused = Err(Error::MemberNotEnoughStarted);
-        assert_eq!(of(std::slice::from_ref(&a)).check_quorum_started(&add), Ok(()), "a single member may add a second");
+        assert_eq!(
+            of(std::slice::from_ref(&a)).check_quorum_started(&add),
+            Ok(()),
+            "a single member may add a second"
+        );
         assert_eq!(of(&[a.clone(), not_yet("b")]).check_quorum_started(&add), refused);
         assert_eq!(of(&[a.clone(), b.clone()]).check_quorum_started(&add), Ok(()));
-        assert_eq!(of(&[a.clone(), not_yet("b")]).check_quorum_started(&Change::Add(learner("d"))), Ok(()));
-        assert_eq!(of(&[a.clone(), b.clone(), not_yet("c")]).check_quorum_started(&Change::Remove(b.id)), refused);
-        assert_eq!(of(&[a.clone(), b.clone(), not_yet("c")]).check_quorum_started(&Change::Remove(not_yet("c").id)), Ok(()));
-        assert_eq!(of(&[a.clone(), learner("b")]).check_quorum_started(&Change::Remove(learner("b").id)), Ok(()));
-        assert_eq!(of(&[a.clone(), learner("b")]).check_quorum_started(&Change::Promote(learner("b").id)), Ok(()));
+        assert_eq!(
+            of(&[a.clone(), not_yet("b")]).check_quorum_started(&Change::Add(learner("d"))),
+            Ok(())
+        );
+        assert_eq!(
+            of(&[a.clone(), b.clone(), not_yet("c")]).check_quorum_started(&Change::Remove(b.id)),
+            refused
+        );
+        assert_eq!(
+            of(&[a.clone(), b.clone(), not_yet("c")])
+                .check_quorum_started(&Change::Remove(not_yet("c").id)),
+            Ok(())
+        );
+        assert_eq!(
+            of(&[a.clone(), learner("b")]).check_quorum_started(&Change::Remove(learner("b").id)),
+            Ok(())
+        );
+        assert_eq!(
+            of(&[a.clone(), learner("b")]).check_quorum_started(&Change::Promote(learner("b").id)),
+            Ok(())
+        );
         assert_eq!(
             of(&[a, b, c]).check_quorum_started(&Change::Remove(MemberId(1))),
             Ok(()),

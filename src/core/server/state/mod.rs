@@ -1,7 +1,8 @@
 //! The replicated state: everything that applying the log produces.
 //!
-//! [`ReplicatedState`] is the live form. [`StateView`] is a point-in-time view of it, the only source of Raft snapshots and
-//! backups. Checkpoints store the same three parts: the key space, the leases and the [`Tables`].
+//! [`ReplicatedState`] is the live form. [`StateView`] is a point-in-time view of it, the only
+//! source of Raft snapshots and backups. Checkpoints store the same three parts: the key space, the
+//! leases and the [`Tables`].
 
 pub(super) mod alarm;
 pub(super) mod apply;
@@ -42,7 +43,8 @@ pub(crate) struct ReplicatedState {
     skips: Mutex<Vec<Skip>>,
 }
 
-/// The state at one applied index. Index pruning is suspended while a view exists, so its lifetime must be bounded.
+/// The state at one applied index. Index pruning is suspended while a view exists, so its lifetime
+/// must be bounded.
 pub struct StateView {
     /// The last entry that the state includes.
     pub applied: LogId,
@@ -96,7 +98,10 @@ impl LoadedState {
     pub fn check_leases(self) -> Result<LoadedState, Fault> {
         let orphans = self.missing_leases.len();
         if orphans > 0 {
-            return Err(Fault::corrupt(format!("the checkpoint is corrupt: it lacks the lease of {}", counted(orphans, "key"))));
+            return Err(Fault::corrupt(format!(
+                "the checkpoint is corrupt: it lacks the lease of {}",
+                counted(orphans, "key")
+            )));
         }
         Ok(self)
     }
@@ -104,7 +109,12 @@ impl LoadedState {
 
 impl ReplicatedState {
     pub fn new(loaded: LoadedState) -> ReplicatedState {
-        let LoadedState { store, lessor, tables: Tables { alarms, auth, membership }, missing_leases: _ } = loaded;
+        let LoadedState {
+            store,
+            lessor,
+            tables: Tables { alarms, auth, membership },
+            missing_leases: _,
+        } = loaded;
         ReplicatedState {
             store: Arc::new(store),
             lessor: lessor.into(),
@@ -117,7 +127,12 @@ impl ReplicatedState {
 
     /// Replaces the whole state with a Raft snapshot.
     pub fn install(&self, loaded: LoadedState) {
-        let LoadedState { store, lessor, tables: Tables { alarms, auth, membership }, missing_leases: _ } = loaded;
+        let LoadedState {
+            store,
+            lessor,
+            tables: Tables { alarms, auth, membership },
+            missing_leases: _,
+        } = loaded;
         // First, so that no reader sees the new keys under the old permissions.
         self.auth.install(auth);
         self.store.install_snapshot(store);
@@ -129,7 +144,13 @@ impl ReplicatedState {
     /// Takes a point-in-time view. Only the applying thread may call this, between two entries.
     pub fn view(&self, applied: LogId) -> StateView {
         let leases = self.lessor().records().collect();
-        StateView { applied, keyspace: self.store.snapshot(), leases, tables: self.tables(), skips: self.skips() }
+        StateView {
+            applied,
+            keyspace: self.store.snapshot(),
+            leases,
+            tables: self.tables(),
+            skips: self.skips(),
+        }
     }
 
     /// The skips since the checkpoint that was loaded, oldest first.
@@ -161,7 +182,9 @@ impl ReplicatedState {
             Command::Put(put) => auth.check_put(caller, put, self),
             Command::DeleteRange(delete) => auth.check_delete(caller, delete),
             Command::Txn(txn) => auth.check_txn(caller, txn, self),
-            Command::LeaseRevoke(revoke) => auth.check_lease(caller, Access::Write, revoke.id, self),
+            Command::LeaseRevoke(revoke) => {
+                auth.check_lease(caller, Access::Write, revoke.id, self)
+            }
             // An auth change checks its caller itself.
             Command::Auth(_) => Ok(()),
             Command::Compaction(_)

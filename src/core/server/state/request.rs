@@ -9,7 +9,9 @@ use super::command::Command;
 use crate::auth::{AuthChange, Caller};
 use crate::error::Fault;
 use crate::mvcc::Revision;
-use crate::pb::etcdserverpb::{InternalRaftRequest, MemberUpdateRequest, RequestHeader, TxnRequest};
+use crate::pb::etcdserverpb::{
+    InternalRaftRequest, MemberUpdateRequest, RequestHeader, TxnRequest,
+};
 use crate::pb::field::write_varint;
 use crate::raft::MemberId;
 
@@ -46,8 +48,8 @@ pub(crate) struct Request {
     pub bypasses_alarm: bool,
 }
 
-/// The entry of [`Request::bypasses_alarm`]. It is a command of its own, on which an earlier release stops. That release would
-/// ignore a flag in the header, and diverge.
+/// The entry of [`Request::bypasses_alarm`]. It is a command of its own, on which an earlier
+/// release stops. That release would ignore a flag in the header, and diverge.
 #[derive(Message)]
 struct CleanupEntry {
     #[prost(message, tag = "2002")]
@@ -58,7 +60,10 @@ struct CleanupEntry {
 /// message small for the frequent commands.
 #[derive(Message)]
 struct AuthEntry {
-    #[prost(oneof = "AuthChange", tags = "1000, 1011, 1012, 1100, 1101, 1103, 1104, 1105, 1200, 1201, 1203, 1204")]
+    #[prost(
+        oneof = "AuthChange",
+        tags = "1000, 1011, 1012, 1100, 1101, 1103, 1104, 1105, 1200, 1201, 1203, 1204"
+    )]
     change: Option<AuthChange>,
 }
 
@@ -73,11 +78,15 @@ impl Request {
         Request::new(command, Caller::internal())
     }
 
-    /// Whether the request must name its caller while auth is enabled. The other requests are proposed only after their
-    /// sender has been checked.
+    /// Whether the request must name its caller while auth is enabled. The other requests are
+    /// proposed only after their sender has been checked.
     pub fn needs_caller(&self) -> bool {
         match &self.command {
-            Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) | Command::LeaseRevoke(_) | Command::Auth(_) => true,
+            Command::Put(_)
+            | Command::DeleteRange(_)
+            | Command::Txn(_)
+            | Command::LeaseRevoke(_)
+            | Command::Auth(_) => true,
             _ => self.requires_root,
         }
     }
@@ -87,7 +96,9 @@ impl Request {
         match &self.command {
             Command::Put(m) => self.encode_with(id, PUT, m),
             Command::DeleteRange(m) => self.encode_with(id, DELETE_RANGE, m),
-            Command::Txn(m) => self.encode_with(id, if self.bypasses_alarm { CLEANUP_TXN } else { TXN }, m),
+            Command::Txn(m) => {
+                self.encode_with(id, if self.bypasses_alarm { CLEANUP_TXN } else { TXN }, m)
+            }
             Command::Compaction(m) => self.encode_with(id, COMPACTION, m),
             Command::LeaseGrant(m) => self.encode_with(id, LEASE_GRANT, m),
             Command::LeaseRevoke(m) => self.encode_with(id, LEASE_REVOKE, m),
@@ -95,11 +106,15 @@ impl Request {
             Command::Alarm(m) => self.encode_with(id, ALARM, m),
             Command::ClusterVersion(m) => self.encode_with(id, CLUSTER_VERSION, m),
             Command::MemberAttributes(m) => self.encode_with(id, MEMBER_ATTRIBUTES, m),
-            Command::MemberUpdate(member, urls) => {
-                self.encode_with(id, MEMBER_UPDATE, &MemberUpdateRequest { id: member.0, peer_ur_ls: urls.clone() })
-            }
+            Command::MemberUpdate(member, urls) => self.encode_with(
+                id,
+                MEMBER_UPDATE,
+                &MemberUpdateRequest { id: member.0, peer_ur_ls: urls.clone() },
+            ),
             Command::SkipRevisions(m) => self.encode_with(id, SKIP_REVISIONS, m),
-            Command::Auth(change) => self.append_header(id, change.encoded_len(), |data| change.encode(data)),
+            Command::Auth(change) => {
+                self.append_header(id, change.encoded_len(), |data| change.encode(data))
+            }
         }
     }
 
@@ -111,12 +126,23 @@ impl Request {
         })
     }
 
-    fn append_header(&self, id: u64, command_len: usize, write_command: impl FnOnce(&mut BytesMut)) -> Bytes {
+    fn append_header(
+        &self,
+        id: u64,
+        command_len: usize,
+        write_command: impl FnOnce(&mut BytesMut),
+    ) -> Bytes {
         // The name is written separately, because the generated message would need a copy of it.
         let name = self.caller.name();
         let auth_revision = self.caller.revision();
-        let header = RequestHeader { id, username: String::new(), auth_revision, requires_root: self.requires_root };
-        let header_len = header.encoded_len() + if name.is_empty() { 0 } else { field_len(USERNAME, name.len()) };
+        let header = RequestHeader {
+            id,
+            username: String::new(),
+            auth_revision,
+            requires_root: self.requires_root,
+        };
+        let header_len = header.encoded_len()
+            + if name.is_empty() { 0 } else { field_len(USERNAME, name.len()) };
         let mut data = BytesMut::with_capacity(command_len + field_len(HEADER, header_len));
         write_command(&mut data);
         start_field(HEADER, header_len, &mut data);
@@ -134,10 +160,15 @@ impl Request {
     /// A fault if the entry is malformed or unknown: a newer version wrote it, or corruption passed
     /// the WAL's checksum.
     pub fn decode(data: Bytes) -> Result<(Request, u64), Fault> {
-        let unreadable =
-            |why: &str| Fault::new(format!("cannot decode a log entry ({why}): it may have been written by a newer bramble"));
-        let entry = InternalRaftRequest::decode(data.clone()).map_err(|e| unreadable(&e.to_string()))?;
-        let RequestHeader { id, username, auth_revision, requires_root } = entry.header.unwrap_or_default();
+        let unreadable = |why: &str| {
+            Fault::new(format!(
+                "cannot decode a log entry ({why}): it may have been written by a newer bramble"
+            ))
+        };
+        let entry =
+            InternalRaftRequest::decode(data.clone()).map_err(|e| unreadable(&e.to_string()))?;
+        let RequestHeader { id, username, auth_revision, requires_root } =
+            entry.header.unwrap_or_default();
         if entry.skip_revisions.is_some_and(|skip| skip.at_least > Revision::MAIN_MAX) {
             return Err(unreadable("its revision is out of range"));
         }
@@ -154,10 +185,20 @@ impl Request {
             .or_else(|| entry.alarm.map(Command::Alarm))
             .or_else(|| entry.cluster_version_set.map(Command::ClusterVersion))
             .or_else(|| entry.member_attr_set.map(Command::MemberAttributes))
-            .or_else(|| entry.member_update.map(|m| Command::MemberUpdate(MemberId(m.id), m.peer_ur_ls)))
+            .or_else(|| {
+                entry.member_update.map(|m| Command::MemberUpdate(MemberId(m.id), m.peer_ur_ls))
+            })
             .or_else(|| entry.skip_revisions.map(Command::SkipRevisions))
-            .or_else(|| CleanupEntry::decode(data.clone()).ok()?.txn.inspect(|_| bypasses_alarm = true).map(Command::Txn))
-            .or_else(|| AuthEntry::decode(data).ok()?.change.map(|change| Command::Auth(Box::new(change))))
+            .or_else(|| {
+                CleanupEntry::decode(data.clone())
+                    .ok()?
+                    .txn
+                    .inspect(|_| bypasses_alarm = true)
+                    .map(Command::Txn)
+            })
+            .or_else(|| {
+                AuthEntry::decode(data).ok()?.change.map(|change| Command::Auth(Box::new(change)))
+            })
             .ok_or_else(|| unreadable("unknown command"))?;
         Ok((
             Request {
@@ -196,21 +237,36 @@ mod tests {
     #[test]
     fn cleanup_entry_keeps_its_format() {
         const FIXTURE: &[u8] = b"\x92\x7d\x07\x12\x05\x12\x03\x0a\x01k\xa2\x06\x02\x08\x09";
-        let put = request_op::Request::RequestPut(PutRequest { key: "k".into(), ..PutRequest::default() });
-        let txn = TxnRequest { success: vec![RequestOp { request: Some(put) }], ..TxnRequest::default() };
-        let request = Request { bypasses_alarm: true, ..Request::new(Command::Txn(txn), Caller::anonymous()) };
+        let put = request_op::Request::RequestPut(PutRequest {
+            key: "k".into(),
+            ..PutRequest::default()
+        });
+        let txn =
+            TxnRequest { success: vec![RequestOp { request: Some(put) }], ..TxnRequest::default() };
+        let request = Request {
+            bypasses_alarm: true,
+            ..Request::new(Command::Txn(txn), Caller::anonymous())
+        };
         assert_eq!(request.encode(9), FIXTURE);
         assert_eq!(Request::decode(FIXTURE.into()).unwrap(), (request, 9));
     }
 
     #[test]
     fn requests_round_trip() {
-        let put = PutRequest { key: "k".into(), value: "v".into(), lease: 7, ..PutRequest::default() };
+        let put =
+            PutRequest { key: "k".into(), value: "v".into(), lease: 7, ..PutRequest::default() };
         let ops = vec![RequestOp { request: Some(request_op::Request::RequestPut(put.clone())) }];
-        let attributes = MemberAttrSetRequest { member_id: 1, member_attributes: Some(MemberAttributes::default()) };
+        let attributes = MemberAttrSetRequest {
+            member_id: 1,
+            member_attributes: Some(MemberAttributes::default()),
+        };
         let commands = [
             Command::Put(put),
-            Command::DeleteRange(DeleteRangeRequest { key: "a".into(), range_end: "b".into(), prev_kv: true }),
+            Command::DeleteRange(DeleteRangeRequest {
+                key: "a".into(),
+                range_end: "b".into(),
+                prev_kv: true,
+            }),
             Command::Txn(TxnRequest { success: ops, ..TxnRequest::default() }),
             Command::Compaction(CompactionRequest { revision: 5, physical: true }),
             Command::LeaseGrant(LeaseGrantRequest { id: -3, ttl: 10 }),
@@ -220,12 +276,19 @@ mod tests {
             Command::ClusterVersion(ClusterVersionSetRequest { ver: "3.7.0".into() }),
             Command::MemberAttributes(attributes),
             Command::MemberUpdate(MemberId(5), vec!["http://h:2380".into()]),
-            Command::SkipRevisions(SkipRevisionsRequest { count: 1000, compact: true, at_least: 7 }),
+            Command::SkipRevisions(SkipRevisionsRequest {
+                count: 1000,
+                compact: true,
+                at_least: 7,
+            }),
             Command::Auth(Box::new(AuthChange::Enable(AuthEnableRequest {}))),
             Command::Auth(Box::new(AuthChange::RoleAdd(AuthRoleAddRequest { name: "r".into() }))),
         ];
         for command in commands {
-            let privileged = Request { requires_root: true, ..Request::new(command.clone(), Caller::user("é".repeat(100), 3)) };
+            let privileged = Request {
+                requires_root: true,
+                ..Request::new(command.clone(), Caller::user("é".repeat(100), 3))
+            };
             for request in [privileged, Request::new(command, Caller::anonymous())] {
                 assert_eq!(Request::decode(request.encode(u64::MAX)).unwrap(), (request, u64::MAX));
             }
@@ -236,9 +299,16 @@ mod tests {
 
     #[test]
     fn skip_beyond_the_last_revision_is_rejected() {
-        for (at_least, is_valid) in [(Revision::MAIN_MAX, true), (Revision::MAIN_MAX + 1, false), (i64::MAX, false)] {
-            let skip = Command::SkipRevisions(SkipRevisionsRequest { count: 1, compact: false, at_least });
-            assert_eq!(Request::decode(Request::internal(skip).encode(0)).is_ok(), is_valid, "{at_least}");
+        for (at_least, is_valid) in
+            [(Revision::MAIN_MAX, true), (Revision::MAIN_MAX + 1, false), (i64::MAX, false)]
+        {
+            let skip =
+                Command::SkipRevisions(SkipRevisionsRequest { count: 1, compact: false, at_least });
+            assert_eq!(
+                Request::decode(Request::internal(skip).encode(0)).is_ok(),
+                is_valid,
+                "{at_least}"
+            );
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The replicated tables other than the key space, and their encoding in checkpoints and Raft snapshots.
+//! The replicated tables other than the key space, and their encoding in checkpoints and Raft
+//! snapshots.
 
 use prost::Message;
 
@@ -22,10 +23,11 @@ pub(crate) const FORMAT_WITH_AUTH: u64 = 2;
 /// Receives encoded rows as `(table, key, value)`.
 pub(crate) type Put<'a> = &'a mut dyn FnMut(Table, &[u8], &[u8]) -> Result<(), WriteError>;
 
-/// The small replicated tables, which are always copied and written whole. A new table belongs here.
+/// The small replicated tables, which are always copied and written whole. A new table belongs
+/// here.
 ///
-/// Code that stores or loads this struct names every field, without `..`. A new field therefore does not compile until the
-/// checkpoint, the Raft snapshot, backup and restore all handle it.
+/// Code that stores or loads this struct names every field, without `..`. A new field therefore
+/// does not compile until the checkpoint, the Raft snapshot, backup and restore all handle it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tables {
     pub alarms: Alarms,
@@ -45,12 +47,18 @@ impl Tables {
             put(Table::Alarm, &number.to_be_bytes(), &alarm.encode_to_vec())?;
         }
         for member in membership.list() {
-            put(Table::Member, &member.id.0.to_be_bytes(), &pb::Member::from(&member).encode_to_vec())?;
+            put(
+                Table::Member,
+                &member.id.0.to_be_bytes(),
+                &pb::Member::from(&member).encode_to_vec(),
+            )?;
         }
         for removed in membership.removed() {
             put(Table::Member, &removed.0.to_be_bytes(), b"")?;
         }
-        membership.cluster_version().map_or(Ok(()), |version| put(Table::Meta, META_CLUSTER_VERSION, version.as_bytes()))
+        membership
+            .cluster_version()
+            .map_or(Ok(()), |version| put(Table::Meta, META_CLUSTER_VERSION, version.as_bytes()))
     }
 
     /// Replaces the tables in an existing checkpoint.
@@ -67,13 +75,17 @@ impl Tables {
 
     /// Decodes the rows that [`Tables::write`] produced.
     pub(crate) fn read(reader: &mut Reader) -> Result<Tables, Fault> {
-        let cluster_version = reader.get(Table::Meta, META_CLUSTER_VERSION)?.map(|v| String::from_utf8_lossy(v).into_owned());
+        let cluster_version = reader
+            .get(Table::Meta, META_CLUSTER_VERSION)?
+            .map(|v| String::from_utf8_lossy(v).into_owned());
         let alarms = rows(reader, Table::Alarm, |_, value| AlarmMember::decode(value).ok())?;
         let members: Vec<Result<Member, MemberId>> = rows(reader, Table::Member, decode_member)?;
-        let removed: Vec<MemberId> = members.iter().filter_map(|member| member.as_ref().err().copied()).collect();
+        let removed: Vec<MemberId> =
+            members.iter().filter_map(|member| member.as_ref().err().copied()).collect();
         let members: Vec<Member> = members.into_iter().filter_map(Result::ok).collect();
         if members.is_empty() {
-            // The first log entries add members, so every checkpoint has some. Without any, no leader could be elected.
+            // The first log entries add members, so every checkpoint has some. Without any, no
+            // leader could be elected.
             return Err(Fault::corrupt("the checkpoint is corrupt: it has no members"));
         }
         Ok(Tables {
@@ -84,14 +96,19 @@ impl Tables {
     }
 }
 
-/// Marks a checkpoint as having auth state. This must follow the position, which writes the base format.
+/// Marks a checkpoint as having auth state. This must follow the position, which writes the base
+/// format.
 pub(crate) fn write_auth_format(put: Put<'_>) -> Result<(), WriteError> {
     put(Table::Meta, META_FORMAT, &FORMAT_WITH_AUTH.to_be_bytes())
 }
 
 fn read_auth(reader: &mut Reader) -> Result<AuthState, Fault> {
-    let Some(encoded) = reader.get(Table::Meta, META_AUTH)? else { return Ok(AuthState::default()) };
-    let state = StoredAuth::decode(encoded).or(Err("its auth state cannot be decoded")).and_then(AuthState::from_stored);
+    let Some(encoded) = reader.get(Table::Meta, META_AUTH)? else {
+        return Ok(AuthState::default());
+    };
+    let state = StoredAuth::decode(encoded)
+        .or(Err("its auth state cannot be decoded"))
+        .and_then(AuthState::from_stored);
     state.map_err(|defect| Fault::corrupt(format!("the checkpoint is corrupt: {defect}")))
 }
 
@@ -103,8 +120,13 @@ pub(crate) fn read_leases(reader: &Reader) -> Result<Vec<LeaseRecord>, Fault> {
     rows(reader, Table::Lease, decode_lease)
 }
 
-fn rows<T>(reader: &Reader, table: Table, decode: impl Fn(&[u8], &[u8]) -> Option<T>) -> Result<Vec<T>, Fault> {
-    let malformed = || Fault::corrupt(format!("the checkpoint holds a row of {table:?} that cannot be read"));
+fn rows<T>(
+    reader: &Reader,
+    table: Table,
+    decode: impl Fn(&[u8], &[u8]) -> Option<T>,
+) -> Result<Vec<T>, Fault> {
+    let malformed =
+        || Fault::corrupt(format!("the checkpoint holds a row of {table:?} that cannot be read"));
     let mut rows = Vec::new();
     reader.scan(table, b"", |key, value| {
         rows.push(decode(key, value).ok_or_else(malformed)?);
@@ -119,7 +141,8 @@ fn decode_member(key: &[u8], value: &[u8]) -> Option<Result<Member, MemberId>> {
     if value.is_empty() {
         return Some(Err(id));
     }
-    Some(Ok(Member::from(pb::Member::decode(value).ok()?))).filter(|member| member.as_ref().is_ok_and(|member| member.id == id))
+    Some(Ok(Member::from(pb::Member::decode(value).ok()?)))
+        .filter(|member| member.as_ref().is_ok_and(|member| member.id == id))
 }
 
 /// Granted seconds, and remaining seconds or -1.
@@ -134,5 +157,9 @@ fn decode_lease(key: &[u8], value: &[u8]) -> Option<LeaseRecord> {
     let id = LeaseId(i64::from_be_bytes(key.try_into().ok()?));
     let (ttl, remaining) = value.split_first_chunk::<8>()?;
     let remaining = i64::from_be_bytes(remaining.try_into().ok()?);
-    Some(LeaseRecord { id, ttl_secs: i64::from_be_bytes(*ttl), remaining_secs: (remaining >= 0).then_some(remaining) })
+    Some(LeaseRecord {
+        id,
+        ttl_secs: i64::from_be_bytes(*ttl),
+        remaining_secs: (remaining >= 0).then_some(remaining),
+    })
 }

@@ -38,8 +38,12 @@ impl StartupIo for OneAttempt<'_> {
     }
 
     fn broadcast(&self, from: Identity, to: &[Member], body: Bytes) -> Vec<Result<Bytes, String>> {
-        let send =
-            |to: &Member| self.0.request(MemberId(from.member_id), PeerRequest { to: to.id, number: 0, question: body.clone() });
+        let send = |to: &Member| {
+            self.0.request(
+                MemberId(from.member_id),
+                PeerRequest { to: to.id, number: 0, question: body.clone() },
+            )
+        };
         to.iter().map(|to| send(to).ok_or_else(|| "no response yet".into())).collect()
     }
 
@@ -52,7 +56,8 @@ impl StartupIo for OneAttempt<'_> {
     }
 }
 
-/// A network that carries only membership changes. To any other request, its members respond as release 0.3.0 does.
+/// A network that carries only membership changes. To any other request, its members respond as
+/// release 0.3.0 does.
 pub(super) struct ChangesOnly<'a> {
     pub discovery: Discovery<'a>,
     pub send: &'a dyn Fn(MemberId, PeerRequest),

@@ -1,7 +1,8 @@
 //! `member/anchor`: the position of a single member's newest full backup in its own WAL.
 //!
-//! A backup has etcd's format, and so lacks the Raft state. The anchor supplies that, and names the backup by its SHA-256. It
-//! goes wherever the WAL goes, so the backup of another store, or of a history that a restore has forked, cannot match it.
+//! A backup has etcd's format, and so lacks the Raft state. The anchor supplies that, and names the
+//! backup by its SHA-256. It goes wherever the WAL goes, so the backup of another store, or of a
+//! history that a restore has forked, cannot match it.
 
 use std::fs;
 
@@ -47,13 +48,16 @@ pub(crate) struct Anchor {
 }
 
 impl Anchor {
-    /// Reads the anchor of a data directory. A damaged one, or one of another version, counts as none.
+    /// Reads the anchor of a data directory. A damaged one, or one of another version, counts as
+    /// none.
     pub fn load(dirs: &DataDir) -> Option<Anchor> {
         Anchor::parse(&fs::read(dirs.anchor()).ok()?)
     }
 
     fn parse(bytes: &[u8]) -> Option<Anchor> {
-        let (content, _) = bytes.split_last_chunk().filter(|(content, crc)| crc32c(content).to_le_bytes() == **crc)?;
+        let (content, _) = bytes
+            .split_last_chunk()
+            .filter(|(content, crc)| crc32c(content).to_le_bytes() == **crc)?;
         Anchor::decode(content.strip_prefix(MAGIC)?).ok()
     }
 
@@ -73,13 +77,17 @@ impl Anchor {
     }
 
     pub fn membership(&self) -> Membership {
-        Membership::of([self.member.clone().into()], self.removed.iter().copied().map(MemberId), self.cluster_version.clone())
+        Membership::of(
+            [self.member.clone().into()],
+            self.removed.iter().copied().map(MemberId),
+            self.cluster_version.clone(),
+        )
     }
 }
 
 impl Storage {
-    /// Starts to keep the WAL for a backup of the state at `applied`. The caller adds the name and the digest to the result. A
-    /// member with peers gets no anchor, because they repair it.
+    /// Starts to keep the WAL for a backup of the state at `applied`. The caller adds the name and
+    /// the digest to the result. A member with peers gets no anchor, because they repair it.
     pub fn begin_anchor(&self, applied: LogId, membership: &Membership) -> Option<Anchor> {
         let [member] = &membership.list()[..] else { return None };
         self.pin.extend_to(applied.index);
@@ -101,12 +109,15 @@ impl Storage {
         self.pin.get()
     }
 
-    /// Durably replaces or removes the anchor, and then releases the WAL that only the previous one needed.
+    /// Durably replaces or removes the anchor, and then releases the WAL that only the previous one
+    /// needed.
     pub fn set_anchor(&self, anchor: Option<&Anchor>) -> Result<(), Fault> {
         let path = self.dirs.anchor();
         match anchor {
             _ if Anchor::load(&self.dirs).as_ref() == anchor => {}
-            Some(anchor) => PendingFile::with_contents(&path, &anchor.to_bytes(), 0o600)?.commit()?,
+            Some(anchor) => {
+                PendingFile::with_contents(&path, &anchor.to_bytes(), 0o600)?.commit()?
+            }
             None => OsDisk.remove(&path).map_err(|error| Fault::io("remove", &path, &error))?,
         }
         self.pin.set(anchor.map(|anchor| anchor.applied().index));
@@ -122,8 +133,13 @@ mod tests {
     fn format_1_is_read_and_written_and_any_damage_is_found() {
         let fixture = include_bytes!("../../../../tests/compat/fixtures/anchor1.bin");
         let anchor = Anchor::parse(fixture).unwrap();
-        assert_eq!(anchor.identity(), Identity { cluster_id: 0xcdf8_1819_4e3a_8c32, member_id: 0x8e9e_05c5_2164_694d });
-        assert!(anchor.name.ends_with("-rev2.db.gz") && anchor.membership().list()[0].name == "default");
+        assert_eq!(
+            anchor.identity(),
+            Identity { cluster_id: 0xcdf8_1819_4e3a_8c32, member_id: 0x8e9e_05c5_2164_694d }
+        );
+        assert!(
+            anchor.name.ends_with("-rev2.db.gz") && anchor.membership().list()[0].name == "default"
+        );
         assert_eq!(anchor.to_bytes(), fixture);
         for at in 0..fixture.len() {
             let mut flipped = *fixture;

@@ -11,7 +11,9 @@ use crate::error::Fault;
 use crate::lease::{LeaseId, LeaseRecord};
 use crate::mvcc;
 use crate::raft::{Index, LogId, Term};
-use crate::server::state::tables::{FORMAT_WITH_AUTH, META_FORMAT, Put, Tables, read_leases, write_auth_format, write_lease};
+use crate::server::state::tables::{
+    FORMAT_WITH_AUTH, META_FORMAT, Put, Tables, read_leases, write_auth_format, write_lease,
+};
 use crate::wal;
 
 /// The version of the tables of a checkpoint without auth state.
@@ -66,8 +68,8 @@ pub(crate) struct Stored {
 }
 
 impl CheckpointBatch {
-    /// Whether there is anything to write. Retries for compacted rows that a reader still needs produce
-    /// empty batches.
+    /// Whether there is anything to write. Retries for compacted rows that a reader still needs
+    /// produce empty batches.
     pub fn has_changes(&self) -> bool {
         let has_changed = !self.leases.is_empty() || self.tables.is_some();
         self.has_moved || has_changed || !self.rows.is_empty()
@@ -83,7 +85,9 @@ impl CheckpointBatch {
         }
         for (id, record) in &self.leases {
             match record {
-                Some(record) => write_lease(record, &mut |table, key, value| writer.put(table, key, value))?,
+                Some(record) => {
+                    write_lease(record, &mut |table, key, value| writer.put(table, key, value))?
+                }
                 None => writer.delete(Table::Lease, &id.0.to_be_bytes())?,
             }
         }
@@ -125,32 +129,50 @@ impl Stored {
             )));
         }
         let mut required = |name: &[u8]| {
-            let missing = || Fault::corrupt(format!("the checkpoint is corrupt: {} is missing", String::from_utf8_lossy(name)));
+            let missing = || {
+                Fault::corrupt(format!(
+                    "the checkpoint is corrupt: {} is missing",
+                    String::from_utf8_lossy(name)
+                ))
+            };
             number(&mut reader, name)?.ok_or_else(missing)
         };
-        let identity = wal::Identity { cluster_id: required(META_CLUSTER)?, member_id: required(META_MEMBER)? };
-        let applied = LogId { index: Index(required(META_APPLIED_INDEX)?), term: Term(required(META_APPLIED_TERM)?) };
+        let identity = wal::Identity {
+            cluster_id: required(META_CLUSTER)?,
+            member_id: required(META_MEMBER)?,
+        };
+        let applied = LogId {
+            index: Index(required(META_APPLIED_INDEX)?),
+            term: Term(required(META_APPLIED_TERM)?),
+        };
         let log = number(&mut reader, META_LOG)?.unwrap_or(0);
         let kept = match reader.get(Table::Meta, META_KEPT)? {
             None => applied,
-            Some(kept) => decode_kept(kept)
-                .filter(|kept| *kept < applied)
-                .ok_or_else(|| Fault::corrupt("the checkpoint is corrupt: its WAL retention point is invalid"))?,
+            Some(kept) => decode_kept(kept).filter(|kept| *kept < applied).ok_or_else(|| {
+                Fault::corrupt("the checkpoint is corrupt: its WAL retention point is invalid")
+            })?,
         };
         let leases = read_leases(&reader)?;
         let tables = Tables::read(&mut reader)?;
         if tables.auth.is_used() != (format == FORMAT_WITH_AUTH) {
             // Starting without the lost users would let everyone in.
-            return Err(Fault::corrupt("the checkpoint is corrupt: its auth state does not match its format"));
+            return Err(Fault::corrupt(
+                "the checkpoint is corrupt: its auth state does not match its format",
+            ));
         }
         Ok(Stored { identity: Some(identity), applied, log, kept, leases, tables })
     }
 
-    /// Reads what a salvaged checkpoint still has. `identity` is set only if the position is complete.
+    /// Reads what a salvaged checkpoint still has. `identity` is set only if the position is
+    /// complete.
     pub fn read_partial(backend: &Backend) -> Result<Stored, Fault> {
         let mut reader = backend.reader()?;
         let leases = read_leases(&reader).unwrap_or_default();
-        let mut stored = Stored { leases, tables: Tables::read(&mut reader).unwrap_or_default(), ..Stored::default() };
+        let mut stored = Stored {
+            leases,
+            tables: Tables::read(&mut reader).unwrap_or_default(),
+            ..Stored::default()
+        };
         let numbers = [META_CLUSTER, META_MEMBER, META_APPLIED_INDEX, META_APPLIED_TERM, META_LOG];
         if let [Some(cluster_id), Some(member_id), Some(index), Some(term), log] =
             numbers.map(|name| number(&mut reader, name).ok().flatten())
@@ -166,7 +188,12 @@ impl Stored {
 
 fn number(reader: &mut Reader, name: &[u8]) -> Result<Option<u64>, Fault> {
     let Some(bytes) = reader.get(Table::Meta, name)? else { return Ok(None) };
-    let wrong = |_| Fault::corrupt(format!("the checkpoint is corrupt: {} is not a number", String::from_utf8_lossy(name)));
+    let wrong = |_| {
+        Fault::corrupt(format!(
+            "the checkpoint is corrupt: {} is not a number",
+            String::from_utf8_lossy(name)
+        ))
+    };
     bytes.try_into().map(u64::from_be_bytes).map(Some).map_err(wrong)
 }
 

@@ -1,7 +1,8 @@
 //! Keeps the files that a repair from the peers has superseded, one generation of them.
 //!
-//! `member/damaged` is laid out as a data directory, so `bramble verify` can read it. The files of a separate `--wal-dir`
-//! go to `damaged` within that directory, because it may be on another file system.
+//! `member/damaged` is laid out as a data directory, so `bramble verify` can read it. The files of
+//! a separate `--wal-dir` go to `damaged` within that directory, because it may be on another file
+//! system.
 
 use std::fs;
 use std::io;
@@ -44,16 +45,19 @@ impl<'a> DamagedFiles<'a> {
             let kept = wal_dir(&self.kept.wal, number);
             let names = disk.list(&dir).map_err(|error| Fault::io("list", &dir, &error))?;
             // The newest segment goes last, as in `Wal::remove`.
-            let newest = names.iter().map(String::as_str).filter(|name| Wal::is_segment_name(name)).max();
-            move_files(disk, &dir, &kept, |name| Wal::is_segment_name(name) && Some(name) != newest)?;
+            let newest =
+                names.iter().map(String::as_str).filter(|name| Wal::is_segment_name(name)).max();
+            move_files(disk, &dir, &kept, |name| {
+                Wal::is_segment_name(name) && Some(name) != newest
+            })?;
             move_files(disk, &dir, &kept, Wal::is_segment_name)?;
         }
         // Spares on a damaged disk are not worth reusing.
         Wal::remove(self.host, &dir)
     }
 
-    /// Starts a new generation with the checkpoint, which is about to be replaced. A hard link leaves the file in its place, and
-    /// shows after an interruption that the generation has begun.
+    /// Starts a new generation with the checkpoint, which is about to be replaced. A hard link
+    /// leaves the file in its place, and shows after an interruption that the generation has begun.
     pub fn keep_checkpoint(&self) -> Result<(), Fault> {
         let db = &self.dirs.db;
         let inode = |path: &Path| fs::metadata(path).map(|file| file.ino()).ok();
@@ -61,7 +65,9 @@ impl<'a> DamagedFiles<'a> {
             return Ok(());
         }
         self.discard()?;
-        OsDisk.create_dir(&self.kept.snap).map_err(|error| Fault::io("create", &self.kept.snap, &error))?;
+        OsDisk
+            .create_dir(&self.kept.snap)
+            .map_err(|error| Fault::io("create", &self.kept.snap, &error))?;
         // Some file systems have no hard links.
         let linked = fs::hard_link(db, &self.kept.db).or_else(|_| fs::rename(db, &self.kept.db));
         linked.map_err(|error| Fault::io("keep", db, &error))?;
@@ -71,7 +77,8 @@ impl<'a> DamagedFiles<'a> {
     /// Deletes the files if the disk could not hold a new checkpoint of the same size beside them.
     pub fn discard_if_space_is_short(&self) -> Result<(), Fault> {
         let needed = fs::metadata(&self.kept.db).map_or(0, |file| file.len()) + HEADROOM_BYTES;
-        let is_short = |dir: &Path, needed| self.host.disk.free_bytes(dir).is_ok_and(|free| free < needed);
+        let is_short =
+            |dir: &Path, needed| self.host.disk.free_bytes(dir).is_ok_and(|free| free < needed);
         if is_short(&self.dirs.root, needed) || is_short(&self.dirs.wal, HEADROOM_BYTES) {
             self.discard_for_space()?;
         }
@@ -89,9 +96,13 @@ impl<'a> DamagedFiles<'a> {
 
     /// Deletes the files. The cluster has continued without them.
     pub fn discard(&self) -> Result<(), Fault> {
-        WAL_NUMBERS.into_iter().try_for_each(|number| Wal::remove(self.host, &wal_dir(&self.kept.wal, number)))?;
+        WAL_NUMBERS
+            .into_iter()
+            .try_for_each(|number| Wal::remove(self.host, &wal_dir(&self.kept.wal, number)))?;
         match fs::remove_dir_all(&self.kept.root) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Fault::io("remove", &self.kept.root, &error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                Err(Fault::io("remove", &self.kept.root, &error))
+            }
             _ => Ok(()),
         }
     }
@@ -102,7 +113,12 @@ fn is_checkpoint_file(name: &str) -> bool {
     name == "db" || name.starts_with("db.") && name != "db.etcd"
 }
 
-fn move_files(disk: &dyn Disk, from: &Path, to: &Path, is_wanted: impl Fn(&str) -> bool) -> Result<(), Fault> {
+fn move_files(
+    disk: &dyn Disk,
+    from: &Path,
+    to: &Path,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Result<(), Fault> {
     disk.create_dir(to).map_err(|error| Fault::io("create", to, &error))?;
     let names = disk.list(from).map_err(|error| Fault::io("list", from, &error))?;
     for name in names.iter().filter(|name| is_wanted(name)) {
@@ -111,5 +127,8 @@ fn move_files(disk: &dyn Disk, from: &Path, to: &Path, is_wanted: impl Fn(&str) 
     }
     let created = to.ancestors().take_while(|dir| !from.starts_with(dir));
     let parents = created.filter_map(Path::parent);
-    [to].into_iter().chain(parents).chain([from]).try_for_each(|dir| disk.sync_dir(dir).map_err(|e| Fault::io("sync", dir, &e)))
+    [to].into_iter()
+        .chain(parents)
+        .chain([from])
+        .try_for_each(|dir| disk.sync_dir(dir).map_err(|e| Fault::io("sync", dir, &e)))
 }

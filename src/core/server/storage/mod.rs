@@ -1,4 +1,5 @@
-//! A member's files: the checkpoint, Raft snapshots, damaged files, and the policy for relaxed WAL writes.
+//! A member's files: the checkpoint, Raft snapshots, damaged files, and the policy for relaxed WAL
+//! writes.
 
 pub(super) mod anchor;
 pub(super) mod checkpoint;
@@ -23,8 +24,8 @@ use crate::wal::{self, Identity, Wal};
 /// The term of a new cluster's first entries, which precede any election.
 pub(super) const FIRST_TERM: Term = Term(1);
 
-/// The numbers that a checkpoint can give its WAL. A member starts with 0, and each installed snapshot
-/// switches between 1 and 2, so that old directories do not accumulate.
+/// The numbers that a checkpoint can give its WAL. A member starts with 0, and each installed
+/// snapshot switches between 1 and 2, so that old directories do not accumulate.
 pub(super) const WAL_NUMBERS: [u64; 3] = [0, 1, 2];
 
 /// More than the size in bytes of a checkpoint that has had no commit, at any page size.
@@ -32,8 +33,8 @@ const MAX_NEW_CHECKPOINT_BYTES: u64 = 256 << 10;
 
 /// Disk space that a snapshot must leave for its WAL, the current state and other processes.
 const SNAPSHOT_RESERVE_BYTES: u64 = 8 << 20;
-/// How long snapshots are rejected after one did not fit, unless space is freed. Repeated attempts wear
-/// out the disk, but the leader's state may have shrunk.
+/// How long snapshots are rejected after one did not fit, unless space is freed. Repeated attempts
+/// wear out the disk, but the leader's state may have shrunk.
 const SNAPSHOT_NEEDS_TTL: Duration = Duration::from_secs(600);
 
 /// The directory of the WAL with this number, under the WAL root.
@@ -47,7 +48,9 @@ pub(super) fn next_wal_number(number: u64) -> u64 {
 
 /// Whether the WAL root holds a WAL with any number.
 pub(super) fn has_wal(host: &Host, root: &Path) -> Result<bool, Fault> {
-    WAL_NUMBERS.into_iter().try_fold(false, |found, number| Ok(Wal::exists(host, &wal_dir(root, number))? || found))
+    WAL_NUMBERS
+        .into_iter()
+        .try_fold(false, |found, number| Ok(Wal::exists(host, &wal_dir(root, number))? || found))
 }
 
 /// Whether the store has a file that only a member with a WAL writes.
@@ -149,7 +152,8 @@ impl Storage {
         files.filter_map(|entry| entry.ok()?.metadata().ok()).map(|file| file.len()).sum()
     }
 
-    /// Whether the WAL can continue without free space, by reusing the segments that checkpoints release.
+    /// Whether the WAL can continue without free space, by reusing the segments that checkpoints
+    /// release.
     pub fn can_recycle_wal(&self) -> bool {
         self.wal_bytes() >= 2 * self.wal_layout.options.segment_bytes
     }
@@ -161,7 +165,8 @@ impl Storage {
 
     /// A new meter of the device that holds both the WAL and the checkpoint, if there is one.
     pub fn sole_device(&self) -> Option<DeviceMeter> {
-        DeviceMeter::start(&self.dirs.db).filter(|meter| self.device.as_ref().is_some_and(|wal| wal.is_same_device(meter)))
+        DeviceMeter::start(&self.dirs.db)
+            .filter(|meter| self.device.as_ref().is_some_and(|wal| wal.is_same_device(meter)))
     }
 
     /// Creates the empty WAL that follows a snapshot at `applied`.
@@ -191,8 +196,13 @@ impl Storage {
         }
         let permit = ReceivePermit(self.clone());
         let needs = *self.snapshot_needs.lock().expect("a panic aborts the process");
-        if needs.is_some_and(|(bytes, at)| self.space_for_snapshot() < bytes && self.host.clock.now() < at + SNAPSHOT_NEEDS_TTL) {
-            return Err(Fault::of(FaultKind::NoSpace, "still not enough disk space for the snapshot"));
+        if needs.is_some_and(|(bytes, at)| {
+            self.space_for_snapshot() < bytes && self.host.clock.now() < at + SNAPSHOT_NEEDS_TTL
+        }) {
+            return Err(Fault::of(
+                FaultKind::NoSpace,
+                "still not enough disk space for the snapshot",
+            ));
         }
         // Check this first. The WAL is created last, after the whole snapshot has been written.
         self.check_space_for_wal()?;
@@ -201,10 +211,18 @@ impl Storage {
 
     /// Fails if the disk has no space for the WAL that follows a snapshot.
     pub fn check_space_for_wal(&self) -> Result<(), Fault> {
-        if self.host.disk.free_bytes(&self.dirs.wal).is_ok_and(|free| free < self.wal_layout.options.segment_bytes) {
+        if self
+            .host
+            .disk
+            .free_bytes(&self.dirs.wal)
+            .is_ok_and(|free| free < self.wal_layout.options.segment_bytes)
+        {
             return Err(Fault::of(
                 FaultKind::NoSpace,
-                format!("not enough disk space in {} for the snapshot's WAL", self.dirs.wal.display()),
+                format!(
+                    "not enough disk space in {} for the snapshot's WAL",
+                    self.dirs.wal.display()
+                ),
             ));
         }
         Ok(())
@@ -212,10 +230,14 @@ impl Storage {
 
     /// Bytes that a snapshot may still use.
     fn space_for_snapshot(&self) -> u64 {
-        self.host.disk.free_bytes(&self.dirs.root).map_or(u64::MAX, |free| free.saturating_sub(SNAPSHOT_RESERVE_BYTES))
+        self.host
+            .disk
+            .free_bytes(&self.dirs.root)
+            .map_or(u64::MAX, |free| free.saturating_sub(SNAPSHOT_RESERVE_BYTES))
     }
 
     fn set_snapshot_needs(&self, bytes: Option<u64>) {
-        *self.snapshot_needs.lock().expect("a panic aborts the process") = bytes.map(|bytes| (bytes, self.host.clock.now()));
+        *self.snapshot_needs.lock().expect("a panic aborts the process") =
+            bytes.map(|bytes| (bytes, self.host.clock.now()));
     }
 }

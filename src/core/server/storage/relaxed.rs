@@ -26,7 +26,11 @@ pub(crate) struct RelaxedPolicy {
 
 impl RelaxedPolicy {
     pub fn new(config: &config::Relaxed) -> RelaxedPolicy {
-        let prefixes = config.prefixes.iter().map(|prefix| Bytes::copy_from_slice(prefix.as_bytes())).collect();
+        let prefixes = config
+            .prefixes
+            .iter()
+            .map(|prefix| Bytes::copy_from_slice(prefix.as_bytes()))
+            .collect();
         RelaxedPolicy { prefixes, leases: config.leases }
     }
 
@@ -42,11 +46,15 @@ impl RelaxedPolicy {
             // Attaching a strict key later also makes the grant durable.
             Command::LeaseGrant(_) => self.leases,
             Command::LeaseRevoke(revoke) => {
-                self.leases && only_relaxed_pending && lessor.keys(LeaseId(revoke.id)).all(|key| self.allows_key(key))
+                self.leases
+                    && only_relaxed_pending
+                    && lessor.keys(LeaseId(revoke.id)).all(|key| self.allows_key(key))
             }
             // Losing a lease checkpoint only extends the lease. A remaining TTL of 0 records a
             // renewal, and losing that would shorten it.
-            Command::LeaseCheckpoint(request) => self.leases && request.checkpoints.iter().all(|lease| lease.remaining_ttl > 0),
+            Command::LeaseCheckpoint(request) => {
+                self.leases && request.checkpoints.iter().all(|lease| lease.remaining_ttl > 0)
+            }
             Command::Compaction(_)
             | Command::Alarm(_)
             | Command::ClusterVersion(_)
@@ -65,7 +73,9 @@ impl RelaxedPolicy {
     fn allows_deletion(&self, delete: &DeleteRangeRequest) -> bool {
         let key = &delete.key[..];
         let end = &delete.range_end[..];
-        let within = |prefix: &&Bytes| key.starts_with(prefix) && end_of(prefix).is_some_and(|bound| end <= &bound[..]);
+        let within = |prefix: &&Bytes| {
+            key.starts_with(prefix) && end_of(prefix).is_some_and(|bound| end <= &bound[..])
+        };
         match end {
             [] => self.allows_key(key),
             [0] => false,
@@ -126,8 +136,8 @@ impl RelaxedTail {
 mod tests {
     use super::*;
     use crate::pb::etcdserverpb::{
-        AlarmRequest, CompactionRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseGrantRequest, LeaseRevokeRequest,
-        PutRequest, RangeRequest, SkipRevisionsRequest,
+        AlarmRequest, CompactionRequest, LeaseCheckpoint, LeaseCheckpointRequest,
+        LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, SkipRevisionsRequest,
     };
     use crate::raft::{EntryKind, LogId, Term};
     use std::time::Duration;
@@ -139,7 +149,11 @@ mod tests {
 
     fn lessor() -> Lessor {
         let second = Duration::from_secs(1);
-        let config = crate::lease::Config { min_ttl_secs: 1, retry_interval: second, checkpoint_interval: second };
+        let config = crate::lease::Config {
+            min_ttl_secs: 1,
+            retry_interval: second,
+            checkpoint_interval: second,
+        };
         let mut lessor = Lessor::new(config, []);
         for (id, key) in [(1, "/r/leases/a"), (2, "/r/pods/a")] {
             lessor.grant(LeaseId(id), 10, Duration::ZERO).unwrap();
@@ -159,7 +173,9 @@ mod tests {
     }
 
     fn txn(success: Vec<Request>, failure: Vec<Request>) -> TxnRequest {
-        let ops = |requests: Vec<Request>| requests.into_iter().map(|request| RequestOp { request: Some(request) }).collect();
+        let ops = |requests: Vec<Request>| {
+            requests.into_iter().map(|request| RequestOp { request: Some(request) }).collect()
+        };
         TxnRequest { compare: Vec::new(), success: ops(success), failure: ops(failure) }
     }
 
@@ -169,25 +185,45 @@ mod tests {
 
     #[test]
     fn put_is_relaxed_by_prefix() {
-        let put = |key: &'static str| allows(Command::Put(PutRequest { key: key.into(), lease: 2, ..PutRequest::default() }));
+        let put = |key: &'static str| {
+            allows(Command::Put(PutRequest { key: key.into(), lease: 2, ..PutRequest::default() }))
+        };
         assert!(put("/r/leases/a") && put("/r/leases/") && put("/r/events/x"));
-        assert!(!put("/r/leases") && !put("/r/pods/a") && !put("/r/lease/") && !put("") && !put("x/r/leases/a"));
+        assert!(
+            !put("/r/leases")
+                && !put("/r/pods/a")
+                && !put("/r/lease/")
+                && !put("")
+                && !put("x/r/leases/a")
+        );
     }
 
     #[test]
     fn deletion_is_relaxed_within_one_prefix() {
         let delete = |key, end| allows(Command::DeleteRange(delete(key, end)));
-        assert!(delete("/r/leases/a", "") && delete("/r/leases/a", "/r/leases/b") && delete("/r/leases/", "/r/leases0"));
-        assert!(!delete("/r/leases/a", "/r/leases1") && !delete("/r/leases/a", "\0") && !delete("/r/leases", "/r/leases0"));
+        assert!(
+            delete("/r/leases/a", "")
+                && delete("/r/leases/a", "/r/leases/b")
+                && delete("/r/leases/", "/r/leases0")
+        );
+        assert!(
+            !delete("/r/leases/a", "/r/leases1")
+                && !delete("/r/leases/a", "\0")
+                && !delete("/r/leases", "/r/leases0")
+        );
         assert!(!delete("/r/events/a", "/r/leases/b") && !delete("/r/pods/a", ""));
         assert!(!delete("\0", "\0"));
     }
 
     #[test]
     fn unbounded_prefix_relaxes_no_range() {
-        let policy = RelaxedPolicy { prefixes: vec![Bytes::from_static(&[0xff, 0xff])], leases: false };
-        let delete =
-            |end: &'static [u8]| DeleteRangeRequest { key: b"\xff\xffa"[..].into(), range_end: end.into(), prev_kv: false };
+        let policy =
+            RelaxedPolicy { prefixes: vec![Bytes::from_static(&[0xff, 0xff])], leases: false };
+        let delete = |end: &'static [u8]| DeleteRangeRequest {
+            key: b"\xff\xffa"[..].into(),
+            range_end: end.into(),
+            prev_kv: false,
+        };
         assert!(policy.allows_deletion(&delete(b"")));
         assert!(!policy.allows_deletion(&delete(b"\xff\xffb")));
         assert_eq!(end_of(b"a\xff\xff"), Some(b"b".to_vec()));
@@ -196,23 +232,47 @@ mod tests {
     #[test]
     fn txn_is_relaxed_if_every_branch_is() {
         let nested = |inner| Request::RequestTxn(inner);
-        let range = || Request::RequestRange(RangeRequest { key: "/r/pods/a".into(), ..RangeRequest::default() });
+        let range = || {
+            Request::RequestRange(RangeRequest {
+                key: "/r/pods/a".into(),
+                ..RangeRequest::default()
+            })
+        };
         assert!(allows(Command::Txn(txn(vec![put("/r/leases/a")], vec![range()]))));
-        assert!(allows(Command::Txn(txn(vec![nested(txn(vec![put("/r/leases/a")], vec![]))], vec![]))));
+        assert!(allows(Command::Txn(txn(
+            vec![nested(txn(vec![put("/r/leases/a")], vec![]))],
+            vec![]
+        ))));
         assert!(!allows(Command::Txn(txn(vec![put("/r/leases/a")], vec![put("/r/pods/a")]))));
         assert!(!allows(Command::Txn(txn(vec![put("/r/leases/a"), put("/r/pods/a")], vec![]))));
-        assert!(!allows(Command::Txn(txn(vec![nested(txn(vec![], vec![put("/r/pods/a")]))], vec![]))));
-        assert!(!allows(Command::Txn(txn(vec![Request::RequestDeleteRange(delete("/r/leases/a", "\0"))], vec![]))));
+        assert!(!allows(Command::Txn(txn(
+            vec![nested(txn(vec![], vec![put("/r/pods/a")]))],
+            vec![]
+        ))));
+        assert!(!allows(Command::Txn(txn(
+            vec![Request::RequestDeleteRange(delete("/r/leases/a", "\0"))],
+            vec![]
+        ))));
     }
 
     #[test]
     fn lease_is_relaxed_if_its_keys_are() {
         let revoke = |id| Command::LeaseRevoke(LeaseRevokeRequest { id });
-        assert!(allows(revoke(1)) && allows(revoke(3)) && allows(Command::LeaseGrant(LeaseGrantRequest { id: 9, ttl: 1 })));
+        assert!(
+            allows(revoke(1))
+                && allows(revoke(3))
+                && allows(Command::LeaseGrant(LeaseGrantRequest { id: 9, ttl: 1 }))
+        );
         assert!(!allows(revoke(2)), "a strict key is attached");
-        assert!(!policy(true).allows(&revoke(1), &lessor(), false), "a strict key may be about to be attached");
+        assert!(
+            !policy(true).allows(&revoke(1), &lessor(), false),
+            "a strict key may be about to be attached"
+        );
         for command in [revoke(1), Command::LeaseGrant(LeaseGrantRequest { id: 9, ttl: 1 })] {
-            assert!(!policy(false).allows(&command, &lessor(), true), "{command:?} without --relaxed-leases");
+            assert!(
+                !policy(false).allows(&command, &lessor(), true),
+                "{command:?} without --relaxed-leases"
+            );
         }
         let checkpoint = |remaining_ttl| {
             let checkpoints = vec![LeaseCheckpoint { id: 2, remaining_ttl }];
@@ -231,15 +291,26 @@ mod tests {
 
     #[test]
     fn relaxed_tail_restarts_after_a_strict_entry() {
-        let entry =
-            |index| Entry { id: LogId { term: Term(1), index: Index(index) }, kind: EntryKind::Normal, data: Bytes::new() };
+        let entry = |index| Entry {
+            id: LogId { term: Term(1), index: Index(index) },
+            kind: EntryKind::Normal,
+            data: Bytes::new(),
+        };
         let entries = |range: std::ops::RangeInclusive<u64>| range.map(entry).collect::<Vec<_>>();
         let mut end = RelaxedTail::default();
         assert!(!end.contains(&[]) && !end.contains(&entries(1..=1)));
         [3, 4, 6, 7].into_iter().for_each(|index| end.add(Index(index)));
         assert!(end.contains(&entries(6..=7)) && end.contains(&entries(7..=7)));
-        assert!(!end.contains(&entries(4..=4)) && !end.contains(&entries(5..=7)) && !end.contains(&entries(7..=8)));
-        assert!(end.covers(Index(5), Index(7)) && end.covers(Index(6), Index(7)) && end.covers(Index(9), Index(9)));
+        assert!(
+            !end.contains(&entries(4..=4))
+                && !end.contains(&entries(5..=7))
+                && !end.contains(&entries(7..=8))
+        );
+        assert!(
+            end.covers(Index(5), Index(7))
+                && end.covers(Index(6), Index(7))
+                && end.covers(Index(9), Index(9))
+        );
         assert!(!end.covers(Index(4), Index(7)) && !end.covers(Index(6), Index(8)));
     }
 }

@@ -1,8 +1,11 @@
-//! Chooses the revision at which a store continues after a restore or a recovery from a lost quorum.
+//! Chooses the revision at which a store continues after a restore or a recovery from a lost
+//! quorum.
 //!
-//! Clients miss changes without an error unless that revision exceeds all that they have seen. It should also stay below 2^31,
-//! which a 32-bit kube-apiserver cannot parse. The bump is therefore [`RESTORE_MARGIN`] plus the writes that [`WRITE_RATES`] allows
-//! for the age of the state. It grows with the clock, so a second restore of one backup overtakes the first without a record of it.
+//! Clients miss changes without an error unless that revision exceeds all that they have seen. It
+//! should also stay below 2^31, which a 32-bit kube-apiserver cannot parse. The bump is therefore
+//! [`RESTORE_MARGIN`] plus the writes that [`WRITE_RATES`] allows for the age of the state. It
+//! grows with the clock, so a second restore of one backup overtakes the first without a record of
+//! it.
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
@@ -13,16 +16,21 @@ use std::time::{Duration, UNIX_EPOCH};
 use crate::data_dir::DataDir;
 use crate::host::{Disk as _, MIN_VALID_UNIX_TIME, OsDisk, modified_time};
 
-/// The least bump, and the whole bump if the age is unknown. It covers 115 days of an idle Kubernetes, or 20 power cuts.
+/// The least bump, and the whole bump if the age is unknown. It covers 115 days of an idle
+/// Kubernetes, or 20 power cuts.
 pub(crate) const RESTORE_MARGIN: u32 = 20_000_000;
-/// The greatest bump, which an age of three years reaches. It limits the harm of a clock that is far ahead.
+/// The greatest bump, which an age of three years reaches. It limits the harm of a clock that is
+/// far ahead.
 const MAX_BUMP: u32 = 1_000_000_000;
-/// The assumed upper bound on revisions per second, up to each age. An idle Kubernetes with a weekly power cut uses 3.7.
+/// The assumed upper bound on revisions per second, up to each age. An idle Kubernetes with a
+/// weekly power cut uses 3.7.
 const WRITE_RATES: [(Duration, u128); 3] =
     [(Duration::from_hours(1), 1000), (Duration::from_hours(7 * 24), 100), (Duration::MAX, 10)];
-/// 2016-01-01. etcd's v3 format is younger, so a state with an earlier time was written under an unset clock.
+/// 2016-01-01. etcd's v3 format is younger, so a state with an earlier time was written under an
+/// unset clock.
 const MIN_STATE_TIME: Duration = Duration::from_secs(1_451_606_400);
-/// The highest revision that is believed of a record, a file name or a peer. JavaScript clients cannot represent larger ones.
+/// The highest revision that is believed of a record, a file name or a peer. JavaScript clients
+/// cannot represent larger ones.
 const MAX_PLAUSIBLE_REVISION: i64 = 1 << 53;
 
 /// A revision that a store has reached, and when.
@@ -36,15 +44,24 @@ pub struct DatedRevision {
 impl DatedRevision {
     /// Takes the earliest plausible one of `times`, because a copy can make a state look younger.
     pub fn new(revision: i64, times: &[Option<Duration>]) -> DatedRevision {
-        DatedRevision { revision, time: times.iter().flatten().copied().filter(|time| *time >= MIN_STATE_TIME).min() }
+        DatedRevision {
+            revision,
+            time: times.iter().flatten().copied().filter(|time| *time >= MIN_STATE_TIME).min(),
+        }
     }
 
-    /// Dates a stopped member by its checkpoint file, and by the last renewal of a Kubernetes Lease.
-    pub fn of_checkpoint(revision: i64, db: &Path, lease_renewal: Option<Duration>) -> DatedRevision {
+    /// Dates a stopped member by its checkpoint file, and by the last renewal of a Kubernetes
+    /// Lease.
+    pub fn of_checkpoint(
+        revision: i64,
+        db: &Path,
+        lease_renewal: Option<Duration>,
+    ) -> DatedRevision {
         DatedRevision::new(revision, &[modified(db), lease_renewal])
     }
 
-    /// Reads a file that holds a revision in decimal. A damaged one counts as none, because the card may be failing.
+    /// Reads a file that holds a revision in decimal. A damaged one counts as none, because the
+    /// card may be failing.
     pub fn read(path: &Path) -> Option<DatedRevision> {
         fs::symlink_metadata(path).ok().filter(fs::Metadata::is_file)?;
         let text = std::io::read_to_string(File::open(path).ok()?.take(32)).ok()?;
@@ -53,7 +70,8 @@ impl DatedRevision {
 
     /// The revision that [`record_restore`] has left in `data_dir`.
     pub fn of_last_restore(data_dir: &Path) -> Option<DatedRevision> {
-        DatedRevision::read(&DataDir::at(data_dir).restore_record()).filter(DatedRevision::is_plausible)
+        DatedRevision::read(&DataDir::at(data_dir).restore_record())
+            .filter(DatedRevision::is_plausible)
     }
 
     /// Whether the revision can be believed of a source without a checksum.
@@ -66,20 +84,33 @@ impl DatedRevision {
         now.checked_sub(self.time?).filter(|_| now >= MIN_VALID_UNIX_TIME)
     }
 
-    /// The revision at which this state continues if it is restored at `now`. `traces` are other revisions that were in use. The
-    /// highest of them supersedes the others.
-    pub fn after_restore(self, traces: impl IntoIterator<Item = DatedRevision>, now: Duration) -> i64 {
-        let bumped = |state: DatedRevision| state.revision.saturating_add(bump(state.age(now).unwrap_or_default()).into());
-        let later = traces.into_iter().filter(|trace| trace.revision > self.revision).max_by_key(|trace| trace.revision);
+    /// The revision at which this state continues if it is restored at `now`. `traces` are other
+    /// revisions that were in use. The highest of them supersedes the others.
+    pub fn after_restore(
+        self,
+        traces: impl IntoIterator<Item = DatedRevision>,
+        now: Duration,
+    ) -> i64 {
+        let bumped = |state: DatedRevision| {
+            state.revision.saturating_add(bump(state.age(now).unwrap_or_default()).into())
+        };
+        let later = traces
+            .into_iter()
+            .filter(|trace| trace.revision > self.revision)
+            .max_by_key(|trace| trace.revision);
         bumped(self).max(later.map_or(0, bumped))
     }
 }
 
-/// Records the revision of a restore in `data_dir`. A failure is only logged, because the restored store does not depend on it.
+/// Records the revision of a restore in `data_dir`. A failure is only logged, because the restored
+/// store does not depend on it.
 pub fn record_restore(data_dir: &Path, revision: i64) {
     let path = DataDir::at(data_dir).restore_record();
     let write = || {
-        let mut file = tempfile::NamedTempFile::with_prefix_in(path.file_name().unwrap_or_default(), data_dir)?;
+        let mut file = tempfile::NamedTempFile::with_prefix_in(
+            path.file_name().unwrap_or_default(),
+            data_dir,
+        )?;
         writeln!(file, "{revision}")?;
         // The service's user must be able to read what root has written.
         file.as_file().set_permissions(fs::Permissions::from_mode(0o644))?;
@@ -132,7 +163,8 @@ mod tests {
                     let seen = weeks[week - 1].revision + IDLE_WEEK;
                     weeks.push(at(seen, now));
                     if week % 52 == 0 {
-                        weeks[week].revision = weeks[week - backup_age_weeks].after_restore([], now);
+                        weeks[week].revision =
+                            weeks[week - backup_age_weeks].after_restore([], now);
                         assert!(weeks[week].revision > seen);
                     }
                 }
@@ -152,8 +184,8 @@ mod tests {
 
     #[test]
     fn bumps_are_those_in_the_manual() {
-        let millions =
-            [0, 1, 12, 7 * 24, 30 * 24, 365 * 24].map(|hours| (bump(Duration::from_hours(hours)) + 500_000) / 1_000_000);
+        let millions = [0, 1, 12, 7 * 24, 30 * 24, 365 * 24]
+            .map(|hours| (bump(Duration::from_hours(hours)) + 500_000) / 1_000_000);
         assert_eq!(millions, [20, 24, 28, 84, 104, 393]);
     }
 
@@ -163,7 +195,10 @@ mod tests {
             assert_eq!(at(7, taken).after_restore([], now), 7 + MARGIN);
         }
         assert_eq!(at(7, NOW).after_restore([], Duration::MAX), 7 + i64::from(MAX_BUMP));
-        assert_eq!(DatedRevision::new(7, &[None, Some(NOW), Some(DAY), Some(NOW - DAY)]).age(NOW), Some(DAY));
+        assert_eq!(
+            DatedRevision::new(7, &[None, Some(NOW), Some(DAY), Some(NOW - DAY)]).age(NOW),
+            Some(DAY)
+        );
     }
 
     #[test]
@@ -178,8 +213,14 @@ mod tests {
     fn damaged_record_counts_as_none() {
         let dir = tempfile::tempdir().unwrap();
         record_restore(dir.path(), 1_798_432_540_716_661);
-        assert_eq!(fs::read_to_string(DataDir::at(dir.path()).restore_record()).unwrap(), "1798432540716661\n");
-        assert_eq!(DatedRevision::of_last_restore(dir.path()).unwrap().revision, 1_798_432_540_716_661);
+        assert_eq!(
+            fs::read_to_string(DataDir::at(dir.path()).restore_record()).unwrap(),
+            "1798432540716661\n"
+        );
+        assert_eq!(
+            DatedRevision::of_last_restore(dir.path()).unwrap().revision,
+            1_798_432_540_716_661
+        );
         for text in ["", "12\0", "9223372036854775807"] {
             fs::write(DataDir::at(dir.path()).restore_record(), text).unwrap();
             assert!(DatedRevision::of_last_restore(dir.path()).is_none(), "{text:?}");

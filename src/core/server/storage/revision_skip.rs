@@ -1,5 +1,5 @@
-//! Decides which revisions to skip after writes were lost. Clients may have seen the revisions of those writes, so none may be
-//! used again.
+//! Decides which revisions to skip after writes were lost. Clients may have seen the revisions of
+//! those writes, so none may be used again.
 
 use std::time::Duration;
 
@@ -14,10 +14,12 @@ use crate::server::state::command::Command;
 use crate::server::state::request::Request;
 use crate::wal;
 
-/// The skip after a restore or a recovery from a lost quorum. It compacts, so that watchers re-list.
+/// The skip after a restore or a recovery from a lost quorum. It compacts, so that watchers
+/// re-list.
 ///
-/// `store` is the checkpoint, which covers the WAL's `entries` up to `applied`. Once the skip is in the WAL, the caller passes its
-/// `at_least` to [`record_restore`](super::restore_revision::record_restore).
+/// `store` is the checkpoint, which covers the WAL's `entries` up to `applied`. Once the skip is in
+/// the WAL, the caller passes its `at_least` to
+/// [`record_restore`](super::restore_revision::record_restore).
 pub(in crate::server) fn skip_after_restore(
     dirs: &DataDir,
     store: &Store,
@@ -30,23 +32,31 @@ pub(in crate::server) fn skip_after_restore(
     let mut ends_with_restore = false;
     for entry in entries.iter().filter(|entry| entry.id.index > applied) {
         let skip = decode_skip(entry)?;
-        revision = skip.map_or(revision + 1, |skip| skip.at_least.max(revision + i64::from(skip.count)));
+        revision =
+            skip.map_or(revision + 1, |skip| skip.at_least.max(revision + i64::from(skip.count)));
         ends_with_restore = skip.is_some_and(|skip| skip.at_least > 0);
     }
     let last_restore = DatedRevision::of_last_restore(&dirs.root);
     if ends_with_restore && last_restore.is_none_or(|last| last.revision <= revision) {
-        // The last start made the skip but never served. A restart loop must not use up the revisions.
+        // The last start made the skip but never served. A restart loop must not use up the
+        // revisions.
         return Ok(SkipRevisionsRequest { count: 1, compact: true, at_least: revision + 1 });
     }
     let state = DatedRevision::of_checkpoint(revision, &dirs.db, last_lease_renewal(store)?);
-    Ok(SkipRevisionsRequest { count: RESTORE_MARGIN, compact: true, at_least: state.after_restore(last_restore, now) })
+    Ok(SkipRevisionsRequest {
+        count: RESTORE_MARGIN,
+        compact: true,
+        at_least: state.after_restore(last_restore, now),
+    })
 }
 
 fn decode_skip(entry: &Entry) -> Result<Option<SkipRevisionsRequest>, Fault> {
     if entry.kind != EntryKind::Normal || entry.data.is_empty() {
         return Ok(None);
     }
-    let Command::SkipRevisions(skip) = Request::decode(entry.data.clone())?.0.command else { return Ok(None) };
+    let Command::SkipRevisions(skip) = Request::decode(entry.data.clone())?.0.command else {
+        return Ok(None);
+    };
     Ok(Some(skip))
 }
 
@@ -60,18 +70,27 @@ pub(in crate::server) struct TailLoss {
 
 impl TailLoss {
     pub fn of(recovery: &wal::Recovery) -> TailLoss {
-        let entries = if recovery.is_tail_suspect { wal::MAX_LOST_ENTRIES } else { recovery.log.may_have_lost };
+        let entries = if recovery.is_tail_suspect {
+            wal::MAX_LOST_ENTRIES
+        } else {
+            recovery.log.may_have_lost
+        };
         TailLoss { entries, includes_synced: recovery.is_tail_suspect }
     }
 
-    /// The skip that this loss requires, given the configuration at the end of the WAL. An entry creates at most one revision.
+    /// The skip that this loss requires, given the configuration at the end of the WAL. An entry
+    /// creates at most one revision.
     ///
-    /// Only a member without peers acknowledges unsynced entries. A synced entry is lost for good only if no other voter has
-    /// it, and that skip also compacts, so that watchers re-list.
+    /// Only a member without peers acknowledges unsynced entries. A synced entry is lost for good
+    /// only if no other voter has it, and that skip also compacts, so that watchers re-list.
     pub fn revision_skip(self, conf: &ConfState) -> Option<SkipRevisionsRequest> {
         let has_peers = conf.members().count() > 1;
         let is_permanent = !has_peers || self.includes_synced && conf.voters.len() == 1;
-        let skip = SkipRevisionsRequest { count: self.entries, compact: self.includes_synced, at_least: 0 };
+        let skip = SkipRevisionsRequest {
+            count: self.entries,
+            compact: self.includes_synced,
+            at_least: 0,
+        };
         (self.entries > 0 && is_permanent).then_some(skip)
     }
 }

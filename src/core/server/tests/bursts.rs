@@ -1,4 +1,5 @@
-//! On a slow disk, checkpoints and new WAL segments wait for the end of a short burst. The sizes are the defaults.
+//! On a slow disk, checkpoints and new WAL segments wait for the end of a short burst. The sizes
+//! are the defaults.
 
 use std::time::Duration;
 
@@ -34,7 +35,8 @@ fn checkpoint_does_not_wait_on_a_nearly_full_disk() {
     assert_eq!(member.burst(3), 2);
 }
 
-/// A large value cannot count on the file's free pages, so it would wait for the checkpoint that waits for it.
+/// A large value cannot count on the file's free pages, so it would wait for the checkpoint that
+/// waits for it.
 #[test]
 fn checkpoint_does_not_wait_on_a_full_disk_with_free_pages() {
     let mut member = Member::start(SLOW_SYNC, &[]);

@@ -79,7 +79,10 @@ fn leases_work_through_any_member() {
     for handle in [&leader, &follower] {
         assert_eq!(block_on(handle.lease_renew(lease.id)), Ok(100));
         let times = block_on(handle.lease_times(lease.id, true)).unwrap();
-        assert!(times.remaining_secs > 0 && times.granted_secs == 100 && times.keys == ["leased"], "{times:?}");
+        assert!(
+            times.remaining_secs > 0 && times.granted_secs == 100 && times.keys == ["leased"],
+            "{times:?}"
+        );
         assert_eq!(block_on(handle.lease_renew(7)), Err(Error::LeaseNotFound));
         assert_eq!(block_on(handle.lease_times(7, true)), Err(Error::LeaseNotFound));
     }
@@ -111,7 +114,9 @@ fn requests_survive_a_partitioned_leader() {
         // The old leader's entry is overwritten. The put is proposed again unless it has timed out.
         match stuck.join().unwrap() {
             Ok(_) => assert_eq!(get(&other, "stuck").as_deref(), Some("1")),
-            Err(error) => assert!(matches!(error, Error::Timeout | Error::TimeoutLeaderFailed), "{error:?}"),
+            Err(error) => {
+                assert!(matches!(error, Error::Timeout | Error::TimeoutLeaderFailed), "{error:?}")
+            }
         }
     });
     let revision = put(&old, "after", "1").unwrap();
@@ -135,10 +140,14 @@ fn writes_need_disk_space_on_a_quorum() {
     let servers = leader_first(start_all(&boards, &net));
     let handles = handles(&servers);
     let set_free = |which: &[usize], free: u64| {
-        which.iter().for_each(|at| board_of(&boards, &servers[*at]).free.store(free, Ordering::Relaxed));
+        which
+            .iter()
+            .for_each(|at| board_of(&boards, &servers[*at]).free.store(free, Ordering::Relaxed));
     };
     let is_refused = || put(&handles[1], "k", "v") == Err(Error::NoSpace);
-    let until_refused = |refused: bool| until(if refused { "a refusal" } else { "a put" }, &|| is_refused() == refused);
+    let until_refused = |refused: bool| {
+        until(if refused { "a refusal" } else { "a put" }, &|| is_refused() == refused)
+    };
     until_refused(false);
     // Leave only the space that is reserved for deletions.
     set_free(&[0], 4 << 20);
@@ -157,7 +166,8 @@ fn writes_need_disk_space_on_a_quorum() {
     servers.into_iter().for_each(|server| stop(server, &net));
 }
 
-/// Otherwise the WAL alone could keep a small disk full, and no later write would displace its entries.
+/// Otherwise the WAL alone could keep a small disk full, and no later write would displace its
+/// entries.
 #[test]
 fn full_disk_frees_the_entries_kept_for_followers() {
     let net = Arc::new(Net::default());
@@ -170,16 +180,25 @@ fn full_disk_frees_the_entries_kept_for_followers() {
     for server in &servers {
         assert!(get(&server.handle(), "k").is_some());
     }
-    until("the WALs to hold every put", &|| servers.iter().all(|server| server.handle().wal_bytes() > 23 << 20));
+    until("the WALs to hold every put", &|| {
+        servers.iter().all(|server| server.handle().wal_bytes() > 23 << 20)
+    });
     boards.iter().for_each(|board| board.free.store(1 << 20, Ordering::Relaxed));
     // 4 MiB of entries remain, in half-empty segments.
-    until("the WALs to shrink", &|| servers.iter().all(|server| server.handle().wal_bytes() < 12 << 20));
+    until("the WALs to shrink", &|| {
+        servers.iter().all(|server| server.handle().wal_bytes() < 12 << 20)
+    });
     servers.into_iter().for_each(|server| stop(server, &net));
 }
 
 /// Writes to the leader while `late` is partitioned and marked as down, so that the leader keeps no
 /// entries for it however fast the writes are. Returns the last revision.
-fn write_without(late: &Handle, net: &Net, leader: &Handle, pairs: impl Iterator<Item = (String, String)>) -> i64 {
+fn write_without(
+    late: &Handle,
+    net: &Net,
+    leader: &Handle,
+    pairs: impl Iterator<Item = (String, String)>,
+) -> i64 {
     net.cut_off(late.member_id());
     pairs.fold(0, |_, (key, value)| {
         // Repeat this, because a message from the member may still have been in flight.
@@ -196,7 +215,9 @@ fn events(stream: &mut WatchStream, upto: i64) -> Vec<i64> {
             stream.finish_catch_up(work.read()).unwrap();
         }
         match block_on(std::future::poll_fn(|cx| stream.poll_next(cx))) {
-            Delivery::Events(batch) => seen.extend(batch.events.iter().map(|event| event.revision.main)),
+            Delivery::Events(batch) => {
+                seen.extend(batch.events.iter().map(|event| event.revision.main))
+            }
             Delivery::Created { .. } | Delivery::Progress { .. } => {}
             other => panic!("{other:?}"),
         }
@@ -221,7 +242,11 @@ fn lagging_member_gets_a_snapshot() {
         let pairs = (0..3000).map(|n| (format!("key{}", n % 100), format!("{round}/{n}")));
         let last = write_without(&late, &net, &leader, pairs);
         net.heal();
-        assert_eq!(get(&late, "key99").as_deref(), Some(&*format!("{round}/2999")), "round {round}");
+        assert_eq!(
+            get(&late, "key99").as_deref(),
+            Some(&*format!("{round}/2999")),
+            "round {round}"
+        );
         assert_eq!(late.hash_kv(last).unwrap(), leader.hash_kv(last).unwrap());
         let seen = events(&mut watch, last);
         assert_eq!(seen, (next..=last).collect::<Vec<_>>(), "no event is lost or duplicated");
@@ -250,7 +275,8 @@ fn compacted_snapshot_cancels_a_lagging_watch() {
     put(&late, "before", "1").unwrap();
     let mut watch = late.open_watch_stream();
     watch.create(&NewWatch { key: "k".into(), ..NewWatch::default() });
-    let last = write_without(&late, &net, &leader, (0..2000).map(|n| ("k".to_owned(), n.to_string())));
+    let last =
+        write_without(&late, &net, &leader, (0..2000).map(|n| ("k".to_owned(), n.to_string())));
     block_on(leader.compact(CompactionRequest { revision: last, physical: true })).unwrap();
     net.heal();
     assert_eq!(get(&late, "k").as_deref(), Some("1999"));
@@ -263,7 +289,10 @@ fn compacted_snapshot_cancels_a_lagging_watch() {
             other => break other,
         }
     };
-    assert!(matches!(end, Delivery::Compacted { compact_revision, .. } if compact_revision == last), "{end:?}");
+    assert!(
+        matches!(end, Delivery::Compacted { compact_revision, .. } if compact_revision == last),
+        "{end:?}"
+    );
     servers.into_iter().for_each(|server| stop(server, &net));
 }
 
@@ -276,7 +305,10 @@ fn members_are_added_promoted_and_removed() {
     put(&handle, "k", "v").unwrap();
     let (learner, members) = block_on(handle.member_add(vec![url("b")], true)).unwrap();
     assert!(learner.learner && members.len() == 2);
-    assert_eq!(block_on(handle.member_add(vec![url("b"), url("c")], false)), Err(Error::PeerUrlExists));
+    assert_eq!(
+        block_on(handle.member_add(vec![url("b"), url("c")], false)),
+        Err(Error::PeerUrlExists)
+    );
     assert_eq!(block_on(handle.member_add(vec![url("c")], true)), Err(Error::TooManyLearners));
     assert_eq!(block_on(handle.member_promote(learner.id)), Err(Error::LearnerNotReady));
     assert_eq!(block_on(handle.member_promote(handle.member_id())), Err(Error::MemberNotLearner));
@@ -311,7 +343,11 @@ fn members_are_added_promoted_and_removed() {
     let removed = b.start(&net).err().map(|fault| fault.to_string()).unwrap_or_default();
     assert!(removed.contains("permanently removed"), "{removed}");
     assert_eq!(get(&handle, "k").as_deref(), Some("w"));
-    assert_eq!(block_on(handle.member_remove(handle.member_id())), Err(Error::MemberNotEnoughStarted), "no voter would remain");
+    assert_eq!(
+        block_on(handle.member_remove(handle.member_id())),
+        Err(Error::MemberNotEnoughStarted),
+        "no voter would remain"
+    );
     stop(first, &net);
 }
 
@@ -357,7 +393,8 @@ fn force_new_cluster_keeps_the_data() {
 fn force_new_cluster_handles_an_uncommitted_removal() {
     for removes_itself in [false, true] {
         let net = Arc::new(Net::default());
-        let boards = ["a", "b"].map(|name| Board::new(name, &["a", "b"], "new", &["--strict-reconfig-check=false"]));
+        let boards = ["a", "b"]
+            .map(|name| Board::new(name, &["a", "b"], "new", &["--strict-reconfig-check=false"]));
         let servers = leader_first(start_all(&boards, &net));
         let leader = servers[0].handle();
         let other = servers[1].handle();
@@ -421,9 +458,14 @@ fn leader_can_be_removed_under_strict_checks() {
     let leader = servers.remove(0);
     let (added, _) = once_healthy(|| block_on(leader.handle().member_add(vec![url("d")], true)));
     let taken = block_on(leader.handle().member_add(vec![url("b")], true));
-    assert_eq!(taken.err(), Some(Error::PeerUrlExists), "this error takes priority over TooManyLearners");
+    assert_eq!(
+        taken.err(),
+        Some(Error::PeerUrlExists),
+        "this error takes priority over TooManyLearners"
+    );
     block_on(leader.handle().member_remove(added.id)).unwrap();
-    let members = once_healthy(|| block_on(leader.handle().member_remove(leader.handle().member_id())));
+    let members =
+        once_healthy(|| block_on(leader.handle().member_remove(leader.handle().member_id())));
     assert_eq!(members.len(), 2);
     end(leader, &net);
     put(&servers[0].handle(), "k", "v").unwrap();
@@ -434,7 +476,8 @@ fn leader_can_be_removed_under_strict_checks() {
 #[test]
 fn acknowledging_member_counts_as_started() {
     let net = Arc::new(Net::default());
-    let boards = ["a", "b"].map(|name| Board::new(name, &["a", "b"], "new", &["--strict-reconfig-check=false"]));
+    let boards = ["a", "b"]
+        .map(|name| Board::new(name, &["a", "b"], "new", &["--strict-reconfig-check=false"]));
     let servers = leader_first(start_all(&boards, &net));
     let leader = servers[0].handle();
     let other = servers[1].handle();
@@ -447,7 +490,9 @@ fn acknowledging_member_counts_as_started() {
     net.heal();
     stop(third, &net);
     for handle in [&leader, &other] {
-        assert!(handle.members().iter().any(|member| member.id == added.id && member.name.is_empty()));
+        assert!(
+            handle.members().iter().any(|member| member.id == added.id && member.name.is_empty())
+        );
     }
     let again = join().err().map(|fault| fault.to_string()).unwrap_or_default();
     assert!(again.contains("already been bootstrapped"), "{again}");
@@ -458,12 +503,16 @@ fn acknowledging_member_counts_as_started() {
 #[test]
 fn leader_transfers_before_removing_itself() {
     let net = Arc::new(Net::default());
-    let boards = ["a", "b"].map(|name| Board::new(name, &["a", "b"], "new", &["--strict-reconfig-check=false"]));
+    let boards = ["a", "b"]
+        .map(|name| Board::new(name, &["a", "b"], "new", &["--strict-reconfig-check=false"]));
     let mut servers = leader_first(start_all(&boards, &net));
     let leader = servers.remove(0);
     let other = servers.remove(0);
     let members = block_on(leader.handle().member_remove(leader.handle().member_id())).unwrap();
-    assert_eq!(members.iter().map(|member| member.id).collect::<Vec<_>>(), [other.handle().member_id()]);
+    assert_eq!(
+        members.iter().map(|member| member.id).collect::<Vec<_>>(),
+        [other.handle().member_id()]
+    );
     // The remaining member knows immediately that it is the only one.
     assert_eq!(other.handle().leader(), Some(other.handle().member_id()));
     assert_eq!(other.handle().members(), members);

@@ -61,7 +61,11 @@ fn sample(seed: u64, flags: &[&str]) -> Sample {
 
 impl Sample {
     fn segments(&self) -> Vec<PathBuf> {
-        self.wal.keys().filter(|path| path.extension().is_some_and(|kind| kind == "wal")).cloned().collect()
+        self.wal
+            .keys()
+            .filter(|path| path.extension().is_some_and(|kind| kind == "wal"))
+            .cloned()
+            .collect()
     }
 
     /// Starts on these files. Returns the recovered revision, after checking that all writes up to
@@ -72,14 +76,23 @@ impl Sample {
         files(&self.rig).keys().for_each(|path| disk.remove(path).unwrap());
         wal.iter().for_each(|(path, bytes)| disk.set_bytes(path, bytes.clone()));
         let server = self.rig.start().inspect_err(|_| {
-            let left: BTreeMap<_, _> =
-                wal.iter().filter(|(path, _)| path.extension().is_some_and(|kind| kind == "wal")).collect();
+            let left: BTreeMap<_, _> = wal
+                .iter()
+                .filter(|(path, _)| path.extension().is_some_and(|kind| kind == "wal"))
+                .collect();
             let now = files(&self.rig);
-            assert!(left.iter().all(|(path, bytes)| now.get(*path) == Some(*bytes)), "a failed start changed the WAL");
+            assert!(
+                left.iter().all(|(path, bytes)| now.get(*path) == Some(*bytes)),
+                "a failed start changed the WAL"
+            );
         })?;
         let revision = server.handle().revision();
-        let expected: Vec<_> =
-            self.rows.iter().filter(|(key, _)| key[3..].parse::<i64>().unwrap() + 2 <= revision).cloned().collect();
+        let expected: Vec<_> = self
+            .rows
+            .iter()
+            .filter(|(key, _)| key[3..].parse::<i64>().unwrap() + 2 <= revision)
+            .cloned()
+            .collect();
         assert_eq!(rows(&server.handle(), &everything(0)), Ok(expected));
         stop(server);
         Ok(revision)
@@ -87,9 +100,19 @@ impl Sample {
 
     #[track_caller]
     fn refused(&self, wal: &Files, what: &str) -> String {
-        let fault = self.start(wal).err().unwrap_or_else(|| panic!("{what}: the start succeeded")).to_string();
-        assert!(fault.contains("/member/wal/") && fault.to_lowercase().contains("restore a backup"), "{what}: {fault}");
-        assert!(fault.contains(" is corrupt at byte ") || fault.contains(".wal is missing"), "{what}: {fault}");
+        let fault = self
+            .start(wal)
+            .err()
+            .unwrap_or_else(|| panic!("{what}: the start succeeded"))
+            .to_string();
+        assert!(
+            fault.contains("/member/wal/") && fault.to_lowercase().contains("restore a backup"),
+            "{what}: {fault}"
+        );
+        assert!(
+            fault.contains(" is corrupt at byte ") || fault.contains(".wal is missing"),
+            "{what}: {fault}"
+        );
         fault
     }
 }
@@ -110,12 +133,20 @@ fn corrupt_every(step: usize) {
             match sample.start(&wal) {
                 Ok(revision) if revision == sample.revision => whole += 1,
                 Ok(revision) => {
-                    assert!(newest && revision == sample.revision - 1, "byte {at} of {}: {revision}", path.display());
+                    assert!(
+                        newest && revision == sample.revision - 1,
+                        "byte {at} of {}: {revision}",
+                        path.display()
+                    );
                     torn += 1;
                 }
                 Err(fault) => {
                     let fault = fault.to_string();
-                    assert!(fault.contains(" is corrupt at byte ") && fault.contains("Restore a backup"), "{fault}");
+                    assert!(
+                        fault.contains(" is corrupt at byte ")
+                            && fault.contains("Restore a backup"),
+                        "{fault}"
+                    );
                     assert!(fault.contains(".wal"), "{fault}");
                     refused += 1;
                 }
@@ -144,7 +175,8 @@ fn zeroed_last_frame_is_accepted_and_truncation_is_not() {
     let newest = sample.segments().pop().unwrap();
     let bytes = &sample.wal[&newest];
     let end = bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1;
-    let last = (0..end).rev().find(|at| at % 512 == 0 && bytes[*at..].starts_with(b"FRAM")).unwrap();
+    let last =
+        (0..end).rev().find(|at| at % 512 == 0 && bytes[*at..].starts_with(b"FRAM")).unwrap();
     for from in (last..end).step_by(37) {
         let mut wal = sample.wal.clone();
         wal.get_mut(&newest).unwrap()[from..].fill(0);
@@ -172,18 +204,31 @@ fn missing_or_misplaced_segments_are_rejected() {
         let bytes = &sample.wal[&segments[n]];
         let name = path.display();
         sample.refused(&changed(&|wal| drop(wal.remove(path))), &format!("{name} is missing"));
-        sample.refused(&changed(&|wal| drop(wal.insert(path.clone(), Vec::new()))), &format!("{name} is empty"));
-        sample.refused(&changed(&|wal| drop(wal.insert(path.clone(), vec![0; bytes.len()]))), &format!("{name} is zeros"));
+        sample.refused(
+            &changed(&|wal| drop(wal.insert(path.clone(), Vec::new()))),
+            &format!("{name} is empty"),
+        );
+        sample.refused(
+            &changed(&|wal| drop(wal.insert(path.clone(), vec![0; bytes.len()]))),
+            &format!("{name} is zeros"),
+        );
         let other = &segments[n - 1];
         let doubled = changed(&|wal| drop(wal.insert(path.clone(), sample.wal[other].clone())));
-        assert!(sample.refused(&doubled, &format!("{name} is {}", other.display())).contains("under another name"));
+        assert!(
+            sample
+                .refused(&doubled, &format!("{name} is {}", other.display()))
+                .contains("under another name")
+        );
         let mut newer = bytes.clone();
         newer[8] = 2;
         let crc = crc32c::crc32c(&newer[..508]);
         newer[508..512].copy_from_slice(&crc.to_le_bytes());
         let newer = changed(&|wal| drop(wal.insert(path.clone(), newer.clone())));
         let fault = sample.start(&newer).unwrap_err();
-        assert!(!fault.is_corruption() && fault.cause().contains("format version 2"), "{name}: {fault}");
+        assert!(
+            !fault.is_corruption() && fault.cause().contains("format version 2"),
+            "{name}: {fault}"
+        );
     }
     let newest = segments.last().unwrap();
     let beyond = newest.with_file_name(format!("{:016x}.wal", segments.len() + 5));
@@ -203,7 +248,11 @@ fn files_of_another_cluster_are_rejected() {
     let ours = sample(4, &[]);
     let theirs = sample(5, &["--initial-cluster-token=another"]);
     let moved = |wal: &Files| -> Files {
-        wal.iter().map(|(path, bytes)| (ours.rig.wal_dir().join(path.file_name().unwrap()), bytes.clone())).collect()
+        wal.iter()
+            .map(|(path, bytes)| {
+                (ours.rig.wal_dir().join(path.file_name().unwrap()), bytes.clone())
+            })
+            .collect()
     };
     let all = moved(&theirs.wal);
     assert!(ours.refused(&all, "their WAL").contains("it comes from another data directory"));
@@ -215,9 +264,16 @@ fn files_of_another_cluster_are_rejected() {
     let their_checkpoint = Sample { db: theirs.db.clone(), ..ours };
     // Beside our copy of the meta pages it looks corrupt, and our WAL goes back to the first entry.
     assert!(their_checkpoint.start(&their_checkpoint.wal).is_err());
-    assert!(fs::read(their_checkpoint.rig.db()).unwrap() == theirs.db, "a repair replaced their checkpoint");
+    assert!(
+        fs::read(their_checkpoint.rig.db()).unwrap() == theirs.db,
+        "a repair replaced their checkpoint"
+    );
     fs::remove_file(their_checkpoint.rig.db().with_extension("head")).unwrap();
-    assert!(their_checkpoint.refused(&their_checkpoint.wal, "their checkpoint").contains("it comes from another data directory"));
+    assert!(
+        their_checkpoint
+            .refused(&their_checkpoint.wal, "their checkpoint")
+            .contains("it comes from another data directory")
+    );
 }
 
 #[test]

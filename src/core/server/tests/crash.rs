@@ -1,6 +1,7 @@
 //! Crashes a server under a random workload. After each restart, every acknowledged or observed
 //! write must be present, every other write must be applied once or not at all, and the history
-//! must be unchanged. `page_loss.rs` covers the default format, in which a power cut skips revisions.
+//! must be unchanged. `page_loss.rs` covers the default format, in which a power cut skips
+//! revisions.
 //!
 //! The seed determines the workload, the crash point and what the disk loses. Thread scheduling
 //! decides which requests share a sync, so a replay is approximate. `CRASH_SEED` runs one seed, and
@@ -15,7 +16,9 @@ use super::rig::{Rig, get, put, put_request, rows, written_at};
 use crate::error::{Error, Fault};
 use crate::host::sim::SimRandom;
 use crate::pb::etcdserverpb::request_op::Request;
-use crate::pb::etcdserverpb::{CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, RangeRequest, RequestOp, TxnRequest};
+use crate::pb::etcdserverpb::{
+    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, RangeRequest, RequestOp, TxnRequest,
+};
 use crate::server::handle::Handle;
 use crate::server::startup::Server;
 
@@ -82,15 +85,22 @@ impl Model {
             }
             8..11 => {
                 let value = self.value(random);
-                let pair: Rows = ["pair-a", "pair-b"].iter().map(|key| ((*key).to_owned(), value.clone())).collect();
-                let request = TxnRequest { success: pair.iter().cloned().map(op).collect(), ..TxnRequest::default() };
+                let pair: Rows = ["pair-a", "pair-b"]
+                    .iter()
+                    .map(|key| ((*key).to_owned(), value.clone()))
+                    .collect();
+                let request = TxnRequest {
+                    success: pair.iter().cloned().map(op).collect(),
+                    ..TxnRequest::default()
+                };
                 Box::pin(async move {
                     let result = handle.txn(request).await.map(|r| r.header.unwrap().revision);
                     Done::Wrote(pair, result)
                 })
             }
             11..13 => {
-                let request = DeleteRangeRequest { key: key.clone().into(), ..DeleteRangeRequest::default() };
+                let request =
+                    DeleteRangeRequest { key: key.clone().into(), ..DeleteRangeRequest::default() };
                 Box::pin(async move {
                     match handle.delete_range(request).await {
                         Ok(response) if response.deleted == 0 => Done::Nothing,
@@ -102,12 +112,20 @@ impl Model {
                 self.next += 1;
                 let id = self.next.cast_signed();
                 Box::pin(async move {
-                    Done::Granted(id, handle.lease_grant(LeaseGrantRequest { id, ttl: 1000 }).await.map(|(_, revision)| revision))
+                    Done::Granted(
+                        id,
+                        handle
+                            .lease_grant(LeaseGrantRequest { id, ttl: 1000 })
+                            .await
+                            .map(|(_, revision)| revision),
+                    )
                 })
             }
             14 => match self.lease(random) {
                 None => Box::pin(async { Done::Nothing }),
-                Some(id) => Box::pin(async move { Done::Revoked(id, handle.lease_revoke(id).await) }),
+                Some(id) => {
+                    Box::pin(async move { Done::Revoked(id, handle.lease_revoke(id).await) })
+                }
             },
             15 => match self.lease(random) {
                 None => Box::pin(async { Done::Nothing }),
@@ -125,7 +143,12 @@ impl Model {
                 let revision = handle.revision() - random.below(20).cast_signed();
                 let physical = random.below(4) == 0;
                 self.compaction_requested = self.compaction_requested.max(revision);
-                Box::pin(async move { Done::Compacted(revision, handle.compact(CompactionRequest { revision, physical }).await) })
+                Box::pin(async move {
+                    Done::Compacted(
+                        revision,
+                        handle.compact(CompactionRequest { revision, physical }).await,
+                    )
+                })
             }
             17 if random.below(3) == 0 => Box::pin(async {
                 // The result does not affect the model.
@@ -134,7 +157,12 @@ impl Model {
             }),
             _ => {
                 let request = RangeRequest { key: key.into(), ..RangeRequest::default() };
-                Box::pin(async move { handle.range(&request).await.map_or(Done::Nothing, |result| Done::Read(result.revision)) })
+                Box::pin(async move {
+                    handle
+                        .range(&request)
+                        .await
+                        .map_or(Done::Nothing, |result| Done::Read(result.revision))
+                })
             }
         }
     }
@@ -152,7 +180,8 @@ impl Model {
             }
             Done::Deleted(_, Err(error)) => self.take(Done::Wrote(Rows::new(), Err(error))),
             // Rejected by the state machine, so nothing changed.
-            Done::Wrote(_, Err(Error::LeaseNotFound)) | Done::Compacted(_, Err(Error::Compacted)) => {}
+            Done::Wrote(_, Err(Error::LeaseNotFound))
+            | Done::Compacted(_, Err(Error::Compacted)) => {}
             Done::Wrote(rows, Err(_)) => self.unknown.push(rows),
             Done::Granted(id, Ok(_)) => {
                 self.leases.insert(id);
@@ -180,33 +209,60 @@ impl Model {
     /// Checks the store against the model after a restart.
     fn check(&mut self, handle: &Handle) {
         let current = handle.revision();
-        assert!(current >= self.revision, "a client saw revision {}, but the store is at {current}", self.revision);
-        let all = RangeRequest { key: "k".into(), range_end: "z".into(), ..RangeRequest::default() };
+        assert!(
+            current >= self.revision,
+            "a client saw revision {}, but the store is at {current}",
+            self.revision
+        );
+        let all =
+            RangeRequest { key: "k".into(), range_end: "z".into(), ..RangeRequest::default() };
         let oldest = (1..=current)
-            .find(|revision| rows(handle, &RangeRequest { revision: *revision, ..all.clone() }).is_ok())
+            .find(|revision| {
+                rows(handle, &RangeRequest { revision: *revision, ..all.clone() }).is_ok()
+            })
             .expect("the newest revision can be read");
-        assert!(oldest >= self.compacted, "revision {oldest} can be read, and {} was compacted", self.compacted);
-        assert!(oldest <= self.compaction_requested.max(1), "compacted at {oldest}, which was never requested");
+        assert!(
+            oldest >= self.compacted,
+            "revision {oldest} can be read, and {} was compacted",
+            self.compacted
+        );
+        assert!(
+            oldest <= self.compaction_requested.max(1),
+            "compacted at {oldest}, which was never requested"
+        );
         let mut values = BTreeSet::new();
         for revision in oldest + 1..=current {
             let found = written_at(handle, revision).unwrap();
             if let Some((_, value)) = found.first() {
-                assert!(values.insert(value.clone()), "{value} was written twice, again at {revision}");
+                assert!(
+                    values.insert(value.clone()),
+                    "{value} was written twice, again at {revision}"
+                );
             }
             match self.history.get(&revision) {
                 Some(expected) => assert_eq!(&found, expected, "at revision {revision}"),
                 None if found.is_empty() => {}
                 None => {
                     let whole = self.unknown.iter().position(|rows| *rows == found);
-                    let at = whole.unwrap_or_else(|| panic!("revision {revision} holds {found:?}, which was never written"));
+                    let at = whole.unwrap_or_else(|| {
+                        panic!("revision {revision} holds {found:?}, which was never written")
+                    });
                     self.unknown.swap_remove(at);
                 }
             }
             self.history.insert(revision, found);
         }
         for (revision, key) in self.deleted.range(oldest..) {
-            let one = RangeRequest { key: key.clone().into(), revision: *revision, ..RangeRequest::default() };
-            assert_eq!(rows(handle, &one), Ok(Rows::new()), "{key} was deleted at revision {revision}");
+            let one = RangeRequest {
+                key: key.clone().into(),
+                revision: *revision,
+                ..RangeRequest::default()
+            };
+            assert_eq!(
+                rows(handle, &one),
+                Ok(Rows::new()),
+                "{key} was deleted at revision {revision}"
+            );
         }
         // A write that is missing now will never appear. A compaction may hide one that was
         // applied.
@@ -215,7 +271,11 @@ impl Model {
         self.compacted = oldest.max(self.compacted);
         assert_eq!(get(handle, "pair-a"), get(handle, "pair-b"));
         let leases: BTreeSet<i64> = handle.leases().into_iter().collect();
-        assert!(leases.is_superset(&self.leases), "leases {:?} were granted, and {leases:?} are there", self.leases);
+        assert!(
+            leases.is_superset(&self.leases),
+            "leases {:?} were granted, and {leases:?} are there",
+            self.leases
+        );
         for id in leases.difference(&self.leases) {
             assert!(self.unsure.contains(id), "lease {id} was never requested, or was revoked");
         }
@@ -273,7 +333,8 @@ fn run(seed: u64, restarts: u64) {
                     _ => rig.disk.crash_after(random.below(60)),
                 }
             }
-            let requests: Vec<_> = (0..=random.below(8)).map(|_| model.request(&handle, &random)).collect();
+            let requests: Vec<_> =
+                (0..=random.below(8)).map(|_| model.request(&handle, &random)).collect();
             for done in block_on(join_all(requests)) {
                 model.take(done);
             }

@@ -17,15 +17,22 @@ use crate::server::status::Latch;
 
 /// Writes the same hundred keys `times` times.
 fn overwrite(handle: &Handle, times: usize, value: &str) {
-    let op = |n: usize| RequestOp { request: Some(Request::RequestPut(put_request(&format!("key{n}"), value, 0))) };
+    let op = |n: usize| RequestOp {
+        request: Some(Request::RequestPut(put_request(&format!("key{n}"), value, 0))),
+    };
     let txn = TxnRequest { success: (0..100).map(op).collect(), ..TxnRequest::default() };
     for _ in 0..times {
         block_on(handle.txn(txn.clone())).unwrap();
     }
 }
 
-/// Makes the disk refuse writes, and starts a put of the new `key`. Returns its thread once the WAL has reported the full disk.
-fn put_on_full_wal(rig: &Rig, handle: &Handle, key: &'static str) -> thread::JoinHandle<Result<i64, Error>> {
+/// Makes the disk refuse writes, and starts a put of the new `key`. Returns its thread once the WAL
+/// has reported the full disk.
+fn put_on_full_wal(
+    rig: &Rig,
+    handle: &Handle,
+    key: &'static str,
+) -> thread::JoinHandle<Result<i64, Error>> {
     rig.disk.set_refuses_writes(true);
     let waiting = thread::spawn({
         let handle = handle.clone();
@@ -64,11 +71,16 @@ fn first_start_survives_a_crash_at_any_point() {
                         if lose_checkpoint {
                             rig.lose_checkpoint();
                         }
-                        rig.start().unwrap_or_else(|fault| panic!("interrupted after {changes} changes: {fault}"))
+                        rig.start().unwrap_or_else(|fault| {
+                            panic!("interrupted after {changes} changes: {fault}")
+                        })
                     }
                 };
                 let skipped = put(&server.handle(), "a", "1").unwrap() - 2;
-                assert!(skipped == 0 || power_cut && skipped == i64::from(crate::wal::MAX_LOST_ENTRIES), "{skipped}");
+                assert!(
+                    skipped == 0 || power_cut && skipped == i64::from(crate::wal::MAX_LOST_ENTRIES),
+                    "{skipped}"
+                );
                 assert_eq!(server.handle().members()[0].name, "default");
                 stop(server);
             }
@@ -96,7 +108,10 @@ fn failed_sync_is_fatal() {
         let server = rig.start().unwrap();
         // The revision would prove nothing, because a power cut skips revisions.
         let stored: u64 = get(&server.handle(), "a").map_or(0, |value| value.parse().unwrap());
-        assert!(stored >= acknowledged, "put {acknowledged} was acknowledged, and put {stored} is stored");
+        assert!(
+            stored >= acknowledged,
+            "put {acknowledged} was acknowledged, and put {stored} is stored"
+        );
         stop(server);
     }
 }
@@ -118,7 +133,8 @@ fn full_disk_allows_deletes_and_compactions() {
     // A checkpoint that was in progress at the first rejection may free space again.
     while lease.is_ok() {
         assert_eq!(puts.find_map(put_next), Some(Error::NoSpace));
-        lease = block_on(handle.lease_grant(LeaseGrantRequest { id: puts.start, ttl: 100 })).map(drop);
+        lease =
+            block_on(handle.lease_grant(LeaseGrantRequest { id: puts.start, ttl: 100 })).map(drop);
     }
     assert_eq!(lease, Err(Error::NoSpace));
     assert!(get(&handle, "key9").is_some());
@@ -234,7 +250,11 @@ fn expired_leases_are_revoked_in_batches() {
     }
     assert_eq!(handle.leases().len(), 2000);
     step(&rig, &handle, Duration::from_secs(2));
-    assert!(handle.leases().len() >= 1500, "one tick revokes at most 500, but {} remain", handle.leases().len());
+    assert!(
+        handle.leases().len() >= 1500,
+        "one tick revokes at most 500, but {} remain",
+        handle.leases().len()
+    );
     let mut steps = 0;
     while handle.leases() != [1] {
         step(&rig, &handle, Duration::from_millis(10));
@@ -292,7 +312,8 @@ fn defragmentation_reclaims_all_compacted_rows() {
     overwrite(&handle, 250, &"x".repeat(200));
     rig.wait_for(handle.defragment()).unwrap();
     let before = handle.status().unwrap().db_bytes;
-    block_on(handle.compact(CompactionRequest { revision: handle.revision(), physical: false })).unwrap();
+    block_on(handle.compact(CompactionRequest { revision: handle.revision(), physical: false }))
+        .unwrap();
     rig.wait_for(handle.defragment()).unwrap();
     let after = handle.status().unwrap().db_bytes;
     assert!(before > 5_000_000 && after < 200_000, "{before} bytes, then {after}");
@@ -312,7 +333,8 @@ fn leader_loss_is_signalled_only_while_leaderless() {
     assert!(early.is_closed() && !loss.waiter().is_closed());
 }
 
-/// A released segment keeps its name until the next release, so the first one shows when the second checkpoint releases.
+/// A released segment keeps its name until the next release, so the first one shows when the second
+/// checkpoint releases.
 #[test]
 fn wal_is_retained_until_the_checkpoint_is_written() {
     let mut rig = Rig::new(9, &[]);
@@ -320,7 +342,8 @@ fn wal_is_retained_until_the_checkpoint_is_written() {
     let server = rig.start().unwrap();
     let handle = server.handle();
     let fill_segments = || (0..40).for_each(|_| _ = put(&handle, "k", &"v".repeat(900)).unwrap());
-    let has_first = || rig.disk.list(&rig.wal_dir()).unwrap().iter().any(|name| name == "0000000000000001.wal");
+    let has_first =
+        || rig.disk.list(&rig.wal_dir()).unwrap().iter().any(|name| name == "0000000000000001.wal");
     // These are more segments than the WAL retains after that.
     (0..3).for_each(|_| fill_segments());
     rig.wait_for(handle.defragment()).unwrap();
@@ -350,7 +373,8 @@ fn physical_compaction_waits_for_all_checkpoints() {
     let handle = server.handle();
     overwrite(&handle, 150, "");
     rig.wait_for(handle.defragment()).unwrap();
-    rig.wait_for(handle.compact(CompactionRequest { revision: handle.revision(), physical: true })).unwrap();
+    rig.wait_for(handle.compact(CompactionRequest { revision: handle.revision(), physical: true }))
+        .unwrap();
     assert!(server.shared().state.store.is_compaction_finished(i64::MAX));
     stop(server);
 }

@@ -18,8 +18,8 @@ use crate::error::Error;
 use crate::pb::etcdserverpb::alarm_request::AlarmAction;
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, RangeRequest, RequestOp,
-    TxnRequest,
+    AlarmMember, AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest,
+    RangeRequest, RequestOp, TxnRequest,
 };
 use crate::server::handle::Handle;
 use crate::server::startup::Server;
@@ -47,8 +47,14 @@ enum Step {
 /// About 60 KiB of WAL: eight segments and a dozen checkpoints.
 fn scenario() -> Vec<Step> {
     use Step::*;
-    let mut steps =
-        vec![Put("a", 10, 0), Grant(7, 60), Put("leased", 300, 7), Grant(8, 4000), Put("long", 20, 8), Expire(7, 301)];
+    let mut steps = vec![
+        Put("a", 10, 0),
+        Grant(7, 60),
+        Put("leased", 300, 7),
+        Grant(8, 4000),
+        Put("long", 20, 8),
+        Expire(7, 301),
+    ];
     for round in 0..6 {
         steps.extend([
             Put("b", 2500, 0),
@@ -60,7 +66,9 @@ fn scenario() -> Vec<Step> {
             Put("b", 60, 0),
         ]);
         match round {
-            0 => steps.extend([Grant(9, 90), Put("short", 40, 9), Compact(4, false), Expire(9, 91)]),
+            0 => {
+                steps.extend([Grant(9, 90), Put("short", 40, 9), Compact(4, false), Expire(9, 91)])
+            }
             1 => steps.extend([
                 Compact(0, true),
                 Put("d", 3000, 0),
@@ -69,7 +77,12 @@ fn scenario() -> Vec<Step> {
                 Alarm(AlarmAction::Deactivate),
             ]),
             2 => steps.extend([Defragment, Put("d", 10, 0)]),
-            3 => steps.extend([Delete("a", "z"), Compact(1, false), Grant(10, 5000), Put("long", 700, 10)]),
+            3 => steps.extend([
+                Delete("a", "z"),
+                Compact(1, false),
+                Grant(10, 5000),
+                Put("long", 700, 10),
+            ]),
             4 => steps.extend([Put("wide", 9000, 0), Revoke(10), Compact(0, true), Defragment]),
             _ => steps.extend([Compact(2, false), Put("last", 5, 0)]),
         }
@@ -96,7 +109,8 @@ impl Observed {
         let stats = handle.store_stats();
         let all = || bytes::Bytes::from_static(b"\0");
         let at = |revision| {
-            let request = RangeRequest { key: all(), range_end: all(), revision, ..RangeRequest::default() };
+            let request =
+                RangeRequest { key: all(), range_end: all(), revision, ..RangeRequest::default() };
             let mut rows = Vec::new();
             let mut range = block_on(handle.range(&request)).unwrap().rows;
             range
@@ -109,11 +123,18 @@ impl Observed {
         };
         let lease = |id| {
             let times = block_on(handle.lease_times(id, true)).unwrap();
-            assert!((0..=times.granted_secs).contains(&times.remaining_secs), "{} seconds of lease {id}", times.remaining_secs);
+            assert!(
+                (0..=times.granted_secs).contains(&times.remaining_secs),
+                "{} seconds of lease {id}",
+                times.remaining_secs
+            );
             (id, (times.granted_secs, times.keys))
         };
-        let below = RangeRequest { key: all(), revision: stats.compacted - 1, ..RangeRequest::default() };
-        assert!(below.revision < 1 || block_on(handle.range(&below)).err() == Some(Error::Compacted));
+        let below =
+            RangeRequest { key: all(), revision: stats.compacted - 1, ..RangeRequest::default() };
+        assert!(
+            below.revision < 1 || block_on(handle.range(&below)).err() == Some(Error::Compacted)
+        );
         Observed {
             revision: stats.current,
             compacted: stats.compacted,
@@ -144,14 +165,24 @@ fn run_step(rig: &Rig, server: &Server, step: &Step) -> Result<(), Error> {
         ..DeleteRangeRequest::default()
     };
     match *step {
-        Step::Put(key, len, lease) => block_on(handle.put(put_request(key, &value(len), lease))).map(drop),
+        Step::Put(key, len, lease) => {
+            block_on(handle.put(put_request(key, &value(len), lease))).map(drop)
+        }
         Step::Txn(one, two, gone) => {
-            let put = |key| RequestOp { request: Some(Request::RequestPut(put_request(key, &value(400), 0))) };
+            let put = |key| RequestOp {
+                request: Some(Request::RequestPut(put_request(key, &value(400), 0))),
+            };
             let gone = RequestOp { request: Some(Request::RequestDeleteRange(delete(gone, ""))) };
-            block_on(handle.txn(TxnRequest { success: vec![put(one), put(two), gone], ..TxnRequest::default() })).map(drop)
+            block_on(handle.txn(TxnRequest {
+                success: vec![put(one), put(two), gone],
+                ..TxnRequest::default()
+            }))
+            .map(drop)
         }
         Step::Delete(key, end) => block_on(handle.delete_range(delete(key, end))).map(drop),
-        Step::Grant(id, ttl) => block_on(handle.lease_grant(LeaseGrantRequest { id, ttl })).map(drop),
+        Step::Grant(id, ttl) => {
+            block_on(handle.lease_grant(LeaseGrantRequest { id, ttl })).map(drop)
+        }
         Step::Revoke(id) => block_on(handle.lease_revoke(id)).map(drop),
         Step::Renew(id) => block_on(handle.lease_renew(id)).map(drop),
         Step::Compact(below, physical) => {
@@ -161,7 +192,8 @@ fn run_step(rig: &Rig, server: &Server, step: &Step) -> Result<(), Error> {
         Step::Defragment => rig.wait_for(handle.defragment()),
         Step::Alarm(action) => {
             let member_id = handle.members()[0].id.0;
-            let request = AlarmRequest { action: action as i32, member_id, alarm: AlarmType::Nospace as i32 };
+            let request =
+                AlarmRequest { action: action as i32, member_id, alarm: AlarmType::Nospace as i32 };
             block_on(handle.alarm(request)).map(drop)
         }
         Step::Expire(id, secs) => {
@@ -246,8 +278,12 @@ struct Tally {
 fn without_last_commit(mut file: Vec<u8>) -> Option<Vec<u8>> {
     // Each of the two meta pages ends with its transaction id.
     let txn_at = size_of::<usize>() * 14 + 32;
-    let page = usize::from(u16::from_ne_bytes(file.get(3 * size_of::<usize>() + 16..)?[..2].try_into().ok()?));
-    let number = |file: &[u8], at: usize| usize::from_ne_bytes(file[at..][..size_of::<usize>()].try_into().unwrap());
+    let page = usize::from(u16::from_ne_bytes(
+        file.get(3 * size_of::<usize>() + 16..)?[..2].try_into().ok()?,
+    ));
+    let number = |file: &[u8], at: usize| {
+        usize::from_ne_bytes(file[at..][..size_of::<usize>()].try_into().unwrap())
+    };
     let newest = (0..2).map(|n| n * page + txn_at).max_by_key(|at| number(&file, *at))?;
     let before = number(&file, newest).checked_sub(2)?;
     file[newest..][..size_of::<usize>()].copy_from_slice(&before.to_ne_bytes());
@@ -285,7 +321,11 @@ fn run(reference: &Reference, injected: Injected, point: u64, tally: &mut Tally)
     let Reference { steps, observed, .. } = reference;
     // Without a page size, a power cut would skip revisions and compact.
     let keeps_power = matches!(injected, Injected::Killed | Injected::Io | Injected::Full);
-    let rig = if keeps_power && point.is_multiple_of(2) { Rig::small(point * 31 + 7) } else { Rig::paged(point * 31 + 7) };
+    let rig = if keeps_power && point.is_multiple_of(2) {
+        Rig::small(point * 31 + 7)
+    } else {
+        Rig::paged(point * 31 + 7)
+    };
     match injected {
         Injected::Io | Injected::IoAndPowerCut => rig.disk.fail_change_after(point),
         Injected::Full => rig.disk.fill_up_after(point, 2),
@@ -297,7 +337,8 @@ fn run(reference: &Reference, injected: Injected, point: u64, tally: &mut Tally)
         Ok(server) => {
             completed = run_steps(&rig, &server, steps, 0);
             server.stop();
-            reached = server.wait().is_err() || injected == Injected::Full && rig.disk.counts().changes > point;
+            reached = server.wait().is_err()
+                || injected == Injected::Full && rig.disk.counts().changes > point;
         }
         Err(fault) if injected == Injected::Full => assert!(fault.is_no_space(), "{fault}"),
         Err(_) => {}
@@ -321,7 +362,11 @@ fn run(reference: &Reference, injected: Injected, point: u64, tally: &mut Tally)
             Some(file) => start_on(&rig, Some(file), tally),
             None => rig.start().unwrap(),
         },
-        Injected::Emptied => start_on(&rig, [None, Some(0), Some(8192)][point as usize % 3].map(|len| vec![0; len]), tally),
+        Injected::Emptied => start_on(
+            &rig,
+            [None, Some(0), Some(8192)][point as usize % 3].map(|len| vec![0; len]),
+            tally,
+        ),
         _ => rig.start().unwrap(),
     };
     let now = Observed::of(&server.handle());
@@ -361,21 +406,30 @@ fn inject_everywhere(faults_at: impl Fn(u64) -> Vec<Injected>, step: u64) {
     for point in points {
         for injected in faults_at(point) {
             println!("EACH_IO={point} {injected:?}");
-            let kind = if let Injected::Twice(_) = injected { Injected::Twice(0) } else { injected };
+            let kind =
+                if let Injected::Twice(_) = injected { Injected::Twice(0) } else { injected };
             run(&reference, injected, point, tallies.entry(kind).or_default());
         }
     }
     for (injected, tally) in tallies {
         println!("{injected:?} at {last} points: {tally:?}");
         // A sparse sample may include no point at which the file has a commit to lose.
-        let is_of_the_file = step == 1 && matches!(injected, Injected::HalfCommitted | Injected::Emptied);
-        let has_happened = tally.triggered > 0 && (!is_of_the_file || tally.old_starts + tally.refused > 0);
+        let is_of_the_file =
+            step == 1 && matches!(injected, Injected::HalfCommitted | Injected::Emptied);
+        let has_happened =
+            tally.triggered > 0 && (!is_of_the_file || tally.old_starts + tally.refused > 0);
         assert!(has_happened || number("EACH_IO").is_some(), "{injected:?} has never happened");
     }
 }
 
-const CRASHES: [Injected; 6] =
-    [Injected::PowerCut, Injected::Killed, Injected::Io, Injected::IoAndPowerCut, Injected::HalfCommitted, Injected::Emptied];
+const CRASHES: [Injected; 6] = [
+    Injected::PowerCut,
+    Injected::Killed,
+    Injected::Io,
+    Injected::IoAndPowerCut,
+    Injected::HalfCommitted,
+    Injected::Emptied,
+];
 
 #[test]
 fn sampled_io_faults_lose_nothing() {

@@ -17,7 +17,10 @@ fn daily_scrub_is_saved_without_a_shutdown() {
         // The checkpoint thread runs its jobs in order.
         block_on(handle.ping());
         rig.wait_for(handle.defragment()).unwrap();
-        RepairLog::load(&DataDir::of_member(rig.wal_dir().parent().unwrap()), true).record().history.last_scrub
+        RepairLog::load(&DataDir::of_member(rig.wal_dir().parent().unwrap()), true)
+            .record()
+            .history
+            .last_scrub
     };
     let passed = || server.shared().health.scrubs().last_passed;
     for _day in 0..2 {

@@ -37,7 +37,11 @@ impl Member {
     pub fn start(sync_time: Duration, flags: &[&str]) -> Member {
         let disk = SimDisk::new(1);
         let clock = Arc::new(SimClock::default());
-        let host = Host { disk: Arc::new(disk.clone()), clock: clock.clone(), random: Arc::new(SimRandom::new(1)) };
+        let host = Host {
+            disk: Arc::new(disk.clone()),
+            clock: clock.clone(),
+            random: Arc::new(SimRandom::new(1)),
+        };
         let dir = tempfile::tempdir().unwrap();
         let config = config(dir.path(), &[&["--unsafe-no-fsync"], flags].concat());
         let server = Stepped::start(&config, &host, Tuning::default(), Discovery::EMPTY).unwrap();
@@ -55,7 +59,10 @@ impl Member {
             }
             self.server.run_file_job();
             self.server.step_checkpoint();
-            if !(self.server.has_input() || self.server.wal_has_work() || self.server.checkpoint_has_work()) {
+            if !(self.server.has_input()
+                || self.server.wal_has_work()
+                || self.server.checkpoint_has_work())
+            {
                 return;
             }
         }

@@ -33,8 +33,8 @@ use crate::lease::LeaseId;
 use crate::pb::etcdserverpb::alarm_request::AlarmAction;
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::{
-    AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
-    TxnRequest,
+    AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest,
+    RangeRequest, RequestOp, TxnRequest,
 };
 use crate::wal::NoObserver;
 
@@ -63,7 +63,11 @@ fn stop(server: Server) {
 }
 
 fn put(handle: &Handle, key: &str, value: &str) -> Result<i64, Error> {
-    let request = PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..PutRequest::default() };
+    let request = PutRequest {
+        key: key.to_owned().into(),
+        value: value.to_owned().into(),
+        ..PutRequest::default()
+    };
     block_on(handle.put(request)).map(|response| response.header.unwrap().revision)
 }
 
@@ -74,7 +78,10 @@ fn get(handle: &Handle, key: &str) -> Option<String> {
     range
         .rows
         .take_while(|row| {
-            value = Some(String::from_utf8(crate::mvcc::RowFields::parse(row).unwrap().value.to_vec()).unwrap());
+            value = Some(
+                String::from_utf8(crate::mvcc::RowFields::parse(row).unwrap().value.to_vec())
+                    .unwrap(),
+            );
             true
         })
         .unwrap();
@@ -90,11 +97,20 @@ fn keepalives_do_not_wait_for_apply() {
     let shared = opened.shared;
     let mut applier = Applier::default();
     let mut run = applier.batch(&shared.state, &*shared.host.clock);
-    run.apply(LogRequest::internal(Applied::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 60 })), true).unwrap().unwrap().unwrap();
+    run.apply(
+        LogRequest::internal(Applied::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 60 })),
+        true,
+    )
+    .unwrap()
+    .unwrap()
+    .unwrap();
     let request = PutRequest { key: "a".into(), lease: 7, ..PutRequest::default() };
     run.apply(LogRequest::internal(Applied::Put(request)), true).unwrap().unwrap().unwrap();
     let lessor = shared.state.lessor.try_lock().unwrap();
-    assert_eq!((lessor.lease_of(b"a"), Handle::new(shared.clone()).revision()), (Some(LeaseId(7)), 2));
+    assert_eq!(
+        (lessor.lease_of(b"a"), Handle::new(shared.clone()).revision()),
+        (Some(LeaseId(7)), 2)
+    );
     assert_eq!(run.finish().revision, 2);
 }
 
@@ -104,17 +120,28 @@ fn txn_covering_too_many_keys_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let server = start(dir.path(), &[]);
     let handle = server.handle();
-    let put = |n: usize| Request::RequestPut(PutRequest { key: n.to_string().into(), ..PutRequest::default() });
+    let put = |n: usize| {
+        Request::RequestPut(PutRequest { key: n.to_string().into(), ..PutRequest::default() })
+    };
     let txn = |ops: Vec<Request>| {
         let success = ops.into_iter().map(|request| RequestOp { request: Some(request) }).collect();
         TxnRequest { success, ..TxnRequest::default() }
     };
     block_on(handle.txn(txn((0..2000).map(put).collect()))).unwrap();
-    let count = RangeRequest { key: "0".into(), range_end: vec![0].into(), count_only: true, ..RangeRequest::default() };
+    let count = RangeRequest {
+        key: "0".into(),
+        range_end: vec![0].into(),
+        count_only: true,
+        ..RangeRequest::default()
+    };
     let counts = |times: usize| txn(vec![Request::RequestRange(count.clone()); times]);
     for (times, expected) in [(65, None), (66, Some(Error::TooManyOps))] {
         assert_eq!(handle.read_txn_local(&counts(times)).err(), expected);
-        let nested = txn(vec![Request::RequestTxn(counts(times - 33)), Request::RequestTxn(counts(33)), put(0)]);
+        let nested = txn(vec![
+            Request::RequestTxn(counts(times - 33)),
+            Request::RequestTxn(counts(33)),
+            put(0),
+        ]);
         assert_eq!(block_on(handle.txn(nested)).err(), expected);
     }
     // Many ranges are fine if they cover few keys.
@@ -153,7 +180,12 @@ fn repeated_restores_never_reuse_revisions() {
     let backups = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let copy = |from: &std::path::Path, to: &std::path::Path| {
         let _ = std::fs::remove_dir_all(to.join("member"));
-        let copied = std::process::Command::new("cp").arg("-a").arg(from.join("member")).arg(to).status().unwrap();
+        let copied = std::process::Command::new("cp")
+            .arg("-a")
+            .arg(from.join("member"))
+            .arg(to)
+            .status()
+            .unwrap();
         assert!(copied.success());
     };
     let revision = || {
@@ -216,7 +248,10 @@ fn restore_requires_the_wall_clock() {
     let error = open_alone(dir.path(), &unset).err().unwrap().to_string();
     assert!(error.contains("timedatectl") && marker.exists(), "{error}");
     let server = start(dir.path(), &[]);
-    assert!((20_000_000..1 << 31).contains(&put(&server.handle(), "a", "1").unwrap()) && !marker.exists());
+    assert!(
+        (20_000_000..1 << 31).contains(&put(&server.handle(), "a", "1").unwrap())
+            && !marker.exists()
+    );
     stop(server);
 }
 
@@ -253,7 +288,12 @@ fn live_copy_has_all_acknowledged_writes() {
     for n in 0..100 {
         put(&handle, &format!("key{n}"), "v").unwrap();
     }
-    let copied = std::process::Command::new("cp").arg("-r").arg(dir.path().join("member")).arg(copy.path()).status().unwrap();
+    let copied = std::process::Command::new("cp")
+        .arg("-r")
+        .arg(dir.path().join("member"))
+        .arg(copy.path())
+        .status()
+        .unwrap();
     assert!(copied.success());
     let after = start(copy.path(), &[]);
     assert_eq!(after.handle().revision(), 101);
@@ -274,8 +314,14 @@ fn physical_compaction_returns_when_old_revisions_are_gone() {
     let old = RangeRequest { key: "a".into(), revision: 9, ..RangeRequest::default() };
     assert_eq!(block_on(handle.range(&old)).err(), Some(Error::Compacted));
     assert_eq!(get(&handle, "a").as_deref(), Some("9"));
-    assert_eq!(block_on(handle.compact(CompactionRequest { revision: 10, physical: false })), Err(Error::Compacted));
-    assert_eq!(block_on(handle.compact(CompactionRequest { revision: 12, physical: false })), Err(Error::FutureRevision));
+    assert_eq!(
+        block_on(handle.compact(CompactionRequest { revision: 10, physical: false })),
+        Err(Error::Compacted)
+    );
+    assert_eq!(
+        block_on(handle.compact(CompactionRequest { revision: 12, physical: false })),
+        Err(Error::FutureRevision)
+    );
     stop(server);
 }
 
@@ -292,13 +338,18 @@ fn recovers_from_an_exceeded_quota() {
         std::thread::yield_now();
     }
     assert_eq!(put(&handle, "small", "x"), Err(Error::NoSpace));
-    let all = DeleteRangeRequest { key: b"\0"[..].into(), range_end: b"\0"[..].into(), prev_kv: false };
+    let all =
+        DeleteRangeRequest { key: b"\0"[..].into(), range_end: b"\0"[..].into(), prev_kv: false };
     block_on(handle.delete_range(all)).unwrap();
-    block_on(handle.compact(CompactionRequest { revision: handle.revision(), physical: true })).unwrap();
+    block_on(handle.compact(CompactionRequest { revision: handle.revision(), physical: true }))
+        .unwrap();
     block_on(handle.defragment()).unwrap();
     let alarm = handle.alarms()[0];
-    let disarm =
-        AlarmRequest { action: AlarmAction::Deactivate as i32, member_id: alarm.member_id, alarm: AlarmType::Nospace as i32 };
+    let disarm = AlarmRequest {
+        action: AlarmAction::Deactivate as i32,
+        member_id: alarm.member_id,
+        alarm: AlarmType::Nospace as i32,
+    };
     block_on(handle.alarm(disarm)).unwrap();
     assert!(put(&handle, "small", "x").is_ok());
     assert!(handle.status().unwrap().db_bytes < 200_000, "{:?}", handle.status());
@@ -309,7 +360,11 @@ fn recovers_from_an_exceeded_quota() {
 fn locked_data_dir_error_names_the_pid() {
     let dir = tempfile::tempdir().unwrap();
     let server = start(dir.path(), &[]);
-    let fault = Server::start(&config(dir.path(), &[]), Host::real(), std::sync::Arc::new(NoObserver)).err().unwrap().to_string();
+    let fault =
+        Server::start(&config(dir.path(), &[]), Host::real(), std::sync::Arc::new(NoObserver))
+            .err()
+            .unwrap()
+            .to_string();
     assert!(fault.contains(&std::process::id().to_string()), "{fault}");
     stop(server);
 }
@@ -321,6 +376,10 @@ fn missing_wal_is_rejected() {
     put(&server.handle(), "a", "1").unwrap();
     stop(server);
     std::fs::remove_dir_all(dir.path().join("member/wal")).unwrap();
-    let fault = Server::start(&config(dir.path(), &[]), Host::real(), std::sync::Arc::new(NoObserver)).err().unwrap().to_string();
+    let fault =
+        Server::start(&config(dir.path(), &[]), Host::real(), std::sync::Arc::new(NoObserver))
+            .err()
+            .unwrap()
+            .to_string();
     assert!(fault.contains("holds no WAL"), "{fault}");
 }

@@ -68,9 +68,15 @@ impl Net {
     /// Fetches the cluster's state from a member at one of these URLs.
     fn cluster(&self, urls: &[String]) -> Option<ClusterState> {
         let members = self.members.lock().unwrap().clone();
-        let handle = members.values().find(|(url, _)| urls.contains(url)).map(|(_, handle)| handle.clone())?;
-        let request = PeerQuestion { members: Some(MemberListRequest::default()), ..PeerQuestion::default() };
-        decode_response(block_on(handle.handle_peer_request(MemberId(0), encode_request(&request)))).unwrap().cluster
+        let handle = members
+            .values()
+            .find(|(url, _)| urls.contains(url))
+            .map(|(_, handle)| handle.clone())?;
+        let request =
+            PeerQuestion { members: Some(MemberListRequest::default()), ..PeerQuestion::default() };
+        decode_response(block_on(handle.handle_peer_request(MemberId(0), encode_request(&request))))
+            .unwrap()
+            .cluster
     }
 }
 
@@ -83,7 +89,8 @@ struct Links {
 
 impl PeerIo for Links {
     fn send(&mut self, messages: Vec<Message>) {
-        let is_blocked = |message: &Message| self.net.send_blocked.lock().unwrap().contains(&message.from);
+        let is_blocked =
+            |message: &Message| self.net.send_blocked.lock().unwrap().contains(&message.from);
         for message in messages.into_iter().filter(|message| !is_blocked(message)) {
             if let Some(peer) = self.net.reach(message.from, message.to) {
                 peer.receive(message);
@@ -189,8 +196,10 @@ pub fn url(name: &str) -> String {
 impl Board {
     /// `cluster` lists the member names for `--initial-cluster`.
     pub fn new(name: &str, cluster: &[&str], state: &str, more: &[&str]) -> Board {
-        let named: Vec<String> = cluster.iter().map(|name| format!("{name}={}", url(name))).collect();
-        let mut flags: Vec<String> = FLAGS.iter().chain(more).map(|flag| (*flag).to_owned()).collect();
+        let named: Vec<String> =
+            cluster.iter().map(|name| format!("{name}={}", url(name))).collect();
+        let mut flags: Vec<String> =
+            FLAGS.iter().chain(more).map(|flag| (*flag).to_owned()).collect();
         flags.extend([
             format!("--name={name}"),
             format!("--initial-cluster={}", named.join(",")),
@@ -212,7 +221,15 @@ impl Board {
         let config = config(self.dir.path(), &flags);
         let host = Host { disk: Arc::new(FakeFreeSpace(self.free.clone())), ..Host::real() };
         let discovery = Discovery { ask: &|urls| net.cluster(urls), ..Discovery::EMPTY };
-        Server::start_tuned(&config, &ExtraConfig::of(&config), host, Arc::new(NoObserver), tuning, discovery, connect)
+        Server::start_tuned(
+            &config,
+            &ExtraConfig::of(&config),
+            host,
+            Arc::new(NoObserver),
+            tuning,
+            discovery,
+            connect,
+        )
     }
 
     pub fn wal_dir(&self) -> PathBuf {
@@ -223,7 +240,8 @@ impl Board {
 /// Starts all members concurrently, because startup waits for a leader.
 pub fn start_all(boards: &[Board], net: &Arc<Net>) -> Vec<Server> {
     thread::scope(|scope| {
-        let starts: Vec<_> = boards.iter().map(|board| scope.spawn(|| board.start(net).unwrap())).collect();
+        let starts: Vec<_> =
+            boards.iter().map(|board| scope.spawn(|| board.start(net).unwrap())).collect();
         starts.into_iter().map(|start| start.join().unwrap()).collect()
     })
 }

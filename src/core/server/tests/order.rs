@@ -44,7 +44,9 @@ fn event_is_published_before_the_response() {
             other => panic!("{other:?} at revision {revision}"),
         }
         stream.request_progress(1);
-        assert!(matches!(stream.pop(), Some(Delivery::Progress { revision: reported, .. }) if reported == revision));
+        assert!(
+            matches!(stream.pop(), Some(Delivery::Progress { revision: reported, .. }) if reported == revision)
+        );
     }
     drop(stream);
     stop(server);
@@ -90,7 +92,10 @@ fn empty_wal_of_another_member_is_rejected() {
     let wal = dir.path().join("member/wal");
     std::fs::create_dir_all(&wal).unwrap();
     let identity = Identity { cluster_id: 1, member_id: 2 };
-    drop(Wal::create(&Host::real(), &wal, identity, LogId::default(), wal::Options::default()).unwrap());
+    drop(
+        Wal::create(&Host::real(), &wal, identity, LogId::default(), wal::Options::default())
+            .unwrap(),
+    );
     let fault = start_error(dir.path(), &[]);
     assert!(fault.contains("the WAL was created for member 2 of cluster 1"), "{fault}");
 }
@@ -109,7 +114,10 @@ fn invalid_checkpoint_is_rejected() {
     let changes: [(Change, &str); 4] = [
         (|writer| writer.clear(Table::Member), "it has no members"),
         (|writer| writer.clear(Table::Lease), "lacks the lease of 1 key"),
-        (|writer| writer.put(Table::Meta, b"format", &2_u64.to_be_bytes()), "its auth state does not match its format"),
+        (
+            |writer| writer.put(Table::Meta, b"format", &2_u64.to_be_bytes()),
+            "its auth state does not match its format",
+        ),
         (
             |writer| writer.put(Table::Meta, b"format", &3_u64.to_be_bytes()),
             "has format 3, but this bramble supports formats up to 2",
@@ -118,7 +126,9 @@ fn invalid_checkpoint_is_rejected() {
     for (change, expected) in changes {
         let copied = tempfile::tempdir().unwrap();
         copy(dir.path(), copied.path());
-        let backend = Backend::open(&db(copied.path()), Options { map_bytes: 64 << 20, no_fsync: true }).unwrap();
+        let backend =
+            Backend::open(&db(copied.path()), Options { map_bytes: 64 << 20, no_fsync: true })
+                .unwrap();
         backend.write(change).unwrap();
         // Otherwise startup would rebuild the checkpoint from the previous commit and the WAL.
         std::fs::remove_dir_all(copied.path().join("member/wal")).unwrap();
@@ -135,7 +145,8 @@ fn proposals_are_bounded_on_a_stalled_disk() {
     let server = rig.start().unwrap();
     let handle = server.handle();
     rig.disk.hold_syncs();
-    let mut waiting: FuturesUnordered<_> = (0..60_000).map(|_| handle.put(put_request("k", "v", 0))).collect();
+    let mut waiting: FuturesUnordered<_> =
+        (0..60_000).map(|_| handle.put(put_request("k", "v", 0))).collect();
     // The clock is stopped, so nothing times out, and the disk is stalled, so nothing succeeds.
     while waiting.len() > 30_000 {
         assert_eq!(block_on(waiting.next()).unwrap().err(), Some(Error::TooManyRequests));
@@ -157,7 +168,8 @@ fn uncheckpointed_rows_are_bounded() {
     let server = rig.start().unwrap();
     let handle = server.handle();
     let value = "x".repeat(1 << 20);
-    let refused = (0..100).find_map(|n| put(&handle, &format!("key{n}"), &value).err().map(|error| (n, error)));
+    let refused = (0..100)
+        .find_map(|n| put(&handle, &format!("key{n}"), &value).err().map(|error| (n, error)));
     // The accounting is updated after the response is sent, so one more put may be admitted.
     assert!(matches!(refused, Some((64..=66, Error::TooManyRequests))), "{refused:?}");
     assert_eq!(get(&handle, "key0").as_deref(), Some(&*value));

@@ -24,7 +24,9 @@ fn write_until_crash(rig: &Rig, server: Server, random: &SimRandom) -> (u64, i64
     let handle = server.handle();
     let mut last = (counter(&handle), handle.revision());
     rig.disk.crash_after(random.below(60));
-    while let Ok(revision) = put(&handle, "counter", &format!("{:1$}", last.0 + 1, random.below(1200) as usize)) {
+    while let Ok(revision) =
+        put(&handle, "counter", &format!("{:1$}", last.0 + 1, random.below(1200) as usize))
+    {
         assert_eq!(revision, last.1 + 1);
         last = (last.0 + 1, revision);
     }
@@ -57,7 +59,9 @@ fn must_relist(handle: &Handle, start_revision: i64) -> bool {
     let mut stream = handle.open_watch_stream();
     stream.create(&NewWatch { key: "counter".into(), start_revision, ..NewWatch::default() });
     loop {
-        if std::iter::from_fn(|| stream.pop()).any(|delivery| matches!(delivery, Delivery::Compacted { .. })) {
+        if std::iter::from_fn(|| stream.pop())
+            .any(|delivery| matches!(delivery, Delivery::Compacted { .. }))
+        {
             return true;
         }
         let Some(catch_up) = stream.catch_up() else { return false };
@@ -77,8 +81,15 @@ fn power_cut_reuses_no_revision_and_makes_watchers_relist() {
             rig.disk.power_cut();
             server = recover(&rig, &random);
             let handle = server.handle();
-            assert!(handle.revision() > seen + SKIPPED / 2, "seed {seed}: {} after {seen}", handle.revision());
-            assert!(must_relist(&handle, seen + 1) && !must_relist(&handle, handle.revision() + 1), "seed {seed}");
+            assert!(
+                handle.revision() > seen + SKIPPED / 2,
+                "seed {seed}: {} after {seen}",
+                handle.revision()
+            );
+            assert!(
+                must_relist(&handle, seen + 1) && !must_relist(&handle, handle.revision() + 1),
+                "seed {seed}"
+            );
             assert!(counter(&handle) <= acknowledged + 1, "seed {seed}");
             lossy_cuts += u64::from(counter(&handle) < acknowledged);
         }
@@ -98,7 +109,10 @@ fn default_loses_nothing_in_a_destroyed_page() {
             let (acknowledged, seen) = write_until_crash(&rig, server, &random);
             rig.disk.power_cut();
             server = recover(&rig, &random);
-            assert!(counter(&server.handle()) >= acknowledged && server.handle().revision() > seen, "seed {seed}");
+            assert!(
+                counter(&server.handle()) >= acknowledged && server.handle().revision() > seen,
+                "seed {seed}"
+            );
         }
         stop(server);
     }
@@ -111,14 +125,19 @@ fn default_reuses_no_revision_if_the_disk_drops_synced_writes() {
     let server = rig.start().unwrap();
     put(&server.handle(), "counter", "1").unwrap();
     let files = rig.disk.files(&rig.wal_dir());
-    let seen = (2..7).map(|n| put(&server.handle(), "counter", &n.to_string()).unwrap()).max().unwrap();
+    let seen =
+        (2..7).map(|n| put(&server.handle(), "counter", &n.to_string()).unwrap()).max().unwrap();
     rig.disk.crash_after(0);
     assert!(put(&server.handle(), "counter", "7").is_err() && server.wait().is_err());
     rig.disk.power_cut();
     files.into_iter().for_each(|(path, bytes)| rig.disk.set_bytes(&path, bytes));
     let server = rig.start().unwrap();
     let handle = server.handle();
-    assert!(counter(&handle) == 1 && handle.revision() > seen + SKIPPED / 2 && must_relist(&handle, seen + 1));
+    assert!(
+        counter(&handle) == 1
+            && handle.revision() > seen + SKIPPED / 2
+            && must_relist(&handle, seen + 1)
+    );
     drop(handle);
     stop(server);
 }
@@ -134,7 +153,8 @@ fn default_needs_no_checkpoint_in_an_idle_hour() {
     for n in 1..=6000 {
         let revision = put(&handle, "lease", &format!("{n:600}")).unwrap();
         if n % 500 == 0 {
-            smol::block_on(handle.compact(CompactionRequest { revision, physical: false })).unwrap();
+            smol::block_on(handle.compact(CompactionRequest { revision, physical: false }))
+                .unwrap();
         }
     }
     assert!(std::fs::read(rig.db()).unwrap() == checkpoint);
@@ -153,26 +173,37 @@ fn kill_and_clean_shutdown_skip_nothing() {
         rig.disk.kill();
         let server = rig.start().unwrap();
         let revision = server.handle().revision();
-        assert!((seen..=seen + 1).contains(&revision) && counter(&server.handle()) >= acknowledged, "seed {seed}");
+        assert!(
+            (seen..=seen + 1).contains(&revision) && counter(&server.handle()) >= acknowledged,
+            "seed {seed}"
+        );
         stop(server);
         rig.disk.power_cut();
         let server = rig.start().unwrap();
-        assert!(server.handle().revision() == revision && !must_relist(&server.handle(), 1), "seed {seed}");
+        assert!(
+            server.handle().revision() == revision && !must_relist(&server.handle(), 1),
+            "seed {seed}"
+        );
         stop(server);
     }
 }
 
 #[test]
 fn cluster_member_that_lost_a_synced_frame_does_not_start() {
-    let mut rig = Rig::new(0, &["--initial-cluster=default=http://localhost:2380,b=http://localhost:2381"]);
+    let mut rig =
+        Rig::new(0, &["--initial-cluster=default=http://localhost:2380,b=http://localhost:2381"]);
     rig.tuning.ready_wait = std::time::Duration::ZERO;
     stop(rig.start().unwrap());
     let path = rig.wal_dir().join("0000000000000001.wal");
-    let last_frame = rig.disk.bytes(&path).chunks(512).rposition(|sector| sector.starts_with(b"FRAM")).unwrap();
+    let last_frame =
+        rig.disk.bytes(&path).chunks(512).rposition(|sector| sector.starts_with(b"FRAM")).unwrap();
     rig.disk.flip(&path, last_frame * 512 * 8);
     let before = rig.disk.counts().writes;
     let fault = rig.start().err().unwrap();
-    assert!(fault.is_corruption() && fault.cause().contains("may have forgotten a vote"), "{fault}");
+    assert!(
+        fault.is_corruption() && fault.cause().contains("may have forgotten a vote"),
+        "{fault}"
+    );
     assert_eq!(rig.disk.counts().writes, before);
     rig.on_corruption = crate::config::OnCorruption::Stop;
     assert!(rig.start().err().unwrap().is_corruption());
@@ -192,7 +223,11 @@ fn page_size_loses_nothing_and_can_be_switched() {
             let server = recover(&rig, &random);
             let handle = server.handle();
             if paged {
-                assert!((seen..=seen + 1).contains(&handle.revision()) && counter(&handle) >= acknowledged, "seed {seed}");
+                assert!(
+                    (seen..=seen + 1).contains(&handle.revision())
+                        && counter(&handle) >= acknowledged,
+                    "seed {seed}"
+                );
             } else {
                 assert!(must_relist(&handle, seen + 1), "seed {seed}");
             }

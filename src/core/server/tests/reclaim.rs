@@ -48,8 +48,8 @@ fn little_garbage_waits_until_space_is_short() {
     }
 }
 
-/// Every five minutes, Kubernetes compacts all but the last interval. The rows that a checkpoint writes here are 1.3 MB of garbage two
-/// compactions later.
+/// Every five minutes, Kubernetes compacts all but the last interval. The rows that a checkpoint
+/// writes here are 1.3 MB of garbage two compactions later.
 #[test]
 fn steady_load_gets_no_checkpoint_for_its_compactions() {
     let mut member = Member::start(SLOW_SYNC, &[]);

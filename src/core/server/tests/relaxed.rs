@@ -15,7 +15,9 @@ use crate::host::sim::{SimDisk, SimRandom};
 use crate::host::{Host, Random};
 use crate::mvcc::watch::{Delivery, NewWatch};
 use crate::pb::etcdserverpb::request_op::Request;
-use crate::pb::etcdserverpb::{CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, RangeRequest, RequestOp, TxnRequest};
+use crate::pb::etcdserverpb::{
+    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, RangeRequest, RequestOp, TxnRequest,
+};
 use crate::server::handle::Handle;
 use crate::server::startup::Server;
 use crate::wal::NoObserver;
@@ -159,7 +161,10 @@ fn skipped_revisions_can_be_read_watched_and_compacted() {
         let kept = put(&handle, "a", "strict").unwrap();
         let mut seen = BTreeMap::new();
         for n in 0..30 {
-            seen.insert(put(&handle, &format!("r/{}", n % 3), &n.to_string()).unwrap(), n.to_string());
+            seen.insert(
+                put(&handle, &format!("r/{}", n % 3), &n.to_string()).unwrap(),
+                n.to_string(),
+            );
         }
         let last = *seen.last_key_value().unwrap().0;
         drop(handle);
@@ -178,7 +183,10 @@ fn skipped_revisions_can_be_read_watched_and_compacted() {
         let mut events = 0;
         while let Some(delivery) = stream.pop() {
             match delivery {
-                Delivery::Events(batch) => events += batch.events.iter().filter(|event| event.revision.main == next).count(),
+                Delivery::Events(batch) => {
+                    events +=
+                        batch.events.iter().filter(|event| event.revision.main == next).count()
+                }
                 Delivery::Created { .. } => {}
                 other => panic!("{other:?}"),
             }
@@ -187,7 +195,8 @@ fn skipped_revisions_can_be_read_watched_and_compacted() {
             stream.finish_catch_up(catch_up.read()).unwrap();
             while let Some(delivery) = stream.pop() {
                 if let Delivery::Events(batch) = delivery {
-                    events += batch.events.iter().filter(|event| event.revision.main == next).count();
+                    events +=
+                        batch.events.iter().filter(|event| event.revision.main == next).count();
                 }
             }
         }
@@ -195,14 +204,18 @@ fn skipped_revisions_can_be_read_watched_and_compacted() {
         // Hashing and compaction also work at skipped revisions.
         let hash = handle.hash_kv(next - 1).unwrap().hash;
         assert_eq!(handle.hash_kv(next - 2).unwrap().hash, hash);
-        rig.wait_for(handle.compact(CompactionRequest { revision: next - 2, physical: true })).unwrap();
+        rig.wait_for(handle.compact(CompactionRequest { revision: next - 2, physical: true }))
+            .unwrap();
         assert_eq!(written_at(&handle, next - 3).err(), Some(Error::Compacted));
         assert_eq!(get(&handle, "a").as_deref(), Some("after"));
         drop(stream);
         drop(handle);
         stop(server);
         let server = rig.start().unwrap();
-        assert_eq!((server.handle().revision(), get(&server.handle(), "a").as_deref()), (next, Some("after")));
+        assert_eq!(
+            (server.handle().revision(), get(&server.handle(), "a").as_deref()),
+            (next, Some("after"))
+        );
         stop(server);
     }
 }
@@ -256,7 +269,10 @@ fn disabling_after_a_kill_skips_once() {
     assert!(server.handle().revision() >= after + SKIPPED);
     let strict = put(&server.handle(), "r/a", "2").unwrap();
     let server = crash(&rig, server, SimDisk::kill);
-    assert!(server.handle().revision() - strict <= 1, "nothing was relaxed, and nothing is skipped");
+    assert!(
+        server.handle().revision() - strict <= 1,
+        "nothing was relaxed, and nothing is skipped"
+    );
     assert_eq!(get(&server.handle(), "r/a").as_deref(), Some("2"));
     stop(server);
 }
@@ -313,7 +329,10 @@ impl Observed {
         let mut range = block_on(handle.range(&request)).unwrap().rows;
         range
             .take_while(|row| {
-                rows.insert(Bytes::copy_from_slice(crate::mvcc::RowFields::parse(row).unwrap().key), row.to_vec());
+                rows.insert(
+                    Bytes::copy_from_slice(crate::mvcc::RowFields::parse(row).unwrap().key),
+                    row.to_vec(),
+                );
                 true
             })
             .unwrap();
@@ -324,10 +343,19 @@ impl Observed {
     /// Whether the states are equal apart from the keys and lease that `step` touches.
     fn is_like(&self, other: &Observed, step: &Step) -> bool {
         let rows = |seen: &Observed| {
-            seen.rows.clone().into_iter().filter(|(key, _)| !step.touches(key, self, other)).collect::<Vec<_>>()
+            seen.rows
+                .clone()
+                .into_iter()
+                .filter(|(key, _)| !step.touches(key, self, other))
+                .collect::<Vec<_>>()
         };
         let leases = |seen: &Observed| {
-            let rest = |keys: &Vec<Bytes>| keys.iter().filter(|key| !step.touches(key, self, other)).cloned().collect::<Vec<_>>();
+            let rest = |keys: &Vec<Bytes>| {
+                keys.iter()
+                    .filter(|key| !step.touches(key, self, other))
+                    .cloned()
+                    .collect::<Vec<_>>()
+            };
             seen.leases
                 .iter()
                 .filter(|(id, _)| step.lease() != Some(**id))
@@ -381,7 +409,9 @@ impl Step {
         match self {
             Step::Put(keys, ..) => !keys.iter().all(|key| relaxed(key.as_bytes())),
             Step::Delete(key, end) => !relaxed(key.as_bytes()) || end.starts_with("s/"),
-            Step::Revoke(id) => before.leases.get(id).is_some_and(|keys| !keys.iter().all(|key| relaxed(key))),
+            Step::Revoke(id) => {
+                before.leases.get(id).is_some_and(|keys| !keys.iter().all(|key| relaxed(key)))
+            }
             Step::Compact(_) => true,
             Step::Grant(_) | Step::Pass | Step::Defragment => false,
         }
@@ -399,9 +429,9 @@ impl Step {
             Step::Put(keys, ..) => keys.iter().any(|touched| touched.as_bytes() == key),
             Step::Delete(from, end) if end.is_empty() => from.as_bytes() == key,
             Step::Delete(from, end) => from.as_bytes() <= key && key < end.as_bytes(),
-            Step::Revoke(id) => {
-                [one, other].iter().any(|seen| seen.leases.get(id).is_some_and(|keys| keys.iter().any(|k| k == key)))
-            }
+            Step::Revoke(id) => [one, other]
+                .iter()
+                .any(|seen| seen.leases.get(id).is_some_and(|keys| keys.iter().any(|k| k == key))),
             Step::Grant(_) | Step::Compact(_) | Step::Pass | Step::Defragment => false,
         }
     }
@@ -412,21 +442,35 @@ impl Step {
         match self {
             Step::Put(keys, len, lease) => {
                 let value = format!("{stamp}-{}", "v".repeat(*len));
-                let put = |key: &String| RequestOp { request: Some(Request::RequestPut(put_request(key, &value, *lease))) };
+                let put = |key: &String| RequestOp {
+                    request: Some(Request::RequestPut(put_request(key, &value, *lease))),
+                };
                 match &keys[..] {
                     [key] => block_on(handle.put(put_request(key, &value, *lease))).map(drop),
-                    keys => block_on(handle.txn(TxnRequest { success: keys.iter().map(put).collect(), ..TxnRequest::default() }))
-                        .map(drop),
+                    keys => block_on(handle.txn(TxnRequest {
+                        success: keys.iter().map(put).collect(),
+                        ..TxnRequest::default()
+                    }))
+                    .map(drop),
                 }
             }
             Step::Delete(key, end) => {
-                let request = DeleteRangeRequest { key: key.clone().into(), range_end: end.clone().into(), prev_kv: false };
+                let request = DeleteRangeRequest {
+                    key: key.clone().into(),
+                    range_end: end.clone().into(),
+                    prev_kv: false,
+                };
                 block_on(handle.delete_range(request)).map(drop)
             }
-            Step::Grant(id) => block_on(handle.lease_grant(LeaseGrantRequest { id: *id, ttl: 1_000_000 })).map(drop),
+            Step::Grant(id) => {
+                block_on(handle.lease_grant(LeaseGrantRequest { id: *id, ttl: 1_000_000 }))
+                    .map(drop)
+            }
             Step::Revoke(id) => block_on(handle.lease_revoke(*id)).map(drop),
             Step::Compact(below) => {
-                match block_on(handle.compact(CompactionRequest { revision: before - below, physical: false })) {
+                match block_on(
+                    handle.compact(CompactionRequest { revision: before - below, physical: false }),
+                ) {
                     Err(Error::Compacted) => Ok(()),
                     done => done.map(drop),
                 }
@@ -467,7 +511,13 @@ struct Tally {
 
 impl Model {
     /// Runs up to `count` random steps. Returns the step that failed, if any.
-    fn run_steps(&mut self, rig: &Rig, server: &Server, random: &SimRandom, count: u64) -> Option<Step> {
+    fn run_steps(
+        &mut self,
+        rig: &Rig,
+        server: &Server,
+        random: &SimRandom,
+        count: u64,
+    ) -> Option<Step> {
         let handle = server.handle();
         for _ in 0..count {
             let before = self.states.last().expect("there is always one").clone();
@@ -476,7 +526,10 @@ impl Model {
             self.tally.steps += 1;
             let Ok(revision) = step.take(rig, &handle, self.stamp) else { return Some(step) };
             if let Some(revision) = revision {
-                assert!(revision > self.newest && !self.lost.contains(&revision), "revision {revision} was reused");
+                assert!(
+                    revision > self.newest && !self.lost.contains(&revision),
+                    "revision {revision} was reused"
+                );
                 self.newest = revision;
                 self.written.insert(revision, written_at(&handle, revision).unwrap());
             }
@@ -504,11 +557,17 @@ impl Model {
             Some(point) if point + 1 == self.states.len() => {}
             _ if in_flight_applied => self.tally.in_flight_applied += 1,
             Some(point) => {
-                assert!(!all, "{} steps were lost without a power failure", self.states.len() - 1 - point);
+                assert!(
+                    !all,
+                    "{} steps were lost without a power failure",
+                    self.states.len() - 1 - point
+                );
                 self.tally.lossy_cuts += 1;
                 self.tally.steps_lost += (self.states.len() - 1 - point) as u64;
             }
-            None => panic!("the store never had this state: {now:?}\nnewest: {newest:?}\nin flight: {in_flight:?}"),
+            None => panic!(
+                "the store never had this state: {now:?}\nnewest: {newest:?}\nin flight: {in_flight:?}"
+            ),
         }
         self.tally.cuts += u64::from(!all);
         let oldest = handle.store_stats().compacted;
@@ -521,15 +580,31 @@ impl Model {
             .collect();
         for revision in &taken {
             let now = written_at(handle, *revision).unwrap();
-            assert!(now.is_empty(), "revision {revision} changed: {now:?}, not {:?}", self.written[revision]);
+            assert!(
+                now.is_empty(),
+                "revision {revision} changed: {now:?}, not {:?}",
+                self.written[revision]
+            );
             self.written.remove(revision);
         }
-        let kept = self.written.iter().rev().find(|(_, rows)| !rows.is_empty()).map(|(revision, _)| *revision);
-        assert!(taken.iter().all(|revision| Some(*revision) > kept), "{taken:?} are lost, and {kept:?} is not");
+        let kept = self
+            .written
+            .iter()
+            .rev()
+            .find(|(_, rows)| !rows.is_empty())
+            .map(|(revision, _)| *revision);
+        assert!(
+            taken.iter().all(|revision| Some(*revision) > kept),
+            "{taken:?} are lost, and {kept:?} is not"
+        );
         assert!(!all || taken.is_empty(), "{taken:?} were lost without a power failure");
         self.lost.extend(taken);
         for revision in self.lost.range(oldest.max(1)..) {
-            assert_eq!(written_at(handle, *revision).unwrap(), [], "revision {revision} was lost, and is back");
+            assert_eq!(
+                written_at(handle, *revision).unwrap(),
+                [],
+                "revision {revision} was lost, and is back"
+            );
         }
         self.newest = self.newest.max(handle.revision());
         self.states = vec![now];
@@ -544,7 +619,11 @@ fn run(seed: u64, point: u64, killed: bool, tally: &mut Tally) -> bool {
         rig = Rig::paged(seed ^ point);
         rig.set_flags(&[&FLAGS[..], &["--wal-page-size=4096"]].concat());
     }
-    let mut model = Model { states: vec![Observed::default()], tally: std::mem::take(tally), ..Model::default() };
+    let mut model = Model {
+        states: vec![Observed::default()],
+        tally: std::mem::take(tally),
+        ..Model::default()
+    };
     let mut in_flight = None;
     let mut reached = false;
     let mut all = false;
@@ -616,7 +695,11 @@ fn all_power_cuts_lose_only_a_relaxed_suffix() {
 fn relaxed_flags_are_reported_and_can_be_removed() {
     let dir = tempfile::tempdir().unwrap();
     let with = config(dir.path(), &FLAGS);
-    assert!(with.notices.iter().any(|notice| notice.message.contains("acknowledged before they are synced")));
+    assert!(
+        with.notices
+            .iter()
+            .any(|notice| notice.message.contains("acknowledged before they are synced"))
+    );
     let server = Server::start(&with, Host::real(), std::sync::Arc::new(NoObserver)).unwrap();
     put(&server.handle(), "r/a", "1").unwrap();
     stop(server);

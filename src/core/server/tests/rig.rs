@@ -24,7 +24,8 @@ use crate::server::startup::{Discovery, Server, Tuning};
 use crate::wal::Observer;
 
 /// The last flag lets tests use tiny segments. [`Rig::use_default_wal`] removes it.
-const OWN_FLAGS: [&str; 3] = ["--heartbeat-interval=10", "--election-timeout=100", "--wal-page-size=0"];
+const OWN_FLAGS: [&str; 3] =
+    ["--heartbeat-interval=10", "--election-timeout=100", "--wal-page-size=0"];
 
 pub struct Rig {
     pub disk: SimDisk,
@@ -77,8 +78,8 @@ impl Rig {
         rig
     }
 
-    /// Like [`Rig::small`], on a disk whose power cuts destroy whole pages. `--wal-page-size` is set, so
-    /// they must neither lose a write nor skip a revision.
+    /// Like [`Rig::small`], on a disk whose power cuts destroy whole pages. `--wal-page-size` is
+    /// set, so they must neither lose a write nor skip a revision.
     pub fn paged(seed: u64) -> Rig {
         let mut rig = Rig::small(seed);
         rig.set_flags(&["--wal-page-size=4096"]);
@@ -127,7 +128,8 @@ impl Rig {
         }
     }
 
-    /// The syncs of the WAL's entries. The disk also counts those of spare segments, which another thread prepares.
+    /// The syncs of the WAL's entries. The disk also counts those of spare segments, which another
+    /// thread prepares.
     pub fn wal_syncs(&self) -> u64 {
         self.wal_syncs.0.load(Ordering::Relaxed)
     }
@@ -148,15 +150,22 @@ impl Rig {
 }
 
 pub fn put_request(key: &str, value: &str, lease: i64) -> PutRequest {
-    PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), lease, ..PutRequest::default() }
+    PutRequest {
+        key: key.to_owned().into(),
+        value: value.to_owned().into(),
+        lease,
+        ..PutRequest::default()
+    }
 }
 
 pub fn put(handle: &Handle, key: &str, value: &str) -> Result<i64, Error> {
-    block_on(handle.put(put_request(key, value, 0))).map(|response| response.header.unwrap().revision)
+    block_on(handle.put(put_request(key, value, 0)))
+        .map(|response| response.header.unwrap().revision)
 }
 
 pub fn delete(handle: &Handle, key: &str) -> Result<i64, Error> {
-    let request = DeleteRangeRequest { key: key.to_owned().into(), ..DeleteRangeRequest::default() };
+    let request =
+        DeleteRangeRequest { key: key.to_owned().into(), ..DeleteRangeRequest::default() };
     block_on(handle.delete_range(request)).map(|response| response.header.unwrap().revision)
 }
 

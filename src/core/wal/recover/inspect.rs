@@ -4,7 +4,9 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use super::{HeaderAt, Listing, Log, Wanted, open_earlier, open_newest, open_segment, replay, replay_intact};
+use super::{
+    HeaderAt, Listing, Log, Wanted, open_earlier, open_newest, open_segment, replay, replay_intact,
+};
 use crate::error::Fault;
 use crate::host::{Disk, ReadOnlyDisk};
 use crate::raft::{Entry, Index, LogId};
@@ -14,9 +16,13 @@ use crate::wal::segment::{Name, SECTOR, Segment};
 use crate::wal::tail::Window;
 use crate::wal::{Checkpointed, Identity, Recovered, Recovery, Wal};
 
-/// Returns what [`Wal::recover`](crate::wal::Wal::recover) would recover, or the error that it would
-/// report. `marker_dir` holds the boot marker.
-pub(crate) fn read_only(dir: &Path, checkpoint: Checkpointed, marker_dir: Option<&Path>) -> Result<Recovery, Fault> {
+/// Returns what [`Wal::recover`](crate::wal::Wal::recover) would recover, or the error that it
+/// would report. `marker_dir` holds the boot marker.
+pub(crate) fn read_only(
+    dir: &Path,
+    checkpoint: Checkpointed,
+    marker_dir: Option<&Path>,
+) -> Result<Recovery, Fault> {
     Wal::inspect(&ReadOnlyDisk, dir, checkpoint, marker_dir)
 }
 
@@ -28,11 +34,15 @@ impl Wal {
         checkpoint: Checkpointed,
         marker_dir: Option<&Path>,
     ) -> Result<Recovery, Fault> {
-        let wanted = Wanted { checkpoint, last_exit: marker_dir.map(|dir| LastExit::read(disk, dir)).transpose()? };
+        let wanted = Wanted {
+            checkpoint,
+            last_exit: marker_dir.map(|dir| LastExit::read(disk, dir)).transpose()?,
+        };
         Ok(replay(disk, dir, &Listing::read_if_exists(disk, dir)?, wanted)?.recovery)
     }
 
-    /// Passes the committed entries after `after` to `each`, and returns the last. Only one segment is in memory at a time.
+    /// Passes the committed entries after `after` to `each`, and returns the last. Only one segment
+    /// is in memory at a time.
     ///
     /// # Errors
     /// Corruption, unless the WAL holds `after` and is intact from there to its newest segment.
@@ -44,7 +54,8 @@ impl Wal {
         each: &mut dyn FnMut(Entry) -> Result<(), Fault>,
     ) -> Result<LogId, Fault> {
         let listing = Listing::read_if_exists(disk, dir)?;
-        let checkpoint = Checkpointed { identity: Some(identity), kept: after.index, applied: after };
+        let checkpoint =
+            Checkpointed { identity: Some(identity), kept: after.index, applied: after };
         let (newest, _) = open_newest(disk, dir, &listing, Wanted { checkpoint, last_exit: None })?;
         let earlier = open_earlier(disk, dir, &listing, &newest, checkpoint)?;
         let mut log = Log::new(&earlier.first().unwrap_or(&newest).header, after.index);
@@ -57,7 +68,8 @@ impl Wal {
                 // A later segment may still replace the entry at that index.
                 continue;
             }
-            let committed = log.entries.partition_point(|entry| entry.id.index <= log.hard_state.commit);
+            let committed =
+                log.entries.partition_point(|entry| entry.id.index <= log.hard_state.commit);
             for entry in log.entries.drain(..committed) {
                 last = entry.id;
                 each(entry)?;
@@ -65,28 +77,45 @@ impl Wal {
             log.after = last.index;
             log.base = Some(last);
         }
-        log.base.filter(|base| *base == last).ok_or_else(|| Fault::corrupt(format!("{} lacks entry {last}", dir.display())))
+        log.base
+            .filter(|base| *base == last)
+            .ok_or_else(|| Fault::corrupt(format!("{} lacks entry {last}", dir.display())))
     }
 
-    /// Reads as much of the last `depth` segments in `dir` as is intact, without a checkpoint. Returns `None` if the newest segment
-    /// is corrupt or has lost synced frames, because the hard state and the last entry are then unknown.
-    pub(crate) fn intact_suffix(disk: &dyn Disk, dir: &Path, marker_dir: &Path, depth: usize) -> Result<Option<Suffix>, Fault> {
+    /// Reads as much of the last `depth` segments in `dir` as is intact, without a checkpoint.
+    /// Returns `None` if the newest segment is corrupt or has lost synced frames, because the hard
+    /// state and the last entry are then unknown.
+    pub(crate) fn intact_suffix(
+        disk: &dyn Disk,
+        dir: &Path,
+        marker_dir: &Path,
+        depth: usize,
+    ) -> Result<Option<Suffix>, Fault> {
         let listing = Listing::read_if_exists(disk, dir)?;
         let last_exit = Some(LastExit::read(disk, marker_dir)?);
         // No checkpoint makes up for a lost tail, and a chain may start anywhere.
         let applied = LogId { index: Index(u64::MAX), ..LogId::default() };
         for &sequence in &listing.segments[listing.segments.len().saturating_sub(depth)..] {
-            let replayed =
-                open_segment(disk, Name::Segment(sequence).path(dir), sequence, None, HeaderAt::Start).and_then(|first| {
-                    let checkpoint = Checkpointed { identity: None, kept: first.header.base.index, applied };
-                    replay_intact(disk, dir, &listing, Wanted { checkpoint, last_exit })
-                });
+            let replayed = open_segment(
+                disk,
+                Name::Segment(sequence).path(dir),
+                sequence,
+                None,
+                HeaderAt::Start,
+            )
+            .and_then(|first| {
+                let checkpoint =
+                    Checkpointed { identity: None, kept: first.header.base.index, applied };
+                replay_intact(disk, dir, &listing, Wanted { checkpoint, last_exit })
+            });
             let replayed = match replayed {
                 Err(fault) if fault.is_corruption() => continue,
                 replayed => replayed?,
             };
             let Recovery { log, has_lost_synced_frames, .. } = replayed.recovery;
-            if let Some(base) = replayed.base.filter(|base| base.index <= log.last.index && !has_lost_synced_frames) {
+            if let Some(base) =
+                replayed.base.filter(|base| base.index <= log.last.index && !has_lost_synced_frames)
+            {
                 let is_used = replayed.last_run.is_some() || replayed.current.header.sequence > 1;
                 return Ok(Some(Suffix { base, log, is_used }));
             }
@@ -99,8 +128,13 @@ impl Wal {
         open_readable(dir, None).last().map_or(Index(0), last_index)
     }
 
-    /// Visits the entries of every valid frame in `dir`, whether or not the frames before it are intact.
-    pub(crate) fn for_each_entry(dir: &Path, expected: Option<Identity>, each: &mut dyn FnMut(Entry)) {
+    /// Visits the entries of every valid frame in `dir`, whether or not the frames before it are
+    /// intact.
+    pub(crate) fn for_each_entry(
+        dir: &Path,
+        expected: Option<Identity>,
+        each: &mut dyn FnMut(Entry),
+    ) {
         for segment in open_readable(dir, expected) {
             for_each_record(&segment, &mut |record| {
                 if let Record::Entry { id, kind, data } = record {
@@ -133,7 +167,8 @@ pub(crate) struct Prefix {
 pub(crate) fn readable_prefix(dir: &Path, expected: Option<Identity>, after: Index) -> Prefix {
     let mut segments = open_readable(dir, expected);
     let last_seen = segments.last().map_or(Index(0), last_index);
-    let Some(first) = segments.iter().rposition(|segment| segment.header.base.index <= after) else {
+    let Some(first) = segments.iter().rposition(|segment| segment.header.base.index <= after)
+    else {
         return Prefix { entries: Vec::new(), last_seen };
     };
     let mut log = Log::new(&segments[first].header, after);
@@ -151,7 +186,14 @@ pub(crate) fn readable_prefix(dir: &Path, expected: Option<Identity>, after: Ind
 fn open_readable(dir: &Path, expected: Option<Identity>) -> Vec<Segment> {
     let listing = Listing::read(&ReadOnlyDisk, dir).unwrap_or_default();
     let open = |sequence: &u64| {
-        open_segment(&ReadOnlyDisk, Name::Segment(*sequence).path(dir), *sequence, expected, HeaderAt::Start).ok()
+        open_segment(
+            &ReadOnlyDisk,
+            Name::Segment(*sequence).path(dir),
+            *sequence,
+            expected,
+            HeaderAt::Start,
+        )
+        .ok()
     };
     listing.segments.iter().filter_map(open).collect()
 }
@@ -167,7 +209,8 @@ fn last_index(segment: &Segment) -> Index {
     last
 }
 
-/// Visits the records of every valid frame of `segment`, whether or not the frames before it are intact.
+/// Visits the records of every valid frame of `segment`, whether or not the frames before it are
+/// intact.
 fn for_each_record(segment: &Segment, each: &mut dyn FnMut(Record<'_>)) {
     let mut window = Window::new(&*segment.file, &segment.header);
     let mut offset = SECTOR as u64;

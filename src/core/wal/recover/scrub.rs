@@ -1,9 +1,9 @@
 //! Verifies a WAL on the device while its writer runs.
 //!
 //! The scrub takes no lock, so it confirms each finding instead. A segment loses its name before it
-//! is overwritten, and segments go oldest first. A finding therefore counts only if the segment still
-//! has its name afterwards. In the newest segment, a frame is missing only if it is still invalid after
-//! something has shown that it was synced.
+//! is overwritten, and segments go oldest first. A finding therefore counts only if the segment
+//! still has its name afterwards. In the newest segment, a frame is missing only if it is still
+//! invalid after something has shown that it was synced.
 
 use std::io;
 use std::path::Path;
@@ -16,18 +16,25 @@ use crate::wal::frame::Kind;
 use crate::wal::segment::{Header, Name, Segment};
 use crate::wal::tail::{Tail, WINDOW, Window};
 
-/// Verifies the headers, synced frames and CRC chain of the segments that hold entries after `kept`,
-/// which may be outdated. Calls `pace` with the size of each read, at most 256 KiB, and stops without
-/// error when it returns false. Writes nothing.
+/// Verifies the headers, synced frames and CRC chain of the segments that hold entries after
+/// `kept`, which may be outdated. Calls `pace` with the size of each read, at most 256 KiB, and
+/// stops without error when it returns false. Writes nothing.
 ///
 /// A missing oldest segment is not reported, because it looks like a recycled one.
 ///
 /// # Errors
-/// A corruption fault for a defect or an unreadable sector. Any other fault says nothing about the WAL.
-pub(crate) fn scrub(disk: &dyn Disk, dir: &Path, kept: Index, pace: &mut dyn FnMut(usize) -> bool) -> Result<(), Fault> {
+/// A corruption fault for a defect or an unreadable sector. Any other fault says nothing about the
+/// WAL.
+pub(crate) fn scrub(
+    disk: &dyn Disk,
+    dir: &Path,
+    kept: Index,
+    pace: &mut dyn FnMut(usize) -> bool,
+) -> Result<(), Fault> {
     let listing = Listing::read_if_exists(disk, dir)?;
     let Some(&sequence) = listing.segments.last() else { return Ok(()) };
-    let mut scrub = Scrub { disk, dir, pace, is_cancelled: false, sequence, had_original: false, newest: None };
+    let mut scrub =
+        Scrub { disk, dir, pace, is_cancelled: false, sequence, had_original: false, newest: None };
     match scrub.verify(kept) {
         Err(fault) if !scrub.is_cancelled && scrub.is_still_in_use()? => Err(fault),
         _ => Ok(()),
@@ -71,7 +78,8 @@ impl Scrub<'_> {
 
     fn verify_newest(&mut self, segment: &mut Segment) -> Result<(), Fault> {
         let is_sealed = self.follow_chain(segment)?;
-        let scanned = Tail::scan_through(&mut self.window(&*segment.file, &segment.header), segment, false);
+        let scanned =
+            Tail::scan_through(&mut self.window(&*segment.file, &segment.header), segment, false);
         let fault = match scanned {
             _ if is_sealed => missing_successor(segment),
             Err(fault) => fault,
@@ -134,7 +142,13 @@ impl Scrub<'_> {
                 file.drop_cache().map_err(|error| Fault::unreadable(path, &error))?;
             }
         }
-        open_segment(self.disk, path, sequence, self.newest.map(|newest| newest.identity), HeaderAt::Start)
+        open_segment(
+            self.disk,
+            path,
+            sequence,
+            self.newest.map(|newest| newest.identity),
+            HeaderAt::Start,
+        )
     }
 
     fn exists(&self, sequence: u64) -> Result<bool, Fault> {
@@ -155,10 +169,14 @@ impl Scrub<'_> {
             return Ok(false);
         }
         let oldest = Listing::read_if_exists(self.disk, self.dir)?.segments.first().copied();
-        let Some(oldest) = oldest.filter(|oldest| *oldest <= self.sequence) else { return Ok(false) };
+        let Some(oldest) = oldest.filter(|oldest| *oldest <= self.sequence) else {
+            return Ok(false);
+        };
         // After two snapshots, the directory holds another WAL with the same names.
         let is_same_wal = match self.newest {
-            Some(newest) => self.open(newest.sequence).is_ok_and(|segment| segment.header == newest),
+            Some(newest) => {
+                self.open(newest.sequence).is_ok_and(|segment| segment.header == newest)
+            }
             None => self.open(self.sequence).is_err_and(|fault| fault.is_corruption()),
         };
         Ok(is_same_wal && (self.exists(self.sequence)? || self.exists(oldest)?))

@@ -83,12 +83,17 @@ fn append_is_one_write_and_one_sync() {
         disk.set_direct(direct);
         let mut wal = create(&host, SMALL);
         let before = disk.counts();
-        let appended = wal.append(Some(state(1, 0, 0)), &[entry(1, 1, 3), entry(1, 2, 400)]).unwrap();
+        let appended =
+            wal.append(Some(state(1, 0, 0)), &[entry(1, 1, 3), entry(1, 2, 400)]).unwrap();
         let after = disk.counts();
         assert_eq!((after.writes - before.writes, after.syncs - before.syncs), (1, 1));
         assert_eq!((appended.bytes, after.bytes - before.bytes), (512, 512));
         assert_eq!(after.dir_syncs, before.dir_syncs);
-        assert_eq!(after.changes - before.changes, if direct { 1 } else { 2 }, "a direct write is a sync too");
+        assert_eq!(
+            after.changes - before.changes,
+            if direct { 1 } else { 2 },
+            "a direct write is a sync too"
+        );
     }
 }
 
@@ -125,7 +130,14 @@ fn conflicting_entry_replaces_tail() {
     wal.append(None, &[entry(2, 6, 900)]).unwrap();
     disk.power_cut();
     let (_, recovered) = open(&host, 0).unwrap();
-    let expected = [entry(1, 1, 700), entry(1, 2, 700), entry(1, 3, 700), entry(2, 4, 30), entry(2, 5, 30), entry(2, 6, 900)];
+    let expected = [
+        entry(1, 1, 700),
+        entry(1, 2, 700),
+        entry(1, 3, 700),
+        entry(2, 4, 30),
+        entry(2, 5, 30),
+        entry(2, 6, 900),
+    ];
     assert_eq!(recovered.entries, expected);
 }
 
@@ -173,7 +185,11 @@ fn released_segments_are_recycled_or_removed() {
     let after = disk.list(dir()).unwrap();
     assert!(before.iter().filter(|name| name.ends_with(".wal")).count() >= 10, "{before:?}");
     assert!(after.iter().filter(|name| name.ends_with(".wal")).count() <= 5, "{after:?}");
-    assert_eq!(after.iter().filter(|name| name.ends_with(".spare")).count(), SMALL.max_spares, "{after:?}");
+    assert_eq!(
+        after.iter().filter(|name| name.ends_with(".spare")).count(),
+        SMALL.max_spares,
+        "{after:?}"
+    );
     disk.power_cut();
 
     let (_, recovered) = open(&host, 20).unwrap();
@@ -198,7 +214,10 @@ fn steady_load_creates_no_files() {
     assert_eq!(disk.counts().creates, creates);
     disk.power_cut();
     let (_, recovered) = open(&host, 295).unwrap();
-    assert_eq!(recovered.entries, (296..=300).map(|index| entry(1, index, 700)).collect::<Vec<_>>());
+    assert_eq!(
+        recovered.entries,
+        (296..=300).map(|index| entry(1, index, 700)).collect::<Vec<_>>()
+    );
 }
 
 #[test]
@@ -285,7 +304,11 @@ fn frames_at_sector_boundaries_are_recovered() {
         wal.append(None, &[entry(1, 1, len)]).unwrap();
         wal.append(None, &[entry(1, 2, 1)]).unwrap();
         disk.power_cut();
-        assert_eq!(open(&host, 0).unwrap().1.entries, [entry(1, 1, len), entry(1, 2, 1)], "length {len}");
+        assert_eq!(
+            open(&host, 0).unwrap().1.entries,
+            [entry(1, 1, len), entry(1, 2, 1)],
+            "length {len}"
+        );
     }
 }
 
@@ -344,7 +367,10 @@ fn refused_write_keeps_spare() {
     }
     assert_eq!(disk.counts().creates, 2, "the second entry began a segment in the spare");
     disk.power_cut();
-    assert_eq!(open(&host, 0).unwrap().1.entries, [entry(1, 1, 1900), entry(1, 2, 600), entry(1, 3, 600)]);
+    assert_eq!(
+        open(&host, 0).unwrap().1.entries,
+        [entry(1, 1, 1900), entry(1, 2, 600), entry(1, 3, 600)]
+    );
 }
 
 #[test]
@@ -398,8 +424,15 @@ fn failed_sync_stops_appends() {
         let mut wal = create(&host, SMALL);
         wal.append(None, &[entry(1, 1, 700)]).unwrap();
         disk.fail_syncs_after(0);
-        let Err(AppendError::Fault(fault)) = wal.append(None, &[entry(1, 2, 700)]) else { panic!("the sync failed") };
-        assert!(fault.to_string().starts_with(&format!("cannot {operation} /data/wal/0000000000000001.wal")), "{fault}");
+        let Err(AppendError::Fault(fault)) = wal.append(None, &[entry(1, 2, 700)]) else {
+            panic!("the sync failed")
+        };
+        assert!(
+            fault
+                .to_string()
+                .starts_with(&format!("cannot {operation} /data/wal/0000000000000001.wal")),
+            "{fault}"
+        );
         let before = disk.counts();
         assert!(matches!(wal.append(None, &[entry(1, 2, 700)]), Err(AppendError::Fault(_))));
         assert_eq!(disk.counts(), before, "no second try");

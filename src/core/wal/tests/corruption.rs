@@ -12,8 +12,10 @@ fn sized(index: u64) -> Entry {
 
 /// The offset at which a segment's frames end: its seal, or else its first free sector.
 fn used(bytes: &[u8]) -> usize {
-    let free =
-        |sector: &usize| bytes[sector * SECTOR..].starts_with(b"SEAL") || bytes[sector * SECTOR..][..SECTOR] == [0; SECTOR];
+    let free = |sector: &usize| {
+        bytes[sector * SECTOR..].starts_with(b"SEAL")
+            || bytes[sector * SECTOR..][..SECTOR] == [0; SECTOR]
+    };
     (1..8).find(free).unwrap() * SECTOR
 }
 
@@ -100,7 +102,11 @@ fn wrong_segment_length_is_rejected() {
             bytes.resize(len, 0);
             disk.set_bytes(&segment(sequence), bytes);
             let fault = open(&next_host(&disk, 2), 0).err().unwrap().to_string();
-            let offset = format!("{} is corrupt at byte {}: ", segment(sequence).display(), len.min(whole.len()));
+            let offset = format!(
+                "{} is corrupt at byte {}: ",
+                segment(sequence).display(),
+                len.min(whole.len())
+            );
             assert!(fault.starts_with(&offset), "{fault}");
         }
     }
@@ -129,7 +135,10 @@ fn bit_flip_is_torn_tail_rejected_or_harmless() {
                     assert!(bit / 8 >= used, "bit {bit} of segment {sequence} was not checked");
                 }
                 Ok((_, recovered)) => {
-                    assert!(sequence == 4 && last_frame.contains(&(bit / 8)), "bit {bit} of segment {sequence}");
+                    assert!(
+                        sequence == 4 && last_frame.contains(&(bit / 8)),
+                        "bit {bit} of segment {sequence}"
+                    );
                     assert_eq!(recovered.entries, entries[..entries.len() - 1]);
                     assert_eq!(recovered.hard_state, state(1, 1, COUNT - 2));
                     torn += 1;
@@ -149,7 +158,10 @@ fn corruption_before_last_frame_is_rejected() {
     disk.set_bytes(&segment(4), bytes);
     let fault = open(&next_host(&disk, 2), 0).err().unwrap().to_string();
     let next = frames[0].0;
-    assert!(fault.starts_with("/data/wal/0000000000000004.wal is corrupt at byte 512: "), "{fault}");
+    assert!(
+        fault.starts_with("/data/wal/0000000000000004.wal is corrupt at byte 512: "),
+        "{fault}"
+    );
     assert!(fault.contains(&format!("one follows at byte {next}")), "{fault}");
     assert!(fault.contains("Restore a backup"), "{fault}");
 }
@@ -176,7 +188,10 @@ fn missing_segment_is_rejected() {
         let disk = disk.fork();
         disk.remove(&segment(sequence)).unwrap();
         let fault = open(&next_host(&disk, 2), 0).err().unwrap().to_string();
-        assert!(fault.starts_with(&format!("{} is missing", segment(sequence).display())), "{fault}");
+        assert!(
+            fault.starts_with(&format!("{} is missing", segment(sequence).display())),
+            "{fault}"
+        );
     }
 }
 
@@ -200,8 +215,13 @@ fn renamed_segment_is_rejected() {
 #[test]
 fn foreign_wal_is_rejected() {
     let Sample { disk, .. } = sample();
-    for other in [Identity { cluster_id: 0xc2, ..IDENTITY }, Identity { member_id: 0xa2, ..IDENTITY }] {
-        let fault = Wal::open(&next_host(&disk, 2), dir(), Some(other), Index(0), SMALL).err().unwrap().to_string();
+    for other in
+        [Identity { cluster_id: 0xc2, ..IDENTITY }, Identity { member_id: 0xa2, ..IDENTITY }]
+    {
+        let fault = Wal::open(&next_host(&disk, 2), dir(), Some(other), Index(0), SMALL)
+            .err()
+            .unwrap()
+            .to_string();
         assert!(fault.contains("it belongs to member a1 of cluster c1"), "{fault}");
         assert!(fault.contains(&other.to_string()), "{fault}");
     }
@@ -237,7 +257,13 @@ fn stale_older_segment_is_rejected() {
         run_file_jobs(&mut wal);
     }
     disk.set_bytes(&segment(1), old);
-    assert!(open(&next_host(&disk, 2), 0).err().unwrap().to_string().contains("is corrupt at byte 1024"));
+    assert!(
+        open(&next_host(&disk, 2), 0)
+            .err()
+            .unwrap()
+            .to_string()
+            .contains("is corrupt at byte 1024")
+    );
 }
 
 #[test]
@@ -254,22 +280,33 @@ fn broken_crc_chain_is_rejected() {
     // Simulates a misdirected write: both frames are valid, but they come from different histories.
     disk.set_bytes(&segment(1), [&ours[..2 * SECTOR], &theirs[2 * SECTOR..]].concat());
     let fault = open(&next_host(&disk, 2), 0).err().unwrap().to_string();
-    assert!(fault.contains("is corrupt at byte 1024: a frame does not follow the one before it"), "{fault}");
+    assert!(
+        fault.contains("is corrupt at byte 1024: a frame does not follow the one before it"),
+        "{fault}"
+    );
 }
 
 #[test]
 fn mixed_identities_are_rejected() {
     let Sample { disk, .. } = sample();
     let (host, other) = sim::host(77);
-    Wal::create(&host, dir(), Identity { member_id: 0xa2, ..IDENTITY }, LogId::default(), SMALL).unwrap();
+    Wal::create(&host, dir(), Identity { member_id: 0xa2, ..IDENTITY }, LogId::default(), SMALL)
+        .unwrap();
     disk.set_bytes(&segment(1), other.bytes(&segment(1)));
-    let fault = Wal::open(&next_host(&disk, 2), dir(), None, Index(0), SMALL).err().unwrap().to_string();
-    assert!(fault.contains("it belongs to member a2 of cluster c1, but this is member a1 of cluster c1"), "{fault}");
+    let fault =
+        Wal::open(&next_host(&disk, 2), dir(), None, Index(0), SMALL).err().unwrap().to_string();
+    assert!(
+        fault
+            .contains("it belongs to member a2 of cluster c1, but this is member a1 of cluster c1"),
+        "{fault}"
+    );
 }
 
 #[test]
 fn discontinuous_header_is_rejected() {
-    for mistake in [|wal: &mut Wal| wal.last.term = Term(7), |wal: &mut Wal| wal.hard_state = state(1, 2, 0)] {
+    for mistake in
+        [|wal: &mut Wal| wal.last.term = Term(7), |wal: &mut Wal| wal.hard_state = state(1, 2, 0)]
+    {
         let (host, disk) = sim::host(1);
         let mut wal = create(&host, SMALL);
         wal.append(None, &[entry(1, 1, 2500)]).unwrap();

@@ -8,7 +8,11 @@ use crate::wal::{Checkpointed, Layout, Recovery, Unopened, scrub};
 const LAST: u64 = 90;
 
 fn layout(page_bytes: u32, max_unsynced: u32) -> Layout {
-    Layout { options: Options { segment_bytes: 64 << 10, max_unsynced, ..SMALL }, page_bytes, folds: false }
+    Layout {
+        options: Options { segment_bytes: 64 << 10, max_unsynced, ..SMALL },
+        page_bytes,
+        folds: false,
+    }
 }
 
 /// Writes entries up to [`LAST`] in several segments, one per frame.
@@ -17,23 +21,32 @@ fn sample(layout: Layout) -> (SimDisk, Vec<Entry>) {
     let mut wal = Wal::create_with(&host, dir(), IDENTITY, LogId::default(), layout).unwrap();
     let entries: Vec<_> = (1..=LAST).map(|index| entry(1, index, 1900)).collect();
     for entry in &entries {
-        wal.append_relaxed(Some(state(1, 1, entry.id.index.0 - 1)), std::slice::from_ref(entry)).unwrap();
+        wal.append_relaxed(Some(state(1, 1, entry.id.index.0 - 1)), std::slice::from_ref(entry))
+            .unwrap();
         run_file_jobs(&mut wal);
     }
     wal.mark_clean_shutdown().unwrap();
     (disk, entries)
 }
 
-fn recover(disk: &SimDisk, layout: Layout, applied: u64, may_repair: bool) -> Result<Recovery, Fault> {
+fn recover(
+    disk: &SimDisk,
+    layout: Layout,
+    applied: u64,
+    may_repair: bool,
+) -> Result<Recovery, Fault> {
     let host = next_host(disk, disk.counts().changes);
-    let checkpoint = Checkpointed { identity: Some(IDENTITY), kept: Index(0), applied: id(1, applied) };
+    let checkpoint =
+        Checkpointed { identity: Some(IDENTITY), kept: Index(0), applied: id(1, applied) };
     Ok(Unopened::read(&host, dir(), checkpoint, layout, None, may_repair)?.open(None)?.1)
 }
 
 /// The segment that holds an entry, and the offset of the entry's record.
 fn locate(disk: &SimDisk, index: u64) -> (PathBuf, usize) {
     let record = [&[2][..], &1u64.to_le_bytes(), &index.to_le_bytes()].concat();
-    let find = |(path, bytes): (PathBuf, Vec<u8>)| Some((path, bytes.windows(record.len()).position(|bytes| bytes == record)?));
+    let find = |(path, bytes): (PathBuf, Vec<u8>)| {
+        Some((path, bytes.windows(record.len()).position(|bytes| bytes == record)?))
+    };
     disk.files(dir()).into_iter().find_map(find).unwrap()
 }
 
@@ -44,7 +57,10 @@ fn assert_repairs(disk: &SimDisk, layout: Layout, entries: &[Entry], applied: u6
     for is_first in [true, false] {
         let recovery = recover(disk, layout, applied, is_first).unwrap();
         assert_eq!(recovery.repaired.is_some(), is_first);
-        assert_eq!((recovery.base, recovery.log.hard_state), (Some(id(1, applied)), state(1, 1, LAST - 1)));
+        assert_eq!(
+            (recovery.base, recovery.log.hard_state),
+            (Some(id(1, applied)), state(1, 1, LAST - 1))
+        );
         assert!(recovery.log.entries == entries[applied as usize..] && !recovery.is_tail_suspect);
         scrub(disk, dir(), Index(0), &mut |_| true).unwrap();
     }
@@ -59,7 +75,10 @@ fn corrupt_entry_is_skipped_only_if_the_checkpoint_covers_it() {
             let (path, at) = locate(&disk, index);
             disk.flip(&path, (at + 100) * 8);
             let before = disk.files(dir());
-            assert!(recover(&disk, layout, index - 1, true).unwrap_err().is_corruption(), "entry {index}");
+            assert!(
+                recover(&disk, layout, index - 1, true).unwrap_err().is_corruption(),
+                "entry {index}"
+            );
             assert!(disk.files(dir()) == before);
             assert_repairs(&disk, layout, &entries, index + index % 2 * 4);
         }

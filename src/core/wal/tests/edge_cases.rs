@@ -4,10 +4,16 @@ use super::*;
 
 #[test]
 fn segment_length_is_rounded_up() {
-    for (requested, expected_sectors) in [(0, 4), (1, 4), (3 * SECTOR as u64 + 1, 4), (6 * SECTOR as u64 + 1, 7)] {
+    for (requested, expected_sectors) in
+        [(0, 4), (1, 4), (3 * SECTOR as u64 + 1, 4), (6 * SECTOR as u64 + 1, 7)]
+    {
         let (host, disk) = sim::host(1);
         create(&host, Options { segment_bytes: requested, ..SMALL });
-        assert_eq!(disk.bytes(&segment(1)).len(), expected_sectors * SECTOR, "{requested} bytes requested");
+        assert_eq!(
+            disk.bytes(&segment(1)).len(),
+            expected_sectors * SECTOR,
+            "{requested} bytes requested"
+        );
     }
 }
 
@@ -38,10 +44,16 @@ fn append_reports_bytes_and_failing_segment() {
         let before = disk.counts().bytes;
         let appended = wal.append(None, &[entry(1, index, 2500)]).unwrap();
         assert_eq!(appended.bytes, disk.counts().bytes - before, "entry {index}");
-        assert_eq!(appended.bytes, 2560 + if index == 1 { 0 } else { SECTOR as u64 }, "a new segment has a header");
+        assert_eq!(
+            appended.bytes,
+            2560 + if index == 1 { 0 } else { SECTOR as u64 },
+            "a new segment has a header"
+        );
     }
     disk.fail_syncs_after(0);
-    let AppendError::Fault(fault) = wal.append(None, &[entry(1, 5, 1)]).unwrap_err() else { panic!("a failed sync is a fault") };
+    let AppendError::Fault(fault) = wal.append(None, &[entry(1, 5, 1)]).unwrap_err() else {
+        panic!("a failed sync is a fault")
+    };
     assert!(fault.to_string().contains("0000000000000004.wal"), "{fault}");
 }
 
@@ -84,7 +96,13 @@ fn stale_name_of_recycled_segment_is_removed() {
     disk.set_bytes(&segment(0), disk.bytes(&segment(newest)));
     let (mut wal, recovered) = open(&next_host(&disk, 2), 19).unwrap();
     assert_eq!(recovered.last, id(1, 20));
-    assert!(!host.disk.list(dir()).unwrap().contains(&Name::Segment(0).path(Path::new("")).display().to_string()));
+    assert!(
+        !host
+            .disk
+            .list(dir())
+            .unwrap()
+            .contains(&Name::Segment(0).path(Path::new("")).display().to_string())
+    );
     run_file_jobs(&mut wal);
 }
 

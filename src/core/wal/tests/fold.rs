@@ -63,7 +63,10 @@ fn wal_stays_small_without_a_checkpoint() {
 #[test]
 fn format_1_stays_readable() {
     let disk = SimDisk::new(0);
-    disk.set_bytes(&folded(1), include_bytes!("../../../../tests/compat/fixtures/wal-fold1.fold").to_vec());
+    disk.set_bytes(
+        &folded(1),
+        include_bytes!("../../../../tests/compat/fixtures/wal-fold1.fold").to_vec(),
+    );
     let (_, file) = open_either(&disk, segment(1)).unwrap();
     let mut sector = [0; SECTOR];
     file.read_at(&mut sector, 0).unwrap();
@@ -72,7 +75,10 @@ fn format_1_stays_readable() {
     let mut position = (SECTOR as u64, header.chain());
     for Entry { id, kind, data } in entries(6) {
         let (_, frame) = window.following(position.0, position.1).unwrap().unwrap();
-        assert_eq!(record::decode(frame.payload).last(), Some(Ok(Record::Entry { id, kind, data: &data })));
+        assert_eq!(
+            record::decode(frame.payload).last(),
+            Some(Ok(Record::Entry { id, kind, data: &data }))
+        );
         position = (frame.end, frame.crc);
     }
     assert!(window.is_trailer_sealed().unwrap());
@@ -93,7 +99,10 @@ fn crash_at_any_step_of_a_fold_loses_nothing() {
         let (mut recovered, recovery) = recover(&disk, layout(), LogId::default()).unwrap();
         assert!(recovery.log.last >= wal.last() && recovery.repaired.is_none(), "step {step}");
         append_up_to(&mut recovered, &disk, 60).unwrap();
-        assert!(recover(&disk, layout(), LogId::default()).unwrap().1.log.entries == entries(60), "step {step}");
+        assert!(
+            recover(&disk, layout(), LogId::default()).unwrap().1.log.entries == entries(60),
+            "step {step}"
+        );
     }
 }
 
@@ -114,7 +123,11 @@ fn corrupt_segment_is_not_folded() {
     let (mut wal, disk) = sample(1, 8);
     disk.flip(&segment(1), (2 * 16384 + 100) * 8);
     append_up_to(&mut wal, &disk, 40).unwrap();
-    assert!(disk.open(&folded(1)).is_err() && disk.open(&segment(1)).is_ok() && disk.open(&folded(2)).is_ok());
+    assert!(
+        disk.open(&folded(1)).is_err()
+            && disk.open(&segment(1)).is_ok()
+            && disk.open(&folded(2)).is_ok()
+    );
 }
 
 #[test]
@@ -132,13 +145,21 @@ fn nearly_full_disk_is_relieved_by_folding_and_leaves_a_reserve_for_recovery() {
     append_up_to(&mut wal, &disk, 60).unwrap();
 
     let (host, disk) = sim::host(1);
-    let mut wal = Wal::create_with(&host, dir(), IDENTITY, LogId::default(), Layout::folding(Options::default())).unwrap();
+    let mut wal = Wal::create_with(
+        &host,
+        dir(),
+        IDENTITY,
+        LogId::default(),
+        Layout::folding(Options::default()),
+    )
+    .unwrap();
     disk.set_capacity(Some(0));
     assert!(matches!(append_up_to(&mut wal, &disk, 300), Err(AppendError::Full)));
     (2..6).for_each(|term| assert!(wal.append_in_recovery(state(term, 1, 0), &[]).is_ok()));
 }
 
-/// A WAL of 400 entries that is pinned after `after`. Its checkpoints, like a server's, keep the latest entries.
+/// A WAL of 400 entries that is pinned after `after`. Its checkpoints, like a server's, keep the
+/// latest entries.
 fn checkpointed(after: Option<u64>) -> (Wal, SimDisk, Pin) {
     let (mut wal, disk) = sample(1, 0);
     let pin = Pin::default();
@@ -168,20 +189,31 @@ fn pin_keeps_folded_segments_without_a_write() {
     assert_eq!(disk.counts().bytes, unpinned.counts().bytes);
     disk.power_cut();
     let host = next_host(&disk, 2);
-    let checkpoint = Checkpointed { identity: Some(IDENTITY), kept: Index(400), applied: id(1, 400) };
-    let (mut wal, _) = Unopened::read(&host, dir(), checkpoint, layout(), None, true).unwrap().with_pin(&pin).open(None).unwrap();
+    let checkpoint =
+        Checkpointed { identity: Some(IDENTITY), kept: Index(400), applied: id(1, 400) };
+    let (mut wal, _) = Unopened::read(&host, dir(), checkpoint, layout(), None, true)
+        .unwrap()
+        .with_pin(&pin)
+        .open(None)
+        .unwrap();
     append_up_to(&mut wal, &disk, 450).unwrap();
     for after in [20, 24, 449] {
         assert!(committed_after(&disk, id(1, after)).unwrap() == entries(449)[after as usize..]);
     }
-    assert!([id(1, 2), id(2, 20), id(1, 451)].into_iter().all(|other| committed_after(&disk, other).is_err()));
+    assert!(
+        [id(1, 2), id(2, 20), id(1, 451)]
+            .into_iter()
+            .all(|other| committed_after(&disk, other).is_err())
+    );
 }
 
 #[test]
 fn pin_yields_to_a_newer_one_to_its_limit_and_to_a_full_disk() {
     let ends: [fn(&mut Wal, &SimDisk, &Pin); 3] = [
         |_, _, pin| pin.set(Some(Index(300))),
-        |wal, _, _| (401..420).for_each(|index| _ = wal.append(None, &[entry(1, index, 60_000)]).unwrap()),
+        |wal, _, _| {
+            (401..420).for_each(|index| _ = wal.append(None, &[entry(1, index, 60_000)]).unwrap())
+        },
         |_, disk, _| disk.set_capacity(Some(1 << 20)),
     ];
     for end in ends {

@@ -26,8 +26,13 @@ use crate::raft::{Entry, EntryKind, HardState, Index, LogId, MemberId, Term};
 const DIR: &str = "/data/wal";
 const IDENTITY: Identity = Identity { cluster_id: 0xc1, member_id: 0xa1 };
 /// Each segment holds six sectors of frames, so a few entries cause a rotation.
-const SMALL: Options =
-    Options { segment_bytes: 8 * SECTOR as u64, max_spares: 2, buffer_bytes: 2 * SECTOR, no_fsync: false, max_unsynced: 0 };
+const SMALL: Options = Options {
+    segment_bytes: 8 * SECTOR as u64,
+    max_spares: 2,
+    buffer_bytes: 2 * SECTOR,
+    no_fsync: false,
+    max_unsynced: 0,
+};
 
 fn dir() -> &'static Path {
     Path::new(DIR)
@@ -43,12 +48,18 @@ fn id(term: u64, index: u64) -> LogId {
 
 /// An entry with `len` bytes derived from its term and index.
 fn entry(term: u64, index: u64, len: usize) -> Entry {
-    let data = (0..len).map(|at| (term as usize * 31 + index as usize * 7 + at) as u8).collect::<Vec<u8>>();
+    let data = (0..len)
+        .map(|at| (term as usize * 31 + index as usize * 7 + at) as u8)
+        .collect::<Vec<u8>>();
     Entry { id: id(term, index), kind: EntryKind::Normal, data: Bytes::from(data) }
 }
 
 fn state(term: u64, vote: u64, commit: u64) -> HardState {
-    HardState { term: Term(term), vote: (vote != 0).then_some(MemberId(vote)), commit: Index(commit) }
+    HardState {
+        term: Term(term),
+        vote: (vote != 0).then_some(MemberId(vote)),
+        commit: Index(commit),
+    }
 }
 
 fn create(host: &Host, options: Options) -> Wal {

@@ -48,13 +48,25 @@ impl Scenario {
     fn new(seed: u64, crash_after: Option<u64>) -> Scenario {
         let disk = SimDisk::new(seed);
         crash_after.into_iter().for_each(|changes| disk.crash_after(changes));
-        let replay_hint =
-            format!("replay with WAL_REPLAY={seed},{}", crash_after.map_or("none".into(), |changes| changes.to_string()));
+        let replay_hint = format!(
+            "replay with WAL_REPLAY={seed},{}",
+            crash_after.map_or("none".into(), |changes| changes.to_string())
+        );
         let model = Model { entries: Vec::new(), hard_state: HardState::default() };
         let max_unsynced = if seed & 1 << 63 == 0 { 0 } else { 12 };
         let options = Options { max_unsynced, ..SMALL };
         let random = SimRandom::new(seed);
-        Scenario { disk, random, model, earlier: Vec::new(), cut: false, options, checkpoint: 0, boots: 0, replay_hint }
+        Scenario {
+            disk,
+            random,
+            model,
+            earlier: Vec::new(),
+            cut: false,
+            options,
+            checkpoint: 0,
+            boots: 0,
+            replay_hint,
+        }
     }
 
     /// Opens or creates the WAL, retrying if the machine crashes meanwhile.
@@ -63,14 +75,23 @@ impl Scenario {
             self.boots += 1;
             let host = next_host(&self.disk, self.random.next());
             let started = match Wal::exists(&host, dir()) {
-                Ok(true) => Wal::open(&host, dir(), Some(IDENTITY), Index(self.checkpoint), self.options),
+                Ok(true) => {
+                    Wal::open(&host, dir(), Some(IDENTITY), Index(self.checkpoint), self.options)
+                }
                 Ok(false) if self.model.last() == 0 => {
                     Wal::create(&host, dir(), IDENTITY, LogId::default(), self.options).map(|wal| {
                         let last = wal.last();
                         let hard_state = wal.hard_state();
                         (
                             wal,
-                            Recovered { identity: IDENTITY, hard_state, last, entries: Vec::new(), torn: None, may_have_lost: 0 },
+                            Recovered {
+                                identity: IDENTITY,
+                                hard_state,
+                                last,
+                                entries: Vec::new(),
+                                torn: None,
+                                may_have_lost: 0,
+                            },
                         )
                     })
                 }
@@ -97,7 +118,9 @@ impl Scenario {
     fn check(&mut self, recovered: &Recovered, pending: Option<Model>) {
         let fits = |model: &Model| {
             let above = model.entries.get(self.checkpoint as usize..).unwrap_or_default();
-            recovered.hard_state == model.hard_state && recovered.entries == above && recovered.last.index.0 == model.last()
+            recovered.hard_state == model.hard_state
+                && recovered.entries == above
+                && recovered.last.index.0 == model.last()
         };
         let mut earlier = std::mem::take(&mut self.earlier);
         earlier.retain(|_| self.cut);
@@ -108,7 +131,11 @@ impl Scenario {
             let Some(found) = earlier.into_iter().rfind(|model| fits(model)) else {
                 panic!("{recovered:?}\nis not\n{model:?}\n{}", self.replay_hint);
             };
-            assert!(model.last() <= found.last() + u64::from(recovered.may_have_lost), "{recovered:?} {}", self.replay_hint);
+            assert!(
+                model.last() <= found.last() + u64::from(recovered.may_have_lost),
+                "{recovered:?} {}",
+                self.replay_hint
+            );
             found
         };
         self.cut = false;
@@ -137,7 +164,11 @@ impl Scenario {
     }
 
     fn sync(&mut self, mut wal: Wal) -> Wal {
-        let synced = if self.random.below(3) == 0 { wal.mark_clean_shutdown() } else { wal.sync().map(drop) };
+        let synced = if self.random.below(3) == 0 {
+            wal.mark_clean_shutdown()
+        } else {
+            wal.sync().map(drop)
+        };
         match synced {
             Ok(()) => {
                 self.synced(&wal);
@@ -156,8 +187,11 @@ impl Scenario {
             self.model.last() + 1
         };
         let count = self.random.below(4);
-        let entries: Vec<_> =
-            (0..count).map(|at| entry(term, first + at, [0, 3, 200, 900, 5000][self.random.below(5) as usize])).collect();
+        let entries: Vec<_> = (0..count)
+            .map(|at| {
+                entry(term, first + at, [0, 3, 200, 900, 5000][self.random.below(5) as usize])
+            })
+            .collect();
         let last = entries.last().map_or(self.model.last(), |entry| entry.id.index.0);
         let hard_state = (self.random.below(2) == 0).then(|| {
             let commit = commit.0 + self.random.below(last - commit.0 + 1);
@@ -166,12 +200,20 @@ impl Scenario {
         let mut next = self.model.clone();
         next.add(hard_state, &entries);
         let relaxed = self.random.below(3) > 0;
-        let appended = if relaxed { wal.append_relaxed(hard_state, &entries) } else { wal.append(hard_state, &entries) };
+        let appended = if relaxed {
+            wal.append_relaxed(hard_state, &entries)
+        } else {
+            wal.append(hard_state, &entries)
+        };
         match appended {
             Ok(_) => {
                 self.earlier.push(std::mem::replace(&mut self.model, next));
                 self.synced(&wal);
-                assert!(relaxed && self.options.max_unsynced > 0 || wal.is_synced(), "{}", self.replay_hint);
+                assert!(
+                    relaxed && self.options.max_unsynced > 0 || wal.is_synced(),
+                    "{}",
+                    self.replay_hint
+                );
                 wal
             }
             Err(error) => self.crashed(wal, &format!("{error:?}"), Some(next)),

@@ -32,14 +32,31 @@ impl Card {
     fn new(seed: u64, page_bytes: u32, max_unsynced: u32) -> Card {
         let disk = SimDisk::new(seed);
         let random = SimRandom::new(seed);
-        let size = if page_bytes > 0 { page_bytes as usize } else { [4096, 16384][random.below(2) as usize] };
-        disk.set_flash_pages(Some(FlashPages { size, shift: random.below(size as u64 / 4096) as usize * 4096 }));
-        let options = Options { segment_bytes: 128 << 10, buffer_bytes: 8192, max_unsynced, ..SMALL };
-        let layout = Layout { options, page_bytes, folds: page_bytes > 0 && !seed.is_multiple_of(4) };
-        let mut wal = Wal::create_with(&next_host(&disk, seed), dir(), IDENTITY, LogId::default(), layout).unwrap();
+        let size = if page_bytes > 0 {
+            page_bytes as usize
+        } else {
+            [4096, 16384][random.below(2) as usize]
+        };
+        disk.set_flash_pages(Some(FlashPages {
+            size,
+            shift: random.below(size as u64 / 4096) as usize * 4096,
+        }));
+        let options =
+            Options { segment_bytes: 128 << 10, buffer_bytes: 8192, max_unsynced, ..SMALL };
+        let layout =
+            Layout { options, page_bytes, folds: page_bytes > 0 && !seed.is_multiple_of(4) };
+        let mut wal =
+            Wal::create_with(&next_host(&disk, seed), dir(), IDENTITY, LogId::default(), layout)
+                .unwrap();
         crate::host::Disk::sync_dir(&disk, Path::new("/")).unwrap();
-        wal.start_running(BootMarker::new(std::sync::Arc::new(disk.clone()), Path::new(MARKER_DIR), false)).unwrap();
-        let checkpoint = Checkpointed { identity: Some(IDENTITY), kept: Index(0), applied: LogId::default() };
+        wal.start_running(BootMarker::new(
+            std::sync::Arc::new(disk.clone()),
+            Path::new(MARKER_DIR),
+            false,
+        ))
+        .unwrap();
+        let checkpoint =
+            Checkpointed { identity: Some(IDENTITY), kept: Index(0), applied: LogId::default() };
         let entries = Vec::new();
         let in_flight = Vec::new();
         Card {
@@ -62,7 +79,8 @@ impl Card {
     fn run(&mut self) -> Result<(), AppendError> {
         let host = next_host(&self.disk, self.random.below(u64::MAX));
         let mut marker = BootMarker::new(host.disk.clone(), Path::new(MARKER_DIR), false);
-        let (mut wal, recovery) = Wal::recover(&host, dir(), self.checkpoint, self.layout, Some(&mut marker))?;
+        let (mut wal, recovery) =
+            Wal::recover(&host, dir(), self.checkpoint, self.layout, Some(&mut marker))?;
         self.check(&recovery);
         if recovery.is_tail_suspect {
             let term = wal.hard_state().term.0 + MAX_LOST_TERMS;
@@ -73,14 +91,21 @@ impl Card {
         wal.start_running(marker)?;
         self.was_cut = false;
         loop {
-            let term = wal.hard_state().term.0 + [0, 0, 0, 0, 0, 0, 1, 16, 2000][self.random.below(9) as usize];
-            let sizes: Vec<_> =
-                (0..=self.random.below(3)).map(|_| [0, 30, 30, 200, 900, 900, 20_000][self.random.below(7) as usize]).collect();
+            let term = wal.hard_state().term.0
+                + [0, 0, 0, 0, 0, 0, 1, 16, 2000][self.random.below(9) as usize];
+            let sizes: Vec<_> = (0..=self.random.below(3))
+                .map(|_| [0, 30, 30, 200, 900, 900, 20_000][self.random.below(7) as usize])
+                .collect();
             let relaxed = self.random.below(4) > 0;
             self.append(&mut wal, term, &sizes, relaxed)?;
             wal.seal()?;
             if self.random.below(if self.layout.folds { 30 } else { 6 }) == 0 && wal.is_synced() {
-                let kept = wal.last().index.0.saturating_sub(self.random.below(8)).max(self.checkpoint.applied.index.0);
+                let kept = wal
+                    .last()
+                    .index
+                    .0
+                    .saturating_sub(self.random.below(8))
+                    .max(self.checkpoint.applied.index.0);
                 (self.checkpoint.kept, self.checkpoint.applied) = (Index(kept), wal.last());
                 wal.release(Index(kept));
             }
@@ -93,11 +118,22 @@ impl Card {
         }
     }
 
-    fn append(&mut self, wal: &mut Wal, term: u64, sizes: &[usize], relaxed: bool) -> Result<(), AppendError> {
+    fn append(
+        &mut self,
+        wal: &mut Wal,
+        term: u64,
+        sizes: &[usize],
+        relaxed: bool,
+    ) -> Result<(), AppendError> {
         let last = self.entries.len() as u64;
-        self.in_flight = (last + 1..).zip(sizes).map(|(index, len)| entry(term, index, *len)).collect();
+        self.in_flight =
+            (last + 1..).zip(sizes).map(|(index, len)| entry(term, index, *len)).collect();
         let hard_state = Some(state(term, 1, last));
-        if relaxed { wal.append_relaxed(hard_state, &self.in_flight) } else { wal.append(hard_state, &self.in_flight) }?;
+        if relaxed {
+            wal.append_relaxed(hard_state, &self.in_flight)
+        } else {
+            wal.append(hard_state, &self.in_flight)
+        }?;
         self.entries.append(&mut self.in_flight);
         self.term = term;
         if wal.is_synced() {
@@ -112,14 +148,20 @@ impl Card {
         let acknowledged = self.entries.len();
         assert!(self.was_cut || !is_tail_suspect, "a kill makes the tail suspect");
         assert!(last >= acknowledged || *is_tail_suspect, "entries after {last} are lost silently");
-        assert!(last >= self.skipped_at && log.last.index >= self.checkpoint.applied.index, "{last} is too early");
+        assert!(
+            last >= self.skipped_at && log.last.index >= self.checkpoint.applied.index,
+            "{last} is too early"
+        );
         if self.layout.page_bytes > 0 {
             assert!(last >= self.synced, "synced entries after {last} are lost");
             assert!(self.layout.options.max_unsynced > 0 || !is_tail_suspect);
         }
         self.entries.append(&mut self.in_flight);
         let first = base.map_or(self.checkpoint.kept, |base| base.index).0 as usize;
-        assert!(log.entries == self.entries[first..last], "the entries from {first} to {last} differ");
+        assert!(
+            log.entries == self.entries[first..last],
+            "the entries from {first} to {last} differ"
+        );
         self.lossy_cuts += u64::from(last < self.synced);
         self.restarts += u64::from(base.is_some());
         self.entries.truncate(last);
@@ -157,7 +199,10 @@ fn crash_cards(page_bytes: u32, max_unsynced: u32) -> (u64, u64) {
 fn destroyed_page_is_never_a_silent_loss() {
     for max_unsynced in [0, 12] {
         let (lossy_cuts, restarts) = crash_cards(0, max_unsynced);
-        assert!(lossy_cuts > 5 && restarts > 0, "the fault is too weak: {lossy_cuts} losses, {restarts} restarts");
+        assert!(
+            lossy_cuts > 5 && restarts > 0,
+            "the fault is too weak: {lossy_cuts} losses, {restarts} restarts"
+        );
     }
 }
 
@@ -173,7 +218,11 @@ fn isolated_pages_lose_nothing_synced() {
 fn isolated_pages_survive_a_failed_sync() {
     for seed in 0..16 {
         let (host, disk) = sim::host(seed);
-        let layout = Layout { options: Options { segment_bytes: 64 << 10, ..SMALL }, page_bytes: 4096, folds: false };
+        let layout = Layout {
+            options: Options { segment_bytes: 64 << 10, ..SMALL },
+            page_bytes: 4096,
+            folds: false,
+        };
         let mut wal = Wal::create_with(&host, dir(), IDENTITY, LogId::default(), layout).unwrap();
         crate::host::Disk::sync_dir(&disk, Path::new("/")).unwrap();
         disk.fail_syncs_after(0);
@@ -195,7 +244,13 @@ fn packed_wal(seed: u64) -> (Host, SimDisk, Wal, Checkpointed, Layout) {
     let layout = Layout::packed(Options { segment_bytes: 128 << 10, ..SMALL });
     let wal = Wal::create_with(&host, dir(), IDENTITY, LogId::default(), layout).unwrap();
     crate::host::Disk::sync_dir(&disk, Path::new("/")).unwrap();
-    (host, disk, wal, Checkpointed { identity: None, kept: Index(0), applied: LogId::default() }, layout)
+    (
+        host,
+        disk,
+        wal,
+        Checkpointed { identity: None, kept: Index(0), applied: LogId::default() },
+        layout,
+    )
 }
 
 fn boot_marker(host: &Host) -> BootMarker {
@@ -212,12 +267,14 @@ fn configuration_change_survives_a_destroyed_page() {
         disk.crash_after(0);
         assert!(wal.append(None, &[entry(1, 2, 20)]).is_err());
         disk.power_cut();
-        let (_, recovery) = Wal::recover(&host, dir(), checkpoint, layout, Some(&mut boot_marker(&host))).unwrap();
+        let (_, recovery) =
+            Wal::recover(&host, dir(), checkpoint, layout, Some(&mut boot_marker(&host))).unwrap();
         assert_eq!(recovery.log.entries.first(), Some(&change), "seed {seed}");
     }
 }
 
-/// A snapshot of a stopped member must skip the revisions that its next start would skip with default flags.
+/// A snapshot of a stopped member must skip the revisions that its next start would skip with
+/// default flags.
 #[test]
 fn inspection_suspects_the_tail_if_the_boot_marker_is_corrupt() {
     let (host, disk, wal, checkpoint, layout) = packed_wal(0);
@@ -227,7 +284,9 @@ fn inspection_suspects_the_tail_if_the_boot_marker_is_corrupt() {
     wal.start_running(boot_marker(&host)).unwrap();
     wal.append(Some(state(1, 1, 0)), &[entry(1, 1, 20)]).unwrap();
     disk.power_cut();
-    let is_suspect = || Wal::inspect(&disk, dir(), checkpoint, Some(Path::new(MARKER_DIR))).unwrap().is_tail_suspect;
+    let is_suspect = || {
+        Wal::inspect(&disk, dir(), checkpoint, Some(Path::new(MARKER_DIR))).unwrap().is_tail_suspect
+    };
     assert!(!is_suspect());
     disk.set_bytes(&Path::new(MARKER_DIR).join("boot"), vec![0x55; 32]);
     assert!(is_suspect());
@@ -240,7 +299,8 @@ fn failing_starts_after_a_power_cut_add_one_segment() {
     wal.append(Some(state(1, 1, 0)), &[entry(1, 1, 20)]).unwrap();
     disk.power_cut();
     for _ in 0..3 {
-        let (wal, recovery) = Wal::recover(&host, dir(), checkpoint, layout, Some(&mut boot_marker(&host))).unwrap();
+        let (wal, recovery) =
+            Wal::recover(&host, dir(), checkpoint, layout, Some(&mut boot_marker(&host))).unwrap();
         assert!(recovery.is_tail_suspect);
         assert_eq!((wal.current.header.sequence, wal.last()), (2, id(1, 1)));
         disk.kill();
@@ -253,10 +313,12 @@ fn boot_marker_is_written_once_a_full_disk_has_space() {
     disk.set_capacity(Some(0));
     wal.start_running(boot_marker(&host)).unwrap();
     disk.set_capacity(None);
-    let (writer, mut stepped) = Writer::stepped(wal, std::sync::Arc::new(NoObserver), Box::new(|_| {}));
+    let (writer, mut stepped) =
+        Writer::stepped(wal, std::sync::Arc::new(NoObserver), Box::new(|_| {}));
     writer.submit(Unsynced { hard_state: Some(state(1, 1, 0)), entries: vec![entry(1, 1, 20)] });
     stepped.step();
     disk.power_cut();
-    let (_, recovery) = Wal::recover(&host, dir(), checkpoint, layout, Some(&mut boot_marker(&host))).unwrap();
+    let (_, recovery) =
+        Wal::recover(&host, dir(), checkpoint, layout, Some(&mut boot_marker(&host))).unwrap();
     assert!(recovery.is_tail_suspect);
 }

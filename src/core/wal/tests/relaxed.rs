@@ -6,7 +6,8 @@ use crate::host::sim::SimRandom;
 
 /// The limit on unsynced entries.
 const MAX_UNSYNCED: u32 = 20;
-const RELAXED: Options = Options { segment_bytes: 40 * SECTOR as u64, max_unsynced: MAX_UNSYNCED, ..SMALL };
+const RELAXED: Options =
+    Options { segment_bytes: 40 * SECTOR as u64, max_unsynced: MAX_UNSYNCED, ..SMALL };
 
 fn reopen(disk: &SimDisk) -> Result<(Wal, Recovered), Fault> {
     Wal::open(&next_host(disk, 2), dir(), Some(IDENTITY), Index(0), RELAXED)
@@ -46,7 +47,8 @@ fn relaxed_frames_share_sectors_and_sync() {
     // Frame header, run record, hard state and entry. The first frame has no run record.
     assert_eq!(
         wal.current.end - start,
-        (24 + 25 + 21 + 100_u64).next_multiple_of(8) + 9 * (24 + 9 + 25 + 21 + 100_u64).next_multiple_of(8)
+        (24 + 25 + 21 + 100_u64).next_multiple_of(8)
+            + 9 * (24 + 9 + 25 + 21 + 100_u64).next_multiple_of(8)
     );
     wal.sync().unwrap();
     assert!(wal.is_synced());
@@ -140,14 +142,20 @@ fn unsynced(fill: u8) -> Unsynced {
 fn assert_truncated_at_tear(sample: &Unsynced, torn: Vec<u8>, case: &str) {
     let Unsynced { disk, whole, frames, .. } = sample;
     let disk = disk.fork();
-    let kept = frames.windows(2).take_while(|frame| torn[frame[0]..frame[1]] == whole[frame[0]..frame[1]]).count() as u64;
+    let kept = frames
+        .windows(2)
+        .take_while(|frame| torn[frame[0]..frame[1]] == whole[frame[0]..frame[1]])
+        .count() as u64;
     disk.set_bytes(&segment(1), torn);
     let (mut wal, recovered) = reopen(&disk).unwrap_or_else(|fault| panic!("{fault}: {case}"));
     assert_eq!(indexes(&recovered), sequence(2 + kept), "{case}");
     assert_eq!(recovered.may_have_lost, MAX_UNSYNCED);
     let left = disk.bytes(&segment(1));
     let is_left = |frame: &[usize]| left[frame[0]..frame[1]] == whole[frame[0]..frame[1]];
-    assert!(!frames.windows(2).skip(kept as usize).any(is_left), "{case}: a truncated frame was not zeroed");
+    assert!(
+        !frames.windows(2).skip(kept as usize).any(is_left),
+        "{case}: a truncated frame was not zeroed"
+    );
     // A new frame with the length of a truncated one ends where that one ended.
     let lens = [[150, 900, 20], [60, 60, 1300], [0, 1, 2000]][case.len() % 3];
     let mut index = 2 + kept;
@@ -189,7 +197,8 @@ fn run_is_truncated_at_first_torn_sector() {
     for case in 0..3000 {
         let mut torn = sample.synced.clone();
         for sector in sample.frames[0] / SECTOR..sample.frames.last().unwrap().div_ceil(SECTOR) {
-            let count = if random.below(3) == 0 { random.below(SECTOR as u64) as usize } else { SECTOR };
+            let count =
+                if random.below(3) == 0 { random.below(SECTOR as u64) as usize } else { SECTOR };
             let bytes = sector * SECTOR..sector * SECTOR + count;
             torn[bytes.clone()].copy_from_slice(&sample.whole[bytes]);
         }
@@ -213,10 +222,17 @@ fn power_cut_during_recovery_is_safe() {
             last = found.unwrap_or(last).min(last);
         }
         let (mut wal, recovered) = reopen(&disk).unwrap();
-        assert!(last == u64::MAX || recovered.last.index.0 == last, "seed {seed}: recovered entries were lost later");
+        assert!(
+            last == u64::MAX || recovered.last.index.0 == last,
+            "seed {seed}: recovered entries were lost later"
+        );
         wal.append(Some(state(2, 1, 0)), &[entry(2, recovered.last.index.0 + 1, 100)]).unwrap();
         disk.power_cut();
-        assert_eq!(reopen(&disk).unwrap().1.last.index.0, recovered.last.index.0 + 1, "seed {seed}");
+        assert_eq!(
+            reopen(&disk).unwrap().1.last.index.0,
+            recovered.last.index.0 + 1,
+            "seed {seed}"
+        );
     }
 }
 
@@ -267,7 +283,10 @@ fn bit_flip_in_synced_run_is_rejected_or_harmless() {
         }
     }
     // The only harmless flips are in the padding after each run.
-    assert!(harmless < 4 * SECTOR * 8 && refused > 4 * SECTOR * 8, "{refused} rejected, {harmless} harmless");
+    assert!(
+        harmless < 4 * SECTOR * 8 && refused > 4 * SECTOR * 8,
+        "{refused} rejected, {harmless} harmless"
+    );
 }
 
 /// A sector does not record how many frames it held, but the next run records the CRC chain at its
@@ -280,8 +299,13 @@ fn lost_synced_frame_before_torn_run_is_rejected() {
     // frame.
     bytes[synced + 100] ^= 1;
     disk.set_bytes(&segment(1), bytes.clone());
-    assert_eq!(indexes(&reopen(&disk.fork()).unwrap().1), sequence(10), "a power cut may have done that");
-    let last = (2..).map(|back| synced - 8 * back).find(|at| bytes[*at..].starts_with(b"FRAM")).unwrap();
+    assert_eq!(
+        indexes(&reopen(&disk.fork()).unwrap().1),
+        sequence(10),
+        "a power cut may have done that"
+    );
+    let last =
+        (2..).map(|back| synced - 8 * back).find(|at| bytes[*at..].starts_with(b"FRAM")).unwrap();
     bytes[last..synced].fill(0);
     disk.set_bytes(&segment(1), bytes);
     let fault = reopen(&disk).err().unwrap().to_string();
@@ -312,7 +336,11 @@ fn unsynced_data_is_bounded() {
     (2..next).for_each(|index| relaxed(&mut wal, index, 10));
     wal.append_relaxed(None, &[entry(1, next, 10)]).unwrap();
     assert!(wal.is_synced(), "one more than the bound");
-    wal.append_relaxed(None, &(next + 1..=next + 21).map(|index| entry(1, index, 10)).collect::<Vec<_>>()).unwrap();
+    wal.append_relaxed(
+        None,
+        &(next + 1..=next + 21).map(|index| entry(1, index, 10)).collect::<Vec<_>>(),
+    )
+    .unwrap();
     assert!(wal.is_synced(), "a batch beyond the bound");
     disk.power_cut();
     assert_eq!(indexes(&reopen(&disk).unwrap().1), sequence(next + 21));
@@ -330,9 +358,11 @@ fn term_vote_and_replacement_are_synced() {
     let mut wal = create(&host, RELAXED);
     strict(&mut wal, 1, 10);
     relaxed(&mut wal, 2, 10);
-    for (hard_state, entry) in
-        [(Some(state(2, 1, 2)), entry(2, 3, 1)), (Some(state(2, 2, 2)), entry(2, 4, 1)), (None, entry(2, 3, 1))]
-    {
+    for (hard_state, entry) in [
+        (Some(state(2, 1, 2)), entry(2, 3, 1)),
+        (Some(state(2, 2, 2)), entry(2, 4, 1)),
+        (None, entry(2, 3, 1)),
+    ] {
         wal.append_relaxed(hard_state, &[entry]).unwrap();
         assert!(wal.is_synced(), "{hard_state:?}");
     }
@@ -368,7 +398,10 @@ fn only_newest_segment_is_unsynced() {
         assert!(wal.current.header.sequence > 1 && durable > 0);
         disk.power_cut();
         let found = reopen(&disk).unwrap().1.last.index.0;
-        assert!((durable..=index).contains(&found), "seed {seed}: {found}, but {durable} were synced");
+        assert!(
+            (durable..=index).contains(&found),
+            "seed {seed}: {found}, but {durable} were synced"
+        );
     }
 }
 
@@ -397,7 +430,11 @@ fn clean_shutdown_marker_rules_out_loss() {
     let mut wal = create(&host, SMALL);
     wal.append(None, &[entry(1, 1, 10)]).unwrap();
     wal.mark_clean_shutdown().unwrap();
-    assert_eq!(open(&next_host(&disk, 2), 0).unwrap().1.may_have_lost, 0, "a WAL without relaxed durability");
+    assert_eq!(
+        open(&next_host(&disk, 2), 0).unwrap().1.may_have_lost,
+        0,
+        "a WAL without relaxed durability"
+    );
 }
 
 #[test]
@@ -407,7 +444,8 @@ fn format_changes_with_rotation() {
     wal.append(None, &[entry(1, 1, 10)]).unwrap();
     drop(wal);
     for (options, index, versions) in [(RELAXED, 2, [1, 2]), (SMALL, 3, [2, 1])] {
-        let (mut wal, recovered) = Wal::open(&next_host(&disk, index), dir(), None, Index(0), options).unwrap();
+        let (mut wal, recovered) =
+            Wal::open(&next_host(&disk, index), dir(), None, Index(0), options).unwrap();
         let before = wal.current.header.sequence;
         assert_eq!(recovered.may_have_lost, if index == 3 { MAX_UNSYNCED } else { 0 });
         wal.append_relaxed(None, &[entry(1, index, 10)]).unwrap();

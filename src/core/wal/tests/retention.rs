@@ -76,7 +76,10 @@ fn growing_pin_follows_the_free_space_and_is_freed_without_a_checkpoint() {
         let pin = Pin::growing();
         pin.set(Some(Index(0)));
         wal.set_pin(&pin);
-        assert!(fill(&mut wal, &host, 150).abs_diff(files) <= 1, "with {capacity} segments of space");
+        assert!(
+            fill(&mut wal, &host, 150).abs_diff(files) <= 1,
+            "with {capacity} segments of space"
+        );
         pin.set(Some(wal.last().index));
         wal.release(wal.last().index);
         run_file_jobs(&mut wal);
@@ -103,7 +106,11 @@ fn idle_wal_prepares_the_spares_that_a_burst_uses() {
     assert_eq!(fill(&mut wal, &host, 3), 4, "the burst creates no file");
     wal.set_idle(true);
     run_file_jobs(&mut wal);
-    assert_eq!(fill(&mut wal, &host, 0), 7, "two spares were used, and the current segment is full");
+    assert_eq!(
+        fill(&mut wal, &host, 0),
+        7,
+        "two spares were used, and the current segment is full"
+    );
 }
 
 #[test]

@@ -31,7 +31,11 @@ fn every_corrupt_sector_in_use_is_found() {
             let disk = disk.fork();
             disk.flip(&segment(sequence), (sector * SECTOR + 60) * 8);
             let fault = check(&disk, 0).unwrap_err();
-            assert!(fault.is_corruption() && fault.cause().starts_with(segment(sequence).to_str().unwrap()), "{fault}");
+            assert!(
+                fault.is_corruption()
+                    && fault.cause().starts_with(segment(sequence).to_str().unwrap()),
+                "{fault}"
+            );
             assert_eq!(check(&disk, 12).is_ok(), sequence < 3);
             assert!(sector == 0 || scrub(&disk, dir(), Index(0), &mut |_| false).is_ok());
         }
@@ -49,8 +53,10 @@ fn running_writer_causes_no_false_alarm() {
         let (host, disk) = sim::host(seed);
         let random = SimRandom::new(seed);
         let segment_bytes = [4 << 10, 64 << 10, 600 << 10][seed as usize % 3];
-        let options = Options { segment_bytes, max_unsynced: [0, 3][random.below(2) as usize], ..SMALL };
-        let layout = Layout { page_bytes: [0, 16384][random.below(2) as usize], ..Layout::folding(options) };
+        let options =
+            Options { segment_bytes, max_unsynced: [0, 3][random.below(2) as usize], ..SMALL };
+        let layout =
+            Layout { page_bytes: [0, 16384][random.below(2) as usize], ..Layout::folding(options) };
         let create = || Wal::create_with(&host, dir(), IDENTITY, LogId::default(), layout).unwrap();
         let mut wal = create();
         let mut write = |bytes: usize| {
@@ -63,13 +69,18 @@ fn running_writer_causes_no_false_alarm() {
                 1..=4 => wal.release(wal.last().index),
                 _ => {}
             }
-            (0..random.below(6))
-                .for_each(|_| append_next(&mut wal, random.below(segment_bytes / [8, 200][seed as usize / 45]) as usize));
+            (0..random.below(6)).for_each(|_| {
+                append_next(
+                    &mut wal,
+                    random.below(segment_bytes / [8, 200][seed as usize / 45]) as usize,
+                )
+            });
             true
         };
         for _ in 0..10 {
             write(0);
-            scrub(&disk, dir(), Index(0), &mut write).unwrap_or_else(|fault| panic!("seed {seed}: {fault}"));
+            scrub(&disk, dir(), Index(0), &mut write)
+                .unwrap_or_else(|fault| panic!("seed {seed}: {fault}"));
         }
     }
 }

@@ -11,7 +11,12 @@ use crate::wal::{NoObserver, Observer, Report, Synced, Writer};
 
 fn start(wal: Wal) -> (Writer, Receiver<Report>) {
     let (sender, reports) = mpsc::channel();
-    let writer = Writer::start(wal, Arc::new(NoObserver), Box::new(move |report| sender.send(report).unwrap_or(()))).unwrap();
+    let writer = Writer::start(
+        wal,
+        Arc::new(NoObserver),
+        Box::new(move |report| sender.send(report).unwrap_or(())),
+    )
+    .unwrap();
     (writer, reports)
 }
 
@@ -35,7 +40,8 @@ fn durable(reports: &Receiver<Report>, ticket: u64) -> Synced {
 /// Closes the writer and returns its reports.
 fn all_synced(writer: Writer, reports: &Receiver<Report>) -> Vec<Synced> {
     writer.close();
-    let synced = |report| if let Report::Synced(synced) = report { synced } else { panic!("{report:?}") };
+    let synced =
+        |report| if let Report::Synced(synced) = report { synced } else { panic!("{report:?}") };
     reports.iter().map(synced).collect()
 }
 
@@ -44,7 +50,8 @@ fn batch_is_reported_when_durable() {
     let (host, disk) = sim::host(1);
     let (writer, reports) = start(create(&host, SMALL));
     disk.hold_syncs();
-    let ticket = writer.submit(Unsynced { hard_state: Some(state(1, 1, 0)), entries: vec![entry(1, 1, 9)] });
+    let ticket =
+        writer.submit(Unsynced { hard_state: Some(state(1, 1, 0)), entries: vec![entry(1, 1, 9)] });
     disk.await_held_sync();
     assert!(reports.try_recv().is_err(), "nothing is reported before the sync ends");
     assert_eq!(writer.queued_bytes(), 25 + 21 + 9);
@@ -69,7 +76,10 @@ fn queued_batches_share_next_sync() {
     }
     disk.release_syncs();
     assert_eq!(synced(&reports).ticket, 1);
-    assert_eq!(synced(&reports), Synced { ticket: 1000, last: id(1, 1000), hard_state: HardState::default() });
+    assert_eq!(
+        synced(&reports),
+        Synced { ticket: 1000, last: id(1, 1000), hard_state: HardState::default() }
+    );
     let after = disk.counts();
     assert_eq!((after.writes - before.writes, after.syncs - before.syncs), (2, 2));
 }
@@ -85,7 +95,10 @@ fn last_queued_hard_state_wins() {
     writer.submit(Unsynced { hard_state: Some(state(3, 2, 1)), entries: Vec::new() });
     writer.submit(batch(vec![entry(3, 2, 1)]));
     disk.release_syncs();
-    assert_eq!(durable(&reports, 4), Synced { ticket: 4, last: id(3, 2), hard_state: state(3, 2, 1) });
+    assert_eq!(
+        durable(&reports, 4),
+        Synced { ticket: 4, last: id(3, 2), hard_state: state(3, 2, 1) }
+    );
 }
 
 #[test]
@@ -97,12 +110,22 @@ fn replaced_queued_entry_is_never_written() {
     disk.await_held_sync();
     writer.submit(batch(vec![entry(1, 3, 1 << 20), entry(1, 4, 1)]));
     // The commit index refers to the new entry 3, and must never be on disk with the old one.
-    writer.submit(Unsynced { hard_state: Some(state(2, 0, 3)), entries: vec![entry(2, 2, 1 << 20), entry(2, 3, 1)] });
+    writer.submit(Unsynced {
+        hard_state: Some(state(2, 0, 3)),
+        entries: vec![entry(2, 2, 1 << 20), entry(2, 3, 1)],
+    });
     disk.release_syncs();
     let reported = all_synced(writer, &reports);
-    assert_eq!(reported.iter().map(|synced| synced.last).collect::<Vec<_>>(), [id(1, 2), id(2, 2), id(2, 3)]);
-    assert_eq!(reported.iter().map(|synced| synced.hard_state.commit.0).collect::<Vec<_>>(), [0, 2, 3]);
-    let (_, recovered) = Wal::open(&next_host(&disk, 2), dir(), None, Index(0), Options::default()).unwrap();
+    assert_eq!(
+        reported.iter().map(|synced| synced.last).collect::<Vec<_>>(),
+        [id(1, 2), id(2, 2), id(2, 3)]
+    );
+    assert_eq!(
+        reported.iter().map(|synced| synced.hard_state.commit.0).collect::<Vec<_>>(),
+        [0, 2, 3]
+    );
+    let (_, recovered) =
+        Wal::open(&next_host(&disk, 2), dir(), None, Index(0), Options::default()).unwrap();
     assert!(recovered.entries == [entry(1, 1, 1), entry(2, 2, 1 << 20), entry(2, 3, 1)]);
 }
 
@@ -118,8 +141,12 @@ fn large_batch_is_reported_with_last_frame() {
     assert_eq!(reported.iter().map(|synced| synced.last.index.0).collect::<Vec<_>>(), [2, 4, 5]);
     // The commit index never exceeds the entries written with it, and finally reaches the submitted
     // value.
-    assert_eq!(reported.iter().map(|synced| synced.hard_state.commit.0).collect::<Vec<_>>(), [2, 4, 5]);
-    let (_, recovered) = Wal::open(&next_host(&disk, 2), dir(), None, Index(0), Options::default()).unwrap();
+    assert_eq!(
+        reported.iter().map(|synced| synced.hard_state.commit.0).collect::<Vec<_>>(),
+        [2, 4, 5]
+    );
+    let (_, recovered) =
+        Wal::open(&next_host(&disk, 2), dir(), None, Index(0), Options::default()).unwrap();
     assert!(recovered.entries == entries);
     assert_eq!(recovered.hard_state, state(1, 0, 5));
 }
@@ -185,7 +212,8 @@ fn run_is_synced_before_stalling() {
 #[test]
 fn relaxed_batches_sync_on_request_or_with_strict_batch() {
     let (host, disk) = sim::host(1);
-    let (writer, reports) = start(create(&host, Options { max_unsynced: 100, segment_bytes: 1 << 20, ..SMALL }));
+    let (writer, reports) =
+        start(create(&host, Options { max_unsynced: 100, segment_bytes: 1 << 20, ..SMALL }));
     writer.submit(Unsynced { hard_state: Some(state(1, 1, 0)), entries: vec![entry(1, 1, 9)] });
     assert_eq!(synced(&reports).last, id(1, 1));
     let before = disk.counts().syncs;
@@ -302,7 +330,8 @@ fn works_on_real_disk() {
     let dir = temp.path().join("member").join("wal");
     let host = Host::real();
     let options = Options { segment_bytes: 64 << 10, ..Options::default() };
-    let (writer, reports) = start(Wal::create(&host, &dir, IDENTITY, LogId::default(), options).unwrap());
+    let (writer, reports) =
+        start(Wal::create(&host, &dir, IDENTITY, LogId::default(), options).unwrap());
     for index in 1..=200 {
         let ticket = writer.submit(batch(vec![entry(1, index, 5000)]));
         durable(&reports, ticket);
@@ -310,5 +339,8 @@ fn works_on_real_disk() {
     }
     writer.close();
     let (_, recovered) = Wal::open(&host, &dir, Some(IDENTITY), Index(180), options).unwrap();
-    assert_eq!(recovered.entries, (181..=200).map(|index| entry(1, index, 5000)).collect::<Vec<_>>());
+    assert_eq!(
+        recovered.entries,
+        (181..=200).map(|index| entry(1, index, 5000)).collect::<Vec<_>>()
+    );
 }

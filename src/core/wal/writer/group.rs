@@ -1,13 +1,15 @@
 //! Decides whether the next sync waits for the writers that the last one acknowledged.
 //!
-//! A sync takes everything that is queued. Writers that each wait for their response therefore split into two groups, which
-//! sync in turn, and every write takes two syncs. If the responses and the next requests take less time than a sync, it is
-//! faster to wait for them, and the disk gets half as many flushes.
+//! A sync takes everything that is queued. Writers that each wait for their response therefore
+//! split into two groups, which sync in turn, and every write takes two syncs. If the responses and
+//! the next requests take less time than a sync, it is faster to wait for them, and the disk gets
+//! half as many flushes.
 //!
-//! The writers may not come back, so the wait is limited to the time of two syncs, and becomes rare while it keeps failing.
+//! The writers may not come back, so the wait is limited to the time of two syncs, and becomes rare
+//! while it keeps failing.
 //!
-//! A follower's sync may acknowledge nothing, because the other members were faster. It therefore counts only uncommitted
-//! entries, and so starts its sync together with the leader's.
+//! A follower's sync may acknowledge nothing, because the other members were faster. It therefore
+//! counts only uncommitted entries, and so starts its sync together with the leader's.
 
 use std::time::Duration;
 
@@ -17,7 +19,8 @@ use crate::raft::{Entry, Index};
 const MIN_ENTRIES: usize = 4;
 /// On a faster disk, the CPU is the limit, and two groups keep it busy during the syncs.
 const MIN_SYNC: Duration = Duration::from_millis(2);
-/// The limit of a wait, in syncs. A timeout splits the writers into two groups, so it must allow for a slow round.
+/// The limit of a wait, in syncs. A timeout splits the writers into two groups, so it must allow
+/// for a slow round.
 const MAX_WAIT_SYNCS: u32 = 2;
 const MAX_WAIT: Duration = Duration::from_millis(20);
 /// The moving average covers about this many syncs.
@@ -26,8 +29,8 @@ const AVERAGED_SYNCS: u32 = 16;
 const MAX_SAMPLE: Duration = Duration::from_millis(100);
 /// After a failed wait, up to 2 to the power of this many syncs follow without one.
 const MAX_BACKOFF: u32 = 7;
-/// Each complete group earns this many timeouts without a backoff. A checkpoint on any member causes a few timeouts, and a member that
-/// backed off would make the others' waits fail too.
+/// Each complete group earns this many timeouts without a backoff. A checkpoint on any member
+/// causes a few timeouts, and a member that backed off would make the others' waits fail too.
 const RETRIES_PER_GROUP: u32 = 4;
 const MAX_RETRIES: u32 = 16;
 
@@ -46,7 +49,8 @@ pub(super) struct Writers {
     committed: Index,
     /// The most uncommitted entries since the last sync. A leader has 0.
     peak: u64,
-    /// The same before that sync. A follower that lags can sync twice during one round of the writers.
+    /// The same before that sync. A follower that lags can sync twice during one round of the
+    /// writers.
     previous_peak: u64,
 }
 
@@ -57,11 +61,16 @@ impl Writers {
         self.peak = self.peak.max(last.0.saturating_sub(committed.0));
     }
 
-    /// Returns the number of writers after a sync of `synced` entries, during which `queued` more have arrived.
+    /// Returns the number of writers after a sync of `synced` entries, during which `queued` more
+    /// have arrived.
     pub fn on_synced(&mut self, synced: usize, queued: usize) -> usize {
         let peak = self.peak.max(self.previous_peak);
         self.previous_peak = std::mem::take(&mut self.peak);
-        if peak == 0 { synced.saturating_add(queued) } else { usize::try_from(peak).unwrap_or(usize::MAX) }
+        if peak == 0 {
+            synced.saturating_add(queued)
+        } else {
+            usize::try_from(peak).unwrap_or(usize::MAX)
+        }
     }
 
     /// How many of the `queued` entries have a writer that still waits.
@@ -84,20 +93,26 @@ pub(super) struct GroupCommit {
 }
 
 impl GroupCommit {
-    /// Records a sync of `synced` entries, and returns the delay of the next, if any. `writers` is the result of
-    /// [`Writers::on_synced`]. The caller reports the end of a delay to [`GroupCommit::on_delay_ended`].
+    /// Records a sync of `synced` entries, and returns the delay of the next, if any. `writers` is
+    /// the result of [`Writers::on_synced`]. The caller reports the end of a delay to
+    /// [`GroupCommit::on_delay_ended`].
     pub fn on_synced(&mut self, synced: usize, took: Duration, writers: usize) -> Option<Delay> {
-        self.average_sync = (self.average_sync * (AVERAGED_SYNCS - 1) + took.min(MAX_SAMPLE)) / AVERAGED_SYNCS;
+        self.average_sync =
+            (self.average_sync * (AVERAGED_SYNCS - 1) + took.min(MAX_SAMPLE)) / AVERAGED_SYNCS;
         if self.skipped > 0 {
             self.skipped -= 1;
             return None;
         }
         let is_useful = synced >= MIN_ENTRIES && self.average_sync >= MIN_SYNC;
         self.is_growing = writers > synced;
-        is_useful.then(|| Delay { entries: writers, timeout: (self.average_sync * MAX_WAIT_SYNCS).min(MAX_WAIT) })
+        is_useful.then(|| Delay {
+            entries: writers,
+            timeout: (self.average_sync * MAX_WAIT_SYNCS).min(MAX_WAIT),
+        })
     }
 
-    /// Independent arrivals can fill a batch too, so a group counts as complete only if it has stopped growing.
+    /// Independent arrivals can fill a batch too, so a group counts as complete only if it has
+    /// stopped growing.
     pub fn on_delay_ended(&mut self, has_timed_out: bool) {
         if has_timed_out && self.retries > 0 {
             self.retries -= 1;
@@ -128,9 +143,14 @@ mod tests {
         elapsed: Duration,
     }
 
-    /// Simulates [`SYNCS`] syncs of the entries that arrive at the given times. With `turnaround`, each acknowledged entry causes
-    /// another, and the responses take that long each, one after the other.
-    fn simulate(sync: Duration, mut arrivals: VecDeque<Duration>, turnaround: Option<Duration>) -> Outcome {
+    /// Simulates [`SYNCS`] syncs of the entries that arrive at the given times. With `turnaround`,
+    /// each acknowledged entry causes another, and the responses take that long each, one after the
+    /// other.
+    fn simulate(
+        sync: Duration,
+        mut arrivals: VecDeque<Duration>,
+        turnaround: Option<Duration>,
+    ) -> Outcome {
         let mut group = GroupCommit::default();
         let mut outcome = Outcome::default();
         let mut now = Duration::ZERO;
@@ -139,7 +159,8 @@ mod tests {
             let synced = arrivals.drain(..arrivals.partition_point(|at| *at <= now)).count();
             now += sync;
             outcome.entries += synced;
-            let delay = group.on_synced(synced, sync, synced + arrivals.partition_point(|at| *at <= now));
+            let delay =
+                group.on_synced(synced, sync, synced + arrivals.partition_point(|at| *at <= now));
             for _ in 0..synced {
                 let start = arrivals.back().map_or(now, |last| now.max(*last));
                 arrivals.extend(turnaround.map(|turnaround| start + turnaround));
@@ -201,7 +222,11 @@ mod tests {
         for (last, committed) in [(32, 0), (64, 32), (96, 64), (106, 96)] {
             writers.on_replicated(Index(last), Index(committed));
         }
-        let entry = |index| Entry { id: LogId { term: Term(1), index }, kind: EntryKind::Normal, data: Default::default() };
+        let entry = |index| Entry {
+            id: LogId { term: Term(1), index },
+            kind: EntryKind::Normal,
+            data: Default::default(),
+        };
         let queued: Vec<Entry> = (65..=106).map(Index).map(entry).collect();
         assert_eq!(writers.on_synced(64, queued.len()), 32);
         assert_eq!(writers.waiting(&queued), 10);
@@ -212,6 +237,9 @@ mod tests {
     #[test]
     fn stall_causes_a_short_wait() {
         let delay = GroupCommit::default().on_synced(10, Duration::from_secs(80), 15);
-        assert_eq!(delay, Some(Delay { entries: 15, timeout: MAX_SAMPLE / AVERAGED_SYNCS * MAX_WAIT_SYNCS }));
+        assert_eq!(
+            delay,
+            Some(Delay { entries: 15, timeout: MAX_SAMPLE / AVERAGED_SYNCS * MAX_WAIT_SYNCS })
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Paces the file job thread, so that a spare which is prepared in advance leaves the disk to the WAL's syncs.
+//! Paces the file job thread, so that a spare which is prepared in advance leaves the disk to the
+//! WAL's syncs.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, Thread};
@@ -6,7 +7,8 @@ use std::time::{Duration, Instant};
 
 /// After each step of a job, the thread rests this many times as long as the step took.
 const REST_FACTOR: u32 = 4;
-/// The longest rest. A step may have met a stall, and the jobs that free space wait behind this one.
+/// The longest rest. A step may have met a stall, and the jobs that free space wait behind this
+/// one.
 const MAX_REST: Duration = Duration::from_millis(200);
 
 /// Whether the file job thread may rest.

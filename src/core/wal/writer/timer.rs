@@ -1,4 +1,5 @@
-//! Measures the WAL thread's current disk operation, so that other threads can detect a stalled disk, and logs slow syncs.
+//! Measures the WAL thread's current disk operation, so that other threads can detect a stalled
+//! disk, and logs slow syncs.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

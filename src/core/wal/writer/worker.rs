@@ -98,18 +98,22 @@ impl Worker {
         (worker, jobs_rx)
     }
 
-    /// Runs until the writer stops. After each step, it tells `set_urgent` whether an append or the shutdown may wait for a file job.
+    /// Runs until the writer stops. After each step, it tells `set_urgent` whether an append or the
+    /// shutdown may wait for a file job.
     pub(super) fn run(mut self, set_urgent: impl Fn(bool)) {
         loop {
             let wait = self.step();
             set_urgent(!matches!(wait, Wait::Nothing | Wait::Work) || self.wal.needs_spare());
             match wait {
                 Wait::Nothing => self.wait_for_group(),
-                Wait::Work => self.shared.wait_while(|state| !state.changed && !state.wants_work(self.done)),
+                Wait::Work => {
+                    self.shared.wait_while(|state| !state.changed && !state.wants_work(self.done))
+                }
                 Wait::FileJob => self.shared.wait_while(|state| state.done.is_none()),
                 Wait::DiskSpace => {
                     let waits = |state: &mut State| !state.changed && !state.closing;
-                    let waited = self.shared.wake.wait_timeout_while(self.shared.lock(), RETRY_EVERY, waits);
+                    let waited =
+                        self.shared.wake.wait_timeout_while(self.shared.lock(), RETRY_EVERY, waits);
                     drop(waited.expect("panics abort the process"));
                 }
                 Wait::Stopped => return,
@@ -125,7 +129,8 @@ impl Worker {
     fn wait_for_group(&mut self) {
         let Some(Delay { entries, timeout }) = self.take_delay() else { return };
         let is_incomplete = |state: &mut State| is_group_incomplete(state, entries);
-        let waited = self.shared.wake.wait_timeout_while(self.shared.lock(), timeout, is_incomplete);
+        let waited =
+            self.shared.wake.wait_timeout_while(self.shared.lock(), timeout, is_incomplete);
         self.group.on_delay_ended(waited.expect("panics abort the process").1.timed_out());
     }
 
@@ -147,7 +152,8 @@ impl Worker {
                 let sync = std::mem::take(&mut state.sync);
                 let rotate = std::mem::take(&mut state.rotate);
                 let sequence = state.queue.sequence;
-                let queue = std::mem::replace(&mut state.queue, Queue { sequence, ..Queue::default() });
+                let queue =
+                    std::mem::replace(&mut state.queue, Queue { sequence, ..Queue::default() });
                 drop(state);
                 if rotate {
                     self.sync()?;
@@ -288,7 +294,8 @@ impl Worker {
         if bytes > 0 {
             self.observer.synced(bytes, appended.sync);
         }
-        let synced = Synced { ticket: self.done, last: self.wal.last(), hard_state: self.wal.hard_state() };
+        let synced =
+            Synced { ticket: self.done, last: self.wal.last(), hard_state: self.wal.hard_state() };
         (self.report)(Report::Synced(synced));
         self.slow_syncs.on_synced(appended.sync, &*self.shared.clock);
     }
@@ -351,7 +358,8 @@ impl Stepped {
         self.stopped = self.stopped || self.worker.step() == Wait::Stopped;
     }
 
-    /// Like [`Stepped::step`], with the group commit of a disk whose syncs take `sync_time`. Returns false if it only waits.
+    /// Like [`Stepped::step`], with the group commit of a disk whose syncs take `sync_time`.
+    /// Returns false if it only waits.
     pub(crate) fn step_grouped(&mut self, sync_time: Duration) -> bool {
         let now = self.worker.shared.clock.now();
         if let Some((entries, until)) = self.group {
@@ -377,7 +385,10 @@ impl Stepped {
     /// Whether a step has work to do. A write that is stalled by a full disk counts as work.
     pub fn has_work(&self) -> bool {
         let state = self.worker.shared.lock();
-        !self.stopped && (self.worker.in_flight.is_some() || state.changed || state.wants_work(self.worker.done))
+        !self.stopped
+            && (self.worker.in_flight.is_some()
+                || state.changed
+                || state.wants_work(self.worker.done))
     }
 
     /// Writes and syncs the queue, and stops. Batches that do not fit on a full disk are dropped.
@@ -394,7 +405,10 @@ impl Stepped {
 fn is_group_incomplete(state: &State, entries: usize) -> bool {
     let queue = &state.queue;
     let is_relaxed = !queue.strict && !queue.entries.is_empty();
-    state.writers.waiting(&queue.entries) < entries && queue.bytes < FRAME_BYTES as u64 && !is_relaxed && !state.has_request()
+    state.writers.waiting(&queue.entries) < entries
+        && queue.bytes < FRAME_BYTES as u64
+        && !is_relaxed
+        && !state.has_request()
 }
 
 /// The number of entries for the next frame: all of them, or enough to reach [`FRAME_BYTES`].

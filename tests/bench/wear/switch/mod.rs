@@ -1,7 +1,8 @@
 //! Compares a single k3s server before and after `bramble k3s switch`.
 //!
-//! Neither k3s nor the command runs. Each [`Setup`] gives their settings to a real store and a real control plane with one Node.
-//! It is started twice, because the [`probes`] leave large objects behind and may end the control plane.
+//! Neither k3s nor the command runs. Each [`Setup`] gives their settings to a real store and a real
+//! control plane with one Node. It is started twice, because the [`probes`] leave large objects
+//! behind and may end the control plane.
 
 mod node;
 mod probes;
@@ -32,7 +33,8 @@ use crate::targets::{self, at_most, ratio};
 /// The benchmark's name.
 pub const NAME: &str = "k3s-switch";
 
-/// The time until the apiserver's first compaction, which removes far more revisions than later ones.
+/// The time until the apiserver's first compaction, which removes far more revisions than later
+/// ones.
 const LEAD_IN: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -44,11 +46,13 @@ pub fn run() -> Missed {
     let mut samples = Samples::create(NAME);
 
     println!("probing {} control planes", setups.len());
-    let probed = in_parallel(setups.iter().map(|setup| Board::start(*setup)).collect(), probes::run);
+    let probed =
+        in_parallel(setups.iter().map(|setup| Board::start(*setup)).collect(), probes::run);
 
     // The control planes are idle, so all rounds run at once.
     let turns = Vec::from_iter(interleaved(&setups, rounds()));
-    let _binaries = Vec::from_iter(setups.iter().map(|setup| LockedFile::new(&setup.store().binary())));
+    let _binaries =
+        Vec::from_iter(setups.iter().map(|setup| LockedFile::new(&setup.store().binary())));
     let boards = turns.iter().map(|(_, setup)| Board::start_with_history(*setup)).collect();
     println!("measuring their wear for {:.0?}", LEAD_IN.min(length) + length);
     let worn = in_parallel(boards, |board| board.measure_wear(length));
@@ -57,16 +61,26 @@ pub fn run() -> Missed {
     let mut probed = probed.into_iter();
     for ((round, setup), mut figures) in turns.into_iter().zip(worn) {
         figures.extend(probed.next().unwrap_or_default());
-        samples.add(Sample { load: setup.load().to_owned(), by: Generator::Light, server: setup.store(), round, figures });
+        samples.add(Sample {
+            load: setup.load().to_owned(),
+            by: Generator::Light,
+            server: setup.store(),
+            round,
+            figures,
+        });
     }
     samples.save(NAME);
     missed_targets(&samples)
 }
 
 fn missed_targets(samples: &Samples) -> Missed {
-    let limits = [("gb_per_day", targets::LOW_WEAR_SHARE_OF_BYTES), ("flushes_per_minute", targets::LOW_WEAR_SHARE_OF_FLUSHES)];
+    let limits = [
+        ("gb_per_day", targets::LOW_WEAR_SHARE_OF_BYTES),
+        ("flushes_per_minute", targets::LOW_WEAR_SHARE_OF_FLUSHES),
+    ];
     let check = |(name, max): (&str, f64)| {
-        let share = ratio(figure(samples, Setup::LowWear, name), figure(samples, Setup::Before, name));
+        let share =
+            ratio(figure(samples, Setup::LowWear, name), figure(samples, Setup::Before, name));
         at_most(&format!("{name} with low wear, as a share of SQLite's"), share, max)
     };
     limits.into_iter().filter_map(check).collect()
@@ -84,7 +98,8 @@ pub fn measured(samples: &Samples) -> Vec<Setup> {
 
 fn in_parallel(boards: Vec<Board>, measure: impl Fn(Board) -> Figures + Sync) -> Vec<Figures> {
     std::thread::scope(|scope| {
-        let threads: Vec<_> = boards.into_iter().map(|board| scope.spawn(|| measure(board))).collect();
+        let threads: Vec<_> =
+            boards.into_iter().map(|board| scope.spawn(|| measure(board))).collect();
         threads.into_iter().map(|thread| thread.join().expect("a measurement has failed")).collect()
     })
 }
@@ -106,14 +121,19 @@ impl Board {
         Board { setup, node, plane, instance }
     }
 
-    /// Starts a board that has made enough writes for kine to compact, and for Bramble to reuse its WAL segments.
+    /// Starts a board that has made enough writes for kine to compact, and for Bramble to reuse its
+    /// WAL segments.
     fn start_with_history(setup: Setup) -> Board {
         let board = Board::start(setup);
         let api = board.plane.api();
         api.create(CONFIG_MAPS, &json!({"metadata": {"name": "history"}})).unwrap();
         for n in 0..HISTORY {
             // The padding gives the ConfigMap about the size of a Lease.
-            api.patch(&format!("{CONFIG_MAPS}/history"), &json!({"data": {"n": format!("{n:0250}")}})).unwrap();
+            api.patch(
+                &format!("{CONFIG_MAPS}/history"),
+                &json!({"data": {"n": format!("{n:0250}")}}),
+            )
+            .unwrap();
         }
         if setup.store() == Store::Bramble {
             // This writes a checkpoint.
@@ -137,16 +157,25 @@ impl Board {
         drop((writeback, self.node, self.plane));
 
         let mut figures = self.instance.finish(&window);
-        figures.insert("revisions_per_minute".to_owned(), 60.0 * revisions as f64 / window.took.as_secs_f64());
+        figures.insert(
+            "revisions_per_minute".to_owned(),
+            60.0 * revisions as f64 / window.took.as_secs_f64(),
+        );
         figures
     }
 }
 
 /// Waits until the controller manager has given a new namespace its service account.
 fn wait_for_controller_manager(api: &Api) {
-    let namespace = until_within("the apiserver to create a namespace", DEADLINE, POLL_INTERVAL, || {
-        api.create("/api/v1/namespaces", &json!({"metadata": {"generateName": "probe-"}})).ok()
-    });
+    let namespace =
+        until_within("the apiserver to create a namespace", DEADLINE, POLL_INTERVAL, || {
+            api.create("/api/v1/namespaces", &json!({"metadata": {"generateName": "probe-"}})).ok()
+        });
     let account = format!("/api/v1/namespaces/{}/serviceaccounts/default", name(&namespace));
-    until_within("the controller manager to create a service account", DEADLINE, POLL_INTERVAL, || api.get(&account).ok());
+    until_within(
+        "the controller manager to create a service account",
+        DEADLINE,
+        POLL_INTERVAL,
+        || api.get(&account).ok(),
+    );
 }

@@ -28,7 +28,9 @@ impl Node {
     /// Creates the Node and its Lease, and starts the heartbeats.
     pub fn register(api: &Api) -> Node {
         let registered = now();
-        let node = api.create(NODES, &json!({"metadata": {"name": NAME}, "status": status(&registered)})).unwrap();
+        let node = api
+            .create(NODES, &json!({"metadata": {"name": NAME}, "status": status(&registered)}))
+            .unwrap();
         let owner = json!({"apiVersion": "v1", "kind": "Node", "name": NAME, "uid": node["metadata"]["uid"]});
         let lease = json!({
             "metadata": {"name": NAME, "ownerReferences": [owner]},
@@ -36,20 +38,36 @@ impl Node {
         });
         until("the namespace of the Node's Lease", || api.create(LEASES, &lease).ok());
         let heartbeats = [
-            heartbeat(api, LEASE_INTERVAL, format!("{LEASES}/{NAME}"), || json!({"spec": {"renewTime": now()}})),
-            heartbeat(api, STATUS_INTERVAL, format!("{NODES}/{NAME}/status"), move || json!({"status": status(&registered)})),
+            heartbeat(
+                api,
+                LEASE_INTERVAL,
+                format!("{LEASES}/{NAME}"),
+                || json!({"spec": {"renewTime": now()}}),
+            ),
+            heartbeat(
+                api,
+                STATUS_INTERVAL,
+                format!("{NODES}/{NAME}/status"),
+                move || json!({"status": status(&registered)}),
+            ),
         ];
         Node { api: api.clone(), _heartbeats: heartbeats }
     }
 
-    /// Asserts that the controller manager considers the Node ready. It taints a Node whose heartbeats are missing.
+    /// Asserts that the controller manager considers the Node ready. It taints a Node whose
+    /// heartbeats are missing.
     pub fn assert_ready(&self) {
         let node = self.api.get(&format!("{NODES}/{NAME}")).unwrap();
         assert!(node["spec"]["taints"].is_null(), "the Node is not ready: {node}");
     }
 }
 
-fn heartbeat(api: &Api, interval: Duration, path: String, patch: impl Fn() -> Value + Send + 'static) -> Periodic {
+fn heartbeat(
+    api: &Api,
+    interval: Duration,
+    path: String,
+    patch: impl Fn() -> Value + Send + 'static,
+) -> Periodic {
     let api = api.clone();
     Periodic::start(interval, move || {
         // A request may time out while the store is paused.
@@ -59,7 +77,8 @@ fn heartbeat(api: &Api, interval: Duration, path: String, patch: impl Fn() -> Va
     })
 }
 
-/// The status of a healthy board with a few images, whose conditions have not changed since `registered`.
+/// The status of a healthy board with a few images, whose conditions have not changed since
+/// `registered`.
 fn status(registered: &str) -> Value {
     let now = now();
     let conditions = [

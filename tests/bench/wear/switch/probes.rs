@@ -52,8 +52,11 @@ fn exposes_secrets(board: &Board) -> bool {
     let public = tempfile::tempdir().unwrap();
     fs::set_permissions(&public, Permissions::from_mode(0o755)).unwrap();
     let etcdctl = public.path().join("etcdctl");
-    // A copy by this process could leave the file open in another thread's child, and so fail the start with ETXTBSY.
-    assert!(Command::new("install").arg(oracle("etcdctl")).arg(&etcdctl).status().unwrap().success());
+    // A copy by this process could leave the file open in another thread's child, and so fail the
+    // start with ETXTBSY.
+    assert!(
+        Command::new("install").arg(oracle("etcdctl")).arg(&etcdctl).status().unwrap().success()
+    );
 
     let server = &board.instance.server;
     let can_read = |user: u32| {
@@ -64,7 +67,13 @@ fn exposes_secrets(board: &Board) -> bool {
                 command.arg("--insecure-skip-tls-verify");
             } else {
                 let (cert, key) = certs.pair("client");
-                command.arg("--cacert").arg(certs.ca()).arg("--cert").arg(cert).arg("--key").arg(key);
+                command
+                    .arg("--cacert")
+                    .arg(certs.ca())
+                    .arg("--cert")
+                    .arg(cert)
+                    .arg("--key")
+                    .arg(key);
             }
         }
         command.args(["get", "/registry/secrets/default/probe"]);
@@ -83,16 +92,22 @@ fn largest_object_kib(api: &Api) -> usize {
     let fits = |kib: &usize| {
         let object = json!({"metadata": {"generateName": "large-"}, "revision": 1, "data": {"payload": "x".repeat(kib << 10)}});
         let label = json!({"metadata": {"labels": {"updated": "true"}}});
-        let result = api.create(PATH, &object).and_then(|created| api.patch(&format!("{PATH}/{}", name(&created)), &label));
+        let result = api
+            .create(PATH, &object)
+            .and_then(|created| api.patch(&format!("{PATH}/{}", name(&created)), &label));
         if let Err(error) = &result {
-            assert!(error.contains("too large") || error.contains("larger than max"), "cannot write {kib} KiB: {error}");
+            assert!(
+                error.contains("too large") || error.contains("larger than max"),
+                "cannot write {kib} KiB: {error}"
+            );
         }
         result.is_ok()
     };
     (1..MAX_KIB).collect::<Vec<_>>().partition_point(fits)
 }
 
-/// Whether every component still runs, leads and works after a pause of the store. In k3s, one component's exit ends all.
+/// Whether every component still runs, leads and works after a pause of the store. In k3s, one
+/// component's exit ends all.
 fn survives_pause(board: &mut Board) -> bool {
     board.plane.assert_running();
     let store = Pid::from_raw(board.instance.server.pid() as i32).unwrap();
@@ -102,10 +117,18 @@ fn survives_pause(board: &mut Board) -> bool {
 
     let api = board.plane.api();
     let resumed = node::now();
-    let is_renewed = |lease: &Value| lease["spec"]["renewTime"].as_str().is_some_and(|time| time > resumed.as_str());
-    until_within("every leader to renew its Lease or exit", RECOVERY_TIMEOUT, POLL_INTERVAL, || {
-        (!board.plane.exited().is_empty() || election_leases(&api).ok()?.iter().all(is_renewed)).then_some(())
-    });
+    let is_renewed = |lease: &Value| {
+        lease["spec"]["renewTime"].as_str().is_some_and(|time| time > resumed.as_str())
+    };
+    until_within(
+        "every leader to renew its Lease or exit",
+        RECOVERY_TIMEOUT,
+        POLL_INTERVAL,
+        || {
+            (!board.plane.exited().is_empty() || election_leases(&api).ok()?.iter().all(is_renewed))
+                .then_some(())
+        },
+    );
     let exited = board.plane.exited();
     if exited.is_empty() {
         wait_for_controller_manager(&api);

@@ -11,11 +11,11 @@ use crate::support::wait::until_within;
 use crate::support::{Security, Server};
 use crate::wear::{Instance, LONG_COMMIT, NOATIME};
 
-const LOW_WEAR_ENV: &str = include_str!("../../../../src/commands/board/machine/service/low_wear.env");
+const LOW_WEAR_ENV: &str =
+    include_str!("../../../../src/commands/board/machine/service/low_wear.env");
 const ELECTION_ENV: &str = include_str!("../../../../src/commands/board/k3s/model/election.env");
 /// The defaults of k3s's own election, from `pkg/leader` of rancher/wrangler.
-const DEFAULT_ELECTION_ENV: &str =
-    "CATTLE_ELECTION_LEASE_DURATION=45s\nCATTLE_ELECTION_RENEW_DEADLINE=30s\nCATTLE_ELECTION_RETRY_PERIOD=2s";
+const DEFAULT_ELECTION_ENV: &str = "CATTLE_ELECTION_LEASE_DURATION=45s\nCATTLE_ELECTION_RENEW_DEADLINE=30s\nCATTLE_ELECTION_RETRY_PERIOD=2s";
 
 /// The limit that a switch sets, so that every object that kine accepted still fits.
 const MAX_REQUEST_BYTES: &str = "--max-request-bytes=2101248";
@@ -42,8 +42,14 @@ pub enum Setup {
 
 impl Setup {
     /// All setups, in the order of the table's columns.
-    pub const ALL: [Setup; 6] =
-        [Setup::LowWear, Setup::Durable, Setup::Before, Setup::BeforeWithLongCommit, Setup::Etcd, Setup::T4];
+    pub const ALL: [Setup; 6] = [
+        Setup::LowWear,
+        Setup::Durable,
+        Setup::Before,
+        Setup::BeforeWithLongCommit,
+        Setup::Etcd,
+        Setup::T4,
+    ];
 
     /// The name of the load in the samples.
     pub fn load(self) -> &'static str {
@@ -83,14 +89,24 @@ impl Setup {
 
     /// The options with which the card is mounted.
     pub fn mount_options(self) -> &'static str {
-        if matches!(self, Setup::LowWear | Setup::BeforeWithLongCommit) { LONG_COMMIT } else { NOATIME }
+        if matches!(self, Setup::LowWear | Setup::BeforeWithLongCommit) {
+            LONG_COMMIT
+        } else {
+            NOATIME
+        }
     }
 
     /// Starts the store on a new device.
     pub(super) fn start_store(self) -> Instance {
-        let device = SlowVolume::mount_with(self.mount_options()).expect("this benchmark needs root, FUSE and loop devices");
+        let device = SlowVolume::mount_with(self.mount_options())
+            .expect("this benchmark needs root, FUSE and loop devices");
         let server = self.start_server(device.volume.path());
-        Instance { store: self.store(), has_backups: self.store() == Store::Bramble, server, device }
+        Instance {
+            store: self.store(),
+            has_backups: self.store() == Store::Bramble,
+            server,
+            device,
+        }
     }
 
     /// Starts a new store within `dir`.
@@ -102,12 +118,16 @@ impl Setup {
     pub fn start_server_with(self, builder: Builder, dir: &Path) -> Server {
         let builder = builder.binary(self.store().binary()).data_dir(dir.join("data"));
         match self {
-            Setup::Before | Setup::BeforeWithLongCommit => start_kine(builder, KineDriver::Sqlite("NORMAL")),
-            Setup::Etcd => builder.security(Security::Mutual).flag("--snapshot-count=10000").start(),
+            Setup::Before | Setup::BeforeWithLongCommit => {
+                start_kine(builder, KineDriver::Sqlite("NORMAL"))
+            }
+            Setup::Etcd => {
+                builder.security(Security::Mutual).flag("--snapshot-count=10000").start()
+            }
             Setup::T4 => start_kine(builder, KineDriver::T4),
             Setup::LowWear => {
-                let relaxed =
-                    variables(LOW_WEAR_ENV).fold(builder.installed(), |builder, (name, value)| builder.env(name, value));
+                let relaxed = variables(LOW_WEAR_ENV)
+                    .fold(builder.installed(), |builder, (name, value)| builder.env(name, value));
                 relaxed.security(Security::Mutual).flag(MAX_REQUEST_BYTES).start()
             }
             Setup::Durable => builder.installed().flag(MAX_REQUEST_BYTES).start(),
@@ -126,19 +146,30 @@ impl Setup {
 
     /// The store as the apiserver reaches it.
     pub fn endpoint(self, server: &Server) -> control_plane::Store<'_> {
-        if self.uses_kine() { control_plane::Store::without_tls(self.url(server)) } else { server.into() }
+        if self.uses_kine() {
+            control_plane::Store::without_tls(self.url(server))
+        } else {
+            server.into()
+        }
     }
 
     /// The URL of the store that [`Setup::start_store`] started.
     pub(super) fn url(self, server: &Server) -> String {
-        if self.uses_kine() { format!("unix://{}", kine_socket(server).display()) } else { server.url() }
+        if self.uses_kine() {
+            format!("unix://{}", kine_socket(server).display())
+        } else {
+            server.url()
+        }
     }
 
-    /// Starts the apiserver, the controller manager and the scheduler, and stand-ins for k3s's other elections.
+    /// Starts the apiserver, the controller manager and the scheduler, and stand-ins for k3s's
+    /// other elections.
     pub(super) fn start_control_plane(self, server: &Server) -> ControlPlane {
         let mut plane = ControlPlane::start_apiserver_only(&self.endpoint(server), &[]);
         match self {
-            Setup::Before | Setup::BeforeWithLongCommit => plane.start_controllers_without_election(),
+            Setup::Before | Setup::BeforeWithLongCommit => {
+                plane.start_controllers_without_election()
+            }
             Setup::LowWear | Setup::Durable => {
                 plane.start_controllers_without_election();
                 plane.start_election("k3s", &election_flags(ELECTION_ENV));
@@ -153,11 +184,14 @@ impl Setup {
     }
 }
 
-/// Starts kine as k3s's `DefaultEndpointConfig` does: on a Unix socket without TLS, and compacted by the apiserver.
+/// Starts kine as k3s's `DefaultEndpointConfig` does: on a Unix socket without TLS, and compacted
+/// by the apiserver.
 fn start_kine(builder: Builder, driver: KineDriver) -> Server {
     let mut server = builder.kine(driver).prepare();
     server.add_flag(format!("--listen-address={}", Setup::Before.url(&server)));
-    for flag in ["--server-cert-file=", "--server-key-file=", "--trusted-ca-file=", "--compact-interval=0s"] {
+    for flag in
+        ["--server-cert-file=", "--server-key-file=", "--trusted-ca-file=", "--compact-interval=0s"]
+    {
         server.add_flag(flag);
     }
     spawn_kine(&mut server);
@@ -166,7 +200,9 @@ fn start_kine(builder: Builder, driver: KineDriver) -> Server {
 
 fn spawn_kine(server: &mut Server) {
     server.spawn();
-    until_within("kine's socket", KINE_START_TIMEOUT, Duration::from_millis(10), || kine_socket(server).exists().then_some(()));
+    until_within("kine's socket", KINE_START_TIMEOUT, Duration::from_millis(10), || {
+        kine_socket(server).exists().then_some(())
+    });
 }
 
 fn kine_socket(server: &Server) -> PathBuf {

@@ -6,7 +6,9 @@ mod rules;
 
 use std::rc::Rc;
 
-use rcgen::{CertificateParams, CustomExtension, ExtendedKeyUsagePurpose, IsCa, SanType, date_time_ymd};
+use rcgen::{
+    CertificateParams, CustomExtension, ExtendedKeyUsagePurpose, IsCa, SanType, date_time_ymd,
+};
 
 use super::chain::{Chain, Shape};
 use super::roles::Role;
@@ -36,7 +38,15 @@ fn valid(name: impl Into<String>, change: impl Fn(&mut Chain) + 'static) -> Case
     let name = name.into();
     let change = Rc::new(change);
     let all = &Role::ALL;
-    Case { name, change, valid_as: all, quick_roles: all, logged: None, has_faulty_variants: false, is_loaded: false }
+    Case {
+        name,
+        change,
+        valid_as: all,
+        quick_roles: all,
+        logged: None,
+        has_faulty_variants: false,
+        is_loaded: false,
+    }
 }
 
 fn invalid(name: impl Into<String>, change: impl Fn(&mut Chain) + 'static) -> Case {
@@ -84,7 +94,11 @@ impl Case {
             (fault.apply)(chain);
         });
         let is_quick = self.quick_roles == Role::ALL;
-        Some(faulty.only_as(fault.valid_as).quick_as(if is_quick { fault.quick_roles } else { &[] }))
+        Some(faulty.only_as(fault.valid_as).quick_as(if is_quick {
+            fault.quick_roles
+        } else {
+            &[]
+        }))
     }
 }
 
@@ -106,7 +120,9 @@ static FAULTS: [Fault; 6] = [
     fault("expired", |c| expire(&mut c.leaf)),
     fault("wrong usage", |c| {
         // A leaf that the row patches or extends may have no room for another usage.
-        let is_plain = c.leaf_patch.is_none() && c.leaf.extended_key_usages.is_empty() && c.leaf.custom_extensions.is_empty();
+        let is_plain = c.leaf_patch.is_none()
+            && c.leaf.extended_key_usages.is_empty()
+            && c.leaf.custom_extensions.is_empty();
         let restricted = if is_plain { &mut c.leaf } else { &mut c.root };
         restricted.extended_key_usages = vec![ExtendedKeyUsagePurpose::CodeSigning];
     }),
@@ -126,7 +142,8 @@ static FAULTS: [Fault; 6] = [
 pub fn all() -> Vec<Case> {
     let mut cases = [rules::all(), algorithms::all(), encodings::all()].concat();
     let unusual = cases.iter().filter(|case| case.has_faulty_variants);
-    let faulty: Vec<_> = unusual.flat_map(|case| FAULTS.iter().filter_map(|fault| case.with_fault(fault))).collect();
+    let faulty: Vec<_> =
+        unusual.flat_map(|case| FAULTS.iter().filter_map(|fault| case.with_fault(fault))).collect();
     cases.extend(faulty);
     cases
 }

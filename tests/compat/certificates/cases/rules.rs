@@ -27,7 +27,8 @@ fn shapes() -> Vec<Case> {
         }),
         valid("trusted leaf", |c| c.shape = Shape::LeafTrusted),
         unusual("self-signed", |c| c.shape = Shape::SelfSigned),
-        unusual("self-signed CA", |c| (c.shape, c.leaf.is_ca) = (Shape::SelfSigned, c.root.is_ca)).loaded(),
+        unusual("self-signed CA", |c| (c.shape, c.leaf.is_ca) = (Shape::SelfSigned, c.root.is_ca))
+            .loaded(),
         unusual("ten intermediates", |c| (0..10).for_each(|_| _ = c.intermediate())),
         valid("disordered chain", |c| {
             (0..3).for_each(|_| _ = c.intermediate());
@@ -52,9 +53,12 @@ fn shapes() -> Vec<Case> {
         invalid("wrong signer", |c| c.has_wrong_signer = true),
         invalid("wrong key", |c| c.has_wrong_leaf_key = true),
         invalid("garbage after the leaf", |c| c.shape = Shape::GarbagePresented),
-        valid("wrong address", |c| c.leaf.subject_alt_names = vec![SanType::IpAddress([127, 0, 0, 2].into())])
-            .only_as(&[Role::Client]),
-        valid("address as a DNS name", |c| c.leaf.subject_alt_names = vec![dns("127.0.0.1")]).only_as(CLIENTS),
+        valid("wrong address", |c| {
+            c.leaf.subject_alt_names = vec![SanType::IpAddress([127, 0, 0, 2].into())]
+        })
+        .only_as(&[Role::Client]),
+        valid("address as a DNS name", |c| c.leaf.subject_alt_names = vec![dns("127.0.0.1")])
+            .only_as(CLIENTS),
         valid("IPv4-mapped address", |c| {
             c.leaf.subject_alt_names = vec![SanType::IpAddress("::ffff:127.0.0.1".parse().unwrap())]
         }),
@@ -64,8 +68,10 @@ fn shapes() -> Vec<Case> {
 
 fn validity() -> Vec<Case> {
     vec![
-        invalid("expired root", |c| expire(&mut c.root)).logs("root\" expired at 2021-01-01T00:00:00Z"),
-        invalid("future root", |c| c.root.not_before = date_time_ymd(3000, 1, 1)).logs("root\" is not valid before 3000"),
+        invalid("expired root", |c| expire(&mut c.root))
+            .logs("root\" expired at 2021-01-01T00:00:00Z"),
+        invalid("future root", |c| c.root.not_before = date_time_ymd(3000, 1, 1))
+            .logs("root\" is not valid before 3000"),
         invalid("expired intermediate", |c| expire(c.intermediate())).logs("ca1\" expired"),
         invalid("expired leaf", |c| expire(&mut c.leaf)),
         invalid("future leaf", |c| c.leaf.not_before = date_time_ymd(3000, 1, 1)),
@@ -93,12 +99,18 @@ fn validity() -> Vec<Case> {
 
 fn issuers() -> Vec<Case> {
     vec![
-        invalid("root with CA:FALSE", |c| c.root.is_ca = IsCa::ExplicitNoCa).logs("root\" is not a CA"),
-        invalid("root without basic constraints", |c| c.root.is_ca = IsCa::NoCa).logs("root\" is not a CA"),
-        invalid("intermediate with CA:FALSE", |c| c.intermediate().is_ca = IsCa::ExplicitNoCa).logs("ca1\" is not a CA"),
-        invalid("root without keyCertSign", |c| c.root.key_usages = vec![DigitalSignature]).logs("root\" may not sign"),
-        invalid("intermediate without keyCertSign", |c| c.intermediate().key_usages = vec![DigitalSignature])
-            .logs("ca1\" may not sign"),
+        invalid("root with CA:FALSE", |c| c.root.is_ca = IsCa::ExplicitNoCa)
+            .logs("root\" is not a CA"),
+        invalid("root without basic constraints", |c| c.root.is_ca = IsCa::NoCa)
+            .logs("root\" is not a CA"),
+        invalid("intermediate with CA:FALSE", |c| c.intermediate().is_ca = IsCa::ExplicitNoCa)
+            .logs("ca1\" is not a CA"),
+        invalid("root without keyCertSign", |c| c.root.key_usages = vec![DigitalSignature])
+            .logs("root\" may not sign"),
+        invalid("intermediate without keyCertSign", |c| {
+            c.intermediate().key_usages = vec![DigitalSignature]
+        })
+        .logs("ca1\" may not sign"),
         valid("path at the limit", |c| {
             c.root.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
             c.intermediate().is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -124,18 +136,32 @@ fn purposes() -> Vec<Case> {
         valid("root for servers", |c| c.root.extended_key_usages = vec![ServerAuth])
             .only_as(SERVERS)
             .logs("root\" is not for clientAuth"),
-        valid("root for clients", |c| c.root.extended_key_usages = vec![ClientAuth]).only_as(CLIENTS),
-        valid("root for anything", |c| c.root.extended_key_usages = vec![ExtendedKeyUsagePurpose::Any]),
-        invalid("intermediate for code", |c| c.intermediate().extended_key_usages = vec![CodeSigning]).logs("ca1\" is not for"),
-        valid("leaf for servers", |c| c.leaf.extended_key_usages = vec![ServerAuth]).only_as(SERVERS).logs("leaf\" is not for"),
+        valid("root for clients", |c| c.root.extended_key_usages = vec![ClientAuth])
+            .only_as(CLIENTS),
+        valid("root for anything", |c| {
+            c.root.extended_key_usages = vec![ExtendedKeyUsagePurpose::Any]
+        }),
+        invalid("intermediate for code", |c| {
+            c.intermediate().extended_key_usages = vec![CodeSigning]
+        })
+        .logs("ca1\" is not for"),
+        valid("leaf for servers", |c| c.leaf.extended_key_usages = vec![ServerAuth])
+            .only_as(SERVERS)
+            .logs("leaf\" is not for"),
         valid("trusted leaf for servers", |c| {
             c.leaf.extended_key_usages = vec![ServerAuth];
             c.shape = Shape::LeafTrusted;
         })
         .only_as(SERVERS),
-        unusual("leaf for anything", |c| c.leaf.extended_key_usages = vec![ExtendedKeyUsagePurpose::Any]),
-        unusual("intermediate for anything", |c| c.intermediate().extended_key_usages = vec![ExtendedKeyUsagePurpose::Any]),
-        unusual("empty list of usages", |c| extend(&mut c.leaf, &[2, 5, 29, 37], false, sequence(&[]))),
+        unusual("leaf for anything", |c| {
+            c.leaf.extended_key_usages = vec![ExtendedKeyUsagePurpose::Any]
+        }),
+        unusual("intermediate for anything", |c| {
+            c.intermediate().extended_key_usages = vec![ExtendedKeyUsagePurpose::Any]
+        }),
+        unusual("empty list of usages", |c| {
+            extend(&mut c.leaf, &[2, 5, 29, 37], false, sequence(&[]))
+        }),
         invalid("leaf for an unknown usage", |c| {
             c.leaf.extended_key_usages = vec![ExtendedKeyUsagePurpose::Other(vec![1, 2, 3])]
         }),
@@ -151,14 +177,26 @@ fn purposes() -> Vec<Case> {
 fn name_constraints() -> Vec<Case> {
     vec![
         valid("permitted names", |c| {
-            constrain(&mut c.root, PERMITTED, &[(DNS, b"home.test"), (IP, &[127, 0, 0, 0, 255, 0, 0, 0])]);
+            constrain(
+                &mut c.root,
+                PERMITTED,
+                &[(DNS, b"home.test"), (IP, &[127, 0, 0, 0, 255, 0, 0, 0])],
+            );
             c.leaf.subject_alt_names.extend([dns("pi.HOME.test"), uri("spiffe://other.test/pi")]);
         }),
-        invalid("address not permitted", |c| constrain(&mut c.root, PERMITTED, &[(IP, &[10, 0, 0, 0, 255, 0, 0, 0])]))
-            .logs("root\" has name constraints"),
-        valid("range with host bits", |c| constrain(&mut c.root, PERMITTED, &[(IP, &[127, 0, 0, 9, 255, 0, 0, 0])])),
+        invalid("address not permitted", |c| {
+            constrain(&mut c.root, PERMITTED, &[(IP, &[10, 0, 0, 0, 255, 0, 0, 0])])
+        })
+        .logs("root\" has name constraints"),
+        valid("range with host bits", |c| {
+            constrain(&mut c.root, PERMITTED, &[(IP, &[127, 0, 0, 9, 255, 0, 0, 0])])
+        }),
         invalid("second range with host bits", |c| {
-            constrain(&mut c.root, PERMITTED, &[(IP, &[10, 0, 0, 0, 255, 0, 0, 0]), (IP, &[127, 0, 0, 9, 255, 0, 0, 0])]);
+            constrain(
+                &mut c.root,
+                PERMITTED,
+                &[(IP, &[10, 0, 0, 0, 255, 0, 0, 0]), (IP, &[127, 0, 0, 9, 255, 0, 0, 0])],
+            );
         }),
         invalid("host not permitted", |c| {
             constrain(c.intermediate(), PERMITTED, &[(DNS, b"home.test")]);
@@ -175,11 +213,15 @@ fn name_constraints() -> Vec<Case> {
         }),
         unusual("quoted email", |c| {
             constrain(&mut c.root, PERMITTED, &[(EMAIL, b"pi@home.test")]);
-            c.leaf.subject_alt_names.push(SanType::Rfc822Name("\"p\\i\"@home.test".try_into().unwrap()));
+            c.leaf
+                .subject_alt_names
+                .push(SanType::Rfc822Name("\"p\\i\"@home.test".try_into().unwrap()));
         }),
         invalid("excluded quoted email", |c| {
             constrain(&mut c.root, EXCLUDED, &[(EMAIL, b"pi@home.test")]);
-            c.leaf.subject_alt_names.push(SanType::Rfc822Name("\"pi\"@home.test".try_into().unwrap()));
+            c.leaf
+                .subject_alt_names
+                .push(SanType::Rfc822Name("\"pi\"@home.test".try_into().unwrap()));
         }),
         invalid("wildcard over an excluded URI", |c| {
             constrain(&mut c.root, EXCLUDED, &[(URI, b"pi.home.test")]);
@@ -194,8 +236,10 @@ fn name_constraints() -> Vec<Case> {
             c.leaf.subject_alt_names.push(uri("urn:pi"));
         })
         .logs("root\" has name constraints"),
-        invalid("constraint of an unsupported form", |c| constrain(&mut c.root, EXCLUDED, &[(REGISTERED_ID, &[42, 3])]))
-            .logs("root\" has the unhandled critical extension 2.5.29.30"),
+        invalid("constraint of an unsupported form", |c| {
+            constrain(&mut c.root, EXCLUDED, &[(REGISTERED_ID, &[42, 3])])
+        })
+        .logs("root\" has the unhandled critical extension 2.5.29.30"),
     ]
 }
 
@@ -205,7 +249,8 @@ fn policies() -> Vec<Case> {
             require_policy(c.intermediate(), 1);
             assert_policy(&mut c.leaf, 1);
         }),
-        invalid("missing policy", |c| require_policy(c.intermediate(), 1)).logs("leaf\" violates the policy constraints"),
+        invalid("missing policy", |c| require_policy(c.intermediate(), 1))
+            .logs("leaf\" violates the policy constraints"),
         invalid("other policy", |c| {
             require_policy(c.intermediate(), 1);
             assert_policy(&mut c.leaf, 2);
@@ -218,8 +263,10 @@ fn policies() -> Vec<Case> {
             map_policy(c.intermediate(), 1, 2);
             assert_policy(&mut c.leaf, 1);
         }),
-        unusual("critical policy", |c| extend(&mut c.leaf, &[2, 5, 29, 32], true, sequence(&[&sequence(&[&policy(1)])])))
-            .loaded(),
+        unusual("critical policy", |c| {
+            extend(&mut c.leaf, &[2, 5, 29, 32], true, sequence(&[&sequence(&[&policy(1)])]))
+        })
+        .loaded(),
         valid("root that requires a policy", |c| require_policy(&mut c.root, 1)),
     ]
 }
@@ -234,7 +281,8 @@ const PERMITTED: u8 = 0xa0;
 const EXCLUDED: u8 = 0xa1;
 
 fn constrain(ca: &mut CertificateParams, kind: u8, bases: &[(u8, &[u8])]) {
-    let subtrees: Vec<u8> = bases.iter().flat_map(|(tag, base)| sequence(&[&der(*tag, &[base])])).collect();
+    let subtrees: Vec<u8> =
+        bases.iter().flat_map(|(tag, base)| sequence(&[&der(*tag, &[base])])).collect();
     extend(ca, &[2, 5, 29, 30], true, sequence(&[&der(kind, &[&subtrees])]));
 }
 

@@ -4,12 +4,15 @@
 use bramble::pb::authpb::{Permission, UserAddOptions};
 use bramble::pb::etcdserverpb::watch_request::RequestUnion;
 use bramble::pb::etcdserverpb::{
-    AuthDisableRequest, AuthEnableRequest, AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGrantPermissionRequest,
-    AuthRoleListRequest, AuthRoleRevokePermissionRequest, AuthStatusRequest, AuthUserAddRequest, AuthUserChangePasswordRequest,
-    AuthUserDeleteRequest, AuthUserGetRequest, AuthUserListRequest, AuthUserRevokeRoleRequest, Compare, DeleteRangeRequest,
-    PutRequest, RangeRequest, RequestOp, WatchCreateRequest, WatchRequest,
+    AuthDisableRequest, AuthEnableRequest, AuthRoleDeleteRequest, AuthRoleGetRequest,
+    AuthRoleGrantPermissionRequest, AuthRoleListRequest, AuthRoleRevokePermissionRequest,
+    AuthStatusRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest,
+    AuthUserGetRequest, AuthUserListRequest, AuthUserRevokeRoleRequest, Compare,
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, WatchCreateRequest, WatchRequest,
 };
-use bramble::pb::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest};
+use bramble::pb::v3electionpb::{
+    CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest,
+};
 use bramble::pb::v3lockpb::{LockRequest, UnlockRequest};
 use bytes::Bytes;
 use prost::Message;
@@ -28,10 +31,15 @@ impl Generator {
     /// Queues the steps that create the users and roles.
     pub(super) fn plan_users(&mut self) {
         self.planned.extend(ROLES.map(|role| Step::call("Auth/RoleAdd", &role_add(role))));
-        self.planned.extend(USERS.map(|user| Step::call("Auth/UserAdd", &user_add(user, PASSWORD))));
+        self.planned
+            .extend(USERS.map(|user| Step::call("Auth/UserAdd", &user_add(user, PASSWORD))));
         for _ in 0..8 {
             let role = grant_role(self.one_of(&USERS), self.one_of(&ROLES));
-            let steps = [Step::call("Auth/UserGrantRole", &role), self.grant_permission(), self.grant_permission()];
+            let steps = [
+                Step::call("Auth/UserGrantRole", &role),
+                self.grant_permission(),
+                self.grant_permission(),
+            ];
             self.planned.extend(steps);
         }
     }
@@ -66,7 +74,10 @@ impl Generator {
     fn plan_caller(&mut self) {
         let caller = match self.random.below(20) {
             0 => Caller::Anonymous,
-            1 => Caller::Token(self.one_of(&[UNKNOWN_TOKEN, "garbage", "a.b", "a.b.c", "Bearer x", "."]).to_owned()),
+            1 => Caller::Token(
+                self.one_of(&[UNKNOWN_TOKEN, "garbage", "a.b", "a.b.c", "Bearer x", "."])
+                    .to_owned(),
+            ),
             2 => Caller::User("root".to_owned()),
             _ => Caller::User(self.one_of(&USERS).to_owned()),
         };
@@ -87,11 +98,13 @@ impl Generator {
     }
 
     fn user(&mut self) -> String {
-        if self.chance(5) { self.one_of(&["root", "", "dee"]) } else { self.one_of(&USERS) }.to_owned()
+        if self.chance(5) { self.one_of(&["root", "", "dee"]) } else { self.one_of(&USERS) }
+            .to_owned()
     }
 
     fn role(&mut self) -> String {
-        if self.chance(5) { self.one_of(&["root", "", "r5"]) } else { self.one_of(&ROLES) }.to_owned()
+        if self.chance(5) { self.one_of(&["root", "", "r5"]) } else { self.one_of(&ROLES) }
+            .to_owned()
     }
 
     fn password(&mut self) -> String {
@@ -117,12 +130,17 @@ impl Generator {
             0 => Step::call("Auth/AuthEnable", &AuthEnableRequest {}),
             1..3 => Step::call("Auth/AuthDisable", &AuthDisableRequest {}),
             3..7 => {
-                let options = self.chance(3).then(|| UserAddOptions { no_password: self.chance(2) });
-                Step::call("Auth/UserAdd", &AuthUserAddRequest { options, ..user_add(&name, &password) })
+                let options =
+                    self.chance(3).then(|| UserAddOptions { no_password: self.chance(2) });
+                Step::call(
+                    "Auth/UserAdd",
+                    &AuthUserAddRequest { options, ..user_add(&name, &password) },
+                )
             }
             7 => Step::call("Auth/UserDelete", &AuthUserDeleteRequest { name }),
             8..11 => {
-                let request = AuthUserChangePasswordRequest { name, password, ..Default::default() };
+                let request =
+                    AuthUserChangePasswordRequest { name, password, ..Default::default() };
                 Step::call("Auth/UserChangePassword", &request)
             }
             11..15 => Step::call("Auth/UserGrantRole", &grant_role(&name, &role)),
@@ -143,9 +161,10 @@ impl Generator {
     /// begins or ends.
     fn grant_permission(&mut self) -> Step {
         let name = self.role();
-        // The order of a role's permissions with the same key decides which one a grant replaces, and
-        // etcd's sort is stable only for a few.
-        if self.grants.iter().filter(|(role, _)| *role == name).count() >= MAX_STABLE_SORT as usize {
+        // The order of a role's permissions with the same key decides which one a grant replaces,
+        // and etcd's sort is stable only for a few.
+        if self.grants.iter().filter(|(role, _)| *role == name).count() >= MAX_STABLE_SORT as usize
+        {
             return self.revoke_permission();
         }
         let key = match (self.random.below(6), self.earlier_grant()) {
@@ -153,15 +172,25 @@ impl Generator {
             (1 | 2, Some((_, earlier))) if !earlier.range_end.is_empty() => earlier.range_end,
             _ => self.random_key(),
         };
-        let perm = Permission { perm_type: self.one_of(&[0, 0, 1, 1, 2, 2, 2, 2, 2, 3]), range_end: self.end(&key), key };
+        let perm = Permission {
+            perm_type: self.one_of(&[0, 0, 1, 1, 2, 2, 2, 2, 2, 3]),
+            range_end: self.end(&key),
+            key,
+        };
         self.grants.push((name.clone(), perm.clone()));
-        Step::call("Auth/RoleGrantPermission", &AuthRoleGrantPermissionRequest { name, perm: (!self.chance(30)).then_some(perm) })
+        Step::call(
+            "Auth/RoleGrantPermission",
+            &AuthRoleGrantPermissionRequest { name, perm: (!self.chance(30)).then_some(perm) },
+        )
     }
 
     fn revoke_permission(&mut self) -> Step {
         let (role, Permission { key, range_end, .. }) = self.earlier_grant().unwrap_or_default();
         let range_end = if self.chance(6) { self.end(&key) } else { range_end };
-        Step::call("Auth/RoleRevokePermission", &AuthRoleRevokePermissionRequest { role, key, range_end })
+        Step::call(
+            "Auth/RoleRevokePermission",
+            &AuthRoleRevokePermissionRequest { role, key, range_end },
+        )
     }
 
     /// A key and a range end that coincide with the bounds of one or two permissions.
@@ -182,13 +211,24 @@ impl Generator {
             0..3 => Step::call("KV/Range", &RangeRequest { key, range_end, ..self.range() }),
             3 => Step::call("KV/RangeStream", &RangeRequest { key, range_end, ..self.range() }),
             4..7 => Step::call("KV/Put", &PutRequest { key, ..self.put() }),
-            7 => Step::call("KV/DeleteRange", &DeleteRangeRequest { key, range_end, ..self.delete_range() }),
+            7 => Step::call(
+                "KV/DeleteRange",
+                &DeleteRangeRequest { key, range_end, ..self.delete_range() },
+            ),
             8 => {
-                let create = RequestUnion::CreateRequest(WatchCreateRequest { key, range_end, ..self.watch() });
+                let create = RequestUnion::CreateRequest(WatchCreateRequest {
+                    key,
+                    range_end,
+                    ..self.watch()
+                });
                 Step::Watch(WatchRequest { request_union: Some(create) }.encode_to_vec().into())
             }
             _ => {
-                let compares = Vec::from_iter(self.chance(2).then(|| Compare { key, range_end, ..self.compare() }));
+                let compares = Vec::from_iter(self.chance(2).then(|| Compare {
+                    key,
+                    range_end,
+                    ..self.compare()
+                }));
                 let failure = Vec::from_iter(self.chance(3).then(|| self.op_near_permission()));
                 Step::call("KV/Txn", &txn(compares, vec![self.op_near_permission()], failure))
             }
@@ -212,7 +252,8 @@ impl Generator {
         let name = format!("{}{lease}", self.one_of(&["a", "b", "z"]));
         let key = Bytes::from(format!("{name}/{lease}"));
         let name = Bytes::from(name);
-        let leader = Some(LeaderKey { name: name.clone(), key: key.clone(), rev: self.revision, lease });
+        let leader =
+            Some(LeaderKey { name: name.clone(), key: key.clone(), rev: self.revision, lease });
         match self.random.below(8) {
             0..2 => Step::call("Lock/Lock", &LockRequest { name, lease }),
             2 => Step::call("Lock/Unlock", &UnlockRequest { key }),

@@ -8,9 +8,9 @@ use std::collections::VecDeque;
 
 use bramble::pb::authpb::Permission;
 use bramble::pb::etcdserverpb::{
-    DefragmentRequest, HashKvRequest, HashRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest,
-    LeaseRevokeRequest, LeaseTimeToLiveRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MoveLeaderRequest,
-    StatusRequest,
+    DefragmentRequest, HashKvRequest, HashRequest, LeaseGrantRequest, LeaseKeepAliveRequest,
+    LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, MemberListRequest,
+    MemberPromoteRequest, MemberRemoveRequest, MoveLeaderRequest, StatusRequest,
 };
 use bramble::pb::health::HealthCheckRequest;
 use bytes::Bytes;
@@ -23,8 +23,11 @@ use crate::support::random::Random;
 
 pub use requests::KEYS;
 
-const JWT: &str =
-    concat!("--auth-token=jwt,sign-method=HS256,ttl=1h,priv-key=", env!("CARGO_MANIFEST_DIR"), "/compat/differential/jwt.key");
+const JWT: &str = concat!(
+    "--auth-token=jwt,sign-method=HS256,ttl=1h,priv-key=",
+    env!("CARGO_MANIFEST_DIR"),
+    "/compat/differential/jwt.key"
+);
 
 /// The kind of step that a case favours.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,8 +56,15 @@ pub enum Profile {
 
 impl Profile {
     /// The profiles without auth and the gateway.
-    pub const BASIC: [Profile; 7] =
-        [Profile::Plain, Profile::Wire, Profile::Large, Profile::Limits, Profile::Restarts, Profile::Leases, Profile::Operator];
+    pub const BASIC: [Profile; 7] = [
+        Profile::Plain,
+        Profile::Wire,
+        Profile::Large,
+        Profile::Limits,
+        Profile::Restarts,
+        Profile::Leases,
+        Profile::Operator,
+    ];
 
     /// The other profiles.
     pub const EXTENDED: [Profile; 3] = [Profile::Gateway, Profile::Auth, Profile::Jwt];
@@ -71,7 +81,8 @@ impl Profile {
 
     /// The profile in the `# profile:` header of a regression case.
     pub fn from_header(text: &str) -> Profile {
-        let name = text.lines().find_map(|line| line.strip_prefix("# profile: ")).unwrap_or("Plain");
+        let name =
+            text.lines().find_map(|line| line.strip_prefix("# profile: ")).unwrap_or("Plain");
         Profile::BASIC
             .into_iter()
             .chain(Profile::EXTENDED)
@@ -112,7 +123,16 @@ impl Generator {
     pub fn new(random: Random, profile: Profile) -> Generator {
         let planned = VecDeque::new();
         let grants = Vec::new();
-        let mut generator = Generator { random, profile, revision: 1, compacted: -1, member: 0, alarmed: None, planned, grants };
+        let mut generator = Generator {
+            random,
+            profile,
+            revision: 1,
+            compacted: -1,
+            member: 0,
+            alarmed: None,
+            planned,
+            grants,
+        };
         if profile.has_auth() {
             generator.plan_users();
         }
@@ -121,7 +141,8 @@ impl Generator {
 
     /// Generates the next step for the current state of `side`.
     pub fn next(&mut self, side: &Side) -> Step {
-        (self.revision, self.compacted, self.member) = (side.revision, side.compacted(), side.member);
+        (self.revision, self.compacted, self.member) =
+            (side.revision, side.compacted(), side.member);
         match self.alarmed {
             Some(0) => {
                 self.alarmed = None;
@@ -156,7 +177,10 @@ impl Generator {
                 _ => self.step(),
             },
             Profile::Leases => match self.random.below(20) {
-                0 => Step::LeaseAndExpiry(self.random.below(6) as usize, self.short_lease().encode_to_vec().into()),
+                0 => Step::LeaseAndExpiry(
+                    self.random.below(6) as usize,
+                    self.short_lease().encode_to_vec().into(),
+                ),
                 _ => self.lease_step(),
             },
             Profile::Operator => self.operator_step(),
@@ -184,14 +208,24 @@ impl Generator {
         let id = self.lease();
         match self.random.below(12) {
             0..4 => Step::call("Lease/LeaseGrant", &self.grant()),
-            4 if self.chance(3) => Step::LeaseAndRevoke(LeaseGrantRequest { id: 0, ttl: 600 }.encode_to_vec().into()),
+            4 if self.chance(3) => {
+                Step::LeaseAndRevoke(LeaseGrantRequest { id: 0, ttl: 600 }.encode_to_vec().into())
+            }
             4 => Step::LeaseAndRevoke(self.short_lease().encode_to_vec().into()),
             5..7 => Step::call("Lease/LeaseRevoke", &LeaseRevokeRequest { id }),
-            7..9 => Step::call("Lease/LeaseTimeToLive", &LeaseTimeToLiveRequest { id, keys: self.chance(2) }),
+            7..9 => Step::call(
+                "Lease/LeaseTimeToLive",
+                &LeaseTimeToLiveRequest { id, keys: self.chance(2) },
+            ),
             9 => Step::call("Lease/LeaseLeases", &LeaseLeasesRequest {}),
             _ => {
-                let one = |generator: &mut Generator| LeaseKeepAliveRequest { id: generator.lease() }.encode_to_vec().into();
-                Step::Call(method("Lease/LeaseKeepAlive"), (0..self.random.below(4)).map(|_| one(self)).collect())
+                let one = |generator: &mut Generator| {
+                    LeaseKeepAliveRequest { id: generator.lease() }.encode_to_vec().into()
+                };
+                Step::Call(
+                    method("Lease/LeaseKeepAlive"),
+                    (0..self.random.below(4)).map(|_| one(self)).collect(),
+                )
             }
         }
     }
@@ -199,11 +233,20 @@ impl Generator {
     fn operator_step(&mut self) -> Step {
         let id = self.one_of(&[0, 1, 2, self.member]);
         match self.random.below(40) {
-            0..8 => Step::call("Maintenance/HashKV", &HashKvRequest { revision: self.random_revision() }),
+            0..8 => Step::call(
+                "Maintenance/HashKV",
+                &HashKvRequest { revision: self.random_revision() },
+            ),
             8 => Step::call("Maintenance/Hash", &HashRequest {}),
-            9..11 => Step::call("Cluster/MemberList", &MemberListRequest { linearizable: self.chance(2) }),
+            9..11 => Step::call(
+                "Cluster/MemberList",
+                &MemberListRequest { linearizable: self.chance(2) },
+            ),
             // Never remove the only member: the servers reject that with different messages.
-            11 => Step::call("Cluster/MemberRemove", &MemberRemoveRequest { id: self.random.below(3) }),
+            11 => Step::call(
+                "Cluster/MemberRemove",
+                &MemberRemoveRequest { id: self.random.below(3) },
+            ),
             12 => Step::call("Cluster/MemberPromote", &MemberPromoteRequest { id }),
             13 => Step::call("Cluster/MemberUpdate", &self.member_update()),
             14 => Step::call("Cluster/MemberAdd", &self.member_add()),
@@ -245,8 +288,14 @@ impl Generator {
     /// A request near the limits of [`Profile::Limits`].
     fn near_limit(&mut self) -> Step {
         match self.random.below(3) {
-            0 => Step::PutOf(2000 - 20 - self.random.below(24) as usize, self.put().encode_to_vec().into()),
-            1 => Step::PutOf(2000 + 512 * 1024 - self.random.below(40) as usize, self.put().encode_to_vec().into()),
+            0 => Step::PutOf(
+                2000 - 20 - self.random.below(24) as usize,
+                self.put().encode_to_vec().into(),
+            ),
+            1 => Step::PutOf(
+                2000 + 512 * 1024 - self.random.below(40) as usize,
+                self.put().encode_to_vec().into(),
+            ),
             _ => Step::call("KV/Txn", &self.txn(0)),
         }
     }

@@ -4,9 +4,9 @@
 use bramble::pb::etcdserverpb::compare::TargetUnion;
 use bramble::pb::etcdserverpb::watch_request::RequestUnion;
 use bramble::pb::etcdserverpb::{
-    AlarmRequest, CompactionRequest, Compare, DeleteRangeRequest, DowngradeRequest, LeaseGrantRequest, MemberAddRequest,
-    MemberUpdateRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCancelRequest, WatchCreateRequest,
-    WatchProgressRequest, WatchRequest,
+    AlarmRequest, CompactionRequest, Compare, DeleteRangeRequest, DowngradeRequest,
+    LeaseGrantRequest, MemberAddRequest, MemberUpdateRequest, PutRequest, RangeRequest, RequestOp,
+    TxnRequest, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
 };
 use bytes::Bytes;
 
@@ -179,11 +179,14 @@ impl Generator {
     pub(super) fn op(&mut self, depth: u32, small: bool) -> RequestOp {
         match self.random.below(200) {
             0 => RequestOp { request: None },
-            _ if small => RangeRequest { key: Bytes::from_static(b"a"), ..RangeRequest::default() }.op(),
+            _ if small => {
+                RangeRequest { key: Bytes::from_static(b"a"), ..RangeRequest::default() }.op()
+            }
             1..80 => {
                 let range = self.range();
                 // A revision that cannot be read fails the whole transaction.
-                RangeRequest { revision: if self.chance(4) { range.revision } else { 0 }, ..range }.op()
+                RangeRequest { revision: if self.chance(4) { range.revision } else { 0 }, ..range }
+                    .op()
             }
             80..150 => {
                 let put = self.put();
@@ -211,7 +214,12 @@ impl Generator {
     /// Gives the only member a valid URL, or an unknown member invalid ones.
     pub(super) fn member_update(&mut self) -> MemberUpdateRequest {
         if self.chance(2) {
-            let url = self.one_of(&["http://127.0.0.1:1", "http://127.0.0.1:3", "http://[::1]:4", "https://m1.example:5"]);
+            let url = self.one_of(&[
+                "http://127.0.0.1:1",
+                "http://127.0.0.1:3",
+                "http://[::1]:4",
+                "https://m1.example:5",
+            ]);
             return MemberUpdateRequest { id: self.member, peer_ur_ls: vec![url.to_owned()] };
         }
         MemberUpdateRequest { id: self.random.below(3), peer_ur_ls: self.bad_urls() }
@@ -241,12 +249,18 @@ impl Generator {
     /// Validates or cancels a downgrade, but never enables one.
     pub(super) fn downgrade(&mut self) -> DowngradeRequest {
         let action = self.one_of(&[0, 0, 0, 2, 3, -1]);
-        let version = self.one_of(&["", "3", "3.4", "3.5", "3.6", "3.6.0", "3.7", "3.7.0", "3.8", "4.0", "3.6.x", "v3.6"]);
+        let version = self.one_of(&[
+            "", "3", "3.4", "3.5", "3.6", "3.6.0", "3.7", "3.7.0", "3.8", "4.0", "3.6.x", "v3.6",
+        ]);
         DowngradeRequest { action, version: version.to_owned() }
     }
 
     pub(super) fn alarm(&mut self, action: i32) -> AlarmRequest {
-        AlarmRequest { action, member_id: self.one_of(&[0, 1, self.member]), alarm: self.one_of(&[0, 1, 2]) }
+        AlarmRequest {
+            action,
+            member_id: self.one_of(&[0, 1, self.member]),
+            alarm: self.one_of(&[0, 1, 2]),
+        }
     }
 
     pub(super) fn watch_id(&mut self) -> i64 {
@@ -289,7 +303,9 @@ impl Generator {
     pub(super) fn watch_request(&mut self) -> WatchRequest {
         let request_union = match self.random.below(20) {
             0..13 => Some(RequestUnion::CreateRequest(self.watch())),
-            13..17 => Some(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: self.watch_id() })),
+            13..17 => {
+                Some(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: self.watch_id() }))
+            }
             17..19 => Some(RequestUnion::ProgressRequest(WatchProgressRequest {})),
             _ => None,
         };

@@ -11,17 +11,17 @@ use crate::support::grpc::frame;
 
 /// Unknown and malformed protobuf fields.
 const ODD_FIELDS: [&[u8]; 12] = [
-    &[0xba, 0x3e, 1, 0],                                                    // 999, of one byte
-    &[0xb8, 0x3e, 7],                                                       // 999, a number
-    &[0xbb, 0x3e, 0xbc, 0x3e],                                              // 999, an empty group
-    &[0xbb, 0x3e, 0x08, 0x01, 0xbc, 0x3e],                                  // 999, a group with a field
-    &[0xbb, 0x3e],                                                          // an unterminated group
-    &[0xbc, 0x3e],                                                          // a group end without a start
-    &[0x00, 0x01],                                                          // field 0
-    &[0xb9, 0x3e, 1, 2, 3, 4, 5, 6, 7, 8],                                  // 999, of 8 bytes
-    &[0xbe, 0x3e],                                                          // wire type 6
-    &[0xba, 0x3e, 0xff, 0xff, 0xff, 0xff, 0x0f],                            // 999, claims 4 GiB
-    &[0xb8, 0x3e, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff],    // an unterminated varint
+    &[0xba, 0x3e, 1, 0],                         // 999, of one byte
+    &[0xb8, 0x3e, 7],                            // 999, a number
+    &[0xbb, 0x3e, 0xbc, 0x3e],                   // 999, an empty group
+    &[0xbb, 0x3e, 0x08, 0x01, 0xbc, 0x3e],       // 999, a group with a field
+    &[0xbb, 0x3e],                               // an unterminated group
+    &[0xbc, 0x3e],                               // a group end without a start
+    &[0x00, 0x01],                               // field 0
+    &[0xb9, 0x3e, 1, 2, 3, 4, 5, 6, 7, 8],       // 999, of 8 bytes
+    &[0xbe, 0x3e],                               // wire type 6
+    &[0xba, 0x3e, 0xff, 0xff, 0xff, 0xff, 0x0f], // 999, claims 4 GiB
+    &[0xb8, 0x3e, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff], // an unterminated varint
     &[0xb8, 0x3e, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2], // a varint of more than 64 bits
 ];
 
@@ -32,10 +32,14 @@ impl Generator {
             return self.frames();
         }
         let method = self.random_method();
-        let count =
-            if method.name == "Watch/Watch" || method.name == "Lease/LeaseKeepAlive" { 1 + self.random.below(3) } else { 1 };
+        let count = if method.name == "Watch/Watch" || method.name == "Lease/LeaseKeepAlive" {
+            1 + self.random.below(3)
+        } else {
+            1
+        };
         let valid = self.random.below(count);
-        let messages = (0..count).map(|at| if at < valid { self.message(method) } else { self.bad_message(method) });
+        let messages = (0..count)
+            .map(|at| if at < valid { self.message(method) } else { self.bad_message(method) });
         Step::Call(method, messages.collect())
     }
 
@@ -58,7 +62,16 @@ impl Generator {
             return method(self.one_of(&COMMON));
         }
         let harmless = |method: &&Method| {
-            let excluded = ["LeaseGrant", "Alarm", "Member", "Downgrade", "MoveLeader", "Auth/", "Lock/", "Election/"];
+            let excluded = [
+                "LeaseGrant",
+                "Alarm",
+                "Member",
+                "Downgrade",
+                "MoveLeader",
+                "Auth/",
+                "Lock/",
+                "Election/",
+            ];
             !excluded.iter().any(|name| method.name.contains(name))
         };
         let all: Vec<&Method> = METHODS.iter().filter(harmless).collect();
@@ -74,7 +87,9 @@ impl Generator {
             "KV/Compact" => self.compact().encode_to_vec(),
             "Watch/Watch" => self.watch_request().encode_to_vec(),
             // Field 1 is a number: a lease id or a revision.
-            "Lease/LeaseKeepAlive" | "Lease/LeaseTimeToLive" | "Lease/LeaseRevoke" => vec![8, self.random.below(4) as u8],
+            "Lease/LeaseKeepAlive" | "Lease/LeaseTimeToLive" | "Lease/LeaseRevoke" => {
+                vec![8, self.random.below(4) as u8]
+            }
             "Maintenance/HashKV" => vec![8, self.random.below(10) as u8],
             _ => Vec::new(),
         }
@@ -124,10 +139,17 @@ impl Generator {
             3 => frame(true, &message),
             4 => with_prefix(self.one_of(&[2, 3, 128, 255]), message.len() as u32, &message),
             // A length prefix that exceeds the body or the size limit.
-            5 => with_prefix(0, self.one_of(&[1_000, 2_097_153, 2_097_152, u32::MAX, i32::MAX as u32]), &message),
+            5 => with_prefix(
+                0,
+                self.one_of(&[1_000, 2_097_153, 2_097_152, u32::MAX, i32::MAX as u32]),
+                &message,
+            ),
             6 => [&whole[..], &self.random_bytes(9)].concat().into(),
             7 => {
-                fields.push(("grpc-encoding".to_owned(), self.one_of(&["identity", "gzip", "snappy", "", "GZIP"]).to_owned()));
+                fields.push((
+                    "grpc-encoding".to_owned(),
+                    self.one_of(&["identity", "gzip", "snappy", "", "GZIP"]).to_owned(),
+                ));
                 frame(self.chance(2), &message)
             }
             _ => {
@@ -167,12 +189,18 @@ impl Generator {
             "/v3lockpb.Lock/TryLock",
             "/v3electionpb.Election/Leaders",
         ]);
-        Step::Body { path: path.to_owned(), body: frame(false, &self.random_bytes(8)), fields: Vec::new() }
+        Step::Body {
+            path: path.to_owned(),
+            body: frame(false, &self.random_bytes(8)),
+            fields: Vec::new(),
+        }
     }
 
     /// A request to the plain HTTP endpoints.
     pub(super) fn http(&mut self) -> Step {
-        let method = self.one_of(&["GET", "GET", "GET", "GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH", "BREW"]);
+        let method = self.one_of(&[
+            "GET", "GET", "GET", "GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH", "BREW",
+        ]);
         let path = self.one_of(&[
             "/health",
             "/health",

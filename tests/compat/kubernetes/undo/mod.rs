@@ -1,4 +1,5 @@
-//! Loses a Helm chart in three ways, and undoes each. `HELM` names Helm, unless it is in the `PATH`.
+//! Loses a Helm chart in three ways, and undoes each. `HELM` names Helm, unless it is in the
+//! `PATH`.
 
 mod provisioner;
 mod rounds;
@@ -53,10 +54,19 @@ impl Cluster {
         let dir = TempDir::new().unwrap();
         let place = dir.path().display();
         let server = match has_log {
-            true => Server::builder().packaged().flag(format!("--backup-dir={place}")).flag("--backup-log-interval=10s").start(),
-            false => Server::builder().packaged().flag(format!("--backup-default-dir={place}")).start(),
+            true => Server::builder()
+                .packaged()
+                .flag(format!("--backup-dir={place}"))
+                .flag("--backup-log-interval=10s")
+                .start(),
+            false => {
+                Server::builder().packaged().flag(format!("--backup-default-dir={place}")).start()
+            }
         };
-        let plane = ControlPlane::start_apiserver_only(&(&server).into(), &[&encryption_flag(&dir, &[provider])]);
+        let plane = ControlPlane::start_apiserver_only(
+            &(&server).into(),
+            &[&encryption_flag(&dir, &[provider])],
+        );
         Cluster { plane, server, dir }
     }
 
@@ -75,11 +85,13 @@ impl Cluster {
 
     #[track_caller]
     fn bramble(&self, line: &str) -> String {
-        let running = Etcdctl::new(Version::Own, &self.server).spawn(&Vec::from_iter(line.split_whitespace()), "");
+        let running = Etcdctl::new(Version::Own, &self.server)
+            .spawn(&Vec::from_iter(line.split_whitespace()), "");
         let (output, _) = running.finish_within(OBSERVATION);
         println!("$ bramble {line}\n{}{}", output.stderr, output.text());
         let text = output.text();
-        let is_partial = line.starts_with("undo") && (text.contains("left out") || text.contains("empty ones"));
+        let is_partial =
+            line.starts_with("undo") && (text.contains("left out") || text.contains("empty ones"));
         assert_eq!(output.code, Some(is_partial.into()));
         text
     }
@@ -91,12 +103,18 @@ impl Cluster {
         let name = format!("carts.{group}.example.com");
         self.plane
             .api()
-            .create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &json!({"metadata": {"name": name}, "spec": spec}))
+            .create(
+                "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
+                &json!({"metadata": {"name": name}, "spec": spec}),
+            )
             .unwrap();
-        until("the definition", || self.plane.api().get(&format!("/apis/{group}.example.com/v1/carts")).ok());
+        until("the definition", || {
+            self.plane.api().get(&format!("/apis/{group}.example.com/v1/carts")).ok()
+        });
     }
 
-    /// Adds what an operator would: a Cart that the main Cart owns, and a Secret that this one owns.
+    /// Adds what an operator would: a Cart that the main Cart owns, and a Secret that this one
+    /// owns.
     fn add_dependents(&self, release: &str) {
         let api = self.plane.api();
         let group = format!("{release}.example.com/v1");
@@ -107,8 +125,14 @@ impl Cluster {
         };
         let carts = format!("/apis/{group}/namespaces/{release}/carts");
         let main = api.get(&format!("{carts}/main")).unwrap();
-        let child = api.create(&carts, &json!({"apiVersion": group, "kind": "Cart", "metadata": owned(main)})).unwrap();
-        api.create(&format!("/api/v1/namespaces/{release}/secrets"), &json!({"metadata": owned(child)})).unwrap();
+        let child = api
+            .create(&carts, &json!({"apiVersion": group, "kind": "Cart", "metadata": owned(main)}))
+            .unwrap();
+        api.create(
+            &format!("/api/v1/namespaces/{release}/secrets"),
+            &json!({"metadata": owned(child)}),
+        )
+        .unwrap();
     }
 
     fn install(&self, release: &str) {
@@ -121,25 +145,38 @@ impl Cluster {
         self.kubectl(&format!(r#"-n {release} patch serviceaccount default -p {{"imagePullSecrets":[{{"name":"pull"}}]}}"#));
     }
 
-    /// Waits for the release's Pods and volumes, and returns the identity and the contents of its objects.
+    /// Waits for the release's Pods and volumes, and returns the identity and the contents of its
+    /// objects.
     fn objects(&self, release: &str) -> BTreeMap<String, Value> {
-        let get = |resource: &str| self.plane.api().get(&format!("/api/v1/namespaces/{release}/{resource}")).unwrap();
-        let count = |resource, phase| items(&get(resource)).iter().filter(|object| object["status"]["phase"] == phase).count();
+        let get = |resource: &str| {
+            self.plane.api().get(&format!("/api/v1/namespaces/{release}/{resource}")).unwrap()
+        };
+        let count = |resource, phase| {
+            items(&get(resource)).iter().filter(|object| object["status"]["phase"] == phase).count()
+        };
         until("Pods and volumes", || {
-            (count("pods", "Pending") >= 2 && count("persistentvolumeclaims", "Bound") == 2).then_some(())
+            (count("pods", "Pending") >= 2 && count("persistentvolumeclaims", "Bound") == 2)
+                .then_some(())
         });
-        let kinds = format!("sts,deploy,svc,secrets,sa,pvc,pv,clusterroles,clusterrolebindings,carts.{release}.example.com");
+        let kinds = format!(
+            "sts,deploy,svc,secrets,sa,pvc,pv,clusterroles,clusterrolebindings,carts.{release}.example.com"
+        );
         let list = self.plane.kubectl().json(&["get", &kinds, "-n", release]);
         let is_included = |object: &&Value| {
-            let is_retained =
-                object["spec"]["claimRef"]["namespace"] == release && object["spec"]["storageClassName"] == "retain";
+            let is_retained = object["spec"]["claimRef"]["namespace"] == release
+                && object["spec"]["storageClassName"] == "retain";
             object["metadata"]["namespace"] == release || name(object) == release || is_retained
         };
         let describe = |object: &Value| {
             let metadata = &object["metadata"];
             (
                 format!("{} {}", object["kind"], name(object)),
-                json!([metadata["uid"], metadata["ownerReferences"], object["spec"], object["data"]]),
+                json!([
+                    metadata["uid"],
+                    metadata["ownerReferences"],
+                    object["spec"],
+                    object["data"]
+                ]),
             )
         };
         items(&list).iter().filter(is_included).map(describe).collect()
@@ -164,25 +201,39 @@ impl Cluster {
         self.kubectl(&format!("create configmap after-{release}"));
         // With a log, the garbage collector gets the time to forget the definition.
         sleep(Duration::from_secs(if has_log { 35 } else { 10 }));
-        let backups = if has_log { format!("--backup {}", self.dir.path().display()) } else { String::new() };
+        let backups =
+            if has_log { format!("--backup {}", self.dir.path().display()) } else { String::new() };
         if has_log {
             compact_twice(&self.server);
         }
         let list = self.bramble(&format!("undo {backups}"));
         assert!(list.contains(title) && !list.contains("b) "));
         let plan = self.bramble(&format!("undo -n {release} --yes {backups}"));
-        assert!(!plan.contains("left out") && !plan.contains("not written") && !plan.contains("cannot be decrypted"));
+        assert!(
+            !plan.contains("left out")
+                && !plan.contains("not written")
+                && !plan.contains("cannot be decrypted")
+        );
         assert_eq!(plan.contains("new, empty ones"), release != "definition");
 
-        let service = self.plane.api().get(&format!("/api/v1/namespaces/{release}/services/web")).unwrap();
+        let service =
+            self.plane.api().get(&format!("/api/v1/namespaces/{release}/services/web")).unwrap();
         let address = service["spec"]["clusterIP"].as_str().unwrap();
-        until("the address's record", || self.plane.api().get(&format!("/apis/networking.k8s.io/v1/ipaddresses/{address}")).ok());
+        until("the address's record", || {
+            self.plane.api().get(&format!("/apis/networking.k8s.io/v1/ipaddresses/{address}")).ok()
+        });
         let rival = json!({"metadata": {"name": "rival"}, "spec": {"type": "NodePort", "ports": service["spec"]["ports"]}});
         assert!(
-            self.plane.api().create("/api/v1/namespaces/default/services", &rival).unwrap_err().contains("already allocated")
+            self.plane
+                .api()
+                .create("/api/v1/namespaces/default/services", &rival)
+                .unwrap_err()
+                .contains("already allocated")
         );
         assert_eq!(self.objects(release), before);
-        assert!(self.bramble(&format!("undo -n {release} --yes {backups}")).contains("Nothing is left"));
+        assert!(
+            self.bramble(&format!("undo -n {release} --yes {backups}")).contains("Nothing is left")
+        );
     }
 }
 
@@ -208,7 +259,10 @@ fn check_three_losses(has_log: bool, provider: &str) {
         assert_eq!(RELEASES.map(|release| cluster.objects(release)), before);
         for release in RELEASES {
             let upgraded = cluster.helm(release, "upgrade", &[CHART, "--set=tag=3"]);
-            assert!(upgraded.contains("STATUS: deployed") && upgraded.contains("REVISION: 3"), "{upgraded}");
+            assert!(
+                upgraded.contains("STATUS: deployed") && upgraded.contains("REVISION: 3"),
+                "{upgraded}"
+            );
             cluster.kubectl(&format!("get configmap after-{release}"));
         }
     });
@@ -239,10 +293,12 @@ fn dependents_survive_the_garbage_collectors_longest_backoff() {
         cluster.define_carts(group);
         api.create("/api/v1/namespaces", &json!({"metadata": {"name": group}})).unwrap();
         let main = json!({"apiVersion": format!("{group}.example.com/v1"), "kind": "Cart", "metadata": {"name": "main"}});
-        api.create(&format!("/apis/{group}.example.com/v1/namespaces/{group}/carts"), &main).unwrap();
+        api.create(&format!("/apis/{group}.example.com/v1/namespaces/{group}/carts"), &main)
+            .unwrap();
         cluster.add_dependents(group);
     }
-    let secrets = || items(&api.get("/api/v1/secrets?fieldSelector=metadata.name=owned").unwrap()).len();
+    let secrets =
+        || items(&api.get("/api/v1/secrets?fieldSelector=metadata.name=owned").unwrap()).len();
     sleep(DISCOVERY);
     let revision = cluster.server.client().call(&key("a")).revision();
     cluster.kubectl("delete crd --all");
@@ -262,20 +318,37 @@ fn retired_and_reused_things_are_left_out_and_the_advice_works() {
     let mut cluster = Cluster::start(false, "aesgcm");
     let restart = |cluster: &mut Cluster, provider| {
         cluster.plane.stop_components();
-        cluster.plane.start_apiserver(&(&cluster.server).into(), &[&encryption_flag(&cluster.dir, &[provider])]);
+        cluster.plane.start_apiserver(
+            &(&cluster.server).into(),
+            &[&encryption_flag(&cluster.dir, &[provider])],
+        );
     };
     let api = cluster.plane.api();
     cluster.define_carts("old");
-    cluster.plane.kubectl().create(&json!({"apiVersion": "old.example.com/v1", "kind": "Cart", "metadata": {"name": "a"}}));
-    for object in ["secret generic a --from-literal=a=b", "service nodeport a --tcp=80", "configmap a"] {
+    cluster.plane.kubectl().create(
+        &json!({"apiVersion": "old.example.com/v1", "kind": "Cart", "metadata": {"name": "a"}}),
+    );
+    for object in
+        ["secret generic a --from-literal=a=b", "service nodeport a --tcp=80", "configmap a"]
+    {
         cluster.kubectl(&format!("create {object}"));
     }
     let spec = api.get("/api/v1/namespaces/default/services/a").unwrap()["spec"].take();
     cluster.kubectl("delete cart,secret,service,configmap a");
-    api.create("/api/v1/namespaces/default/services", &json!({"metadata": {"name": "b"}, "spec": spec})).unwrap();
-    let definition = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/carts.old.example.com";
-    api.patch(definition, &json!({"spec": {"versions": [version("v1", false), version("v2", true)]}})).unwrap();
-    api.patch(&format!("{definition}/status"), &json!({"status": {"storedVersions": ["v2"]}})).unwrap();
+    api.create(
+        "/api/v1/namespaces/default/services",
+        &json!({"metadata": {"name": "b"}, "spec": spec}),
+    )
+    .unwrap();
+    let definition =
+        "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/carts.old.example.com";
+    api.patch(
+        definition,
+        &json!({"spec": {"versions": [version("v1", false), version("v2", true)]}}),
+    )
+    .unwrap();
+    api.patch(&format!("{definition}/status"), &json!({"status": {"storedVersions": ["v2"]}}))
+        .unwrap();
     api.patch(definition, &json!({"spec": {"versions": [version("v2", true)]}})).unwrap();
     restart(&mut cluster, "aescbc");
 
@@ -284,7 +357,9 @@ fn retired_and_reused_things_are_left_out_and_the_advice_works() {
     for path in ["/api/v1/secrets", "/apis/old.example.com/v2/carts"] {
         assert!(items(&until("a list", || api.get(path).ok())).is_empty());
     }
-    for command in plan.lines().filter_map(|line| line.strip_prefix("  To export it: sudo bramble ")) {
+    for command in
+        plan.lines().filter_map(|line| line.strip_prefix("  To export it: sudo bramble "))
+    {
         let manifest = cluster.bramble(command).replace("example.com/v1", "example.com/v2");
         cluster.plane.kubectl().run(&["apply", "-f", "-"], &manifest).success();
     }

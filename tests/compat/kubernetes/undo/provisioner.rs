@@ -13,7 +13,11 @@ const VOLUMES: &str = "/api/v1/persistentvolumes";
 
 pub fn run(api: &Api, kubectl: &Kubectl, stop: &AtomicBool) {
     for class in ["retain", "delete"] {
-        api.create("/apis/storage.k8s.io/v1/storageclasses", &json!({"metadata": {"name": class}, "provisioner": NAME})).unwrap();
+        api.create(
+            "/apis/storage.k8s.io/v1/storageclasses",
+            &json!({"metadata": {"name": class}, "provisioner": NAME}),
+        )
+        .unwrap();
     }
     while !stop.load(Ordering::Relaxed) {
         let claims = api.get("/api/v1/persistentvolumeclaims").unwrap();
@@ -36,7 +40,9 @@ pub fn run(api: &Api, kubectl: &Kubectl, stop: &AtomicBool) {
             _ = api.create(VOLUMES, &volume);
         }
         for volume in items(&api.get(VOLUMES).unwrap()) {
-            if volume["status"]["phase"] == "Released" && volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete" {
+            if volume["status"]["phase"] == "Released"
+                && volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete"
+            {
                 kubectl.stdout(&["delete", "pv", &name(volume)]);
             }
         }

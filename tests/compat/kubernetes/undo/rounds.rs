@@ -1,4 +1,5 @@
-//! Runs `undo-rounds.sh` beside a controller manager that holds an election. The `switch` suite runs it on a single k3s server.
+//! Runs `undo-rounds.sh` beside a controller manager that holds an election. The `switch` suite
+//! runs it on a single k3s server.
 
 use std::os::unix::fs::symlink;
 
@@ -15,8 +16,12 @@ fn run(mode: &str, election_flags: &[&str]) {
     symlink(oracle("kubectl"), home.path().join("kubectl")).unwrap();
     let mut command = Command::new(SCRIPT);
     command.args([mode, r#"kill -KILL "$(cat "$PID_FILE")""#]).env("PID_FILE", &manager.pid_file);
-    command.env("PATH", format!("{}:{}", home.path().display(), std::env::var("PATH").unwrap())).env("HOME", home.path());
-    command.env("KUBECONFIG", cluster.plane.kubectl().config()).env("ETCDCTL_ENDPOINTS", cluster.server.url());
+    command
+        .env("PATH", format!("{}:{}", home.path().display(), std::env::var("PATH").unwrap()))
+        .env("HOME", home.path());
+    command
+        .env("KUBECONFIG", cluster.plane.kubectl().config())
+        .env("ETCDCTL_ENDPOINTS", cluster.server.url());
     assert!(command.status().unwrap().success());
 }
 
@@ -30,5 +35,12 @@ fn random_mistakes_are_undone_at_random_moments() {
 #[test]
 #[ignore = "takes nine minutes, and needs the Kubernetes binaries: make soak SUITE=kube"]
 fn killed_undo_frees_the_lease_and_is_finished_by_the_next() {
-    run("kills", &["--leader-elect-lease-duration=30s", "--leader-elect-renew-deadline=24s", "--leader-elect-retry-period=5s"]);
+    run(
+        "kills",
+        &[
+            "--leader-elect-lease-duration=30s",
+            "--leader-elect-renew-deadline=24s",
+            "--leader-elect-retry-period=5s",
+        ],
+    );
 }

@@ -26,24 +26,40 @@ impl Cluster {
     /// Waits until the claim is bound, and returns its volume.
     fn bound(&self, namespace: &str, claim: &str) -> String {
         until("the claim to be bound", || {
-            let claim = self.plane.api().get(&format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims/{claim}")).ok()?;
-            (claim["status"]["phase"] == "Bound").then(|| claim["spec"]["volumeName"].as_str().unwrap().to_owned())
+            let claim = self
+                .plane
+                .api()
+                .get(&format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims/{claim}"))
+                .ok()?;
+            (claim["status"]["phase"] == "Bound")
+                .then(|| claim["spec"]["volumeName"].as_str().unwrap().to_owned())
         })
     }
 
     /// Creates a claim whose files would be deleted with it, and returns its volume.
     fn add_claim(&self, namespace: &str) -> String {
-        self.create(&format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims"), claim("delete"));
+        self.create(
+            &format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims"),
+            claim("delete"),
+        );
         self.bound(namespace, "data")
     }
 
     /// The identity, the contents and the deletion marks of a case's objects.
     fn state(&self, namespace: &str) -> Vec<Value> {
         let kinds = if namespace == "operator" { "crd,carts.operator.example.com," } else { "" };
-        let list = self.plane.kubectl().json(&["get", &format!("{kinds}ns,pv,pvc,cm,secrets,deploy"), "-n", namespace]);
+        let list = self.plane.kubectl().json(&[
+            "get",
+            &format!("{kinds}ns,pv,pvc,cm,secrets,deploy"),
+            "-n",
+            namespace,
+        ]);
         let is_included = |object: &&Value| match object["kind"].as_str().unwrap() {
             "Namespace" => name(object) == namespace,
-            "PersistentVolume" => object["spec"]["claimRef"]["namespace"] == namespace && object["status"]["phase"] == "Bound",
+            "PersistentVolume" => {
+                object["spec"]["claimRef"]["namespace"] == namespace
+                    && object["status"]["phase"] == "Bound"
+            }
             _ => name(object) != "kube-root-ca.crt",
         };
         let describe = |object: &Value| {
@@ -84,8 +100,7 @@ impl Cluster {
 }
 
 fn claim(class: &str) -> Value {
-    let spec =
-        json!({"storageClassName": class, "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    let spec = json!({"storageClassName": class, "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
     json!({"metadata": {"name": "data"}, "spec": spec})
 }
 
@@ -93,8 +108,12 @@ fn claim_in_use(cluster: &Cluster) -> Vec<Value> {
     cluster.add_claim("claim");
     cluster.create("/api/v1/nodes", json!({"metadata": {"name": "pi"}}));
     let volumes = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
-    let spec = json!({"nodeName": "pi", "containers": [{"name": "a", "image": "a"}], "volumes": volumes});
-    cluster.create("/api/v1/namespaces/claim/pods", json!({"metadata": {"name": "user"}, "spec": spec}));
+    let spec =
+        json!({"nodeName": "pi", "containers": [{"name": "a", "image": "a"}], "volumes": volumes});
+    cluster.create(
+        "/api/v1/namespaces/claim/pods",
+        json!({"metadata": {"name": "user"}, "spec": spec}),
+    );
     let before = cluster.state("claim");
     cluster.kubectl("-n claim delete pvc data --wait=false");
     assert!(cluster.bramble("undo pvc claim/data --yes").contains("Stop the deletion"));
@@ -114,12 +133,19 @@ fn bound_volume(cluster: &Cluster) -> Vec<Value> {
         }
         cluster.bramble(&format!("undo pv {volume} --yes"));
     }
-    assert!(!cluster.kubectl(&format!("patch pv {volume} -p {}", retain.replace("Retain", "Delete"))).contains("no change"));
+    assert!(
+        !cluster
+            .kubectl(&format!("patch pv {volume} -p {}", retain.replace("Retain", "Delete")))
+            .contains("no change")
+    );
     before
 }
 
 fn held_namespace(cluster: &Cluster) -> Vec<Value> {
-    cluster.create("/api/v1/namespaces/held/configmaps", json!({"metadata": {"name": "a", "finalizers": ["example.com/hold"]}}));
+    cluster.create(
+        "/api/v1/namespaces/held/configmaps",
+        json!({"metadata": {"name": "a", "finalizers": ["example.com/hold"]}}),
+    );
     cluster.kubectl("-n held create secret generic login --from-literal=a=b");
     let before = cluster.state("held");
     cluster.kubectl("delete namespace held --wait=false");
@@ -127,13 +153,20 @@ fn held_namespace(cluster: &Cluster) -> Vec<Value> {
     cluster.bramble("undo -n held --yes");
 
     // The namespace controller does this at the end of a pass that has left nothing.
-    let finalized = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "held"}}).to_string();
-    cluster.plane.kubectl().run(&["replace", "--raw", "/api/v1/namespaces/held/finalize", "-f", "-"], &finalized).success();
+    let finalized =
+        json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "held"}}).to_string();
+    cluster
+        .plane
+        .kubectl()
+        .run(&["replace", "--raw", "/api/v1/namespaces/held/finalize", "-f", "-"], &finalized)
+        .success();
     cluster.bramble("undo namespace held --yes");
 
     let revision = cluster.server.client().call(&key("a")).revision();
     cluster.kubectl(r#"-n held patch secret login -p {"stringData":{"a":"typo"}}"#);
-    let manifest = cluster.bramble(&format!("registry get secret held/login --at {revision} --export --show-secrets"));
+    let manifest = cluster.bramble(&format!(
+        "registry get secret held/login --at {revision} --export --show-secrets"
+    ));
     cluster.plane.kubectl().run(&["replace", "-f", "-"], &manifest).success();
     before
 }
@@ -148,7 +181,9 @@ fn operator(cluster: &Cluster) -> Vec<Value> {
         json!({"apiVersion": "operator.example.com/v1", "kind": "Cart", "metadata": metadata}),
     );
     let before = cluster.state("operator");
-    cluster.kubectl("-n operator delete --wait=false deployment/operator crd/carts.operator.example.com");
+    cluster.kubectl(
+        "-n operator delete --wait=false deployment/operator crd/carts.operator.example.com",
+    );
     cluster.wait_until_terminating(CART);
     cluster.bramble("undo -n operator --yes");
     before
@@ -158,8 +193,12 @@ fn operator(cluster: &Cluster) -> Vec<Value> {
 fn run_finalizer(cluster: &Cluster, stop: &AtomicBool) {
     let api = cluster.plane.api();
     while !stop.load(Ordering::Relaxed) {
-        let is_running = || api.get("/apis/apps/v1/namespaces/operator/deployments/operator").is_ok();
-        if is_running() && api.get(CART).is_ok_and(|cart| cart["metadata"]["deletionTimestamp"].is_string()) && is_running() {
+        let is_running =
+            || api.get("/apis/apps/v1/namespaces/operator/deployments/operator").is_ok();
+        if is_running()
+            && api.get(CART).is_ok_and(|cart| cart["metadata"]["deletionTimestamp"].is_string())
+            && is_running()
+        {
             cluster.kubectl("-n operator delete pvc data --wait=false --ignore-not-found");
         }
         sleep(Duration::from_millis(500));
@@ -168,20 +207,27 @@ fn run_finalizer(cluster: &Cluster, stop: &AtomicBool) {
 
 fn many(cluster: &Cluster) -> Vec<Value> {
     for number in 0..MANY {
-        cluster.create("/api/v1/namespaces/many/configmaps", json!({"metadata": {"name": format!("c{number}")}}));
+        cluster.create(
+            "/api/v1/namespaces/many/configmaps",
+            json!({"metadata": {"name": format!("c{number}")}}),
+        );
     }
     let before = cluster.state("many");
     cluster.kubectl("delete namespace many --wait=false");
-    until("the namespace to be partly empty", || cluster.plane.api().get("/api/v1/namespaces/many/configmaps/c0").err());
+    until("the namespace to be partly empty", || {
+        cluster.plane.api().get("/api/v1/namespaces/many/configmaps/c0").err()
+    });
     cluster.bramble("undo -n many --yes");
     before
 }
 
 fn replaced_claim(cluster: &Cluster) -> Vec<Value> {
     let template = json!({"metadata": {"labels": {"app": "db"}}, "spec": {"containers": [{"name": "a", "image": "a"}]}});
-    let spec =
-        json!({"selector": {"matchLabels": {"app": "db"}}, "template": template, "volumeClaimTemplates": [claim("retain")]});
-    cluster.create("/apis/apps/v1/namespaces/replaced/statefulsets", json!({"metadata": {"name": "db"}, "spec": spec}));
+    let spec = json!({"selector": {"matchLabels": {"app": "db"}}, "template": template, "volumeClaimTemplates": [claim("retain")]});
+    cluster.create(
+        "/apis/apps/v1/namespaces/replaced/statefulsets",
+        json!({"metadata": {"name": "db"}, "spec": spec}),
+    );
     let volume = cluster.bound("replaced", "data-db-0");
     let before = cluster.state("replaced");
     cluster.kubectl("-n replaced delete pvc data-db-0");

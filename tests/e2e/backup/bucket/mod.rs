@@ -1,4 +1,5 @@
-//! Scheduled backups to an S3 bucket: failures against a mock, and the normal path against SeaweedFS.
+//! Scheduled backups to an S3 bucket: failures against a mock, and the normal path against
+//! SeaweedFS.
 
 mod mock;
 
@@ -22,7 +23,10 @@ use crate::support::{http, skipped};
 const SESSION_TOKEN: &str = "hush-token";
 
 fn builder(url: &str) -> Builder {
-    let builder = Server::builder().env("ETCD_BACKUP_URL", url).flag("--backup-retention=3").flag("--log-level=debug");
+    let builder = Server::builder()
+        .env("ETCD_BACKUP_URL", url)
+        .flag("--backup-retention=3")
+        .flag("--log-level=debug");
     CREDENTIALS.iter().fold(builder, |builder, (name, value)| builder.env(name, value))
 }
 
@@ -51,10 +55,14 @@ fn assert_no_secrets(text: &str) {
 #[test]
 fn backups_rotate_across_pages_and_spare_other_objects() {
     let mock = Mock::start();
-    let others =
-        ["pre/fix/m1-000007-20260601T000000Z-rev2.db.gz", "pre/fix/m2-000001-20260601T000000Z-rev2.db.gz", "pre/fix/notes"];
+    let others = [
+        "pre/fix/m1-000007-20260601T000000Z-rev2.db.gz",
+        "pre/fix/m2-000001-20260601T000000Z-rev2.db.gz",
+        "pre/fix/notes",
+    ];
     mock.state().objects.extend(others.map(|key| (key.to_owned(), Vec::new())));
-    let server = builder(&mock.url()).flag("--backup-retention=1").flag("--backup-interval=1s").start();
+    let server =
+        builder(&mock.url()).flag("--backup-retention=1").flag("--backup-interval=1s").start();
     for _ in 0..2 {
         server.client().call(&put("a", "1"));
         wait_until_current(&server);
@@ -80,8 +88,16 @@ fn refusals_name_their_remedy_and_no_secret() {
     server.client().call(&put("a", "2"));
     for (operation, failure, cause) in [
         (List, Refuse(404, "NoSuchBucket", ""), "404 NoSuchBucket: create the bucket"),
-        (List, Refuse(403, "AccessDenied", "date: Sun, 06 Nov 1994 08:49:37 GMT\r\n"), "the server's 1994-11-06T08:49:37Z: set"),
-        (List, Refuse(301, "PermanentRedirect", "x-amz-bucket-region: eu-west-1\r\n"), "add region=eu-west-1"),
+        (
+            List,
+            Refuse(403, "AccessDenied", "date: Sun, 06 Nov 1994 08:49:37 GMT\r\n"),
+            "the server's 1994-11-06T08:49:37Z: set",
+        ),
+        (
+            List,
+            Refuse(301, "PermanentRedirect", "x-amz-bucket-region: eu-west-1\r\n"),
+            "add region=eu-west-1",
+        ),
         (List, Garbage, "did not respond like an S3 server"),
         (Put, Refuse(403, "AccessDenied", ""), "403 AccessDenied: check the access keys"),
         (Put, Refuse(507, "XMinioStorageFull", ""), "the server or the bucket is full"),
@@ -107,7 +123,8 @@ fn upload_that_cannot_be_read_back_is_kept() {
     let mock = Mock::start();
     let server = builder(&mock.url()).start();
     request(&server).unwrap();
-    for (kept, failure) in (1..).zip([Failure::Refuse(403, "AccessDenied", ""), Failure::Truncate]) {
+    for (kept, failure) in (1..).zip([Failure::Refuse(403, "AccessDenied", ""), Failure::Truncate])
+    {
         mock.fail(&[(Operation::Get, failure)]);
         server.client().call(&put("a", "1"));
         assert!(request(&server).unwrap_err().contains("The upload is kept"));
@@ -135,7 +152,8 @@ fn log_survives_failed_requests_and_expires_with_its_backup() {
     assert_eq!(mock.state().connections, connections);
     assert!(matches!(mock.state().requests[..], [(Operation::Put, _)]));
     let file = tempfile::NamedTempFile::new().unwrap();
-    fs::write(&file, "[default]\naws_access_key_id = id\naws_secret_access_key = secret\n").unwrap();
+    fs::write(&file, "[default]\naws_access_key_id = id\naws_secret_access_key = secret\n")
+        .unwrap();
     let url = format!("{}&credentials-file={}", mock.url(), text(file.path()));
     assert_eq!(dump(&restore(&url, &[]).0.client()), dump(&server.client()));
     assert_eq!(mock.keys().len(), 5, "one chain has all changes");
@@ -162,7 +180,10 @@ fn request_fails_where_a_large_backup_would() {
     let server = builder(&mock.url()).start();
     for backups in [0, 1] {
         let error = request(&server).unwrap_err();
-        assert!(error.contains("more than 5 MiB would fail") && error.contains("any proxy"), "{error}");
+        assert!(
+            error.contains("more than 5 MiB would fail") && error.contains("any proxy"),
+            "{error}"
+        );
         assert_eq!((mock.open_uploads(), mock.keys().len()), (0, backups));
         server.client().call(&put("a", "1"));
     }
@@ -177,7 +198,8 @@ fn silent_server_times_out_and_is_retried() {
     mock.fail(&[(Operation::List, Failure::Silence)]);
     let server = builder(&mock.url()).flag("--backup-interval=1s").start();
     until("the first request", || mock.state().requests.first().map(drop));
-    mock.state().failures = vec![(Operation::Put, Failure::Refuse(403, "AccessDenied", ""), usize::MAX)];
+    mock.state().failures =
+        vec![(Operation::Put, Failure::Refuse(403, "AccessDenied", ""), usize::MAX)];
     until("the timeout", || server.log().contains("did not respond in time").then_some(()));
     assert_failing_but_serving(&server, "AccessDenied");
     mock.fail(&[]);
@@ -188,7 +210,10 @@ fn silent_server_times_out_and_is_retried() {
 fn missing_server_and_missing_keys_do_not_affect_serving() {
     let url = format!("s3://bucket?endpoint=http://127.0.0.1:{}", free_port());
     assert_failing_but_serving(&builder(&url).start(), "connection refused");
-    assert_failing_but_serving(&Server::builder().flag(format!("--backup-url={url}")).start(), "there are no access keys");
+    assert_failing_but_serving(
+        &Server::builder().flag(format!("--backup-url={url}")).start(),
+        "there are no access keys",
+    );
     let output = list(&url, &CREDENTIALS);
     output.failure(1, "cannot list s3://bucket: cannot reach http://127.0.0.1:");
     assert_no_secrets(&output.stderr);
@@ -201,9 +226,10 @@ fn unfinished_uploads_are_aborted() {
     let mut server = builder(&mock.url()).start();
     request(&server).unwrap();
     fill(&server, 6);
-    for (operation, failure, cause) in
-        [(Part, Refuse(507, "QuotaExceeded", ""), "is full"), (Complete, Refuse(200, "InternalError", ""), "200 InternalError")]
-    {
+    for (operation, failure, cause) in [
+        (Part, Refuse(507, "QuotaExceeded", ""), "is full"),
+        (Complete, Refuse(200, "InternalError", ""), "200 InternalError"),
+    ] {
         mock.fail(&[(operation, failure)]);
         assert!(request(&server).unwrap_err().contains(cause));
         assert_eq!((mock.open_uploads(), mock.keys()), (0, Vec::new()));
@@ -212,7 +238,9 @@ fn unfinished_uploads_are_aborted() {
     mock.fail(&[(Complete, Silence)]);
     mock.state().requests.clear();
     fs::write(server.data_dir().join("member/backup-request"), "").unwrap();
-    until("the last request", || mock.state().requests.iter().any(|(operation, _)| *operation == Complete).then_some(()));
+    until("the last request", || {
+        mock.state().requests.iter().any(|(operation, _)| *operation == Complete).then_some(())
+    });
     server.kill();
     assert_eq!(mock.open_uploads(), 1);
     mock.fail(&[]);
@@ -253,14 +281,26 @@ fn system_encrypted_multipart_backup_in_seaweedfs_opens_with_age() {
     let dir = TempDir::new().unwrap();
     let (recipient, identity) = age_keys(dir.path());
     // These sort before the member's backups, and push them to the second page.
-    (0..1005).for_each(|n| assert!(seaweed.put(&format!("my pis/a-{n:06}-20260601T000000Z-rev2.db.gz"), b"")));
+    (0..1005).for_each(|n| {
+        assert!(seaweed.put(&format!("my pis/a-{n:06}-20260601T000000Z-rev2.db.gz"), b""))
+    });
     let [(_, id), (_, secret)] = CREDENTIALS;
     let credentials = dir.path().join("credentials");
-    fs::write(&credentials, format!("[default]\naws_access_key_id = {id}\naws_secret_access_key = {secret}\n")).unwrap();
+    fs::write(
+        &credentials,
+        format!("[default]\naws_access_key_id = {id}\naws_secret_access_key = {secret}\n"),
+    )
+    .unwrap();
     let untrusted = format!("s3://{}/my pis?endpoint={}", seaweed::BUCKET, seaweed.tls_endpoint());
-    let url = format!("{untrusted}&ca-file={}&credentials-file={}", text(&seaweed.certs.ca()), text(&credentials));
-    let mut server =
-        Server::builder().flag(format!("--backup-url={url}")).flag(format!("--backup-recipient={recipient}")).prepare();
+    let url = format!(
+        "{untrusted}&ca-file={}&credentials-file={}",
+        text(&seaweed.certs.ca()),
+        text(&credentials)
+    );
+    let mut server = Server::builder()
+        .flag(format!("--backup-url={url}"))
+        .flag(format!("--backup-recipient={recipient}"))
+        .prepare();
     server.add_flag("--backup-retention=1");
     server.restart();
     assert!(request(&server).unwrap().contains("is writable"));
@@ -270,7 +310,9 @@ fn system_encrypted_multipart_backup_in_seaweedfs_opens_with_age() {
     server.terminate();
     server.restart();
     server.client().call(&put("a", "1"));
-    let growth = memory_growth(&server, || assert!(request(&server).unwrap().contains("is saved and verified")));
+    let growth = memory_growth(&server, || {
+        assert!(request(&server).unwrap().contains("is saved and verified"))
+    });
     println!("a backup of 40 MiB took {growth} bytes of anonymous memory");
     assert!(growth < 16_000_000, "{growth}");
 
@@ -285,8 +327,10 @@ fn system_encrypted_multipart_backup_in_seaweedfs_opens_with_age() {
     assert!(last(&restored) == last(&server) && last(&server).len() == 1);
 
     list(&untrusted, &CREDENTIALS).failure(1, "certificate signed by unknown authority");
-    list(&seaweed.url(""), &[CREDENTIALS[0], ("AWS_SECRET_ACCESS_KEY", "wrong")]).failure(1, "check the secret access key");
-    list(&format!("s3://typo?endpoint={}", seaweed.endpoint()), &CREDENTIALS).failure(1, "create the bucket");
+    list(&seaweed.url(""), &[CREDENTIALS[0], ("AWS_SECRET_ACCESS_KEY", "wrong")])
+        .failure(1, "check the secret access key");
+    list(&format!("s3://typo?endpoint={}", seaweed.endpoint()), &CREDENTIALS)
+        .failure(1, "create the bucket");
 }
 
 #[test]
@@ -294,8 +338,11 @@ fn system_wrong_clock_is_named_and_outlived() {
     let Some(clock) = crate::support::wall_clock::WallClock::new() else { return };
     let Some(seaweed) = Seaweed::start() else { return };
     clock.set(-30);
-    let server =
-        clock.env().into_iter().fold(builder(&seaweed.url("pi")), |builder, (name, value)| builder.env(name, value)).start();
+    let server = clock
+        .env()
+        .into_iter()
+        .fold(builder(&seaweed.url("pi")), |builder, (name, value)| builder.env(name, value))
+        .start();
     assert_failing_but_serving(&server, "this machine's clock shows");
     clock.set(0);
     assert!(request(&server).unwrap().contains(".db.gz is"));

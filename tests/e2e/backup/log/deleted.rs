@@ -1,4 +1,5 @@
-//! `registry deleted` and `registry export` on hand-made objects. The Kubernetes soak suite applies an export.
+//! `registry deleted` and `registry export` on hand-made objects. The Kubernetes soak suite applies
+//! an export.
 
 use serde_json::{Value, json};
 
@@ -17,20 +18,32 @@ fn fill(server: &Server) {
     for (path, kind, object) in [
         ("namespaces/shop", "Namespace", json!({})),
         ("example.com/carts/shop/a", "Cart", json!({})),
-        ("apiextensions.k8s.io/customresourcedefinitions/carts.example.com", "CustomResourceDefinition", json!({})),
+        (
+            "apiextensions.k8s.io/customresourcedefinitions/carts.example.com",
+            "CustomResourceDefinition",
+            json!({}),
+        ),
         (
             "persistentvolumes/disk",
             "PersistentVolume",
             json!({"spec": {"claimRef": {"namespace": "shop", "uid": "1"}}, "status": {"phase": "Released"}}),
         ),
         ("persistentvolumes/other", "PersistentVolume", json!({})),
-        ("persistentvolumeclaims/shop/a", "PersistentVolumeClaim", json!({"spec": {"volumeName": "disk"}})),
+        (
+            "persistentvolumeclaims/shop/a",
+            "PersistentVolumeClaim",
+            json!({"spec": {"volumeName": "disk"}}),
+        ),
         ("services/specs/shop/a", "Service", json!({"spec": {"selector": {"a": "b"}}})),
         ("services/endpoints/shop/a", "Endpoints", json!({})),
         ("secrets/shop/a", "Secret", owned.clone()),
         ("pods/shop/a", "Pod", owned),
         ("pods/shop2/a", "Pod", json!({})),
-        ("jobs/shop/a", "Job", json!({"status": {"conditions": [{"type": "Complete", "status": "True"}]}})),
+        (
+            "jobs/shop/a",
+            "Job",
+            json!({"status": {"conditions": [{"type": "Complete", "status": "True"}]}}),
+        ),
         ("events/shop/a", "Event", json!({})),
     ] {
         store(server, path, kind, object);
@@ -43,17 +56,30 @@ fn kinds(export: &Output) -> String {
 
 /// The name and the revision in each row.
 fn rows(listing: &Output) -> Vec<String> {
-    listing.success().lines().skip(1).map(|row| Vec::from_iter(row.split_whitespace().skip(1)).join(" ")).collect()
+    listing
+        .success()
+        .lines()
+        .skip(1)
+        .map(|row| Vec::from_iter(row.split_whitespace().skip(1)).join(" "))
+        .collect()
 }
 
 #[test]
 fn deleted_namespace_is_found_and_exported_after_a_compaction() {
     let dir = TempDir::new().unwrap();
     let server = start(dir.path(), &[]);
-    let registry =
-        |line: &str| bramble(&Vec::from_iter(["registry", "--backup", text(dir.path())].into_iter().chain(line.split(' '))));
+    let registry = |line: &str| {
+        bramble(&Vec::from_iter(
+            ["registry", "--backup", text(dir.path())].into_iter().chain(line.split(' ')),
+        ))
+    };
     fill(&server);
-    store(&server, "namespaces/shop", "Namespace", json!({"metadata": {"deletionTimestamp": "2027-01-15T08:00:00Z"}}));
+    store(
+        &server,
+        "namespaces/shop",
+        "Namespace",
+        json!({"metadata": {"deletionTimestamp": "2027-01-15T08:00:00Z"}}),
+    );
     for path in ["secrets/shop/a", "events/shop/a", "namespaces/shop", "pods/shop2/a"] {
         server.client().call(&delete(format!("/registry/{path}")));
     }
@@ -72,7 +98,9 @@ fn deleted_namespace_is_found_and_exported_after_a_compaction() {
     assert_eq!(kinds(&registry(&format!("{export} 15"))), all);
     let compared = registry(&format!("{export} 15 --endpoints {}", server.url()));
     assert_eq!(kinds(&compared), all.replace(" CustomResourceDefinition", ""));
-    assert!(compared.success().contains("uid: null") && compared.stderr.contains("not in a backup"));
+    assert!(
+        compared.success().contains("uid: null") && compared.stderr.contains("not in a backup")
+    );
     assert!(registry(&format!("{export} 17")).stderr.contains("already being deleted"));
     registry(&format!("{export} 2")).failure(1, "has no namespace shop");
     registry("export").failure(128, "needs -n");
@@ -88,7 +116,14 @@ fn deletion_after_the_last_backup_is_found_without_a_log() {
     fill(&server);
     request(&server).unwrap();
     server.client().call(&delete("/registry/secrets/shop/a"));
-    let listing = bramble(&["registry", "deleted", "--backup", text(dir.path()), "--endpoints", &server.url()]);
+    let listing = bramble(&[
+        "registry",
+        "deleted",
+        "--backup",
+        text(dir.path()),
+        "--endpoints",
+        &server.url(),
+    ]);
     assert_eq!(rows(&listing), ["secrets/shop/a 15"]);
 }
 
@@ -107,8 +142,16 @@ fn deletion_before_a_rename_is_found() {
         request(&server).unwrap();
         put_and_wait(&server, name);
         let place = text(dir.path());
-        assert_eq!(rows(&bramble(&["registry", "deleted", "--backup", place])), ["pods/shop2/a 15"]);
-        assert_eq!(kinds(&bramble(&["registry", "get", "pod", "shop2/a", "--export", "--at=15", "--backup", place])), "Pod");
+        assert_eq!(
+            rows(&bramble(&["registry", "deleted", "--backup", place])),
+            ["pods/shop2/a 15"]
+        );
+        assert_eq!(
+            kinds(&bramble(&[
+                "registry", "get", "pod", "shop2/a", "--export", "--at=15", "--backup", place
+            ])),
+            "Pod"
+        );
         assert!(keys(&restore(place, &[]).0).contains(name));
     }
     assert!(restore(text(dir.path()), &["--member=renamed"]).1.contains("--member m1 --history 2"));
@@ -129,7 +172,11 @@ fn key_history_fills_in_for_a_log_and_the_rest_is_named() {
         assert_eq!(rows(&listing), ["secrets/shop/a 15"]);
         assert!(listing.stderr.contains("(revisions 2 to 15)"), "{}", listing.stderr);
         let export = registry("export -n shop --at 15");
-        assert!(kinds(&export).contains("Secret") && export.stderr.contains(place), "{}", export.stderr);
+        assert!(
+            kinds(&export).contains("Secret") && export.stderr.contains(place),
+            "{}",
+            export.stderr
+        );
         request(&server).unwrap();
         server.client().call(&compact(server.client().call(&put("tick", "")).revision()));
     }
@@ -140,14 +187,32 @@ fn key_history_fills_in_for_a_log_and_the_rest_is_named() {
 fn export_drops_lost_volumes_and_names_what_needs_care() {
     let server = Server::start();
     fill(&server);
-    store(&server, "persistentvolumes/disk", "PersistentVolume", json!({"spec": {"persistentVolumeReclaimPolicy": "Delete"}}));
+    store(
+        &server,
+        "persistentvolumes/disk",
+        "PersistentVolume",
+        json!({"spec": {"persistentVolumeReclaimPolicy": "Delete"}}),
+    );
     store(&server, "example.com/carts/shop/a", "Cart", json!({"status": {"finished": true}}));
     store(&server, "clusterroles/shop", "ClusterRole", json!({}));
-    for path in ["persistentvolumeclaims/shop/a", "persistentvolumes/disk", "example.com/carts/shop/a", "clusterroles/shop"] {
+    for path in [
+        "persistentvolumeclaims/shop/a",
+        "persistentvolumes/disk",
+        "example.com/carts/shop/a",
+        "clusterroles/shop",
+    ] {
         server.client().call(&delete(format!("/registry/{path}")));
     }
     store(&server, "secrets/shop/a", "Secret", json!({"data": {"password": "bmV3"}}));
-    let export = bramble(&["registry", "export", "-nshop", "--at=17", "--show-secrets", "--endpoints", &server.url()]);
+    let export = bramble(&[
+        "registry",
+        "export",
+        "-nshop",
+        "--at=17",
+        "--show-secrets",
+        "--endpoints",
+        &server.url(),
+    ]);
     assert_eq!(kinds(&export), "Namespace Secret PersistentVolumeClaim Service Cart");
     assert!(!export.success().contains("disk"));
     for warning in [
@@ -168,15 +233,20 @@ fn new_cluster_is_compared_with_old_backups_by_name() {
     put_and_wait(&old, "later");
     let new = Server::start();
     let flags = ["--backup", text(dir.path()), "--endpoints", &new.url(), "-nshop2"];
-    assert_eq!(rows(&bramble(&[&["registry", "deleted"], &flags[..]].concat())), ["pods/shop2/a 16"]);
-    bramble(&[&["undo", "--yes"], &flags[..]].concat()).failure(1, "not those of the running store");
+    assert_eq!(
+        rows(&bramble(&[&["registry", "deleted"], &flags[..]].concat())),
+        ["pods/shop2/a 16"]
+    );
+    bramble(&[&["undo", "--yes"], &flags[..]].concat())
+        .failure(1, "not those of the running store");
 }
 
 #[test]
 fn peers_fill_the_gap_of_a_member_and_an_undo_needs_only_a_quorum() {
     let dir = TempDir::new().unwrap();
     let place = text(dir.path());
-    let mut cluster = Cluster::of(under_test(), 3, &[&format!("--backup-dir={place}"), EVERY_SECOND]);
+    let mut cluster =
+        Cluster::of(under_test(), 3, &[&format!("--backup-dir={place}"), EVERY_SECOND]);
     cluster.call_with_retry(0, &put("/registry/namespaces/kube-system", "{}"));
     cluster.wait_converged();
     (0..3).for_each(|member| _ = request(cluster.server(member)).unwrap());
@@ -195,8 +265,22 @@ fn peers_fill_the_gap_of_a_member_and_an_undo_needs_only_a_quorum() {
     cluster.call_with_retry(2, &put("tick", ""));
     put_and_wait(cluster.server(2), "last");
 
-    assert!(bramble(&["registry", "deleted", "--backup", place]).success().contains("clusterroles/brief"));
-    bramble(&["undo", "clusterrole", "brief", "--yes", "--backup", place, "--endpoints", &cluster.server(2).url()]).success();
+    assert!(
+        bramble(&["registry", "deleted", "--backup", place])
+            .success()
+            .contains("clusterroles/brief")
+    );
+    bramble(&[
+        "undo",
+        "clusterrole",
+        "brief",
+        "--yes",
+        "--backup",
+        place,
+        "--endpoints",
+        &cluster.server(2).url(),
+    ])
+    .success();
     assert_eq!(cluster.call_with_retry(1, &key("/registry/clusterroles/brief")).count, 1);
 }
 
@@ -214,11 +298,20 @@ fn backup_with_an_old_key_hides_no_other() {
     server.client().call(&delete("/registry/clusterroles/a"));
     put_and_wait(&server, "later");
     server.client().call(&compact(server.client().call(&put("tick", "")).revision()));
-    let undo = ["undo", "clusterrole/a", "--yes", "--backup", text(dir.path()), "--endpoints", &server.url()];
+    let undo = [
+        "undo",
+        "clusterrole/a",
+        "--yes",
+        "--backup",
+        text(dir.path()),
+        "--endpoints",
+        &server.url(),
+    ];
     bramble(&undo).failure(1, "--identity");
     let output = bramble(&[&undo[..], &["--identity", text(&identity)]].concat());
     assert!(
-        output.success().contains("Brought back 1 object") && output.stderr.contains("skipped a backup"),
+        output.success().contains("Brought back 1 object")
+            && output.stderr.contains("skipped a backup"),
         "{}",
         output.stderr
     );

@@ -25,7 +25,12 @@ fn start(dir: &Path, flags: &[&str]) -> Server {
 }
 
 pub(super) fn wait_for_metric(server: &Server, sample: &str) {
-    until(sample, || http::get(server, "/metrics").body.contains(&format!("\nbramble_backup_{sample}\n")).then_some(()));
+    until(sample, || {
+        http::get(server, "/metrics")
+            .body
+            .contains(&format!("\nbramble_backup_{sample}\n"))
+            .then_some(())
+    });
 }
 
 /// Writes a key, and waits until the backups have it.
@@ -37,20 +42,27 @@ pub fn put_and_wait(server: &Server, key: &str) {
 /// The sorted entries of `dir` whose names contain `part`.
 fn entries(dir: &Path, part: &str) -> Vec<PathBuf> {
     let all = fs::read_dir(dir).unwrap().map(Result::unwrap);
-    let mut paths =
-        Vec::from_iter(all.filter(|entry| entry.file_name().to_str().unwrap().contains(part)).map(|entry| entry.path()));
+    let mut paths = Vec::from_iter(
+        all.filter(|entry| entry.file_name().to_str().unwrap().contains(part))
+            .map(|entry| entry.path()),
+    );
     paths.sort();
     paths
 }
 
 /// The pieces of all logs, oldest first.
 pub(super) fn pieces(dir: &Path) -> Vec<PathBuf> {
-    entries(dir, ".log").iter().flat_map(|log| entries(log, ".gz")).filter(|path| !text(path).ends_with(".part")).collect()
+    entries(dir, ".log")
+        .iter()
+        .flat_map(|log| entries(log, ".gz"))
+        .filter(|path| !text(path).ends_with(".part"))
+        .collect()
 }
 
 fn try_restore(place: &str, flags: &[&str]) -> (Server, Output) {
     let server = Server::builder().prepare();
-    let output = bramble(&[&["snapshot", "restore", place], &server.restore_flags()[..], flags].concat());
+    let output =
+        bramble(&[&["snapshot", "restore", place], &server.restore_flags()[..], flags].concat());
     (server, output)
 }
 
@@ -78,7 +90,11 @@ fn encrypted_log_has_everything_and_survives_restarts() {
     server.client().call(&delete("first"));
     populate(&server.client());
     put_and_wait(&server, "sent");
-    assert!(http::get(&server, "/status").body.contains("a restore would lose nothing; the backup log is sent every 1 s"));
+    assert!(
+        http::get(&server, "/status")
+            .body
+            .contains("a restore would lose nothing; the backup log is sent every 1 s")
+    );
     let before = fingerprint(&dir);
     server.kill();
     server.restart();
@@ -95,7 +111,11 @@ fn encrypted_log_has_everything_and_survives_restarts() {
     let expected = (dump(&root), hash(&root));
     server.terminate();
     assert_eq!(entries(&dir, ".db.gz").len(), 1);
-    assert!(pieces(&dir).iter().all(|piece| fs::read(piece).unwrap().starts_with(b"age-encryption.org/")));
+    assert!(
+        pieces(&dir)
+            .iter()
+            .all(|piece| fs::read(piece).unwrap().starts_with(b"age-encryption.org/"))
+    );
     try_restore(text(mount.path()), &[]).1.failure(1, "--identity");
     let (restored, messages) = restore(text(mount.path()), &["--identity", text(&identity)]);
     assert!(!messages.contains("Warning"), "{messages}");
@@ -110,12 +130,17 @@ fn at_undoes_a_deletion() {
     let place = text(dir.path());
     let server = start(dir.path(), &[]);
     put_and_wait(&server, "namespace");
-    let listed: serde_json::Value = serde_json::from_str(&bramble(&["snapshot", "list", place, "-w", "json"]).success()).unwrap();
+    let listed: serde_json::Value =
+        serde_json::from_str(&bramble(&["snapshot", "list", place, "-w", "json"]).success())
+            .unwrap();
     assert_eq!((&listed[0]["revision"], &listed[0]["log"]["revision"]), (&2.into(), &3.into()));
     let time = listed[0]["log"]["time"].as_str().unwrap();
     assert!(bramble(&["snapshot", "list", place]).success().contains(time));
     let moment: jiff::Timestamp = time.parse().unwrap();
-    until("that time", || (SystemTime::now() > SystemTime::UNIX_EPOCH + moment.as_duration().unsigned_abs()).then_some(()));
+    until("that time", || {
+        (SystemTime::now() > SystemTime::UNIX_EPOCH + moment.as_duration().unsigned_abs())
+            .then_some(())
+    });
     server.client().call(&delete("namespace"));
     put_and_wait(&server, "later");
     request(&server).unwrap();
@@ -132,17 +157,32 @@ fn at_undoes_a_deletion() {
     for at in ["--at=1", "--at=1d"] {
         try_restore(place, &[at]).1.failure(1, "the earliest state is revision 2 of 2");
     }
-    for at in ["--at=", "--at=0", "--at=-5m", "--at=2027-01-32T08:00:00", "--at=9999w", "--at=1900-01-01T00:00:00Z"] {
-        assert!(try_restore(place, &[at]).1.stderr.contains("invalid --at: expected a revision"), "{at}");
+    for at in [
+        "--at=",
+        "--at=0",
+        "--at=-5m",
+        "--at=2027-01-32T08:00:00",
+        "--at=9999w",
+        "--at=1900-01-01T00:00:00Z",
+    ] {
+        assert!(
+            try_restore(place, &[at]).1.stderr.contains("invalid --at: expected a revision"),
+            "{at}"
+        );
     }
     let full = entries(dir.path(), ".db.gz").remove(0);
     assert_eq!(keys(&restore(text(&full), &["--at=3"]).0), "first namespace");
     assert!(try_restore("other.db", &["--at=3"]).1.stderr.contains("--at needs scheduled backups"));
-    assert!(bramble(&["snapshot", "status", place, "--at=4", "-w", "json"]).success().contains(r#""revision":4,"totalKey":1"#));
+    assert!(
+        bramble(&["snapshot", "status", place, "--at=4", "-w", "json"])
+            .success()
+            .contains(r#""revision":4,"totalKey":1"#)
+    );
     assert!(restore(place, &["--at=2200-01-01T00:00:00Z"]).1.contains("is in the future"));
-    for (name, flag) in
-        [("m1-010001-20270115T080000Z-rev2.db.gz", "--history"), ("m2-000001-20270115T080000Z-rev2.db.gz", "--member")]
-    {
+    for (name, flag) in [
+        ("m1-010001-20270115T080000Z-rev2.db.gz", "--history"),
+        ("m2-000001-20270115T080000Z-rev2.db.gz", "--member"),
+    ] {
         fs::write(dir.path().join(name), "").unwrap();
         try_restore(place, &[]).1.failure(1, flag);
     }
@@ -163,17 +203,25 @@ fn bad_piece_ends_the_replay_and_a_lost_one_starts_a_new_chain() {
     let second = &pieces(dir.path())[1];
     let intact = fs::read(second).unwrap();
     let foreign = fs::read(&pieces(other_dir.path())[1]).unwrap();
-    for (bytes, cause) in
-        [(Some(&intact[..intact.len() - 1]), "damaged"), (Some(&foreign[..]), "another backup"), (None, "piece 2 is missing")]
-    {
+    for (bytes, cause) in [
+        (Some(&intact[..intact.len() - 1]), "damaged"),
+        (Some(&foreign[..]), "another backup"),
+        (None, "piece 2 is missing"),
+    ] {
         bytes.map_or_else(|| fs::remove_file(second), |bytes| fs::write(second, bytes)).unwrap();
         let (restored, messages) = restore(text(dir.path()), &[]);
-        assert!(messages.starts_with("Warning: the replay ends at revision 3 of ") && messages.contains(cause), "{messages}");
+        assert!(
+            messages.starts_with("Warning: the replay ends at revision 3 of ")
+                && messages.contains(cause),
+            "{messages}"
+        );
         assert_eq!(keys(&restored), "first x");
     }
     assert!(bramble(&["snapshot", "list", text(dir.path())]).stderr.contains("lacks piece 2"));
     server.restart();
-    until("the old chain to be removed", || entries(dir.path(), "m1-000001").is_empty().then_some(()));
+    until("the old chain to be removed", || {
+        entries(dir.path(), "m1-000001").is_empty().then_some(())
+    });
     assert_eq!(keys(&restore(text(dir.path()), &[]).0), "first x y z");
 }
 
@@ -183,7 +231,12 @@ fn long_log_causes_a_full_backup() {
     let mut server = start(dir.path(), &[]);
     put_and_wait(&server, "x");
     server.kill();
-    fs::File::options().write(true).open(&pieces(dir.path())[0]).unwrap().set_len(64 << 20).unwrap();
+    fs::File::options()
+        .write(true)
+        .open(&pieces(dir.path())[0])
+        .unwrap()
+        .set_len(64 << 20)
+        .unwrap();
     server.restart();
     until("a new chain", || entries(dir.path(), "m1-000002").pop());
     until("the reason", || server.log().contains("the log is long").then_some(()));
@@ -202,7 +255,11 @@ fn absent_destination_is_reported_and_a_gap_starts_a_new_chain() {
         let revision = server.client().call(&put("y", "1")).revision();
         wait_for_metric(&server, "log_failing 1");
         let status = http::get(&server, "/status").body;
-        assert!(status.contains("would lose the changes of the last") && status.contains("The backup log is"), "{status}");
+        assert!(
+            status.contains("would lose the changes of the last")
+                && status.contains("The backup log is"),
+            "{status}"
+        );
         if is_compacted {
             server.client().call(&compact(revision));
         }
@@ -222,13 +279,16 @@ fn system_log_catches_up_with_the_compactions_during_a_hang() {
     let mut rounds = 0;
     while frozen.is_active() {
         rounds += 1;
-        server.client().call(&compact(server.client().call(&put("x", rounds.to_string())).revision()));
+        server
+            .client()
+            .call(&compact(server.client().call(&put("x", rounds.to_string())).revision()));
     }
     put_and_wait(&server, "y");
     assert_eq!(dump(&restore(text(volume.path()), &[]).0.client()), dump(&server.client()));
 }
 
-/// The store loses a write that the log has: at a power cut, or because an old image of its card is put back.
+/// The store loses a write that the log has: at a power cut, or because an old image of its card is
+/// put back.
 #[test]
 fn store_that_went_back_does_not_continue_the_log() {
     for (is_power_cut, lost_writes) in [(true, 1), (false, 1), (false, 3)] {
@@ -272,14 +332,18 @@ fn power_cuts_do_not_shorten_the_span() {
         server.restart();
         put_and_wait(&server, "later");
     }
-    until("the middle to be thinned out", || (entries(dir.path(), ".db.gz").len() <= 5).then_some(()));
+    until("the middle to be thinned out", || {
+        (entries(dir.path(), ".db.gz").len() <= 5).then_some(())
+    });
     assert_eq!(keys(&restore(text(dir.path()), &["--at=2"]).0), "first");
     assert_eq!(keys(&restore(text(dir.path()), &[]).0), "later");
 }
 
 #[test]
 fn truncated_file_starts_a_new_chain() {
-    for (is_full_backup, is_restarted) in [(false, false), (false, true), (true, false), (true, true)] {
+    for (is_full_backup, is_restarted) in
+        [(false, false), (false, true), (true, false), (true, true)]
+    {
         let mount = TempDir::new().unwrap();
         let [dir, away] = ["backups", "away"].map(|name| mount.path().join(name));
         fs::create_dir(&dir).unwrap();
@@ -289,7 +353,12 @@ fn truncated_file_starts_a_new_chain() {
         server.client().call(&put("y", "1"));
         wait_for_metric(&server, "log_failing 1");
         let path = if is_full_backup { entries(&away, ".db.gz") } else { pieces(&away) }.remove(0);
-        fs::File::options().write(true).open(&path).unwrap().set_len(path.metadata().unwrap().len() - 1).unwrap();
+        fs::File::options()
+            .write(true)
+            .open(&path)
+            .unwrap()
+            .set_len(path.metadata().unwrap().len() - 1)
+            .unwrap();
         if is_restarted {
             server.kill();
             server.restart();
@@ -323,7 +392,9 @@ fn system_backup_that_is_much_smaller_than_its_estimate_fits() {
     let Some(volume) = Volume::mount(32 << 20) else { return };
     let server = start(volume.path(), &["--backup-log-interval=0"]);
     let mut random = crate::support::random::Random::from_seed(1);
-    server.client().call(&put("large", Vec::from_iter((0..1_000_000).map(|_| random.next() as u8))));
+    server
+        .client()
+        .call(&put("large", Vec::from_iter((0..1_000_000).map(|_| random.next() as u8))));
     request(&server).unwrap();
     for _ in 0..50 {
         server.client().call(&put("zeros", vec![0; 1_000_000]));
@@ -343,7 +414,9 @@ fn leases_and_events_share_pieces_and_are_not_lost() {
         server.client().call(&put("/registry/leases/a/b", renewals.to_string()));
         pieces(dir.path()).get(1).map(drop)
     });
-    let time = |piece: &PathBuf| text(piece).rsplit('-').nth(2).unwrap().parse::<jiff::Timestamp>().unwrap().as_second();
+    let time = |piece: &PathBuf| {
+        text(piece).rsplit('-').nth(2).unwrap().parse::<jiff::Timestamp>().unwrap().as_second()
+    };
     let times = Vec::from_iter(pieces(dir.path()).iter().map(time));
     assert!(times[1] - times[0] > 5, "a slow machine only widens this gap: {times:?}");
     server.client().call(&put("/registry/events/a/b", "1"));

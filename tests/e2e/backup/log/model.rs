@@ -64,8 +64,13 @@ impl Model {
         let revision = self.revision + 1;
         let new = KeyValue { key: bytes(name), create_revision: revision, ..KeyValue::default() };
         let kv = self.keys.entry(name.to_owned()).or_insert(new);
-        *kv =
-            KeyValue { value: bytes(revision.to_string()), mod_revision: revision, version: kv.version + 1, lease, ..kv.clone() };
+        *kv = KeyValue {
+            value: bytes(revision.to_string()),
+            mod_revision: revision,
+            version: kv.version + 1,
+            lease,
+            ..kv.clone()
+        };
         put_leased(name, &kv.value, lease)
     }
 
@@ -82,13 +87,20 @@ impl Model {
         self.saved = self.revision;
     }
 
-    /// Restores, and compares the keys. Returns the revision, the leases, and whether there was a warning.
+    /// Restores, and compares the keys. Returns the revision, the leases, and whether there was a
+    /// warning.
     fn check(&self, dir: &Path, flags: &[&str]) -> (i64, BTreeSet<i64>, bool) {
         let (server, messages) = restore(text(dir), &[flags, &["--member=m1"]].concat());
         println!("{flags:?}: {messages}");
         let all = server.client().call(&everything());
         assert_eq!(&all.kvs, self.states.range(..=all.revision()).next_back().unwrap().1);
-        let leases = server.client().call(&LeaseLeasesRequest {}).leases.iter().map(|lease| lease.id).collect();
+        let leases = server
+            .client()
+            .call(&LeaseLeasesRequest {})
+            .leases
+            .iter()
+            .map(|lease| lease.id)
+            .collect();
         (all.revision(), leases, messages.contains("Warning"))
     }
 
@@ -106,7 +118,10 @@ impl Model {
                 self.revision = cluster.call_with_retry(0, &everything()).revision();
             }
             Event::Compaction => {
-                _ = cluster.server(0).client().call(&CompactionRequest { revision: self.revision, physical: true })
+                _ = cluster
+                    .server(0)
+                    .client()
+                    .call(&CompactionRequest { revision: self.revision, physical: true })
             }
             Event::FullBackup => _ = request(cluster.server(0)).unwrap(),
             Event::LeaderChange => {
@@ -123,7 +138,8 @@ impl Model {
 fn restores_match_the_model(members: usize, events: &[Event]) {
     let mut random = Random::from_env();
     let dir = TempDir::new().unwrap();
-    let flags = [&format!("--backup-dir={}", text(dir.path())), EVERY_SECOND, "--backup-retention=99"];
+    let flags =
+        [&format!("--backup-dir={}", text(dir.path())), EVERY_SECOND, "--backup-retention=99"];
     let mut cluster = Cluster::of(under_test(), members, &flags);
     let mut model = Model { revision: 1, ..Model::default() };
     model.settle(cluster.server(0));
@@ -138,12 +154,15 @@ fn restores_match_the_model(members: usize, events: &[Event]) {
     cluster.kill_all();
     assert_eq!(model.check(dir.path(), &[]), (model.revision, model.leases.clone(), false));
     for _ in 0..8 {
-        let at = *model.states.keys().nth(random.below(model.states.len() as u64) as usize).unwrap();
+        let at =
+            *model.states.keys().nth(random.below(model.states.len() as u64) as usize).unwrap();
         let (reached, _, is_warned) = model.check(dir.path(), &[&format!("--at={at}")]);
-        let is_excused = reached < at && model.unsent.iter().any(|unsent| unsent.contains(&reached) && unsent.contains(&at));
+        let is_excused = reached < at
+            && model.unsent.iter().any(|unsent| unsent.contains(&reached) && unsent.contains(&at));
         assert!(reached == at || is_warned && is_excused, "{reached} instead of {at}");
     }
-    let own = Vec::from_iter(pieces(dir.path()).into_iter().filter(|path| text(path).contains("/m1-")));
+    let own =
+        Vec::from_iter(pieces(dir.path()).into_iter().filter(|path| text(path).contains("/m1-")));
     for is_removed in [false, true, false] {
         let piece = &own[random.below(own.len() as u64) as usize];
         let intact = fs::read(piece).unwrap();

@@ -1,5 +1,6 @@
-//! Boards on a private network. Each has its own network, mount and process namespaces, with an empty `/etc`,
-//! `/run`, `/root` and `/var/lib`. The calling thread is the operator's machine, whose `ssh` and `scp` enter them.
+//! Boards on a private network. Each has its own network, mount and process namespaces, with an
+//! empty `/etc`, `/run`, `/root` and `/var/lib`. The calling thread is the operator's machine,
+//! whose `ssh` and `scp` enter them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,12 +20,16 @@ const SYSTEM_PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 /// A script that runs longer counts as hung.
 const SCRIPT_DEADLINE: Duration = Duration::from_secs(200);
 
-/// The commands of the operator's machine and the boards. `NAME.pid` holds the process that created a board's namespaces.
+/// The commands of the operator's machine and the boards. `NAME.pid` holds the process that created
+/// a board's namespaces.
 const COMMANDS: [(&str, &str); 6] = [
     ("enter", ENTER),
     ("new-disk", NEW_DISK),
     ("ssh", ENTER),
-    ("scp", "#!/bin/sh\ntar -C \"$(dirname \"$2\")\" -c \"$(basename \"$2\")\" | ssh \"${3%:}\" tar -xm\n"),
+    (
+        "scp",
+        "#!/bin/sh\ntar -C \"$(dirname \"$2\")\" -c \"$(basename \"$2\")\" | ssh \"${3%:}\" tar -xm\n",
+    ),
     ("sudo", "#!/bin/sh\nexec \"$@\"\n"),
     ("systemctl", include_str!("systemctl.sh")),
 ];
@@ -40,7 +45,8 @@ rm -r "$image" "$1/lost+found"
 chmod 1777 "$1"
 "#;
 
-/// Stands in for `ssh`: runs a command on the board that has a name or an address. `ADDRESS.changed` marks a new host key.
+/// Stands in for `ssh`: runs a command on the board that has a name or an address.
+/// `ADDRESS.changed` marks a new host key.
 const ENTER: &str = r#"#!/bin/sh
 while [ "${1#-}" != "$1" ]; do
     case $1 in -l | -o) shift ;; esac
@@ -63,7 +69,8 @@ echo "ssh: connect to host $1: No route to host" >&2
 exit 255
 "#;
 
-/// Creates the keys and settings of the real `ssh` and `sshd`, and makes the operator's commands use them.
+/// Creates the keys and settings of the real `ssh` and `sshd`, and makes the operator's commands
+/// use them.
 const REAL_SSH: &str = r#"
 for key in host user; do ssh-keygen -q -t ed25519 -N '' -f $key.key; done
 echo "* $(cat host.key.pub)" >known_hosts
@@ -104,19 +111,23 @@ pub struct Boards {
 }
 
 impl Boards {
-    /// Boots `count` boards. Reports the test as skipped and returns `None` if namespaces are not available.
+    /// Boots `count` boards. Reports the test as skipped and returns `None` if namespaces are not
+    /// available.
     pub fn boot(count: u8) -> Option<Boards> {
         Boards::boot_with(count, &under_test(), None)
     }
 
-    /// Like [`Boards::boot`], with `binary` as Bramble, and with a real `sshd` on each board if one is given.
+    /// Like [`Boards::boot`], with `binary` as Bramble, and with a real `sshd` on each board if one
+    /// is given.
     pub fn boot_with(count: u8, binary: &Path, sshd: Option<PathBuf>) -> Option<Boards> {
-        // SAFETY: a network namespace affects neither memory nor the descriptor table, and only this test's thread moves.
+        // SAFETY: a network namespace affects neither memory nor the descriptor table, and only
+        // this test's thread moves.
         if let Err(error) = unsafe { unshare_unsafe(UnshareFlags::NEWNET) } {
             skipped(&format!("cannot create namespaces: {error}; run with CAP_SYS_ADMIN"));
             return None;
         }
-        let mut boards = Boards { dir: tempfile::tempdir().unwrap(), running: BTreeMap::new(), sshd };
+        let mut boards =
+            Boards { dir: tempfile::tempdir().unwrap(), running: BTreeMap::new(), sshd };
         let bin = boards.dir.path().join("bin");
         fs::create_dir(&bin).unwrap();
         for (name, script) in COMMANDS {
@@ -139,42 +150,66 @@ impl Boards {
     /// Boots a board with nothing but the package, whose service runs on an unused store.
     pub fn boot_new_card(&mut self, number: u8) {
         let unshare = "unshare --net --mount --pid --mount-proc --kill-child";
-        let mut init = self.start(&format!("echo $$ >bin/pi{number}.pid; exec {unshare} sh -ec \"$INIT\" init \"$PWD/bin\""));
-        assert!(init.wait_for(DEADLINE, |text| text.contains("ready")), "{:?}", init.output_so_far());
+        let mut init = self.start(&format!(
+            "echo $$ >bin/pi{number}.pid; exec {unshare} sh -ec \"$INIT\" init \"$PWD/bin\""
+        ));
+        assert!(
+            init.wait_for(DEADLINE, |text| text.contains("ready")),
+            "{:?}",
+            init.output_so_far()
+        );
         self.running.insert(number, init);
         // The address keeps its MAC, so that no neighbour cache goes stale.
         let peer = format!("eth0 address 02:00:00:00:00:0{number} netns $(cat bin/pi{number}.pid)");
         self.sh(&format!("ip link add pi{number} type veth peer name {peer}; ip link set pi{number} master lan up")).success();
         let network = format!("ip address add 10.79.0.{number}/24 dev eth0; ip link set eth0 up");
-        self.on(number, &format!("{network}; systemctl daemon-reload; systemctl start bramble")).success();
+        self.on(number, &format!("{network}; systemctl daemon-reload; systemctl start bramble"))
+            .success();
         if let Some(sshd) = &self.sshd {
             let users = "(echo root:x:0:0::/root:/bin/sh; echo sshd:x:99:99::/run/sshd:/bin/false) >/etc/passwd";
-            let start = format!("{} -f {}/sshd_config -E /run/sshd.log", sshd.display(), self.dir.path().display());
+            let start = format!(
+                "{} -f {}/sshd_config -E /run/sshd.log",
+                sshd.display(),
+                self.dir.path().display()
+            );
             self.on(number, &format!("{users}; mkdir /run/sshd; {start}")).success();
-            until("sshd", || (self.sh(&format!("ssh 10.79.0.{number} true")).code == Some(0)).then_some(()));
+            until("sshd", || {
+                (self.sh(&format!("ssh 10.79.0.{number} true")).code == Some(0)).then_some(())
+            });
         }
     }
 
     /// Gives boards new addresses, as DHCP would.
     pub fn readdress(&self, addresses: &[(u8, &str)]) {
         for (number, address) in addresses {
-            self.on(*number, &format!("ip -4 address flush dev eth0; ip address add {address}/24 dev eth0")).success();
+            self.on(
+                *number,
+                &format!("ip -4 address flush dev eth0; ip address add {address}/24 dev eth0"),
+            )
+            .success();
         }
         // A DHCP client announces its address, which has this effect.
-        self.running.keys().for_each(|number| drop(self.on(*number, "ip neighbour flush all").success()));
+        self.running
+            .keys()
+            .for_each(|number| drop(self.on(*number, "ip neighbour flush all").success()));
     }
 
-    /// Whether `url` responds to a request from a board with a certificate there. `pair` is its path without `.crt`.
+    /// Whether `url` responds to a request from a board with a certificate there. `pair` is its
+    /// path without `.crt`.
     pub fn accepts(&self, number: u8, pair: &str, url: &str) -> bool {
-        let tls = format!("--cacert /etc/bramble-cluster/ca.crt --cert {pair}.crt --key {pair}.key");
+        let tls =
+            format!("--cacert /etc/bramble-cluster/ca.crt --cert {pair}.crt --key {pair}.key");
         self.on(number, &format!("test -e {pair}.crt")).success();
         self.on(number, &format!("curl -sf --max-time 20 {tls} {url}")).code == Some(0)
     }
 
     /// The id, name and peer URL of each member, sorted by name, as a board lists them.
     pub fn members(&self, number: u8) -> Vec<[String; 3]> {
-        let list = until("the member list", || Some(self.on(number, "bramble member list")).filter(|list| list.code == Some(0)));
-        let fields = |line: &str| [0, 2, 3].map(|index| line.split(", ").nth(index).unwrap().to_owned());
+        let list = until("the member list", || {
+            Some(self.on(number, "bramble member list")).filter(|list| list.code == Some(0))
+        });
+        let fields =
+            |line: &str| [0, 2, 3].map(|index| line.split(", ").nth(index).unwrap().to_owned());
         let mut members: Vec<[String; 3]> = list.text().lines().map(fields).collect();
         members.sort_by(|one, other| one[1].cmp(&other[1]));
         members
@@ -197,7 +232,12 @@ impl Boards {
     pub fn start(&self, script: &str) -> Running {
         let path = format!("{}/bin:{SYSTEM_PATH}", self.dir.path().display());
         let mut command = Command::new("/bin/sh");
-        command.args(["-ec", script]).current_dir(self.dir.path()).env_clear().env("PATH", path).env("INIT", INIT);
+        command
+            .args(["-ec", script])
+            .current_dir(self.dir.path())
+            .env_clear()
+            .env("PATH", path)
+            .env("INIT", INIT);
         Running::start(command, "")
     }
 
@@ -215,14 +255,20 @@ impl Boards {
 
     /// Copies a board's folder to it, and installs it.
     pub fn install(&self, number: u8) -> Output {
-        self.sh(&format!("pi=pi{number}; scp -r bramble-cluster/$pi $pi:; ssh $pi bramble cluster install $pi"))
+        self.sh(&format!(
+            "pi=pi{number}; scp -r bramble-cluster/$pi $pi:; ssh $pi bramble cluster install $pi"
+        ))
     }
 
     /// The names of the voters, sorted, as a board lists them. Panics if there is a learner.
     pub fn voters(&self, number: u8) -> Vec<String> {
         let list = self.on(number, "bramble member list").success();
-        assert!(list.lines().all(|line| line.ends_with(", false") && !line.contains("localhost")), "{list}");
-        let mut names: Vec<String> = list.lines().map(|line| line.split(", ").nth(2).unwrap().to_owned()).collect();
+        assert!(
+            list.lines().all(|line| line.ends_with(", false") && !line.contains("localhost")),
+            "{list}"
+        );
+        let mut names: Vec<String> =
+            list.lines().map(|line| line.split(", ").nth(2).unwrap().to_owned()).collect();
         names.sort();
         names
     }
@@ -231,7 +277,10 @@ impl Boards {
 impl Drop for Boards {
     fn drop(&mut self) {
         for number in self.running.keys().filter(|_| std::thread::panicking()) {
-            println!("log of pi{number}:\n{}", self.on(*number, "tail -n 20 /run/service/log").text());
+            println!(
+                "log of pi{number}:\n{}",
+                self.on(*number, "tail -n 20 /run/service/log").text()
+            );
         }
     }
 }

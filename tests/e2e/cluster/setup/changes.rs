@@ -26,14 +26,22 @@ pub fn steps(output: &str) -> Vec<String> {
 /// The hash by which the lists name the key of a certificate.
 fn key_hash(pem: &str) -> String {
     let (_, pem) = parse_x509_pem(pem.as_bytes()).unwrap();
-    digest(&SHA256, pem.parse_x509().unwrap().public_key().raw).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    digest(&SHA256, pem.parse_x509().unwrap().public_key().raw)
+        .as_ref()
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
 }
 
 /// The subject of a certificate, and its alternative names other than the IPv6 addresses.
 fn names(pem: &str) -> Vec<String> {
     let (_, pem) = parse_x509_pem(pem.as_bytes()).unwrap();
     let certificate = pem.parse_x509().unwrap();
-    let alternatives = certificate.subject_alternative_name().unwrap().into_iter().flat_map(|names| &names.value.general_names);
+    let alternatives = certificate
+        .subject_alternative_name()
+        .unwrap()
+        .into_iter()
+        .flat_map(|names| &names.value.general_names);
     let alternatives = alternatives.filter_map(|name| match name {
         GeneralName::DNSName(name) => Some((*name).to_owned()),
         GeneralName::IPAddress([a, b, c, d]) => Some(format!("{a}.{b}.{c}.{d}")),
@@ -64,15 +72,30 @@ fn move_keeps_keys_and_can_swap_addresses() {
     assert_eq!(files(dir), before);
 
     for generation in 1..=2 {
-        let output = cluster(dir, "move", &["pi3=192.0.2.2", "pi2=192.0.2.3,pi2.example"]).success();
-        let expected = ["192.0.2.3 install pi2 --no-wait", "192.0.2.2 install pi3 --no-wait", "192.0.2.1 install pi1"];
+        let output =
+            cluster(dir, "move", &["pi3=192.0.2.2", "pi2=192.0.2.3,pi2.example"]).success();
+        let expected = [
+            "192.0.2.3 install pi2 --no-wait",
+            "192.0.2.2 install pi3 --no-wait",
+            "192.0.2.1 install pi1",
+        ];
         assert_eq!(steps(&output), expected);
         let boards = "pi1=192.0.2.1 founder\npi2=192.0.2.3,pi2.example\npi3=192.0.2.2\n";
         assert_eq!(roster(dir), format!("bramble-cluster 2\ngeneration {generation}\n{boards}"));
-        assert_eq!(roster(&dir.join("pi1")), format!("bramble-cluster 2\ngeneration {generation}\nthis pi1\n{boards}"));
+        assert_eq!(
+            roster(&dir.join("pi1")),
+            format!("bramble-cluster 2\ngeneration {generation}\nthis pi1\n{boards}")
+        );
     }
-    assert!(changed(dir, &before).iter().all(|name| !name.ends_with(".key") && name != "pi1/member.crt"));
-    assert_eq!(names(&files(dir)["pi2/member.crt"]), ["CN=pi2", "192.0.2.3", "pi2.example", "pi2", "localhost", "127.0.0.1"]);
+    assert!(
+        changed(dir, &before)
+            .iter()
+            .all(|name| !name.ends_with(".key") && name != "pi1/member.crt")
+    );
+    assert_eq!(
+        names(&files(dir)["pi2/member.crt"]),
+        ["CN=pi2", "192.0.2.3", "pi2.example", "pi2", "localhost", "127.0.0.1"]
+    );
 }
 
 #[test]
@@ -89,16 +112,27 @@ fn remove_can_be_repeated_and_keeps_one_board() {
         let redirect = "192.0.2.1 install /etc/bramble-cluster --remove pi1";
         assert_eq!(
             steps(&output),
-            [redirect, "192.0.2.2 install pi2 --remove pi1", "192.0.2.3 install pi3 --remove pi1", disable]
+            [
+                redirect,
+                "192.0.2.2 install pi2 --remove pi1",
+                "192.0.2.3 install pi3 --remove pi1",
+                disable
+            ]
         );
-        assert!(output.contains("tolerate no failure") && output.contains("bramble cluster revoke pi1"), "{output}");
+        assert!(
+            output.contains("tolerate no failure") && output.contains("bramble cluster revoke pi1"),
+            "{output}"
+        );
         assert!(roster(dir).ends_with("\npi2=192.0.2.2 founder\npi3=192.0.2.3\n"));
     }
     // The board that now has the address keeps its service.
     cluster(dir, "replace", &["pi3", "pi4=192.0.2.1"]).success();
     assert!(!cluster(dir, "remove", &["pi1"]).success().contains("disable"));
     // pi4 may never have removed pi3.
-    assert_eq!(steps(&cluster(dir, "remove", &["pi4"]).success())[1], "192.0.2.2 install pi2 --remove pi3 --remove pi4");
+    assert_eq!(
+        steps(&cluster(dir, "remove", &["pi4"]).success())[1],
+        "192.0.2.2 install pi2 --remove pi3 --remove pi4"
+    );
 }
 
 #[test]
@@ -130,7 +164,8 @@ fn client_is_no_board() {
     }
     assert_eq!(files(dir), before);
 
-    // The peer port admits only certificates for localhost, which is not this one's host name but its user.
+    // The peer port admits only certificates for localhost, which is not this one's host name but
+    // its user.
     cluster(dir, "client", &["localhost"]).success();
     cluster(dir, "client --days 1", &["app"]).success();
     let issued = files(dir);
@@ -141,10 +176,12 @@ fn client_is_no_board() {
 
     cluster(dir, "move", &["pi2=192.0.2.9"]).success();
     assert!(cluster(dir, "renew", &[]).success().contains("client_app, client_localhost"));
-    let renewed: Vec<String> = changed(dir, &issued).into_iter().filter(|name| name.starts_with("client_app/")).collect();
+    let renewed: Vec<String> =
+        changed(dir, &issued).into_iter().filter(|name| name.starts_with("client_app/")).collect();
     assert_eq!(
         renewed,
-        ["client.crt", "client.env", "gateway.crt", "k3s.yaml", "kubeadm.yaml"].map(|name| format!("client_app/{name}"))
+        ["client.crt", "client.env", "gateway.crt", "k3s.yaml", "kubeadm.yaml"]
+            .map(|name| format!("client_app/{name}"))
     );
 }
 
@@ -154,20 +191,29 @@ fn revoke_replaces_keys_and_leaves_the_board_out_until_it_has_a_card() {
     let dir = dir.path();
     let card = files(dir);
     let output = cluster(dir, "revoke", &["pi1"]).success();
-    assert_eq!(steps(&output), ["192.0.2.2 install pi2 --remove pi1", "192.0.2.3 install pi3 --remove pi1"]);
-    assert!(output.contains("every Kubernetes Secret") && output.contains("bramble cluster replace pi1"), "{output}");
+    assert_eq!(
+        steps(&output),
+        ["192.0.2.2 install pi2 --remove pi1", "192.0.2.3 install pi3 --remove pi1"]
+    );
+    assert!(
+        output.contains("every Kubernetes Secret")
+            && output.contains("bramble cluster replace pi1"),
+        "{output}"
+    );
     assert_eq!(
         roster(dir),
         "bramble-cluster 2\ngeneration 1\npi2=192.0.2.2 founder\npi3=192.0.2.3\npi1=192.0.2.1 replaces=pi1\n"
     );
-    let mut entries = ["pi1/member.crt", "pi1/client.crt"].map(|name| format!("{} pi1\n", key_hash(&card[name])));
+    let mut entries =
+        ["pi1/member.crt", "pi1/client.crt"].map(|name| format!("{} pi1\n", key_hash(&card[name])));
     entries.sort();
     let revoked = files(dir);
     assert_eq!(revoked["pi2/k3s.yaml"], card["pi2/k3s.yaml"], "k3s would restart");
     for list in ["revoked.txt", "pi1/revoked.txt", "pi2/revoked.txt"] {
         assert_eq!(revoked[list], format!("bramble-keys 1\n{}", entries.concat()));
     }
-    let new_keys: Vec<String> = changed(dir, &card).into_iter().filter(|name| name.ends_with(".key")).collect();
+    let new_keys: Vec<String> =
+        changed(dir, &card).into_iter().filter(|name| name.ends_with(".key")).collect();
     assert_eq!(new_keys, ["pi1/client.key", "pi1/member.key"]);
 
     let output = cluster(dir, "move", &["pi3=192.0.2.9"]).success();
@@ -178,15 +224,33 @@ fn revoke_replaces_keys_and_leaves_the_board_out_until_it_has_a_card() {
     fs::write(dir.join("pi1/member.key"), &card["pi1/member.key"]).unwrap();
     let output = cluster(dir, "replace", &["pi1"]).success();
     assert_eq!(steps(&output), ["192.0.2.1 install pi1"]);
-    assert!(!output.contains("--revoke") && !revoked["revoked.txt"].contains(&key_hash(&files(dir)["pi1/member.crt"])));
+    assert!(
+        !output.contains("--revoke")
+            && !revoked["revoked.txt"].contains(&key_hash(&files(dir)["pi1/member.crt"]))
+    );
 
     let output = cluster(dir, "revoke --keep", &["pi3"]).success();
-    assert_eq!(steps(&output), ["192.0.2.9 install pi3", "192.0.2.2 install pi2", "192.0.2.1 install pi1"]);
+    assert_eq!(
+        steps(&output),
+        ["192.0.2.9 install pi3", "192.0.2.2 install pi2", "192.0.2.1 install pi1"]
+    );
     assert!(cluster(dir, "replace", &["pi2"]).success().contains("run this again with --revoke"));
     let output = cluster(dir, "replace --revoke", &["pi2", "pi4"]).success();
-    assert_eq!(steps(&output), ["192.0.2.9 install pi3 --remove pi2", "192.0.2.1 install pi1 --remove pi2", "pi4 install pi4"]);
+    assert_eq!(
+        steps(&output),
+        [
+            "192.0.2.9 install pi3 --remove pi2",
+            "192.0.2.1 install pi1 --remove pi2",
+            "pi4 install pi4"
+        ]
+    );
     let list = &files(dir)["pi4/revoked.txt"];
-    assert!(["pi1", "pi2", "pi3"].iter().all(|name| list.contains(&key_hash(&card[&format!("{name}/member.crt")]))), "{list}");
+    assert!(
+        ["pi1", "pi2", "pi3"]
+            .iter()
+            .all(|name| list.contains(&key_hash(&card[&format!("{name}/member.crt")]))),
+        "{list}"
+    );
 }
 
 #[test]
@@ -200,7 +264,9 @@ fn revoke_finds_keys_whose_folder_is_gone() {
         fs::remove_dir_all(dir.join(name)).unwrap();
     }
     cluster(dir, "renew", &[]).success();
-    for (name, certificate) in [("app", "client_app/gateway.crt"), ("pi3", "pi3/member.crt"), ("pi2", "pi2/client.crt")] {
+    for (name, certificate) in
+        [("app", "client_app/gateway.crt"), ("pi3", "pi3/member.crt"), ("pi2", "pi2/client.crt")]
+    {
         cluster(dir, "revoke", &[name]).success();
         assert!(files(dir)["pi1/revoked.txt"].contains(&key_hash(&issued[certificate])), "{name}");
     }

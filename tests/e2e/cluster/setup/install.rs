@@ -5,7 +5,10 @@ use crate::support::wait::{DEADLINE, until};
 
 /// Waits until a board's service answers a request without TLS.
 fn wait_for_plain_service(boards: &Boards, number: u8) {
-    until("the old service", || (boards.on(number, "bramble --endpoints=127.0.0.1:2379 get a").code == Some(0)).then_some(()));
+    until("the old service", || {
+        (boards.on(number, "bramble --endpoints=127.0.0.1:2379 get a").code == Some(0))
+            .then_some(())
+    });
 }
 
 #[test]
@@ -23,15 +26,25 @@ fn system_install_replaces_no_used_store() {
         ("bramble lease grant 1000", "holds leases"),
         ("bramble role add r; bramble role delete r", "has had users or roles"),
         ("bramble member add x --learner --peer-urls=http://127.0.0.1:1", "has had other members"),
-        ("systemctl stop bramble; yes | head -c 65536 >/var/lib/bramble/member/snap/db", "cannot be read"),
+        (
+            "systemctl stop bramble; yes | head -c 65536 >/var/lib/bramble/member/snap/db",
+            "cannot be read",
+        ),
     ] {
         boards.on(2, history).success();
         boards.install(2).failure(1, cause);
-        boards.on(2, "test ! -e /etc/bramble-cluster; test $(ls -I bramble-backups /var/lib) = bramble").success();
+        boards
+            .on(
+                2,
+                "test ! -e /etc/bramble-cluster; test $(ls -I bramble-backups /var/lib) = bramble",
+            )
+            .success();
         if !history.contains("systemctl stop") {
             wait_for_plain_service(&boards, 2);
         }
-        boards.on(2, "systemctl stop bramble; rm -r /var/lib/bramble/member; systemctl start bramble").success();
+        boards
+            .on(2, "systemctl stop bramble; rm -r /var/lib/bramble/member; systemctl start bramble")
+            .success();
     }
     assert_eq!(boards.voters(1), ["pi1"]);
 
@@ -59,10 +72,15 @@ fn system_slow_interrupted_install_continues() {
 
     // Both members are down, so neither install finds a quorum before it starts its member.
     boards.sh("ssh pi1 systemctl stop bramble; ssh pi2 systemctl stop bramble").success();
-    boards.sh("ssh pi1 bramble cluster install pi1 & ssh pi2 bramble cluster install pi2; wait $!").success();
+    boards
+        .sh("ssh pi1 bramble cluster install pi1 & ssh pi2 bramble cluster install pi2; wait $!")
+        .success();
     // A variable or a flag that says how to connect turns the installed certificate off.
     boards.on(1, "bramble -w json status").success();
-    assert_ne!(boards.on(1, "ETCDCTL_ENDPOINTS=127.0.0.1:2379 bramble --command-timeout=1s get a").code, Some(0));
+    assert_ne!(
+        boards.on(1, "ETCDCTL_ENDPOINTS=127.0.0.1:2379 bramble --command-timeout=1s get a").code,
+        Some(0)
+    );
 }
 
 #[test]
@@ -70,9 +88,13 @@ fn system_failed_start_blames_no_intact_store() {
     let Some(boards) = Boards::boot(1) else { return };
     let drop_ins = "/etc/systemd/system/bramble.service.d";
     boards.on(1, "bramble put a b; echo ETCD_QUOTA_BACKEND_BYTES=x >/etc/bad").success();
-    boards.on(1, &format!("mkdir {drop_ins}; echo EnvironmentFile=/etc/bad >{drop_ins}/bad.conf")).success();
+    boards
+        .on(1, &format!("mkdir {drop_ins}; echo EnvironmentFile=/etc/bad >{drop_ins}/bad.conf"))
+        .success();
     boards.sh("bramble cluster init pi1").success();
-    boards.on(1, "echo ETCD_PEER_CERT_ALLOWED_CN=old >>/etc/bad; systemctl daemon-reload").success();
+    boards
+        .on(1, "echo ETCD_PEER_CERT_ALLOWED_CN=old >>/etc/bad; systemctl daemon-reload")
+        .success();
     boards.install(1).failure(1, "sets ETCD_PEER_CERT_ALLOWED_CN");
     boards.on(1, "sed -i /_CN=/d /etc/bad").success();
     let output = boards.install(1);
@@ -108,7 +130,9 @@ fn system_lost_store_founds_no_second_cluster() {
 fn system_own_settings_are_kept() {
     let Some(boards) = Boards::boot(1) else { return };
     let set = |line: &str| boards.on(1, &format!("echo {line} >/etc/default/bramble")).success();
-    let has_page = |port: u16| boards.on(1, &format!("curl -sf http://127.0.0.1:{port}/status | grep pi1")).code == Some(0);
+    let has_page = |port: u16| {
+        boards.on(1, &format!("curl -sf http://127.0.0.1:{port}/status | grep pi1")).code == Some(0)
+    };
     boards.sh("bramble cluster init pi1").success();
     set("ETCD_CLIENT_CRL_FILE=/etc/own.crl");
     boards.install(1).failure(1, "would replace that one");
@@ -117,7 +141,11 @@ fn system_own_settings_are_kept() {
         "ssh pi1 'bramble --listen-metrics-urls=http://127.0.0.1:2381 --listen-peer-urls=unix://p \
         --listen-client-urls=unix://c --advertise-client-urls=unix://c 2>&1 & echo $! >other; wait'",
     );
-    assert!(other.wait_for(DEADLINE, |log| log.contains("ready to serve")), "{:?}", other.output_so_far());
+    assert!(
+        other.wait_for(DEADLINE, |log| log.contains("ready to serve")),
+        "{:?}",
+        other.output_so_far()
+    );
     assert!(boards.install(1).success().contains("127.0.0.1:2381 is in use"));
     boards.on(1, "kill $(cat other)").success();
     other.finish();
@@ -189,8 +217,7 @@ fn system_commands_find_the_certificates_of_a_stacked_etcd() {
     // First as in the pod, and then as on the node.
     boards.on(1, "bramble put a 1 --command-timeout=60s").success();
     boards.on(1, "mkdir /etc/kubernetes/manifests; touch /etc/kubernetes/manifests/etcd.yaml; bramble put a 2").success();
-    let external =
-        "rm /etc/kubernetes/manifests/etcd.yaml; systemctl stop bramble; : >/etc/default/bramble; systemctl start bramble";
+    let external = "rm /etc/kubernetes/manifests/etcd.yaml; systemctl stop bramble; : >/etc/default/bramble; systemctl start bramble";
     boards.on(1, external).success();
     assert_eq!(boards.on(1, "bramble get a --command-timeout=60s").success(), "a\n2\n");
 }

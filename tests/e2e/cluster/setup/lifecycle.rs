@@ -17,12 +17,17 @@ pub fn assert_serves(boards: &Boards, number: u8) {
     until("a read", || (boards.on(number, "bramble get a").text() == "a\nb\n").then_some(()));
 }
 
-/// Gives the boards these addresses, runs `cluster move`, and asserts that every member has kept its id.
+/// Gives the boards these addresses, runs `cluster move`, and asserts that every member has kept
+/// its id.
 pub fn move_boards(boards: &Boards, addresses: &[(u8, &str)]) {
     let mut members = boards.members(1);
     boards.readdress(addresses);
-    let arguments: Vec<String> = addresses.iter().map(|(number, address)| format!("pi{number}={address}")).collect();
-    println!("{}", boards.sh(&format!("bramble cluster move {} --ssh", arguments.join(" "))).success());
+    let arguments: Vec<String> =
+        addresses.iter().map(|(number, address)| format!("pi{number}={address}")).collect();
+    println!(
+        "{}",
+        boards.sh(&format!("bramble cluster move {} --ssh", arguments.join(" "))).success()
+    );
     for (number, address) in addresses {
         members[usize::from(*number) - 1][2] = format!("https://{address}:2380");
     }
@@ -32,10 +37,22 @@ pub fn move_boards(boards: &Boards, addresses: &[(u8, &str)]) {
 /// Asserts whether both ports of `address` accept the keys in a folder on a board.
 pub fn assert_has_access(boards: &Boards, number: u8, folder: &str, address: &str, expected: bool) {
     for (pair, port) in [("client", 2379), ("member", 2379), ("member", 2380)] {
-        let has_access = || boards.accepts(number, &format!("{folder}/{pair}"), &format!("https://{address}:{port}/version"));
-        until(&format!("access to be {expected} for {pair} at {address}:{port}"), || (has_access() == expected).then_some(()));
+        let has_access = || {
+            boards.accepts(
+                number,
+                &format!("{folder}/{pair}"),
+                &format!("https://{address}:{port}/version"),
+            )
+        };
+        until(&format!("access to be {expected} for {pair} at {address}:{port}"), || {
+            (has_access() == expected).then_some(())
+        });
     }
-    assert!(!boards.accepts(number, &format!("{folder}/client"), &format!("https://{address}:2380/version")));
+    assert!(!boards.accepts(
+        number,
+        &format!("{folder}/client"),
+        &format!("https://{address}:2380/version")
+    ));
 }
 
 #[test]
@@ -71,11 +88,19 @@ fn soak_stopped_and_single_boards_move() {
     }
     boards.readdress(&[(1, "10.79.0.21"), (2, "10.79.0.22"), (3, "10.79.0.23")]);
     boards.sh("bramble cluster move pi1=10.79.0.21 pi2=10.79.0.22 pi3=10.79.0.23 --ssh").success();
-    assert!(boards.members(3).iter().zip(&members).all(|(new, old)| new[0] == old[0] && new[2].contains("10.79.0.2")));
+    assert!(
+        boards
+            .members(3)
+            .iter()
+            .zip(&members)
+            .all(|(new, old)| new[0] == old[0] && new[2].contains("10.79.0.2"))
+    );
 
     // The board has been cut off for so long that it needs a snapshot, and its member is stopped.
     boards.on(3, "systemctl stop bramble").success();
-    boards.on(1, "for n in $(seq 60); do head -c 1000000 /dev/urandom | bramble put large; done").success();
+    boards
+        .on(1, "for n in $(seq 60); do head -c 1000000 /dev/urandom | bramble put large; done")
+        .success();
     move_boards(&boards, &[(3, "10.79.0.13")]);
     assert_serves(&boards, 3);
     boards.on(3, "grep \"installing snapshot\" /run/service/log").success();
@@ -97,16 +122,27 @@ fn soak_stopped_and_single_boards_move() {
 fn soak_new_keys_and_removals_cost_no_quorum() {
     let Some(mut boards) = three_boards() else { return };
     let members = boards.members(1);
-    boards.sh("cp -r bramble-cluster/pi3 old; scp -r old pi3:; bramble cluster revoke pi3 --keep").success();
+    boards
+        .sh("cp -r bramble-cluster/pi3 old; scp -r old pi3:; bramble cluster revoke pi3 --keep")
+        .success();
     boards.on(2, "systemctl stop bramble").success();
     assert_serves(&boards, 3);
-    boards.install(3).failure(1, "could cost the cluster its quorum (pi2: its member is not running)");
+    boards
+        .install(3)
+        .failure(1, "could cost the cluster its quorum (pi2: its member is not running)");
     boards.on(2, "systemctl start bramble").success();
     assert!(boards.install(3).success().contains("Restarting the member for its new key"));
     boards.on(3, "bramble cluster install old").failure(1, "revoked");
     for number in [1, 2] {
-        let install = format!("scp -r bramble-cluster/pi{number} pi{number}:; ssh pi{number} bramble cluster install pi{number}");
-        assert!(boards.sh(&format!("{install} --remove pi3")).success().contains("Keeping the member pi3"));
+        let install = format!(
+            "scp -r bramble-cluster/pi{number} pi{number}:; ssh pi{number} bramble cluster install pi{number}"
+        );
+        assert!(
+            boards
+                .sh(&format!("{install} --remove pi3"))
+                .success()
+                .contains("Keeping the member pi3")
+        );
     }
     assert_eq!(boards.members(3), members);
 
@@ -119,7 +155,10 @@ fn soak_new_keys_and_removals_cost_no_quorum() {
     boards.destroy(2);
     assert_serves(&boards, 1);
     let refused = boards.sh("bramble cluster remove pi3 --ssh");
-    assert!(refused.code == Some(1) && refused.stderr.contains("would have no quorum"), "{refused:?}");
+    assert!(
+        refused.code == Some(1) && refused.stderr.contains("would have no quorum"),
+        "{refused:?}"
+    );
     assert_eq!(boards.voters(3), ["pi1", "pi2", "pi3"]);
     boards.sh("bramble cluster remove pi2 --ssh").success();
     assert_eq!(boards.voters(3), ["pi1", "pi3"]);

@@ -4,13 +4,17 @@ use super::boards::Boards;
 use super::load::Load;
 use crate::support::wait::until;
 
-const PAGES: [&str; 2] = [include_str!("../../../../docs/clustering.md"), include_str!("../../../../docs/tls.md")];
+const PAGES: [&str; 2] =
+    [include_str!("../../../../docs/clustering.md"), include_str!("../../../../docs/tls.md")];
 const THREE: [&str; 3] = ["pi1", "pi2", "pi3"];
 
 /// Runs the first shell block under a heading, and returns its output.
 fn follow(boards: &Boards, heading: &str) -> String {
-    let section =
-        PAGES.iter().flat_map(|page| page.split("\n## ")).find(|section| section.lines().next() == Some(heading)).unwrap();
+    let section = PAGES
+        .iter()
+        .flat_map(|page| page.split("\n## "))
+        .find(|section| section.lines().next() == Some(heading))
+        .unwrap();
     let (script, _) = section.split_once("```sh\n").unwrap().1.split_once("```").unwrap();
     let output = boards.sh(&script.replace("=192.168.1.1", "=10.79.0.")).success();
     println!("{script}{output}");
@@ -28,7 +32,9 @@ fn soak_three_boards() {
     }
     // The first board is not special afterwards.
     boards.on(1, "systemctl stop bramble").success();
-    until("a write without pi1", || (boards.on(2, "bramble put a c").code == Some(0)).then_some(()));
+    until("a write without pi1", || {
+        (boards.on(2, "bramble put a c").code == Some(0)).then_some(())
+    });
     boards.on(1, "systemctl start bramble").success();
     until("pi1 to catch up", || (boards.on(1, "bramble get a").text() == "a\nc\n").then_some(()));
 }
@@ -38,7 +44,8 @@ fn soak_three_boards() {
 fn soak_grow_replace_and_renew_under_load() {
     let Some(mut boards) = Boards::boot(3) else { return };
     let fill = "for n in $(seq 20); do head -c 500000 /dev/urandom | bramble put old/$n; done";
-    let auth = "bramble user add root:secret; bramble user grant-role root root; bramble auth enable";
+    let auth =
+        "bramble user add root:secret; bramble user grant-role root root; bramble auth enable";
     let old = "bramble get --prefix old/ | sha256sum";
     boards.on(1, fill).success();
     let checksum = boards.on(1, old).success();
@@ -56,11 +63,16 @@ fn soak_grow_replace_and_renew_under_load() {
     assert!(follow(&boards, "Replace a member").contains("Removing the dead member pi2"));
     assert_eq!(boards.voters(2), THREE);
 
-    let state = |number| boards.on(number, "cat /run/service/pid /etc/bramble-cluster/member.crt").success();
+    let state = |number| {
+        boards.on(number, "cat /run/service/pid /etc/bramble-cluster/member.crt").success()
+    };
     let before = [1, 2, 3].map(state);
     follow(&boards, "Renew certificates");
     for (number, before) in (1..).zip(before) {
-        assert!(state(number) != before && state(number).lines().next() == before.lines().next(), "a restart, or no renewal");
+        assert!(
+            state(number) != before && state(number).lines().next() == before.lines().next(),
+            "a restart, or no renewal"
+        );
         boards.on(number, "grep \"reloaded TLS files\" /run/service/log").success();
     }
     load.wait_for_writes();
@@ -88,7 +100,9 @@ fn soak_move_revoke_and_remove() {
             .success();
     }
     for number in 1..=3 {
-        until("a write", || (boards.on(number, "bramble put by name").code == Some(0)).then_some(()));
+        until("a write", || {
+            (boards.on(number, "bramble put by name").code == Some(0)).then_some(())
+        });
     }
     assert_eq!(pids(), before);
 

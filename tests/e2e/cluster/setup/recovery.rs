@@ -1,5 +1,5 @@
-//! Three boards recover from a lost quorum, and from a backup, with one command each. Each command is also run at the wrong
-//! moment, and is killed at every step.
+//! Three boards recover from a lost quorum, and from a backup, with one command each. Each command
+//! is also run at the wrong moment, and is killed at every step.
 
 use super::boards::Boards;
 use crate::support::wait::until;
@@ -17,7 +17,9 @@ fn three_boards() -> Option<Boards> {
 
 /// Writes a key as soon as the board serves.
 fn put(boards: &Boards, number: u8, key: &str) {
-    until("a write", || (boards.on(number, &format!("bramble put {key} v")).code == Some(0)).then_some(()));
+    until("a write", || {
+        (boards.on(number, &format!("bramble put {key} v")).code == Some(0)).then_some(())
+    });
 }
 
 fn keys(boards: &Boards, number: u8) -> Vec<String> {
@@ -26,7 +28,8 @@ fn keys(boards: &Boards, number: u8) -> Vec<String> {
 }
 
 fn revision(boards: &Boards, number: u8) -> i64 {
-    let fields = boards.on(number, "bramble get old -w fields | grep Revision | head -n 1").success();
+    let fields =
+        boards.on(number, "bramble get old -w fields | grep Revision | head -n 1").success();
     fields.split_whitespace().last().unwrap().parse().unwrap()
 }
 
@@ -37,7 +40,8 @@ fn keys_moved_aside(boards: &Boards, number: u8) -> String {
     boards.on(number, &format!("{save}; {restore}")).success()
 }
 
-/// Runs `command` again and again, and kills it at each of its first `calls` calls of systemctl, which surround its changes.
+/// Runs `command` again and again, and kills it at each of its first `calls` calls of systemctl,
+/// which surround its changes.
 fn interrupt(boards: &Boards, number: u8, command: &str, calls: u8) {
     for call in 1..=calls {
         let output = boards.on(number, &format!("echo {call} >/run/interrupt; {command}"));
@@ -66,11 +70,21 @@ fn system_three_boards_recover_from_a_lost_quorum() {
     assert!(refused.text().contains("pi2: revision 3, which is NEWER"), "{}", refused.text());
 
     boards.sh("ssh pi2 systemctl stop bramble; ssh pi1 systemctl start bramble").success();
-    assert!(boards.on(1, "bramble cluster recover --dry-run").success().contains("will remove the other members"));
+    assert!(
+        boards
+            .on(1, "bramble cluster recover --dry-run")
+            .success()
+            .contains("will remove the other members")
+    );
     boards.on(1, "bramble cluster recover").failure(1, "add --yes");
     assert_eq!(boards.on(1, "bramble member list --consistency=s").success().lines().count(), 3);
     interrupt(&boards, 1, recover, 6);
-    assert!(boards.on(1, recover).success().contains("Next, on pi2 and pi3: sudo bramble cluster rejoin pi1"));
+    assert!(
+        boards
+            .on(1, recover)
+            .success()
+            .contains("Next, on pi2 and pi3: sudo bramble cluster rejoin pi1")
+    );
     let recovered = revision(&boards, 1);
     assert!((20_000_000..40_000_000).contains(&recovered), "{recovered}");
     boards.on(1, "bramble get old --rev=2").failure(1, "compacted");
@@ -82,16 +96,25 @@ fn system_three_boards_recover_from_a_lost_quorum() {
     put(&boards, 1, "recovered");
 
     // Both lost boards come back, with a quorum of their own.
-    boards.sh("ssh pi2 systemctl start --no-block bramble; ssh pi3 systemctl start bramble").success();
+    boards
+        .sh("ssh pi2 systemctl start --no-block bramble; ssh pi3 systemctl start bramble")
+        .success();
     wait_for_log(&boards, 1, "a second cluster");
     put(&boards, 3, "unseen");
     boards.on(3, "bramble cluster rejoin --yes").failure(1, "name that board");
     boards.on(3, "bramble cluster rejoin pi1").failure(1, "add --yes");
     boards.on(1, "bramble cluster rejoin").failure(1, "add --yes");
     let rejoin = "bramble cluster rejoin pi1 --yes";
-    assert!(boards.on(3, "bramble cluster rejoin pi1 --dry-run; bramble get unseen").success().contains("would be given up"));
+    assert!(
+        boards
+            .on(3, "bramble cluster rejoin pi1 --dry-run; bramble get unseen")
+            .success()
+            .contains("would be given up")
+    );
     interrupt(&boards, 3, rejoin, 4);
-    assert!(boards.on(3, rejoin).success().contains("Next, on pi2: sudo bramble cluster rejoin pi1"));
+    assert!(
+        boards.on(3, rejoin).success().contains("Next, on pi2: sudo bramble cluster rejoin pi1")
+    );
     interrupt(&boards, 2, "bramble cluster rejoin", 6);
     boards.on(2, "bramble cluster rejoin").success();
     boards.on(2, "bramble cluster rejoin").failure(1, "healthy member");
@@ -120,7 +143,9 @@ fn system_slow_recovered_board_can_return_to_the_majority() {
 
     boards.sh("ssh pi2 systemctl stop bramble; ssh pi1 systemctl stop bramble; ssh pi1 bramble cluster recover --yes").success();
     put(&boards, 1, "mistaken");
-    boards.sh("ssh pi2 systemctl start --no-block bramble; ssh pi3 systemctl start bramble").success();
+    boards
+        .sh("ssh pi2 systemctl start --no-block bramble; ssh pi3 systemctl start bramble")
+        .success();
     put(&boards, 2, "majority");
     wait_for_log(&boards, 1, "a second cluster");
     boards.on(1, "bramble cluster rejoin --yes").success();
@@ -139,20 +164,29 @@ fn system_slow_three_boards_recover_from_a_backup() {
     boards.on(2, restore).failure(1, "the cluster still runs with a quorum on pi1 and pi3");
     boards.sh("ssh pi1 systemctl stop bramble; ssh pi3 systemctl stop bramble").success();
     for call in 1.. {
-        let output = boards.on(2, &format!("echo {call} >/run/interrupt; {restore}; rm /run/interrupt"));
+        let output =
+            boards.on(2, &format!("echo {call} >/run/interrupt; {restore}; rm /run/interrupt"));
         if output.code != Some(137) {
-            assert!(output.success().contains("Next, on pi1 and pi3: sudo bramble cluster rejoin pi2") && call > 4);
+            assert!(
+                output.success().contains("Next, on pi1 and pi3: sudo bramble cluster rejoin pi2")
+                    && call > 4
+            );
             break;
         }
     }
     assert!(revision(&boards, 2) > seen);
     put(&boards, 2, "restored");
 
-    // pi1 has lost its store. A run on pi3, whose data directory is a mount point, was killed after it had added the learner.
+    // pi1 has lost its store. A run on pi3, whose data directory is a mount point, was killed after
+    // it had added the learner.
     boards.on(1, "rm -r /var/lib/bramble/member").success();
-    boards.on(3, "mount --bind /var/lib/bramble /var/lib/bramble; systemctl start --no-block bramble").success();
+    boards
+        .on(3, "mount --bind /var/lib/bramble /var/lib/bramble; systemctl start --no-block bramble")
+        .success();
     boards.on(2, "bramble member add pi3 --learner --peer-urls=https://pi3:2380").success();
-    boards.sh("ssh pi1 bramble cluster rejoin pi2 & ssh pi3 bramble cluster rejoin pi2; wait $!").success();
+    boards
+        .sh("ssh pi1 bramble cluster rejoin pi2 & ssh pi3 bramble cluster rejoin pi2; wait $!")
+        .success();
     for number in 1..=3 {
         assert_eq!(keys(&boards, number), ["old", "restored"]);
         assert_eq!(boards.voters(number), THREE);
@@ -162,7 +196,10 @@ fn system_slow_three_boards_recover_from_a_backup() {
 }
 
 fn wait_for_log(boards: &Boards, number: u8, text: &str) {
-    until(text, || (boards.on(number, &format!("grep \"{text}\" /run/service/log")).code == Some(0)).then_some(()));
+    until(text, || {
+        (boards.on(number, &format!("grep \"{text}\" /run/service/log")).code == Some(0))
+            .then_some(())
+    });
 }
 
 #[test]
@@ -181,19 +218,31 @@ fn system_recovery_names_the_newer_writes_of_waiting_members() {
     }
     for start in ["true", "systemctl start bramble"] {
         let plan = boards.on(1, &format!("{start}; bramble cluster recover --dry-run")).success();
-        assert!(plan.contains("pi3: waits at startup") && plan.contains("pi2 has NEWER writes"), "{plan}");
+        assert!(
+            plan.contains("pi3: waits at startup") && plan.contains("pi2 has NEWER writes"),
+            "{plan}"
+        );
     }
-    until("the finding", || boards.on(1, "bramble status").text().contains("Member pi2 waits at startup").then_some(()));
+    until("the finding", || {
+        boards.on(1, "bramble status").text().contains("Member pi2 waits at startup").then_some(())
+    });
 }
 
 #[test]
 fn system_operator_chooses_between_two_histories() {
     let Some(boards) = three_boards() else { return };
     let store = "/var/lib/bramble/member";
-    boards.on(2, &format!("systemctl stop bramble; cp -a {store} /run/image; systemctl start bramble")).success();
+    boards
+        .on(
+            2,
+            &format!("systemctl stop bramble; cp -a {store} /run/image; systemctl start bramble"),
+        )
+        .success();
     boards.on(3, "systemctl stop bramble").success();
     ["only-pi1"; 5].into_iter().for_each(|key| put(&boards, 1, key));
-    boards.on(2, &format!("systemctl stop bramble; rm -r {store}; cp -a /run/image {store}")).success();
+    boards
+        .on(2, &format!("systemctl stop bramble; rm -r {store}; cp -a /run/image {store}"))
+        .success();
     boards.on(1, "systemctl stop bramble").success();
     // Several elections take the second history to a later term.
     for _ in 0..3 {
@@ -215,7 +264,9 @@ fn system_operator_chooses_between_two_histories() {
     boards.on(1, recover).success();
 
     // The other history comes back once more, and the same command chooses again.
-    boards.sh("ssh pi2 systemctl start --no-block bramble; ssh pi3 systemctl start bramble").success();
+    boards
+        .sh("ssh pi2 systemctl start --no-block bramble; ssh pi3 systemctl start bramble")
+        .success();
     wait_for_log(&boards, 1, "its former cluster has had a quorum");
     boards.sh("ssh pi2 systemctl stop bramble; ssh pi3 systemctl stop bramble").success();
     boards.on(1, &format!("{recover} && {recover}")).success();

@@ -1,4 +1,5 @@
-//! `--ssh`, through an `ssh` that runs its command in a local shell. The "boards" record what they are asked to do.
+//! `--ssh`, through an `ssh` that runs its command in a local shell. The "boards" record what they
+//! are asked to do.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -13,7 +14,8 @@ use crate::support::command::{Output, Running};
 use crate::support::under_test;
 use crate::support::wait::{DEADLINE, until};
 
-/// The directory of the CA and the boards' temporary directory, with what a shell would expand or split.
+/// The directory of the CA and the boards' temporary directory, with what a shell would expand or
+/// split.
 const WORKSPACE: &str = "it's $(touch hit) ca";
 const REMOTE_TMP: &str = "tmp's `touch hit` \"$HOME\"";
 
@@ -33,7 +35,10 @@ cd "$RIG/home" && exec sh -c "$*""#,
     ),
     ("id", r#"[ -e "$RIG/$HOST.root" ] && echo 0 || echo 1000"#),
     ("sudo", r#"echo "$HOST" >>"$RIG/sudo.log"; exec "$@""#),
-    ("grep", r#"{ [ "$2" = "this $HOST" ] || [ "${3##*/}" = k3s.yaml ]; } && [ ! -e "$RIG/$HOST.other" ]"#),
+    (
+        "grep",
+        r#"{ [ "$2" = "this $HOST" ] || [ "${3##*/}" = k3s.yaml ]; } && [ ! -e "$RIG/$HOST.other" ]"#,
+    ),
     ("systemctl", r#"[ "$1" = show ] || echo "$HOST systemctl $*" >>"$RIG/steps.log""#),
     (
         "bramble",
@@ -69,12 +74,18 @@ impl Rig {
     }
 
     fn set(&self, state: &str, is_set: bool) {
-        if is_set { fs::write(self.path(state), "") } else { fs::remove_file(self.path(state)) }.unwrap();
+        if is_set { fs::write(self.path(state), "") } else { fs::remove_file(self.path(state)) }
+            .unwrap();
     }
 
     fn start(&self, arguments: &str) -> Running {
         let mut command = Command::new(fs::canonicalize(under_test()).unwrap());
-        command.arg("cluster").args(arguments.split(' ')).args(["--out", WORKSPACE]).current_dir(self.0.path()).env_clear();
+        command
+            .arg("cluster")
+            .args(arguments.split(' '))
+            .args(["--out", WORKSPACE])
+            .current_dir(self.0.path())
+            .env_clear();
         command.env("PATH", format!("{}:/usr/bin:/bin", self.path("bin").display()));
         command.env("RIG", self.0.path()).env("XDG_RUNTIME_DIR", self.path(REMOTE_TMP));
         Running::start(command, "")
@@ -87,7 +98,9 @@ impl Rig {
     }
 
     fn is_clean(&self) -> bool {
-        ["home", REMOTE_TMP].iter().all(|dir| fs::read_dir(self.path(dir)).unwrap().next().is_none())
+        ["home", REMOTE_TMP]
+            .iter()
+            .all(|dir| fs::read_dir(self.path(dir)).unwrap().next().is_none())
     }
 
     /// The lines that a log has gained since the last call.
@@ -103,15 +116,28 @@ fn ssh_takes_the_printed_steps() {
     let rig = Rig::new();
     rig.set("pi2.root", true);
     rig.run("init pi1 pi2 pi3 --ssh").success();
-    assert_eq!(rig.take("steps.log"), ["pi1 install pi1 --new-cluster", "pi2 install pi2", "pi3 install pi3"]);
+    assert_eq!(
+        rig.take("steps.log"),
+        ["pi1 install pi1 --new-cluster", "pi2 install pi2", "pi3 install pi3"]
+    );
     assert_eq!(rig.take("sudo.log"), ["pi1", "pi3"]);
     assert_eq!(files(&rig.path("installed/pi1")), files(&rig.path(WORKSPACE).join("pi1")));
-    assert!(rig.take("ssh.log").iter().all(|line| line.starts_with("-T ") && !line.contains("PRIVATE KEY")));
+    assert!(
+        rig.take("ssh.log")
+            .iter()
+            .all(|line| line.starts_with("-T ") && !line.contains("PRIVATE KEY"))
+    );
 
     // The cluster may exist when init is repeated, so no step founds one.
-    for command in
-        ["init pi1 pi2 pi3", "add pi4", "renew", "move pi3=fd00::3", "revoke pi2", "replace pi2 --revoke", "remove pi4"]
-    {
+    for command in [
+        "init pi1 pi2 pi3",
+        "add pi4",
+        "renew",
+        "move pi3=fd00::3",
+        "revoke pi2",
+        "replace pi2 --revoke",
+        "remove pi4",
+    ] {
         let before = files(&rig.path(WORKSPACE));
         assert!(rig.run(&format!("{command} --ssh --dry-run")).success().contains("Would install"));
         assert_eq!(files(&rig.path(WORKSPACE)), before, "{command}");
@@ -146,7 +172,11 @@ fn first_failure_stops_the_steps() {
     // A removed board may be dead, or its address may belong to another machine.
     rig.set("pi2.other", true);
     for name in ["pi3", "pi2"] {
-        assert!(rig.run(&format!("remove {name} --ssh")).success().contains(&format!("Skipping {name}")));
+        assert!(
+            rig.run(&format!("remove {name} --ssh"))
+                .success()
+                .contains(&format!("Skipping {name}"))
+        );
     }
     assert!(!rig.take("steps.log").concat().contains("systemctl"));
 }
@@ -159,8 +189,14 @@ fn revocation_reaches_the_boards_behind_one_that_is_down() {
     for (command, remaining) in [("revoke pi4 --ssh", 1), ("replace pi4 --revoke --ssh", 2)] {
         let output = rig.run(command);
         output.failure(1, "ssh cannot connect or log in to pi1");
-        assert_eq!(rig.take("steps.log"), ["pi2 install pi2 --remove pi4", "pi3 install pi3 --remove pi4"]);
-        assert_eq!(steps(&output.text()), ["pi1 install pi1 --remove pi4", "pi4 install pi4"][..remaining]);
+        assert_eq!(
+            rig.take("steps.log"),
+            ["pi2 install pi2 --remove pi4", "pi3 install pi3 --remove pi4"]
+        );
+        assert_eq!(
+            steps(&output.text()),
+            ["pi1 install pi1 --remove pi4", "pi4 install pi4"][..remaining]
+        );
     }
 }
 
@@ -187,5 +223,8 @@ fn user_is_validated_and_passed_on() {
     let output = rig.run("init pi1=fd00::1 --ssh-user pi").success();
     assert!(output.contains(" 'pi@[fd00::1]:' && ssh -t pi@fd00::1 sudo"), "{output}");
     rig.run("renew --ssh --ssh-user pi").success();
-    assert_eq!(rig.take("ssh.log")[..2], ["-T -o ConnectTimeout=10 -l pi fd00::1 sh", "-T -l pi fd00::1 sh"]);
+    assert_eq!(
+        rig.take("ssh.log")[..2],
+        ["-T -o ConnectTimeout=10 -l pi fd00::1 sh", "-T -l pi fd00::1 sh"]
+    );
 }

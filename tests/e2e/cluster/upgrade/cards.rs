@@ -1,4 +1,5 @@
-//! The cards of k3s servers as release 9bfe48e7 has left them. A fixture holds a board's `/etc` and `/var/lib`.
+//! The cards of k3s servers as release 9bfe48e7 has left them. A fixture holds a board's `/etc` and
+//! `/var/lib`.
 
 mod closed;
 mod handover;
@@ -23,13 +24,17 @@ fn add_k3s(boards: &Boards, number: u8) {
 
 fn pack(boards: &Boards, number: u8, fixture: &str) {
     let pack = "systemctl stop bramble; tar --sparse --hole-detection=raw --numeric-owner -czC / etc var/lib";
-    boards.sh(&format!("enter pi{number} '{pack}' >'{}.tar.gz'", fixtures::path(fixture).display())).success();
+    boards
+        .sh(&format!("enter pi{number} '{pack}' >'{}.tar.gz'", fixtures::path(fixture).display()))
+        .success();
 }
 
 /// Replaces a board's card with a fixture. Both services stay down.
 fn unpack(boards: &Boards, number: u8, fixture: &str) {
     let unpack = "systemctl stop bramble; rm -r /var/lib/*; tar -xzC /; systemctl daemon-reload";
-    boards.sh(&format!("enter pi{number} '{unpack}' <'{}.tar.gz'", fixtures::path(fixture).display())).success();
+    boards
+        .sh(&format!("enter pi{number} '{unpack}' <'{}.tar.gz'", fixtures::path(fixture).display()))
+        .success();
     add_k3s(boards, number);
 }
 

@@ -1,10 +1,11 @@
-//! A corrupt member heals from peers that run another release, under load and with the history checked.
+//! A corrupt member heals from peers that run another release, under load and with the history
+//! checked.
 
 use std::path::{Path, PathBuf};
 
 use super::{
-    OPERATIONS, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, RELEASE_0_8, SHORT_LOG, WORKLOAD,
-    installed_snapshots, released, under_load,
+    OPERATIONS, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, RELEASE_0_8,
+    SHORT_LOG, WORKLOAD, installed_snapshots, released, under_load,
 };
 use crate::support::cluster::members::Cluster;
 use crate::support::cluster::net::Id;
@@ -15,7 +16,8 @@ use crate::support::under_test;
 use crate::support::wait::until;
 
 const DAMAGED: Id = 2;
-const DAMAGES: [fn(&Path); 2] = [|dir| ruin(&db_path(dir)), |dir| ruin_wal(&dir.join("member/wal"))];
+const DAMAGES: [fn(&Path); 2] =
+    [|dir| ruin(&db_path(dir)), |dir| ruin_wal(&dir.join("member/wal"))];
 
 fn assert_heals(binary: PathBuf, peers_binary: PathBuf, name: &str) {
     let mut cluster = Cluster::of(peers_binary, 3, &[SHORT_LOG]);
@@ -37,9 +39,15 @@ fn assert_heals(binary: PathBuf, peers_binary: PathBuf, name: &str) {
             load.wait_for(OPERATIONS);
             load.settle(cluster);
             assert_eq!(cluster.current_members().len(), 3);
-            let is_repaired = |metrics: &String| metrics.contains("\nbramble_corruption_unrepaired 0\n");
-            let metrics = until("the repair", || Some(get(cluster.server(DAMAGED), "/metrics").body).filter(is_repaired));
-            assert!(metrics.contains(&format!("\nbramble_corruptions_total {count}\n")), "{metrics}");
+            let is_repaired =
+                |metrics: &String| metrics.contains("\nbramble_corruption_unrepaired 0\n");
+            let metrics = until("the repair", || {
+                Some(get(cluster.server(DAMAGED), "/metrics").body).filter(is_repaired)
+            });
+            assert!(
+                metrics.contains(&format!("\nbramble_corruptions_total {count}\n")),
+                "{metrics}"
+            );
         }
         // Writes now need the healed member's vote.
         cluster.kill(0);

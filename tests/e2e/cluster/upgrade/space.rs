@@ -1,7 +1,11 @@
 //! A full store, or a bad card, in a cluster that still has a member of an earlier release.
 
-use super::{RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, RELEASE_0_8, released};
-use crate::e2e::cluster::faults::InjectedFault::{DiskFull, DiskStall, KillAllDuringStall, TransferLeadership};
+use super::{
+    RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, RELEASE_0_8, released,
+};
+use crate::e2e::cluster::faults::InjectedFault::{
+    DiskFull, DiskStall, KillAllDuringStall, TransferLeadership,
+};
 use crate::e2e::cluster::faults::Role::{Follower, Leader};
 use crate::e2e::cluster::{DISK_BYTES, check_faults_on};
 use crate::e2e::serving::cleanup::{COMPACTION_KEY, is_admitted, update};
@@ -32,7 +36,10 @@ fn assert_full_store_recovers(commit: &str, admits_cleanup: bool) {
     client.call(&delete_range("key", "key999"));
     until_slowly("writes to resume", || {
         cluster.move_leader(0);
-        client.try_call(&update(&client, COMPACTION_KEY, "1")).and_then(|_| client.try_call(&put("new", "1"))).ok()
+        client
+            .try_call(&update(&client, COMPACTION_KEY, "1"))
+            .and_then(|_| client.try_call(&put("new", "1")))
+            .ok()
     });
     cluster.wait_converged();
 }
@@ -81,8 +88,13 @@ fn assert_linearizable_under_disk_faults(commit: &str) {
     cluster.spawn(0);
     cluster.wait_ready();
     cluster.move_leader(0);
-    let faults =
-        [DiskStall(Follower), DiskFull(Follower), TransferLeadership, KillAllDuringStall(Leader), KillAllDuringStall(Follower)];
+    let faults = [
+        DiskStall(Follower),
+        DiskFull(Follower),
+        TransferLeadership,
+        KillAllDuringStall(Leader),
+        KillAllDuringStall(Follower),
+    ];
     check_faults_on(&format!("mixed-cards-{commit}"), cluster, &faults);
 }
 

@@ -8,14 +8,18 @@ const WEB: &str = "deployments/shop/web";
 const WEBHOOK: &str = "validatingwebhookconfigurations/web";
 
 impl Store {
-    /// A store with an API server, a leading controller manager, and a Deployment that serves a webhook.
+    /// A store with an API server, a leading controller manager, and a Deployment that serves a
+    /// webhook.
     fn with_election() -> Store {
         let store = Store::start();
         let labels = json!({"app": "web"});
         store.put("masterleases/10.0.0.1", json!({}));
         store.pause();
         store.put(LEASE, json!({"spec": {"holderIdentity": "pi1", "leaseDurationSeconds": 1, "renewTime": store.now()}}));
-        store.put(WEB, json!({"spec": {"replicas": 1, "template": {"metadata": {"labels": labels}}}}));
+        store.put(
+            WEB,
+            json!({"spec": {"replicas": 1, "template": {"metadata": {"labels": labels}}}}),
+        );
         store.put("services/specs/shop/web", json!({"spec": {"selector": labels}}));
         store.put(WEBHOOK, json!({"webhooks": [{"clientConfig": {"service": {"namespace": "shop", "name": "web"}}}]}));
         store.put("configmaps/shop/a", json!({}));
@@ -51,14 +55,23 @@ fn objects_return_under_the_lease_and_a_webhook_follows_its_pod() {
     let store = Store::with_election();
     store.delete_shop();
     store.delete(WEBHOOK);
-    assert_says(&store.undo("-n shop --dry-run", ""), &["Restart the controller manager", "Pods keep running"]);
+    assert_says(
+        &store.undo("-n shop --dry-run", ""),
+        &["Restart the controller manager", "Pods keep running"],
+    );
     let before = store.pause();
     let undo = store.undo_until("Waiting for the Pods of 1 workload");
-    assert_eq!(store.paths_since(before), ["namespaces/shop", "configmaps/shop/a", "services/specs/shop/web", WEB, LEASE]);
+    assert_eq!(
+        store.paths_since(before),
+        ["namespaces/shop", "configmaps/shop/a", "services/specs/shop/web", WEB, LEASE]
+    );
     let lease = store.get(LEASE)["spec"].take();
     assert_eq!(json!([lease["holderIdentity"], lease["leaseDurationSeconds"]]), json!(["", 1]));
     store.create_pod();
-    assert_says(&store.collect_garbage(undo).success(), &["Brought back 5 objects", "created the Pods of 1 workload"]);
+    assert_says(
+        &store.collect_garbage(undo).success(),
+        &["Brought back 5 objects", "created the Pods of 1 workload"],
+    );
 }
 
 #[test]
@@ -95,7 +108,9 @@ fn rescue_does_not_wait_and_a_second_undo_takes_the_lease_over() {
     let first = store.undo_until("to exit");
     assert_eq!(store.get("namespaces/shop"), completed("namespaces/shop", json!({})));
     store.terminate("configmaps/shop/a");
-    until("the late rescue", || store.get("configmaps/shop/a")["metadata"]["deletionTimestamp"].is_null().then_some(()));
+    until("the late rescue", || {
+        store.get("configmaps/shop/a")["metadata"]["deletionTimestamp"].is_null().then_some(())
+    });
     let second = store.undo_until("to exit");
     first.finish().failure(1, "another undo has taken");
     assert_says(&second.kill().text(), &["about 202 s"]);
@@ -108,7 +123,9 @@ fn workload_without_pods_is_no_success_while_kubernetes_is_stopped() {
     store.delete("masterleases/10.0.0.1");
     store.delete_shop();
     for _ in 0..2 {
-        store.run("undo -n shop --yes").failure(1, "Pods are missing for deployments/shop/web. Start Kubernetes");
+        store
+            .run("undo -n shop --yes")
+            .failure(1, "Pods are missing for deployments/shop/web. Start Kubernetes");
     }
     store.create_pod();
     assert_says(&store.run("undo -n shop --yes").success(), &["Nothing is left"]);

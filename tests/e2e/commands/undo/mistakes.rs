@@ -41,7 +41,8 @@ fn namespace_returns_as_it_was_with_owners_first() {
     let text = store.undo("-n shop", &format!("namespaces/shop {CARTS} {order}"));
     assert_eq!(store.get("namespaces/shop"), completed("namespaces/shop", json!({})));
     assert_eq!(store.get("jobs/shop/done"), completed("jobs/shop/done", finished));
-    let export = text.lines().find_map(|line| line.strip_prefix("  To export it: sudo bramble ")).unwrap();
+    let export =
+        text.lines().find_map(|line| line.strip_prefix("  To export it: sudo bramble ")).unwrap();
     assert_says(&store.run(export).success(), &["name: running"]);
     assert_says(&store.undo("-n shop", ""), &["left out jobs/shop/running"]);
 
@@ -53,8 +54,7 @@ fn namespace_returns_as_it_was_with_owners_first() {
 #[test]
 fn release_returns_as_deployed_and_routine_is_not_listed() {
     let store = Store::start();
-    let member =
-        json!({"metadata": {"annotations": {"meta.helm.sh/release-name": "web", "meta.helm.sh/release-namespace": "shop"}}});
+    let member = json!({"metadata": {"annotations": {"meta.helm.sh/release-name": "web", "meta.helm.sh/release-namespace": "shop"}}});
     for (version, status) in [(8, "superseded"), (9, "superseded"), (10, "deployed")] {
         store.put(&format!("{RECORD}{version}"), record(status));
     }
@@ -64,18 +64,25 @@ fn release_returns_as_deployed_and_routine_is_not_listed() {
     store.put("replicasets/shop/web-1", owned_by("deployments/shop/web"));
     store.put("ipaddresses/10.43.0.9", json!({}));
     store.put("configmaps/shop/other", json!({}));
-    store.delete(&format!("{RECORD}8 secrets/shop/rotated replicasets/shop/web-1 ipaddresses/10.43.0.9"));
+    store.delete(&format!(
+        "{RECORD}8 secrets/shop/rotated replicasets/shop/web-1 ipaddresses/10.43.0.9"
+    ));
     assert!(store.listed().is_empty());
 
     // Helm writes its record again for each hook.
     store.put(&format!("{RECORD}10"), record("uninstalling"));
     store.put(&format!("{RECORD}10"), record("uninstalling"));
-    store.delete(&format!("deployments/shop/web clusterroles/web {RECORD}9 {RECORD}10 configmaps/shop/other"));
+    store.delete(&format!(
+        "deployments/shop/web clusterroles/web {RECORD}9 {RECORD}10 configmaps/shop/other"
+    ));
     assert_eq!(store.listed(), ["configmaps/shop/other: 1", "Helm release shop/web: 4"]);
     store.put(&format!("{RECORD}1"), record("deployed"));
     assert_says(&store.undo("release shop/web --dry-run", ""), &["installed the release again"]);
     store.delete(&format!("{RECORD}1"));
-    store.undo("release web -n shop --at 10", &format!("{RECORD}10 {RECORD}9 clusterroles/web deployments/shop/web"));
+    store.undo(
+        "release web -n shop --at 10",
+        &format!("{RECORD}10 {RECORD}9 clusterroles/web deployments/shop/web"),
+    );
     assert_eq!(store.get(&format!("{RECORD}10"))["metadata"]["labels"]["status"], "deployed");
 
     store.put("configmaps/shop/unrelated", json!({}));
@@ -103,7 +110,8 @@ fn names_and_moments_select_and_survivors_stay() {
 
     store.undo("ct shop/a", "example.com/carts/shop/a");
     assert_says(&store.undo("ct shop/a", ""), &["Nothing is left"]);
-    let text = store.undo(&format!("-n shop --since {moment}"), "configmaps/shop/b configmaps/shop/c");
+    let text =
+        store.undo(&format!("-n shop --since {moment}"), "configmaps/shop/b configmaps/shop/c");
     assert_says(&text, &["as they are now: configmaps/shop/kept."]);
     store.run("undo cm a --yes").failure(1, "found no such deletion");
     for args in ["--yes", "cm", "cm a b", "--namespace="] {
@@ -115,15 +123,23 @@ fn names_and_moments_select_and_survivors_stay() {
 fn gap_is_named_and_an_outdated_schedule_does_not_repeat() {
     let dir = tempfile::tempdir().unwrap();
     let place = dir.path().display();
-    let builder = Server::builder().flag(format!("--backup-dir={place}")).flag("--backup-log-interval=0");
+    let builder =
+        Server::builder().flag(format!("--backup-dir={place}")).flag("--backup-log-interval=0");
     let store = Store::on(builder.start());
-    store.put("cronjobs/shop/nightly", json!({"status": {"lastScheduleTime": "2001-01-01T00:00:00Z"}}));
+    store.put(
+        "cronjobs/shop/nightly",
+        json!({"status": {"lastScheduleTime": "2001-01-01T00:00:00Z"}}),
+    );
     crate::e2e::backup::scheduled::request(&store.server).unwrap();
     store.delete_shop();
     store.server.client().call(&compact(store.pause()));
     let deleted_by = store.now();
-    assert_says(&store.undo("-n shop", ""), &["only the server's key history", "reach back only to", "found no such deletion"]);
-    let text = store.undo(&format!("-n shop --backup {place}"), "namespaces/shop cronjobs/shop/nightly");
+    assert_says(
+        &store.undo("-n shop", ""),
+        &["only the server's key history", "reach back only to", "found no such deletion"],
+    );
+    let text =
+        store.undo(&format!("-n shop --backup {place}"), "namespaces/shop cronjobs/shop/nightly");
     assert_says(&text, &["(revisions 3 to 8)", "Deleted: before "]);
     assert_eq!(store.get("cronjobs/shop/nightly")["status"]["lastScheduleTime"], deleted_by);
 }
@@ -132,17 +148,29 @@ fn gap_is_named_and_an_outdated_schedule_does_not_repeat() {
 fn deletions_in_a_gap_are_not_taken_for_one_mistake() {
     let dir = tempfile::tempdir().unwrap();
     let place = dir.path().display();
-    let store = Store::on(Server::builder().flag(format!("--backup-dir={place}")).flag("--backup-log-interval=0").start());
-    store.put("rolebindings/shop/guest", json!({"roleRef": {"name": "admin"}, "subjects": [{"name": "guest"}]}));
+    let store = Store::on(
+        Server::builder()
+            .flag(format!("--backup-dir={place}"))
+            .flag("--backup-log-interval=0")
+            .start(),
+    );
+    store.put(
+        "rolebindings/shop/guest",
+        json!({"roleRef": {"name": "admin"}, "subjects": [{"name": "guest"}]}),
+    );
     store.put("deployments/shop/web", json!({}));
     crate::e2e::backup::scheduled::request(&store.server).unwrap();
     store.delete("rolebindings/shop/guest deployments/shop/web");
     store.server.client().call(&compact(store.pause()));
     let text = store.undo(&format!("-n shop --backup {place}"), "");
-    store.undo(text.lines().find_map(|line| line.strip_prefix("  sudo bramble undo ")).unwrap(), "deployments/shop/web");
+    store.undo(
+        text.lines().find_map(|line| line.strip_prefix("  sudo bramble undo ")).unwrap(),
+        "deployments/shop/web",
+    );
 
     let text = store.undo(&format!("-n shop --backup {place}"), "");
-    let text = store.undo(text.split_once("for all: sudo bramble undo ").unwrap().1, "rolebindings/shop/guest");
+    let text = store
+        .undo(text.split_once("for all: sudo bramble undo ").unwrap().1, "rolebindings/shop/guest");
     assert_says(&text, &["Grant access again: rolebindings/shop/guest, the role admin for guest."]);
 }
 
@@ -173,7 +201,9 @@ fn interrupted_undo_is_finished_by_the_next() {
     store.put(CARTS, definition(&["v1"], &["v1"]));
     store.delete_shop();
     store.delete(CARTS);
-    store.run("undo -n shop --yes --max-request-bytes 5000").failure(1, "At least 2 objects returned. To continue, run:");
+    store
+        .run("undo -n shop --yes --max-request-bytes 5000")
+        .failure(1, "At least 2 objects returned. To continue, run:");
     store.undo("-n shop", "secrets/shop/large configmaps/shop/a");
     assert!(store.listed().is_empty());
 }
@@ -187,7 +217,10 @@ fn ignored_objects_get_the_reason_and_an_export() {
     assert_says(&store.run("undo").success(), &["nodes/pi2 was deleted"]);
     let text = store.undo("node pi2", "");
     assert_says(&text, &["to register it again"]);
-    assert_says(&store.run(text.split_once("To export it: sudo bramble ").unwrap().1).success(), &["radio: zigbee"]);
+    assert_says(
+        &store.run(text.split_once("To export it: sudo bramble ").unwrap().1).success(),
+        &["radio: zigbee"],
+    );
     store.run("undo pod shop/db-0").failure(1, "creates such an object again");
     store.run("undo node pi3").failure(1, "found no such deletion");
 }
@@ -203,6 +236,9 @@ fn prune_that_looks_like_two_mistakes_fails_until_both_are_undone() {
     store.delete(&format!("secrets/shop/values {RECORD}1"));
     let output = store.run("undo -n shop --yes");
     output.failure(1, "does not cover secrets/shop/values, deleted within");
-    store.undo(output.stderr.split_once("run: sudo bramble undo ").unwrap().1, "secrets/shop/values");
+    store.undo(
+        output.stderr.split_once("run: sudo bramble undo ").unwrap().1,
+        "secrets/shop/values",
+    );
     store.run("undo -n shop --yes").success();
 }

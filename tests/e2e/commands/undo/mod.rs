@@ -52,7 +52,11 @@ impl Store {
     /// Deletes the objects at space-separated paths.
     fn delete(&self, paths: &str) {
         for path in paths.split(' ') {
-            assert_eq!(self.server.client().call(&delete(format!("/registry/{path}"))).deleted, 1, "{path}");
+            assert_eq!(
+                self.server.client().call(&delete(format!("/registry/{path}"))).deleted,
+                1,
+                "{path}"
+            );
         }
     }
 
@@ -64,7 +68,10 @@ impl Store {
 
     fn delete_shop(&self) {
         self.terminate("namespaces/shop");
-        self.paths_since(0).iter().filter(|path| path.contains("/shop/")).for_each(|path| self.delete(path));
+        self.paths_since(0)
+            .iter()
+            .filter(|path| path.contains("/shop/"))
+            .for_each(|path| self.delete(path));
         self.delete("namespaces/shop");
     }
 
@@ -82,20 +89,24 @@ impl Store {
         renew_after(59)
     }
 
-    /// The existing objects that were written after `revision`, in that order. No two may share a revision.
+    /// The existing objects that were written after `revision`, in that order. No two may share a
+    /// revision.
     fn paths_since(&self, revision: i64) -> Vec<String> {
         let mut kvs = self.server.client().call(&prefix("/registry/")).kvs;
         kvs.retain(|kv| kv.mod_revision > revision);
         kvs.sort_by_key(|kv| kv.mod_revision);
         assert!(kvs.windows(2).all(|pair| pair[0].mod_revision < pair[1].mod_revision));
-        kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key["/registry/".len()..]).into_owned()).collect()
+        kvs.iter()
+            .map(|kv| String::from_utf8_lossy(&kv.key["/registry/".len()..]).into_owned())
+            .collect()
     }
 
     fn run(&self, line: &str) -> Output {
         Etcdctl::new(Version::Own, &self.server).run(&Vec::from_iter(line.split_whitespace()))
     }
 
-    /// Runs `undo`, asserts that it writes the space-separated `paths` in their order, and returns its stdout and stderr.
+    /// Runs `undo`, asserts that it writes the space-separated `paths` in their order, and returns
+    /// its stdout and stderr.
     #[track_caller]
     fn undo(&self, args: &str, paths: &str) -> String {
         let before = self.pause();
@@ -110,7 +121,9 @@ impl Store {
     /// The listed mistakes, each with its number of objects.
     fn listed(&self) -> Vec<String> {
         let rows: Vec<Value> = serde_json::from_str(&self.run("undo -w json").success()).unwrap();
-        rows.iter().map(|row| format!("{}: {}", row["name"].as_str().unwrap(), row["objects"])).collect()
+        rows.iter()
+            .map(|row| format!("{}: {}", row["name"].as_str().unwrap(), row["objects"]))
+            .collect()
     }
 
     /// Starts `undo` on a terminal, picks the mistakes in `answers`, and waits for the question.
@@ -123,7 +136,11 @@ impl Store {
         ]);
         command.env("BRAMBLE", under_test()).env("SHELL", "/bin/sh");
         let mut running = Running::start(command, answers);
-        assert!(running.wait_for(DEADLINE, |text| text.contains("Undo it?")), "{}", running.output_so_far().text());
+        assert!(
+            running.wait_for(DEADLINE, |text| text.contains("Undo it?")),
+            "{}",
+            running.output_so_far().text()
+        );
         running
     }
 }

@@ -20,7 +20,8 @@ fn number_after(text: &str, words: &str) -> Option<i64> {
     text.split_once(words)?.1.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }
 
-/// Changes or deletes the counter once a minute. For some of those minutes, the clock is half an hour behind.
+/// Changes or deletes the counter once a minute. For some of those minutes, the clock is half an
+/// hour behind.
 fn make_history(store: &Store, random: &mut Random) -> Vec<State> {
     // The backups have this machine's time, which the history must follow.
     let start = jiff::Timestamp::now().as_second() + 3600;
@@ -34,24 +35,43 @@ fn make_history(store: &Store, random: &mut Random) -> Vec<State> {
             None => store.delete(COUNTER),
         }
         let second = start + 60 * step;
-        store.seconds.set(if (first_wrong..first_wrong + 3).contains(&step) { second - 1800 } else { second });
-        let revision = store.put("leases/kube-system/apiserver-a", json!({"spec": {"renewTime": store.now()}}));
+        store.seconds.set(if (first_wrong..first_wrong + 3).contains(&step) {
+            second - 1800
+        } else {
+            second
+        });
+        let revision = store
+            .put("leases/kube-system/apiserver-a", json!({"spec": {"renewTime": store.now()}}));
         states.push(State { revision, second, count });
     }
     states
 }
 
-/// Returns the revision that all commands use for `moment`, after checking the state that they show.
+/// Returns the revision that all commands use for `moment`, after checking the state that they
+/// show.
 fn check_moment(store: &Store, states: &[State], moment: &str, flags: &str) -> i64 {
     let run = |command: &str| store.run(&format!("{command} {moment} {flags}"));
-    let since = ["registry deleted --since", "undo --since"].map(|command| number_after(&run(command).stderr, "since revision "));
+    let since = ["registry deleted --since", "undo --since"]
+        .map(|command| number_after(&run(command).stderr, "since revision "));
     assert_eq!(since[0], since[1], "{moment}");
-    let state = states.iter().find(|state| Some(state.revision) == since[0]).unwrap_or_else(|| panic!("{moment}: {since:?}"));
+    let state = states
+        .iter()
+        .find(|state| Some(state.revision) == since[0])
+        .unwrap_or_else(|| panic!("{moment}: {since:?}"));
     for command in ["registry get cm shop/counter -o yaml --at", "registry export -n shop --at"] {
         let output = run(command);
-        assert_eq!(number_after(&output.text(), "count: n"), state.count, "{command} {moment} {flags}: {}", output.stderr);
+        assert_eq!(
+            number_after(&output.text(), "count: n"),
+            state.count,
+            "{command} {moment} {flags}: {}",
+            output.stderr
+        );
     }
-    assert_eq!(run("registry ls cm --at").success().contains("counter"), state.count.is_some(), "{moment}");
+    assert_eq!(
+        run("registry ls cm --at").success().contains("counter"),
+        state.count.is_some(),
+        "{moment}"
+    );
     let difference = run(&format!("registry diff --values {}", states[0].revision - 2)).success();
     assert_eq!(number_after(&difference, "count: \"n"), state.count, "{moment}: {difference}");
     state.revision
@@ -62,15 +82,24 @@ fn commands_agree_and_never_choose_a_later_state() {
     let mut random = Random::from_env();
     let dir = tempfile::tempdir().unwrap();
     let place = dir.path().display();
-    let store = Store::on(Server::builder().flag(format!("--backup-dir={place}")).flag("--backup-log-interval=1s").start());
+    let store = Store::on(
+        Server::builder()
+            .flag(format!("--backup-dir={place}"))
+            .flag("--backup-log-interval=1s")
+            .start(),
+    );
     request(&store.server).unwrap();
     let states = make_history(&store, &mut random);
     put_and_wait(&store.server, "end");
-    let times =
-        Vec::from_iter(states.iter().map(|state| jiff::Timestamp::from_second(state.second + random.below(60) as i64).unwrap()));
+    let times = Vec::from_iter(states.iter().map(|state| {
+        jiff::Timestamp::from_second(state.second + random.below(60) as i64).unwrap()
+    }));
     let resolve_all = |flags: &str| {
         let resolve = |(state, time): (&State, &jiff::Timestamp)| {
-            assert_eq!(check_moment(&store, &states, &state.revision.to_string(), flags), state.revision);
+            assert_eq!(
+                check_moment(&store, &states, &state.revision.to_string(), flags),
+                state.revision
+            );
             let revision = check_moment(&store, &states, &time.to_string(), flags);
             assert!(revision <= state.revision, "{time} has led to revision {revision}");
             revision

@@ -13,7 +13,8 @@ fn encrypted(path: &str, object: Value, name: &str, secret: u8) -> Vec<u8> {
     let mut bytes = completed(path, object).to_string().into_bytes();
     let padding = 16 - bytes.len() % 16;
     bytes.resize(bytes.len() + padding, padding as u8);
-    let mut encryptor = cbc::Encryptor::<aes::Aes256>::new_from_slices(&[secret; 32], &[7; 16]).unwrap();
+    let mut encryptor =
+        cbc::Encryptor::<aes::Aes256>::new_from_slices(&[secret; 32], &[7; 16]).unwrap();
     encryptor.encrypt_blocks(Array::slice_as_chunks_mut(&mut bytes).0);
     [format!("k8s:enc:aescbc:v1:{name}:").as_bytes(), &[7; 16], &bytes].concat()
 }
@@ -24,17 +25,26 @@ fn secret_returns_only_if_the_api_server_can_decrypt_it() {
     const NEW: &str = "aescbckey-2026-08-01T10:20:30+02:00";
     const OLD: &str = "aescbckey-2026-08-01T10:05:00Z";
     let store = Store::start();
-    for (path, name, secret) in [("good", NEW, 1), ("replaced", NEW, 2), ("rotating", OLD, 1), ("retired", "older", 1)] {
+    for (path, name, secret) in
+        [("good", NEW, 1), ("replaced", NEW, 2), ("rotating", OLD, 1), ("retired", "older", 1)]
+    {
         let path = format!("secrets/shop/{path}");
         store.put_bytes(&path, encrypted(&path, json!({}), name, secret));
     }
     store.put("secrets/shop/plain", json!({}));
     store.delete_shop();
-    assert_says(&store.undo("-n shop --dry-run", ""), &["left out secrets/shop/good, secrets/shop/replaced, because"]);
+    assert_says(
+        &store.undo("-n shop --dry-run", ""),
+        &["left out secrets/shop/good, secrets/shop/replaced, because"],
+    );
     store.put_bytes("secrets/other/a", format!("k8s:enc:aescbc:v1:{NEW}:0123"));
-    assert_says(&store.undo("-n shop --dry-run", ""), &["not checked: secrets/shop/good", "left out secrets/shop/plain"]);
+    assert_says(
+        &store.undo("-n shop --dry-run", ""),
+        &["not checked: secrets/shop/good", "left out secrets/shop/plain"],
+    );
 
-    let keys = [NEW, OLD].map(|name| json!({"name": name, "secret": BASE64_STANDARD.encode([1; 32])}));
+    let keys =
+        [NEW, OLD].map(|name| json!({"name": name, "secret": BASE64_STANDARD.encode([1; 32])}));
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(
         &file,
@@ -42,12 +52,22 @@ fn secret_returns_only_if_the_api_server_can_decrypt_it() {
     )
     .unwrap();
     let mut command = Command::new("sh");
-    command.arg0("kube-apiserver").args(["-c", "echo ready; read line", &format!("--etcd-servers={}", store.server.url())]);
+    command.arg0("kube-apiserver").args([
+        "-c",
+        "echo ready; read line",
+        &format!("--etcd-servers={}", store.server.url()),
+    ]);
     command.arg("--encryption-provider-config").arg(file.path());
     let mut api_server = Running::start(command, "");
     assert!(api_server.wait_for(DEADLINE, |text| text.contains("ready")));
-    assert_says(&store.undo("-n shop", "namespaces/shop secrets/shop/good"), &["the key aescbc:v1:older has been retired"]);
-    assert_says(&store.run("registry get secret shop/good --at 3 --export --show-secrets").success(), &["name: good"]);
+    assert_says(
+        &store.undo("-n shop", "namespaces/shop secrets/shop/good"),
+        &["the key aescbc:v1:older has been retired"],
+    );
+    assert_says(
+        &store.run("registry get secret shop/good --at 3 --export --show-secrets").success(),
+        &["name: good"],
+    );
     store.run("registry get secret shop/good -o yaml").failure(1, "encrypted by");
 }
 
@@ -71,15 +91,21 @@ fn retired_versions_and_missing_owners_are_left_out() {
         store.put(path, json!({"metadata": {"uid": "new"}}));
     }
     let text = store.undo("-n shop", "example.com/carts/shop/v3");
-    assert_says(&text, &["no longer stores version v2", "Kind web, is gone", "now: deployments/shop/web, namespaces/shop."]);
+    assert_says(
+        &text,
+        &[
+            "no longer stores version v2",
+            "Kind web, is gone",
+            "now: deployments/shop/web, namespaces/shop.",
+        ],
+    );
     assert!(!text.contains('\x1b'));
 }
 
 #[test]
 fn addresses_are_allocated_unless_they_are_taken() {
     let store = Store::start();
-    let service =
-        |host: u8, port: u16| json!({"spec": {"clusterIPs": [format!("10.43.0.{host}")], "ports": [{"nodePort": 30000 + port}]}});
+    let service = |host: u8, port: u16| json!({"spec": {"clusterIPs": [format!("10.43.0.{host}")], "ports": [{"nodePort": 30000 + port}]}});
     store.put("ranges/servicenodeports", json!({"range": "30000-32767", "data": "BA=="}));
     for (number, name) in (1..).zip(["free", "port", "address", "allocated"]) {
         store.put(&format!("services/specs/shop/{name}"), service(number, number.into()));
@@ -90,10 +116,16 @@ fn addresses_are_allocated_unless_they_are_taken() {
     store.delete_shop();
     store.delete("validatingwebhookconfigurations/free validatingwebhookconfigurations/port");
     store.put("services/specs/other/a", service(3, 2));
-    store.put("ipaddresses/10.43.0.4", json!({"spec": {"parentRef": {"namespace": "other", "name": "b"}}}));
+    store.put(
+        "ipaddresses/10.43.0.4",
+        json!({"spec": {"parentRef": {"namespace": "other", "name": "b"}}}),
+    );
     let text = store
         .undo("-n shop", "ranges/servicenodeports namespaces/shop services/specs/shop/free validatingwebhookconfigurations/free");
-    assert_says(&text, &["node port 30002 belongs to services/other/a", "address 10.43.0.3 belongs"]);
+    assert_says(
+        &text,
+        &["node port 30002 belongs to services/other/a", "address 10.43.0.3 belongs"],
+    );
     assert_eq!(store.get("ranges/servicenodeports")["data"], "Bg==");
 }
 
@@ -101,23 +133,46 @@ fn addresses_are_allocated_unless_they_are_taken() {
 fn claim_keeps_only_a_volume_that_has_its_files() {
     let store = Store::start();
     let volume = |policy, uid: &str| json!({"spec": {"persistentVolumeReclaimPolicy": policy, "claimRef": {"uid": uid}}});
-    let policies =
-        [("doomed-db-0", "Delete"), ("kept", "Retain"), ("lost", "Delete"), ("reused", "Retain"), ("tidied", "Retain")];
+    let policies = [
+        ("doomed-db-0", "Delete"),
+        ("kept", "Retain"),
+        ("lost", "Delete"),
+        ("reused", "Retain"),
+        ("tidied", "Retain"),
+    ];
     for (name, policy) in policies {
         let path = format!("persistentvolumeclaims/shop/{name}");
         store.put(&format!("persistentvolumes/{name}"), volume(policy, &path));
         store.put(&path, json!({"spec": {"volumeName": name}, "status": {"phase": "Bound"}}));
     }
-    store.put("statefulsets/shop/db", json!({"spec": {"volumeClaimTemplates": [{"metadata": {"name": "doomed"}}]}}));
+    store.put(
+        "statefulsets/shop/db",
+        json!({"spec": {"volumeClaimTemplates": [{"metadata": {"name": "doomed"}}]}}),
+    );
     store.delete_shop();
     store.pause();
     store.delete("persistentvolumes/lost persistentvolumes/tidied");
     store.put("persistentvolumes/reused", volume("Retain", "other"));
-    let claims = ["kept", "lost", "tidied"].map(|name| format!("persistentvolumeclaims/shop/{name}"));
-    let text = store.undo("-n shop", &format!("namespaces/shop persistentvolumes/tidied {}", claims.join(" ")));
-    assert_says(&text, &["empty ones: persistentvolumeclaims/shop/lost.", "kubectl patch pv doomed", "another claim"]);
-    assert_eq!(claims.map(|path| store.get(&path)["spec"]["volumeName"].take()), [json!("kept"), Value::Null, json!("tidied")]);
-    store.put("persistentvolumes/doomed-db-0", volume("Retain", "persistentvolumeclaims/shop/doomed-db-0"));
+    let claims =
+        ["kept", "lost", "tidied"].map(|name| format!("persistentvolumeclaims/shop/{name}"));
+    let text = store
+        .undo("-n shop", &format!("namespaces/shop persistentvolumes/tidied {}", claims.join(" ")));
+    assert_says(
+        &text,
+        &[
+            "empty ones: persistentvolumeclaims/shop/lost.",
+            "kubectl patch pv doomed",
+            "another claim",
+        ],
+    );
+    assert_eq!(
+        claims.map(|path| store.get(&path)["spec"]["volumeName"].take()),
+        [json!("kept"), Value::Null, json!("tidied")]
+    );
+    store.put(
+        "persistentvolumes/doomed-db-0",
+        volume("Retain", "persistentvolumeclaims/shop/doomed-db-0"),
+    );
     store.undo("-n shop", "persistentvolumeclaims/shop/doomed-db-0 statefulsets/shop/db");
 }
 
@@ -125,18 +180,30 @@ fn claim_keeps_only_a_volume_that_has_its_files() {
 fn replaced_claim_is_missing_until_the_printed_steps_are_taken() {
     const CLAIM: &str = "persistentvolumeclaims/shop/data-db-0";
     let store = Store::start();
-    store.put("statefulsets/shop/db", json!({"spec": {"replicas": 3, "volumeClaimTemplates": [{"metadata": {"name": "data"}}]}}));
+    store.put(
+        "statefulsets/shop/db",
+        json!({"spec": {"replicas": 3, "volumeClaimTemplates": [{"metadata": {"name": "data"}}]}}),
+    );
     store.put("persistentvolumes/old", json!({"spec": {"claimRef": {"uid": CLAIM}}}));
     store.put(CLAIM, json!({"spec": {"volumeName": "old"}}));
     store.delete(CLAIM);
     store.put(CLAIM, json!({"metadata": {"uid": "new"}, "spec": {"volumeName": "new"}}));
     assert_eq!(store.listed(), [format!("{CLAIM}: 1")]);
     let text = store.undo("-n shop", "");
-    assert_says(&text, &["Its files are in persistentvolumes/old.", "db --replicas=3", "not everything is back"]);
+    assert_says(
+        &text,
+        &["Its files are in persistentvolumes/old.", "db --replicas=3", "not everything is back"],
+    );
 
     store.delete(CLAIM);
-    assert_says(&store.undo("-n shop --dry-run", ""), &["persistentvolumes/old has the files of an earlier"]);
-    store.undo(text.lines().find_map(|line| line.strip_prefix("  sudo bramble undo ")).unwrap(), CLAIM);
+    assert_says(
+        &store.undo("-n shop --dry-run", ""),
+        &["persistentvolumes/old has the files of an earlier"],
+    );
+    store.undo(
+        text.lines().find_map(|line| line.strip_prefix("  sudo bramble undo ")).unwrap(),
+        CLAIM,
+    );
     assert_eq!(store.get(CLAIM)["spec"]["volumeName"], "old");
     assert!(store.listed().is_empty());
 }
@@ -154,7 +221,10 @@ fn changes_and_a_compaction_during_the_question_are_respected() {
     undo.write("y\n");
     let output = undo.finish();
     assert_eq!(output.code, Some(1));
-    assert_says(&output.text(), &["secrets/shop/a and 1 more, 2 objects", "not everything is back: secrets/shop/a."]);
+    assert_says(
+        &output.text(),
+        &["secrets/shop/a and 1 more, 2 objects", "not everything is back: secrets/shop/a."],
+    );
     assert_eq!(store.paths_since(revision), ["secrets/shop/b"]);
 }
 
@@ -163,14 +233,20 @@ fn concurrent_undos_write_each_object_once() {
     let store = Store::start();
     let client = store.server.client();
     for batch in 0..5 {
-        client.call(&then(Vec::from_iter((0..100).map(|n| put(format!("/registry/configmaps/shop/{batch}-{n}"), "{}").op()))));
+        client.call(&then(Vec::from_iter(
+            (0..100).map(|n| put(format!("/registry/configmaps/shop/{batch}-{n}"), "{}").op()),
+        )));
     }
-    let revision = client.call(&delete_range("/registry/configmaps/", "/registry/configmaps0")).revision();
+    let revision =
+        client.call(&delete_range("/registry/configmaps/", "/registry/configmaps0")).revision();
     let mut undos = [store.ask("a\n"), store.ask("a\n")];
     undos.iter_mut().for_each(|undo| undo.write("y\n"));
     let codes = undos.map(|undo| undo.finish().code);
     assert!(codes.contains(&Some(0)));
-    assert_eq!((store.paths_since(revision).len(), client.call(&key("a")).revision()), (500, revision + 500));
+    assert_eq!(
+        (store.paths_since(revision).len(), client.call(&key("a")).revision()),
+        (500, revision + 500)
+    );
 }
 
 #[test]
@@ -199,16 +275,31 @@ fn released_volume_withholds_workloads_and_webhooks_until_it_is_given_up() {
     store.delete_shop();
     store.delete("apiregistration.k8s.io/apiservices/v1.example.com");
     let text = store.undo("-n shop", "namespaces/shop");
-    assert_says(&text, &["kubectl patch pv photos", "left out apiservices/v1.example.com, deployments/shop/provisioner"]);
-    assert_says(&store.ask("a\ny\ny\n").finish().success(), &["Give up these files?", "Brought back 2 objects"]);
+    assert_says(
+        &text,
+        &[
+            "kubectl patch pv photos",
+            "left out apiservices/v1.example.com, deployments/shop/provisioner",
+        ],
+    );
+    assert_says(
+        &store.ask("a\ny\ny\n").finish().success(),
+        &["Give up these files?", "Brought back 2 objects"],
+    );
 }
 
 #[test]
 fn released_volume_is_retained_before_a_workload_is_rescued() {
     let store = with_released_volume();
     store.terminate("namespaces/shop");
-    assert_says(&store.undo("-n shop", "persistentvolumes/photos namespaces/shop"), &["get the policy Retain"]);
-    assert_eq!(store.get("persistentvolumes/photos")["spec"]["persistentVolumeReclaimPolicy"], "Retain");
+    assert_says(
+        &store.undo("-n shop", "persistentvolumes/photos namespaces/shop"),
+        &["get the policy Retain"],
+    );
+    assert_eq!(
+        store.get("persistentvolumes/photos")["spec"]["persistentVolumeReclaimPolicy"],
+        "Retain"
+    );
 }
 
 #[test]

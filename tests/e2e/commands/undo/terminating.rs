@@ -26,7 +26,10 @@ fn operator_returns_only_after_its_resources() {
         &store.undo("deploy shop/operator", ""),
         &["First run `sudo bramble undo customresourcedefinitions/carts.example.com`"],
     );
-    assert_says(&store.undo("-n shop", &format!("{CARTS} {CART} {OPERATOR}")), &["A finalizer may have done"]);
+    assert_says(
+        &store.undo("-n shop", &format!("{CARTS} {CART} {OPERATOR}")),
+        &["A finalizer may have done"],
+    );
     assert_eq!(store.get(CART), completed(CART, cart("v1")));
     assert_says(&store.undo("-n shop", ""), &["Nothing is left"]);
     assert!(store.listed().is_empty());
@@ -54,7 +57,10 @@ fn claim_and_volume_keep_a_later_change_and_no_pod_is_revived() {
     store.pause();
     store.terminate("persistentvolumeclaims/shop/a");
     store.terminate("pods/shop/a");
-    assert_says(&store.undo("-n shop", "persistentvolumeclaims/shop/a persistentvolumes/a"), &["left out pods/shop/a"]);
+    assert_says(
+        &store.undo("-n shop", "persistentvolumeclaims/shop/a persistentvolumes/a"),
+        &["left out pods/shop/a"],
+    );
     let retained = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
     assert_eq!(store.get("persistentvolumes/a"), completed("persistentvolumes/a", retained));
 }
@@ -86,7 +92,10 @@ fn rescue_needs_no_history() {
     store.terminate(CLAIM);
     store.server.client().call(&compact(store.pause()));
     store.undo("-n shop", CLAIM);
-    assert_eq!(store.get(CLAIM), completed(CLAIM, json!({"metadata": metadata(json!(["protection"]))})));
+    assert_eq!(
+        store.get(CLAIM),
+        completed(CLAIM, json!({"metadata": metadata(json!(["protection"]))}))
+    );
 }
 
 #[test]
@@ -136,6 +145,9 @@ fn deletion_that_was_undone_does_not_explain_the_next() {
             store.delete(OWNER);
         }
         store.terminate(CLAIM);
-        store.undo(&format!("--since {since}"), &[CLAIM, OWNER][..1 + usize::from(is_owner_deleted)].join(" "));
+        store.undo(
+            &format!("--since {since}"),
+            &[CLAIM, OWNER][..1 + usize::from(is_owner_deleted)].join(" "),
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Fixtures of release 4e14aded: its additions to a server's description, and the settings that it leaves on a card.
+//! Fixtures of release 4e14aded: its additions to a server's description, and the settings that it
+//! leaves on a card.
 
 use super::{CARD, assert_serves_the_key, boot_released, pack, unpack};
 use crate::e2e::operation::site::Site;
@@ -18,7 +19,8 @@ const DIRECTORY: &str = "4e14aded-cluster-init";
 const CONFIG_DIR: &str = "/etc/rancher/k3s";
 const MANIFESTS: &str = "/var/lib/rancher/k3s/server/manifests";
 
-/// Gives every optional field of k3s's record a value. The manifests are more than the record names one by one.
+/// Gives every optional field of k3s's record a value. The manifests are more than the record names
+/// one by one.
 const OWNERS_CHANGES: &str = "
     echo default-local-storage-path: /mnt/ssd/volumes >/etc/rancher/k3s/config.yaml; chmod 700 /etc/rancher/k3s
     (mkdir -p /var/lib/rancher/k3s/server/manifests/apps; cd /var/lib/rancher/k3s/server/manifests
@@ -30,8 +32,14 @@ fn system_every_added_field_reaches_a_new_card() {
     let Some(site) = Site::boot() else { return };
     unpack(&site, 1, DESCRIBED);
     let left_out = format!("{MANIFESTS}/own-15.yaml, more files in {MANIFESTS}");
-    site.prints("umount /mnt/ssd; bramble restore /mnt/usb --yes", &["The disk at /mnt/ssd", &left_out]);
-    assert_eq!(site.ok(&format!("cd {MANIFESTS}; find * -type f")), "apps/old.yaml.skip\nlocal-storage.yaml.skip\n");
+    site.prints(
+        "umount /mnt/ssd; bramble restore /mnt/usb --yes",
+        &["The disk at /mnt/ssd", &left_out],
+    );
+    assert_eq!(
+        site.ok(&format!("cd {MANIFESTS}; find * -type f")),
+        "apps/old.yaml.skip\nlocal-storage.yaml.skip\n"
+    );
     assert_eq!(site.ok(&format!("stat -c %a {CONFIG_DIR} {CONFIG_DIR}/config.yaml")), "700\n600\n");
     site.ok("./k3s install");
     assert_serves_the_key(&site);
@@ -54,7 +62,12 @@ fn system_restored_card_keeps_its_secret_and_its_recipient() {
 #[test]
 fn system_election_timings_of_servers_are_replaced() {
     let Some(site) = Site::boot() else { return };
-    site.boards.sh(&format!("rm -r bramble-cluster; tar -xzf '{}.tar.gz'", fixtures::path(DIRECTORY).display())).success();
+    site.boards
+        .sh(&format!(
+            "rm -r bramble-cluster; tar -xzf '{}.tar.gz'",
+            fixtures::path(DIRECTORY).display()
+        ))
+        .success();
     for number in [1, 2] {
         insert_card(&site, number, &format!("{SERVER}{number}"));
     }
@@ -62,12 +75,18 @@ fn system_election_timings_of_servers_are_replaced() {
     assert_serves_the_key(&site);
 
     site.ok("bramble cluster remove pi2 --ssh --yes");
-    let deadlines = site.run_on(2, &format!("grep -o 'renew-deadline=[0-9]*s' {CONFIG_DIR}/config.yaml.d/bramble.yaml"));
+    let deadlines = site.run_on(
+        2,
+        &format!("grep -o 'renew-deadline=[0-9]*s' {CONFIG_DIR}/config.yaml.d/bramble.yaml"),
+    );
     assert_eq!(deadlines.success(), "renew-deadline=30s\n".repeat(3));
-    site.on_all("grep CATTLE_ELECTION_RETRY_PERIOD=5s /etc/systemd/system/k3s.service.d/bramble.conf");
+    site.on_all(
+        "grep CATTLE_ELECTION_RETRY_PERIOD=5s /etc/systemd/system/k3s.service.d/bramble.conf",
+    );
 }
 
-/// Replaces the store and the settings of a board, and starts its member. It does not wait, because the member may lack a quorum.
+/// Replaces the store and the settings of a board, and starts its member. It does not wait, because
+/// the member may lack a quorum.
 fn insert_card(site: &Site, number: u8, fixture: &str) {
     site.run_on(number, "systemctl stop bramble; rm -r /var/lib/*").success();
     unpack(site, number, fixture);
@@ -86,8 +105,15 @@ fn write_described_backup() {
 #[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
 fn write_restored_card() {
     let site = boot_released(Start::Switched, VERSION);
-    site.boards.sh(&format!("enter pi1 'cat >key.txt' <'{}'", fixtures::path("age-identity.txt").display())).success();
-    site.ok(&format!("{OWNERS_CHANGES}; bramble backup /mnt/usb --recipient $(grep -om1 'age1.*' key.txt)"));
+    site.boards
+        .sh(&format!(
+            "enter pi1 'cat >key.txt' <'{}'",
+            fixtures::path("age-identity.txt").display()
+        ))
+        .success();
+    site.ok(&format!(
+        "{OWNERS_CHANGES}; bramble backup /mnt/usb --recipient $(grep -om1 'age1.*' key.txt)"
+    ));
     wipe_card(&site, 1);
     site.ok("bramble restore /mnt/usb --identity key.txt --no-resume --yes");
     pack(&site, 1, RESTORED, CARD);
@@ -102,6 +128,9 @@ fn write_servers() {
         pack(&site, number, &format!("{SERVER}{number}"), CARD);
     }
     site.boards
-        .sh(&format!("tar --numeric-owner -czf '{}.tar.gz' bramble-cluster", fixtures::path(DIRECTORY).display()))
+        .sh(&format!(
+            "tar --numeric-owner -czf '{}.tar.gz' bramble-cluster",
+            fixtures::path(DIRECTORY).display()
+        ))
         .success();
 }

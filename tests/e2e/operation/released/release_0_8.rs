@@ -1,4 +1,5 @@
-//! Fixtures of release ee43edfb: the links in a server's description, the record of an unfinished undo, and the volumes' repository.
+//! Fixtures of release ee43edfb: the links in a server's description, the record of an unfinished
+//! undo, and the volumes' repository.
 
 use super::{CARD, assert_serves_the_key, boot_released, pack, unpack};
 use crate::e2e::operation::site::Site;
@@ -57,7 +58,9 @@ fn system_unfinished_undo_continues() {
 #[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
 fn write_described_backup() {
     let site = boot_released(Start::Switched, VERSION);
-    site.ok(&format!("mkdir /mnt/ssd/volumes; ln -s /mnt/ssd/volumes {STORAGE}; bramble backup /mnt/usb"));
+    site.ok(&format!(
+        "mkdir /mnt/ssd/volumes; ln -s /mnt/ssd/volumes {STORAGE}; bramble backup /mnt/usb"
+    ));
     pack(&site, 1, DESCRIBED, "mnt/usb");
 }
 
@@ -69,7 +72,9 @@ fn write_volumes() {
     site.ok(&format!("echo first night >{PHOTO}; bramble backup --volumes"));
     // The job keeps one snapshot a day, so the first one moves to an earlier day.
     let restic = "restic --no-cache -r /mnt/usb/volumes -p /etc/rancher/k3s/restic-password";
-    site.ok(&format!("{restic} forget latest; {restic} backup --time \"$(date -d yesterday '+%F %T')\" {STORAGE}"));
+    site.ok(&format!(
+        "{restic} forget latest; {restic} backup --time \"$(date -d yesterday '+%F %T')\" {STORAGE}"
+    ));
     site.ok(&format!("echo second night >{PHOTO}; bramble backup --volumes"));
     assert_eq!(site.ok("ls /mnt/usb/volumes/snapshots | wc -l"), "2\n");
     pack(&site, 1, VOLUMES, "mnt/usb");

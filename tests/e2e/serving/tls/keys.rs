@@ -34,9 +34,17 @@ fn assert_served(binary: PathBuf, flag: &str, names: &[&str]) {
         let (cert_file, key_file) = certs.pair("server");
         fs::write(cert_file, &text).unwrap();
         fs::write(key_file, &text).unwrap();
-        let certificate = text.find("-----BEGIN CERT").unwrap()..text.find("-----END CERT").unwrap();
-        fs::write(certs.ca(), format!("{}-----END CERTIFICATE-----\n", &text[certificate])).unwrap();
-        let output = client(&oracle("etcdctl"), &server.url(), &[format!("--cacert={}", certs.ca().display())], &[], PATIENT);
+        let certificate =
+            text.find("-----BEGIN CERT").unwrap()..text.find("-----END CERT").unwrap();
+        fs::write(certs.ca(), format!("{}-----END CERTIFICATE-----\n", &text[certificate]))
+            .unwrap();
+        let output = client(
+            &oracle("etcdctl"),
+            &server.url(),
+            &[format!("--cacert={}", certs.ca().display())],
+            &[],
+            PATIENT,
+        );
         assert_eq!(output.code, Some(0), "{name}: {}", output.stderr);
     }
 }
@@ -46,7 +54,11 @@ fn keys_that_etcd_reads_are_served() {
     for binary in [oracle("etcd"), under_test()] {
         assert_served(binary, "--tls-min-version=TLS1.3", &ACCEPTED);
     }
-    assert_served(under_test(), "--tls-max-version=TLS1.2", &["p521-sec1", "ed25519-attributes", "rsa-exponent-3"]);
+    assert_served(
+        under_test(),
+        "--tls-max-version=TLS1.2",
+        &["p521-sec1", "ed25519-attributes", "rsa-exponent-3"],
+    );
 }
 
 #[test]
@@ -65,19 +77,27 @@ fn unusable_keys_are_refused_with_listener_file_and_cause() {
         let dir = tempfile::tempdir().unwrap();
         let key = dir.path().join("peer.key");
         fs::copy(key_file(name), &key).unwrap();
-        let flags = [format!("--peer-cert-file={}", key_file(name).display()), format!("--peer-key-file={}", key.display())];
+        let flags = [
+            format!("--peer-cert-file={}", key_file(name).display()),
+            format!("--peer-key-file={}", key.display()),
+        ];
         let log_of = |binary| {
             let [mut server] = members(binary, &flags);
             until("the server to exit", || server.has_exited().then_some(()));
             server.log()
         };
         let log = log_of(under_test());
-        for part in ["cannot set up TLS for peer listeners", &format!("key in {}", key.display()), cause] {
+        for part in
+            ["cannot set up TLS for peer listeners", &format!("key in {}", key.display()), cause]
+        {
             assert!(log.contains(part), "{name}: {part:?} is not in {log}");
         }
         if etcd_refuses {
             let log = log_of(oracle("etcd"));
-            assert!(log.contains(r#""error":"tls: "#) || log.contains(r#""error":"x509: "#), "{name}: {log}");
+            assert!(
+                log.contains(r#""error":"tls: "#) || log.contains(r#""error":"x509: "#),
+                "{name}: {log}"
+            );
         }
     }
 }

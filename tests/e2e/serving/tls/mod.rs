@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use rcgen::{
-    CertificateParams, CertificateRevocationListParams, IsCa, Issuer, KeyIdMethod, KeyPair, RevokedCertParams, SerialNumber,
+    CertificateParams, CertificateRevocationListParams, IsCa, Issuer, KeyIdMethod, KeyPair,
+    RevokedCertParams, SerialNumber,
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -31,7 +32,13 @@ use crate::support::{Certs, Client, Security, Server, http, oracle};
 const PATIENT: &str = "60s";
 
 /// Reads a key with `program`, which is etcdctl or Bramble.
-fn client(program: &Path, url: &str, flags: &[String], env: &[(&str, &str)], timeout: &str) -> Output {
+fn client(
+    program: &Path,
+    url: &str,
+    flags: &[String],
+    env: &[(&str, &str)],
+    timeout: &str,
+) -> Output {
     let mut command = Command::new(program);
     command.args(["get", "k", &format!("--endpoints={url}")]).args(flags).envs(env.iter().copied());
     command.args([format!("--dial-timeout={timeout}"), format!("--command-timeout={timeout}")]);
@@ -41,7 +48,13 @@ fn client(program: &Path, url: &str, flags: &[String], env: &[(&str, &str)], tim
 /// Returns the error of a client that must fail because of `cause`. Clients report it only when
 /// they time out, so the timeout starts short, and doubles while it ends before the handshake.
 #[track_caller]
-fn client_error(program: &Path, url: &str, flags: &[String], env: &[(&str, &str)], cause: &str) -> String {
+fn client_error(
+    program: &Path,
+    url: &str,
+    flags: &[String],
+    env: &[(&str, &str)],
+    cause: &str,
+) -> String {
     let mut error = String::new();
     for doublings in 0..8 {
         let output = client(program, url, flags, env, &format!("{}ms", 100 << doublings));
@@ -61,7 +74,8 @@ fn members<const N: usize>(binary: PathBuf, flags: &[String]) -> [Server; N] {
 
 fn members_of<const N: usize>(builder: impl Fn() -> Builder, flags: &[String]) -> [Server; N] {
     let mut servers: [Server; N] = std::array::from_fn(|_| builder().prepare());
-    let urls = servers.each_ref().map(|server| format!("https://127.0.0.1:{}", server.ports().peer));
+    let urls =
+        servers.each_ref().map(|server| format!("https://127.0.0.1:{}", server.ports().peer));
     let cluster: Vec<_> = urls.iter().enumerate().map(|(n, url)| format!("m{n}={url}")).collect();
     for (n, (server, url)) in servers.iter_mut().zip(&urls).enumerate() {
         server.add_flag(format!("--name=m{n}"));
@@ -87,7 +101,10 @@ fn only_certificates_from_the_ca_are_accepted() {
     let dir = tempfile::tempdir().unwrap();
     let foreign = Certs::create(dir.path());
     fs::copy(certs.ca(), foreign.ca()).unwrap();
-    assert!(!serves(&target(&server, foreign.client_config(true, &["h2"]))), "a certificate from another CA");
+    assert!(
+        !serves(&target(&server, foreign.client_config(true, &["h2"]))),
+        "a certificate from another CA"
+    );
     assert!(!serves(&Target { tls: None, ..server.target() }), "no TLS");
     // Each rejection is logged with the client's address and the reason.
     for why in [
@@ -95,9 +112,13 @@ fn only_certificates_from_the_ca_are_accepted() {
         "the client's certificate is not signed by a CA in --trusted-ca-file",
         "the client does not speak TLS",
     ] {
-        let line = until(why, || server.log().lines().find(|line| line.contains(why)).map(str::to_owned));
+        let line =
+            until(why, || server.log().lines().find(|line| line.contains(why)).map(str::to_owned));
         let line: serde_json::Value = serde_json::from_str(&line).unwrap();
-        assert_eq!((&line["level"], &line["msg"]), (&"warn".into(), &"rejected connection on client endpoint".into()));
+        assert_eq!(
+            (&line["level"], &line["msg"]),
+            (&"warn".into(), &"rejected connection on client endpoint".into())
+        );
         assert!(line["remote-addr"].as_str().unwrap().starts_with("127.0.0.1:"), "{line}");
     }
 }
@@ -132,19 +153,26 @@ fn revocation_needs_no_restart() {
     let list = dir.path().join("crl");
     let other = Certs::create(&dir.path().join("other"));
     fs::write(&list, revoke(&other.pair("client").0)).unwrap();
-    let server = Server::builder().security(Security::Mutual).flag(format!("--client-crl-file={}", list.display())).start();
+    let server = Server::builder()
+        .security(Security::Mutual)
+        .flag(format!("--client-crl-file={}", list.display()))
+        .start();
     let client = target(&server, server.certs().unwrap().client_config(true, &["h2"]));
     assert!(serves(&client), "another certificate is on the list");
     fs::write(&list, revoke(&server.certs().unwrap().pair("client").0)).unwrap();
     assert!(!serves(&client));
-    until("the rejection to be logged", || server.log().contains("the client's certificate is revoked").then_some(()));
+    until("the rejection to be logged", || {
+        server.log().contains("the client's certificate is revoked").then_some(())
+    });
 }
 
 #[test]
 fn only_allowed_names_are_accepted() {
     for (name, allowed) in [("localhost", true), ("127.0.0.1", true), ("pi.example", false)] {
-        let mut server =
-            Server::builder().security(Security::Mutual).flag(format!("--client-cert-allowed-hostname={name}")).prepare();
+        let mut server = Server::builder()
+            .security(Security::Mutual)
+            .flag(format!("--client-cert-allowed-hostname={name}"))
+            .prepare();
         server.spawn();
         server.log_once_ready();
         assert_eq!(serves(&server.target()), allowed, "{name}");
@@ -160,8 +188,16 @@ fn tls_versions_are_enforced() {
         (&["--cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"], (false, true)),
         (&["--cipher-suites=TLS_AES_128_GCM_SHA256"], (false, true)),
     ] {
-        let server = flags.iter().fold(Server::builder().security(Security::Tls), |server, flag| server.flag(*flag)).start();
-        let with = |version| serves(&target(&server, server.certs().unwrap().client_config_of(&[version], false, &["h2"])));
+        let server = flags
+            .iter()
+            .fold(Server::builder().security(Security::Tls), |server, flag| server.flag(*flag))
+            .start();
+        let with = |version| {
+            serves(&target(
+                &server,
+                server.certs().unwrap().client_config_of(&[version], false, &["h2"]),
+            ))
+        };
         assert_eq!((with(&TLS12), with(&TLS13)), versions, "{flags:?}: the certificate is ECDSA");
     }
 }
@@ -208,23 +244,43 @@ fn expiry_warnings_follow_the_files() {
     let original = fs::read_to_string(&ca_file).unwrap();
     let key = KeyPair::generate().unwrap();
     let trust_also = |cas: &[(i32, &str)]| {
-        let more: String = cas.iter().map(|(days, name)| ca_expiring_in(*days, name, &key)).collect();
+        let more: String =
+            cas.iter().map(|(days, name)| ca_expiring_in(*days, name, &key)).collect();
         fs::write(&ca_file, original.clone() + &more).unwrap();
     };
     trust_also(&[(29, "soon"), (31, "later"), (-1, "renewed"), (365, "renewed")]);
     server.restart();
     let logged = |message: &str, subject: &str| {
-        let count = || server.log().lines().filter(|line| line.contains(message) && line.contains(subject)).count();
-        assert_eq!(until(message, || Some(count()).filter(|count| *count > 0)), 1, "{}", server.log());
+        let count = || {
+            server
+                .log()
+                .lines()
+                .filter(|line| line.contains(message) && line.contains(subject))
+                .count()
+        };
+        assert_eq!(
+            until(message, || Some(count()).filter(|count| *count > 0)),
+            1,
+            "{}",
+            server.log()
+        );
     };
     let days_left = |subject: &str| {
         let metrics = http::get(&server, "/metrics").body;
-        let mut lines = metrics.lines().filter(|line| line.starts_with("bramble_certificate_expiry_timestamp_seconds{"));
-        let expiry: f64 = lines.find(|line| line.contains(subject))?.rsplit(' ').next()?.parse().unwrap();
-        Some(((expiry - SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs_f64()) / 86_400.0).round())
+        let mut lines = metrics
+            .lines()
+            .filter(|line| line.starts_with("bramble_certificate_expiry_timestamp_seconds{"));
+        let expiry: f64 =
+            lines.find(|line| line.contains(subject))?.rsplit(' ').next()?.parse().unwrap();
+        Some(
+            ((expiry - SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs_f64()) / 86_400.0).round(),
+        )
     };
     logged("certificate expires within 30 days", "CN=soon");
-    assert_eq!(["CN=soon", "CN=later", "CN=renewed"].map(days_left), [Some(29.0), Some(31.0), Some(365.0)]);
+    assert_eq!(
+        ["CN=soon", "CN=later", "CN=renewed"].map(days_left),
+        [Some(29.0), Some(31.0), Some(365.0)]
+    );
     assert!(days_left("CN=server").is_some());
     let status = http::get(&server, "/status").body;
     assert!(status.contains("CN=soon"), "{status}");
@@ -244,7 +300,11 @@ fn expiry_warnings_follow_the_files() {
 fn auto_tls_covers_all_listen_hosts() {
     let http = format!("--listen-client-http-urls=https://127.0.0.2:{}", free_port());
     let server = Server::builder().flag("--auto-tls").flag(http).start();
-    assert!(server.log().contains(r#"cert.pem","hosts":"127.0.0.1,127.0.0.2,localhost","validity":"1 year"#));
+    assert!(
+        server
+            .log()
+            .contains(r#"cert.pem","hosts":"127.0.0.1,127.0.0.2,localhost","validity":"1 year"#)
+    );
 }
 
 /// A board without a clock battery may generate the certificate in 1970 and set its clock later.
@@ -254,9 +314,18 @@ fn system_auto_tls_survives_an_unset_clock() {
     wall_clock.set(-19_999);
     let http = format!("--listen-client-http-urls=https://127.0.0.2:{}", free_port());
     let builder = Server::builder().flag("--auto-tls").flag(http);
-    let server = wall_clock.env().into_iter().fold(builder, |builder, (name, value)| builder.env(name, value)).start();
-    let generated = CertificateDer::from_pem_file(server.data_dir().join("fixtures/client/cert.pem")).unwrap();
-    assert!(X509Certificate::from_der(&generated).unwrap().1.validity().is_valid(), "{}", server.log());
+    let server = wall_clock
+        .env()
+        .into_iter()
+        .fold(builder, |builder, (name, value)| builder.env(name, value))
+        .start();
+    let generated =
+        CertificateDer::from_pem_file(server.data_dir().join("fixtures/client/cert.pem")).unwrap();
+    assert!(
+        X509Certificate::from_der(&generated).unwrap().1.validity().is_valid(),
+        "{}",
+        server.log()
+    );
 }
 
 #[test]
@@ -286,5 +355,8 @@ fn auto_tls_works_with_etcdctl_across_restarts() {
     server.spawn();
     ready(&server, 2);
     assert_eq!(fs::read(&cert).unwrap(), generated);
-    assert_eq!(etcdctl("etcdctl", &[&format!("--cacert={}", cert.display())], &["get", "a"]), "a\n1\n");
+    assert_eq!(
+        etcdctl("etcdctl", &[&format!("--cacert={}", cert.display())], &["get", "a"]),
+        "a\n1\n"
+    );
 }

@@ -18,7 +18,8 @@ use crate::support::{Client, Server, command, fixtures, http, under_test};
 
 /// A directory that release f171c9a has written, and this one has renewed.
 struct Workspace {
-    /// The directory before the renewal, as the cards hold it. Nothing else records its serial numbers.
+    /// The directory before the renewal, as the cards hold it. Nothing else records its serial
+    /// numbers.
     cards: PathBuf,
     current: PathBuf,
     _dir: TempDir,
@@ -38,7 +39,11 @@ impl Workspace {
 
     fn run(&self, command: &str) -> String {
         let args: Vec<&str> = ["cluster"].into_iter().chain(command.split(' ')).collect();
-        command::run(&under_test(), &[&args[..], &["--out", self.current.to_str().unwrap()]].concat()).success()
+        command::run(
+            &under_test(),
+            &[&args[..], &["--out", self.current.to_str().unwrap()]].concat(),
+        )
+        .success()
     }
 
     /// Starts a single member whose client port has the files of pi1.
@@ -50,18 +55,23 @@ impl Workspace {
         tls_flags("", &folder).into_iter().for_each(|flag| server.add_flag(flag));
         server.add_flag(format!("--client-crl-file={}", folder.join("revoked.txt").display()));
         server.spawn();
-        until("the server", || server.log().contains("ready to serve client requests").then_some(()));
+        until("the server", || {
+            server.log().contains("ready to serve client requests").then_some(())
+        });
         server
     }
 }
 
 fn tls_flags(prefix: &str, folder: &Path) -> Vec<String> {
-    let files = [("cert-file", "member.crt"), ("key-file", "member.key"), ("trusted-ca-file", "ca.crt")];
-    let flags = files.map(|(flag, file)| format!("--{prefix}{flag}={}", folder.join(file).display()));
+    let files =
+        [("cert-file", "member.crt"), ("key-file", "member.key"), ("trusted-ca-file", "ca.crt")];
+    let flags =
+        files.map(|(flag, file)| format!("--{prefix}{flag}={}", folder.join(file).display()));
     [&flags[..], &[format!("--{prefix}client-cert-auth")]].concat()
 }
 
-/// The client port of `server`, for the holder of the certificate `name` in `folder`. The files are read now.
+/// The client port of `server`, for the holder of the certificate `name` in `folder`. The files are
+/// read now.
 fn target(server: &Server, folder: &Path, name: &str) -> Target {
     let tls = Tls {
         trusted_ca_file: Some(folder.join("ca.crt")),
@@ -74,10 +84,15 @@ fn target(server: &Server, folder: &Path, name: &str) -> Target {
 
 /// The whole response to a gateway request.
 fn post(target: &Target, path: &str, token: &str, body: &str) -> String {
-    let headers =
-        format!("Host: {}\r\nAuthorization: {token}\r\nConnection: close\r\nContent-Length: {}", target.addr, body.len());
+    let headers = format!(
+        "Host: {}\r\nAuthorization: {token}\r\nConnection: close\r\nContent-Length: {}",
+        target.addr,
+        body.len()
+    );
     let mut socket = http::connect(target);
-    socket.write_all(format!("POST {path} HTTP/1.1\r\n{headers}\r\n\r\n{body}").as_bytes()).unwrap();
+    socket
+        .write_all(format!("POST {path} HTTP/1.1\r\n{headers}\r\n\r\n{body}").as_bytes())
+        .unwrap();
     let mut response = String::new();
     // The server may close the connection without a TLS alert.
     _ = socket.read_to_string(&mut response);
@@ -109,7 +124,8 @@ fn revoked_card_loses_the_client_port() {
     assert!(log.contains("the client's certificate is revoked by --client-crl-file"), "{log}");
     until("the owner to be logged", || server.log().contains(r#""owner":"pi3""#).then_some(()));
 
-    // A certificate that fails to reload does not hold back a revocation, and a damaged list undoes none.
+    // A certificate that fails to reload does not hold back a revocation, and a damaged list undoes
+    // none.
     let list = workspace.current.join("pi1/revoked.txt");
     let other = Workspace::new();
     other.run("revoke pi3");
@@ -118,20 +134,28 @@ fn revoked_card_loses_the_client_port() {
     fs::copy(other.current.join("revoked.txt"), &list).unwrap();
     assert!(own_watch.stream.recv_within(DEADLINE).unwrap().is_err());
     fs::write(&list, "bramble-keys 1\n12").unwrap();
-    until("the damage to be logged", || server.log().contains("is not a SHA-256 hash").then_some(()));
-    assert!(!serves(&target(&server, &workspace.cards.join("pi2"), "client")) && !stolen.iter().any(serves));
+    until("the damage to be logged", || {
+        server.log().contains("is not a SHA-256 hash").then_some(())
+    });
+    assert!(
+        !serves(&target(&server, &workspace.cards.join("pi2"), "client"))
+            && !stolen.iter().any(serves)
+    );
     assert!(serves(&target(&server, &workspace.cards.join("pi1"), "client")));
 }
 
 #[test]
 fn revoked_member_is_cut_off_in_both_directions() {
     let workspace = Workspace::new();
-    let folders = [workspace.current.join("pi1"), workspace.current.join("pi2"), workspace.cards.join("pi3")];
+    let folders =
+        [workspace.current.join("pi1"), workspace.current.join("pi2"), workspace.cards.join("pi3")];
     let count = Cell::new(0);
     let builder = || {
         let folder = &folders[count.replace(count.get() + 1)];
         let list = Some(folder.join("revoked.txt")).filter(|list| list.exists());
-        let flags = tls_flags("peer-", folder).into_iter().chain(list.map(|list| format!("--peer-crl-file={}", list.display())));
+        let flags = tls_flags("peer-", folder)
+            .into_iter()
+            .chain(list.map(|list| format!("--peer-crl-file={}", list.display())));
         flags.fold(Server::builder(), |builder, flag| builder.flag(flag))
     };
     let mut members: [Server; 3] = members_of(builder, &[]);
@@ -144,7 +168,8 @@ fn revoked_member_is_cut_off_in_both_directions() {
     for member in [first, second] {
         for is_inbound in [true, false] {
             let is_refusal = |line: &str| {
-                line.contains("revoked by --peer-crl-file") && line.contains("rejected connection on peer endpoint") == is_inbound
+                line.contains("revoked by --peer-crl-file")
+                    && line.contains("rejected connection on peer endpoint") == is_inbound
             };
             until("a refusal", || member.log().lines().any(is_refusal).then_some(()));
         }
@@ -171,8 +196,19 @@ fn client_has_the_rights_of_its_user_until_it_is_revoked() {
     let endpoint = format!("--endpoints=https://{}", server.addr());
     for line in advice.lines().filter_map(|line| line.strip_prefix("  sudo bramble ")) {
         let line = line.split('#').next().unwrap().replace("app --no-password", "app:secret");
-        let options = [&endpoint, &flags[0], &flags[1], &flags[2], "--dial-timeout=50s", "--command-timeout=50s"];
-        command::run(&under_test(), &[line.split_whitespace().collect(), options.to_vec()].concat()).success();
+        let options = [
+            &endpoint,
+            &flags[0],
+            &flags[1],
+            &flags[2],
+            "--dial-timeout=50s",
+            "--command-timeout=50s",
+        ];
+        command::run(
+            &under_test(),
+            &[line.split_whitespace().collect(), options.to_vec()].concat(),
+        )
+        .success();
     }
     let client = Client::connect(&app).unwrap();
     client.call(&put("/app/a", "1"));
@@ -184,12 +220,23 @@ fn client_has_the_rights_of_its_user_until_it_is_revoked() {
     assert!(post(&gateway, "/v3/kv/range", &token, own).contains(r#""count":"1""#));
     assert!(post(&gateway, "/v3/kv/range", &token, other).contains("permission denied"));
     assert!(post(&app, "/v3/kv/range", &token, own).starts_with("HTTP/1.1 400"));
-    assert!(Client::connect(&gateway).unwrap().fail(&key("/app/a")).message.contains("user name is empty"));
+    assert!(
+        Client::connect(&gateway)
+            .unwrap()
+            .fail(&key("/app/a"))
+            .message
+            .contains("user name is empty")
+    );
 
     workspace.run("renew");
     workspace.run("revoke app");
     until("the connection to close", || client.try_call(&key("/app/a")).err());
     assert!(!serves(&app));
-    assert!(Client::connect(&gateway).map_or(true, |client| client.with_token(Some(&token)).try_call(&key("/app/a")).is_err()));
+    assert!(
+        Client::connect(&gateway).map_or(true, |client| client
+            .with_token(Some(&token))
+            .try_call(&key("/app/a"))
+            .is_err())
+    );
     Client::connect(&target(&server, &folder, "client")).unwrap().call(&put("/app/a", "2"));
 }

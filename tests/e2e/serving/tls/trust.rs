@@ -16,7 +16,8 @@ fn clients_trust_ssl_cert_file_and_ssl_cert_dir() {
     let other_ca = Certs::create(&dir.path().join("other")).ca().display().to_string();
     let ca = server.certs().unwrap().ca().display().to_string();
     fs::create_dir_all(path("cas/subdirectory")).unwrap();
-    fs::write(path("cas/README"), "-----BEGIN CERTIFICATE-----\nAQID\n-----END CERTIFICATE-----\n").unwrap();
+    fs::write(path("cas/README"), "-----BEGIN CERTIFICATE-----\nAQID\n-----END CERTIFICATE-----\n")
+        .unwrap();
     std::os::unix::fs::symlink(&ca, path("cas/any name")).unwrap();
     let directories = format!("{}::{}:{}", path("missing"), path("other"), path("cas"));
     for (file, dirs, flags, is_trusted) in [
@@ -32,7 +33,13 @@ fn clients_trust_ssl_cert_file_and_ssl_cert_dir() {
             if is_trusted {
                 client(&program, &server.url(), &flags, &env, PATIENT).success();
             } else {
-                client_error(&program, &server.url(), &flags, &env, "x509: certificate signed by unknown authority");
+                client_error(
+                    &program,
+                    &server.url(),
+                    &flags,
+                    &env,
+                    "x509: certificate signed by unknown authority",
+                );
             }
         }
     }
@@ -83,37 +90,48 @@ fn verdict(binary: PathBuf, prefix: &str, names: &[&str], certs: &Certs) -> Verd
     let urls = url_flags.iter().map(|flag| format!("{flag}=https://127.0.0.1:{port}"));
     urls.chain(flags_for(prefix, names, certs)).for_each(|flag| server.add_flag(flag));
     server.spawn();
-    until("the server to respond or exit", || if server.has_exited() { Some(Verdict::DoesNotStart) } else { probe(port) })
+    until("the server to respond or exit", || {
+        if server.has_exited() { Some(Verdict::DoesNotStart) } else { probe(port) }
+    })
 }
 
 /// Sends a request without a certificate. Returns `None` if the port does not serve yet.
 fn probe(port: u16) -> Option<Verdict> {
     let trust_all = Tls { auto_tls: true, min_version: TlsVersion::Tls13, ..Tls::default() };
     let config = bramble::net::tls::client_config(&trust_all).unwrap();
-    let connection = rustls::ClientConnection::new(config, "localhost".try_into().unwrap()).unwrap();
-    let mut stream = rustls::StreamOwned::new(connection, TcpStream::connect(("127.0.0.1", port)).ok()?);
+    let connection =
+        rustls::ClientConnection::new(config, "localhost".try_into().unwrap()).unwrap();
+    let mut stream =
+        rustls::StreamOwned::new(connection, TcpStream::connect(("127.0.0.1", port)).ok()?);
     stream.sock.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
     let mut response = [0; 5];
     let sent = stream.write_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n");
     let is_rejection = |error: &std::io::Error| error.to_string().contains("CertificateRequired");
     match stream.read_exact(&mut response) {
         Ok(()) => (response == *b"HTTP/").then_some(Verdict::Admits),
-        Err(error) => (is_rejection(&error) || sent.is_err_and(|error| is_rejection(&error))).then_some(Verdict::Rejects),
+        Err(error) => (is_rejection(&error) || sent.is_err_and(|error| is_rejection(&error)))
+            .then_some(Verdict::Rejects),
     }
 }
 
-/// Compares auto TLS plus the flags `names` with etcd, allowing for the two differences in docs/tls.md.
+/// Compares auto TLS plus the flags `names` with etcd, allowing for the two differences in
+/// docs/tls.md.
 fn assert_as_etcd(prefix: &str, names: &[&str], certs: &Certs) -> Verdict {
     let has = |name| names.contains(&name);
     let is_auto = !has("cert-file") && !has("key-file");
-    let expected = if has("client-cert-auth") && !has("trusted-ca-file") && (prefix.is_empty() || !is_auto) {
-        Verdict::DoesNotStart
-    } else if prefix.is_empty() && is_auto && has("trusted-ca-file") {
-        Verdict::Rejects
-    } else {
-        verdict(oracle("etcd"), prefix, names, certs)
-    };
-    assert_eq!(verdict(under_test(), prefix, names, certs), expected, "--{prefix}auto-tls with {names:?}");
+    let expected =
+        if has("client-cert-auth") && !has("trusted-ca-file") && (prefix.is_empty() || !is_auto) {
+            Verdict::DoesNotStart
+        } else if prefix.is_empty() && is_auto && has("trusted-ca-file") {
+            Verdict::Rejects
+        } else {
+            verdict(oracle("etcd"), prefix, names, certs)
+        };
+    assert_eq!(
+        verdict(under_test(), prefix, names, certs),
+        expected,
+        "--{prefix}auto-tls with {names:?}"
+    );
     expected
 }
 
@@ -145,7 +163,11 @@ fn auto_tls_combines_with_other_flags_as_in_etcd() {
         ("", &["trusted-ca-file"], Verdict::Rejects),
         ("", &["client-cert-auth"], Verdict::DoesNotStart),
     ] {
-        assert_eq!(assert_as_etcd(prefix, names, &certs), expected, "--{prefix}auto-tls with {names:?}");
+        assert_eq!(
+            assert_as_etcd(prefix, names, &certs),
+            expected,
+            "--{prefix}auto-tls with {names:?}"
+        );
     }
 }
 
@@ -156,7 +178,10 @@ fn soak_auto_tls_with_every_subset_of_the_other_flags() {
     let certs = Certs::create(dir.path());
     for (prefix, flags) in [("", &OTHER_FLAGS[..7]), ("peer-", &OTHER_FLAGS[..])] {
         for subset in 0..1_u32 << flags.len() {
-            let names: Vec<_> = (0..flags.len()).filter(|bit| subset & (1 << bit) != 0).map(|bit| flags[bit]).collect();
+            let names: Vec<_> = (0..flags.len())
+                .filter(|bit| subset & (1 << bit) != 0)
+                .map(|bit| flags[bit])
+                .collect();
             assert_as_etcd(prefix, &names, &certs);
         }
     }
@@ -166,7 +191,11 @@ fn soak_auto_tls_with_every_subset_of_the_other_flags() {
 #[test]
 fn auto_tls_cluster_of_etcd_is_detected_and_keeps_its_certificates() {
     let dir = tempfile::tempdir().unwrap();
-    let flags = flags_for("peer-", &["auto-tls", "trusted-ca-file", "client-cert-auth"], &Certs::create(dir.path()));
+    let flags = flags_for(
+        "peer-",
+        &["auto-tls", "trusted-ca-file", "client-cert-auth"],
+        &Certs::create(dir.path()),
+    );
     let mut servers = members::<2>(oracle("etcd"), &flags);
     servers.iter_mut().for_each(Server::wait_ready);
     let key = |server: &Server| fs::read(server.data_dir().join("fixtures/peer/key.pem")).unwrap();
@@ -176,7 +205,11 @@ fn auto_tls_cluster_of_etcd_is_detected_and_keeps_its_certificates() {
     servers[0].set_binary(under_test());
     servers[0].spawn();
     until("the conversion to be refused", || servers[0].has_exited().then_some(()));
-    assert!(servers[0].log().contains("etcd is still running on another member"), "{}", servers[0].log());
+    assert!(
+        servers[0].log().contains("etcd is still running on another member"),
+        "{}",
+        servers[0].log()
+    );
 
     servers.iter_mut().for_each(Server::kill);
     for server in &mut servers {
@@ -185,5 +218,7 @@ fn auto_tls_cluster_of_etcd_is_detected_and_keeps_its_certificates() {
     }
     servers.iter_mut().for_each(Server::wait_ready);
     assert_eq!(servers.each_ref().map(key), keys);
-    assert!(servers[1].log().contains("ignoring --peer-trusted-ca-file, --peer-client-cert-auth because of --peer-auto-tls"));
+    assert!(servers[1].log().contains(
+        "ignoring --peer-trusted-ca-file, --peer-client-cert-auth because of --peer-auto-tls"
+    ));
 }

@@ -1,5 +1,5 @@
-//! A backup's lineage and the pieces of its log, with valid checksums. Whatever they hold, the restore yields a member that
-//! starts, and it warns unless it has reached its goal.
+//! A backup's lineage and the pieces of its log, with valid checksums. Whatever they hold, the
+//! restore yields a member that starts, and it warns unless it has reached its goal.
 
 use std::fs;
 
@@ -31,12 +31,17 @@ pub fn run(bytes: &[u8]) {
         append(&mut log, &mut input);
     }
     let args = [format!("--data-dir={}/data", dir.path().display())];
-    let Ok(Command::Serve(config)) = config::read(Program::Bramble, &args, &[]) else { panic!("the flags are valid") };
-    let restored = restore_scheduled(dir.path(), at, &config, RestoreOptions::default(), &|_, _, _| {}).unwrap();
+    let Ok(Command::Serve(config)) = config::read(Program::Bramble, &args, &[]) else {
+        panic!("the flags are valid")
+    };
+    let restored =
+        restore_scheduled(dir.path(), at, &config, RestoreOptions::default(), &|_, _, _| {})
+            .unwrap();
     let goal = at.unwrap_or(log.revision);
     assert!((goal.min(BASE + 1)..=goal).contains(&restored.revision), "{restored:?}");
     assert!(restored.revision == goal || !restored.warnings.is_empty(), "{restored:?}");
-    Stepped::start(&config, &Host::real(), Tuning::default(), Discovery::EMPTY).expect("a restored member starts");
+    Stepped::start(&config, &Host::real(), Tuning::default(), Discovery::EMPTY)
+        .expect("a restored member starts");
 }
 
 /// An empty gzip member whose header carries a lineage.
@@ -46,17 +51,27 @@ fn lineage_header(input: &mut Input<'_>) -> Vec<u8> {
         1 => json!("fresh"),
         2 => json!({"restored": {"from": input.number(), "to": input.number()}}),
         3 => json!({"replicated": {"revision": input.number()}}),
-        _ => json!({"reverted": {"revision": input.number(), "left": String::from_utf8_lossy(input.chunk())}}),
+        _ => {
+            json!({"reverted": {"revision": input.number(), "left": String::from_utf8_lossy(input.chunk())}})
+        }
     };
     let lineage = json!({
         "version": 1, "store": 1, "origin": origin, "began": input.number() as u64, "follows": input.number() as u64,
         "earlier": {input.byte().to_string(): input.number()}, "continues": input.number(),
         "is_scheduled": input.bool(), "is_empty": false,
     });
-    let mut record = if input.byte() == u8::MAX { input.chunk().to_vec() } else { lineage.to_string().into_bytes() };
+    let mut record = if input.byte() == u8::MAX {
+        input.chunk().to_vec()
+    } else {
+        lineage.to_string().into_bytes()
+    };
     record.extend(crc32c::crc32c(&record).to_be_bytes());
     let subfield = [&b"Bl"[..], &(record.len() as u16).to_le_bytes(), &record].concat();
-    flate2::GzBuilder::new().extra(subfield).write(Vec::new(), flate2::Compression::fast()).finish().unwrap()
+    flate2::GzBuilder::new()
+        .extra(subfield)
+        .write(Vec::new(), flate2::Compression::fast())
+        .finish()
+        .unwrap()
 }
 
 fn append(log: &mut LogWriter, input: &mut Input<'_>) {
@@ -64,11 +79,21 @@ fn append(log: &mut LogWriter, input: &mut Input<'_>) {
     let mut records = Vec::new();
     for _ in 0..input.byte() % 8 {
         revision += 1;
-        let tombstone = KeyValue { key: input.pick(&["a", "leased", "new"]).into(), ..KeyValue::default() };
+        let tombstone =
+            KeyValue { key: input.pick(&["a", "leased", "new"]).into(), ..KeyValue::default() };
         records.extend(match input.byte() % 4 {
             0 => {
                 let [create_revision, version, lease] = [(); 3].map(|()| input.byte().into());
-                row(revision, &KeyValue { create_revision, mod_revision: revision, version, lease, ..tombstone })
+                row(
+                    revision,
+                    &KeyValue {
+                        create_revision,
+                        mod_revision: revision,
+                        version,
+                        lease,
+                        ..tombstone
+                    },
+                )
             }
             1 => row(revision, &tombstone),
             2 => [&[2][..], &i64::from(input.byte()).to_be_bytes(), &[0; 4]].concat(),

@@ -101,10 +101,16 @@ impl Client<'_> {
             (b"content-type", if anomaly == 252 { input.chunk() } else { b"application/grpc" }),
         ];
         if bits & 1 > 0 {
-            headers.push((b"grpc-encoding", input.pick::<&[u8]>(&[b"gzip", b"gzip", b"gzip", b"identity", b"", b"snappy"])));
+            headers.push((
+                b"grpc-encoding",
+                input.pick::<&[u8]>(&[b"gzip", b"gzip", b"gzip", b"identity", b"", b"snappy"]),
+            ));
         }
         if bits & 2 > 0 {
-            headers.push((b"grpc-timeout", input.pick::<&[u8]>(&[b"1S", b"0n", b"99999999H", b"10m", b"", b"x", b"-1S"])));
+            headers.push((
+                b"grpc-timeout",
+                input.pick::<&[u8]>(&[b"1S", b"0n", b"99999999H", b"10m", b"", b"x", b"-1S"]),
+            ));
         }
         if bits & 4 > 0 {
             headers.push((b"hasleader", b"true"));

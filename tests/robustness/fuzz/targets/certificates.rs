@@ -57,29 +57,45 @@ pub fn is_accepted(data: &[u8]) -> bool {
 
 fn trusting(root: &[u8]) -> Option<Arc<ClientConfig>> {
     let path = DIR.path().join(format!("{:?}-ca.pem", std::thread::current().id()));
-    let pem = format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", BASE64_STANDARD.encode(root));
+    let pem = format!(
+        "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n",
+        BASE64_STANDARD.encode(root)
+    );
     fs::write(&path, pem).expect("write the temporary file");
     let version = TlsVersion::Tls13;
-    client_config(&Tls { trusted_ca_file: Some(path), min_version: version, max_version: version, ..Tls::default() }).ok()
+    client_config(&Tls {
+        trusted_ca_file: Some(path),
+        min_version: version,
+        max_version: version,
+        ..Tls::default()
+    })
+    .ok()
 }
 
 /// Runs a handshake in memory up to the client's verdict.
 fn handshake(client: Arc<ClientConfig>, chain: &[Vec<u8>]) -> Result<(), rustls::Error> {
-    let key = sign::any_eddsa_type(&[&PKCS8_PREFIX[..], &SEED].concat().into()).expect("the key is valid");
+    let key = sign::any_eddsa_type(&[&PKCS8_PREFIX[..], &SEED].concat().into())
+        .expect("the key is valid");
     let identity = CertifiedKey::new(chain.iter().cloned().map(Into::into).collect(), key);
     #[allow(deprecated, reason = "the product uses ring too")]
     let provider = rustls::crypto::ring::default_provider();
-    let server = ServerConfig::builder_with_provider(Arc::new(provider)).with_safe_default_protocol_versions()?;
-    let server = server.with_no_client_auth().with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
+    let server = ServerConfig::builder_with_provider(Arc::new(provider))
+        .with_safe_default_protocol_versions()?;
+    let server =
+        server.with_no_client_auth().with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
     let mut server = ServerConnection::new(Arc::new(server))?;
-    let mut client = ClientConnection::new(client, "pi.home.test".try_into().expect("the name is valid"))?;
+    let mut client =
+        ClientConnection::new(client, "pi.home.test".try_into().expect("the name is valid"))?;
     transfer(&mut client, &mut server).expect("the server accepts the client's hello");
     transfer(&mut server, &mut client)?;
     assert!(!client.is_handshaking(), "the client gave no verdict");
     Ok(())
 }
 
-fn transfer<A, B>(from: &mut ConnectionCommon<A>, to: &mut ConnectionCommon<B>) -> Result<(), rustls::Error> {
+fn transfer<A, B>(
+    from: &mut ConnectionCommon<A>,
+    to: &mut ConnectionCommon<B>,
+) -> Result<(), rustls::Error> {
     let mut bytes = Vec::new();
     while from.wants_write() {
         from.write_tls(&mut bytes).expect("write to memory");
@@ -97,7 +113,8 @@ fn certificate(content: &[u8], seed: &[u8; 32]) -> Vec<u8> {
     const ED25519: &[u8] = &[0x30, 5, 6, 3, 0x2b, 0x65, 0x70];
     const BIT_STRING_OF_64_BYTES: &[u8] = &[0x03, 65, 0];
     let signed = sequence(content);
-    let signature = Ed25519KeyPair::from_seed_unchecked(seed).expect("any seed is valid").sign(&signed);
+    let signature =
+        Ed25519KeyPair::from_seed_unchecked(seed).expect("any seed is valid").sign(&signed);
     sequence(&[&signed, ED25519, BIT_STRING_OF_64_BYTES, signature.as_ref()].concat())
 }
 

@@ -33,7 +33,10 @@ static CHECKPOINTS: LazyLock<[Rows; 2]> = LazyLock::new(|| {
     let mut image = FIXTURE.db.clone();
     let newest = rows_of(&dir, &image);
     // Zeroing the newer meta page's transaction id makes LMDB use the older one.
-    let newer = usize::from(image[PAGE + TXN_ID_OFFSET..PAGE + TXN_ID_OFFSET + 8] > image[TXN_ID_OFFSET..TXN_ID_OFFSET + 8]);
+    let newer = usize::from(
+        image[PAGE + TXN_ID_OFFSET..PAGE + TXN_ID_OFFSET + 8]
+            > image[TXN_ID_OFFSET..TXN_ID_OFFSET + 8],
+    );
     image[newer * PAGE + TXN_ID_OFFSET..][..8].fill(0);
     [newest, rows_of(&dir, &image)]
 });
@@ -81,7 +84,10 @@ fn image(dir: &DataDir, input: &mut Input<'_>) {
     dir.install_checkpoint(&image);
     let assert_names_file = |fault: &Fault| {
         let text = fault.to_string();
-        assert!(text.contains("checkpoint") || text.contains(&*dir.db().to_string_lossy()), "{text}");
+        assert!(
+            text.contains("checkpoint") || text.contains(&*dir.db().to_string_lossy()),
+            "{text}"
+        );
     };
     let rows = match open(&dir.db()) {
         Ok(rows) => rows,
@@ -90,7 +96,10 @@ fn image(dir: &DataDir, input: &mut Input<'_>) {
     // A power loss during the first start can leave an all-zero file, which counts as no
     // checkpoint.
     let is_none = rows.is_empty() && image.iter().all(|byte| *byte == 0);
-    assert!(is_none || CHECKPOINTS.contains(&rows), "an accepted checkpoint is one that was written");
+    assert!(
+        is_none || CHECKPOINTS.contains(&rows),
+        "an accepted checkpoint is one that was written"
+    );
     if let Err(fault) = write_more(&dir.db(), rows) {
         assert_names_file(&fault);
     }
@@ -112,7 +121,11 @@ fn repair(dir: &DataDir, input: &mut Input<'_>) {
         std::fs::write(dir.head(), head).expect("write the copy of the head");
     }
     let Ok(server) = dir.start(&dir.disk()) else { return };
-    assert_eq!(data_dir::contents(&server.handle()), FIXTURE.contents, "a member that starts has all its data");
+    assert_eq!(
+        data_dir::contents(&server.handle()),
+        FIXTURE.contents,
+        "a member that starts has all its data"
+    );
     server.stop();
     server.wait().expect("a member that starts has an intact checkpoint");
 }
@@ -207,7 +220,8 @@ fn change_rows(path: &Path, input: &mut Input<'_>) {
     let written = backend.write(|writer| {
         for _ in 0..=input.byte() % 8 {
             let table = input.pick(&TABLES);
-            let keys: Vec<&Vec<u8>> = present.keys().filter(|(of, _)| *of == table as u8).map(|(_, key)| key).collect();
+            let keys: Vec<&Vec<u8>> =
+                present.keys().filter(|(of, _)| *of == table as u8).map(|(_, key)| key).collect();
             let key = match keys.get(usize::from(input.byte())) {
                 Some(key) => (*key).clone(),
                 None => input.chunk().to_vec(),
@@ -219,7 +233,11 @@ fn change_rows(path: &Path, input: &mut Input<'_>) {
                 // Modify a valid value slightly, since few random byte strings get past the
                 // decoders.
                 _ => {
-                    let mut value = present.values().nth(usize::from(input.byte())).cloned().unwrap_or_default();
+                    let mut value = present
+                        .values()
+                        .nth(usize::from(input.byte()))
+                        .cloned()
+                        .unwrap_or_default();
                     let from = usize::from(input.byte()).min(value.len());
                     let to = (from + usize::from(input.byte() % 4)).min(value.len());
                     value.splice(from..to, input.chunk().iter().copied());

@@ -11,8 +11,8 @@ use bramble::error::Fault;
 use bramble::host::sim::SimDisk;
 use bramble::host::{BootClock, Disk, Host, OsRandom};
 use bramble::pb::etcdserverpb::{
-    AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest,
-    alarm_request::AlarmAction,
+    AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest,
+    RangeRequest, alarm_request::AlarmAction,
 };
 use bramble::raft::{Index, LogId};
 use bramble::server::{Handle, Server};
@@ -54,10 +54,16 @@ impl Fixture {
         server.stop();
         server.wait().expect("the server shuts down cleanly");
         // Only a backend that syncs writes the copy.
-        let backend = Backend::open(&dir.db(), Options { map_bytes: 8 << 20, no_fsync: false }).expect("the fixture is valid");
+        let backend = Backend::open(&dir.db(), Options { map_bytes: 8 << 20, no_fsync: false })
+            .expect("the fixture is valid");
         backend.load(Table::Row, |_, _| Ok(())).expect("the fixture is valid");
         let head = fs::read(dir.head()).expect("read the copy of the head");
-        Fixture { db: fs::read(dir.db()).expect("read the checkpoint"), head, contents, disk: small(&dir.wal(), &disk) }
+        Fixture {
+            db: fs::read(dir.db()).expect("read the checkpoint"),
+            head,
+            contents,
+            disk: small(&dir.wal(), &disk),
+        }
     }
 }
 
@@ -66,18 +72,30 @@ impl Fixture {
 fn populate(server: &Handle) {
     let put = |key: String, value: usize, lease| {
         let value = vec![b'v'; value].into();
-        block_on(server.put(PutRequest { key: key.into(), value, lease, ..PutRequest::default() })).expect("a put");
+        block_on(server.put(PutRequest { key: key.into(), value, lease, ..PutRequest::default() }))
+            .expect("a put");
     };
     block_on(server.lease_grant(LeaseGrantRequest { id: 7, ttl: 1000 })).expect("a lease");
     (0..40).for_each(|n| put(format!("key {n}"), 200, if n % 8 == 0 { 7 } else { 0 }));
     put("long".into(), 10_000, 0);
-    let deletion = DeleteRangeRequest { key: "key 1".into(), range_end: "key 2".into(), ..DeleteRangeRequest::default() };
+    let deletion = DeleteRangeRequest {
+        key: "key 1".into(),
+        range_end: "key 2".into(),
+        ..DeleteRangeRequest::default()
+    };
     block_on(server.delete_range(deletion)).expect("a delete");
-    block_on(server.compact(CompactionRequest { revision: 20, physical: true })).expect("a compaction");
-    let alarm = AlarmRequest { action: AlarmAction::Activate as i32, member_id: 1, alarm: AlarmType::Nospace as i32 };
+    block_on(server.compact(CompactionRequest { revision: 20, physical: true }))
+        .expect("a compaction");
+    let alarm = AlarmRequest {
+        action: AlarmAction::Activate as i32,
+        member_id: 1,
+        alarm: AlarmType::Nospace as i32,
+    };
     block_on(server.alarm(alarm)).expect("an alarm");
-    block_on(server.alarm(AlarmRequest { action: AlarmAction::Deactivate as i32, ..alarm })).expect("no alarm");
-    block_on(server.alarm(AlarmRequest { member_id: 2, alarm: AlarmType::None as i32, ..alarm })).expect("an alarm");
+    block_on(server.alarm(AlarmRequest { action: AlarmAction::Deactivate as i32, ..alarm }))
+        .expect("no alarm");
+    block_on(server.alarm(AlarmRequest { member_id: 2, alarm: AlarmType::None as i32, ..alarm }))
+        .expect("an alarm");
     (0..10).for_each(|n| put(format!("late {n}"), 100, 0));
 }
 
@@ -104,7 +122,8 @@ impl DataDir {
     /// Installs `db` as the checkpoint file, without a copy of its head.
     pub fn install_checkpoint(&self, db: &[u8]) {
         let path = self.db();
-        fs::create_dir_all(path.parent().expect("the path has a parent")).expect("create the checkpoint directory");
+        fs::create_dir_all(path.parent().expect("the path has a parent"))
+            .expect("create the checkpoint directory");
         fs::write(path, db).expect("write the checkpoint");
         // Most inputs leave no copy.
         let _ = fs::remove_file(self.head());
@@ -120,7 +139,10 @@ impl DataDir {
         let disk = SimDisk::new(1);
         disk.create_dir(&self.wal()).expect("an empty disk");
         for name in FIXTURE.disk.list(Path::new(WAL)).expect("list the fixture's WAL") {
-            disk.set_bytes(&self.wal().join(&name), FIXTURE.disk.bytes(&Path::new(WAL).join(&name)));
+            disk.set_bytes(
+                &self.wal().join(&name),
+                FIXTURE.disk.bytes(&Path::new(WAL).join(&name)),
+            );
         }
         disk
     }
@@ -128,16 +150,23 @@ impl DataDir {
 
 /// Rewrites the WAL with small segments, which are cheap to copy.
 fn small(dir: &Path, disk: &SimDisk) -> SimDisk {
-    let (_, log) = Wal::open(&host(disk), dir, None, Index(0), wal::Options::default()).expect("the fixture is valid");
+    let (_, log) = Wal::open(&host(disk), dir, None, Index(0), wal::Options::default())
+        .expect("the fixture is valid");
     let small = SimDisk::new(1);
     let options = wal::Options { segment_bytes: 96 << 10, ..wal::Options::default() };
-    let mut wal = Wal::create(&host(&small), Path::new(WAL), log.identity, LogId::default(), options).expect("an empty disk");
+    let mut wal =
+        Wal::create(&host(&small), Path::new(WAL), log.identity, LogId::default(), options)
+            .expect("an empty disk");
     wal.append(Some(log.hard_state), &log.entries).expect("append to the WAL");
     small
 }
 
 pub fn host(disk: &SimDisk) -> Host {
-    Host { disk: Arc::new(disk.clone()), clock: Arc::new(BootClock::new()), random: Arc::new(OsRandom::new()) }
+    Host {
+        disk: Arc::new(disk.clone()),
+        clock: Arc::new(BootClock::new()),
+        random: Arc::new(OsRandom::new()),
+    }
 }
 
 /// The revision and the encoded rows of all keys.
@@ -161,7 +190,8 @@ pub fn serve(handle: &Handle) {
     }
     let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..RangeRequest::default() };
     for revision in [0, 25, i64::MAX] {
-        if let Ok(mut response) = block_on(handle.range(&RangeRequest { revision, ..all.clone() })) {
+        if let Ok(mut response) = block_on(handle.range(&RangeRequest { revision, ..all.clone() }))
+        {
             let _ = response.rows.take_while(|_| true);
         }
     }

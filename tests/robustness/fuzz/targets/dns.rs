@@ -22,7 +22,8 @@ fn response(asked: &str, data: &[u8]) {
     let Some((header, records)) = data.split_at_checked(10) else { return };
     let asked = Host::parse(asked).unwrap();
     let questions = || Question::for_host(&asked, &|| 7);
-    let interfaces = [Interface { index: 2, address: [10, 0, 0, 1].into(), netmask: [255, 0, 0, 0].into() }];
+    let interfaces =
+        [Interface { index: 2, address: [10, 0, 0, 1].into(), netmask: [255, 0, 0, 0].into() }];
     let mut multicast = MulticastQuery::new(questions(), &interfaces);
     for question in questions() {
         let mut packet = question.encode(false);
@@ -30,8 +31,16 @@ fn response(asked: &str, data: &[u8]) {
         packet.extend_from_slice(records);
         if let Some(Response::Records(hosts)) = question.read_response(&packet, 0) {
             for host in hosts {
-                assert_ne!(matches!(host, Host::Name(_)), matches!(asked, Host::Name(_)), "{asked} resolves to {host}");
-                assert_eq!(Host::parse(&host.to_string()), Some(host), "the address file must be able to hold it");
+                assert_ne!(
+                    matches!(host, Host::Name(_)),
+                    matches!(asked, Host::Name(_)),
+                    "{asked} resolves to {host}"
+                );
+                assert_eq!(
+                    Host::parse(&host.to_string()),
+                    Some(host),
+                    "the address file must be able to hold it"
+                );
             }
         }
         multicast.add_response(&packet, ([10, 0, 0, 2], 5353).into());
@@ -39,7 +48,9 @@ fn response(asked: &str, data: &[u8]) {
     for host in multicast.found() {
         match host {
             Host::Name(name) => assert!(name.to_ascii_lowercase().ends_with(".local"), "{name}"),
-            Host::Address(address, _) => assert!(!IpAddr::to_canonical(&address).is_loopback() && !address.is_multicast()),
+            Host::Address(address, _) => {
+                assert!(!IpAddr::to_canonical(&address).is_loopback() && !address.is_multicast())
+            }
         }
     }
 }

@@ -50,8 +50,12 @@ pub fn member_json(url: &str, is_learner: bool) -> String {
 
 /// A v2 store as JSON, with [`MEMBER`] at `url`. `user_keys` is the inside of a JSON object.
 pub fn v2_store(url: &str, user_keys: &str) -> String {
-    let member = format!(r#"{{"Children":{{"raftAttributes":{{"Value":{:?},"Children":null}}}}}}"#, member_json(url, false));
-    let cluster = format!(r#"{{"Children":{{"members":{{"Children":{{"{MEMBER:x}":{member}}}}}}}}}"#);
+    let member = format!(
+        r#"{{"Children":{{"raftAttributes":{{"Value":{:?},"Children":null}}}}}}"#,
+        member_json(url, false)
+    );
+    let cluster =
+        format!(r#"{{"Children":{{"members":{{"Children":{{"{MEMBER:x}":{member}}}}}}}}}"#);
     format!(r#"{{"Root":{{"Children":{{"0":{cluster},"1":{{"Children":{{{user_keys}}}}}}}}}}}"#)
 }
 
@@ -73,7 +77,10 @@ impl EtcdFiles {
 
     /// Sets an entry of the database.
     pub fn put(&mut self, bucket: &'static str, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
-        self.buckets.entry(bucket).or_default().insert(key.as_ref().to_vec(), value.as_ref().to_vec());
+        self.buckets
+            .entry(bucket)
+            .or_default()
+            .insert(key.as_ref().to_vec(), value.as_ref().to_vec());
     }
 
     /// Adds the row that creates `key` at `revision`.
@@ -103,7 +110,9 @@ impl EtcdFiles {
     fn frame(&mut self, record: &[u8]) {
         let padding = record.len().next_multiple_of(8) - record.len();
         let flags = if padding == 0 { 0 } else { (0x80 | padding as u64) << 56 };
-        self.last_wal_file().extend([&(record.len() as u64 | flags).to_le_bytes()[..], record, &[0; 8][..padding]].concat());
+        self.last_wal_file().extend(
+            [&(record.len() as u64 | flags).to_le_bytes()[..], record, &[0; 8][..padding]].concat(),
+        );
     }
 
     /// The contents of the newest WAL file.
@@ -119,7 +128,10 @@ impl EtcdFiles {
     /// Appends a configuration change.
     pub fn conf_change(&mut self, term: u64, index: u64, kind: u64, member: u64, json: &str) {
         let change = [number(2, kind), number(3, member), nested(4, json)].concat();
-        self.record(2, &[number(1, 1), number(2, term), number(3, index), nested(4, change)].concat());
+        self.record(
+            2,
+            &[number(1, 1), number(2, term), number(3, index), nested(4, change)].concat(),
+        );
     }
 
     /// Appends a hard state with a vote for [`MEMBER`].
@@ -171,7 +183,8 @@ impl EtcdFiles {
         self.snap.iter().for_each(|(name, bytes)| fs::write(snap.join(name), bytes).unwrap());
         for (sequence, bytes) in self.wal.iter().enumerate() {
             let preallocated = if sequence + 1 == self.wal.len() { &[0; 1024][..] } else { &[] };
-            fs::write(wal.join(EtcdFiles::wal_name(sequence)), [bytes, preallocated].concat()).unwrap();
+            fs::write(wal.join(EtcdFiles::wal_name(sequence)), [bytes, preallocated].concat())
+                .unwrap();
         }
     }
 }

@@ -92,7 +92,8 @@ fn write(messages: &[Bytes], cuts: &[usize], limit: usize) {
     for message in messages {
         let mut segment = Segment::first(message.len() as u32, message.clone());
         while segment.has_remaining() {
-            let mut part = segment.split_to(cuts.next().map_or(usize::MAX, |cut| *cut).min(segment.remaining()));
+            let mut part = segment
+                .split_to(cuts.next().map_or(usize::MAX, |cut| *cut).min(segment.remaining()));
             wire.extend_from_slice(&part.copy_to_bytes(part.remaining()));
         }
     }

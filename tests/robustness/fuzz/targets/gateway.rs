@@ -8,8 +8,8 @@ use std::time::Duration;
 use super::harness::{self, Connection};
 use super::input::Input;
 
-/// Routes that cannot make the shared server unusable for later inputs, as enabling auth or adding a
-/// member would.
+/// Routes that cannot make the shared server unusable for later inputs, as enabling auth or adding
+/// a member would.
 const ROUTES: [&str; 16] = [
     "kv/range",
     "kv/put",
@@ -29,8 +29,7 @@ const ROUTES: [&str; 16] = [
     "nonsense",
 ];
 
-const WEBSOCKET_HEADERS: &str =
-    "connection: upgrade\r\nupgrade: websocket\r\nsec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==";
+const WEBSOCKET_HEADERS: &str = "connection: upgrade\r\nupgrade: websocket\r\nsec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Transport {
@@ -46,13 +45,20 @@ pub fn run(data: &[u8]) {
         let transport = input.pick(&[Transport::Whole, Transport::Chunked, Transport::WebSocket]);
         let route = input.pick(&ROUTES);
         let mut connection = harness.connect();
-        let head = |method: &str, headers: &str| format!("{method} /v3/{route} HTTP/1.1\r\nhost: h\r\n{headers}\r\n\r\n");
+        let head = |method: &str, headers: &str| {
+            format!("{method} /v3/{route} HTTP/1.1\r\nhost: h\r\n{headers}\r\n\r\n")
+        };
         match transport {
             Transport::Whole => {
                 let body = input.rest();
-                connection.send(&[head("POST", &format!("content-length: {}", body.len())).as_bytes(), body].concat());
+                connection.send(
+                    &[head("POST", &format!("content-length: {}", body.len())).as_bytes(), body]
+                        .concat(),
+                );
             }
-            Transport::Chunked => connection.send(head("POST", "transfer-encoding: chunked").as_bytes()),
+            Transport::Chunked => {
+                connection.send(head("POST", "transfer-encoding: chunked").as_bytes())
+            }
             Transport::WebSocket => connection.send(head("GET", WEBSOCKET_HEADERS).as_bytes()),
         }
         while !input.is_empty() {
@@ -79,7 +85,8 @@ fn act(connection: &mut Connection<'_>, transport: Transport, input: &mut Input<
         (_, Transport::WebSocket) => connection.send(&frame(FINAL_TEXT, input.chunk())),
         _ => {
             let chunk = input.chunk();
-            connection.send(&[format!("{:x}\r\n", chunk.len()).as_bytes(), chunk, b"\r\n"].concat());
+            connection
+                .send(&[format!("{:x}\r\n", chunk.len()).as_bytes(), chunk, b"\r\n"].concat());
         }
     }
 }
@@ -96,6 +103,9 @@ fn check_json(output: &[u8]) {
     if let Some((head, body)) = text.split_once("\r\n\r\n")
         && head.contains(&format!("content-length: {}\r\n", body.len()))
     {
-        assert!(serde_json::from_str::<serde_json::Value>(body).is_ok_and(|json| json.is_object()), "{text}");
+        assert!(
+            serde_json::from_str::<serde_json::Value>(body).is_ok_and(|json| json.is_object()),
+            "{text}"
+        );
     }
 }

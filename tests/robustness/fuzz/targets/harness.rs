@@ -19,7 +19,9 @@ use bramble::net::BoxFuture;
 use bramble::net::timers::Timers;
 use bramble::net::tls::Protocol;
 use bramble::pb::etcdserverpb::alarm_request::AlarmAction;
-use bramble::pb::etcdserverpb::{AlarmRequest, HashKvRequest, HashKvResponse, PutRequest, RangeRequest, RangeResponse};
+use bramble::pb::etcdserverpb::{
+    AlarmRequest, HashKvRequest, HashKvResponse, PutRequest, RangeRequest, RangeResponse,
+};
 use bramble::rpc::budget::Budget;
 use bramble::rpc::conn::{ConnectionServer, ListenerServices, Settings};
 use bramble::rpc::service::{Call, MethodId, Peer, PeerAddr, Route, Services, UnaryResponse};
@@ -130,7 +132,12 @@ impl Services for Counted {
         self.api.find(service, method)
     }
 
-    fn unary(self: Arc<Self>, method: MethodId, call: Call, message: Bytes) -> BoxFuture<Result<UnaryResponse, Status>> {
+    fn unary(
+        self: Arc<Self>,
+        method: MethodId,
+        call: Call,
+        message: Bytes,
+    ) -> BoxFuture<Result<UnaryResponse, Status>> {
         let in_flight = InFlight::new(&self.in_flight);
         Box::pin(async move {
             let response = self.api.clone().unary(method, call, message).await;
@@ -168,19 +175,36 @@ impl Harness {
         let dir = super::memory_dir();
         let config = config_for(dir.path());
         let host = Host::real();
-        let server = Server::start(&config, host.clone(), Arc::new(NoObserver)).expect("a fresh directory");
+        let server =
+            Server::start(&config, host.clone(), Arc::new(NoObserver)).expect("a fresh directory");
         let executor = Arc::new(Executor::new());
         let timers = ManualTimers::default();
         let shared: Arc<dyn Timers> = Arc::new(timers.clone());
-        let connection_server = ConnectionServer::new(Settings::of(&config), vec![executor.clone()], shared.clone());
+        let connection_server =
+            ConnectionServer::new(Settings::of(&config), vec![executor.clone()], shared.clone());
         let api = Api::new(server.handle(), Limits::of(&config), shared.clone(), &host);
         let in_flight = Arc::<AtomicUsize>::default();
         let listener_services = ListenerServices {
             services: Some(Arc::new(Counted { api: api.clone(), in_flight: in_flight.clone() })),
-            endpoints: Some(HttpEndpoints::clients_with_gateway(&config, server.handle(), shared, api.clone())),
+            endpoints: Some(HttpEndpoints::clients_with_gateway(
+                &config,
+                server.handle(),
+                shared,
+                api.clone(),
+            )),
             besides: None,
         };
-        Harness { inputs: 0.into(), executor, timers, connection_server, api, in_flight, listener_services, server, _dir: dir }
+        Harness {
+            inputs: 0.into(),
+            executor,
+            timers,
+            connection_server,
+            api,
+            in_flight,
+            listener_services,
+            server,
+            _dir: dir,
+        }
     }
 
     fn stop(self) {
@@ -203,7 +227,11 @@ impl Harness {
                 UnaryResponse::Whole(message) => Ok(message),
                 UnaryResponse::Pieces { total, pieces, .. } => {
                     let whole: Bytes = pieces.collect::<Vec<Bytes>>().await.concat().into();
-                    assert_eq!(whole.len(), total as usize, "the chunks add up to the announced length");
+                    assert_eq!(
+                        whole.len(),
+                        total as usize,
+                        "the chunks add up to the announced length"
+                    );
                     Ok(whole)
                 }
             }
@@ -212,7 +240,9 @@ impl Harness {
 
     /// Revision and hash of the store.
     pub fn state(&self) -> HashKvResponse {
-        let hash = self.call_unary(Method::HashKv, HashKvRequest::default().encode_to_vec().into()).expect("HashKV succeeds");
+        let hash = self
+            .call_unary(Method::HashKv, HashKvRequest::default().encode_to_vec().into())
+            .expect("HashKV succeeds");
         HashKvResponse::decode(hash).expect("the response decodes")
     }
 
@@ -228,7 +258,8 @@ impl Harness {
             let member_id = alarm.member_id;
             let alarm = alarm.alarm;
             let request = AlarmRequest { action: AlarmAction::Deactivate as i32, member_id, alarm };
-            self.call_unary(Method::Alarm, request.encode_to_vec().into()).expect("an alarm is disarmed");
+            self.call_unary(Method::Alarm, request.encode_to_vec().into())
+                .expect("an alarm is disarmed");
         }
     }
 
@@ -237,14 +268,19 @@ impl Harness {
         let get = RangeRequest { key: "well".into(), ..RangeRequest::default() };
         if number.is_multiple_of(16) {
             let value = number.to_string();
-            let put = PutRequest { key: "well".into(), value: value.clone().into(), ..PutRequest::default() };
+            let put = PutRequest {
+                key: "well".into(),
+                value: value.clone().into(),
+                ..PutRequest::default()
+            };
             // The input's last requests may still be in flight and raise another alarm.
             let is_accepted = (0..16).any(|_| {
                 self.disarm();
                 self.call_unary(Method::Put, put.encode_to_vec().into()).is_ok()
             });
             assert!(is_accepted, "a put succeeds");
-            let range = self.call_unary(Method::Range, get.encode_to_vec().into()).expect("Range succeeds");
+            let range =
+                self.call_unary(Method::Range, get.encode_to_vec().into()).expect("Range succeeds");
             let range = RangeResponse::decode(range).expect("the response decodes");
             assert_eq!(range.kvs[0].value, value, "the value is stored");
         } else {
@@ -257,10 +293,16 @@ impl Harness {
         let (client, server_end) = pipe();
         let connection_server = self.connection_server.clone();
         let listener_services = self.listener_services.clone();
-        let task = self
-            .executor
-            .spawn(async move { connection_server.serve(server_end, Protocol::Unsaid, peer(), listener_services).await });
-        Connection { harness: self, client: Some(client), task: Some(task), reads: true, received: Vec::new() }
+        let task = self.executor.spawn(async move {
+            connection_server.serve(server_end, Protocol::Unsaid, peer(), listener_services).await
+        });
+        Connection {
+            harness: self,
+            client: Some(client),
+            task: Some(task),
+            reads: true,
+            received: Vec::new(),
+        }
     }
 }
 
@@ -271,8 +313,11 @@ fn peer() -> Peer {
 /// The default configuration without fsync and with a minimum lease TTL of one day. No lease
 /// expires during an input, so the state is unchanged after a rejected request.
 pub fn config_for(dir: &Path) -> Config {
-    let args = [format!("--data-dir={}", dir.join("data").display()), "--unsafe-no-fsync".to_owned()];
-    let Ok(Command::Serve(mut config)) = config::read(Program::Bramble, &args, &[]) else { panic!("the flags are valid") };
+    let args =
+        [format!("--data-dir={}", dir.join("data").display()), "--unsafe-no-fsync".to_owned()];
+    let Ok(Command::Serve(mut config)) = config::read(Program::Bramble, &args, &[]) else {
+        panic!("the flags are valid")
+    };
     config.min_lease_ttl = Duration::from_secs(24 * 3600);
     *config
 }
@@ -310,7 +355,9 @@ impl Connection<'_> {
     pub fn settle(&mut self) {
         let started = Instant::now();
         self.run();
-        while self.harness.in_flight.load(Ordering::SeqCst) > 0 && started.elapsed() < SETTLE_TIMEOUT {
+        while self.harness.in_flight.load(Ordering::SeqCst) > 0
+            && started.elapsed() < SETTLE_TIMEOUT
+        {
             thread::yield_now();
             self.run();
         }
@@ -342,7 +389,10 @@ impl Connection<'_> {
                 // Any remaining task must be waiting for a timeout, since every long wait has one.
                 self.harness.timers.advance(Duration::from_secs(60));
                 thread::yield_now();
-                assert!(started.elapsed() < Duration::from_secs(20), "a task outlives its connection");
+                assert!(
+                    started.elapsed() < Duration::from_secs(20),
+                    "a task outlives its connection"
+                );
             }
         }
         assert!(task.is_finished());

@@ -21,14 +21,28 @@ pub fn run(data: &[u8]) {
                     let method = input.pick(&["GET", "HEAD", "POST", "OPTIONS", "PUT"]);
                     let path = input.chunk();
                     let headers = input.chunk();
-                    connection
-                        .send(&[method.as_bytes(), b" /", path, b" HTTP/1.1\r\nhost: h\r\n", headers, b"\r\n\r\n"].concat());
+                    connection.send(
+                        &[
+                            method.as_bytes(),
+                            b" /",
+                            path,
+                            b" HTTP/1.1\r\nhost: h\r\n",
+                            headers,
+                            b"\r\n\r\n",
+                        ]
+                        .concat(),
+                    );
                 }
                 4 => connection.send(input.rest()),
                 _ => connection.send(input.chunk()),
             }
         }
         let responses = connection.close();
-        assert!(responses.is_empty() || responses.starts_with(b"HTTP/1.") || responses.starts_with(&[0, 0]), "{responses:?}");
+        assert!(
+            responses.is_empty()
+                || responses.starts_with(b"HTTP/1.")
+                || responses.starts_with(&[0, 0]),
+            "{responses:?}"
+        );
     });
 }

@@ -49,7 +49,8 @@ fn start(dir: &DataDir, disk: &SimDisk) -> Option<(i64, u32)> {
 
 fn append(dir: &DataDir, disk: &SimDisk, input: &mut Input<'_>) {
     let (mut wal, recovered) =
-        Wal::open(&data_dir::host(disk), &dir.wal(), None, Index(0), Options::default()).expect("the fixture is valid");
+        Wal::open(&data_dir::host(disk), &dir.wal(), None, Index(0), Options::default())
+            .expect("the fixture is valid");
     let last = recovered.last;
     let state = recovered.hard_state;
     let mut entries = Vec::new();
@@ -65,9 +66,18 @@ fn append(dir: &DataDir, disk: &SimDisk, input: &mut Input<'_>) {
 fn entry(kind: EntryKind, input: &mut Input<'_>) -> Bytes {
     if kind == EntryKind::ConfChange {
         let name = String::from_utf8_lossy(input.chunk()).into_owned();
-        let member =
-            Member { id: input.u64(), peer_ur_ls: vec![name.clone()], name, is_learner: input.bool(), ..Member::default() };
-        return if input.bool() { member.encode_to_vec().into() } else { Bytes::copy_from_slice(input.chunk()) };
+        let member = Member {
+            id: input.u64(),
+            peer_ur_ls: vec![name.clone()],
+            name,
+            is_learner: input.bool(),
+            ..Member::default()
+        };
+        return if input.bool() {
+            member.encode_to_vec().into()
+        } else {
+            Bytes::copy_from_slice(input.chunk())
+        };
     }
     let mut request = InternalRaftRequest::default();
     match input.byte() % 14 {
@@ -79,7 +89,10 @@ fn entry(kind: EntryKind, input: &mut Input<'_>) -> Bytes {
         5 => request.alarm = Some(messages::alarm(input)),
         6 => {
             let checkpoints = (0..input.byte() % 4)
-                .map(|_| LeaseCheckpoint { id: i64::from(input.byte() % 8), remaining_ttl: input.number() })
+                .map(|_| LeaseCheckpoint {
+                    id: i64::from(input.byte() % 8),
+                    remaining_ttl: input.number(),
+                })
                 .collect();
             request.lease_checkpoint = Some(LeaseCheckpointRequest { checkpoints });
         }
@@ -87,9 +100,13 @@ fn entry(kind: EntryKind, input: &mut Input<'_>) -> Bytes {
         8 => {
             let attributes = MemberAttributes { name: text(input), client_urls: vec![text(input)] };
             let member_attributes = input.bool().then_some(attributes);
-            request.member_attr_set = Some(MemberAttrSetRequest { member_id: input.u64(), member_attributes });
+            request.member_attr_set =
+                Some(MemberAttrSetRequest { member_id: input.u64(), member_attributes });
         }
-        9 => request.member_update = Some(MemberUpdateRequest { id: input.u64(), peer_ur_ls: vec![text(input)] }),
+        9 => {
+            request.member_update =
+                Some(MemberUpdateRequest { id: input.u64(), peer_ur_ls: vec![text(input)] })
+        }
         10 | 11 => request.txn = Some(messages::txn(input, 40)),
         _ => request.put = Some(messages::put(input)),
     }

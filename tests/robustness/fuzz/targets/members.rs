@@ -12,7 +12,9 @@ use bramble::net::BoxFuture;
 use bramble::net::stream::Stream;
 use bramble::net::timers::Timers;
 use bramble::raft::{Body, MemberId, Message};
-use bramble::transport::{Identity, Links, Network, PREFACE, PeerHandler, SnapshotSink, TransportContext};
+use bramble::transport::{
+    Identity, Links, Network, PREFACE, PeerHandler, SnapshotSink, TransportContext,
+};
 use bytes::Bytes;
 use futures_lite::future::{block_on, pending};
 use smol::Executor;
@@ -51,7 +53,11 @@ pub fn run(data: &[u8]) {
     }
     client.write(&bytes);
     client.finish();
-    block_on(executor.run(links.serve_connection(Stream::new(server_end), "the fuzzer".into(), || ())));
+    block_on(executor.run(links.serve_connection(
+        Stream::new(server_end),
+        "the fuzzer".into(),
+        || (),
+    )));
 }
 
 fn frame(bytes: &mut Vec<u8>, kind: u8, body: &[u8]) {

@@ -44,11 +44,17 @@ fn well_formed(method: Method, input: &mut Input<'_>) -> Vec<u8> {
         Method::LeaseGrant => lease_grant(input).encode_to_vec(),
         Method::LeaseRevoke => lease_revoke(input).encode_to_vec(),
         Method::LeaseKeepAlive => LeaseKeepAliveRequest { id: lease(input) }.encode_to_vec(),
-        Method::LeaseTimeToLive => LeaseTimeToLiveRequest { id: lease(input), keys: input.bool() }.encode_to_vec(),
+        Method::LeaseTimeToLive => {
+            LeaseTimeToLiveRequest { id: lease(input), keys: input.bool() }.encode_to_vec()
+        }
         Method::LeaseLeases => LeaseLeasesRequest {}.encode_to_vec(),
-        Method::MemberAdd => MemberAddRequest { peer_ur_ls: urls(input), is_learner: input.bool() }.encode_to_vec(),
+        Method::MemberAdd => {
+            MemberAddRequest { peer_ur_ls: urls(input), is_learner: input.bool() }.encode_to_vec()
+        }
         Method::MemberRemove => MemberRemoveRequest { id: input.u64() }.encode_to_vec(),
-        Method::MemberUpdate => MemberUpdateRequest { id: input.u64(), peer_ur_ls: urls(input) }.encode_to_vec(),
+        Method::MemberUpdate => {
+            MemberUpdateRequest { id: input.u64(), peer_ur_ls: urls(input) }.encode_to_vec()
+        }
         Method::MemberList => MemberListRequest { linearizable: input.bool() }.encode_to_vec(),
         Method::MemberPromote => MemberPromoteRequest { id: input.u64() }.encode_to_vec(),
         Method::Alarm => alarm(input).encode_to_vec(),
@@ -57,8 +63,12 @@ fn well_formed(method: Method, input: &mut Input<'_>) -> Vec<u8> {
         Method::Hash => HashRequest {}.encode_to_vec(),
         Method::HashKv => HashKvRequest { revision: input.number() }.encode_to_vec(),
         Method::MoveLeader => MoveLeaderRequest { target_id: input.u64() }.encode_to_vec(),
-        Method::Downgrade => DowngradeRequest { action: input.number() as i32, version: text(input) }.encode_to_vec(),
-        Method::HealthCheck | Method::HealthWatch => HealthCheckRequest { service: text(input) }.encode_to_vec(),
+        Method::Downgrade => {
+            DowngradeRequest { action: input.number() as i32, version: text(input) }.encode_to_vec()
+        }
+        Method::HealthCheck | Method::HealthWatch => {
+            HealthCheckRequest { service: text(input) }.encode_to_vec()
+        }
     }
 }
 
@@ -71,7 +81,8 @@ fn urls(input: &mut Input<'_>) -> Vec<String> {
 }
 
 fn key(input: &mut Input<'_>) -> Bytes {
-    const KEYS: [&[u8]; 12] = [b"", b"\0", b"a", b"b", b"c", b"d", b"aa", b"ab", b"a\0", b"\xff", b"\xff\xff", b"b\0"];
+    const KEYS: [&[u8]; 12] =
+        [b"", b"\0", b"a", b"b", b"c", b"d", b"aa", b"ab", b"a\0", b"\xff", b"\xff\xff", b"b\0"];
     match input.byte() {
         255 => Bytes::copy_from_slice(input.chunk()),
         small => Bytes::from_static(KEYS[usize::from(small) % KEYS.len()]),
@@ -92,7 +103,8 @@ pub fn range(input: &mut Input<'_>) -> RangeRequest {
     let range_end = range_end(input);
     let bits = input.byte();
     let mut request = RangeRequest { key, range_end, ..RangeRequest::default() };
-    (request.serializable, request.keys_only, request.count_only) = (bits & 1 > 0, bits & 2 > 0, bits & 4 > 0);
+    (request.serializable, request.keys_only, request.count_only) =
+        (bits & 1 > 0, bits & 2 > 0, bits & 4 > 0);
     if bits & 8 > 0 {
         (request.sort_order, request.sort_target) = (input.number() as i32, input.number() as i32);
     }
@@ -103,7 +115,8 @@ pub fn range(input: &mut Input<'_>) -> RangeRequest {
         (request.min_mod_revision, request.max_mod_revision) = (input.number(), input.number());
     }
     if bits & 64 > 0 {
-        (request.min_create_revision, request.max_create_revision) = (input.number(), input.number());
+        (request.min_create_revision, request.max_create_revision) =
+            (input.number(), input.number());
     }
     request
 }
@@ -130,7 +143,10 @@ pub fn txn(input: &mut Input<'_>, depth: u32) -> TxnRequest {
     let compares = many();
     let successes = many();
     let failures = many();
-    let mut request = TxnRequest { compare: (0..compares).map(|_| compare(input)).collect(), ..TxnRequest::default() };
+    let mut request = TxnRequest {
+        compare: (0..compares).map(|_| compare(input)).collect(),
+        ..TxnRequest::default()
+    };
     request.success = (0..successes).map(|_| op(input, depth)).collect();
     request.failure = (0..failures).map(|_| op(input, depth)).collect();
     request
@@ -176,7 +192,11 @@ pub fn lease_revoke(input: &mut Input<'_>) -> LeaseRevokeRequest {
 }
 
 pub fn alarm(input: &mut Input<'_>) -> AlarmRequest {
-    AlarmRequest { action: i32::from(input.byte() % 4), member_id: input.u64(), alarm: i32::from(input.byte() % 4) }
+    AlarmRequest {
+        action: i32::from(input.byte() % 4),
+        member_id: input.u64(),
+        alarm: i32::from(input.byte() % 4),
+    }
 }
 
 fn watch(input: &mut Input<'_>) -> WatchRequest {
@@ -198,7 +218,11 @@ fn watch_create(input: &mut Input<'_>) -> WatchCreateRequest {
         range_end,
         start_revision: if bits & 1 > 0 { input.number() } else { 0 },
         progress_notify: bits & 2 > 0,
-        filters: if bits & 4 > 0 { (0..input.byte() % 4).map(|_| i32::from(input.byte() % 3)).collect() } else { Vec::new() },
+        filters: if bits & 4 > 0 {
+            (0..input.byte() % 4).map(|_| i32::from(input.byte() % 3)).collect()
+        } else {
+            Vec::new()
+        },
         prev_kv: bits & 8 > 0,
         watch_id: if bits & 16 > 0 { input.number() } else { 0 },
         fragment: bits & 32 > 0,

@@ -75,5 +75,7 @@ pub fn named(name: &str) -> Option<&'static Target> {
 
 /// Creates a temporary directory, on tmpfs if available, to avoid disk writes.
 fn memory_dir() -> TempDir {
-    tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("create a temporary directory")
+    tempfile::tempdir_in("/dev/shm")
+        .or_else(|_| tempfile::tempdir())
+        .expect("create a temporary directory")
 }

@@ -98,7 +98,11 @@ impl Drop for ClientEnd {
 }
 
 impl AsyncRead for ServerEnd {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut [u8],
+    ) -> Poll<io::Result<usize>> {
         let mut channel = self.read.lock();
         if channel.bytes.is_empty() && !channel.closed {
             return channel.wait(cx);
@@ -108,7 +112,11 @@ impl AsyncRead for ServerEnd {
 }
 
 impl AsyncWrite for ServerEnd {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let mut channel = self.write.lock();
         if channel.closed {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));

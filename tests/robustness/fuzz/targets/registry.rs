@@ -42,16 +42,24 @@ fn assert_round_trips(value: &Value) {
         assert!(is_same(value, &serde_json::from_str(&json).expect("valid JSON")), "{json}");
     }
     let yaml = printed(render::yaml, value);
-    let mut events = Parser::new_from_str(&yaml).map(|event| event.unwrap_or_else(|error| panic!("{error} in\n{yaml}")).0);
-    assert!(is_same(value, &read_yaml(&mut events).expect("a document")), "{value} was printed as\n{yaml}");
+    let mut events = Parser::new_from_str(&yaml)
+        .map(|event| event.unwrap_or_else(|error| panic!("{error} in\n{yaml}")).0);
+    assert!(
+        is_same(value, &read_yaml(&mut events).expect("a document")),
+        "{value} was printed as\n{yaml}"
+    );
 }
 
 /// Compares numbers by value, because a whole float is printed as an integer.
 fn is_same(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Number(a), Value::Number(b)) if a.is_f64() => a.as_f64() == b.as_f64(),
-        (Value::Array(a), Value::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_same(a, b)),
-        (Value::Object(a), Value::Object(b)) => a.keys().eq(b.keys()) && a.values().zip(b.values()).all(|(a, b)| is_same(a, b)),
+        (Value::Array(a), Value::Array(b)) => {
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_same(a, b))
+        }
+        (Value::Object(a), Value::Object(b)) => {
+            a.keys().eq(b.keys()) && a.values().zip(b.values()).all(|(a, b)| is_same(a, b))
+        }
         _ => a == b,
     }
 }
@@ -60,13 +68,18 @@ fn is_same(a: &Value, b: &Value) -> bool {
 fn read_yaml(events: &mut dyn Iterator<Item = Event<'_>>) -> Option<Value> {
     match events.next()? {
         Event::StreamStart | Event::DocumentStart(..) => read_yaml(events),
-        Event::Scalar(text, ScalarStyle::Plain, ..) => Some(serde_json::from_str(&text).unwrap_or_else(|_| text.into())),
+        Event::Scalar(text, ScalarStyle::Plain, ..) => {
+            Some(serde_json::from_str(&text).unwrap_or_else(|_| text.into()))
+        }
         Event::Scalar(text, ..) => Some(text.into()),
         Event::SequenceStart(..) => Some(std::iter::from_fn(|| read_yaml(events)).collect()),
         Event::MappingStart(..) => {
             let mut members = Map::new();
             while let Some(key) = read_yaml(events) {
-                members.insert(key.as_str().expect("a key is a string").to_owned(), read_yaml(events).expect("a value"));
+                members.insert(
+                    key.as_str().expect("a key is a string").to_owned(),
+                    read_yaml(events).expect("a value"),
+                );
             }
             Some(members.into())
         }

@@ -24,14 +24,17 @@ pub fn run(data: &[u8]) {
                 continue;
             }
             let message = match input.bool() {
-                true => membership_request(harness, method, &mut input).unwrap_or_else(|| messages::message(method, &mut input)),
+                true => membership_request(harness, method, &mut input)
+                    .unwrap_or_else(|| messages::message(method, &mut input)),
                 false => input.chunk().to_vec(),
             };
             run_request(harness, method, force_learner(method, message).into());
         }
         for learner in members(harness).iter().filter(|member| member.is_learner) {
             let request = MemberRemoveRequest { id: learner.id };
-            harness.call_unary(Method::MemberRemove, request.encode_to_vec().into()).expect("a learner can be removed");
+            harness
+                .call_unary(Method::MemberRemove, request.encode_to_vec().into())
+                .expect("a learner can be removed");
         }
         check_row_parser(input.rest());
     });
@@ -40,16 +43,34 @@ pub fn run(data: &[u8]) {
 /// Builds a plausible membership request, since random bytes rarely form a member id or a URL.
 /// Returns `None` for other methods.
 fn membership_request(harness: &Harness, method: Method, input: &mut Input<'_>) -> Option<Vec<u8>> {
-    let id = |input: &mut Input<'_>| members(harness).get(usize::from(input.byte() % 3)).map_or(1, |member| member.id);
+    let id = |input: &mut Input<'_>| {
+        members(harness).get(usize::from(input.byte() % 3)).map_or(1, |member| member.id)
+    };
     let url = |input: &mut Input<'_>| {
-        let before = input.pick(&["http://a", "HTTPS://", " http://[::1", "http://[fe80::1%25", "unix://", "unixs:///", ""]);
+        let before = input.pick(&[
+            "http://a",
+            "HTTPS://",
+            " http://[::1",
+            "http://[fe80::1%25",
+            "unix://",
+            "unixs:///",
+            "",
+        ]);
         let count = usize::from(input.byte() % 4);
-        format!("{before}{}{}", String::from_utf8_lossy(input.bytes(count)), input.pick(&[":1", "]:2", ":", ""]))
+        format!(
+            "{before}{}{}",
+            String::from_utf8_lossy(input.bytes(count)),
+            input.pick(&[":1", "]:2", ":", ""])
+        )
     };
     let urls = |input: &mut Input<'_>| (0..input.byte() % 3).map(|_| url(input)).collect();
     Some(match method {
-        Method::MemberAdd => MemberAddRequest { peer_ur_ls: urls(input), is_learner: true }.encode_to_vec(),
-        Method::MemberUpdate => MemberUpdateRequest { id: id(input), peer_ur_ls: urls(input) }.encode_to_vec(),
+        Method::MemberAdd => {
+            MemberAddRequest { peer_ur_ls: urls(input), is_learner: true }.encode_to_vec()
+        }
+        Method::MemberUpdate => {
+            MemberUpdateRequest { id: id(input), peer_ur_ls: urls(input) }.encode_to_vec()
+        }
         Method::MemberRemove => MemberRemoveRequest { id: id(input) }.encode_to_vec(),
         Method::MemberPromote => MemberPromoteRequest { id: id(input) }.encode_to_vec(),
         Method::MoveLeader => MoveLeaderRequest { target_id: id(input) }.encode_to_vec(),
@@ -60,16 +81,22 @@ fn membership_request(harness: &Harness, method: Method, input: &mut Input<'_>) 
 /// Turns a member addition into a learner addition. A second voter that never starts would cost the
 /// cluster its quorum.
 fn force_learner(method: Method, message: Vec<u8>) -> Vec<u8> {
-    let added = (method == Method::MemberAdd).then(|| MemberAddRequest::decode(&*message).ok()).flatten();
-    added.map_or(message, |request| MemberAddRequest { is_learner: true, ..request }.encode_to_vec())
+    let added =
+        (method == Method::MemberAdd).then(|| MemberAddRequest::decode(&*message).ok()).flatten();
+    added
+        .map_or(message, |request| MemberAddRequest { is_learner: true, ..request }.encode_to_vec())
 }
 
 /// Lists the members and asserts that all their peer URLs are valid.
 fn members(harness: &Harness) -> Vec<Member> {
-    let MemberListResponse { members, .. } =
-        decode_canonical(harness.call_unary(Method::MemberList, Bytes::new()).expect("MemberList succeeds"));
+    let MemberListResponse { members, .. } = decode_canonical(
+        harness.call_unary(Method::MemberList, Bytes::new()).expect("MemberList succeeds"),
+    );
     for Member { peer_ur_ls: urls, .. } in &members {
-        assert!(!urls.is_empty() && urls.iter().all(|url| Url::parse(url).is_ok()), "invalid peer URLs: {urls:?}");
+        assert!(
+            !urls.is_empty() && urls.iter().all(|url| Url::parse(url).is_ok()),
+            "invalid peer URLs: {urls:?}"
+        );
     }
     members
 }
@@ -81,7 +108,11 @@ fn run_request(harness: &Harness, method: Method, message: Bytes) {
         Err(status) => {
             assert!(!status.message.is_empty(), "{method:?}: an error has a message");
             if let Some(before) = before {
-                assert_eq!(harness.state(), before, "{method:?}: a rejected request changes nothing");
+                assert_eq!(
+                    harness.state(),
+                    before,
+                    "{method:?}: a rejected request changes nothing"
+                );
             }
         }
     }
@@ -89,7 +120,15 @@ fn run_request(harness: &Harness, method: Method, message: Bytes) {
 
 /// Whether a successful call may change the store.
 fn writes(method: Method) -> bool {
-    matches!(method, Method::Put | Method::Txn | Method::DeleteRange | Method::LeaseRevoke | Method::LeaseGrant | Method::Compact)
+    matches!(
+        method,
+        Method::Put
+            | Method::Txn
+            | Method::DeleteRange
+            | Method::LeaseRevoke
+            | Method::LeaseGrant
+            | Method::Compact
+    )
 }
 
 /// Asserts that a response has its method's type, is canonically encoded and is consistent with the
@@ -97,32 +136,51 @@ fn writes(method: Method) -> bool {
 fn check_response(harness: &Harness, method: Method, request: &Bytes, response: Bytes) {
     match method {
         Method::Range => {
-            let request = RangeRequest::decode(request.clone()).expect("the server accepted the request");
+            let request =
+                RangeRequest::decode(request.clone()).expect("the server accepted the request");
             let RangeResponse { kvs, more, count, .. } = decode_canonical(response);
-            assert!(request.limit <= 0 || kvs.len() as i64 <= request.limit, "the limit is respected");
+            assert!(
+                request.limit <= 0 || kvs.len() as i64 <= request.limit,
+                "the limit is respected"
+            );
             assert!(!more || request.limit > 0, "`more` requires a limit");
             assert!(count >= kvs.len() as i64);
             assert!(!request.keys_only || kvs.iter().all(|row| row.value.is_empty()), "keys only");
         }
         Method::Put => {
-            let request = PutRequest::decode(request.clone()).expect("the server accepted the request");
+            let request =
+                PutRequest::decode(request.clone()).expect("the server accepted the request");
             let response: PutResponse = decode_canonical(response);
-            assert_eq!(response.header.expect("the response has a header").revision, harness.revision());
+            assert_eq!(
+                response.header.expect("the response has a header").revision,
+                harness.revision()
+            );
             let found = RangeRequest { key: request.key, ..RangeRequest::default() };
-            let found: RangeResponse =
-                decode_canonical(harness.call_unary(Method::Range, found.encode_to_vec().into()).expect("Range succeeds"));
+            let found: RangeResponse = decode_canonical(
+                harness
+                    .call_unary(Method::Range, found.encode_to_vec().into())
+                    .expect("Range succeeds"),
+            );
             let row = &found.kvs[0];
             assert_eq!(row.mod_revision, harness.revision());
             assert!(request.ignore_value || row.value == request.value, "the value is stored");
             assert!(request.ignore_lease || row.lease == request.lease, "the lease is attached");
         }
         Method::DeleteRange => {
-            let request = DeleteRangeRequest::decode(request.clone()).expect("the server accepted the request");
+            let request = DeleteRangeRequest::decode(request.clone())
+                .expect("the server accepted the request");
             let response: DeleteRangeResponse = decode_canonical(response);
             assert!(!request.prev_kv || response.prev_kvs.len() as i64 == response.deleted);
-            let left = RangeRequest { key: request.key, range_end: request.range_end, ..RangeRequest::default() };
-            let left: RangeResponse =
-                decode_canonical(harness.call_unary(Method::Range, left.encode_to_vec().into()).expect("Range succeeds"));
+            let left = RangeRequest {
+                key: request.key,
+                range_end: request.range_end,
+                ..RangeRequest::default()
+            };
+            let left: RangeResponse = decode_canonical(
+                harness
+                    .call_unary(Method::Range, left.encode_to_vec().into())
+                    .expect("Range succeeds"),
+            );
             assert_eq!(left.count, 0, "the deleted range is empty");
         }
         Method::Txn => check(decode_canonical::<TxnResponse>(response)),
@@ -147,7 +205,9 @@ fn check_response(harness: &Harness, method: Method, request: &Bytes, response: 
         Method::MoveLeader => check(decode_canonical::<MoveLeaderResponse>(response)),
         Method::Downgrade => check(decode_canonical::<DowngradeResponse>(response)),
         Method::HealthCheck => check(decode_canonical::<HealthCheckResponse>(response)),
-        Method::RangeStream | Method::Watch | Method::LeaseKeepAlive | Method::HealthWatch => unreachable!("streams"),
+        Method::RangeStream | Method::Watch | Method::LeaseKeepAlive | Method::HealthWatch => {
+            unreachable!("streams")
+        }
     }
 }
 
@@ -169,7 +229,11 @@ fn check_row_parser(bytes: &[u8]) {
         let numbers = (ours.create_revision, ours.mod_revision, ours.version, ours.lease);
         assert_eq!(
             (ours.key, ours.value, numbers),
-            (&theirs.key[..], &theirs.value[..], (theirs.create_revision, theirs.mod_revision, theirs.version, theirs.lease))
+            (
+                &theirs.key[..],
+                &theirs.value[..],
+                (theirs.create_revision, theirs.mod_revision, theirs.version, theirs.lease)
+            )
         );
     }
 }

@@ -17,7 +17,9 @@ const PAGE_BYTES: usize = 4096;
 /// A database that kine wrote.
 static DATABASE: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let mut bytes = Vec::new();
-    flate2::read::GzDecoder::new(&include_bytes!("../../../e2e/migrate/kine/clean.db.gz")[..]).read_to_end(&mut bytes).unwrap();
+    flate2::read::GzDecoder::new(&include_bytes!("../../../e2e/migrate/kine/clean.db.gz")[..])
+        .read_to_end(&mut bytes)
+        .unwrap();
     bytes
 });
 
@@ -34,22 +36,36 @@ pub fn run(bytes: &[u8]) {
             (DATABASE.clone(), patched(wal(&mut input), patches))
         }
     };
-    fs::write(dir.path().join("state.db"), if mode & 4 == 0 { database } else { gzipped(&database) }).unwrap();
+    fs::write(
+        dir.path().join("state.db"),
+        if mode & 4 == 0 { database } else { gzipped(&database) },
+    )
+    .unwrap();
     fs::write(dir.path().join("state.db-wal"), wal).unwrap();
     let args = [format!("--data-dir={}/data", dir.path().display())];
-    let Ok(Command::Serve(config)) = config::read(Program::Bramble, &args, &[]) else { panic!("the flags are valid") };
+    let Ok(Command::Serve(config)) = config::read(Program::Bramble, &args, &[]) else {
+        panic!("the flags are valid")
+    };
     let options = Options { from: dir.path().join("state.db"), ..Options::default() };
     let convert = if mode & 8 == 0 { migrate } else { migrate_current_state };
     match convert(&options, &config, &|_, _, _| {}) {
-        Ok(_) => _ = Stepped::start(&config, &Host::real(), Tuning::default(), Discovery::EMPTY).expect("the member starts"),
+        Ok(_) => {
+            _ = Stepped::start(&config, &Host::real(), Tuning::default(), Discovery::EMPTY)
+                .expect("the member starts")
+        }
         // Whatever the reader accepts must convert exactly.
-        Err(fault) => assert!(!config.data_dir.exists() && !fault.to_string().contains("differs from the source"), "{fault}"),
+        Err(fault) => assert!(
+            !config.data_dir.exists() && !fault.to_string().contains("differs from the source"),
+            "{fault}"
+        ),
     }
 }
 
 fn gzipped(file: &[u8]) -> Vec<u8> {
     let mut packed = Vec::new();
-    flate2::read::GzEncoder::new(file, flate2::Compression::none()).read_to_end(&mut packed).unwrap();
+    flate2::read::GzEncoder::new(file, flate2::Compression::none())
+        .read_to_end(&mut packed)
+        .unwrap();
     packed
 }
 
@@ -57,7 +73,9 @@ fn gzipped(file: &[u8]) -> Vec<u8> {
 fn patched(mut file: Vec<u8>, patches: &[u8]) -> Vec<u8> {
     let mut input = Input::new(patches);
     while !input.is_empty() {
-        let offset = (usize::from(input.byte()) * PAGE_BYTES + usize::from(input.u16()) % PAGE_BYTES) % file.len();
+        let offset = (usize::from(input.byte()) * PAGE_BYTES
+            + usize::from(input.u16()) % PAGE_BYTES)
+            % file.len();
         file[offset] = input.byte();
     }
     file
@@ -69,12 +87,15 @@ fn wal(input: &mut Input<'_>) -> Vec<u8> {
     let mut sums = [0_u32; 2];
     let mut checksum = |bytes: &[u8]| {
         for (index, word) in bytes.as_chunks().0.iter().enumerate() {
-            let word = if is_big_endian { u32::from_be_bytes(*word) } else { u32::from_le_bytes(*word) };
+            let word =
+                if is_big_endian { u32::from_be_bytes(*word) } else { u32::from_le_bytes(*word) };
             sums[index % 2] = sums[0].wrapping_add(sums[1]).wrapping_add(word);
         }
         sums.map(u32::to_be_bytes).concat()
     };
-    let header = [0x377f_0682 + u32::from(is_big_endian), 3_007_000, PAGE_BYTES as u32, 0, 7, 9].map(u32::to_be_bytes).concat();
+    let header = [0x377f_0682 + u32::from(is_big_endian), 3_007_000, PAGE_BYTES as u32, 0, 7, 9]
+        .map(u32::to_be_bytes)
+        .concat();
     let mut wal = [header.clone(), checksum(&header)].concat();
     while !input.is_empty() && wal.len() < 64 * PAGE_BYTES {
         let number = input.byte();
@@ -82,7 +103,9 @@ fn wal(input: &mut Input<'_>) -> Vec<u8> {
         let start = usize::from(number.saturating_sub(1)) * PAGE_BYTES % DATABASE.len();
         let page = patched(DATABASE[start..start + PAGE_BYTES].to_vec(), input.chunk());
         let fields = [number.into(), pages_at_commit].map(u32::to_be_bytes).concat();
-        wal.extend([&fields[..], &header[16..], &checksum(&[&fields[..], &page].concat()), &page].concat());
+        wal.extend(
+            [&fields[..], &header[16..], &checksum(&[&fields[..], &page].concat()), &page].concat(),
+        );
     }
     wal
 }

@@ -27,7 +27,8 @@ const FILES: [(&str, &[u8]); 4] = [
 
 pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
-    let [cert_file, key_file, trusted_ca_file, crl_file] = FILES.map(|(name, valid)| file(name, valid, &mut input));
+    let [cert_file, key_file, trusted_ca_file, crl_file] =
+        FILES.map(|(name, valid)| file(name, valid, &mut input));
     let tls = Tls {
         client_cert_auth: trusted_ca_file.is_some(),
         cert_file,
@@ -41,7 +42,8 @@ pub fn run(data: &[u8]) {
     match TlsAcceptor::new(&tls) {
         Err(fault) => {
             let text = fault.to_string();
-            let named = FILES.iter().any(|(name, _)| text.contains(name)) || text.contains("--cert-file");
+            let named =
+                FILES.iter().any(|(name, _)| text.contains(name)) || text.contains("--cert-file");
             assert!(named, "{text:?} names no file");
         }
         Ok(acceptor) => {

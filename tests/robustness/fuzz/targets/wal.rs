@@ -22,8 +22,13 @@ const DIR: &str = "/data/wal";
 const IDENTITY: Identity = Identity { cluster_id: 0xc1, member_id: 0xa1 };
 const SECTOR: usize = 512;
 /// Small segments, so that a few entries span several of them.
-const OPTIONS: Options =
-    Options { segment_bytes: 6 * SECTOR as u64, max_spares: 2, buffer_bytes: 2 * SECTOR, no_fsync: false, max_unsynced: 0 };
+const OPTIONS: Options = Options {
+    segment_bytes: 6 * SECTOR as u64,
+    max_spares: 2,
+    buffer_bytes: 2 * SECTOR,
+    no_fsync: false,
+    max_unsynced: 0,
+};
 
 pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
@@ -37,7 +42,10 @@ pub fn run(data: &[u8]) {
         Err(error) => assert!(error.contains(DIR), "{error:?} names no file"),
         Ok((mut wal, recovered)) => {
             check(&recovered, after);
-            assert!(forged || written.find_state(&recovered, after).is_some(), "{recovered:?} was never written");
+            assert!(
+                forged || written.find_state(&recovered, after).is_some(),
+                "{recovered:?} was never written"
+            );
             append_and_reopen(&written.disk, &mut wal, recovered, after);
         }
     }
@@ -61,9 +69,20 @@ struct Written {
 impl Written {
     fn generate(input: &mut Input<'_>) -> Written {
         let disk = SimDisk::new(7);
-        let mut wal =
-            Wal::create(&host(&disk, 1), Path::new(DIR), IDENTITY, LogId::default(), options(input)).expect("an empty disk");
-        let mut written = Written { disk, states: vec![(wal.hard_state(), Vec::new())], synced: 0, released: Index(0) };
+        let mut wal = Wal::create(
+            &host(&disk, 1),
+            Path::new(DIR),
+            IDENTITY,
+            LogId::default(),
+            options(input),
+        )
+        .expect("an empty disk");
+        let mut written = Written {
+            disk,
+            states: vec![(wal.hard_state(), Vec::new())],
+            synced: 0,
+            released: Index(0),
+        };
         for step in 0..input.byte() % 32 {
             match input.byte() % 12 {
                 0 => wal.seal().expect("no I/O error is injected"),
@@ -102,8 +121,10 @@ impl Written {
                 kept = self.synced;
             }
         }
-        let (wal, recovered) = open(&host(&self.disk, seed), self.released, options(input)).expect("the WAL is not corrupt");
-        let found = self.find_state(&recovered, self.released).expect("the recovered state was written");
+        let (wal, recovered) = open(&host(&self.disk, seed), self.released, options(input))
+            .expect("the WAL is not corrupt");
+        let found =
+            self.find_state(&recovered, self.released).expect("the recovered state was written");
         assert!(found >= kept, "recovered state {found}, but state {kept} was durable");
         assert!(
             acknowledged.0 - recovered.last.index.0 <= recovered.may_have_lost.into(),
@@ -122,7 +143,8 @@ impl Written {
         let first = entries.len();
         for _ in 0..input.byte() % 4 {
             let index = Index(entries.len() as u64 + 1);
-            let kind = if input.byte() % 8 == 7 { EntryKind::ConfChange } else { EntryKind::Normal };
+            let kind =
+                if input.byte() % 8 == 7 { EntryKind::ConfChange } else { EntryKind::Normal };
             let data = Bytes::from(vec![input.byte(); usize::from(input.u16() % 2000)]);
             entries.push(Entry { id: LogId { term, index }, kind, data });
         }
@@ -141,11 +163,14 @@ impl Written {
     /// Index of the latest written state that equals `recovered`, if any.
     fn find_state(&self, recovered: &Recovered, after: Index) -> Option<usize> {
         self.states.iter().rposition(|(state, entries)| {
-            let above: Vec<&Entry> = entries.iter().filter(|entry| entry.id.index > after).collect();
+            let above: Vec<&Entry> =
+                entries.iter().filter(|entry| entry.id.index > after).collect();
             let last = entries.last().map_or_else(LogId::default, |entry| entry.id);
             // If no entry is needed, recovery reads the state from a later segment's header, which
             // must agree.
-            recovered.hard_state == *state && recovered.last == last && recovered.entries.iter().eq(above)
+            recovered.hard_state == *state
+                && recovered.last == last
+                && recovered.entries.iter().eq(above)
         })
     }
 }
@@ -208,7 +233,8 @@ fn overwrite(bytes: &mut [u8], at: usize, with: &[u8]) {
 fn fold(segment: &[u8], edits: u8, input: &mut Input<'_>) -> Vec<u8> {
     let mut extents = Vec::new();
     for (sector, at) in segment.chunks(SECTOR).zip((0u64..).step_by(SECTOR)) {
-        extents.extend([&at.to_le_bytes()[..], &(sector.len() as u32).to_le_bytes(), sector].concat());
+        extents
+            .extend([&at.to_le_bytes()[..], &(sector.len() as u32).to_le_bytes(), sector].concat());
     }
     for _ in 0..edits {
         let at = usize::from(input.u16()) % extents.len().max(1);
@@ -225,7 +251,9 @@ fn other_name(input: &mut Input<'_>) -> String {
     let suffix = input.pick(&["wal", "spare", "tmp", "wal.bak", "fold"]);
     match input.byte() {
         255 => format!("{:016x}.{suffix}", input.u64()),
-        254 => format!("{}.{suffix}", String::from_utf8_lossy(input.chunk()).replace(['/', '\0'], "_")),
+        254 => {
+            format!("{}.{suffix}", String::from_utf8_lossy(input.chunk()).replace(['/', '\0'], "_"))
+        }
         small => format!("{small:016x}.{suffix}"),
     }
 }
@@ -241,9 +269,14 @@ fn recompute_checksums(bytes: &mut [u8]) {
     let mut chain = crc;
     let mut end = SECTOR;
     let unit = if bytes[8] == 2 { 8 } else { SECTOR };
-    let begins = |bytes: &[u8], at: usize| at + 24 <= bytes.len() && matches!(&bytes[at..at + 4], b"FRAM" | b"SEAL");
-    while let Some(at) = [end, end.next_multiple_of(SECTOR)].into_iter().find(|at| begins(bytes, *at)) {
-        let payload = u32::from_le_bytes(bytes[at + 4..at + 8].try_into().expect("four bytes")) as usize;
+    let begins = |bytes: &[u8], at: usize| {
+        at + 24 <= bytes.len() && matches!(&bytes[at..at + 4], b"FRAM" | b"SEAL")
+    };
+    while let Some(at) =
+        [end, end.next_multiple_of(SECTOR)].into_iter().find(|at| begins(bytes, *at))
+    {
+        let payload =
+            u32::from_le_bytes(bytes[at + 4..at + 8].try_into().expect("four bytes")) as usize;
         let total = (24 + payload).next_multiple_of(unit);
         if total > bytes.len() - at {
             return;
@@ -257,11 +290,16 @@ fn recompute_checksums(bytes: &mut [u8]) {
 }
 
 fn host(disk: &SimDisk, seed: u64) -> Host {
-    Host { disk: Arc::new(disk.clone()), clock: Arc::new(SimClock::default()), random: Arc::new(SimRandom::new(seed)) }
+    Host {
+        disk: Arc::new(disk.clone()),
+        clock: Arc::new(SimClock::default()),
+        random: Arc::new(SimRandom::new(seed)),
+    }
 }
 
 fn open(host: &Host, after: Index, options: Options) -> Result<(Wal, Recovered), String> {
-    Wal::open(host, Path::new(DIR), Some(IDENTITY), after, options).map_err(|fault| fault.to_string())
+    Wal::open(host, Path::new(DIR), Some(IDENTITY), after, options)
+        .map_err(|fault| fault.to_string())
 }
 
 /// Asserts the invariants of [`Recovered`], which hold for any disk contents.
@@ -271,14 +309,20 @@ fn check(recovered: &Recovered, after: Index) {
         assert_eq!(pair[1].id.index.0 - 1, pair[0].id.index.0, "no gap");
     }
     if let (Some(first), Some(end)) = (entries.first(), entries.last()) {
-        assert_eq!((first.id.index.0 - 1, end.id), (after.0, *last), "the entries span from the requested index to the last");
+        assert_eq!(
+            (first.id.index.0 - 1, end.id),
+            (after.0, *last),
+            "the entries span from the requested index to the last"
+        );
     }
     assert!(hard_state.commit <= last.index, "all committed entries are present");
 }
 
 /// Asserts that a recovered WAL accepts another entry and that all entries survive the next start.
 fn append_and_reopen(disk: &SimDisk, wal: &mut Wal, recovered: Recovered, after: Index) {
-    let (Some(index), Recovered { mut entries, hard_state, .. }) = (recovered.last.index.0.checked_add(1), recovered) else {
+    let (Some(index), Recovered { mut entries, hard_state, .. }) =
+        (recovered.last.index.0.checked_add(1), recovered)
+    else {
         return;
     };
     let next = Entry {
@@ -290,8 +334,8 @@ fn append_and_reopen(disk: &SimDisk, wal: &mut Wal, recovered: Recovered, after:
     if next.id.index > after {
         entries.push(next.clone());
     }
-    let (_, again) =
-        open(&host(disk, 3), after, OPTIONS).unwrap_or_else(|error| panic!("cannot reopen a recovered WAL: {error}"));
+    let (_, again) = open(&host(disk, 3), after, OPTIONS)
+        .unwrap_or_else(|error| panic!("cannot reopen a recovered WAL: {error}"));
     // Trailing bytes may be reported as a torn write again, but they are not part of the log.
     assert_eq!((again.last, again.hard_state), (next.id, hard_state));
     assert_eq!(again.entries, entries);

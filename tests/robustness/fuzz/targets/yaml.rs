@@ -18,7 +18,9 @@ pub fn run(data: &[u8]) {
             flags::check_config(&config);
             let commented = [b"# a comment changes nothing\n", data].concat();
             match read(&path, &commented) {
-                Ok(Command::Serve(other)) => assert_eq!(format!("{other:?}"), format!("{config:?}")),
+                Ok(Command::Serve(other)) => {
+                    assert_eq!(format!("{other:?}"), format!("{config:?}"))
+                }
                 other => panic!("adding a comment changed the outcome to {other:?}"),
             }
         }

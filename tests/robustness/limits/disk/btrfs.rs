@@ -7,7 +7,9 @@ use std::path::Path;
 use bramble::pb::etcdserverpb::{CompactionRequest, DefragmentRequest};
 use rustix::fs::{IFlags, ioctl_getflags};
 
-use super::{assert_nothing_lost, assert_other_operations_work, no_space, put_until_refused, value};
+use super::{
+    assert_nothing_lost, assert_other_operations_work, no_space, put_until_refused, value,
+};
 use crate::support::requests::{Revision, compact, delete, grant, put};
 use crate::support::volume::Volume;
 use crate::support::{Etcdctl, Server, Version, command, under_test};
@@ -17,13 +19,21 @@ const VOLUME_BYTES: u64 = 160 << 20;
 /// Asserts that `dir` has files, and that they and `dir` are overwritten in place.
 #[track_caller]
 fn assert_nocow(dir: &Path) {
-    // A running server may rename or remove a file at any time, and `db-lock` links to its own memory.
-    let entries = fs::read_dir(dir).unwrap().flatten().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
+    // A running server may rename or remove a file at any time, and `db-lock` links to its own
+    // memory.
+    let entries = fs::read_dir(dir)
+        .unwrap()
+        .flatten()
+        .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
     let paths = entries.map(|entry| entry.path()).chain([dir.to_owned()]);
     let opened: Vec<_> = paths.filter_map(|path| Some((File::open(&path).ok()?, path))).collect();
     assert!(opened.len() > 1, "{} has no files", dir.display());
     for (file, path) in opened {
-        assert!(ioctl_getflags(file).unwrap().contains(IFlags::NOCOW), "{} has copy-on-write", path.display());
+        assert!(
+            ioctl_getflags(file).unwrap().contains(IFlags::NOCOW),
+            "{} has copy-on-write",
+            path.display()
+        );
     }
 }
 
@@ -38,19 +48,31 @@ fn system_serial_new_files_have_no_copy_on_write() {
     let data = volume.path().join("data");
     let wal = volume.path().join("wal");
     fs::create_dir(&wal).unwrap();
-    let server = Server::builder().data_dir(data.clone()).flag(format!("--wal-dir={}", wal.display())).start();
+    let server = Server::builder()
+        .data_dir(data.clone())
+        .flag(format!("--wal-dir={}", wal.display()))
+        .start();
     server.client().call(&put("key", "value"));
     server.client().call(&DefragmentRequest {});
     assert_nocow(&wal);
     assert_nocow(&data.join("member/snap"));
     let log = server.log();
-    assert!(log.contains(r#""wal-file-system":"btrfs","checkpoint-file-system":"btrfs","copy-on-write":false"#), "{log}");
+    assert!(
+        log.contains(
+            r#""wal-file-system":"btrfs","checkpoint-file-system":"btrfs","copy-on-write":false"#
+        ),
+        "{log}"
+    );
 
     let backup = volume.path().join("backup.db");
     let restored = volume.path().join("restored");
     let backup = backup.to_str().unwrap();
     Etcdctl::new(Version::V37, &server).stdout(&["snapshot", "save", backup]);
-    command::run(&under_test(), &["snapshot", "restore", backup, "--data-dir", restored.to_str().unwrap()]).success();
+    command::run(
+        &under_test(),
+        &["snapshot", "restore", backup, "--data-dir", restored.to_str().unwrap()],
+    )
+    .success();
     assert_nocow(&restored.join("member/wal"));
     assert_nocow(&restored.join("member/snap"));
 }
@@ -75,7 +97,10 @@ fn system_serial_existing_store_is_converted_and_survives_a_full_disk() {
     fs::write(&foreign, "another program's file").unwrap();
     server.add_flag(format!("--data-dir={}", data.display()));
     server.restart();
-    assert!(!ioctl_getflags(File::open(&foreign).unwrap()).unwrap().contains(IFlags::NOCOW), "a foreign file was replaced");
+    assert!(
+        !ioctl_getflags(File::open(&foreign).unwrap()).unwrap().contains(IFlags::NOCOW),
+        "a foreign file was replaced"
+    );
     fs::remove_file(foreign).unwrap();
     assert_nocow(&data.join("member/wal"));
     assert_nocow(&data.join("member/snap"));
@@ -118,7 +143,10 @@ fn system_serial_server_starts_if_conversion_does_not_fit() {
     server.add_flag(format!("--data-dir={}", data.display()));
     server.restart();
     let log = server.log();
-    assert!(log.contains("cannot turn off copy-on-write") && log.contains(r#""copy-on-write":true"#), "{log}");
+    assert!(
+        log.contains("cannot turn off copy-on-write") && log.contains(r#""copy-on-write":true"#),
+        "{log}"
+    );
     assert_nothing_lost(&server.client(), &ledger);
 
     server.kill();

@@ -35,9 +35,15 @@ pub struct Profile {
 
 const MALLOC: &str = "malloc";
 const C_ALLOCATORS: [&str; 5] = ["malloc", "calloc", "realloc", "posix_memalign", "aligned_alloc"];
-/// The entry points of the static build's global allocator. Which of them remain depends on inlining.
-const RUST_ALLOCATORS: [&str; 5] =
-    ["GlobalAlloc>::alloc", "GlobalAlloc>::realloc", "__rust_alloc", "__rust_alloc_zeroed", "__rust_realloc"];
+/// The entry points of the static build's global allocator. Which of them remain depends on
+/// inlining.
+const RUST_ALLOCATORS: [&str; 5] = [
+    "GlobalAlloc>::alloc",
+    "GlobalAlloc>::realloc",
+    "__rust_alloc",
+    "__rust_alloc_zeroed",
+    "__rust_realloc",
+];
 
 fn is_allocator(function: &str) -> bool {
     C_ALLOCATORS.contains(&function) || RUST_ALLOCATORS.iter().any(|name| function.ends_with(name))
@@ -62,24 +68,42 @@ impl Profile {
                 Some(("cfi" | "cfl", name)) => _ = files.number(name),
                 Some(("fn", name)) => function = functions.number(name),
                 Some(("cfn", name)) => callee = functions.number(name),
-                Some(("calls", count)) => calls = count.split(' ').next().and_then(|count| count.parse::<i64>().ok()),
-                _ if line.starts_with(|first: char| first.is_ascii_digit() || "+-*".contains(first)) => match calls.take() {
-                    Some(calls) if is_allocator(functions.name(callee)) && !is_allocator(functions.name(function)) => {
-                        *profile.allocations.entry(short(functions.name(function))).or_default() += calls;
+                Some(("calls", count)) => {
+                    calls = count.split(' ').next().and_then(|count| count.parse::<i64>().ok())
+                }
+                _ if line
+                    .starts_with(|first: char| first.is_ascii_digit() || "+-*".contains(first)) =>
+                {
+                    match calls.take() {
+                        Some(calls)
+                            if is_allocator(functions.name(callee))
+                                && !is_allocator(functions.name(function)) =>
+                        {
+                            *profile
+                                .allocations
+                                .entry(short(functions.name(function)))
+                                .or_default() += calls;
+                        }
+                        Some(_) => {}
+                        None => {
+                            let cost =
+                                line.split(' ').nth(1).and_then(|cost| cost.parse::<i64>().ok());
+                            *costs.entry((file, function)).or_default() +=
+                                cost.expect("a line has one cost");
+                        }
                     }
-                    Some(_) => {}
-                    None => {
-                        let cost = line.split(' ').nth(1).and_then(|cost| cost.parse::<i64>().ok());
-                        *costs.entry((file, function)).or_default() += cost.expect("a line has one cost");
-                    }
-                },
+                }
                 _ => {}
             }
         }
         for ((file, function), cost) in costs {
             let file = origin(files.name(file));
             // Merge malloc's internal functions, which mean little separately.
-            let function = if file == MALLOC { "malloc and free".to_owned() } else { short(functions.name(function)) };
+            let function = if file == MALLOC {
+                "malloc and free".to_owned()
+            } else {
+                short(functions.name(function))
+            };
             let location = Location { file, function };
             *profile.instructions.entry(location).or_default() += cost;
         }
@@ -93,7 +117,8 @@ struct Names(HashMap<u32, String>);
 
 impl Names {
     fn number(&mut self, text: &str) -> u32 {
-        let (number, name) = text.trim_start_matches('(').split_once(')').expect("names are compressed");
+        let (number, name) =
+            text.trim_start_matches('(').split_once(')').expect("names are compressed");
         let number = number.parse().expect("a number");
         if !name.is_empty() {
             self.0.insert(number, name.trim_start().to_owned());
@@ -109,7 +134,9 @@ impl Names {
 /// Maps a source path to a file below `src/core/` or to the name of a library.
 fn origin(path: &str) -> String {
     let dependency = Regex::new(r"/registry/src/[^/]+/([A-Za-z0-9_-]+?)-\d").unwrap();
-    let ours = Regex::new(&format!(r"^(?:{}/|bramble/)?src/(?:core/)?(.+)$", tidy::root().display())).unwrap();
+    let ours =
+        Regex::new(&format!(r"^(?:{}/|bramble/)?src/(?:core/)?(.+)$", tidy::root().display()))
+            .unwrap();
     let file = path.rsplit('/').next().unwrap_or_default();
     if path.contains("/dlmalloc-") || path.contains("src/core/host/heap") {
         MALLOC.to_owned()
@@ -133,7 +160,10 @@ fn origin(path: &str) -> String {
 /// Strips the hash and generics from a function name. For other crates, keeps only the end of the
 /// path.
 fn short(name: &str) -> String {
-    let name = Regex::new(r"::h[0-9a-f]{16}").unwrap().replace_all(name, "").replace("{{closure}}", "{closure}");
+    let name = Regex::new(r"::h[0-9a-f]{16}")
+        .unwrap()
+        .replace_all(name, "")
+        .replace("{{closure}}", "{closure}");
     let path = without_generics(&name);
     if let Some(ours) = path.strip_prefix("bramble::") {
         return ours.to_owned();
@@ -152,7 +182,8 @@ fn without_generics(name: &str) -> String {
         let inside = rest[start..end].trim_start_matches('<').trim_end_matches('>');
         path += rest[..start].trim_end_matches("::");
         if path.is_empty() || inside.starts_with("impl ") {
-            let subject = inside.trim_start_matches("impl ").split(" as ").next().unwrap_or_default();
+            let subject =
+                inside.trim_start_matches("impl ").split(" as ").next().unwrap_or_default();
             path = without_generics(subject);
         }
         rest = &rest[end..];
@@ -188,8 +219,15 @@ mod tests {
         let text = "events: Ir\n\nfl=(1) /rustc/1/library/core/a.rs\nfn=(1) bramble::x::y::h0123456789abcdef\n10 5\n+3 7\ncfn=(2) malloc\n\
                     calls=3 20 \n* 900\nfi=(2) src/core/wal/mod.rs\n12 1\nfe=(1)\n* 2\n\nfn=(2)\n20 900\n";
         let profile = Profile::read(text);
-        let location = |file: &str, function: &str| Location { file: file.to_owned(), function: function.to_owned() };
-        let expected = [(location("std", "malloc"), 900), (location("std", "x::y"), 14), (location("wal/mod.rs", "x::y"), 1)];
+        let location = |file: &str, function: &str| Location {
+            file: file.to_owned(),
+            function: function.to_owned(),
+        };
+        let expected = [
+            (location("std", "malloc"), 900),
+            (location("std", "x::y"), 14),
+            (location("wal/mod.rs", "x::y"), 1),
+        ];
         assert_eq!(profile.instructions, expected.into());
         assert_eq!(profile.allocations, [("x::y".to_owned(), 3)].into());
     }
@@ -197,14 +235,29 @@ mod tests {
     #[test]
     fn function_names_are_shortened() {
         for (long, expected) in [
-            ("bramble::rpc::http2::Connection<A,F>::turn::h00112233445566aa", "rpc::http2::Connection::turn"),
-            ("<bramble::pb::Range as prost::message::Message>::encode_raw", "pb::Range::encode_raw"),
-            ("bramble::http2::sending::<impl bramble::http2::Connection<H>>::send", "http2::Connection::send"),
+            (
+                "bramble::rpc::http2::Connection<A,F>::turn::h00112233445566aa",
+                "rpc::http2::Connection::turn",
+            ),
+            (
+                "<bramble::pb::Range as prost::message::Message>::encode_raw",
+                "pb::Range::encode_raw",
+            ),
+            (
+                "bramble::http2::sending::<impl bramble::http2::Connection<H>>::send",
+                "http2::Connection::send",
+            ),
             ("alloc::collections::btree::map::BTreeMap<K,V,A>::insert", "BTreeMap::insert"),
             ("<core::iter::Map<I,F> as core::iter::Iterator>::fold", "Map::fold"),
-            ("core::ops::function::FnOnce::call_once{{vtable.shim}}", "FnOnce::call_once{{vtable.shim}}"),
+            (
+                "core::ops::function::FnOnce::call_once{{vtable.shim}}",
+                "FnOnce::call_once{{vtable.shim}}",
+            ),
             ("async_executor::Executor::run::{{closure}}", "Executor::run::{closure}"),
-            ("<bramble::mvcc::Index>::range::<[u8]>::{closure#0}", "mvcc::Index::range::{closure#0}"),
+            (
+                "<bramble::mvcc::Index>::range::<[u8]>::{closure#0}",
+                "mvcc::Index::range::{closure#0}",
+            ),
             ("_int_malloc", "_int_malloc"),
         ] {
             assert_eq!(short(long), expected);

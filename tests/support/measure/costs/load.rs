@@ -36,7 +36,12 @@ pub fn all() -> Vec<Shape> {
     let put = Workload::Put { keys: new, value: 256 };
     let range = |serializable| Workload::Range { keys: stored, value: 256, serializable };
     let keep_alive = Workload::KeepAlive { leases: 100, once: false };
-    let watches = Watches { connections: 1, streams: 10, watches: 10, keys: Keys { size: 32, ..Keys::in_order(1) } };
+    let watches = Watches {
+        connections: 1,
+        streams: 10,
+        watches: 10,
+        keys: Keys { size: 32, ..Keys::in_order(1) },
+    };
     let one = |name, description, workload: &Workload| Shape {
         name,
         description,
@@ -58,14 +63,37 @@ pub fn all() -> Vec<Shape> {
     let rows = Workload::Rows { keys: stored, value: 256, rows: 500 };
     vec![
         // After 1000 puts the WAL has all its files, and folds each segment that it fills.
-        Shape { warm_up: 1000, ..one("put-1", "a put of 256 bytes to a new key, one client", &put) },
-        Shape { flags: &["--wal-page-size=0"], ..one("put-1-packed", "put-1 with --wal-page-size=0", &put) },
+        Shape {
+            warm_up: 1000,
+            ..one("put-1", "a put of 256 bytes to a new key, one client", &put)
+        },
+        Shape {
+            flags: &["--wal-page-size=0"],
+            ..one("put-1-packed", "put-1 with --wal-page-size=0", &put)
+        },
         many("put-100", "a put of 256 bytes to a new key, 100 in flight", &put),
-        many("txn-100", "a transaction with one such put, 100 in flight", &Workload::TxnPut { keys: new, value: 256 }),
+        many(
+            "txn-100",
+            "a transaction with one such put, 100 in flight",
+            &Workload::TxnPut { keys: new, value: 256 },
+        ),
         one("range-1", "a linearizable range of one key of 256 bytes, one client", &range(false)),
-        many("range-100", "a linearizable range of one key of 256 bytes, 100 in flight", &range(false)),
-        many("serializable-100", "a serializable range of one key of 256 bytes, 100 in flight", &range(true)),
-        Shape { warm_up: 20, requests: 200, units_per_request: 500, ..one("row", "a row of 256 bytes in a range of 500", &rows) },
+        many(
+            "range-100",
+            "a linearizable range of one key of 256 bytes, 100 in flight",
+            &range(false),
+        ),
+        many(
+            "serializable-100",
+            "a serializable range of one key of 256 bytes, 100 in flight",
+            &range(true),
+        ),
+        Shape {
+            warm_up: 20,
+            requests: 200,
+            units_per_request: 500,
+            ..one("row", "a row of 256 bytes in a range of 500", &rows)
+        },
         one("keepalive-1", "a keepalive, one client", &keep_alive),
         many("keepalive-100", "a keepalive, 100 streams", &keep_alive),
         Shape {
@@ -104,13 +132,18 @@ impl Load {
     pub fn run(&self, server: &Server, requests: u64) {
         match self {
             Load::Calls(workload, clients) => {
-                let spec = LoadSpec { connections: 1, clients: *clients, total: requests, rate: None };
-                let outcome = Session::open(server.addr(), workload, spec).and_then(Session::run).expect("run the load");
+                let spec =
+                    LoadSpec { connections: 1, clients: *clients, total: requests, rate: None };
+                let outcome = Session::open(server.addr(), workload, spec)
+                    .and_then(Session::run)
+                    .expect("run the load");
                 assert!(outcome.failed.is_empty(), "{workload:?}: {:?}", outcome.failed);
             }
             Load::Events(watches) => {
-                let puts = Puts { connections: 1, clients: 1, total: requests, rate: None, value: 32 };
-                let (mut watchers, _) = Watchers::create(server.addr(), *watches).expect("create the watches");
+                let puts =
+                    Puts { connections: 1, clients: 1, total: requests, rate: None, value: 32 };
+                let (mut watchers, _) =
+                    Watchers::create(server.addr(), *watches).expect("create the watches");
                 let delivered = watchers.deliver(server.addr(), &puts).expect("deliver the events");
                 assert_eq!(delivered.events, watches.all() * requests);
             }

@@ -1,9 +1,10 @@
 //! Counts the cost of a request: instructions, system calls, and bytes written to the WAL and to
 //! clients. Unlike times, counts are repeatable on a busy machine, so they can have limits.
 //!
-//! The static release binary runs under valgrind's callgrind. Each load runs twice, with few and with many
-//! requests, and the difference is divided by the number of additional requests. Startup, shutdown
-//! and preparation cancel out, but a put includes its share of the checkpoint written at shutdown.
+//! The static release binary runs under valgrind's callgrind. Each load runs twice, with few and
+//! with many requests, and the difference is divided by the number of additional requests. Startup,
+//! shutdown and preparation cancel out, but a put includes its share of the checkpoint written at
+//! shutdown.
 //!
 //! The tests in `robustness::costs` enforce the limits. The `costs` benchmark prints the counts and
 //! their spread, and the `profile` benchmark attributes instructions to functions.
@@ -30,7 +31,13 @@ pub struct Limit {
     sent: [f64; 2],
 }
 
-const fn limit(name: &'static str, instructions: [f64; 2], calls: [f64; 2], logged: [f64; 2], sent: [f64; 2]) -> Limit {
+const fn limit(
+    name: &'static str,
+    instructions: [f64; 2],
+    calls: [f64; 2],
+    logged: [f64; 2],
+    sent: [f64; 2],
+) -> Limit {
     Limit { name, instructions, calls, logged, sent }
 }
 
@@ -72,16 +79,24 @@ impl Cost {
     /// Measures the cost once.
     pub fn of(shape: &Shape, binary: &Path) -> Cost {
         let dir = tempfile::tempdir().unwrap();
-        let [few, many] = shape.runs().map(|requests| run(binary, shape, requests, &dir.path().join("profile")));
+        let [few, many] =
+            shape.runs().map(|requests| run(binary, shape, requests, &dir.path().join("profile")));
         Cost::between(shape, &few, &many)
     }
 
     fn between(shape: &Shape, few: &Counts, many: &Counts) -> Cost {
         let one = |few: u64, many: u64| (many as f64 - few as f64) / shape.extra_units();
-        let of_name = |(name, calls): (&String, &u64)| (name.clone(), one(few.calls.get(name).copied().unwrap_or(0), *calls));
+        let of_name = |(name, calls): (&String, &u64)| {
+            (name.clone(), one(few.calls.get(name).copied().unwrap_or(0), *calls))
+        };
         Cost {
             instructions: one(few.instructions, many.instructions),
-            by_name: many.calls.iter().map(of_name).filter(|(_, calls)| calls.abs() >= 0.005).collect(),
+            by_name: many
+                .calls
+                .iter()
+                .map(of_name)
+                .filter(|(_, calls)| calls.abs() >= 0.005)
+                .collect(),
             logged: one(few.logged, many.logged),
             sent: one(few.sent, many.sent),
         }
@@ -107,9 +122,9 @@ const LEAD_TO_FAIL: i32 = 3;
 
 /// Whether `is_within` usually returns true, by a sequential test.
 ///
-/// Thread scheduling on a busy machine changes how requests are batched, which occasionally inflates
-/// a count, so a single outlier must not fail the check. With 5% of outliers it fails in 0.02% of runs,
-/// and a regression that affects three of four measurements fails it in 89%.
+/// Thread scheduling on a busy machine changes how requests are batched, which occasionally
+/// inflates a count, so a single outlier must not fail the check. With 5% of outliers it fails in
+/// 0.02% of runs, and a regression that affects three of four measurements fails it in 89%.
 fn is_usually(mut is_within: impl FnMut() -> bool) -> bool {
     let mut lead = 0;
     while -LEAD_TO_FAIL < lead && lead < LEAD_TO_PASS {
@@ -157,12 +172,16 @@ impl Limit {
 
     /// Formats a measurement next to the limits and the reference values.
     pub fn table(&self, cost: &Cost) -> String {
-        let mut table = format!("{:<14} {:>9} {:>9} {:>9}\n", self.name, "measured", "limit", "reference");
-        for ((name, [reference, max]), found) in FIGURES.iter().zip(self.pairs()).zip(cost.figures()) {
+        let mut table =
+            format!("{:<14} {:>9} {:>9} {:>9}\n", self.name, "measured", "limit", "reference");
+        for ((name, [reference, max]), found) in
+            FIGURES.iter().zip(self.pairs()).zip(cost.figures())
+        {
             let mark = if found > max { "  <- over its limit" } else { "" };
             table += &format!("{name:<14} {found:>9.1} {max:>9.1} {reference:>9.1}{mark}\n");
         }
-        let calls: Vec<String> = cost.by_name.iter().map(|(name, calls)| format!("{name} {calls:.2}")).collect();
+        let calls: Vec<String> =
+            cost.by_name.iter().map(|(name, calls)| format!("{name} {calls:.2}")).collect();
         table + &format!("by system call: {}\n", calls.join(", "))
     }
 }
@@ -172,13 +191,16 @@ impl Limit {
 /// # Errors
 /// If the variable is not set or valgrind is not installed.
 pub fn release_binary() -> Result<PathBuf, &'static str> {
-    let binary = super::env_var("RELEASE_BIN").ok_or("RELEASE_BIN is not set to the path of a release binary")?;
+    let binary = super::env_var("RELEASE_BIN")
+        .ok_or("RELEASE_BIN is not set to the path of a release binary")?;
     if has_valgrind() { Ok(binary.into()) } else { Err("valgrind is not installed") }
 }
 
 #[test]
 fn outliers_fail_only_with_a_lead_of_three() {
-    for (measurements, expected) in [("++", true), ("--++++", true), ("+-+-++", true), ("+----", false), ("---", false)] {
+    for (measurements, expected) in
+        [("++", true), ("--++++", true), ("+-+-++", true), ("+----", false), ("---", false)]
+    {
         let mut rest = measurements.chars();
         assert_eq!(is_usually(|| rest.next().unwrap() == '+'), expected, "{measurements}");
         assert_eq!(rest.next(), None, "{measurements}");

@@ -42,7 +42,11 @@ pub fn run(binary: &Path, shape: &Shape, requests: u64, profile: &Path) -> Count
     );
     fs::write(&program, script).unwrap();
     fs::set_permissions(&program, PermissionsExt::from_mode(0o700)).unwrap();
-    let mut server = shape.flags.iter().fold(Server::builder().binary(program), |builder, flag| builder.flag(*flag)).start();
+    let mut server = shape
+        .flags
+        .iter()
+        .fold(Server::builder().binary(program), |builder, flag| builder.flag(*flag))
+        .start();
     shape.load.prepare(&server);
     shape.load.run(&server, requests);
     let files = files(server.pid());
@@ -53,7 +57,9 @@ pub fn run(binary: &Path, shape: &Shape, requests: u64, profile: &Path) -> Count
 /// The files that a process has open, by file descriptor.
 fn files(pid: u32) -> BTreeMap<String, PathBuf> {
     let open = fs::read_dir(format!("/proc/{pid}/fd")).unwrap().map(|entry| entry.unwrap());
-    let named = open.map(|entry| (entry.file_name().into_string().unwrap(), fs::read_link(entry.path()).unwrap_or_default()));
+    let named = open.map(|entry| {
+        (entry.file_name().into_string().unwrap(), fs::read_link(entry.path()).unwrap_or_default())
+    });
     named.filter(|(_, path)| path.is_absolute()).collect()
 }
 
@@ -73,20 +79,32 @@ fn read(trace: &str, files: &BTreeMap<String, PathBuf>) -> Counts {
     let mut counts = Counts::default();
     // The destination of each thread's current system call.
     let mut writing: BTreeMap<&str, Destination> = BTreeMap::new();
-    // Segments come and go, and their descriptors are reused, so the WAL's writes are identified by their thread.
+    // Segments come and go, and their descriptors are reused, so the WAL's writes are identified by
+    // their thread.
     let mut written: BTreeMap<&str, u64> = BTreeMap::new();
     let mut wal_thread = "";
     for line in trace.lines() {
-        let Some((thread, rest)) = line.strip_prefix("SYSCALL[").and_then(|line| line.split_once("](")) else { continue };
+        let Some((thread, rest)) =
+            line.strip_prefix("SYSCALL[").and_then(|line| line.split_once("]("))
+        else {
+            continue;
+        };
         if let Some((_, call)) = rest.split_once(") sys_") {
             let name = call.split([' ', '(', '[']).next().unwrap();
-            let fd = call.split_once("( ").map_or("", |(_, arguments)| arguments.split([',', ' ']).next().unwrap());
+            let fd = call
+                .split_once("( ")
+                .map_or("", |(_, arguments)| arguments.split([',', ' ']).next().unwrap());
             writing.insert(thread, destination(name, files.get(fd)));
-            if name == "pwrite64" && files.get(fd).is_some_and(|file| file.extension().is_some_and(|kind| kind == "wal")) {
+            if name == "pwrite64"
+                && files
+                    .get(fd)
+                    .is_some_and(|file| file.extension().is_some_and(|kind| kind == "wal"))
+            {
                 wal_thread = thread;
             }
-            // Outside valgrind, `clock_gettime` goes through the vDSO and is not a system call. The read monitor
-            // sleeps ten times a second, whatever the load, so its share would only measure the machine's speed.
+            // Outside valgrind, `clock_gettime` goes through the vDSO and is not a system call. The
+            // read monitor sleeps ten times a second, whatever the load, so its share would only
+            // measure the machine's speed.
             if !["clock_gettime", "clock_nanosleep"].contains(&name) {
                 *counts.calls.entry(name.to_owned()).or_default() += 1;
             }
@@ -102,7 +120,8 @@ fn read(trace: &str, files: &BTreeMap<String, PathBuf>) -> Counts {
     }
     counts.logged = written.get(wal_thread).copied().unwrap_or(0);
     // Callgrind prints the total last.
-    let (_, number) = trace.rsplit_once("Collected : ").expect("valgrind's log ends with the instruction count");
+    let (_, number) =
+        trace.rsplit_once("Collected : ").expect("valgrind's log ends with the instruction count");
     counts.instructions = number.lines().next().unwrap().trim().parse().unwrap();
     counts
 }

@@ -8,20 +8,27 @@ use crate::board::cluster::pki::client_folder::{folder_name, is_name};
 use crate::board::machine::folder::CLIENT_CERT;
 use crate::terminal::{Plan, Result, misuse};
 
-/// Writes the folder of the client `name`. If it exists, it keeps its key and gets new certificates.
+/// Writes the folder of the client `name`. If it exists, it keeps its key and gets new
+/// certificates.
 pub fn issue(options: &Options, name: &str) -> Result<()> {
     if !is_name(name) {
         return Err(misuse(format!("{} is not a valid client name", quote(name)))
             .hint("use up to 64 letters, digits and the characters . _ - @"));
     }
     let mut workspace = Workspace::open(options, false)?;
-    // A member's certificate has the board's name as its common name, so it would have the rights of this user.
+    // A member's certificate has the board's name as its common name, so it would have the rights
+    // of this user.
     if workspace.directory.knows_board(name) {
-        return Err(misuse(format!("{name} is the name of a board")).hint("give the client another name"));
+        return Err(
+            misuse(format!("{name} is the name of a board")).hint("give the client another name")
+        );
     }
     let dir = options.dir.join(folder_name(name));
     if options.consent.dry_run {
-        return options.consent.agree(&Plan::new(format!("This would write {}.", dir.display()))).map(drop);
+        return options
+            .consent
+            .agree(&Plan::new(format!("This would write {}.", dir.display())))
+            .map(drop);
     }
     let mut directory = workspace.directory.clone();
     directory.clients.retain(|client| client != name);

@@ -14,8 +14,8 @@ pub struct Directory {
     /// `None` until the CA is created.
     pub ca: Option<Fingerprint>,
     pub record: Record,
-    /// The boards that have had no card since their revocation. The revoked card may still respond at the board's address,
-    /// and must not be sent the new keys.
+    /// The boards that have had no card since their revocation. The revoked card may still respond
+    /// at the board's address, and must not be sent the new keys.
     pub vacant: BTreeSet<String>,
     /// The boards that have a folder, including former ones.
     pub folders: Vec<Board>,
@@ -67,12 +67,14 @@ pub struct MemberView {
 impl Directory {
     /// Whether `name` is or was a board.
     pub fn knows_board(&self, name: &str) -> bool {
-        self.record.roster.get(name).is_some() || Board::is_name(name) && !self.record.issued.owned_by(name).0.is_empty()
+        self.record.roster.get(name).is_some()
+            || Board::is_name(name) && !self.record.issued.owned_by(name).0.is_empty()
     }
 
     /// Whether `name` is a client, or was one before its folder was deleted.
     pub fn knows_client(&self, name: &str) -> bool {
-        client_folder::is_name(name) && !self.record.issued.owned_by(&client_folder::folder_name(name)).0.is_empty()
+        client_folder::is_name(name)
+            && !self.record.issued.owned_by(&client_folder::folder_name(name)).0.is_empty()
     }
 
     /// Whether the card has this directory's CA, or one that it has replaced.

@@ -1,4 +1,5 @@
-//! The cluster commands that run where the CA's key is. Each inspects, plans, asks, and only then acts.
+//! The cluster commands that run where the CA's key is. Each inspects, plans, asks, and only then
+//! acts.
 //!
 //! ```text
 //! facts.rs      the input of a plan
@@ -43,26 +44,37 @@ pub struct Surveyed {
 
 /// Runs a command. Returns the boards that it has reached, and that hold valid keys.
 pub fn run(command: &Command, options: &Options) -> Result<Vec<Surveyed>> {
-    let mut workspace = Workspace::open(options, matches!(command, Command::Init(_) | Command::NewCa(_)))?;
+    let mut workspace =
+        Workspace::open(options, matches!(command, Command::Init(_) | Command::NewCa(_)))?;
     let traits = RefCell::new(BTreeMap::new());
     let inspect = |address: &str| {
-        let board = command.boards(&workspace.directory).into_iter().rfind(|board| board.addresses[0] == address);
+        let board = command
+            .boards(&workspace.directory)
+            .into_iter()
+            .rfind(|board| board.addresses[0] == address);
         let (machine, k3s) = survey::inspect(&options.ssh, address, board);
         traits.borrow_mut().insert(address.to_owned(), k3s);
         println_escaped!("{address}: {}", survey::describe(&machine));
         machine
     };
     let directory = &workspace.directory;
-    let survey =
-        if options.ssh.is_enabled { survey::explore(command.addresses(directory), directory, &inspect) } else { Survey::new() };
+    let survey = if options.ssh.is_enabled {
+        survey::explore(command.addresses(directory), directory, &inspect)
+    } else {
+        Survey::new()
+    };
     let mut traits = traits.take();
     // The boards would refuse too, but only after the directory has changed.
-    if let Some(record) = traits.values().flat_map(|k3s| &k3s.handover).find(|record| !record.stage.runs_bramble()) {
+    if let Some(record) =
+        traits.values().flat_map(|k3s| &k3s.handover).find(|record| !record.stage.runs_bramble())
+    {
         return Err(pending::refusal(IF_LOST, &record.command_line()));
     }
     let rollout = plan::plan(command, directory, &survey).map_err(CommandError::unchanged)?;
     let lines = rollout.notes.iter().flat_map(|note| note.lines()).map(str::to_owned).collect();
-    let risks = Vec::from_iter(traits.values().any(|k3s| k3s.has_low_wear).then(|| LOW_WEAR_ENDS.to_owned()));
+    let risks = Vec::from_iter(
+        traits.values().any(|k3s| k3s.has_low_wear).then(|| LOW_WEAR_ENDS.to_owned()),
+    );
     let question = match rollout.question {
         Some(question) => Question::Always(question.into()),
         None if risks.is_empty() => Question::IfRisky,
@@ -70,25 +82,39 @@ pub fn run(command: &Command, options: &Options) -> Result<Vec<Surveyed>> {
     };
     let mut plan = Plan { lines, risks, question };
     let may_get_lazytime = traits.is_empty() || traits.values().any(|board| !board.skips_lazytime);
-    if may_get_lazytime && matches!(command, Command::Init(_) | Command::Add(_) | Command::Replace { .. }) {
+    if may_get_lazytime
+        && matches!(command, Command::Init(_) | Command::Add(_) | Command::Replace { .. })
+    {
         plan.say(remount::member_notice());
     }
     if matches!(command, Command::Init(_) | Command::Add(_) | Command::Sync(_)) {
         plan.say(ELECTIONS_NOTICE);
     }
     for (address, found) in &traits {
-        plan.lines.extend(found.discarded_timings.iter().map(|warning| format!("Warning: on {address}, {warning}")));
+        plan.lines.extend(
+            found
+                .discarded_timings
+                .iter()
+                .map(|warning| format!("Warning: on {address}, {warning}")),
+        );
     }
     if !rollout.installs.is_empty()
-        && (options.consent.dry_run || !options.ssh.is_enabled || traits.values().any(|found| found.is_server))
+        && (options.consent.dry_run
+            || !options.ssh.is_enabled
+            || traits.values().any(|found| found.is_server))
     {
-        plan.say("A k3s server restarts if its settings or certificates change. Its pods keep running.");
+        plan.say(
+            "A k3s server restarts if its settings or certificates change. Its pods keep running.",
+        );
     }
     let steps = Steps { rollout: &rollout, options };
     if options.consent.dry_run {
         steps.describe(&mut plan);
         if options.ssh.is_enabled
-            && matches!(command, Command::Init(_) | Command::Add(_) | Command::Replace { .. } | Command::Sync(_))
+            && matches!(
+                command,
+                Command::Init(_) | Command::Add(_) | Command::Replace { .. } | Command::Sync(_)
+            )
         {
             plan.say("A board that lacks k3s's keys and settings, or the backups' destination, would get those of another.");
         }
@@ -103,10 +129,14 @@ pub fn run(command: &Command, options: &Options) -> Result<Vec<Surveyed>> {
     for board in &directory.record.roster.boards {
         let address = &board.addresses[0];
         let card = survey.get(address).and_then(Machine::card);
-        let was_member =
-            card.is_some_and(|card| directory.owns(card) && card.name == board.name && !card.is_revoked_by(&directory.record));
+        let was_member = card.is_some_and(|card| {
+            directory.owns(card)
+                && card.name == board.name
+                && !card.is_revoked_by(&directory.record)
+        });
         // A machine that the plan has denied its folder must get no other secret either.
-        let is_trusted = was_member || rollout.installs.iter().any(|install| install.board.name == board.name);
+        let is_trusted =
+            was_member || rollout.installs.iter().any(|install| install.board.name == board.name);
         if is_trusted && let Some(traits) = traits.remove(address) {
             reached.push(Surveyed { board: board.clone(), was_member, traits });
         }

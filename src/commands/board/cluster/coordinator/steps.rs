@@ -1,4 +1,5 @@
-//! The steps on the boards that complete a command. They are printed, or taken through `--ssh`, in the same order.
+//! The steps on the boards that complete a command. They are printed, or taken through `--ssh`, in
+//! the same order.
 
 use bramble_core::escape::shell_word;
 
@@ -47,7 +48,11 @@ impl Steps<'_> {
                     "Next, with Bramble installed on each board, run these steps in order. With --ssh, this command runs them.\n"
                 );
                 for board in &self.rollout.disabled {
-                    println_lossy!("  ssh -t {} sudo {}", self.options.ssh.login(&board.addresses[0]), self.redirect_command());
+                    println_lossy!(
+                        "  ssh -t {} sudo {}",
+                        self.options.ssh.login(&board.addresses[0]),
+                        self.redirect_command()
+                    );
                 }
                 self.print(&self.rollout.installs);
             }
@@ -58,14 +63,24 @@ impl Steps<'_> {
         self.install()?;
         for board in &self.rollout.disabled {
             println_lossy!("\nDisabling bramble.service on {}.", board.name);
-            if let Err(why) = self.options.ssh.run_as_root_if(&board.addresses[0], &is_this_board(board), DISABLE) {
-                println_escaped!("Skipping {}: {why}. If it still runs, run `sudo {DISABLE}` there.", board.name);
+            if let Err(why) =
+                self.options.ssh.run_as_root_if(&board.addresses[0], &is_this_board(board), DISABLE)
+            {
+                println_escaped!(
+                    "Skipping {}: {why}. If it still runs, run `sudo {DISABLE}` there.",
+                    board.name
+                );
             }
         }
         if self.rollout.must_reach_all && !self.rollout.gaps.is_empty() {
-            return Err(failure(format!("some members may still accept revoked keys: {}", self.rollout.gaps.join("; "))));
+            return Err(failure(format!(
+                "some members may still accept revoked keys: {}",
+                self.rollout.gaps.join("; ")
+            )));
         }
-        println_lossy!("The folders are installed. To check a board, run there: sudo bramble status");
+        println_lossy!(
+            "The folders are installed. To check a board, run there: sudo bramble status"
+        );
         for name in &self.rollout.to_replace {
             println_escaped!(
                 "{name} has a new card. Next, with --identity FILE if backups are encrypted: bramble cluster replace {name} --ssh{}",
@@ -79,17 +94,27 @@ impl Steps<'_> {
     fn redirect_servers(&self) {
         let redirect = self.redirect_command();
         for board in &self.rollout.disabled {
-            // A server that has all endpoints needs no change, and its release may lack the command.
-            let condition = format!("{} && grep -qs {OWN_MEMBER}.$ {INSTALLED}/{K3S_SETTINGS} || exit 0", is_this_board(board));
-            if let Err(why) = self.options.ssh.run_as_root_if(&board.addresses[0], &condition, &redirect) {
-                println_escaped!("Warning: {why}. If {} stays a k3s server, run `sudo {redirect}` there.", board.name);
+            // A server that has all endpoints needs no change, and its release may lack the
+            // command.
+            let condition = format!(
+                "{} && grep -qs {OWN_MEMBER}.$ {INSTALLED}/{K3S_SETTINGS} || exit 0",
+                is_this_board(board)
+            );
+            if let Err(why) =
+                self.options.ssh.run_as_root_if(&board.addresses[0], &condition, &redirect)
+            {
+                println_escaped!(
+                    "Warning: {why}. If {} stays a k3s server, run `sudo {redirect}` there.",
+                    board.name
+                );
             }
         }
     }
 
     /// The command that points the k3s of a removed board at the remaining members.
     fn redirect_command(&self) -> String {
-        let removals: String = self.rollout.disabled.iter().map(|board| format!(" --remove {}", board.name)).collect();
+        let removals: String =
+            self.rollout.disabled.iter().map(|board| format!(" --remove {}", board.name)).collect();
         format!("bramble cluster install {INSTALLED}{removals}")
     }
 
@@ -99,7 +124,8 @@ impl Steps<'_> {
             let name = &install.board.name;
             let host = &install.board.addresses[0];
             println_lossy!("Installing the folder of {name} on {host}.");
-            let outcome = self.options.ssh.install(host, &self.options.dir.join(name), &self.flags(install));
+            let outcome =
+                self.options.ssh.install(host, &self.options.dir.join(name), &self.flags(install));
             if let Err(why) = &outcome {
                 failures.push(format!("cannot install the folder of {name}: {why}"));
             }
@@ -113,13 +139,16 @@ impl Steps<'_> {
         }
         println_lossy!("\nThese steps remain:\n");
         self.print(remaining);
-        Err(failure(failures.join("; "))
-            .remedy(format!("Correct the cause, and {}, or run the remaining steps", self.rollout.retry)))
+        Err(failure(failures.join("; ")).remedy(format!(
+            "Correct the cause, and {}, or run the remaining steps",
+            self.rollout.retry
+        )))
     }
 
     /// The flags that a following command needs too, each after a space.
     fn shared_flags(&self) -> String {
-        let user = self.options.ssh.user().map(|user| format!(" --ssh-user {user}")).unwrap_or_default();
+        let user =
+            self.options.ssh.user().map(|user| format!(" --ssh-user {user}")).unwrap_or_default();
         format!("{user} --out {}", shell_word(&self.options.dir))
     }
 
@@ -130,7 +159,8 @@ impl Steps<'_> {
             (install.no_wait, " --no-wait"),
             (install.is_new && self.options.consent.yes, " --yes"),
         ];
-        let switches = switches.into_iter().filter(|(is_on, _)| *is_on).map(|(_, flag)| flag.to_owned());
+        let switches =
+            switches.into_iter().filter(|(is_on, _)| *is_on).map(|(_, flag)| flag.to_owned());
         switches.chain(install.remove.iter().map(|name| format!(" --remove {name}"))).collect()
     }
 
@@ -142,7 +172,9 @@ impl Steps<'_> {
             let target = ssh.scp_target(&install.board.addresses[0]);
             let login = ssh.login(&install.board.addresses[0]);
             let flags = self.flags(install);
-            println_escaped!("  scp -r {source} {target} && ssh -t {login} sudo bramble cluster install {name}{flags}");
+            println_escaped!(
+                "  scp -r {source} {target} && ssh -t {login} sudo bramble cluster install {name}{flags}"
+            );
         }
         for board in &self.rollout.disabled {
             println_lossy!("  ssh -t {} sudo {DISABLE}", ssh.login(&board.addresses[0]));

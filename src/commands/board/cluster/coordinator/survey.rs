@@ -1,5 +1,5 @@
-//! Inspects the boards through ssh. It reads only public files and the status page, so it needs no sudo, sends no key, and
-//! works with every release.
+//! Inspects the boards through ssh. It reads only public files and the status page, so it needs no
+//! sudo, sends no key, and works with every release.
 
 use bramble_core::config::CLUSTER_RECORD_FILES;
 use bramble_core::host::{KERNEL_RELEASE, MountOption};
@@ -14,7 +14,9 @@ use crate::board::cluster::pki::roster::{Board, parse_address};
 use crate::board::k3s::model::Handover;
 use crate::board::k3s::model::elections::DISCARDED;
 use crate::board::machine::folder::{CA_CERT, CLIENT_CERT, INSTALLED, MEMBER_CERT};
-use crate::board::machine::paths::{BACKUP_DROP_IN, CLUSTER_DROP_IN, HANDOVER_JOURNAL, OWNERS_VARIABLES, TUNING_DROP_IN};
+use crate::board::machine::paths::{
+    BACKUP_DROP_IN, CLUSTER_DROP_IN, HANDOVER_JOURNAL, OWNERS_VARIABLES, TUNING_DROP_IN,
+};
 use crate::board::machine::service::Unit;
 use crate::board::machine::service::k3s::UNIT_DIRS;
 use crate::board::machine::service::tuning::{LOW_WEAR_DIRECTIVE, TLS_DIRECTIVE};
@@ -32,8 +34,13 @@ struct Status {
     members: Vec<MemberView>,
 }
 
-/// Inspects `addresses`, and those of all boards that the cluster's cards know. One at a time, because ssh may prompt.
-pub fn explore(addresses: Vec<String>, directory: &Directory, inspect: &dyn Fn(&str) -> Machine) -> Survey {
+/// Inspects `addresses`, and those of all boards that the cluster's cards know. One at a time,
+/// because ssh may prompt.
+pub fn explore(
+    addresses: Vec<String>,
+    directory: &Directory,
+    inspect: &dyn Fn(&str) -> Machine,
+) -> Survey {
     let mut survey = Survey::new();
     let mut pending = std::collections::VecDeque::from(addresses);
     while let Some(address) = pending.pop_front() {
@@ -41,14 +48,21 @@ pub fn explore(addresses: Vec<String>, directory: &Directory, inspect: &dyn Fn(&
             continue;
         }
         let machine = inspect(&address);
-        let is_trusted =
-            |card: &&Card| (directory.ca.is_none() || directory.owns(card)) && !card.is_revoked_by(&directory.record);
+        let is_trusted = |card: &&Card| {
+            (directory.ca.is_none() || directory.owns(card))
+                && !card.is_revoked_by(&directory.record)
+        };
         if let Some(card) = machine.card().filter(is_trusted) {
             // An older card's roster has only addresses that the boards have left.
             if !directory.record.covers(&card.record) {
-                pending.extend(card.record.roster.boards.iter().map(|board| board.addresses[0].clone()));
+                pending.extend(
+                    card.record.roster.boards.iter().map(|board| board.addresses[0].clone()),
+                );
             }
-            let unlisted = card.members.iter().filter(|member| directory.record.roster.get(&member.name).is_none());
+            let unlisted = card
+                .members
+                .iter()
+                .filter(|member| directory.record.roster.get(&member.name).is_none());
             pending.extend(unlisted.filter_map(address_of));
         }
         survey.insert(address, machine);
@@ -79,13 +93,19 @@ pub struct Traits {
 pub fn inspect(ssh: &Ssh, address: &str, board: Option<&Board>) -> (Machine, Traits) {
     let output = &match ssh.output_of(address, &script()) {
         Ok(output) => output,
-        Err(_) if board.is_some_and(|board| ssh.try_name(board)) => return inspect(ssh, address, None),
+        Err(_) if board.is_some_and(|board| ssh.try_name(board)) => {
+            return inspect(ssh, address, None);
+        }
         Err(why) => return (Machine::Unreachable(why), Traits::default()),
     };
     let handover = Handover::parse(part(output, "handover")).ok();
-    let findings = serde_json::from_str(part(output, "report")).map_or(Vec::new(), |report: K3sReport| report.findings);
+    let findings = serde_json::from_str(part(output, "report"))
+        .map_or(Vec::new(), |report: K3sReport| report.findings);
     let traits = Traits {
-        discarded_timings: findings.into_iter().map(|finding| finding.message).find(|message| message.starts_with(DISCARDED)),
+        discarded_timings: findings
+            .into_iter()
+            .map(|finding| finding.message)
+            .find(|message| message.starts_with(DISCARDED)),
         is_server: has_part(output, "k3s"),
         has_settings: has_part(output, "settings"),
         has_destination: has_part(output, "destination"),
@@ -100,9 +120,15 @@ pub fn inspect(ssh: &Ssh, address: &str, board: Option<&Board>) -> (Machine, Tra
 pub fn describe(machine: &Machine) -> String {
     match machine {
         Machine::Unreachable(why) => why.clone(),
-        Machine::Standalone { keys: Some(keys) } => format!("in no cluster, with {}", counted(keys, "key")),
-        Machine::Standalone { keys: None } => "in no cluster; its server does not tell whether it has data".into(),
-        Machine::Installed(card) => format!("{}, {}", card.name, if card.is_running { "running" } else { "not running" }),
+        Machine::Standalone { keys: Some(keys) } => {
+            format!("in no cluster, with {}", counted(keys, "key"))
+        }
+        Machine::Standalone { keys: None } => {
+            "in no cluster; its server does not tell whether it has data".into()
+        }
+        Machine::Installed(card) => {
+            format!("{}, {}", card.name, if card.is_running { "running" } else { "not running" })
+        }
     }
 }
 
@@ -152,14 +178,18 @@ fn parse(output: &str) -> Machine {
     }
     let Status { keys, members } = serde_json::from_str(part("status")).unwrap_or_default();
     // An install replaces damaged files.
-    let (Ok((record, Some(this))), Some(ca)) = (Record::parse(&|name| part(name).to_owned()), certified_key(part(CA_CERT)))
+    let (Ok((record, Some(this))), Some(ca)) =
+        (Record::parse(&|name| part(name).to_owned()), certified_key(part(CA_CERT)))
     else {
         return Machine::Standalone { keys: if members.len() == 1 { keys } else { None } };
     };
     Machine::Installed(Box::new(Card {
         name: this.name,
         ca,
-        keys: [MEMBER_CERT, CLIENT_CERT].into_iter().filter_map(|name| certified_key(part(name))).collect(),
+        keys: [MEMBER_CERT, CLIENT_CERT]
+            .into_iter()
+            .filter_map(|name| certified_key(part(name)))
+            .collect(),
         record,
         is_running: unit.is_running(),
         members,
@@ -172,5 +202,9 @@ fn has_part(output: &str, name: &str) -> bool {
 }
 
 fn part<'a>(output: &'a str, name: &str) -> &'a str {
-    output.split(PART).skip(1).find_map(|part| part.strip_prefix(name)?.strip_prefix('\n')).unwrap_or_default()
+    output
+        .split(PART)
+        .skip(1)
+        .find_map(|part| part.strip_prefix(name)?.strip_prefix('\n'))
+        .unwrap_or_default()
 }

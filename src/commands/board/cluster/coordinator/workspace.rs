@@ -49,7 +49,8 @@ pub struct Workspace<'a> {
 }
 
 impl<'a> Workspace<'a> {
-    /// Reads the directory, and changes nothing. With `may_create`, it may be missing, empty, or have no CA yet.
+    /// Reads the directory, and changes nothing. With `may_create`, it may be missing, empty, or
+    /// have no CA yet.
     pub fn open(options: &'a Options, may_create: bool) -> Result<Workspace<'a>> {
         let dir = &options.dir;
         if !dir.exists() && !may_create {
@@ -64,7 +65,8 @@ impl<'a> Workspace<'a> {
             return Ok(Workspace { options, directory: Directory::default(), lock });
         }
         let (record, None) = Record::read(dir)? else {
-            return Err(failure(format!("{} is a board's folder", dir.display())).hint("set --out to the directory with the CA"));
+            return Err(failure(format!("{} is a board's folder", dir.display()))
+                .hint("set --out to the directory with the CA"));
         };
         let mut directory = read_folders(dir, record)?;
         // A second CA would not match the folders that exist.
@@ -74,8 +76,8 @@ impl<'a> Workspace<'a> {
         Ok(Workspace { options, directory, lock })
     }
 
-    /// Writes `new` with all its folders. Existing certificates are kept, except in the folders that `renewed` names. A revoked
-    /// key is replaced.
+    /// Writes `new` with all its folders. Existing certificates are kept, except in the folders
+    /// that `renewed` names. A revoked key is replaced.
     pub fn save(&mut self, new: Directory, renewed: &[String]) -> Result<()> {
         let Options { dir, days, .. } = self.options;
         if self.lock.is_none() {
@@ -84,7 +86,8 @@ impl<'a> Workspace<'a> {
             check_is_empty(dir)?;
         }
         let old = std::mem::replace(&mut self.directory, new);
-        // The generation comes first, so that no folder with a revocation has a roster that release 0.2.0 accepts.
+        // The generation comes first, so that no folder with a revocation has a roster that release
+        // 0.2.0 accepts.
         let roster = self.write_roster()?;
         for name in &self.directory.vacant {
             folder::create_dir(&dir.join(name), 0o700)?;
@@ -94,7 +97,9 @@ impl<'a> Workspace<'a> {
             )?;
         }
         self.directory.record.write_keys(dir)?;
-        old.vacant.difference(&self.directory.vacant).try_for_each(|name| folder::remove(&dir.join(name).join(VACANT)))?;
+        old.vacant
+            .difference(&self.directory.vacant)
+            .try_for_each(|name| folder::remove(&dir.join(name).join(VACANT)))?;
         if old.ca.is_none() {
             self.create_ca()?;
         }
@@ -104,12 +109,17 @@ impl<'a> Workspace<'a> {
             // The line about the new CA has named the directory.
             [] if old.ca.is_none() && self.options.ssh.is_enabled => {}
             [] => println_escaped!("Wrote the folders in {}.", dir.display()),
-            _ => println_escaped!("Wrote the folders in {}, with certificates for {}.", dir.display(), counted(days, "day")),
+            _ => println_escaped!(
+                "Wrote the folders in {}, with certificates for {}.",
+                dir.display(),
+                counted(days, "day")
+            ),
         }
         Ok(())
     }
 
-    /// Writes the roster if it has changed, and returns its text. An unchanged file keeps its comments.
+    /// Writes the roster if it has changed, and returns its text. An unchanged file keeps its
+    /// comments.
     fn write_roster(&self) -> Result<String> {
         let record = &self.directory.record;
         let text = record.roster.to_text_at(None, record.generation);
@@ -122,10 +132,17 @@ impl<'a> Workspace<'a> {
     fn create_ca(&self) -> Result<()> {
         let dir = &self.options.dir;
         Authority::create(dir)?;
-        println_escaped!("Wrote a CA to {}. Keep it private and backed up: the other commands need its {CA_KEY}.", dir.display());
+        println_escaped!(
+            "Wrote a CA to {}. Keep it private and backed up: the other commands need its {CA_KEY}.",
+            dir.display()
+        );
         let record = &self.directory.record;
         // A CA that replaces another already has a cluster.
-        let founder = record.roster.boards.iter().find(|board| board.is_founder && record.revoked.0.is_empty());
+        let founder = record
+            .roster
+            .boards
+            .iter()
+            .find(|board| board.is_founder && record.revoked.0.is_empty());
         founder.map_or(Ok(()), |board| folder::write_creation_time(&dir.join(&board.name)))
     }
 
@@ -139,7 +156,9 @@ impl<'a> Workspace<'a> {
             folder::create_dir(&path, 0o700)?;
             folder::write(&path.join(CA_CERT), &authority.certificate)?;
             write(&path, &Issuance { days: *days, renew: renewed.contains(name), revoked })?;
-            issued.0.extend(certificates::fingerprints(&path)?.into_iter().map(|key| (key, name.clone())));
+            issued.0.extend(
+                certificates::fingerprints(&path)?.into_iter().map(|key| (key, name.clone())),
+            );
             folder::write(&dir.join(ISSUED), &issued.to_text())
         };
         for board in &roster.boards {
@@ -154,7 +173,8 @@ impl<'a> Workspace<'a> {
         Ok(())
     }
 
-    /// Adds the present state to the history, and gives each board's folder its settings and the record.
+    /// Adds the present state to the history, and gives each board's folder its settings and the
+    /// record.
     fn write_folders(&mut self, roster: String) -> Result<()> {
         let dir = &self.options.dir;
         let record = &mut self.directory.record;
@@ -162,23 +182,35 @@ impl<'a> Workspace<'a> {
         for board in &record.roster.boards {
             state += &folder::read(&dir.join(&board.name).join(MEMBER_CERT))?;
         }
-        record.history.0.insert(Fingerprint::of_key(state.as_bytes()), format!("generation {}", record.generation));
+        record.history.0.insert(
+            Fingerprint::of_key(state.as_bytes()),
+            format!("generation {}", record.generation),
+        );
         for board in &record.roster.boards {
             let path = dir.join(&board.name);
             record.write_keys(&path)?;
-            configuration::write(&MemberSettings::new(&record.roster, board), &path, record, board, Endpoints::OwnMember)?;
+            configuration::write(
+                &MemberSettings::new(&record.roster, board),
+                &path,
+                record,
+                board,
+                Endpoints::OwnMember,
+            )?;
             record.write_history(&path)?;
         }
         record.write_history(dir)
     }
 }
 
-/// Completes `record` from the folders in `dir`. Release 0.2.0 has recorded their keys nowhere else.
+/// Completes `record` from the folders in `dir`. Release 0.2.0 has recorded their keys nowhere
+/// else.
 fn read_folders(dir: &Path, record: Record) -> Result<Directory> {
-    let mut directory = Directory { record, clients: client_folder::list(dir)?, ..Directory::default() };
+    let mut directory =
+        Directory { record, clients: client_folder::list(dir)?, ..Directory::default() };
     let entries = fs::read_dir(dir).map_err(|error| Fault::io("list", dir, &error))?;
     let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
-    let mut folders: Vec<String> = names.filter(|name| Board::is_name(name) && dir.join(name).is_dir()).collect();
+    let mut folders: Vec<String> =
+        names.filter(|name| Board::is_name(name) && dir.join(name).is_dir()).collect();
     folders.extend(directory.clients.iter().map(|name| client_folder::folder_name(name)));
     for name in folders {
         let path = dir.join(&name);
@@ -200,10 +232,15 @@ fn read_folders(dir: &Path, record: Record) -> Result<Directory> {
 /// Fails if the directory holds more than the remains of an interrupted first write.
 fn check_is_empty(dir: &Path) -> Result<()> {
     let partial = format!("{ROSTER}.part");
-    let is_empty = |mut entries: fs::ReadDir| entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == *partial));
+    let is_empty = |mut entries: fs::ReadDir| {
+        entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == *partial))
+    };
     if !dir.exists() || fs::read_dir(dir).is_ok_and(is_empty) {
         return Ok(());
     }
-    Err(failure(format!("{} is not empty, and init overwrites nothing, nor does new-ca", dir.display()))
-        .hint("choose another --out"))
+    Err(failure(format!(
+        "{} is not empty, and init overwrites nothing, nor does new-ca",
+        dir.display()
+    ))
+    .hint("choose another --out"))
 }

@@ -1,4 +1,5 @@
-//! The files of a board's folder that follow from the roster: the settings of the service and of its clients.
+//! The files of a board's folder that follow from the roster: the settings of the service and of
+//! its clients.
 
 use std::path::Path;
 
@@ -6,14 +7,23 @@ use super::settings::MemberSettings;
 use crate::board::cluster::pki::kubernetes::{self, Endpoints};
 use crate::board::cluster::pki::record::Record;
 use crate::board::cluster::pki::roster::Board;
-use crate::board::machine::folder::{self, CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED, NOTICE, ROSTER};
+use crate::board::machine::folder::{
+    self, CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED, NOTICE, ROSTER,
+};
 use crate::terminal::Result;
 
 /// Writes the files of `board` into `dir`.
-pub fn write(settings: &MemberSettings, dir: &Path, record: &Record, board: &Board, servers: Endpoints) -> Result<()> {
+pub fn write(
+    settings: &MemberSettings,
+    dir: &Path,
+    record: &Record,
+    board: &Board,
+    servers: Endpoints,
+) -> Result<()> {
     let Record { roster, generation, .. } = record;
     let endpoints = Endpoints::All.urls(&roster.boards).join(",");
-    let [ca, cert, key] = [CA_CERT, CLIENT_CERT, CLIENT_KEY].map(|name| format!("{INSTALLED}/{name}"));
+    let [ca, cert, key] =
+        [CA_CERT, CLIENT_CERT, CLIENT_KEY].map(|name| format!("{INSTALLED}/{name}"));
     let client = format!(
         "{NOTICE}\nexport ETCDCTL_ENDPOINTS='{endpoints}'\nexport ETCDCTL_CACERT={ca}\nexport ETCDCTL_CERT={cert}\n\
          export ETCDCTL_KEY={key}\n"

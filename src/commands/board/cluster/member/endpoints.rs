@@ -13,7 +13,8 @@ use crate::board::remote::membership::Others;
 use crate::board::remote::probe;
 use crate::terminal::{Plan, Result, failure};
 
-/// The own member is enough if it can relay. Without a report on the others, an earlier list of all members stays.
+/// The own member is enough if it can relay. Without a report on the others, an earlier list of all
+/// members stays.
 pub fn choose(others: &mut Others, own_name: &str) -> Endpoints {
     let page = if let Others::Running(quorum) = others {
         probe::http(&mut quorum.client, "GET", "/status").ok().flatten()
@@ -21,27 +22,48 @@ pub fn choose(others: &mut Others, own_name: &str) -> Endpoints {
         None
     };
     let status = page.and_then(|page| serde_json::from_slice(&page).ok());
-    let had_all = || folder::read(&Path::new(INSTALLED).join(K3S_SETTINGS)).is_ok_and(|text| text.contains(",https://"));
+    let had_all = || {
+        folder::read(&Path::new(INSTALLED).join(K3S_SETTINGS))
+            .is_ok_and(|text| text.contains(",https://"))
+    };
     let needs_all = status.map_or_else(had_all, |status| has_only_old_peers(&status, own_name));
     if needs_all { Endpoints::All } else { Endpoints::OwnMember }
 }
 
-/// Whether every other member whose release is known has one before 0.6, which takes no relayed connections.
+/// Whether every other member whose release is known has one before 0.6, which takes no relayed
+/// connections.
 fn has_only_old_peers(status: &Value, own_name: &str) -> bool {
-    let peers = status["members"].as_array().into_iter().flatten().filter(|member| member["name"] != own_name);
+    let peers = status["members"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter(|member| member["name"] != own_name);
     let versions: Vec<&str> = peers.filter_map(|member| member["version"].as_str()).collect();
-    !versions.is_empty() && versions.iter().all(|version| ["0.3.", "0.4.", "0.5."].iter().any(|old| version.starts_with(old)))
+    !versions.is_empty()
+        && versions
+            .iter()
+            .all(|version| ["0.3.", "0.4.", "0.5."].iter().any(|old| version.starts_with(old)))
 }
 
-/// Points the k3s of a removed board at the members that remain. `installed` is the board's last folder.
-pub fn use_other_members(installed: &Folder, removed: &[String], operation: &Operation) -> Result<()> {
+/// Points the k3s of a removed board at the members that remain. `installed` is the board's last
+/// folder.
+pub fn use_other_members(
+    installed: &Folder,
+    removed: &[String],
+    operation: &Operation,
+) -> Result<()> {
     let boards = &installed.record.roster.boards;
-    let remaining: Vec<_> = boards.iter().filter(|board| !removed.contains(&board.name)).cloned().collect();
+    let remaining: Vec<_> =
+        boards.iter().filter(|board| !removed.contains(&board.name)).cloned().collect();
     if remaining.is_empty() {
         return Err(failure("no board would remain").unchanged());
     }
-    let mut plan = Plan::new("Plan: give any k3s server on this board the endpoints of the other members. No member is removed.");
-    plan.say(format!("With kubeadm, copy them from {INSTALLED}/kubeadm.yaml to the API server's --etcd-servers."));
+    let mut plan = Plan::new(
+        "Plan: give any k3s server on this board the endpoints of the other members. No member is removed.",
+    );
+    plan.say(format!(
+        "With kubeadm, copy them from {INSTALLED}/kubeadm.yaml to the API server's --etcd-servers."
+    ));
     if !operation.agree(&plan)? {
         return Ok(());
     }
@@ -66,8 +88,18 @@ mod tests {
             (json!(["0.50.0"]), false),
         ] {
             let mut members = vec![json!({"name": "own", "version": "0.6.0"})];
-            members.extend(versions.as_array().unwrap().iter().map(|version| json!({"name": "peer", "version": version})));
-            assert_eq!(has_only_old_peers(&json!({ "members": members }), "own"), expected, "{versions}");
+            members.extend(
+                versions
+                    .as_array()
+                    .unwrap()
+                    .iter()
+                    .map(|version| json!({"name": "peer", "version": version})),
+            );
+            assert_eq!(
+                has_only_old_peers(&json!({ "members": members }), "own"),
+                expected,
+                "{versions}"
+            );
         }
     }
 }

@@ -29,8 +29,11 @@ fn transient_names(roster: &Roster, this: &Board, hosts: &str, template: &str) -
     if !hosts.contains("manage_etc_hosts") {
         return Vec::new();
     }
-    let unpinned = roster.boards.iter().filter(|board| look_up(template, &board.addresses[0]).is_none());
-    let found = Vec::from_iter(unpinned.filter_map(|board| Some((&board.name, look_up(hosts, &board.addresses[0])?))));
+    let unpinned =
+        roster.boards.iter().filter(|board| look_up(template, &board.addresses[0]).is_none());
+    let found = Vec::from_iter(
+        unpinned.filter_map(|board| Some((&board.name, look_up(hosts, &board.addresses[0])?))),
+    );
     if found.iter().all(|(name, _)| **name == this.name) {
         return Vec::new();
     }
@@ -51,8 +54,11 @@ mod tests {
 
     #[test]
     fn only_names_that_cloud_init_would_remove_are_reported() {
-        let roster =
-            Roster { boards: ["pi1", "pi2", "pi3", "pi4=10.0.0.4", "pi5"].map(|text| Board::parse(text).unwrap()).into() };
+        let roster = Roster {
+            boards: ["pi1", "pi2", "pi3", "pi4=10.0.0.4", "pi5"]
+                .map(|text| Board::parse(text).unwrap())
+                .into(),
+        };
         let hosts = "127.0.1.1 pi1\n10.0.0.1 pi1\n10.0.0.2 pi2\n10.0.0.3 pi3\n10.0.0.4 pi4\n";
         let find = |hosts: &str| transient_names(&roster, &roster.boards[0], hosts, "10.0.0.3 pi3");
         assert_eq!(find(&format!("# manage_etc_hosts\n{hosts}")), ["pi1=10.0.0.1", "pi2=10.0.0.2"]);

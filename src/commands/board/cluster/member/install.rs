@@ -1,7 +1,8 @@
 //! `cluster install`: makes this board match its folder.
 //!
-//! It inspects the other boards and its own store, decides (`install_plan.rs`) and asks, all before it stops the service. The
-//! drop-in is written last: until then, a reboot starts the old configuration.
+//! It inspects the other boards and its own store, decides (`install_plan.rs`) and asks, all before
+//! it stops the service. The drop-in is written last: until then, a reboot starts the old
+//! configuration.
 
 use std::mem::discriminant;
 use std::path::Path;
@@ -24,7 +25,9 @@ use crate::board::cluster::pki::record::{Record, read_list};
 use crate::board::cluster::pki::roster::{Board, PEER_PORT};
 use crate::board::k3s::model;
 use crate::board::k3s::model::handover::is_held;
-use crate::board::machine::folder::{self, CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED, MEMBER_CERT, MEMBER_KEY, REVOKED};
+use crate::board::machine::folder::{
+    self, CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED, MEMBER_CERT, MEMBER_KEY, REVOKED,
+};
 use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
 use crate::board::machine::service::Service;
 use crate::board::machine::service::encryption::{Encryption, Inheritance};
@@ -70,16 +73,20 @@ struct Installer<'a> {
 pub fn run(dir: &str, options: &InstallArgs, invocation: &Invocation) -> Result<()> {
     let path = &lossless::path(dir);
     let board = check_folder(path, options).map_err(CommandError::unchanged)?.board;
-    let removals: String = options.remove.iter().map(|name| format!(" --remove {}", shell_argument(name))).collect();
+    let removals: String =
+        options.remove.iter().map(|name| format!(" --remove {}", shell_argument(name))).collect();
     let by_hand = format!("sudo bramble cluster install {}{removals}", location_word(dir));
     if !is_by_hand(path, &board) {
         omit_details();
     }
     let line = if is_by_hand(path, &board) { by_hand } else { "bramble cluster sync --ssh".into() };
-    operation::run(Kind::Install, Some(line), invocation, |operation| install(path, options, operation))
+    operation::run(Kind::Install, Some(line), invocation, |operation| {
+        install(path, options, operation)
+    })
 }
 
-/// Whether the owner has named `dir`. A coordinator's copy has another name, and ends with its connection.
+/// Whether the owner has named `dir`. A coordinator's copy has another name, and ends with its
+/// connection.
 fn is_by_hand(dir: &Path, board: &Board) -> bool {
     dir.ends_with(&board.name) || dir == Path::new(INSTALLED)
 }
@@ -88,7 +95,8 @@ fn is_by_hand(dir: &Path, board: &Board) -> bool {
 fn check_folder(dir: &Path, options: &InstallArgs) -> Result<Folder> {
     let folder = read_folder(dir)?;
     if options.remove.contains(&folder.board.name) && dir != Path::new(INSTALLED) {
-        return Err(misuse(format!("{} cannot remove itself", folder.board.name)).hint("use --remove on a board that stays"));
+        return Err(misuse(format!("{} cannot remove itself", folder.board.name))
+            .hint("use --remove on a board that stays"));
     }
     certificates::check(dir)?;
     check_is_this_board(&folder.board).map(|()| folder)
@@ -118,58 +126,96 @@ pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Resu
     // A coordinator has shown its own plan, with these notices.
     let is_announced = !is_by_hand(dir, &board) && !operation.consent.dry_run;
     let mut plan = report::plan(&decision, &board.name, &options.remove);
-    if is_announced && decision.1.is_none() && options.remove.is_empty() && decision.0 != Action::Rejoin {
+    if is_announced
+        && decision.1.is_none()
+        && options.remove.is_empty()
+        && decision.0 != Action::Rejoin
+    {
         plan.lines.clear();
     }
     if !is_announced && service.tuning.low_wear && facts.installed.is_none() {
         plan.say(format!("Warning: {LOW_WEAR_ENDS}."));
     }
     let joins_others = decision.0 != Action::Update && matches!(others, Others::Running(_));
-    let encryption = if joins_others { service.encryption() } else { Encryption::of(service.recipients()) };
+    let encryption =
+        if joins_others { service.encryption() } else { Encryption::of(service.recipients()) };
     let inheritance = Inheritance::plan(&service, &encryption)?;
     inheritance.describe(&mut plan);
-    let has_lazytime = folder::read(Path::new(CLUSTER_DROP_IN)).is_ok_and(|drop_in| drop_in.contains(LAZYTIME));
-    if is_by_hand(dir, &board) && !has_lazytime && MountOption::for_this_kernel() == MountOption::Lazytime {
+    let has_lazytime =
+        folder::read(Path::new(CLUSTER_DROP_IN)).is_ok_and(|drop_in| drop_in.contains(LAZYTIME));
+    if is_by_hand(dir, &board)
+        && !has_lazytime
+        && MountOption::for_this_kernel() == MountOption::Lazytime
+    {
         plan.say(remount::member_notice());
     }
     plan.question = match &decision.1 {
         Some(Doubt::FoundEmpty | Doubt::FoundWithData(_)) => {
             Question::DespiteYes("Found a new cluster?", "To go ahead, add --new-cluster")
         }
-        Some(Doubt::GiveUp(_)) if !options.yes => Question::DespiteYes("Give up this board's store?", ADD_YES),
+        Some(Doubt::GiveUp(_)) if !options.yes => {
+            Question::DespiteYes("Give up this board's store?", ADD_YES)
+        }
         Some(Doubt::GiveUp(_)) | None => Question::IfRisky,
     };
     match (operation.agree(&plan), &decision.1) {
-        (Ok(true), _) => Installer { service, dir, options, facts, record, settings, endpoints, encryption, inheritance }
-            .act(&decision, others, operation),
-        (Err(error), Some(Doubt::GiveUp(problem))) => Err(error.within(&format!("this board's store {problem}:"))),
+        (Ok(true), _) => Installer {
+            service,
+            dir,
+            options,
+            facts,
+            record,
+            settings,
+            endpoints,
+            encryption,
+            inheritance,
+        }
+        .act(&decision, others, operation),
+        (Err(error), Some(Doubt::GiveUp(problem))) => {
+            Err(error.within(&format!("this board's store {problem}:")))
+        }
         (answer, _) => answer.map(drop),
     }
 }
 
 fn read_folder(dir: &Path) -> Result<Folder> {
     let (record, Some(board)) = Record::read(dir)? else {
-        return Err(failure(format!("{} is not a board's folder", dir.display())).hint("name the one for this board inside it"));
+        return Err(failure(format!("{} is not a board's folder", dir.display()))
+            .hint("name the one for this board inside it"));
     };
     let path = dir.join(CA_CERT);
     let ca = certificates::certified_key(&folder::read(&path)?);
-    let ca = ca.ok_or_else(|| failure(format!("{} is damaged", path.display())).remedy("Copy the folder again"))?;
+    let ca = ca.ok_or_else(|| {
+        failure(format!("{} is damaged", path.display())).remedy("Copy the folder again")
+    })?;
     Ok(Folder { board, ca, keys: certificates::fingerprints(dir)?, record })
 }
 
-/// The folder's client certificate. An old folder must not trust a card that this board knows to be revoked.
+/// The folder's client certificate. An old folder must not trust a card that this board knows to be
+/// revoked.
 fn client_tls(dir: &Path, record: &Record) -> Tls {
     let tls = certificates::tls(dir, CLIENT_CERT, CLIENT_KEY);
     let installed = Path::new(INSTALLED).join(REVOKED);
-    let is_complete = read_list(&installed).is_ok_and(|list| !list.0.is_empty() && list.count_missing(&record.revoked) == 0);
+    let is_complete = read_list(&installed)
+        .is_ok_and(|list| !list.0.is_empty() && list.count_missing(&record.revoked) == 0);
     if is_complete { Tls { crl_file: Some(installed), ..tls } } else { tls }
 }
 
-fn inspect(service: &Service, dir: &Path, folder: Folder, options: &InstallArgs) -> Result<(InstallFacts, Others)> {
+fn inspect(
+    service: &Service,
+    dir: &Path,
+    folder: Folder,
+    options: &InstallArgs,
+) -> Result<(InstallFacts, Others)> {
     let Folder { board, record, .. } = &folder;
-    let installed = if Path::new(CLUSTER_DROP_IN).exists() { read_folder(Path::new(INSTALLED)).ok() } else { None };
-    let is_running_member =
-        service.found.is_running() && service.variable("ETCD_LISTEN_PEER_URLS").is_some() && !service.has_loopback_tls();
+    let installed = if Path::new(CLUSTER_DROP_IN).exists() {
+        read_folder(Path::new(INSTALLED)).ok()
+    } else {
+        None
+    };
+    let is_running_member = service.found.is_running()
+        && service.variable("ETCD_LISTEN_PEER_URLS").is_some()
+        && !service.has_loopback_tls();
     let is_update = is_running_member && installed.as_ref().is_some_and(|old| old.ca == folder.ca);
     let others = if is_update && service.local_status().is_ok_and(|status| status.leader != 0) {
         Quorum::at(membership::local_client(&service.tls))
@@ -195,13 +241,15 @@ fn inspect(service: &Service, dir: &Path, folder: Folder, options: &InstallArgs)
 
 /// Whether the installed copy of a file equals that in `dir`.
 fn is_installed(dir: &Path, name: &str) -> Result<bool> {
-    Ok(folder::read_if_exists(&Path::new(INSTALLED).join(name))? == Some(folder::read(&dir.join(name))?))
+    Ok(folder::read_if_exists(&Path::new(INSTALLED).join(name))?
+        == Some(folder::read(&dir.join(name))?))
 }
 
 /// Fails unless one of the board's addresses belongs to this machine.
 pub fn check_is_this_board(board: &Board) -> Result<()> {
     let addresses = board.addresses.join(" or ");
-    let mut why = format!("this machine does not have the address {addresses}. Install it on {}", board.name);
+    let mut why =
+        format!("this machine does not have the address {addresses}. Install it on {}", board.name);
     for host in &board.addresses {
         match membership::is_local(&format!("{host}:{PEER_PORT}")) {
             Ok(true) => return Ok(()),
@@ -241,17 +289,18 @@ impl Installer<'_> {
 
     /// The number of revoked keys that this board does not know yet.
     fn new_revocations(&self) -> usize {
-        self.facts
-            .installed
-            .as_ref()
-            .map_or(self.record.revoked.0.len(), |old| old.record.revoked.count_missing(&self.record.revoked))
+        self.facts.installed.as_ref().map_or(self.record.revoked.0.len(), |old| {
+            old.record.revoked.count_missing(&self.record.revoked)
+        })
     }
 
     /// Gives the running member this folder's files. Returns its ids.
     fn update(&self) -> Result<ResponseHeader> {
         let process = StartedWith::inspect(&self.service.found)?;
-        // A revoked member is cut off once the list is installed. If it leads, or is one of two, it cannot be removed after that.
-        let removed = removal::remove_members(&self.options.remove, &self.record.roster, &self.service.tls);
+        // A revoked member is cut off once the list is installed. If it leads, or is one of two, it
+        // cannot be removed after that.
+        let removed =
+            removal::remove_members(&self.options.remove, &self.record.roster, &self.service.tls);
         // A refusal must not keep a revocation from being installed. `complete` then reports it.
         if self.new_revocations() == 0 && !self.options.no_wait {
             removed?;
@@ -259,7 +308,9 @@ impl Installer<'_> {
         self.write_files()?;
         process.restart_if_outdated(&self.settings, &self.record.roster, &self.service)?;
         let identity = membership::local_identity(&self.service.tls);
-        identity.map_err(|why| failure(format!("this board's member does not respond: {why}")).hint(SEE_LOG))
+        identity.map_err(|why| {
+            failure(format!("this board's member does not respond: {why}")).hint(SEE_LOG)
+        })
     }
 
     /// Starts the service with this folder's files. Returns the ids of its member.
@@ -279,9 +330,13 @@ impl Installer<'_> {
 
     /// Prepares the stopped service's store, and the cluster, for this member's start.
     fn prepare_store(&self, (action, question): &Decision, others: Others) -> Result<()> {
-        let (store, _lock) = Store::lock(&self.service.config.data_dir, self.service.config.wal_dir.as_deref())?;
-        let (final_action, final_question) = self.facts.decide(&self.record.roster, || Ok(store))?;
-        if final_action != *action || final_question.as_ref().map(discriminant) != question.as_ref().map(discriminant) {
+        let (store, _lock) =
+            Store::lock(&self.service.config.data_dir, self.service.config.wal_dir.as_deref())?;
+        let (final_action, final_question) =
+            self.facts.decide(&self.record.roster, || Ok(store))?;
+        if final_action != *action
+            || final_question.as_ref().map(discriminant) != question.as_ref().map(discriminant)
+        {
             return Err(failure("this board's store has been written to since its inspection")
                 .unchanged()
                 .remedy("Install again"));
@@ -294,11 +349,13 @@ impl Installer<'_> {
             (Action::Found, _) => founding::write_settings(&self.facts.folder.board)?,
             _ => return Ok(()),
         }
-        let kind = if matches!(question, Some(Doubt::GiveUp(_))) { Aside::Old } else { Aside::Unused };
+        let kind =
+            if matches!(question, Some(Doubt::GiveUp(_))) { Aside::Old } else { Aside::Unused };
         self.service.move_store_aside(kind).map(drop)
     }
 
-    /// Installs the files and enables the service. The configuration is generated again from the validated roster.
+    /// Installs the files and enables the service. The configuration is generated again from the
+    /// validated roster.
     fn write_files(&self) -> Result<()> {
         let target = Path::new(INSTALLED);
         folder::create_dir(target, 0o755)?;
@@ -307,25 +364,40 @@ impl Installer<'_> {
             println_lossy!("Revoked keys that are new to this board: {}.", self.new_revocations());
         }
         if target.join(CLIENT_KEY).exists() && !is_installed(self.dir, CLIENT_KEY)? {
-            println_escaped!("This board's client key changes. Afterwards, restart any client other than k3s that uses it.");
+            println_escaped!(
+                "This board's client key changes. Afterwards, restart any client other than k3s that uses it."
+            );
         }
         // The CA comes last, so that a rerun repeats an interrupted change of it.
         for name in [CLIENT_KEY, CLIENT_CERT, MEMBER_CERT, MEMBER_KEY, CA_CERT] {
             folder::write(&target.join(name), &folder::read(&self.dir.join(name))?)?;
         }
-        configuration::write(&self.settings, target, &self.record, &self.facts.folder.board, self.endpoints)?;
+        configuration::write(
+            &self.settings,
+            target,
+            &self.record,
+            &self.facts.folder.board,
+            self.endpoints,
+        )?;
         self.record.write_history(target)?;
         folder::write(Path::new(CLUSTER_DROP_IN), &self.settings.drop_in())?;
-        // The cluster's certificates replace those for loopback, and low wear ends. This also makes systemd read both drop-ins.
+        // The cluster's certificates replace those for loopback, and low wear ends. This also makes
+        // systemd read both drop-ins.
         Tuning { tls: false, long_commit: false, ..self.service.tuning.clone() }.write()?;
         self.service.enable()
     }
 
-    /// Makes the running member a voter, brings the member list in line with the folder, and prints the next step.
+    /// Makes the running member a voter, brings the member list in line with the folder, and prints
+    /// the next step.
     fn complete(&self, identity: &ResponseHeader) -> Result<()> {
         // A learner lists no members, and is never part of a quorum.
-        if self.options.no_wait && probe::local(&self.service.tls).is_ok_and(|own| !own.has_quorum && !own.members.is_empty()) {
-            println_escaped!("The member runs, and has no quorum yet. Next, install the folders of the other boards.");
+        if self.options.no_wait
+            && probe::local(&self.service.tls)
+                .is_ok_and(|own| !own.has_quorum && !own.members.is_empty())
+        {
+            println_escaped!(
+                "The member runs, and has no quorum yet. Next, install the folders of the other boards."
+            );
             return Ok(());
         }
         let mut quorum = self.wait_for_quorum()?;
@@ -346,7 +418,12 @@ impl Installer<'_> {
         if is_held() {
             return Ok(());
         }
-        let missing = report::voters(&quorum.view.members, &self.record.roster, &self.facts.folder.board, &self.service.tls);
+        let missing = report::voters(
+            &quorum.view.members,
+            &self.record.roster,
+            &self.facts.folder.board,
+            &self.service.tls,
+        );
         if !is_by_hand(self.dir, &self.facts.folder.board) {
             return Ok(());
         }
@@ -354,15 +431,20 @@ impl Installer<'_> {
             [] => println_lossy!("Next: sudo bramble status"),
             _ => println_lossy!("Boards that have yet to join: {}.", missing.join(", ")),
         }
-        println_escaped!("Clients need a certificate. Their settings are in {INSTALLED}: k3s.yaml, kubeadm.yaml and client.env.");
+        println_escaped!(
+            "Clients need a certificate. Their settings are in {INSTALLED}: k3s.yaml, kubeadm.yaml and client.env."
+        );
         Ok(())
     }
 
-    /// Prefers another board's view of the cluster: a learner has none, and this member may be in the wrong cluster.
+    /// Prefers another board's view of the cluster: a learner has none, and this member may be in
+    /// the wrong cluster.
     fn wait_for_quorum(&self) -> Result<Quorum> {
         let start = Instant::now();
         loop {
-            if let Others::Running(quorum) = Others::find(&self.record.roster, &self.facts.folder.board, &self.service.tls) {
+            if let Others::Running(quorum) =
+                Others::find(&self.record.roster, &self.facts.folder.board, &self.service.tls)
+            {
                 return Ok(*quorum);
             }
             match Quorum::at(membership::local_client(&self.service.tls)) {

@@ -1,4 +1,5 @@
-//! The decisions of `cluster install`: the record that the board gets, and the fate of its store. This module does no I/O.
+//! The decisions of `cluster install`: the record that the board gets, and the fate of its store.
+//! This module does no I/O.
 
 use bramble_core::net::tls::key_list::Fingerprint;
 use bramble_core::pb::etcdserverpb::Member;
@@ -30,9 +31,11 @@ pub struct InstallFacts {
     pub others: Others<ClusterView>,
     /// Whether the service runs with a peer URL of its own, and so may be part of a quorum.
     pub is_running_member: bool,
-    /// Whether the folder's certificate is installed. `cluster replace` issues one, so its replacement has then happened.
+    /// Whether the folder's certificate is installed. `cluster replace` issues one, so its
+    /// replacement has then happened.
     pub has_certificate: bool,
-    /// Whether an empty cluster is wanted: by `--new-cluster`, or because this is evidently the first installation.
+    /// Whether an empty cluster is wanted: by `--new-cluster`, or because this is evidently the
+    /// first installation.
     pub may_found: bool,
     /// The members that `--remove` names.
     pub remove: Vec<String>,
@@ -69,10 +72,13 @@ pub type Decision = (Action, Option<Doubt>);
 impl InstallFacts {
     /// The installed folder, if it has this folder's CA or the one that it replaces.
     fn predecessor(&self) -> Option<&Folder> {
-        self.installed.as_ref().filter(|old| old.ca == self.folder.ca || self.folder.record.revoked.contains(&old.ca))
+        self.installed
+            .as_ref()
+            .filter(|old| old.ca == self.folder.ca || self.folder.record.revoked.contains(&old.ca))
     }
 
-    /// Whether the service is configured as this member of this cluster, with any keys and addresses.
+    /// Whether the service is configured as this member of this cluster, with any keys and
+    /// addresses.
     fn is_installed(&self) -> bool {
         self.predecessor().is_some_and(|old| old.board.name == self.folder.board.name)
     }
@@ -80,19 +86,24 @@ impl InstallFacts {
     /// Merges the folder's record with the boards'. Also returns warnings.
     pub fn record(&self) -> Result<(Record, Vec<String>)> {
         let Folder { board, ca, keys, record: given } = &self.folder;
-        let known: Vec<&Record> = self.predecessor().map(|old| &old.record).into_iter().chain(&self.peers).collect();
+        let known: Vec<&Record> =
+            self.predecessor().map(|old| &old.record).into_iter().chain(&self.peers).collect();
         let mut record = given.clone();
         let is_outdated = record.merge(&known);
         let is_revoked = |key: &Fingerprint| {
-            record.revoked.contains(key) || self.installed.as_ref().is_some_and(|old| old.record.revoked.contains(key))
+            record.revoked.contains(key)
+                || self.installed.as_ref().is_some_and(|old| old.record.revoked.contains(key))
         };
         if keys.iter().chain([ca]).any(is_revoked) {
-            return Err(failure("the keys in this folder are revoked").remedy("Install a current folder"));
+            return Err(
+                failure("the keys in this folder are revoked").remedy("Install a current folder")
+            );
         }
         let mut warnings = Vec::new();
         if is_outdated {
             self.check_is_still_valid(&record.roster)?;
-            // The folder's own changes to the roster are not applied, so they must not outdate other folders.
+            // The folder's own changes to the roster are not applied, so they must not outdate
+            // other folders.
             let mut boards = Record::default();
             boards.merge(&known);
             record.generation = boards.generation;
@@ -104,7 +115,9 @@ impl InstallFacts {
             ));
         }
         if let Others::Running(cluster) = &self.others {
-            for Member { name, .. } in cluster.members.iter().filter(|member| !self.remove.contains(&member.name)) {
+            for Member { name, .. } in
+                cluster.members.iter().filter(|member| !self.remove.contains(&member.name))
+            {
                 if record.keep_member(name, &known) {
                     warnings.push(format!("{name} is a member, but this folder leaves it out, so it may lack revocations: run `bramble cluster sync --ssh`"));
                 }
@@ -116,8 +129,12 @@ impl InstallFacts {
     /// Fails if an outdated folder contradicts the boards' `roster`.
     fn check_is_still_valid(&self, roster: &Roster) -> Result<()> {
         let Folder { board, record, .. } = &self.folder;
-        let is_listed = roster.get(&board.name).is_some_and(|listed| listed.addresses == board.addresses);
-        let drops_board = self.remove.iter().any(|name| record.roster.get(name).is_none() && roster.get(name).is_some());
+        let is_listed =
+            roster.get(&board.name).is_some_and(|listed| listed.addresses == board.addresses);
+        let drops_board = self
+            .remove
+            .iter()
+            .any(|name| record.roster.get(name).is_none() && roster.get(name).is_some());
         if is_listed && !drops_board {
             return Ok(());
         }
@@ -126,10 +143,13 @@ impl InstallFacts {
     }
 
     /// Chooses the action. `roster` is that of [`InstallFacts::record`].
-    pub fn decide(&self, roster: &Roster, read_store: impl FnOnce() -> Result<Store>) -> Result<Decision> {
+    pub fn decide(
+        &self,
+        roster: &Roster,
+        read_store: impl FnOnce() -> Result<Store>,
+    ) -> Result<Decision> {
         let board = &self.folder.board;
-        let is_removed =
-            matches!(&self.others, Others::Running(cluster) if cluster.members.iter().all(|member| member.name != board.name));
+        let is_removed = matches!(&self.others, Others::Running(cluster) if cluster.members.iter().all(|member| member.name != board.name));
         if self.is_installed() && is_removed && board.replaces.contains(&board.name) {
             return Ok((Action::Rejoin, None));
         }
@@ -141,46 +161,62 @@ impl InstallFacts {
             .remedy("If it can spare this member, run `sudo systemctl stop bramble` and install again"));
         }
         // A member cannot change its CA while it runs.
-        if self.is_running_member && self.predecessor().is_some_and(|old| old.ca == self.folder.ca) {
+        if self.is_running_member && self.predecessor().is_some_and(|old| old.ca == self.folder.ca)
+        {
             return Ok((Action::Update, None));
         }
         let store = read_store()?;
-        // The server completes a first start that was interrupted, and repairs or refuses a corrupt store.
-        if store.intact().map_or(self.is_installed() && !matches!(store, Store::Missing), |store| self.is_own(store)) {
+        // The server completes a first start that was interrupted, and repairs or refuses a corrupt
+        // store.
+        if store.intact().map_or(self.is_installed() && !matches!(store, Store::Missing), |store| {
+            self.is_own(store)
+        }) {
             return Ok((Action::Keep, None));
         }
         match &self.others {
             Others::Running(cluster) => {
-                let board =
-                    Board { replaces: if self.has_certificate { Vec::new() } else { board.replaces.clone() }, ..board.clone() };
+                let board = Board {
+                    replaces: if self.has_certificate {
+                        Vec::new()
+                    } else {
+                        board.replaces.clone()
+                    },
+                    ..board.clone()
+                };
                 admission_step(roster, &board, &cluster.members)?;
                 Ok((Action::Join(board), value_of(&store).map(Doubt::GiveUp)))
             }
             Others::Idle => self.found(&store),
-            // They may hold a cluster's data. A second cluster with the same certificates would mislead its clients.
+            // They may hold a cluster's data. A second cluster with the same certificates would
+            // mislead its clients.
             Others::Unknown(why) if board.is_founder => {
                 Err(failure(format!("cannot tell whether the cluster already exists: {why}"))
                     .remedy(format!("Switch on all boards first. {FIREWALL}")))
             }
-            Others::Unknown(why) => {
-                Err(failure(format!("cannot join without a quorum of the other boards, nor found the cluster: {why}"))
-                    .remedy(FIREWALL))
-            }
+            Others::Unknown(why) => Err(failure(format!(
+                "cannot join without a quorum of the other boards, nor found the cluster: {why}"
+            ))
+            .remedy(FIREWALL)),
         }
     }
 
     /// Whether the store is that of this board's member.
     fn is_own(&self, store: &Summary) -> bool {
         let board = &self.folder.board;
-        // The ids are not enough: the package's store has the same ones on every board, and a founder may have kept them.
+        // The ids are not enough: the package's store has the same ones on every board, and a
+        // founder may have kept them.
         let is_listed = |members: &[Member]| {
             let is_here = |member: &Member| {
-                self.is_installed() && member.name == board.name || member.peer_ur_ls.contains(&board.url(PEER_PORT))
+                self.is_installed() && member.name == board.name
+                    || member.peer_ur_ls.contains(&board.url(PEER_PORT))
             };
-            !store.is_alone() && members.iter().any(|member| member.id == store.member_id && is_here(member))
+            !store.is_alone()
+                && members.iter().any(|member| member.id == store.member_id && is_here(member))
         };
         match &self.others {
-            Others::Running(cluster) => cluster.id == store.cluster_id && is_listed(&cluster.members),
+            Others::Running(cluster) => {
+                cluster.id == store.cluster_id && is_listed(&cluster.members)
+            }
             // The quorum may depend on this member, also if only its disk has survived.
             Others::Idle | Others::Unknown(_) => self.is_installed() || is_listed(&store.members),
         }
@@ -191,7 +227,10 @@ impl InstallFacts {
         let board = &self.folder.board;
         let single = store.intact().filter(|store| store.is_alone() && store.usage.is_some());
         if let Some(store) = single.filter(|store| store.keys > 0) {
-            return Ok((Action::Keep, (!board.is_founder && !self.may_found).then_some(Doubt::FoundWithData(store.keys))));
+            return Ok((
+                Action::Keep,
+                (!board.is_founder && !self.may_found).then_some(Doubt::FoundWithData(store.keys)),
+            ));
         }
         if self.is_installed() && !self.may_found {
             return Err(failure("this board has lost its store, and no other board in this folder runs the cluster").remedy(
@@ -208,9 +247,10 @@ impl InstallFacts {
         }
         match value_of(store) {
             Some(problem) if single.is_none() => Ok((Action::Found, Some(Doubt::GiveUp(problem)))),
-            _ => {
-                Ok((if single.is_some() { Action::Keep } else { Action::Found }, (!self.may_found).then_some(Doubt::FoundEmpty)))
-            }
+            _ => Ok((
+                if single.is_some() { Action::Keep } else { Action::Found },
+                (!self.may_found).then_some(Doubt::FoundEmpty),
+            )),
         }
     }
 }
@@ -219,11 +259,13 @@ impl InstallFacts {
 fn value_of(store: &Store) -> Option<String> {
     match store {
         Store::Missing | Store::Unfinished => None,
-        Store::Unreadable(why) | Store::Corrupt { cause: why, .. } => Some(format!("cannot be read: {why}")),
-        Store::Intact(store) if !store.has_contents() => None,
-        Store::Intact(Summary { usage, keys, .. }) => {
-            usage.map(|usage| format!("{usage} (keys: {keys}), and belongs to no current member of this cluster"))
+        Store::Unreadable(why) | Store::Corrupt { cause: why, .. } => {
+            Some(format!("cannot be read: {why}"))
         }
+        Store::Intact(store) if !store.has_contents() => None,
+        Store::Intact(Summary { usage, keys, .. }) => usage.map(|usage| {
+            format!("{usage} (keys: {keys}), and belongs to no current member of this cluster")
+        }),
     }
 }
 
@@ -232,9 +274,11 @@ mod tests {
     use super::*;
     use crate::board::machine::store::Usage;
 
-    /// The decision for board `c`, whose member is stopped, while `a` and `b` run cluster 1 with `members`.
+    /// The decision for board `c`, whose member is stopped, while `a` and `b` run cluster 1 with
+    /// `members`.
     fn decide(is_installed: bool, members: &[Member], store: Store) -> Result<Decision> {
-        let roster = Roster { boards: ["a", "b", "c"].map(|name| Board::parse(name).unwrap()).into() };
+        let roster =
+            Roster { boards: ["a", "b", "c"].map(|name| Board::parse(name).unwrap()).into() };
         let folder = Folder {
             board: roster.boards[2].clone(),
             ca: Fingerprint::of_key(b"ca"),
@@ -286,7 +330,11 @@ mod tests {
             ("unreadable, with a new card", false, Store::Unreadable(String::new()), false),
             ("missing", true, Store::Missing, false),
         ] {
-            assert_eq!(decide(is_installed, &members, store).ok(), is_kept.then_some((Action::Keep, None)), "{case}");
+            assert_eq!(
+                decide(is_installed, &members, store).ok(),
+                is_kept.then_some((Action::Keep, None)),
+                "{case}"
+            );
         }
     }
 

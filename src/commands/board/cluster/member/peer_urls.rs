@@ -1,7 +1,8 @@
 //! Updates the peer URLs of members whose boards have moved.
 //!
-//! The members find each other at the new addresses through `--dial-initial-cluster`, so the update is an ordinary log entry.
-//! A URL changes only after the member has responded at the new address, so a mistyped address cuts no member off.
+//! The members find each other at the new addresses through `--dial-initial-cluster`, so the update
+//! is an ordinary log entry. A URL changes only after the member has responded at the new address,
+//! so a mistyped address cuts no member off.
 
 use bramble_core::config::Tls;
 use bramble_core::pb::etcdserverpb::Member;
@@ -16,12 +17,14 @@ pub fn update(quorum: &mut Quorum, roster: &Roster, tls: &Tls) -> Result<()> {
     let has_moved = |(member, board): &(&Member, &Board)| {
         !member.peer_ur_ls.contains(&board.url(PEER_PORT)) && probe::is_at(member.id, board, tls)
     };
-    let listed = quorum.view.members.iter().filter_map(|member| Some((member, roster.get(&member.name)?)));
+    let listed =
+        quorum.view.members.iter().filter_map(|member| Some((member, roster.get(&member.name)?)));
     let moved = Vec::from_iter(listed.filter(has_moved).map(|(member, board)| (member.id, board)));
     if moved.is_empty() {
         return Ok(());
     }
-    // Another board may not know where the leader is now. This one cannot serve while it waits for a snapshot at its old URL.
+    // Another board may not know where the leader is now. This one cannot serve while it waits for
+    // a snapshot at its old URL.
     if let Ok(local) = Quorum::at(membership::local_client(tls)) {
         *quorum = local;
     }
@@ -32,14 +35,15 @@ fn next_step(moved: &[(u64, &Board)], members: &[Member]) -> Option<MemberChange
     moved.iter().find_map(|&(id, board)| {
         let member = members.iter().find(|member| member.id == id)?;
         let url = board.url(PEER_PORT);
-        let is_taken = members.iter().any(|other| other.id != id && other.peer_ur_ls.contains(&url));
+        let is_taken =
+            members.iter().any(|other| other.id != id && other.peer_ur_ls.contains(&url));
         let url = if is_taken { interim_url(board) } else { url };
         (member.peer_ur_ls != [url.as_str()]).then_some(MemberChange::SetPeerUrl(id, url))
     })
 }
 
-/// Another spelling of the board's peer URL. No two members may have the same text, so a board that has taken over another's
-/// address has this one until that other member has moved too.
+/// Another spelling of the board's peer URL. No two members may have the same text, so a board that
+/// has taken over another's address has this one until that other member has moved too.
 fn interim_url(board: &Board) -> String {
     let url = board.url(PEER_PORT);
     let (host, port) = url.rsplit_once(':').expect("a board's URL has a port");

@@ -1,7 +1,9 @@
-//! `cluster rejoin`: gives up this board's store, and joins the cluster that another board has recovered or restored.
+//! `cluster rejoin`: gives up this board's store, and joins the cluster that another board has
+//! recovered or restored.
 //!
-//! The store moves only after a quorum of the other boards has added this one as a learner. A current member of that cluster
-//! keeps its store, so a repeated run continues where an interrupted one has stopped.
+//! The store moves only after a quorum of the other boards has added this one as a learner. A
+//! current member of that cluster keeps its store, so a repeated run continues where an interrupted
+//! one has stopped.
 
 use std::path::Path;
 use std::thread::sleep;
@@ -43,10 +45,14 @@ struct RunningCluster {
     source: String,
 }
 
-/// Joins the cluster of the board `source`, or of any other board. Returns when this board is a voting member.
+/// Joins the cluster of the board `source`, or of any other board. Returns when this board is a
+/// voting member.
 pub fn run(source: Option<&str>, invocation: &Invocation) -> Result<()> {
-    let line = format!("sudo bramble cluster rejoin {}", source.map(shell_argument).unwrap_or_default());
-    operation::run(Kind::Rejoin, Some(line.trim_end().into()), invocation, |operation| rejoin(source, operation))
+    let line =
+        format!("sudo bramble cluster rejoin {}", source.map(shell_argument).unwrap_or_default());
+    operation::run(Kind::Rejoin, Some(line.trim_end().into()), invocation, |operation| {
+        rejoin(source, operation)
+    })
 }
 
 /// The same, within a command that holds the lock.
@@ -55,14 +61,15 @@ pub fn rejoin(source: Option<&str>, operation: &Operation) -> Result<()> {
     service.check_is_not_forced()?;
     service.check_disk_is_mounted()?;
     let Some((roster, board)) = &service.boards else {
-        return Err(
-            failure("this board has no cluster settings").hint("copy its folder here, and run `sudo bramble cluster install`")
-        );
+        return Err(failure("this board has no cluster settings")
+            .hint("copy its folder here, and run `sudo bramble cluster install`"));
     };
     let sources = sources(&service, board, source)?;
-    let mut rejoiner = Rejoiner { operation, service: &service, roster, board, sources, is_confirmed: false };
+    let mut rejoiner =
+        Rejoiner { operation, service: &service, roster, board, sources, is_confirmed: false };
     let unit = service.settled_unit()?;
-    let own = unit.is_running().then(|| probe::one(&service.local_target(), &service.tls).ok()).flatten();
+    let own =
+        unit.is_running().then(|| probe::one(&service.local_target(), &service.tls).ok()).flatten();
     if operation.is_resumed && own.as_ref().is_some_and(|own| rejoiner.has_joined(own)) {
         println_lossy!("The interrupted run has already made {} a voting member.", board.name);
         return Ok(());
@@ -70,7 +77,8 @@ pub fn rejoin(source: Option<&str>, operation: &Operation) -> Result<()> {
     if operation.consent.dry_run {
         return rejoiner.describe(own.as_ref(), source.is_some());
     }
-    let prepared = rejoiner.prepare(own.as_ref(), source.is_some()).inspect_err(|_| service.undo_stop());
+    let prepared =
+        rejoiner.prepare(own.as_ref(), source.is_some()).inspect_err(|_| service.undo_stop());
     let RunningCluster { mut quorum, source } = prepared?;
     operation.agree(&Plan::default())?;
     let identity = service.start_and_ask(&|| membership::local_identity(&service.tls))?;
@@ -87,8 +95,12 @@ fn sources(service: &Service, board: &Board, source: Option<&str>) -> Result<Vec
     sources.retain(|target| source.is_none_or(|name| name == target.name));
     let problem = match source {
         _ if !sources.is_empty() => return Ok(sources),
-        Some(name) if name == board.name => format!("this board is {name}, whose data is to stay: run this on the other boards"),
-        Some(name) => format!("this board's folder has no board named {name}: check the name, or install a newer folder"),
+        Some(name) if name == board.name => {
+            format!("this board is {name}, whose data is to stay: run this on the other boards")
+        }
+        Some(name) => format!(
+            "this board's folder has no board named {name}: check the name, or install a newer folder"
+        ),
         None => "this board's folder has no other board: install a newer folder".into(),
     };
     Err(failure(problem))
@@ -99,26 +111,40 @@ impl Rejoiner<'_> {
     fn describe(&mut self, own: Option<&Probe>, is_source_named: bool) -> Result<()> {
         // A board that yields exits first, and waits only after its restart.
         let start = Instant::now();
-        while is_source_named && start.elapsed() < CHANGE_TIMEOUT && !self.source_has_yielded() && self.find_once()?.is_err() {
+        while is_source_named
+            && start.elapsed() < CHANGE_TIMEOUT
+            && !self.source_has_yielded()
+            && self.find_once()?.is_err()
+        {
             sleep(RETRY_DELAY);
         }
         let source = if is_source_named && self.source_has_yielded() {
             // Its cluster cannot be inspected until it serves again.
-            println_escaped!("The named board has yielded to its former cluster, whose later writes would be given up.");
+            println_escaped!(
+                "The named board has yielded to its former cluster, whose later writes would be given up."
+            );
             self.sources[0].name.clone()
         } else {
             self.prepare(own, is_source_named)?.source
         };
-        let line = format!("{} would join the cluster of {source}, and move any other store aside.", self.board.name);
+        let line = format!(
+            "{} would join the cluster of {source}, and move any other store aside.",
+            self.board.name
+        );
         self.operation.agree(&Plan::new(line)).map(drop)
     }
 
     /// Whether the running member has a quorum together with a source.
     fn has_joined(&self, own: &Probe) -> bool {
-        own.has_quorum && probe::all(&self.sources, &self.service.tls).iter().flatten().any(|other| is_same_cluster(own, other))
+        own.has_quorum
+            && probe::all(&self.sources, &self.service.tls)
+                .iter()
+                .flatten()
+                .any(|other| is_same_cluster(own, other))
     }
 
-    /// Reports `fact`, and asks whether to give up `writes` for the data of `source`. One answer holds for the whole run.
+    /// Reports `fact`, and asks whether to give up `writes` for the data of `source`. One answer
+    /// holds for the whole run.
     fn give_up(&mut self, fact: String, writes: &str, source: &str) -> Result<()> {
         let question = Question::Always(format!("Give up {writes} for the data of {source}?"));
         if self.is_confirmed || self.operation.consent.dry_run {
@@ -131,14 +157,19 @@ impl Rejoiner<'_> {
 
     /// The peer URL of the named source.
     fn source_url(&self) -> String {
-        self.roster.get(&self.sources[0].name).expect("the sources are from the roster").url(PEER_PORT)
+        self.roster
+            .get(&self.sources[0].name)
+            .expect("the sources are from the roster")
+            .url(PEER_PORT)
     }
 
     fn source_has_yielded(&self) -> bool {
-        Waiting::at(&self.source_url(), &self.service.peer_tls()).is_some_and(|report| report.has_rival())
+        Waiting::at(&self.source_url(), &self.service.peer_tls())
+            .is_some_and(|report| report.has_rival())
     }
 
-    /// Makes this board a learner of the cluster, with that learner's store or none. `own` is its running member.
+    /// Makes this board a learner of the cluster, with that learner's store or none. `own` is its
+    /// running member.
     fn prepare(&mut self, own: Option<&Probe>, is_source_named: bool) -> Result<RunningCluster> {
         if let Some(own) = own.filter(|own| own.has_quorum) {
             self.leave_quorum(own, is_source_named)?;
@@ -146,7 +177,9 @@ impl Rejoiner<'_> {
         let mut found = self.find(is_source_named)?;
         let cluster = found.quorum.view.clone();
         let running = own.filter(|own| !own.has_quorum);
-        if let Some(member) = running.and_then(|own| listed(&cluster, self.board, own.cluster_id, own.member_id)) {
+        if let Some(member) =
+            running.and_then(|own| listed(&cluster, self.board, own.cluster_id, own.member_id))
+        {
             return check_is_learner(member).map(|()| found);
         }
         let config = &self.service.config;
@@ -162,7 +195,10 @@ impl Rejoiner<'_> {
         }
         println_lossy!("Joining the cluster of {}.", found.source);
         folder::remove(Path::new(FOUNDING_SETTINGS))?;
-        found.quorum.admit(self.roster, &Board { replaces: vec![self.board.name.clone()], ..self.board.clone() })?;
+        found.quorum.admit(
+            self.roster,
+            &Board { replaces: vec![self.board.name.clone()], ..self.board.clone() },
+        )?;
         self.service.move_store_aside(Aside::Old)?;
         // The server refuses to start on the temporary files of an interrupted restore.
         folder::remove_tree(&config.dirs().staging())?;
@@ -172,16 +208,18 @@ impl Rejoiner<'_> {
     /// Returns whether the store is to be moved aside, after asking if that gives up writes.
     fn is_replaced(&mut self, store: &Store, found: &RunningCluster) -> Result<bool> {
         let store = store.intact().cloned().unwrap_or_default();
-        let fate = decide(&store, self.service.config.dirs().verdict(), self.board, &found.quorum.view)?;
+        let fate =
+            decide(&store, self.service.config.dirs().verdict(), self.board, &found.quorum.view)?;
         if fate == Fate::GiveUp && !self.is_confirmed {
-            let fact = format!("This board has writes of its own, up to revision {}.", store.revision);
+            let fact =
+                format!("This board has writes of its own, up to revision {}.", store.revision);
             self.give_up(fact, "its writes", &found.source)?;
         }
         Ok(fate != Fate::Keep)
     }
 
-    /// Stops a member that has a quorum, if the operator has named a board of another cluster, or one that may be waiting
-    /// for this quorum to end.
+    /// Stops a member that has a quorum, if the operator has named a board of another cluster, or
+    /// one that may be waiting for this quorum to end.
     fn leave_quorum(&mut self, own: &Probe, is_source_named: bool) -> Result<()> {
         let name = &self.board.name;
         if !is_source_named {
@@ -191,14 +229,21 @@ impl Rejoiner<'_> {
             ));
         }
         let source = &self.sources[0].clone();
-        if probe::one(source, &self.service.tls).is_ok_and(|other| !other.has_quorum || is_same_cluster(own, &other)) {
+        if probe::one(source, &self.service.tls)
+            .is_ok_and(|other| !other.has_quorum || is_same_cluster(own, &other))
+        {
             return Err(failure(format!(
                 "{name} is a healthy member of a cluster with a quorum, and {} has no other to join",
                 source.name
             )));
         }
-        let fact = format!("{name} is a member of a cluster with a quorum, at revision {}.", own.revision);
-        self.give_up(fact + " Stopping it may end that quorum.", "that cluster's writes", &source.name)?;
+        let fact =
+            format!("{name} is a member of a cluster with a quorum, at revision {}.", own.revision);
+        self.give_up(
+            fact + " Stopping it may end that quorum.",
+            "that cluster's writes",
+            &source.name,
+        )?;
         if self.operation.consent.dry_run { Ok(()) } else { self.service.stop() }
     }
 
@@ -225,13 +270,16 @@ impl Rejoiner<'_> {
         }
     }
 
-    /// Lets the named source serve again, if it has yielded to its former cluster. Returns whether it has been told so.
+    /// Lets the named source serve again, if it has yielded to its former cluster. Returns whether
+    /// it has been told so.
     fn choose_source(&mut self) -> Result<bool> {
         let name = &self.sources[0].name.clone();
         if !self.source_has_yielded() {
             return Ok(false);
         }
-        let fact = format!("{name} has stopped, because its former cluster has had a quorum since it was recovered or restored.");
+        let fact = format!(
+            "{name} has stopped, because its former cluster has had a quorum since it was recovered or restored."
+        );
         self.give_up(fact, "that cluster's writes", name)?;
         Ok(waiting::choose(&self.source_url(), &self.service.peer_tls()))
     }
@@ -239,9 +287,12 @@ impl Rejoiner<'_> {
     /// The inner error says why no source has a quorum now.
     fn find_once(&self) -> Result<Result<RunningCluster, String>> {
         let results = probe::all(&self.sources, &self.service.tls);
-        let healthy: Vec<&Probe> = results.iter().flatten().filter(|probe| probe.has_quorum).collect();
+        let healthy: Vec<&Probe> =
+            results.iter().flatten().filter(|probe| probe.has_quorum).collect();
         let Some(first) = healthy.first() else {
-            let describe = |result: Result<Probe, String>| result.map_or_else(|why| why, |one| one.target.name + ": no quorum");
+            let describe = |result: Result<Probe, String>| {
+                result.map_or_else(|why| why, |one| one.target.name + ": no quorum")
+            };
             return Ok(Err(results.into_iter().map(describe).collect::<Vec<_>>().join("; ")));
         };
         if !healthy.iter().all(|other| is_same_cluster(first, other)) {
@@ -253,9 +304,12 @@ impl Rejoiner<'_> {
     }
 }
 
-/// Whether two members share a history. A forced cluster keeps its id, but no longer lists the others.
+/// Whether two members share a history. A forced cluster keeps its id, but no longer lists the
+/// others.
 fn is_same_cluster(one: &Probe, other: &Probe) -> bool {
-    let lists = |view: &Probe, listed: &Probe| view.members.iter().any(|member| member.id == listed.member_id);
+    let lists = |view: &Probe, listed: &Probe| {
+        view.members.iter().any(|member| member.id == listed.member_id)
+    };
     one.cluster_id == other.cluster_id && lists(one, other) && lists(other, one)
 }
 
@@ -271,26 +325,46 @@ pub enum Fate {
 }
 
 /// Decides, without I/O, how `board` joins `cluster`. `store` is the default unless it is intact.
-pub fn decide(store: &Summary, verdict: Option<Verdict>, board: &Board, cluster: &ClusterView) -> Result<Fate> {
+pub fn decide(
+    store: &Summary,
+    verdict: Option<Verdict>,
+    board: &Board,
+    cluster: &ClusterView,
+) -> Result<Fate> {
     if verdict == Some(Verdict::Clone) {
-        return Err(failure(format!("this board is a copy of {}, which a rejoin would evict", board.name)));
+        return Err(failure(format!(
+            "this board is a copy of {}, which a rejoin would evict",
+            board.name
+        )));
     }
     // Only a forced new cluster removes a member that the cluster still has.
     let has_abandoned = cluster.members.iter().any(|member| store.removed.contains(&member.id));
-    let is_restored =
-        store.members.iter().any(|own| own.id == store.member_id && !own.name.is_empty() && own.client_ur_ls.is_empty());
-    // The ids are not enough: a forced cluster keeps them, and so does a restore with the old token.
+    let is_restored = store.members.iter().any(|own| {
+        own.id == store.member_id && !own.name.is_empty() && own.client_ur_ls.is_empty()
+    });
+    // The ids are not enough: a forced cluster keeps them, and so does a restore with the old
+    // token.
     let may_be_member = verdict.is_none() && !store.is_alone() && !has_abandoned && !is_restored;
-    if may_be_member && let Some(member) = listed(cluster, board, store.cluster_id, store.member_id) {
+    if may_be_member && let Some(member) = listed(cluster, board, store.cluster_id, store.member_id)
+    {
         return check_is_learner(member).map(|()| Fate::Keep);
     }
-    let has_own_history = store.is_alone() && store.usage.is_some() || verdict == Some(Verdict::Conflict) || has_abandoned;
+    let has_own_history = store.is_alone() && store.usage.is_some()
+        || verdict == Some(Verdict::Conflict)
+        || has_abandoned;
     Ok(if has_own_history { Fate::GiveUp } else { Fate::Replace })
 }
 
 /// The cluster's member with these ids, if it is at `board`.
-fn listed<'c>(cluster: &'c ClusterView, board: &Board, cluster_id: u64, member_id: u64) -> Option<&'c Member> {
-    let is_own = |member: &&Member| member.id == member_id && member.peer_ur_ls.contains(&board.url(PEER_PORT));
+fn listed<'c>(
+    cluster: &'c ClusterView,
+    board: &Board,
+    cluster_id: u64,
+    member_id: u64,
+) -> Option<&'c Member> {
+    let is_own = |member: &&Member| {
+        member.id == member_id && member.peer_ur_ls.contains(&board.url(PEER_PORT))
+    };
     if cluster.id == cluster_id { cluster.members.iter().find(is_own) } else { None }
 }
 
@@ -299,6 +373,9 @@ fn check_is_learner(member: &Member) -> Result<()> {
     if member.is_learner {
         return Ok(());
     }
-    Err(failure(format!("{} already is a voting member of the running cluster, and has its store", member.name))
-        .remedy("If it is stopped, run `sudo systemctl start bramble`"))
+    Err(failure(format!(
+        "{} already is a voting member of the running cluster, and has its store",
+        member.name
+    ))
+    .remedy("If it is stopped, run `sudo systemctl start bramble`"))
 }

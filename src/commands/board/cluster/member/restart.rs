@@ -1,7 +1,8 @@
 //! Restarts a running member whose settings, key or binary are no longer the installed ones.
 //!
-//! The comparison is with the process, not with the files that `install` replaces, so an interrupted run still restarts the
-//! member the next time. The server transfers its leadership when it is asked to stop.
+//! The comparison is with the process, not with the files that `install` replaces, so an
+//! interrupted run still restarts the member the next time. The server transfers its leadership
+//! when it is asked to stop.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -28,7 +29,8 @@ pub struct StartedWith {
 }
 
 impl StartedWith {
-    /// Inspects the running service. Call it before the installed files change: they stand in for what `/proc` does not show.
+    /// Inspects the running service. Call it before the installed files change: they stand in for
+    /// what `/proc` does not show.
     pub fn inspect(unit: &Unit) -> Result<StartedWith> {
         let installed_key = folder::read_if_exists(&Path::new(INSTALLED).join(MEMBER_KEY))?;
         Ok(StartedWith {
@@ -38,35 +40,55 @@ impl StartedWith {
         })
     }
 
-    /// Restarts the member if it needs that for the files that are now installed. Fails if the cluster cannot spare it.
-    pub fn restart_if_outdated(&self, settings: &MemberSettings, roster: &Roster, service: &Service) -> Result<()> {
+    /// Restarts the member if it needs that for the files that are now installed. Fails if the
+    /// cluster cannot spare it.
+    pub fn restart_if_outdated(
+        &self,
+        settings: &MemberSettings,
+        roster: &Roster,
+        service: &Service,
+    ) -> Result<()> {
         let wanted: BTreeMap<String, String> = Unit::query()?.environment()?.into_iter().collect();
-        let differs = |name: &str| wanted.get(name) != self.environment.get(name).filter(|value| !value.is_empty());
+        let differs = |name: &str| {
+            wanted.get(name) != self.environment.get(name).filter(|value| !value.is_empty())
+        };
         // A member with a quorum learns of new and moved boards from the cluster.
-        let mut names = settings.variables().map(|(name, _)| name).filter(|name| !name.starts_with(PEER_URLS));
+        let mut names =
+            settings.variables().map(|(name, _)| name).filter(|name| !name.starts_with(PEER_URLS));
         let causes = [
             (differs(OWN_URL), "its new address"),
-            (self.key != folder::read_if_exists(&Path::new(INSTALLED).join(MEMBER_KEY))?, "its new key"),
+            (
+                self.key != folder::read_if_exists(&Path::new(INSTALLED).join(MEMBER_KEY))?,
+                "its new key",
+            ),
             (names.any(differs), "its new settings"),
             (self.is_binary_outdated, "the new binary"),
-            (probe::local(&service.tls).is_ok_and(|own| self.has_lost_peers(&own, roster)), "the new addresses of its peers"),
+            (
+                probe::local(&service.tls).is_ok_and(|own| self.has_lost_peers(&own, roster)),
+                "the new addresses of its peers",
+            ),
         ];
         let Some((_, what)) = causes.into_iter().find(|(is_found, _)| *is_found) else {
-            println_escaped!("Updated {INSTALLED}. The running member reloads its certificates and the revoked keys.");
+            println_escaped!(
+                "Updated {INSTALLED}. The running member reloads its certificates and the revoked keys."
+            );
             return Ok(());
         };
-        // The new certificate is not valid at the old address, so a member that has moved cannot go on as it is.
+        // The new certificate is not valid at the old address, so a member that has moved cannot go
+        // on as it is.
         let condition = if differs(OWN_URL) { Restart::Regardless } else { Restart::IfSpare };
         println_lossy!("Restarting the member for {what}.");
         service.restart(condition).map_err(|error| error.within("the folder is installed, but"))
     }
 
-    /// Whether the member has no quorum, and dials some peer at no URL that the roster gives for it.
+    /// Whether the member has no quorum, and dials some peer at no URL that the roster gives for
+    /// it.
     fn has_lost_peers(&self, own: &Probe, roster: &Roster) -> bool {
         let configured = self.environment.get(PEER_URLS).map_or("", String::as_str);
         let is_lost = |member: &Member| {
             roster.get(&member.name).map(|board| board.url(PEER_PORT)).is_some_and(|url| {
-                !member.peer_ur_ls.contains(&url) && !configured.split(',').any(|pair| pair == format!("{}={url}", member.name))
+                !member.peer_ur_ls.contains(&url)
+                    && !configured.split(',').any(|pair| pair == format!("{}={url}", member.name))
             })
         };
         !own.has_quorum && own.members.iter().any(is_lost)

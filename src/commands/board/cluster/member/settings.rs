@@ -1,4 +1,5 @@
-//! The variables that `cluster install` gives to the service, and their conflicts with the operator's own.
+//! The variables that `cluster install` gives to the service, and their conflicts with the
+//! operator's own.
 
 use std::fmt::Write as _;
 use std::net::TcpListener;
@@ -8,19 +9,23 @@ use crate::board::cluster::pki::roster::{Board, CLIENT_PORT, PEER_PORT, Roster};
 use crate::board::machine::folder::{INSTALLED, MEMBER_KEY, NOTICE, REVOKED};
 use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
 use crate::board::machine::service::Unit;
-use crate::board::machine::service::tuning::{LAZYTIME, METRICS, REQUEST_LIMIT, certificate_variables};
+use crate::board::machine::service::tuning::{
+    LAZYTIME, METRICS, REQUEST_LIMIT, certificate_variables,
+};
 use crate::terminal::{Result, failure};
 
 /// The copy of the member's key that systemd makes when it starts the service.
 pub const KEY_CREDENTIAL: &str = "/run/credentials/bramble.service/cluster.key";
 
-/// Keeps client certificates off the peer port, where no role is checked. Every member certificate that any release has
-/// issued is valid for this name, and no client certificate is.
+/// Keeps client certificates off the peer port, where no role is checked. Every member certificate
+/// that any release has issued is valid for this name, and no client certificate is.
 const PEER_NAME: (&str, &str) = ("ETCD_PEER_CERT_ALLOWED_HOSTNAME", "localhost");
-/// Dials from the address in the certificate. `ETCD_FEATURE_GATES` stays the operator's, and earlier releases ignore this.
+/// Dials from the address in the certificate. `ETCD_FEATURE_GATES` stays the operator's, and
+/// earlier releases ignore this.
 const LOCAL_ADDRESS: (&str, &str) = ("ETCD_DEFAULT_MEMBER_LOCAL_ADDR", "true");
 
-/// Settings of an earlier setup that would bypass TLS or reject the new certificates. The operator may add them later.
+/// Settings of an earlier setup that would bypass TLS or reject the new certificates. The operator
+/// may add them later.
 const LEFTOVER_VARIABLES: &[&str] = &[
     "ETCD_LISTEN_CLIENT_HTTP_URLS",
     "ETCD_CLIENT_CERT_FILE",
@@ -40,7 +45,8 @@ pub struct MemberSettings {
 }
 
 impl MemberSettings {
-    /// The settings of `board`. They never found a cluster: a board that has lost its store must not serve an empty one.
+    /// The settings of `board`. They never found a cluster: a board that has lost its store must
+    /// not serve an empty one.
     pub fn new(roster: &Roster, board: &Board) -> MemberSettings {
         let members = roster.join(",", &|board| format!("{}={}", board.name, board.url(PEER_PORT)));
         let general = [
@@ -56,18 +62,22 @@ impl MemberSettings {
             ("ETCD_PEER_CRL_FILE", format!("{INSTALLED}/{REVOKED}")),
             (PEER_NAME.0, PEER_NAME.1.into()),
         ];
-        let mut fixed: Vec<(String, String)> = general.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+        let mut fixed: Vec<(String, String)> =
+            general.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
         fixed.extend(certificate_variables(INSTALLED, KEY_CREDENTIAL));
         MemberSettings { fixed, defaults: vec![METRICS, LOCAL_ADDRESS, REQUEST_LIMIT] }
     }
 
-    /// Leaves out the settings for which the operator has made another choice. Fails if the service has settings that would
-    /// defeat these, or that these would defeat.
+    /// Leaves out the settings for which the operator has made another choice. Fails if the service
+    /// has settings that would defeat these, or that these would defeat.
     pub fn adapt_to(mut self, unit: &Unit) -> Result<MemberSettings> {
         let environment = unit.environment()?;
         let is_ours = |name: &str, value: &str| self.variables().any(|ours| ours == (name, value));
-        let own_names: Vec<&str> =
-            environment.iter().filter(|(name, value)| !is_ours(name, value)).map(|(name, _)| name.as_str()).collect();
+        let own_names: Vec<&str> = environment
+            .iter()
+            .filter(|(name, value)| !is_ours(name, value))
+            .map(|(name, _)| name.as_str())
+            .collect();
         check_conflicts(&own_names)?;
         // The server accepts only one restriction of its peers' names.
         if own_names.contains(&PEER_NAME.0) || own_names.contains(&"ETCD_PEER_CERT_ALLOWED_CN") {
@@ -76,8 +86,13 @@ impl MemberSettings {
         self.defaults.retain(|(name, _)| !own_names.contains(name));
         let address = METRICS.1.trim_start_matches("http://");
         // The server would not start.
-        if !environment.iter().any(|(name, _)| name == METRICS.0) && TcpListener::bind(address).is_err() {
-            println_lossy!("{address} is in use, so there is no status page. To get one, set {} to another URL.", METRICS.0);
+        if !environment.iter().any(|(name, _)| name == METRICS.0)
+            && TcpListener::bind(address).is_err()
+        {
+            println_lossy!(
+                "{address} is in use, so there is no status page. To get one, set {} to another URL.",
+                METRICS.0
+            );
             self.defaults.retain(|default| *default != METRICS);
         }
         Ok(self)
@@ -98,8 +113,8 @@ impl MemberSettings {
         text
     }
 
-    /// The systemd drop-in. The key is a credential, which systemd copies at startup. The certificates are not, so that the
-    /// server can reload them.
+    /// The systemd drop-in. The key is a credential, which systemd copies at startup. The
+    /// certificates are not, so that the server can reload them.
     pub fn drop_in(&self) -> String {
         let mut text = format!(
             "{NOTICE}\n{LAZYTIME}[Service]\nLoadCredential=cluster.key:{INSTALLED}/{MEMBER_KEY}\n\
@@ -117,7 +132,10 @@ fn check_conflicts(own_names: &[&str]) -> Result<()> {
     let leftovers = if Path::new(CLUSTER_DROP_IN).exists() { &[] } else { LEFTOVER_VARIABLES };
     let mut overriding = ["ETCD_CONFIG_FILE", "ETCD_FORCE_NEW_CLUSTER"].iter().chain(leftovers);
     if let Some(name) = overriding.find(|name| own_names.contains(name)) {
-        return Err(failure(format!("bramble.service sets {name}, which overrides the cluster's settings")).hint("remove it"));
+        return Err(failure(format!(
+            "bramble.service sets {name}, which overrides the cluster's settings"
+        ))
+        .hint("remove it"));
     }
     match ["ETCD_CLIENT_CRL_FILE", "ETCD_PEER_CRL_FILE"].iter().find(|name| own_names.contains(name)) {
         Some(name) => {

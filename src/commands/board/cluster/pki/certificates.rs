@@ -1,8 +1,8 @@
 //! The cluster's CA, and the certificates that it issues.
 //!
-//! All certificates are valid from 1970, for a board whose clock is not set. The CA does not expire in practice, so a
-//! renewal changes no client's CA file. A renewal also keeps each key: it replaces one file atomically, which a running
-//! member reloads.
+//! All certificates are valid from 1970, for a board whose clock is not set. The CA does not expire
+//! in practice, so a renewal changes no client's CA file. A renewal also keeps each key: it
+//! replaces one file atomically, which a running member reloads.
 
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
@@ -13,18 +13,23 @@ use bramble_core::net::tls::key_list::{Fingerprint, KeyList};
 use bramble_core::net::tls::{client_config, pem};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData as _,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, PublicKeyData as _,
 };
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::roster::Board;
-use crate::board::machine::folder::{self, CA_CERT, CA_KEY, CLIENT_CERT, CLIENT_KEY, MEMBER_CERT, MEMBER_KEY, REVOKED};
+use crate::board::machine::folder::{
+    self, CA_CERT, CA_KEY, CLIENT_CERT, CLIENT_KEY, MEMBER_CERT, MEMBER_KEY, REVOKED,
+};
 use crate::terminal::{CommandError, Result, failure};
 
 const CA_NAME: &str = "bramble-ca";
-/// The common name of the boards' client certificates. With auth enabled it is the user, and this one always exists.
+/// The common name of the boards' client certificates. With auth enabled it is the user, and this
+/// one always exists.
 pub const CLIENT_NAME: &str = "root";
-/// A client's second certificate. It has no common name, because the JSON gateway refuses one while auth is enabled.
+/// A client's second certificate. It has no common name, because the JSON gateway refuses one while
+/// auth is enabled.
 pub const GATEWAY_CERT: &str = "gateway.crt";
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -49,7 +54,10 @@ impl Authority {
     /// Creates the CA in `dir`, or completes one whose creation was interrupted.
     pub fn create(dir: &Path) -> Result<()> {
         let key = load_or_generate_key(&dir.join(CA_KEY))?;
-        folder::write(&dir.join(CA_CERT), &ca_params().self_signed(&key).map_err(cannot_issue)?.pem())
+        folder::write(
+            &dir.join(CA_CERT),
+            &ca_params().self_signed(&key).map_err(cannot_issue)?.pem(),
+        )
     }
 
     /// Loads the CA in `dir`.
@@ -77,7 +85,12 @@ impl Authority {
         let mut member = params(&board.name, &hosts)?;
         member.extended_key_usages = vec![ServerAuth, ClientAuth];
         self.certify(member, &dir.join(MEMBER_CERT), &dir.join(MEMBER_KEY), issuance)?;
-        self.certify(client_params(CLIENT_NAME)?, &dir.join(CLIENT_CERT), &dir.join(CLIENT_KEY), issuance)
+        self.certify(
+            client_params(CLIENT_NAME)?,
+            &dir.join(CLIENT_CERT),
+            &dir.join(CLIENT_KEY),
+            issuance,
+        )
     }
 
     /// Writes the key and both certificates of the client `name` into `dir`.
@@ -85,28 +98,45 @@ impl Authority {
         let mut gateway = client_params(name)?;
         gateway.distinguished_name = DistinguishedName::new();
         gateway.distinguished_name.push(DnType::OrganizationalUnitName, name);
-        self.certify(client_params(name)?, &dir.join(CLIENT_CERT), &dir.join(CLIENT_KEY), issuance)?;
+        self.certify(
+            client_params(name)?,
+            &dir.join(CLIENT_CERT),
+            &dir.join(CLIENT_KEY),
+            issuance,
+        )?;
         self.certify(gateway, &dir.join(GATEWAY_CERT), &dir.join(CLIENT_KEY), issuance)
     }
 
-    fn certify(&self, mut params: CertificateParams, cert_file: &Path, key_file: &Path, issuance: &Issuance<'_>) -> Result<()> {
+    fn certify(
+        &self,
+        mut params: CertificateParams,
+        cert_file: &Path,
+        key_file: &Path,
+        issuance: &Issuance<'_>,
+    ) -> Result<()> {
         let mut key = load_or_generate_key(key_file)?;
         if issuance.revoked.contains(&fingerprint(&key)) {
             key = generate_key(key_file)?;
         }
-        if !issuance.renew && folder::read_if_exists(cert_file)?.is_some_and(|certificate| certifies(&certificate, &key)) {
+        if !issuance.renew
+            && folder::read_if_exists(cert_file)?
+                .is_some_and(|certificate| certifies(&certificate, &key))
+        {
             return Ok(());
         }
         // This machine's clock may not be set either.
-        params.not_after = (UNIX_EPOCH + unix_time().max(MIN_VALID_UNIX_TIME) + DAY * issuance.days.into()).into();
+        params.not_after =
+            (UNIX_EPOCH + unix_time().max(MIN_VALID_UNIX_TIME) + DAY * issuance.days.into()).into();
         params.use_authority_key_identifier_extension = true;
         folder::write(cert_file, &params.signed_by(&key, &self.issuer).map_err(cannot_issue)?.pem())
     }
 }
 
-/// Writes a new CA's certificate into the empty `dir`, with the keys and certificates of a member on loopback and of its client.
+/// Writes a new CA's certificate into the empty `dir`, with the keys and certificates of a member
+/// on loopback and of its client.
 ///
-/// They expire with the CA, so nothing renews them, and the CA's key is not stored. [`check`] fails until all files are there.
+/// They expire with the CA, so nothing renews them, and the CA's key is not stored. [`check`] fails
+/// until all files are there.
 pub fn issue_for_loopback(dir: &Path) -> Result<()> {
     let ca_key = KeyPair::generate().map_err(cannot_issue)?;
     let ca = ca_params().self_signed(&ca_key).map_err(cannot_issue)?;
@@ -117,12 +147,16 @@ pub fn issue_for_loopback(dir: &Path) -> Result<()> {
         [(member, MEMBER_CERT, MEMBER_KEY), (client_params(CLIENT_NAME)?, CLIENT_CERT, CLIENT_KEY)]
     {
         let key = generate_key(&dir.join(key_file))?;
-        folder::write(&dir.join(cert_file), &params.signed_by(&key, &issuer).map_err(cannot_issue)?.pem())?;
+        folder::write(
+            &dir.join(cert_file),
+            &params.signed_by(&key, &issuer).map_err(cannot_issue)?.pem(),
+        )?;
     }
     folder::write(&dir.join(CA_CERT), &ca.pem())
 }
 
-/// The parameters of a client certificate. It has no host name, and the peer port requires the name `localhost`.
+/// The parameters of a client certificate. It has no host name, and the peer port requires the name
+/// `localhost`.
 fn client_params(user: &str) -> Result<CertificateParams> {
     let mut params = params(user, &[])?;
     params.extended_key_usages = vec![ClientAuth];
@@ -154,12 +188,14 @@ fn cannot_issue(error: rcgen::Error) -> CommandError {
 
 fn load_key(path: &Path) -> Result<Option<KeyPair>> {
     let Some(text) = folder::read_if_exists(path)? else { return Ok(None) };
-    let damaged = || failure(format!("{} is damaged, or `bramble cluster` did not write it", path.display()));
+    let damaged =
+        || failure(format!("{} is damaged, or `bramble cluster` did not write it", path.display()));
     parse_key(&text).map(Some).ok_or_else(damaged)
 }
 
 fn parse_key(text: &str) -> Option<KeyPair> {
-    KeyPair::from_pkcs8_der_and_sign_algo(&first_block(text).into(), &rcgen::PKCS_ECDSA_P256_SHA256).ok()
+    KeyPair::from_pkcs8_der_and_sign_algo(&first_block(text).into(), &rcgen::PKCS_ECDSA_P256_SHA256)
+        .ok()
 }
 
 fn load_or_generate_key(path: &Path) -> Result<KeyPair> {
@@ -179,8 +215,9 @@ fn first_block(text: &str) -> Vec<u8> {
 
 /// Whether a PEM certificate is for `key`.
 fn certifies(certificate: &str, key: &KeyPair) -> bool {
-    X509Certificate::from_der(&first_block(certificate))
-        .is_ok_and(|(_, parsed)| *parsed.public_key().subject_public_key.data == *key.public_key_raw())
+    X509Certificate::from_der(&first_block(certificate)).is_ok_and(|(_, parsed)| {
+        *parsed.public_key().subject_public_key.data == *key.public_key_raw()
+    })
 }
 
 /// The keys that a folder holds or has a certificate for. Damaged files are skipped.
@@ -204,7 +241,8 @@ fn fingerprint(key: &KeyPair) -> Fingerprint {
     Fingerprint::of_key(&key.subject_public_key_info())
 }
 
-/// The TLS settings for one of the key pairs in a board's folder. They refuse a server whose key the folder revokes.
+/// The TLS settings for one of the key pairs in a board's folder. They refuse a server whose key
+/// the folder revokes.
 pub fn tls(dir: &Path, cert_file: &str, key_file: &str) -> Tls {
     let file = |name| Some(dir.join(name));
     Tls {
@@ -219,13 +257,16 @@ pub fn tls(dir: &Path, cert_file: &str, key_file: &str) -> Tls {
 /// Checks that the certificates in a board's folder load, match their keys and have not expired.
 pub fn check(dir: &Path) -> Result<()> {
     for (cert_file, key_file) in [(MEMBER_CERT, MEMBER_KEY), (CLIENT_CERT, CLIENT_KEY)] {
-        client_config(&tls(dir, cert_file, key_file)).map_err(|why| failure(why).remedy("Copy the folder again"))?;
+        client_config(&tls(dir, cert_file, key_file))
+            .map_err(|why| failure(why).remedy("Copy the folder again"))?;
         let path = dir.join(cert_file);
         let der = first_block(&folder::read(&path)?);
-        let expiry = X509Certificate::from_der(&der).map_or(0, |(_, parsed)| parsed.validity().not_after.timestamp());
+        let expiry = X509Certificate::from_der(&der)
+            .map_or(0, |(_, parsed)| parsed.validity().not_after.timestamp());
         if u64::try_from(expiry).unwrap_or(0) <= unix_time().as_secs() {
             let path = path.display();
-            return Err(failure(format!("{path} has expired")).hint("check this board's clock, or run `bramble cluster renew`"));
+            return Err(failure(format!("{path} has expired"))
+                .hint("check this board's clock, or run `bramble cluster renew`"));
         }
     }
     Ok(())
@@ -243,7 +284,10 @@ mod tests {
         for name in [CA_CERT, MEMBER_CERT, CLIENT_CERT] {
             let der = first_block(&folder::read(&dir.path().join(name)).unwrap());
             let validity = X509Certificate::from_der(&der).unwrap().1.validity().clone();
-            assert_eq!([validity.not_before, validity.not_after].map(|time| time.to_datetime().year()), [1970, 4096]);
+            assert_eq!(
+                [validity.not_before, validity.not_after].map(|time| time.to_datetime().year()),
+                [1970, 4096]
+            );
         }
         assert!(!dir.path().join(CA_KEY).exists());
         std::fs::remove_file(dir.path().join(CA_CERT)).unwrap();

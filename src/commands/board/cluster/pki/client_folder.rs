@@ -32,7 +32,9 @@ pub fn list(dir: &Path) -> Result<Vec<String>> {
     let entries = fs::read_dir(dir).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let entries = entries.map_err(|error| Fault::io("list", dir, &error))?;
     let folders = entries.iter().filter(|entry| entry.path().is_dir());
-    let names = folders.filter_map(|entry| Some(entry.file_name().to_str()?.strip_prefix(FOLDER_PREFIX)?.to_owned()));
+    let names = folders.filter_map(|entry| {
+        Some(entry.file_name().to_str()?.strip_prefix(FOLDER_PREFIX)?.to_owned())
+    });
     let mut names: Vec<String> = names.filter(|name| is_name(name)).collect();
     names.sort();
     Ok(names)

@@ -14,18 +14,20 @@ pub const ELECTING_COMPONENTS: [&str; 3] =
     ["kube-controller-manager-arg", "kube-scheduler-arg", "kube-cloud-controller-manager-arg"];
 /// The end of each line that extends the deadlines of an election.
 pub const DEADLINES_COMMENT: &str = " # to outlast a dead member's connection";
-/// The timings of a server with a member. They outlast a restart of that member, and the rarer renewals spare the cards.
-const DEADLINES: [(&str, &str); 3] = [(LEASE, "30s"), (RENEW_DEADLINE, "24s"), (RETRY_PERIOD, "5s")];
+/// The timings of a server with a member. They outlast a restart of that member, and the rarer
+/// renewals spare the cards.
+const DEADLINES: [(&str, &str); 3] =
+    [(LEASE, "30s"), (RENEW_DEADLINE, "24s"), (RETRY_PERIOD, "5s")];
 /// Those of a server without one. Its kube-apiserver sends requests to a dead endpoint for 10 s.
-const REMOTE_DEADLINES: [(&str, &str); 3] = [(LEASE, "45s"), (RENEW_DEADLINE, "30s"), (RETRY_PERIOD, "5s")];
+const REMOTE_DEADLINES: [(&str, &str); 3] =
+    [(LEASE, "45s"), (RENEW_DEADLINE, "30s"), (RETRY_PERIOD, "5s")];
 /// The flags that set the timings of an election.
 pub const TIMING_FLAGS: [&str; 3] = [LEASE, RENEW_DEADLINE, RETRY_PERIOD];
 const LEASE: &str = "leader-elect-lease-duration";
 const RENEW_DEADLINE: &str = "leader-elect-renew-deadline";
 pub const RETRY_PERIOD: &str = "leader-elect-retry-period";
 /// The price of [`DEADLINES`], for a plan.
-pub const ELECTIONS_NOTICE: &str =
-    "k3s's elections get 30 s leases for slow cards, so a dead server's controllers move 15 s later.";
+pub const ELECTIONS_NOTICE: &str = "k3s's elections get 30 s leases for slow cards, so a dead server's controllers move 15 s later.";
 
 /// The members that a server connects to.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,7 +40,8 @@ pub enum Endpoints {
 }
 
 impl Endpoints {
-    /// Go's resolver has no mDNS, so a board with only `.local` names is left out, and the own member takes its place.
+    /// Go's resolver has no mDNS, so a board with only `.local` names is left out, and the own
+    /// member takes its place.
     pub fn urls(self, boards: &[Board]) -> Vec<String> {
         let url = |board: &Board| {
             let address = board.addresses.iter().find(|address| !address.ends_with(".local"))?;
@@ -51,17 +54,22 @@ impl Endpoints {
         match self {
             Endpoints::OwnMember => vec![OWN_MEMBER.into()],
             Endpoints::All if urls.len() < boards.len() => [vec![OWN_MEMBER.into()], urls].concat(),
-            // Without an endpoint, k3s would start on SQLite. These work once they are in `/etc/hosts`.
-            Endpoints::Remote if urls.is_empty() => sorted.iter().map(|board| board.url(CLIENT_PORT)).collect(),
+            // Without an endpoint, k3s would start on SQLite. These work once they are in
+            // `/etc/hosts`.
+            Endpoints::Remote if urls.is_empty() => {
+                sorted.iter().map(|board| board.url(CLIENT_PORT)).collect()
+            }
             Endpoints::All | Endpoints::Remote => urls,
         }
     }
 }
 
-/// Writes `k3s.yaml` and `kubeadm.yaml` into `dir`, for a server that has its certificates in `installed`.
+/// Writes `k3s.yaml` and `kubeadm.yaml` into `dir`, for a server that has its certificates in
+/// `installed`.
 pub fn write(dir: &Path, installed: &str, endpoints: Endpoints, boards: &[Board]) -> Result<()> {
     let urls = endpoints.urls(boards);
-    let [ca, cert, key] = [CA_CERT, CLIENT_CERT, CLIENT_KEY].map(|name| format!("{installed}/{name}"));
+    let [ca, cert, key] =
+        [CA_CERT, CLIENT_CERT, CLIENT_KEY].map(|name| format!("{installed}/{name}"));
     let mut k3s = format!(
         "{NOTICE}\ndatastore-endpoint: \"{}\"\ndatastore-cafile: {ca}\ndatastore-certfile: {cert}\ndatastore-keyfile: {key}\n",
         urls.join(",")
@@ -73,10 +81,17 @@ pub fn write(dir: &Path, installed: &str, endpoints: Endpoints, boards: &[Board]
     );
     let deadlines = if endpoints == Endpoints::Remote { REMOTE_DEADLINES } else { DEADLINES };
     let flags = deadlines.map(|(name, value)| format!("{name}={value}")).join(", ");
-    k3s.extend(ELECTING_COMPONENTS.map(|setting| format!("{setting}+: [{flags}]{DEADLINES_COMMENT}\n")));
+    k3s.extend(
+        ELECTING_COMPONENTS.map(|setting| format!("{setting}+: [{flags}]{DEADLINES_COMMENT}\n")),
+    );
     if endpoints == Endpoints::Remote {
-        let arguments = deadlines.map(|(name, value)| format!("    - {{name: {name}, value: {value}}}\n")).concat();
-        kubeadm.extend(["controllerManager", "scheduler"].map(|component| format!("{component}:\n  extraArgs:\n{arguments}")));
+        let arguments = deadlines
+            .map(|(name, value)| format!("    - {{name: {name}, value: {value}}}\n"))
+            .concat();
+        kubeadm.extend(
+            ["controllerManager", "scheduler"]
+                .map(|component| format!("{component}:\n  extraArgs:\n{arguments}")),
+        );
     }
     folder::write(&dir.join(K3S_SETTINGS), &k3s)?;
     folder::write(&dir.join("kubeadm.yaml"), &kubeadm)

@@ -1,8 +1,9 @@
-//! The public facts about a cluster, of which the CA's directory, each folder and each board have a copy.
+//! The public facts about a cluster, of which the CA's directory, each folder and each board have a
+//! copy.
 //!
-//! The three lists only grow, so copies merge without conflicts. The roster does not, so one copy's wins. The generation
-//! cannot choose it, because an old copy of the directory can count past the boards. The history can: a copy that lacks
-//! one of a board's hashes has missed a change.
+//! The three lists only grow, so copies merge without conflicts. The roster does not, so one copy's
+//! wins. The generation cannot choose it, because an old copy of the directory can count past the
+//! boards. The history can: a copy that lacks one of a board's hashes has missed a change.
 
 use std::cmp::Reverse;
 use std::path::Path;
@@ -21,7 +22,8 @@ pub struct Record {
     pub generation: u64,
     /// Every certified key, with the name of its folder.
     pub issued: KeyList,
-    /// The revoked keys, including those of replaced CAs. A renewal keeps the key, so this covers all its certificates.
+    /// The revoked keys, including those of replaced CAs. A renewal keeps the key, so this covers
+    /// all its certificates.
     pub revoked: KeyList,
     /// See [`HISTORY`].
     pub history: KeyList,
@@ -33,18 +35,32 @@ impl Record {
         Record::assemble(RosterFile::read(dir)?, |name| read_list(&dir.join(name)))
     }
 
-    /// Like [`Record::read`], for the texts of another board's files. That of a missing file is blank.
+    /// Like [`Record::read`], for the texts of another board's files. That of a missing file is
+    /// blank.
     pub fn parse(text_of: &dyn Fn(&str) -> String) -> Result<(Record, Option<Board>), String> {
-        let roster = RosterFile::parse(&text_of(ROSTER)).map_err(|why| format!("cannot use its {ROSTER}: {why}"))?;
+        let roster = RosterFile::parse(&text_of(ROSTER))
+            .map_err(|why| format!("cannot use its {ROSTER}: {why}"))?;
         Record::assemble(roster, |name| match text_of(name).trim() {
             "" => Ok(KeyList::default()),
             text => KeyList::parse(text).map_err(|why| format!("cannot use its {name}: {why}")),
         })
     }
 
-    fn assemble<E>(file: RosterFile, list: impl Fn(&str) -> Result<KeyList, E>) -> Result<(Record, Option<Board>), E> {
+    fn assemble<E>(
+        file: RosterFile,
+        list: impl Fn(&str) -> Result<KeyList, E>,
+    ) -> Result<(Record, Option<Board>), E> {
         let RosterFile { roster, this, generation } = file;
-        Ok((Record { roster, generation, issued: list(ISSUED)?, revoked: list(REVOKED)?, history: list(HISTORY)? }, this))
+        Ok((
+            Record {
+                roster,
+                generation,
+                issued: list(ISSUED)?,
+                revoked: list(REVOKED)?,
+                history: list(HISTORY)?,
+            },
+            this,
+        ))
     }
 
     /// Writes the issued and the revoked keys into `dir`.
@@ -53,17 +69,21 @@ impl Record {
         folder::write(&dir.join(REVOKED), &self.revoked.to_text())
     }
 
-    /// Writes the history into `dir`. Call it last, so that a copy whose update was interrupted still counts as outdated.
+    /// Writes the history into `dir`. Call it last, so that a copy whose update was interrupted
+    /// still counts as outdated.
     pub fn write_history(&self, dir: &Path) -> Result<()> {
         folder::write(&dir.join(HISTORY), &self.history.to_text())
     }
 
     /// Whether this copy has every change that `other` has.
     pub fn covers(&self, other: &Record) -> bool {
-        !self.roster.boards.is_empty() && self.generation >= other.generation && self.history.count_missing(&other.history) == 0
+        !self.roster.boards.is_empty()
+            && self.generation >= other.generation
+            && self.history.count_missing(&other.history) == 0
     }
 
-    /// Merges the boards' copies into this one. Returns whether it was outdated, and so has taken the newest board's roster.
+    /// Merges the boards' copies into this one. Returns whether it was outdated, and so has taken
+    /// the newest board's roster.
     pub fn merge(&mut self, boards: &[&Record]) -> bool {
         let is_outdated = boards.iter().any(|board| !self.covers(board));
         if is_outdated {
@@ -78,29 +98,40 @@ impl Record {
         is_outdated
     }
 
-    /// Puts a member of the running cluster back in the roster, unless a board is to replace it. Returns whether it was
-    /// missing, and one of the `boards` knows its addresses.
+    /// Puts a member of the running cluster back in the roster, unless a board is to replace it.
+    /// Returns whether it was missing, and one of the `boards` knows its addresses.
     pub fn keep_member(&mut self, name: &str, boards: &[&Record]) -> bool {
-        let is_known =
-            self.roster.boards.iter().any(|board| board.name == name || board.replaces.iter().any(|dead| dead == name));
+        let is_known = self
+            .roster
+            .boards
+            .iter()
+            .any(|board| board.name == name || board.replaces.iter().any(|dead| dead == name));
         if is_known {
             return false;
         }
         let entry = newest_first(boards).into_iter().find_map(|record| record.roster.get(name));
-        entry.is_some_and(|board| self.roster.push(Board { is_founder: false, replaces: Vec::new(), ..board.clone() }).is_ok())
+        entry.is_some_and(|board| {
+            self.roster
+                .push(Board { is_founder: false, replaces: Vec::new(), ..board.clone() })
+                .is_ok()
+        })
     }
 }
 
 /// Reads one list. It is empty if the file does not exist.
 pub fn read_list(path: &Path) -> Result<KeyList> {
     let Some(text) = folder::read_if_exists(path)? else { return Ok(KeyList::default()) };
-    KeyList::parse(&text).map_err(|why| failure(format!("cannot use {}: {why}", path.display())).remedy("Put a good copy back"))
+    KeyList::parse(&text).map_err(|why| {
+        failure(format!("cannot use {}: {why}", path.display())).remedy("Put a good copy back")
+    })
 }
 
 fn newest_first<'r>(records: &[&'r Record]) -> Vec<&'r Record> {
     let mut sorted = records.to_vec();
     // In the copies of release 0.3.0, only the length of the roster shows an `add`.
-    sorted.sort_by_key(|record| Reverse((record.generation, record.history.0.len(), record.roster.boards.len())));
+    sorted.sort_by_key(|record| {
+        Reverse((record.generation, record.history.0.len(), record.roster.boards.len()))
+    });
     sorted
 }
 

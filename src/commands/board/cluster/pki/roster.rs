@@ -9,11 +9,11 @@
 //! pi4=pi4.local replaces=pi3
 //! ```
 //!
-//! Version 1 is written while the generation is 0. Release 0.2.0 refuses version 2, and so installs no folder whose
-//! moves, removals or revocations it would ignore.
+//! Version 1 is written while the generation is 0. Release 0.2.0 refuses version 2, and so installs
+//! no folder whose moves, removals or revocations it would ignore.
 //!
-//! Names and addresses end up in paths, unit files, shell commands and YAML. [`Board::parse`] admits only host names
-//! and IP addresses, which need no escaping in any of them.
+//! Names and addresses end up in paths, unit files, shell commands and YAML. [`Board::parse`]
+//! admits only host names and IP addresses, which need no escaping in any of them.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -42,7 +42,8 @@ pub struct Board {
     pub name: String,
     /// Host names or IP addresses, at least one. URLs use the first, and the certificate has all.
     pub addresses: Vec<String>,
-    /// Whether `init` has chosen this board to found the cluster. Any other needs a confirmation for that.
+    /// Whether `init` has chosen this board to found the cluster. Any other needs a confirmation
+    /// for that.
     pub is_founder: bool,
     /// The names of the dead members that this board removes before it joins.
     pub replaces: Vec<String>,
@@ -70,9 +71,17 @@ impl Board {
     pub fn parse(text: &str) -> Result<Board, String> {
         let (name, addresses) = text.split_once('=').unwrap_or((text, text));
         if !Board::is_name(name) {
-            return Err(format!("{} is not a valid board name: use a host name of up to 64 characters", quote(name)));
+            return Err(format!(
+                "{} is not a valid board name: use a host name of up to 64 characters",
+                quote(name)
+            ));
         }
-        let mut board = Board { name: name.to_owned(), addresses: Vec::new(), is_founder: false, replaces: Vec::new() };
+        let mut board = Board {
+            name: name.to_owned(),
+            addresses: Vec::new(),
+            is_founder: false,
+            replaces: Vec::new(),
+        };
         for address in addresses.split(',') {
             if board.addresses.len() == MAX_COUNT {
                 return Err(format!("{name} has more than {MAX_COUNT} addresses"));
@@ -85,7 +94,9 @@ impl Board {
     /// Whether `text` can name a board, and so a folder beside the CA's files.
     pub(crate) fn is_name(text: &str) -> bool {
         let lowercase = text.to_ascii_lowercase();
-        let is_reserved = [CA_CERT, CA_KEY, ROSTER, HISTORY, ISSUED, REVOKED].iter().any(|file| lowercase.starts_with(file));
+        let is_reserved = [CA_CERT, CA_KEY, ROSTER, HISTORY, ISSUED, REVOKED]
+            .iter()
+            .any(|file| lowercase.starts_with(file));
         is_host_name(text) && text.len() <= MAX_NAME_BYTES && !is_reserved
     }
 
@@ -125,9 +136,18 @@ pub(crate) fn parse_address(text: &str) -> Result<String, String> {
         Err(_) if is_host_name(text) && text.bytes().any(|byte| byte.is_ascii_alphabetic()) => {
             (text.to_ascii_lowercase(), !text.eq_ignore_ascii_case("localhost"))
         }
-        Err(_) => return Err(format!("{} is not a host name or an IP address: give it without scheme and port", quote(text))),
+        Err(_) => {
+            return Err(format!(
+                "{} is not a host name or an IP address: give it without scheme and port",
+                quote(text)
+            ));
+        }
     };
-    if is_remote { Ok(address) } else { Err(format!("other boards cannot connect to {address}: use the board's own address")) }
+    if is_remote {
+        Ok(address)
+    } else {
+        Err(format!("other boards cannot connect to {address}: use the board's own address"))
+    }
 }
 
 impl Roster {
@@ -138,10 +158,18 @@ impl Roster {
         }
         for other in &self.boards {
             if other.name.eq_ignore_ascii_case(&board.name) {
-                return Err(format!("there already is a board named {}, at {}", other.name, other.addresses[0]));
+                return Err(format!(
+                    "there already is a board named {}, at {}",
+                    other.name, other.addresses[0]
+                ));
             }
-            if let Some(address) = board.addresses.iter().find(|address| other.addresses.contains(address)) {
-                return Err(format!("{} and {} have the same address, {address}", other.name, board.name));
+            if let Some(address) =
+                board.addresses.iter().find(|address| other.addresses.contains(address))
+            {
+                return Err(format!(
+                    "{} and {} have the same address, {address}",
+                    other.name, board.name
+                ));
             }
         }
         self.boards.push(board);
@@ -165,12 +193,21 @@ impl Roster {
 
     /// Like [`Roster::to_text`], with a generation.
     pub(crate) fn to_text_at(&self, this: Option<&Board>, generation: u64) -> String {
-        let mut text = if generation == 0 { format!("{MAGIC} 1\n") } else { format!("{MAGIC} 2\ngeneration {generation}\n") };
+        let mut text = if generation == 0 {
+            format!("{MAGIC} 1\n")
+        } else {
+            format!("{MAGIC} 2\ngeneration {generation}\n")
+        };
         if let Some(this) = this {
             _ = writeln!(text, "this {}", this.name);
         }
         for Board { name, addresses, is_founder, replaces } in &self.boards {
-            _ = write!(text, "{name}={}{}", addresses.join(","), if *is_founder { " founder" } else { "" });
+            _ = write!(
+                text,
+                "{name}={}{}",
+                addresses.join(","),
+                if *is_founder { " founder" } else { "" }
+            );
             for dead in replaces {
                 _ = write!(text, " replaces={dead}");
             }
@@ -195,11 +232,11 @@ impl RosterFile {
     pub fn read(dir: &Path) -> Result<RosterFile, CommandError> {
         let path = dir.join(ROSTER);
         let Some(text) = folder::read_if_exists(&path)? else {
-            return Err(
-                failure(format!("{} does not exist", path.display())).hint("name a directory from `bramble cluster init`")
-            );
+            return Err(failure(format!("{} does not exist", path.display()))
+                .hint("name a directory from `bramble cluster init`"));
         };
-        RosterFile::parse(&text).map_err(|why| failure(format!("cannot use {}: {why}", path.display())))
+        RosterFile::parse(&text)
+            .map_err(|why| failure(format!("cannot use {}: {why}", path.display())))
     }
 
     /// The text of the file.
@@ -213,8 +250,14 @@ impl RosterFile {
         let has_generation = match lines.next().as_deref() {
             Some([MAGIC, "1"]) => false,
             Some([MAGIC, "2"]) => true,
-            Some([MAGIC, _]) => return Err("a newer release wrote it: upgrade Bramble on this machine".into()),
-            _ => return Err(format!("it does not start with \"{MAGIC}\" and a version: put a good copy back")),
+            Some([MAGIC, _]) => {
+                return Err("a newer release wrote it: upgrade Bramble on this machine".into());
+            }
+            _ => {
+                return Err(format!(
+                    "it does not start with \"{MAGIC}\" and a version: put a good copy back"
+                ));
+            }
         };
         let mut file = RosterFile::default();
         let mut this = None;
@@ -222,13 +265,18 @@ impl RosterFile {
             match words[..] {
                 ["this", name] => this = Some(name),
                 ["generation", number] if has_generation => {
-                    file.generation = number.parse().map_err(|_| format!("the generation {} is no number", quote(number)))?;
+                    file.generation = number
+                        .parse()
+                        .map_err(|_| format!("the generation {} is no number", quote(number)))?;
                 }
                 _ => file.roster.push(parse_board_line(&words)?)?,
             }
         }
         if let Some(name) = this {
-            let board = file.roster.get(name).ok_or_else(|| format!("it has no line for this board, {}", quote(name)))?;
+            let board = file
+                .roster
+                .get(name)
+                .ok_or_else(|| format!("it has no line for this board, {}", quote(name)))?;
             file.this = Some(board.clone());
         }
         Ok(file)
@@ -253,11 +301,13 @@ mod tests {
 
     #[test]
     fn format_1_round_trips() {
-        let text =
-            "bramble-cluster 1\nthis pi4\npi1=pi1 founder\npi2=fd00::2,10.0.1.2\npi4=pi4.local replaces=pi3 replaces=pi4\n";
+        let text = "bramble-cluster 1\nthis pi4\npi1=pi1 founder\npi2=fd00::2,10.0.1.2\npi4=pi4.local replaces=pi3 replaces=pi4\n";
         let (roster, this) = Roster::parse(text).unwrap();
         assert_eq!(roster.to_text(this.as_ref()), text);
-        assert_eq!(roster.join(" ", &|board| board.url(1)), "https://pi1:1 https://[fd00::2]:1 https://pi4.local:1");
+        assert_eq!(
+            roster.join(" ", &|board| board.url(1)),
+            "https://pi1:1 https://[fd00::2]:1 https://pi4.local:1"
+        );
         assert!(roster.boards[0].is_founder && this.unwrap().replaces == ["pi3", "pi4"]);
     }
 

@@ -1,4 +1,5 @@
-//! Finds the datastore that k3s selects at its next start. `docs/internals/administration.md` lists the rules and their sources.
+//! Finds the datastore that k3s selects at its next start. `docs/internals/administration.md` lists
+//! the rules and their sources.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,11 +12,13 @@ use super::config::{ENDPOINT, Origin, Settings};
 
 /// The endpoint that selects SQLite at its default path, also with `cluster-init`.
 pub const SQLITE_ENDPOINT: &str = "sqlite://";
-/// Settings that make this server a part of a larger control plane, or that replace its data at the next start.
+/// Settings that make this server a part of a larger control plane, or that replace its data at the
+/// next start.
 const UNSUPPORTED_SETTINGS: [&str; 3] = ["disable-etcd", "disable-apiserver", "cluster-reset"];
 
-/// The text that takes the place of a converted database. SQLite rejects it, so a k3s that has lost its endpoint exits. It would
-/// otherwise serve old data or none, and the kubelets would stop the pods that this lacks.
+/// The text that takes the place of a converted database. SQLite rejects it, so a k3s that has lost
+/// its endpoint exits. It would otherwise serve old data or none, and the kubelets would stop the
+/// pods that this lacks.
 const TOMBSTONE: &str = "This file is not a database, on purpose: k3s's data has moved to Bramble.\n\
     To point k3s at it again, run: sudo bramble k3s switch\nTo return to SQLite, then run: sudo bramble k3s leave\n";
 
@@ -46,11 +49,15 @@ impl Datastore {
         match sqlite_path(settings, endpoint) {
             Some(path) if is_tombstone(&path) => Datastore::Missing,
             // A link to a disk that is not mounted is not the same as no data.
-            Some(path) if path.symlink_metadata().is_ok() || parent_is_dangling(&path) => Datastore::Sqlite(path),
+            Some(path) if path.symlink_metadata().is_ok() || parent_is_dangling(&path) => {
+                Datastore::Sqlite(path)
+            }
             Some(_) if has_started_before(settings) => Datastore::Missing,
             Some(_) => Datastore::None,
             None if is_bramble(endpoint) => Datastore::Bramble,
-            None => Datastore::External(endpoint.split_once("://").map_or("unknown", |(scheme, _)| scheme).to_owned()),
+            None => Datastore::External(
+                endpoint.split_once("://").map_or("unknown", |(scheme, _)| scheme).to_owned(),
+            ),
         }
     }
 
@@ -99,21 +106,24 @@ fn sqlite_path(settings: &Settings, endpoint: &str) -> Option<PathBuf> {
     Some(settings.server_dir().join(if file.is_empty() { "db/state.db" } else { file }))
 }
 
-/// The SQLite database that k3s is to use once the drop-in `own` no longer names Bramble. Also returns whether the drop-in must
-/// set [`SQLITE_ENDPOINT`] for that.
+/// The SQLite database that k3s is to use once the drop-in `own` no longer names Bramble. Also
+/// returns whether the drop-in must set [`SQLITE_ENDPOINT`] for that.
 pub fn sqlite_target(settings: &Settings, own: &Origin) -> (PathBuf, bool) {
     let default = sqlite_path(settings, SQLITE_ENDPOINT).expect("the endpoint selects SQLite");
     match settings.get_without(ENDPOINT, own) {
-        Some(other) => sqlite_path(settings, &other.value).map_or((default, true), |path| (path, false)),
-        // With `cluster-init`, k3s would convert the database to its embedded etcd, and reset the revisions. With `server`,
-        // it would join one.
+        Some(other) => {
+            sqlite_path(settings, &other.value).map_or((default, true), |path| (path, false))
+        }
+        // With `cluster-init`, k3s would convert the database to its embedded etcd, and reset the
+        // revisions. With `server`, it would join one.
         None => (default, settings.is_on("cluster-init") || settings.is_on("server")),
     }
 }
 
 /// The reason why the drop-in `own` cannot select this server's datastore, as a clause.
 ///
-/// With an endpoint, `server` selects nothing. It shows that other servers exist, though, so it needs a datastore that `is_shared`.
+/// With an endpoint, `server` selects nothing. It shows that other servers exist, though, so it
+/// needs a datastore that `is_shared`.
 pub fn obstacle(settings: &Settings, own: &Origin, is_shared: bool) -> Option<String> {
     if settings.drop_in_dir.to_string_lossy().contains("://") {
         return Some("k3s reads its configuration from a URL".into());
@@ -130,7 +140,9 @@ pub fn obstacle(settings: &Settings, own: &Origin, is_shared: bool) -> Option<St
         return Some("k3s has the setting `server`, and a further server first needs `bramble cluster add NAME --ssh`".into());
     }
     match settings.origin(ENDPOINT).filter(|origin| *origin > own)? {
-        Origin::DropIn(path) => Some(format!("{} sets {ENDPOINT}, and overrides Bramble's file", path.display())),
+        Origin::DropIn(path) => {
+            Some(format!("{} sets {ENDPOINT}, and overrides Bramble's file", path.display()))
+        }
         _ => Some(format!("k3s.service has the flag --{ENDPOINT}, which overrides every file")),
     }
 }
@@ -178,7 +190,10 @@ mod tests {
         assert_eq!(Server::new("--cluster-init", &[STATE, OWN]).datastore(), Datastore::Bramble);
         let server = Server::new("", &[STATE, OWN, ("server/db/etcd/member/wal/0.wal", "")]);
         assert_eq!(server.datastore(), Datastore::Etcd(server.path("server/db/etcd")));
-        let server = Server::new("--datastore-endpoint=sqlite://file:x.db?cache=shared", &[STATE, ("server/x.db", "")]);
+        let server = Server::new(
+            "--datastore-endpoint=sqlite://file:x.db?cache=shared",
+            &[STATE, ("server/x.db", "")],
+        );
         assert_eq!(server.datastore(), Datastore::Sqlite(server.path("server/x.db")));
         let server = Server::new("--datastore-endpoint=postgres://pi:secret@nas/k3s", &[STATE]);
         assert_eq!(server.datastore(), Datastore::External("postgres".into()));
@@ -195,7 +210,10 @@ mod tests {
     fn server_that_has_had_data_is_not_taken_for_a_new_one() {
         let token = ("server/token", "");
         let ca = ("server/tls/server-ca.crt", "");
-        assert_eq!([token, ca].map(|file| Server::new("", &[file]).datastore()), [Datastore::None, Datastore::None]);
+        assert_eq!(
+            [token, ca].map(|file| Server::new("", &[file]).datastore()),
+            [Datastore::None, Datastore::None]
+        );
         assert_eq!(Server::new("", &[token, ca]).datastore(), Datastore::Missing);
         assert_eq!(Server::new("", &[(STATE.0, TOMBSTONE)]).datastore(), Datastore::Missing);
         let listed = ("k.yaml", "datastore-endpoint:\n  - http://nas:2379");
@@ -212,7 +230,11 @@ mod tests {
             ("datastore-endpoint: sqlite://x.db\ncluster-init: true", "server/x.db", false),
         ] {
             let server = Server::new("", &[OWN, ("k.yaml", main)]);
-            assert_eq!(sqlite_target(&server.1, &server.own()), (server.path(file), is_named), "{main}");
+            assert_eq!(
+                sqlite_target(&server.1, &server.own()),
+                (server.path(file), is_named),
+                "{main}"
+            );
         }
     }
 
@@ -222,7 +244,10 @@ mod tests {
             let server = Server::new(flags, files);
             obstacle(&server.1, &server.own(), false).unwrap_or_default()
         };
-        assert_eq!(find("--cluster-init --disable-etcd=false", &[OWN, ("k.yaml.d/a.yaml", OWN.1)]), "");
+        assert_eq!(
+            find("--cluster-init --disable-etcd=false", &[OWN, ("k.yaml.d/a.yaml", OWN.1)]),
+            ""
+        );
         assert!(find("", &[("k.yaml.d/z.yaml", "datastore-endpoint: ''")]).contains("z.yaml"));
         assert!(find("", &[("k.yaml.d/z.yaml", "datastore-endpoint:")]).contains("z.yaml"));
         assert!(find("--datastore-endpoint sqlite://", &[]).contains("flag"));

@@ -72,7 +72,8 @@ pub struct K3sFacts {
     pub has_record: bool,
     /// Whether Bramble's drop-in has settings on which an agent exits.
     pub has_server_settings: bool,
-    /// Whether another program has removed those settings. Bramble removes the drop-in of the unit first.
+    /// Whether another program has removed those settings. Bramble removes the drop-in of the unit
+    /// first.
     pub has_lost_drop_in: bool,
     /// Whether k3s and the service disagree about TLS.
     pub is_misconnected: bool,
@@ -86,9 +87,11 @@ pub struct K3sFacts {
     pub stops_elections: bool,
     /// Whether the owner's settings do.
     pub owner_stops_elections: bool,
-    /// Whether the embedded etcd's snapshots had a place of the owner's choice, while the backups have the default one.
+    /// Whether the embedded etcd's snapshots had a place of the owner's choice, while the backups
+    /// have the default one.
     pub has_lost_snapshot_place: bool,
-    /// Whether k3s has an embedded etcd whose WAL is in another directory, so that `datastore` does not show it.
+    /// Whether k3s has an embedded etcd whose WAL is in another directory, so that `datastore` does
+    /// not show it.
     pub has_separate_wal: bool,
 }
 
@@ -100,9 +103,15 @@ impl StoreKind {
             Store::Missing | Store::Unfinished => StoreKind::Empty,
             Store::Unreadable(_) | Store::Corrupt { .. } => StoreKind::Damaged,
             // The first start lists the member a moment after it has created the WAL.
-            Store::Intact(store) if store.last_index == 0 && store.members.is_empty() => StoreKind::Empty,
+            Store::Intact(store) if store.last_index == 0 && store.members.is_empty() => {
+                StoreKind::Empty
+            }
             Store::Intact(store) if !store.is_alone() => StoreKind::Shared,
-            Store::Intact(store) if journal.is_some_and(|journal| journal.copy == Some(store.cluster_id)) => StoreKind::Copy,
+            Store::Intact(store)
+                if journal.is_some_and(|journal| journal.copy == Some(store.cluster_id)) =>
+            {
+                StoreKind::Copy
+            }
             Store::Intact(store) if store.has_contents() => StoreKind::Data,
             Store::Intact(_) => StoreKind::Empty,
         }
@@ -119,11 +128,15 @@ impl StoreFacts {
         }
     }
 
-    /// Asks the service, and opens none of the store's files, so it cannot disturb a start. Without an answer, the store is taken
-    /// to hold the cluster of the carried token, or that of a k3s that runs on it.
+    /// Asks the service, and opens none of the store's files, so it cannot disturb a start. Without
+    /// an answer, the store is taken to hold the cluster of the carried token, or that of a k3s
+    /// that runs on it.
     pub fn ask(service: &Service, k3s: &Installation, journal: Option<&Journal>) -> StoreFacts {
         let has_id = |id: u64| {
-            !service.is_running() || service.local_status().is_ok_and(|status| status.header.unwrap_or_default().cluster_id == id)
+            !service.is_running()
+                || service
+                    .local_status()
+                    .is_ok_and(|status| status.header.unwrap_or_default().cluster_id == id)
         };
         let kind = |is_empty: bool| match service.config.initial_cluster.len() {
             2.. => StoreKind::Shared,
@@ -140,16 +153,29 @@ impl StoreFacts {
         }
         let Tokens { file, carried, .. } = k3s.tokens(&carried_files(service));
         let exists = service.config.dirs().member.exists();
-        let may_run = matches!(k3s.role, Role::Server(Activity::Running) | Role::OtherUnit(_)) || carried.is_none();
-        let is_client = may_run && service.found.is_running() && !k3s.datastore(service).is_own() && !k3s.serves_sqlite();
+        let may_run = matches!(k3s.role, Role::Server(Activity::Running) | Role::OtherUnit(_))
+            || carried.is_none();
+        let is_client = may_run
+            && service.found.is_running()
+            && !k3s.datastore(service).is_own()
+            && !k3s.serves_sqlite();
         let key = if is_client { file.or(carried) } else { carried }.map(|token| token.key);
-        StoreFacts { kind: kind(!exists), bootstrap_key: if exists { key } else { None }, api_servers: 0 }
+        StoreFacts {
+            kind: kind(!exists),
+            bootstrap_key: if exists { key } else { None },
+            api_servers: 0,
+        }
     }
 }
 
 impl K3sFacts {
     /// Combines the facts about `k3s`, the `service` and its `store`.
-    pub fn gather(k3s: &Installation, service: &Service, store: StoreFacts, journal: Option<&Journal>) -> K3sFacts {
+    pub fn gather(
+        k3s: &Installation,
+        service: &Service,
+        store: StoreFacts,
+        journal: Option<&Journal>,
+    ) -> K3sFacts {
         let Installation { settings, drop_in, .. } = k3s;
         let carried = carried_files(service);
         let listeners = &service.config.listen_client_urls;
@@ -157,13 +183,19 @@ impl K3sFacts {
         let has_several = value(ENDPOINT).contains(',');
         let uses_tls = value(ENDPOINT).starts_with("https:");
         let lacks_certificate = service.has_loopback_tls()
-            && !(value("datastore-keyfile").starts_with(LOOPBACK_TLS_DIR) && service.tuning.has_its_keys());
+            && !(value("datastore-keyfile").starts_with(LOOPBACK_TLS_DIR)
+                && service.tuning.has_its_keys());
         let etcd = DataDir::at(&settings.server_dir().join("db/etcd"));
         let datastore = k3s.datastore(service);
         let tokens = k3s.tokens(&carried);
         // A restored store still belongs to all the servers that have shared it.
-        let was_shared = matches!(tokens.fit(store.bootstrap_key.as_deref(), true), Fit::Fits | Fit::Recoverable);
-        let is_shared = store.kind == StoreKind::Shared || matches!(datastore, Datastore::Etcd(_)) || was_shared;
+        let was_shared = matches!(
+            tokens.fit(store.bootstrap_key.as_deref(), true),
+            Fit::Fits | Fit::Recoverable
+        );
+        let is_shared = store.kind == StoreKind::Shared
+            || matches!(datastore, Datastore::Etcd(_))
+            || was_shared;
         K3sFacts {
             role: k3s.role.clone(),
             datastore,
@@ -194,7 +226,12 @@ impl K3sFacts {
     /// The facts as far as the running service tells them.
     pub fn ask(k3s: &Installation, service: &Service) -> K3sFacts {
         let journal = Journal::read().ok().flatten();
-        K3sFacts::gather(k3s, service, StoreFacts::ask(service, k3s, journal.as_ref()), journal.as_ref())
+        K3sFacts::gather(
+            k3s,
+            service,
+            StoreFacts::ask(service, k3s, journal.as_ref()),
+            journal.as_ref(),
+        )
     }
 
     /// Whether `k3s.service` exists, and runs a server.
@@ -217,11 +254,14 @@ impl K3sFacts {
         self.is_local && self.store.api_servers <= 1
     }
 
-    /// Whether the store holds a cluster that no API server uses, and this board has no server that belongs to it.
+    /// Whether the store holds a cluster that no API server uses, and this board has no server that
+    /// belongs to it.
     pub fn has_deserted_store(&self) -> bool {
         let has_left = match (&self.role, &self.datastore) {
             (Role::Absent | Role::Agent, _) | (Role::Server(_), Datastore::Etcd(_)) => true,
-            (Role::Server(_), Datastore::None | Datastore::Missing | Datastore::Sqlite(_)) => self.fit() != Fit::Fits,
+            (Role::Server(_), Datastore::None | Datastore::Missing | Datastore::Sqlite(_)) => {
+                self.fit() != Fit::Fits
+            }
             _ => false,
         };
         has_left && self.fit() != Fit::NoCluster && self.store.api_servers == 0
@@ -235,13 +275,18 @@ impl K3sFacts {
     /// Whether backups are to carry k3s's present token, instead of the one that they have.
     pub fn carries_token(&self) -> bool {
         let is_unrelated = self.datastore.is_own() && self.fit() != Fit::Fits;
-        !is_unrelated && self.tokens.replaces_carried(self.store.bootstrap_key.as_deref(), self.runs_on_store())
+        !is_unrelated
+            && self
+                .tokens
+                .replaces_carried(self.store.bootstrap_key.as_deref(), self.runs_on_store())
     }
 
     /// The same for k3s's settings. They replace earlier ones only while k3s runs on the store.
     pub fn carries_settings(&self) -> bool {
         let is_proven = self.is_running() || self.is_installed() && !self.has_record;
-        is_proven && self.fit() == Fit::Fits && matches!(self.datastore, Datastore::Bramble | Datastore::External(_))
+        is_proven
+            && self.fit() == Fit::Fits
+            && matches!(self.datastore, Datastore::Bramble | Datastore::External(_))
     }
 }
 
@@ -253,12 +298,18 @@ pub fn carried_files(service: &Service) -> Attachments {
 /// The bootstrap data in the running service's store.
 pub fn ask_for_bootstrap(service: &Service) -> Result<Option<Bootstrap>, String> {
     let found = list(service, BOOTSTRAP, RangeRequest::default())?;
-    Ok(found.kvs.iter().filter_map(|row| Bootstrap::parse(&row.key, &row.value, row.mod_revision)).max())
+    Ok(found
+        .kvs
+        .iter()
+        .filter_map(|row| Bootstrap::parse(&row.key, &row.value, row.mod_revision))
+        .max())
 }
 
-/// The first keys with `prefix` that the running service has written after `revision`, without that prefix.
+/// The first keys with `prefix` that the running service has written after `revision`, without that
+/// prefix.
 pub fn written_after(service: &Service, prefix: &str, revision: i64) -> Vec<String> {
-    let newer = RangeRequest { min_mod_revision: revision + 1, keys_only: true, ..RangeRequest::default() };
+    let newer =
+        RangeRequest { min_mod_revision: revision + 1, keys_only: true, ..RangeRequest::default() };
     let found = list(service, prefix, newer).unwrap_or_default().kvs;
     found.iter().map(|row| String::from_utf8_lossy(&row.key[prefix.len()..]).into_owned()).collect()
 }
@@ -266,7 +317,13 @@ pub fn written_after(service: &Service, prefix: &str, revision: i64) -> Vec<Stri
 /// The request for the first keys with `prefix`. It needs no quorum.
 pub fn prefix_request(prefix: &str, options: RangeRequest) -> RangeRequest {
     let range_end = [prefix.as_bytes(), b"\xff"].concat().into();
-    RangeRequest { key: prefix.to_owned().into(), range_end, limit: MAX_KEYS, serializable: true, ..options }
+    RangeRequest {
+        key: prefix.to_owned().into(),
+        range_end,
+        limit: MAX_KEYS,
+        serializable: true,
+        ..options
+    }
 }
 
 fn list(service: &Service, prefix: &str, options: RangeRequest) -> Result<RangeResponse, String> {

@@ -20,7 +20,8 @@ pub const NODE_PASSWORD: &str = "/etc/rancher/node/password";
 const NODE_ID: &str = "/etc/rancher/node/id";
 /// The server's directory, unless `data-dir` names another.
 pub const DEFAULT_SERVER_DIR: &str = "/var/lib/rancher/k3s/server";
-/// The key of encrypted Secrets, within the server's directory. The store lacks it if encryption was turned on after the first start.
+/// The key of encrypted Secrets, within the server's directory. The store lacks it if encryption
+/// was turned on after the first start.
 pub const ENCRYPTION_KEY: &str = "cred/encryption-config.json";
 /// With a number, the extension of a file that a restore has replaced. Such files are not carried.
 pub const KEPT_EXTENSION: &str = "before-restore-";
@@ -31,8 +32,16 @@ const MAX_DEPTH: u8 = 4;
 const MAX_FILES: usize = 64;
 const MAX_BYTES: usize = 256 << 10;
 /// The operating system provides the files at these paths.
-const SYSTEM_PATHS: [&str; 8] =
-    ["/dev", "/proc", "/run", "/sys", "/usr/lib", "/var/run", "/etc/resolv.conf", "/etc/ssl/certs/ca-certificates.crt"];
+const SYSTEM_PATHS: [&str; 8] = [
+    "/dev",
+    "/proc",
+    "/run",
+    "/sys",
+    "/usr/lib",
+    "/var/run",
+    "/etc/resolv.conf",
+    "/etc/ssl/certs/ca-certificates.crt",
+];
 
 /// k3s's configuration files, the files that they name, and the others in its directory.
 #[derive(Default)]
@@ -56,7 +65,9 @@ impl Configuration {
         // A file that vanishes meanwhile must not keep the others from being carried.
         let within = |dir: &Path| list(dir).unwrap_or_default();
         let mut needed = vec![settings.main_file.clone(), NODE_ID.into()];
-        needed.extend(within(&settings.drop_in_dir).into_iter().filter(|path| settings.is_config_file(path)));
+        needed.extend(
+            within(&settings.drop_in_dir).into_iter().filter(|path| settings.is_config_file(path)),
+        );
         needed.extend(named_by_settings(settings));
         found.missing = found.add(needed, k3s);
         let nested = found.add(named_by_files(&found.files, settings), k3s);
@@ -65,11 +76,13 @@ impl Configuration {
         found
     }
 
-    /// Adds those of `paths` that are the owner's files, and returns the ones that cannot be carried.
+    /// Adds those of `paths` that are the owner's files, and returns the ones that cannot be
+    /// carried.
     fn add(&mut self, paths: Vec<PathBuf>, k3s: &Installation) -> Vec<PathBuf> {
         let mut rejected = Vec::new();
         for path in paths.into_iter().filter(|path| path.is_file() && !is_generated(path, k3s)) {
-            let room = MAX_BYTES.saturating_sub(self.files.iter().map(|file| file.contents().len()).sum());
+            let room =
+                MAX_BYTES.saturating_sub(self.files.iter().map(|file| file.contents().len()).sum());
             match Attachments::collect(std::slice::from_ref(&path)).as_deref() {
                 Ok([file]) if self.files.iter().any(|known| known.path() == file.path()) => {}
                 Ok([file]) if file.contents().len() <= room && self.files.len() < MAX_FILES => {
@@ -83,12 +96,15 @@ impl Configuration {
     }
 }
 
-/// Records a file in a private directory as private, because a restore creates its directories anew.
+/// Records a file in a private directory as private, because a restore creates its directories
+/// anew.
 fn with_effective_mode(file: &Attachment) -> Attachment {
     let target = file.path().canonicalize().unwrap_or_default();
-    let is_private = [file.path(), &target].into_iter().filter_map(Path::parent).any(is_private_dir);
+    let is_private =
+        [file.path(), &target].into_iter().filter_map(Path::parent).any(is_private_dir);
     let mode = if is_private { file.mode() & 0o700 } else { file.mode() };
-    Attachment::new(file.path(), mode, file.contents().to_vec()).expect("the path is that of an attachment")
+    Attachment::new(file.path(), mode, file.contents().to_vec())
+        .expect("the path is that of an attachment")
 }
 
 /// Whether other users cannot enter `dir`.
@@ -99,21 +115,32 @@ pub fn is_private_dir(dir: &Path) -> bool {
 /// Whether k3s, Bramble or the operating system writes the file.
 fn is_generated(path: &Path, k3s: &Installation) -> bool {
     let server_dir = k3s.settings.server_dir();
-    let kubeconfig = k3s.settings.get("write-kubeconfig").map(|setting| PathBuf::from(&setting.value));
-    let mut generated =
-        vec![k3s.drop_in.path.clone(), Path::new(CONFIG_DIR).join("k3s.yaml"), server_dir.with_file_name("agent")];
-    generated.extend(["token", "node-token", "tls", "db", ENCRYPTION_KEY].map(|name| server_dir.join(name)));
+    let kubeconfig =
+        k3s.settings.get("write-kubeconfig").map(|setting| PathBuf::from(&setting.value));
+    let mut generated = vec![
+        k3s.drop_in.path.clone(),
+        Path::new(CONFIG_DIR).join("k3s.yaml"),
+        server_dir.with_file_name("agent"),
+    ];
+    generated.extend(
+        ["token", "node-token", "tls", "db", ENCRYPTION_KEY].map(|name| server_dir.join(name)),
+    );
     generated.extend(SYSTEM_PATHS.map(PathBuf::from).into_iter().chain(kubeconfig));
-    let is_credential = path.starts_with(server_dir.join("cred")) && path.extension().is_some_and(|end| end == "kubeconfig");
+    let is_credential = path.starts_with(server_dir.join("cred"))
+        && path.extension().is_some_and(|end| end == "kubeconfig");
     is_credential || generated.iter().any(|place| path.starts_with(place))
 }
 
-/// The paths of the inputs that `settings` name, also by default or in the arguments for Kubernetes's components.
+/// The paths of the inputs that `settings` name, also by default or in the arguments for
+/// Kubernetes's components.
 pub fn named_by_settings(settings: &Settings) -> Vec<PathBuf> {
     let mut paths = vec![Path::new(CONFIG_DIR).join("registries.yaml")];
-    for (setting, values) in settings.values().into_iter().filter(|(name, _)| !name.starts_with("datastore-")) {
+    for (setting, values) in
+        settings.values().into_iter().filter(|(name, _)| !name.starts_with("datastore-"))
+    {
         for value in values {
-            let (name, value) = if setting.ends_with("-arg") { split_flag(value) } else { (setting, value) };
+            let (name, value) =
+                if setting.ends_with("-arg") { split_flag(value) } else { (setting, value) };
             let is_log = name.split(['-', '_']).any(|word| word == "log");
             if value.starts_with('/') && !is_log {
                 paths.push(value.into());
@@ -123,10 +150,16 @@ pub fn named_by_settings(settings: &Settings) -> Vec<PathBuf> {
     paths
 }
 
-/// The paths in those of `files` that are YAML, but hold no `settings`: a registry's CA, or an admission plugin's configuration.
+/// The paths in those of `files` that are YAML, but hold no `settings`: a registry's CA, or an
+/// admission plugin's configuration.
 pub fn named_by_files(files: &[Attachment], settings: &Settings) -> Vec<PathBuf> {
-    let parse = |file: &Attachment| Some(yaml::parse(str::from_utf8(file.contents()).ok()?).ok()?.0);
-    let mut nodes: Vec<Node> = files.iter().filter(|file| !settings.is_config_file(file.path())).filter_map(parse).collect();
+    let parse =
+        |file: &Attachment| Some(yaml::parse(str::from_utf8(file.contents()).ok()?).ok()?.0);
+    let mut nodes: Vec<Node> = files
+        .iter()
+        .filter(|file| !settings.is_config_file(file.path()))
+        .filter_map(parse)
+        .collect();
     let mut paths = Vec::new();
     while let Some(node) = nodes.pop() {
         match node {
@@ -139,11 +172,13 @@ pub fn named_by_files(files: &[Attachment], settings: &Settings) -> Vec<PathBuf>
     paths
 }
 
-/// Whether a file from a backup may be written to `path`, for a server with this directory. k3s's programs, its datastore and the
-/// pods' volumes are excluded.
+/// Whether a file from a backup may be written to `path`, for a server with this directory. k3s's
+/// programs, its datastore and the pods' volumes are excluded.
 pub fn is_restorable(path: &Path, server_dir: &Path) -> bool {
     let is_of_server = |dir: &Path| {
-        let is_reserved = ["db", "tls", "token"].iter().any(|name| path.starts_with(dir.join(name))) || path == dir.join("cred");
+        let is_reserved =
+            ["db", "tls", "token"].iter().any(|name| path.starts_with(dir.join(name)))
+                || path == dir.join("cred");
         is_below(path, dir) && !is_reserved
     };
     is_below(path, CONFIG_DIR)
@@ -184,7 +219,10 @@ fn collect(path: &Path, depth: u8, files: &mut Vec<PathBuf>) -> Result<(), Fault
         for entry in fs::read_dir(path).map_err(failed)? {
             collect(&entry.map_err(failed)?.path(), depth - 1, files)?;
         }
-    } else if metadata.is_file() && metadata.len() > 0 && !path.to_string_lossy().contains(&format!(".{KEPT_EXTENSION}")) {
+    } else if metadata.is_file()
+        && metadata.len() > 0
+        && !path.to_string_lossy().contains(&format!(".{KEPT_EXTENSION}"))
+    {
         files.push(path.to_owned());
     }
     Ok(())
@@ -196,13 +234,22 @@ mod tests {
 
     #[test]
     fn inputs_are_named_and_logs_are_not() {
-        let file = |name: &str, text: &str| Attachment::new(&Path::new(CONFIG_DIR).join(name), 0o600, text.into()).unwrap();
+        let file = |name: &str, text: &str| {
+            Attachment::new(&Path::new(CONFIG_DIR).join(name), 0o600, text.into()).unwrap()
+        };
         let files = [
-            file("config.yaml", "kube-apiserver-arg: [--audit-policy-file=/a, audit-log-path=/b]\ndatastore-keyfile: /c"),
+            file(
+                "config.yaml",
+                "kube-apiserver-arg: [--audit-policy-file=/a, audit-log-path=/b]\ndatastore-keyfile: /c",
+            ),
             file("registries.yaml", "configs: {nas: {tls: {ca_file: /d}}}"),
         ];
-        let settings = Settings::of_files(&["--token-file=/e".into(), "-l=/f".into()], &[], &files).unwrap();
-        assert_eq!(named_by_settings(&settings), ["/etc/rancher/k3s/registries.yaml", "/a", "/e"].map(PathBuf::from));
+        let settings =
+            Settings::of_files(&["--token-file=/e".into(), "-l=/f".into()], &[], &files).unwrap();
+        assert_eq!(
+            named_by_settings(&settings),
+            ["/etc/rancher/k3s/registries.yaml", "/a", "/e"].map(PathBuf::from)
+        );
         assert_eq!(named_by_files(&files, &settings), [PathBuf::from("/d")]);
     }
 
@@ -218,7 +265,11 @@ mod tests {
             ("/ssd/data/current/bin/runc", false),
             ("/var/lib/rancher/k3s/storage/volume/a", false),
         ] {
-            assert_eq!(is_restorable(Path::new(path), Path::new("/ssd/server")), expected, "{path}");
+            assert_eq!(
+                is_restorable(Path::new(path), Path::new("/ssd/server")),
+                expected,
+                "{path}"
+            );
         }
     }
 }

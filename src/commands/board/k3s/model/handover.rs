@@ -1,4 +1,5 @@
-//! One board's record of a `k3s switch` or `k3s leave` of several servers, and the hold that keeps its k3s down meanwhile.
+//! One board's record of a `k3s switch` or `k3s leave` of several servers, and the hold that keeps
+//! its k3s down meanwhile.
 
 use std::path::{Path, PathBuf};
 
@@ -60,12 +61,14 @@ impl Stage {
     }
 }
 
-/// The end of a stopped member's log. The highest term and index hold every acknowledged write (Raft paper §5.4.1).
+/// The end of a stopped member's log. The highest term and index hold every acknowledged write
+/// (Raft paper §5.4.1).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogEnd {
     pub term: u64,
     pub index: u64,
-    /// The revision and the hash of the keys of Bramble's member. Until that is drained, they are its base revision and 0.
+    /// The revision and the hash of the keys of Bramble's member. Until that is drained, they are
+    /// its base revision and 0.
     pub contents: Option<(i64, u32)>,
     /// No client has written since the conversion.
     pub is_unchanged: bool,
@@ -73,7 +76,11 @@ pub struct LogEnd {
 
 impl LogEnd {
     pub fn of_etcd(etcd: &EtcdMember) -> LogEnd {
-        LogEnd { term: etcd.last_entry().term.0, index: etcd.last_entry().index.0, ..LogEnd::default() }
+        LogEnd {
+            term: etcd.last_entry().term.0,
+            index: etcd.last_entry().index.0,
+            ..LogEnd::default()
+        }
     }
 }
 
@@ -101,12 +108,22 @@ impl Handover {
     pub fn new(command: Direction, boards: Vec<String>) -> Handover {
         let has_served = command == Direction::Leave;
         let stage = if has_served { Stage::Bramble } else { Stage::Etcd };
-        Handover { version: FORMAT_VERSION, command, boards, stage, has_served, ..Handover::default() }
+        Handover {
+            version: FORMAT_VERSION,
+            command,
+            boards,
+            stage,
+            has_served,
+            ..Handover::default()
+        }
     }
 
-    /// Reads the record, if there is one. If the owner has lifted the hold, the recorded end of the log is void.
+    /// Reads the record, if there is one. If the owner has lifted the hold, the recorded end of the
+    /// log is void.
     pub fn read() -> Result<Option<Handover>> {
-        let Some(text) = folder::read_if_exists(Path::new(HANDOVER_JOURNAL))? else { return Ok(None) };
+        let Some(text) = folder::read_if_exists(Path::new(HANDOVER_JOURNAL))? else {
+            return Ok(None);
+        };
         let mut record = Handover::parse(&text)?;
         match record.stage {
             _ if is_held() => {}
@@ -118,7 +135,8 @@ impl Handover {
         Ok(Some(record))
     }
 
-    /// The revision of Bramble's store up to which the old etcd has every write. Release 0.5.0 recorded it only on the founder.
+    /// The revision of Bramble's store up to which the old etcd has every write. Release 0.5.0
+    /// recorded it only on the founder.
     pub fn base_revision(&self) -> Option<i64> {
         self.converted.or_else(|| Some(self.log_end?.contents?.0))
     }
@@ -158,13 +176,13 @@ pub const UNFINISHED: &str = "A change of the k3s servers' datastore has not fin
                               still runs, repeat it on any machine that reaches all boards.";
 
 /// The remedy for an owner who cannot reach all boards.
-pub const IF_LOST: &str =
-    "If a board or its card is lost, see \"A board dies meanwhile\" in /usr/share/doc/bramble/docs/k3s-servers.md";
+pub const IF_LOST: &str = "If a board or its card is lost, see \"A board dies meanwhile\" in /usr/share/doc/bramble/docs/k3s-servers.md";
 
 /// Stops k3s, and keeps it from starting, also after a reboot.
 pub fn hold() -> Result<()> {
-    let text =
-        format!("# k3s waits while its datastore changes. See: sudo bramble k3s status\n[Unit]\nAssertPathExists=!{HOLD}\n");
+    let text = format!(
+        "# k3s waits while its datastore changes. See: sudo bramble k3s status\n[Unit]\nAssertPathExists=!{HOLD}\n"
+    );
     folder::write(Path::new(HOLD), &text)?;
     reload_units()?;
     k3s::query().map_or(Ok(()), |_| k3s::stop())

@@ -1,4 +1,5 @@
-//! This board's k3s: its role, its unit, its settings and its tokens. Reading them needs root, and changes nothing.
+//! This board's k3s: its role, its unit, its settings and its tokens. Reading them needs root, and
+//! changes nothing.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,9 +18,11 @@ use crate::board::cluster::pki::roster::{Board, CLIENT_PORT};
 use crate::board::machine::service::{Service, Unit, UnitState, k3s};
 use crate::terminal::Result;
 
-/// The token with which k3s encrypts its CAs in the store. Backups carry it under this path, whatever k3s's `data-dir` is.
+/// The token with which k3s encrypts its CAs in the store. Backups carry it under this path,
+/// whatever k3s's `data-dir` is.
 pub const TOKEN: &str = "/var/lib/rancher/k3s/server/token";
-/// The directories, within the server's, that k3s extracts from the store. It exits if they differ from that, and are newer.
+/// The directories, within the server's, that k3s extracts from the store. It exits if they differ
+/// from that, and are newer.
 pub const EXTRACTED_DIRS: [&str; 2] = ["tls", "cred"];
 /// A k3s that is not ready after this long counts as failing. Its unit has no limit.
 const MAX_START_TIME: Duration = Duration::from_secs(600);
@@ -72,18 +75,32 @@ impl Installation {
 
     /// The datastore that k3s would select at its next start.
     pub fn datastore(&self, service: &Service) -> Datastore {
-        let address = |url: &str| Url::parse(url).ok().map(|url| url.host.replace("localhost:", "127.0.0.1:"));
+        let address = |url: &str| {
+            Url::parse(url).ok().map(|url| url.host.replace("localhost:", "127.0.0.1:"))
+        };
         let own = address(&service.local_target().url);
-        let boards = service.boards.iter().flat_map(|(roster, _)| &roster.boards).collect::<Vec<_>>();
+        let boards =
+            service.boards.iter().flat_map(|(roster, _)| &roster.boards).collect::<Vec<_>>();
         let is_bramble = |url: &str| {
             service.config.listen_client_urls.iter().any(|listener| listener.url == url)
-                || url.starts_with("http") && own.is_some() && address(url.trim_end_matches('/')) == own
+                || url.starts_with("http")
+                    && own.is_some()
+                    && address(url.trim_end_matches('/')) == own
                 || !boards.is_empty() && names_a_board(url, &boards)
         };
-        let lacks_data_dir = self.settings.get("data-dir").is_some() && !parent(&self.settings.server_dir()).exists();
-        match (Datastore::detect(&self.settings, &|endpoints| endpoints.split(',').any(is_bramble)), &self.role) {
-            // A server that is ready has data somewhere, and a missing directory may be on a disk that is not mounted.
-            (Datastore::None, Role::Server(activity)) if *activity == Activity::Running || lacks_data_dir => Datastore::Missing,
+        let lacks_data_dir = self.settings.get("data-dir").is_some()
+            && !parent(&self.settings.server_dir()).exists();
+        match (
+            Datastore::detect(&self.settings, &|endpoints| endpoints.split(',').any(is_bramble)),
+            &self.role,
+        ) {
+            // A server that is ready has data somewhere, and a missing directory may be on a disk
+            // that is not mounted.
+            (Datastore::None, Role::Server(activity))
+                if *activity == Activity::Running || lacks_data_dir =>
+            {
+                Datastore::Missing
+            }
             (datastore, _) => datastore,
         }
     }
@@ -100,12 +117,16 @@ impl Installation {
 
     /// Whether the running k3s has that database open.
     pub fn serves_sqlite(&self) -> bool {
-        self.has_sqlite_data() && self.unit.as_ref().is_some_and(|unit| has_open(&unit.process(), &self.sqlite_path()))
+        self.has_sqlite_data()
+            && self.unit.as_ref().is_some_and(|unit| has_open(&unit.process(), &self.sqlite_path()))
     }
 
     /// Whether a switch has converted an embedded etcd here.
     pub fn has_had_etcd(&self) -> bool {
-        let mut entries = fs::read_dir(self.settings.server_dir().join("db/etcd")).into_iter().flatten().flatten();
+        let mut entries = fs::read_dir(self.settings.server_dir().join("db/etcd"))
+            .into_iter()
+            .flatten()
+            .flatten();
         entries.any(|entry| entry.file_name().to_string_lossy().starts_with("member"))
     }
 
@@ -119,7 +140,9 @@ impl Installation {
         let read = |path: &Path| Token::parse(&fs::read(path).ok()?);
         let configured = match self.settings.get("token-file") {
             Some(file) => read(Path::new(&file.value)),
-            None => self.settings.get("token").and_then(|token| Token::parse(token.value.as_bytes())),
+            None => {
+                self.settings.get("token").and_then(|token| Token::parse(token.value.as_bytes()))
+            }
         };
         Tokens {
             configured,
@@ -145,24 +168,35 @@ pub fn host_name() -> String {
 
 /// Whether `url` is the client URL of this board or of one of `boards`.
 pub fn names_a_board(url: &str, boards: &[&Board]) -> bool {
-    let authority = url.strip_prefix("http://").or(url.strip_prefix("https://")).unwrap_or_default();
-    let host =
-        authority.trim_end_matches('/').strip_suffix(&format!(":{CLIENT_PORT}")).unwrap_or_default().trim_matches(['[', ']']);
+    let authority =
+        url.strip_prefix("http://").or(url.strip_prefix("https://")).unwrap_or_default();
+    let host = authority
+        .trim_end_matches('/')
+        .strip_suffix(&format!(":{CLIENT_PORT}"))
+        .unwrap_or_default()
+        .trim_matches(['[', ']']);
     ["localhost", "127.0.0.1", "::1"].contains(&host)
-        || boards.iter().any(|board| board.name == host || board.addresses.iter().any(|address| address == host))
+        || boards.iter().any(|board| {
+            board.name == host || board.addresses.iter().any(|address| address == host)
+        })
 }
 
 /// Whether the process with this directory in `/proc` has `file` open.
 pub fn has_open(process: &Path, file: &Path) -> bool {
     let mut descriptors = fs::read_dir(process.join("fd")).into_iter().flatten().flatten();
-    fs::canonicalize(file).is_ok_and(|file| descriptors.any(|link| fs::read_link(link.path()).is_ok_and(|target| target == file)))
+    fs::canonicalize(file).is_ok_and(|file| {
+        descriptors.any(|link| fs::read_link(link.path()).is_ok_and(|target| target == file))
+    })
 }
 
 fn activity(unit: &Unit) -> Activity {
     match unit.state {
         UnitState::Running => Activity::Running,
         UnitState::Restarting | UnitState::Failed => Activity::Failing,
-        UnitState::Starting if !matches!(unit.property("NRestarts"), "" | "0") || age(unit) > Some(MAX_START_TIME) => {
+        UnitState::Starting
+            if !matches!(unit.property("NRestarts"), "" | "0")
+                || age(unit) > Some(MAX_START_TIME) =>
+        {
             Activity::Failing
         }
         UnitState::Stopped if matches!(unit.property("Job"), "" | "0") => Activity::Stopped,
@@ -174,7 +208,11 @@ fn activity(unit: &Unit) -> Activity {
 fn age(unit: &Unit) -> Option<Duration> {
     let started = unit.property("ExecMainStartTimestampMonotonic").parse().ok()?;
     let now = Duration::try_from(clock_gettime(ClockId::Monotonic)).ok()?;
-    if unit.property("MainPID") == "0" { None } else { now.checked_sub(Duration::from_micros(started)) }
+    if unit.property("MainPID") == "0" {
+        None
+    } else {
+        now.checked_sub(Duration::from_micros(started))
+    }
 }
 
 fn role_without_unit() -> Role {
@@ -193,7 +231,8 @@ fn role_without_unit() -> Role {
 
 /// The word that follows the program `k3s` in a unit file.
 fn subcommand(unit: &str) -> Option<&str> {
-    let mut words = unit.split_once("ExecStart=")?.1.split_whitespace().filter(|word| *word != "\\");
+    let mut words =
+        unit.split_once("ExecStart=")?.1.split_whitespace().filter(|word| *word != "\\");
     words.next().filter(|program| program.ends_with("k3s"))?;
     Some(words.next()?.trim_matches(['\'', '"']))
 }
@@ -204,7 +243,12 @@ mod tests {
 
     #[test]
     fn role_of_another_unit_follows_from_its_command() {
-        assert_eq!(subcommand("ExecStartPre=-/sbin/modprobe overlay\nExecStart=/bin/k3s \\\n    server \\\n"), Some("server"));
+        assert_eq!(
+            subcommand(
+                "ExecStartPre=-/sbin/modprobe overlay\nExecStart=/bin/k3s \\\n    server \\\n"
+            ),
+            Some("server")
+        );
         assert_eq!(subcommand("ExecStart=/bin/k3s 'agent' --server x"), Some("agent"));
         assert_eq!(subcommand("ExecStart=/bin/backup server"), None);
     }

@@ -1,5 +1,5 @@
-//! The record of a `k3s switch` or `k3s leave` that has not finished. k3s's own settings say where its data is; this record only
-//! says what remains to be tidied up, and how to go back.
+//! The record of a `k3s switch` or `k3s leave` that has not finished. k3s's own settings say where
+//! its data is; this record only says what remains to be tidied up, and how to go back.
 
 use std::path::{Path, PathBuf};
 
@@ -41,7 +41,8 @@ impl Direction {
 pub struct Source {
     /// The revision of its data.
     pub revision: i64,
-    /// The new name of the embedded etcd's `member` directory. `None` for SQLite, whose files stay in place until k3s is up.
+    /// The new name of the embedded etcd's `member` directory. `None` for SQLite, whose files stay
+    /// in place until k3s is up.
     pub etcd_member: Option<PathBuf>,
 }
 
@@ -65,7 +66,10 @@ impl Journal {
 
     /// Reads the record, if there is one.
     pub fn read() -> Result<Option<Journal>> {
-        folder::read_if_exists(Path::new(SWITCH_JOURNAL))?.as_deref().map(Journal::parse).transpose()
+        folder::read_if_exists(Path::new(SWITCH_JOURNAL))?
+            .as_deref()
+            .map(Journal::parse)
+            .transpose()
     }
 
     fn parse(text: &str) -> Result<Journal> {
@@ -74,7 +78,8 @@ impl Journal {
 
     /// Writes the record durably.
     pub fn save(&self) -> Result<()> {
-        let text = serde_json::to_string(self).map_err(|error| failure(format!("cannot write {SWITCH_JOURNAL}: {error}")))?;
+        let text = serde_json::to_string(self)
+            .map_err(|error| failure(format!("cannot write {SWITCH_JOURNAL}: {error}")))?;
         folder::write(Path::new(SWITCH_JOURNAL), &text)
     }
 
@@ -86,9 +91,15 @@ impl Journal {
 
 /// Parses the `text` of the record at `path`, of one server or of several.
 pub(super) fn parse_record<T: DeserializeOwned>(text: &str, path: &str) -> Result<T> {
-    let fields = serde_json::from_str(text).ok().filter(|fields: &serde_json::Value| fields["version"] == FORMAT_VERSION);
+    let fields = serde_json::from_str(text)
+        .ok()
+        .filter(|fields: &serde_json::Value| fields["version"] == FORMAT_VERSION);
     let record = fields.and_then(|fields| serde_json::from_value(fields).ok());
-    record.ok_or_else(|| failure(format!("{path}, the record of an interrupted `bramble k3s`, is damaged or too new")))
+    record.ok_or_else(|| {
+        failure(format!(
+            "{path}, the record of an interrupted `bramble k3s`, is damaged or too new"
+        ))
+    })
 }
 
 #[cfg(test)]
@@ -102,6 +113,8 @@ mod tests {
         let journal = Journal { copy: Some(7), source, ..Journal::new(Direction::Switch, true) };
         assert_eq!(serde_json::to_string(&journal).unwrap(), text);
         assert_eq!(Journal::parse(text), Ok(journal));
-        assert!(Journal::parse(&text.replace(":1,", ":2,")).is_err() && Journal::parse("").is_err());
+        assert!(
+            Journal::parse(&text.replace(":1,", ":2,")).is_err() && Journal::parse("").is_err()
+        );
     }
 }

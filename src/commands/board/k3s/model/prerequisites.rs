@@ -17,14 +17,17 @@ use crate::board::machine::service::k3s;
 use crate::board::remote::membership::is_local;
 
 /// The kernel's command line since Ubuntu 25.10, and on Raspberry Pi OS since and before Bookworm.
-const CMDLINE_FILES: [&str; 3] = ["/boot/firmware/current/cmdline.txt", "/boot/firmware/cmdline.txt", "/boot/cmdline.txt"];
+const CMDLINE_FILES: [&str; 3] =
+    ["/boot/firmware/current/cmdline.txt", "/boot/firmware/cmdline.txt", "/boot/cmdline.txt"];
 const MEMORY_CGROUP: &str = "cgroup_memory=1 cgroup_enable=memory";
 
-/// The lines of the list, or none. The configuration files are the card's, which the owner may have corrected since the restore.
+/// The lines of the list, or none. The configuration files are the card's, which the owner may have
+/// corrected since the restore.
 pub fn missing(record: Option<&K3sRecord>) -> Vec<String> {
     let mut items = Vec::new();
     if let Some(record) = record
-        && let Ok(settings) = Settings::of(&record.flags.join(" "), &Vec::from_iter(record.variables.clone()))
+        && let Ok(settings) =
+            Settings::of(&record.flags.join(" "), &Vec::from_iter(record.variables.clone()))
     {
         items.extend(addresses(&settings));
         items.extend(interface(&settings));
@@ -39,10 +42,14 @@ pub fn missing(record: Option<&K3sRecord>) -> Vec<String> {
     heading.into_iter().chain(items.iter().map(|item| format!("- {item}"))).collect()
 }
 
-/// Whether `server_dir` is in a `data-dir` that is missing, or whose disk is. Files that were written there would hide that.
+/// Whether `server_dir` is in a `data-dir` that is missing, or whose disk is. Files that were
+/// written there would hide that.
 pub fn lacks_data_dir(server_dir: &Path, record: Option<&K3sRecord>) -> bool {
-    let is_unmounted = record.into_iter().flat_map(unmounted).any(|point| server_dir.starts_with(point));
-    server_dir != Path::new(DEFAULT_SERVER_DIR) && !server_dir.exists() && (is_unmounted || !parent(server_dir).exists())
+    let is_unmounted =
+        record.into_iter().flat_map(unmounted).any(|point| server_dir.starts_with(point));
+    server_dir != Path::new(DEFAULT_SERVER_DIR)
+        && !server_dir.exists()
+        && (is_unmounted || !parent(server_dir).exists())
 }
 
 fn addresses(settings: &Settings) -> Vec<String> {
@@ -51,7 +58,9 @@ fn addresses(settings: &Settings) -> Vec<String> {
         needed.extend(values.iter().flat_map(|value| bound_addresses(name, value)));
     }
     needed.retain(|address| is_local(&SocketAddr::new(*address, 1).to_string()) != Ok(true));
-    let item = |address| format!("The address {address}. Set up its network or VPN, or change it in k3s's settings.");
+    let item = |address| {
+        format!("The address {address}. Set up its network or VPN, or change it in k3s's settings.")
+    };
     needed.iter().map(item).collect()
 }
 
@@ -63,13 +72,18 @@ fn interface(settings: &Settings) -> Option<String> {
 }
 
 fn disks(record: &K3sRecord, settings: &Settings) -> Vec<String> {
-    let item = |point: &PathBuf| format!("The disk at {}, which held k3s's data or volumes. Mount it.", point.display());
+    let item = |point: &PathBuf| {
+        format!("The disk at {}, which held k3s's data or volumes. Mount it.", point.display())
+    };
     let mut items = Vec::from_iter(unmounted(record).into_iter().map(item));
     for (link, target) in missing_links(record) {
         let name = shell_word(link);
         // A restore may have created the directory, for k3s's token. The linked one has that too.
         let make_room = match link.symlink_metadata() {
-            Ok(_) => format!("sudo mv -T --backup=numbered {name} {}", shell_word(&link.with_added_extension("unlinked"))),
+            Ok(_) => format!(
+                "sudo mv -T --backup=numbered {name} {}",
+                shell_word(&link.with_added_extension("unlinked"))
+            ),
             Err(_) => format!("sudo mkdir -p {}", shell_word(parent(link))),
         };
         let target = shell_word(target);
@@ -92,7 +106,11 @@ fn missing_links(record: &K3sRecord) -> impl Iterator<Item = (&PathBuf, &PathBuf
 /// The recorded mount points at which nothing is mounted.
 pub fn unmounted(record: &K3sRecord) -> Vec<&PathBuf> {
     let Ok(current) = Mounts::current() else { return Vec::new() };
-    record.mounts.iter().filter(|point| current.0.iter().all(|mount| mount.point != **point)).collect()
+    record
+        .mounts
+        .iter()
+        .filter(|point| current.0.iter().all(|mount| mount.point != **point))
+        .collect()
 }
 
 fn memory_cgroup() -> Option<String> {
@@ -100,15 +118,21 @@ fn memory_cgroup() -> Option<String> {
     // Since Linux 6.12, /proc/cgroups lists only the controllers of cgroup v1.
     let is_missing = match read("/sys/fs/cgroup/cgroup.controllers") {
         Some(controllers) => !controllers.split_whitespace().any(|name| name == "memory"),
-        None => read("/proc/cgroups")?.lines().any(|line| line.starts_with("memory\t") && line.ends_with("\t0")),
+        None => read("/proc/cgroups")?
+            .lines()
+            .any(|line| line.starts_with("memory\t") && line.ends_with("\t0")),
     };
     if !is_missing {
         return None;
     }
     let step = match CMDLINE_FILES.into_iter().find_map(|path| Some((path, read(path)?))) {
         // The firmware reads only the first line.
-        Some((_, cmdline)) if cmdline.lines().take(1).any(|line| line.contains(MEMORY_CGROUP)) => "Run: sudo reboot".to_owned(),
-        Some((path, _)) => format!("Run: sudo sed -i '1s/$/ {MEMORY_CGROUP}/' {path} && sudo reboot"),
+        Some((_, cmdline)) if cmdline.lines().take(1).any(|line| line.contains(MEMORY_CGROUP)) => {
+            "Run: sudo reboot".to_owned()
+        }
+        Some((path, _)) => {
+            format!("Run: sudo sed -i '1s/$/ {MEMORY_CGROUP}/' {path} && sudo reboot")
+        }
         None => format!("Add {MEMORY_CGROUP} to the kernel's command line, and reboot."),
     };
     Some(format!("The memory cgroup. {step}"))

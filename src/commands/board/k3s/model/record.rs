@@ -1,4 +1,5 @@
-//! How k3s was installed: its version, flags and variables, and the service's settings for it. Backups carry this as a file.
+//! How k3s was installed: its version, flags and variables, and the service's settings for it.
+//! Backups carry this as a file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -35,10 +36,12 @@ pub struct K3sRecord {
     /// Release 0.5.0 neither writes nor reads this field and the next.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_name: Option<String>,
-    /// The names of the unit's other variables, and the paths of the files that backups do not carry.
+    /// The names of the unit's other variables, and the paths of the files that backups do not
+    /// carry.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_out: Vec<String>,
-    /// The `.skip` files, relative to `server/manifests`. Releases before 0.7.0 neither write nor read this field and the following.
+    /// The `.skip` files, relative to `server/manifests`. Releases before 0.7.0 neither write nor
+    /// read this field and the following.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skip_markers: Vec<String>,
     /// The mount points that hold k3s's data and its local volumes.
@@ -47,32 +50,47 @@ pub struct K3sRecord {
     /// Whether other users cannot enter `/etc/rancher/k3s`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_config_private: bool,
-    /// The symbolic links that lead to k3s's data and volumes, with their targets. Releases before 0.8.0 neither write nor read it.
+    /// The symbolic links that lead to k3s's data and volumes, with their targets. Releases before
+    /// 0.8.0 neither write nor read it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub links: BTreeMap<PathBuf, PathBuf>,
 }
 
 impl K3sRecord {
-    /// Describes an installed server. It leaves out the datastore and the token, which a restore and a switch provide.
+    /// Describes an installed server. It leaves out the datastore and the token, which a restore
+    /// and a switch provide.
     pub fn of(k3s: &Installation, service: &Service) -> K3sRecord {
         let command = &k3s.settings.command;
         let is_provided = |flag: &str| {
-            ["datastore-", "token=", "token-file=", "t="].iter().any(|start| flag.trim_start_matches('-').starts_with(start))
+            ["datastore-", "token=", "token-file=", "t="]
+                .iter()
+                .any(|start| flag.trim_start_matches('-').starts_with(start))
         };
         let own = drop_in::unit_variables().unwrap_or_default();
         let variables = k3s.settings.environment.iter().filter(|variable| !own.contains(variable));
-        let (variables, others): (Vec<_>, Vec<_>) = variables.cloned().partition(|(name, _)| is_passed_on(name));
+        let (variables, others): (Vec<_>, Vec<_>) =
+            variables.cloned().partition(|(name, _)| is_passed_on(name));
         // The flags already have the value of a variable in the command line.
-        let is_expanded = |name: &str| k3s.unit.as_ref().is_some_and(|unit| unit.property("ExecStart").contains(name));
+        let is_expanded = |name: &str| {
+            k3s.unit.as_ref().is_some_and(|unit| unit.property("ExecStart").contains(name))
+        };
         K3sRecord {
             version: FORMAT_VERSION,
             k3s_version: k3s.settings.program().ok().and_then(version_of),
-            flags: command.iter().filter(|word| word.starts_with('-') && !is_provided(word)).cloned().collect(),
+            flags: command
+                .iter()
+                .filter(|word| word.starts_with('-') && !is_provided(word))
+                .cloned()
+                .collect(),
             variables: variables.into_iter().collect(),
             server_dir: k3s.settings.server_dir(),
             is_single: service.config.initial_cluster.len() <= 1,
-            // A cluster's store stays closed on a new card too, until the board has its folder again.
-            tuning: Tuning { tls: service.tuning.tls || service.boards.is_some(), ..service.tuning.clone() },
+            // A cluster's store stays closed on a new card too, until the board has its folder
+            // again.
+            tuning: Tuning {
+                tls: service.tuning.tls || service.boards.is_some(),
+                ..service.tuning.clone()
+            },
             host_name: Some(host_name()),
             skip_markers: additions::skip_markers(&k3s.settings.server_dir()),
             mounts: storage::mounts(&k3s.settings),
@@ -88,13 +106,18 @@ impl K3sRecord {
 
     /// Describes this board's server, if it has a unit and its settings can be read.
     pub fn installed(service: &Service) -> Option<K3sRecord> {
-        Installation::read().ok().filter(|k3s| k3s.unit.is_some()).map(|k3s| K3sRecord::of(&k3s, service))
+        Installation::read()
+            .ok()
+            .filter(|k3s| k3s.unit.is_some())
+            .map(|k3s| K3sRecord::of(&k3s, service))
     }
 
     /// The record among `files`, if there is one of this format.
     pub fn find(files: &[Attachment]) -> Option<K3sRecord> {
         let file = files.iter().find(|file| file.path() == Path::new(PATH))?;
-        serde_json::from_slice(file.contents()).ok().filter(|record: &K3sRecord| record.version == FORMAT_VERSION)
+        serde_json::from_slice(file.contents())
+            .ok()
+            .filter(|record: &K3sRecord| record.version == FORMAT_VERSION)
     }
 
     /// The settings of the recorded server, whose configuration is among `files`.
@@ -104,22 +127,35 @@ impl K3sRecord {
 
     /// The record as a carried file.
     pub fn to_file(&self) -> Result<Attachment> {
-        let json = serde_json::to_vec(self).map_err(|error| failure(format!("cannot record k3s's settings: {error}")))?;
+        let json = serde_json::to_vec(self)
+            .map_err(|error| failure(format!("cannot record k3s's settings: {error}")))?;
         Ok(Attachment::new(Path::new(PATH), 0o600, json)?)
     }
 }
 
 /// Whether k3s's installer writes this variable to the unit's file, and the record needs it.
 pub(super) fn is_passed_on(name: &str) -> bool {
-    let is_known = name.starts_with("K3S_") || name.starts_with("CONTAINERD_") || name.to_ascii_uppercase().ends_with("_PROXY");
+    let is_known = name.starts_with("K3S_")
+        || name.starts_with("CONTAINERD_")
+        || name.to_ascii_uppercase().ends_with("_PROXY");
     let is_provided = name.starts_with("K3S_DATASTORE_") || name.starts_with("K3S_TOKEN");
-    is_known && !is_provided && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+    is_known
+        && !is_provided
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }
 
 /// The program prints `k3s version v1.34.1+k3s1 (COMMIT)`.
 pub fn version_of(program: &str) -> Option<String> {
-    let output = Command::new("timeout").args(["20", program, "--version"]).stdin(Stdio::null()).output().ok()?;
-    String::from_utf8_lossy(&output.stdout).split_whitespace().nth(2).filter(|word| word.starts_with('v')).map(str::to_owned)
+    let output = Command::new("timeout")
+        .args(["20", program, "--version"])
+        .stdin(Stdio::null())
+        .output()
+        .ok()?;
+    String::from_utf8_lossy(&output.stdout)
+        .split_whitespace()
+        .nth(2)
+        .filter(|word| word.starts_with('v'))
+        .map(str::to_owned)
 }
 
 #[cfg(test)]
@@ -142,9 +178,13 @@ mod tests {
         assert_eq!(parse(&FORMAT_1.replace(":1,", ":2,")), None);
         let extended = FORMAT_1.replace("}}}", r#"}},"host_name":"pi1","left_out":["GOGC"]}"#);
         assert_eq!(parse(&extended).unwrap().to_file().unwrap().contents(), extended.as_bytes());
-        let latest = extended.replace("]}", r#"],"skip_markers":["a.yaml.skip"],"mounts":["/ssd"],"is_config_private":true}"#);
+        let latest = extended.replace(
+            "]}",
+            r#"],"skip_markers":["a.yaml.skip"],"mounts":["/ssd"],"is_config_private":true}"#,
+        );
         assert_eq!(parse(&latest).unwrap().to_file().unwrap().contents(), latest.as_bytes());
-        let linked = latest.replace("true}", r#"true,"links":{"/var/lib/rancher":"/ssd/rancher"}}"#);
+        let linked =
+            latest.replace("true}", r#"true,"links":{"/var/lib/rancher":"/ssd/rancher"}}"#);
         assert_eq!(parse(&linked).unwrap().to_file().unwrap().contents(), linked.as_bytes());
     }
 

@@ -54,7 +54,8 @@ impl Assessment {
             }
         }
         if let Ok(Some(record)) = Handover::read() {
-            report.findings = vec![state::finding("switch-unfinished", UNFINISHED, &record.command_line())];
+            report.findings =
+                vec![state::finding("switch-unfinished", UNFINISHED, &record.command_line())];
         }
         Ok(Assessment { report, facts: board.ok().map(|(facts, _)| facts), service })
     }
@@ -68,12 +69,17 @@ impl Assessment {
             if command.as_deref() == Some(SHOW_INSTALLER)
                 && let Some(record) = K3sRecord::find(&carried_files(&self.service))
             {
-                lines.extend(prerequisites::missing(Some(&record)).into_iter().map(|line| ("", line)));
+                lines.extend(
+                    prerequisites::missing(Some(&record)).into_iter().map(|line| ("", line)),
+                );
                 command = Some(installer::line(&record));
             }
             lines.extend(command.map(|command| ("", format!("run: {command}"))));
         }
-        let Some(facts) = self.facts.as_ref().filter(|facts| State::of(facts) == State::Switched) else { return lines };
+        let Some(facts) = self.facts.as_ref().filter(|facts| State::of(facts) == State::Switched)
+        else {
+            return lines;
+        };
         let config = &self.service.config;
         let access = match (facts.is_open, self.service.has_loopback_tls()) {
             (true, _) => "open, without a certificate",
@@ -92,16 +98,28 @@ impl Assessment {
             ("access", access.into()),
             ("syncs", syncs.into()),
             ("elections", if stops_elections { "off, except k3s's own" } else { "on" }.into()),
-            ("requests", format!("up to {}", bramble_core::go::format_bytes(config.max_request_bytes as u64))),
+            (
+                "requests",
+                format!(
+                    "up to {}",
+                    bramble_core::go::format_bytes(config.max_request_bytes as u64)
+                ),
+            ),
         ]);
         lines
     }
 
     /// The report, with a finding if k3s depends on a service that is down.
     pub fn with_service_state(mut self) -> Assessment {
-        if self.facts.as_ref().is_some_and(|facts| State::of(facts) == State::Switched && !facts.is_serving) {
+        if self
+            .facts
+            .as_ref()
+            .is_some_and(|facts| State::of(facts) == State::Switched && !facts.is_serving)
+        {
             let message = "k3s is set to use Bramble, which is not running on this board.";
-            self.report.findings.insert(0, state::finding("k3s-datastore", message, "sudo bramble status"));
+            self.report
+                .findings
+                .insert(0, state::finding("k3s-datastore", message, "sudo bramble status"));
         }
         self
     }
@@ -109,25 +127,38 @@ impl Assessment {
     /// Whether the status page should mention k3s.
     fn is_of_interest(&self) -> bool {
         !self.report.findings.is_empty()
-            || self.facts.as_ref().is_some_and(|facts| !matches!(facts.role, Role::Absent | Role::Kubeadm))
+            || self
+                .facts
+                .as_ref()
+                .is_some_and(|facts| !matches!(facts.role, Role::Absent | Role::Kubeadm))
     }
 }
 
 /// A server's new card that has joined its cluster, but has not got k3s's files.
 fn withheld_settings(facts: &K3sFacts, service: &Service) -> Option<Finding> {
     let (_, board) = service.boards.as_ref()?;
-    let lacks_files = facts.role == Role::Absent && !facts.has_record && facts.tokens.file.is_none();
-    let was_server = || facts.store.bootstrap_key.is_some() && node::role(service, &board.name) == Some(NodeRole::Server);
+    let lacks_files =
+        facts.role == Role::Absent && !facts.has_record && facts.tokens.file.is_none();
+    let was_server = || {
+        facts.store.bootstrap_key.is_some()
+            && node::role(service, &board.name) == Some(NodeRole::Server)
+    };
     let message = "This board was a k3s server, but its settings are not back, so do not install k3s yet. Delete its Node if it is to be \
                    no server. Otherwise mount its backup disk, and run this where you keep the directory bramble-cluster, with \
                    --identity FILE if the backups are encrypted.";
-    (lacks_files && was_server())
-        .then(|| state::finding("k3s-datastore", message, &format!("bramble cluster replace {} --ssh", board.name)))
+    (lacks_files && was_server()).then(|| {
+        state::finding(
+            "k3s-datastore",
+            message,
+            &format!("bramble cluster replace {} --ssh", board.name),
+        )
+    })
 }
 
 /// A new card that has the disk with its predecessor's backups.
 fn unrestored_backup(facts: &K3sFacts, service: &Service) -> Option<Finding> {
-    if !(facts.is_serving && facts.store.kind == StoreKind::Empty && service.has_default_backups()) {
+    if !(facts.is_serving && facts.store.kind == StoreKind::Empty && service.has_default_backups())
+    {
         return None;
     }
     let (dir, backup) = disks::newest_backup(|_| true).ok()??;
@@ -141,7 +172,10 @@ fn unrestored_backup(facts: &K3sFacts, service: &Service) -> Option<Finding> {
 
 /// Gives the server a new report, and returns it. A failure leaves the server without one.
 pub fn publish() -> Option<K3sReport> {
-    let report = Assessment::take().ok().filter(Assessment::is_of_interest).map(|assessment| assessment.report);
+    let report = Assessment::take()
+        .ok()
+        .filter(Assessment::is_of_interest)
+        .map(|assessment| assessment.report);
     if report != K3sReport::read() {
         folder::publish(K3sReport::PATH, report.as_ref());
     }
@@ -158,11 +192,15 @@ pub fn print_problem() {
     print_steps(publish().as_ref().and_then(K3sReport::problem));
 }
 
-/// Tells the operator how Kubernetes gets to use a replaced store. `record` is the one that came with it.
+/// Tells the operator how Kubernetes gets to use a replaced store. `record` is the one that came
+/// with it.
 pub fn print_step_after_replacement(record: Option<&K3sRecord>) {
-    let Ok(Assessment { facts: Some(facts), service, .. }) = Assessment::take() else { return print_findings() };
+    let Ok(Assessment { facts: Some(facts), service, .. }) = Assessment::take() else {
+        return print_findings();
+    };
     publish();
-    let has_k3s = facts.is_installed() || facts.fit() != Fit::NoCluster || facts.tokens.file.is_some();
+    let has_k3s =
+        facts.is_installed() || facts.fit() != Fit::NoCluster || facts.tokens.file.is_some();
     // The next step would start the wrong version.
     if facts.is_installed() {
         print_installer_step(record, &service);
@@ -174,12 +212,19 @@ pub fn print_step_after_replacement(record: Option<&K3sRecord>) {
             );
         }
         State::Diverged => {
-            println_escaped!("k3s is set to use {}, and its files were left alone.", facts.datastore.name());
+            println_escaped!(
+                "k3s is set to use {}, and its files were left alone.",
+                facts.datastore.name()
+            );
             println_lossy!("Next, to give it this cluster instead: {CONTINUE}");
         }
         State::Switched if !facts.is_installed() => {}
-        State::Switched | State::External => println_lossy!("Next, on every control plane node: {RESTART}"),
-        State::NotSwitched | State::DataMissing | State::LockedOut if facts.is_installed() => print_findings(),
+        State::Switched | State::External => {
+            println_lossy!("Next, on every control plane node: {RESTART}")
+        }
+        State::NotSwitched | State::DataMissing | State::LockedOut if facts.is_installed() => {
+            print_findings()
+        }
         _ => println_lossy!("Next: {SWITCH}"),
     }
     if !facts.is_installed() {
@@ -192,12 +237,18 @@ pub fn print_installer_step(record: Option<&K3sRecord>, service: &Service) {
     let installed = K3sRecord::installed(service);
     print_lines("", prerequisites::missing(record));
     match (record, installed) {
-        (Some(record), None) => println_escaped!("Then install k3s as it was: {}", installer::line(record)),
+        (Some(record), None) => {
+            println_escaped!("Then install k3s as it was: {}", installer::line(record))
+        }
         (Some(record), Some(installed)) if !installer::is_same(record, &installed) => {
             let line = installer::line(record);
-            println_escaped!("Warning: this cluster's k3s had another version or other flags. To install that one: {line}");
+            println_escaped!(
+                "Warning: this cluster's k3s had another version or other flags. To install that one: {line}"
+            );
         }
-        (None, None) => println_escaped!("Then install k3s with its old settings. On any other k3s server, restart it."),
+        (None, None) => println_escaped!(
+            "Then install k3s with its old settings. On any other k3s server, restart it."
+        ),
         (_, Some(_)) => {}
     }
 }
@@ -212,5 +263,9 @@ fn print_steps<'a>(findings: impl IntoIterator<Item = &'a Finding>) {
 fn unreadable(error: &CommandError) -> K3sReport {
     let message = format!("Bramble cannot tell which datastore k3s uses, because it {error}.");
     let findings = vec![Finding::new("k3s-datastore", Warning, message)];
-    K3sReport { state: "unknown".into(), summary: "has settings that cannot be read".into(), findings }
+    K3sReport {
+        state: "unknown".into(),
+        summary: "has settings that cannot be read".into(),
+        findings,
+    }
 }

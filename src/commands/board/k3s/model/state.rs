@@ -1,4 +1,5 @@
-//! The table from the facts about k3s to its state, and from that to the owner's next step. It performs no I/O.
+//! The table from the facts about k3s to its state, and from that to the owner's next step. It
+//! performs no I/O.
 
 use bramble_core::finding::Finding;
 use bramble_core::finding::Severity::Note;
@@ -56,23 +57,38 @@ impl State {
         // Once k3s has been pointed at the copy, that may have writes which the original lacks.
         let is_copy = facts.store.kind == StoreKind::Copy && !facts.has_lost_drop_in;
         // k3s has lost its endpoint since its start, so its database is the old one.
-        let is_still_connected =
-            facts.is_running() && !facts.serves_sqlite && facts.is_local && facts.store.api_servers > 0 && !is_copy;
+        let is_still_connected = facts.is_running()
+            && !facts.serves_sqlite
+            && facts.is_local
+            && facts.store.api_servers > 0
+            && !is_copy;
         match (&facts.role, &facts.datastore, facts.fit()) {
             (Role::OtherUnit(_) | Role::Kubeadm, ..) => State::Unmanaged,
             (Role::Agent, ..) => State::Agent,
             (_, Datastore::External(_), _) => State::External,
             (_, Datastore::Sqlite(_) | Datastore::Etcd(_), Fit::NoCluster) => State::NotSwitched,
             (_, Datastore::Sqlite(_), Fit::Fits) if is_still_connected => State::Disconnected,
-            (_, Datastore::Sqlite(_) | Datastore::Etcd(_), Fit::Fits) if is_copy => State::NotSwitched,
+            (_, Datastore::Sqlite(_) | Datastore::Etcd(_), Fit::Fits) if is_copy => {
+                State::NotSwitched
+            }
             (_, Datastore::Sqlite(_) | Datastore::Etcd(_), _) => State::Diverged,
-            (_, Datastore::None | Datastore::Missing, Fit::NoCluster) if facts.has_separate_wal => State::NotSwitched,
+            (_, Datastore::None | Datastore::Missing, Fit::NoCluster) if facts.has_separate_wal => {
+                State::NotSwitched
+            }
             (_, Datastore::None, Fit::NoCluster) => State::New,
             (_, Datastore::Missing, Fit::NoCluster) => State::DataMissing,
-            (_, Datastore::Bramble, Fit::NoCluster) if has_started && facts.store.kind == StoreKind::Empty => State::DataMissing,
+            (_, Datastore::Bramble, Fit::NoCluster)
+                if has_started && facts.store.kind == StoreKind::Empty =>
+            {
+                State::DataMissing
+            }
             (_, _, Fit::Recoverable | Fit::Overridden | Fit::Lost) => State::LockedOut,
-            (_, Datastore::Bramble, _) if !facts.is_misconnected && !facts.serves_sqlite => State::Switched,
-            (_, Datastore::None | Datastore::Missing | Datastore::Bramble, _) => State::Disconnected,
+            (_, Datastore::Bramble, _) if !facts.is_misconnected && !facts.serves_sqlite => {
+                State::Switched
+            }
+            (_, Datastore::None | Datastore::Missing | Datastore::Bramble, _) => {
+                State::Disconnected
+            }
         }
     }
 
@@ -87,21 +103,28 @@ pub fn assess(facts: &K3sFacts) -> K3sReport {
     let state = State::of(facts);
     let findings = match facts.unfinished {
         Some(command) if can_resume(facts) => {
-            let message = "A change of k3s's datastore has not finished: unless it still runs, repeat it.";
+            let message =
+                "A change of k3s's datastore has not finished: unless it still runs, repeat it.";
             vec![finding("switch-unfinished", message, command.line())]
         }
-        _ if state == State::Switched => [second_server, activity, lost_snapshots, single_endpoint, all_endpoints, improvement]
-            .iter()
-            .filter_map(|check| check(facts))
-            .collect(),
+        _ if state == State::Switched => {
+            [second_server, activity, lost_snapshots, single_endpoint, all_endpoints, improvement]
+                .iter()
+                .filter_map(|check| check(facts))
+                .collect()
+        }
         _ => next_step(state, facts).into_iter().collect(),
     };
     K3sReport { state: state.name(), summary: summary(state, facts), findings }
 }
 
-/// Whether repeating an interrupted command is the cure. In any other state, more has happened since the interruption.
+/// Whether repeating an interrupted command is the cure. In any other state, more has happened
+/// since the interruption.
 pub fn can_resume(facts: &K3sFacts) -> bool {
-    matches!((State::of(facts), facts.is_installed()), (State::New | State::Switched, _) | (State::NotSwitched, true))
+    matches!(
+        (State::of(facts), facts.is_installed()),
+        (State::New | State::Switched, _) | (State::NotSwitched, true)
+    )
 }
 
 /// Why k3s cannot be made to fit the store, and the remedy. `None` if a command can do that.
@@ -134,7 +157,8 @@ fn summary(state: State, facts: &K3sFacts) -> String {
     }
 }
 
-/// Whether this board's k3s is the store's only client, or has been. Otherwise a board needs no k3s.
+/// Whether this board's k3s is the store's only client, or has been. Otherwise a board needs no
+/// k3s.
 fn is_expected(facts: &K3sFacts) -> bool {
     facts.is_local && facts.has_record && facts.fit() != Fit::NoCluster
 }
@@ -154,29 +178,42 @@ fn next_step(state: State, facts: &K3sFacts) -> Option<Finding> {
             finding("k3s-datastore", message, "sudo systemctl disable --now bramble")
         }
         State::Unmanaged | State::Agent | State::External | State::Switched => return None,
-        State::NotSwitched if facts.has_separate_wal => Finding::new(K3sReport::ADVICE, Note, format!("{SEPARATE_WAL}.")),
+        State::NotSwitched if facts.has_separate_wal => {
+            Finding::new(K3sReport::ADVICE, Note, format!("{SEPARATE_WAL}."))
+        }
         State::DataMissing => {
             let message = "k3s has had a cluster, but neither its own datastore nor this store holds it: mount or adopt the disk that \
                            has it, or restore a backup.";
             finding("k3s-datastore", message, RESTORE)
         }
         State::LockedOut | State::Diverged
-            if facts.store.kind == StoreKind::Shared && facts.has_record && facts.has_deserted_store() =>
+            if facts.store.kind == StoreKind::Shared
+                && facts.has_record
+                && facts.has_deserted_store() =>
         {
             let message = "No k3s server uses the cluster in this store any more, as after an uninstall: continue it, or give it up \
                            on all boards with `bramble k3s leave --ssh`.";
-            finding(if state == State::LockedOut { "k3s-token" } else { "k3s-datastore" }, message, CONTINUE)
+            finding(
+                if state == State::LockedOut { "k3s-token" } else { "k3s-datastore" },
+                message,
+                CONTINUE,
+            )
         }
         State::NotSwitched if !facts.is_installed() && is_expected(facts) => not_installed(),
         _ if !facts.is_installed() && !is_expected(facts) => return None,
-        State::NotSwitched if matches!(facts.datastore, Datastore::Etcd(_)) && facts.is_serving => finding(
-            "k3s-datastore",
-            "k3s's embedded etcd cannot start while Bramble has its ports: switch, or stop Bramble.",
-            SWITCH,
-        ),
+        State::NotSwitched if matches!(facts.datastore, Datastore::Etcd(_)) && facts.is_serving => {
+            finding(
+                "k3s-datastore",
+                "k3s's embedded etcd cannot start while Bramble has its ports: switch, or stop Bramble.",
+                SWITCH,
+            )
+        }
         State::New | State::NotSwitched => finding(
             K3sReport::ADVICE,
-            format!("k3s {}, and Bramble neither serves it nor backs it up.", summary(state, facts)),
+            format!(
+                "k3s {}, and Bramble neither serves it nor backs it up.",
+                summary(state, facts)
+            ),
             SWITCH,
         ),
         State::Diverged => {
@@ -187,37 +224,57 @@ fn next_step(state: State, facts: &K3sFacts) -> Option<Finding> {
             finding("k3s-datastore", message, SWITCH)
         }
         State::LockedOut => match token_obstacle(facts.fit()) {
-            Some(obstacle) => finding("k3s-token", format!("{obstacle} first, or start afresh with --fresh."), SWITCH),
+            Some(obstacle) => finding(
+                "k3s-token",
+                format!("{obstacle} first, or start afresh with --fresh."),
+                SWITCH,
+            ),
             None => {
                 let message = "k3s lacks the token or the CAs of the cluster in this store, as after an uninstall: choose whether to \
                                continue that cluster (--continue) or to start afresh (--fresh).";
                 finding("k3s-token", message, SWITCH)
             }
         },
-        State::Disconnected => {
-            finding("k3s-datastore", "k3s is not connected to its cluster in this store: point it here.", SWITCH)
-        }
+        State::Disconnected => finding(
+            "k3s-datastore",
+            "k3s is not connected to its cluster in this store: point it here.",
+            SWITCH,
+        ),
     })
 }
 
 fn second_server(facts: &K3sFacts) -> Option<Finding> {
     let count = facts.store.api_servers;
-    let cause = if count > 1 { format!("{count} API servers use") } else { "other servers can reach".into() };
-    let problem = format!("k3s holds no leader elections, but {cause} this store, so controllers may work against each other");
+    let cause = if count > 1 {
+        format!("{count} API servers use")
+    } else {
+        "other servers can reach".into()
+    };
+    let problem = format!(
+        "k3s holds no leader elections, but {cause} this store, so controllers may work against each other"
+    );
     if facts.stops_elections && !facts.is_sole_server() {
         return Some(finding("k3s-elections", format!("{problem}: turn them on."), SWITCH));
     }
-    let message = format!("{problem}: remove leader-elect=false from its settings, and restart it.");
+    let message =
+        format!("{problem}: remove leader-elect=false from its settings, and restart it.");
     (facts.owner_stops_elections && count > 1).then(|| finding("k3s-elections", message, RESTART))
 }
 
 fn activity(facts: &K3sFacts) -> Option<Finding> {
     match facts.role {
-        // k3s's uninstaller removes the settings, so a member that has ended its time as a server has none.
-        Role::Absent if is_expected(facts) || facts.has_record && facts.has_server_settings => Some(not_installed()),
-        Role::Server(Activity::Stopped) => Some(finding(K3sReport::ADVICE, "k3s is stopped.", RESTART)),
+        // k3s's uninstaller removes the settings, so a member that has ended its time as a server
+        // has none.
+        Role::Absent if is_expected(facts) || facts.has_record && facts.has_server_settings => {
+            Some(not_installed())
+        }
+        Role::Server(Activity::Stopped) => {
+            Some(finding(K3sReport::ADVICE, "k3s is stopped.", RESTART))
+        }
         Role::Server(Activity::Failing) => {
-            let message = format!("k3s does not become ready. If it calls files newer than the datastore, run `{CONTINUE}`.");
+            let message = format!(
+                "k3s does not become ready. If it calls files newer than the datastore, run `{CONTINUE}`."
+            );
             Some(finding("k3s-failing", message, "sudo journalctl -u k3s -n 50"))
         }
         _ => None,
@@ -227,7 +284,9 @@ fn activity(facts: &K3sFacts) -> Option<Finding> {
 fn lost_snapshots(facts: &K3sFacts) -> Option<Finding> {
     let message = "k3s sent its snapshots to a bucket or a directory, but the backups stay on this card: repeat `sudo bramble k3s \
                    switch` once that place works, or name a bucket or a disk, such as one mounted at /mnt/usb.";
-    facts.has_lost_snapshot_place.then(|| finding("off-board-backups-ended", message, "sudo bramble backup /mnt/usb"))
+    facts
+        .has_lost_snapshot_place
+        .then(|| finding("off-board-backups-ended", message, "sudo bramble backup /mnt/usb"))
 }
 
 fn single_endpoint(facts: &K3sFacts) -> Option<Finding> {
@@ -239,15 +298,22 @@ fn single_endpoint(facts: &K3sFacts) -> Option<Finding> {
 fn all_endpoints(facts: &K3sFacts) -> Option<Finding> {
     let message = "k3s connects to every board, so a dead one can make it restart: once all boards are upgraded, point it at this \
                    board's member. Run this where you keep the directory bramble-cluster.";
-    facts.has_all_endpoints.then(|| finding(K3sReport::ADVICE, message, "bramble cluster sync --ssh"))
+    facts
+        .has_all_endpoints
+        .then(|| finding(K3sReport::ADVICE, message, "bramble cluster sync --ssh"))
 }
 
 fn not_installed() -> Finding {
-    finding("k3s-datastore", "This store holds a cluster, but k3s is not installed: install it as it was.", SHOW_INSTALLER)
+    finding(
+        "k3s-datastore",
+        "This store holds a cluster, but k3s is not installed: install it as it was.",
+        SHOW_INSTALLER,
+    )
 }
 
 fn improvement(facts: &K3sFacts) -> Option<Finding> {
-    let is_due = facts.is_open && !facts.is_tuned && facts.is_sole_server() && facts.obstacle.is_none();
+    let is_due =
+        facts.is_open && !facts.is_tuned && facts.is_sole_server() && facts.obstacle.is_none();
     let message = "k3s holds leader elections that one server does not need: switch again, and add --low-wear for an SD card.";
     is_due.then(|| finding(K3sReport::ADVICE, message, &format!("{SWITCH} --tls")))
 }

@@ -12,24 +12,32 @@ use crate::board::machine::mounts::Mounts;
 /// The directory of the local volumes, as the settings name it.
 pub fn volumes_dir(settings: &Settings) -> PathBuf {
     let configured = settings.get("default-local-storage-path");
-    configured.map_or(settings.server_dir().with_file_name("storage"), |path| path.value.as_str().into())
+    configured
+        .map_or(settings.server_dir().with_file_name("storage"), |path| path.value.as_str().into())
 }
 
 /// The mount points that hold the data and the volumes.
 pub fn mounts(settings: &Settings) -> BTreeSet<PathBuf> {
     let Ok(mounts) = Mounts::current() else { return BTreeSet::new() };
-    places(settings).iter().filter_map(|dir| Some(mounts.holding(&resolve(dir))?.point.clone())).collect()
+    places(settings)
+        .iter()
+        .filter_map(|dir| Some(mounts.holding(&resolve(dir))?.point.clone()))
+        .collect()
 }
 
 /// The symbolic links on the way to them, each with its absolute target.
 pub fn links(settings: &Settings) -> BTreeMap<PathBuf, PathBuf> {
-    let link = |path: &Path| Some((path.to_owned(), resolve(&parent(path).join(fs::read_link(path).ok()?))));
+    let link = |path: &Path| {
+        Some((path.to_owned(), resolve(&parent(path).join(fs::read_link(path).ok()?))))
+    };
     places(settings).iter().flat_map(|dir| dir.ancestors()).filter_map(link).collect()
 }
 
 /// Follows the links in the part of `path` that exists.
 pub fn resolve(path: &Path) -> PathBuf {
-    let within = |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?).components().collect());
+    let within = |above: &Path| {
+        Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?).components().collect())
+    };
     path.ancestors().find_map(within).unwrap_or_else(|| path.to_owned())
 }
 

@@ -1,7 +1,7 @@
 //! Decides whether k3s's token and CAs fit the store, and which token to keep. It performs no I/O.
 //!
-//! The token's password names and decrypts the store's bootstrap data. The token also has the hash of the CA that k3s has extracted
-//! from that data. k3s exits if either belongs to another cluster.
+//! The token's password names and decrypts the store's bootstrap data. The token also has the hash
+//! of the CA that k3s has extracted from that data. k3s exits if either belongs to another cluster.
 
 use bramble_core::server::bootstrap_key;
 
@@ -53,7 +53,9 @@ impl Token {
     /// `None` for a blank text.
     pub fn parse(text: &[u8]) -> Option<Token> {
         let text = Some(text.trim_ascii()).filter(|text| !text.is_empty())?;
-        let ca_hash = str::from_utf8(text).ok().and_then(|text| Some(text.strip_prefix("K10")?.split_once("::")?.0.to_owned()));
+        let ca_hash = str::from_utf8(text)
+            .ok()
+            .and_then(|text| Some(text.strip_prefix("K10")?.split_once("::")?.0.to_owned()));
         Some(Token { key: bootstrap_key(text), ca_hash })
     }
 
@@ -64,10 +66,12 @@ impl Token {
 }
 
 impl Tokens {
-    /// `store` is the key of the store's bootstrap data. `is_proven` says that k3s runs on the store.
+    /// `store` is the key of the store's bootstrap data. `is_proven` says that k3s runs on the
+    /// store.
     pub fn fit(&self, store: Option<&str>, is_proven: bool) -> Fit {
         let [configured, file, carried] = self.fitting(store);
-        let has_other_cas = self.has_cas && !is_proven && (!file || carried && self.have_different_cas());
+        let has_other_cas =
+            self.has_cas && !is_proven && (!file || carried && self.have_different_cas());
         if store.is_none() {
             Fit::NoCluster
         } else if self.configured.is_some() && !configured {
@@ -81,27 +85,32 @@ impl Tokens {
         }
     }
 
-    /// Whether backups are to carry k3s's token from now on. A token that fits yields only to another that does.
+    /// Whether backups are to carry k3s's token from now on. A token that fits yields only to
+    /// another that does.
     pub fn replaces_carried(&self, store: Option<&str>, is_proven: bool) -> bool {
         let [_, file, carried] = self.fitting(store);
         !carried || file && (is_proven || !self.have_different_cas())
     }
 
-    /// The changes for a state whose bootstrap data has the key `store`, and which carries `self.carried`. `is_extracted` says that
-    /// k3s's CAs and keys come from that very data. After a key rotation they do not, although the token is the same.
+    /// The changes for a state whose bootstrap data has the key `store`, and which carries
+    /// `self.carried`. `is_extracted` says that k3s's CAs and keys come from that very data. After
+    /// a key rotation they do not, although the token is the same.
     pub fn recovery(&self, store: Option<&str>, is_extracted: bool) -> Recovery {
         let [configured, file, carried] = self.fitting(store);
-        let writes_token = self.carried.is_some() && self.carried != self.file && (carried || !file);
+        let writes_token =
+            self.carried.is_some() && self.carried != self.file && (carried || !file);
         Recovery { writes_token, resets_cas: writes_token || !is_extracted && (configured || file) }
     }
 
     fn fitting(&self, store: Option<&str>) -> [bool; 3] {
-        [&self.configured, &self.file, &self.carried].map(|token| token.as_ref().is_some_and(|token| Some(&*token.key) == store))
+        [&self.configured, &self.file, &self.carried]
+            .map(|token| token.as_ref().is_some_and(|token| Some(&*token.key) == store))
     }
 
     /// An installation with a fixed password has that of the last one, but new CAs.
     fn have_different_cas(&self) -> bool {
-        let [file, carried] = [&self.file, &self.carried].map(|token| token.as_ref()?.ca_hash.as_ref());
+        let [file, carried] =
+            [&self.file, &self.carried].map(|token| token.as_ref()?.ca_hash.as_ref());
         file.zip(carried).is_some_and(|(file, carried)| file != carried)
     }
 }
@@ -129,7 +138,11 @@ mod tests {
             let [configured, file, carried] = texts.map(|text| Token::parse(text.as_bytes()));
             let tokens = Tokens { has_cas: file.is_some(), configured, file, carried };
             assert_eq!(tokens.fit(Some(&store), is_proven), fit, "{texts:?}");
-            assert_eq!(tokens.replaces_carried(Some(&store), is_proven), replaces_carried, "{texts:?}");
+            assert_eq!(
+                tokens.replaces_carried(Some(&store), is_proven),
+                replaces_carried,
+                "{texts:?}"
+            );
         }
     }
 }

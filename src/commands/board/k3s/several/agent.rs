@@ -20,16 +20,28 @@ use crate::board::remote::ssh::folder_files;
 use crate::terminal::{Consent, Plan, Result, failure, misuse};
 
 /// Runs the step `name`, or with `serve` those that a coordinator sends.
-pub fn run(name: &str, argument: Option<&str>, timeout: Duration, invocation: &Invocation) -> Result<()> {
+pub fn run(
+    name: &str,
+    argument: Option<&str>,
+    timeout: Duration,
+    invocation: &Invocation,
+) -> Result<()> {
     access::check_is_root("k3s step changes the service")?;
     if name == "serve" {
         return serve();
     }
     let _lock = lock()?;
-    operation::run(Kind::Servers, None, invocation, |operation| take_by_hand(name, argument, timeout, operation))
+    operation::run(Kind::Servers, None, invocation, |operation| {
+        take_by_hand(name, argument, timeout, operation)
+    })
 }
 
-fn take_by_hand(name: &str, argument: Option<&str>, timeout: Duration, operation: &Operation) -> Result<()> {
+fn take_by_hand(
+    name: &str,
+    argument: Option<&str>,
+    timeout: Duration,
+    operation: &Operation,
+) -> Result<()> {
     let record = inspect::record()?;
     let remedy = "See \"Without ssh\" in /usr/share/doc/bramble/docs/k3s-servers.md";
     let unknown = || misuse("unknown step, or wrong argument").remedy(remedy);
@@ -60,10 +72,16 @@ fn take_by_hand(name: &str, argument: Option<&str>, timeout: Duration, operation
 /// The checks of a coordinator, as far as one board can make them.
 fn check_can_prepare(dir: &Path) -> Result<()> {
     let (roster, this) = Roster::read(dir)?;
-    let report =
-        inspect::report(&roster.boards, &this.ok_or_else(|| failure("name this board's folder inside that directory"))?)?;
-    let lacks_boards = report.membership.is_some_and(|view| view.members.len() != roster.boards.len());
-    if let Some(obstacle) = report.obstacle.or(lacks_boards.then(|| failure("the folder's boards are not etcd's members"))) {
+    let report = inspect::report(
+        &roster.boards,
+        &this.ok_or_else(|| failure("name this board's folder inside that directory"))?,
+    )?;
+    let lacks_boards =
+        report.membership.is_some_and(|view| view.members.len() != roster.boards.len());
+    if let Some(obstacle) = report
+        .obstacle
+        .or(lacks_boards.then(|| failure("the folder's boards are not etcd's members")))
+    {
         return Err(obstacle);
     }
     Plan { lines: report.details, risks: report.risks, ..Plan::default() }.print();
@@ -74,27 +92,37 @@ fn serve() -> Result<()> {
     println_lossy!("\n{GREETING}");
     let mut has_claimed = false;
     for line in io::stdin().lines().map_while(Result::ok) {
-        let request = serde_json::from_str(&line).map_err(|_| failure("`k3s step serve` is for `k3s switch --ssh`"))?;
+        let request = serde_json::from_str(&line)
+            .map_err(|_| failure("`k3s step serve` is for `k3s switch --ssh`"))?;
         let _lock = lock()?;
         // The coordinator has asked the owner.
-        let consent = Consent { dry_run: matches!(request, AgentRequest::Inspect { .. }), yes: true };
+        let consent =
+            Consent { dry_run: matches!(request, AgentRequest::Inspect { .. }), yes: true };
         let invocation = &Invocation { consent, endpoints: Vec::new() };
         match request {
             AgentRequest::Inspect { boards, this } => {
-                respond(operation::run(Kind::Servers, None, invocation, |_| inspect::named(&boards, this)))
+                respond(operation::run(Kind::Servers, None, invocation, |_| {
+                    inspect::named(&boards, this)
+                }))
             }
             AgentRequest::Invite => respond(invitation::issue()),
-            AgentRequest::Accept(invitation, terms) => respond(operation::run(Kind::Servers, None, invocation, |operation| {
-                invitation::accept(&invitation, &terms, operation)
-            })),
+            AgentRequest::Accept(invitation, terms) => {
+                respond(operation::run(Kind::Servers, None, invocation, |operation| {
+                    invitation::accept(&invitation, &terms, operation)
+                }))
+            }
             AgentRequest::Claim if !has_claimed => {
                 has_claimed = true;
                 respond(claim().and_then(|()| inspect::verified_record()));
             }
             AgentRequest::Claim => respond(check_claim().and_then(|()| inspect::verified_record())),
             AgentRequest::Take { step, wait_secs } => {
-                let take = |operation: &Operation| take(&step, Duration::from_secs(wait_secs), operation);
-                respond(check_claim().and_then(|()| operation::run(Kind::Servers, None, invocation, take)));
+                let take =
+                    |operation: &Operation| take(&step, Duration::from_secs(wait_secs), operation);
+                respond(
+                    check_claim()
+                        .and_then(|()| operation::run(Kind::Servers, None, invocation, take)),
+                );
             }
         }
     }
@@ -117,7 +145,8 @@ fn lock() -> Result<File> {
 }
 
 fn claim() -> Result<()> {
-    Ok(fs::write(CLAIM, std::process::id().to_string()).map_err(|error| Fault::io("write", Path::new(CLAIM), &error))?)
+    Ok(fs::write(CLAIM, std::process::id().to_string())
+        .map_err(|error| Fault::io("write", Path::new(CLAIM), &error))?)
 }
 
 fn check_claim() -> Result<()> {
@@ -129,7 +158,10 @@ fn take(step: &Step, timeout: Duration, operation: &Operation) -> Result<Handove
     let record = &mut inspect::verified_record()?;
     if !step.stages().contains(&record.stage) {
         let needed = Vec::from_iter(step.stages().iter().copied().map(stage_name)).join(" or ");
-        return Err(failure(format!("this board's stage is {}, and the step needs {needed}", stage_name(record.stage))));
+        return Err(failure(format!(
+            "this board's stage is {}, and the step needs {needed}",
+            stage_name(record.stage)
+        )));
     }
     operation.agree(&Plan::default())?;
     match step {

@@ -38,18 +38,28 @@ struct Setback {
 }
 
 /// Runs `goal` on `boards`. `leave` takes those of the CA's directory or of this board by default.
-pub fn run(goal: Direction, mut boards: Vec<Board>, options: &Options, timeout: Duration) -> Result<()> {
+pub fn run(
+    goal: Direction,
+    mut boards: Vec<Board>,
+    options: &Options,
+    timeout: Duration,
+) -> Result<()> {
     if boards.is_empty() && goal == Direction::Leave {
         let known = Roster::read(&options.dir).or_else(|_| Roster::read(Path::new(INSTALLED)));
-        boards = known.map_err(|_| misuse("name the boards, or set --out to the directory of their CA"))?.0.boards;
+        boards = known
+            .map_err(|_| misuse("name the boards, or set --out to the directory of their CA"))?
+            .0
+            .boards;
     }
     if goal == Direction::Switch && !SERVERS.contains(&boards.len()) {
-        return Err(misuse("name two to five servers").remedy("`sudo bramble k3s switch` on one of them prints the line"));
+        return Err(misuse("name two to five servers")
+            .remedy("`sudo bramble k3s switch` on one of them prints the line"));
     }
     let mut roster = Roster::default();
     boards.iter().try_for_each(|board| roster.push(board.clone())).map_err(misuse)?;
     let arguments = Vec::from_iter(boards.iter().map(Board::argument));
-    let mut coordinator = Coordinator::inspect(&boards, goal, options, timeout).map_err(CommandError::unchanged)?;
+    let mut coordinator =
+        Coordinator::inspect(&boards, goal, options, timeout).map_err(CommandError::unchanged)?;
     let Some((first, _)) = plan::next(&coordinator.reports, goal).map_err(failure)? else {
         println_lossy!("k3s already uses {} on these servers.", datastore(goal));
         return Ok(());
@@ -57,7 +67,8 @@ pub fn run(goal: Direction, mut boards: Vec<Board>, options: &Options, timeout: 
     let mut folders = None;
     if matches!(first, Step::Prepare(_)) {
         let workspace = Workspace::open(options, true)?;
-        let rollout = coordinator::plan::plan(&Command::Init(boards), &workspace.directory, &Survey::new());
+        let rollout =
+            coordinator::plan::plan(&Command::Init(boards), &workspace.directory, &Survey::new());
         folders = Some((rollout.map_err(CommandError::unchanged)?, workspace));
     }
     if !options.consent.agree(&coordinator.describe(goal))? {
@@ -72,34 +83,60 @@ pub fn run(goal: Direction, mut boards: Vec<Board>, options: &Options, timeout: 
 
 impl<'a> Coordinator<'a> {
     /// Connects to one board at a time, because ssh and sudo may prompt.
-    fn inspect(boards: &[Board], goal: Direction, options: &'a Options, timeout: Duration) -> Result<Coordinator<'a>> {
-        let mut coordinator =
-            Coordinator { options, timeout, sessions: Vec::new(), reports: Vec::new(), started: Instant::now() };
+    fn inspect(
+        boards: &[Board],
+        goal: Direction,
+        options: &'a Options,
+        timeout: Duration,
+    ) -> Result<Coordinator<'a>> {
+        let mut coordinator = Coordinator {
+            options,
+            timeout,
+            sessions: Vec::new(),
+            reports: Vec::new(),
+            started: Instant::now(),
+        };
         for (this, board) in boards.iter().enumerate() {
             let mut session = Session::open(&options.ssh, board)?;
-            coordinator
-                .reports
-                .push(session.call(&AgentRequest::Inspect { boards: boards.iter().map(Board::argument).collect(), this })?);
+            coordinator.reports.push(session.call(&AgentRequest::Inspect {
+                boards: boards.iter().map(Board::argument).collect(),
+                this,
+            })?);
             coordinator.sessions.push(session);
         }
-        plan::check(&Vec::from_iter(boards.iter().map(|board| board.name.as_str())), &coordinator.reports, goal)?;
+        plan::check(
+            &Vec::from_iter(boards.iter().map(|board| board.name.as_str())),
+            &coordinator.reports,
+            goal,
+        )?;
         Ok(coordinator)
     }
 
     /// Merges the boards' reports into one plan.
     fn describe(&self, goal: Direction) -> Plan {
         if plan::is_deserted(&self.reports) {
-            let mut plan = Plan::new("No k3s server here uses Bramble. Plan: turn it off, and move its stores aside.");
+            let mut plan = Plan::new(
+                "No k3s server here uses Bramble. Plan: turn it off, and move its stores aside.",
+            );
             plan.risks.push("the cluster in Bramble's store is given up, also for any server on another machine".into());
             if self.reports.iter().any(|report| report.is_silent) {
-                plan.risks.push("Bramble does not respond on every board, so such a server cannot be ruled out".into());
+                plan.risks.push(
+                    "Bramble does not respond on every board, so such a server cannot be ruled out"
+                        .into(),
+                );
                 let remedy = "Run this on a terminal, or first run `sudo systemctl start bramble` on each board";
                 plan.question = Question::DespiteYes("Give up the cluster?", remedy);
             }
             return plan;
         }
-        let mut plan = Plan { risks: vec!["Kubernetes's API is down meanwhile. Pods keep running".into()], ..Plan::default() };
-        let is_new = self.reports.iter().all(|report| matches!(report.record.stage, Stage::Etcd | Stage::Bramble));
+        let mut plan = Plan {
+            risks: vec!["Kubernetes's API is down meanwhile. Pods keep running".into()],
+            ..Plan::default()
+        };
+        let is_new = self
+            .reports
+            .iter()
+            .all(|report| matches!(report.record.stage, Stage::Etcd | Stage::Bramble));
         match goal {
             _ if plan::is_returning(&self.reports) => plan.say("Plan: complete the interrupted return to etcd."),
             _ if !is_new => {
@@ -121,10 +158,17 @@ impl<'a> Coordinator<'a> {
             }
         }
         let way_back = match goal {
-            Direction::Switch => "To go back, repeat this command with `leave` in place of `switch`.",
-            Direction::Leave => "To come back, run `sudo bramble k3s switch` on a server, which prints the command.",
+            Direction::Switch => {
+                "To go back, repeat this command with `leave` in place of `switch`."
+            }
+            Direction::Leave => {
+                "To come back, run `sudo bramble k3s switch` on a server, which prints the command."
+            }
         };
-        plan.lines.extend(points(self.merged(|report| &report.details), is_new.then(|| way_back.to_owned())));
+        plan.lines.extend(points(
+            self.merged(|report| &report.details),
+            is_new.then(|| way_back.to_owned()),
+        ));
         plan.risks.extend(self.merged(|report| &report.risks));
         plan
     }
@@ -137,10 +181,11 @@ impl<'a> Coordinator<'a> {
                 boards.entry(sentence).or_default().push(at);
             }
         }
-        let merge = |(sentence, boards): (&String, Vec<usize>)| match boards.len() == self.reports.len() {
-            true => sentence.clone(),
-            false => format!("{}: {sentence}", self.names(&boards)),
-        };
+        let merge =
+            |(sentence, boards): (&String, Vec<usize>)| match boards.len() == self.reports.len() {
+                true => sentence.clone(),
+                false => format!("{}: {sentence}", self.names(&boards)),
+            };
         boards.into_iter().map(merge).collect()
     }
 
@@ -148,11 +193,16 @@ impl<'a> Coordinator<'a> {
         Vec::from_iter(boards.iter().map(|at| self.sessions[*at].name.as_str())).join(", ")
     }
 
-    /// Shuts any other coordinator out. The plan holds only if no board has changed since the question.
+    /// Shuts any other coordinator out. The plan holds only if no board has changed since the
+    /// question.
     fn claim(&mut self) -> Result<()> {
         for (session, report) in self.sessions.iter_mut().zip(&self.reports) {
             if session.call::<Handover>(&AgentRequest::Claim)? != report.record {
-                return Err(failure(format!("another command has changed {} meanwhile", session.name)).remedy("Run this again"));
+                return Err(failure(format!(
+                    "another command has changed {} meanwhile",
+                    session.name
+                ))
+                .remedy("Run this again"));
             }
         }
         self.started = Instant::now();
@@ -167,7 +217,8 @@ impl<'a> Coordinator<'a> {
                 .outcome("No write is lost")
                 .remedy(format!("Remove the cause, and run: {}", direction.line_for(boards)))
         };
-        let has_servers = !plan::is_deserted(&self.reports) && self.reports.iter().any(|report| report.server.is_some());
+        let has_servers = !plan::is_deserted(&self.reports)
+            && self.reports.iter().any(|report| report.server.is_some());
         let cause = match self.advance(reached) {
             Ok(()) if reached == Direction::Leave && !has_servers => {
                 println_lossy!("Bramble is off on every board. Next, install or restart k3s.");
@@ -177,35 +228,56 @@ impl<'a> Coordinator<'a> {
                 println_lossy!("k3s runs on {}, on every server.", datastore(goal));
                 return Ok(());
             }
-            Ok(()) => return Err(stuck("an earlier switch has failed, and k3s runs on its embedded etcd again", goal)),
+            Ok(()) => {
+                return Err(stuck(
+                    "an earlier switch has failed, and k3s runs on its embedded etcd again",
+                    goal,
+                ));
+            }
             Err(Setback { cause, can_turn: false }) => return Err(stuck(&cause, reached)),
             Err(Setback { cause, .. }) => cause,
         };
         let back = if goal == Direction::Switch { Direction::Leave } else { Direction::Switch };
         println_escaped!("Returning to {}, because {cause}.", datastore(back));
         Err(match self.advance(back) {
-            Ok(()) => failure(cause).outcome(format!("k3s runs on {} again, which has every write", datastore(back))),
-            Err(second) => stuck(&format!("{cause}. The way back has failed too: {}", second.cause), back),
+            Ok(()) => failure(cause)
+                .outcome(format!("k3s runs on {} again, which has every write", datastore(back))),
+            Err(second) => {
+                stuck(&format!("{cause}. The way back has failed too: {}", second.cause), back)
+            }
         })
     }
 
     fn advance(&mut self, goal: Direction) -> Result<(), Setback> {
-        while let Some(round) = plan::next(&self.reports, goal).map_err(|cause| Setback { cause, can_turn: true })? {
+        while let Some(round) =
+            plan::next(&self.reports, goal).map_err(|cause| Setback { cause, can_turn: true })?
+        {
             self.take(&round)?;
         }
         Ok(())
     }
 
     fn take(&mut self, (step, boards): &Round) -> Result<(), Setback> {
-        println_lossy!("{:>4.0} s  {} on {}.", self.started.elapsed().as_secs_f64(), step.title(), self.names(boards));
+        println_lossy!(
+            "{:>4.0} s  {} on {}.",
+            self.started.elapsed().as_secs_f64(),
+            step.title(),
+            self.names(boards)
+        );
         let step_of = |at: &usize| match step {
-            Step::Prepare(_) => folder_files(&self.options.dir.join(&self.sessions[*at].name)).map(Step::Prepare),
+            Step::Prepare(_) => {
+                folder_files(&self.options.dir.join(&self.sessions[*at].name)).map(Step::Prepare)
+            }
             _ => Ok(step.clone()),
         };
-        let steps: Vec<Step> =
-            boards.iter().map(step_of).collect::<Result<_, _>>().map_err(|cause| Setback { cause, can_turn: true })?;
+        let steps: Vec<Step> = boards
+            .iter()
+            .map(step_of)
+            .collect::<Result<_, _>>()
+            .map_err(|cause| Setback { cause, can_turn: true })?;
         for (at, step) in boards.iter().zip(steps) {
-            self.sessions[*at].send(&AgentRequest::Take { step, wait_secs: self.timeout.as_secs() });
+            self.sessions[*at]
+                .send(&AgentRequest::Take { step, wait_secs: self.timeout.as_secs() });
         }
         let mut causes = Vec::new();
         let mut can_turn = *step != Step::Finish;
@@ -225,7 +297,10 @@ impl<'a> Coordinator<'a> {
         if causes.is_empty() {
             Ok(())
         } else {
-            Err(Setback { cause: causes.join("; "), can_turn: can_turn && !plan::is_returning(&self.reports) })
+            Err(Setback {
+                cause: causes.join("; "),
+                can_turn: can_turn && !plan::is_returning(&self.reports),
+            })
         }
     }
 }

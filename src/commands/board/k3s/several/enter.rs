@@ -21,7 +21,9 @@ use crate::board::disk::relocate_without_store;
 use crate::board::k3s::model::datastore::is_tombstone;
 use crate::board::k3s::model::facts::{self, API_SERVERS};
 use crate::board::k3s::model::installation::host_name;
-use crate::board::k3s::model::{Datastore, Handover, Installation, LogEnd, Role, Settings, Stage, handover};
+use crate::board::k3s::model::{
+    Datastore, Handover, Installation, LogEnd, Role, Settings, Stage, handover,
+};
 use crate::board::k3s::single::facts::{EMBEDDED_ETCD_URL, Node};
 use crate::board::k3s::single::rollback::rename;
 use crate::board::k3s::single::{enter, etcd_duties, sqlite};
@@ -52,7 +54,11 @@ impl Scratch {
     pub fn save(&self, config: &Config) -> Result<PathBuf> {
         let path = self.0.join("snapshot.db");
         let mut member = open_stopped(config)?;
-        save(member.verify()?.view, SnapshotWriter::new(Target::open(&path)?, &path, &Encoding::default())?, &|_, _, _| {})?;
+        save(
+            member.verify()?.view,
+            SnapshotWriter::new(Target::open(&path)?, &path, &Encoding::default())?,
+            &|_, _, _| {},
+        )?;
         Ok(path)
     }
 }
@@ -118,24 +124,32 @@ fn clear_store(service: &Service) -> Result<()> {
     discard_staging(&service.config)
 }
 
-/// Converts etcd's member, and then makes that state a cluster of its own. Each conversion is compared with its source.
+/// Converts etcd's member, and then makes that state a cluster of its own. Each conversion is
+/// compared with its source.
 pub fn convert(record: &mut Handover) -> Result<()> {
     let service = Service::inspect()?;
     let settings = Installation::read()?.settings;
     clear_store(&service)?;
     let scratch = Scratch::create(&settings)?;
-    let convert = |from: PathBuf, config: &Config| enter::convert(&from, History::Keep, config, &|_, _, _| {});
-    let member = Config { data_dir: scratch.0.join("converted"), wal_dir: None, ..service.restore_config() };
+    let convert = |from: PathBuf, config: &Config| {
+        enter::convert(&from, History::Keep, config, &|_, _, _| {})
+    };
+    let member =
+        Config { data_dir: scratch.0.join("converted"), wal_dir: None, ..service.restore_config() };
     let (revision, keys) = convert(settings.server_dir().join("db/etcd"), &member)?;
     if convert(scratch.save(&member)?, &service.restore_config())? != (revision, keys) {
         return Err(failure("the new store differs from etcd's data"));
     }
-    println_escaped!("Converted {} at revision {revision}, and compared them with the original.", counted(keys, "key"));
+    println_escaped!(
+        "Converted {} at revision {revision}, and compared them with the original.",
+        counted(keys, "key")
+    );
     record.converted = Some(revision);
     record.enter(Stage::Converted)
 }
 
-/// Makes k3s select Bramble. The endpoint comes first, because without one and without its data k3s would found an empty etcd.
+/// Makes k3s select Bramble. The endpoint comes first, because without one and without its data k3s
+/// would found an empty etcd.
 pub fn retire(record: &mut Handover) -> Result<()> {
     let service = Service::inspect()?;
     let k3s = Installation::read()?;
@@ -149,14 +163,26 @@ pub fn retire(record: &mut Handover) -> Result<()> {
     record.enter(Stage::Retired)
 }
 
-/// Installs the folder. `--new-cluster` is safe only on the converted store, so that must still be there.
+/// Installs the folder. `--new-cluster` is safe only on the converted store, so that must still be
+/// there.
 ///
-/// Records the store's base revision: `converted`, or without a coordinator the revision at which this board has joined.
-pub fn install(record: &mut Handover, founds: bool, converted: Option<i64>, operation: &Operation) -> Result<()> {
+/// Records the store's base revision: `converted`, or without a coordinator the revision at which
+/// this board has joined.
+pub fn install(
+    record: &mut Handover,
+    founds: bool,
+    converted: Option<i64>,
+    operation: &Operation,
+) -> Result<()> {
     if founds && !Service::inspect()?.config.dirs().member.exists() {
         return Err(failure("the converted store is missing"));
     }
-    let options = install::InstallArgs { new_cluster: founds, no_wait: false, remove: Vec::new(), yes: !founds };
+    let options = install::InstallArgs {
+        new_cluster: founds,
+        no_wait: false,
+        remove: Vec::new(),
+        yes: !founds,
+    };
     install::install(&staged_folder(), &options, operation)?;
     let base = converted.map_or_else(|| Service::inspect()?.start_for_revision(), Ok)?;
     record.log_end.get_or_insert_default().contents = Some((base, 0));
@@ -170,7 +196,9 @@ pub fn start(record: &mut Handover, timeout: Duration) -> Result<()> {
     service.enable()?;
     let revision = service.start_for_revision()?;
     let is_server = matches!(k3s.role, Role::Server(_));
-    if is_server && (k3s.datastore(&service) != Datastore::Bramble || !matches!(facts::ask_for_bootstrap(&service), Ok(Some(_))))
+    if is_server
+        && (k3s.datastore(&service) != Datastore::Bramble
+            || !matches!(facts::ask_for_bootstrap(&service), Ok(Some(_))))
     {
         return Err(failure("k3s would not find its cluster in Bramble's store"));
     }
@@ -178,7 +206,8 @@ pub fn start(record: &mut Handover, timeout: Duration) -> Result<()> {
     record.enter(Stage::Started)?;
     handover::release()?;
     if is_server && !k3s::wait_until(timeout, &|| has_written(&service, &k3s.settings, revision)) {
-        return Err(failure(format!("k3s has not come up on Bramble within {timeout:?}")).hint("see `sudo journalctl -u k3s`"));
+        return Err(failure(format!("k3s has not come up on Bramble within {timeout:?}"))
+            .hint("see `sudo journalctl -u k3s`"));
     }
     record.enter(Stage::Serving)
 }
@@ -187,8 +216,11 @@ pub fn start(record: &mut Handover, timeout: Duration) -> Result<()> {
 fn has_written(service: &Service, settings: &Settings, revision: i64) -> bool {
     let renewed = |prefix: &str| facts::written_after(service, prefix, revision);
     let is_own = |address: &String| {
-        let mut named = ["advertise-address", "node-external-ip"].into_iter().flat_map(|name| settings.list(name, None));
-        address.parse().is_ok_and(is_local) || named.any(|setting| setting.value.split(',').any(|own| own == address))
+        let mut named = ["advertise-address", "node-external-ip"]
+            .into_iter()
+            .flat_map(|name| settings.list(name, None));
+        address.parse().is_ok_and(is_local)
+            || named.any(|setting| setting.value.split(',').any(|own| own == address))
     };
     let node = settings.node_name(&host_name());
     renewed(API_SERVERS).iter().any(is_own)

@@ -11,16 +11,20 @@ use crate::board::cluster::coordinator::plan::Command;
 use crate::board::remote::ssh::Ssh;
 use crate::terminal::{CommandError, Result, failure, print_lines};
 
-/// Invites the boards that `command` has set up, and prints their installers' lines. The cluster works without that, and a board may
-/// have another release, so only withheld settings are an error.
+/// Invites the boards that `command` has set up, and prints their installers' lines. The cluster
+/// works without that, and a board may have another release, so only withheld settings are an
+/// error.
 pub fn invite(command: &Command, boards: &[Surveyed], terms: &Terms, ssh: &Ssh) -> Result<()> {
     let mut hosts = Vec::from_iter(boards.iter().filter(|found| can_invite(command, found)));
     hosts.sort_by_key(|Surveyed { was_member, traits, .. }| {
         Reverse((*was_member, traits.has_settings, traits.has_destination, traits.is_server))
     });
     let Some(best) = hosts.first() else { return Ok(()) };
-    let is_source = |found: &Surveyed| found.board == best.board && !lacks_destination(found, &hosts);
-    let guests = Vec::from_iter(boards.iter().filter(|found| !is_source(found) && is_guest(command, found, &hosts)));
+    let is_source =
+        |found: &Surveyed| found.board == best.board && !lacks_destination(found, &hosts);
+    let guests = Vec::from_iter(
+        boards.iter().filter(|found| !is_source(found) && is_guest(command, found, &hosts)),
+    );
     if guests.is_empty() {
         return Ok(());
     }
@@ -39,20 +43,29 @@ pub fn invite(command: &Command, boards: &[Surveyed], terms: &Terms, ssh: &Ssh) 
         if *was_member && traits.is_server && matches!(command, Command::Sync(_)) {
             terms.identities.clear();
         }
-        match Session::open(ssh, board).and_then(|mut session| session.call(&AgentRequest::Accept(invitation.clone(), terms))) {
-            Ok(Accepted::Server(instructions)) => ready.entry(instructions).or_default().push(&board.name),
+        match Session::open(ssh, board)
+            .and_then(|mut session| session.call(&AgentRequest::Accept(invitation.clone(), terms)))
+        {
+            Ok(Accepted::Server(instructions)) => {
+                ready.entry(instructions).or_default().push(&board.name)
+            }
             Ok(Accepted::Member) => {}
             Ok(Accepted::Withheld(why)) => withheld.push(why),
             Err(error) => warn(&error),
         }
     }
     for (Instructions { line, prerequisites, .. }, names) in &ready {
-        println_escaped!("k3s's token is in place on {}. To make such a board a server, continue there.", names.join(", "));
+        println_escaped!(
+            "k3s's token is in place on {}. To make such a board a server, continue there.",
+            names.join(", ")
+        );
         print_lines("", prerequisites);
         println_escaped!("Install k3s: {line}");
     }
     if ready.keys().any(|instructions| instructions.needs_sync) {
-        println_lossy!("Then run `bramble cluster sync --ssh` here, which gives the new servers the longer leases.");
+        println_lossy!(
+            "Then run `bramble cluster sync --ssh` here, which gives the new servers the longer leases."
+        );
     }
     if withheld.is_empty() {
         return Ok(());
@@ -63,15 +76,18 @@ pub fn invite(command: &Command, boards: &[Surveyed], terms: &Terms, ssh: &Ssh) 
 }
 
 fn can_invite(command: &Command, found: &Surveyed) -> bool {
-    let has_something = found.traits.is_server || found.traits.has_settings || found.traits.has_destination;
+    let has_something =
+        found.traits.is_server || found.traits.has_settings || found.traits.has_destination;
     // Only the dead board may have had a disk for its backups.
     (has_something || matches!(command, Command::Replace { .. })) && !is_named(command, found)
 }
 
-/// A command that names boards invites them again when it is repeated. `sync` invites those that may lack what the `hosts` have.
+/// A command that names boards invites them again when it is repeated. `sync` invites those that
+/// may lack what the `hosts` have.
 fn is_guest(command: &Command, found: &Surveyed, hosts: &[&Surveyed]) -> bool {
     let is_new = !found.was_member || !found.traits.is_server;
-    let lacks_settings = hosts.iter().any(|host| host.traits.has_settings) && !found.traits.has_settings;
+    let lacks_settings =
+        hosts.iter().any(|host| host.traits.has_settings) && !found.traits.has_settings;
     match command {
         Command::Init(_) => true,
         Command::Sync(_) => is_new || lacks_settings || lacks_destination(found, hosts),
@@ -86,15 +102,19 @@ fn lacks_destination(found: &Surveyed, hosts: &[&Surveyed]) -> bool {
 fn is_named(command: &Command, found: &Surveyed) -> bool {
     match command {
         Command::Add(boards) => boards.iter().any(|board| board.name == found.board.name),
-        Command::Replace { dead, successor, .. } => *successor.as_ref().map_or(dead, |board| &board.name) == found.board.name,
+        Command::Replace { dead, successor, .. } => {
+            *successor.as_ref().map_or(dead, |board| &board.name) == found.board.name
+        }
         _ => false,
     }
 }
 
-/// The invitation of the first of `hosts` that describes a k3s server, or else of the first that responds. The
-/// destination may be that of another.
+/// The invitation of the first of `hosts` that describes a k3s server, or else of the first that
+/// responds. The destination may be that of another.
 fn gather(hosts: &[&Surveyed], ssh: &Ssh) -> Result<Invitation> {
-    let ask = |host: &Surveyed| Session::open(ssh, &host.board)?.call::<Invitation>(&AgentRequest::Invite);
+    let ask = |host: &Surveyed| {
+        Session::open(ssh, &host.board)?.call::<Invitation>(&AgentRequest::Invite)
+    };
     let mut chosen = ask(hosts[0]);
     for host in &hosts[1..] {
         match &mut chosen {

@@ -21,7 +21,8 @@ use crate::board::k3s::model::config::ENDPOINT;
 use crate::board::k3s::model::elections;
 use crate::board::k3s::model::facts::{self, API_SERVERS};
 use crate::board::k3s::model::{
-    Datastore, Direction, Fit, Handover, Installation, LogEnd, Origin, Role, Settings, Snapshots, Stage,
+    Datastore, Direction, Fit, Handover, Installation, LogEnd, Origin, Role, Settings, Snapshots,
+    Stage,
 };
 use crate::board::k3s::single::Wishes;
 use crate::board::k3s::single::facts::{EMBEDDED_ETCD_URL, Node};
@@ -37,7 +38,8 @@ use crate::terminal::{Result, failure};
 const COPIES: u64 = 3;
 /// The space for the new store's WAL.
 const WAL_BYTES: u64 = 128 << 20;
-/// The settings that k3s compares when a server joins an etcd. With an external datastore it does not, so they may have drifted.
+/// The settings that k3s compares when a server joins an etcd. With an external datastore it does
+/// not, so they may have drifted.
 const CRITICAL: &str = "cluster-cidr cluster-dns cluster-domain disable disable-cloud-controller disable-helm-controller \
                         disable-network-policy egress-selector-mode embedded-registry flannel-backend flannel-external-ip \
                         flannel-ipv6-masq secrets-encryption secrets-encryption-provider service-cidr supervisor-metrics";
@@ -48,19 +50,28 @@ pub fn record() -> Result<Handover> {
         return Ok(record);
     }
     Ok(match Service::inspect()?.boards {
-        Some((roster, _)) => Handover::new(Direction::Leave, roster.boards.iter().map(Board::argument).collect()),
+        Some((roster, _)) => {
+            Handover::new(Direction::Leave, roster.boards.iter().map(Board::argument).collect())
+        }
         None => Handover::new(Direction::Switch, Vec::new()),
     })
 }
 
-/// Like [`record`], with the stage that is safe if k3s has run in spite of the hold, as it can outside its unit.
+/// Like [`record`], with the stage that is safe if k3s has run in spite of the hold, as it can
+/// outside its unit.
 pub fn verified_record() -> Result<Handover> {
     let mut record = record()?;
     match record.stage {
-        Stage::Held | Stage::Converted if lock_held_etcd(&record).is_err() => record.stage = Stage::Prepared,
-        Stage::Installed if !record.has_served && shows_writes(&record) => record = record.into_started(),
+        Stage::Held | Stage::Converted if lock_held_etcd(&record).is_err() => {
+            record.stage = Stage::Prepared
+        }
+        Stage::Installed if !record.has_served && shows_writes(&record) => {
+            record = record.into_started()
+        }
         // k3s removes this flag at its first start after the restore.
-        Stage::Restored if !Installation::read()?.settings.server_dir().join("db/reset-flag").exists() => {
+        Stage::Restored
+            if !Installation::read()?.settings.server_dir().join("db/reset-flag").exists() =>
+        {
             record.stage = Stage::Releasing;
         }
         _ => {}
@@ -68,7 +79,8 @@ pub fn verified_record() -> Result<Handover> {
     Ok(record)
 }
 
-/// Keeps the embedded etcd from starting, unless it is retired. Fails if it runs, or if its log no longer ends as `record` says.
+/// Keeps the embedded etcd from starting, unless it is retired. Fails if it runs, or if its log no
+/// longer ends as `record` says.
 pub fn lock_held_etcd(record: &Handover) -> Result<Option<EtcdMember>> {
     let service = Service::inspect()?;
     let Datastore::Etcd(dir) = Installation::read()?.datastore(&service) else { return Ok(None) };
@@ -80,27 +92,40 @@ pub fn lock_held_etcd(record: &Handover) -> Result<Option<EtcdMember>> {
     }
 }
 
-/// Whether the store is known to have writes after its base revision. This misses a deletion in a running store, and any write in
-/// one that does not respond, so `revert` stops the service and checks again.
+/// Whether the store is known to have writes after its base revision. This misses a deletion in a
+/// running store, and any write in one that does not respond, so `revert` stops the service and
+/// checks again.
 fn shows_writes(record: &Handover) -> bool {
-    let (Some(base), Ok(service)) = (record.base_revision(), Service::inspect()) else { return false };
+    let (Some(base), Ok(service)) = (record.base_revision(), Service::inspect()) else {
+        return false;
+    };
     if service.found.is_stopped() {
         return stopped_store_has_writes(&service, base) == Ok(true);
     }
     !facts::written_after(&service, "/", base).is_empty()
 }
 
-/// Whether the stopped service's store has writes after `base`. A lost store has none to keep, and must not block the way back.
+/// Whether the stopped service's store has writes after `base`. A lost store has none to keep, and
+/// must not block the way back.
 pub fn stopped_store_has_writes(service: &Service, base: i64) -> Result<bool> {
-    match open_stopped(&service.config).and_then(|mut member| has_writes_after(&mut member.verify()?, base)) {
-        Err(fault) if fault.is_corruption() || fault.is_from_disk() || !service.config.dirs().member.exists() => Ok(false),
+    match open_stopped(&service.config)
+        .and_then(|mut member| has_writes_after(&mut member.verify()?, base))
+    {
+        Err(fault)
+            if fault.is_corruption()
+                || fault.is_from_disk()
+                || !service.config.dirs().member.exists() =>
+        {
+            Ok(false)
+        }
         result => Ok(result?),
     }
 }
 
 /// Like [`report`], for boards as the command line names them.
 pub fn named(boards: &[String], this: usize) -> Result<Report> {
-    let boards: Vec<Board> = boards.iter().map(|text| Board::parse(text).map_err(failure)).collect::<Result<_>>()?;
+    let boards: Vec<Board> =
+        boards.iter().map(|text| Board::parse(text).map_err(failure)).collect::<Result<_>>()?;
     report(&boards, boards.get(this).ok_or_else(|| failure("the request names no board"))?)
 }
 
@@ -108,10 +133,13 @@ pub fn named(boards: &[String], this: usize) -> Result<Report> {
 pub fn report(boards: &[Board], this: &Board) -> Result<Report> {
     check_is_this_board(this)?;
     for board in boards {
-        resolve(&board.authority(0)).map_err(|why| failure(why).remedy("Give the boards as NAME=ADDRESS"))?;
+        resolve(&board.authority(0))
+            .map_err(|why| failure(why).remedy("Give the boards as NAME=ADDRESS"))?;
     }
     let k3s = Installation::read()?;
-    let server = matches!(k3s.role, Role::Server(_)).then(|| describe_server(&k3s, boards, this)).transpose()?;
+    let server = matches!(k3s.role, Role::Server(_))
+        .then(|| describe_server(&k3s, boards, this))
+        .transpose()?;
     let is_led_elsewhere = server.as_ref().is_some_and(|server| server.follows.is_none());
     let mut report = Report { record: verified_record()?, server, ..Report::default() };
     let foreign_server = if is_led_elsewhere { fixed_server(&k3s.settings) } else { None };
@@ -122,8 +150,12 @@ pub fn report(boards: &[Board], this: &Board) -> Result<Report> {
         ));
     }
     let checked = match report.record.stage {
-        Stage::Etcd => Node::inspect().and_then(|node| check_switch(&node, boards, this, &mut report)),
-        Stage::Bramble => Node::inspect().and_then(|node| check_leave(&node, foreign_server, &mut report)),
+        Stage::Etcd => {
+            Node::inspect().and_then(|node| check_switch(&node, boards, this, &mut report))
+        }
+        Stage::Bramble => {
+            Node::inspect().and_then(|node| check_leave(&node, foreign_server, &mut report))
+        }
         _ => Ok(()),
     };
     report.obstacle = checked.err();
@@ -132,17 +164,28 @@ pub fn report(boards: &[Board], this: &Board) -> Result<Report> {
 
 fn describe_server(k3s: &Installation, boards: &[Board], this: &Board) -> Result<Server> {
     let settings = &k3s.settings;
-    let addresses = |authority: &str| resolve(authority).unwrap_or_default().into_iter().map(|address| address.ip());
+    let addresses = |authority: &str| {
+        resolve(authority).unwrap_or_default().into_iter().map(|address| address.ip())
+    };
     let url = fixed_server(settings).and_then(|url| Url::parse(url.trim_end_matches('/')).ok());
     let named = Vec::from_iter(url.iter().flat_map(|url| addresses(&url.host)));
-    let is_named = |board: &Board| addresses(&board.authority(0)).any(|address| named.contains(&address));
-    let value = |name| Vec::from_iter(settings.list(name, None).iter().map(|setting| setting.value.as_str())).join(",");
+    let is_named =
+        |board: &Board| addresses(&board.authority(0)).any(|address| named.contains(&address));
+    let value = |name| {
+        Vec::from_iter(settings.list(name, None).iter().map(|setting| setting.value.as_str()))
+            .join(",")
+    };
     let critical = CRITICAL.split(' ').map(|name| match name {
         "disable" => (format!("{name}=servicelb"), value(name).contains("servicelb").to_string()),
         _ => (name.to_owned(), if settings.is_on(name) { value(name) } else { String::new() }),
     });
     Ok(Server {
-        authority: this.authority(settings.get("https-listen-port").and_then(|port| port.value.parse().ok()).unwrap_or(6443)),
+        authority: this.authority(
+            settings
+                .get("https-listen-port")
+                .and_then(|port| port.value.parse().ok())
+                .unwrap_or(6443),
+        ),
         has_joined: settings.is_on("server"),
         follows: boards.iter().position(|board| board.name != this.name && is_named(board)),
         has_reached: match k3s.datastore(&Service::inspect()?) {
@@ -171,9 +214,19 @@ pub fn join_file(settings: &Settings) -> PathBuf {
 pub fn propose(node: &Node) -> Result<(PathBuf, Proposal)> {
     let step = plan::switch(&node.facts, None, false)?;
     let (Switch::Convert(Own::Etcd(dir)), None) = (&step, &node.journal) else {
-        return Err(failure("k3s does not run on an embedded etcd").hint("see `sudo bramble k3s status`"));
+        return Err(
+            failure("k3s does not run on an embedded etcd").hint("see `sudo bramble k3s status`")
+        );
     };
-    Ok((dir.clone(), Proposal::for_store(node, &step, Wishes { tls: Some(false), low_wear: Some(false) }, false)?))
+    Ok((
+        dir.clone(),
+        Proposal::for_store(
+            node,
+            &step,
+            Wishes { tls: Some(false), low_wear: Some(false) },
+            false,
+        )?,
+    ))
 }
 
 fn check_switch(node: &Node, boards: &[Board], this: &Board, report: &mut Report) -> Result<()> {
@@ -183,67 +236,118 @@ fn check_switch(node: &Node, boards: &[Board], this: &Board, report: &mut Report
     report.risks.extend(proposal.risks);
     let discarded = elections::discarded(&node.k3s.settings, &node.k3s.drop_in.origin());
     report.risks.extend(discarded.map(|warning| warning.trim_end_matches('.').to_owned()));
-    let view = report.membership.insert(ask_datastore(node, EMBEDDED_ETCD_URL, &node.etcd_tls(), board_of)?);
-    let used = Vec::from_iter(view.members.iter().filter_map(|(_, board)| Board::parse(board.trim_matches('\'')).ok()));
-    let used = Vec::from_iter(used.iter().flat_map(|board| resolve(&board.authority(0)).unwrap_or_default()));
+    let view = report.membership.insert(ask_datastore(
+        node,
+        EMBEDDED_ETCD_URL,
+        &node.etcd_tls(),
+        board_of,
+    )?);
+    let used = Vec::from_iter(
+        view.members.iter().filter_map(|(_, board)| Board::parse(board.trim_matches('\'')).ok()),
+    );
+    let used = Vec::from_iter(
+        used.iter().flat_map(|board| resolve(&board.authority(0)).unwrap_or_default()),
+    );
     // A board may resolve its own name to loopback, so each checks the others.
     for board in boards.iter().filter(|board| *board != this) {
-        if !resolve(&board.authority(0)).unwrap_or_default().iter().any(|address| used.contains(address)) {
+        if !resolve(&board.authority(0))
+            .unwrap_or_default()
+            .iter()
+            .any(|address| used.contains(address))
+        {
             let remedy = "`sudo bramble k3s switch` on a server prints etcd's addresses";
-            report.risks.push(format!("replication moves to {}, which etcd does not use. {remedy}", board.addresses[0]));
+            report.risks.push(format!(
+                "replication moves to {}, which etcd does not use. {remedy}",
+                board.addresses[0]
+            ));
         }
     }
     Ok(())
 }
 
-/// `foreign_server` is the URL through which k3s would join the new etcd, unless that is another of the boards.
+/// `foreign_server` is the URL through which k3s would join the new etcd, unless that is another of
+/// the boards.
 fn check_leave(node: &Node, foreign_server: Option<&str>, report: &mut Report) -> Result<()> {
     let Installation { settings, drop_in, .. } = &node.k3s;
     report.is_deserted = node.facts.has_deserted_store();
     report.is_silent = report.is_deserted && facts::count(&node.service, API_SERVERS) != Ok(0);
-    let is_dead = |url: &&str| Url::parse(url.trim_end_matches('/')).is_ok_and(|url| is_listening(&url.host) != Ok(true));
+    let is_dead = |url: &&str| {
+        Url::parse(url.trim_end_matches('/')).is_ok_and(|url| is_listening(&url.host) != Ok(true))
+    };
     if let Some(url) = foreign_server.filter(is_dead) {
-        return Err(
-            failure(format!("k3s's setting `server` names {url}, which does not answer")).hint("name a running server there")
-        );
+        return Err(failure(format!("k3s's setting `server` names {url}, which does not answer"))
+            .hint("name a running server there"));
     }
-    if let (Some(own), Some(snapshots)) = (installed_destination(&node.service), Snapshots::of(settings).destination)
+    if let (Some(own), Some(snapshots)) =
+        (installed_destination(&node.service), Snapshots::of(settings).destination)
         && Path::new(&own.to_string()).starts_with(snapshots.to_string())
     {
         report.risks.push(format!("k3s would take each of Bramble's backups for a snapshot. Afterwards, move {own} elsewhere"));
     }
-    let has_other_endpoint =
-        settings.get_without(ENDPOINT, &drop_in.origin()).is_some() && !drop_in.selects_by_variable(settings);
+    let has_other_endpoint = settings.get_without(ENDPOINT, &drop_in.origin()).is_some()
+        && !drop_in.selects_by_variable(settings);
     let obstacle = match &node.facts.role {
         _ if node.store.is_none() => Some("Bramble's store is missing or damaged".into()),
         Role::Absent | Role::Agent => None,
-        Role::OtherUnit(_) | Role::Kubeadm => Some("the control plane does not run as k3s.service".into()),
-        Role::Server(_) if node.facts.datastore != Datastore::Bramble => Some("k3s does not use Bramble".into()),
-        Role::Server(_) if has_other_endpoint => Some(format!("k3s's own settings have {ENDPOINT} too: remove it")),
+        Role::OtherUnit(_) | Role::Kubeadm => {
+            Some("the control plane does not run as k3s.service".into())
+        }
+        Role::Server(_) if node.facts.datastore != Datastore::Bramble => {
+            Some("k3s does not use Bramble".into())
+        }
+        Role::Server(_) if has_other_endpoint => {
+            Some(format!("k3s's own settings have {ENDPOINT} too: remove it"))
+        }
         Role::Server(_) => node.facts.obstacle.clone(),
     };
     obstacle.map_or(Ok(()), |obstacle| Err(failure(obstacle)))?;
     report.membership =
-        Some(ask_datastore(node, &node.service.local_target().url, &node.service.tls, |member| member.name.clone())?);
+        Some(ask_datastore(node, &node.service.local_target().url, &node.service.tls, |member| {
+            member.name.clone()
+        })?);
     Ok(())
 }
 
-/// Asks this board's member, which needs no quorum. Also checks that a k3s server here could take its data to another store.
-fn ask_datastore(node: &Node, url: &str, tls: &Tls, name: fn(&Member) -> String) -> Result<Membership> {
-    let silent = |why: String| failure(format!("the datastore does not respond ({why})")).hint("start it first");
+/// Asks this board's member, which needs no quorum. Also checks that a k3s server here could take
+/// its data to another store.
+fn ask_datastore(
+    node: &Node,
+    url: &str,
+    tls: &Tls,
+    name: fn(&Member) -> String,
+) -> Result<Membership> {
+    let silent = |why: String| {
+        failure(format!("the datastore does not respond ({why})")).hint("start it first")
+    };
     let mut client = probe::connect(url, tls).map_err(silent)?;
-    let status = client.call_blocking(&StatusRequest {}, REQUEST_TIMEOUT).map_err(describe).map_err(silent)?;
-    let listed =
-        client.call_blocking(&MemberListRequest { linearizable: false }, REQUEST_TIMEOUT).map_err(describe).map_err(silent)?;
+    let status = client
+        .call_blocking(&StatusRequest {}, REQUEST_TIMEOUT)
+        .map_err(describe)
+        .map_err(silent)?;
+    let listed = client
+        .call_blocking(&MemberListRequest { linearizable: false }, REQUEST_TIMEOUT)
+        .map_err(describe)
+        .map_err(silent)?;
     let mut keys = |prefix: &str| {
-        let request = facts::prefix_request(prefix, RangeRequest { keys_only: true, ..RangeRequest::default() });
-        client.call_blocking(&request, REQUEST_TIMEOUT).map(|found| found.kvs).map_err(describe).map_err(silent)
+        let request = facts::prefix_request(
+            prefix,
+            RangeRequest { keys_only: true, ..RangeRequest::default() },
+        );
+        client
+            .call_blocking(&request, REQUEST_TIMEOUT)
+            .map(|found| found.kvs)
+            .map_err(describe)
+            .map_err(silent)
     };
     let settings = &node.k3s.settings;
     if node.facts.is_installed() {
         settings.program().map_err(failure)?;
-        if !keys(BOOTSTRAP)?.iter().any(|row| node.facts.tokens.fit(str::from_utf8(&row.key).ok(), true) == Fit::Fits) {
-            return Err(failure("k3s's token does not fit the cluster, as after a rotation").hint("correct it, and restart k3s"));
+        if !keys(BOOTSTRAP)?
+            .iter()
+            .any(|row| node.facts.tokens.fit(str::from_utf8(&row.key).ok(), true) == Fit::Fits)
+        {
+            return Err(failure("k3s's token does not fit the cluster, as after a rotation")
+                .hint("correct it, and restart k3s"));
         }
         check_space(&settings.server_dir().join("db"), status.db_size_in_use.unsigned_abs())?;
     }
@@ -273,5 +377,9 @@ fn check_space(dir: &Path, store_bytes: u64) -> Result<()> {
 /// k3s exits if these files differ from their copies in an external datastore.
 fn checksum_of_keys(settings: &Settings) -> u32 {
     let read = |name| fs::read(settings.server_dir().join(name)).unwrap_or_default();
-    crc32c(&["tls/server-ca.crt", "tls/client-ca.crt", "cred/encryption-config.json"].map(read).concat())
+    crc32c(
+        &["tls/server-ca.crt", "tls/client-ca.crt", "cred/encryption-config.json"]
+            .map(read)
+            .concat(),
+    )
 }

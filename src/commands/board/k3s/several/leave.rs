@@ -1,4 +1,5 @@
-//! One board's steps from Bramble to the embedded etcd: to its old members if nothing was written since, or else to a new one.
+//! One board's steps from Bramble to the embedded etcd: to its old members if nothing was written
+//! since, or else to a new one.
 
 use std::fs::{self, File};
 use std::io;
@@ -14,7 +15,9 @@ use bramble_core::pending_file::parent;
 
 use super::enter::Scratch;
 use super::inspect::{join_file, stopped_store_has_writes};
-use crate::board::k3s::model::{Datastore, Handover, Installation, LogEnd, Origin, Role, Settings, Stage, handover};
+use crate::board::k3s::model::{
+    Datastore, Handover, Installation, LogEnd, Origin, Role, Settings, Stage, handover,
+};
 use crate::board::k3s::single::facts::Node;
 use crate::board::k3s::single::rollback::rename;
 use crate::board::machine::folder::{self, INSTALLED};
@@ -32,7 +35,8 @@ pub fn pause(record: &mut Handover) -> Result<()> {
     record.enter(Stage::Paused)
 }
 
-/// Turns Bramble off, and records how far its member has come. `converted` is the revision with which the cluster began.
+/// Turns Bramble off, and records how far its member has come. `converted` is the revision with
+/// which the cluster began.
 pub fn drain(record: &mut Handover, converted: Option<i64>) -> Result<()> {
     let service = turn_off()?;
     record.log_end = None;
@@ -46,10 +50,21 @@ pub fn drain(record: &mut Handover, converted: Option<i64>) -> Result<()> {
 fn read_log_end(config: &Config, converted: Option<i64>) -> Result<LogEnd> {
     let mut member = open_stopped(config)?;
     let mut store = member.verify()?;
-    let hash = store.view.hash_kv()?.map_err(|_| failure("cannot hash the store: its last revision is unavailable"))?.hash;
-    let is_unchanged = converted.map(|revision| has_writes_after(&mut store, revision)).transpose()? == Some(false);
+    let hash = store
+        .view
+        .hash_kv()?
+        .map_err(|_| failure("cannot hash the store: its last revision is unavailable"))?
+        .hash;
+    let is_unchanged =
+        converted.map(|revision| has_writes_after(&mut store, revision)).transpose()?
+            == Some(false);
     let last = store.view.applied;
-    Ok(LogEnd { term: last.term.0, index: last.index.0, contents: Some((store.stats.current, hash)), is_unchanged })
+    Ok(LogEnd {
+        term: last.term.0,
+        index: last.index.0,
+        contents: Some((store.stats.current, hash)),
+        is_unchanged,
+    })
 }
 
 /// After a reboot, Bramble would take etcd's ports.
@@ -95,13 +110,16 @@ pub fn restore(record: &mut Handover, timeout: Duration) -> Result<()> {
     record.enter(Stage::Restored)
 }
 
-/// Runs k3s with its unit's flags and variables. It refuses `server`, and with S3 on would take the path for an object.
+/// Runs k3s with its unit's flags and variables. It refuses `server`, and with S3 on would take the
+/// path for an object.
 ///
-/// The flags may hold the token, which k3s hides from `ps`, but a wrapper such as `timeout` would not.
+/// The flags may hold the token, which k3s hides from `ps`, but a wrapper such as `timeout` would
+/// not.
 fn reset_cluster(k3s: &Installation, snapshot: &Path, timeout: Duration) -> Result<()> {
     let settings = &k3s.settings;
     // k3s refuses two forms of one flag.
-    let is_overridden = |word: &str| matches!(word.trim_start_matches('-').split_once('='), Some(("s" | "l", _)));
+    let is_overridden =
+        |word: &str| matches!(word.trim_start_matches('-').split_once('='), Some(("s" | "l", _)));
     let mut command = Command::new(settings.program().map_err(failure)?);
     command.args(settings.command[1..].iter().filter(|word| !is_overridden(word)));
     command.args(["--server=", "--log=", "--etcd-s3=false", "--cluster-reset"]);
@@ -118,8 +136,13 @@ fn reset_cluster(k3s: &Installation, snapshot: &Path, timeout: Duration) -> Resu
     Err(failure(format!("`k3s server --cluster-reset` has not finished ({status}): {last_line}")))
 }
 
-/// Runs `command` with its output in the file `log`, which it returns too. Kills it after `timeout`.
-fn run_logged(mut command: Command, log: &Path, timeout: Duration) -> io::Result<(ExitStatus, String)> {
+/// Runs `command` with its output in the file `log`, which it returns too. Kills it after
+/// `timeout`.
+fn run_logged(
+    mut command: Command,
+    log: &Path,
+    timeout: Duration,
+) -> io::Result<(ExitStatus, String)> {
     let file = File::create(log)?;
     let mut child = command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).spawn()?;
     let started = Instant::now();
@@ -133,14 +156,18 @@ fn run_logged(mut command: Command, log: &Path, timeout: Duration) -> io::Result
 /// The file with the token, unless k3s's settings name one.
 fn missing_token(k3s: &Installation) -> Option<PathBuf> {
     let own = Origin::DropIn(join_file(&k3s.settings));
-    ["token", "token-file"].iter().all(|name| k3s.settings.get_without(name, &own).is_none()).then(|| k3s.token_path())
+    ["token", "token-file"]
+        .iter()
+        .all(|name| k3s.settings.get_without(name, &own).is_none())
+        .then(|| k3s.token_path())
 }
 
 /// Moves aside all that k3s would take for a datastore, or for a finished reset.
 fn clear_datastore(settings: &Settings) -> Result<()> {
     let db = settings.server_dir().join("db");
     move_files_aside(
-        &["etcd", "state.db", "state.db-wal", "state.db-shm", "reset-flag"].map(|name| db.join(name)),
+        &["etcd", "state.db", "state.db-wal", "state.db-shm", "reset-flag"]
+            .map(|name| db.join(name)),
         &db.join("datastore"),
     )?;
     Ok(())
@@ -151,7 +178,8 @@ pub fn outdated_etcd() -> CommandError {
     failure("the old etcd may lack writes").remedy("Return with `bramble k3s leave --ssh`")
 }
 
-/// Makes k3s select its old member of etcd, unless a client has written to Bramble in spite of the hold.
+/// Makes k3s select its old member of etcd, unless a client has written to Bramble in spite of the
+/// hold.
 pub fn revert(record: &mut Handover) -> Result<()> {
     if let (Stage::Installed, Some(base)) = (record.stage, record.base_revision()) {
         let service = Service::inspect_directories()?;
@@ -165,7 +193,9 @@ pub fn revert(record: &mut Handover) -> Result<()> {
     }
     record.enter(Stage::Reverting)?;
     let service = turn_off()?;
-    if let Some(kept) = record.etcd_member.as_ref().filter(|kept| DataDir::of_member(kept).wal.exists()) {
+    if let Some(kept) =
+        record.etcd_member.as_ref().filter(|kept| DataDir::of_member(kept).wal.exists())
+    {
         rename(kept, &DataDir::at(parent(kept)).member)?;
     }
     let k3s = Installation::read()?;
@@ -180,25 +210,36 @@ pub fn revert(record: &mut Handover) -> Result<()> {
 pub fn release(record: &mut Handover, timeout: Duration) -> Result<()> {
     record.enter(Stage::Releasing)?;
     handover::release()?;
-    if matches!(Installation::read()?.role, Role::Server(_)) && !k3s::wait_until(timeout, &|| true) {
-        return Err(failure(format!("k3s has not come up on etcd within {timeout:?}")).hint("see `sudo journalctl -u k3s`"));
+    if matches!(Installation::read()?.role, Role::Server(_)) && !k3s::wait_until(timeout, &|| true)
+    {
+        return Err(failure(format!("k3s has not come up on etcd within {timeout:?}"))
+            .hint("see `sudo journalctl -u k3s`"));
     }
     record.enter(Stage::Released)
 }
 
-/// Starts k3s without data, so that it joins the etcd of `server`. Without that setting, it would found a cluster of its own.
+/// Starts k3s without data, so that it joins the etcd of `server`. Without that setting, it would
+/// found a cluster of its own.
 pub fn join(record: &mut Handover, server: &str, timeout: Duration) -> Result<()> {
     turn_off()?;
     let k3s = Installation::read()?;
     if matches!(k3s.role, Role::Server(_)) {
         // k3s's certificate has its addresses, but may lack the owner's name for the board.
-        let address =
-            resolve(server).map_err(failure)?.into_iter().min().ok_or_else(|| failure(format!("{server} has no address")))?;
-        let token =
-            missing_token(&k3s).map(|file| format!("token-file: {}\n", bramble_core::json::to_string(&file.to_string_lossy())));
-        folder::write(&join_file(&k3s.settings), &format!("server: \"https://{address}\"\n{}", token.unwrap_or_default()))?;
+        let address = resolve(server)
+            .map_err(failure)?
+            .into_iter()
+            .min()
+            .ok_or_else(|| failure(format!("{server} has no address")))?;
+        let token = missing_token(&k3s).map(|file| {
+            format!("token-file: {}\n", bramble_core::json::to_string(&file.to_string_lossy()))
+        });
+        folder::write(
+            &join_file(&k3s.settings),
+            &format!("server: \"https://{address}\"\n{}", token.unwrap_or_default()),
+        )?;
         if !Installation::read()?.settings.is_on("server") {
-            return Err(failure("k3s has an empty `server` setting that overrides Bramble's file").hint("remove it"));
+            return Err(failure("k3s has an empty `server` setting that overrides Bramble's file")
+                .hint("remove it"));
         }
         clear_datastore(&k3s.settings)?;
     }

@@ -1,4 +1,5 @@
-//! `k3s switch --ssh` and `k3s leave --ssh`: move several k3s servers between their embedded etcd and a Bramble cluster.
+//! `k3s switch --ssh` and `k3s leave --ssh`: move several k3s servers between their embedded etcd
+//! and a Bramble cluster.
 //!
 //! ```text
 //! protocol.rs     the steps, and what a board reports
@@ -13,8 +14,9 @@
 //! invitation.rs   passes them on
 //! ```
 //!
-//! Any two members of three are a quorum, so no single rename commits. Instead, k3s is held down on every board while more than one
-//! store could serve. The coordinator keeps no state: it derives each step from the boards' records, so any machine can continue.
+//! Any two members of three are a quorum, so no single rename commits. Instead, k3s is held down on
+//! every board while more than one store could serve. The coordinator keeps no state: it derives
+//! each step from the boards' records, so any machine can continue.
 
 pub mod agent;
 pub mod coordinator;

@@ -20,7 +20,8 @@ pub enum Step {
     Hold,
     Convert,
     Retire,
-    /// Says whether this board founds the cluster, and has the revision of the conversion, if it is known.
+    /// Says whether this board founds the cluster, and has the revision of the conversion, if it is
+    /// known.
     Install(bool, Option<i64>),
     Start,
     Finish,
@@ -42,8 +43,8 @@ impl Step {
     /// The stages at which a board accepts the step.
     pub fn stages(&self) -> &'static [Stage] {
         use Stage::{
-            Bramble, Converted, Drained, Etcd, Held, Installed, Paused, Prepared, Released, Releasing, Restored, Retired,
-            Reverted, Reverting, Serving, Started,
+            Bramble, Converted, Drained, Etcd, Held, Installed, Paused, Prepared, Released,
+            Releasing, Restored, Retired, Reverted, Reverting, Serving, Started,
         };
         match self {
             Step::Prepare(_) => &[Etcd, Prepared],
@@ -96,7 +97,8 @@ pub enum AgentRequest {
         boards: Vec<String>,
         this: usize,
     },
-    /// Ends the authority of any other coordinator. Returns the board's [`Handover`], as the next request does.
+    /// Ends the authority of any other coordinator. Returns the board's [`Handover`], as the next
+    /// request does.
     Claim,
     Take {
         step: Step,
@@ -118,11 +120,13 @@ pub struct Report {
     pub membership: Option<Membership>,
     /// Why the board cannot leave that stage.
     pub obstacle: Option<CommandError>,
-    /// At [`Stage::Bramble`]: the store holds a cluster of k3s, which has been uninstalled here, and no API server is known to use it.
+    /// At [`Stage::Bramble`]: the store holds a cluster of k3s, which has been uninstalled here,
+    /// and no API server is known to use it.
     pub is_deserted: bool,
     /// The deserted store does not respond, so a server on another machine may be waiting for it.
     pub is_silent: bool,
-    /// `lazytime` does not help on its kernel, so its member will not get that option. Releases before 0.9.0 do not report this.
+    /// `lazytime` does not help on its kernel, so its member will not get that option. Releases
+    /// before 0.9.0 do not report this.
     #[serde(default)]
     pub skips_lazytime: bool,
     /// Sentences for the plan.

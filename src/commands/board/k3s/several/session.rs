@@ -1,4 +1,5 @@
-//! The connection to one board, on which `bramble k3s step serve` runs as root. ssh and sudo each ask at most once.
+//! The connection to one board, on which `bramble k3s step serve` runs as root. ssh and sudo each
+//! ask at most once.
 
 use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read as _, Write as _};
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -26,8 +27,9 @@ impl Session {
     /// Connects to `board`, without ssh if it is this machine.
     pub fn open(ssh: &Ssh, board: &Board) -> Result<Session> {
         let serve = "bramble k3s step serve";
-        let script =
-            format!(r#"exec 2>&1; [ $(id -u) = 0 ] && exec {serve}; exec sudo -S -p "$(printf "{PASSWORD_PROMPT}\n ")" {serve}"#);
+        let script = format!(
+            r#"exec 2>&1; [ $(id -u) = 0 ] && exec {serve}; exec sudo -S -p "$(printf "{PASSWORD_PROMPT}\n ")" {serve}"#
+        );
         let mut command = ssh.session(&board.addresses[0], &script);
         if check_is_this_board(board).is_ok() {
             command = Command::new("sh");
@@ -51,7 +53,8 @@ impl Session {
     }
 
     fn log_in(&mut self) -> Result<(), String> {
-        let needed = concat!("it needs ssh, sudo, and the package of Bramble ", env!("CARGO_PKG_VERSION"));
+        let needed =
+            concat!("it needs ssh, sudo, and the package of Bramble ", env!("CARGO_PKG_VERSION"));
         let mut last = "there is no connection".to_owned();
         while let Some(line) = self.read_line() {
             match line.trim() {
@@ -63,8 +66,11 @@ impl Session {
                     return Err("sudo needs a password: run this on a terminal".into());
                 }
                 prompt if prompt.ends_with(PASSWORD_PROMPT) => {
-                    let password = rpassword::prompt_password(format!("[sudo] password on {}: ", self.name));
-                    self.write_line(&password.map_err(|error| format!("cannot read the password: {error}"))?);
+                    let password =
+                        rpassword::prompt_password(format!("[sudo] password on {}: ", self.name));
+                    self.write_line(
+                        &password.map_err(|error| format!("cannot read the password: {error}"))?,
+                    );
                 }
                 "" => {}
                 other => other.clone_into(&mut last),
@@ -82,7 +88,9 @@ impl Session {
     pub fn receive<T: DeserializeOwned>(&mut self) -> Result<T> {
         while let Some(line) = self.read_line() {
             match line.strip_prefix(RESPONSE).map(serde_json::from_str::<Result<T>>) {
-                Some(Ok(response)) => return response.map_err(|error| error.within(&format!("on {},", self.name))),
+                Some(Ok(response)) => {
+                    return response.map_err(|error| error.within(&format!("on {},", self.name)));
+                }
                 Some(Err(_)) => break,
                 None if line.is_empty() => {}
                 None => println_escaped!("  {}: {line}", self.name),
@@ -103,7 +111,11 @@ impl Session {
 
     fn read_line(&mut self) -> Option<String> {
         let mut line = Vec::new();
-        (&mut self.output).take(MAX_LINE_BYTES).read_until(b'\n', &mut line).ok().filter(|count| *count > 0)?;
+        (&mut self.output)
+            .take(MAX_LINE_BYTES)
+            .read_until(b'\n', &mut line)
+            .ok()
+            .filter(|count| *count > 0)?;
         Some(String::from_utf8_lossy(&line).trim_end().to_owned())
     }
 }

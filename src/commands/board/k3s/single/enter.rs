@@ -22,8 +22,8 @@ use crate::board::disk::relocate_without_store;
 use crate::board::k3s::model::installation::EXTRACTED_DIRS;
 use crate::board::k3s::model::journal::Source;
 use crate::board::k3s::model::{
-    Datastore, Direction, Installation, Journal, K3sRecord, Snapshots, StoreKind, carried_files, datastore, elections, facts,
-    installer, prerequisites, report,
+    Datastore, Direction, Installation, Journal, K3sRecord, Snapshots, StoreKind, carried_files,
+    datastore, elections, facts, installer, prerequisites, report,
 };
 use crate::board::machine::folder;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
@@ -49,10 +49,16 @@ pub fn run(node: &mut Node, request: &SwitchArgs, operation: &Operation) -> Resu
         carry_out(node, &proposal, request.timeout)?;
     } else {
         println_lossy!("k3s is already set to use Bramble.");
-        if let (false, Some(record)) = (node.facts.is_installed(), K3sRecord::find(&carried_files(&node.service))) {
+        if let (false, Some(record)) =
+            (node.facts.is_installed(), K3sRecord::find(&carried_files(&node.service)))
+        {
             print_installer_line(Some(&record));
         }
-        if is_wanted && node.facts.runs_on_store() && needs_tombstone(node) && operation.agree(&Plan::default())? {
+        if is_wanted
+            && node.facts.runs_on_store()
+            && needs_tombstone(node)
+            && operation.agree(&Plan::default())?
+        {
             sqlite::retire(&node.k3s.sqlite_path())?;
         }
         let retry = Plan::new("Plan: send the backups to the place that had k3s's snapshots.");
@@ -62,7 +68,8 @@ pub fn run(node: &mut Node, request: &SwitchArgs, operation: &Operation) -> Resu
         {
             etcd_duties::take_over_snapshots(&node.k3s.settings)?;
             if Service::inspect()?.has_default_backups() {
-                return Err(failure("the backups stay on this card").remedy("Remove the cause above, and run this again"));
+                return Err(failure("the backups stay on this card")
+                    .remedy("Remove the cause above, and run this again"));
             }
         }
         if request.choice == Some(Choice::Fresh) && node.facts.is_installed() {
@@ -83,38 +90,51 @@ fn ask(node: &Node) -> Result<Choice> {
     );
     println_lossy!("a) Continue that cluster (--continue)");
     match &node.facts.datastore {
-        own if own.is_own() => println_lossy!("b) Move it aside, and keep the cluster that k3s has in {} (--fresh)", own.name()),
+        own if own.is_own() => println_lossy!(
+            "b) Move it aside, and keep the cluster that k3s has in {} (--fresh)",
+            own.name()
+        ),
         _ => println_lossy!("b) Move it aside, and start with an empty cluster (--fresh)"),
     }
     Ok([Choice::Continue, Choice::Fresh][choose(2)?])
 }
 
-/// A script's plain rerun restarts a working k3s only to turn its elections on. `is_wanted` says that the owner is there, or has
-/// named a setting.
+/// A script's plain rerun restarts a working k3s only to turn its elections on. `is_wanted` says
+/// that the owner is there, or has named a setting.
 fn has_work(node: &Node, proposal: &Proposal, is_wanted: bool) -> Result<bool> {
     let facts = &node.facts;
     let is_unsafe = facts.stops_elections && !facts.is_sole_server();
-    let is_broken = node.journal.is_some() || !facts.is_serving || !node.service.tuning.has_its_keys();
-    let is_outdated = proposal.changes_service(node) || node.texts_for_bramble()? != node.k3s.drop_in.texts;
+    let is_broken =
+        node.journal.is_some() || !facts.is_serving || !node.service.tuning.has_its_keys();
+    let is_outdated =
+        proposal.changes_service(node) || node.texts_for_bramble()? != node.k3s.drop_in.texts;
     Ok(proposal.step != Switch::Adjust || is_unsafe || is_broken || is_wanted && is_outdated)
 }
 
 fn carry_out(node: &mut Node, proposal: &Proposal, timeout: Duration) -> Result<()> {
-    let mut journal = node.journal.clone().unwrap_or(Journal::new(Direction::Switch, node.facts.is_serving));
+    let mut journal =
+        node.journal.clone().unwrap_or(Journal::new(Direction::Switch, node.facts.is_serving));
     journal.command = Direction::Switch;
     if !matches!(proposal.step, Switch::Adjust | Switch::Convert(_)) {
         // The datastore that an interrupted run has converted is no way back any more.
         journal.source = None;
         journal.copy = None;
     }
-    let has_worked = proposal.step == Switch::Adjust && node.facts.is_running() && node.journal.is_none();
+    let has_worked =
+        proposal.step == Switch::Adjust && node.facts.is_running() && node.journal.is_none();
     let previous = node.service.tuning.clone();
     // A k3s that starts replaces this record.
-    let has_cluster = matches!(proposal.step, Switch::Select | Switch::Continue(_)) && node.facts.store.bootstrap_key.is_some();
-    let record =
-        if has_cluster { proposal.files.record().or_else(|| K3sRecord::find(&carried_files(&node.service))) } else { None };
+    let has_cluster = matches!(proposal.step, Switch::Select | Switch::Continue(_))
+        && node.facts.store.bootstrap_key.is_some();
+    let record = if has_cluster {
+        proposal.files.record().or_else(|| K3sRecord::find(&carried_files(&node.service)))
+    } else {
+        None
+    };
     journal.save()?;
-    let started = match prepare(node, proposal, &mut journal).and_then(|()| commit(node, proposal, &journal)) {
+    let started = match prepare(node, proposal, &mut journal)
+        .and_then(|()| commit(node, proposal, &journal))
+    {
         Err(error) if !has_worked => return Err(release::recover(node, journal, error)),
         changed => changed.and_then(|()| start(node, record.as_ref(), timeout)),
     };
@@ -124,7 +144,8 @@ fn carry_out(node: &mut Node, proposal: &Proposal, timeout: Duration) -> Result<
     } else {
         rollback::roll_back(node, journal, timeout)
     };
-    Err(error.outcome(outcome.unwrap_or_else(|second| format!("The rollback has failed: {second}"))))
+    Err(error
+        .outcome(outcome.unwrap_or_else(|second| format!("The rollback has failed: {second}"))))
 }
 
 /// Stops k3s, and gives the service its settings and its store.
@@ -162,7 +183,11 @@ fn clear_store(node: &Node, step: &Switch, journal: &Journal) -> Result<()> {
             keep_aside(&node.k3s.settings.server_dir().join(name))?;
         }
     }
-    node.service.move_store_aside(if kind == StoreKind::Empty { Aside::Unused } else { Aside::Old })?;
+    node.service.move_store_aside(if kind == StoreKind::Empty {
+        Aside::Unused
+    } else {
+        Aside::Old
+    })?;
     // The old store has taken its token along.
     folder::remove(&config.dirs().carried_files())?;
     if *step == Switch::Fresh(None) {
@@ -187,15 +212,26 @@ fn fill_store(node: &Node, own: &Own, history: History, journal: &mut Journal) -
     journal.copy = Some(cluster_id);
     journal.save()?;
     let (revision, keys) = with_steps(|progress| convert(from, history, &config, progress))?;
-    println_escaped!("Converted {} at revision {revision}, and compared them with the original.", counted(keys, "key"));
+    println_escaped!(
+        "Converted {} at revision {revision}, and compared them with the original.",
+        counted(keys, "key")
+    );
     journal.source = Some(Source { revision, etcd_member });
     journal.save()
 }
 
-/// Converts the datastore or snapshot `from` into the store of `config`, and compares both. Returns the revision and the key count.
-pub fn convert(from: &Path, history: History, config: &Config, progress: Progress<'_>) -> Result<(i64, usize)> {
+/// Converts the datastore or snapshot `from` into the store of `config`, and compares both. Returns
+/// the revision and the key count.
+pub fn convert(
+    from: &Path,
+    history: History,
+    config: &Config,
+    progress: Progress<'_>,
+) -> Result<(i64, usize)> {
     let options = Options { from: from.to_owned(), ..Options::default() };
-    match migrate::migrate_with(&options, &Identities::default(), history, config, progress)?.outcome {
+    match migrate::migrate_with(&options, &Identities::default(), history, config, progress)?
+        .outcome
+    {
         Outcome::Migrated { revision, keys, .. } => Ok((revision, keys)),
         _ => Err(failure("another command has filled the store meanwhile")),
     }
@@ -204,7 +240,8 @@ pub fn convert(from: &Path, history: History, config: &Config, progress: Progres
 /// Makes the stopped k3s select Bramble.
 fn commit(node: &Node, proposal: &Proposal, journal: &Journal) -> Result<()> {
     node.check_k3s_is_unchanged()?;
-    // Once k3s has selected Bramble, a reboot must start it. Until then, an embedded etcd needs its ports.
+    // Once k3s has selected Bramble, a reboot must start it. Until then, an embedded etcd needs its
+    // ports.
     if !matches!(node.facts.datastore, Datastore::Etcd(_)) {
         node.service.enable()?;
     }
@@ -221,7 +258,8 @@ fn commit(node: &Node, proposal: &Proposal, journal: &Journal) -> Result<()> {
     proposal.files.put_back()
 }
 
-/// Starts both services, and waits until k3s writes. `record` describes the k3s that the store's cluster had.
+/// Starts both services, and waits until k3s writes. `record` describes the k3s that the store's
+/// cluster had.
 fn start(node: &Node, record: Option<&K3sRecord>, timeout: Duration) -> Result<()> {
     let service = &node.service;
     service.enable()?;
@@ -243,15 +281,21 @@ fn start(node: &Node, record: Option<&K3sRecord>, timeout: Duration) -> Result<(
     println_lossy!("Waiting for k3s to become ready and to write, for at most {timeout:?}.");
     match k3s::wait_until(timeout, &|| !facts::written_after(service, "/", revision).is_empty()) {
         true => Ok(()),
-        false => Err(failure(format!("k3s has not come up on Bramble within {timeout:?}")).hint("see `sudo journalctl -u k3s`")),
+        false => Err(failure(format!("k3s has not come up on Bramble within {timeout:?}"))
+            .hint("see `sudo journalctl -u k3s`")),
     }
 }
 
 fn print_installer_line(record: Option<&K3sRecord>) {
     print_lines("", prerequisites::missing(record));
     match record {
-        Some(record) => println_escaped!("k3s will use Bramble. Next, install it as it was: {}", installer::line(record)),
-        None => println_escaped!("k3s will use Bramble. Next, install it: https://docs.k3s.io/quick-start"),
+        Some(record) => println_escaped!(
+            "k3s will use Bramble. Next, install it as it was: {}",
+            installer::line(record)
+        ),
+        None => println_escaped!(
+            "k3s will use Bramble. Next, install it: https://docs.k3s.io/quick-start"
+        ),
     }
 }
 
@@ -273,10 +317,14 @@ fn finish(node: &Node, journal: Journal) -> Result<()> {
     println_lossy!("k3s runs on Bramble.");
     if node.facts.is_sole_server() {
         for name in elections::remaining(&Installation::read()?.settings) {
-            println_escaped!("Warning: your {name} keeps a leader election on. To turn it off, add leader-elect=false there.");
+            println_escaped!(
+                "Warning: your {name} keeps a leader election on. To turn it off, add leader-elect=false there."
+            );
         }
     }
-    if journal.source.as_ref().is_some_and(|source| source.etcd_member.is_some()) || node.facts.has_lost_snapshot_place {
+    if journal.source.as_ref().is_some_and(|source| source.etcd_member.is_some())
+        || node.facts.has_lost_snapshot_place
+    {
         etcd_duties::assume(&node.k3s.settings)?;
     }
     let backed_up = back_up();

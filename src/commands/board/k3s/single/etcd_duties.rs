@@ -1,4 +1,5 @@
-//! Takes over the work that k3s does only for its own etcd: the Nodes' finalizers, and the snapshots.
+//! Takes over the work that k3s does only for its own etcd: the Nodes' finalizers, and the
+//! snapshots.
 
 use std::process::{Command, Stdio};
 
@@ -23,7 +24,8 @@ pub fn assume(settings: &Settings) -> Result<()> {
     take_over_snapshots(settings)
 }
 
-/// Sends the backups to the place of k3s's snapshots, unless the owner has chosen one. After a failure, the status warns.
+/// Sends the backups to the place of k3s's snapshots, unless the owner has chosen one. After a
+/// failure, the status warns.
 pub fn take_over_snapshots(settings: &Settings) -> Result<()> {
     let Snapshots { destination, bucket_retention, .. } = Snapshots::of(settings);
     let place = destination.as_ref().map(ToString::to_string);
@@ -34,9 +36,11 @@ pub fn take_over_snapshots(settings: &Settings) -> Result<()> {
         Resumption::after_snapshots(&service, destination).apply(&service);
         service.reread()?;
     }
-    let is_taken_over =
-        matches!(installed_destination(&service), Some(own @ Destination::Bucket(_)) if Some(own.to_string()) == place);
-    if is_taken_over && let Some(count) = bucket_retention.filter(|count| service.variable(RETENTION) != Some(count)) {
+    let is_taken_over = matches!(installed_destination(&service), Some(own @ Destination::Bucket(_)) if Some(own.to_string()) == place);
+    if is_taken_over
+        && let Some(count) =
+            bucket_retention.filter(|count| service.variable(RETENTION) != Some(count))
+    {
         service.tuning.variables.insert(RETENTION.into(), count);
         service.tuning.write()?;
         service.restart(Restart::IfSpare)?;
@@ -50,19 +54,30 @@ fn remove_finalizers(settings: &Settings) -> Result<(), String> {
         // The owner's variable may name another cluster.
         command.args(["60", settings.program()?, "kubectl"]).args(args).env_remove("KUBECONFIG");
         command.envs(settings.get("write-kubeconfig").map(|file| ("KUBECONFIG", &file.value)));
-        let output = command.stdin(Stdio::null()).output().map_err(|error| format!("cannot run k3s: {error}"))?;
+        let output = command
+            .stdin(Stdio::null())
+            .output()
+            .map_err(|error| format!("cannot run k3s: {error}"))?;
         match output.status.success() {
             true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-            false => {
-                Err(format!("kubectl has failed: {}", String::from_utf8_lossy(&output.stderr).lines().last().unwrap_or_default()))
-            }
+            false => Err(format!(
+                "kubectl has failed: {}",
+                String::from_utf8_lossy(&output.stderr).lines().last().unwrap_or_default()
+            )),
         }
     };
-    let nodes =
-        kubectl(&["get", "nodes", "-o", r#"jsonpath={range .items[*]}{.metadata.name} {.metadata.finalizers}{"\n"}{end}"#])?;
-    let patch = format!(r#"{{"metadata":{{"$deleteFromPrimitiveList/finalizers":["{FINALIZER}"]}}}}"#);
-    for (node, _) in
-        nodes.lines().filter_map(|line| line.split_once(' ')).filter(|(_, finalizers)| finalizers.contains(FINALIZER))
+    let nodes = kubectl(&[
+        "get",
+        "nodes",
+        "-o",
+        r#"jsonpath={range .items[*]}{.metadata.name} {.metadata.finalizers}{"\n"}{end}"#,
+    ])?;
+    let patch =
+        format!(r#"{{"metadata":{{"$deleteFromPrimitiveList/finalizers":["{FINALIZER}"]}}}}"#);
+    for (node, _) in nodes
+        .lines()
+        .filter_map(|line| line.split_once(' '))
+        .filter(|(_, finalizers)| finalizers.contains(FINALIZER))
     {
         kubectl(&["patch", &format!("node/{node}"), "-p", &patch])?;
         println_escaped!("Removed etcd's finalizer from the Node {node}.");

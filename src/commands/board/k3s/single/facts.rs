@@ -40,7 +40,12 @@ impl Node {
         let store = Store::inspect(&service.config)?;
         let k3s = Installation::read()?;
         let journal = Journal::read()?;
-        let facts = K3sFacts::gather(&k3s, &service, StoreFacts::of(&service, &store, journal.as_ref()), journal.as_ref());
+        let facts = K3sFacts::gather(
+            &k3s,
+            &service,
+            StoreFacts::of(&service, &store, journal.as_ref()),
+            journal.as_ref(),
+        );
         Ok(Node { service, k3s, journal, facts, store: store.intact().cloned() })
     }
 
@@ -57,7 +62,8 @@ impl Node {
             (now, planned) => now == *planned,
         };
         if k3s.unit.is_some_and(|unit| !unit.is_stopped()) || !is_same {
-            return Err(failure("k3s has been started or changed meanwhile").remedy("Run this command again"));
+            return Err(failure("k3s has been started or changed meanwhile")
+                .remedy("Run this command again"));
         }
         Ok(())
     }
@@ -65,30 +71,41 @@ impl Node {
     /// The texts of the drop-ins that select the service, with its present settings.
     pub fn texts_for_bramble(&self) -> Result<Texts> {
         let Installation { drop_in, settings, .. } = &self.k3s;
-        // The file also reaches a server in another unit. One that runs with the variables is not restarted for that.
+        // The file also reaches a server in another unit. One that runs with the variables is not
+        // restarted for that.
         if self.service.boards.is_some() && !self.facts.is_running() {
             return drop_in.with_folder();
         }
         match drop_in.with_service(&self.service, settings, self.facts.is_sole_server())? {
             Some(texts) => Ok(texts),
-            None if self.facts.datastore == Datastore::Bramble && !self.facts.is_misconnected => Ok(drop_in.with_elections()),
-            None => Err(refused("bramble.service has certificates or a socket that no command of Bramble has set up")),
+            None if self.facts.datastore == Datastore::Bramble && !self.facts.is_misconnected => {
+                Ok(drop_in.with_elections())
+            }
+            None => Err(refused(
+                "bramble.service has certificates or a socket that no command of Bramble has set up",
+            )),
         }
     }
 
     /// The members of the embedded etcd in `dir`, whether it runs or not.
     pub fn etcd_members(&self, dir: &Path) -> Result<Vec<Member>> {
         if check_stopped(dir).is_ok() {
-            return Ok(EtcdMember::open(&DataDir::at(dir).member, None, &self.service.config)?.members());
+            return Ok(
+                EtcdMember::open(&DataDir::at(dir).member, None, &self.service.config)?.members()
+            );
         }
         let target = probe::Target { name: "etcd".into(), url: EMBEDDED_ETCD_URL.into() };
-        let unknown = |why| refused(&format!("k3s's embedded etcd does not list its members: {why}"));
+        let unknown =
+            |why| refused(&format!("k3s's embedded etcd does not list its members: {why}"));
         Ok(probe::one(&target, &self.etcd_tls()).map_err(unknown)?.members)
     }
 
     /// The certificates with which k3s reaches its embedded etcd.
     pub fn etcd_tls(&self) -> Tls {
         let dir = self.k3s.settings.server_dir().join("tls/etcd");
-        Tls { trusted_ca_file: Some(dir.join("server-ca.crt")), ..certificates::tls(&dir, "client.crt", "client.key") }
+        Tls {
+            trusted_ca_file: Some(dir.join("server-ca.crt")),
+            ..certificates::tls(&dir, "client.crt", "client.key")
+        }
     }
 }

@@ -1,9 +1,11 @@
-//! Decides the service's settings: what k3s's own datastore had, and what the owner asks for. It performs no I/O.
+//! Decides the service's settings: what k3s's own datastore had, and what the owner asks for. It
+//! performs no I/O.
 
 use crate::board::k3s::model::Settings;
 use crate::board::machine::service::tuning::{METRICS, REQUEST_LIMIT, Tuning};
 
-/// k3s binds the node's address as well as loopback. That address may change, and the server would then not start.
+/// k3s binds the node's address as well as loopback. That address may change, and the server would
+/// then not start.
 const EXPOSED_METRICS: &str = "http://0.0.0.0:2381";
 
 /// The owner's flags. `None` leaves the choice to the command.
@@ -13,14 +15,16 @@ pub struct Wishes {
     pub low_wear: Option<bool>,
 }
 
-/// The settings that the command turns on if it can ask. Without a question, it changes only what a flag names.
+/// The settings that the command turns on if it can ask. Without a question, it changes only what a
+/// flag names.
 #[derive(Clone, Copy, Default)]
 pub struct Offer {
     pub tls: bool,
     pub low_wear: bool,
 }
 
-/// The settings that follow `present`. `needs_long_commit` says that `commit=30` is the option that helps the store's disk.
+/// The settings that follow `present`. `needs_long_commit` says that `commit=30` is the option that
+/// helps the store's disk.
 pub fn tuning(present: &Tuning, wishes: Wishes, offer: Offer, needs_long_commit: bool) -> Tuning {
     let low_wear = wishes.low_wear.unwrap_or(present.low_wear || offer.low_wear);
     // Low wear from an earlier release or another kernel is no consent to `commit=30`.
@@ -38,7 +42,8 @@ pub fn tuning(present: &Tuning, wishes: Wishes, offer: Offer, needs_long_commit:
     tuning
 }
 
-/// Adds the settings of k3s's embedded etcd to `tuning`. Returns the names of the arguments that it cannot take.
+/// Adds the settings of k3s's embedded etcd to `tuning`. Returns the names of the arguments that it
+/// cannot take.
 pub fn add_etcd_settings(tuning: &mut Tuning, settings: &Settings) -> Vec<String> {
     let metrics = if settings.is_on("etcd-expose-metrics") { EXPOSED_METRICS } else { METRICS.1 };
     tuning.variables.insert(METRICS.0.into(), metrics.into());
@@ -70,7 +75,12 @@ mod tests {
             (true, Some(false), true, false),
         ] {
             let present = Tuning { tls: present, low_wear: present, ..Tuning::default() };
-            let next = tuning(&present, Wishes { tls: wish, low_wear: wish }, Offer { tls: offer, low_wear: offer }, true);
+            let next = tuning(
+                &present,
+                Wishes { tls: wish, low_wear: wish },
+                Offer { tls: offer, low_wear: offer },
+                true,
+            );
             assert_eq!([next.tls, next.low_wear], [expected; 2]);
             assert_eq!(tuning(&next, Wishes::default(), Offer::default(), true), next);
         }
@@ -91,7 +101,12 @@ mod tests {
             (&agreed, None, false, false, true),
             (&agreed, Some(false), true, true, false),
         ] {
-            let next = tuning(present, Wishes { tls: None, low_wear: wish }, Offer { tls: false, low_wear: offer }, is_needed);
+            let next = tuning(
+                present,
+                Wishes { tls: None, low_wear: wish },
+                Offer { tls: false, low_wear: offer },
+                is_needed,
+            );
             assert_eq!(next.long_commit, expected, "{present:?}, {wish:?}, {offer}, {is_needed}");
         }
     }
@@ -100,7 +115,10 @@ mod tests {
     fn etcd_arguments_are_taken_over_or_named() {
         let flags = "--etcd-expose-metrics --etcd-arg=--quota-backend-bytes=536870912 --etcd-arg heartbeat-interval=9 --etcd-arg=max-txn-ops=x";
         let mut tuning = Tuning::default();
-        let dropped = add_etcd_settings(&mut tuning, &Settings::of(&format!("/k3s server -c /none {flags}"), &[]).unwrap());
+        let dropped = add_etcd_settings(
+            &mut tuning,
+            &Settings::of(&format!("/k3s server -c /none {flags}"), &[]).unwrap(),
+        );
         assert_eq!(dropped, ["heartbeat-interval", "max-txn-ops"]);
         assert_eq!(Vec::from_iter(tuning.variables.values()), [EXPOSED_METRICS, "536870912"]);
     }

@@ -39,7 +39,10 @@ pub fn run(node: &Node, operation: &Operation, timeout: Duration) -> Result<()> 
 
 fn detach(node: &Node, operation: &Operation) -> Result<()> {
     let drop_in = &node.k3s.drop_in;
-    let line = format!("No k3s server runs on this board. Plan: remove Bramble's settings from {}.", drop_in.path.display());
+    let line = format!(
+        "No k3s server runs on this board. Plan: remove Bramble's settings from {}.",
+        drop_in.path.display()
+    );
     if !operation.agree(&Plan::new(line))? {
         return Ok(());
     }
@@ -50,9 +53,16 @@ fn detach(node: &Node, operation: &Operation) -> Result<()> {
             node.service.restart(Restart::Regardless)?;
         }
     }
-    drop_in.write(&if node.service.boards.is_some() { drop_in.with_folder_variables()? } else { drop_in.without_datastore() })?;
+    drop_in.write(&if node.service.boards.is_some() {
+        drop_in.with_folder_variables()?
+    } else {
+        drop_in.without_datastore()
+    })?;
     if node.k3s.settings.main_file.exists() {
-        println_escaped!("An agent also exits on any server's settings in {}.", node.k3s.settings.main_file.display());
+        println_escaped!(
+            "An agent also exits on any server's settings in {}.",
+            node.k3s.settings.main_file.display()
+        );
     }
     node.journal.clone().map_or(Ok(()), Journal::remove)
 }
@@ -79,13 +89,15 @@ fn export(node: &Node, operation: &Operation, timeout: Duration) -> Result<()> {
         journal.save()?;
         node.check_k3s_is_unchanged()?;
         if !Unit::query()?.is_stopped() {
-            return Err(failure("bramble.service has been started meanwhile").remedy("Run this command again"));
+            return Err(failure("bramble.service has been started meanwhile")
+                .remedy("Run this command again"));
         }
         release::select_sqlite(node)
     };
     if let Err(error) = commit() {
         let error = release::recover(node, journal.clone(), error);
-        // Without this record, a later loss of k3s's setting cannot make the store look like a copy.
+        // Without this record, a later loss of k3s's setting cannot make the store look like a
+        // copy.
         _ = journal.remove();
         return Err(error);
     }
@@ -95,21 +107,33 @@ fn export(node: &Node, operation: &Operation, timeout: Duration) -> Result<()> {
 }
 
 fn risks(node: &Node) -> Vec<String> {
-    let mut risks = vec!["Kubernetes's API is down meanwhile, and Bramble's backups end".to_owned()];
+    let mut risks =
+        vec!["Kubernetes's API is down meanwhile, and Bramble's backups end".to_owned()];
     let database = node.k3s.sqlite_path();
     // The database, and the temporary snapshot from which it is made, may share a disk.
-    let needed = 2 * node.service.local_status().map_or(0, |status| status.db_size_in_use.unsigned_abs());
-    let free = parent(&database).ancestors().find_map(|dir| free_bytes(dir).ok()).unwrap_or(u64::MAX);
+    let needed =
+        2 * node.service.local_status().map_or(0, |status| status.db_size_in_use.unsigned_abs());
+    let free =
+        parent(&database).ancestors().find_map(|dir| free_bytes(dir).ok()).unwrap_or(u64::MAX);
     if free < needed {
-        risks.push(format!("this may need {} of disk space, and {} are free", format_bytes(needed), format_bytes(free)));
+        risks.push(format!(
+            "this may need {} of disk space, and {} are free",
+            format_bytes(needed),
+            format_bytes(free)
+        ));
     }
     risks
 }
 
 fn await_k3s(node: &Node, timeout: Duration, has_written: &dyn Fn() -> bool) -> Result<()> {
     if node.facts.is_installed() && !k3s::wait_until(timeout, has_written) {
-        return Err(failure(format!("k3s has its own datastore, but has not come up within {timeout:?}"))
-            .hint(format!("see `sudo journalctl -u k3s`. To return to Bramble, run `{}`", Direction::Switch.line())));
+        return Err(failure(format!(
+            "k3s has its own datastore, but has not come up within {timeout:?}"
+        ))
+        .hint(format!(
+            "see `sudo journalctl -u k3s`. To return to Bramble, run `{}`",
+            Direction::Switch.line()
+        )));
     }
     println_lossy!("k3s uses its own datastore, of which Bramble takes no backups.");
     Ok(())

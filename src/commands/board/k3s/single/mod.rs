@@ -13,9 +13,10 @@
 //! sqlite.rs    creates kine's database, or takes it out of use
 //! ```
 //!
-//! The datastore that k3s would select at its next start always has every write. Each command builds and verifies the other copy
-//! while k3s is stopped, and then changes that selection with one rename. A reboot at any point therefore starts k3s on current
-//! data, and a rerun finds its next step from the same selection.
+//! The datastore that k3s would select at its next start always has every write. Each command
+//! builds and verifies the other copy while k3s is stopped, and then changes that selection with
+//! one rename. A reboot at any point therefore starts k3s on current data, and a rerun finds its
+//! next step from the same selection.
 
 pub mod enter;
 pub mod etcd_duties;

@@ -11,7 +11,8 @@ use crate::board::k3s::model::state::{self, CONTINUE, FRESH, RESTORE, SWITCH};
 use crate::board::k3s::model::{Datastore, Direction, Fit, K3sFacts, Role, State, StoreKind};
 use crate::terminal::{CommandError, Result, failure};
 
-/// The largest SQLite database whose history is kept, in bytes. A larger one means that kine's compaction has stalled.
+/// The largest SQLite database whose history is kept, in bytes. A larger one means that kine's
+/// compaction has stalled.
 const MAX_HISTORY_BYTES: u64 = 256 << 20;
 /// The manual's section with the remedy for each refusal.
 const REFUSALS: &str = "When the command refuses";
@@ -38,9 +39,11 @@ pub enum Switch {
     /// k3s has no data of its own, and is pointed at the store.
     Select,
     Convert(Own),
-    /// k3s gets the token of the store's cluster. Its CAs, and any datastore of its own, are moved aside.
+    /// k3s gets the token of the store's cluster. Its CAs, and any datastore of its own, are moved
+    /// aside.
     Continue(Option<Own>),
-    /// The store is moved aside. k3s's own datastore is converted, or else k3s founds a new cluster.
+    /// The store is moved aside. k3s's own datastore is converted, or else k3s founds a new
+    /// cluster.
     Fresh(Option<Own>),
     /// The owner must make a [`Choice`] first.
     Ask,
@@ -51,7 +54,9 @@ impl Own {
         match datastore {
             Datastore::Sqlite(path) => Some(Own::Sqlite(path.clone())),
             Datastore::Etcd(dir) => Some(Own::Etcd(dir.clone())),
-            Datastore::None | Datastore::Missing | Datastore::Bramble | Datastore::External(_) => None,
+            Datastore::None | Datastore::Missing | Datastore::Bramble | Datastore::External(_) => {
+                None
+            }
         }
     }
 
@@ -67,7 +72,11 @@ impl Switch {
     pub fn source(&self) -> Option<&Own> {
         match self {
             Switch::Convert(own) | Switch::Fresh(Some(own)) => Some(own),
-            Switch::Adjust | Switch::Select | Switch::Continue(_) | Switch::Fresh(None) | Switch::Ask => None,
+            Switch::Adjust
+            | Switch::Select
+            | Switch::Continue(_)
+            | Switch::Fresh(None)
+            | Switch::Ask => None,
         }
     }
 }
@@ -106,50 +115,73 @@ pub fn check_single_etcd(members: &[Member]) -> Result<()> {
     )))
 }
 
-/// A member of the embedded etcd as `NAME=ADDRESS`. k3s names it after its node, with a random suffix.
+/// A member of the embedded etcd as `NAME=ADDRESS`. k3s names it after its node, with a random
+/// suffix.
 pub fn board_of(member: &Member) -> String {
     let node = member.name.rsplit_once('-').map_or(member.name.as_str(), |(node, _)| node);
-    let host = member.peer_ur_ls.first().and_then(|url| Some(url.split_once("://")?.1.rsplit_once(':')?.0));
+    let host = member
+        .peer_ur_ls
+        .first()
+        .and_then(|url| Some(url.split_once("://")?.1.rsplit_once(':')?.0));
     shell_argument(&format!("{node}={}", host.unwrap_or(node).trim_matches(['[', ']'])))
 }
 
-/// Decides the work of `switch`. A `choice` has no effect where there is nothing to choose, so a command can be repeated.
+/// Decides the work of `switch`. A `choice` has no effect where there is nothing to choose, so a
+/// command can be repeated.
 pub fn switch(facts: &K3sFacts, choice: Option<Choice>, can_ask: bool) -> Result<Switch> {
     let state = State::of(facts);
     let own = Own::of(&facts.datastore);
     check_is_supported(facts, state)?;
     let has_cluster = facts.fit() != Fit::NoCluster;
     let step = match (state, choice) {
-        (State::Switched | State::Disconnected, Some(Choice::Fresh)) if has_cluster && !facts.is_installed() => {
+        (State::Switched | State::Disconnected, Some(Choice::Fresh))
+            if has_cluster && !facts.is_installed() =>
+        {
             Switch::Fresh(None)
         }
-        (State::Switched | State::Disconnected, Some(Choice::Continue)) if has_cluster && !facts.is_running() => {
+        (State::Switched | State::Disconnected, Some(Choice::Continue))
+            if has_cluster && !facts.is_running() =>
+        {
             Switch::Continue(None)
         }
         (State::Switched, _) => Switch::Adjust,
         (State::New | State::Disconnected, _) => Switch::Select,
-        (State::NotSwitched, Some(Choice::Fresh)) if facts.store.kind == StoreKind::Data => Switch::Fresh(own),
+        (State::NotSwitched, Some(Choice::Fresh)) if facts.store.kind == StoreKind::Data => {
+            Switch::Fresh(own)
+        }
         (State::NotSwitched, _) => Switch::Convert(own.expect("k3s has a datastore of its own")),
-        (State::DataMissing | State::LockedOut, _) if facts.is_running() && facts.datastore == Datastore::Missing => {
+        (State::DataMissing | State::LockedOut, _)
+            if facts.is_running() && facts.datastore == Datastore::Missing =>
+        {
             return Err(refused("k3s is running, but its settings do not show on which data"));
         }
-        (State::DataMissing | State::LockedOut | State::Diverged, Some(Choice::Fresh)) => Switch::Fresh(own),
+        (State::DataMissing | State::LockedOut | State::Diverged, Some(Choice::Fresh)) => {
+            Switch::Fresh(own)
+        }
         (State::DataMissing, _) => {
             return Err(refused(&format!(
                 "k3s has had a cluster, but neither its own datastore nor Bramble's store holds it. Mount its disk, run `{RESTORE}`, \
                  or give it up with `{FRESH}`"
             )));
         }
-        (State::Diverged | State::LockedOut, None) if can_ask && check_can_discard(facts).is_ok() => Switch::Ask,
+        (State::Diverged | State::LockedOut, None)
+            if can_ask && check_can_discard(facts).is_ok() =>
+        {
+            Switch::Ask
+        }
         (State::Diverged, None) => {
             return Err(refused(&format!(
                 "both k3s and Bramble's store hold data. Keep the store's with `{CONTINUE}`, or k3s's with `{FRESH}`"
             )));
         }
         // The installer may yet be given the token.
-        (State::LockedOut, _) if facts.fit() != Fit::Recoverable && !facts.is_installed() => Switch::Select,
+        (State::LockedOut, _) if facts.fit() != Fit::Recoverable && !facts.is_installed() => {
+            Switch::Select
+        }
         (State::Diverged | State::LockedOut, _) => Switch::Continue(own),
-        (State::Unmanaged | State::Agent | State::External, _) => unreachable!("such a board is not supported"),
+        (State::Unmanaged | State::Agent | State::External, _) => {
+            unreachable!("such a board is not supported")
+        }
     };
     check_step(facts, &step).map(|()| step)
 }
@@ -157,19 +189,29 @@ pub fn switch(facts: &K3sFacts, choice: Option<Choice>, can_ask: bool) -> Result
 fn check_is_supported(facts: &K3sFacts, state: State) -> Result<()> {
     let is_known = facts.is_serving || facts.is_tuned || facts.unfinished.is_some();
     Err(match (&facts.role, &facts.datastore, &facts.obstacle) {
-        (Role::Agent, ..) => refused("this board runs an agent, which has no datastore. Run the command on the server"),
+        (Role::Agent, ..) => refused(
+            "this board runs an agent, which has no datastore. Run the command on the server",
+        ),
         (Role::Kubeadm, ..) => refused("this board has no k3s.service, and seems to run kubeadm"),
-        (Role::OtherUnit(name), ..) => {
-            refused(&format!("k3s's server runs as {name}, and this command controls only k3s.service"))
-        }
+        (Role::OtherUnit(name), ..) => refused(&format!(
+            "k3s's server runs as {name}, and this command controls only k3s.service"
+        )),
         (_, external @ Datastore::External(_), _) => {
             refusal(&format!("k3s uses {}", external.name()), "migration.md", "Other datastores")
         }
         _ if state == State::NotSwitched && facts.has_separate_wal => refused(state::SEPARATE_WAL),
         // Another etcd may have that address, and Bramble's store would then lack the data.
-        (_, Datastore::Bramble, _) if !is_known => refused("k3s is set to Bramble's address, but bramble.service is not running"),
-        (_, datastore, Some(obstacle)) if *datastore != Datastore::Bramble || state == State::Disconnected => refused(obstacle),
-        _ if facts.store.kind == StoreKind::Damaged => return check_replaceable(StoreKind::Damaged),
+        (_, Datastore::Bramble, _) if !is_known => {
+            refused("k3s is set to Bramble's address, but bramble.service is not running")
+        }
+        (_, datastore, Some(obstacle))
+            if *datastore != Datastore::Bramble || state == State::Disconnected =>
+        {
+            refused(obstacle)
+        }
+        _ if facts.store.kind == StoreKind::Damaged => {
+            return check_replaceable(StoreKind::Damaged);
+        }
         _ => return Ok(()),
     })
 }
@@ -181,14 +223,18 @@ fn check_step(facts: &K3sFacts, step: &Switch) -> Result<()> {
         }
         Switch::Convert(_) => check_replaceable(facts.store.kind),
         Switch::Fresh(_) => check_can_discard(facts),
-        Switch::Continue(_) => state::token_obstacle(facts.fit()).map_or(Ok(()), |obstacle| Err(refused(obstacle))),
+        Switch::Continue(_) => {
+            state::token_obstacle(facts.fit()).map_or(Ok(()), |obstacle| Err(refused(obstacle)))
+        }
         Switch::Adjust | Switch::Select | Switch::Ask => Ok(()),
     }
 }
 
 fn check_can_discard(facts: &K3sFacts) -> Result<()> {
     if facts.store.kind == StoreKind::Shared {
-        Err(refused("this board is a member of a Bramble cluster, whose data only `bramble k3s leave --ssh` gives up"))
+        Err(refused(
+            "this board is a member of a Bramble cluster, whose data only `bramble k3s leave --ssh` gives up",
+        ))
     } else if facts.runs_on_store() || !facts.is_local && facts.store.api_servers > 0 {
         Err(refused("a running server uses the store: stop it first"))
     } else {
@@ -201,7 +247,9 @@ pub fn check_replaceable(store: StoreKind) -> Result<()> {
     match store {
         StoreKind::Empty | StoreKind::Copy => Ok(()),
         StoreKind::Data => Err(refused("both k3s and Bramble's store hold data")),
-        StoreKind::Shared => Err(refused("k3s has data of its own, and this board is a member of a Bramble cluster")),
+        StoreKind::Shared => {
+            Err(refused("k3s has data of its own, and this board is a member of a Bramble cluster"))
+        }
         StoreKind::Damaged => Err(refused("Bramble's store is damaged, and may hold data")),
     }
 }
@@ -211,11 +259,17 @@ pub fn leave(facts: &K3sFacts) -> Result<Leave> {
     match &facts.datastore {
         _ if facts.role == Role::Agent && facts.has_server_settings => return Ok(Leave::Detach),
         Datastore::Bramble if facts.role != Role::Agent => {}
-        _ if facts.unfinished.is_some() && matches!(State::of(facts), State::New | State::NotSwitched) => {
+        _ if facts.unfinished.is_some()
+            && matches!(State::of(facts), State::New | State::NotSwitched) =>
+        {
             return Ok(Leave::Finish);
         }
         Datastore::Sqlite(_) => return Ok(Leave::Nothing),
-        Datastore::Missing => return Err(refused(&format!("k3s is not connected to its data: run `{SWITCH}` first"))),
+        Datastore::Missing => {
+            return Err(refused(&format!(
+                "k3s is not connected to its data: run `{SWITCH}` first"
+            )));
+        }
         Datastore::Bramble | Datastore::Etcd(_) | Datastore::None | Datastore::External(_) => {
             return Err(failure("k3s on this board does not use Bramble"));
         }
@@ -231,28 +285,38 @@ pub fn leave(facts: &K3sFacts) -> Result<Leave> {
         )),
         StoreKind::Damaged => Err(refused("Bramble's store is damaged")),
         StoreKind::Empty if !facts.is_installed() && facts.has_server_settings => Ok(Leave::Detach),
-        // Otherwise a setting that was changed by hand, or that names another etcd, would replace k3s's data with none.
-        StoreKind::Empty => Err(refused("k3s is set to Bramble's address, but Bramble's store is empty")),
-        _ if facts.store.api_servers > 1 => {
-            Err(refused(&format!("{} API servers use this store, and SQLite serves one only", facts.store.api_servers)))
+        // Otherwise a setting that was changed by hand, or that names another etcd, would replace
+        // k3s's data with none.
+        StoreKind::Empty => {
+            Err(refused("k3s is set to Bramble's address, but Bramble's store is empty"))
         }
-        _ if State::of(facts) == State::LockedOut => {
-            Err(refused(&format!("k3s's token or CAs do not fit the store: run `{CONTINUE}` first")))
-        }
+        _ if facts.store.api_servers > 1 => Err(refused(&format!(
+            "{} API servers use this store, and SQLite serves one only",
+            facts.store.api_servers
+        ))),
+        _ if State::of(facts) == State::LockedOut => Err(refused(&format!(
+            "k3s's token or CAs do not fit the store: run `{CONTINUE}` first"
+        ))),
         StoreKind::Copy | StoreKind::Data => Ok(Leave::Export),
     }
 }
 
-/// Chooses the history to convert from a datastore whose files take `bytes`. `fits` says whether that size fits the quota and the
-/// disk. Also returns a sentence for the plan, if the size matters.
+/// Chooses the history to convert from a datastore whose files take `bytes`. `fits` says whether
+/// that size fits the quota and the disk. Also returns a sentence for the plan, if the size
+/// matters.
 pub fn history(own: &Own, bytes: u64, fits: bool) -> (History, Option<String>) {
     let size = format_bytes(bytes);
     match own {
         Own::Sqlite(_) if !fits || bytes > MAX_HISTORY_BYTES => (
             History::Drop,
-            Some(format!("k3s's data takes {size}, so only the current state is converted, which is all that it needs.")),
+            Some(format!(
+                "k3s's data takes {size}, so only the current state is converted, which is all that it needs."
+            )),
         ),
-        Own::Etcd(_) if !fits => (History::Keep, Some(format!("k3s's data takes {size}. If that does not fit, k3s keeps it."))),
+        Own::Etcd(_) if !fits => (
+            History::Keep,
+            Some(format!("k3s's data takes {size}. If that does not fit, k3s keeps it.")),
+        ),
         Own::Sqlite(_) | Own::Etcd(_) => (History::Keep, None),
     }
 }
@@ -271,17 +335,30 @@ mod tests {
     fn all_facts() -> Vec<K3sFacts> {
         use StoreKind::*;
         let own = [Datastore::Sqlite("s".into()), Datastore::Etcd("e".into())];
-        let roles = [Role::Absent, Role::Agent, Role::Kubeadm, Role::Server(Activity::Running), Role::Server(Activity::Failing)];
+        let roles = [
+            Role::Absent,
+            Role::Agent,
+            Role::Kubeadm,
+            Role::Server(Activity::Running),
+            Role::Server(Activity::Failing),
+        ];
         let mut all = Vec::new();
-        for datastore in [Datastore::None, Datastore::Missing, Datastore::Bramble, external()].iter().chain(&own) {
-            for (kind, role) in
-                [Empty, Copy, Data, Shared, Damaged].into_iter().flat_map(|kind| roles.iter().map(move |role| (kind, role)))
+        for datastore in
+            [Datastore::None, Datastore::Missing, Datastore::Bramble, external()].iter().chain(&own)
+        {
+            for (kind, role) in [Empty, Copy, Data, Shared, Damaged]
+                .into_iter()
+                .flat_map(|kind| roles.iter().map(move |role| (kind, role)))
             {
                 for bits in 0..128 {
                     let bit = |number: u8| bits >> number & 1 == 1;
-                    let bootstrap_key = (bit(0) && !matches!(kind, Empty | Damaged)).then(|| bootstrap_key(b"right"));
-                    let mut facts =
-                        K3sFacts::sample(role.clone(), datastore.clone(), StoreFacts { kind, bootstrap_key, api_servers: 0 });
+                    let bootstrap_key = (bit(0) && !matches!(kind, Empty | Damaged))
+                        .then(|| bootstrap_key(b"right"));
+                    let mut facts = K3sFacts::sample(
+                        role.clone(),
+                        datastore.clone(),
+                        StoreFacts { kind, bootstrap_key, api_servers: 0 },
+                    );
                     facts.obstacle = bit(1).then(|| "an obstacle".to_owned());
                     facts.is_serving = bit(2);
                     facts.unfinished = bit(3).then_some(Direction::Switch);
@@ -304,18 +381,32 @@ mod tests {
         for facts in all_facts() {
             let is_replaceable = matches!(facts.store.kind, StoreKind::Empty | StoreKind::Copy)
                 && matches!(facts.fit(), Fit::Fits | Fit::NoCluster);
-            let can_convert = facts.datastore.is_own() && is_replaceable && facts.is_installed() && facts.obstacle.is_none();
-            for (choice, can_ask) in [(None, false), (None, true), (Some(Choice::Continue), false), (Some(Choice::Fresh), false)]
-            {
+            let can_convert = facts.datastore.is_own()
+                && is_replaceable
+                && facts.is_installed()
+                && facts.obstacle.is_none();
+            for (choice, can_ask) in [
+                (None, false),
+                (None, true),
+                (Some(Choice::Continue), false),
+                (Some(Choice::Fresh), false),
+            ] {
                 let is_right = match switch(&facts, choice, can_ask) {
                     Ok(Switch::Convert(_)) => can_convert,
                     Ok(Switch::Select) => {
-                        !facts.datastore.is_own() && (facts.datastore != Datastore::Missing || facts.fit() != Fit::NoCluster)
+                        !facts.datastore.is_own()
+                            && (facts.datastore != Datastore::Missing
+                                || facts.fit() != Fit::NoCluster)
                     }
                     Ok(Switch::Adjust) => facts.datastore == Datastore::Bramble,
-                    Ok(Switch::Continue(own)) => facts.fit() != Fit::Lost && (own.is_none() || choice == Some(Choice::Continue)),
+                    Ok(Switch::Continue(own)) => {
+                        facts.fit() != Fit::Lost
+                            && (own.is_none() || choice == Some(Choice::Continue))
+                    }
                     Ok(Switch::Fresh(_)) => {
-                        choice == Some(Choice::Fresh) && facts.store.kind != StoreKind::Shared && !facts.runs_on_store()
+                        choice == Some(Choice::Fresh)
+                            && facts.store.kind != StoreKind::Shared
+                            && !facts.runs_on_store()
                     }
                     Ok(Switch::Ask) => can_ask,
                     Err(error) => !can_convert && error.to_string().contains("bramble/docs/"),
@@ -329,10 +420,15 @@ mod tests {
     fn leave_exports_only_the_data_that_k3s_uses() {
         for facts in all_facts() {
             let has_data = matches!(facts.store.kind, StoreKind::Copy | StoreKind::Data);
-            let can_export = State::of(&facts) == State::Switched && has_data && facts.obstacle.is_none();
+            let can_export =
+                State::of(&facts) == State::Switched && has_data && facts.obstacle.is_none();
             assert_eq!(leave(&facts) == Ok(Leave::Export), can_export, "{facts:?}");
             if leave(&facts) == Ok(Leave::Finish) {
-                assert!(facts.unfinished.is_some() && ![Datastore::Bramble, external()].contains(&facts.datastore), "{facts:?}");
+                assert!(
+                    facts.unfinished.is_some()
+                        && ![Datastore::Bramble, external()].contains(&facts.datastore),
+                    "{facts:?}"
+                );
             }
         }
     }

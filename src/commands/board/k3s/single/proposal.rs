@@ -69,8 +69,10 @@ impl Proposal {
         let mut proposal = Proposal::for_store(node, &step, wishes, asks)?;
         if matches!(step, Switch::Continue(_)) {
             let bootstrap = node.store.as_ref().and_then(|store| store.bootstrap.as_ref());
-            let description = &description::for_this_board(&carried_files(&node.service), true, None)?;
-            proposal.files = Files::for_k3s(&node.k3s, &node.service, Incoming { description, bootstrap })?;
+            let description =
+                &description::for_this_board(&carried_files(&node.service), true, None)?;
+            proposal.files =
+                Files::for_k3s(&node.k3s, &node.service, Incoming { description, bootstrap })?;
         }
         if node.facts.store.kind != StoreKind::Shared {
             proposal.describe_access(node);
@@ -81,9 +83,13 @@ impl Proposal {
         Ok(proposal)
     }
 
-    /// The part that concerns only the store: its disk, its settings and its size. A switch of several servers needs no more.
+    /// The part that concerns only the store: its disk, its settings and its size. A switch of
+    /// several servers needs no more.
     pub fn for_store(node: &Node, step: &Switch, wishes: Wishes, asks: bool) -> Result<Proposal> {
-        if node.service.config.dirs().staging().exists() && node.journal.is_none() && !matches!(step, Switch::Fresh(_)) {
+        if node.service.config.dirs().staging().exists()
+            && node.journal.is_none()
+            && !matches!(step, Switch::Fresh(_))
+        {
             return Err(refused("bramble.service awaits the end of a restore or a move"));
         }
         let mut proposal = Proposal {
@@ -109,12 +115,18 @@ impl Proposal {
         let replaces_store = matches!(self.step, Switch::Convert(_) | Switch::Fresh(_));
         // An interrupted run may have written settings that the running service has not read.
         let is_resumed = node.journal.is_some() && node.facts.store.kind != StoreKind::Shared;
-        replaces_store || is_resumed || self.tuning != node.service.tuning || !self.tuning.has_its_keys()
+        replaces_store
+            || is_resumed
+            || self.tuning != node.service.tuning
+            || !self.tuning.has_its_keys()
     }
 
-    /// The plan. An owner at a terminal is always asked, because it then includes settings that no flag has named.
+    /// The plan. An owner at a terminal is always asked, because it then includes settings that no
+    /// flag has named.
     pub fn describe(&self, node: &Node) -> Plan {
-        let uses = |own: &Own| format!("k3s uses {}, in {}.", node.facts.datastore.name(), own.path().display());
+        let uses = |own: &Own| {
+            format!("k3s uses {}, in {}.", node.facts.datastore.name(), own.path().display())
+        };
         let convert = "convert and compare k3s's data, start it on Bramble, and take a backup. The old data is kept.";
         let drop_in = node.k3s.drop_in.path.display();
         let headline = match &self.step {
@@ -142,7 +154,11 @@ impl Proposal {
 
     /// The points of the plan, and then its warnings.
     pub fn details(&self) -> Vec<String> {
-        self.effects.values().map(|sentences| sentences.join(" ")).chain(self.warnings.iter().cloned()).collect()
+        self.effects
+            .values()
+            .map(|sentences| sentences.join(" "))
+            .chain(self.warnings.iter().cloned())
+            .collect()
     }
 
     fn way_back(&self, node: &Node) -> Option<String> {
@@ -150,7 +166,11 @@ impl Proposal {
             return Some("To take a setting back, repeat this with the opposite flag, such as --no-low-wear.".to_owned());
         }
         let is_single = node.facts.store.kind != StoreKind::Shared;
-        let target = if matches!(self.step.source(), Some(Own::Sqlite(_))) { "go back to SQLite" } else { "leave for SQLite" };
+        let target = if matches!(self.step.source(), Some(Own::Sqlite(_))) {
+            "go back to SQLite"
+        } else {
+            "leave for SQLite"
+        };
         is_single.then(|| format!("To {target}: {}", Direction::Leave.line()))
     }
 
@@ -164,27 +184,46 @@ impl Proposal {
 
     /// The mount option that would help the store after the switch.
     fn mount_option(&self, node: &Node) -> Option<MountOption> {
-        remount::helpful_option(&existing_part(node.service.config.wal_dir.as_deref().unwrap_or(self.data_dir(node))))
+        remount::helpful_option(&existing_part(
+            node.service.config.wal_dir.as_deref().unwrap_or(self.data_dir(node)),
+        ))
     }
 
     /// Keeps the data on k3s's disk, unless the owner has chosen one for the store.
     fn choose_disk(&mut self, node: &Node, asks: bool) -> Result<()> {
         let config = &node.service.config;
-        let data = existing_part(&self.step.source().map_or(node.k3s.sqlite_path(), |own| own.path().to_owned()));
+        let data = existing_part(
+            &self.step.source().map_or(node.k3s.sqlite_path(), |own| own.path().to_owned()),
+        );
         let store = existing_part(&config.data_dir);
         let mounts = Mounts::current()?;
         let is_apart = |one: &Path, other: &Path| {
-            Placement::of(one).zip(Placement::of(other)).is_some_and(|(one, other)| !one.shares_file_system(&other))
+            Placement::of(one)
+                .zip(Placement::of(other))
+                .is_some_and(|(one, other)| !one.shares_file_system(&other))
         };
-        let own_disk = if is_apart(&data, &store) && volatility(&data).is_none() { mounts.holding(&data) } else { None };
+        let own_disk = if is_apart(&data, &store) && volatility(&data).is_none() {
+            mounts.holding(&data)
+        } else {
+            None
+        };
         let Some(mount) = own_disk else { return Ok(()) };
         let command = format!("sudo bramble disk {}", shell_word(&mount.point));
-        let is_chosen = Path::new(DISK_VARIABLES).exists() || config.wal_dir.is_some() || is_apart(&store, Path::new("/var/lib"));
+        let is_chosen = Path::new(DISK_VARIABLES).exists()
+            || config.wal_dir.is_some()
+            || is_apart(&store, Path::new("/var/lib"));
         if is_chosen || self.step.source().is_none() {
-            self.note(Topic::Store, format!("The store stays in {}, unless you run `{command}`.", config.data_dir.display()));
+            self.note(
+                Topic::Store,
+                format!(
+                    "The store stays in {}, unless you run `{command}`.",
+                    config.data_dir.display()
+                ),
+            );
             return Ok(());
         }
-        let is_within_k3s = mount.point.starts_with(existing_part(parent(&node.k3s.settings.server_dir())));
+        let is_within_k3s =
+            mount.point.starts_with(existing_part(parent(&node.k3s.settings.server_dir())));
         match Place::resolve(&mount.point) {
             Ok(place) if DataDir::at(&place.found).member.exists() => {
                 return Err(refused(&format!("k3s's disk has a store of Bramble, which may be newer: run `{command}` first")));
@@ -213,7 +252,9 @@ impl Proposal {
     fn choose_tuning(&mut self, node: &Node, mut wishes: Wishes, asks: bool) -> Result<()> {
         let present = &node.service.tuning;
         if node.service.boards.is_some() && wishes.tls.take() == Some(false) {
-            return Err(refused("this board is a member of a Bramble cluster, which always uses mutual TLS"));
+            return Err(refused(
+                "this board is a member of a Bramble cluster, which always uses mutual TLS",
+            ));
         }
         let needs_control = match wishes.tls {
             Some(true) => !present.tls || node.facts.is_open,
@@ -222,32 +263,54 @@ impl Proposal {
             None => false,
         };
         if needs_control && let Some(conflict) = tls_conflict(node) {
-            return Err(refused(&format!("the TLS settings cannot be changed, because {conflict}")));
+            return Err(refused(&format!(
+                "the TLS settings cannot be changed, because {conflict}"
+            )));
         }
         if node.facts.store.kind == StoreKind::Shared {
             return match wishes.low_wear {
-                Some(true) => Err(refused("this board is a member of a Bramble cluster, which syncs every write")),
+                Some(true) => Err(refused(
+                    "this board is a member of a Bramble cluster, which syncs every write",
+                )),
                 Some(false) | None => Ok(()),
             };
         }
         let offer = if asks { offer(node) } else { Offer::default() };
-        self.tuning = inherit::tuning(present, wishes, offer, self.mount_option(node) == Some(MountOption::LongCommit));
-        if matches!(self.step.source(), Some(Own::Etcd(_))) || node.k3s.has_had_etcd() && !present.is_present() {
+        self.tuning = inherit::tuning(
+            present,
+            wishes,
+            offer,
+            self.mount_option(node) == Some(MountOption::LongCommit),
+        );
+        if matches!(self.step.source(), Some(Own::Etcd(_)))
+            || node.k3s.has_had_etcd() && !present.is_present()
+        {
             let dropped = inherit::add_etcd_settings(&mut self.tuning, &node.k3s.settings);
-            let Snapshots { variables, destination, missing, .. } = Snapshots::of(&node.k3s.settings);
-            self.tuning.variables.extend(variables.into_iter().map(|(name, value)| (name.to_owned(), value)));
+            let Snapshots { variables, destination, missing, .. } =
+                Snapshots::of(&node.k3s.settings);
+            self.tuning
+                .variables
+                .extend(variables.into_iter().map(|(name, value)| (name.to_owned(), value)));
             self.note(Topic::Backups, "Bramble's backups replace k3s's etcd snapshots.");
             if self.step.source().is_some()
                 && node.service.has_default_backups()
                 && let Some(place) = destination
             {
                 match Resumption::after_snapshots(&node.service, place.clone()) {
-                    Resumption::Impossible(Some(why)) => self.risks.push(format!("backups cannot go to {place}, because {why}")),
+                    Resumption::Impossible(Some(why)) => {
+                        self.risks.push(format!("backups cannot go to {place}, because {why}"))
+                    }
                     _ => self.note(Topic::Backups, format!("They go to {place}.")),
                 }
             }
-            self.warnings.extend(missing.iter().map(|setting| format!("Warning: not carried over: {setting}")));
-            self.warnings.extend(dropped.iter().map(|flag| format!("Warning: not carried over: the etcd-arg {flag}.")));
+            self.warnings.extend(
+                missing.iter().map(|setting| format!("Warning: not carried over: {setting}")),
+            );
+            self.warnings.extend(
+                dropped
+                    .iter()
+                    .map(|flag| format!("Warning: not carried over: the etcd-arg {flag}.")),
+            );
         }
         self.describe_variables(node);
         Ok(())
@@ -257,7 +320,10 @@ impl Proposal {
         let present = &node.service.tuning;
         // A listener of the owner's overrides the one with TLS.
         if self.tuning.tls && !(present.tls && node.facts.is_open) {
-            self.note(Topic::Access, "Only root can use the store. To let other programs in, add --no-tls.");
+            self.note(
+                Topic::Access,
+                "Only root can use the store. To let other programs in, add --no-tls.",
+            );
         } else if node.facts.is_open || present.tls {
             self.note(
                 Topic::Access,
@@ -270,8 +336,14 @@ impl Proposal {
         let present = &node.service.tuning;
         if self.tuning.low_wear {
             let option = self.mount_option(node);
-            let times = if option == Some(MountOption::Lazytime) { ", and recent file times" } else { "" };
-            self.note(Topic::Wear, format!("To spare the disk, a power cut may lose 30 s of leases and events{times}."));
+            let times =
+                if option == Some(MountOption::Lazytime) { ", and recent file times" } else { "" };
+            self.note(
+                Topic::Wear,
+                format!(
+                    "To spare the disk, a power cut may lose 30 s of leases and events{times}."
+                ),
+            );
             if self.tuning.long_commit && option == Some(MountOption::LongCommit) {
                 self.note(Topic::Wear, remount::long_commit_notice());
             }
@@ -288,23 +360,33 @@ impl Proposal {
     fn describe_variables(&mut self, node: &Node) {
         let present = &node.service.tuning;
         let mut inherited = Vec::new();
-        for (name, value) in self.tuning.variables.iter().filter(|(name, value)| present.variables.get(*name) != Some(value)) {
+        for (name, value) in self
+            .tuning
+            .variables
+            .iter()
+            .filter(|(name, value)| present.variables.get(*name) != Some(value))
+        {
             match owners_value(node, name).filter(|own| own != value) {
-                Some(own) => {
-                    self.warnings.push(format!("Warning: your {} of {own} stays, instead of {value}.", setting_name(name)))
-                }
+                Some(own) => self.warnings.push(format!(
+                    "Warning: your {} of {own} stays, instead of {value}.",
+                    setting_name(name)
+                )),
                 None if [REQUEST_LIMIT, METRICS].contains(&(name.as_str(), value.as_str())) => {}
                 None => inherited.push(setting_name(name)),
             }
         }
         if !inherited.is_empty() {
-            self.note(Topic::Store, format!("These settings carry over: {}.", inherited.join(", ")));
+            self.note(
+                Topic::Store,
+                format!("These settings carry over: {}.", inherited.join(", ")),
+            );
         }
     }
 
     /// On SQLite, k3s holds no elections either.
     fn describe_elections(&mut self, node: &Node) {
-        if let Some(warning) = elections::discarded(&node.k3s.settings, &node.k3s.drop_in.origin()) {
+        if let Some(warning) = elections::discarded(&node.k3s.settings, &node.k3s.drop_in.origin())
+        {
             self.note(Topic::Wear, format!("Warning: {warning}"));
         }
         if !node.facts.is_sole_server() {
@@ -312,7 +394,9 @@ impl Proposal {
                 Topic::Wear,
                 "Leader elections are on, because other servers can reach the store. A long stall of the card then restarts k3s.",
             );
-        } else if node.k3s.has_had_etcd() || self.step == Switch::Adjust && !node.facts.stops_elections {
+        } else if node.k3s.has_had_etcd()
+            || self.step == Switch::Adjust && !node.facts.stops_elections
+        {
             self.note(Topic::Wear, "Leader elections are off while this is the only server.");
         }
     }
@@ -324,10 +408,15 @@ impl Proposal {
             Own::Sqlite(path) => {
                 fs::metadata(path).map_err(|error| Fault::io("read", path, &error))?;
                 if let Some(program) = sqlite::other_reader(path, node.k3s.unit.as_ref()) {
-                    return Err(refused(&format!("{program} has k3s's database open: stop it first")));
+                    return Err(refused(&format!(
+                        "{program} has k3s's database open: stop it first"
+                    )));
                 }
                 if let Some(quota) = quota {
-                    self.note(Topic::Store, format!("Unlike SQLite, the store has a quota: {}.", format_bytes(quota)));
+                    self.note(
+                        Topic::Store,
+                        format!("Unlike SQLite, the store has a quota: {}.", format_bytes(quota)),
+                    );
                 }
                 sqlite::size(path)
             }
@@ -340,8 +429,13 @@ impl Proposal {
         }
         Staging::check_replaceable(data_dir)?;
         let (history, sentence) = plan::history(own, bytes, check_space(bytes).is_ok());
-        let job = format!("If a job of yours copies it, have that copy Bramble's backups, by default {DEFAULT_BACKUP_DIR}/*");
-        self.risks.push(format!("{} will no longer hold the cluster. {job}", parent(own.path()).display()));
+        let job = format!(
+            "If a job of yours copies it, have that copy Bramble's backups, by default {DEFAULT_BACKUP_DIR}/*"
+        );
+        self.risks.push(format!(
+            "{} will no longer hold the cluster. {job}",
+            parent(own.path()).display()
+        ));
         self.history = history;
         if let Some(sentence) = sentence {
             self.note(Topic::Store, sentence);
@@ -352,8 +446,10 @@ impl Proposal {
     /// The quota that the service will have.
     fn quota(&self, node: &Node) -> Option<u64> {
         let name = "ETCD_QUOTA_BACKEND_BYTES";
-        let inherited = if owners_value(node, name).is_none() { self.tuning.variables.get(name) } else { None };
-        let config = inherited.and_then(|value| server_config(&[], &[(name.into(), value.clone())]).ok());
+        let inherited =
+            if owners_value(node, name).is_none() { self.tuning.variables.get(name) } else { None };
+        let config =
+            inherited.and_then(|value| server_config(&[], &[(name.into(), value.clone())]).ok());
         config.as_ref().unwrap_or(&node.service.config).quota_backend_bytes
     }
 
@@ -368,26 +464,36 @@ impl Proposal {
                 sqlite::INSTALL
             ));
         }
-        if matches!(self.step, Switch::Continue(Some(_))) || facts.serves_sqlite && self.step.source().is_none() {
+        if matches!(self.step, Switch::Continue(Some(_)))
+            || facts.serves_sqlite && self.step.source().is_none()
+        {
             self.risks.push("k3s's own datastore is moved aside, and Kubernetes loses the changes that only it has".into());
         }
         if matches!(self.step, Switch::Fresh(_)) {
             let keys = node.store.as_ref().map_or(0, |store| store.keys);
-            self.risks
-                .push(format!("Kubernetes loses the store's {}. The old store and its backups are kept", counted(keys, "key")));
-        } else if let (Switch::Select, Some(obstacle)) = (&self.step, state::token_obstacle(facts.fit())) {
-            self.warnings.push(format!("Warning: {obstacle} before you install k3s. Otherwise it will not start."));
+            self.risks.push(format!(
+                "Kubernetes loses the store's {}. The old store and its backups are kept",
+                counted(keys, "key")
+            ));
+        } else if let (Switch::Select, Some(obstacle)) =
+            (&self.step, state::token_obstacle(facts.fit()))
+        {
+            self.warnings.push(format!(
+                "Warning: {obstacle} before you install k3s. Otherwise it will not start."
+            ));
         }
     }
 }
 
 /// The lines for [`Proposal::details`], with the way back as the last point.
 pub fn points(details: Vec<String>, way_back: Option<String>) -> Vec<String> {
-    let (warnings, effects): (Vec<_>, Vec<_>) = details.into_iter().partition(|detail| detail.contains("Warning: "));
+    let (warnings, effects): (Vec<_>, Vec<_>) =
+        details.into_iter().partition(|detail| detail.contains("Warning: "));
     effects.into_iter().chain(way_back).map(|point| format!("- {point}")).chain(warnings).collect()
 }
 
-/// The command that applies what a plan with a question would have included, and `wishes` have not declined.
+/// The command that applies what a plan with a question would have included, and `wishes` have not
+/// declined.
 pub fn remaining_offer(node: &Node, wishes: Wishes) -> Option<String> {
     let present = &node.service.tuning;
     let offered = inherit::tuning(present, wishes, offer(node), false);
@@ -395,8 +501,10 @@ pub fn remaining_offer(node: &Node, wishes: Wishes) -> Option<String> {
         (offered.tls && !present.tls, "close the store to other users", " --tls"),
         (offered.low_wear && !present.low_wear, "spare the card or disk", " --low-wear"),
     ];
-    let (aims, flags): (Vec<&str>, String) = gains.into_iter().filter(|gain| gain.0).map(|(_, aim, flag)| (aim, flag)).unzip();
-    (!aims.is_empty() && node.service.boards.is_none()).then(|| format!("To {}: {SWITCH}{flags}", aims.join(" and ")))
+    let (aims, flags): (Vec<&str>, String) =
+        gains.into_iter().filter(|gain| gain.0).map(|(_, aim, flag)| (aim, flag)).unzip();
+    (!aims.is_empty() && node.service.boards.is_none())
+        .then(|| format!("To {}: {SWITCH}{flags}", aims.join(" and ")))
 }
 
 /// An embedded etcd syncs every write, and SQLite does not.
@@ -406,14 +514,17 @@ fn offer(node: &Node) -> Offer {
 
 /// Why mutual TLS on loopback would have no effect, or would lock k3s out, as a clause.
 fn tls_conflict(node: &Node) -> Option<String> {
-    let variable = Tuning::tls_conflict(&node.service).map(|name| format!("bramble.service sets {name}"));
+    let variable =
+        Tuning::tls_conflict(&node.service).map(|name| format!("bramble.service sets {name}"));
     let others = (!node.facts.is_sole_server()).then(|| "other servers use the store".to_owned());
     variable.or(node.facts.obstacle.clone()).or(others)
 }
 
 /// The value of a variable that the service has from elsewhere than its tuning.
 fn owners_value<'a>(node: &'a Node, name: &str) -> Option<&'a str> {
-    node.service.variable(name).filter(|value| node.service.tuning.variables.get(name).is_none_or(|own| own != value))
+    node.service
+        .variable(name)
+        .filter(|value| node.service.tuning.variables.get(name).is_none_or(|own| own != value))
 }
 
 /// The resolved form of `path`, or of its closest ancestor that exists.

@@ -1,4 +1,5 @@
-//! The steps that `leave` and the rollback of `switch` share: gives k3s its own datastore, and retires Bramble's copy.
+//! The steps that `leave` and the rollback of `switch` share: gives k3s its own datastore, and
+//! retires Bramble's copy.
 
 use bramble_core::backup::{Backup, MemberState, scratch_dir};
 
@@ -31,13 +32,16 @@ fn start_k3s(node: &Node) -> Result<()> {
     if node.facts.is_installed() { k3s::start() } else { Ok(()) }
 }
 
-/// Starts k3s again after the failure of a step, on the datastore that it selects now. Returns the error to report.
+/// Starts k3s again after the failure of a step, on the datastore that it selects now. Returns the
+/// error to report.
 pub fn recover(node: &Node, journal: Journal, error: CommandError) -> CommandError {
     let facts = &node.facts;
     // k3s would start on an empty database, or on the one that an earlier switch has converted.
     let lacks_newest_data = match facts.datastore {
         Datastore::None => facts.fit() != Fit::NoCluster,
-        Datastore::Sqlite(_) => facts.fit() == Fit::Fits && facts.store.kind != StoreKind::Copy && !facts.serves_sqlite,
+        Datastore::Sqlite(_) => {
+            facts.fit() == Fit::Fits && facts.store.kind != StoreKind::Copy && !facts.serves_sqlite
+        }
         _ => false,
     };
     let outcome = node.datastore_now().and_then(|datastore| match datastore {
@@ -58,7 +62,9 @@ pub fn recover(node: &Node, journal: Journal, error: CommandError) -> CommandErr
 pub fn read_store(node: &Node) -> Result<Backup> {
     let config = &node.service.config;
     let scratch = scratch_dir(&config.data_dir);
-    let state = with_elapsed("Reading the store", || MemberState::read(&config.data_dir, config.wal_dir.as_deref(), &scratch))?;
+    let state = with_elapsed("Reading the store", || {
+        MemberState::read(&config.data_dir, config.wal_dir.as_deref(), &scratch)
+    })?;
     if let Some(cause) = &state.corruption {
         return Err(failure(format!("Bramble's store is damaged: {cause}")));
     }
@@ -74,15 +80,24 @@ pub fn export_to_sqlite(node: &Node) -> Result<()> {
 pub fn select_sqlite(node: &Node) -> Result<()> {
     let drop_in = &node.k3s.drop_in;
     let (_, is_named) = datastore::sqlite_target(&node.k3s.settings, &drop_in.origin());
-    drop_in.write(&if is_named { drop_in.with_endpoint(SQLITE_ENDPOINT) } else { drop_in.without_datastore() })
+    drop_in.write(&if is_named {
+        drop_in.with_endpoint(SQLITE_ENDPOINT)
+    } else {
+        drop_in.without_datastore()
+    })
 }
 
-/// Starts k3s, which has selected its own datastore, and moves a store that is only a copy out of the service's way.
+/// Starts k3s, which has selected its own datastore, and moves a store that is only a copy out of
+/// the service's way.
 pub fn finish(node: &Node, journal: Journal) -> Result<()> {
     let service = &node.service;
     let config = &service.config;
     let is_etcd = match node.datastore_now()? {
-        Datastore::Bramble => return Err(failure("k3s's settings have changed meanwhile").remedy("Run this command again")),
+        Datastore::Bramble => {
+            return Err(
+                failure("k3s's settings have changed meanwhile").remedy("Run this command again")
+            );
+        }
         datastore => matches!(datastore, Datastore::Etcd(_)),
     };
     if node.facts.store.kind == StoreKind::Shared {

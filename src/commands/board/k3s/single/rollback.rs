@@ -20,7 +20,8 @@ use crate::board::machine::store::{self, Store, open_stopped};
 use crate::terminal::progress::with_elapsed;
 use crate::terminal::{CommandError, Result};
 
-/// Returns a k3s that ran on Bramble, and the service, to the settings that they had. Returns a sentence about the result.
+/// Returns a k3s that ran on Bramble, and the service, to the settings that they had. Returns a
+/// sentence about the result.
 pub fn restore_settings(node: &Node, journal: Journal, previous: &Tuning) -> Result<String> {
     let changes_service = Tuning::read()? != *previous;
     k3s::stop()?;
@@ -36,11 +37,15 @@ pub fn restore_settings(node: &Node, journal: Journal, previous: &Tuning) -> Res
     Ok("The previous settings are back in force".into())
 }
 
-/// Returns k3s to the datastore that it had, with any writes since then. Returns a sentence about the result.
+/// Returns k3s to the datastore that it had, with any writes since then. Returns a sentence about
+/// the result.
 pub fn roll_back(node: &Node, journal: Journal, timeout: Duration) -> Result<String> {
     // Since an interrupted run, the store may have been restored, or may have gained members.
-    let is_copy = StoreKind::of(&node.service, &Store::inspect(&node.service.config)?, Some(&journal)) == StoreKind::Copy;
-    let source = if is_copy && node.facts.obstacle.is_none() { journal.source.clone() } else { None };
+    let is_copy =
+        StoreKind::of(&node.service, &Store::inspect(&node.service.config)?, Some(&journal))
+            == StoreKind::Copy;
+    let source =
+        if is_copy && node.facts.obstacle.is_none() { journal.source.clone() } else { None };
     let Some(source) = source else {
         journal.remove()?;
         return Ok("k3s stays set to use Bramble, which has all of its data".into());
@@ -57,7 +62,9 @@ pub fn roll_back(node: &Node, journal: Journal, timeout: Duration) -> Result<Str
 /// Makes the stopped k3s select the datastore `source`, after bringing that up to date.
 fn give_back(node: &Node, source: &Source) -> Result<()> {
     let mut store = open_stopped(&node.service.config)?;
-    let has_writes = with_elapsed("Reading the store", || migrate::has_writes_after(&mut store.verify()?, source.revision))?;
+    let has_writes = with_elapsed("Reading the store", || {
+        migrate::has_writes_after(&mut store.verify()?, source.revision)
+    })?;
     drop(store);
     let Some(kept) = &source.etcd_member else {
         // Since an interrupted run, the old database may have been deleted.
@@ -72,7 +79,8 @@ fn give_back(node: &Node, source: &Source) -> Result<()> {
     rename(&member, &DataDir::at(parent(kept)).member)
 }
 
-/// Copies etcd's member directory `kept`, with the stopped service's data in place of its own. Returns the copy.
+/// Copies etcd's member directory `kept`, with the stopped service's data in place of its own.
+/// Returns the copy.
 fn update_etcd(node: &Node, kept: &Path) -> Result<PathBuf> {
     let copy = kept.with_extension("partial");
     // Only an interrupted run has left one.
@@ -80,7 +88,8 @@ fn update_etcd(node: &Node, kept: &Path) -> Result<PathBuf> {
     let fill = || {
         let original = EtcdMember::open(kept, None, &node.service.config)?;
         folder::create_dir(&copy, 0o700)?;
-        let copied = store::copy_tree(kept, &copy).and_then(|()| Ok(rustix::fs::syncfs(fs::File::open(&copy)?)?));
+        let copied = store::copy_tree(kept, &copy)
+            .and_then(|()| Ok(rustix::fs::syncfs(fs::File::open(&copy)?)?));
         copied.map_err(|error| Fault::io("copy etcd's files to", &copy, &error))?;
         Ok(original.write_updated(&release::read_store(node)?, &DataDir::of_member(&copy).db)?)
     };

@@ -32,17 +32,22 @@ pub fn is_installed() -> bool {
 
 /// The total size of the files of `database`, in bytes.
 pub fn size(database: &Path) -> u64 {
-    files(&resolve(database)).iter().filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum()
+    files(&resolve(database))
+        .iter()
+        .filter_map(|file| file.metadata().ok())
+        .map(|file| file.len())
+        .sum()
 }
 
 /// The newest revision in `database`, which may be in use.
 pub fn revision(database: &Path) -> Option<i64> {
-    let output = program().arg("-readonly").arg(database).arg("SELECT MAX(id) FROM kine").output().ok()?;
+    let output =
+        program().arg("-readonly").arg(database).arg("SELECT MAX(id) FROM kine").output().ok()?;
     String::from_utf8_lossy(&output.stdout).trim().parse().ok()
 }
 
-/// Puts a verified database with the current state of `store` at `database`, and moves an existing one aside. k3s must not be set
-/// to use it, because an interruption can leave it missing.
+/// Puts a verified database with the current state of `store` at `database`, and moves an existing
+/// one aside. k3s must not be set to use it, because an interruption can leave it missing.
 pub fn replace(database: &Path, store: &Backup) -> Result<()> {
     let database = &resolve(database);
     let export = with_progress(|progress| KineExport::new(store, progress))?;
@@ -52,7 +57,8 @@ pub fn replace(database: &Path, store: &Backup) -> Result<()> {
     _ = remove_staging();
     folder::create_dir(&staging, 0o700)?;
     let staged = staging.join("state.db");
-    let built = build(&staged, &export).and_then(|()| Ok(with_progress(|progress| export.compare(&staged, progress))?));
+    let built = build(&staged, &export)
+        .and_then(|()| Ok(with_progress(|progress| export.compare(&staged, progress))?));
     built.inspect_err(|_| _ = remove_staging())?;
     if !is_tombstone(database) {
         move_aside(database)?;
@@ -61,7 +67,11 @@ pub fn replace(database: &Path, store: &Backup) -> Result<()> {
     _ = remove_staging();
     sync_dir(parent(database))?;
     warn(&export.warnings());
-    println_escaped!("Wrote {} to {}, and compared them with the store.", counted(export.keys(), "key"), database.display());
+    println_escaped!(
+        "Wrote {} to {}, and compared them with the store.",
+        counted(export.keys(), "key"),
+        database.display()
+    );
     Ok(())
 }
 
@@ -72,12 +82,15 @@ pub fn retire(database: &Path) -> Result<()> {
     Ok(place_tombstone(database)?)
 }
 
-/// The name of a process outside the control group of `k3s` that has `database` open, such as a replicator.
+/// The name of a process outside the control group of `k3s` that has `database` open, such as a
+/// replicator.
 pub fn other_reader(database: &Path, k3s: Option<&Unit>) -> Option<String> {
     let group = |process: &Path| fs::read(process.join("cgroup")).ok();
     let own = group(&k3s?.process())?;
     let mut processes = fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.path());
-    let reader = processes.find(|process| group(process).is_some_and(|group| group != own) && has_open(process, database))?;
+    let reader = processes.find(|process| {
+        group(process).is_some_and(|group| group != own) && has_open(process, database)
+    })?;
     Some(bramble_core::escape::bytes(fs::read(reader.join("comm")).ok()?.trim_ascii()))
 }
 
@@ -90,17 +103,33 @@ fn move_aside(database: &Path) -> Result<(), Fault> {
 
 /// SQLite syncs the file when it commits.
 fn build(path: &Path, export: &KineExport<'_>) -> Result<()> {
-    File::options().write(true).create_new(true).mode(0o600).open(path).map_err(|error| Fault::io("create", path, &error))?;
-    let cannot_run = |error: io::Error| failure(format!("cannot run sqlite3: {error}")).hint(INSTALL);
-    let mut child =
-        program().arg(path).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().map_err(cannot_run)?;
+    File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)
+        .map_err(|error| Fault::io("create", path, &error))?;
+    let cannot_run =
+        |error: io::Error| failure(format!("cannot run sqlite3: {error}")).hint(INSTALL);
+    let mut child = program()
+        .arg(path)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .map_err(cannot_run)?;
     let mut input = BufWriter::new(child.stdin.take().expect("standard input is piped"));
     let written = with_progress(|progress| export.write_sql(&mut input, progress));
     drop(input);
     let output = child.wait_with_output().map_err(cannot_run)?;
     if !output.status.success() {
         let cause = String::from_utf8_lossy(&output.stderr);
-        return Err(failure(format!("sqlite3 cannot write {} ({}): {}", path.display(), output.status, cause.trim())));
+        return Err(failure(format!(
+            "sqlite3 cannot write {} ({}): {}",
+            path.display(),
+            output.status,
+            cause.trim()
+        )));
     }
     Ok(written?)
 }
@@ -114,7 +143,8 @@ fn program() -> Command {
 
 /// SQLite keeps its other files beside the target of a link.
 fn resolve(database: &Path) -> PathBuf {
-    fs::read_link(database).map_or_else(|_| database.to_owned(), |target| parent(database).join(target))
+    fs::read_link(database)
+        .map_or_else(|_| database.to_owned(), |target| parent(database).join(target))
 }
 
 fn files(database: &Path) -> [PathBuf; 4] {

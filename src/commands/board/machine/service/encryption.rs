@@ -1,5 +1,5 @@
-//! The encryption of the store's backups. Each board has a copy of the recipients, and one without them takes those of its store:
-//! from the other members, or from the backup that it restores.
+//! The encryption of the store's backups. Each board has a copy of the recipients, and one without
+//! them takes those of its store: from the other members, or from the backup that it restores.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -10,7 +10,9 @@ use serde::Deserialize;
 
 use super::{Service, reload_units};
 use crate::board::machine::folder;
-use crate::board::machine::paths::{BACKUP_DROP_IN, BACKUP_VARIABLES, OWNERS_VARIABLES, TRIAL_VARIABLES};
+use crate::board::machine::paths::{
+    BACKUP_DROP_IN, BACKUP_VARIABLES, OWNERS_VARIABLES, TRIAL_VARIABLES,
+};
 use crate::board::remote::probe;
 use crate::terminal::{Plan, Result, failure};
 
@@ -42,16 +44,26 @@ impl Encryption {
         if recipients.is_empty() { Encryption::Off } else { Encryption::To(recipients.to_owned()) }
     }
 
-    /// The encryption of a store whose members have these. If their keys differ, the owner may have replaced any of them.
+    /// The encryption of a store whose members have these. If their keys differ, the owner may have
+    /// replaced any of them.
     pub fn agreed(members: impl IntoIterator<Item = Encryption>) -> Encryption {
         let members = Vec::from_iter(members);
-        let sets = BTreeSet::from_iter(members.iter().map(Encryption::keys).filter(|keys| !keys.is_empty()));
-        if sets.len() > 1 { Encryption::UnknownRecipients } else { members.iter().max().cloned().unwrap_or_default() }
+        let sets = BTreeSet::from_iter(
+            members.iter().map(Encryption::keys).filter(|keys| !keys.is_empty()),
+        );
+        if sets.len() > 1 {
+            Encryption::UnknownRecipients
+        } else {
+            members.iter().max().cloned().unwrap_or_default()
+        }
     }
 
     /// Whether one of the `identities` opens such backups.
     pub fn is_opened_by(&self, identities: &Identities) -> bool {
-        identities.recipients().iter().any(|recipient| self.keys().contains(recipient.to_string().as_str()))
+        identities
+            .recipients()
+            .iter()
+            .any(|recipient| self.keys().contains(recipient.to_string().as_str()))
     }
 
     fn keys(&self) -> BTreeSet<&str> {
@@ -89,7 +101,9 @@ impl Service {
     /// This board's encryption, or else that of the other members.
     pub fn encryption(&self) -> Encryption {
         match Encryption::of(self.recipients()) {
-            Encryption::Off => Encryption::agreed(self.encryption_of_others().into_iter().filter_map(|(_, found)| found)),
+            Encryption::Off => Encryption::agreed(
+                self.encryption_of_others().into_iter().filter_map(|(_, found)| found),
+            ),
             own => own,
         }
     }
@@ -97,7 +111,9 @@ impl Service {
     /// The name of each other board, with its encryption if it responds.
     pub fn encryption_of_others(&self) -> Vec<(String, Option<Encryption>)> {
         let boards = self.other_boards();
-        let found = probe::status_pages(&boards, &self.tls).into_iter().map(|page| Encryption::of_status_page(&page?));
+        let found = probe::status_pages(&boards, &self.tls)
+            .into_iter()
+            .map(|page| Encryption::of_status_page(&page?));
         boards.into_iter().map(|board| board.name).zip(found).collect()
     }
 }
@@ -119,21 +135,29 @@ impl Inheritance {
         match encryption {
             _ if !service.recipients().is_empty() => Ok(Inheritance::Unchanged),
             Encryption::To(recipients) => Inheritance::of(service, recipients),
-            Encryption::UnknownRecipients if service.has_other_destination() => Ok(Inheritance::Exposed),
+            Encryption::UnknownRecipients if service.has_other_destination() => {
+                Ok(Inheritance::Exposed)
+            }
             Encryption::UnknownRecipients | Encryption::Off => Ok(Inheritance::Unchanged),
         }
     }
 
-    /// Gives the service these `recipients` instead of any others. Fails if it could not start with them.
+    /// Gives the service these `recipients` instead of any others. Fails if it could not start with
+    /// them.
     pub fn of(service: &Service, recipients: &str) -> Result<Inheritance> {
         let recipients = recipients.split_whitespace().collect::<String>();
         // The caller may be replacing other variables that are invalid.
-        let is_related = |name: &str| ["ETCD_BACKUP_", "ETCD_RESTORE_", "AWS_"].iter().any(|start| name.starts_with(start));
-        let mut variables = Vec::from_iter(service.environment.iter().filter(|(name, _)| is_related(name)).cloned());
+        let is_related = |name: &str| {
+            ["ETCD_BACKUP_", "ETCD_RESTORE_", "AWS_"].iter().any(|start| name.starts_with(start))
+        };
+        let mut variables = Vec::from_iter(
+            service.environment.iter().filter(|(name, _)| is_related(name)).cloned(),
+        );
         variables.push((RECIPIENTS.into(), recipients.clone()));
         server_config(&[], &variables).map_err(|why| {
-            failure(format!("cannot keep the backups encrypted: {why}"))
-                .remedy(format!("Correct {OWNERS_VARIABLES}, or first run `sudo bramble backup` with --recipient"))
+            failure(format!("cannot keep the backups encrypted: {why}")).remedy(format!(
+                "Correct {OWNERS_VARIABLES}, or first run `sudo bramble backup` with --recipient"
+            ))
         })?;
         Ok(Inheritance::Recipients(recipients))
     }
@@ -168,7 +192,10 @@ impl Inheritance {
             folder::write_private(path, &(lines.join("\n") + "\n"))?;
         }
         if !Path::new(BACKUP_DROP_IN).exists() {
-            folder::write(Path::new(BACKUP_DROP_IN), &format!("[Service]\nEnvironmentFile=-{BACKUP_VARIABLES}\n"))?;
+            folder::write(
+                Path::new(BACKUP_DROP_IN),
+                &format!("[Service]\nEnvironmentFile=-{BACKUP_VARIABLES}\n"),
+            )?;
         }
         reload_units()
     }
@@ -194,7 +221,10 @@ mod tests {
             (r#"{"isEncrypted":true,"recipients":[]}"#, Encryption::UnknownRecipients),
             (r#"{"isEncrypted":true,"recipients":["a","b"]}"#, Encryption::To("a,b".into())),
         ] {
-            assert_eq!(Encryption::of_status_page(format!(r#"{{"backups":{backups}}}"#).as_bytes()), Some(expected));
+            assert_eq!(
+                Encryption::of_status_page(format!(r#"{{"backups":{backups}}}"#).as_bytes()),
+                Some(expected)
+            );
         }
     }
 }

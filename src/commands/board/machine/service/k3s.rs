@@ -12,18 +12,26 @@ use crate::board::RETRY_DELAY;
 use crate::terminal::{Result, failure};
 
 /// The directories in which k3s's installer and distributions' packages put the unit.
-pub const UNIT_DIRS: [&str; 3] = ["/etc/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system"];
+pub const UNIT_DIRS: [&str; 3] =
+    ["/etc/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system"];
 
 /// The unit, if k3s is installed as a server.
 pub fn query() -> Option<Unit> {
-    UNIT_DIRS.iter().any(|dir| Path::new(dir).join("k3s.service").exists()).then(|| Unit::query_other("k3s"))?
+    UNIT_DIRS
+        .iter()
+        .any(|dir| Path::new(dir).join("k3s.service").exists())
+        .then(|| Unit::query_other("k3s"))?
 }
 
 /// The name and the text of each other unit file whose name starts with `k3s`.
 pub fn other_units() -> Vec<(String, String)> {
     let entries = UNIT_DIRS.iter().filter_map(|dir| fs::read_dir(dir).ok()).flatten().flatten();
     let read = |entry: fs::DirEntry| {
-        let name = entry.file_name().into_string().ok().filter(|name| name.starts_with("k3s-") && name.ends_with(".service"))?;
+        let name = entry
+            .file_name()
+            .into_string()
+            .ok()
+            .filter(|name| name.starts_with("k3s-") && name.ends_with(".service"))?;
         Some((name, fs::read_to_string(entry.path()).ok()?))
     };
     entries.filter_map(read).collect()
@@ -46,26 +54,35 @@ pub fn stop() -> Result<()> {
     systemctl("stop k3s").map(drop)
 }
 
-/// Waits until k3s is ready and `condition` holds. Returns whether that has happened within `timeout`.
+/// Waits until k3s is ready and `condition` holds. Returns whether that has happened within
+/// `timeout`.
 pub fn wait_until(timeout: Duration, condition: &dyn Fn() -> bool) -> bool {
     let start = Instant::now();
     while start.elapsed() < timeout {
         sleep(RETRY_DELAY);
-        if query().is_some_and(|unit| unit.is_running() && matches!(unit.property("Job"), "" | "0")) && condition() {
+        if query().is_some_and(|unit| unit.is_running() && matches!(unit.property("Job"), "" | "0"))
+            && condition()
+        {
             return true;
         }
     }
     false
 }
 
-/// A child process that starts k3s when this one ends and so closes its pipe. Unlike a signal handler, that covers SIGKILL.
+/// A child process that starts k3s when this one ends and so closes its pipe. Unlike a signal
+/// handler, that covers SIGKILL.
 pub struct DeferredStart(Child);
 
 impl DeferredStart {
     pub fn new() -> Result<DeferredStart> {
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", "trap '' HUP INT TERM; read -r line; systemctl start --no-block k3s"]);
-        let child = shell.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+        let child = shell
+            .process_group(0)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn();
         child.map(DeferredStart).map_err(|error| failure(format!("cannot run /bin/sh: {error}")))
     }
 

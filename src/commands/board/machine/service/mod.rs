@@ -53,7 +53,8 @@ impl Service {
     pub fn inspect() -> Result<Service> {
         let mut service = Service::read(|_| true)?;
         let dir = Path::new(INSTALLED);
-        // An interrupted `cluster install` may have copied the folder without configuring the service.
+        // An interrupted `cluster install` may have copied the folder without configuring the
+        // service.
         if dir.join(ROSTER).exists() && Path::new(CLUSTER_DROP_IN).exists() {
             let (roster, this) = Roster::read(dir)?;
             service.boards = this.map(|this| (roster, this));
@@ -72,8 +73,8 @@ impl Service {
         Ok(())
     }
 
-    /// Like [`Service::inspect`], for a command that replaces the settings, which may therefore be invalid. Of `config`, only the
-    /// directories are the service's.
+    /// Like [`Service::inspect`], for a command that replaces the settings, which may therefore be
+    /// invalid. Of `config`, only the directories are the service's.
     pub fn inspect_directories() -> Result<Service> {
         Service::read(|name| ["ETCD_DATA_DIR", "ETCD_WAL_DIR"].contains(&name))
     }
@@ -81,24 +82,38 @@ impl Service {
     fn read(is_parsed: fn(&str) -> bool) -> Result<Service> {
         let found = Unit::query()?;
         if found.has_flags() {
-            return Err(
-                failure("bramble.service has flags in ExecStart").hint("make them ETCD_* variables in /etc/default/bramble")
-            );
+            return Err(failure("bramble.service has flags in ExecStart")
+                .hint("make them ETCD_* variables in /etc/default/bramble"));
         }
         let environment = found.environment()?;
-        let parsed: Vec<(String, String)> = environment.iter().filter(|(name, _)| is_parsed(name)).cloned().collect();
-        let invalid =
-            |why| failure(format!("the settings of bramble.service are invalid: {why}")).remedy("Correct /etc/default/bramble");
+        let parsed: Vec<(String, String)> =
+            environment.iter().filter(|(name, _)| is_parsed(name)).cloned().collect();
+        let invalid = |why| {
+            failure(format!("the settings of bramble.service are invalid: {why}"))
+                .remedy("Correct /etc/default/bramble")
+        };
         let config = server_config(&[], &parsed).map_err(invalid)?;
-        if !config.data_dir.is_absolute() || config.wal_dir.as_ref().is_some_and(|dir| !dir.is_absolute()) {
-            return Err(failure("bramble.service must set ETCD_DATA_DIR, and any ETCD_WAL_DIR, to an absolute path"));
+        if !config.data_dir.is_absolute()
+            || config.wal_dir.as_ref().is_some_and(|dir| !dir.is_absolute())
+        {
+            return Err(failure(
+                "bramble.service must set ETCD_DATA_DIR, and any ETCD_WAL_DIR, to an absolute path",
+            ));
         }
-        Ok(Service { found, config, environment, boards: None, tls: Tls::default(), tuning: Tuning::read()? })
+        Ok(Service {
+            found,
+            config,
+            environment,
+            boards: None,
+            tls: Tls::default(),
+            tuning: Tuning::read()?,
+        })
     }
 
     /// Whether the certificates of `k3s switch --tls` are in force.
     pub fn has_loopback_tls(&self) -> bool {
-        self.variable("ETCD_TRUSTED_CA_FILE").is_some_and(|file| Path::new(file).starts_with(LOOPBACK_TLS_DIR))
+        self.variable("ETCD_TRUSTED_CA_FILE")
+            .is_some_and(|file| Path::new(file).starts_with(LOOPBACK_TLS_DIR))
     }
 
     /// The non-empty value of one of the service's variables.
@@ -109,12 +124,16 @@ impl Service {
     /// Whether the owner has neither chosen a destination nor turned backups off.
     pub fn has_default_backups(&self) -> bool {
         let is_set = |name| self.variable(name).is_some();
-        is_set("ETCD_BACKUP_DEFAULT_DIR") && !is_set("ETCD_BACKUP_DIR") && !is_set("ETCD_BACKUP_URL")
+        is_set("ETCD_BACKUP_DEFAULT_DIR")
+            && !is_set("ETCD_BACKUP_DIR")
+            && !is_set("ETCD_BACKUP_URL")
     }
 
     /// Whether backups go to a place other than the default directory.
     fn has_other_destination(&self) -> bool {
-        self.variable("ETCD_BACKUP_URL").or(self.variable("ETCD_BACKUP_DIR")).is_some_and(|place| place != DEFAULT_BACKUP_DIR)
+        self.variable("ETCD_BACKUP_URL")
+            .or(self.variable("ETCD_BACKUP_DIR"))
+            .is_some_and(|place| place != DEFAULT_BACKUP_DIR)
     }
 
     /// Fails if the server ignores the variables that commands set.
@@ -128,25 +147,33 @@ impl Service {
         }
     }
 
-    /// Fails if the disk that `bramble disk` has chosen is missing. A new store would then land below its mount point.
+    /// Fails if the disk that `bramble disk` has chosen is missing. A new store would then land
+    /// below its mount point.
     pub fn check_disk_is_mounted(&self) -> Result<()> {
         let dir = &self.config.data_dir;
-        if dir.exists() || dir == Path::new(DEFAULT_DATA_DIR) || !Path::new(DISK_VARIABLES).exists() {
+        if dir.exists() || dir == Path::new(DEFAULT_DATA_DIR) || !Path::new(DISK_VARIABLES).exists()
+        {
             return Ok(());
         }
-        Err(failure(format!("the store's directory {} is missing", dir.display()))
-            .hint(format!("mount its disk. If that disk is lost, run `sudo bramble disk {DEFAULT_DATA_DIR}`")))
+        Err(failure(format!("the store's directory {} is missing", dir.display())).hint(format!(
+            "mount its disk. If that disk is lost, run `sudo bramble disk {DEFAULT_DATA_DIR}`"
+        )))
     }
 
-    /// Links the default data directory as the service's first start does, if a purge has left the link's target. systemd refuses
-    /// to start if a command has created a directory in the link's place.
+    /// Links the default data directory as the service's first start does, if a purge has left the
+    /// link's target. systemd refuses to start if a command has created a directory in the link's
+    /// place.
     pub fn link_data_dir(&self) -> Result<()> {
         let dir = Path::new(DEFAULT_DATA_DIR);
         let target = Path::new("private/bramble");
-        if self.config.data_dir != dir || dir.symlink_metadata().is_ok() || !dir.with_file_name(target).exists() {
+        if self.config.data_dir != dir
+            || dir.symlink_metadata().is_ok()
+            || !dir.with_file_name(target).exists()
+        {
             return Ok(());
         }
-        Ok(std::os::unix::fs::symlink(target, dir).map_err(|error| Fault::io("create", dir, &error))?)
+        Ok(std::os::unix::fs::symlink(target, dir)
+            .map_err(|error| Fault::io("create", dir, &error))?)
     }
 
     /// Whether the service serves clients now.
@@ -169,7 +196,8 @@ impl Service {
         Ok(self.start_and_ask(&|| self.local_status())?.header.unwrap_or_default().revision)
     }
 
-    /// Starts the service, and waits until it is ready and `ask` succeeds. Fails if the server exits.
+    /// Starts the service, and waits until it is ready and `ask` succeeds. Fails if the server
+    /// exits.
     pub fn start_and_ask<T>(&self, ask: &dyn Fn() -> Result<T, String>) -> Result<T> {
         let was_running = self.is_running();
         self.start_in_background()?;
@@ -190,11 +218,14 @@ impl Service {
             } else {
                 "it has not started".into()
             };
-            // A start can wait for the network or a mount, during which the service counts as stopped.
+            // A start can wait for the network or a mount, during which the service counts as
+            // stopped.
             if unit.state == UnitState::Restarting
-                || start.elapsed() > if unit.is_starting() { CATCH_UP_TIMEOUT } else { CHANGE_TIMEOUT }
+                || start.elapsed()
+                    > if unit.is_starting() { CATCH_UP_TIMEOUT } else { CHANGE_TIMEOUT }
             {
-                return Err(failure(format!("bramble.service does not serve: {why}")).remedy(format!("For the cause, {SEE_LOG}")));
+                return Err(failure(format!("bramble.service does not serve: {why}"))
+                    .remedy(format!("For the cause, {SEE_LOG}")));
             }
         }
     }
@@ -227,16 +258,20 @@ impl Service {
         probe::status(&self.local_target(), &self.tls)
     }
 
-    /// Moves the stopped service's store aside. Returns the data directory that now holds it, if there was one.
+    /// Moves the stopped service's store aside. Returns the data directory that now holds it, if
+    /// there was one.
     pub fn move_store_aside(&self, kind: Aside) -> Result<Option<PathBuf>> {
         Ok(store::move_aside(&self.config.data_dir, self.config.wal_dir.as_deref(), kind)?)
     }
 
-    /// The configuration with which to restore a backup: a new cluster of this member alone. The random token gives it ids
-    /// that no member of an earlier cluster accepts.
+    /// The configuration with which to restore a backup: a new cluster of this member alone. The
+    /// random token gives it ids that no member of an earlier cluster accepts.
     pub fn restore_config(&self) -> Config {
         Config {
-            initial_cluster: vec![(self.config.name.clone(), self.config.initial_advertise_peer_urls.clone())],
+            initial_cluster: vec![(
+                self.config.name.clone(),
+                self.config.initial_advertise_peer_urls.clone(),
+            )],
             initial_cluster_token: format!("{:x}", OsRandom::new().next_u64()),
             join_existing: false,
             ..Config::clone(&self.config)
@@ -259,17 +294,26 @@ impl Service {
     pub fn print_rejoin_step(&self) {
         let names: Vec<String> = self.other_boards().into_iter().map(|board| board.name).collect();
         if !names.is_empty() {
-            println_lossy!("Next, on {}: sudo bramble cluster rejoin {}", names.join(" and "), self.config.name);
+            println_lossy!(
+                "Next, on {}: sudo bramble cluster rejoin {}",
+                names.join(" and "),
+                self.config.name
+            );
         }
         if names.len() > 1 {
-            println_escaped!("Switch on and rejoin one board at a time. Together they could serve their old data again.");
+            println_escaped!(
+                "Switch on and rejoin one board at a time. Together they could serve their old data again."
+            );
         }
     }
 
     /// Fails if the service would force a new cluster at every start.
     pub fn check_is_not_forced(&self) -> Result<()> {
         match self.config.force_new_cluster {
-            true => Err(failure("bramble.service sets ETCD_FORCE_NEW_CLUSTER, which acts at every start").hint("remove it")),
+            true => Err(failure(
+                "bramble.service sets ETCD_FORCE_NEW_CLUSTER, which acts at every start",
+            )
+            .hint("remove it")),
             false => Ok(()),
         }
     }
@@ -282,12 +326,16 @@ impl Service {
         }
     }
 
-    /// The service's state once a start has ended. A member with a verdict may wait for ever, so its start is not awaited.
+    /// The service's state once a start has ended. A member with a verdict may wait for ever, so
+    /// its start is not awaited.
     pub fn settled_unit(&self) -> Result<Unit> {
         let start = Instant::now();
         loop {
             let unit = Unit::query()?;
-            if !unit.is_starting() || self.config.dirs().verdict().is_some() || start.elapsed() > CHANGE_TIMEOUT {
+            if !unit.is_starting()
+                || self.config.dirs().verdict().is_some()
+                || start.elapsed() > CHANGE_TIMEOUT
+            {
                 return Ok(unit);
             }
             sleep(RETRY_DELAY);

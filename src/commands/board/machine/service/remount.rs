@@ -1,6 +1,8 @@
-//! Gives the file system of the service's WAL the mount option that reduces flash wear on this kernel.
+//! Gives the file system of the service's WAL the mount option that reduces flash wear on this
+//! kernel.
 //!
-//! Each option has its own unit, so that the owner consents to each separately. A unit does nothing where its option is useless.
+//! Each option has its own unit, so that the owner consents to each separately. A unit does nothing
+//! where its option is useless.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -18,20 +20,24 @@ use crate::terminal::{Result, failure};
 /// Where `systemctl mask` links a unit to `/dev/null`, without and with `--runtime`.
 const MASK_DIRS: [&str; 2] = ["/etc/systemd/system", "/run/systemd/system"];
 
-/// The option that would help a WAL in the existing directory `dir`, unless the owner has declined it.
+/// The option that would help a WAL in the existing directory `dir`, unless the owner has declined
+/// it.
 pub fn helpful_option(dir: &Path) -> Option<MountOption> {
     let option = MountOption::for_this_kernel();
     (Ext4Options::of(dir)?.suits(option) && !is_declined(option)).then_some(option)
 }
 
-/// Whether the owner has masked the option's unit. A mask of `bramble-lazytime` means that no command may remount.
+/// Whether the owner has masked the option's unit. A mask of `bramble-lazytime` means that no
+/// command may remount.
 pub fn is_declined(option: MountOption) -> bool {
     is_masked(option) || is_masked(MountOption::Lazytime)
 }
 
 fn is_masked(option: MountOption) -> bool {
     let link = |dir| Path::new(dir).join(format!("{}.service", option.unit()));
-    MASK_DIRS.into_iter().any(|dir| link(dir).read_link().is_ok_and(|target| target == Path::new("/dev/null")))
+    MASK_DIRS
+        .into_iter()
+        .any(|dir| link(dir).read_link().is_ok_and(|target| target == Path::new("/dev/null")))
 }
 
 /// The sentence of a plan after which a disk has `commit=30`.
@@ -40,7 +46,8 @@ pub fn long_commit_notice() -> String {
     format!("With the mount option {option}, {}.", option.cost())
 }
 
-/// The line of a plan that makes a board a member. Only boards whose kernel gets `lazytime` need it.
+/// The line of a plan that makes a board a member. Only boards whose kernel gets `lazytime` need
+/// it.
 pub fn member_notice() -> String {
     let option = MountOption::Lazytime;
     format!(
@@ -52,8 +59,9 @@ pub fn member_notice() -> String {
 }
 
 impl Service {
-    /// Gives the store's present disk `lazytime`, if its last one had that from the package's unit. The status reports a failure.
-    /// The unit of `commit=30` needs no such step, because it runs after each start of the service.
+    /// Gives the store's present disk `lazytime`, if its last one had that from the package's unit.
+    /// The status reports a failure. The unit of `commit=30` needs no such step, because it runs
+    /// after each start of the service.
     pub fn renew_lazytime(&self) {
         _ = systemctl(&format!("try-restart {}", MountOption::Lazytime.unit()));
     }
@@ -61,14 +69,19 @@ impl Service {
     /// Whether the service's next start would give `commit=30` to a WAL in `dir`.
     pub fn would_lengthen_commits(&self, dir: &Path) -> bool {
         let option = MountOption::LongCommit;
-        let is_wanted = self.found.property("Wants").split(' ').any(|unit| unit.strip_suffix(".service") == Some(option.unit()));
+        let is_wanted = self
+            .found
+            .property("Wants")
+            .split(' ')
+            .any(|unit| unit.strip_suffix(".service") == Some(option.unit()));
         is_wanted
             && !is_masked(option)
             && MountOption::for_this_kernel() == option
             && Ext4Options::of(dir).is_some_and(|ext4| ext4.lacks(option))
     }
 
-    /// Waits until the running service has the `commit=30` of its tuning. Fails if the remount does.
+    /// Waits until the running service has the `commit=30` of its tuning. Fails if the remount
+    /// does.
     pub fn await_long_commit(&self) -> Result<()> {
         let option = MountOption::LongCommit;
         if !self.tuning.long_commit || is_masked(option) {
@@ -83,7 +96,8 @@ impl Service {
     }
 }
 
-/// The work of the option's unit. Success means that the file system has the option, or has no use for it.
+/// The work of the option's unit. Success means that the file system has the option, or has no use
+/// for it.
 pub fn apply(option: MountOption) -> Result<()> {
     if MountOption::for_this_kernel() != option {
         println_escaped!("{option} is not the option that helps on this kernel: nothing to do");
@@ -101,7 +115,8 @@ pub fn apply(option: MountOption) -> Result<()> {
     let point = mounts.holding(&dir).map_or(Path::new("/"), |mount| &mount.point);
     remount(point, option)?;
     if Ext4Options::of(&dir).is_none_or(|ext4| ext4.lacks(option)) {
-        return Err(failure(format!("{} still lacks {option} after a remount", point.display())).hint("see `sudo dmesg`"));
+        return Err(failure(format!("{} still lacks {option} after a remount", point.display()))
+            .hint("see `sudo dmesg`"));
     }
     println_escaped!("Remounted {} with {option}", point.display());
     Ok(())
@@ -111,22 +126,34 @@ pub fn apply(option: MountOption) -> Result<()> {
 fn wal_dir(option: MountOption) -> Result<PathBuf> {
     let unit = Unit::query()?;
     // A guess could delay the commits on a disk that the owner has not meant.
-    if option == MountOption::LongCommit && (unit.has_flags() || unit.variable("ETCD_CONFIG_FILE")?.is_some()) {
+    if option == MountOption::LongCommit
+        && (unit.has_flags() || unit.variable("ETCD_CONFIG_FILE")?.is_some())
+    {
         return Err(failure("cannot find the WAL, because bramble.service has flags in ExecStart or a configuration file")
             .hint(format!("add {option} to its disk's options in /etc/fstab")));
     }
-    let data_dir = PathBuf::from(unit.variable("ETCD_DATA_DIR")?.unwrap_or(DEFAULT_DATA_DIR.into()));
+    let data_dir =
+        PathBuf::from(unit.variable("ETCD_DATA_DIR")?.unwrap_or(DEFAULT_DATA_DIR.into()));
     let inner = DataDir::at(&data_dir).wal;
-    let dir = unit.variable("ETCD_WAL_DIR")?.map_or(if inner.exists() { inner } else { data_dir }, PathBuf::from);
-    dir.canonicalize()
-        .map_err(|error| failure(format!("cannot find {}: {error}", dir.display())).hint("start bramble.service first"))
+    let dir = unit
+        .variable("ETCD_WAL_DIR")?
+        .map_or(if inner.exists() { inner } else { data_dir }, PathBuf::from);
+    dir.canonicalize().map_err(|error| {
+        failure(format!("cannot find {}: {error}", dir.display()))
+            .hint("start bramble.service first")
+    })
 }
 
-/// Keeps the other options as they are now, and not as `/etc/fstab` has them, so a file system that errors have made read-only
-/// stays so.
+/// Keeps the other options as they are now, and not as `/etc/fstab` has them, so a file system that
+/// errors have made read-only stays so.
 fn remount(point: &Path, option: MountOption) -> Result<()> {
     let output = Command::new("mount")
-        .args(["--options-source=mtab", "--options-source-force", "-o", &format!("remount,{option}")])
+        .args([
+            "--options-source=mtab",
+            "--options-source-force",
+            "-o",
+            &format!("remount,{option}"),
+        ])
         .arg(point)
         .stdin(Stdio::null())
         .output()
@@ -134,5 +161,9 @@ fn remount(point: &Path, option: MountOption) -> Result<()> {
     if output.status.success() {
         return Ok(());
     }
-    Err(failure(format!("cannot remount {} with {option}: {}", point.display(), String::from_utf8_lossy(&output.stderr).trim())))
+    Err(failure(format!(
+        "cannot remount {} with {option}: {}",
+        point.display(),
+        String::from_utf8_lossy(&output.stderr).trim()
+    )))
 }

@@ -14,7 +14,8 @@ use crate::terminal::{Result, failure};
 pub enum Restart {
     /// The cluster must be able to spare the member.
     IfSpare,
-    /// The caller has checked that, the operator has accepted a pause, or the member cannot go on as it is.
+    /// The caller has checked that, the operator has accepted a pause, or the member cannot go on
+    /// as it is.
     Regardless,
 }
 
@@ -28,7 +29,9 @@ impl Service {
                 )
             })?;
         }
-        systemctl("restart bramble").map(drop).map_err(|_| failure("bramble.service does not start").hint(SEE_LOG))
+        systemctl("restart bramble")
+            .map(drop)
+            .map_err(|_| failure("bramble.service does not start").hint(SEE_LOG))
     }
 
     /// The warning for the operator if stopping the member would pause its cluster.
@@ -37,22 +40,28 @@ impl Service {
         Some(format!("the cluster has no quorum while this member restarts ({why})"))
     }
 
-    /// Fails if the other voters could keep the quorum while the running member is down, but too few of them serve now.
+    /// Fails if the other voters could keep the quorum while the running member is down, but too
+    /// few of them serve now.
     pub fn check_is_spare(&self) -> Result<(), String> {
         // The member may still run with a key that is now revoked.
-        let own = match probe::one(&self.local_target(), &Tls { crl_file: None, ..self.tls.clone() }) {
-            Ok(own) => own,
-            // A single member may have certificates or users of its own.
-            Err(_) if self.boards.is_none() && self.config.initial_cluster.len() <= 1 => return Ok(()),
-            Err(why) => return Err(format!("this board: {why}")),
-        };
+        let own =
+            match probe::one(&self.local_target(), &Tls { crl_file: None, ..self.tls.clone() }) {
+                Ok(own) => own,
+                // A single member may have certificates or users of its own.
+                Err(_) if self.boards.is_none() && self.config.initial_cluster.len() <= 1 => {
+                    return Ok(());
+                }
+                Err(why) => return Err(format!("this board: {why}")),
+            };
         // Either there is no quorum to lose, or it does not include this member.
         if !own.has_quorum {
             return Ok(());
         }
         let voters = own.members.iter().filter(|member| !member.is_learner).count();
         if voters == 2 {
-            println_escaped!("With fewer than three voters, the cluster pauses while a member restarts.");
+            println_escaped!(
+                "With fewer than three voters, the cluster pauses while a member restarts."
+            );
         }
         if voters <= 2 {
             return Ok(());

@@ -1,6 +1,8 @@
-//! The settings that `k3s switch` gives the service: mutual TLS on loopback, low wear, and the limits that k3s had.
+//! The settings that `k3s switch` gives the service: mutual TLS on loopback, low wear, and the
+//! limits that k3s had.
 //!
-//! They are one drop-in, so they change in one step. `/etc/default/bramble` and the settings of `cluster install` override them.
+//! They are one drop-in, so they change in one step. `/etc/default/bramble` and the settings of
+//! `cluster install` override them.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -19,7 +21,8 @@ use crate::terminal::Result;
 
 /// The line of [`TUNING_DROP_IN`] that shows mutual TLS starts with this.
 pub const TLS_DIRECTIVE: &str = "LoadCredential=loopback.key:";
-/// kube-apiserver sends up to 2 MiB, and kine accepts that. The rest is for the header of the log entry.
+/// kube-apiserver sends up to 2 MiB, and kine accepts that. The rest is for the header of the log
+/// entry.
 pub const REQUEST_LIMIT: (&str, &str) = ("ETCD_MAX_REQUEST_BYTES", "2101248");
 /// Serves the status page, which a browser cannot get from the client port without a certificate.
 pub const METRICS: (&str, &str) = ("ETCD_LISTEN_METRICS_URLS", "http://127.0.0.1:2381");
@@ -27,9 +30,11 @@ pub const METRICS: (&str, &str) = ("ETCD_LISTEN_METRICS_URLS", "http://127.0.0.1
 /// The line of [`TUNING_DROP_IN`] that shows low wear.
 pub const LOW_WEAR_DIRECTIVE: &str = "Wants=bramble-lazytime.service";
 /// The consequence of a second member for a board with low wear.
-pub const LOW_WEAR_ENDS: &str = "low wear ends, because a cluster syncs every write and k3s holds leader elections in it";
+pub const LOW_WEAR_ENDS: &str =
+    "low wear ends, because a cluster syncs every write and k3s holds leader elections in it";
 
-const NOTICE: &str = "# Written by `bramble k3s`, which overwrites changes. /etc/default/bramble overrides it.";
+const NOTICE: &str =
+    "# Written by `bramble k3s`, which overwrites changes. /etc/default/bramble overrides it.";
 /// The variables that a switch can take over from the embedded etcd.
 const INHERITABLE: [&str; 7] = [
     REQUEST_LIMIT.0,
@@ -42,7 +47,8 @@ const INHERITABLE: [&str; 7] = [
 ];
 const LOW_WEAR: &str = include_str!("low_wear.env");
 /// The WAL looks at the mount options when it opens a file, so the remount comes first.
-pub const LAZYTIME: &str = "[Unit]\nWants=bramble-lazytime.service\nAfter=bramble-lazytime.service\n";
+pub const LAZYTIME: &str =
+    "[Unit]\nWants=bramble-lazytime.service\nAfter=bramble-lazytime.service\n";
 /// Follows [`LAZYTIME`], in its section.
 const LONG_COMMIT: &str = "Wants=bramble-commit.service\n";
 
@@ -53,7 +59,8 @@ pub struct Tuning {
     pub tls: bool,
     /// Relaxed durability for Kubernetes's leases and events, and `lazytime` where that helps.
     pub low_wear: bool,
-    /// Whether the owner has agreed to `commit=30` as a part of low wear. Releases before 0.9.0 neither write nor read it.
+    /// Whether the owner has agreed to `commit=30` as a part of low wear. Releases before 0.9.0
+    /// neither write nor read it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub long_commit: bool,
     /// The limits, the metrics listener and the schedule of backups.
@@ -81,7 +88,8 @@ impl Tuning {
         *self != Tuning::default()
     }
 
-    /// Whether the drop-in can hold this variable, and the server would start with it. The value may come from a backup.
+    /// Whether the drop-in can hold this variable, and the server would start with it. The value
+    /// may come from a backup.
     pub fn accepts(name: &str, value: &str) -> bool {
         INHERITABLE.contains(&name)
             && value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/.-:,".contains(&byte))
@@ -94,9 +102,14 @@ impl Tuning {
         let own = tls_variables();
         let is_listener_setting = |name: &str| {
             own.iter().any(|(own, _)| own == name)
-                || ["_CLIENT_HTTP_URLS", "_CERT_", "_CRL_", "_AUTO_TLS"].iter().any(|part| name.contains(part))
+                || ["_CLIENT_HTTP_URLS", "_CERT_", "_CRL_", "_AUTO_TLS"]
+                    .iter()
+                    .any(|part| name.contains(part))
         };
-        let mut others = service.environment.iter().filter(|variable| variable.0.starts_with("ETCD_") && !own.contains(variable));
+        let mut others = service
+            .environment
+            .iter()
+            .filter(|variable| variable.0.starts_with("ETCD_") && !own.contains(variable));
         others.find(|(name, _)| is_listener_setting(name)).map(|(name, _)| name.as_str())
     }
 
@@ -105,17 +118,26 @@ impl Tuning {
         !self.tls || certificates::check(Path::new(LOOPBACK_TLS_DIR)).is_ok()
     }
 
-    /// Leaves out a metrics listener on which the server could not start. The service and k3s's embedded etcd must be stopped.
+    /// Leaves out a metrics listener on which the server could not start. The service and k3s's
+    /// embedded etcd must be stopped.
     pub fn without_busy_listener(mut self) -> Tuning {
-        let urls = self.variables.get(METRICS.0).and_then(|urls| Url::list(urls).ok()).unwrap_or_default();
-        if let Some((url, error)) = urls.iter().find_map(|url| Some((url, TcpListener::bind(&url.host).err()?))) {
-            println_escaped!("Warning: cannot serve the metrics at {}: {error}. Set {} to another URL.", url.text, METRICS.0);
+        let urls =
+            self.variables.get(METRICS.0).and_then(|urls| Url::list(urls).ok()).unwrap_or_default();
+        if let Some((url, error)) =
+            urls.iter().find_map(|url| Some((url, TcpListener::bind(&url.host).err()?)))
+        {
+            println_escaped!(
+                "Warning: cannot serve the metrics at {}: {error}. Set {} to another URL.",
+                url.text,
+                METRICS.0
+            );
             self.variables.remove(METRICS.0);
         }
         self
     }
 
-    /// Makes these the settings of the service's next start. Intact keys are kept, and unused ones are deleted.
+    /// Makes these the settings of the service's next start. Intact keys are kept, and unused ones
+    /// are deleted.
     pub fn write(&self) -> Result<()> {
         let keys = Path::new(LOOPBACK_TLS_DIR);
         if !self.has_its_keys() {
@@ -133,7 +155,8 @@ impl Tuning {
     }
 
     fn parse(text: &str) -> Tuning {
-        let assignments = text.lines().filter_map(|line| line.strip_prefix("Environment=")?.split_once('='));
+        let assignments =
+            text.lines().filter_map(|line| line.strip_prefix("Environment=")?.split_once('='));
         let inherited = assignments.filter(|(name, _)| INHERITABLE.contains(name));
         Tuning {
             tls: text.contains(TLS_DIRECTIVE),
@@ -147,7 +170,9 @@ impl Tuning {
         let lazytime = if self.low_wear { LAZYTIME } else { "" };
         let long_commit = if self.low_wear && self.long_commit { LONG_COMMIT } else { "" };
         let mut text = format!("{NOTICE}\n{lazytime}{long_commit}[Service]\n");
-        for (name, value) in self.variables.iter().filter(|(name, value)| Tuning::accepts(name, value)) {
+        for (name, value) in
+            self.variables.iter().filter(|(name, value)| Tuning::accepts(name, value))
+        {
             _ = writeln!(text, "Environment={name}={value}");
         }
         if self.low_wear {
@@ -155,7 +180,9 @@ impl Tuning {
         }
         if self.tls {
             _ = writeln!(text, "{TLS_DIRECTIVE}{LOOPBACK_TLS_DIR}/{MEMBER_KEY}");
-            text.extend(tls_variables().iter().map(|(name, value)| format!("Environment={name}={value}\n")));
+            text.extend(
+                tls_variables().iter().map(|(name, value)| format!("Environment={name}={value}\n")),
+            );
         }
         text
     }
@@ -163,9 +190,17 @@ impl Tuning {
 
 /// The peer port needs a certificate too, because a peer can read and write everything.
 fn tls_variables() -> Vec<(String, String)> {
-    let ports = [("ETCD_LISTEN_CLIENT_URLS", 2379), ("ETCD_ADVERTISE_CLIENT_URLS", 2379), ("ETCD_LISTEN_PEER_URLS", 2380)];
-    let mut variables = Vec::from(ports.map(|(name, port)| (name.to_owned(), format!("https://127.0.0.1:{port}"))));
-    variables.extend(certificate_variables(LOOPBACK_TLS_DIR, "/run/credentials/bramble.service/loopback.key"));
+    let ports = [
+        ("ETCD_LISTEN_CLIENT_URLS", 2379),
+        ("ETCD_ADVERTISE_CLIENT_URLS", 2379),
+        ("ETCD_LISTEN_PEER_URLS", 2380),
+    ];
+    let mut variables =
+        Vec::from(ports.map(|(name, port)| (name.to_owned(), format!("https://127.0.0.1:{port}"))));
+    variables.extend(certificate_variables(
+        LOOPBACK_TLS_DIR,
+        "/run/credentials/bramble.service/loopback.key",
+    ));
     variables
 }
 
@@ -191,15 +226,22 @@ mod tests {
         for (tls, low_wear, long_commit) in
             [(false, false, false), (false, true, true), (true, false, false), (true, true, false)]
         {
-            let variables = [REQUEST_LIMIT, METRICS].map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+            let variables = [REQUEST_LIMIT, METRICS]
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .into();
             let tuning = Tuning { tls, low_wear, long_commit, variables };
             let text = tuning.text();
             assert_eq!(Tuning::parse(&text), tuning);
-            let assignments = text.lines().filter_map(|line| line.strip_prefix("Environment=")?.split_once('='));
-            let environment: Vec<_> = assignments.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+            let assignments =
+                text.lines().filter_map(|line| line.strip_prefix("Environment=")?.split_once('='));
+            let environment: Vec<_> =
+                assignments.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
             let config = server_config(&[], &environment).unwrap();
             assert_eq!(config.relaxed.is_some(), low_wear);
-            assert_eq!([config.client_tls.client_cert_auth, config.peer_tls.client_cert_auth], [tls; 2]);
+            assert_eq!(
+                [config.client_tls.client_cert_auth, config.peer_tls.client_cert_auth],
+                [tls; 2]
+            );
             assert!(config.max_request_bytes > 2 << 20);
         }
     }
@@ -212,7 +254,10 @@ mod tests {
             (REQUEST_LIMIT.0, "many"),
             (METRICS.0, "https://0.0.0.0:1"),
         ] {
-            let tuning = Tuning { variables: [(name.to_owned(), value.to_owned())].into(), ..Tuning::default() };
+            let tuning = Tuning {
+                variables: [(name.to_owned(), value.to_owned())].into(),
+                ..Tuning::default()
+            };
             assert_eq!(tuning.text(), Tuning::default().text());
         }
     }

@@ -39,10 +39,14 @@ pub enum UnitState {
 /// Runs `systemctl` with the space-separated `args`, and returns its output.
 pub(super) fn systemctl(args: &str) -> Result<String> {
     let output = Command::new("systemctl").args(args.split(' ')).stdin(Stdio::null()).output();
-    let output =
-        output.map_err(|error| failure(format!("cannot run systemctl: {error}")).remedy("This command needs systemd"))?;
+    let output = output.map_err(|error| {
+        failure(format!("cannot run systemctl: {error}")).remedy("This command needs systemd")
+    })?;
     if !output.status.success() {
-        return Err(failure(format!("`systemctl {args}` failed: {}", String::from_utf8_lossy(&output.stderr).trim())));
+        return Err(failure(format!(
+            "`systemctl {args}` failed: {}",
+            String::from_utf8_lossy(&output.stderr).trim()
+        )));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
@@ -58,7 +62,8 @@ impl Unit {
         let unit = Unit::query_any()?;
         match unit.property("LoadState") {
             "loaded" => Ok(unit),
-            state => Err(failure(format!("bramble.service is {state}")).hint("install Bramble's package, or unmask the unit")),
+            state => Err(failure(format!("bramble.service is {state}"))
+                .hint("install Bramble's package, or unmask the unit")),
         }
     }
 
@@ -77,7 +82,9 @@ impl Unit {
     pub fn parse(properties: String) -> Unit {
         let mut unit = Unit { state: UnitState::Starting, properties };
         unit.state = match unit.property("SubState") {
-            "running" if !unit.property("StatusText").starts_with(STARTING_STATUS) => UnitState::Running,
+            "running" if !unit.property("StatusText").starts_with(STARTING_STATUS) => {
+                UnitState::Running
+            }
             "dead" => UnitState::Stopped,
             "failed" => UnitState::Failed,
             state if state.contains("auto-restart") => UnitState::Restarting,
@@ -102,9 +109,12 @@ impl Unit {
         matches!(self.state, UnitState::Stopped | UnitState::Failed)
     }
 
-    /// The variables with which the running process has started. The configured ones stand in if `/proc` does not show them.
+    /// The variables with which the running process has started. The configured ones stand in if
+    /// `/proc` does not show them.
     pub fn process_environment(&self) -> Result<BTreeMap<String, String>> {
-        let Ok(bytes) = fs::read(self.process().join("environ")) else { return Ok(self.environment()?.into_iter().collect()) };
+        let Ok(bytes) = fs::read(self.process().join("environ")) else {
+            return Ok(self.environment()?.into_iter().collect());
+        };
         let text = String::from_utf8_lossy(&bytes);
         Ok(text
             .split('\0')
@@ -115,9 +125,16 @@ impl Unit {
 
     /// Whether the binary has been replaced since the running process has started.
     pub fn is_binary_outdated(&self) -> bool {
-        let binary = self.property("ExecStart").trim_start_matches("{ path=").split(" ; ").next().unwrap_or_default();
+        let binary = self
+            .property("ExecStart")
+            .trim_start_matches("{ path=")
+            .split(" ; ")
+            .next()
+            .unwrap_or_default();
         let inode = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
-        inode(&self.process().join("exe")).zip(inode(Path::new(binary))).is_some_and(|(old, new)| old != new)
+        inode(&self.process().join("exe"))
+            .zip(inode(Path::new(binary)))
+            .is_some_and(|(old, new)| old != new)
     }
 
     /// The main process's directory in `/proc`.
@@ -127,7 +144,9 @@ impl Unit {
 
     /// Whether the service's command line has flags, which [`Unit::variable`] does not see.
     pub(super) fn has_flags(&self) -> bool {
-        self.property("ExecStart").split(" ; ").any(|field| field.starts_with("argv[]=") && field.contains(" -"))
+        self.property("ExecStart")
+            .split(" ; ")
+            .any(|field| field.starts_with("argv[]=") && field.contains(" -"))
     }
 
     /// The non-empty value of a variable in the service's environment.
@@ -135,24 +154,28 @@ impl Unit {
         Ok(self.environment()?.into_iter().find(|(key, _)| key == name).map(|(_, value)| value))
     }
 
-    /// The non-empty variables of the service. As in systemd, later assignments override earlier ones, and files override
-    /// `Environment=`.
+    /// The non-empty variables of the service. As in systemd, later assignments override earlier
+    /// ones, and files override `Environment=`.
     pub fn environment(&self) -> Result<Vec<(String, String)>> {
         let mut is_quoted = false;
         let words = self.property("Environment").split(|c| {
             is_quoted ^= c == '"';
             c == ' ' && !is_quoted
         });
-        let mut assignments = words.map(|word| word.trim_matches('"')).collect::<Vec<_>>().join("\n");
+        let mut assignments =
+            words.map(|word| word.trim_matches('"')).collect::<Vec<_>>().join("\n");
         for file in values(&self.properties, "EnvironmentFiles") {
             let path = file.rsplit_once(" (").map_or(file, |(path, _)| path);
             assignments.push('\n');
             assignments += &folder::read_if_exists(Path::new(path))?.unwrap_or_default();
         }
         let pairs = assignments.split(['\n', '\r']).filter_map(|line| line.split_once('='));
-        let last: BTreeMap<&str, &str> =
-            pairs.map(|(name, value)| (name.trim(), value.trim().trim_matches(['"', '\'']))).collect();
-        let set = last.into_iter().filter(|(name, value)| !name.starts_with(['#', ';']) && !value.is_empty());
+        let last: BTreeMap<&str, &str> = pairs
+            .map(|(name, value)| (name.trim(), value.trim().trim_matches(['"', '\''])))
+            .collect();
+        let set = last
+            .into_iter()
+            .filter(|(name, value)| !name.starts_with(['#', ';']) && !value.is_empty());
         Ok(set.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     }
 
@@ -192,6 +215,9 @@ mod tests {
             file.display()
         ));
         let found = ["A", "B", "C", "D", "E"].map(|name| unit.variable(name).unwrap());
-        assert_eq!(found.each_ref().map(Option::as_deref), [Some("2"), Some("/x y"), Some("/c d"), None, None]);
+        assert_eq!(
+            found.each_ref().map(Option::as_deref),
+            [Some("2"), Some("/x y"), Some("/c d"), None, None]
+        );
     }
 }

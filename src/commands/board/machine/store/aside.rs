@@ -5,7 +5,8 @@
 //! | `DATA/member` | `DATA.old-N/member` | `DATA/member.old-N/member` |
 //! | The files in a separate `WAL` | `WAL.old-N` | `WAL/member.old-N` |
 //!
-//! `member` goes first, in one rename. The server refuses to start on the WAL that an interruption then leaves behind.
+//! `member` goes first, in one rename. The server refuses to start on the WAL that an interruption
+//! then leaves behind.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -24,29 +25,45 @@ use crate::terminal::Result;
 /// The extension of the directory that collects several files before it gets its number.
 const PARTIAL: &str = "old-partial";
 
-/// Whether a store that is moved aside has been used. An unused one is named `unused-N` instead of `old-N`.
+/// Whether a store that is moved aside has been used. An unused one is named `unused-N` instead of
+/// `old-N`.
 #[derive(Clone, Copy)]
 pub enum Aside {
     Old,
     Unused,
 }
 
-/// Moves the store, or what an interrupted call has left of it. Returns the data directory that now holds `member`.
-pub fn move_aside(data_dir: &Path, wal_dir: Option<&Path>, kind: Aside) -> Result<Option<PathBuf>, Fault> {
+/// Moves the store, or what an interrupted call has left of it. Returns the data directory that now
+/// holds `member`.
+pub fn move_aside(
+    data_dir: &Path,
+    wal_dir: Option<&Path>,
+    kind: Aside,
+) -> Result<Option<PathBuf>, Fault> {
     let label = match kind {
         Aside::Old => "old",
         Aside::Unused => "unused",
     };
-    let moved = if DataDir::at(data_dir).member.exists() { Some(move_member(data_dir, label)?) } else { None };
+    let moved = if DataDir::at(data_dir).member.exists() {
+        Some(move_member(data_dir, label)?)
+    } else {
+        None
+    };
     if let Some(target) = &moved {
         match kind {
             Aside::Old => println_escaped!("Moved the old store to {}.", target.display()),
             Aside::Unused => println_detail!("Moved the unused store to {}.", target.display()),
         }
-        // The old store needs its token, if there is one. A link takes no space, and the original is only ever replaced.
-        _ = fs::hard_link(DataDir::at(data_dir).carried_files(), DataDir::at(target).carried_files());
+        // The old store needs its token, if there is one. A link takes no space, and the original
+        // is only ever replaced.
+        _ = fs::hard_link(
+            DataDir::at(data_dir).carried_files(),
+            DataDir::at(target).carried_files(),
+        );
     }
-    if let Some(target) = wal_dir.filter(|dir| dir.exists()).map(|dir| move_wal(dir, label)).transpose()?.flatten() {
+    if let Some(target) =
+        wal_dir.filter(|dir| dir.exists()).map(|dir| move_wal(dir, label)).transpose()?.flatten()
+    {
         println_escaped!("Moved its WAL to {}.", target.display());
     }
     // This marker described the old store, and would keep an empty member from starting.
@@ -54,17 +71,24 @@ pub fn move_aside(data_dir: &Path, wal_dir: Option<&Path>, kind: Aside) -> Resul
     Ok(moved)
 }
 
-/// Creates the staging directory, so that a reboot does not start an empty store once the old one is gone.
+/// Creates the staging directory, so that a reboot does not start an empty store once the old one
+/// is gone.
 pub fn block_empty_start(data_dir: &Path) -> Result<(), Fault> {
     // systemd's link remains if the directory behind it was deleted.
-    let dir = fs::read_link(data_dir).map_or_else(|_| data_dir.to_owned(), |target| parent(data_dir).join(target));
+    let dir = fs::read_link(data_dir)
+        .map_or_else(|_| data_dir.to_owned(), |target| parent(data_dir).join(target));
     let staging = DataDir::at(&dir).staging();
-    DirBuilder::new().recursive(true).mode(0o700).create(&staging).map_err(|error| Fault::io("create", &staging, &error))?;
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&staging)
+        .map_err(|error| Fault::io("create", &staging, &error))?;
     sync_dir(&dir)?;
     sync_dir(parent(&dir))
 }
 
-/// Removes the files of an interrupted conversion or restore. The server would refuse to start on their empty directory too.
+/// Removes the files of an interrupted conversion or restore. The server would refuse to start on
+/// their empty directory too.
 pub fn discard_staging(config: &Config) -> Result<()> {
     let staging = config.dirs().staging();
     if staging.exists() && !config.dirs().member.exists() {
@@ -86,7 +110,11 @@ fn move_wal(wal_dir: &Path, label: &str) -> Result<Option<PathBuf>, Fault> {
     let is_kept = |name: &str| name == "lost+found" || name.starts_with("member.");
     let list = |dir: &Path| -> io::Result<Vec<PathBuf>> {
         let entries = fs::read_dir(dir)?.collect::<io::Result<Vec<_>>>()?;
-        Ok(entries.iter().filter(|entry| !is_kept(&entry.file_name().to_string_lossy())).map(|entry| entry.path()).collect())
+        Ok(entries
+            .iter()
+            .filter(|entry| !is_kept(&entry.file_name().to_string_lossy()))
+            .map(|entry| entry.path())
+            .collect())
     };
     if list(wal_dir).map_err(|error| Fault::io("list", wal_dir, &error))?.is_empty() {
         return Ok(None);
@@ -94,13 +122,15 @@ fn move_wal(wal_dir: &Path, label: &str) -> Result<Option<PathBuf>, Fault> {
     beside_or_inside(wal_dir, &|dir, prefix| move_together(&list(dir)?, prefix, label)).map(Some)
 }
 
-/// Moves those of `files` that exist into the directory `PREFIX.old-N` beside them, and returns that, if there were any.
+/// Moves those of `files` that exist into the directory `PREFIX.old-N` beside them, and returns
+/// that, if there were any.
 pub fn move_files_aside(files: &[PathBuf], prefix: &Path) -> Result<Option<PathBuf>, Fault> {
     let files: Vec<PathBuf> = files.iter().filter(|file| file.exists()).cloned().collect();
     if files.is_empty() && !prefix.with_added_extension(PARTIAL).exists() {
         return Ok(None);
     }
-    let target = move_together(&files, prefix, "old").map_err(|error| Fault::io("move aside", prefix, &error))?;
+    let target = move_together(&files, prefix, "old")
+        .map_err(|error| Fault::io("move aside", prefix, &error))?;
     [&target, parent(&target)].into_iter().try_for_each(sync_dir)?;
     Ok(Some(target))
 }
@@ -114,8 +144,12 @@ fn move_together(files: &[PathBuf], prefix: &Path, label: &str) -> io::Result<Pa
     fs::rename(&partial, &target).map(|()| target)
 }
 
-/// Calls `move_to` with the resolved `dir` and a prefix for the target: one beside `dir`, and if that fails, one inside it.
-fn beside_or_inside(dir: &Path, move_to: &dyn Fn(&Path, &Path) -> io::Result<PathBuf>) -> Result<PathBuf, Fault> {
+/// Calls `move_to` with the resolved `dir` and a prefix for the target: one beside `dir`, and if
+/// that fails, one inside it.
+fn beside_or_inside(
+    dir: &Path,
+    move_to: &dyn Fn(&Path, &Path) -> io::Result<PathBuf>,
+) -> Result<PathBuf, Fault> {
     let dir = fs::canonicalize(dir).map_err(|error| Fault::io("resolve", dir, &error))?;
     let target = move_to(&dir, &dir).or_else(|_| move_to(&dir, &DataDir::at(&dir).member));
     let target = target.map_err(|error| Fault::io("move the store out of", &dir, &error))?;
@@ -125,21 +159,27 @@ fn beside_or_inside(dir: &Path, move_to: &dyn Fn(&Path, &Path) -> io::Result<Pat
 
 /// The first `PREFIX.LABEL-N` that is missing or empty.
 pub fn first_unused(prefix: &Path, label: &str) -> PathBuf {
-    let is_unused = |path: &PathBuf| !path.exists() || fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
-    let mut names = (1_u32..).map(|number| prefix.with_added_extension(format!("{label}-{number}")));
+    let is_unused = |path: &PathBuf| {
+        !path.exists() || fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none())
+    };
+    let mut names =
+        (1_u32..).map(|number| prefix.with_added_extension(format!("{label}-{number}")));
     names.find(is_unused).expect("a directory has fewer entries")
 }
 
 /// Renames `paths` into the directory `target`, which it creates.
 fn move_into(paths: &[PathBuf], target: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(target)?;
-    // The service's user may own the parent, and root must not follow a link that this user has put there.
+    // The service's user may own the parent, and root must not follow a link that this user has put
+    // there.
     if !fs::symlink_metadata(target)?.is_dir() {
         return Err(io::ErrorKind::NotADirectory.into());
     }
     // A power cut must not keep the renames and lose their target.
     fs::File::open(parent(target))?.sync_all()?;
-    let moved = paths.iter().try_for_each(|path| fs::rename(path, target.join(path.file_name().expect("a directory entry"))));
+    let moved = paths.iter().try_for_each(|path| {
+        fs::rename(path, target.join(path.file_name().expect("a directory entry")))
+    });
     // This removes only an empty directory.
     moved.inspect_err(|_| _ = fs::remove_dir(target))
 }
@@ -163,9 +203,17 @@ mod tests {
         }
         ["wal.old-partial/a.wal", "wal/b.wal"].into_iter().for_each(write);
         assert_eq!([move_store(), move_store()], [None, None]);
-        for name in ["data.old-1/member/db", "data.old-2/member/db", "wal.old-2/a.wal", "wal.old-3/a.wal", "wal.old-3/b.wal"] {
+        for name in [
+            "data.old-1/member/db",
+            "data.old-2/member/db",
+            "wal.old-2/a.wal",
+            "wal.old-3/a.wal",
+            "wal.old-3/b.wal",
+        ] {
             assert!(path(name).exists(), "{name}");
         }
-        assert!(["data", "wal"].iter().all(|dir| fs::read_dir(path(dir)).unwrap().next().is_none()));
+        assert!(
+            ["data", "wal"].iter().all(|dir| fs::read_dir(path(dir)).unwrap().next().is_none())
+        );
     }
 }

@@ -18,7 +18,9 @@ use bramble_core::server::{Bootstrap, Skip};
 use crate::terminal::progress::with_elapsed;
 use crate::terminal::{Result, failure};
 
-pub use aside::{Aside, block_empty_start, discard_staging, first_unused, move_aside, move_files_aside};
+pub use aside::{
+    Aside, block_empty_start, discard_staging, first_unused, move_aside, move_files_aside,
+};
 pub use copy::copy_tree;
 
 /// How often a running member is copied before its corruption is believed.
@@ -73,7 +75,8 @@ pub enum Usage {
     Keys,
     Leases,
     Auth,
-    /// Deleted keys leave their revisions behind. So does a power cut, which may have destroyed writes.
+    /// Deleted keys leave their revisions behind. So does a power cut, which may have destroyed
+    /// writes.
     OnlyRevisions,
 }
 
@@ -90,7 +93,8 @@ impl fmt::Display for Usage {
 }
 
 impl Store {
-    /// Reads the service's store, whether its member runs or not. Fails if the store is unavailable, and so may be intact.
+    /// Reads the service's store, whether its member runs or not. Fails if the store is
+    /// unavailable, and so may be intact.
     pub fn inspect(config: &Config) -> Result<Store> {
         let mut read = Ok(Store::Missing);
         // A copy may be torn, and a service that keeps failing holds its lock only now and then.
@@ -99,7 +103,8 @@ impl Store {
                 Ok((store, _lock)) => return Ok(store),
                 Err(_) if check_stopped(&config.data_dir).is_err() => {
                     let copy = copy::of_running(config, &scratch_dir(&config.data_dir))?;
-                    let mut member = StoppedMember::open(copy.path(), None, &scratch_dir(copy.path()))?;
+                    let mut member =
+                        StoppedMember::open(copy.path(), None, &scratch_dir(copy.path()))?;
                     member.is_live_copy = true;
                     Store::read(&mut member)
                 }
@@ -118,8 +123,12 @@ impl Store {
         })
     }
 
-    /// Reads a stopped member. No server can open it while the second value exists, so no write can follow the inspection.
-    pub fn lock(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(Store, Option<StoppedMember>), Fault> {
+    /// Reads a stopped member. No server can open it while the second value exists, so no write can
+    /// follow the inspection.
+    pub fn lock(
+        data_dir: &Path,
+        wal_dir: Option<&Path>,
+    ) -> Result<(Store, Option<StoppedMember>), Fault> {
         let member = DataDir::at(data_dir).member;
         if !member.try_exists().map_err(|error| Fault::io("read", &member, &error))? {
             return Ok((Store::Missing, None));
@@ -137,7 +146,9 @@ impl Store {
     pub fn intact(&self) -> Option<&Summary> {
         match self {
             Store::Intact(summary) => Some(summary),
-            Store::Missing | Store::Unfinished | Store::Unreadable(_) | Store::Corrupt { .. } => None,
+            Store::Missing | Store::Unfinished | Store::Unreadable(_) | Store::Corrupt { .. } => {
+                None
+            }
         }
     }
 
@@ -147,12 +158,14 @@ impl Store {
         }
         Ok(match with_elapsed("Reading the store", || member.inspect())? {
             Condition::Intact(verified) => Store::Intact(Summary::of(&verified)),
-            Condition::Corrupt { defect, salvage: Salvage { stats, losses, view, .. } } => Store::Corrupt {
-                contents: Contents { revision: stats.current, keys: stats.keys },
-                cause: defect.diagnosis(),
-                skips: view.skips,
-                losses,
-            },
+            Condition::Corrupt { defect, salvage: Salvage { stats, losses, view, .. } } => {
+                Store::Corrupt {
+                    contents: Contents { revision: stats.current, keys: stats.keys },
+                    cause: defect.diagnosis(),
+                    skips: view.skips,
+                    losses,
+                }
+            }
             Condition::Lost(fault) => Store::Unreadable(fault.diagnosis()),
         })
     }

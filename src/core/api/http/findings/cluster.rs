@@ -12,7 +12,8 @@ use crate::server::{Health, MemberHealth, WaitState};
 const MAX_LAG: Duration = Duration::from_secs(5);
 /// Writes fail once an entry of the leader has been uncommitted for this long.
 const MAX_COMMIT_TIME: Duration = Duration::from_secs(10);
-/// A disk is slow if its syncs take this many times as long as any other member's, and at least [`MIN_SLOW_SYNC`].
+/// A disk is slow if its syncs take this many times as long as any other member's, and at least
+/// [`MIN_SLOW_SYNC`].
 const SLOW_FACTOR: u32 = 5;
 const MIN_SLOW_SYNC: Duration = Duration::from_millis(20);
 
@@ -24,7 +25,8 @@ pub fn leader(health: &Health) -> Vec<Finding> {
     let voters = health.voters().count();
     let working = health.working_voters();
     let message = if health.figures.moved.is_some() {
-        "Writes fail because there is no leader, and the other members cannot reach this one.".to_owned()
+        "Writes fail because there is no leader, and the other members cannot reach this one."
+            .to_owned()
     } else if voters > 0 && 2 * working <= voters {
         format!(
             "Writes fail because there is no leader, with {working} of {voters} voters working: bring the others back, or see \
@@ -39,21 +41,34 @@ pub fn leader(health: &Health) -> Vec<Finding> {
 /// A leader keeps its role while the others respond, even if they can store nothing.
 pub fn quorum(health: &Health) -> Vec<Finding> {
     let message = failing_disks(health).or_else(|| stalled_commit(health));
-    Vec::from_iter(message.map(|message| Finding::new("quorum-failing", Critical, message).run(client_command(health, "status"))))
+    Vec::from_iter(message.map(|message| {
+        Finding::new("quorum-failing", Critical, message).run(client_command(health, "status"))
+    }))
 }
 
 fn stalled_commit(health: &Health) -> Option<String> {
     let leader = health.members.iter().find(|member| Some(member.id) == health.leader)?;
     // An older report may have been overtaken, and `member-down` covers the silence.
-    let entry = if leader.contact.is_reachable() { leader.contact.uncommitted.as_ref()? } else { return None };
+    let entry = if leader.contact.is_reachable() {
+        leader.contact.uncommitted.as_ref()?
+    } else {
+        return None;
+    };
     let age = Duration::from_millis(entry.age_ms) + leader.contact.silence;
     // The disk of a sole voter has checks of its own.
     if age < MAX_COMMIT_TIME || health.voters().count() == 1 {
         return None;
     }
-    let stall = format!("Writes fail because the leader {} has been unable to commit one for {}", leader.label(), span(age));
-    let awaited: Vec<String> =
-        health.voters().filter(|voter| entry.awaited.contains(&voter.id)).map(MemberHealth::label).collect();
+    let stall = format!(
+        "Writes fail because the leader {} has been unable to commit one for {}",
+        leader.label(),
+        span(age)
+    );
+    let awaited: Vec<String> = health
+        .voters()
+        .filter(|voter| entry.awaited.contains(&voter.id))
+        .map(MemberHealth::label)
+        .collect();
     if awaited.is_empty() {
         return Some(format!("{stall}: see the status on that board."));
     }
@@ -65,10 +80,14 @@ fn stalled_commit(health: &Health) -> Option<String> {
 }
 
 fn failing_disks(health: &Health) -> Option<String> {
-    let failing =
-        health.voters().filter(|voter| voter.id != health.own && voter.contact.is_reachable() && !voter.contact.is_working());
+    let failing = health.voters().filter(|voter| {
+        voter.id != health.own && voter.contact.is_reachable() && !voter.contact.is_working()
+    });
     let names: Vec<String> = failing.map(MemberHealth::label).collect();
-    if health.leader.is_none() || names.is_empty() || 2 * health.working_voters() > health.voters().count() {
+    if health.leader.is_none()
+        || names.is_empty()
+        || 2 * health.working_voters() > health.voters().count()
+    {
         return None;
     }
     Some(format!(
@@ -83,13 +102,16 @@ pub fn absence(health: &Health) -> Vec<Finding> {
         Some(target) => format!("relays this host's clients to {target}"),
         None => "leaves its clients to the others".to_owned(),
     };
-    let message = format!("This member {}, so it {consequence} until it has recovered.", absence.describe());
+    let message =
+        format!("This member {}, so it {consequence} until it has recovered.", absence.describe());
     vec![Finding::new("out-of-service", Warning, message)]
 }
 
 /// It is only a note, because a slow third board is a sound choice.
 pub fn slow_member(health: &Health) -> Vec<Finding> {
-    let is_measured = |member: &&MemberHealth| member.contact.is_reachable() && !member.contact.mean_sync.is_zero();
+    let is_measured = |member: &&MemberHealth| {
+        member.contact.is_reachable() && !member.contact.mean_sync.is_zero()
+    };
     let mut members: Vec<_> = health.members.iter().filter(is_measured).collect();
     members.sort_by_key(|member| member.contact.mean_sync);
     let [.., next, slowest] = members[..] else { return Vec::new() };
@@ -114,25 +136,36 @@ pub fn members(health: &Health) -> Vec<Finding> {
     health.members.iter().filter_map(check).collect()
 }
 
-/// A member with a second history is critical, because clients may miss writes that it has acknowledged.
+/// A member with a second history is critical, because clients may miss writes that it has
+/// acknowledged.
 fn waiting(health: &Health, member: &MemberHealth) -> Option<Finding> {
     let report = member.contact.waiting?;
     let is_fork = matches!(report.state, WaitState::Verdict(Verdict::Rival | Verdict::Conflict));
     let message = format!("Member {} {report}: see the status on that board.", member.label());
-    Some(Finding::new("member-waiting", if is_fork { Critical } else { Warning }, message).run(client_command(health, "status")))
+    Some(
+        Finding::new("member-waiting", if is_fork { Critical } else { Warning }, message)
+            .run(client_command(health, "status")),
+    )
 }
 
 fn unreachable(health: &Health, member: &MemberHealth) -> Finding {
     let name = member.label();
     let remove = client_command(health, &format!("member remove {:x}", member.id));
     // A membership change needs a quorum.
-    let may_change = health.leader.is_some() && 2 * health.working_voters() > health.voters().count();
+    let may_change =
+        health.leader.is_some() && 2 * health.working_voters() > health.voters().count();
     if member.name.is_empty() {
-        let message = format!("Member {name} was added but has not started: start it, or remove it if it is not coming.");
-        return Finding::new("member-not-started", Warning, message).run(may_change.then_some(remove));
+        let message = format!(
+            "Member {name} was added but has not started: start it, or remove it if it is not coming."
+        );
+        return Finding::new("member-not-started", Warning, message)
+            .run(may_change.then_some(remove));
     }
     let at_least = if member.contact.has_answered { "" } else { "at least " };
-    let silence = format!("Member {name} has been unreachable for {at_least}{}", span(member.contact.silence));
+    let silence = format!(
+        "Member {name} has been unreachable for {at_least}{}",
+        span(member.contact.silence)
+    );
     let check = "check its power, network, address and service";
     if !may_change {
         return Finding::new("member-down", Warning, format!("{silence}: {check}."));
@@ -141,7 +174,8 @@ fn unreachable(health: &Health, member: &MemberHealth) -> Finding {
         true => (AT_THE_FOLDERS, format!("bramble cluster replace {name} --ssh")),
         false => ("remove it", remove),
     };
-    let message = format!("{silence}{}: {check}. Only if its board or card is dead, {verb}.", margin(health));
+    let message =
+        format!("{silence}{}: {check}. Only if its board or card is dead, {verb}.", margin(health));
     Finding::new("member-down", Warning, message).run(command)
 }
 
@@ -153,12 +187,19 @@ fn failing_disk(health: &Health, member: &MemberHealth) -> Option<Finding> {
         contact if contact.is_disk_full => "is full",
         _ => return None,
     };
-    let message = format!("The disk of member {} {problem}{}: see the status on that board.", member.label(), margin(health));
+    let message = format!(
+        "The disk of member {} {problem}{}: see the status on that board.",
+        member.label(),
+        margin(health)
+    );
     Some(Finding::new("member-failing", Warning, message).run(client_command(health, "status")))
 }
 
 fn lag(health: &Health, member: &MemberHealth) -> Option<Finding> {
-    let entries = member.contact.lag_entries.filter(|_| member.contact.lag_time >= MAX_LAG && member.contact.is_working())?;
+    let entries = member
+        .contact
+        .lag_entries
+        .filter(|_| member.contact.lag_time >= MAX_LAG && member.contact.is_working())?;
     let message = format!(
         "Member {} is {} and {} behind: unless it is catching up, check its network, and its card with the \
          status on that board.",
@@ -170,15 +211,26 @@ fn lag(health: &Health, member: &MemberHealth) -> Option<Finding> {
 }
 
 pub fn versions(health: &Health) -> Vec<Finding> {
-    let answering = || health.members.iter().filter(|member| member.contact.has_answered && member.contact.is_reachable());
+    let answering = || {
+        health
+            .members
+            .iter()
+            .filter(|member| member.contact.has_answered && member.contact.is_reachable())
+    };
     if answering().zip(answering().skip(1)).all(|(a, b)| a.contact.version == b.contact.version) {
         return Vec::new();
     }
     let describe = |member: &MemberHealth| {
-        format!("{} runs {}", member.label(), member.contact.version.as_deref().unwrap_or("an earlier release"))
+        format!(
+            "{} runs {}",
+            member.label(),
+            member.contact.version.as_deref().unwrap_or("an earlier release")
+        )
     };
     let versions = answering().map(describe).collect::<Vec<_>>().join(", ");
-    let message = format!("The members have mixed versions ({versions}): install the newest package on one board at a time.");
+    let message = format!(
+        "The members have mixed versions ({versions}): install the newest package on one board at a time."
+    );
     vec![Finding::new("mixed-versions", Warning, message)]
 }
 
@@ -201,5 +253,6 @@ fn margin(health: &Health) -> String {
 
 /// Whether `name` is one plain argument, both to a shell and to `cluster replace`.
 fn is_board_name(name: &str) -> bool {
-    !name.starts_with('-') && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+    !name.starts_with('-')
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }

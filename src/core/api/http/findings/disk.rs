@@ -24,17 +24,35 @@ const KERNEL_ERRORS: &str = "sudo dmesg --level=err,warn";
 pub fn pending_sync(health: &Health) -> Vec<Finding> {
     let advice = "look for errors of the card or its power supply";
     let pending = (health.sync_pending >= LONG_PENDING).then(|| {
-        let (severity, effect) = if health.is_disk_stalled { (Critical, "fail") } else { (Warning, "wait") };
-        let others = health.voters().filter(|voter| voter.id != health.own && voter.contact.is_working()).count();
-        let effect = if 2 * others > health.voters().count() { "depend on the other members" } else { effect };
-        let message = format!("The disk has completed no write for {}, so writes {effect}: {advice}.", span(health.sync_pending));
+        let (severity, effect) =
+            if health.is_disk_stalled { (Critical, "fail") } else { (Warning, "wait") };
+        let others = health
+            .voters()
+            .filter(|voter| voter.id != health.own && voter.contact.is_working())
+            .count();
+        let effect = if 2 * others > health.voters().count() {
+            "depend on the other members"
+        } else {
+            effect
+        };
+        let message = format!(
+            "The disk has completed no write for {}, so writes {effect}: {advice}.",
+            span(health.sync_pending)
+        );
         Finding::new("sync-pending", severity, message)
     });
     let blocked = health.blocked_for.map(|time| {
-        let message = format!("Reading the store's sizes has been blocked for {}, so they are outdated: {advice}.", span(time));
+        let message = format!(
+            "Reading the store's sizes has been blocked for {}, so they are outdated: {advice}.",
+            span(time)
+        );
         Finding::new("read-pending", Warning, message)
     });
-    pending.into_iter().chain(blocked).map(|finding| finding.run(KERNEL_ERRORS.to_owned())).collect()
+    pending
+        .into_iter()
+        .chain(blocked)
+        .map(|finding| finding.run(KERNEL_ERRORS.to_owned()))
+        .collect()
 }
 
 pub fn slow_syncs(health: &Health) -> Vec<Finding> {
@@ -46,7 +64,10 @@ pub fn slow_syncs(health: &Health) -> Vec<Finding> {
         );
         Finding::new("sync-slow", Warning, message).run(KERNEL_ERRORS.to_owned())
     });
-    let trend = health.history.sync_trend().filter(|trend| trend.recent >= TREND_MIN_LATENCY.max(trend.earlier * TREND_FACTOR));
+    let trend = health
+        .history
+        .sync_trend()
+        .filter(|trend| trend.recent >= TREND_MIN_LATENCY.max(trend.earlier * TREND_FACTOR));
     let trend = trend.map(|trend| {
         let message = format!(
             "The average sync has slowed from {:.1} ms to {} ms over the last weeks: trim the card, and replace it if syncs are \
@@ -66,18 +87,27 @@ pub fn volatile_store(health: &Health) -> Vec<Finding> {
         Volatility::Memory => "store-in-memory",
         Volatility::Overlay => "store-on-overlay",
     };
-    let message =
-        format!("The store in {} is {kind}: save a snapshot, copy it elsewhere, and restore it to a disk.", dir.display());
+    let message = format!(
+        "The store in {} is {kind}: save a snapshot, copy it elsewhere, and restore it to a disk.",
+        dir.display()
+    );
     vec![Finding::new(id, Warning, message).run(client_command(health, "snapshot save bramble.db"))]
 }
 
 /// Skipped revisions are only a precaution, and no evidence of a loss.
 pub fn power_cut(health: &Health) -> Vec<Finding> {
-    let Some((power_cut, age)) = health.power_cut.filter(|(_, age)| *age < RECENT_POWER_CUT) else { return Vec::new() };
+    let Some((power_cut, age)) = health.power_cut.filter(|(_, age)| *age < RECENT_POWER_CUT) else {
+        return Vec::new();
+    };
     let (severity, outcome) = match power_cut.has_lost_writes {
-        true => (Warning, "the disk has lost writes that it had confirmed: check your last changes"),
+        true => {
+            (Warning, "the disk has lost writes that it had confirmed: check your last changes")
+        }
         false => (Note, "has recovered"),
     };
-    let message = format!("This member started {} ago after a power cut or system crash, and {outcome}.", span(age));
+    let message = format!(
+        "This member started {} ago after a power cut or system crash, and {outcome}.",
+        span(age)
+    );
     vec![Finding::new("power-cut", severity, message)]
 }

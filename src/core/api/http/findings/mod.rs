@@ -1,7 +1,7 @@
 //! The health checks. Their findings feed the status in all its formats, and the metrics.
 //!
-//! A check is a pure function of [`Health`]. It prints a command only if that exists in this installation and is safe in this
-//! state. `docs/status.md` lists the ids, which are stable.
+//! A check is a pure function of [`Health`]. It prints a command only if that exists in this
+//! installation and is safe in this state. `docs/status.md` lists the ids, which are stable.
 
 mod boards;
 mod cluster;
@@ -95,9 +95,11 @@ impl Verdict {
     }
 }
 
-/// A client command. After `cluster install` or `k3s switch --tls`, and with kubeadm, only root can read the client certificate.
+/// A client command. After `cluster install` or `k3s switch --tls`, and with kubeadm, only root can
+/// read the client certificate.
 fn client_command(health: &Health, arguments: &str) -> String {
-    let needs_root = health.setup.is_managed || health.setup.has_loopback_tls || health.setup.is_kubeadm;
+    let needs_root =
+        health.setup.is_managed || health.setup.has_loopback_tls || health.setup.is_kubeadm;
     format!("{}bramble {arguments}", if needs_root { "sudo " } else { "" })
 }
 
@@ -111,7 +113,8 @@ fn log_command(health: &Health) -> Option<String> {
     health.setup.is_service.then(|| "sudo journalctl -u bramble -p warning".to_owned())
 }
 
-/// The absolute form of `path` as one shell word. `None` if it has a character that cannot be shown as it is.
+/// The absolute form of `path` as one shell word. `None` if it has a character that cannot be shown
+/// as it is.
 fn shell_word(path: &Path) -> Option<String> {
     let path = std::path::absolute(path).ok()?;
     let text = path.to_str().filter(|text| !text.chars().any(escape::is_unsafe))?;

@@ -19,7 +19,9 @@ const LOG_GRACE: Duration = Duration::from_secs(60);
 
 pub fn corruption(health: &Health) -> Vec<Finding> {
     let integrity = &health.integrity;
-    let unrepaired = |error| Finding::new("corruption", Critical, format!("This member's data is in doubt: {error}."));
+    let unrepaired = |error| {
+        Finding::new("corruption", Critical, format!("This member's data is in doubt: {error}."))
+    };
     let repaired = integrity.warning.as_ref().map(|warning| {
         let is_fresh = health.now.abs_diff(integrity.last_found) < FRESH_REPAIR_SECS;
         let severity = if is_fresh || integrity.recent_repairs > 1 { Warning } else { Note };
@@ -33,7 +35,12 @@ pub fn corruption(health: &Health) -> Vec<Finding> {
         );
         Finding::new("hashes-incomparable", Warning, message).run(client_command(health, "endpoint hashkv --cluster"))
     });
-    let own = integrity.errors.iter().map(unrepaired).chain(repaired).map(|finding| finding.run(log_command(health)));
+    let own = integrity
+        .errors
+        .iter()
+        .map(unrepaired)
+        .chain(repaired)
+        .map(|finding| finding.run(log_command(health)));
     own.chain(incomparable).collect()
 }
 
@@ -43,14 +50,20 @@ pub fn corrupt_alarms(health: &Health) -> Vec<Finding> {
     let suspect = |alarm: &AlarmMember| match alarm.member_id {
         // No majority agreed on a hash.
         0 => (health.members.len() > 1).then(|| "an unknown member".to_owned()),
-        id => health.members.iter().find(|member| member.id == id).map(|member| format!("member {}", member.label())),
+        id => health
+            .members
+            .iter()
+            .find(|member| member.id == id)
+            .map(|member| format!("member {}", member.label())),
     };
     let suspects: Vec<String> = alarms().filter_map(suspect).collect();
     let (advice, arguments) = match suspects.join(" and ") {
         _ if alarms().next().is_none() => return Vec::new(),
         none if none.is_empty() => ("a former member: clear it".to_owned(), "alarm disarm"),
         names => (
-            format!("{names}: compare the members' hashes, replace the one that differs, and then clear the alarm"),
+            format!(
+                "{names}: compare the members' hashes, replace the one that differs, and then clear the alarm"
+            ),
             "endpoint hashkv --cluster",
         ),
     };
@@ -71,43 +84,86 @@ pub fn scrub(health: &Health) -> Vec<Finding> {
 pub fn backups(health: &Health) -> Vec<Finding> {
     let command = |arguments: &str| backup_command(health, arguments);
     let Some(backups) = &health.backups else {
-        let advice = if health.setup.is_service { "turn them on" } else { "set --backup-dir or --backup-url" };
-        let finding = Finding::new("backups-off", Note, format!("Scheduled backups are off: {advice} if this data matters."));
+        let advice = if health.setup.is_service {
+            "turn them on"
+        } else {
+            "set --backup-dir or --backup-url"
+        };
+        let finding = Finding::new(
+            "backups-off",
+            Note,
+            format!("Scheduled backups are off: {advice} if this data matters."),
+        );
         return vec![finding.run(command(" /var/lib/bramble-backups"))];
     };
     let failing = backups.error.as_ref().map(|error| {
-        Finding::new("backup-failing", Warning, format!("The last scheduled backup failed: {error}.")).run(command(""))
+        Finding::new(
+            "backup-failing",
+            Warning,
+            format!("The last scheduled backup failed: {error}."),
+        )
+        .run(command(""))
     });
-    let old = old_backup(backups).into_iter().chain(lagging_log(backups)).map(|finding| finding.run(command("")));
-    let incomplete = |warning| Finding::new("backup-attention", Warning, format!("The backups need attention: {warning}."));
+    let old = old_backup(backups)
+        .into_iter()
+        .chain(lagging_log(backups))
+        .map(|finding| finding.run(command("")));
+    let incomplete = |warning| {
+        Finding::new("backup-attention", Warning, format!("The backups need attention: {warning}."))
+    };
     let defects = [("backup-volatile", &backups.volatile), ("backup-readable", &backups.readable)];
     let unfit = defects.into_iter().filter_map(|(id, defect)| {
-        let message = format!("The backups are not safe, because {}. The next backup checks that again.", defect.as_ref()?);
+        let message = format!(
+            "The backups are not safe, because {}. The next backup checks that again.",
+            defect.as_ref()?
+        );
         Some(Finding::new(id, Warning, message).run(command("")))
     });
-    failing.into_iter().chain(old).chain(unfit).chain(backups.warnings.iter().map(incomplete)).collect()
+    failing
+        .into_iter()
+        .chain(old)
+        .chain(unfit)
+        .chain(backups.warnings.iter().map(incomplete))
+        .collect()
 }
 
 fn lagging_log(backups: &BackupStatus) -> Option<Finding> {
     let log = backups.log.as_ref()?;
-    let is_late = backups.unsaved_revisions > 0 && log.lag > log.interval.saturating_mul(2).saturating_add(LOG_GRACE);
-    let cause = log.error.as_deref().or(is_late.then_some("it waits for its destination, or for a full backup"))?;
+    let is_late = backups.unsaved_revisions > 0
+        && log.lag > log.interval.saturating_mul(2).saturating_add(LOG_GRACE);
+    let cause = log
+        .error
+        .as_deref()
+        .or(is_late.then_some("it waits for its destination, or for a full backup"))?;
     let bound = if backups.is_loss_unknown() { "at least " } else { "" };
-    Some(Finding::new("backup-log-behind", Warning, format!("The backup log is {bound}{} behind: {cause}.", span(log.lag))))
+    Some(Finding::new(
+        "backup-log-behind",
+        Warning,
+        format!("The backup log is {bound}{} behind: {cause}.", span(log.lag)),
+    ))
 }
 
 fn old_backup(backups: &BackupStatus) -> Option<Finding> {
-    let is_old = !backups.is_store_empty && backups.age > backups.interval.saturating_mul(2).saturating_add(BACKUP_GRACE);
-    let message =
-        format!("No backup has succeeded for {}, although one is due every {}.", span(backups.age), span(backups.interval));
+    let is_old = !backups.is_store_empty
+        && backups.age > backups.interval.saturating_mul(2).saturating_add(BACKUP_GRACE);
+    let message = format!(
+        "No backup has succeeded for {}, although one is due every {}.",
+        span(backups.age),
+        span(backups.interval)
+    );
     is_old.then(|| Finding::new("backup-old", Warning, message))
 }
 
 pub fn certificates(health: &Health) -> Vec<Finding> {
     let now = health.now.cast_signed();
-    let advice = if health.setup.is_managed { AT_THE_FOLDERS } else { "renew it, or remove it if it is unused" };
+    let advice = if health.setup.is_managed {
+        AT_THE_FOLDERS
+    } else {
+        "renew it, or remove it if it is unused"
+    };
     let finding = |expiry: &Expiry| {
-        let (severity, verb) = if expiry.has_passed(now) { (Critical, "expired") } else { (Warning, "expires") };
+        let (severity, verb) =
+            if expiry.has_passed(now) { (Critical, "expired") } else { (Warning, "expires") };
         let message = format!(
             "The certificate \"{}\" in {} {verb} at {}: {advice}.",
             expiry.subject,

@@ -1,4 +1,5 @@
-//! Checks that a restore would work after the loss of a board: some backups leave it, and they carry Kubernetes's keys.
+//! Checks that a restore would work after the loss of a board: some backups leave it, and they
+//! carry Kubernetes's keys.
 
 use super::Severity::{Note, Warning};
 use super::{AT_THE_FOLDERS, Finding, backup_command, client_command};
@@ -9,11 +10,17 @@ const SEND_AWAY: &str = "send them to a bucket, or to another disk such as one m
 
 pub fn token(health: &Health) -> Vec<Finding> {
     let carried = health.backups.as_ref().and_then(|backups| backups.bootstrap_keys.as_ref());
-    let Some((carried, needed)) = carried.zip(health.figures.bootstrap_key.as_ref()) else { return Vec::new() };
+    let Some((carried, needed)) = carried.zip(health.figures.bootstrap_key.as_ref()) else {
+        return Vec::new();
+    };
     if carried.contains(needed) || carried.is_empty() && is_carried_elsewhere(health, needed) {
         return Vec::new();
     }
-    let problem = if carried.is_empty() { "lacks k3s's token" } else { "has a token of k3s that does not fit the store" };
+    let problem = if carried.is_empty() {
+        "lacks k3s's token"
+    } else {
+        "has a token of k3s that does not fit the store"
+    };
     let advice = match health.setup.is_service {
         true => format!("take a new one, with the current token in {TOKEN} on this board"),
         false => format!("set --backup-include={TOKEN}, and keep that file current"),
@@ -22,11 +29,15 @@ pub fn token(health: &Health) -> Vec<Finding> {
     vec![Finding::new("backup-token", Warning, message).run(backup_command(health, ""))]
 }
 
-/// A board without k3s has no token. That does no harm if another member has it in backups that are at least as safe.
+/// A board without k3s has no token. That does no harm if another member has it in backups that are
+/// at least as safe.
 fn is_carried_elsewhere(health: &Health, key: &String) -> bool {
-    let needs_off_board = health.members.iter().any(|member| member.id == health.own && is_off_board(member));
+    let needs_off_board =
+        health.members.iter().any(|member| member.id == health.own && is_off_board(member));
     let as_safe = health.members.iter().filter(|member| is_off_board(member) || !needs_off_board);
-    as_safe.flat_map(|member| &member.contact.protection).any(|report| report.bootstrap_keys.contains(key))
+    as_safe
+        .flat_map(|member| &member.contact.protection)
+        .any(|report| report.bootstrap_keys.contains(key))
 }
 
 /// k3s keeps its CAs in the store. Elsewhere this is a note, because the owner may have a copy.
@@ -35,11 +46,17 @@ pub fn ca(health: &Health) -> Vec<Finding> {
     let is_missing = health.backups.as_ref().is_some_and(|backups| backups.has_ca == Some(false));
     let message = "The backups lack Kubernetes's CA and service account key, without which a restored cluster rejects every \
                    kubeconfig and token: keep a copy of its PKI directory off this board.";
-    Vec::from_iter((is_needed && is_missing).then(|| Finding::new("backup-lacks-ca", Note, message)))
+    Vec::from_iter(
+        (is_needed && is_missing).then(|| Finding::new("backup-lacks-ca", Note, message)),
+    )
 }
 
 pub fn off_board(health: &Health) -> Vec<Finding> {
-    ended(health).or_else(|| lost_destination(health)).or_else(|| on_board(health)).into_iter().collect()
+    ended(health)
+        .or_else(|| lost_destination(health))
+        .or_else(|| on_board(health))
+        .into_iter()
+        .collect()
 }
 
 /// An owner may have a disk for only one board, so a single peer proves nothing.
@@ -47,8 +64,15 @@ fn lost_destination(health: &Health) -> Option<Finding> {
     if health.members.iter().filter(|member| is_off_board(member)).count() < 2 {
         return None;
     }
-    let member = health.members.iter().find(|member| member.contact.backup_place() == BackupPlace::OnBoard)?;
-    let place = if health.setup.is_managed { format!(" To pass the destination on, {AT_THE_FOLDERS}.") } else { String::new() };
+    let member = health
+        .members
+        .iter()
+        .find(|member| member.contact.backup_place() == BackupPlace::OnBoard)?;
+    let place = if health.setup.is_managed {
+        format!(" To pass the destination on, {AT_THE_FOLDERS}.")
+    } else {
+        String::new()
+    };
     let message = format!(
         "The backups of {} stay on its board, unlike those of its peers: mount any disk that they need, and give it the peers' \
          destination. If it needs no backups, turn them off there.{place}",
@@ -59,16 +83,28 @@ fn lost_destination(health: &Health) -> Option<Finding> {
 }
 
 fn ended(health: &Health) -> Option<Finding> {
-    let last = health.history.off_board_backups.as_ref().filter(|_| !health.members.iter().any(is_off_board))?;
-    let (advice, command) = match health.members.iter().find(|member| member.contact.backup_place() == BackupPlace::Failing) {
+    let last = health
+        .history
+        .off_board_backups
+        .as_ref()
+        .filter(|_| !health.members.iter().any(is_off_board))?;
+    let (advice, command) = match health
+        .members
+        .iter()
+        .find(|member| member.contact.backup_place() == BackupPlace::Failing)
+    {
         // `backup-failing` has the cause.
         Some(member) if member.id == health.own => return None,
-        Some(member) => {
-            (format!("see the status on {}, where they fail", member.label()), Some(client_command(health, "status")))
-        }
+        Some(member) => (
+            format!("see the status on {}, where they fail", member.label()),
+            Some(client_command(health, "status")),
+        ),
         None => last.ended.map(|_| (SEND_AWAY.to_owned(), backup_command(health, " /mnt/usb")))?,
     };
-    let message = format!("No member's backups leave its board any more, as those of {} did: {advice}.", last.name);
+    let message = format!(
+        "No member's backups leave its board any more, as those of {} did: {advice}.",
+        last.name
+    );
     Some(Finding::new("off-board-backups-ended", Warning, message).run(command))
 }
 
@@ -76,8 +112,14 @@ fn on_board(health: &Health) -> Option<Finding> {
     let backups = health.backups.as_ref()?;
     let lost_with = |device: &str| format!("The backups would be lost with {device}: {SEND_AWAY}.");
     let finding = match (backups.shares_device, backups.is_on_system_device) {
-        (true, _) => Finding::new("backup-same-device", Note, lost_with("the store's card or disk")),
-        (false, true) => Finding::new("backup-on-card", Note, lost_with("the card or disk that this board boots from")),
+        (true, _) => {
+            Finding::new("backup-same-device", Note, lost_with("the store's card or disk"))
+        }
+        (false, true) => Finding::new(
+            "backup-on-card",
+            Note,
+            lost_with("the card or disk that this board boots from"),
+        ),
         (false, false) => return None,
     };
     Some(finding.run(backup_command(health, " /mnt/usb")))

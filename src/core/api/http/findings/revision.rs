@@ -19,7 +19,11 @@ pub fn size(health: &Health) -> Vec<Finding> {
         );
         // Without a Node to go by, the API server most likely runs on this board.
         let is_affected = has_limit.unwrap_or(cfg!(target_pointer_width = "32"));
-        findings.push(Finding::new("revision-32-bit", if is_affected { Warning } else { Note }, message));
+        findings.push(Finding::new(
+            "revision-32-bit",
+            if is_affected { Warning } else { Note },
+            message,
+        ));
     }
     if revision >= REVISION_LIMIT_LUA {
         let message = format!(

@@ -6,28 +6,39 @@ use super::Severity::{Note, Warning};
 use super::{Finding, backup_command, client_command};
 use crate::server::{BackupPlace, Exposure, Health, MemberHealth};
 
-/// Every member's backups hold the same Secrets, so one plain copy defeats the encryption of the others.
+/// Every member's backups hold the same Secrets, so one plain copy defeats the encryption of the
+/// others.
 pub fn mixed_encryption(health: &Health) -> Vec<Finding> {
     let is_encrypted = |member: &MemberHealth| member.contact.protection.as_ref()?.is_encrypted;
     let is_exposed = |member: &&MemberHealth| {
         is_encrypted(member) == Some(false)
             && matches!(member.contact.backup_place(), BackupPlace::OffBoard | BackupPlace::Failing)
     };
-    let exposed = Vec::from_iter(health.members.iter().filter(is_exposed).map(MemberHealth::label)).join(" and ");
-    let Some(encrypting) = health.members.iter().find(|member| is_encrypted(member) == Some(true)) else { return Vec::new() };
+    let exposed = Vec::from_iter(health.members.iter().filter(is_exposed).map(MemberHealth::label))
+        .join(" and ");
+    let Some(encrypting) = health.members.iter().find(|member| is_encrypted(member) == Some(true))
+    else {
+        return Vec::new();
+    };
     if exposed.is_empty() {
         return Vec::new();
     }
     let encrypting = encrypting.label();
-    let flags: String = health.setup.recipients.iter().flatten().map(|key| format!(" --recipient {key}")).collect();
+    let flags: String =
+        health.setup.recipients.iter().flatten().map(|key| format!(" --recipient {key}")).collect();
     let (advice, command) = if !health.setup.is_service {
         ("give all members the same --backup-recipient".to_owned(), None)
     } else if flags.is_empty() {
-        (format!("the status on {encrypting} prints the command that encrypts them"), Some(client_command(health, "status")))
+        (
+            format!("the status on {encrypting} prints the command that encrypts them"),
+            Some(client_command(health, "status")),
+        )
     } else {
         (format!("run this on {exposed}"), backup_command(health, &flags))
     };
-    let message = format!("The backups of {exposed} leave the board unencrypted, unlike those of {encrypting}: {advice}.");
+    let message = format!(
+        "The backups of {exposed} leave the board unencrypted, unlike those of {encrypting}: {advice}."
+    );
     vec![Finding::new("backup-unencrypted", Warning, message).run(command)]
 }
 
@@ -35,7 +46,9 @@ pub fn mixed_encryption(health: &Health) -> Vec<Finding> {
 pub fn mixed_recipients(health: &Health) -> Vec<Finding> {
     let mut groups: BTreeMap<u32, Vec<String>> = BTreeMap::new();
     for member in &health.members {
-        if let Some(recipients) = member.contact.protection.as_ref().and_then(|report| report.recipients) {
+        if let Some(recipients) =
+            member.contact.protection.as_ref().and_then(|report| report.recipients)
+        {
             groups.entry(recipients).or_default().push(member.label());
         }
     }
@@ -67,7 +80,11 @@ pub fn open_store(health: &Health) -> Vec<Finding> {
         Exposure::Network => "Everyone who can reach this board",
     };
     let is_switched = health.figures.k3s.as_ref().is_some_and(|k3s| k3s.state == "switched");
-    let is_sole_k3s = is_switched && health.members.len() == 1 && health.setup.exposure == Exposure::Board;
+    let is_sole_k3s =
+        is_switched && health.members.len() == 1 && health.setup.exposure == Exposure::Board;
     let message = format!("{readers} can read Kubernetes's Secrets: require a client certificate.");
-    vec![Finding::new("store-open", Note, message).run(is_sole_k3s.then(|| "sudo bramble k3s switch --tls".to_owned()))]
+    vec![
+        Finding::new("store-open", Note, message)
+            .run(is_sole_k3s.then(|| "sudo bramble k3s switch --tls".to_owned())),
+    ]
 }

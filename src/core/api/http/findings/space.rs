@@ -30,7 +30,11 @@ pub fn quota(health: &Health) -> Vec<Finding> {
     }
     let (advice, command) = shrink(health, "raise --quota-backend-bytes");
     let quota = format_bytes(figures.quota_bytes);
-    let message = format!("The store uses {}% of its quota of {quota}{}: {advice}.", figures.quota_percent(), largest(health));
+    let message = format!(
+        "The store uses {}% of its quota of {quota}{}: {advice}.",
+        figures.quota_percent(),
+        largest(health)
+    );
     vec![Finding::new("quota", Warning, message).run(command)]
 }
 
@@ -39,7 +43,10 @@ pub fn memory(health: &Health) -> Vec<Finding> {
         return Vec::new();
     }
     let (advice, command) = shrink(health, "raise --memory-limit");
-    let message = format!("Writes fail because the key index has outgrown the memory limit{}: {advice}.", largest(health));
+    let message = format!(
+        "Writes fail because the key index has outgrown the memory limit{}: {advice}.",
+        largest(health)
+    );
     vec![Finding::new("memory-limit", Critical, message).run(command)]
 }
 
@@ -49,9 +56,14 @@ pub fn disk(health: &Health) -> Vec<Finding> {
         return Vec::new();
     }
     let (severity, state) = match &figures.disk {
-        Some(disk) if !figures.is_disk_full => {
-            (Warning, format!("The disk of {} has only {} free", disk.dir.display(), format_bytes(disk.free_bytes)))
-        }
+        Some(disk) if !figures.is_disk_full => (
+            Warning,
+            format!(
+                "The disk of {} has only {} free",
+                disk.dir.display(),
+                format_bytes(disk.free_bytes)
+            ),
+        ),
         _ => (Critical, "This member cannot store writes because its disk is full".to_owned()),
     };
     let used = format_bytes(figures.db_bytes + figures.wal_bytes);
@@ -60,16 +72,22 @@ pub fn disk(health: &Health) -> Vec<Finding> {
     vec![Finding::new("disk-space", severity, message).run(command)]
 }
 
-/// The advice and the command for a low disk. Remedies that lose nothing come first, and deleting keys comes last.
+/// The advice and the command for a low disk. Remedies that lose nothing come first, and deleting
+/// keys comes last.
 fn free_disk(health: &Health) -> (String, Option<String>) {
     let figures = &health.figures;
-    let Some(disk) = &figures.disk else { return ("delete other files, or grow the volume".to_owned(), None) };
+    let Some(disk) = &figures.disk else {
+        return ("delete other files, or grow the volume".to_owned(), None);
+    };
     let matters = |bytes: u64| bytes >= MIN_CAUSE_BYTES.max(disk.total_bytes / MIN_CAUSE_SHARE);
     let in_use = figures.db_in_use_bytes;
     let free_pages = figures.db_bytes.saturating_sub(in_use);
     let lacking = (in_use + DEFRAG_MARGIN_BYTES).saturating_sub(disk.free_bytes);
     if matters(free_pages) && lacking == 0 {
-        return (format!("defragment it, which returns {}", format_bytes(free_pages)), Some(client_command(health, "defrag")));
+        return (
+            format!("defragment it, which returns {}", format_bytes(free_pages)),
+            Some(client_command(health, "defrag")),
+        );
     }
     let kept_bytes = figures.kept_files.iter().map(|kept| kept.bytes).sum();
     if let Some(largest) = figures.kept_files.first().filter(|_| matters(kept_bytes)) {
@@ -79,18 +97,23 @@ fn free_disk(health: &Health) -> (String, Option<String>) {
             format_bytes(kept_bytes),
             largest.path.display()
         );
-        let paths: Option<Vec<String>> = figures.kept_files.iter().map(|kept| shell_word(&kept.path)).collect();
+        let paths: Option<Vec<String>> =
+            figures.kept_files.iter().map(|kept| shell_word(&kept.path)).collect();
         return (advice, paths.map(|paths| format!("sudo du -shH {}", paths.join(" "))));
     }
     let show_disk = shell_word(&disk.dir).map(|dir| format!("sudo df -h {dir}"));
     if figures.is_disk_full
-        && health.members.iter().any(|member| member.id == health.own && member.contact.lag_time >= LEFT_BEHIND_AFTER)
+        && health
+            .members
+            .iter()
+            .any(|member| member.id == health.own && member.contact.lag_time >= LEFT_BEHIND_AFTER)
     {
         let advice = "it has fallen behind and applies no deletions, so delete other files or grow the volume until a copy of the \
                       other members' store fits with 100 MB to spare";
         return (advice.to_owned(), show_disk);
     }
-    let other_bytes = disk.total_bytes.saturating_sub(disk.free_bytes + figures.db_bytes + figures.wal_bytes);
+    let other_bytes =
+        disk.total_bytes.saturating_sub(disk.free_bytes + figures.db_bytes + figures.wal_bytes);
     let history_percent = health.usage.as_ref().map_or(0, |usage| usage.history_percent);
     if matters(in_use) && in_use > other_bytes
         || history_percent >= MIN_HISTORY_PERCENT && matters(in_use / 100 * history_percent)
@@ -121,8 +144,12 @@ pub fn filling(health: &Health) -> Vec<Finding> {
         span(filling.time_left),
         filling.writer.as_deref().unwrap_or("the most")
     );
-    let may_be_kubernetes = filling.writer.as_ref().is_none_or(|writer| writer.starts_with("/registry/"));
-    vec![Finding::new("store-filling", Warning, message).run(may_be_kubernetes.then(|| client_command(health, "registry top")))]
+    let may_be_kubernetes =
+        filling.writer.as_ref().is_none_or(|writer| writer.starts_with("/registry/"));
+    vec![
+        Finding::new("store-filling", Warning, message)
+            .run(may_be_kubernetes.then(|| client_command(health, "registry top"))),
+    ]
 }
 
 pub fn no_space_alarm(health: &Health) -> Vec<Finding> {
@@ -136,42 +163,83 @@ pub fn no_space_alarm(health: &Health) -> Vec<Finding> {
         // `alarm disarm` clears all alarms.
         ("resolve the CORRUPT alarm first", None)
     } else {
-        ("this member has space again, so clear the alarm", Some(client_command(health, "alarm disarm")))
+        (
+            "this member has space again, so clear the alarm",
+            Some(client_command(health, "alarm disarm")),
+        )
     };
-    vec![Finding::new("alarm-nospace", Critical, format!("Writes fail because of the NOSPACE alarm: {advice}.")).run(command)]
+    vec![
+        Finding::new(
+            "alarm-nospace",
+            Critical,
+            format!("Writes fail because of the NOSPACE alarm: {advice}."),
+        )
+        .run(command),
+    ]
 }
 
-/// The advice and the command for a store that is too large. `alternative` says how to give it more space.
+/// The advice and the command for a store that is too large. `alternative` says how to give it more
+/// space.
 fn shrink(health: &Health, alternative: &str) -> (String, Option<String>) {
     let usage = health.usage.as_ref();
-    if let Some(percent) = usage.map(|usage| usage.history_percent).filter(|percent| *percent >= MIN_HISTORY_PERCENT) {
+    if let Some(percent) =
+        usage.map(|usage| usage.history_percent).filter(|percent| *percent >= MIN_HISTORY_PERCENT)
+    {
         let arguments = format!("compaction --physical {}", health.figures.store.current);
         return (
             format!("discard the old revisions, which are about {percent}% of it"),
             Some(client_command(health, &arguments)),
         );
     }
-    let may_be_kubernetes = usage.is_none_or(|usage| usage.prefixes.iter().any(|(prefix, _)| prefix.starts_with("/registry/")));
+    let may_be_kubernetes = usage.is_none_or(|usage| {
+        usage.prefixes.iter().any(|(prefix, _)| prefix.starts_with("/registry/"))
+    });
     let command = may_be_kubernetes.then(|| client_command(health, "registry ls"));
     let largest = usage.and_then(|usage| usage.largest_directory.as_ref());
-    let hint = largest.map(|(directory, bytes)| format!(", starting with {} of {}", format_bytes(*bytes), describe(directory)));
-    (format!("delete the keys that you do not need{}, or {alternative}", hint.unwrap_or_default()), command)
+    let hint = largest.map(|(directory, bytes)| {
+        format!(", starting with {} of {}", format_bytes(*bytes), describe(directory))
+    });
+    (
+        format!(
+            "delete the keys that you do not need{}, or {alternative}",
+            hint.unwrap_or_default()
+        ),
+        command,
+    )
 }
 
 /// Names the keys in `directory`, as a resource and a namespace if they are Kubernetes's.
 fn describe(directory: &str) -> String {
-    match directory.strip_prefix("/registry/").unwrap_or_default().split_terminator('/').collect::<Vec<_>>()[..] {
-        [group, resource, namespace] if group.contains('.') => format!("{resource}.{group} in namespace {namespace}"),
-        [resource, namespace] if !resource.contains('.') => format!("{resource} in namespace {namespace}"),
+    match directory
+        .strip_prefix("/registry/")
+        .unwrap_or_default()
+        .split_terminator('/')
+        .collect::<Vec<_>>()[..]
+    {
+        [group, resource, namespace] if group.contains('.') => {
+            format!("{resource}.{group} in namespace {namespace}")
+        }
+        [resource, namespace] if !resource.contains('.') => {
+            format!("{resource} in namespace {namespace}")
+        }
         _ => format!("keys under {directory}"),
     }
 }
 
 /// A parenthesis with the largest key prefixes, if they are known.
 fn largest(health: &Health) -> String {
-    let prefixes = health.usage.iter().flat_map(|usage| &usage.prefixes).filter(|(_, bytes)| *bytes > 0).take(PREFIXES);
+    let prefixes = health
+        .usage
+        .iter()
+        .flat_map(|usage| &usage.prefixes)
+        .filter(|(_, bytes)| *bytes > 0)
+        .take(PREFIXES);
     let describe = |(prefix, bytes): &(String, u64)| {
-        format!("{} in {}", format_bytes(*bytes), if prefix.is_empty() { "other keys" } else { prefix })
+        format!(
+            "{} in {}",
+            format_bytes(*bytes),
+            if prefix.is_empty() { "other keys" } else { prefix }
+        )
     };
     let parts: Vec<String> = prefixes.map(describe).collect();
     if parts.is_empty() { String::new() } else { format!(" (about {})", parts.join(", ")) }

@@ -1,4 +1,5 @@
-//! The choices that a real server takes too long to reach. `tests/e2e/health` causes each finding for real.
+//! The choices that a real server takes too long to reach. `tests/e2e/health` causes each finding
+//! for real.
 
 use std::time::Duration;
 
@@ -32,12 +33,27 @@ fn command(health: &Health, id: &str) -> Option<String> {
 
 #[test]
 fn dead_member_is_replaced_only_with_a_quorum_and_a_plain_name() {
-    assert_eq!(command(&cluster(&["a", "b", "c"], &["c"]), "member-down").unwrap(), "bramble cluster replace c --ssh");
-    assert_eq!(command(&cluster(&["a", "b", "c"], &["b", "c"]), "member-down"), None, "the leader has yet to step down");
+    assert_eq!(
+        command(&cluster(&["a", "b", "c"], &["c"]), "member-down").unwrap(),
+        "bramble cluster replace c --ssh"
+    );
+    assert_eq!(
+        command(&cluster(&["a", "b", "c"], &["b", "c"]), "member-down"),
+        None,
+        "the leader has yet to step down"
+    );
     for name in ["c; reboot", "$(reboot)", "--out=/", "c=10.0.0.1"] {
-        assert_eq!(command(&cluster(&["a", "b", name], &[name]), "member-down").unwrap(), "sudo bramble member remove 3");
+        assert_eq!(
+            command(&cluster(&["a", "b", name], &[name]), "member-down").unwrap(),
+            "sudo bramble member remove 3"
+        );
     }
-    assert!(find(&cluster(&["a", "b", "c", "d", "e"], &["e"]), "member-down").unwrap().message.contains("1 more may fail"));
+    assert!(
+        find(&cluster(&["a", "b", "c", "d", "e"], &["e"]), "member-down")
+            .unwrap()
+            .message
+            .contains("1 more may fail")
+    );
 }
 
 #[test]
@@ -64,9 +80,18 @@ fn paths_are_one_shell_word() {
 fn disarm_is_not_printed_while_a_member_is_suspect() {
     let alarm = |kind: AlarmType, member_id| AlarmMember { member_id, alarm: kind as i32 };
     for suspect in [0, 2] {
-        let alarms = vec![alarm(AlarmType::Nospace, 1), alarm(AlarmType::Corrupt, 9), alarm(AlarmType::Corrupt, suspect)];
+        let alarms = vec![
+            alarm(AlarmType::Nospace, 1),
+            alarm(AlarmType::Corrupt, 9),
+            alarm(AlarmType::Corrupt, suspect),
+        ];
         let findings = check(&Health { alarms, ..cluster(&["a", "b", "c"], &[]) });
-        assert!(!findings.iter().filter_map(|finding| finding.command.as_ref()).any(|command| command.contains("disarm")));
+        assert!(
+            !findings
+                .iter()
+                .filter_map(|finding| finding.command.as_ref())
+                .any(|command| command.contains("disarm"))
+        );
     }
 }
 
@@ -82,8 +107,11 @@ fn power_cut_and_repair_become_history() {
     assert!(find(&health, "power-cut").is_none());
 
     health.integrity.warning = Some("corrupt data was repaired".into());
-    for (now, repairs, verdict) in [(86_399, 1, Verdict::Degraded), (86_400, 1, Verdict::Healthy), (86_400, 2, Verdict::Degraded)]
-    {
+    for (now, repairs, verdict) in [
+        (86_399, 1, Verdict::Degraded),
+        (86_400, 1, Verdict::Healthy),
+        (86_400, 2, Verdict::Degraded),
+    ] {
         health.now = now;
         health.integrity.recent_repairs = repairs;
         assert_eq!(Verdict::of(&check(&health)), verdict);
@@ -95,7 +123,10 @@ fn roster_is_compared_with_settled_members_and_stays_text() {
     let mut health = cluster(&["a", "d"], &[]);
     let roster = "bramble-cluster 2\ngeneration 1\nthis a\na=a founder\nx=$(reboot)\ny=-oProxyCommand\nb=fd00::2,b replaces=d\n";
     health.figures.roster = Some(InstalledRoster::parse(roster));
-    assert_eq!(command(&health, "board-not-member").unwrap(), "ssh -t fd00::2 sudo bramble cluster rejoin a");
+    assert_eq!(
+        command(&health, "board-not-member").unwrap(),
+        "ssh -t fd00::2 sudo bramble cluster rejoin a"
+    );
     assert!(find(&health, "member-not-listed").unwrap().message.starts_with("Member d "));
     assert_eq!(boards::roster(&health).len(), 2);
     assert!(boards::roster(&Health { leader: None, ..health.clone() }).is_empty());
@@ -109,7 +140,12 @@ fn earlier_release_misses_no_revocation() {
     health.members[0].contact.protection.get_or_insert_default().revoked_count = 1;
     assert!(find(&health, "revocation-missed").is_none());
     health.members[1].contact.protection.get_or_insert_default();
-    assert!(find(&health, "revocation-missed").unwrap().message.starts_with("Member b still accepts 1 of the keys that a "));
+    assert!(
+        find(&health, "revocation-missed")
+            .unwrap()
+            .message
+            .starts_with("Member b still accepts 1 of the keys that a ")
+    );
 }
 
 #[test]
@@ -128,7 +164,11 @@ fn board_without_k3s_relies_only_on_backups_that_are_as_safe() {
         let report = health.members[1].contact.protection.get_or_insert_default();
         report.set_backups(other);
         report.bootstrap_keys.push(key.into());
-        assert_eq!(find(&health, "backup-token").is_some(), is_reported, "{own:?}, {other:?}, {key}");
+        assert_eq!(
+            find(&health, "backup-token").is_some(),
+            is_reported,
+            "{own:?}, {other:?}, {key}"
+        );
     }
 }
 
@@ -145,7 +185,8 @@ fn member_without_the_destination_of_its_peers_is_named() {
         for (member, place) in health.members.iter_mut().zip(places) {
             member.contact.protection.get_or_insert_default().set_backups(place);
         }
-        let names_pi3 = find(&health, "backup-destination-lost").map(|finding| finding.message.contains("pi3"));
+        let names_pi3 =
+            find(&health, "backup-destination-lost").map(|finding| finding.message.contains("pi3"));
         assert_eq!(names_pi3, is_reported.then_some(true), "{places:?}");
     }
 }
@@ -183,14 +224,21 @@ fn manual_lists_every_id() {
 
 #[test]
 fn card_is_named_only_if_it_is_slow_and_far_slower_than_all_others() {
-    for (times_ms, is_named) in
-        [([10, 100, 12], true), ([10, 40, 12], false), ([1, 10, 1], false), ([90, 100, 5], false), ([0, 100, 0], false)]
-    {
+    for (times_ms, is_named) in [
+        ([10, 100, 12], true),
+        ([10, 40, 12], false),
+        ([1, 10, 1], false),
+        ([90, 100, 5], false),
+        ([0, 100, 0], false),
+    ] {
         let mut health = cluster(&["a", "b", "c"], &[]);
         for (member, ms) in health.members.iter_mut().zip(times_ms) {
             member.contact.mean_sync = Duration::from_millis(ms);
         }
-        assert_eq!(find(&health, "member-slow").map(|finding| finding.message.contains("member b")), is_named.then_some(true));
+        assert_eq!(
+            find(&health, "member-slow").map(|finding| finding.message.contains("member b")),
+            is_named.then_some(true)
+        );
     }
 }
 
@@ -213,7 +261,11 @@ fn plain_backups_are_reported_if_they_leave_the_board_beside_encrypted_ones() {
         report.set_backups(place);
         report.is_encrypted = other;
         let command = find(&health, "backup-unencrypted").map(|finding| finding.command.unwrap());
-        assert_eq!(command.as_deref(), is_reported.then_some("sudo bramble backup --recipient age1a"), "{other:?}, {place:?}");
+        assert_eq!(
+            command.as_deref(),
+            is_reported.then_some("sudo bramble backup --recipient age1a"),
+            "{other:?}, {place:?}"
+        );
     }
 }
 
@@ -235,6 +287,9 @@ fn safeguards_follow_from_the_contents_of_the_store() {
         health.setup.exposure = Exposure::Board;
         health.backups.get_or_insert_default().has_ca = Some(false);
         change(&mut health);
-        assert_eq!(["store-open", "backup-lacks-ca"].map(|id| find(&health, id).is_some()), expected);
+        assert_eq!(
+            ["store-open", "backup-lacks-ca"].map(|id| find(&health, id).is_some()),
+            expected
+        );
     }
 }

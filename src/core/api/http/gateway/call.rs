@@ -63,20 +63,38 @@ impl Route {
 impl Call {
     /// Runs the call until its first response or its failure.
     pub async fn run(self, body: Chunks, framing: Framing) -> Reply {
-        let requests = JsonRequests::new(body, framing, self.route.request.clone(), &self.resources);
+        let requests =
+            JsonRequests::new(body, framing, self.route.request.clone(), &self.resources);
         let method = self.route.method;
         if self.route.streams_requests() {
-            return self.stream(StreamedRequests { requests, method, has_message: false, is_discarding: false }).await;
+            return self
+                .stream(StreamedRequests {
+                    requests,
+                    method,
+                    has_message: false,
+                    is_discarding: false,
+                })
+                .await;
         }
-        let timed_out = || Status::new(Code::DeadlineExceeded, format!("the request body did not arrive in {BODY_TIMEOUT:?}"));
+        let timed_out = || {
+            Status::new(
+                Code::DeadlineExceeded,
+                format!("the request body did not arrive in {BODY_TIMEOUT:?}"),
+            )
+        };
         let request = with_timeout(&*self.timers, BODY_TIMEOUT, requests.single()).await;
         let request = match request.unwrap_or_else(|| Err(timed_out())) {
-            Ok((message, reservation)) => SingleRequest { message: Some(message), method, _reservation: reservation },
+            Ok((message, reservation)) => {
+                SingleRequest { message: Some(message), method, _reservation: reservation }
+            }
             Err(status) => return Reply::Error(status),
         };
         match method.mode() {
             Mode::Download | Mode::Subscription => self.stream(request).await,
-            _ => self.unary(request).await.map_or_else(Reply::Error, |response| self.unary_reply(response)),
+            _ => self
+                .unary(request)
+                .await
+                .map_or_else(Reply::Error, |response| self.unary_reply(response)),
         }
     }
 
@@ -88,11 +106,19 @@ impl Call {
             let response = if method.mode() == Mode::LongUnary {
                 let mut response = Vec::new();
                 // Boxed, because the future of a stream is far larger than that of a unary call.
-                Box::pin(self.api.call_stream(method, &ctx, request, SingleResponse(&mut response))).await?;
+                Box::pin(self.api.call_stream(
+                    method,
+                    &ctx,
+                    request,
+                    SingleResponse(&mut response),
+                ))
+                .await?;
                 UnaryResponse::Whole(response.into())
             } else {
                 let _running = self.resources.running.reserve(1).await;
-                self.api.call_unary(method, &ctx, request.take().expect("the request is taken once")).await?
+                self.api
+                    .call_unary(method, &ctx, request.take().expect("the request is taken once"))
+                    .await?
             };
             let length = match &response {
                 UnaryResponse::Whole(message) => message.len() as u64,
@@ -112,16 +138,34 @@ impl Call {
             }
             UnaryResponse::Whole(message) => {
                 let reservation = self.resources.lists.charge(message.len());
-                (message.len(), 0, stream::iter([message]).inspect(move |_| _ = &reservation).boxed())
+                (
+                    message.len(),
+                    0,
+                    stream::iter([message]).inspect(move |_| _ = &reservation).boxed(),
+                )
             }
-            UnaryResponse::Pieces { total, reserve, pieces } => (total as usize, reserve as usize, pieces),
+            UnaryResponse::Pieces { total, reserve, pieces } => {
+                (total as usize, reserve as usize, pieces)
+            }
         };
-        let transcoder = Transcoder::new(descriptor.clone(), total, pieces, Envelope::NONE, &self.resources.lists);
-        Reply::Chunked(transcoder.with_longest_piece(longest).into_chunks(Some(self.resources.replies.clone())).boxed())
+        let transcoder = Transcoder::new(
+            descriptor.clone(),
+            total,
+            pieces,
+            Envelope::NONE,
+            &self.resources.lists,
+        );
+        Reply::Chunked(
+            transcoder
+                .with_longest_piece(longest)
+                .into_chunks(Some(self.resources.replies.clone()))
+                .boxed(),
+        )
     }
 
-    /// Runs a streaming method in a task of its own. The handler must be polled even while the client
-    /// is not reading, because it may be next in line for a permit that other calls wait for.
+    /// Runs a streaming method in a task of its own. The handler must be polled even while the
+    /// client is not reading, because it may be next in line for a permit that other calls wait
+    /// for.
     async fn stream(self, requests: impl Inbound + Send + 'static) -> Reply {
         let (sender, mut queue) = mpsc::unbounded();
         let route = self.route;
@@ -137,7 +181,9 @@ impl Call {
                 pieces: None,
             };
             let ctx = self.context(&self.resources.streamed, &self.resources.streamed_lists);
-            if let Err(status) = self.supervise(self.api.call_stream(route.method, &ctx, requests, responses)).await {
+            if let Err(status) =
+                self.supervise(self.api.call_stream(route.method, &ctx, requests, responses)).await
+            {
                 // The only error is that the client is gone.
                 let _ = sender.unbounded_send(Err(status));
             }
@@ -154,7 +200,11 @@ impl Call {
         Reply::Streamed(lines.boxed())
     }
 
-    fn context<'a>(&'a self, response_budget: &'a Arc<Budget>, retained_budget: &'a Arc<Budget>) -> RequestContext<'a> {
+    fn context<'a>(
+        &'a self,
+        response_budget: &'a Arc<Budget>,
+        retained_budget: &'a Arc<Budget>,
+    ) -> RequestContext<'a> {
         let peer = &*self.resources.peer;
         let metadata = &self.metadata;
         RequestContext {
@@ -168,7 +218,10 @@ impl Call {
     }
 
     /// Applies the client's timeout to `work`, and counts it in the gRPC metrics.
-    async fn supervise<T>(&self, work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    async fn supervise<T>(
+        &self,
+        work: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
         let mut report = CallReport::start(self.route.method, &*self.timers);
         let deadline = async {
             match self.metadata.timeout {
@@ -193,11 +246,15 @@ fn line(route: &Route, response: Result<Queued, Status>, retained_budget: &Arc<B
         Ok(Queued::Whole { parts, length, reservation }) => {
             (length, stream::iter(parts).inspect(move |_| _ = &reservation).boxed())
         }
-        Ok(Queued::Pieces { length, receiver }) => (length, receiver.map(|(piece, _)| piece).boxed()),
+        Ok(Queued::Pieces { length, receiver }) => {
+            (length, receiver.map(|(piece, _)| piece).boxed())
+        }
         Err(status) => return whole(errors::line(&status)),
     };
     // Waiting for the stream budget here could deadlock, because this message may be what fills it.
-    Transcoder::new(route.response.clone(), length, pieces, Envelope::RESULT, retained_budget).into_chunks(None).boxed()
+    Transcoder::new(route.response.clone(), length, pieces, Envelope::RESULT, retained_budget)
+        .into_chunks(None)
+        .boxed()
 }
 
 /// Counts a call as handled on drop. The code stays `Canceled` unless set.
@@ -245,9 +302,9 @@ struct StreamedRequests {
     requests: JsonRequests,
     method: Rpc,
     has_message: bool,
-    /// Malformed JSON followed a valid request. As in etcd, that ends the requests but not the call,
-    /// so a watch with stray text after its request works. The rest of the body is still read,
-    /// because HTTP/1.1 notices a disconnect only by reading.
+    /// Malformed JSON followed a valid request. As in etcd, that ends the requests but not the
+    /// call, so a watch with stray text after its request works. The rest of the body is still
+    /// read, because HTTP/1.1 notices a disconnect only by reading.
     is_discarding: bool,
 }
 
@@ -260,7 +317,9 @@ impl Inbound for StreamedRequests {
                     metrics::received(self.method, message.len());
                     return Poll::Ready(Some(Ok(message)));
                 }
-                Some(Err(status)) if self.has_message && status.code == Code::InvalidArgument => self.is_discarding = true,
+                Some(Err(status)) if self.has_message && status.code == Code::InvalidArgument => {
+                    self.is_discarding = true
+                }
                 end => return Poll::Ready(end),
             }
         }
@@ -323,7 +382,9 @@ impl Outbound for ResponseQueue<'_> {
         let length = parts.iter().map(Bytes::len).sum();
         metrics::sent(self.method, length as u64);
         let reservation = self.budget.charge(length + QUEUED_OVERHEAD);
-        self.sender.unbounded_send(Ok(Queued::Whole { parts, length, reservation })).map_err(|_| ClientGone)
+        self.sender
+            .unbounded_send(Ok(Queued::Whole { parts, length, reservation }))
+            .map_err(|_| ClientGone)
     }
 
     fn takes_pieces(&self) -> bool {
@@ -335,10 +396,16 @@ impl Outbound for ResponseQueue<'_> {
             metrics::sent(self.method, length as u64);
             let (pieces, receiver) = mpsc::unbounded();
             self.pieces = Some(pieces);
-            self.sender.unbounded_send(Ok(Queued::Pieces { length, receiver })).map_err(|_| ClientGone)?;
+            self.sender
+                .unbounded_send(Ok(Queued::Pieces { length, receiver }))
+                .map_err(|_| ClientGone)?;
         }
         let reservation = self.budget.charge(piece.len() + QUEUED_OVERHEAD);
-        self.pieces.as_ref().expect("the first piece has a length").unbounded_send((piece, reservation)).map_err(|_| ClientGone)
+        self.pieces
+            .as_ref()
+            .expect("the first piece has a length")
+            .unbounded_send((piece, reservation))
+            .map_err(|_| ClientGone)
     }
 
     fn reserve_message(&mut self, bytes: usize) -> (Option<Reservation>, usize) {

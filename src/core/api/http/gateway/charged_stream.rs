@@ -1,8 +1,9 @@
 //! Charges the memory of incoming WebSocket frames to the request budget.
 //!
-//! tungstenite allocates a frame's declared length as soon as it has the header, and its read buffer
-//! never shrinks. So the largest message is charged from its headers, until the connection closes.
-//! tungstenite gets the end of a large frame's header only once the message has an [`Admission`].
+//! tungstenite allocates a frame's declared length as soon as it has the header, and its read
+//! buffer never shrinks. So the largest message is charged from its headers, until the connection
+//! closes. tungstenite gets the end of a large frame's header only once the message has an
+//! [`Admission`].
 
 use std::io::{self, Cursor};
 use std::pin::Pin;
@@ -21,7 +22,8 @@ use crate::net::stream::Stream;
 use crate::rpc::intake::{Admission, Intake, STREAM_WINDOW, reject};
 use crate::rpc::service::{BUFFER_GROWTH, ExchangeResources};
 
-/// The memory of a large message in multiples of its length: tungstenite's buffer, and the encoded request.
+/// The memory of a large message in multiples of its length: tungstenite's buffer, and the encoded
+/// request.
 const LARGE_COPIES: usize = BUFFER_GROWTH + 1;
 
 /// A connection that carries a WebSocket. A read fails with `OutOfMemory` if a message is rejected.
@@ -41,12 +43,22 @@ pub struct ChargedStream {
 }
 
 impl ChargedStream {
-    /// `frame_limit` is the length, in bytes, above which tungstenite rejects a frame without allocating.
+    /// `frame_limit` is the length, in bytes, above which tungstenite rejects a frame without
+    /// allocating.
     pub fn new(stream: Stream, frame_limit: usize, resources: &ExchangeResources) -> ChargedStream {
         let meter = FrameMeter { frame_limit, ..FrameMeter::default() };
         let held = resources.requests.charge(0);
         let intake = resources.intake.clone();
-        ChargedStream { stream, meter, held, large: None, covered: 0, is_arriving: false, withheld: Bytes::new(), intake }
+        ChargedStream {
+            stream,
+            meter,
+            held,
+            large: None,
+            covered: 0,
+            is_arriving: false,
+            withheld: Bytes::new(),
+            intake,
+        }
     }
 
     /// Charges the messages that `bytes` begin or continue.
@@ -56,7 +68,11 @@ impl ChargedStream {
         let FrameMeter { frame_limit, largest, fragments, .. } = self.meter;
         if largest <= STREAM_WINDOW {
             let more = (BUFFER_GROWTH * largest).saturating_sub(self.held.bytes());
-            return if more == 0 || self.held.grow(more) { Ok(()) } else { Err(reject(Rejection::RequestMemory)) };
+            return if more == 0 || self.held.grow(more) {
+                Ok(())
+            } else {
+                Err(reject(Rejection::RequestMemory))
+            };
         }
         if largest > self.covered && self.covered < frame_limit {
             // Waiting while holding a reservation could deadlock, so the length of a fragmented
@@ -65,7 +81,8 @@ impl ChargedStream {
             self.held.shrink_to(0);
             self.is_arriving = true;
             self.covered = if fragments > 0 { frame_limit } else { largest };
-            self.large = Some(self.intake.enqueue(self.covered.saturating_mul(LARGE_COPIES), before)?);
+            self.large =
+                Some(self.intake.enqueue(self.covered.saturating_mul(LARGE_COPIES), before)?);
         }
         let Some(large) = &mut self.large else { return Ok(()) };
         large.receive(bytes.len())?;
@@ -78,7 +95,11 @@ impl ChargedStream {
 }
 
 impl AsyncRead for ChargedStream {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut [u8],
+    ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let rejected = |_: Status| io::Error::from(io::ErrorKind::OutOfMemory);
         if let Some(large) = &mut this.large {
@@ -95,14 +116,17 @@ impl AsyncRead for ChargedStream {
             if let Some(large) = &mut this.large
                 && large.poll_admitted(cx).map_err(rejected)?.is_pending()
             {
-                // Earlier messages go on. Without the last byte of its header, the frame allocates nothing.
+                // Earlier messages go on. Without the last byte of its header, the frame allocates
+                // nothing.
                 let passed = count.saturating_sub(this.meter.payload_seen() + 1);
                 this.withheld = Bytes::copy_from_slice(&buffer[passed..count]);
                 return if passed == 0 { Poll::Pending } else { Poll::Ready(Ok(passed)) };
             }
         }
         match &mut this.large {
-            Some(large) if !this.is_arriving => large.retire(this.covered.saturating_mul(BUFFER_GROWTH), cx).map_err(rejected)?,
+            Some(large) if !this.is_arriving => {
+                large.retire(this.covered.saturating_mul(BUFFER_GROWTH), cx).map_err(rejected)?
+            }
             Some(large) if read.is_pending() => large.check_arrival(cx).map_err(rejected)?,
             _ => {}
         }
@@ -111,7 +135,11 @@ impl AsyncRead for ChargedStream {
 }
 
 impl AsyncWrite for ChargedStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 
@@ -158,7 +186,9 @@ impl FrameMeter {
             self.header.push(*byte);
             match FrameHeader::parse(&mut Cursor::new(&self.header)) {
                 Ok(None) => continue,
-                Ok(Some((header, length))) if length <= self.frame_limit as u64 => self.begin_frame(&header, length as usize),
+                Ok(Some((header, length))) if length <= self.frame_limit as u64 => {
+                    self.begin_frame(&header, length as usize)
+                }
                 // tungstenite fails the connection at this frame.
                 Ok(Some(_)) | Err(_) => self.payload_left = usize::MAX,
             }
@@ -168,7 +198,8 @@ impl FrameMeter {
 
     fn begin_frame(&mut self, header: &FrameHeader, length: usize) {
         let needed = self.fragments.saturating_add(length);
-        (self.payload, self.payload_left, self.largest) = (length, length, self.largest.max(needed));
+        (self.payload, self.payload_left, self.largest) =
+            (length, length, self.largest.max(needed));
         if matches!(header.opcode, OpCode::Data(_)) {
             self.fragments = if header.is_final { 0 } else { needed };
         }
@@ -181,7 +212,9 @@ mod tests {
 
     #[test]
     fn the_largest_message_is_measured_from_its_headers() {
-        let frame = |first: u8, length: u8| [&[first, 0x80 | length][..], &vec![0x81; 4 + usize::from(length)]].concat();
+        let frame = |first: u8, length: u8| {
+            [&[first, 0x80 | length][..], &vec![0x81; 4 + usize::from(length)]].concat()
+        };
         // A text message in two fragments with a ping between them, and a shorter message.
         let bytes = [frame(0x01, 60), frame(0x89, 5), frame(0x80, 40), frame(0x81, 90)].concat();
         for chunk_bytes in [1, 7, bytes.len()] {

@@ -21,7 +21,8 @@ struct JsonStatus<'a> {
 
 fn to_json(status: &Status) -> String {
     let message = &status.message[..status.message.floor_char_boundary(MAX_MESSAGE_BYTES)];
-    serde_json::to_string(&JsonStatus { code: status.code as u8, message }).expect("the type has a JSON form")
+    serde_json::to_string(&JsonStatus { code: status.code as u8, message })
+        .expect("the type has a JSON form")
 }
 
 /// The body of a call that failed before its response or stream began.
@@ -49,7 +50,9 @@ fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
         Code::Canceled => StatusCode::from_u16(499).expect("any three digits are a status"),
-        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
+            StatusCode::BAD_REQUEST
+        }
         Code::Unauthenticated => StatusCode::UNAUTHORIZED,
         Code::PermissionDenied => StatusCode::FORBIDDEN,
         Code::NotFound => StatusCode::NOT_FOUND,

@@ -1,14 +1,16 @@
 //! Rewrites integers such as `1.5e1` and `"1.0"` as plain digits, before a request is parsed.
 //!
-//! proto3 JSON allows a fraction and an exponent if the value is whole. The parser rejects them in a string, and reads them
-//! from a number through an `f64`, which rounds beyond 2^53. The rewrite follows the schema, because `"1e30"` is base64 too.
-//! It takes one pass, and leaves syntax errors for the parser to report.
+//! proto3 JSON allows a fraction and an exponent if the value is whole. The parser rejects them in
+//! a string, and reads them from a number through an `f64`, which rounds beyond 2^53. The rewrite
+//! follows the schema, because `"1e30"` is base64 too. It takes one pass, and leaves syntax errors
+//! for the parser to report.
 
 use std::borrow::Cow;
 
 use prost_reflect::{Kind, MessageDescriptor};
 
-/// Digits of the largest 64-bit integer. As in etcd, this also bounds the digits before the point plus the exponent.
+/// Digits of the largest 64-bit integer. As in etcd, this also bounds the digits before the point
+/// plus the exponent.
 const MAX_DIGITS: usize = 20;
 
 /// An open object or list.
@@ -84,7 +86,10 @@ fn token_len(json: &[u8]) -> usize {
 
 /// The text of a string token, unless it is malformed.
 fn unquote(token: &[u8]) -> Option<Cow<'_, str>> {
-    serde_json::from_slice(token).map(Cow::Borrowed).or_else(|_| serde_json::from_slice(token).map(Cow::Owned)).ok()
+    serde_json::from_slice(token)
+        .map(Cow::Borrowed)
+        .or_else(|_| serde_json::from_slice(token).map(Cow::Owned))
+        .ok()
 }
 
 fn field_kind(message: &MessageDescriptor, name_token: &[u8]) -> Option<Kind> {
@@ -92,11 +97,13 @@ fn field_kind(message: &MessageDescriptor, name_token: &[u8]) -> Option<Kind> {
     Some(message.get_field_by_json_name(&name).or_else(|| message.get_field_by_name(&name))?.kind())
 }
 
-/// The text to write in place of a string or number token of type `kind`, if it needs any. A string stays one, so that it cannot
-/// merge with a stray digit beside it.
+/// The text to write in place of a string or number token of type `kind`, if it needs any. A string
+/// stays one, so that it cannot merge with a stray digit beside it.
 fn replacement(token: &[u8], kind: Option<&Kind>) -> Result<Option<String>, String> {
     let is_integer = matches!(kind, Some(Kind::Int32 | Kind::Int64 | Kind::Uint32 | Kind::Uint64));
-    let is_plain = |text: &[u8]| !text.starts_with(b"-0") && !text.iter().any(|byte| matches!(byte, b'.' | b'e' | b'E'));
+    let is_plain = |text: &[u8]| {
+        !text.starts_with(b"-0") && !text.iter().any(|byte| matches!(byte, b'.' | b'e' | b'E'))
+    };
     if token[0] == b'"' {
         let text = is_integer.then(|| unquote(token)).flatten();
         return Ok(text
@@ -108,7 +115,10 @@ fn replacement(token: &[u8], kind: Option<&Kind>) -> Result<Option<String>, Stri
         return Ok(None);
     }
     let Some(value) = str::from_utf8(token).ok().and_then(parse) else {
-        return Err(format!("{} is not a 64-bit integer", token[..token.len().min(2 * MAX_DIGITS)].escape_ascii()));
+        return Err(format!(
+            "{} is not a 64-bit integer",
+            token[..token.len().min(2 * MAX_DIGITS)].escape_ascii()
+        ));
     };
     Ok((!is_plain(token)).then(|| value.to_string()))
 }
@@ -120,7 +130,9 @@ fn parse(number: &str) -> Option<i128> {
     let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, "0"));
     let exponent_digits = exponent.strip_prefix(['+', '-']).unwrap_or(exponent);
-    if ![whole, fraction, exponent_digits].into_iter().all(is_digits) || whole.len() > 1 && whole.starts_with('0') {
+    if ![whole, fraction, exponent_digits].into_iter().all(is_digits)
+        || whole.len() > 1 && whole.starts_with('0')
+    {
         return None;
     }
     let whole = whole.trim_start_matches('0');
@@ -129,9 +141,14 @@ fn parse(number: &str) -> Option<i128> {
         return Some(0);
     }
     // The exponent moves the point to after this many digits.
-    let point = whole.len().checked_add_signed(exponent.parse().ok()?).filter(|point| *point <= MAX_DIGITS)?;
+    let point = whole
+        .len()
+        .checked_add_signed(exponent.parse().ok()?)
+        .filter(|point| *point <= MAX_DIGITS)?;
     let mut digits = whole.bytes().chain(fraction.bytes());
-    let magnitude = (0..point).fold(0, |value, _| 10 * value + i128::from(digits.next().unwrap_or(b'0') - b'0'));
+    let magnitude = (0..point)
+        .fold(0, |value, _| 10 * value + i128::from(digits.next().unwrap_or(b'0') - b'0'));
     let value = if number.starts_with('-') { -magnitude } else { magnitude };
-    (digits.all(|digit| digit == b'0') && (i64::MIN.into()..=u64::MAX.into()).contains(&value)).then_some(value)
+    (digits.all(|digit| digit == b'0') && (i64::MIN.into()..=u64::MAX.into()).contains(&value))
+        .then_some(value)
 }

@@ -30,11 +30,16 @@ impl HeaderMetadata {
         let mut metadata = HeaderMetadata::default();
         if let Some(value) = headers.get("grpc-timeout").filter(|value| !value.is_empty()) {
             let text = String::from_utf8_lossy(value.as_bytes());
-            let timeout = parse_timeout(&text).map_err(|_| invalid(format!("invalid grpc-timeout: {text}")))?;
+            let timeout = parse_timeout(&text)
+                .map_err(|_| invalid(format!("invalid grpc-timeout: {text}")))?;
             metadata.timeout = (!timeout.is_zero()).then_some(timeout);
         }
         for (name, value) in headers {
-            let key = if name == AUTHORIZATION { Some(AUTHORIZATION) } else { name.as_str().strip_prefix("grpc-metadata-") };
+            let key = if name == AUTHORIZATION {
+                Some(AUTHORIZATION)
+            } else {
+                name.as_str().strip_prefix("grpc-metadata-")
+            };
             let Some(key) = key else { continue };
             if key.ends_with("-bin") && decode_binary(value.as_bytes()).is_none() {
                 return Err(invalid(format!("invalid binary header {name}: illegal base64 data")));
@@ -52,13 +57,18 @@ impl HeaderMetadata {
     /// # Errors
     /// As [`HeaderMetadata::parse`].
     pub(super) fn parse_websocket(headers: &HeaderMap) -> Result<HeaderMetadata, Status> {
-        let texts = |name| headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
+        let texts =
+            |name| headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
         let mut cookies = texts(header::COOKIE).flat_map(|cookies| cookies.split(';'));
-        let in_cookie = cookies.find_map(|cookie| Some(cookie.trim().strip_prefix("token=")?.trim_matches('"')));
-        let in_protocol = texts(header::SEC_WEBSOCKET_PROTOCOL).find_map(|list| Some(list.split_once("Bearer,")?.1.trim()));
+        let in_cookie = cookies
+            .find_map(|cookie| Some(cookie.trim().strip_prefix("token=")?.trim_matches('"')));
+        let in_protocol = texts(header::SEC_WEBSOCKET_PROTOCOL)
+            .find_map(|list| Some(list.split_once("Bearer,")?.1.trim()));
         let mut metadata = HeaderMetadata::parse(headers)?;
         if let Some(token) = in_cookie.or(in_protocol) {
-            metadata.entries.insert(0, (AUTHORIZATION.into(), Bytes::copy_from_slice(token.as_bytes())));
+            metadata
+                .entries
+                .insert(0, (AUTHORIZATION.into(), Bytes::copy_from_slice(token.as_bytes())));
         }
         Ok(metadata)
     }

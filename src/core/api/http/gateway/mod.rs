@@ -63,7 +63,9 @@ impl Gateway {
     pub async fn serve(&self, access: &Access, exchange: Exchange) -> Response<Payload> {
         let Exchange { head, body, resources } = exchange;
         let peer = &resources.peer;
-        if let Some(rejection) = access.reject_host(peer, &head).or_else(|| self.reject_common_name(peer)) {
+        if let Some(rejection) =
+            access.reject_host(peer, &head).or_else(|| self.reject_common_name(peer))
+        {
             return rejection.map(Payload::from);
         }
         let mut response = if head.method() == Method::OPTIONS {
@@ -85,11 +87,17 @@ impl Gateway {
     /// gateway ignores certificates, so such a client would silently act as another user.
     fn reject_common_name(&self, peer: &Peer) -> Option<Response<Body>> {
         const TEXT: &str = "CommonName of client sending a request against gateway will be ignored and not used as expected";
-        let is_identity = self.client_cert_auth && peer.common_name.is_some() && self.server.auth_enabled();
+        let is_identity =
+            self.client_cert_auth && peer.common_name.is_some() && self.server.auth_enabled();
         is_identity.then(|| error(StatusCode::BAD_REQUEST, TEXT))
     }
 
-    async fn post(&self, head: &Request<()>, body: Chunks, resources: ExchangeResources) -> Response<Payload> {
+    async fn post(
+        &self,
+        head: &Request<()>,
+        body: Chunks,
+        resources: ExchangeResources,
+    ) -> Response<Payload> {
         let call = find_route(head).and_then(|route| {
             if head.method() != Method::POST {
                 return Err(Status::new(Code::Unimplemented, "Method Not Allowed"));
@@ -105,12 +113,22 @@ impl Gateway {
 
     /// Like etcd, this accepts the upgrade for any path, and reports an error in the first message.
     fn upgrade(&self, head: &Request<()>, resources: ExchangeResources) -> Response<Payload> {
-        let call = find_route(head)
-            .and_then(|route| Ok(self.call(route, HeaderMetadata::parse_websocket(head.headers())?, resources.clone())));
+        let call = find_route(head).and_then(|route| {
+            Ok(self.call(
+                route,
+                HeaderMetadata::parse_websocket(head.headers())?,
+                resources.clone(),
+            ))
+        });
         websocket::accept(head, call, resources, self.timers.clone())
     }
 
-    fn call(&self, route: &'static Route, metadata: HeaderMetadata, resources: ExchangeResources) -> Call {
+    fn call(
+        &self,
+        route: &'static Route,
+        metadata: HeaderMetadata,
+        resources: ExchangeResources,
+    ) -> Call {
         Call { api: self.api.clone(), timers: self.timers.clone(), route, metadata, resources }
     }
 }
@@ -121,7 +139,9 @@ pub fn streams_requests(head: &Request<()>) -> bool {
 }
 
 fn find_route(head: &Request<()>) -> Result<&'static Route, Status> {
-    route_of(&path(head)).and_then(routes::find).ok_or_else(|| Status::new(Code::NotFound, "Not Found"))
+    route_of(&path(head))
+        .and_then(routes::find)
+        .ok_or_else(|| Status::new(Code::NotFound, "Not Found"))
 }
 
 fn http_response(reply: Reply) -> Response<Payload> {
@@ -134,6 +154,9 @@ fn http_response(reply: Reply) -> Response<Payload> {
     };
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(JSON));
-    headers.insert(const { HeaderName::from_static("grpc-metadata-content-type") }, HeaderValue::from_static("application/grpc"));
+    headers.insert(
+        const { HeaderName::from_static("grpc-metadata-content-type") },
+        HeaderValue::from_static("application/grpc"),
+    );
     response
 }

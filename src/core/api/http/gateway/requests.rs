@@ -29,8 +29,8 @@ const VALUE_BYTES: usize = 128;
 /// How much of a body is read and ignored after its request, in multiples of [`json_limit`].
 const MAX_DISCARDED_REQUESTS: usize = 4;
 
-/// The longest JSON text of a message of at most `message_limit` bytes. Base64 adds a third, and the
-/// rest is for field names.
+/// The longest JSON text of a message of at most `message_limit` bytes. Base64 adds a third, and
+/// the rest is for field names.
 pub fn json_limit(message_limit: usize) -> usize {
     message_limit.saturating_add(message_limit / 2)
 }
@@ -49,8 +49,12 @@ pub enum Framing {
 impl Framing {
     /// The framing of an HTTP body.
     pub fn of(headers: &HeaderMap) -> Framing {
-        let length = headers.get(header::CONTENT_LENGTH).filter(|_| !headers.contains_key(header::TRANSFER_ENCODING));
-        length.and_then(|length| length.to_str().ok()?.parse().ok()).map_or(Framing::Chunked, Framing::Length)
+        let length = headers
+            .get(header::CONTENT_LENGTH)
+            .filter(|_| !headers.contains_key(header::TRANSFER_ENCODING));
+        length
+            .and_then(|length| length.to_str().ok()?.parse().ok())
+            .map_or(Framing::Chunked, Framing::Length)
     }
 }
 
@@ -77,7 +81,12 @@ pub struct JsonRequests {
 }
 
 impl JsonRequests {
-    pub fn new(body: Chunks, framing: Framing, descriptor: MessageDescriptor, resources: &ExchangeResources) -> JsonRequests {
+    pub fn new(
+        body: Chunks,
+        framing: Framing,
+        descriptor: MessageDescriptor,
+        resources: &ExchangeResources,
+    ) -> JsonRequests {
         JsonRequests {
             body,
             framing,
@@ -100,7 +109,8 @@ impl JsonRequests {
     /// As [`JsonRequests::poll_next`].
     pub async fn single(mut self) -> Result<(Bytes, RequestCharge), Status> {
         let message = poll_fn(|cx| self.poll_next(cx)).await.unwrap_or_else(|| Ok(Bytes::new()));
-        let reservation = self.held.split(message.as_ref().map_or(0, Bytes::len).min(self.held.bytes()));
+        let reservation =
+            self.held.split(message.as_ref().map_or(0, Bytes::len).min(self.held.bytes()));
         let large = self.large.take().filter(|_| message.is_ok());
         // A client that is still sending when the connection closes may never see the response. And
         // HTTP/1.1 notices a disconnect during the call only if the body was read to its end.
@@ -134,7 +144,10 @@ impl JsonRequests {
                 }
             }
             // A waiting request is read up to its first window, which would otherwise stay unread.
-            if self.may_be_large() && self.poll_admitted(cx)?.is_pending() && self.object.len() >= STREAM_WINDOW {
+            if self.may_be_large()
+                && self.poll_admitted(cx)?.is_pending()
+                && self.object.len() >= STREAM_WINDOW
+            {
                 return Poll::Pending;
             }
             match self.poll_body(cx)? {
@@ -167,10 +180,17 @@ impl JsonRequests {
             Some(large) => large,
             None => {
                 let limit = json_limit(self.message_limit);
-                let longest = if let Framing::Length(length) = self.framing { length.min(limit) } else { limit };
+                let longest = if let Framing::Length(length) = self.framing {
+                    length.min(limit)
+                } else {
+                    limit
+                };
                 self.object.shrink_to_fit();
                 self.held.shrink_to(0);
-                self.large.insert(self.intake.enqueue(longest.saturating_mul(BUFFER_GROWTH), self.object.len())?)
+                self.large.insert(
+                    self.intake
+                        .enqueue(longest.saturating_mul(BUFFER_GROWTH), self.object.len())?,
+                )
             }
         };
         large.poll_admitted(cx)
@@ -187,7 +207,8 @@ impl JsonRequests {
         Ok(())
     }
 
-    /// Frees the buffers and drops the next chunk. Returns its length, or `None` at the end of the body.
+    /// Frees the buffers and drops the next chunk. Returns its length, or `None` at the end of the
+    /// body.
     pub fn poll_discard(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<usize, Status>>> {
         (self.unread, self.object) = (Bytes::new(), Vec::new());
         self.held.shrink_to(0);
@@ -201,19 +222,26 @@ impl JsonRequests {
         }
         let chunk = ready!(self.body.poll_next_unpin(cx));
         self.is_body_over = !matches!(chunk, Some(Ok(_)));
-        Poll::Ready(chunk).map_err(|error| Status::new(Code::Canceled, format!("cannot read the request body: {error}")))
+        Poll::Ready(chunk).map_err(|error| {
+            Status::new(Code::Canceled, format!("cannot read the request body: {error}"))
+        })
     }
 
     fn too_large(&self) -> Status {
         let limit = json_limit(self.message_limit);
-        let text = format!("the JSON request is larger than {limit} bytes: send less, or raise --max-request-bytes");
+        let text = format!(
+            "the JSON request is larger than {limit} bytes: send less, or raise --max-request-bytes"
+        );
         Status::new(Code::ResourceExhausted, text)
     }
 
     /// Moves unread bytes to the current object, and returns its message if that completes it.
     fn scan(&mut self) -> Result<Option<Bytes>, Status> {
         if self.object.is_empty() && self.unread[0] != b'{' {
-            return Err(malformed(format_args!("expected a JSON object, found '{}'", self.unread[0].escape_ascii())));
+            return Err(malformed(format_args!(
+                "expected a JSON object, found '{}'",
+                self.unread[0].escape_ascii()
+            )));
         }
         let end = self.scanner.find_end(&self.unread);
         let part = self.unread.split_to(end.unwrap_or(self.unread.len()));
@@ -235,12 +263,20 @@ impl JsonRequests {
             object = plain;
         }
         let mut parser = serde_json::Deserializer::from_slice(&object);
-        let message =
-            DynamicMessage::deserialize_with_options(self.descriptor.clone(), &mut parser, &OPTIONS).map_err(malformed)?;
+        let message = DynamicMessage::deserialize_with_options(
+            self.descriptor.clone(),
+            &mut parser,
+            &OPTIONS,
+        )
+        .map_err(malformed)?;
         drop(object);
         let encoded = message.encode_to_vec();
         if encoded.len() > self.message_limit {
-            let text = format!("grpc: received message larger than max ({} vs. {})", encoded.len(), self.message_limit);
+            let text = format!(
+                "grpc: received message larger than max ({} vs. {})",
+                encoded.len(),
+                self.message_limit
+            );
             return Err(Status::new(Code::ResourceExhausted, text));
         }
         if let Some(large) = &mut self.large {
@@ -311,6 +347,10 @@ mod tests {
     fn the_estimate_covers_a_decoded_message() {
         const BTREE_NODE_ENTRIES: usize = 11;
         let entry = size_of::<(u32, prost_reflect::Value)>();
-        assert!(OBJECT_BYTES >= BTREE_NODE_ENTRIES * entry && VALUE_BYTES >= 2 * size_of::<prost_reflect::Value>(), "{entry}");
+        assert!(
+            OBJECT_BYTES >= BTREE_NODE_ENTRIES * entry
+                && VALUE_BYTES >= 2 * size_of::<prost_reflect::Value>(),
+            "{entry}"
+        );
     }
 }

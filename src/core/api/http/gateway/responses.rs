@@ -37,8 +37,11 @@ pub fn to_json(descriptor: &MessageDescriptor, message: impl Buf, envelope: Enve
     const OPTIONS: SerializeOptions = SerializeOptions::new().use_proto_field_name(true);
     let mut json = Vec::with_capacity(128 + 2 * message.remaining());
     json.extend_from_slice(envelope.0);
-    let message = DynamicMessage::decode(descriptor.clone(), message).expect("handlers encode valid messages");
-    message.serialize_with_options(&mut serde_json::Serializer::new(&mut json), &OPTIONS).expect("the type has a JSON form");
+    let message = DynamicMessage::decode(descriptor.clone(), message)
+        .expect("handlers encode valid messages");
+    message
+        .serialize_with_options(&mut serde_json::Serializer::new(&mut json), &OPTIONS)
+        .expect("the type has a JSON form");
     json.extend_from_slice(envelope.1);
     json.into()
 }
@@ -69,7 +72,8 @@ struct OpenMessage {
 }
 
 impl Transcoder {
-    /// Prepares to transcode the `total` bytes of `pieces`. Buffered input is charged to `retained_budget`.
+    /// Prepares to transcode the `total` bytes of `pieces`. Buffered input is charged to
+    /// `retained_budget`.
     pub fn new(
         descriptor: MessageDescriptor,
         total: usize,
@@ -91,13 +95,17 @@ impl Transcoder {
 
     /// Reserves enough for pieces of up to `bytes`. A piece holds at least one row, however long.
     pub fn with_longest_piece(self, bytes: usize) -> Transcoder {
-        let chunk_memory = if bytes > CHUNK_BYTES { bytes.saturating_mul(ROW_COPIES) } else { self.chunk_memory };
+        let chunk_memory =
+            if bytes > CHUNK_BYTES { bytes.saturating_mul(ROW_COPIES) } else { self.chunk_memory };
         Transcoder { chunk_memory, ..self }
     }
 
     /// The JSON in chunks. With a `response_budget`, each is produced only when that has capacity.
     /// The stream fails if `pieces` ends early, as it does when the store cannot be read.
-    pub fn into_chunks(self, response_budget: Option<Arc<Budget>>) -> impl Stream<Item = io::Result<Bytes>> + Send {
+    pub fn into_chunks(
+        self,
+        response_budget: Option<Arc<Budget>>,
+    ) -> impl Stream<Item = io::Result<Bytes>> + Send {
         stream::try_unfold((self, response_budget), async |(mut transcoder, budget)| {
             if transcoder.open.is_empty() {
                 return Ok(None);
@@ -174,12 +182,15 @@ impl Transcoder {
         let message = self.open.last_mut().expect("a field belongs to a message");
         message.left -= length;
         let values = self.input.split_to(length).freeze();
-        let field = decode_key(&mut &values[..]).ok().and_then(|(number, _)| message.descriptor.get_field(number));
+        let field = decode_key(&mut &values[..])
+            .ok()
+            .and_then(|(number, _)| message.descriptor.get_field(number));
         // This is `{"name":VALUE}` or `{"name":[VALUES]}`, or `{}` for a default value.
         let json = to_json(&message.descriptor, values, Envelope::NONE);
         let Some(field) = field.filter(|_| json != "{}") else { return };
         let brackets = usize::from(field.is_list());
-        let values = &json["{\"\":".len() + field.name().len() + brackets..json.len() - 1 - brackets];
+        let values =
+            &json["{\"\":".len() + field.name().len() + brackets..json.len() - 1 - brackets];
         message.begin_value(field, &mut self.output);
         self.output.extend_from_slice(values);
     }
@@ -239,21 +250,41 @@ mod tests {
 
     /// A transaction response with long lists, long values and empty messages at several depths.
     fn large_response() -> Vec<u8> {
-        let row = |size: usize| KeyValue { key: "k".into(), value: vec![7; size].into(), version: 1, ..KeyValue::default() };
+        let row = |size: usize| KeyValue {
+            key: "k".into(),
+            value: vec![7; size].into(),
+            version: 1,
+            ..KeyValue::default()
+        };
         let header = Some(ResponseHeader { revision: 5, ..ResponseHeader::default() });
-        let kvs = (0..6000).map(|at| row(if at % 2500 == 1 { 3 * BATCH_BYTES } else { at % 40 })).collect();
+        let kvs = (0..6000)
+            .map(|at| row(if at % 2500 == 1 { 3 * BATCH_BYTES } else { at % 40 }))
+            .collect();
         let op = |response| ResponseOp { response: Some(response) };
-        let range = op(Response::ResponseRange(RangeResponse { header, kvs, more: true, count: 6000 }));
-        let nested = TxnResponse { header, succeeded: false, responses: vec![range.clone(), ResponseOp::default()] };
-        let responses = vec![op(Response::ResponseRange(RangeResponse::default())), range, op(Response::ResponseTxn(nested))];
+        let range =
+            op(Response::ResponseRange(RangeResponse { header, kvs, more: true, count: 6000 }));
+        let nested = TxnResponse {
+            header,
+            succeeded: false,
+            responses: vec![range.clone(), ResponseOp::default()],
+        };
+        let responses = vec![
+            op(Response::ResponseRange(RangeResponse::default())),
+            range,
+            op(Response::ResponseTxn(nested)),
+        ];
         TxnResponse { header, succeeded: true, responses }.encode_to_vec()
     }
 
     fn transcode(message: &[u8], total: usize, piece_bytes: usize) -> io::Result<Vec<Bytes>> {
         let descriptor = routes::find("kv/txn").unwrap().response.clone();
-        let pieces = stream::iter(message.chunks(piece_bytes).map(Bytes::copy_from_slice).collect::<Vec<_>>()).boxed();
+        let pieces = stream::iter(
+            message.chunks(piece_bytes).map(Bytes::copy_from_slice).collect::<Vec<_>>(),
+        )
+        .boxed();
         let budget = Budget::new(usize::MAX);
-        let chunks = Transcoder::new(descriptor, total, pieces, Envelope::RESULT, &budget).into_chunks(Some(budget.clone()));
+        let chunks = Transcoder::new(descriptor, total, pieces, Envelope::RESULT, &budget)
+            .into_chunks(Some(budget.clone()));
         let chunks = smol::block_on(chunks.try_collect());
         assert!(budget.is_idle());
         chunks
@@ -262,7 +293,8 @@ mod tests {
     #[test]
     fn chunks_add_up_to_the_json_of_the_whole_message() {
         let message = large_response();
-        let whole = to_json(&routes::find("kv/txn").unwrap().response, &message[..], Envelope::RESULT);
+        let whole =
+            to_json(&routes::find("kv/txn").unwrap().response, &message[..], Envelope::RESULT);
         for piece_bytes in [13, CHUNK_BYTES, message.len()] {
             let chunks = transcode(&message, message.len(), piece_bytes).unwrap();
             assert!(chunks.len() > 5 && chunks.iter().all(|chunk| chunk.len() < 3 * CHUNK_BYTES));

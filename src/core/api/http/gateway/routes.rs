@@ -22,8 +22,11 @@ static ROUTES: LazyLock<HashMap<&'static str, Route>> = LazyLock::new(|| {
     let mut routes = HashMap::new();
     for method in Rpc::ALL {
         for path in method.gateway_paths() {
-            let message = |suffix| pool.get_message_by_name(&message_name(method, suffix)).expect("the message exists");
-            let route = Route { method, request: message("Request"), response: message("Response") };
+            let message = |suffix| {
+                pool.get_message_by_name(&message_name(method, suffix)).expect("the message exists")
+            };
+            let route =
+                Route { method, request: message("Request"), response: message("Response") };
             routes.insert(route_of(path).expect("gateway paths start with /v3/"), route);
         }
     }
@@ -47,7 +50,9 @@ fn message_name(method: Rpc, suffix: &str) -> String {
     match name {
         "Compact" => format!("{package}.Compaction{suffix}"),
         "Observe" => format!("{package}.Leader{suffix}"),
-        _ if name.starts_with("User") || name.starts_with("Role") => format!("{package}.Auth{name}{suffix}"),
+        _ if name.starts_with("User") || name.starts_with("Role") => {
+            format!("{package}.Auth{name}{suffix}")
+        }
         _ => format!("{package}.{name}{suffix}"),
     }
 }
@@ -58,7 +63,10 @@ mod tests {
 
     #[test]
     fn every_path_has_its_own_route() {
-        assert_eq!(ROUTES.len(), Rpc::ALL.iter().map(|method| method.gateway_paths().len()).sum::<usize>());
+        assert_eq!(
+            ROUTES.len(),
+            Rpc::ALL.iter().map(|method| method.gateway_paths().len()).sum::<usize>()
+        );
         let route = route_of("/v3beta/auth/user/add").and_then(find).unwrap();
         assert_eq!(route.request.full_name(), "etcdserverpb.AuthUserAddRequest");
     }

@@ -15,7 +15,9 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use futures_lite::future;
 use futures_util::{StreamExt, stream};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version, header};
+use http::{
+    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version, header,
+};
 use ring::digest;
 use smol::channel;
 
@@ -42,7 +44,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 pub fn is_requested(headers: &HeaderMap) -> bool {
     let has_token = |name: HeaderName, token: &str| {
         let lists = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
-        lists.flat_map(|list| list.split(',')).any(|candidate| candidate.trim().eq_ignore_ascii_case(token))
+        lists
+            .flat_map(|list| list.split(','))
+            .any(|candidate| candidate.trim().eq_ignore_ascii_case(token))
     };
     has_token(header::UPGRADE, "websocket") && has_token(header::CONNECTION, "upgrade")
 }
@@ -58,7 +62,9 @@ pub fn accept(
         Ok(accept_key) => accept_key,
         Err(status) => {
             let mut response = error(status, status.canonical_reason().unwrap_or_default());
-            response.headers_mut().insert(header::SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
+            response
+                .headers_mut()
+                .insert(header::SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
             return response.map(Payload::from);
         }
     };
@@ -69,7 +75,11 @@ pub fn accept(
     headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
     headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
     headers.insert(header::SEC_WEBSOCKET_ACCEPT, accept_key);
-    if head.headers().get(header::SEC_WEBSOCKET_PROTOCOL).is_some_and(|list| list.as_bytes().starts_with(b"Bearer")) {
+    if head
+        .headers()
+        .get(header::SEC_WEBSOCKET_PROTOCOL)
+        .is_some_and(|list| list.as_bytes().starts_with(b"Bearer"))
+    {
         headers.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("Bearer"));
     }
     response
@@ -82,15 +92,24 @@ fn accept_key(head: &Request<()>) -> Result<HeaderValue, StatusCode> {
     }
     let is_supported = head.version() == Version::HTTP_11
         && head.headers().get(header::SEC_WEBSOCKET_VERSION).is_some_and(|version| version == "13");
-    let is_nonce = |key: &&HeaderValue| BASE64_STANDARD.decode(key.as_bytes()).is_ok_and(|nonce| nonce.len() == 16);
-    let key = head.headers().get(header::SEC_WEBSOCKET_KEY).filter(|key| is_supported && is_nonce(key));
+    let is_nonce = |key: &&HeaderValue| {
+        BASE64_STANDARD.decode(key.as_bytes()).is_ok_and(|nonce| nonce.len() == 16)
+    };
+    let key =
+        head.headers().get(header::SEC_WEBSOCKET_KEY).filter(|key| is_supported && is_nonce(key));
     let key = key.ok_or(StatusCode::BAD_REQUEST)?;
-    let hash = digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, &[key.as_bytes(), ACCEPT_GUID].concat());
+    let hash =
+        digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, &[key.as_bytes(), ACCEPT_GUID].concat());
     Ok(HeaderValue::try_from(BASE64_STANDARD.encode(hash)).expect("base64 is a valid header value"))
 }
 
 /// Runs the call until it ends or the client closes the WebSocket, which cancels it.
-async fn serve(stream: Stream, call: Result<Call, Status>, resources: ExchangeResources, timers: Arc<dyn Timers>) {
+async fn serve(
+    stream: Stream,
+    call: Result<Call, Status>,
+    resources: ExchangeResources,
+    timers: Arc<dyn Timers>,
+) {
     let limit = json_limit(resources.message_limit);
     let config = WebSocketConfig::default()
         .read_buffer_size(READ_BUFFER_BYTES)
@@ -99,12 +118,16 @@ async fn serve(stream: Stream, call: Result<Call, Status>, resources: ExchangeRe
         .max_message_size(Some(limit))
         .max_frame_size(Some(limit));
     let socket = ChargedStream::new(stream, limit, &resources);
-    let (sender, mut receiver) = WebSocketStream::from_raw_socket(socket, Role::Server, Some(config)).await.split();
-    let mut writer = Writer { sender, timers: &*timers, budget: &resources.streamed, in_message: false };
+    let (sender, mut receiver) =
+        WebSocketStream::from_raw_socket(socket, Role::Server, Some(config)).await.split();
+    let mut writer =
+        Writer { sender, timers: &*timers, budget: &resources.streamed, in_message: false };
     let (requests, body) = channel::bounded(1);
     let respond = async {
         let reply = match call {
-            Ok(call) if call.route.streams_requests() => call.run(body.boxed(), Framing::WebSocket).await,
+            Ok(call) if call.route.streams_requests() => {
+                call.run(body.boxed(), Framing::WebSocket).await
+            }
             // A WebSocket cannot be half-closed, so the first message is the whole body.
             Ok(call) => call.run(body.take(1).boxed(), Framing::WebSocket).await,
             Err(status) => Reply::Error(status),
@@ -178,8 +201,14 @@ impl Writer<'_> {
             let fragment = text.split_to(text.len().min(MAX_FRAME_BYTES));
             let opcode = OpCode::Data(if self.in_message { Data::Continue } else { Data::Text });
             self.in_message = !(ends_message && text.is_empty());
-            let sent = self.sender.send(Message::Frame(Frame::message(fragment, opcode, !self.in_message)));
-            with_timeout(self.timers, RESPONSE_STALL_TIMEOUT, sent).await.ok_or(io::Error::from(io::ErrorKind::TimedOut))??;
+            let sent = self.sender.send(Message::Frame(Frame::message(
+                fragment,
+                opcode,
+                !self.in_message,
+            )));
+            with_timeout(self.timers, RESPONSE_STALL_TIMEOUT, sent)
+                .await
+                .ok_or(io::Error::from(io::ErrorKind::TimedOut))??;
             if text.is_empty() {
                 return Ok(());
             }

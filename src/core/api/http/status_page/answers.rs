@@ -13,8 +13,7 @@ const DISK_OUTAGES: &str = "disk-space sync-pending";
 const K3S_PROBLEMS: &str = "k3s-datastore k3s-token k3s-failing switch-unfinished client-rejected";
 const RESTORE_PROBLEMS: &str = "backup-token backup-incomplete backup-attention";
 const BACKUP_DELAYS: &str = "backup-failing backup-old backup-log-behind";
-const CARD_PROBLEMS: &str =
-    "sync-pending read-pending sync-slow sync-trend disk-space corruption corruption-repaired scrub-failing power-cut";
+const CARD_PROBLEMS: &str = "sync-pending read-pending sync-slow sync-trend disk-space corruption corruption-repaired scrub-failing power-cut";
 
 /// A few words, and one sentence that supports them.
 pub struct Answer {
@@ -34,7 +33,11 @@ pub fn all(status: &MemberStatus, findings: &[Finding]) -> [(&'static str, Answe
     ]
 }
 
-fn answer(verdict: impl Into<Option<Verdict>>, headline: impl Into<String>, detail: impl Into<String>) -> Answer {
+fn answer(
+    verdict: impl Into<Option<Verdict>>,
+    headline: impl Into<String>,
+    detail: impl Into<String>,
+) -> Answer {
     Answer { verdict: verdict.into(), headline: headline.into(), detail: detail.into() }
 }
 
@@ -47,9 +50,17 @@ fn service(status: &MemberStatus, findings: &[Finding]) -> Answer {
     let is_critical = |finding: &&Finding| finding.severity == Severity::Critical;
     let cause = |finding| format!("{}.", title(finding));
     if let Some(target) = &health.relay_target {
-        return answer(Degraded, "Through another member", format!("This board's clients are relayed to {target}."));
+        return answer(
+            Degraded,
+            "Through another member",
+            format!("This board's clients are relayed to {target}."),
+        );
     }
-    let disk_outage = if 2 * health.working_voters() > health.voters().count() { None } else { problem(findings, DISK_OUTAGES) };
+    let disk_outage = if 2 * health.working_voters() > health.voters().count() {
+        None
+    } else {
+        problem(findings, DISK_OUTAGES)
+    };
     if let Some(outage) = problem(findings, OUTAGES).or(disk_outage).filter(is_critical) {
         return answer(Failing, "No", cause(outage));
     }
@@ -63,7 +74,9 @@ fn service(status: &MemberStatus, findings: &[Finding]) -> Answer {
         (Some(doubt), true) => answer(Degraded, "In doubt", cause(doubt)),
         (Some(doubt), false) => answer(Failing, "No", cause(doubt)),
         (None, true) => answer(Healthy, "Yes", "An API server is using it now."),
-        (None, false) => answer(None, "Not in use", "The store is ready, but no API server is using it."),
+        (None, false) => {
+            answer(None, "Not in use", "The store is ready, but no API server is using it.")
+        }
     }
 }
 
@@ -71,15 +84,29 @@ fn loss(status: &MemberStatus, findings: &[Finding]) -> Answer {
     let health = &status.health;
     if health.voters().any(|voter| voter.id != health.own && voter.contact.is_working()) {
         return match health.failure_tolerance() {
-            0 => answer(Degraded, "Kubernetes's API", "Kubernetes would stop, but another member has the data."),
-            _ => answer(Healthy, "Nothing", "The other members would carry on. Files in volumes are not replicated."),
+            0 => answer(
+                Degraded,
+                "Kubernetes's API",
+                "Kubernetes would stop, but another member has the data.",
+            ),
+            _ => answer(
+                Healthy,
+                "Nothing",
+                "The other members would carry on. Files in volumes are not replicated.",
+            ),
         };
     }
     let backups = match &health.backups {
-        _ if health.voters().count() > 1 => return answer(Failing, "Unknown", "No other member is working."),
+        _ if health.voters().count() > 1 => {
+            return answer(Failing, "Unknown", "No other member is working.");
+        }
         None => return answer(Degraded, "Everything", "Backups are off."),
-        Some(backups) if backups.volatile.is_some() => return answer(Degraded, "Everything", "A reboot would lose the backups."),
-        Some(backups) if backups.shares_device => return answer(Degraded, "Everything", "The backups are on the same card."),
+        Some(backups) if backups.volatile.is_some() => {
+            return answer(Degraded, "Everything", "A reboot would lose the backups.");
+        }
+        Some(backups) if backups.shares_device => {
+            return answer(Degraded, "Everything", "The backups are on the same card.");
+        }
         Some(backups) if backups.is_loss_unknown() => {
             return answer(Degraded, "Unknown", "No backup has been found since the start.");
         }
@@ -87,27 +114,47 @@ fn loss(status: &MemberStatus, findings: &[Finding]) -> Answer {
             return answer(Degraded, "Everything", "No backup is known.");
         }
         Some(backups) if backups.is_on_system_device => {
-            return answer(Degraded, "The backups", "They are on the card, and the store is on another disk.");
+            return answer(
+                Degraded,
+                "The backups",
+                "They are on the card, and the store is on another disk.",
+            );
         }
         Some(backups) => backups,
     };
-    let headline = status.unsaved_work().map_or("Nothing".to_owned(), |time| format!("The last {}", span(time)));
+    let headline = status
+        .unsaved_work()
+        .map_or("Nothing".to_owned(), |time| format!("The last {}", span(time)));
     let interval = span(backups.log.as_ref().map_or(backups.interval, |log| log.interval));
     match (problem(findings, RESTORE_PROBLEMS), problem(findings, BACKUP_DELAYS)) {
-        (Some(problem), _) => answer(Degraded, "Perhaps everything", format!("{}.", title(problem))),
-        (None, Some(delay)) if status.unsaved_work().is_none() => answer(Degraded, "Unknown", format!("{}.", title(delay))),
-        (None, Some(delay)) => answer(Degraded, headline, format!("{}.", title(delay))),
-        (None, None) => {
-            answer(Healthy, headline, format!("Changes go to {} every {interval}. Files in volumes do not.", backups.destination))
+        (Some(problem), _) => {
+            answer(Degraded, "Perhaps everything", format!("{}.", title(problem)))
         }
+        (None, Some(delay)) if status.unsaved_work().is_none() => {
+            answer(Degraded, "Unknown", format!("{}.", title(delay)))
+        }
+        (None, Some(delay)) => answer(Degraded, headline, format!("{}.", title(delay))),
+        (None, None) => answer(
+            Healthy,
+            headline,
+            format!(
+                "Changes go to {} every {interval}. Files in volumes do not.",
+                backups.destination
+            ),
+        ),
     }
 }
 
 fn card(status: &MemberStatus, findings: &[Finding]) -> Answer {
-    let syncs =
-        status.sync_percentile(50).map(|bound| format!("Most syncs take at most {}. ", milliseconds(bound))).unwrap_or_default();
-    let detail =
-        format!("{syncs}Bramble has written {} in {}.", format_bytes(status.written_bytes()), span(status.written().time));
+    let syncs = status
+        .sync_percentile(50)
+        .map(|bound| format!("Most syncs take at most {}. ", milliseconds(bound)))
+        .unwrap_or_default();
+    let detail = format!(
+        "{syncs}Bramble has written {} in {}.",
+        format_bytes(status.written_bytes()),
+        span(status.written().time)
+    );
     match problem(findings, CARD_PROBLEMS) {
         Some(problem) => answer(Verdict::of(std::slice::from_ref(problem)), title(problem), detail),
         None => answer(Healthy, "No sign of trouble", detail),
@@ -127,7 +174,10 @@ mod tests {
     fn answers_follow_the_state() {
         type Change = fn(&mut Health);
         let cases: [(Change, [&str; 3]); 11] = [
-            (|health| health.backups.as_mut().unwrap().is_on_system_device = true, ["Yes", "The backups", "No sign of trouble"]),
+            (
+                |health| health.backups.as_mut().unwrap().is_on_system_device = true,
+                ["Yes", "The backups", "No sign of trouble"],
+            ),
             (
                 |health| {
                     health.figures.is_work_saved = true;
@@ -144,13 +194,31 @@ mod tests {
                 ["No", "The last 9 s", "The disk hangs"],
             ),
             (|_| {}, ["Yes", "The last 9 s", "No sign of trouble"]),
-            (|health| health.figures.is_work_saved = true, ["Yes", "Nothing", "No sign of trouble"]),
-            (|health| health.figures.has_api_server = false, ["Not in use", "The last 9 s", "No sign of trouble"]),
+            (
+                |health| health.figures.is_work_saved = true,
+                ["Yes", "Nothing", "No sign of trouble"],
+            ),
+            (
+                |health| health.figures.has_api_server = false,
+                ["Not in use", "The last 9 s", "No sign of trouble"],
+            ),
             (|health| health.leader = None, ["No", "The last 9 s", "No sign of trouble"]),
-            (|health| health.backups.as_mut().unwrap().shares_device = true, ["Yes", "Everything", "No sign of trouble"]),
-            (|health| health.members.push(member(2, "pi2")), ["Yes", "Kubernetes's API", "No sign of trouble"]),
-            (|health| health.members.extend([member(2, "pi2"), member(3, "pi3")]), ["Yes", "Nothing", "No sign of trouble"]),
-            (|health| health.integrity.errors = vec!["a page".into()], ["In doubt", "The last 9 s", "Corrupt data"]),
+            (
+                |health| health.backups.as_mut().unwrap().shares_device = true,
+                ["Yes", "Everything", "No sign of trouble"],
+            ),
+            (
+                |health| health.members.push(member(2, "pi2")),
+                ["Yes", "Kubernetes's API", "No sign of trouble"],
+            ),
+            (
+                |health| health.members.extend([member(2, "pi2"), member(3, "pi3")]),
+                ["Yes", "Nothing", "No sign of trouble"],
+            ),
+            (
+                |health| health.integrity.errors = vec!["a page".into()],
+                ["In doubt", "The last 9 s", "Corrupt data"],
+            ),
         ];
         for (change, expected) in cases {
             let mut status = sample();
@@ -160,7 +228,10 @@ mod tests {
             backups.unsaved_revisions = 3;
             backups.unsaved_for = Duration::from_secs(9);
             change(&mut status.health);
-            assert_eq!(all(&status, &check(&status.health)).map(|(_, answer)| answer.headline), expected);
+            assert_eq!(
+                all(&status, &check(&status.health)).map(|(_, answer)| answer.headline),
+                expected
+            );
         }
     }
 }

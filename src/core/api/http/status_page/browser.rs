@@ -27,9 +27,22 @@ fn browser() -> Option<PathBuf> {
         .find(|file| file.is_file())
 }
 
-fn run(browser: &Path, home: &Path, size: &str, dark: bool, more: &[String], file: &Path) -> String {
+fn run(
+    browser: &Path,
+    home: &Path,
+    size: &str,
+    dark: bool,
+    more: &[String],
+    file: &Path,
+) -> String {
     let output = Command::new(browser)
-        .args(["--headless", "--no-sandbox", "--disable-gpu", "--hide-scrollbars", "--virtual-time-budget=2000"])
+        .args([
+            "--headless",
+            "--no-sandbox",
+            "--disable-gpu",
+            "--hide-scrollbars",
+            "--virtual-time-budget=2000",
+        ])
         .arg(format!("--user-data-dir={}", home.display()))
         .arg(format!("--window-size={size}"))
         .arg(format!("--blink-settings=preferredColorScheme={}", u8::from(!dark)))
@@ -54,8 +67,11 @@ fn degraded_cluster() -> MemberStatus {
     health.members[2].contact.silence = Duration::from_secs(840);
     health.figures.store = Stats { current: 1_281_460, keys: 9217, ..Stats::default() };
     health.figures.db_in_use_bytes = 1_830_000_000;
-    let prefixes =
-        [("/registry/configmaps/", 1_200_000_000), ("/registry/secrets/", 410_000_000), ("/registry/pods/", 96_000_000)];
+    let prefixes = [
+        ("/registry/configmaps/", 1_200_000_000),
+        ("/registry/secrets/", 410_000_000),
+        ("/registry/pods/", 96_000_000),
+    ];
     health.usage = Some(Usage {
         prefixes: prefixes.map(|(prefix, bytes)| (prefix.to_owned(), bytes)).to_vec(),
         history_percent: 62,
@@ -66,9 +82,14 @@ fn degraded_cluster() -> MemberStatus {
     backups.log.get_or_insert_default().interval = Duration::from_secs(10);
     for day in 0..40 {
         let micros = if day == 17 { 7900 } else { 3300 + day * 7919 % 700 };
-        health.history.add_syncs(1000, Duration::from_millis(micros), Duration::from_secs(day * 86_400));
+        health.history.add_syncs(
+            1000,
+            Duration::from_millis(micros),
+            Duration::from_secs(day * 86_400),
+        );
     }
-    let megabytes = [24, 25, 23, 26, 24, 61, 30, 25, 24, 23, 25, 24, 26, 25, 24, 38, 25, 24, 23, 11];
+    let megabytes =
+        [24, 25, 23, 26, 24, 61, 30, 25, 24, 23, 25, 24, 26, 25, 24, 38, 25, 24, 23, 11];
     let writes = [
         ("/registry/leases/", 71_800),
         ("/registry/masterleases/", 7200),
@@ -111,7 +132,9 @@ fn healthy_board() -> MemberStatus {
     status.device = None;
     let health = &mut status.health;
     health.members.truncate(1);
-    health.figures.k3s = serde_json::from_str(r#"{"state":"switched","summary":"uses this store","findings":[]}"#).ok();
+    health.figures.k3s =
+        serde_json::from_str(r#"{"state":"switched","summary":"uses this store","findings":[]}"#)
+            .ok();
     health.figures.store.keys = 1874;
     health.figures.db_in_use_bytes = 46_000_000;
     for bytes in &mut health.figures.written.bytes {
@@ -126,7 +149,8 @@ fn system_serial_page_fits_phone_and_desktop() {
         return crate::testing::skipped("Chromium is not installed");
     };
     let dir = tempfile::tempdir().unwrap();
-    let screenshots = std::env::var_os("SCREENSHOTS").map_or_else(|| dir.path().to_owned(), PathBuf::from);
+    let screenshots =
+        std::env::var_os("SCREENSHOTS").map_or_else(|| dir.path().to_owned(), PathBuf::from);
     let mut long = degraded_cluster();
     long.health.integrity.errors = vec!["x".repeat(200)];
     long.health.members[1].contact.lag_entries = Some(123_456_789);
@@ -140,18 +164,39 @@ fn system_serial_page_fits_phone_and_desktop() {
         ("status-new", MemberStatus::default()),
     ];
     for (name, status) in pages {
-        let [plain, measured] = ["plain", "measured"].map(|kind| dir.path().join(format!("{name}-{kind}.html")));
+        let [plain, measured] =
+            ["plain", "measured"].map(|kind| dir.path().join(format!("{name}-{kind}.html")));
         std::fs::write(&plain, html::write(&status)).unwrap();
-        std::fs::write(&measured, html::write(&status).replace("<main>", &format!("{MEASURE}<main>"))).unwrap();
+        std::fs::write(
+            &measured,
+            html::write(&status).replace("<main>", &format!("{MEASURE}<main>")),
+        )
+        .unwrap();
         // Chromium's windows are no narrower than 500 pixels.
-        for (device, size, pictured) in [("desk", "1000,732", "status-healthy"), ("phone", "500,1310", "status")] {
+        for (device, size, pictured) in
+            [("desk", "1000,732", "status-healthy"), ("phone", "500,1310", "status")]
+        {
             let dom = run(&browser, dir.path(), size, false, &["--dump-dom".to_owned()], &measured);
             assert!(dom.contains("data-trouble=\"none\""), "{name} on a {device}: {dom}");
             if name == pictured {
-                assert!(dom.contains(if name == "status" { ">degraded</b>" } else { ">healthy</b>" }), "{dom}");
+                assert!(
+                    dom.contains(if name == "status" { ">degraded</b>" } else { ">healthy</b>" }),
+                    "{dom}"
+                );
                 let screenshot = screenshots.join(format!("status-{device}.png"));
-                run(&browser, dir.path(), size, device == "phone", &[format!("--screenshot={}", screenshot.display())], &plain);
-                assert!(screenshot.metadata().unwrap().len() > 10_000, "{} shows nothing", screenshot.display());
+                run(
+                    &browser,
+                    dir.path(),
+                    size,
+                    device == "phone",
+                    &[format!("--screenshot={}", screenshot.display())],
+                    &plain,
+                );
+                assert!(
+                    screenshot.metadata().unwrap().len() > 10_000,
+                    "{} shows nothing",
+                    screenshot.display()
+                );
             }
         }
     }

@@ -35,7 +35,11 @@ pub fn write(status: &MemberStatus) -> String {
         section(status, &mut page);
     }
     let version = env!("CARGO_PKG_VERSION");
-    _ = writeln!(page, "<footer>Bramble {version} · cluster {:x} · term {}</footer>\n</main>", status.cluster, status.term);
+    _ = writeln!(
+        page,
+        "<footer>Bramble {version} · cluster {:x} · term {}</footer>\n</main>",
+        status.cluster, status.term
+    );
     page
 }
 
@@ -55,7 +59,8 @@ fn escaped(text: &str) -> String {
 /// Formats a number with narrow no-break spaces between its thousands: `123 456`.
 fn grouped(number: u64) -> String {
     let digits = number.to_string();
-    let separator = |at: usize| if at > 0 && (digits.len() - at).is_multiple_of(3) { "\u{202f}" } else { "" };
+    let separator =
+        |at: usize| if at > 0 && (digits.len() - at).is_multiple_of(3) { "\u{202f}" } else { "" };
     digits.char_indices().map(|(at, digit)| format!("{}{digit}", separator(at))).collect()
 }
 
@@ -65,8 +70,17 @@ fn header(status: &MemberStatus, name: &str, verdict: &str, page: &mut String) {
         0 | 1 => "the only member".to_owned(),
         count => format!("{role} of a {count}-member cluster"),
     };
-    let k3s = status.health.figures.k3s.as_ref().map(|k3s| format!(" · k3s {}", escaped(&k3s.summary))).unwrap_or_default();
-    _ = writeln!(page, "<header><h1>{name}</h1><p>{place}{k3s}</p><b class=\"{verdict}\">{verdict}</b></header>");
+    let k3s = status
+        .health
+        .figures
+        .k3s
+        .as_ref()
+        .map(|k3s| format!(" · k3s {}", escaped(&k3s.summary)))
+        .unwrap_or_default();
+    _ = writeln!(
+        page,
+        "<header><h1>{name}</h1><p>{place}{k3s}</p><b class=\"{verdict}\">{verdict}</b></header>"
+    );
 }
 
 fn questions(status: &MemberStatus, findings: &[Finding], page: &mut String) {
@@ -74,14 +88,21 @@ fn questions(status: &MemberStatus, findings: &[Finding], page: &mut String) {
     for (question, Answer { verdict, headline, detail }) in answers::all(status, findings) {
         let class = verdict.map_or("", Verdict::name);
         let detail = escaped(&detail);
-        _ = writeln!(page, "<section class=\"{class}\"><h2>{question}</h2><strong>{headline}</strong><p>{detail}</p></section>");
+        _ = writeln!(
+            page,
+            "<section class=\"{class}\"><h2>{question}</h2><strong>{headline}</strong><p>{detail}</p></section>"
+        );
     }
     page.push_str("</div>\n");
 }
 
 fn finding_card(finding: &Finding, page: &mut String) {
     let severity = finding.severity.name();
-    _ = write!(page, "<div class=\"finding {severity}\"><h2>{} <small>{severity}</small></h2>", title(finding));
+    _ = write!(
+        page,
+        "<div class=\"finding {severity}\"><h2>{} <small>{severity}</small></h2>",
+        title(finding)
+    );
     _ = write!(page, "<p>{}</p>", escaped(&finding.message));
     if let Some(command) = &finding.command {
         _ = write!(page, "<code>{}</code>", escaped(command));
@@ -91,14 +112,26 @@ fn finding_card(finding: &Finding, page: &mut String) {
 
 fn store(status: &MemberStatus, page: &mut String) {
     let figures = &status.health.figures;
-    _ = write!(page, "<section><h2>Store</h2>\n<p><strong>{}</strong> ", format_bytes(figures.db_in_use_bytes));
+    _ = write!(
+        page,
+        "<section><h2>Store</h2>\n<p><strong>{}</strong> ",
+        format_bytes(figures.db_in_use_bytes)
+    );
     if figures.quota_bytes == 0 {
         page.push_str("in use, without a quota</p>\n");
     } else {
         let percent = figures.quota_percent();
         let class = if figures.is_near_quota() { "degraded" } else { "healthy" };
-        _ = writeln!(page, "of the quota of {} ({percent}%)</p>", format_bytes(figures.quota_bytes));
-        _ = writeln!(page, "<div class=\"quota {class}\" style=\"--part:{}%\"></div>", percent.clamp(1, 100));
+        _ = writeln!(
+            page,
+            "of the quota of {} ({percent}%)</p>",
+            format_bytes(figures.quota_bytes)
+        );
+        _ = writeln!(
+            page,
+            "<div class=\"quota {class}\" style=\"--part:{}%\"></div>",
+            percent.clamp(1, 100)
+        );
     }
     let keys = grouped(figures.store.keys as u64);
     let revision = grouped(figures.store.current.unsigned_abs());
@@ -112,8 +145,13 @@ fn store(status: &MemberStatus, page: &mut String) {
 fn daily_syncs(status: &MemberStatus, page: &mut String) {
     page.push_str("<section><h2>Sync time by day</h2>\n");
     let means = status.health.history.daily_syncs();
-    let days = Vec::from_iter(means.map(|mean| (format!("{:.1} ms", mean.as_secs_f64() * 1000.0), mean.as_micros() as u64)));
-    let Some(((last, _), (worst, _))) = days.last().zip(days.iter().max_by_key(|(_, micros)| micros)) else {
+    let days =
+        Vec::from_iter(means.map(|mean| {
+            (format!("{:.1} ms", mean.as_secs_f64() * 1000.0), mean.as_micros() as u64)
+        }));
+    let Some(((last, _), (worst, _))) =
+        days.last().zip(days.iter().max_by_key(|(_, micros)| micros))
+    else {
         return page.push_str("<p>Nothing is recorded yet.</p>\n</section>\n");
     };
     _ = writeln!(
@@ -143,8 +181,15 @@ fn bars(values: &[(String, u64)], page: &mut String) {
 fn flash(status: &MemberStatus, page: &mut String) {
     let written = format_bytes(status.written_bytes());
     let time = span(status.written().time);
-    _ = writeln!(page, "<section><h2>Written by Bramble</h2>\n<p><strong>{written}</strong> in the last {time}</p>");
-    _ = writeln!(page, "<small>{}, without the file system's journal</small>", status.own_yearly_estimate());
+    _ = writeln!(
+        page,
+        "<section><h2>Written by Bramble</h2>\n<p><strong>{written}</strong> in the last {time}</p>"
+    );
+    _ = writeln!(
+        page,
+        "<small>{}, without the file system's journal</small>",
+        status.own_yearly_estimate()
+    );
     let hours = status.written().bytes.len();
     let named = status.written().bytes.iter().enumerate().map(|(at, bytes)| {
         let ago = hours - at - 1;
@@ -170,12 +215,20 @@ fn syncs(status: &MemberStatus, page: &mut String) {
     };
     _ = writeln!(page, "<p><strong>≤ {}</strong> median</p>", milliseconds(p50));
     _ = writeln!(page, "<small>≤ {} at the 99th percentile</small>", milliseconds(p99));
-    let named: Vec<_> =
-        status.syncs.iter().map(|(bound, count)| (format!("up to {}: {count}", milliseconds(bound)), *count)).collect();
+    let named: Vec<_> = status
+        .syncs
+        .iter()
+        .map(|(bound, count)| (format!("up to {}: {count}", milliseconds(bound)), *count))
+        .collect();
     bars(&named, page);
-    let ends = [status.syncs.first(), status.syncs.last()].map(|end| end.map_or(String::new(), |(bound, _)| milliseconds(bound)));
+    let ends = [status.syncs.first(), status.syncs.last()]
+        .map(|end| end.map_or(String::new(), |(bound, _)| milliseconds(bound)));
     let last = if ends[0] == ends[1] { "" } else { &ends[1] };
-    _ = writeln!(page, "<div class=\"scale\"><span>{}</span><span>{last}</span></div>\n</section>", ends[0]);
+    _ = writeln!(
+        page,
+        "<div class=\"scale\"><span>{}</span><span>{last}</span></div>\n</section>",
+        ends[0]
+    );
 }
 
 fn writes(status: &MemberStatus, page: &mut String) {
@@ -188,7 +241,10 @@ fn writes(status: &MemberStatus, page: &mut String) {
         let name = if prefix.is_empty() { "other keys".to_owned() } else { escaped(prefix) };
         let part = count * 100 / most;
         let rate = status.per_minute(*count);
-        _ = writeln!(page, "<tr><td class=\"part\" style=\"--part:{part}%\">{name}<td>{rate:.1}<small> per minute</small>");
+        _ = writeln!(
+            page,
+            "<tr><td class=\"part\" style=\"--part:{part}%\">{name}<td>{rate:.1}<small> per minute</small>"
+        );
     }
     page.push_str("</table>\n</section>\n");
 }
@@ -197,10 +253,14 @@ fn members(status: &MemberStatus, page: &mut String) {
     if status.health.members.len() < 2 {
         return;
     }
-    let quorum = status.quorum_summary().map(|summary| format!(" <small>{summary}</small>")).unwrap_or_default();
+    let quorum = status
+        .quorum_summary()
+        .map(|summary| format!(" <small>{summary}</small>"))
+        .unwrap_or_default();
     _ = writeln!(page, "<section class=\"members\"><h2>Members{quorum}</h2>\n<table>");
     for member in &status.health.members {
-        let name = if member.name.is_empty() { "not started".to_owned() } else { escaped(&member.name) };
+        let name =
+            if member.name.is_empty() { "not started".to_owned() } else { escaped(&member.name) };
         let urls = escaped(&member.client_urls.join(" "));
         let class = match (member.contact.is_reachable(), member.contact.is_working()) {
             (_, true) => "healthy",
@@ -209,7 +269,10 @@ fn members(status: &MemberStatus, page: &mut String) {
         };
         let contact = status.contact_summary(member);
         let role = status.role(member);
-        _ = writeln!(page, "<tr><td>{name} <small>{urls}</small><td><small>{contact}</small><td><b class=\"{class}\">{role}</b>");
+        _ = writeln!(
+            page,
+            "<tr><td>{name} <small>{urls}</small><td><small>{contact}</small><td><b class=\"{class}\">{role}</b>"
+        );
     }
     page.push_str("</table>\n</section>\n");
 }
@@ -217,7 +280,9 @@ fn members(status: &MemberStatus, page: &mut String) {
 fn history(status: &MemberStatus, page: &mut String) {
     page.push_str("<section><h2>Backups and history</h2>\n<dl>\n");
     let backups = ("backups", status.backup_summary().unwrap_or_else(|| "off".into()));
-    for (name, summary) in [backups].into_iter().chain(status.unsaved_summary()).chain(status.history()) {
+    for (name, summary) in
+        [backups].into_iter().chain(status.unsaved_summary()).chain(status.history())
+    {
         _ = writeln!(page, "<dt>{name}<dd>{}", escaped(&summary));
     }
     page.push_str("</dl>\n</section>\n");
@@ -263,6 +328,9 @@ mod tests {
 
     #[test]
     fn thousands_are_grouped() {
-        assert_eq!([0, 999, 1000, 1_234_567].map(grouped), ["0", "999", "1\u{202f}000", "1\u{202f}234\u{202f}567"]);
+        assert_eq!(
+            [0, 999, 1000, 1_234_567].map(grouped),
+            ["0", "999", "1\u{202f}000", "1\u{202f}234\u{202f}567"]
+        );
     }
 }

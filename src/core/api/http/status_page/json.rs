@@ -123,15 +123,33 @@ struct Backups<'a> {
 
 /// The problems that make the member unhealthy, as the first releases listed them.
 fn errors(health: &Health) -> Vec<String> {
-    let backup =
-        health.backups.iter().flat_map(|backups| &backups.error).map(|error| format!("scheduled backup failed: {error}"));
-    health.figures.errors.iter().cloned().chain(backup).chain(health.integrity.errors.clone()).collect()
+    let backup = health
+        .backups
+        .iter()
+        .flat_map(|backups| &backups.error)
+        .map(|error| format!("scheduled backup failed: {error}"));
+    health
+        .figures
+        .errors
+        .iter()
+        .cloned()
+        .chain(backup)
+        .chain(health.integrity.errors.clone())
+        .collect()
 }
 
 /// The other problems that the first releases listed.
 fn warnings(status: &MemberStatus) -> Vec<String> {
     let backups = status.health.backups.iter().flat_map(|backups| &backups.warnings);
-    status.health.integrity.warning.iter().chain(&status.expiry_warnings).chain(backups).cloned().collect()
+    status
+        .health
+        .integrity
+        .warning
+        .iter()
+        .chain(&status.expiry_warnings)
+        .chain(backups)
+        .cloned()
+        .collect()
 }
 
 fn history(Health { history, integrity, .. }: &Health) -> History<'_> {
@@ -159,7 +177,10 @@ pub fn write(status: &MemberStatus) -> String {
         last_contact_seconds: row.contact.has_answered.then_some(row.contact.silence.as_secs()),
         lag_entries: row.contact.lag_entries,
         version: row.contact.version.as_deref(),
-        waiting: row.contact.waiting.map(|report| Waiting { state: report.state.name(), last_index: report.last_index }),
+        waiting: row
+            .contact
+            .waiting
+            .map(|report| Waiting { state: report.state.name(), last_index: report.last_index }),
     });
     let backups = status.health.backups.as_ref().map(|backups| Backups {
         interval_seconds: backups.interval.as_secs(),
@@ -178,7 +199,11 @@ pub fn write(status: &MemberStatus) -> String {
         recipients: status.health.setup.recipients.as_deref().unwrap_or_default(),
     });
     let device = status.device.as_ref();
-    let device = device.map(|wear| Device { name: &wear.name, written_seconds: wear.time.as_secs(), written_bytes: wear.bytes });
+    let device = device.map(|wear| Device {
+        name: &wear.name,
+        written_seconds: wear.time.as_secs(),
+        written_bytes: wear.bytes,
+    });
     let advice = status.advice();
     let json = Status {
         name: status.name(),
@@ -204,8 +229,17 @@ pub fn write(status: &MemberStatus) -> String {
         device,
         k3s: status.health.figures.k3s.as_ref().map(|k3s| k3s.state.as_str()),
         advice: advice.as_slice(),
-        writes_by_prefix: status.written().writes.iter().map(|(prefix, count)| PrefixWrites { prefix, writes: *count }).collect(),
-        syncs: status.syncs.iter().map(|(bound, count)| SyncBucket { seconds: bound, count: *count }).collect(),
+        writes_by_prefix: status
+            .written()
+            .writes
+            .iter()
+            .map(|(prefix, count)| PrefixWrites { prefix, writes: *count })
+            .collect(),
+        syncs: status
+            .syncs
+            .iter()
+            .map(|(bound, count)| SyncBucket { seconds: bound, count: *count })
+            .collect(),
         backups,
         disk_free_bytes: figures.disk.as_ref().map(|disk| disk.free_bytes),
         sync_pending_seconds: status.health.sync_pending.as_secs_f64(),

@@ -60,8 +60,8 @@ impl MemberStatus {
         }
     }
 
-    /// Merges the key prefixes that the caller may not see into "other keys". Only a reader of all keys sees the backups'
-    /// public keys, with which a backup can be forged.
+    /// Merges the key prefixes that the caller may not see into "other keys". Only a reader of all
+    /// keys sees the backups' public keys, with which a backup can be forged.
     fn hide_unreadable(&mut self, may_read: &MayRead) {
         if let Some(recipients) = &mut self.health.setup.recipients
             && !may_read(b"\0", b"\0")
@@ -71,7 +71,9 @@ impl MemberStatus {
         prefixes::hide_unreadable(&mut self.health.figures.written.writes, may_read);
         if let Some(usage) = &mut self.health.usage {
             prefixes::hide_unreadable(&mut usage.prefixes, may_read);
-            usage.largest_directory.take_if(|(directory, _)| !prefixes::is_readable(directory, may_read));
+            usage
+                .largest_directory
+                .take_if(|(directory, _)| !prefixes::is_readable(directory, may_read));
         }
         if let Some(filling) = &mut self.health.figures.filling {
             filling.writer.take_if(|writer| !prefixes::is_readable(writer, may_read));
@@ -119,25 +121,43 @@ impl MemberStatus {
             0 => "none may fail".to_owned(),
             count => format!("{count} may fail"),
         };
-        (voters > 1).then(|| format!("{} of {voters} voters working; {tolerance}", self.health.working_voters()))
+        (voters > 1).then(|| {
+            format!("{} of {voters} voters working; {tolerance}", self.health.working_voters())
+        })
     }
 
     /// The last power cut, corruption and scrub, each with its name.
     fn history(&self) -> [(&'static str, String); 3] {
         let Health { history, integrity, now, .. } = &self.health;
-        let ago = |time: u64| match now.checked_sub(time).filter(|_| time >= MIN_VALID_UNIX_TIME.as_secs()) {
+        let ago = |time: u64| match now
+            .checked_sub(time)
+            .filter(|_| time >= MIN_VALID_UNIX_TIME.as_secs())
+        {
             Some(seconds) => format!("{} ago", span(Duration::from_secs(seconds))),
             // The clock was not set then, or is not set now.
             None => "at an unknown time".to_owned(),
         };
-        let power_cut = history.last_power_cut.map(|last| format!("last {}; {} in all", ago(last.time), history.power_cut_count));
+        let power_cut = history
+            .last_power_cut
+            .map(|last| format!("last {}; {} in all", ago(last.time), history.power_cut_count));
         let repair = integrity.last_repair.as_deref().unwrap_or("not repaired yet");
-        let corruption = (integrity.incidents > 0)
-            .then(|| format!("corruption found {} ({repair}); {} in all", ago(integrity.last_found), integrity.incidents));
+        let corruption = (integrity.incidents > 0).then(|| {
+            format!(
+                "corruption found {} ({repair}); {} in all",
+                ago(integrity.last_found),
+                integrity.incidents
+            )
+        });
         [
             ("power cut", power_cut.unwrap_or_else(|| "none recorded".into())),
             ("integrity", corruption.unwrap_or_else(|| "no corruption found".into())),
-            ("self-test", history.last_scrub.map_or_else(|| "not run yet".into(), |time| format!("last passed {}", ago(time)))),
+            (
+                "self-test",
+                history.last_scrub.map_or_else(
+                    || "not run yet".into(),
+                    |time| format!("last passed {}", ago(time)),
+                ),
+            ),
         ]
     }
 
@@ -182,7 +202,10 @@ impl MemberStatus {
         let DeviceWear { name, bytes, time, .. } = self.device.as_ref()?;
         let written = format_bytes(*bytes);
         let estimate = yearly_estimate(*bytes, *time);
-        Some(format!("{written} written to {name} in {} by all programs and the file system; {estimate}", span(*time)))
+        Some(format!(
+            "{written} written to {name} in {} by all programs and the file system; {estimate}",
+            span(*time)
+        ))
     }
 
     /// A change to the machine that would reduce flash wear.
@@ -190,8 +213,12 @@ impl MemberStatus {
         let DeviceWear { name, needed_option, .. } = self.device.as_ref()?;
         let option = (*needed_option)?;
         let effect = match option {
-            MountOption::Lazytime => "ext4's journal writes up to 0.2 GB a day for the WAL's timestamps".to_owned(),
-            MountOption::LongCommit => format!("it saves about 0.15 GB a day of ext4's journal, but {}", option.cost()),
+            MountOption::Lazytime => {
+                "ext4's journal writes up to 0.2 GB a day for the WAL's timestamps".to_owned()
+            }
+            MountOption::LongCommit => {
+                format!("it saves about 0.15 GB a day of ext4's journal, but {}", option.cost())
+            }
         };
         let unit = option.unit();
         Some(format!(
@@ -199,39 +226,68 @@ impl MemberStatus {
         ))
     }
 
-    /// The span whose changes the backups lack. Kubernetes renews its Leases anyway, so they and its Events do not count.
+    /// The span whose changes the backups lack. Kubernetes renews its Leases anyway, so they and
+    /// its Events do not count.
     fn unsaved_work(&self) -> Option<Duration> {
         let backups = self.health.backups.as_ref()?;
-        let time = backups.log.as_ref().filter(|log| log.is_deferring).map_or(backups.unsaved_for, |log| log.lag);
+        let time = backups
+            .log
+            .as_ref()
+            .filter(|log| log.is_deferring)
+            .map_or(backups.unsaved_for, |log| log.lag);
         let is_saved = self.health.figures.is_work_saved && self.health.blocked_for.is_none();
         (backups.unsaved_revisions > 0 && !is_saved).then(|| time.max(Duration::from_secs(1)))
     }
 
     /// One line about the changes that the backups lack, if there are any or the log is on.
     fn unsaved_summary(&self) -> Option<(&'static str, String)> {
-        let backups = self.health.backups.as_ref().filter(|backups| backups.log.is_some() || backups.unsaved_revisions > 0)?;
+        let backups = self
+            .health
+            .backups
+            .as_ref()
+            .filter(|backups| backups.log.is_some() || backups.unsaved_revisions > 0)?;
         let loss = match self.unsaved_work() {
             _ if backups.volatile.is_some() => "everything after a reboot".to_owned(),
-            _ if backups.revision.is_none() && !backups.is_store_empty => "an unknown amount".to_owned(),
+            _ if backups.revision.is_none() && !backups.is_store_empty => {
+                "an unknown amount".to_owned()
+            }
             None => "nothing".to_owned(),
             Some(time) => format!("the changes of the last {}", span(time)),
         };
-        let log = backups.log.as_ref().map_or("off".to_owned(), |log| format!("sent every {}", span(log.interval)));
+        let log = backups
+            .log
+            .as_ref()
+            .map_or("off".to_owned(), |log| format!("sent every {}", span(log.interval)));
         Some(("unsaved", format!("a restore would lose {loss}; the backup log is {log}")))
     }
 
     /// One line about scheduled backups.
     fn backup_summary(&self) -> Option<String> {
         let backups = self.health.backups.as_ref()?;
-        let BackupStatus { interval, revision, age, ref destination, shares_device, is_age_unknown, .. } = *backups;
+        let BackupStatus {
+            interval,
+            revision,
+            age,
+            ref destination,
+            shares_device,
+            is_age_unknown,
+            ..
+        } = *backups;
         let last = match revision {
             None if backups.is_loss_unknown() => "last good one unknown".to_owned(),
             None => "none yet".to_owned(),
-            Some(revision) if is_age_unknown => format!("last good at revision {revision}, dated after this board's clock"),
+            Some(revision) if is_age_unknown => {
+                format!("last good at revision {revision}, dated after this board's clock")
+            }
             Some(revision) => format!("last good {} ago at revision {revision}", span(age)),
         };
-        let risk = if shares_device { ", which is on the store's own device and would be lost with it" } else { "" };
-        let encryption = if self.health.setup.recipients.is_some() { "encrypted" } else { "not encrypted" };
+        let risk = if shares_device {
+            ", which is on the store's own device and would be lost with it"
+        } else {
+            ""
+        };
+        let encryption =
+            if self.health.setup.recipients.is_some() { "encrypted" } else { "not encrypted" };
         Some(format!("{last}; {encryption}; every {} to {destination}{risk}", span(interval)))
     }
 }
@@ -239,7 +295,10 @@ impl MemberStatus {
 /// Converts cumulative buckets to individual counts, and trims empty buckets at both ends.
 fn bucket_counts(summed: &HistogramValues) -> Vec<(String, u64)> {
     let mut before = 0;
-    let own = summed.buckets.iter().map(|(bound, count)| (bound.clone(), count - std::mem::replace(&mut before, *count)));
+    let own = summed
+        .buckets
+        .iter()
+        .map(|(bound, count)| (bound.clone(), count - std::mem::replace(&mut before, *count)));
     let mut own: Vec<(String, u64)> = own.skip_while(|(_, count)| *count == 0).collect();
     own.truncate(own.iter().rposition(|(_, count)| *count > 0).map_or(0, |last| last + 1));
     own
@@ -262,7 +321,9 @@ fn yearly_estimate(bytes: u64, time: Duration) -> String {
 /// Formats a bucket bound, given in seconds, such as `4 ms`.
 fn milliseconds(bound: &str) -> String {
     match bound.parse::<f64>() {
-        Ok(seconds) if seconds.is_finite() && seconds < 1.0 => format!("{} ms", (seconds * 1000.0).round()),
+        Ok(seconds) if seconds.is_finite() && seconds < 1.0 => {
+            format!("{} ms", (seconds * 1000.0).round())
+        }
         Ok(seconds) if seconds.is_finite() => format!("{seconds} s"),
         _ => "+Inf".to_owned(),
     }
@@ -287,7 +348,10 @@ pub fn wants_html(headers: &HeaderMap) -> bool {
 }
 
 fn accepts(headers: &HeaderMap, media_type: &str) -> bool {
-    headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).is_some_and(|wanted| wanted.contains(media_type))
+    headers
+        .get(header::ACCEPT)
+        .and_then(|value| value.to_str().ok())
+        .is_some_and(|wanted| wanted.contains(media_type))
 }
 
 /// Serves the status in the format that `Accept` asks for.
@@ -314,7 +378,10 @@ pub async fn serve(endpoints: &HttpEndpoints, peer: &Peer, headers: &HeaderMap) 
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(header::VARY, HeaderValue::from_static("accept"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("default-src 'none'; style-src 'unsafe-inline'"));
+    headers.insert(
+        header::CONTENT_SECURITY_POLICY,
+        HeaderValue::from_static("default-src 'none'; style-src 'unsafe-inline'"),
+    );
     response
 }
 
@@ -326,8 +393,19 @@ pub mod tests {
 
     /// A member that has just answered.
     pub(crate) fn member(id: u64, name: &str) -> MemberHealth {
-        let contact = Contact { has_answered: true, version: Some("0.3.0".into()), lag_entries: Some(0), ..Contact::default() };
-        MemberHealth { id, name: name.into(), client_urls: vec![format!("http://{name}:2379")], is_learner: false, contact }
+        let contact = Contact {
+            has_answered: true,
+            version: Some("0.3.0".into()),
+            lag_entries: Some(0),
+            ..Contact::default()
+        };
+        MemberHealth {
+            id,
+            name: name.into(),
+            client_urls: vec![format!("http://{name}:2379")],
+            is_learner: false,
+            contact,
+        }
     }
 
     /// A healthy status with data in every section.
@@ -342,7 +420,11 @@ pub mod tests {
             written: WriteStats {
                 time: Duration::from_secs(7200),
                 bytes: vec![30_000_000, 20_000_000],
-                writes: vec![("/registry/leases/".into(), 7200), ("/registry/pods/".into(), 12), (String::new(), 1)],
+                writes: vec![
+                    ("/registry/leases/".into(), 7200),
+                    ("/registry/pods/".into(), 12),
+                    (String::new(), 1),
+                ],
             },
             ..Figures::default()
         };
@@ -357,13 +439,21 @@ pub mod tests {
         let mut health = Health {
             own: 1,
             leader: Some(2),
-            members: vec![member(1, "pi1"), member(2, "pi2"), MemberHealth { is_learner: true, ..member(3, "<pi3>") }],
+            members: vec![
+                member(1, "pi1"),
+                member(2, "pi2"),
+                MemberHealth { is_learner: true, ..member(3, "<pi3>") },
+            ],
             figures,
             backups: Some(backups),
             now: 1_800_000_000,
             ..Health::default()
         };
-        health.history.add_power_cut(PowerCut { time: health.now - 12 * 86_400, skipped_revisions: 0, has_lost_writes: false });
+        health.history.add_power_cut(PowerCut {
+            time: health.now - 12 * 86_400,
+            skipped_revisions: 0,
+            has_lost_writes: false,
+        });
         health.history.last_scrub = Some(health.now - 5 * 3600);
         MemberStatus {
             cluster: 0xabc,
@@ -376,16 +466,27 @@ pub mod tests {
                 time: Duration::from_secs(7200),
                 needed_option: Some(MountOption::Lazytime),
             }),
-            syncs: vec![("0.002".into(), 50), ("0.004".into(), 49), ("0.008".into(), 0), ("+Inf".into(), 1)],
+            syncs: vec![
+                ("0.002".into(), 50),
+                ("0.004".into(), 49),
+                ("0.008".into(), 0),
+                ("+Inf".into(), 1),
+            ],
         }
     }
 
     #[test]
     fn rates_use_the_observed_period() {
         let status = sample();
-        assert_eq!((status.written_bytes(), status.bytes_per_year()), (50_000_000, 219_000_000_000));
+        assert_eq!(
+            (status.written_bytes(), status.bytes_per_year()),
+            (50_000_000, 219_000_000_000)
+        );
         assert_eq!(status.per_minute(7200), 60.0);
-        assert_eq!([50, 99, 100].map(|percent| status.sync_percentile(percent).unwrap()), ["0.002", "0.004", "+Inf"]);
+        assert_eq!(
+            [50, 99, 100].map(|percent| status.sync_percentile(percent).unwrap()),
+            ["0.002", "0.004", "+Inf"]
+        );
         let empty = MemberStatus::default();
         assert_eq!((empty.bytes_per_year(), empty.sync_percentile(99)), (0, None));
     }
@@ -394,17 +495,32 @@ pub mod tests {
     fn buckets_are_not_cumulative() {
         let bucket = |bound: &str, count| (bound.to_owned(), count);
         let summed = HistogramValues {
-            buckets: vec![bucket("1", 0), bucket("2", 3), bucket("4", 3), bucket("8", 4), bucket("+Inf", 4)],
+            buckets: vec![
+                bucket("1", 0),
+                bucket("2", 3),
+                bucket("4", 3),
+                bucket("8", 4),
+                bucket("+Inf", 4),
+            ],
             sum: 0.0,
         };
         assert_eq!(bucket_counts(&summed), [bucket("2", 3), bucket("4", 0), bucket("8", 1)]);
-        assert!(bucket_counts(&HistogramValues { buckets: vec![bucket("+Inf", 0)], sum: 0.0 }).is_empty());
+        assert!(
+            bucket_counts(&HistogramValues { buckets: vec![bucket("+Inf", 0)], sum: 0.0 })
+                .is_empty()
+        );
     }
 
     #[test]
     fn durations_are_formatted() {
-        assert_eq!([5, 90, 90_000].map(|seconds| span(Duration::from_secs(seconds))), ["5 s", "1 min", "25 h"]);
-        assert_eq!(["0.001", "0.512", "1.024", "+Inf"].map(milliseconds), ["1 ms", "512 ms", "1.024 s", "+Inf"]);
+        assert_eq!(
+            [5, 90, 90_000].map(|seconds| span(Duration::from_secs(seconds))),
+            ["5 s", "1 min", "25 h"]
+        );
+        assert_eq!(
+            ["0.001", "0.512", "1.024", "+Inf"].map(milliseconds),
+            ["1 ms", "512 ms", "1.024 s", "+Inf"]
+        );
     }
 
     #[test]
@@ -413,26 +529,47 @@ pub mod tests {
         status.health.members[2].name = "<pi3>\x1b".into();
         status.health.members[2].contact.silence = Duration::from_secs(200);
         let text = text::write(&status);
-        assert!(text.contains("health    degraded\nwarning   Member <pi3>") && !text.contains('\x1b'), "{text}");
+        assert!(
+            text.contains("health    degraded\nwarning   Member <pi3>") && !text.contains('\x1b'),
+            "{text}"
+        );
         assert!(text.contains("\n          run: bramble member remove 3\n"), "{text}");
         assert!(text.contains("\n          down     <pi3>"), "{text}");
         let json = json::write(&status);
-        assert!(json.contains(r#""health":"degraded","findings":[{"id":"member-down","severity":"warning""#), "{json}");
+        assert!(
+            json.contains(
+                r#""health":"degraded","findings":[{"id":"member-down","severity":"warning""#
+            ),
+            "{json}"
+        );
         let page = html::write(&status);
-        assert!(page.contains("every 12 h to /mnt/&lt;usb&gt;") && !page.contains("<pi3>"), "{page}");
-        assert!(page.contains(">degraded<") && page.contains("<code>bramble member remove 3</code>"), "{page}");
-        assert!(page.find("Member &lt;pi3&gt;") < page.find("<h2>Members") && page.find("<h2>Members") < page.find("<h2>Store"));
+        assert!(
+            page.contains("every 12 h to /mnt/&lt;usb&gt;") && !page.contains("<pi3>"),
+            "{page}"
+        );
+        assert!(
+            page.contains(">degraded<") && page.contains("<code>bramble member remove 3</code>"),
+            "{page}"
+        );
+        assert!(
+            page.find("Member &lt;pi3&gt;") < page.find("<h2>Members")
+                && page.find("<h2>Members") < page.find("<h2>Store")
+        );
     }
 
     #[test]
     fn report_about_k3s_decides_the_health_and_stays_text() {
         let mut status = sample();
         for (id, health) in [("k3s-advice", "healthy"), ("k3s-datastore", "degraded")] {
-            let report =
-                format!(r#"{{"state":"s","summary":"uses <x>","findings":[{{"id":"{id}","message":"m","command":"c"}}]}}"#);
+            let report = format!(
+                r#"{{"state":"s","summary":"uses <x>","findings":[{{"id":"{id}","message":"m","command":"c"}}]}}"#
+            );
             status.health.figures.k3s = Some(serde_json::from_str(&report).unwrap());
             let json = json::write(&status);
-            assert!(json.contains(&format!(r#""health":"{health}","findings":[{{"id":"{id}""#)) && json.contains(r#""k3s":"s""#));
+            assert!(
+                json.contains(&format!(r#""health":"{health}","findings":[{{"id":"{id}""#))
+                    && json.contains(r#""k3s":"s""#)
+            );
             assert!(text::write(&status).contains("\nk3s       uses <x>\n"));
             assert!(html::write(&status).contains("k3s uses &lt;x&gt;"));
         }
@@ -444,8 +581,14 @@ pub mod tests {
         status.health.setup.recipients = Some(vec!["age1a".into()]);
         for (may_read, keys) in [(true, r#"["age1a"]"#), (false, "[]")] {
             status.hide_unreadable(&(Box::new(move |_: &[u8], _: &[u8]| may_read) as MayRead));
-            assert!(json::write(&status).contains(&format!(r#""isEncrypted":true,"recipients":{keys}"#)));
-            assert!(text::write(&status).contains("; encrypted;") && html::write(&status).contains("; encrypted;"));
+            assert!(
+                json::write(&status)
+                    .contains(&format!(r#""isEncrypted":true,"recipients":{keys}"#))
+            );
+            assert!(
+                text::write(&status).contains("; encrypted;")
+                    && html::write(&status).contains("; encrypted;")
+            );
         }
     }
 

@@ -2,7 +2,8 @@
 //! `/sessions/TOKEN/`, so it is shown only to a caller who could read its keys. The names of
 //! Kubernetes resource types are public.
 
-/// Whether the caller may read the keys from the first argument up to the second, as in a `RangeRequest`.
+/// Whether the caller may read the keys from the first argument up to the second, as in a
+/// `RangeRequest`.
 pub type MayRead = Box<dyn Fn(&[u8], &[u8]) -> bool + Send>;
 
 /// The directories of kube-apiserver's built-in resources under `/registry/`.
@@ -20,10 +21,16 @@ const KUBERNETES_DIRECTORIES: &str = "\
 /// Counts the writes of hidden prefixes as "other keys", whose prefix is empty. The result is still
 /// sorted by count.
 pub fn hide_unreadable(writes: &mut Vec<(String, u64)>, may_read: &MayRead) {
-    let is_visible = |prefix: &str| !prefix.is_empty() && (is_kubernetes_type(prefix) || is_readable(prefix, may_read));
-    let others = writes.extract_if(.., |(prefix, _)| !is_visible(prefix)).map(|(_, count)| count).reduce(u64::saturating_add);
+    let is_visible = |prefix: &str| {
+        !prefix.is_empty() && (is_kubernetes_type(prefix) || is_readable(prefix, may_read))
+    };
+    let others = writes
+        .extract_if(.., |(prefix, _)| !is_visible(prefix))
+        .map(|(_, count)| count)
+        .reduce(u64::saturating_add);
     if let Some(others) = others {
-        writes.insert(writes.partition_point(|(_, count)| *count > others), (String::new(), others));
+        writes
+            .insert(writes.partition_point(|(_, count)| *count > others), (String::new(), others));
     }
 }
 
@@ -38,7 +45,10 @@ pub fn is_readable(prefix: &str, may_read: &MayRead) -> bool {
 
 /// Whether `prefix` is the directory of a built-in resource or of an API group.
 fn is_kubernetes_type(prefix: &str) -> bool {
-    let Some(directory) = prefix.strip_prefix("/registry/").and_then(|rest| rest.strip_suffix('/')) else { return false };
+    let Some(directory) = prefix.strip_prefix("/registry/").and_then(|rest| rest.strip_suffix('/'))
+    else {
+        return false;
+    };
     KUBERNETES_DIRECTORIES.split(' ').any(|known| known == directory) || is_api_group(directory)
 }
 
@@ -66,14 +76,25 @@ mod tests {
         ];
         let mut writes = prefixes.map(|(prefix, count)| (prefix.to_owned(), count)).into();
         hide_unreadable(&mut writes, &may_read);
-        writes.iter().map(|(prefix, count)| format!("{prefix}={count}")).collect::<Vec<_>>().join(" ")
+        writes
+            .iter()
+            .map(|(prefix, count)| format!("{prefix}={count}"))
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     #[test]
     fn unreadable_prefixes_count_as_other_keys() {
-        assert_eq!(visible(Box::new(|_, _| false)), "/registry/pods/=20 =16 /registry/cilium.io/=9");
-        let one_session = |key: &[u8], end: &[u8]| (key, end) == (&b"/sessions/a/"[..], &b"/sessions/a0"[..]);
-        assert_eq!(visible(Box::new(one_session)), "/registry/pods/=20 =11 /registry/cilium.io/=9 /sessions/a/=5");
+        assert_eq!(
+            visible(Box::new(|_, _| false)),
+            "/registry/pods/=20 =16 /registry/cilium.io/=9"
+        );
+        let one_session =
+            |key: &[u8], end: &[u8]| (key, end) == (&b"/sessions/a/"[..], &b"/sessions/a0"[..]);
+        assert_eq!(
+            visible(Box::new(one_session)),
+            "/registry/pods/=20 =11 /registry/cilium.io/=9 /sessions/a/=5"
+        );
         assert_eq!(visible(Box::new(|_, _| true)).split(' ').count(), 8);
     }
 }

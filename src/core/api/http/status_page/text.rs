@@ -14,7 +14,8 @@ const PREFIXES: usize = 10;
 pub fn write(status: &MemberStatus) -> String {
     let figures = &status.health.figures;
     let mut text = String::new();
-    let mut line = |name: &str, value: String| _ = writeln!(text, "{name:<10}{}", escape::text(&value));
+    let mut line =
+        |name: &str, value: String| _ = writeln!(text, "{name:<10}{}", escape::text(&value));
     line("member", format!("{} ({:x})", status.name(), status.health.own));
     let findings = findings::check(&status.health);
     line("health", Verdict::of(&findings).name().to_owned());
@@ -28,8 +29,10 @@ pub fn write(status: &MemberStatus) -> String {
         line("page", url.clone());
     }
     for (at, member) in status.health.members.iter().enumerate() {
-        let identity = format!("{} ({:x}) {}", member.name, member.id, member.client_urls.join(","));
-        let summary = format!("{:<9}{identity}, {}", status.role(member), status.contact_summary(member));
+        let identity =
+            format!("{} ({:x}) {}", member.name, member.id, member.client_urls.join(","));
+        let summary =
+            format!("{:<9}{identity}, {}", status.role(member), status.contact_summary(member));
         line(if at == 0 { "members" } else { "" }, summary);
     }
     if let Some(summary) = status.quorum_summary() {
@@ -38,12 +41,24 @@ pub fn write(status: &MemberStatus) -> String {
     if let Some(k3s) = &figures.k3s {
         line("k3s", k3s.summary.clone());
     }
-    line("store", format!("{} at revision {}", counted(figures.store.keys, "key"), figures.store.current));
-    let quota =
-        if figures.quota_bytes == 0 { "no quota".to_owned() } else { format!("quota {}", format_bytes(figures.quota_bytes)) };
+    line(
+        "store",
+        format!("{} at revision {}", counted(figures.store.keys, "key"), figures.store.current),
+    );
+    let quota = if figures.quota_bytes == 0 {
+        "no quota".to_owned()
+    } else {
+        format!("quota {}", format_bytes(figures.quota_bytes))
+    };
     let all = format_bytes(figures.db_bytes);
     let in_use = format_bytes(figures.db_in_use_bytes);
-    line("disk", format!("{all} database ({in_use} in use, {quota}), {} WAL", format_bytes(figures.wal_bytes)));
+    line(
+        "disk",
+        format!(
+            "{all} database ({in_use} in use, {quota}), {} WAL",
+            format_bytes(figures.wal_bytes)
+        ),
+    );
     if let Some(summary) = status.backup_summary() {
         line("backups", summary);
     }
@@ -52,20 +67,34 @@ pub fn write(status: &MemberStatus) -> String {
     }
     let written = format_bytes(status.written_bytes());
     let time = span(status.written().time);
-    line("flash", format!("{written} written in {time} by Bramble itself; {}", status.own_yearly_estimate()));
+    line(
+        "flash",
+        format!("{written} written in {time} by Bramble itself; {}", status.own_yearly_estimate()),
+    );
     for (name, summary) in [("device", status.device_summary()), ("advice", status.advice())] {
         if let Some(summary) = summary {
             line(name, summary);
         }
     }
     let syncs = status.sync_percentile(50).zip(status.sync_percentile(99));
-    let syncs = syncs.map(|(p50, p99)| format!("p50 <= {}, p99 <= {}", milliseconds(p50), milliseconds(p99)));
+    let syncs = syncs
+        .map(|(p50, p99)| format!("p50 <= {}, p99 <= {}", milliseconds(p50), milliseconds(p99)));
     line("WAL sync", syncs.unwrap_or_else(|| "none yet".into()));
     let rate = |count: u64| format!("{:.1}", status.per_minute(count));
-    let width = status.written().writes.iter().take(PREFIXES).map(|(_, count)| rate(*count).len()).max().unwrap_or_default();
+    let width = status
+        .written()
+        .writes
+        .iter()
+        .take(PREFIXES)
+        .map(|(_, count)| rate(*count).len())
+        .max()
+        .unwrap_or_default();
     for (at, (prefix, count)) in status.written().writes.iter().take(PREFIXES).enumerate() {
         let prefix = if prefix.is_empty() { "other keys" } else { prefix };
-        line(if at == 0 { "writes" } else { "" }, format!("{:>width$} per minute  {prefix}", rate(*count)));
+        line(
+            if at == 0 { "writes" } else { "" },
+            format!("{:>width$} per minute  {prefix}", rate(*count)),
+        );
     }
     text
 }
@@ -100,6 +129,9 @@ writes    60.0 per minute  /registry/leases/
            0.0 per minute  other keys
 ";
         assert_eq!(write(&sample()), expected);
-        assert!(write(&MemberStatus::default()).contains("health    failing\ncritical  Writes fail because there is no leader"));
+        assert!(
+            write(&MemberStatus::default())
+                .contains("health    failing\ncritical  Writes fail because there is no leader")
+        );
     }
 }

@@ -42,7 +42,10 @@ const TITLES: &[(&str, &str)] = &[
     ("hashes-incomparable", "Members cannot be compared"),
     ("scrub-failing", "The self-test cannot run"),
     ("backups-off", "Backups are off"),
-    ("backup-same-device backup-on-card off-board-backups-ended backup-destination-lost", "Backups stay on the board"),
+    (
+        "backup-same-device backup-on-card off-board-backups-ended backup-destination-lost",
+        "Backups stay on the board",
+    ),
     ("backup-incomplete backup-token backup-lacks-ca", "Backups are incomplete"),
     ("backup-unencrypted", "Some backups are not encrypted"),
     ("backup-keys-differ", "The backups have different keys"),
@@ -69,7 +72,10 @@ pub fn title(finding: &Finding) -> &'static str {
     if finding.id == "power-cut" && finding.is_problem() {
         return "A power cut has lost writes";
     }
-    TITLES.iter().find(|(ids, _)| is_among(finding, ids)).map_or("Needs attention", |(_, title)| title)
+    TITLES
+        .iter()
+        .find(|(ids, _)| is_among(finding, ids))
+        .map_or("Needs attention", |(_, title)| title)
 }
 
 #[cfg(test)]
@@ -78,13 +84,21 @@ mod tests {
 
     #[test]
     fn every_finding_in_the_manual_has_a_title() {
-        let rows =
-            include_str!("../../../../../docs/status.md").lines().filter_map(|line| line.strip_prefix("| `")?.split_once(" | "));
-        let findings = rows.filter(|(_, rest)| ["critical", "warning", "note"].iter().any(|severity| rest.starts_with(severity)));
-        let ids = Vec::from_iter(findings.flat_map(|(ids, _)| ids.split(", ")).map(|id| id.trim_matches('`')));
+        let rows = include_str!("../../../../../docs/status.md")
+            .lines()
+            .filter_map(|line| line.strip_prefix("| `")?.split_once(" | "));
+        let findings = rows.filter(|(_, rest)| {
+            ["critical", "warning", "note"].iter().any(|severity| rest.starts_with(severity))
+        });
+        let ids = Vec::from_iter(
+            findings.flat_map(|(ids, _)| ids.split(", ")).map(|id| id.trim_matches('`')),
+        );
         assert!(ids.len() > 40);
         for id in ids {
-            assert!(TITLES.iter().any(|(known, _)| known.split(' ').any(|known| known == id)), "{id}");
+            assert!(
+                TITLES.iter().any(|(known, _)| known.split(' ').any(|known| known == id)),
+                "{id}"
+            );
         }
     }
 }

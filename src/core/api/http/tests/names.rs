@@ -189,7 +189,9 @@ fn parse(text: &str) -> BTreeMap<String, Family> {
             let (name, help) = help.split_once(' ').unwrap();
             assert!(!help.is_empty());
             assert!(
-                families.insert(name.to_owned(), Family { has_help: true, ..Family::default() }).is_none(),
+                families
+                    .insert(name.to_owned(), Family { has_help: true, ..Family::default() })
+                    .is_none(),
                 "{name} comes twice"
             );
             current = name.to_owned();
@@ -201,10 +203,17 @@ fn parse(text: &str) -> BTreeMap<String, Family> {
             let (series, value) = line.rsplit_once(' ').unwrap();
             let name = series.split('{').next().unwrap();
             let family = families.get_mut(&current).unwrap();
-            let suffixes: &[&str] = if family.kind == "histogram" { &["_bucket", "_sum", "_count"] } else { &[""] };
-            assert!(suffixes.iter().any(|suffix| name == format!("{current}{suffix}")), "{line} is none of {current}'s");
+            let suffixes: &[&str] =
+                if family.kind == "histogram" { &["_bucket", "_sum", "_count"] } else { &[""] };
+            assert!(
+                suffixes.iter().any(|suffix| name == format!("{current}{suffix}")),
+                "{line} is none of {current}'s"
+            );
             let value = if value == "+Inf" { f64::INFINITY } else { value.parse().unwrap() };
-            assert!(family.samples.insert(series.to_owned(), value).is_none(), "{series} comes twice");
+            assert!(
+                family.samples.insert(series.to_owned(), value).is_none(),
+                "{series} comes twice"
+            );
         }
     }
     families
@@ -230,8 +239,16 @@ fn check_histogram(name: &str, family: &Family) {
             .collect();
         buckets.sort_by(|a, b| a.0.total_cmp(&b.0));
         assert!(buckets.is_sorted_by(|a, b| a.1 <= b.1), "{name}{{{labels}}} is cumulative");
-        assert_eq!(buckets.last(), Some(&(f64::INFINITY, *count)), "{name}{{{labels}}} counts what its buckets count");
-        let sum = if labels.is_empty() { format!("{name}_sum") } else { format!("{name}_sum{{{labels}}}") };
+        assert_eq!(
+            buckets.last(),
+            Some(&(f64::INFINITY, *count)),
+            "{name}{{{labels}}} counts what its buckets count"
+        );
+        let sum = if labels.is_empty() {
+            format!("{name}_sum")
+        } else {
+            format!("{name}_sum{{{labels}}}")
+        };
         assert!(family.samples.contains_key(&sum), "{sum}");
     }
     assert!(seen > 0, "{name} has a count");
@@ -241,17 +258,31 @@ fn check_histogram(name: &str, family: &Family) {
 fn scrape() -> String {
     let dir = tempfile::TempDir::new().unwrap();
     let data_dir = format!("--data-dir={}", dir.path().join("data").display());
-    let args = [data_dir, "--unsafe-no-fsync".to_owned(), "--feature-gates=CompactHashCheck=true".to_owned()];
-    let Ok(Command::Serve(config)) = crate::config::read(Program::Bramble, &args, &[]) else { panic!("these flags are sound") };
+    let args = [
+        data_dir,
+        "--unsafe-no-fsync".to_owned(),
+        "--feature-gates=CompactHashCheck=true".to_owned(),
+    ];
+    let Ok(Command::Serve(config)) = crate::config::read(Program::Bramble, &args, &[]) else {
+        panic!("these flags are sound")
+    };
     let host = Host::real();
     let server = Server::start(&config, host.clone(), Arc::new(Metered)).unwrap();
     let handle = server.handle();
-    let raise = AlarmRequest { action: 1, member_id: handle.header(0).member_id, alarm: AlarmType::Nospace as i32 };
+    let raise = AlarmRequest {
+        action: 1,
+        member_id: handle.header(0).member_id,
+        alarm: AlarmType::Nospace as i32,
+    };
     smol::block_on(handle.alarm(raise)).unwrap();
     calls::handled(Rpc::Range, Code::Ok, Duration::from_millis(1));
     calls::count_client_version(CallType::Unary, "3.7");
     let clock: Arc<dyn crate::host::Clock> = host.clock.clone();
-    let metrics = HttpEndpoints::metrics(&config, handle, Arc::new(crate::net::timers::SystemTimers::new(clock)));
+    let metrics = HttpEndpoints::metrics(
+        &config,
+        handle,
+        Arc::new(crate::net::timers::SystemTimers::new(clock)),
+    );
     assert_eq!(fetch(&metrics, "GET", "/readyz").0, 200);
     assert_eq!(fetch(&metrics, "GET", "/livez").0, 200);
     let (code, text) = fetch(&metrics, "GET", "/metrics");
@@ -295,10 +326,18 @@ fn metrics_reflect_server_state() {
     assert_eq!(one("etcd_server_has_leader"), ("etcd_server_has_leader".to_owned(), 1.0));
     assert_eq!(one("etcd_server_is_leader").1, 1.0);
     assert_eq!(one("etcd_server_is_learner").1, 0.0);
-    assert_eq!(one("etcd_server_version"), ("etcd_server_version{server_version=\"3.7.3\"}".to_owned(), 1.0));
-    assert_eq!(one("etcd_cluster_version"), ("etcd_cluster_version{cluster_version=\"3.7\"}".to_owned(), 1.0));
+    assert_eq!(
+        one("etcd_server_version"),
+        ("etcd_server_version{server_version=\"3.7.3\"}".to_owned(), 1.0)
+    );
+    assert_eq!(
+        one("etcd_cluster_version"),
+        ("etcd_cluster_version{cluster_version=\"3.7\"}".to_owned(), 1.0)
+    );
     let features = &families["etcd_server_feature_enabled"].samples;
-    let enabled = |name: &str| features[&format!("etcd_server_feature_enabled{{name=\"{name}\",stage=\"ALPHA\"}}")];
+    let enabled = |name: &str| {
+        features[&format!("etcd_server_feature_enabled{{name=\"{name}\",stage=\"ALPHA\"}}")]
+    };
     assert_eq!((enabled("CompactHashCheck"), enabled("InitialCorruptCheck")), (1.0, 0.0));
     assert_eq!(one("etcd_debugging_mvcc_current_revision").1, 1.0);
     assert_eq!(one("etcd_debugging_mvcc_compact_revision").1, -1.0);

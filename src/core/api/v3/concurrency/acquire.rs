@@ -28,8 +28,8 @@ pub struct Acquired {
     pub acquired_at: i64,
 }
 
-/// Queues for `name` with `lease` and waits. A `value` replaces that of an existing key. Returns `None` if
-/// the key is deleted before its turn.
+/// Queues for `name` with `lease` and waits. A `value` replaces that of an existing key. Returns
+/// `None` if the key is deleted before its turn.
 pub async fn acquire(
     api: &Api,
     client: Client,
@@ -44,8 +44,12 @@ pub async fn acquire(
     let mut claim = api.concurrency.claims.open(key.clone(), initial.len())?;
     let Enqueued { create_revision, revision, existing_value, is_holder } =
         claim.enqueue(enqueue(client.clone(), enqueue_txn(&prefix, lease, initial))).await?;
-    if let Some(value) = value.filter(|value| existing_value.is_some_and(|existing| existing != value))
-        && !client.txn(if_created_at(&key, create_revision, put(&key, value, lease))).await?.succeeded
+    if let Some(value) =
+        value.filter(|value| existing_value.is_some_and(|existing| existing != value))
+        && !client
+            .txn(if_created_at(&key, create_revision, put(&key, value, lease)))
+            .await?
+            .succeeded
     {
         return Ok(None);
     }
@@ -59,13 +63,14 @@ pub async fn acquire(
     Ok(Some(Acquired { key, lease, create_revision, enqueued_at: revision, acquired_at }))
 }
 
-/// Creates the key, or reads it and the oldest key if it exists. Permissions are checked for both branches,
-/// so a caller that may not read the prefix creates nothing.
+/// Creates the key, or reads it and the oldest key if it exists. Permissions are checked for both
+/// branches, so a caller that may not read the prefix creates nothing.
 fn enqueue_txn(prefix: &Prefix, lease: i64, value: Bytes) -> TxnRequest {
     let key = prefix.key_of(lease);
     let own = RangeRequest { key: key.clone(), ..RangeRequest::default() };
     let oldest = RangeRequest { keys_only: true, ..prefix.first_created() };
-    let failure = [own, oldest].map(|range| RequestOp { request: Some(Request::RequestRange(range)) }).into();
+    let failure =
+        [own, oldest].map(|range| RequestOp { request: Some(Request::RequestRange(range)) }).into();
     TxnRequest { failure, ..if_created_at(&key, 0, put(&key, value, lease)) }
 }
 
@@ -73,23 +78,42 @@ async fn enqueue(client: Client, txn: TxnRequest) -> Result<Enqueued, Failure> {
     let response = client.txn(txn).await?;
     let revision = revision_of(&response);
     if response.succeeded {
-        return Ok(Enqueued { create_revision: revision, revision, existing_value: None, is_holder: false });
+        return Ok(Enqueued {
+            create_revision: revision,
+            revision,
+            existing_value: None,
+            is_holder: false,
+        });
     }
-    let mut found = response.responses.into_iter().filter_map(|ResponseOp { response }| match response {
-        Some(Response::ResponseRange(mut range)) => range.kvs.pop(),
-        _ => None,
-    });
+    let mut found =
+        response.responses.into_iter().filter_map(|ResponseOp { response }| match response {
+            Some(Response::ResponseRange(mut range)) => range.kvs.pop(),
+            _ => None,
+        });
     let (own, oldest) = found.next().zip(found.next()).expect("the comparison found the key");
     let is_holder = oldest.create_revision == own.create_revision;
-    Ok(Enqueued { create_revision: own.create_revision, revision, existing_value: Some(own.value), is_holder })
+    Ok(Enqueued {
+        create_revision: own.create_revision,
+        revision,
+        existing_value: Some(own.value),
+        is_holder,
+    })
 }
 
 /// Returns a revision at which `key` is the oldest of `prefix`, or `None` if it is deleted first.
-async fn wait_for_turn(api: &Api, client: Client, prefix: &Prefix, key: &Bytes, created: i64) -> Result<Option<i64>, Failure> {
+async fn wait_for_turn(
+    api: &Api,
+    client: Client,
+    prefix: &Prefix,
+    key: &Bytes,
+    created: i64,
+) -> Result<Option<i64>, Failure> {
     let queues = &api.concurrency.queues;
-    // An uncontended call needs no queue. The scan is skipped if the prefix is known to have waiters.
+    // An uncontended call needs no queue. The scan is skipped if the prefix is known to have
+    // waiters.
     if !queues.has_waiters(prefix) {
-        let oldest = client.read_local(&RangeRequest { keys_only: true, ..prefix.first_created() })?;
+        let oldest =
+            client.read_local(&RangeRequest { keys_only: true, ..prefix.first_created() })?;
         if oldest.kv.is_some_and(|kv| kv.create_revision == created) {
             return Ok(Some(oldest.revision));
         }
@@ -99,11 +123,16 @@ async fn wait_for_turn(api: &Api, client: Client, prefix: &Prefix, key: &Bytes, 
     }
     // The queue may lag, and the lease may have expired since.
     read_index_with_retry(api).await?;
-    let own = client.read_local(&RangeRequest { key: key.clone(), keys_only: true, ..RangeRequest::default() })?;
+    let own = client.read_local(&RangeRequest {
+        key: key.clone(),
+        keys_only: true,
+        ..RangeRequest::default()
+    })?;
     Ok(own.kv.filter(|kv| kv.create_revision == created).map(|_| own.revision))
 }
 
-/// Waits for a read index through any number of leader elections, so that they do not end a long call.
+/// Waits for a read index through any number of leader elections, so that they do not end a long
+/// call.
 ///
 /// # Errors
 /// `Stopped`.

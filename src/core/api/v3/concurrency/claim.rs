@@ -1,8 +1,9 @@
 //! Ties a contender's key to its call, so that a call that is cancelled or fails leaves no key.
 //!
-//! Calls with the same name and lease share a key; a client that retries after a timeout is the usual case.
-//! The key is deleted only when the last of this member's calls has ended, and none has acquired it. A new
-//! call waits for a deletion in progress, or it could acquire a key that is about to disappear.
+//! Calls with the same name and lease share a key; a client that retries after a timeout is the
+//! usual case. The key is deleted only when the last of this member's calls has ended, and none has
+//! acquired it. A new call waits for a deletion in progress, or it could acquire a key that is
+//! about to disappear.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -22,7 +23,8 @@ use crate::server::Handle;
 
 /// Bytes charged for a claim besides its key and value.
 const CLAIM_OVERHEAD: usize = 4 << 10;
-/// The number of retries of a deletion while the server is overloaded, and the delay between attempts.
+/// The number of retries of a deletion while the server is overloaded, and the delay between
+/// attempts.
 const DELETE_RETRIES: usize = 50;
 const DELETE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -30,7 +32,8 @@ const DELETE_RETRY_DELAY: Duration = Duration::from_millis(100);
 pub struct Claims {
     client: Client,
     timers: Arc<dyn Timers>,
-    /// A cancelled call has left the transport's budgets, but its claim lasts until its key is deleted.
+    /// A cancelled call has left the transport's budgets, but its claim lasts until its key is
+    /// deleted.
     budget: Arc<Budget>,
     by_key: Mutex<HashMap<Bytes, KeyState>>,
 }
@@ -57,7 +60,8 @@ pub struct Enqueued {
     pub is_holder: bool,
 }
 
-/// One call's interest in a key. Dropping it without [`Claim::keep`] deletes the key in the background.
+/// One call's interest in a key. Dropping it without [`Claim::keep`] deletes the key in the
+/// background.
 pub struct Claim(Option<OpenClaim>);
 
 struct OpenClaim {
@@ -72,7 +76,12 @@ struct OpenClaim {
 impl Claims {
     pub fn new(server: Handle, timers: Arc<dyn Timers>) -> Arc<Claims> {
         let budget = Budget::new(BudgetKind::Locks.bytes(server.memory_limit()));
-        Arc::new(Claims { client: Client::internal(server), timers, budget, by_key: Mutex::default() })
+        Arc::new(Claims {
+            client: Client::internal(server),
+            timers,
+            budget,
+            by_key: Mutex::default(),
+        })
     }
 
     /// Claims `key` for a call whose value has `value_bytes`.
@@ -90,7 +99,13 @@ impl Claims {
         let state = by_key.entry(key.clone()).or_default();
         state.calls += 1;
         let writing = state.writing.clone();
-        Ok(Claim(Some(OpenClaim { claims: self.clone(), key, writing, in_flight: None, _reservation: reservation })))
+        Ok(Claim(Some(OpenClaim {
+            claims: self.clone(),
+            key,
+            writing,
+            in_flight: None,
+            _reservation: reservation,
+        })))
     }
 
     fn by_key(&self) -> MutexGuard<'_, HashMap<Bytes, KeyState>> {
@@ -110,11 +125,11 @@ impl Claims {
         }
     }
 
-    /// Deletes `key` if it still has this create revision. The caller's token may have expired, so the
-    /// internal identity is used; the caller was allowed to write the key.
+    /// Deletes `key` if it still has this create revision. The caller's token may have expired, so
+    /// the internal identity is used; the caller was allowed to write the key.
     ///
-    /// Only an immediate rejection is retried. After a timeout the client has had time to acquire the key
-    /// through another member, and the key is left to its lease.
+    /// Only an immediate rejection is retried. After a timeout the client has had time to acquire
+    /// the key through another member, and the key is left to its lease.
     async fn delete(&self, key: &Bytes, create_revision: i64) {
         let overloaded = Status::from(Error::TooManyRequests);
         for retry in 0..=DELETE_RETRIES {
@@ -133,8 +148,8 @@ impl Claims {
 }
 
 impl Claim {
-    /// Runs the transaction that creates the key. If the call is cancelled meanwhile, the transaction
-    /// still runs to its end, because the deletion has to follow it.
+    /// Runs the transaction that creates the key. If the call is cancelled meanwhile, the
+    /// transaction still runs to its end, because the deletion has to follow it.
     pub async fn enqueue(
         &mut self,
         txn: impl Future<Output = Result<Enqueued, Failure>> + Send + 'static,
@@ -180,7 +195,9 @@ impl OpenClaim {
         }
         let _writing = self.writing.lock().await;
         let is_unused = |state: &KeyState| state.calls == 1 && state.waiting > state.acquired;
-        if let Some(revision) = self.claims.update(&self.key, |state| is_unused(state).then_some(state.waiting)) {
+        if let Some(revision) =
+            self.claims.update(&self.key, |state| is_unused(state).then_some(state.waiting))
+        {
             self.claims.delete(&self.key, revision).await;
         }
         self.claims.close(&self.key);

@@ -13,7 +13,8 @@ use crate::mvcc::RangeResult;
 use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::{
-    Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
+    Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
+    TxnRequest, TxnResponse,
 };
 use crate::pb::mvccpb::KeyValue;
 use crate::server::Handle;
@@ -49,9 +50,13 @@ impl Client {
         Client { caller: self.caller.without_revision(), ..self }
     }
 
-    /// Returns `lease`, or a new lease if that is 0. The caller must be allowed to run `txn`, so that a
-    /// request that will be denied grants nothing.
-    pub async fn lease_or_default(&self, lease: i64, txn: impl FnOnce() -> TxnRequest) -> Result<i64, Failure> {
+    /// Returns `lease`, or a new lease if that is 0. The caller must be allowed to run `txn`, so
+    /// that a request that will be denied grants nothing.
+    pub async fn lease_or_default(
+        &self,
+        lease: i64,
+        txn: impl FnOnce() -> TxnRequest,
+    ) -> Result<i64, Failure> {
         if lease != 0 {
             return Ok(lease);
         }
@@ -60,8 +65,8 @@ impl Client {
         Ok(self.server.lease_grant(LeaseGrantRequest { id: 0, ttl: DEFAULT_TTL_SECS }).await?.0.id)
     }
 
-    /// Runs a transaction through the log. It is durable when it is acknowledged, even if its keys have
-    /// relaxed durability: a lock that a power failure revokes could have two holders.
+    /// Runs a transaction through the log. It is durable when it is acknowledged, even if its keys
+    /// have relaxed durability: a lock that a power failure revokes could have two holders.
     pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Failure> {
         validate::txn(&request, usize::MAX)?;
         Ok(self.server.strict_txn(&self.caller, request).await?.response)
@@ -72,8 +77,8 @@ impl Client {
         Ok(self.server.check_read(&self.caller, key, range_end)?)
     }
 
-    /// Reads the first key that `request` selects from the local state. The read is linearizable after
-    /// [`Handle::read_index`].
+    /// Reads the first key that `request` selects from the local state. The read is linearizable
+    /// after [`Handle::read_index`].
     pub fn read_local(&self, request: &RangeRequest) -> Result<Found, Failure> {
         self.check_read(&request.key, &request.range_end)?;
         let RangeResult { revision, mut rows, .. } = self.server.range_local(request)?;
@@ -101,7 +106,8 @@ pub fn report(server: &Handle, fault: Fault) -> Error {
     Error::Stopped
 }
 
-/// A transaction that runs `request` if `key` has this create revision, which is 0 for a missing key.
+/// A transaction that runs `request` if `key` has this create revision, which is 0 for a missing
+/// key.
 pub fn if_created_at(key: &Bytes, revision: i64, request: Request) -> TxnRequest {
     let compare = Compare {
         result: CompareResult::Equal.into(),
@@ -123,7 +129,10 @@ pub fn put(key: &Bytes, value: Bytes, lease: i64) -> Request {
 }
 
 pub fn delete(key: &Bytes) -> Request {
-    Request::RequestDeleteRange(DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() })
+    Request::RequestDeleteRange(DeleteRangeRequest {
+        key: key.clone(),
+        ..DeleteRangeRequest::default()
+    })
 }
 
 /// The revision of the store after a transaction.

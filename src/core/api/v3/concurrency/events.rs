@@ -22,14 +22,25 @@ pub struct Events {
 
 impl Events {
     /// Watches the changes after `revision`. An empty `range_end` means only `key`.
-    pub fn after(server: &Handle, read_permits: &Arc<Semaphore>, key: Bytes, range_end: Bytes, revision: i64) -> Events {
+    pub fn after(
+        server: &Handle,
+        read_permits: &Arc<Semaphore>,
+        key: Bytes,
+        range_end: Bytes,
+        revision: i64,
+    ) -> Events {
         let mut stream = server.open_watch_stream();
-        stream.create(&NewWatch { key, range_end, start_revision: revision + 1, ..NewWatch::default() });
+        stream.create(&NewWatch {
+            key,
+            range_end,
+            start_revision: revision + 1,
+            ..NewWatch::default()
+        });
         Events { server: server.clone(), stream, read_permits: read_permits.clone() }
     }
 
-    /// Waits for the next events, which are whole transactions in revision order. Returns `None` if a
-    /// compaction has removed them; the caller must then read the keys again.
+    /// Waits for the next events, which are whole transactions in revision order. Returns `None` if
+    /// a compaction has removed them; the caller must then read the keys again.
     ///
     /// # Errors
     /// `TooManyRequests` if the memory budget for watches is exhausted, or `Stopped`.

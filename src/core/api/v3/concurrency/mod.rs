@@ -1,8 +1,9 @@
-//! `v3lockpb.Lock` and `v3electionpb.Election`, interoperable with clientv3's `concurrency` package.
+//! `v3lockpb.Lock` and `v3electionpb.Election`, interoperable with clientv3's `concurrency`
+//! package.
 //!
-//! A contender for `name` puts the key `name/<lease id in hex>`, attached to its lease. Of the keys with
-//! that prefix, the one with the lowest create revision holds the lock or leads the election. The services
-//! need no log command of their own, and any member serves them.
+//! A contender for `name` puts the key `name/<lease id in hex>`, attached to its lease. Of the keys
+//! with that prefix, the one with the lowest create revision holds the lock or leads the election.
+//! The services need no log command of their own, and any member serves them.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -74,7 +75,11 @@ impl Prefix {
     }
 
     fn all(&self) -> RangeRequest {
-        RangeRequest { key: self.start.clone(), range_end: self.end.clone(), ..RangeRequest::default() }
+        RangeRequest {
+            key: self.start.clone(),
+            range_end: self.end.clone(),
+            ..RangeRequest::default()
+        }
     }
 
     /// Selects the key with the lowest create revision.

@@ -1,7 +1,8 @@
 //! The order of the keys of one lock or election, shared by all its waiters on this member.
 //!
 //! One task per name lists the keys once and then follows their events. A handover therefore costs
-//! O(log n) and wakes one waiter. In clientv3's recipe every waiter scans all n keys, several times.
+//! O(log n) and wakes one waiter. In clientv3's recipe every waiter scans all n keys, several
+//! times.
 //!
 //! A queue may lag behind the cluster, which is safe: once no older key is left, none can appear.
 
@@ -23,7 +24,8 @@ use crate::mvcc::{Event, EventKind, RangeResult, RowFields};
 use crate::pb::etcdserverpb::RangeRequest;
 use crate::server::Handle;
 
-/// Stands for a key, so that the memory of a queue does not depend on the length of other clients' keys.
+/// Stands for a key, so that the memory of a queue does not depend on the length of other clients'
+/// keys.
 type KeyDigest = [u8; SHA256_OUTPUT_LEN];
 
 fn digest_of(key: &[u8]) -> KeyDigest {
@@ -91,19 +93,28 @@ impl Queues {
         lock(&self.by_prefix).contains_key(&prefix.start)
     }
 
-    /// Waits until `key`, which was created at `revision`, is the oldest key of `prefix` or is deleted.
-    /// It checks no permission.
+    /// Waits until `key`, which was created at `revision`, is the oldest key of `prefix` or is
+    /// deleted. It checks no permission.
     ///
     /// # Errors
     /// As [`Events::next`].
-    pub async fn wait(self: &Arc<Self>, prefix: &Prefix, key: &[u8], revision: i64) -> Result<Turn, Error> {
+    pub async fn wait(
+        self: &Arc<Self>,
+        prefix: &Prefix,
+        key: &[u8],
+        revision: i64,
+    ) -> Result<Turn, Error> {
         let queue = self.join(prefix);
         let key = digest_of(key);
         let id = lock(&queue.state).new_waiter(revision);
         let waiter = Waiter { queue, id };
         poll_fn(|cx| {
             let mut state = lock(&waiter.queue.state);
-            let outcome = state.failure.clone().map(Err).or_else(|| state.keys.turn_of(&key, revision).map(Ok));
+            let outcome = state
+                .failure
+                .clone()
+                .map(Err)
+                .or_else(|| state.keys.turn_of(&key, revision).map(Ok));
             outcome.map_or_else(
                 || {
                     state.wakers.insert(waiter.id, cx.waker().clone());
@@ -122,7 +133,12 @@ impl Queues {
         }
         let state = Arc::<Mutex<QueueState>>::default();
         let follower = smol::spawn(self.clone().follow(prefix.clone(), state.clone()));
-        let queue = Arc::new(Queue { queues: self.clone(), prefix: prefix.start.clone(), state, _follower: follower });
+        let queue = Arc::new(Queue {
+            queues: self.clone(),
+            prefix: prefix.start.clone(),
+            state,
+            _follower: follower,
+        });
         by_prefix.insert(prefix.start.clone(), Arc::downgrade(&queue));
         queue
     }
@@ -138,13 +154,23 @@ impl Queues {
         state.wake_all();
     }
 
-    async fn follow_until_compacted(&self, prefix: &Prefix, state: &Mutex<QueueState>) -> Result<(), Error> {
+    async fn follow_until_compacted(
+        &self,
+        prefix: &Prefix,
+        state: &Mutex<QueueState>,
+    ) -> Result<(), Error> {
         let permit = self.read_permits.acquire_arc().await;
         let server = self.server.clone();
         let request = RangeRequest { keys_only: true, ..prefix.all() };
         let (keys, _) = smol::unblock(move || (KeyOrder::list(&server, &request), permit)).await;
         let keys = keys?;
-        let mut events = Events::after(&self.server, &self.read_permits, prefix.start.clone(), prefix.end.clone(), keys.revision);
+        let mut events = Events::after(
+            &self.server,
+            &self.read_permits,
+            prefix.start.clone(),
+            prefix.end.clone(),
+            keys.revision,
+        );
         lock(state).reset(keys);
         while let Some(events) = events.next().await? {
             lock(state).apply(&events);
@@ -227,7 +253,8 @@ impl KeyOrder {
     }
 
     fn insert(&mut self, row: &[u8]) {
-        let RowFields { key, create_revision, .. } = RowFields::parse(row).expect("the store's rows are valid");
+        let RowFields { key, create_revision, .. } =
+            RowFields::parse(row).expect("the store's rows are valid");
         let key = digest_of(key);
         self.create_revisions.insert(key, create_revision);
         self.by_age.insert((create_revision, key));

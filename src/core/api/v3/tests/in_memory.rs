@@ -39,7 +39,11 @@ impl Outbound for ResponseChannel {
 }
 
 /// Sends `requests`, half-closes the stream and returns all responses.
-fn exchange<M: Message + Default>(fixture: &Fixture, method: Rpc, requests: &[impl Message]) -> Result<Vec<M>, Status> {
+fn exchange<M: Message + Default>(
+    fixture: &Fixture,
+    method: Rpc,
+    requests: &[impl Message],
+) -> Result<Vec<M>, Status> {
     let (request_tx, request_rx) = unbounded::<Bytes>();
     let (response_tx, response_rx) = unbounded();
     for request in requests {
@@ -56,8 +60,15 @@ fn exchange<M: Message + Default>(fixture: &Fixture, method: Rpc, requests: &[im
         common_name_is_user: true,
         charges_first_chunk: true,
     };
-    smol::block_on(fixture.api.call_stream(method, &ctx, RequestChannel(Box::pin(request_rx)), ResponseChannel(response_tx)))?;
-    Ok(std::iter::from_fn(|| response_rx.try_recv().ok()).map(|message| M::decode(message).unwrap()).collect())
+    smol::block_on(fixture.api.call_stream(
+        method,
+        &ctx,
+        RequestChannel(Box::pin(request_rx)),
+        ResponseChannel(response_tx),
+    ))?;
+    Ok(std::iter::from_fn(|| response_rx.try_recv().ok())
+        .map(|message| M::decode(message).unwrap())
+        .collect())
 }
 
 #[test]
@@ -67,15 +78,19 @@ fn range_stream_runs_without_http2() {
         fixture.put(&format!("key-{number:02}"), "value");
     }
     let chunks: Vec<RangeStreamResponse> = exchange(&fixture, Rpc::RangeStream, &[all()]).unwrap();
-    let sizes: Vec<usize> = chunks.into_iter().map(|chunk| chunk.range_response.unwrap().kvs.len()).collect();
+    let sizes: Vec<usize> =
+        chunks.into_iter().map(|chunk| chunk.range_response.unwrap().kvs.len()).collect();
     assert_eq!(sizes, [10, 15]);
 }
 
 #[test]
 fn server_stream_needs_exactly_one_request() {
     let fixture = Fixture::new();
-    for (requests, text) in [(vec![], "no request message"), (vec![all(), all()], "multiple request messages")] {
-        let (code, message) = rejected(exchange::<RangeStreamResponse>(&fixture, Rpc::RangeStream, &requests));
+    for (requests, text) in
+        [(vec![], "no request message"), (vec![all(), all()], "multiple request messages")]
+    {
+        let (code, message) =
+            rejected(exchange::<RangeStreamResponse>(&fixture, Rpc::RangeStream, &requests));
         assert!(code == Code::Internal && message.contains(text), "{code:?}: {message}");
     }
 }
@@ -83,17 +98,23 @@ fn server_stream_needs_exactly_one_request() {
 #[test]
 fn keep_alive_runs_without_http2() {
     let fixture = Fixture::new();
-    let _: LeaseGrantResponse = fixture.request_unary("Lease/LeaseGrant", &LeaseGrantRequest { ttl: 100, id: 7 }).unwrap();
+    let _: LeaseGrantResponse =
+        fixture.request_unary("Lease/LeaseGrant", &LeaseGrantRequest { ttl: 100, id: 7 }).unwrap();
     let requests = [7, 8].map(|id| LeaseKeepAliveRequest { id });
-    let responses: Vec<LeaseKeepAliveResponse> = exchange(&fixture, Rpc::LeaseKeepAlive, &requests).unwrap();
-    assert_eq!(responses.iter().map(|response| (response.id, response.ttl)).collect::<Vec<_>>(), [(7, 100), (8, 0)]);
+    let responses: Vec<LeaseKeepAliveResponse> =
+        exchange(&fixture, Rpc::LeaseKeepAlive, &requests).unwrap();
+    assert_eq!(
+        responses.iter().map(|response| (response.id, response.ttl)).collect::<Vec<_>>(),
+        [(7, 100), (8, 0)]
+    );
 }
 
 #[test]
 fn snapshot_runs_without_http2() {
     let fixture = Fixture::new();
     fixture.put("a", "1");
-    let responses: Vec<SnapshotResponse> = exchange(&fixture, Rpc::Snapshot, &[SnapshotRequest {}]).unwrap();
+    let responses: Vec<SnapshotResponse> =
+        exchange(&fixture, Rpc::Snapshot, &[SnapshotRequest {}]).unwrap();
     assert!(responses.len() > 1);
     assert_eq!(responses.last().unwrap().blob.len(), 32, "the last response is the SHA-256");
 }

@@ -42,10 +42,20 @@ fn over_http2<T>(fixture: &Fixture, path: &str, script: impl AsyncFnOnce(&mut Ex
             keepalive_timeout: Duration::ZERO,
             request_memory: 1 << 26,
         };
-        let server = ConnectionServer::new(settings, vec![executor.clone()], Arc::new(SystemTimers::new(Host::real().clock)));
-        let services = ListenerServices { services: Some(fixture.api.clone()), endpoints: None, besides: None };
+        let server = ConnectionServer::new(
+            settings,
+            vec![executor.clone()],
+            Arc::new(SystemTimers::new(Host::real().clock)),
+        );
+        let services = ListenerServices {
+            services: Some(fixture.api.clone()),
+            endpoints: None,
+            besides: None,
+        };
         let peer = Peer { addr: PeerAddr::Local, tls: false, common_name: None };
-        executor.spawn(async move { server.serve(theirs, Protocol::Http2, peer, services).await }).detach();
+        executor
+            .spawn(async move { server.serve(theirs, Protocol::Http2, peer, services).await })
+            .detach();
         // h2's limit on unread data depends on the window size.
         let builder = h2::client::Builder::new().initial_connection_window_size(1 << 22).clone();
         let (mut requests, connection) = builder.handshake(Wire(Stream::new(ours))).await.unwrap();
@@ -56,7 +66,13 @@ fn over_http2<T>(fixture: &Fixture, path: &str, script: impl AsyncFnOnce(&mut Ex
             .body(())
             .unwrap();
         let (response, to) = requests.send_request(request, false).unwrap();
-        let mut exchange = Exchange { to, response: Some(response), from: None, status: None, received: BytesMut::new() };
+        let mut exchange = Exchange {
+            to,
+            response: Some(response),
+            from: None,
+            status: None,
+            received: BytesMut::new(),
+        };
         script(&mut exchange).await
     }))
 }
@@ -121,7 +137,10 @@ fn stream(fixture: &Fixture, request: &RangeRequest) -> Vec<RangeResponse> {
         exchange.finish();
         let chunks = exchange.rest::<RangeStreamResponse>().await;
         assert_eq!(exchange.status(), "0");
-        chunks.into_iter().map(|chunk| chunk.range_response.expect("every chunk has a range response")).collect()
+        chunks
+            .into_iter()
+            .map(|chunk| chunk.range_response.expect("every chunk has a range response"))
+            .collect()
     })
 }
 
@@ -146,9 +165,19 @@ fn range_stream_honours_the_limit() {
     for number in 0..40 {
         fixture.put(&format!("key-{number:03}"), "value");
     }
-    for (limit, sizes) in [(5, vec![5]), (10, vec![10]), (25, vec![10, 15]), (40, vec![10, 20, 10]), (-1, vec![10, 20, 10])] {
+    for (limit, sizes) in [
+        (5, vec![5]),
+        (10, vec![10]),
+        (25, vec![10, 15]),
+        (40, vec![10, 20, 10]),
+        (-1, vec![10, 20, 10]),
+    ] {
         let chunks = stream(&fixture, &RangeRequest { limit, ..all() });
-        assert_eq!(chunks.iter().map(|chunk| chunk.kvs.len()).collect::<Vec<_>>(), sizes, "limit {limit}");
+        assert_eq!(
+            chunks.iter().map(|chunk| chunk.kvs.len()).collect::<Vec<_>>(),
+            sizes,
+            "limit {limit}"
+        );
         let last = chunks.last().unwrap();
         assert_eq!((last.count, last.more), (40, (1..40).contains(&limit)), "limit {limit}");
     }
@@ -161,7 +190,10 @@ fn empty_or_count_only_stream_is_one_message() {
     assert_eq!((empty.len(), empty[0].header.unwrap().revision, empty[0].count), (1, 1, 0));
     fixture.put("a", "1");
     let count = stream(&fixture, &RangeRequest { count_only: true, ..all() });
-    assert_eq!((count.len(), count[0].header.unwrap().revision, count[0].count, count[0].kvs.len()), (1, 2, 1, 0));
+    assert_eq!(
+        (count.len(), count[0].header.unwrap().revision, count[0].count, count[0].kvs.len()),
+        (1, 2, 1, 0)
+    );
 }
 
 #[test]
@@ -173,7 +205,11 @@ fn chunks_of_long_rows_stay_short() {
     }
     let chunks = stream(&fixture, &all());
     assert_eq!(chunks.iter().map(|chunk| chunk.kvs.len()).sum::<usize>(), 40);
-    assert!(chunks.iter().all(|chunk| chunk.encoded_len() < fixture.api.limits.max_request_bytes + 700_000));
+    assert!(
+        chunks
+            .iter()
+            .all(|chunk| chunk.encoded_len() < fixture.api.limits.max_request_bytes + 700_000)
+    );
 }
 
 #[test]
@@ -184,7 +220,10 @@ fn rejected_range_stream_has_a_message() {
         exchange.finish();
         assert_eq!(exchange.rest::<RangeStreamResponse>().await, []);
         assert_eq!(exchange.status(), "12");
-        assert_eq!(exchange.status.as_ref().unwrap()["grpc-message"], "RangeStream does not support custom sort orders");
+        assert_eq!(
+            exchange.status.as_ref().unwrap()["grpc-message"],
+            "RangeStream does not support custom sort orders"
+        );
     });
 }
 
@@ -192,7 +231,9 @@ fn rejected_range_stream_has_a_message() {
 fn keep_alive_responses_keep_request_order() {
     let fixture = Fixture::new();
     for id in 1..=98 {
-        let _: LeaseGrantResponse = fixture.request_unary("Lease/LeaseGrant", &LeaseGrantRequest { ttl: 100 * id, id }).unwrap();
+        let _: LeaseGrantResponse = fixture
+            .request_unary("Lease/LeaseGrant", &LeaseGrantRequest { ttl: 100 * id, id })
+            .unwrap();
     }
     // The first renewal of these leases waits for the WAL, and the others do not. There are many,
     // because the WAL may be faster than the next request.
@@ -237,7 +278,11 @@ fn health_watch_sends_the_status_and_stays_open() {
 const SNAPSHOT: &str = "etcdserverpb.Maintenance/Snapshot";
 
 /// Requests a snapshot, and advances `timers` until `is_done`.
-async fn request_snapshot(call: &mut Exchange, timers: &TestTimers, mut is_done: impl AsyncFnMut(&mut Exchange) -> bool) {
+async fn request_snapshot(
+    call: &mut Exchange,
+    timers: &TestTimers,
+    mut is_done: impl AsyncFnMut(&mut Exchange) -> bool,
+) {
     call.send(&SnapshotRequest {});
     call.finish();
     while !is_done(call).await {
@@ -251,7 +296,9 @@ fn stalled_snapshot_download_is_dropped_and_releases_the_store() {
     let timers = Arc::new(TestTimers::default());
     let fixture = Fixture::with_timers(timers.clone());
     (0..4).for_each(|_| drop(fixture.put("key", vec![7; 1 << 20])));
-    let _others: Vec<_> = (1..snapshot::MAX_DOWNLOADS).map(|_| fixture.api.downloads.try_acquire().unwrap()).collect();
+    let _others: Vec<_> = (1..snapshot::MAX_DOWNLOADS)
+        .map(|_| fixture.api.downloads.try_acquire().unwrap())
+        .collect();
     over_http2(&fixture, SNAPSHOT, async |call| {
         request_snapshot(call, &timers, async |call| {
             if call.response.is_some() {
@@ -261,8 +308,18 @@ fn stalled_snapshot_download_is_dropped_and_releases_the_store() {
         })
         .await;
         // A physical compaction cannot finish while an export holds its view.
-        fixture.api.server.compact(CompactionRequest { revision: 5, physical: true }).await.unwrap();
-        assert!(call.rest::<SnapshotResponse>().await.iter().all(|response| response.remaining_bytes > 0));
+        fixture
+            .api
+            .server
+            .compact(CompactionRequest { revision: 5, physical: true })
+            .await
+            .unwrap();
+        assert!(
+            call.rest::<SnapshotResponse>()
+                .await
+                .iter()
+                .all(|response| response.remaining_bytes > 0)
+        );
         assert_eq!(call.status(), Code::DeadlineExceeded.digits());
     });
 }
@@ -271,7 +328,9 @@ fn stalled_snapshot_download_is_dropped_and_releases_the_store() {
 fn snapshot_download_without_a_permit_times_out() {
     let timers = Arc::new(TestTimers::default());
     let fixture = Fixture::with_timers(timers.clone());
-    let _others: Vec<_> = (0..snapshot::MAX_DOWNLOADS).map(|_| fixture.api.downloads.try_acquire().unwrap()).collect();
+    let _others: Vec<_> = (0..snapshot::MAX_DOWNLOADS)
+        .map(|_| fixture.api.downloads.try_acquire().unwrap())
+        .collect();
     over_http2(&fixture, SNAPSHOT, async |call| {
         request_snapshot(call, &timers, async |call| {
             let response = future::poll_once(call.response.as_mut().unwrap()).await;

@@ -18,7 +18,8 @@ pub(super) struct WatchAccess<'a> {
     ctx: &'a RequestContext<'a>,
     /// Whether a watch was created while auth was disabled.
     has_unchecked: bool,
-    /// One item for each queued refusal of a negative start revision: the denial that it stands for, if any.
+    /// One item for each queued refusal of a negative start revision: the denial that it stands
+    /// for, if any.
     denials: VecDeque<Option<AuthError>>,
 }
 
@@ -41,10 +42,15 @@ impl<'a> WatchAccess<'a> {
     }
 
     fn check(&self, watch: &NewWatch) -> Result<(), AuthError> {
-        // The token was verified when the stream opened. If that is forgotten, the client authenticates again.
+        // The token was verified when the stream opened. If that is forgotten, the client
+        // authenticates again.
         let caller = try_identify(self.server, self.ctx.metadata, self.ctx.user_common_name());
         let key: &[u8] = if watch.key.is_empty() { &[0] } else { &watch.key };
-        self.server.check_read(&caller.unwrap_or(Err(AuthError::InvalidToken))?, key, &watch.range_end)
+        self.server.check_read(
+            &caller.unwrap_or(Err(AuthError::InvalidToken))?,
+            key,
+            &watch.range_end,
+        )
     }
 
     /// The cancel reason for the next refusal of a negative start revision, if it was a denial.
@@ -54,11 +60,14 @@ impl<'a> WatchAccess<'a> {
         Some(format!("rpc error: code = {} desc = {}", status.code.name(), status.message))
     }
 
-    /// Ends a stream with unchecked watches once auth is enabled. Otherwise anyone could keep a watch
-    /// by opening it on a member that has not caught up. Clients resume after `Unavailable`.
+    /// Ends a stream with unchecked watches once auth is enabled. Otherwise anyone could keep a
+    /// watch by opening it on a member that has not caught up. Clients resume after `Unavailable`.
     pub fn check_may_deliver(&self) -> Result<(), Status> {
         if self.has_unchecked && self.server.auth_enabled() {
-            return Err(Status::new(Code::Unavailable, "bramble: authentication has been enabled: create the watch again"));
+            return Err(Status::new(
+                Code::Unavailable,
+                "bramble: authentication has been enabled: create the watch again",
+            ));
         }
         Ok(())
     }

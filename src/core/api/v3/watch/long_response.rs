@@ -1,8 +1,9 @@
 //! Encodes a transaction whose events, or their previous rows, do not fit in memory together.
 //!
-//! A transaction is one message unless the watch allows fragments, and gRPC sends a message's length first. The events are
-//! therefore read twice: once to measure them, and once as the client takes them. A compaction in between can only remove rows, so
-//! it shows as a message that is too short, and the client never gets that message's end.
+//! A transaction is one message unless the watch allows fragments, and gRPC sends a message's
+//! length first. The events are therefore read twice: once to measure them, and once as the client
+//! takes them. A compaction in between can only remove rows, so it shows as a message that is too
+//! short, and the client never gets that message's end.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -47,12 +48,21 @@ pub struct Piece {
 }
 
 impl LongResponse {
-    pub fn new(batch: EventBatch, history: Arc<dyn History>, header: Vec<u8>, max_fragment_bytes: usize) -> LongResponse {
+    pub fn new(
+        batch: EventBatch,
+        history: Arc<dyn History>,
+        header: Vec<u8>,
+        max_fragment_bytes: usize,
+    ) -> LongResponse {
         LongResponse {
             header,
             watch_id: batch.watch_id,
             max_fragment_bytes: batch.fragment.then_some(max_fragment_bytes),
-            events: EventReader { page: batch.events, bulk: batch.bulk, prev_rows: batch.prev_kv.then_some(history) },
+            events: EventReader {
+                page: batch.events,
+                bulk: batch.bulk,
+                prev_rows: batch.prev_kv.then_some(history),
+            },
             messages: None,
             current: Extent::default(),
         }
@@ -79,7 +89,8 @@ impl LongResponse {
         })?;
         self.current.events -= taken.events;
         let left = self.current.bytes.checked_sub(taken.bytes);
-        let is_as_measured = |left: &usize| taken.events > 0 && (*left == 0) == (self.current.events == 0);
+        let is_as_measured =
+            |left: &usize| taken.events > 0 && (*left == 0) == (self.current.events == 0);
         self.current.bytes = left.filter(is_as_measured).ok_or(HistoryError::Compacted(0))?;
         let bulk_events = if self.events.bulk.is_some() { taken.events } else { 0 };
         Ok(Some(Piece { length, data: parts.finish().parts().concat().into(), bulk_events }))
@@ -93,7 +104,10 @@ impl LongResponse {
         let preamble_len = self.preamble(true).len();
         let mut messages: VecDeque<Extent> = VecDeque::new();
         self.events.clone().visit(&mut |event| {
-            let fits = |last: &Extent| self.max_fragment_bytes.is_none_or(|max| preamble_len + last.bytes + event.len() < max);
+            let fits = |last: &Extent| {
+                self.max_fragment_bytes
+                    .is_none_or(|max| preamble_len + last.bytes + event.len() < max)
+            };
             match messages.back_mut().filter(|last| fits(last)) {
                 Some(last) => last.add(event),
                 None => messages.push_back(Extent { events: 1, bytes: event.len() }),
@@ -123,7 +137,10 @@ struct EventReader {
 
 impl EventReader {
     /// Passes the next events to `each`, until that returns false or none is left.
-    fn visit(&mut self, each: &mut dyn FnMut(&EncodedEvent<'_>) -> bool) -> Result<(), HistoryError> {
+    fn visit(
+        &mut self,
+        each: &mut dyn FnMut(&EncodedEvent<'_>) -> bool,
+    ) -> Result<(), HistoryError> {
         let mut wants_more = true;
         while wants_more && self.fill_page()? {
             let mut taken = 0;
@@ -133,7 +150,9 @@ impl EventReader {
                 wants_more
             };
             match &self.prev_rows {
-                Some(history) => history.each_prev_row(&self.page, &mut take).map_err(HistoryError::Fault)?,
+                Some(history) => {
+                    history.each_prev_row(&self.page, &mut take).map_err(HistoryError::Fault)?
+                }
                 None => _ = self.page.iter().all(|_| take(None)),
             }
             self.page.drain(..taken);

@@ -1,7 +1,7 @@
 //! Encodes events as `WatchResponse` messages.
 //!
-//! Rows are already encoded (see [`crate::mvcc::RowFields`]). Small ones are copied into the message,
-//! and large ones become parts of it without copying.
+//! Rows are already encoded (see [`crate::mvcc::RowFields`]). Small ones are copied into the
+//! message, and large ones become parts of it without copying.
 
 use std::sync::Arc;
 
@@ -75,8 +75,11 @@ pub fn encode(
     max_bytes: usize,
     mut message: impl FnMut(Encoded),
 ) {
-    let mut preamble = Preamble { header: last.encode(header), watch_id: batch.watch_id, fragment: false };
-    let size = || preamble.len() + events(&batch.events, prev_rows).map(|event| event.len()).sum::<usize>();
+    let mut preamble =
+        Preamble { header: last.encode(header), watch_id: batch.watch_id, fragment: false };
+    let size = || {
+        preamble.len() + events(&batch.events, prev_rows).map(|event| event.len()).sum::<usize>()
+    };
     if !batch.fragment || batch.events.len() < 2 || size() < max_bytes {
         return message(encode_message(&preamble, events(&batch.events, prev_rows)));
     }
@@ -91,12 +94,21 @@ pub fn encode(
     }
 }
 
-fn events<'a>(events: &'a [Arc<Event>], prev_rows: &'a [Option<Bytes>]) -> impl Iterator<Item = EncodedEvent<'a>> + Clone {
-    events.iter().enumerate().map(move |(at, event)| EncodedEvent::new(event, prev_rows.get(at).and_then(Option::as_ref)))
+fn events<'a>(
+    events: &'a [Arc<Event>],
+    prev_rows: &'a [Option<Bytes>],
+) -> impl Iterator<Item = EncodedEvent<'a>> + Clone {
+    events.iter().enumerate().map(move |(at, event)| {
+        EncodedEvent::new(event, prev_rows.get(at).and_then(Option::as_ref))
+    })
 }
 
 /// The number of events that keep a fragment below `max_bytes`, but at least one.
-fn fragment_len<'a>(events: impl Iterator<Item = EncodedEvent<'a>>, preamble_len: usize, max_bytes: usize) -> usize {
+fn fragment_len<'a>(
+    events: impl Iterator<Item = EncodedEvent<'a>>,
+    preamble_len: usize,
+    max_bytes: usize,
+) -> usize {
     let mut size = preamble_len;
     let fits = events.take_while(|event| {
         size += event.len();
@@ -105,9 +117,13 @@ fn fragment_len<'a>(events: impl Iterator<Item = EncodedEvent<'a>>, preamble_len
     fits.count().max(1)
 }
 
-fn encode_message<'a>(preamble: &Preamble<'_>, events: impl Iterator<Item = EncodedEvent<'a>> + Clone) -> Encoded {
+fn encode_message<'a>(
+    preamble: &Preamble<'_>,
+    events: impl Iterator<Item = EncodedEvent<'a>> + Clone,
+) -> Encoded {
     let copied: usize = events.clone().map(|event| event.copied_len()).sum();
-    let mut parts = Parts { copied: Vec::with_capacity(preamble.len() + copied), large_rows: Vec::new() };
+    let mut parts =
+        Parts { copied: Vec::with_capacity(preamble.len() + copied), large_rows: Vec::new() };
     // `events` has the highest field number, so appending it gives prost's field order.
     preamble.put(&mut parts);
     for event in events {
@@ -125,7 +141,11 @@ pub struct Preamble<'a> {
 
 impl Preamble<'_> {
     pub fn len(&self) -> usize {
-        let watch_id = if self.watch_id == 0 { 0 } else { 1 + encoded_len_varint(self.watch_id.cast_unsigned()) };
+        let watch_id = if self.watch_id == 0 {
+            0
+        } else {
+            1 + encoded_len_varint(self.watch_id.cast_unsigned())
+        };
         self.header.len() + watch_id + if self.fragment { 2 } else { 0 }
     }
 
@@ -233,11 +253,28 @@ mod tests {
 
     fn row(key: &str, main: i64, value: &[u8]) -> Bytes {
         let key = key.as_bytes();
-        encode_row(&RowFields { key, create_revision: main, mod_revision: main, version: 1, value, lease: 0 })
+        encode_row(&RowFields {
+            key,
+            create_revision: main,
+            mod_revision: main,
+            version: 1,
+            value,
+            lease: 0,
+        })
     }
 
-    fn event(key: &str, main: i64, kind: EventKind, value: &[u8], prev: Option<Bytes>) -> Arc<Event> {
-        let kv = if kind == EventKind::Put { row(key, main, value) } else { encode_delete(key.as_bytes(), main) };
+    fn event(
+        key: &str,
+        main: i64,
+        kind: EventKind,
+        value: &[u8],
+        prev: Option<Bytes>,
+    ) -> Arc<Event> {
+        let kv = if kind == EventKind::Put {
+            row(key, main, value)
+        } else {
+            encode_delete(key.as_bytes(), main)
+        };
         let prev = Prev { revision: None, row: prev };
         let key = Bytes::copy_from_slice(key.as_bytes());
         Arc::new(Event { revision: Revision::first_of(main), kind, key, kv, prev })
@@ -249,7 +286,12 @@ mod tests {
 
     fn encode(batch: &EventBatch, max_bytes: usize) -> Vec<Vec<Bytes>> {
         let mut messages = Vec::new();
-        let prev_rows: Vec<_> = batch.events.iter().filter(|_| batch.prev_kv).map(|event| event.prev.row.clone()).collect();
+        let prev_rows: Vec<_> = batch
+            .events
+            .iter()
+            .filter(|_| batch.prev_kv)
+            .map(|event| event.prev.row.clone())
+            .collect();
         super::encode(&mut Header::default(), header(), batch, &prev_rows, max_bytes, |message| {
             messages.push(message.parts().to_vec())
         });
@@ -265,7 +307,13 @@ mod tests {
             prev_kv: event.prev.row.as_ref().filter(|_| prev_kv).map(decode),
         });
         let events = events.collect();
-        WatchResponse { header: Some(header()), watch_id: 9, fragment, events, ..WatchResponse::default() }
+        WatchResponse {
+            header: Some(header()),
+            watch_id: 9,
+            fragment,
+            events,
+            ..WatchResponse::default()
+        }
     }
 
     fn some_events() -> Vec<Arc<Event>> {
@@ -282,7 +330,10 @@ mod tests {
         for prev_kv in [false, true] {
             let messages = encode(&batch(some_events(), prev_kv, false), 1);
             assert_eq!(messages.len(), 1);
-            assert_eq!(messages[0].concat(), expected(&some_events(), prev_kv, false).encode_to_vec());
+            assert_eq!(
+                messages[0].concat(),
+                expected(&some_events(), prev_kv, false).encode_to_vec()
+            );
         }
     }
 
@@ -292,7 +343,11 @@ mod tests {
         for (revision, watch_id) in [(300, 0), (300, 1), (301, 300), (0, -1)] {
             let header = ResponseHeader { revision, ..header() };
             let batch = EventBatch::of(watch_id, revision, some_events(), false, false);
-            let expected = WatchResponse { header: Some(header), watch_id, ..expected(&some_events(), false, false) };
+            let expected = WatchResponse {
+                header: Some(header),
+                watch_id,
+                ..expected(&some_events(), false, false)
+            };
             super::encode(&mut last, header, &batch, &[], 1, |message| {
                 assert_eq!(message.parts().concat(), expected.encode_to_vec())
             });
@@ -301,18 +356,26 @@ mod tests {
 
     #[test]
     fn rule_63_fragments_split_as_in_etcd() {
-        let events: Vec<Arc<Event>> = (0..10).map(|n| event("k", 2 + n, EventKind::Put, &[1; 100], None)).collect();
+        let events: Vec<Arc<Event>> =
+            (0..10).map(|n| event("k", 2 + n, EventKind::Put, &[1; 100], None)).collect();
         let whole = expected(&events, false, false).encoded_len();
         let split = |max_bytes| -> Vec<WatchResponse> {
             let messages = encode(&batch(events.clone(), false, true), max_bytes);
-            messages.iter().map(|parts| WatchResponse::decode(&parts.concat()[..]).unwrap()).collect()
+            messages
+                .iter()
+                .map(|parts| WatchResponse::decode(&parts.concat()[..]).unwrap())
+                .collect()
         };
         assert_eq!(split(whole + 1), [expected(&events, false, false)], "smaller than the limit");
         let three = expected(&events[..3], false, true).encoded_len();
         let fragments = split(three + 1);
         let sizes: Vec<usize> = fragments.iter().map(|fragment| fragment.events.len()).collect();
         assert_eq!(sizes, [3, 3, 3, 1]);
-        assert_eq!(split(three).iter().map(|f| f.events.len()).max(), Some(2), "a fragment stays below the limit");
+        assert_eq!(
+            split(three).iter().map(|f| f.events.len()).max(),
+            Some(2),
+            "a fragment stays below the limit"
+        );
         assert_eq!(split(1).len(), 10, "one event at least");
         let marks: Vec<bool> = fragments.iter().map(|fragment| fragment.fragment).collect();
         assert_eq!(marks, [true, true, true, false]);

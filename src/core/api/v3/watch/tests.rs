@@ -22,7 +22,8 @@ use crate::net::BoxFuture;
 use crate::net::timers::Timers;
 use crate::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::pb::etcdserverpb::{
-    ResponseHeader, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+    ResponseHeader, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
+    WatchResponse,
 };
 use crate::rpc::stream::{ClientGone, Inbound, Outbound};
 
@@ -136,14 +137,26 @@ impl Fixture {
         let sleeps = Arc::new(Sleeps::default());
         let work = Arc::new(Mutex::new(Vec::new()));
         let driver = {
-            let header = |revision| ResponseHeader { cluster_id: 0xc, member_id: 0xb, revision, raft_term: 4 };
+            let header = |revision| ResponseHeader {
+                cluster_id: 0xc,
+                member_id: 0xb,
+                revision,
+                raft_term: 4,
+            };
             let offload = {
                 let work = work.clone();
                 move |job: Work| work.lock().unwrap().push(job)
             };
             let interval = Duration::from_secs(10);
             let random = Arc::new(FixedRandom(u64::MAX));
-            let server = WatchServer::new(header, sleeps.clone(), random, Arc::new(offload), interval, MAX_REQUEST_BYTES);
+            let server = WatchServer::new(
+                header,
+                sleeps.clone(),
+                random,
+                Arc::new(offload),
+                interval,
+                MAX_REQUEST_BYTES,
+            );
             let watches = hub.open_stream();
             let requests = wire.clone();
             let responses = wire.clone();
@@ -157,7 +170,9 @@ impl Fixture {
     fn run(&mut self) -> Option<Result<Status, Fault>> {
         let waker = Waker::from(self.woken.clone());
         while self.woken.0.swap(false, Ordering::SeqCst) {
-            if let Poll::Ready(outcome) = self.driver.as_mut().poll(&mut Context::from_waker(&waker)) {
+            if let Poll::Ready(outcome) =
+                self.driver.as_mut().poll(&mut Context::from_waker(&waker))
+            {
                 return Some(outcome);
             }
         }
@@ -255,7 +270,8 @@ fn summarize(response: &WatchResponse) -> String {
         let sign = if event.r#type == 0 { '+' } else { '-' };
         let mut word = format!("{sign}{}@{}", String::from_utf8_lossy(&kv.key), kv.mod_revision);
         if let Some(prev) = &event.prev_kv {
-            word += &format!("(was {}@{})", String::from_utf8_lossy(&prev.value), prev.mod_revision);
+            word +=
+                &format!("(was {}@{})", String::from_utf8_lossy(&prev.value), prev.mod_revision);
         }
         words.push(word);
     }
@@ -264,7 +280,10 @@ fn summarize(response: &WatchResponse) -> String {
 }
 
 fn on(key: &str) -> WatchCreateRequest {
-    WatchCreateRequest { key: Bytes::copy_from_slice(key.as_bytes()), ..WatchCreateRequest::default() }
+    WatchCreateRequest {
+        key: Bytes::copy_from_slice(key.as_bytes()),
+        ..WatchCreateRequest::default()
+    }
 }
 
 #[test]
@@ -307,7 +326,10 @@ fn rules_61_and_62_delete_events_and_prev_kv() {
     let summaries: Vec<String> = responses.iter().map(summarize).collect();
     assert_eq!(summaries, ["0 +a@3(was one@2) -a@4(was two@3) rev=4", "1 +a@3 -a@4 rev=4"]);
     let deleted = responses[1].events[1].kv.clone().unwrap();
-    assert_eq!((deleted.create_revision, deleted.version, deleted.lease, deleted.value.len()), (0, 0, 0, 0));
+    assert_eq!(
+        (deleted.create_revision, deleted.version, deleted.lease, deleted.value.len()),
+        (0, 0, 0, 0)
+    );
 }
 
 #[test]
@@ -315,7 +337,11 @@ fn large_prev_kvs_split_between_transactions() {
     let mut fixture = Fixture::new();
     let keys = ["a", "b", "c", "d", "e"];
     keys.iter().for_each(|key| fixture.put(key, &[7; 100_000]));
-    fixture.create(WatchCreateRequest { range_end: Bytes::from_static(b"\0"), prev_kv: true, ..on("a") });
+    fixture.create(WatchCreateRequest {
+        range_end: Bytes::from_static(b"\0"),
+        prev_kv: true,
+        ..on("a")
+    });
     fixture.settle();
     fixture.responses();
     fixture.open_window(0);
@@ -325,7 +351,9 @@ fn large_prev_kvs_split_between_transactions() {
     fixture.open_window(usize::MAX);
     fixture.settle();
     let responses = fixture.responses();
-    assert!(responses.iter().flat_map(|response| &response.events).all(|event| event.prev_kv.is_some()));
+    assert!(
+        responses.iter().flat_map(|response| &response.events).all(|event| event.prev_kv.is_some())
+    );
     let events: Vec<usize> = responses.iter().map(|response| response.events.len()).collect();
     assert_eq!(events, [3, 2, 0], "the progress response comes last");
 }
@@ -344,7 +372,11 @@ fn rule_61_a_compacted_prev_kv_is_absent() {
 #[test]
 fn rule_63_fragments_have_backpressure() {
     let mut fixture = Fixture::new();
-    fixture.create(WatchCreateRequest { range_end: Bytes::from_static(b"\0"), fragment: true, ..on("a") });
+    fixture.create(WatchCreateRequest {
+        range_end: Bytes::from_static(b"\0"),
+        fragment: true,
+        ..on("a")
+    });
     fixture.settle();
     fixture.responses();
     fixture.open_window(0);
@@ -373,7 +405,10 @@ fn rule_64_cancel_and_half_close() {
     }
     fixture.settle();
     fixture.put("a", b"v");
-    assert_eq!(fixture.summaries(), ["0 created rev=1", "1 created rev=1", "0 canceled rev=1", "1 +a@2 rev=2"]);
+    assert_eq!(
+        fixture.summaries(),
+        ["0 created rev=1", "1 created rev=1", "0 canceled rev=1", "1 +a@2 rev=2"]
+    );
 }
 
 #[test]

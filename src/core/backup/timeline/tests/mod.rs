@@ -1,4 +1,5 @@
-//! Drives the writer's and the readers' decisions through seeded lives of a board, beside a model that knows the truth.
+//! Drives the writer's and the readers' decisions through seeded lives of a board, beside a model
+//! that knows the truth.
 
 mod names;
 
@@ -103,7 +104,13 @@ impl World {
     fn record(&mut self) {
         let chain = self.last_chain().full.name.clone();
         let Card { revision, line, .. } = self.card;
-        self.saved.push(Saved { chain, revision, line, time: self.now, is_clock_right: self.wrong_date.is_none() });
+        self.saved.push(Saved {
+            chain,
+            revision,
+            line,
+            time: self.now,
+            is_clock_right: self.wrong_date.is_none(),
+        });
     }
 
     fn back_up(&mut self) {
@@ -122,13 +129,24 @@ impl World {
         let ledger = &mut self.card.ledger;
         let fulls = Vec::from_iter(self.chains.iter().map(|chain| chain.full.clone()));
         let last_before_rename = ledger.last_before_rename(self.name, "usb", &fulls);
-        let standing = Standing { revision, has_diverged: false, relaxed: None, destination: "usb", last_before_rename };
-        let named = self.chains.iter().filter(|chain| chain.full.is_of(self.name)).cloned().collect();
+        let standing = Standing {
+            revision,
+            has_diverged: false,
+            relaxed: None,
+            destination: "usb",
+            last_before_rename,
+        };
+        let named =
+            self.chains.iter().filter(|chain| chain.full.is_of(self.name)).cloned().collect();
         let mut claimed = Succession::claim(ledger, named, &standing);
         let (sequence, lineage) = claimed.next(ledger, &state);
         let full = BackupFile::new(self.name, sequence, state.now, revision, false);
         ledger.add(
-            Written { name: full.name.clone(), destination: Some("usb".into()), ..Written::default() },
+            Written {
+                name: full.name.clone(),
+                destination: Some("usb".into()),
+                ..Written::default()
+            },
             lineage.clone(),
             &[],
         );
@@ -136,13 +154,24 @@ impl World {
             self.scheduled_at = self.now;
         }
         self.backed_up_at = self.now;
-        self.chains.push(Chain { lineage: Some(lineage), has_peers: !self.peers.is_empty(), ..Chain::of(full) });
+        self.chains.push(Chain {
+            lineage: Some(lineage),
+            has_peers: !self.peers.is_empty(),
+            ..Chain::of(full)
+        });
         claimed.own.extend(self.chains.last().cloned());
         let expired = retention::expired(&claimed.own, RETENTION, KeptPeriods::default());
         assert!(claimed.own.len() - expired.len() <= 3 * RETENTION - 2);
-        assert!(claimed.own.iter().rev().take(RETENTION).all(|newest| !expired.contains(&&newest.full)));
+        assert!(
+            claimed.own.iter().rev().take(RETENTION).all(|newest| !expired.contains(&&newest.full))
+        );
         for backup in expired {
-            assert!(self.saved.iter().all(|saved| saved.chain != backup.name || saved.line == self.card.line), "{backup:?}");
+            assert!(
+                self.saved
+                    .iter()
+                    .all(|saved| saved.chain != backup.name || saved.line == self.card.line),
+                "{backup:?}"
+            );
             assert!(backup.is_of(self.name), "{backup:?}");
             ledger.forget(&backup.name);
             self.chains.retain(|chain| chain.full != *backup);
@@ -159,7 +188,8 @@ impl World {
         let date = self.date();
         let revision = self.card.revision;
         let chain = self.last_chain();
-        let name = Piece::name(chain.last_number() + 1, date, revision, Mark { row: 0, tables: 0 }, false);
+        let name =
+            Piece::name(chain.last_number() + 1, date, revision, Mark { row: 0, tables: 0 }, false);
         chain.pieces.extend(Piece::parse(&name, 1));
         self.record();
         if self.now >= self.backed_up_at + INTERVAL {
@@ -177,7 +207,8 @@ impl World {
     fn boot(&mut self) {
         let last_right = self.saved.iter().rfind(|saved| saved.is_clock_right).unwrap().time;
         self.wrong_date =
-            [None, None, Some(60), Some(last_right - 10 - self.random.below(30 * HOUR))][self.random.below(4) as usize];
+            [None, None, Some(60), Some(last_right - 10 - self.random.below(30 * HOUR))]
+                [self.random.below(4) as usize];
         self.scheduled_at = self.now;
         self.back_up();
         self.work(60);
@@ -247,7 +278,8 @@ impl World {
             }
             // A store in RAM restores itself.
             11 => {
-                let Answer::Chosen(choice) = choose(&self.chains, &Selection::default(), &Requester::default(), self.date())
+                let Answer::Chosen(choice) =
+                    choose(&self.chains, &Selection::default(), &Requester::default(), self.date())
                 else {
                     return;
                 };
@@ -267,24 +299,37 @@ impl World {
         self.work(60);
     }
 
-    /// The answer that `snapshot restore`, `restore` and `--restore-if-empty` share: the states, and whether it is a question.
+    /// The answer that `snapshot restore`, `restore` and `--restore-if-empty` share: the states,
+    /// and whether it is a question.
     fn ask(&self, at: Option<At>) -> (Vec<&Saved>, bool) {
-        let member = self.chains.iter().all(|chain| chain.full.is_of(self.name)).then(|| self.name.to_owned());
-        let answers = [(None, None), (None, Some("pi".to_owned())), (member, Some(self.name.to_owned()))].map(
-            |(member, name)| match choose(
-                &self.chains,
-                &Selection { member, history: None, at },
-                &Requester { name, ..Requester::default() },
-                time(self.now),
-            ) {
-                Answer::Chosen(choice) => (vec![choice.end()], false),
-                Answer::Ambiguous(options) => (options.iter().map(|option| option.end()).collect(), true),
-                Answer::None(_) => (Vec::new(), false),
-            },
-        );
+        let member = self
+            .chains
+            .iter()
+            .all(|chain| chain.full.is_of(self.name))
+            .then(|| self.name.to_owned());
+        let answers =
+            [(None, None), (None, Some("pi".to_owned())), (member, Some(self.name.to_owned()))]
+                .map(|(member, name)| {
+                    match choose(
+                        &self.chains,
+                        &Selection { member, history: None, at },
+                        &Requester { name, ..Requester::default() },
+                        time(self.now),
+                    ) {
+                        Answer::Chosen(choice) => (vec![choice.end()], false),
+                        Answer::Ambiguous(options) => {
+                            (options.iter().map(|option| option.end()).collect(), true)
+                        }
+                        Answer::None(_) => (Vec::new(), false),
+                    }
+                });
         assert!(answers.iter().all(|answer| *answer == answers[0]));
-        let find =
-            |end: &BackupFile| self.saved.iter().find(|saved| saved.chain == end.name && saved.revision >= end.revision).unwrap();
+        let find = |end: &BackupFile| {
+            self.saved
+                .iter()
+                .find(|saved| saved.chain == end.name && saved.revision >= end.revision)
+                .unwrap()
+        };
         (answers[0].0.iter().map(find).collect(), answers[0].1)
     }
 
@@ -295,7 +340,9 @@ impl World {
     fn check_newest(&self) {
         let (states, is_question) = self.ask(None);
         assert_eq!(is_question, self.wanted.len() > 1);
-        let last = |line: &usize| (*line, self.saved.iter().rfind(|saved| saved.line == *line).unwrap().revision);
+        let last = |line: &usize| {
+            (*line, self.saved.iter().rfind(|saved| saved.line == *line).unwrap().revision)
+        };
         assert_eq!(
             Vec::from_iter(states.iter().rev().map(|saved| (saved.line, saved.revision))),
             Vec::from_iter(self.wanted.iter().map(last))
@@ -304,15 +351,20 @@ impl World {
 
     fn check_moment(&self, moment: &Saved) {
         let (states, is_question) = self.ask(Some(At::Time(time(moment.time + 3))));
-        let nearest = self
-            .saved
-            .iter()
-            .rfind(|saved| saved.line == moment.line && saved.time <= moment.time && saved.is_clock_right && self.is_kept(saved));
+        let nearest = self.saved.iter().rfind(|saved| {
+            saved.line == moment.line
+                && saved.time <= moment.time
+                && saved.is_clock_right
+                && self.is_kept(saved)
+        });
         assert!(!is_question, "one store ran at a time");
         assert!(states.iter().all(|state| state.time <= moment.time), "a later write is included");
-        // If the next store began under a wrong clock and those backups have expired, it may have been running by then.
-        let is_last = self.saved.iter().all(|saved| saved.line != moment.line || saved.time <= moment.time);
-        if moment.is_clock_right && !(is_last && moment.line != self.card.line && states.is_empty()) {
+        // If the next store began under a wrong clock and those backups have expired, it may have
+        // been running by then.
+        let is_last =
+            self.saved.iter().all(|saved| saved.line != moment.line || saved.time <= moment.time);
+        if moment.is_clock_right && !(is_last && moment.line != self.card.line && states.is_empty())
+        {
             assert_eq!(
                 states.first().map(|state| (state.line, state.revision)),
                 nearest.map(|state| (state.line, state.revision))
@@ -320,7 +372,11 @@ impl World {
         }
         let (states, is_question) = self.ask(Some(At::Revision(moment.revision)));
         if self.is_kept(moment) {
-            assert!(states.iter().any(|state| (state.line, state.revision) == (moment.line, moment.revision)));
+            assert!(
+                states
+                    .iter()
+                    .any(|state| (state.line, state.revision) == (moment.line, moment.revision))
+            );
         } else if moment.line == self.card.line {
             assert!(is_question || states.iter().all(|state| state.line == moment.line));
         }
@@ -328,8 +384,12 @@ impl World {
 
     fn check_span(&self) {
         let line = || self.saved.iter().filter(|saved| saved.line == self.card.line);
-        let promised = line().next().unwrap().time.max(self.now - (RETENTION as u64 - 1) * INTERVAL);
-        assert!(line().any(|saved| saved.time <= promised && self.is_kept(saved)), "the span is too short");
+        let promised =
+            line().next().unwrap().time.max(self.now - (RETENTION as u64 - 1) * INTERVAL);
+        assert!(
+            line().any(|saved| saved.time <= promised && self.is_kept(saved)),
+            "the span is too short"
+        );
     }
 }
 
@@ -347,13 +407,18 @@ fn every_reader_gets_the_models_answer_and_the_span_is_kept() {
     }
 }
 
-/// The full backup that a board called pi1, whose peer is pi2, gets among backups without a lineage.
+/// The full backup that a board called pi1, whose peer is pi2, gets among backups without a
+/// lineage.
 fn guessed(backups: &[(&str, u64, u64, i64, u64)]) -> String {
     let chain = |&(member, sequence, day, revision, bytes): &(&str, u64, u64, i64, u64)| {
-        Chain::of(BackupFile { bytes, ..BackupFile::new(member, sequence, time(START + day * 24 * HOUR), revision, false) })
+        Chain::of(BackupFile {
+            bytes,
+            ..BackupFile::new(member, sequence, time(START + day * 24 * HOUR), revision, false)
+        })
     };
     let chains = Vec::from_iter(backups.iter().map(chain));
-    let requester = Requester { name: Some("pi1".into()), peers: vec!["pi2".into()], ..Requester::default() };
+    let requester =
+        Requester { name: Some("pi1".into()), peers: vec!["pi2".into()], ..Requester::default() };
     match choose(&chains, &Selection::default(), &requester, time(START)) {
         Answer::Chosen(choice) => format!("{}-{}", choice.end().member, choice.end().sequence),
         Answer::Ambiguous(_) => "question".into(),
@@ -371,7 +436,11 @@ fn older_backups_are_chosen_only_if_they_seem_to_continue_the_others() {
         (11, 1_000_002, 400, "question"),
         (11, 400, 2000, "question"),
     ] {
-        assert_eq!(guessed(&[("pi1", 5, 10, 80_000, 1000), ("pi1", 10_001, day, revision, bytes)]), expected, "{day} {revision}");
+        assert_eq!(
+            guessed(&[("pi1", 5, 10, 80_000, 1000), ("pi1", 10_001, day, revision, bytes)]),
+            expected,
+            "{day} {revision}"
+        );
     }
     assert_eq!(guessed(&[("pi1", 1, 900, 10, 500), ("pi1", 2, 0, 20, 9)]), "pi1-2");
     assert_eq!(guessed(&[("pi1", 2, 1, 5, 9), ("pi1", 2, 1, 6, 9)]), "question");
@@ -397,13 +466,21 @@ fn rehearsed_restore_replaces_no_history_that_goes_on() {
     world.replace_card(world.restored(2));
     world.back_up();
     assert!(!world.ask(None).1);
-    world.chains[0].pieces.extend(Piece::parse(&Piece::name(1, time(world.now), 3, Mark { row: 0, tables: 0 }, false), 1));
-    assert!(matches!(choose(&world.chains, &Selection::default(), &Requester::default(), world.date()), Answer::Ambiguous(_)));
+    world.chains[0].pieces.extend(Piece::parse(
+        &Piece::name(1, time(world.now), 3, Mark { row: 0, tables: 0 }, false),
+        1,
+    ));
+    assert!(matches!(
+        choose(&world.chains, &Selection::default(), &Requester::default(), world.date()),
+        Answer::Ambiguous(_)
+    ));
 }
 
 #[test]
 fn lost_relaxed_writes_begin_no_history() {
-    for (relaxed, pieces, is_continued) in [(None, 1, false), (Some(60), 2, true), (Some(60), 4, false)] {
+    for (relaxed, pieces, is_continued) in
+        [(None, 1, false), (Some(60), 2, true), (Some(60), 4, false)]
+    {
         let mut world = World::new(1);
         let synced = world.card.clone();
         (0..pieces).for_each(|_| world.work(40));

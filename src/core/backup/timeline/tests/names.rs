@@ -1,4 +1,5 @@
-//! Lives in which one cluster has several names: renames, new cards, members with gaps, and strangers beside them.
+//! Lives in which one cluster has several names: renames, new cards, members with gaps, and
+//! strangers beside them.
 
 use super::*;
 use crate::backup::lineage::Lineage;
@@ -27,7 +28,12 @@ fn as_released(chains: &[Chain]) -> Vec<Chain> {
         let token = recorded.kubernetes;
         Chain {
             token,
-            lineage: Some(Lineage { handover: None, kubernetes: None, peers: Vec::new(), ..recorded }),
+            lineage: Some(Lineage {
+                handover: None,
+                kubernetes: None,
+                peers: Vec::new(),
+                ..recorded
+            }),
             ..chain.clone()
         }
     };
@@ -59,18 +65,24 @@ impl World {
 
     /// Every saved revision can be chosen, and is read by `registry deleted`.
     fn check_ancestry(&self) {
-        let Answer::Chosen(choice) = choose(&self.chains, &Selection::default(), &self.requester(), time(self.now)) else {
+        let Answer::Chosen(choice) =
+            choose(&self.chains, &Selection::default(), &self.requester(), time(self.now))
+        else {
             panic!()
         };
-        let ancestry = Ancestry::to(&choice, &Selection::default(), &RelatedHistories::of(&self.chains));
+        let ancestry =
+            Ancestry::to(&choice, &Selection::default(), &RelatedHistories::of(&self.chains));
         let saved = &self.saved[self.random.below(self.saved.len() as u64) as usize];
         if self.is_kept(saved) {
-            assert!(
-                ancestry.chains.iter().any(|chain| (chain.full.revision..=chain.highest_revision()).contains(&saved.revision))
-            );
-            let selection = Selection { at: Some(At::Revision(saved.revision)), ..Selection::default() };
+            assert!(ancestry.chains.iter().any(|chain| {
+                (chain.full.revision..=chain.highest_revision()).contains(&saved.revision)
+            }));
+            let selection =
+                Selection { at: Some(At::Revision(saved.revision)), ..Selection::default() };
             let answer = choose(&self.chains, &selection, &self.requester(), time(self.now));
-            assert!(matches!(answer, Answer::Chosen(choice) if choice.end().revision == saved.revision));
+            assert!(
+                matches!(answer, Answer::Chosen(choice) if choice.end().revision == saved.revision)
+            );
         }
     }
 }
@@ -83,7 +95,9 @@ fn renames_restores_and_conversions_continue_one_timeline() {
         for _ in 0..12 {
             let name = NAMES[world.random.below(3) as usize];
             let card = match world.random.below(4) {
-                0 if world.kubernetes.is_some() => world.converted(world.card.revision + world.random.below(3) as i64),
+                0 if world.kubernetes.is_some() => {
+                    world.converted(world.card.revision + world.random.below(3) as i64)
+                }
                 1 => {
                     world.name = name;
                     world.restored(world.card.revision)
@@ -109,8 +123,12 @@ fn renames_restores_and_conversions_continue_one_timeline() {
             let moment = &world.saved[world.random.below(world.saved.len() as u64) as usize];
             let (states, is_question) = world.ask(Some(At::Time(time(moment.time + 3))));
             assert!(!is_question && states.iter().all(|state| state.revision <= moment.revision));
-            // The next store may have begun at any time after this one's last state, if its clock was wrong.
-            let is_last = world.saved.iter().all(|saved| saved.line != moment.line || saved.time <= moment.time);
+            // The next store may have begun at any time after this one's last state, if its clock
+            // was wrong.
+            let is_last = world
+                .saved
+                .iter()
+                .all(|saved| saved.line != moment.line || saved.time <= moment.time);
             if moment.is_clock_right && world.is_kept(moment) && !(is_last && states.is_empty()) {
                 assert_eq!(states[0].revision, moment.revision);
             }
@@ -129,14 +147,20 @@ fn members_with_gaps_yield_the_clusters_newest_state() {
             let member = if round == 0 { 0 } else { world.random.below(3) as usize };
             let is_replaced = round > 0 && world.random.below(5) == 0;
             let ledger = if is_replaced { Ledger::default() } else { ledgers[member].clone() };
-            world.peers = NAMES.into_iter().filter(|name| *name != NAMES[member]).map(str::to_owned).collect();
+            world.peers = NAMES
+                .into_iter()
+                .filter(|name| *name != NAMES[member])
+                .map(str::to_owned)
+                .collect();
             world.run(NAMES[member], Card { ledger, ..world.card.clone() });
             ledgers[member] = world.card.ledger.clone();
             world.check_ancestry();
             for requester in ["pi", "pi2", "raspberrypi", "other"].map(new_card) {
                 assert_eq!(newest(&world.chains, &requester), world.state());
                 let released = newest(&as_released(&world.chains), &requester);
-                assert!(released == world.state() || released.is_none() && world.kubernetes.is_none());
+                assert!(
+                    released == world.state() || released.is_none() && world.kubernetes.is_none()
+                );
             }
         }
     }
@@ -152,7 +176,10 @@ fn new_card_takes_a_peers_slightly_newer_backups() {
     world.card = Card { revision: own + 5, ledger: Ledger::default(), line: 0 };
     world.back_up();
     assert_eq!(newest(&world.chains, &new_card("pi")), world.state());
-    assert_eq!(newest(&world.chains, &Requester { peers: vec!["pi2".into()], ..new_card("pi") }), world.state());
+    assert_eq!(
+        newest(&world.chains, &Requester { peers: vec!["pi2".into()], ..new_card("pi") }),
+        world.state()
+    );
 }
 
 #[test]
@@ -162,7 +189,10 @@ fn released_backups_are_followed_through_a_restore_and_renames() {
         world.run("pi", world.card.clone());
         world.run("raspberrypi", world.restored(world.card.revision));
         world.run("pi", world.card.clone());
-        assert_eq!(newest(&as_released(&world.chains), &new_card("raspberrypi")), uid.and(world.state()));
+        assert_eq!(
+            newest(&as_released(&world.chains), &new_card("raspberrypi")),
+            uid.and(world.state())
+        );
     }
 }
 
@@ -203,8 +233,11 @@ fn former_name_selects_no_cluster_among_several() {
 
 #[test]
 fn copy_under_another_name_does_not_replace_its_original() {
-    let copies: [fn(&World) -> Card; 3] =
-        [|world| world.card.clone(), |world| world.restored(world.card.revision), |world| world.converted(world.card.revision)];
+    let copies: [fn(&World) -> Card; 3] = [
+        |world| world.card.clone(),
+        |world| world.restored(world.card.revision),
+        |world| world.converted(world.card.revision),
+    ];
     for copy in copies {
         let mut world = World::of(1, "pi", Some("home"));
         let original = world.card.clone();

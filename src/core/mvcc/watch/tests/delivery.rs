@@ -23,21 +23,33 @@ fn batches_merge_but_not_across_a_control_response() {
     history.commit(&hub, &[put("a")]);
     stream.request_progress(1);
     history.commit(&hub, &[put("a")]);
-    assert_eq!(drain(&mut stream), ["0 created rev=1", "0 +a@2 +a@3 rev=3", "all progress rev=3", "0 +a@4 rev=4"]);
+    assert_eq!(
+        drain(&mut stream),
+        ["0 created rev=1", "0 +a@2 +a@3 rev=3", "all progress rev=3", "0 +a@4 rev=4"]
+    );
 }
 
 #[test]
 fn filtered_events_produce_no_response() {
     let (history, hub) = new_hub();
     let mut stream = hub.open_stream();
-    stream.create(&NewWatch { options: WatchOptions { no_put: true, ..WatchOptions::default() }, ..watch("a", 0) });
-    stream.create(&NewWatch { options: WatchOptions { no_delete: true, ..WatchOptions::default() }, ..watch("a", 0) });
+    stream.create(&NewWatch {
+        options: WatchOptions { no_put: true, ..WatchOptions::default() },
+        ..watch("a", 0)
+    });
+    stream.create(&NewWatch {
+        options: WatchOptions { no_delete: true, ..WatchOptions::default() },
+        ..watch("a", 0)
+    });
     queued(&mut stream);
     history.commit(&hub, &[put("a")]);
     assert_eq!(drain(&mut stream), ["1 +a@2 rev=2"]);
     history.commit(&hub, &[del("a")]);
     assert_eq!(drain(&mut stream), ["0 -a@3 rev=3"]);
-    stream.create(&NewWatch { options: WatchOptions { no_put: true, ..WatchOptions::default() }, ..watch("a", 2) });
+    stream.create(&NewWatch {
+        options: WatchOptions { no_put: true, ..WatchOptions::default() },
+        ..watch("a", 2)
+    });
     assert_eq!(drain(&mut stream), ["2 created rev=3", "2 -a@3 rev=3"]);
 }
 
@@ -106,7 +118,10 @@ fn matching_events_wake_the_task_once() {
     history.commit(&hub, &[put("a")]);
     history.commit(&hub, &[put("a")]);
     assert_eq!(woken.times(), 1);
-    assert!(matches!(stream.poll_next(&mut Context::from_waker(&waker)), Poll::Ready(Delivery::Events(_))));
+    assert!(matches!(
+        stream.poll_next(&mut Context::from_waker(&waker)),
+        Poll::Ready(Delivery::Events(_))
+    ));
 }
 
 #[test]
@@ -116,7 +131,13 @@ fn demotion_wakes_an_idle_task() {
     let woken = Arc::new(WakeCounter::default());
     let waker = Waker::from(woken.clone());
     assert!(queue.poll_pop(&Context::from_waker(&waker), hub.counters()).is_pending());
-    let watcher = Watcher { id: 0, next: 2, options: WatchOptions::default(), last_batch: None, in_page: false };
+    let watcher = Watcher {
+        id: 0,
+        next: 2,
+        options: WatchOptions::default(),
+        last_batch: None,
+        in_page: false,
+    };
     let mut wakers = Vec::new();
     queue.demote(WatchedKeys::new(b"a", b"").unwrap(), watcher, &mut wakers);
     wakers.into_iter().for_each(Waker::wake);
@@ -161,9 +182,13 @@ fn concurrent_publish_preserves_order() {
                     match futures_lite::future::block_on(deliver(&mut stream)) {
                         Delivery::Events(batch) => {
                             let per_transaction = if batch.watch_id == 0 { 3 } else { 2 };
-                            for events in batch.events.chunk_by(|a, b| a.revision.main == b.revision.main) {
+                            for events in
+                                batch.events.chunk_by(|a, b| a.revision.main == b.revision.main)
+                            {
                                 assert_eq!(events.len(), per_transaction);
-                                let before = reached.insert(batch.watch_id, events[0].revision.main).unwrap();
+                                let before = reached
+                                    .insert(batch.watch_id, events[0].revision.main)
+                                    .unwrap();
                                 assert_eq!(events[0].revision.main, before + 1);
                             }
                         }

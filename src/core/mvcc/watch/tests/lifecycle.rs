@@ -32,7 +32,13 @@ fn assigned_ids_skip_those_in_use() {
     }
     assert_eq!(
         drain(&mut stream),
-        ["1 created rev=1", "0 created rev=1", "2 created rev=1", "refused DuplicateId rev=1", "-7 created rev=1"]
+        [
+            "1 created rev=1",
+            "0 created rev=1",
+            "2 created rev=1",
+            "refused DuplicateId rev=1",
+            "-7 created rev=1"
+        ]
     );
     stream.cancel(0);
     stream.create(&watch("a", 0));
@@ -66,7 +72,10 @@ fn compacted_start_revision_is_created_then_canceled() {
     let mut stream = hub.open_stream();
     stream.create(&watch("a", 3));
     stream.create(&watch("a", 4));
-    assert_eq!(drain(&mut stream), ["0 created rev=5", "1 created rev=5", "1 +a@4 +a@5 rev=5", "0 compacted at 4"]);
+    assert_eq!(
+        drain(&mut stream),
+        ["0 created rev=5", "1 created rev=5", "1 +a@4 +a@5 rev=5", "0 compacted at 4"]
+    );
     assert_eq!((hub.counters().watchers(), hub.counters().slow_watchers()), (1, 0));
     // As in etcd, a compacted watch keeps its id until the client cancels it.
     stream.create(&NewWatch { watch_id: 1, ..watch("a", 0) });
@@ -83,7 +92,10 @@ fn created_precedes_events() {
     stream.create(&watch("a", 0));
     history.commit(&hub, &[put("a")]);
     let responses = drain(&mut stream);
-    assert_eq!(responses, ["0 created rev=2", "1 created rev=2", "1 +a@3 rev=3", "0 +a@2 +a@3 rev=3"]);
+    assert_eq!(
+        responses,
+        ["0 created rev=2", "1 created rev=2", "1 +a@3 rev=3", "0 +a@2 +a@3 rev=3"]
+    );
 }
 
 #[test]

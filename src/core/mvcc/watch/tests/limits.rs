@@ -39,8 +39,10 @@ fn previous_rows_are_charged_to_the_queue() {
     stream.create(&watch("a", 0));
     queued(&mut stream);
     for main in 2..100 {
-        let prev = Prev { revision: Some(Revision::first_of(main - 1)), row: Some(vec![7; 1000].into()) };
-        let event = Event { revision: Revision::first_of(main), key: "a".into(), prev, ..Event::default() };
+        let prev =
+            Prev { revision: Some(Revision::first_of(main - 1)), row: Some(vec![7; 1000].into()) };
+        let event =
+            Event { revision: Revision::first_of(main), key: "a".into(), prev, ..Event::default() };
         hub.publish(&[Arc::new(event)], main);
     }
     let kept = 1000 * hub.counters().pending_events();
@@ -73,7 +75,11 @@ fn stalled_stream_is_bounded_and_loses_nothing() {
     }
     for _ in 0..500 {
         history.commit(&hub, &[put("a")]);
-        assert!(slow.queued_bytes() <= SMALL.queue + SMALL.per_watch, "{} bytes", slow.queued_bytes());
+        assert!(
+            slow.queued_bytes() <= SMALL.queue + SMALL.per_watch,
+            "{} bytes",
+            slow.queued_bytes()
+        );
         fast_responses.extend(queued(&mut fast));
     }
     assert_eq!((hub.counters().slow_watchers(), hub.counters().watchers()), (1, 2));
@@ -109,7 +115,11 @@ fn queue_capacity_scales_with_watch_count() {
 #[test]
 fn watch_budget_is_enforced_and_released() {
     let history = FakeHistory::new();
-    let hub = WatchHub::with_limits(history.clone(), 1, Limits { watches: 2 * (WATCH_OVERHEAD + 1), ..SMALL });
+    let hub = WatchHub::with_limits(
+        history.clone(),
+        1,
+        Limits { watches: 2 * (WATCH_OVERHEAD + 1), ..SMALL },
+    );
     let mut first = hub.open_stream();
     let mut second = hub.open_stream();
     first.create(&watch("a", 0));
@@ -124,7 +134,10 @@ fn watch_budget_is_enforced_and_released() {
     first.create(&watch(&"k".repeat(WATCH_OVERHEAD + 3), 0));
     first.create(&watch("a", 0));
     let first_responses = drain(&mut first);
-    assert_eq!(first_responses[1..], ["0 canceled rev=1", "refused TooMany rev=1", "1 created rev=1"]);
+    assert_eq!(
+        first_responses[1..],
+        ["0 canceled rev=1", "refused TooMany rev=1", "1 created rev=1"]
+    );
     assert_eq!(hub.counters().watchers(), 1);
     // A compacted watch stays charged until the client cancels it.
     history.commit(&hub, &[put("a")]);
@@ -135,7 +148,11 @@ fn watch_budget_is_enforced_and_released() {
         third.create(&watch("a", 1));
     }
     let responses = drain(&mut third);
-    assert_eq!(responses.iter().filter(|word| word.contains("refused")).count(), 1, "{responses:?}");
+    assert_eq!(
+        responses.iter().filter(|word| word.contains("refused")).count(),
+        1,
+        "{responses:?}"
+    );
     drop(third);
     assert!(hub.watches.is_idle());
 }
@@ -143,7 +160,11 @@ fn watch_budget_is_enforced_and_released() {
 #[test]
 fn stalled_streams_share_one_budget() {
     let history = FakeHistory::new();
-    let hub = WatchHub::with_limits(history.clone(), 1, Limits { queues: 6000, low_memory_page: 500, ..SMALL });
+    let hub = WatchHub::with_limits(
+        history.clone(),
+        1,
+        Limits { queues: 6000, low_memory_page: 500, ..SMALL },
+    );
     let mut streams: Vec<WatchStream> = (0..20).map(|_| hub.open_stream()).collect();
     for (n, stream) in streams.iter_mut().enumerate() {
         stream.create(&watch("a", 0));

@@ -6,7 +6,10 @@ use super::*;
 fn future_watch_is_silent_until_its_start_revision() {
     let (history, hub) = new_hub();
     let mut stream = hub.open_stream();
-    stream.create(&NewWatch { options: WatchOptions { progress_notify: true, ..WatchOptions::default() }, ..watch("a", 4) });
+    stream.create(&NewWatch {
+        options: WatchOptions { progress_notify: true, ..WatchOptions::default() },
+        ..watch("a", 4)
+    });
     stream.request_progress(1);
     stream.progress_tick();
     for _ in 2..=3 {
@@ -46,7 +49,11 @@ fn progress_requires_all_watchers_synced() {
     history.commit(&hub, &[put("a")]);
     let mut stream = hub.open_stream();
     stream.request_progress(1);
-    assert_eq!(drain(&mut stream), [""; 0], "a stream without watches gets no progress notification");
+    assert_eq!(
+        drain(&mut stream),
+        [""; 0],
+        "a stream without watches gets no progress notification"
+    );
     stream.create(&watch("b", 0));
     stream.create(&watch("a", 2));
     stream.request_progress(1);

@@ -25,7 +25,8 @@ impl WatchModel {
             _ => key <= &event.key[..] && &event.key[..] < end,
         };
         let options = self.new.options;
-        let is_filtered = if event.kind == EventKind::Put { options.no_put } else { options.no_delete };
+        let is_filtered =
+            if event.kind == EventKind::Put { options.no_put } else { options.no_delete };
         is_in_range && !is_filtered && event.revision.main >= self.from
     }
 
@@ -75,7 +76,10 @@ impl Client {
         };
         self.stream.create(&new);
         let from = if start_revision == 0 { current + 1 } else { start_revision };
-        self.models.insert(self.next_id, WatchModel { new, from, received: Vec::new(), is_created: false, ended: None });
+        self.models.insert(
+            self.next_id,
+            WatchModel { new, from, received: Vec::new(), is_created: false, ended: None },
+        );
     }
 
     fn receive(&mut self, all: &[Arc<Event>], published: i64) -> bool {
@@ -89,7 +93,10 @@ impl Client {
             Delivery::Refused { refusal, .. } => {
                 assert_eq!(refusal, Refusal::EmptyRange);
                 let waiting = self.models.iter().find(|(_, p)| {
-                    !p.is_created && !p.new.range_end.is_empty() && p.new.range_end[..] != [0] && p.new.range_end <= p.new.key
+                    !p.is_created
+                        && !p.new.range_end.is_empty()
+                        && p.new.range_end[..] != [0]
+                        && p.new.range_end <= p.new.key
                 });
                 let id = *waiting.expect("an empty range").0;
                 self.models.remove(&id);
@@ -108,9 +115,16 @@ impl Client {
             }
             Delivery::Progress { watch_id, revision } => {
                 assert!(revision <= published);
-                let of = self.models.iter().filter(|(id, _)| watch_id.is_none_or(|watch_id| watch_id == **id));
-                for (id, model) in of.filter(|(_, model)| model.is_created && model.ended.is_none()) {
-                    assert!(revision >= model.new.start_revision, "progress is below the start revision of watch {id}");
+                let of = self
+                    .models
+                    .iter()
+                    .filter(|(id, _)| watch_id.is_none_or(|watch_id| watch_id == **id));
+                for (id, model) in of.filter(|(_, model)| model.is_created && model.ended.is_none())
+                {
+                    assert!(
+                        revision >= model.new.start_revision,
+                        "progress is below the start revision of watch {id}"
+                    );
                     let due = model.expected_events(all, revision);
                     assert_eq!(model.received, due, "watch {id} got progress at {revision}");
                 }
@@ -120,8 +134,15 @@ impl Client {
                 assert!(model.is_created && !matches!(model.ended, Some(Ended::Compacted(_))));
                 let last = batch.events.last().unwrap().revision.main;
                 assert!(batch.revision >= last);
-                assert!(model.received.last().is_none_or(|(main, _)| *main < batch.events[0].revision.main));
-                model.received.extend(batch.events.iter().map(|event| (event.revision.main, event.revision.sub)));
+                assert!(
+                    model
+                        .received
+                        .last()
+                        .is_none_or(|(main, _)| *main < batch.events[0].revision.main)
+                );
+                model.received.extend(
+                    batch.events.iter().map(|event| (event.revision.main, event.revision.sub)),
+                );
                 let expected = model.expected_events(all, last);
                 assert_eq!(model.received, expected, "watch {} of {:?}", batch.watch_id, model.new);
             }
@@ -130,7 +151,9 @@ impl Client {
     }
 
     fn read(&mut self) -> bool {
-        let Some(catch_up) = self.reading.take().or_else(|| self.stream.catch_up()) else { return false };
+        let Some(catch_up) = self.reading.take().or_else(|| self.stream.catch_up()) else {
+            return false;
+        };
         self.stream.finish_catch_up(catch_up.read()).unwrap();
         true
     }
@@ -148,15 +171,24 @@ fn run_model(seed: u64) {
         match rng.below(20) {
             0 if clients.len() < 5 => {
                 let stream = hub.open_stream();
-                clients.push(Client { stream, reading: None, models: BTreeMap::new(), past: Vec::new(), next_id: 0 });
+                clients.push(Client {
+                    stream,
+                    reading: None,
+                    models: BTreeMap::new(),
+                    past: Vec::new(),
+                    next_id: 0,
+                });
             }
-            1 if rng.one_in(10) && !clients.is_empty() => drop(clients.swap_remove(rng.below(clients.len()))),
+            1 if rng.one_in(10) && !clients.is_empty() => {
+                drop(clients.swap_remove(rng.below(clients.len())))
+            }
             2 if rng.one_in(3) => {
                 let retained = (history.current() - history.compacted()) as usize;
                 history.compact(history.compacted() + rng.below(retained + 1) as i64);
             }
             3..=8 => {
-                let keys: Vec<String> = (0..=rng.below(3)).map(|_| String::from_utf8(rng.key()).unwrap()).collect();
+                let keys: Vec<String> =
+                    (0..=rng.below(3)).map(|_| String::from_utf8(rng.key()).unwrap()).collect();
                 let mut changes: Vec<Change<'_>> = Vec::new();
                 for key in &keys {
                     if changes.iter().all(|(other, _)| other != key) {
@@ -205,11 +237,20 @@ fn run_model(seed: u64) {
         while client.receive(&all, current) || client.read() {}
         for model in client.models.values() {
             match &model.ended {
-                None => assert_eq!(model.received, model.expected_events(&all, current), "{:?}", model.new),
+                None => assert_eq!(
+                    model.received,
+                    model.expected_events(&all, current),
+                    "{:?}",
+                    model.new
+                ),
                 Some(Ended::Compacted(revision)) => {
                     let expected = model.expected_events(&all, current);
                     assert!(expected.starts_with(&model.received));
-                    assert!(model.from < *revision, "{:?} could not be compacted at {revision}", model.new);
+                    assert!(
+                        model.from < *revision,
+                        "{:?} could not be compacted at {revision}",
+                        model.new
+                    );
                     assert!(model.received.last().is_none_or(|received| received.0 < *revision));
                 }
                 Some(Ended::Canceled(_)) => panic!("a cancel got no response"),
@@ -224,12 +265,23 @@ fn run_model(seed: u64) {
         }
     }
     let counters = hub.counters();
-    assert_eq!((counters.streams(), counters.watchers(), counters.slow_watchers(), counters.pending_events()), (0, 0, 0, 0));
+    assert_eq!(
+        (
+            counters.streams(),
+            counters.watchers(),
+            counters.slow_watchers(),
+            counters.pending_events()
+        ),
+        (0, 0, 0, 0)
+    );
 }
 
 #[test]
 fn watchers_match_model() {
-    let seeds = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).map_or(0..300, |seed: u64| seed..seed + 1);
+    let seeds = std::env::var("SEED")
+        .ok()
+        .and_then(|seed| seed.parse().ok())
+        .map_or(0..300, |seed: u64| seed..seed + 1);
     for seed in seeds {
         println!("SEED={seed}");
         run_model(seed);

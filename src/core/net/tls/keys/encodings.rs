@@ -27,7 +27,8 @@ const OID_SECP256K1: &[u8] = b"\x2b\x81\x04\x00\x0a";
 
 pub const MALFORMED: &str = "it is not a valid PKCS #1, PKCS #8 or SEC 1 key (tls: failed to parse private key): restore the \
                              file, or generate a new key";
-pub const ENCRYPTED: &str = "it is encrypted (tls: failed to parse private key): decrypt it with `openssl pkey -in FILE`";
+pub const ENCRYPTED: &str =
+    "it is encrypted (tls: failed to parse private key): decrypt it with `openssl pkey -in FILE`";
 
 /// The secret of a private key.
 pub enum Decoded<'a> {
@@ -69,7 +70,9 @@ struct Field<'a> {
 /// Decodes a key in any of the three formats. The error gives the cause and the remedy.
 pub fn decode(der: &[u8]) -> Result<Decoded<'_>, String> {
     match sequence(der).ok_or(MALFORMED)?[..] {
-        [Field { tag: INTEGER, .. }, Field { tag: INTEGER, .. }, ..] => Ok(pkcs1(der).ok_or(MALFORMED)?),
+        [Field { tag: INTEGER, .. }, Field { tag: INTEGER, .. }, ..] => {
+            Ok(pkcs1(der).ok_or(MALFORMED)?)
+        }
         [Field { tag: INTEGER, .. }, Field { tag: OCTET_STRING, .. }, ..] => sec1(der, None),
         [Field { tag: INTEGER, .. }, algorithm, Field { tag: OCTET_STRING, content, .. }, ..] => {
             pkcs8(algorithm.encoded, content)
@@ -81,11 +84,18 @@ pub fn decode(der: &[u8]) -> Result<Decoded<'_>, String> {
 
 fn pkcs8<'a>(algorithm: &[u8], key: &'a [u8]) -> Result<Decoded<'a>, String> {
     let algorithm = sequence(algorithm).ok_or(MALFORMED)?;
-    let [Field { tag: OID, content: oid, .. }, ref parameters @ ..] = algorithm[..] else { return Err(MALFORMED.into()) };
+    let [Field { tag: OID, content: oid, .. }, ref parameters @ ..] = algorithm[..] else {
+        return Err(MALFORMED.into());
+    };
     match oid {
         OID_RSA => Ok(pkcs1(key).ok_or(MALFORMED)?),
-        OID_EC => sec1(key, parameters.first().filter(|curve| curve.tag == OID).map(|curve| curve.content)),
-        OID_ED25519 => Ok(Decoded::Ed25519(first(key).filter(|seed| seed.tag == OCTET_STRING).ok_or(MALFORMED)?.content)),
+        OID_EC => sec1(
+            key,
+            parameters.first().filter(|curve| curve.tag == OID).map(|curve| curve.content),
+        ),
+        OID_ED25519 => Ok(Decoded::Ed25519(
+            first(key).filter(|seed| seed.tag == OCTET_STRING).ok_or(MALFORMED)?.content,
+        )),
         _ => Err(unsupported("algorithm", oid)),
     }
 }
@@ -105,17 +115,26 @@ fn pkcs1(der: &[u8]) -> Option<Decoded<'_>> {
     let modulus = natural(n)?;
     let public_exponent = natural(e)?;
     let private_exponent = natural(d)?;
-    let components = RsaComponents { der, public_key, modulus, public_exponent, private_exponent, primes };
+    let components =
+        RsaComponents { der, public_key, modulus, public_exponent, private_exponent, primes };
     matches!(version.encoded, [INTEGER, 1, 0 | 1]).then_some(Decoded::Rsa(components))
 }
 
 /// `outer_curve` is the curve that PKCS #8 names. It overrides the key's own.
 fn sec1(der: &[u8], outer_curve: Option<&[u8]>) -> Result<Decoded<'static>, String> {
     let fields = sequence(der).ok_or(MALFORMED)?;
-    let [Field { content: [1], .. }, Field { tag: OCTET_STRING, content: scalar, .. }, ref optional @ ..] = fields[..] else {
+    let [
+        Field { content: [1], .. },
+        Field { tag: OCTET_STRING, content: scalar, .. },
+        ref optional @ ..,
+    ] = fields[..]
+    else {
         return Err(MALFORMED.into());
     };
-    let parameters = optional.first().filter(|field| field.tag == EC_PARAMETERS).and_then(|field| first(field.content));
+    let parameters = optional
+        .first()
+        .filter(|field| field.tag == EC_PARAMETERS)
+        .and_then(|field| first(field.content));
     let oid = outer_curve.or(parameters.filter(|curve| curve.tag == OID).map(|curve| curve.content)).ok_or(
         "it does not name its curve (x509: unknown elliptic curve): convert it with `openssl ec -param_enc named_curve -in FILE`",
     )?;
@@ -143,7 +162,9 @@ fn unsupported(what: &str, oid: &[u8]) -> String {
         OID_SECP256K1 => "secp256k1".into(),
         _ => x509_parser::der_parser::Oid::new(oid.into()).to_id_string(),
     };
-    format!("its {what}, {name}, is not supported: generate an RSA, P-256, P-384, P-521 or Ed25519 key")
+    format!(
+        "its {what}, {name}, is not supported: generate an RSA, P-256, P-384, P-521 or Ed25519 key"
+    )
 }
 
 /// The first value in `der`.

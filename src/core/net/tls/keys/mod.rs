@@ -53,15 +53,25 @@ impl PrivateKey {
     /// Parses a key whatever the block's label. The error gives the cause and the remedy.
     pub fn parse(block: &Block, format: EcdsaFormat) -> Result<PrivateKey, String> {
         let decoded = encodings::decode(&block.der);
-        match decoded.map_err(|why| if block.has_headers && why == MALFORMED { ENCRYPTED.into() } else { why })? {
-            Decoded::Rsa(key) => {
-                Ok(PrivateKey { secret: Secret::Rsa(RsaKey::new(&key)?), schemes: rsa::SCHEMES, public_key: key.public_key })
+        match decoded.map_err(|why| {
+            if block.has_headers && why == MALFORMED { ENCRYPTED.into() } else { why }
+        })? {
+            Decoded::Rsa(key) => Ok(PrivateKey {
+                secret: Secret::Rsa(RsaKey::new(&key)?),
+                schemes: rsa::SCHEMES,
+                public_key: key.public_key,
+            }),
+            Decoded::Ecdsa(curve, scalar) => {
+                Ok(PrivateKey::ecdsa(curve, &scalar, format).ok_or(MALFORMED)?)
             }
-            Decoded::Ecdsa(curve, scalar) => Ok(PrivateKey::ecdsa(curve, &scalar, format).ok_or(MALFORMED)?),
             Decoded::Ed25519(seed) => {
                 let key = Ed25519KeyPair::from_seed_unchecked(seed).map_err(|_| MALFORMED)?;
                 let public_key = key.public_key().as_ref().to_vec();
-                Ok(PrivateKey { secret: Secret::Ed25519(key), schemes: &[Scheme::ED25519], public_key })
+                Ok(PrivateKey {
+                    secret: Secret::Ed25519(key),
+                    schemes: &[Scheme::ED25519],
+                    public_key,
+                })
             }
         }
     }
@@ -71,12 +81,22 @@ impl PrivateKey {
         let (schemes, public_key, [der, fixed]): (&[Scheme], _, _) = match curve {
             Curve::P256 => (
                 &[Scheme::ECDSA_NISTP256_SHA256],
-                p256::SecretKey::from_slice(scalar).ok()?.public_key().to_sec1_point(false).as_bytes().to_vec(),
+                p256::SecretKey::from_slice(scalar)
+                    .ok()?
+                    .public_key()
+                    .to_sec1_point(false)
+                    .as_bytes()
+                    .to_vec(),
                 [&alg::ECDSA_P256_SHA256_ASN1_SIGNING, &alg::ECDSA_P256_SHA256_FIXED_SIGNING],
             ),
             Curve::P384 => (
                 &[Scheme::ECDSA_NISTP384_SHA384],
-                p384::SecretKey::from_slice(scalar).ok()?.public_key().to_sec1_point(false).as_bytes().to_vec(),
+                p384::SecretKey::from_slice(scalar)
+                    .ok()?
+                    .public_key()
+                    .to_sec1_point(false)
+                    .as_bytes()
+                    .to_vec(),
                 [&alg::ECDSA_P384_SHA384_ASN1_SIGNING, &alg::ECDSA_P384_SHA384_FIXED_SIGNING],
             ),
             Curve::P521 => {
@@ -93,7 +113,13 @@ impl PrivateKey {
             EcdsaFormat::Der => der,
             EcdsaFormat::Fixed => fixed,
         };
-        let key = EcdsaKeyPair::from_private_key_and_public_key(algorithm, scalar, &public_key, &SystemRandom::new()).ok()?;
+        let key = EcdsaKeyPair::from_private_key_and_public_key(
+            algorithm,
+            scalar,
+            &public_key,
+            &SystemRandom::new(),
+        )
+        .ok()?;
         Some(PrivateKey { secret: Secret::Ecdsa(key), schemes, public_key })
     }
 
@@ -149,7 +175,11 @@ struct TlsSigner {
 
 impl Signer for TlsSigner {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rustls::Error> {
-        let failed = || rustls::Error::General("cannot sign with the private key: check it with `openssl pkey -check`".into());
+        let failed = || {
+            rustls::Error::General(
+                "cannot sign with the private key: check it with `openssl pkey -check`".into(),
+            )
+        };
         self.key.sign(self.scheme, message).ok_or_else(failed)
     }
 
@@ -165,7 +195,8 @@ mod tests {
 
     /// A key that ring refuses.
     fn exponent_3() -> Block {
-        blocks(include_bytes!("../../../../../tests/e2e/serving/tls/key_files/rsa-exponent-3.pem")).remove(0)
+        blocks(include_bytes!("../../../../../tests/e2e/serving/tls/key_files/rsa-exponent-3.pem"))
+            .remove(0)
     }
 
     #[test]
@@ -182,7 +213,12 @@ mod tests {
         ];
         for (scheme, algorithm) in key.schemes.iter().zip(algorithms) {
             let signature = key.sign(*scheme, b"message").unwrap();
-            assert!(alg::UnparsedPublicKey::new(algorithm, &key.public_key).verify(b"message", &signature).is_ok(), "{scheme:?}");
+            assert!(
+                alg::UnparsedPublicKey::new(algorithm, &key.public_key)
+                    .verify(b"message", &signature)
+                    .is_ok(),
+                "{scheme:?}"
+            );
         }
     }
 
@@ -194,7 +230,10 @@ mod tests {
             block.der[at] ^= 0x81;
             // As in Go, the PKCS #8 version and the algorithm's parameters are ignored.
             let is_ignored = matches!(at, 6 | 20);
-            assert!(is_ignored || PrivateKey::parse(&block, EcdsaFormat::Der).is_err(), "byte {at}");
+            assert!(
+                is_ignored || PrivateKey::parse(&block, EcdsaFormat::Der).is_err(),
+                "byte {at}"
+            );
         }
     }
 }

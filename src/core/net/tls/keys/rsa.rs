@@ -40,7 +40,9 @@ impl RsaKey {
     pub fn new(key: &RsaComponents<'_>) -> Result<RsaKey, String> {
         let bits = 8 * key.modulus.len() - key.modulus[0].leading_zeros() as usize;
         if !(MIN_BITS..=MAX_BITS).contains(&bits) {
-            return Err(format!("it is an RSA key of {bits} bits: generate one of {MIN_BITS} to {MAX_BITS} bits"));
+            return Err(format!(
+                "it is an RSA key of {bits} bits: generate one of {MIN_BITS} to {MAX_BITS} bits"
+            ));
         }
         if let Ok(pair) = RsaKeyPair::from_der(key.der) {
             return Ok(RsaKey::Ring(pair));
@@ -58,8 +60,11 @@ impl RsaKey {
 }
 
 fn from_components(key: &RsaComponents<'_>, bits: usize) -> Option<rsa::PrivateKey> {
-    // Bounds the arithmetic on a malformed key: the lengths of the primes add up to that of the modulus.
-    if key.primes.iter().map(|prime| 8 * prime.len() - 7).sum::<usize>() > bits + key.primes.len() || key.primes.len() > 16 {
+    // Bounds the arithmetic on a malformed key: the lengths of the primes add up to that of the
+    // modulus.
+    if key.primes.iter().map(|prime| 8 * prime.len() - 7).sum::<usize>() > bits + key.primes.len()
+        || key.primes.len() > 16
+    {
         return None;
     }
     let number = |bytes: &[u8]| BoxedUint::from_be_slice(bytes, bits as u32).ok();
@@ -67,7 +72,8 @@ fn from_components(key: &RsaComponents<'_>, bits: usize) -> Option<rsa::PrivateK
     let e = BoxedUint::from_be_slice(key.public_exponent, 64).ok()?;
     let d = number(key.private_exponent)?;
     let primes: Vec<_> = key.primes.iter().map(|prime| number(prime)).collect::<Option<_>>()?;
-    // Primes of unequal length need the wider representation, which signs several times more slowly.
+    // Primes of unequal length need the wider representation, which signs several times more
+    // slowly.
     rsa::PrivateKey::from_components(n.clone(), e.clone(), d.clone(), primes.clone())
         .or_else(|_| rsa::PrivateKey::from_components_with_wide_primes(n, e, d, primes))
         .ok()
@@ -91,12 +97,24 @@ fn sign_with_ring(key: &RsaKeyPair, scheme: Scheme, message: &[u8]) -> Option<Ve
 fn sign_blinded(key: &rsa::PrivateKey, scheme: Scheme, message: &[u8]) -> Option<Vec<u8>> {
     let random = &mut KernelRandom;
     let signature = match scheme {
-        Scheme::RSA_PSS_SHA512 => key.sign_with_rng(random, Pss::<Sha512>::new_blinded(), &Sha512::digest(message)),
-        Scheme::RSA_PSS_SHA384 => key.sign_with_rng(random, Pss::<Sha384>::new_blinded(), &Sha384::digest(message)),
-        Scheme::RSA_PSS_SHA256 => key.sign_with_rng(random, Pss::<Sha256>::new_blinded(), &Sha256::digest(message)),
-        Scheme::RSA_PKCS1_SHA512 => key.sign_with_rng(random, Pkcs1v15Sign::new::<Sha512>(), &Sha512::digest(message)),
-        Scheme::RSA_PKCS1_SHA384 => key.sign_with_rng(random, Pkcs1v15Sign::new::<Sha384>(), &Sha384::digest(message)),
-        Scheme::RSA_PKCS1_SHA256 => key.sign_with_rng(random, Pkcs1v15Sign::new::<Sha256>(), &Sha256::digest(message)),
+        Scheme::RSA_PSS_SHA512 => {
+            key.sign_with_rng(random, Pss::<Sha512>::new_blinded(), &Sha512::digest(message))
+        }
+        Scheme::RSA_PSS_SHA384 => {
+            key.sign_with_rng(random, Pss::<Sha384>::new_blinded(), &Sha384::digest(message))
+        }
+        Scheme::RSA_PSS_SHA256 => {
+            key.sign_with_rng(random, Pss::<Sha256>::new_blinded(), &Sha256::digest(message))
+        }
+        Scheme::RSA_PKCS1_SHA512 => {
+            key.sign_with_rng(random, Pkcs1v15Sign::new::<Sha512>(), &Sha512::digest(message))
+        }
+        Scheme::RSA_PKCS1_SHA384 => {
+            key.sign_with_rng(random, Pkcs1v15Sign::new::<Sha384>(), &Sha384::digest(message))
+        }
+        Scheme::RSA_PKCS1_SHA256 => {
+            key.sign_with_rng(random, Pkcs1v15Sign::new::<Sha256>(), &Sha256::digest(message))
+        }
         _ => return None,
     };
     signature.ok()

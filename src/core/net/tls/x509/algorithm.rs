@@ -35,7 +35,8 @@ impl Algorithm {
     pub fn identified_by(identifier: &AlgorithmIdentifier<'_>) -> Result<Algorithm, Cause> {
         let parameters = identifier.parameters.as_ref();
         let oid = printable_oid(&identifier.algorithm);
-        // RFC 4055 §5 and §3.1, RFC 5758 §3.2, RFC 8410 §3. Go ignores the parameters of the first six.
+        // RFC 4055 §5 and §3.1, RFC 5758 §3.2, RFC 8410 §3. Go ignores the parameters of the first
+        // six.
         let unsupported = match oid.as_str() {
             "1.2.840.113549.1.1.11" => return Ok(Algorithm::RsaPkcs1(Hash::Sha256)),
             "1.2.840.113549.1.1.12" => return Ok(Algorithm::RsaPkcs1(Hash::Sha384)),
@@ -66,7 +67,10 @@ impl Algorithm {
 fn pss_hash(parameters: &Any<'_>) -> Option<Hash> {
     const MGF1: &[u8] = &[0x06, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 8];
     const DEFAULT_TRAILER: &[u8] = &[0xa3, 3, 0x02, 1, 1];
-    if parameters.tag() != Tag::Sequence || parameters.class() != Class::Universal || parameters.header.is_primitive() {
+    if parameters.tag() != Tag::Sequence
+        || parameters.class() != Class::Universal
+        || parameters.header.is_primitive()
+    {
         return None;
     }
     let fields = parameters.data.strip_suffix(DEFAULT_TRAILER).unwrap_or(parameters.data);
@@ -76,10 +80,13 @@ fn pss_hash(parameters: &Any<'_>) -> Option<Hash> {
         64 => (Hash::Sha512, 3),
         _ => return None,
     };
-    let element = |tag: u8, parts: &[&[u8]]| [vec![tag, parts.concat().len() as u8], parts.concat()].concat();
+    let element =
+        |tag: u8, parts: &[&[u8]]| [vec![tag, parts.concat().len() as u8], parts.concat()].concat();
     let oid = element(0x06, &[&[0x60, 0x86, 0x48, 1, 0x65, 3, 4, 2, last_arc]]);
     let identifiers = [element(0x30, &[&oid]), element(0x30, &[&oid, &[0x05, 0]])];
     let rest = identifiers.iter().find_map(|hash| fields.strip_prefix(&*element(0xa0, &[hash])))?;
-    let rest = identifiers.iter().find_map(|hash| rest.strip_prefix(&*element(0xa1, &[&element(0x30, &[MGF1, hash])])))?;
+    let rest = identifiers
+        .iter()
+        .find_map(|hash| rest.strip_prefix(&*element(0xa1, &[&element(0x30, &[MGF1, hash])])))?;
     matches!(rest, [0xa2, 3, 0x02, 1, _]).then_some(hash)
 }

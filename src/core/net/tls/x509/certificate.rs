@@ -34,9 +34,13 @@ pub struct Certificate<'a> {
 impl<'a> Certificate<'a> {
     /// Parses DER. The rejection names the malformed part.
     pub fn parse(der: &'a [u8]) -> Result<Certificate<'a>, Rejection> {
-        let Ok(([], x509)) = X509Certificate::from_der(der) else { return Err(Rejection::unreadable()) };
+        let Ok(([], x509)) = X509Certificate::from_der(der) else {
+            return Err(Rejection::unreadable());
+        };
         let key = match &x509.tbs_certificate.subject_pki.subject_public_key.data {
-            Cow::Borrowed(bits) if grammar::is_certificate(der) => PublicKey::parse(x509.public_key(), bits),
+            Cow::Borrowed(bits) if grammar::is_certificate(der) => {
+                PublicKey::parse(x509.public_key(), bits)
+            }
             _ => Err(Cause::Malformed("DER encoding".into())),
         };
         let key = key.map_err(|cause| Rejection { subject: printable_subject(&x509), cause })?;
@@ -47,7 +51,8 @@ impl<'a> Certificate<'a> {
         }
     }
 
-    /// Like [`Certificate::parse`], for a certificate from the remote side, whose key size is limited.
+    /// Like [`Certificate::parse`], for a certificate from the remote side, whose key size is
+    /// limited.
     pub fn parse_presented(der: &'a [u8]) -> Result<Certificate<'a>, Rejection> {
         let certificate = Certificate::parse(der)?;
         if certificate.key.rsa_bits() > Some(MAX_PRESENTED_RSA_BITS) {
@@ -65,9 +70,11 @@ impl<'a> Certificate<'a> {
     /// Verifies that the key of `issuer` signed this certificate.
     pub fn verify_signature(&self, issuer: &Certificate<'_>) -> Result<(), Rejection> {
         let key = issuer.usable_key()?;
-        let algorithm = Algorithm::identified_by(&self.x509.signature_algorithm).map_err(|cause| self.reject(cause))?;
+        let algorithm = Algorithm::identified_by(&self.x509.signature_algorithm)
+            .map_err(|cause| self.reject(cause))?;
         let signature = &self.x509.signature_value;
-        let is_valid = signature.unused_bits == 0 && key.verifies(algorithm, self.x509.tbs_certificate.as_ref(), &signature.data);
+        let is_valid = signature.unused_bits == 0
+            && key.verifies(algorithm, self.x509.tbs_certificate.as_ref(), &signature.data);
         if is_valid { Ok(()) } else { Err(self.reject(Cause::BadSignature)) }
     }
 
@@ -96,7 +103,10 @@ impl<'a> Certificate<'a> {
 
     /// The OID of a critical extension whose meaning is not enforced (RFC 5280 §4.2).
     pub fn unhandled_critical_extension(&self) -> Option<String> {
-        let unhandled = self.extensions().iter().find(|extension| extension.critical && !is_handled(extension))?;
+        let unhandled = self
+            .extensions()
+            .iter()
+            .find(|extension| extension.critical && !is_handled(extension))?;
         Some(printable_oid(&unhandled.oid))
     }
 
@@ -112,7 +122,9 @@ impl<'a> Certificate<'a> {
         }
         let mut seen = HashSet::new();
         let mut extensions = self.extensions().iter();
-        let malformed = extensions.find(|extension| !seen.insert(extension.oid.as_bytes()) || !is_well_formed(extension))?;
+        let malformed = extensions.find(|extension| {
+            !seen.insert(extension.oid.as_bytes()) || !is_well_formed(extension)
+        })?;
         Some(format!("or repeated extension {}", printable_oid(&malformed.oid)))
     }
 }
@@ -122,24 +134,31 @@ pub fn check_encoding(der: &CertificateDer<'_>) -> Result<(), Rejection> {
     Certificate::parse_presented(der).map(drop)
 }
 
-/// The `subjectPublicKey` of a certificate: an elliptic curve point, an `RSAPublicKey` or an Ed25519
-/// key.
+/// The `subjectPublicKey` of a certificate: an elliptic curve point, an `RSAPublicKey` or an
+/// Ed25519 key.
 pub fn public_key(der: &CertificateDer<'_>) -> Result<Vec<u8>, Rejection> {
     Ok(Certificate::parse(der)?.x509.public_key().subject_public_key.data.to_vec())
 }
 
 fn is_handled(extension: &X509Extension<'_>) -> bool {
     match extension.parsed_extension() {
-        ParsedExtension::SubjectAlternativeName(names) => names.general_names.iter().any(constraints::is_supported),
-        ParsedExtension::NameConstraints(subtrees) => constraints::bases(subtrees).all(constraints::is_supported),
+        ParsedExtension::SubjectAlternativeName(names) => {
+            names.general_names.iter().any(constraints::is_supported)
+        }
+        ParsedExtension::NameConstraints(subtrees) => {
+            constraints::bases(subtrees).all(constraints::is_supported)
+        }
         _ => grammar::is_extension_value(extension.oid.as_bytes(), extension.value).is_some(),
     }
 }
 
 fn is_well_formed(extension: &X509Extension<'_>) -> bool {
     let oid = extension.oid.as_bytes();
-    let Some(is_grammatical) = grammar::is_extension_value(oid, extension.value) else { return true };
-    // The verdict does not depend on the values of these four, so x509-parser need not understand them.
+    let Some(is_grammatical) = grammar::is_extension_value(oid, extension.value) else {
+        return true;
+    };
+    // The verdict does not depend on the values of these four, so x509-parser need not understand
+    // them.
     match oid {
         // The key identifiers and authorityInfoAccess (RFC 5280 §4.2.1.1, §4.2.1.2 and §4.2.2.1).
         [0x55, 0x1d, 14 | 35] | [0x2b, ..] => is_grammatical && !extension.critical,
@@ -152,9 +171,12 @@ fn is_well_formed(extension: &X509Extension<'_>) -> bool {
 fn has_valid_value(extension: &X509Extension<'_>) -> bool {
     match extension.parsed_extension() {
         ParsedExtension::ParseError { .. } | ParsedExtension::UnsupportedExtension { .. } => false,
-        ParsedExtension::SubjectAlternativeName(names) => names.general_names.iter().all(constraints::is_valid_name),
+        ParsedExtension::SubjectAlternativeName(names) => {
+            names.general_names.iter().all(constraints::is_valid_name)
+        }
         ParsedExtension::NameConstraints(subtrees) => {
-            constraints::bases(subtrees).next().is_some() && constraints::bases(subtrees).all(constraints::is_valid_base)
+            constraints::bases(subtrees).next().is_some()
+                && constraints::bases(subtrees).all(constraints::is_valid_base)
         }
         ParsedExtension::CertificatePolicies(policies) => {
             let mut seen = HashSet::new();

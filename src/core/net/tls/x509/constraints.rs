@@ -9,15 +9,26 @@ use super::uri;
 
 /// Whether constraints on this form of name are enforced.
 pub fn is_supported(name: &GeneralName<'_>) -> bool {
-    matches!(name, GeneralName::DNSName(_) | GeneralName::IPAddress(_) | GeneralName::RFC822Name(_) | GeneralName::URI(_))
+    matches!(
+        name,
+        GeneralName::DNSName(_)
+            | GeneralName::IPAddress(_)
+            | GeneralName::RFC822Name(_)
+            | GeneralName::URI(_)
+    )
 }
 
 /// The bases of all permitted and excluded subtrees.
-pub fn bases<'a>(constraints: &'a NameConstraints<'a>) -> impl Iterator<Item = &'a GeneralName<'a>> {
-    bases_of(constraints.permitted_subtrees.as_deref()).chain(bases_of(constraints.excluded_subtrees.as_deref()))
+pub fn bases<'a>(
+    constraints: &'a NameConstraints<'a>,
+) -> impl Iterator<Item = &'a GeneralName<'a>> {
+    bases_of(constraints.permitted_subtrees.as_deref())
+        .chain(bases_of(constraints.excluded_subtrees.as_deref()))
 }
 
-fn bases_of<'a>(subtrees: Option<&'a [GeneralSubtree<'a>]>) -> impl Iterator<Item = &'a GeneralName<'a>> {
+fn bases_of<'a>(
+    subtrees: Option<&'a [GeneralSubtree<'a>]>,
+) -> impl Iterator<Item = &'a GeneralName<'a>> {
     subtrees.into_iter().flatten().map(|subtree| &subtree.base)
 }
 
@@ -25,7 +36,9 @@ fn bases_of<'a>(subtrees: Option<&'a [GeneralSubtree<'a>]>) -> impl Iterator<Ite
 pub fn is_valid_name(name: &GeneralName<'_>) -> bool {
     match name {
         GeneralName::DNSName(text) | GeneralName::RFC822Name(text) => text.is_ascii(),
-        GeneralName::URI(text) => uri::is_valid(text) && uri::host_and_port(text).is_none_or(is_valid_domain),
+        GeneralName::URI(text) => {
+            uri::is_valid(text) && uri::host_and_port(text).is_none_or(is_valid_domain)
+        }
         GeneralName::IPAddress(address) => matches!(address.len(), 4 | 16),
         GeneralName::Invalid(tag, _) => !matches!(tag.0, 1 | 2 | 6),
         _ => true,
@@ -34,12 +47,15 @@ pub fn is_valid_name(name: &GeneralName<'_>) -> bool {
 
 /// Whether the base of a subtree is well-formed.
 pub fn is_valid_base(base: &GeneralName<'_>) -> bool {
-    let is_valid_suffix = |domain: &str| domain != "." && is_valid_domain(domain.strip_prefix('.').unwrap_or(domain));
+    let is_valid_suffix =
+        |domain: &str| domain != "." && is_valid_domain(domain.strip_prefix('.').unwrap_or(domain));
     match base {
         GeneralName::RFC822Name(address) if address.contains('@') => mailbox(address).is_some(),
         GeneralName::DNSName(domain) | GeneralName::RFC822Name(domain) => is_valid_suffix(domain),
         GeneralName::URI(domain) => is_valid_suffix(domain) && domain.parse::<IpAddr>().is_err(),
-        GeneralName::IPAddress(range) => matches!(range.len(), 8 | 32) && is_prefix_mask(&range[range.len() / 2..]),
+        GeneralName::IPAddress(range) => {
+            matches!(range.len(), 8 | 32) && is_prefix_mask(&range[range.len() / 2..])
+        }
         other => is_valid_name(other),
     }
 }
@@ -50,9 +66,8 @@ pub fn is_permitted(name: &GeneralName<'_>, constraints: &NameConstraints<'_>) -
         GeneralName::DNSName(domain) => is_valid_domain(domain),
         GeneralName::RFC822Name(address) => mailbox(address).is_some(),
         GeneralName::URI(uri) => uri_domain(uri).is_some(),
-        GeneralName::IPAddress(address) => {
-            !<[u8; 16]>::try_from(*address).is_ok_and(|address| Ipv6Addr::from(address).to_ipv4_mapped().is_some())
-        }
+        GeneralName::IPAddress(address) => !<[u8; 16]>::try_from(*address)
+            .is_ok_and(|address| Ipv6Addr::from(address).to_ipv4_mapped().is_some()),
         _ => true,
     };
     let permitted = bases_of(constraints.permitted_subtrees.as_deref());
@@ -61,23 +76,28 @@ pub fn is_permitted(name: &GeneralName<'_>, constraints: &NameConstraints<'_>) -
     let mut excluded = bases_of(constraints.excluded_subtrees.as_deref());
     is_comparable
         && (permitted.peek().is_none() || permitted.any(|is_within| is_within))
-        && !excluded.any(|base| is_within(name, base) == Some(true) || wildcard_overlaps(name, base))
+        && !excluded
+            .any(|base| is_within(name, base) == Some(true) || wildcard_overlaps(name, base))
 }
 
 /// Whether `name` is in the subtree at `base`, or `None` if their forms differ.
 fn is_within(name: &GeneralName<'_>, base: &GeneralName<'_>) -> Option<bool> {
     Some(match (name, base) {
         (GeneralName::DNSName(domain), GeneralName::DNSName(base)) => is_subdomain(domain, base),
-        (GeneralName::URI(uri), GeneralName::URI(base)) => uri_domain(uri).is_some_and(|domain| is_subdomain(domain, base)),
-        (GeneralName::RFC822Name(address), GeneralName::RFC822Name(base)) => {
-            mailbox(address).is_some_and(|(local, domain)| match mailbox(base) {
-                Some((base_local, base_domain)) => local == base_local && domain.eq_ignore_ascii_case(base_domain),
-                None => is_subdomain(domain, base),
-            })
+        (GeneralName::URI(uri), GeneralName::URI(base)) => {
+            uri_domain(uri).is_some_and(|domain| is_subdomain(domain, base))
         }
+        (GeneralName::RFC822Name(address), GeneralName::RFC822Name(base)) => mailbox(address)
+            .is_some_and(|(local, domain)| match mailbox(base) {
+                Some((base_local, base_domain)) => {
+                    local == base_local && domain.eq_ignore_ascii_case(base_domain)
+                }
+                None => is_subdomain(domain, base),
+            }),
         (GeneralName::IPAddress(address), GeneralName::IPAddress(range)) => {
             let (network, mask) = range.split_at(range.len() / 2);
-            network.len() == address.len() && (0..mask.len()).all(|i| (address[i] ^ network[i]) & mask[i] == 0)
+            network.len() == address.len()
+                && (0..mask.len()).all(|i| (address[i] ^ network[i]) & mask[i] == 0)
         }
         _ => return None,
     })
@@ -88,11 +108,17 @@ fn is_within(name: &GeneralName<'_>, base: &GeneralName<'_>) -> Option<bool> {
 /// Go sorts the ranges without clearing their host bits, and tries only the last one that does not
 /// follow the address, or else the first. It thus misses 127.0.0.9/8 for 127.0.0.1 if 10.0.0.0/8 is
 /// permitted too.
-fn is_overlooked(name: &GeneralName<'_>, base: &GeneralName<'_>, constraints: &NameConstraints<'_>) -> bool {
-    let (GeneralName::IPAddress(address), GeneralName::IPAddress(range)) = (name, base) else { return false };
-    let precedes =
-        |other: &GeneralName<'_>| matches!(other, GeneralName::IPAddress(other) if other.len() == range.len() && other < range);
-    **address < range[..address.len()] && bases_of(constraints.permitted_subtrees.as_deref()).any(precedes)
+fn is_overlooked(
+    name: &GeneralName<'_>,
+    base: &GeneralName<'_>,
+    constraints: &NameConstraints<'_>,
+) -> bool {
+    let (GeneralName::IPAddress(address), GeneralName::IPAddress(range)) = (name, base) else {
+        return false;
+    };
+    let precedes = |other: &GeneralName<'_>| matches!(other, GeneralName::IPAddress(other) if other.len() == range.len() && other < range);
+    **address < range[..address.len()]
+        && bases_of(constraints.permitted_subtrees.as_deref()).any(precedes)
 }
 
 /// Whether a wildcard such as `*.example` matches the host at `base`, such as `a.example`.
@@ -100,12 +126,15 @@ fn wildcard_overlaps(name: &GeneralName<'_>, base: &GeneralName<'_>) -> bool {
     let (name, base) = match (name, base) {
         (GeneralName::DNSName(name), GeneralName::DNSName(base)) => (Some(*name), base),
         (GeneralName::URI(uri), GeneralName::URI(base)) => (uri_domain(uri), base),
-        (GeneralName::RFC822Name(address), GeneralName::RFC822Name(base)) => (mailbox(address).map(|(_, domain)| domain), base),
+        (GeneralName::RFC822Name(address), GeneralName::RFC822Name(base)) => {
+            (mailbox(address).map(|(_, domain)| domain), base)
+        }
         _ => return false,
     };
     let name = name.unwrap_or_default();
     let parents = name.split_once('.').zip(base.split_once('.'));
-    name.starts_with('*') && parents.is_some_and(|((_, one), (_, other))| one.eq_ignore_ascii_case(other))
+    name.starts_with('*')
+        && parents.is_some_and(|((_, one), (_, other))| one.eq_ignore_ascii_case(other))
 }
 
 /// Whether `domain` is `base` or below it. A base with a leading dot matches only what is below it,
@@ -113,28 +142,37 @@ fn wildcard_overlaps(name: &GeneralName<'_>, base: &GeneralName<'_>) -> bool {
 fn is_subdomain(domain: &str, base: &str) -> bool {
     let Some(start) = domain.len().checked_sub(base.len()) else { return false };
     let (prefix, suffix) = domain.as_bytes().split_at(start);
-    let is_at_label = base.is_empty() || base.starts_with('.') || prefix.is_empty() || prefix.ends_with(b".");
+    let is_at_label =
+        base.is_empty() || base.starts_with('.') || prefix.is_empty() || prefix.ends_with(b".");
     is_at_label && suffix.eq_ignore_ascii_case(base.as_bytes())
 }
 
 fn is_valid_domain(domain: &str) -> bool {
-    domain.is_empty() || domain.split('.').all(|label| !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_graphic()))
+    domain.is_empty()
+        || domain
+            .split('.')
+            .all(|label| !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_graphic()))
 }
 
 /// Whether no set bit follows a clear bit.
 fn is_prefix_mask(mask: &[u8]) -> bool {
     let mut rest = mask.iter().skip_while(|byte| **byte == 0xff);
-    rest.next().is_none_or(|byte| byte.leading_ones() + byte.trailing_zeros() == 8) && rest.all(|byte| *byte == 0)
+    rest.next().is_none_or(|byte| byte.leading_ones() + byte.trailing_zeros() == 8)
+        && rest.all(|byte| *byte == 0)
 }
 
 /// The unquoted local part and the domain of an email address (RFC 5321 §4.1.2).
 fn mailbox(address: &str) -> Option<(String, &str)> {
     let (local, domain) = match address.strip_prefix('"') {
-        Some(quoted) => unquote(quoted).and_then(|(local, rest)| Some((local, rest.strip_prefix('@')?)))?,
+        Some(quoted) => {
+            unquote(quoted).and_then(|(local, rest)| Some((local, rest.strip_prefix('@')?)))?
+        }
         None => {
             let (local, domain) = address.split_once('@')?;
-            let is_atom_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-/=?^_`{|}~".contains(&byte);
-            let is_dot_string = local.split('.').all(|atom| !atom.is_empty() && atom.bytes().all(is_atom_byte));
+            let is_atom_byte =
+                |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-/=?^_`{|}~".contains(&byte);
+            let is_dot_string =
+                local.split('.').all(|atom| !atom.is_empty() && atom.bytes().all(is_atom_byte));
             is_dot_string.then(|| (local.to_owned(), domain))?
         }
     };

@@ -1,8 +1,9 @@
-//! Checks the DER structure of a certificate (RFC 5280 §4.1, X.690 §10) before x509-parser reads it.
+//! Checks the DER structure of a certificate (RFC 5280 §4.1, X.690 §10) before x509-parser reads
+//! it.
 //!
-//! x509-parser tolerates BER, ignores the class of many tags, and skips some elements that it cannot
-//! read. Without this check it would accept certificates that Go refuses, or find other names and
-//! constraints in them.
+//! x509-parser tolerates BER, ignores the class of many tags, and skips some elements that it
+//! cannot read. Without this check it would accept certificates that Go refuses, or find other
+//! names and constraints in them.
 
 use x509_parser::asn1_rs::{Any, FromDer};
 
@@ -57,7 +58,8 @@ const TBS_CERTIFICATE: Rule = Fields(
     ],
 );
 const SUBTREE: Rule = Fields(SEQUENCE, &[GeneralName, Rest]);
-const DISTRIBUTION_POINT: Rule = Fields(SEQUENCE, &[Optional(&Fields(0xa0, &[List(0xa0, &Anything)])), Rest]);
+const DISTRIBUTION_POINT: Rule =
+    Fields(SEQUENCE, &[Optional(&Fields(0xa0, &[List(0xa0, &Anything)])), Rest]);
 
 /// Whether `der` is exactly one certificate. The values of its extensions are not examined.
 pub fn is_certificate(der: &[u8]) -> bool {
@@ -78,7 +80,9 @@ pub fn is_extension_value(oid: &[u8], value: &[u8]) -> Option<bool> {
         // basicConstraints
         [0x55, 0x1d, 19] => &[Fields(SEQUENCE, &[Optional(&Boolean), Optional(&INTEGER)]), Rest],
         // nameConstraints
-        [0x55, 0x1d, 30] => &[Fields(SEQUENCE, &[Optional(&List(0xa0, &SUBTREE)), Optional(&List(0xa1, &SUBTREE))])],
+        [0x55, 0x1d, 30] => {
+            &[Fields(SEQUENCE, &[Optional(&List(0xa0, &SUBTREE)), Optional(&List(0xa1, &SUBTREE))])]
+        }
         // cRLDistributionPoints
         [0x55, 0x1d, 31] => &[List(SEQUENCE, &DISTRIBUTION_POINT), Rest],
         // certificatePolicies
@@ -88,13 +92,17 @@ pub fn is_extension_value(oid: &[u8], value: &[u8]) -> Option<bool> {
         // authorityKeyIdentifier
         [0x55, 0x1d, 35] => &[Fields(SEQUENCE, &[Optional(&Opaque(0x80)), Rest]), Rest],
         // policyConstraints
-        [0x55, 0x1d, 36] => &[Fields(SEQUENCE, &[Optional(&Integer(0x80)), Optional(&Integer(0x81))]), Rest],
+        [0x55, 0x1d, 36] => {
+            &[Fields(SEQUENCE, &[Optional(&Integer(0x80)), Optional(&Integer(0x81))]), Rest]
+        }
         // extKeyUsage
         [0x55, 0x1d, 37] => &[List(SEQUENCE, &Oid), Rest],
         // inhibitAnyPolicy
         [0x55, 0x1d, 54] => &[INTEGER, Rest],
         // authorityInfoAccess
-        [0x2b, 6, 1, 5, 5, 7, 1, 1] => &[List(SEQUENCE, &Fields(SEQUENCE, &[Oid, Optional(&Opaque(0x86)), Rest])), Rest],
+        [0x2b, 6, 1, 5, 5, 7, 1, 1] => {
+            &[List(SEQUENCE, &Fields(SEQUENCE, &[Oid, Optional(&Opaque(0x86)), Rest])), Rest]
+        }
         _ => return None,
     };
     Some(matches_all(rules, value))
@@ -110,7 +118,10 @@ fn matches_all(rules: &[Rule], mut input: &[u8]) -> bool {
     for rule in rules {
         let is_match = match rule {
             Rest => return true,
-            Optional(rule) => input.first().is_none_or(|tag| !rule.allows_tag(*tag)) || take(rule, &mut input).is_some(),
+            Optional(rule) => {
+                input.first().is_none_or(|tag| !rule.allows_tag(*tag))
+                    || take(rule, &mut input).is_some()
+            }
             rule => take(rule, &mut input).is_some(),
         };
         if !is_match {
@@ -124,7 +135,8 @@ fn matches_all(rules: &[Rule], mut input: &[u8]) -> bool {
 fn take<'a>(rule: &Rule, input: &mut &'a [u8]) -> Option<&'a [u8]> {
     let tag = *input.first()?;
     let (rest, Any { data: content, .. }) = Any::from_der(input).ok()?;
-    let extra_length_bytes = if content.len() < 0x80 { 0 } else { content.len().ilog2() as usize / 8 + 1 };
+    let extra_length_bytes =
+        if content.len() < 0x80 { 0 } else { content.len().ilog2() as usize / 8 + 1 };
     let is_shortest = input.len() - rest.len() == 2 + extra_length_bytes + content.len();
     *input = rest;
     (is_shortest && rule.allows_tag(tag) && rule.allows_content(tag, content)).then_some(content)
@@ -142,7 +154,9 @@ impl Rule {
             Text => matches!(tag, 0x0c | 0x12..=0x14 | 0x16 | 0x1e),
             // Email addresses, DNS names, URIs and IP addresses must be primitive.
             GeneralName => matches!(tag, 0x80..=0x9e | 0xa0 | 0xa3..=0xa5 | 0xa8..=0xbe),
-            Integer(expected) | Opaque(expected) | Fields(expected, _) | List(expected, _) => tag == *expected,
+            Integer(expected) | Opaque(expected) | Fields(expected, _) | List(expected, _) => {
+                tag == *expected
+            }
             Optional(rule) => rule.allows_tag(tag),
         }
     }
@@ -183,11 +197,14 @@ fn is_oid(content: &[u8], fits: fn(&[u8]) -> bool) -> bool {
 /// Checks the format of a time; x509-parser checks the ranges of its fields. Go also reads a
 /// `UTCTime` without seconds or with a time zone, which RFC 5280 forbids.
 fn is_time(tag: u8, content: &[u8]) -> bool {
-    let (digits, zone) = content.split_at(content.iter().take_while(|byte| byte.is_ascii_digit()).count());
+    let (digits, zone) =
+        content.split_at(content.iter().take_while(|byte| byte.is_ascii_digit()).count());
     match (tag, digits.len(), zone) {
         (0x17, 10 | 12, b"Z") | (0x18, 14, b"Z") => true,
         (0x17, 10 | 12, [b'+' | b'-', offset @ ..]) => {
-            offset.len() == 4 && offset.iter().all(u8::is_ascii_digit) && (&b"0100"[..]..&b"2400"[..]).contains(&offset)
+            offset.len() == 4
+                && offset.iter().all(u8::is_ascii_digit)
+                && (&b"0100"[..]..&b"2400"[..]).contains(&offset)
         }
         _ => false,
     }
@@ -201,14 +218,18 @@ pub fn decode_text(tag: u8, content: &[u8]) -> Option<String> {
         // NumericString
         0x12 => content.iter().all(|byte| byte.is_ascii_digit() || *byte == b' '),
         // PrintableString. Go tolerates `*` and `&`, which X.680 does not allow.
-        0x13 => content.iter().all(|byte| byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte)),
+        0x13 => content
+            .iter()
+            .all(|byte| byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte)),
         // T61String, which Go reads as Latin-1.
         0x14 => true,
         // IA5String
         0x16 => content.is_ascii(),
         // BMPString: UCS-2, with an optional terminator.
         0x1e => {
-            let (units, []) = content.strip_suffix(&[0, 0]).unwrap_or(content).as_chunks() else { return None };
+            let (units, []) = content.strip_suffix(&[0, 0]).unwrap_or(content).as_chunks() else {
+                return None;
+            };
             let decode = |unit: &[u8; 2]| match u16::from_be_bytes(*unit) {
                 0xfdd0..=0xfdef | 0xfffe.. => None,
                 point => char::from_u32(point.into()),

@@ -1,5 +1,6 @@
 //! Verifies the signature by which the remote side of a handshake proves that it holds its
-//! certificate's key. rustls's own functions refuse certificates that Go accepts, such as version 1.
+//! certificate's key. rustls's own functions refuse certificates that Go accepts, such as
+//! version 1.
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::CertificateDer;
@@ -74,7 +75,12 @@ pub fn verify_tls13_signature(
 ) -> Result<HandshakeSignatureValid, Error> {
     verify(message, certificate, signed, |key, algorithm| match (key, algorithm) {
         (PublicKey::Ecdsa(curve, _), Algorithm::Ecdsa(hash)) => {
-            matches!((curve, hash), (Curve::P256, Hash::Sha256) | (Curve::P384, Hash::Sha384) | (Curve::P521, Hash::Sha512))
+            matches!(
+                (curve, hash),
+                (Curve::P256, Hash::Sha256)
+                    | (Curve::P384, Hash::Sha384)
+                    | (Curve::P521, Hash::Sha512)
+            )
         }
         (_, algorithm) => !matches!(algorithm, Algorithm::RsaPkcs1(_)),
     })
@@ -88,7 +94,9 @@ fn verify(
 ) -> Result<HandshakeSignatureValid, Error> {
     let certificate = Certificate::parse_presented(certificate)?;
     let key = certificate.usable_key()?;
-    let scheme = SCHEMES.iter().find(|(scheme, algorithm)| *scheme == signed.scheme && is_allowed(key, *algorithm));
+    let scheme = SCHEMES
+        .iter()
+        .find(|(scheme, algorithm)| *scheme == signed.scheme && is_allowed(key, *algorithm));
     let (_, algorithm) = scheme.ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
     if key.verifies(*algorithm, message, signed.signature()) {
         Ok(HandshakeSignatureValid::assertion())

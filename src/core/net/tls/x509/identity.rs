@@ -16,7 +16,8 @@ const MAX_LISTED_NAMES: usize = 16;
 /// `VerifyHostname` does. The common name does not count.
 pub fn verify_hostname(certificate: &CertificateDer<'_>, host: &str) -> Result<(), Rejection> {
     let certificate = Certificate::parse(certificate)?;
-    let unbracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    let unbracketed =
+        host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     let address = unbracketed.parse().ok().map(|address: IpAddr| address.to_canonical());
     let names = certificate.alternative_names();
     let is_match = |name: &GeneralName<'_>| match (name, address) {
@@ -32,18 +33,24 @@ pub fn verify_hostname(certificate: &CertificateDer<'_>, host: &str) -> Result<(
         GeneralName::DNSName(name) => Some(printable(name)),
         _ => None,
     });
-    Err(certificate.reject(Cause::WrongHost { host: printable(host), valid_for: listed.take(MAX_LISTED_NAMES).collect() }))
+    Err(certificate.reject(Cause::WrongHost {
+        host: printable(host),
+        valid_for: listed.take(MAX_LISTED_NAMES).collect(),
+    }))
 }
 
 /// The common name of a certificate, unless it is empty. As in Go, the last of several counts.
 pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let certificate = Certificate::parse(certificate).ok()?;
     let value = certificate.x509.subject().iter_common_name().last()?.attr_value();
-    grammar::decode_text(u8::try_from(value.tag().0).ok()?, value.data).filter(|name| !name.is_empty())
+    grammar::decode_text(u8::try_from(value.tag().0).ok()?, value.data)
+        .filter(|name| !name.is_empty())
 }
 
 fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
-    let address = <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
+    let address = <[u8; 4]>::try_from(bytes)
+        .map(IpAddr::from)
+        .or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
     Some(address.ok()?.to_canonical())
 }
 
@@ -56,14 +63,17 @@ fn matches_host(pattern: &str, host: &str) -> bool {
         return !matches!(host, "" | ".") && pattern.eq_ignore_ascii_case(host);
     }
     match parent {
-        Some(parent) => relative.split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(parent)),
+        Some(parent) => {
+            relative.split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(parent))
+        }
         None => relative.eq_ignore_ascii_case(pattern),
     }
 }
 
 fn is_host_name(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-    name.split('.').all(|label| !label.is_empty() && !label.starts_with('-') && label.bytes().all(is_allowed))
+    name.split('.')
+        .all(|label| !label.is_empty() && !label.starts_with('-') && label.bytes().all(is_allowed))
 }
 
 #[cfg(test)]

@@ -5,7 +5,9 @@ use std::fmt;
 
 use p521::ecdsa::signature::hazmat::PrehashVerifier;
 use ring::digest;
-use ring::signature::{self as ring_signature, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
+use ring::signature::{
+    self as ring_signature, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm,
+};
 use rsa::BoxedUint;
 use sha2::{Sha256, Sha384, Sha512};
 use x509_parser::asn1_rs::{Any, Class, Tag};
@@ -61,12 +63,17 @@ impl<'a> PublicKey<'a> {
                 curve.contains(bits).then_some(PublicKey::Ecdsa(curve, bits))
             }
             // id-Ed25519 (RFC 8410 §3)
-            [0x2b, 0x65, 0x70] => (parameters.is_none() && bits.len() == 32).then_some(PublicKey::Ed25519(bits)),
+            [0x2b, 0x65, 0x70] => {
+                (parameters.is_none() && bits.len() == 32).then_some(PublicKey::Ed25519(bits))
+            }
             // id-dsa
-            [0x2a, 0x86, 0x48, 0xce, 0x38, 4, 1] => return Err(Cause::UnsupportedKey("DSA".into())),
+            [0x2a, 0x86, 0x48, 0xce, 0x38, 4, 1] => {
+                return Err(Cause::UnsupportedKey("DSA".into()));
+            }
             _ => return Ok(PublicKey::Unknown(printable_oid(&info.algorithm.algorithm))),
         };
-        key.filter(|_| info.subject_public_key.unused_bits == 0).ok_or_else(|| Cause::Malformed("public key".into()))
+        key.filter(|_| info.subject_public_key.unused_bits == 0)
+            .ok_or_else(|| Cause::Malformed("public key".into()))
     }
 
     /// The size of the modulus in bits, if this is an RSA key.
@@ -85,19 +92,28 @@ impl<'a> PublicKey<'a> {
         if is_usable { Ok(()) } else { Err(Cause::UnsupportedKey(self.to_string())) }
     }
 
-    /// Whether `signature` is this key's signature of `message`. The caller has checked that the key
-    /// is usable.
+    /// Whether `signature` is this key's signature of `message`. The caller has checked that the
+    /// key is usable.
     pub fn verifies(&self, algorithm: Algorithm, message: &[u8], signature: &[u8]) -> bool {
         match (self, algorithm) {
-            (&PublicKey::Rsa { modulus, exponent }, Algorithm::RsaPkcs1(_) | Algorithm::RsaPss(_)) => {
+            (
+                &PublicKey::Rsa { modulus, exponent },
+                Algorithm::RsaPkcs1(_) | Algorithm::RsaPss(_),
+            ) => {
                 let key = RsaPublicKeyComponents { n: modulus, e: exponent };
                 let is_in_rings_range = matches!(self.rsa_bits(), Some(2048..=8192));
-                let verify = if is_in_rings_range { verify_rsa_with_ring } else { verify_rsa_of_any_size };
-                exponent.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)) <= MAX_RSA_EXPONENT
+                let verify =
+                    if is_in_rings_range { verify_rsa_with_ring } else { verify_rsa_of_any_size };
+                exponent.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
+                    <= MAX_RSA_EXPONENT
                     && verify(key, algorithm, message, signature)
             }
-            (PublicKey::Ecdsa(curve, point), Algorithm::Ecdsa(hash)) => verify_ecdsa(*curve, point, hash, message, signature),
-            (PublicKey::Ed25519(key), Algorithm::Ed25519) => verify_with_ring(&ring_signature::ED25519, key, message, signature),
+            (PublicKey::Ecdsa(curve, point), Algorithm::Ecdsa(hash)) => {
+                verify_ecdsa(*curve, point, hash, message, signature)
+            }
+            (PublicKey::Ed25519(key), Algorithm::Ed25519) => {
+                verify_with_ring(&ring_signature::ED25519, key, message, signature)
+            }
             _ => false,
         }
     }
@@ -106,7 +122,9 @@ impl<'a> PublicKey<'a> {
 impl fmt::Display for PublicKey<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            PublicKey::Rsa { .. } => write!(f, "RSA with {} bits", self.rsa_bits().unwrap_or_default()),
+            PublicKey::Rsa { .. } => {
+                write!(f, "RSA with {} bits", self.rsa_bits().unwrap_or_default())
+            }
             PublicKey::Ecdsa(Curve::P256, _) => f.write_str("ECDSA on P-256"),
             PublicKey::Ecdsa(Curve::P384, _) => f.write_str("ECDSA on P-384"),
             PublicKey::Ecdsa(Curve::P521, _) => f.write_str("ECDSA on P-521"),
@@ -149,13 +167,20 @@ impl Curve {
 
 /// The content of an algorithm's parameters, if they are a primitive of the universal type `tag`.
 fn content<'a>(parameters: Option<&Any<'a>>, tag: Tag) -> Option<&'a [u8]> {
-    parameters.filter(|any| any.tag() == tag && any.class() == Class::Universal && any.header.is_primitive()).map(|any| any.data)
+    parameters
+        .filter(|any| {
+            any.tag() == tag && any.class() == Class::Universal && any.header.is_primitive()
+        })
+        .map(|any| any.data)
 }
 
 fn parse_rsa(bits: &[u8]) -> Option<PublicKey<'_>> {
     let (modulus, exponent) = grammar::rsa_public_key(bits)?;
     // Go reads the exponent into a signed 64-bit integer.
-    Some(PublicKey::Rsa { modulus: positive(modulus)?, exponent: positive(exponent).filter(|_| exponent.len() <= 8)? })
+    Some(PublicKey::Rsa {
+        modulus: positive(modulus)?,
+        exponent: positive(exponent).filter(|_| exponent.len() <= 8)?,
+    })
 }
 
 /// The magnitude of a DER integer, if it is above zero.
@@ -166,11 +191,21 @@ fn positive(integer: &[u8]) -> Option<&[u8]> {
     }
 }
 
-fn verify_with_ring(algorithm: &'static dyn VerificationAlgorithm, key: &[u8], message: &[u8], signature: &[u8]) -> bool {
+fn verify_with_ring(
+    algorithm: &'static dyn VerificationAlgorithm,
+    key: &[u8],
+    message: &[u8],
+    signature: &[u8],
+) -> bool {
     UnparsedPublicKey::new(algorithm, key).verify(message, signature).is_ok()
 }
 
-fn verify_rsa_with_ring(key: RsaPublicKeyComponents<&[u8]>, algorithm: Algorithm, message: &[u8], signature: &[u8]) -> bool {
+fn verify_rsa_with_ring(
+    key: RsaPublicKeyComponents<&[u8]>,
+    algorithm: Algorithm,
+    message: &[u8],
+    signature: &[u8],
+) -> bool {
     let parameters = match algorithm {
         Algorithm::RsaPkcs1(Hash::Sha256) => &ring_signature::RSA_PKCS1_2048_8192_SHA256,
         Algorithm::RsaPkcs1(Hash::Sha384) => &ring_signature::RSA_PKCS1_2048_8192_SHA384,
@@ -183,10 +218,19 @@ fn verify_rsa_with_ring(key: RsaPublicKeyComponents<&[u8]>, algorithm: Algorithm
     key.verify(parameters, message, signature).is_ok()
 }
 
-fn verify_rsa_of_any_size(key: RsaPublicKeyComponents<&[u8]>, algorithm: Algorithm, message: &[u8], signature: &[u8]) -> bool {
+fn verify_rsa_of_any_size(
+    key: RsaPublicKeyComponents<&[u8]>,
+    algorithm: Algorithm,
+    message: &[u8],
+    signature: &[u8],
+) -> bool {
     let modulus = BoxedUint::from_be_slice_vartime(key.n);
     let exponent = BoxedUint::from_be_slice_vartime(key.e);
-    let Ok(key) = rsa::PublicKey::new_with_size_limits(modulus, exponent, MIN_RSA_BITS..=usize::MAX) else { return false };
+    let Ok(key) =
+        rsa::PublicKey::new_with_size_limits(modulus, exponent, MIN_RSA_BITS..=usize::MAX)
+    else {
+        return false;
+    };
     let verified = match algorithm {
         Algorithm::RsaPkcs1(Hash::Sha256) => key.pkcs1v15_verify::<Sha256>(message, signature),
         Algorithm::RsaPkcs1(Hash::Sha384) => key.pkcs1v15_verify::<Sha384>(message, signature),

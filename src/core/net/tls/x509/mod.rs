@@ -112,14 +112,20 @@ impl Rejection {
         Rejection { subject: "?".into(), cause: Cause::Malformed("DER encoding".into()) }
     }
 
-    /// Like the conversion to a rustls error, for a leaf: its validity period has its own TLS alert.
+    /// Like the conversion to a rustls error, for a leaf: its validity period has its own TLS
+    /// alert.
     fn into_leaf_error(self) -> rustls::Error {
-        let unix = |seconds: i64| UnixTime::since_unix_epoch(Duration::from_secs(seconds.try_into().unwrap_or(0)));
+        let unix = |seconds: i64| {
+            UnixTime::since_unix_epoch(Duration::from_secs(seconds.try_into().unwrap_or(0)))
+        };
         rustls::Error::InvalidCertificate(match self.cause {
-            Cause::Expired { not_after, now } => CertificateError::ExpiredContext { time: unix(now), not_after: unix(not_after) },
-            Cause::NotValidYet { not_before, now } => {
-                CertificateError::NotValidYetContext { time: unix(now), not_before: unix(not_before) }
+            Cause::Expired { not_after, now } => {
+                CertificateError::ExpiredContext { time: unix(now), not_after: unix(not_after) }
             }
+            Cause::NotValidYet { not_before, now } => CertificateError::NotValidYetContext {
+                time: unix(now),
+                not_before: unix(not_before),
+            },
             _ => return self.into(),
         })
     }
@@ -127,7 +133,13 @@ impl Rejection {
 
 impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "x509: {}: certificate \"{}\" {}", self.cause.go_phrase(), self.subject, self.cause)
+        write!(
+            f,
+            "x509: {}: certificate \"{}\" {}",
+            self.cause.go_phrase(),
+            self.subject,
+            self.cause
+        )
     }
 }
 
@@ -147,7 +159,9 @@ impl From<Rejection> for rustls::Error {
             Cause::UnknownIssuer => CertificateError::UnknownIssuer,
             Cause::BadSignature => CertificateError::BadSignature,
             Cause::WrongHost { host, valid_for } => match ServerName::try_from(host) {
-                Ok(expected) => CertificateError::NotValidForNameContext { expected, presented: valid_for },
+                Ok(expected) => {
+                    CertificateError::NotValidForNameContext { expected, presented: valid_for }
+                }
                 Err(_) => CertificateError::NotValidForName,
             },
             _ => CertificateError::Other(OtherError(Arc::new(rejection))),
@@ -160,14 +174,22 @@ impl Cause {
     fn go_phrase(&self) -> &'static str {
         match self {
             Cause::Malformed(_) => "malformed certificate",
-            Cause::Expired { .. } | Cause::NotValidYet { .. } => "certificate has expired or is not yet valid",
+            Cause::Expired { .. } | Cause::NotValidYet { .. } => {
+                "certificate has expired or is not yet valid"
+            }
             Cause::UnhandledCriticalExtension(_) => "unhandled critical extension",
-            Cause::NotCa | Cause::NoCertSign => "parent certificate cannot sign this kind of certificate",
+            Cause::NotCa | Cause::NoCertSign => {
+                "parent certificate cannot sign this kind of certificate"
+            }
             Cause::PathTooLong { .. } => "too many intermediates for path length constraint",
             Cause::WrongPurpose(_) => "certificate specifies an incompatible key usage",
-            Cause::NameNotPermitted(_) => "a root or intermediate certificate is not authorized to sign for this name",
+            Cause::NameNotPermitted(_) => {
+                "a root or intermediate certificate is not authorized to sign for this name"
+            }
             Cause::NoValidPolicy => "no valid chains built",
-            Cause::UnknownIssuer | Cause::BadSignature | Cause::RepeatedInPath => "certificate signed by unknown authority",
+            Cause::UnknownIssuer | Cause::BadSignature | Cause::RepeatedInPath => {
+                "certificate signed by unknown authority"
+            }
             Cause::TooManyIssuers => "signature check attempts limit reached",
             Cause::UnsupportedKey(_) | Cause::UnsupportedAlgorithm(_) => "cannot verify signature",
             Cause::WrongHost { .. } => "certificate is not valid for this name",

@@ -17,10 +17,15 @@ pub fn validate(path: &[&Certificate<'_>], purpose: Purpose, now: i64) -> Result
         let below = &path[..depth];
         check_alone(certificate, purpose, now).map_err(|cause| certificate.reject(cause))?;
         if depth > 0 {
-            check_issuer(certificate, below, depth == path.len() - 1).map_err(|cause| certificate.reject(cause))?;
+            check_issuer(certificate, below, depth == path.len() - 1)
+                .map_err(|cause| certificate.reject(cause))?;
         }
     }
-    if policies::are_satisfied(&path[..path.len() - 1]) { Ok(()) } else { Err(path[0].reject(Cause::NoValidPolicy)) }
+    if policies::are_satisfied(&path[..path.len() - 1]) {
+        Ok(())
+    } else {
+        Err(path[0].reject(Cause::NoValidPolicy))
+    }
 }
 
 /// Checks that the Unix time `now` is within the certificate's validity period.
@@ -66,14 +71,22 @@ fn allows(certificate: &Certificate<'_>, purpose: Purpose) -> bool {
 }
 
 /// The rules for a CA. `below` holds the leaf and the intermediates up to the one that it signed.
-fn check_issuer(issuer: &Certificate<'_>, below: &[&Certificate<'_>], is_anchor: bool) -> Result<(), Cause> {
+fn check_issuer(
+    issuer: &Certificate<'_>,
+    below: &[&Certificate<'_>],
+    is_anchor: bool,
+) -> Result<(), Cause> {
     let basic_constraints = extension!(issuer, BasicConstraints);
-    // Before version 3 there are no extensions, and only the CA file can declare a certificate a CA.
-    let is_ca = basic_constraints.map_or(is_anchor && issuer.x509.version() != X509Version::V3, |basic| basic.ca);
+    // Before version 3 there are no extensions, and only the CA file can declare a certificate a
+    // CA.
+    let is_ca = basic_constraints
+        .map_or(is_anchor && issuer.x509.version() != X509Version::V3, |basic| basic.ca);
     if !is_ca {
         return Err(Cause::NotCa);
     }
-    if extension!(issuer, KeyUsage).is_some_and(|usage| usage.flags & DEFINED_KEY_USAGES != 0 && !usage.key_cert_sign()) {
+    if extension!(issuer, KeyUsage)
+        .is_some_and(|usage| usage.flags & DEFINED_KEY_USAGES != 0 && !usage.key_cert_sign())
+    {
         return Err(Cause::NoCertSign);
     }
     // Unlike RFC 5280, Go counts self-issued intermediates too.
@@ -90,10 +103,15 @@ fn check_issuer(issuer: &Certificate<'_>, below: &[&Certificate<'_>], is_anchor:
 
 /// Checks the subject alternative names of the certificates `below` against the constraints of
 /// `issuer`.
-fn check_name_constraints(issuer: &Certificate<'_>, below: &[&Certificate<'_>]) -> Result<(), Cause> {
+fn check_name_constraints(
+    issuer: &Certificate<'_>,
+    below: &[&Certificate<'_>],
+) -> Result<(), Cause> {
     let Some(subtrees) = extension!(issuer, NameConstraints) else { return Ok(()) };
     let mut names = below.iter().flat_map(|certificate| certificate.alternative_names());
-    match names.find(|name| constraints::is_supported(name) && !constraints::is_permitted(name, subtrees)) {
+    match names
+        .find(|name| constraints::is_supported(name) && !constraints::is_permitted(name, subtrees))
+    {
         Some(name) => Err(Cause::NameNotPermitted(printable(&name.to_string()))),
         None => Ok(()),
     }

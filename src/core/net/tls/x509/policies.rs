@@ -39,7 +39,8 @@ pub fn are_satisfied(path: &[&Certificate<'_>]) -> bool {
         state.count_down(issuer, is_self_issued);
     }
     state.intersect(leaf, false);
-    let leaf_requires = extension!(leaf, PolicyConstraints).is_some_and(|limits| limits.require_explicit_policy == Some(0));
+    let leaf_requires = extension!(leaf, PolicyConstraints)
+        .is_some_and(|limits| limits.require_explicit_policy == Some(0));
     !state.expected.is_empty() || (state.explicit_policy > 1 && !leaf_requires)
 }
 
@@ -62,8 +63,11 @@ impl<'a> State<'a> {
 
     /// §6.1.4 (a) and (b): applies the policy mappings. Returns false if one involves `anyPolicy`.
     fn map(&mut self, issuer: &'a Certificate<'_>) -> bool {
-        let mappings = extension!(issuer, PolicyMappings).into_iter().flat_map(|mappings| &mappings.mappings);
-        let pairs = mappings.map(|mapping| (mapping.issuer_domain_policy.as_bytes(), mapping.subject_domain_policy.as_bytes()));
+        let mappings =
+            extension!(issuer, PolicyMappings).into_iter().flat_map(|mappings| &mappings.mappings);
+        let pairs = mappings.map(|mapping| {
+            (mapping.issuer_domain_policy.as_bytes(), mapping.subject_domain_policy.as_bytes())
+        });
         let pairs: Vec<_> = pairs.collect();
         let mapped = pairs.iter().filter(|(from, _)| self.policy_mapping > 0 && self.expects(from));
         let mapped: Vec<_> = mapped.map(|(_, to)| *to).collect();
@@ -80,9 +84,13 @@ impl<'a> State<'a> {
         for (counter, limit) in [
             (&mut self.explicit_policy, limits.and_then(|limits| limits.require_explicit_policy)),
             (&mut self.policy_mapping, limits.and_then(|limits| limits.inhibit_policy_mapping)),
-            (&mut self.inhibit_any_policy, extension!(issuer, InhibitAnyPolicy).map(|inhibit| inhibit.skip_certs)),
+            (
+                &mut self.inhibit_any_policy,
+                extension!(issuer, InhibitAnyPolicy).map(|inhibit| inhibit.skip_certs),
+            ),
         ] {
-            *counter = counter.saturating_sub(u32::from(!is_self_issued)).min(limit.unwrap_or(u32::MAX));
+            *counter =
+                counter.saturating_sub(u32::from(!is_self_issued)).min(limit.unwrap_or(u32::MAX));
         }
     }
 

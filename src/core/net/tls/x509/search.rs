@@ -10,7 +10,8 @@
 use super::certificate::{Certificate, extension};
 use super::{Cause, Purpose, Rejection, path};
 
-/// Most candidate issuers that one search considers, as in Go, and most signatures that it verifies.
+/// Most candidate issuers that one search considers, as in Go, and most signatures that it
+/// verifies.
 pub const MAX_STEPS: usize = 100;
 
 /// Returns the DER of each trust anchor with a subject.
@@ -31,11 +32,25 @@ pub struct Search<'a> {
 
 impl<'a> Search<'a> {
     /// Prepares a search through the presented `intermediates`, which may be in any order.
-    pub fn new(anchors_named: AnchorsNamed<'a>, intermediates: &'a [Certificate<'a>], purpose: Purpose, now: i64) -> Search<'a> {
-        Search { anchors_named, intermediates, purpose, now, candidates: 0, signatures: 0, failure: None }
+    pub fn new(
+        anchors_named: AnchorsNamed<'a>,
+        intermediates: &'a [Certificate<'a>],
+        purpose: Purpose,
+        now: i64,
+    ) -> Search<'a> {
+        Search {
+            anchors_named,
+            intermediates,
+            purpose,
+            now,
+            candidates: 0,
+            signatures: 0,
+            failure: None,
+        }
     }
 
-    /// Tries each path until one is valid, so that a renewed CA works beside its expired predecessor.
+    /// Tries each path until one is valid, so that a renewed CA works beside its expired
+    /// predecessor.
     pub fn run(mut self, leaf: &'a Certificate<'a>) -> Result<(), Rejection> {
         if self.extend(&mut vec![leaf]) {
             Ok(())
@@ -52,7 +67,10 @@ impl<'a> Search<'a> {
             return true;
         }
         let child = path[path.len() - 1];
-        let issuers = self.intermediates.iter().filter(|issuer| issuer.x509.subject().as_raw() == child.x509.issuer().as_raw());
+        let issuers = self
+            .intermediates
+            .iter()
+            .filter(|issuer| issuer.x509.subject().as_raw() == child.x509.issuer().as_raw());
         for issuer in likeliest_first(&issuers.collect::<Vec<_>>(), child) {
             if !self.admit_candidate() {
                 return false;
@@ -110,7 +128,8 @@ impl<'a> Search<'a> {
     /// Keeps the first failure, except that a bad signature says the least: it usually means that
     /// the candidate is another CA with the same name.
     fn record(&mut self, rejection: Rejection) {
-        if self.failure.as_ref().is_none_or(|failure| matches!(failure.cause, Cause::BadSignature)) {
+        if self.failure.as_ref().is_none_or(|failure| matches!(failure.cause, Cause::BadSignature))
+        {
             self.failure = Some(rejection);
         }
     }
@@ -118,10 +137,16 @@ impl<'a> Search<'a> {
 
 /// Orders the candidate issuers of `child` by their key identifiers: matching, then absent on one
 /// side, then different. As in Go, a different identifier does not disqualify an issuer.
-fn likeliest_first<'c>(issuers: &[&'c Certificate<'c>], child: &Certificate<'_>) -> Vec<&'c Certificate<'c>> {
-    let wanted = extension!(child, AuthorityKeyIdentifier).and_then(|authority| authority.key_identifier.as_ref());
+fn likeliest_first<'c>(
+    issuers: &[&'c Certificate<'c>],
+    child: &Certificate<'_>,
+) -> Vec<&'c Certificate<'c>> {
+    let wanted = extension!(child, AuthorityKeyIdentifier)
+        .and_then(|authority| authority.key_identifier.as_ref());
     let wanted = wanted.map_or(&[][..], |identifier| identifier.0);
-    let rank = |issuer: &Certificate<'_>| match extension!(issuer, SubjectKeyIdentifier).map_or(&[][..], |own| own.0) {
+    let rank = |issuer: &Certificate<'_>| match extension!(issuer, SubjectKeyIdentifier)
+        .map_or(&[][..], |own| own.0)
+    {
         own if own == wanted => 0,
         own if own.is_empty() || wanted.is_empty() => 1,
         _ => 2,

@@ -41,7 +41,8 @@ impl TrustStore {
         self.anchors.iter().map(|anchor| anchor.subject.clone().into()).collect()
     }
 
-    /// Verifies that a valid path leads from `leaf` to a trust anchor. The caller checks host names.
+    /// Verifies that a valid path leads from `leaf` to a trust anchor. The caller checks host
+    /// names.
     ///
     /// As in Go, a leaf that is itself in the store needs no issuer. This supports one certificate
     /// from `openssl req -x509` that all members share.
@@ -73,7 +74,11 @@ impl TrustStore {
 
     /// The DER of each trust anchor with this subject, in the order of the CA file.
     fn named(&self, subject: &[u8]) -> Vec<&[u8]> {
-        self.anchors.iter().filter(|anchor| anchor.subject == subject).map(|anchor| &anchor.der[..]).collect()
+        self.anchors
+            .iter()
+            .filter(|anchor| anchor.subject == subject)
+            .map(|anchor| &anchor.der[..])
+            .collect()
     }
 
     fn contains(&self, der: &CertificateDer<'_>) -> bool {

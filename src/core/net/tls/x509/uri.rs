@@ -1,4 +1,5 @@
-//! The syntax of URIs in subject alternative names (RFC 3986), as far as Go's `url.Parse` checks it.
+//! The syntax of URIs in subject alternative names (RFC 3986), as far as Go's `url.Parse` checks
+//! it.
 
 use std::net::Ipv6Addr;
 
@@ -41,11 +42,15 @@ fn is_valid_authority(authority: &str) -> bool {
         Some(address) => address.parse::<Ipv6Addr>().is_ok(),
         None => is_alphanumeric_or(host, b"-._~!$&'()*+,;="),
     };
-    is_valid_host && port.bytes().all(|byte| byte.is_ascii_digit()) && is_alphanumeric_or(user, b"-._~!$&'()*+,;=:%@")
+    is_valid_host
+        && port.bytes().all(|byte| byte.is_ascii_digit())
+        && is_alphanumeric_or(user, b"-._~!$&'()*+,;=:%@")
 }
 
 fn has_valid_escapes(text: &str) -> bool {
-    text.split('%').skip(1).all(|after| after.as_bytes().get(..2).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit)))
+    text.split('%').skip(1).all(|after| {
+        after.as_bytes().get(..2).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
+    })
 }
 
 fn is_alphanumeric_or(text: &str, others: &[u8]) -> bool {

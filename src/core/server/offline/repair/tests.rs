@@ -32,8 +32,15 @@ impl Sample {
     fn new(has_whole_wal: bool) -> Sample {
         let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
         let member = dir.path().join("member");
-        let mut sample =
-            Sample { member, db: vec![], head: vec![], earlier_db: vec![], earlier_wal: vec![], state: (0, 0), _dir: dir };
+        let mut sample = Sample {
+            member,
+            db: vec![],
+            head: vec![],
+            earlier_db: vec![],
+            earlier_wal: vec![],
+            state: (0, 0),
+            _dir: dir,
+        };
         sample.run(0..60);
         if !has_whole_wal {
             sample.restart_wal();
@@ -60,14 +67,24 @@ impl Sample {
     /// Writes some keys and compacts. The shutdown then writes one checkpoint.
     fn run(&self, keys: std::ops::Range<u8>) {
         let args = [format!("--data-dir={}", self.member.parent().unwrap().display())];
-        let Ok(Command::Serve(config)) = config::read(Program::Bramble, &args, &[]) else { panic!("the flags are valid") };
+        let Ok(Command::Serve(config)) = config::read(Program::Bramble, &args, &[]) else {
+            panic!("the flags are valid")
+        };
         let server = Server::start(&config, Host::real(), Arc::new(NoObserver)).unwrap();
         let handle = server.handle();
         for n in keys {
             let value = vec![n; if n % 20 == 0 { 6000 } else { 500 }].into();
-            block_on(handle.put(PutRequest { key: format!("key{n}").into(), value, ..PutRequest::default() })).unwrap();
+            block_on(handle.put(PutRequest {
+                key: format!("key{n}").into(),
+                value,
+                ..PutRequest::default()
+            }))
+            .unwrap();
         }
-        block_on(handle.compact(CompactionRequest { revision: handle.revision(), physical: false })).unwrap();
+        block_on(
+            handle.compact(CompactionRequest { revision: handle.revision(), physical: false }),
+        )
+        .unwrap();
         server.stop();
         server.wait().unwrap();
     }
@@ -78,7 +95,14 @@ impl Sample {
         let stored = Stored::read(&backend).unwrap();
         drop(backend);
         fs::remove_dir_all(self.path("wal")).unwrap();
-        Wal::create(&Host::real(), &self.path("wal"), stored.identity.unwrap(), stored.kept, Default::default()).unwrap();
+        Wal::create(
+            &Host::real(),
+            &self.path("wal"),
+            stored.identity.unwrap(),
+            stored.kept,
+            Default::default(),
+        )
+        .unwrap();
     }
 
     /// A checksum of the rows and the revision, if the member is intact.
@@ -86,7 +110,12 @@ impl Sample {
         let mut member = StoppedMember::staged(&self.member, &self.path("wal"));
         let mut verified = member.verify().ok()?;
         let mut crc = 0;
-        while verified.view.keyspace.page(1 << 20, |_, row| crc = crc32c::crc32c_append(crc, row)).unwrap() {}
+        while verified
+            .view
+            .keyspace
+            .page(1 << 20, |_, row| crc = crc32c::crc32c_append(crc, row))
+            .unwrap()
+        {}
         Some((crc, verified.stats.current))
     }
 
@@ -97,7 +126,8 @@ impl Sample {
         damage(&mut db);
         fs::write(self.path("snap/db"), &db).unwrap();
         fs::write(self.path("snap/db.head"), if has_head { &self.head[..] } else { &[] }).unwrap();
-        let repair = || repair_checkpoint(&Host::real(), &self.member, &self.path("wal"), false).unwrap();
+        let repair =
+            || repair_checkpoint(&Host::real(), &self.member, &self.path("wal"), false).unwrap();
         let is_repaired = repair().is_some();
         assert_eq!(fs::read_dir(self.path("snap")).unwrap().count(), 2, "a temporary file remains");
         assert!(is_repaired || fs::read(self.path("snap/db")).unwrap() == db);
@@ -120,7 +150,12 @@ fn any_page_is_repaired_unless_it_has_the_only_copy_of_rows() {
         let at = number * page_bytes();
         if !sample.survives(false, |db| db[at..at + page.len()].fill(0x55)) {
             let is_branch = page[size_of::<usize>() + 2] == 1;
-            assert!(number >= 2 && !is_branch && sample.earlier_db.get(at..at + page.len()) == Some(page), "page {number}");
+            assert!(
+                number >= 2
+                    && !is_branch
+                    && sample.earlier_db.get(at..at + page.len()) == Some(page),
+                "page {number}"
+            );
             unrepaired += 1;
         }
     }
@@ -131,7 +166,8 @@ fn any_page_is_repaired_unless_it_has_the_only_copy_of_rows() {
 fn every_lost_write_of_the_last_commit_is_repaired() {
     let sample = Sample::new(false);
     for (number, page) in sample.earlier_db.chunks(page_bytes()).enumerate() {
-        let revert = |db: &mut Vec<u8>| db[number * page_bytes()..][..page.len()].copy_from_slice(page);
+        let revert =
+            |db: &mut Vec<u8>| db[number * page_bytes()..][..page.len()].copy_from_slice(page);
         assert!(sample.survives(true, revert), "page {number}");
     }
 }
@@ -148,7 +184,9 @@ fn first_flash_page_is_restored_from_its_copy() {
 fn leaves_are_enough_if_the_digest_proves_them() {
     let sample = Sample::new(false);
     let destroy_branches = |db: &mut Vec<u8>| {
-        db.chunks_mut(page_bytes()).filter(|page| page[size_of::<usize>() + 2] == 1).for_each(|page| page.fill(0));
+        db.chunks_mut(page_bytes())
+            .filter(|page| page[size_of::<usize>() + 2] == 1)
+            .for_each(|page| page.fill(0));
     };
     assert!(sample.survives(false, destroy_branches));
     assert!(sample.survives(false, |db| db[..2 * page_bytes()].fill(0)));
@@ -179,7 +217,10 @@ fn repair_never_goes_back_in_time() {
 fn long_wal_is_left_to_the_anchored_backup() {
     let sample = Sample::new(true);
     let ruin_rows = |db: &mut Vec<u8>| db[2 * page_bytes()..].fill(0xff);
-    fs::File::create(sample.path("wal/00000000000000ff.spare")).unwrap().set_len(MAX_REPLAYED_BYTES).unwrap();
+    fs::File::create(sample.path("wal/00000000000000ff.spare"))
+        .unwrap()
+        .set_len(MAX_REPLAYED_BYTES)
+        .unwrap();
     assert!(sample.survives(false, ruin_rows));
     fs::write(sample.path("anchor"), "").unwrap();
     assert!(!sample.survives(false, ruin_rows));

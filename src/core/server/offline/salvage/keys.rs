@@ -33,7 +33,9 @@ impl KeyList {
         match write {
             Write::Put(put) => self.add(&put.key),
             Write::Delete(delete) if delete.range_end.is_empty() => self.add(&delete.key),
-            Write::Delete(delete) => self.insert(format!("{} up to {}", quote(&delete.key), quote(&delete.range_end))),
+            Write::Delete(delete) => {
+                self.insert(format!("{} up to {}", quote(&delete.key), quote(&delete.range_end)))
+            }
         }
     }
 

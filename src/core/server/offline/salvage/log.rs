@@ -33,14 +33,20 @@ impl<'m> Log<'m> {
             }
         }
         let dir = wal_dir(&member.wal, numbers.first().copied().unwrap_or(stored.log));
-        Ok(Log { dir, marker_dir: &member.member, identity: stored.identity, is_ambiguous: numbers.len() > 1 })
+        Ok(Log {
+            dir,
+            marker_dir: &member.member,
+            identity: stored.identity,
+            is_ambiguous: numbers.len() > 1,
+        })
     }
 
     /// Applies the readable entries after the candidate's, and records the others as lost.
     pub fn replay(&self, candidate: &mut Candidate, reached: Reached) -> Result<(), Fault> {
         let applied = candidate.replay.applied;
         let checkpoint = Checkpointed { identity: self.identity, kept: applied.index, applied };
-        let recovery = unless_corrupt(wal::read_only(&self.dir, checkpoint, Some(self.marker_dir)))?;
+        let recovery =
+            unless_corrupt(wal::read_only(&self.dir, checkpoint, Some(self.marker_dir)))?;
         let mut recovery = recovery.filter(|recovery| recovery.log.last.index >= applied.index);
         let (entries, last_seen) = match &mut recovery {
             Some(recovery) => (std::mem::take(&mut recovery.log.entries), recovery.log.last.index),
@@ -52,17 +58,19 @@ impl<'m> Log<'m> {
         candidate.replay.apply(entries)?;
         let index = candidate.replay.applied.index;
         let revision = candidate.revision();
-        let has_caught_up = index >= reached.index && revision >= reached.revision && !self.is_ambiguous;
+        let has_caught_up =
+            index >= reached.index && revision >= reached.revision && !self.is_ambiguous;
         // Another base can get past corruption in the WAL only if it is later than this one.
-        candidate.is_final = has_caught_up && (recovery.is_some() || self.identity.is_some() && reached.index > Index(0));
+        candidate.is_final = has_caught_up
+            && (recovery.is_some() || self.identity.is_some() && reached.index > Index(0));
         let loss = match (last_seen.max(reached.index).0.saturating_sub(index.0), &recovery) {
             (0, Some(recovery)) if has_caught_up => describe_tail(recovery, revision),
-            (0, _) => {
-                Some(format!("any writes after revision {revision} (an unknown number of log entries after index {index})"))
-            }
-            (count, _) => {
-                Some(format!("all writes after revision {revision} (at least {count} log entries after index {index})"))
-            }
+            (0, _) => Some(format!(
+                "any writes after revision {revision} (an unknown number of log entries after index {index})"
+            )),
+            (count, _) => Some(format!(
+                "all writes after revision {revision} (at least {count} log entries after index {index})"
+            )),
         };
         if let Some(loss) = loss {
             candidate.losses.push(loss);
@@ -71,15 +79,21 @@ impl<'m> Log<'m> {
         recovery.map_or(Ok(()), |mut recovery| candidate.replay.apply_recovered(&mut recovery))
     }
 
-    /// Like [`Log::replay`], for a base whose position in the log is unknown. It starts after the first
-    /// entry that can have written `last_put`, the base's newest row, or else at the WAL's start.
-    pub fn replay_after_row(&self, candidate: &mut Candidate, last_put: Option<RowFields<'_>>) -> Result<(), Fault> {
+    /// Like [`Log::replay`], for a base whose position in the log is unknown. It starts after the
+    /// first entry that can have written `last_put`, the base's newest row, or else at the WAL's
+    /// start.
+    pub fn replay_after_row(
+        &self,
+        candidate: &mut Candidate,
+        last_put: Option<RowFields<'_>>,
+    ) -> Result<(), Fault> {
         let mut start = None;
         let mut writer = None;
         Wal::for_each_entry(&self.dir, self.identity, &mut |entry| {
             start.get_or_insert(Index(entry.id.index.0.saturating_sub(1)));
             for_each_write_of(&entry, &mut |write| {
-                if matches!((write, last_put), (Write::Put(put), Some(row)) if put.key == row.key && put.value == row.value) {
+                if matches!((write, last_put), (Write::Put(put), Some(row)) if put.key == row.key && put.value == row.value)
+                {
                     writer.get_or_insert(entry.id.index);
                 }
             });
@@ -114,7 +128,9 @@ fn for_each_write_of(entry: &Entry, each: &mut dyn FnMut(Write<'_>)) {
 /// The writes that a WAL without corruption may still lack at its end.
 pub fn describe_tail(recovery: &Recovery, revision: i64) -> Option<String> {
     if recovery.has_lost_synced_frames {
-        return Some(format!("any writes after revision {revision}: the WAL has lost frames that were synced"));
+        return Some(format!(
+            "any writes after revision {revision}: the WAL has lost frames that were synced"
+        ));
     }
     let reason = if recovery.is_tail_suspect {
         "a power cut or disk fault may have destroyed the end of the WAL"

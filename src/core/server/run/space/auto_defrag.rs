@@ -1,7 +1,8 @@
 //! Decides when a member defragments its checkpoint unasked (`--auto-defrag`).
 //!
-//! Members take turns through their health reports. Each announces its intent for longer than a report takes to arrive, and then
-//! yields to one that is running or has a lower id. Safety does not depend on this: it only keeps a quorum's disks free for the WAL.
+//! Members take turns through their health reports. Each announces its intent for longer than a
+//! report takes to arrive, and then yields to one that is running or has a lower id. Safety does
+//! not depend on this: it only keeps a quorum's disks free for the WAL.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -22,7 +23,8 @@ const ANNOUNCEMENT: Duration = Duration::from_secs(3);
 const INTERVAL: Duration = Duration::from_secs(6 * 3600);
 /// This many log entries also end that time. An idle Kubernetes needs more than a day for them.
 const INTERVAL_ENTRIES: u64 = 250_000;
-/// The time before the next attempt if the disk is short of space, or after a failure. Each failure doubles it.
+/// The time before the next attempt if the disk is short of space, or after a failure. Each failure
+/// doubles it.
 const SHORT_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The inputs of the decision.
@@ -54,10 +56,15 @@ pub(in crate::server::run) struct AutoDefrag {
 }
 
 impl AutoDefrag {
-    /// If the last process ended during a defragmentation, that may have been the cause, so the next one waits for the full interval.
+    /// If the last process ended during a defragmentation, that may have been the cause, so the
+    /// next one waits for the full interval.
     pub fn new(was_interrupted: bool, now: Duration, applied: u64) -> AutoDefrag {
         match was_interrupted {
-            true => AutoDefrag { last: Some((now, applied)), failures: u32::BITS, ..AutoDefrag::default() },
+            true => AutoDefrag {
+                last: Some((now, applied)),
+                failures: u32::BITS,
+                ..AutoDefrag::default()
+            },
             false => AutoDefrag::default(),
         }
     }
@@ -75,8 +82,9 @@ impl AutoDefrag {
             is_urgent: free > shared.admission.free_disk_bytes(),
             is_shrinking: checkpoints.has_much_garbage(),
             is_peer_down: peers.iter().any(|(_, peer)| !peer.is_working()),
-            must_yield: reachable
-                .any(|(id, peer)| peer.defrag == Running || peer.defrag == Announced && *id < shared.member_id()),
+            must_yield: reachable.any(|(id, peer)| {
+                peer.defrag == Running || peer.defrag == Announced && *id < shared.member_id()
+            }),
         };
         if self.advance(facts) {
             io.checkpointer.submit(Job::AutoDefragment);
@@ -99,7 +107,10 @@ impl AutoDefrag {
                 self.phase = Announced;
                 self.announced_at = facts.now;
             }
-            Announced if facts.must_yield || facts.is_shrinking || facts.now < self.announced_at + ANNOUNCEMENT => {}
+            Announced
+                if facts.must_yield
+                    || facts.is_shrinking
+                    || facts.now < self.announced_at + ANNOUNCEMENT => {}
             Announced => {
                 self.phase = Running;
                 self.last = Some((facts.now, facts.applied));
@@ -110,10 +121,14 @@ impl AutoDefrag {
     }
 
     fn is_due(&self, facts: Facts) -> bool {
-        let backoff = SHORT_INTERVAL.saturating_mul(2_u32.saturating_pow(self.failures)).min(INTERVAL);
+        let backoff =
+            SHORT_INTERVAL.saturating_mul(2_u32.saturating_pow(self.failures)).min(INTERVAL);
         let interval = if facts.is_urgent || self.failures > 0 { backoff } else { INTERVAL };
-        self.wasteful_since.is_some_and(|since| facts.is_urgent || facts.now >= since + SETTLE_TIME && !facts.is_peer_down)
-            && self.last.is_none_or(|(at, applied)| facts.now >= at + interval || facts.applied >= applied + INTERVAL_ENTRIES)
+        self.wasteful_since.is_some_and(|since| {
+            facts.is_urgent || facts.now >= since + SETTLE_TIME && !facts.is_peer_down
+        }) && self.last.is_none_or(|(at, applied)| {
+            facts.now >= at + interval || facts.applied >= applied + INTERVAL_ENTRIES
+        })
     }
 }
 
@@ -121,11 +136,13 @@ impl AutoDefrag {
 mod tests {
     use super::*;
 
-    /// The minutes at which the first three attempts of a day start, if each has the result `is_done`.
+    /// The minutes at which the first three attempts of a day start, if each has the result
+    /// `is_done`.
     fn starts(was_interrupted: bool, is_done: bool, change: impl Fn(&mut Facts)) -> Vec<u64> {
         let mut schedule = AutoDefrag::new(was_interrupted, Duration::ZERO, 0);
         let starts = |second: &u64| {
-            let mut facts = Facts { now: Duration::from_secs(*second), is_wasteful: true, ..Facts::default() };
+            let mut facts =
+                Facts { now: Duration::from_secs(*second), is_wasteful: true, ..Facts::default() };
             change(&mut facts);
             schedule.advance(facts).then(|| schedule.on_finished(is_done)).is_some()
         };
@@ -135,7 +152,10 @@ mod tests {
     #[test]
     fn runs_rarely_and_backs_off() {
         assert_eq!(starts(false, true, |_| ()), [1, 361, 721]);
-        assert_eq!(starts(false, true, |facts| facts.applied = facts.now.as_secs() * 100), [1, 42, 84]);
+        assert_eq!(
+            starts(false, true, |facts| facts.applied = facts.now.as_secs() * 100),
+            [1, 42, 84]
+        );
         assert_eq!(starts(false, false, |_| ()), [1, 11, 31]);
         assert_eq!(starts(true, false, |facts| facts.is_urgent = true), [360, 720, 1080]);
     }
@@ -144,12 +164,19 @@ mod tests {
     fn waits_for_its_turn_and_for_a_settled_file() {
         assert!(starts(false, true, |facts| facts.must_yield = true).is_empty());
         assert!(starts(false, true, |facts| facts.is_shrinking = true).is_empty());
-        assert!(starts(false, true, |facts| facts.is_wasteful = facts.now.as_secs() % 50 > 0).is_empty());
+        assert!(
+            starts(false, true, |facts| facts.is_wasteful = facts.now.as_secs() % 50 > 0)
+                .is_empty()
+        );
     }
 
     #[test]
     fn runs_with_a_member_down_only_for_lack_of_space() {
         assert!(starts(false, true, |facts| facts.is_peer_down = true).is_empty());
-        assert_eq!(starts(false, true, |facts| *facts = Facts { is_peer_down: true, is_urgent: true, ..*facts }), [0, 5, 10]);
+        assert_eq!(
+            starts(false, true, |facts| *facts =
+                Facts { is_peer_down: true, is_urgent: true, ..*facts }),
+            [0, 5, 10]
+        );
     }
 }

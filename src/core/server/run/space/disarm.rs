@@ -1,11 +1,12 @@
 //! Clears NOSPACE alarms once the store is well below its quota (`--auto-disarm-nospace`).
 //!
-//! A member raises the alarm for its own size and quota, so it also clears its own. An alarm blocks the writes of the whole
-//! cluster, so the leader clears that of a member which cannot: one that is gone, or runs without the flag.
+//! A member raises the alarm for its own size and quota, so it also clears its own. An alarm blocks
+//! the writes of the whole cluster, so the leader clears that of a member which cannot: one that is
+//! gone, or runs without the flag.
 //!
-//! The leader does not know that member's quota. While the member is active, the leader therefore waits until the store has
-//! shrunk. If that was not enough, the member rejects its next write and raises the alarm again, and nothing repeats until the
-//! store shrinks further.
+//! The leader does not know that member's quota. While the member is active, the leader therefore
+//! waits until the store has shrunk. If that was not enough, the member rejects its next write and
+//! raises the alarm again, and nothing repeats until the store shrinks further.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +18,8 @@ use crate::server::run::contacts::Contacts;
 use crate::server::shared::Shared;
 use crate::server::state::command::Command;
 
-/// How long there must be space before a member clears its own alarm. A lost proposal is repeated after the same time.
+/// How long there must be space before a member clears its own alarm. A lost proposal is repeated
+/// after the same time.
 const OWN_DELAY: Duration = Duration::from_secs(3);
 /// The same for another member's alarm. It is longer, so that the member can act first.
 const OTHERS_DELAY: Duration = Duration::from_secs(6);
@@ -44,21 +46,26 @@ impl Disarm {
         let owners: Vec<MemberId> = no_space.map(|alarm| MemberId(alarm.member_id)).collect();
         self.alarms.retain(|owner, _| owners.contains(owner));
         let used = shared.admission.used_bytes();
-        let has_space = shared.admission.quota_bytes().is_none_or(|quota| is_well_below(used, quota));
+        let has_space =
+            shared.admission.quota_bytes().is_none_or(|quota| is_well_below(used, quota));
         for owner in owners {
             let tracked = self.alarms.entry(owner).or_default();
             tracked.peak_bytes = tracked.peak_bytes.max(used);
             let is_own = owner == core.id();
-            let is_active = core.conf().members().any(|member| member == owner) && contacts.is_active(owner);
-            let may_clear = is_own || core.is_leader() && (!is_active || is_well_below(used, tracked.peak_bytes));
+            let is_active =
+                core.conf().members().any(|member| member == owner) && contacts.is_active(owner);
+            let may_clear = is_own
+                || core.is_leader() && (!is_active || is_well_below(used, tracked.peak_bytes));
             if !has_space || !may_clear || core.leader().is_none() {
                 tracked.clearable_since = None;
                 continue;
             }
-            let due = *tracked.clearable_since.get_or_insert(now) + if is_own { OWN_DELAY } else { OTHERS_DELAY };
+            let due = *tracked.clearable_since.get_or_insert(now)
+                + if is_own { OWN_DELAY } else { OTHERS_DELAY };
             // A member that is catching up would judge an outdated store.
             if now >= due && core.applied() >= core.committed() {
-                // The alarm may be raised again before the next tick, and must not inherit the peak.
+                // The alarm may be raised again before the next tick, and must not inherit the
+                // peak.
                 *tracked = Tracked::default();
                 propose_disarm(shared, owner);
             }
@@ -66,13 +73,18 @@ impl Disarm {
     }
 }
 
-/// Whether `bytes` is below 90% of `limit`. The margin keeps the next writes from raising the alarm again.
+/// Whether `bytes` is below 90% of `limit`. The margin keeps the next writes from raising the alarm
+/// again.
 fn is_well_below(bytes: u64, limit: u64) -> bool {
     bytes < limit - limit / 10
 }
 
 fn propose_disarm(shared: &Shared, owner: MemberId) {
     log::info!(member:% = owner, used_bytes = shared.admission.used_bytes(); "store is below its quota again: clearing the NOSPACE alarm");
-    let request = AlarmRequest { action: AlarmAction::Deactivate as i32, member_id: owner.0, alarm: AlarmType::Nospace as i32 };
+    let request = AlarmRequest {
+        action: AlarmAction::Deactivate as i32,
+        member_id: owner.0,
+        alarm: AlarmType::Nospace as i32,
+    };
     shared.propose_internal(Command::Alarm(request));
 }

@@ -1,8 +1,8 @@
 //! Tracks which members are out of disk space.
 //!
 //! Commands that grow the store are rejected while no quorum has free space, so that deletions and
-//! compactions, which need a little, can still free more. A leader with a full disk rejects writes for
-//! the whole cluster, so it transfers leadership to a member with free space.
+//! compactions, which need a little, can still free more. A leader with a full disk rejects writes
+//! for the whole cluster, so it transfers leadership to a member with free space.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -73,7 +73,10 @@ impl DiskSpace {
 
     /// Whether `member` is an active voter with free space.
     fn can_commit(&self, member: MemberId, core: &Core, contacts: &Contacts) -> bool {
-        let is_full = if member == core.id() { self.is_full } else { self.full_peers.contains_key(&member) };
-        !is_full && core.conf().is_voter(member) && (member == core.id() || contacts.is_active(member))
+        let is_full =
+            if member == core.id() { self.is_full } else { self.full_peers.contains_key(&member) };
+        !is_full
+            && core.conf().is_voter(member)
+            && (member == core.id() || contacts.is_active(member))
     }
 }

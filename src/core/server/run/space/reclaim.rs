@@ -1,6 +1,8 @@
-//! Frees the disk of a member that has left service, at the cost of files that the other members make unnecessary.
+//! Frees the disk of a member that has left service, at the cost of files that the other members
+//! make unnecessary.
 //!
-//! An earlier repair's files go first. The checkpoint goes only if it is itself what keeps the cluster's present data from fitting.
+//! An earlier repair's files go first. The checkpoint goes only if it is itself what keeps the
+//! cluster's present data from fitting.
 
 use std::time::Duration;
 
@@ -12,13 +14,15 @@ use crate::server::run::settings::Settings;
 use crate::server::run::unchanged::Unchanged;
 use crate::server::shared::Shared;
 
-/// How long the member must have been stuck. Deleting the damaged files, or a Raft snapshot, may help meanwhile.
+/// How long the member must have been stuck. Deleting the damaged files, or a Raft snapshot, may
+/// help meanwhile.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// The job may wait behind others, while a peer fails or space is freed.
 const DECISION_TTL: Duration = Duration::from_millis(500);
 /// The space that a new checkpoint needs beside itself, for its WAL and the reserve.
 const MARGIN_BYTES: u64 = 32 << 20;
-/// Most recent repairs from the peers after which a member risks another. Startup refuses the fourth.
+/// Most recent repairs from the peers after which a member risks another. Startup refuses the
+/// fourth.
 const MAX_RECENT_REPAIRS: usize = 1;
 
 #[derive(Default)]
@@ -55,16 +59,21 @@ impl Sizes {
         self.free < self.needed()
     }
 
-    /// Whether the peers' store fits in place of the checkpoint, and is smaller, so that the exchange cannot repeat itself.
+    /// Whether the peers' store fits in place of the checkpoint, and is smaller, so that the
+    /// exchange cannot repeat itself.
     fn favour_exchange(self) -> bool {
-        self.is_short() && self.free + self.own >= self.needed() && self.own >= self.live + MARGIN_BYTES / 2
+        self.is_short()
+            && self.free + self.own >= self.needed()
+            && self.own >= self.live + MARGIN_BYTES / 2
     }
 }
 
 impl Reclaim {
     /// The job that is due, if any.
     pub fn poll(&mut self, now: Duration, shared: &Shared, settings: &Settings) -> Option<Job> {
-        let Some(absence) = shared.availability.absence().filter(|_| shared.availability.peers().have_spare_quorum) else {
+        let Some(absence) =
+            shared.availability.absence().filter(|_| shared.availability.peers().have_spare_quorum)
+        else {
             *self = Reclaim::default();
             return None;
         };
@@ -72,7 +81,8 @@ impl Reclaim {
         let peers = shared.other_voters();
         let sizes = Sizes {
             free: admission.free_disk_bytes(),
-            own: admission.used_bytes().saturating_sub(admission.recent_bytes()) + admission.free_page_bytes(),
+            own: admission.used_bytes().saturating_sub(admission.recent_bytes())
+                + admission.free_page_bytes(),
             live: peers.iter().map(|peer| peer.used_bytes).max()?,
         };
         if !self.has_discarded_damaged && (admission.was_disk_full() || sizes.is_short()) {
@@ -83,8 +93,16 @@ impl Reclaim {
         let may_exchange = settings.auto_defrag
             && settings.checks.on_corruption == OnCorruption::Repair
             && peers.iter().all(|peer| peer.is_serving() && peer.can_send_state)
-            && shared.repairs.record().replaced_at.iter().filter(|at| is_recent(**at, today)).count() <= MAX_RECENT_REPAIRS;
-        let would_exchange = may_exchange && sizes.favour_exchange() && !shared.storage.is_receiving();
+            && shared
+                .repairs
+                .record()
+                .replaced_at
+                .iter()
+                .filter(|at| is_recent(**at, today))
+                .count()
+                <= MAX_RECENT_REPAIRS;
+        let would_exchange =
+            may_exchange && sizes.favour_exchange() && !shared.storage.is_receiving();
         let stall = if !would_exchange {
             None
         } else if admission.is_checkpoint_full() {

@@ -1,7 +1,9 @@
-//! Compacts the history of a Kubernetes store that rejects writes for lack of space (`--auto-disarm-nospace`).
+//! Compacts the history of a Kubernetes store that rejects writes for lack of space
+//! (`--auto-disarm-nospace`).
 //!
-//! Kubernetes would discard that history within two of its intervals, but only if its API server stays up for that long and the
-//! reserve admits its put. The history of other clients is left alone.
+//! Kubernetes would discard that history within two of its intervals, but only if its API server
+//! stays up for that long and the reserve admits its put. The history of other clients is left
+//! alone.
 
 use std::time::Duration;
 
@@ -10,15 +12,18 @@ use crate::pb::etcdserverpb::AlarmType;
 use crate::server::kubernetes::COMPACTION_KEY;
 use crate::server::shared::Shared;
 
-/// How long writes fail before the first compaction. A leader whose own disk is full transfers leadership sooner.
+/// How long writes fail before the first compaction. A leader whose own disk is full transfers
+/// leadership sooner.
 const DELAY: Duration = Duration::from_secs(10);
-/// The time between compactions. Each one expires the paginated lists in progress, which the owner needs to find the cause.
+/// The time between compactions. Each one expires the paginated lists in progress, which the owner
+/// needs to find the cause.
 const INTERVAL: Duration = Duration::from_secs(120);
 
 /// The schedule of these compactions. Only the leader acts on it.
 #[derive(Default)]
 pub(in crate::server::run) struct Rescue {
-    /// While the store is full: when to compact next, and the last compacted revision that was seen or proposed.
+    /// While the store is full: when to compact next, and the last compacted revision that was seen
+    /// or proposed.
     pending: Option<(Duration, i64)>,
 }
 
@@ -26,8 +31,11 @@ impl Rescue {
     /// The revision to compact at now, if any.
     pub fn tick(&mut self, now: Duration, shared: &Shared, is_leader: bool) -> Option<i64> {
         let store = &shared.state.store;
-        let is_full = is_leader && (shared.admission.was_exhausted() || shared.state.alarms().is_active(AlarmType::Nospace));
-        let revision = self.due(now, (is_full && store.contains(COMPACTION_KEY)).then(|| store.stats()))?;
+        let is_full = is_leader
+            && (shared.admission.was_exhausted()
+                || shared.state.alarms().is_active(AlarmType::Nospace));
+        let revision =
+            self.due(now, (is_full && store.contains(COMPACTION_KEY)).then(|| store.stats()))?;
         log::warn!(revision; "the store is full: compacting Kubernetes's history early");
         Some(revision)
     }
@@ -64,7 +72,8 @@ mod tests {
             (900, Some((70, 70)), None),
             (901, Some((71, 70)), Some(71)),
         ] {
-            let full = full.map(|(current, compacted)| Stats { current, compacted, ..Stats::default() });
+            let full =
+                full.map(|(current, compacted)| Stats { current, compacted, ..Stats::default() });
             assert_eq!(rescue.due(Duration::from_secs(second), full), expected, "at {second} s");
         }
     }

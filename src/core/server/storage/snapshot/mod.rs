@@ -5,15 +5,16 @@
 //! creates an empty WAL that continues it ([`SnapshotReceiver`], [`ReceivedSnapshot`]). The event
 //! loop then switches to the new state.
 //!
-//! On disk, renaming the file is the commit point ([`SnapshotCommit`]), because each checkpoint names
-//! its WAL. After a crash, recovery finds either the old state and WAL or the new ones.
+//! On disk, renaming the file is the commit point ([`SnapshotCommit`]), because each checkpoint
+//! names its WAL. After a crash, recovery finds either the old state and WAL or the new ones.
 //!
 //! # Stream format
 //!
-//! `BRMBLCPY`, a version (4 bytes), and then the checkpoint's rows, each as: table (1 byte), key length
-//! (2 bytes), value length (4 bytes), key, value. A zero byte and the CRC-32C of everything before it
-//! end the stream. Integers are little-endian. The value of the row `auth` ends with the leader's simple tokens, in a
-//! protobuf field that readers of the checkpoint, and receivers before 0.3, skip.
+//! `BRMBLCPY`, a version (4 bytes), and then the checkpoint's rows, each as: table (1 byte), key
+//! length (2 bytes), value length (4 bytes), key, value. A zero byte and the CRC-32C of everything
+//! before it end the stream. Integers are little-endian. The value of the row `auth` ends with the
+//! leader's simple tokens, in a protobuf field that readers of the checkpoint, and receivers before
+//! 0.3, skip.
 
 mod chunks;
 mod receive;

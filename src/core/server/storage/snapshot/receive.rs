@@ -46,7 +46,8 @@ pub struct SnapshotReceiver {
 }
 
 impl SnapshotReceiver {
-    /// Starts to receive a snapshot that ends at `announced`, and has the members `conf` if those were announced too.
+    /// Starts to receive a snapshot that ends at `announced`, and has the members `conf` if those
+    /// were announced too.
     ///
     /// # Errors
     /// The announcement is invalid, another snapshot is being received, or the disk is full.
@@ -60,7 +61,8 @@ impl SnapshotReceiver {
             return Err(invalid("ends at an impossible entry"));
         }
         let permit = storage.start_receiving()?;
-        let backend = Backend::create_staged(&storage.dirs.db, storage.db_options).map_err(WriteError::into_fault)?;
+        let backend = Backend::create_staged(&storage.dirs.db, storage.db_options)
+            .map_err(WriteError::into_fault)?;
         log::info!(applied:% = announced; "receiving snapshot");
         Ok(SnapshotReceiver {
             storage: storage.clone(),
@@ -122,7 +124,9 @@ impl SnapshotReceiver {
         if !self.has_magic {
             self.has_auth = item == MAGIC_WITH_AUTH;
             if item != MAGIC && !self.has_auth {
-                return Err(invalid("has an unsupported format: run the same version of bramble on all members"));
+                return Err(invalid(
+                    "has an unsupported format: run the same version of bramble on all members",
+                ));
             }
             self.has_magic = true;
             self.crc = crc32c_append(0, item);
@@ -134,10 +138,13 @@ impl SnapshotReceiver {
             return if is_valid { Ok(Some(len)) } else { Err(invalid("has a wrong checksum")) };
         }
         self.crc = crc32c_append(self.crc, item);
-        let table = Table::from_prefix(item[0]).ok_or_else(|| invalid("has a row of an unknown table"))?;
-        let (key, value) = item[ROW_HEADER_BYTES..].split_at(usize::from(u16::from_le_bytes([item[1], item[2]])));
+        let table =
+            Table::from_prefix(item[0]).ok_or_else(|| invalid("has a row of an unknown table"))?;
+        let (key, value) =
+            item[ROW_HEADER_BYTES..].split_at(usize::from(u16::from_le_bytes([item[1], item[2]])));
         if (table, key) == (Table::Meta, META_AUTH) {
-            self.tokens = SnapshotTokens::decode(value).map_err(|_| invalid("has malformed auth state"))?;
+            self.tokens =
+                SnapshotTokens::decode(value).map_err(|_| invalid("has malformed auth state"))?;
         }
         self.batch.push((table, key.to_vec(), value.to_vec()));
         self.batch_bytes += len;
@@ -181,7 +188,8 @@ impl SnapshotReceiver {
         Ok(Box::new(ReceivedSnapshot { state, tokens, wal, commit }))
     }
 
-    /// Syncs and verifies the snapshot, as a checkpoint that the WAL with the number `log` continues.
+    /// Syncs and verifies the snapshot, as a checkpoint that the WAL with the number `log`
+    /// continues.
     pub(crate) fn verify(mut self, log: u64) -> Result<(LoadedState, SnapshotCommit), Fault> {
         if !self.ended {
             return Err(invalid("is truncated"));
@@ -206,7 +214,8 @@ impl SnapshotReceiver {
         if self.conf.is_some_and(|conf| stored.tables.membership.conf_state() != conf) {
             return Err(invalid("has different members than announced"));
         }
-        let state = LoadedState::load(backend.clone(), stored.leases, stored.tables, self.lease_config)?;
+        let state =
+            LoadedState::load(backend.clone(), stored.leases, stored.tables, self.lease_config)?;
         if !state.missing_leases.is_empty() {
             return Err(invalid("has keys attached to missing leases"));
         }
@@ -225,8 +234,8 @@ pub(crate) struct ReceivedSnapshot {
     pub commit: SnapshotCommit,
 }
 
-/// The last step of a snapshot installation. It may run only once the new WAL holds the hard state, or
-/// a crash could lose this member's vote.
+/// The last step of a snapshot installation. It may run only once the new WAL holds the hard state,
+/// or a crash could lose this member's vote.
 pub(crate) struct SnapshotCommit {
     backend: Arc<Backend>,
     applied: LogId,
@@ -246,7 +255,8 @@ impl SnapshotCommit {
         self.backend.install()?;
         storage.set_wal_number(self.log);
         if self.old_log != self.log
-            && let Err(fault) = Wal::remove(&storage.host, &wal_dir(&storage.dirs.wal, self.old_log))
+            && let Err(fault) =
+                Wal::remove(&storage.host, &wal_dir(&storage.dirs.wal, self.old_log))
         {
             log::warn!(error:% = fault; "cannot delete the old WAL: the next start will retry");
         }

@@ -37,12 +37,18 @@ enum Stage {
 }
 
 impl SnapshotReader {
-    pub(crate) fn new(view: StateView, tokens: &SnapshotTokens, on_fault: OnFault) -> SnapshotReader {
+    pub(crate) fn new(
+        view: StateView,
+        tokens: &SnapshotTokens,
+        on_fault: OnFault,
+    ) -> SnapshotReader {
         let StateView { applied: _, skips: _, keyspace, leases, tables } = view;
         let mut page = if tables.auth.is_used() { MAGIC_WITH_AUTH } else { MAGIC }.to_vec();
         let mut put = |table: Table, key: &[u8], value: &[u8]| {
             match (table, key) {
-                (Table::Meta, META_AUTH) => add_row(&mut page, table, key, &[value, &tokens.encode_to_vec()].concat()),
+                (Table::Meta, META_AUTH) => {
+                    add_row(&mut page, table, key, &[value, &tokens.encode_to_vec()].concat())
+                }
                 _ => add_row(&mut page, table, key, value),
             }
             Ok(())
@@ -60,7 +66,9 @@ impl SnapshotReader {
         match self.stage {
             Stage::Rows => {
                 let page = &mut self.page;
-                let more = self.store.page(PAGE_BYTES, |revision, row| add_row(page, Table::Row, &revision.to_key(), row))?;
+                let more = self.store.page(PAGE_BYTES, |revision, row| {
+                    add_row(page, Table::Row, &revision.to_key(), row)
+                })?;
                 if !more {
                     self.stage = Stage::Metadata;
                 }
@@ -84,8 +92,12 @@ impl SnapshotReader {
 
 fn add_row(page: &mut Vec<u8>, table: Table, key: &[u8], value: &[u8]) {
     page.push(table as u8);
-    page.extend_from_slice(&u16::try_from(key.len()).expect("checkpoint keys are short").to_le_bytes());
-    page.extend_from_slice(&u32::try_from(value.len()).expect("a row is no larger than a request").to_le_bytes());
+    page.extend_from_slice(
+        &u16::try_from(key.len()).expect("checkpoint keys are short").to_le_bytes(),
+    );
+    page.extend_from_slice(
+        &u32::try_from(value.len()).expect("a row is no larger than a request").to_le_bytes(),
+    );
     page.extend_from_slice(key);
     page.extend_from_slice(value);
 }

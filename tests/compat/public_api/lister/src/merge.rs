@@ -1,5 +1,6 @@
-//! Merges rustdoc's descriptions of several crates into one. rustdoc gives only the name of an item that another crate defines,
-//! so without this, a re-export would hide the item's fields, methods and signatures.
+//! Merges rustdoc's descriptions of several crates into one. rustdoc gives only the name of an item
+//! that another crate defines, so without this, a re-export would hide the item's fields, methods
+//! and signatures.
 
 use std::collections::{HashMap, HashSet};
 
@@ -22,14 +23,16 @@ pub struct Merged {
 }
 
 impl Merged {
-    /// Adds a crate, and points its references at the items of the crates that were added before it.
+    /// Adds a crate, and points its references at the items of the crates that were added before
+    /// it.
     pub fn add(&mut self, mut description: Value) {
         let offset = self.first_free_id;
         self.first_free_id += IDS_PER_CRATE;
         let paths = take_table(&mut description["paths"]);
         let foreign = paths.iter().filter(|(_, summary)| summary["crate_id"] != LOCAL_CRATE);
-        let known: HashMap<u64, u64> =
-            foreign.filter_map(|(id, summary)| Some((*id, *self.ids.get(&definition(summary))?))).collect();
+        let known: HashMap<u64, u64> = foreign
+            .filter_map(|(id, summary)| Some((*id, *self.ids.get(&definition(summary))?)))
+            .collect();
         let merged_id = |id| known.get(&id).copied().unwrap_or(id + offset);
         for (id, summary) in paths {
             if summary["crate_id"] == LOCAL_CRATE {
@@ -52,10 +55,12 @@ impl Merged {
         let mut internal: HashSet<u64> = self.ids.values().copied().collect();
         self.visit_exported(&self.last["root"].clone(), &mut internal);
         // No program can use an implementation for a type, or of a trait, that it cannot name.
-        let is_internal = |path: &Value| path["id"].as_u64().is_some_and(|id| internal.contains(&id));
+        let is_internal =
+            |path: &Value| path["id"].as_u64().is_some_and(|id| internal.contains(&id));
         self.index.retain(|_, item| {
             let implementation = &item["inner"]["impl"];
-            !is_internal(&implementation["trait"]) && !is_internal(&implementation["for"]["resolved_path"])
+            !is_internal(&implementation["trait"])
+                && !is_internal(&implementation["for"]["resolved_path"])
         });
         self.last["index"] = self.index.into();
         self.last["paths"] = self.paths.into();
@@ -92,7 +97,9 @@ fn definition(summary: &Value) -> String {
 }
 
 fn take_table(table: &mut Value) -> Vec<(u64, Value)> {
-    let Value::Object(entries) = table.take() else { panic!("rustdoc's format has changed: a table is missing") };
+    let Value::Object(entries) = table.take() else {
+        panic!("rustdoc's format has changed: a table is missing")
+    };
     entries.into_iter().map(|(id, value)| (id.parse().expect("ids are numbers"), value)).collect()
 }
 

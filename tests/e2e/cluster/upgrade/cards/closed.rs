@@ -1,4 +1,5 @@
-//! One server after `k3s switch --tls --low-wear`: its keys, its three drop-ins, and the record of k3s's installation.
+//! One server after `k3s switch --tls --low-wear`: its keys, its three drop-ins, and the record of
+//! k3s's installation.
 
 use super::{BOOTSTRAP_KEY, Boards, LIST_PODS, SERVER_DIR, add_k3s, k3s_status, pack, unpack};
 use crate::support::{fixtures, released};
@@ -27,7 +28,14 @@ fn assert_is_closed(boards: &Boards) {
 }
 
 fn assert_has_k3s_files(boards: &Boards) {
-    boards.on(1, &format!("grep server:throwaway {SERVER_DIR}/token; grep v=2 /etc/rancher/k3s/config.yaml")).success();
+    boards
+        .on(
+            1,
+            &format!(
+                "grep server:throwaway {SERVER_DIR}/token; grep v=2 /etc/rancher/k3s/config.yaml"
+            ),
+        )
+        .success();
 }
 
 #[test]
@@ -37,7 +45,8 @@ fn system_closed_board_is_recognised_and_can_leave() {
     assert_is_closed(&boards);
     assert_eq!(k3s_status(&boards, 1, 0)["state"], "switched");
 
-    let footprint = format!("cat /run/service/pid; find {} -type f -exec sha256sum {{}} +", SETTINGS.join(" "));
+    let footprint =
+        format!("cat /run/service/pid; find {} -type f -exec sha256sum {{}} +", SETTINGS.join(" "));
     let before = boards.on(1, &footprint).success();
     boards.on(1, "bramble k3s switch --yes --tls --low-wear").success();
     assert_eq!(boards.on(1, &footprint).success(), before);
@@ -46,15 +55,23 @@ fn system_closed_board_is_recognised_and_can_leave() {
     for path in SETTINGS {
         assert_eq!(boards.on(1, &format!("test -e {path}")).code, Some(1), "{path}");
     }
-    let names = boards.on(1, &format!("sqlite3 {SERVER_DIR}/db/state.db \"SELECT name FROM kine\"")).success();
-    assert!(names.contains("/registry/pods/11") && names.contains("/registry/pods/late"), "{names}");
+    let names = boards
+        .on(1, &format!("sqlite3 {SERVER_DIR}/db/state.db \"SELECT name FROM kine\""))
+        .success();
+    assert!(
+        names.contains("/registry/pods/11") && names.contains("/registry/pods/late"),
+        "{names}"
+    );
 }
 
 #[test]
 fn system_record_beside_the_store_outlives_an_uninstalled_k3s() {
     let Some(boards) = boot() else { return };
-    boards.on(1, "rm -r /etc/rancher/k3s /var/lib/rancher/k3s /etc/systemd/system/k3s.service").success();
-    let output = boards.on(1, "systemctl restart bramble; bramble k3s switch --yes --continue").success();
+    boards
+        .on(1, "rm -r /etc/rancher/k3s /var/lib/rancher/k3s /etc/systemd/system/k3s.service")
+        .success();
+    let output =
+        boards.on(1, "systemctl restart bramble; bramble k3s switch --yes --continue").success();
     assert!(INSTALLER.iter().all(|part| output.contains(part)), "{output}");
     assert_has_k3s_files(&boards);
     assert_is_closed(&boards);

@@ -1,4 +1,5 @@
-//! Three servers in the middle of a `k3s switch` or a `k3s leave`: their records, their holds and their staged folders.
+//! Three servers in the middle of a `k3s switch` or a `k3s leave`: their records, their holds and
+//! their staged folders.
 
 use super::{BOOTSTRAP_KEY, Boards, LIST_PODS, SERVER_DIR, add_k3s, k3s_status, pack, unpack};
 use crate::support::command::Running;
@@ -24,15 +25,26 @@ fn boot(fixture: &str, command: &str) -> Option<Boards> {
     for number in NUMBERS {
         unpack(&boards, number, &format!("{fixture}-pi{number}"));
         let status = k3s_status(&boards, number, 1);
-        let finding = status["findings"].as_array().unwrap().iter().find(|finding| finding["id"] == "switch-unfinished");
+        let finding = status["findings"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|finding| finding["id"] == "switch-unfinished");
         let line = finding.and_then(|finding| finding["command"].as_str());
-        assert_eq!(line, Some(format!("bramble k3s {command} {BOARDS} --ssh").as_str()), "{status}");
+        assert_eq!(
+            line,
+            Some(format!("bramble k3s {command} {BOARDS} --ssh").as_str()),
+            "{status}"
+        );
     }
     Some(boards)
 }
 
 fn assert_has_finished_on(boards: &Boards, datastore: &str) {
-    on_all(boards, &format!("grep -x {datastore} /run/datastore; test ! -e /var/lib/bramble-handover"));
+    on_all(
+        boards,
+        &format!("grep -x {datastore} /run/datastore; test ! -e /var/lib/bramble-handover"),
+    );
 }
 
 #[test]
@@ -66,7 +78,9 @@ fn system_unfinished_leave_is_finished() {
 
     // A further board serves the snapshot that k3s was given.
     boards.boot_new_card(4);
-    boards.sh(&format!("enter pi{} cat restored.db | enter pi4 'cat >restored.db'", founders[0])).success();
+    boards
+        .sh(&format!("enter pi{} cat restored.db | enter pi4 'cat >restored.db'", founders[0]))
+        .success();
     boards.on(4, "bramble restore restored.db --yes").success();
     assert_eq!(boards.on(4, LIST_PODS).success(), fixtures::expected(DRAINED));
 }
@@ -81,7 +95,8 @@ fn start_etcd(boards: &Boards, number: u8) -> Running {
          cp ca.crt {tls}/server-ca.crt; cp client.crt client.key {tls}"
     );
     boards.on(number, &install).success();
-    let members = NUMBERS.map(|number| format!("pi{number}-5d41402a=http://10.79.0.{number}:2380")).join(",");
+    let members =
+        NUMBERS.map(|number| format!("pi{number}-5d41402a=http://10.79.0.{number}:2380")).join(",");
     boards.start(&format!(
         "enter pi{number} 'cat >etcd; chmod +x etcd; echo $$ >etcd.pid; exec ./etcd --name=pi{number}-5d41402a \
          --data-dir={SERVER_DIR}/db/etcd --cert-file=pi{number}/member.crt --key-file=pi{number}/member.key \

@@ -1,4 +1,5 @@
-//! Questions about the quorum and about the machines at the boards' addresses. Without a survey, every check passes.
+//! Questions about the quorum and about the machines at the boards' addresses. Without a survey,
+//! every check passes.
 
 use super::Planner;
 use crate::board::cluster::coordinator::facts::{Card, Machine};
@@ -13,7 +14,11 @@ impl<'a> Planner<'a> {
 
     /// The card of the board `name`, at any address, unless it is revoked.
     pub(super) fn card(&self, name: &str) -> Option<&'a Card> {
-        self.cards.iter().copied().filter(|card| card.name == name).max_by_key(|card| card.is_running)
+        self.cards
+            .iter()
+            .copied()
+            .filter(|card| card.name == name)
+            .max_by_key(|card| card.is_running)
     }
 
     pub(super) fn is_running(&self, name: &str) -> bool {
@@ -30,7 +35,11 @@ impl<'a> Planner<'a> {
             let names = self.roster().boards.iter().map(|board| board.name.as_str());
             return names.filter(|name| !self.rollout.directory.vacant.contains(*name)).collect();
         }
-        self.members.iter().filter(|member| !member.is_learner).map(|member| member.name.as_str()).collect()
+        self.members
+            .iter()
+            .filter(|member| !member.is_learner)
+            .map(|member| member.name.as_str())
+            .collect()
     }
 
     /// Whether the voters other than `leaving` have a majority of cards for which `counts` holds.
@@ -45,21 +54,34 @@ impl<'a> Planner<'a> {
         self.is_majority(leaving, &|card| card.is_running)
     }
 
-    /// Whether the cluster serves now. A voter that ssh cannot reach may still be part of its quorum.
+    /// Whether the cluster serves now. A voter that ssh cannot reach may still be part of its
+    /// quorum.
     pub(super) fn has_quorum(&self) -> bool {
         self.has_quorum_without(&[])
-            || self.survey.values().filter_map(Machine::card).any(|card| self.rollout.directory.owns(card) && card.has_leader())
+            || self
+                .survey
+                .values()
+                .filter_map(Machine::card)
+                .any(|card| self.rollout.directory.owns(card) && card.has_leader())
     }
 
     /// Whether a card's member runs, and is not cut off from a leader that others know.
     pub(super) fn is_connected(&self, card: &Card) -> bool {
-        card.is_running && (card.has_leader() || card.members.is_empty() || !self.members.iter().any(|member| member.is_leader))
+        card.is_running
+            && (card.has_leader()
+                || card.members.is_empty()
+                || !self.members.iter().any(|member| member.is_leader))
     }
 
     /// The voters that do not run, as a phrase.
     pub(super) fn voters_down(&self) -> String {
-        let down: Vec<&str> = self.voters().into_iter().filter(|name| !self.is_running(name)).collect();
-        if down.is_empty() { "no other board votes".into() } else { format!("down: {}", down.join(", ")) }
+        let down: Vec<&str> =
+            self.voters().into_iter().filter(|name| !self.is_running(name)).collect();
+        if down.is_empty() {
+            "no other board votes".into()
+        } else {
+            format!("down: {}", down.join(", "))
+        }
     }
 
     /// Fails unless the members can be changed.
@@ -71,9 +93,11 @@ impl<'a> Planner<'a> {
             .remedy("Start those boards. If they are lost for good, run `sudo bramble cluster recover` on one that runs"))
     }
 
-    /// Fails if ssh reaches none of the boards other than `excluded`, so that the directory may be outdated.
+    /// Fails if ssh reaches none of the boards other than `excluded`, so that the directory may be
+    /// outdated.
     pub(super) fn check_some_are_reachable(&self, excluded: &[String]) -> Result<()> {
-        let mut boards = self.roster().boards.iter().filter(|board| !excluded.contains(&board.name)).peekable();
+        let mut boards =
+            self.roster().boards.iter().filter(|board| !excluded.contains(&board.name)).peekable();
         if self.cards.iter().any(|card| !excluded.contains(&card.name))
             || boards.peek().is_none()
             || !boards.all(|board| matches!(self.machine(board), Some(Machine::Unreachable(_))))
@@ -108,26 +132,34 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Asks before boards with a quorum take a new CA, during which the two halves refuse each other.
+    /// Asks before boards with a quorum take a new CA, during which the two halves refuse each
+    /// other.
     pub(super) fn check_ca_change(&mut self, is_intended: bool) -> Result<()> {
         let has_old_ca = |card: &Card| self.rollout.directory.ca.as_ref() != Some(&card.ca);
         if let Some(card) = self.cards.iter().find(|card| has_old_ca(card) && !card.can_change_ca) {
-            return Err(failure(format!("the release on {} cannot change its CA", card.name)).remedy("Upgrade Bramble there"));
+            return Err(failure(format!("the release on {} cannot change its CA", card.name))
+                .remedy("Upgrade Bramble there"));
         }
-        let Some(card) = self.cards.iter().find(|card| has_old_ca(card) && self.roster().get(&card.name).is_some()) else {
+        let Some(card) = self
+            .cards
+            .iter()
+            .find(|card| has_old_ca(card) && self.roster().get(&card.name).is_some())
+        else {
             return Ok(());
         };
         if self.is_majority(&[], &|card| card.is_running && !has_old_ca(card)) {
             return Ok(());
         }
         if !is_intended {
-            return Err(
-                failure(format!("{} still has the former CA", card.name)).remedy("Run `bramble cluster sync --ssh` first")
-            );
+            return Err(failure(format!("{} still has the former CA", card.name))
+                .remedy("Run `bramble cluster sync --ssh` first"));
         }
         if self.has_quorum() && !self.is_majority(&[], &|_| true) {
-            return Err(failure(format!("a majority must take the new CA ({})", self.voters_down()))
-                .remedy("Make those boards reachable"));
+            return Err(failure(format!(
+                "a majority must take the new CA ({})",
+                self.voters_down()
+            ))
+            .remedy("Make those boards reachable"));
         }
         self.note("Each member restarts with its store. The cluster pauses until a majority has the new CA.");
         self.note("All earlier certificates stop working. Give each application a new folder with `bramble cluster client`.");

@@ -19,12 +19,20 @@ impl Planner<'_> {
         self.rollout.installs.last_mut().expect("it was just pushed")
     }
 
-    /// Appends an install for each board but the `excluded` ones. Those that are likely to fail come last.
-    pub(super) fn install_others(&mut self, excluded: &[String], remove: &[String], on_failure: OnFailure) {
+    /// Appends an install for each board but the `excluded` ones. Those that are likely to fail
+    /// come last.
+    pub(super) fn install_others(
+        &mut self,
+        excluded: &[String],
+        remove: &[String],
+        on_failure: OnFailure,
+    ) {
         let mut boards = self.roster().boards.clone();
         boards.retain(|board| !excluded.contains(&board.name) && self.may_get_keys(board));
         boards.sort_by_key(|board| match self.machine(board) {
-            Some(Machine::Installed(card)) if self.rollout.directory.owns(card) => u8::from(!card.has_leader()),
+            Some(Machine::Installed(card)) if self.rollout.directory.owns(card) => {
+                u8::from(!card.has_leader())
+            }
             None | Some(Machine::Standalone { .. } | Machine::Installed(_)) => 2,
             Some(Machine::Unreachable(_)) => 3,
         });
@@ -35,16 +43,23 @@ impl Planner<'_> {
         }
     }
 
-    /// After the `joined` boards, updates the running ones that lack an endpoint or a key. Without a survey, `has_changed` decides.
+    /// After the `joined` boards, updates the running ones that lack an endpoint or a key. Without
+    /// a survey, `has_changed` decides.
     pub(super) fn update_others(&mut self, joined: &[String], has_changed: bool) {
         let record = &self.rollout.directory.record;
-        let has_new_keys = joined.iter().any(|name| record.revoked.count_missing(&record.issued.owned_by(name)) == 0);
+        let has_new_keys = joined
+            .iter()
+            .any(|name| record.revoked.count_missing(&record.issued.owned_by(name)) == 0);
         let mut excluded = joined.to_vec();
         for board in record.roster.boards.iter().filter(|board| !joined.contains(&board.name)) {
             let card = self.card(&board.name);
             let is_behind = card.map_or(has_changed, |card| {
-                let lacks =
-                    |board: &Board| card.record.roster.get(&board.name).is_none_or(|old| old.addresses != board.addresses);
+                let lacks = |board: &Board| {
+                    card.record
+                        .roster
+                        .get(&board.name)
+                        .is_none_or(|old| old.addresses != board.addresses)
+                };
                 has_new_keys
                     || !self.rollout.renewed.iter().all(|name| joined.contains(name))
                     || record.roster.boards.iter().any(lacks)
@@ -53,7 +68,10 @@ impl Planner<'_> {
             // An install would start a member that the operator has stopped.
             let is_down = !self.cards.is_empty() && !self.is_running(&board.name);
             if is_behind && is_down && !self.rollout.directory.vacant.contains(&board.name) {
-                self.rollout.gaps.push(format!("{} is down. When it is back, run `bramble cluster sync --ssh`", board.name));
+                self.rollout.gaps.push(format!(
+                    "{} is down. When it is back, run `bramble cluster sync --ssh`",
+                    board.name
+                ));
             }
             if !is_behind || is_down {
                 excluded.push(board.name.clone());
@@ -64,7 +82,8 @@ impl Planner<'_> {
 
     /// Lets only the last installed member wait for the quorum, which may not return before it.
     pub(super) fn wait_only_for_the_last(&mut self) {
-        let has_card = |install: &Install| self.cards.is_empty() || self.card(&install.board.name).is_some();
+        let has_card =
+            |install: &Install| self.cards.is_empty() || self.card(&install.board.name).is_some();
         let last = self.rollout.installs.iter().rposition(has_card).unwrap_or_default();
         for install in &mut self.rollout.installs[..last] {
             install.no_wait = true;
@@ -74,10 +93,14 @@ impl Planner<'_> {
     /// Reports the members that no command reaches, because they are no boards.
     pub(super) fn report_unlisted_members(&mut self) {
         for name in self.members.iter().map(|member| &member.name).filter(|name| !name.is_empty()) {
-            let removes =
-                |install: &Install| install.remove.contains(name) || install.is_new && install.board.replaces.contains(name);
+            let removes = |install: &Install| {
+                install.remove.contains(name)
+                    || install.is_new && install.board.replaces.contains(name)
+            };
             if self.roster().get(name).is_none() && !self.rollout.installs.iter().any(removes) {
-                self.rollout.gaps.push(format!("the member {name} is not one of the boards: add it or remove it"));
+                self.rollout.gaps.push(format!(
+                    "the member {name} is not one of the boards: add it or remove it"
+                ));
             }
         }
     }
@@ -96,15 +119,26 @@ impl Planner<'_> {
         let name = &board.name;
         let address = &board.addresses[0];
         let directory = &self.rollout.directory;
-        let problem = match self.machine(board).and_then(Machine::card).filter(|card| directory.owns(card)) {
+        let problem = match self
+            .machine(board)
+            .and_then(Machine::card)
+            .filter(|card| directory.owns(card))
+        {
             Some(card) if card.name != *name && self.roster().get(&card.name).is_some() => {
-                format!("{address} is now {0}: run `bramble cluster move {0}={address} --ssh`, with all other changes", card.name)
+                format!(
+                    "{address} is now {0}: run `bramble cluster move {0}={address} --ssh`, with all other changes",
+                    card.name
+                )
             }
             _ if directory.vacant.contains(name) => {
-                format!("it has had no card since its revocation. If it has one, run `bramble cluster replace {name} --ssh`")
+                format!(
+                    "it has had no card since its revocation. If it has one, run `bramble cluster replace {name} --ssh`"
+                )
             }
             Some(card) if card.is_revoked_by(&directory.record) => {
-                format!("its card has revoked keys. If it is yours, run `bramble cluster revoke {name} --keep --ssh`")
+                format!(
+                    "its card has revoked keys. If it is yours, run `bramble cluster revoke {name} --keep --ssh`"
+                )
             }
             None if let Some(new) = self.other_address(name) => {
                 format!("it has moved: run `bramble cluster move {name}={new} --ssh`")

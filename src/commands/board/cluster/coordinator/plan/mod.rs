@@ -74,7 +74,8 @@ pub struct Install {
     pub new_cluster: bool,
     pub no_wait: bool,
     pub remove: Vec<String>,
-    /// Whether the operator has named the board as a new member, so that `--yes` applies to its old store.
+    /// Whether the operator has named the board as a new member, so that `--yes` applies to its old
+    /// store.
     pub is_new: bool,
     pub on_failure: OnFailure,
 }
@@ -83,7 +84,8 @@ pub struct Install {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnFailure {
     Stop,
-    /// The command fails, after the other installs of this kind. A board that is down leaves no other unprotected.
+    /// The command fails, after the other installs of this kind. A board that is down leaves no
+    /// other unprotected.
     Continue,
     /// The command has reached its goal, and only warns.
     Warn,
@@ -101,14 +103,21 @@ struct Planner<'a> {
 
 /// Plans `command`. An error is a refusal.
 pub fn plan(command: &Command, directory: &Directory, survey: &Survey) -> Result<Rollout> {
-    let rollout = Rollout { directory: directory.clone(), retry: "run this command again", ..Rollout::default() };
+    let rollout = Rollout {
+        directory: directory.clone(),
+        retry: "run this command again",
+        ..Rollout::default()
+    };
     let mut planner = Planner { survey, cards: Vec::new(), members: &[], rollout };
     if let Command::NewCa(addresses) = command {
         planner.retire_ca(addresses)?;
     }
     planner.reconcile(command)?;
     // A board at a new address cannot get the new CA without `move`.
-    planner.check_ca_change(matches!(command, Command::NewCa(_) | Command::Sync(_) | Command::Move(_)))?;
+    planner.check_ca_change(matches!(
+        command,
+        Command::NewCa(_) | Command::Sync(_) | Command::Move(_)
+    ))?;
     let had_quorum = planner.has_quorum();
     match command {
         Command::Init(boards) => planner.init(boards)?,
@@ -116,7 +125,9 @@ pub fn plan(command: &Command, directory: &Directory, survey: &Survey) -> Result
         Command::Sync(_) => planner.sync()?,
         Command::Renew => planner.renew()?,
         Command::Add(boards) => planner.add(boards)?,
-        Command::Replace { dead, successor, revokes } => planner.replace(dead, successor.as_ref(), *revokes)?,
+        Command::Replace { dead, successor, revokes } => {
+            planner.replace(dead, successor.as_ref(), *revokes)?
+        }
         Command::Move(boards) => planner.move_boards(boards)?,
         Command::Remove(names) => planner.remove(names)?,
         Command::Revoke { name, keeps_card } => planner.revoke(name, *keeps_card)?,
@@ -136,24 +147,36 @@ impl Command {
                 boards.extend(named);
             }
             Command::Replace { successor, .. } => boards.extend(successor),
-            Command::NewCa(_) | Command::Sync(_) | Command::Renew | Command::Remove(_) | Command::Revoke { .. } => {}
+            Command::NewCa(_)
+            | Command::Sync(_)
+            | Command::Renew
+            | Command::Remove(_)
+            | Command::Revoke { .. } => {}
         }
         boards
     }
 
     /// Their addresses, after any that the operator has given.
     pub fn addresses(&self, directory: &Directory) -> Vec<String> {
-        let given = if let Command::NewCa(given) | Command::Sync(given) = self { &given[..] } else { &[] };
-        given.iter().chain(self.boards(directory).into_iter().map(|board| &board.addresses[0])).cloned().collect()
+        let given =
+            if let Command::NewCa(given) | Command::Sync(given) = self { &given[..] } else { &[] };
+        given
+            .iter()
+            .chain(self.boards(directory).into_iter().map(|board| &board.addresses[0]))
+            .cloned()
+            .collect()
     }
 }
 
 impl Rollout {
-    /// Calls `install`, which returns whether it has succeeded, for each step that is due. Returns the steps that remain.
+    /// Calls `install`, which returns whether it has succeeded, for each step that is due. Returns
+    /// the steps that remain.
     pub fn run(&self, install: &mut dyn FnMut(&Install) -> bool) -> Vec<&Install> {
         let mut remaining: Vec<&Install> = Vec::new();
         for step in &self.installs {
-            let blocks = |earlier: &&Install| earlier.on_failure == OnFailure::Stop || earlier.on_failure != step.on_failure;
+            let blocks = |earlier: &&Install| {
+                earlier.on_failure == OnFailure::Stop || earlier.on_failure != step.on_failure
+            };
             if remaining.iter().any(blocks) || !install(step) {
                 remaining.push(step);
             }

@@ -13,24 +13,25 @@ impl<'a> Planner<'a> {
         cards.retain(|card| !card.is_revoked_by(&directory.record));
         // A card that is being revoked may be in a thief's hands.
         let is_witness = |card: &&Card| match command {
-            Command::Revoke { name, keeps_card: false } | Command::Replace { dead: name, revokes: true, .. } => {
-                card.name != *name
-            }
+            Command::Revoke { name, keeps_card: false }
+            | Command::Replace { dead: name, revokes: true, .. } => card.name != *name,
             _ => true,
         };
-        let revokes_ca = |card: &Card| directory.ca.as_ref().is_some_and(|ca| card.record.revoked.contains(ca));
+        let revokes_ca =
+            |card: &Card| directory.ca.as_ref().is_some_and(|ca| card.record.revoked.contains(ca));
         if let Some(card) = cards.iter().copied().filter(is_witness).find(|card| revokes_ca(card)) {
             return Err(failure(format!("{} has a newer CA than this directory", card.name))
                 .remedy("Use the directory from `bramble cluster new-ca`"));
         }
         cards.retain(|card| directory.owns(card));
-        let is_valid = |card: &&Card| !cards.iter().copied().filter(is_witness).any(|other| card.is_revoked_by(&other.record));
+        let is_valid = |card: &&Card| {
+            !cards.iter().copied().filter(is_witness).any(|other| card.is_revoked_by(&other.record))
+        };
         self.cards = cards.iter().copied().filter(is_valid).collect();
         let witnesses: Vec<&Card> = self.cards.iter().copied().filter(is_witness).collect();
-        let view = witnesses
-            .iter()
-            .copied()
-            .max_by_key(|card| (card.has_leader(), !card.members.is_empty(), card.record.history.0.len()));
+        let view = witnesses.iter().copied().max_by_key(|card| {
+            (card.has_leader(), !card.members.is_empty(), card.record.history.0.len())
+        });
         self.members = view.map_or(&[], |card| &card.members);
         let leaving = if let Command::Remove(names) = command { &names[..] } else { &[] };
         self.merge(&witnesses, leaving);
@@ -50,9 +51,16 @@ impl<'a> Planner<'a> {
         }
         // Without a leader, the member list may be from before a removal.
         let is_current = self.members.iter().any(|member| member.is_leader);
-        for name in self.members.iter().map(|member| &member.name).filter(|name| is_current && !leaving.contains(name)) {
+        for name in self
+            .members
+            .iter()
+            .map(|member| &member.name)
+            .filter(|name| is_current && !leaving.contains(name))
+        {
             if self.rollout.directory.record.keep_member(name, &records) {
-                self.note(format!("{name} is a member of the running cluster, so it stays one of the boards."));
+                self.note(format!(
+                    "{name} is a member of the running cluster, so it stays one of the boards."
+                ));
                 self.rollout.renewed.push(name.clone());
             }
         }

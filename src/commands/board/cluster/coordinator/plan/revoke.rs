@@ -9,7 +9,8 @@ use crate::board::cluster::pki::roster::Board;
 use crate::terminal::{Result, failure, misuse};
 
 impl Planner<'_> {
-    /// Revokes the keys of the board or client `name`. With `keeps_card`, the board takes new keys and stays a member.
+    /// Revokes the keys of the board or client `name`. With `keeps_card`, the board takes new keys
+    /// and stays a member.
     pub(super) fn revoke(&mut self, name: &str, keeps_card: bool) -> Result<()> {
         self.check_some_are_reachable(&[name.to_owned()])?;
         // A second revocation would replace the new keys too.
@@ -21,23 +22,40 @@ impl Planner<'_> {
             _ if directory.knows_board(name) => self.revoke_board(name),
             _ if directory.knows_client(name) => self.revoke_client(name),
             _ => {
-                let known: Vec<String> =
-                    self.roster().boards.iter().map(|board| &board.name).chain(&directory.clients).cloned().collect();
+                let known: Vec<String> = self
+                    .roster()
+                    .boards
+                    .iter()
+                    .map(|board| &board.name)
+                    .chain(&directory.clients)
+                    .cloned()
+                    .collect();
                 Err(misuse(format!("there is no board or client named {}", name.escape_debug()))
                     .hint(format!("choose one of {}", known.join(", "))))
             }
         }
     }
 
-    /// Asks before the installs cut off members that the quorum needs. Any command may complete an interrupted revocation.
+    /// Asks before the installs cut off members that the quorum needs. Any command may complete an
+    /// interrupted revocation.
     pub(super) fn ask_if_revocations_end_the_quorum(&mut self, had_quorum: bool) {
         let Rollout { directory, installs, .. } = &self.rollout;
-        let is_removed = |name: &String| installs.iter().any(|install| install.remove.contains(name));
-        let gets_new_keys = |name: &String| installs.iter().any(|install| install.board.name == *name) && !is_removed(name);
-        let is_cut_off = |card: &Card| card.is_revoked_by(&directory.record) && !gets_new_keys(&card.name);
-        let cards = self.survey.values().filter_map(Machine::card).filter(|card| card.is_running && is_cut_off(card));
-        let removed: Vec<String> = directory.vacant.iter().filter(|name| is_removed(name)).cloned().collect();
-        let lost: BTreeSet<&str> = cards.map(|card| &card.name).chain(&removed).map(String::as_str).collect();
+        let is_removed =
+            |name: &String| installs.iter().any(|install| install.remove.contains(name));
+        let gets_new_keys = |name: &String| {
+            installs.iter().any(|install| install.board.name == *name) && !is_removed(name)
+        };
+        let is_cut_off =
+            |card: &Card| card.is_revoked_by(&directory.record) && !gets_new_keys(&card.name);
+        let cards = self
+            .survey
+            .values()
+            .filter_map(Machine::card)
+            .filter(|card| card.is_running && is_cut_off(card));
+        let removed: Vec<String> =
+            directory.vacant.iter().filter(|name| is_removed(name)).cloned().collect();
+        let lost: BTreeSet<&str> =
+            cards.map(|card| &card.name).chain(&removed).map(String::as_str).collect();
         if had_quorum
             && !installs.is_empty()
             && !lost.is_empty()
@@ -67,7 +85,8 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Lists all keys of the folder `name` as revoked. Saving the directory gives the folder new ones.
+    /// Lists all keys of the folder `name` as revoked. Saving the directory gives the folder new
+    /// ones.
     fn revoke_keys(&mut self, name: &str) -> Result<()> {
         let record = &mut self.rollout.directory.record;
         let keys = record.issued.owned_by(name);
@@ -112,7 +131,8 @@ impl Planner<'_> {
         self.revoke_card(&board.name)?;
         self.rollout.directory.vacant.remove(&board.name);
         self.rollout.retry = "run this command again";
-        // The others accept both keys until they have their folders, so this board goes first and is never cut off.
+        // The others accept both keys until they have their folders, so this board goes first and
+        // is never cut off.
         self.install(board);
         self.install_others(std::slice::from_ref(&board.name), &[], OnFailure::Continue);
         Ok(())
@@ -121,9 +141,14 @@ impl Planner<'_> {
     fn revoke_client(&mut self, name: &str) -> Result<()> {
         self.revoke_keys(&folder_name(name))?;
         if self.rollout.directory.clients.iter().any(|client| client == name) {
-            self.note(format!("The folder {} gets a new key. Give it to the application, or delete it.", folder_name(name)));
+            self.note(format!(
+                "The folder {} gets a new key. Give it to the application, or delete it.",
+                folder_name(name)
+            ));
         }
-        self.note(format!("If the user {name} has a password, change it: it works with any other certificate."));
+        self.note(format!(
+            "If the user {name} has a password, change it: it works with any other certificate."
+        ));
         self.install_others(&[], &[], OnFailure::Continue);
         Ok(())
     }

@@ -5,12 +5,14 @@ use crate::board::cluster::pki::roster::{Board, Roster};
 use crate::terminal::{Result, failure, misuse};
 
 impl Planner<'_> {
-    /// Adds boards. One that the roster already lists with the same addresses gets new certificates.
+    /// Adds boards. One that the roster already lists with the same addresses gets new
+    /// certificates.
     pub(super) fn add(&mut self, boards: &[Board]) -> Result<()> {
         self.check_some_are_reachable(&[])?;
         self.check_has_quorum()?;
         for board in boards {
-            if self.roster().get(&board.name).is_none_or(|known| known.addresses != board.addresses) {
+            if self.roster().get(&board.name).is_none_or(|known| known.addresses != board.addresses)
+            {
                 self.push(board.clone())?;
             }
             self.check_target(board)?;
@@ -20,8 +22,14 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Gives the place of the board `dead` to `successor`, or to a board with the same name and addresses.
-    pub(super) fn replace(&mut self, dead: &str, successor: Option<&Board>, revokes: bool) -> Result<()> {
+    /// Gives the place of the board `dead` to `successor`, or to a board with the same name and
+    /// addresses.
+    pub(super) fn replace(
+        &mut self,
+        dead: &str,
+        successor: Option<&Board>,
+        revokes: bool,
+    ) -> Result<()> {
         let leaving = [dead.to_owned()];
         self.check_some_are_reachable(&leaving)?;
         if !revokes {
@@ -39,10 +47,15 @@ impl Planner<'_> {
             return Ok(());
         }
         self.check_target(&board)?;
-        let is_rerun =
-            self.machine(&board).and_then(|machine| machine.card()).is_some_and(|card| card.name == dead && board.name == dead);
+        let is_rerun = self
+            .machine(&board)
+            .and_then(|machine| machine.card())
+            .is_some_and(|card| card.name == dead && board.name == dead);
         if self.is_running(dead) && !is_rerun {
-            return Err(failure(format!("{dead} is still running, and only a dead member is replaced")).remedy("Stop it first"));
+            return Err(failure(format!(
+                "{dead} is still running, and only a dead member is replaced"
+            ))
+            .remedy("Stop it first"));
         }
         if !self.rollout.directory.vacant.contains(dead) {
             self.note(
@@ -58,7 +71,8 @@ impl Planner<'_> {
     pub(super) fn move_boards(&mut self, boards: &[Board]) -> Result<()> {
         let mut moved = Roster::default();
         boards.iter().try_for_each(|board| moved.push(board.clone())).map_err(misuse)?;
-        if let Some(unknown) = boards.iter().find(|board| self.roster().get(&board.name).is_none()) {
+        if let Some(unknown) = boards.iter().find(|board| self.roster().get(&board.name).is_none())
+        {
             return Err(self.unknown_board(&unknown.name));
         }
         // Only the resulting addresses must be distinct, so boards can swap theirs.
@@ -81,24 +95,38 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Takes boards out of the roster, and their members out of the cluster. A board that has left the roster can be named again.
+    /// Takes boards out of the roster, and their members out of the cluster. A board that has left
+    /// the roster can be named again.
     pub(super) fn remove(&mut self, names: &[String]) -> Result<()> {
         let directory = &self.rollout.directory;
-        if let Some(unknown) =
-            names.iter().find(|name| !(directory.knows_board(name) || Board::is_name(name) && self.is_member(name)))
-        {
+        if let Some(unknown) = names.iter().find(|name| {
+            !(directory.knows_board(name) || Board::is_name(name) && self.is_member(name))
+        }) {
             return Err(self.unknown_board(unknown));
         }
-        if self.roster().boards.iter().all(|board| names.contains(&board.name) || directory.vacant.contains(&board.name)) {
-            return Err(
-                failure("no running board would remain").remedy("To shut the cluster down, stop bramble.service on each board")
-            );
+        if self
+            .roster()
+            .boards
+            .iter()
+            .all(|board| names.contains(&board.name) || directory.vacant.contains(&board.name))
+        {
+            return Err(failure("no running board would remain")
+                .remedy("To shut the cluster down, stop bramble.service on each board"));
         }
-        let entry =
-            |name: &String| self.roster().boards.iter().chain(&directory.folders).find(|board| board.name == *name).cloned();
+        let entry = |name: &String| {
+            self.roster()
+                .boards
+                .iter()
+                .chain(&directory.folders)
+                .find(|board| board.name == *name)
+                .cloned()
+        };
         let removed: Vec<Board> = names.iter().filter_map(entry).collect();
         // A removed board may never have removed the members that it was to replace.
-        let replaced = removed.iter().flat_map(|board| &board.replaces).filter(|name| self.roster().get(name).is_none());
+        let replaced = removed
+            .iter()
+            .flat_map(|board| &board.replaces)
+            .filter(|name| self.roster().get(name).is_none());
         let mut leaving: Vec<String> = names.iter().chain(replaced).cloned().collect();
         // Removing a dead member first never costs the quorum.
         leaving.sort_by_key(|name| (self.is_running(name), name.clone()));
@@ -106,8 +134,11 @@ impl Planner<'_> {
         self.check_some_are_reachable(names)?;
         self.check_has_quorum()?;
         if !self.cards.is_empty() && !self.has_quorum_without(&leaving) {
-            let problem =
-                format!("without {}, the other members would have no quorum ({})", names.join(" and "), self.voters_down());
+            let problem = format!(
+                "without {}, the other members would have no quorum ({})",
+                names.join(" and "),
+                self.voters_down()
+            );
             return Err(failure(problem).remedy("Start or remove those boards first"));
         }
         self.rollout.directory.record.roster.boards.retain(|board| !names.contains(&board.name));
@@ -123,17 +154,26 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Puts `successor`, or a board with the same name and addresses, in the place of `dead`. Returns that board.
+    /// Puts `successor`, or a board with the same name and addresses, in the place of `dead`.
+    /// Returns that board.
     pub(super) fn give_place(&mut self, dead: &str, successor: Option<&Board>) -> Result<Board> {
         // An earlier run may already have put the successor in the roster.
-        let is_successor =
-            |board: &Board| successor.is_some_and(|new| new.name == board.name) && board.replaces.iter().any(|name| name == dead);
-        let Some(at) = self.roster().boards.iter().position(|board| board.name == dead || is_successor(board)) else {
+        let is_successor = |board: &Board| {
+            successor.is_some_and(|new| new.name == board.name)
+                && board.replaces.iter().any(|name| name == dead)
+        };
+        let Some(at) =
+            self.roster().boards.iter().position(|board| board.name == dead || is_successor(board))
+        else {
             return Err(self.unknown_board(dead));
         };
         let old = self.rollout.directory.record.roster.boards.remove(at);
         // The old board may never have removed the members that it was to replace.
-        let mut board = Board { is_founder: false, replaces: old.replaces.clone(), ..successor.cloned().unwrap_or(old) };
+        let mut board = Board {
+            is_founder: false,
+            replaces: old.replaces.clone(),
+            ..successor.cloned().unwrap_or(old)
+        };
         if !board.replaces.iter().any(|name| name == dead) {
             board.replaces.push(dead.to_owned());
         }
@@ -145,7 +185,8 @@ impl Planner<'_> {
         Ok(board)
     }
 
-    /// Makes the first board the founder if there is none. In release 0.3.0, only a founder can bring in a restored store.
+    /// Makes the first board the founder if there is none. In release 0.3.0, only a founder can
+    /// bring in a restored store.
     pub(super) fn keep_a_founder(&mut self) {
         let boards = &mut self.rollout.directory.record.roster.boards;
         if !boards.iter().any(|board| board.is_founder) {
@@ -153,10 +194,12 @@ impl Planner<'_> {
         }
     }
 
-    /// Appends a board. Its name stands for a live member from now on, so no other board may remove that member.
+    /// Appends a board. Its name stands for a live member from now on, so no other board may remove
+    /// that member.
     fn push(&mut self, board: Board) -> Result<()> {
         if self.rollout.directory.knows_client(&board.name) {
-            return Err(misuse(format!("{} is the name of a client", board.name)).hint("give the board another name"));
+            return Err(misuse(format!("{} is the name of a client", board.name))
+                .hint("give the board another name"));
         }
         let roster = &mut self.rollout.directory.record.roster;
         for other in &mut roster.boards {
@@ -172,7 +215,8 @@ impl Planner<'_> {
         self.install(board).is_new = true;
     }
 
-    /// Disables the service of a removed board, unless its card is revoked or another board has its address.
+    /// Disables the service of a removed board, unless its card is revoked or another board has its
+    /// address.
     fn disable(&mut self, board: Board) {
         let name = &board.name;
         if self.rollout.directory.vacant.contains(name) {

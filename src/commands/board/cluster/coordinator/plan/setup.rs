@@ -18,7 +18,8 @@ impl Planner<'_> {
         boards.iter().try_for_each(|board| roster.push(board.clone())).map_err(misuse)?;
         let existing = &self.roster().boards;
         // A replacement reorders the roster, and marks its board.
-        let is_named = |old: &Board| roster.get(&old.name).is_some_and(|new| new.addresses == old.addresses);
+        let is_named =
+            |old: &Board| roster.get(&old.name).is_some_and(|new| new.addresses == old.addresses);
         let is_same = existing.len() == boards.len() && existing.iter().all(is_named);
         if !existing.is_empty() && !is_same {
             return Err(failure("the directory has other boards, and init overwrites nothing")
@@ -40,34 +41,43 @@ impl Planner<'_> {
 
     /// Makes a directory without a CA the successor of the CA of the board at one of `addresses`.
     pub(super) fn retire_ca(&mut self, addresses: &[String]) -> Result<()> {
-        let Some(seed) = addresses.iter().find_map(|address| self.survey.get(address)?.card()) else {
+        let Some(seed) = addresses.iter().find_map(|address| self.survey.get(address)?.card())
+        else {
             return Err(failure("new-ca has found no board of a cluster")
                 .remedy("Name the address of one, and add --ssh. If every card is new, run `bramble cluster init` instead"));
         };
         let directory = &mut self.rollout.directory;
         if directory.ca.is_some() {
-            let is_rerun = directory.owns(seed) && !directory.record.revoked.owned_by(FORMER_CA).0.is_empty();
+            let is_rerun =
+                directory.owns(seed) && !directory.record.revoked.owned_by(FORMER_CA).0.is_empty();
             if !is_rerun {
-                return Err(failure("the directory already has a CA").remedy("To replace it, move the directory away first"));
+                return Err(failure("the directory already has a CA")
+                    .remedy("To replace it, move the directory away first"));
             }
             self.note("The directory already has a new CA, which stays. For yet another, move the directory away first.");
             return Ok(());
         }
         // An interrupted change, whose directory is lost too, has left two CAs.
-        let is_related =
-            |card: &&Card| card.ca == seed.ca || seed.record.revoked.contains(&card.ca) || card.record.revoked.contains(&seed.ca);
+        let is_related = |card: &&Card| {
+            card.ca == seed.ca
+                || seed.record.revoked.contains(&card.ca)
+                || card.record.revoked.contains(&seed.ca)
+        };
         for card in self.survey.values().filter_map(Machine::card).filter(is_related) {
             directory.record.revoked.0.insert(card.ca.clone(), FORMER_CA.into());
         }
         Ok(())
     }
 
-    /// Installs the new CA on the boards that still have their stores. The lost directory may have been on another's dead card.
+    /// Installs the new CA on the boards that still have their stores. The lost directory may have
+    /// been on another's dead card.
     pub(super) fn new_ca(&mut self) -> Result<()> {
         let has_new_card = |board: &&Board| {
-            matches!(self.machine(board), Some(Machine::Standalone { keys: Some(_) })) && self.card(&board.name).is_none()
+            matches!(self.machine(board), Some(Machine::Standalone { keys: Some(_) }))
+                && self.card(&board.name).is_none()
         };
-        let names = self.roster().boards.iter().filter(has_new_card).map(|board| board.name.clone());
+        let names =
+            self.roster().boards.iter().filter(has_new_card).map(|board| board.name.clone());
         self.rollout.to_replace = names.filter(|name| self.is_member(name)).collect();
         self.rollout.retry = "run this command again (for a dead card, `bramble cluster replace NAME --ssh` instead)";
         self.sync()
@@ -87,19 +97,32 @@ impl Planner<'_> {
 
     /// Issues new certificates for all boards and clients.
     pub(super) fn renew(&mut self) -> Result<()> {
-        let clients: Vec<String> = self.rollout.directory.clients.iter().map(|name| folder_name(name)).collect();
+        let clients: Vec<String> =
+            self.rollout.directory.clients.iter().map(|name| folder_name(name)).collect();
         if !clients.is_empty() {
             self.note(format!("Give each application its folder again: {}.", clients.join(", ")));
         }
-        self.rollout.renewed = self.roster().boards.iter().map(|board| board.name.clone()).chain(clients).collect();
+        self.rollout.renewed =
+            self.roster().boards.iter().map(|board| board.name.clone()).chain(clients).collect();
         self.install_everywhere(OnFailure::Stop)
     }
 
     fn install_everywhere(&mut self, on_failure: OnFailure) -> Result<()> {
         self.check_some_are_reachable(&[])?;
         // An interrupted revocation may have left its member.
-        let revoked: Vec<String> = self.rollout.directory.vacant.iter().filter(|name| self.is_member(name)).cloned().collect();
-        self.install_others(&[revoked.clone(), self.rollout.to_replace.clone()].concat(), &revoked, on_failure);
+        let revoked: Vec<String> = self
+            .rollout
+            .directory
+            .vacant
+            .iter()
+            .filter(|name| self.is_member(name))
+            .cloned()
+            .collect();
+        self.install_others(
+            &[revoked.clone(), self.rollout.to_replace.clone()].concat(),
+            &revoked,
+            on_failure,
+        );
         if !self.cards.is_empty() && (self.rollout.question.is_some() || !self.has_quorum()) {
             self.wait_only_for_the_last();
         }
@@ -113,22 +136,41 @@ impl Planner<'_> {
             Machine::Installed(card) => (!self.rollout.directory.owns(card)).then_some(None),
             Machine::Unreachable(_) => None,
         };
-        let Some(counts) = self.rollout.installs.iter().map(|install| keys(&install.board)).collect::<Option<Vec<_>>>() else {
+        let Some(counts) = self
+            .rollout
+            .installs
+            .iter()
+            .map(|install| keys(&install.board))
+            .collect::<Option<Vec<_>>>()
+        else {
             return Ok(());
         };
-        let holders: Vec<(usize, u64)> =
-            counts.iter().enumerate().filter_map(|(at, keys)| Some((at, keys.filter(|keys| *keys > 0)?))).collect();
+        let holders: Vec<(usize, u64)> = counts
+            .iter()
+            .enumerate()
+            .filter_map(|(at, keys)| Some((at, keys.filter(|keys| *keys > 0)?)))
+            .collect();
         if holders.len() > 1 {
             let list: Vec<String> = holders
                 .iter()
-                .map(|(at, keys)| format!("{} has {}", self.rollout.installs[*at].board.name, counted(keys, "key")))
+                .map(|(at, keys)| {
+                    format!(
+                        "{} has {}",
+                        self.rollout.installs[*at].board.name,
+                        counted(keys, "key")
+                    )
+                })
                 .collect();
             let remedy = "Run this without --ssh, and install first on the board whose data is to stay. The others ask \
                           before they give up theirs";
-            return Err(failure(format!("several boards have data: {}", list.join(", "))).remedy(remedy));
+            return Err(
+                failure(format!("several boards have data: {}", list.join(", "))).remedy(remedy)
+            );
         }
         // A stopped server may have data too.
-        let Some(at) = holders.first().map(|(at, _)| *at).or_else(|| counts.iter().position(Option::is_none)) else {
+        let Some(at) =
+            holders.first().map(|(at, _)| *at).or_else(|| counts.iter().position(Option::is_none))
+        else {
             return Ok(());
         };
         self.rollout.installs[..=at].rotate_right(1);
