@@ -213,8 +213,8 @@ fn manual_lists_every_id() {
     ];
     let ids: Vec<&str> = sources
         .iter()
-        .flat_map(|source| source.split("Finding::new(\"").skip(1))
-        .filter_map(|rest| rest.split('"').next())
+        .flat_map(|source| source.split("Finding::new(").skip(1))
+        .filter_map(|rest| rest.trim_start().strip_prefix('"')?.split('"').next())
         .collect();
     assert!(ids.len() > 20);
     for id in ids {
