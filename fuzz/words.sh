@@ -21,7 +21,7 @@ case $1 in
 flags) texts config && decimals && flags -- = ;;
 yaml) texts config && decimals && flags '' ': ' && printf '"%s"\n' '\xef\xbb\xbf' '\x0d\x0a' '&a ' '*a' '<<: ' '!!str ' '---\x0a' ;;
 registry) gzip -dc ctl/registry/schema.gz | sed -n 's/^[^ ,]* \([A-Za-z]*\) [0-9]*$/"\1"/p' | sort -u && decimals ;;
-roster) texts board/cluster/pki/roster.rs && printf '"%s"\n' ' founder' '\x0athis ' ::ffff: ;;
+roster) texts board/model/pki/roster.rs && printf '"%s"\n' ' founder' '\x0athis ' ::ffff: ;;
 http1 | http2 | calls) texts rpc http2 && decimals ;;
 gateway) texts api/http/gateway && decimals && sed -n 's/.* \([A-Za-z_]*\) = [0-9]*;.*/"\\"\1\\":"/p' pb/*.proto | sort -u ;;
 # The largest and the smallest number of 64 bits as protobuf writes them, and the largest as it lies on disk.

@@ -1,28 +1,27 @@
 //! Administers the installed service and its cluster. `ctl` parses the arguments.
 //!
-//! ```text
-//! operation/    the entry of every command that changes this board, and the commands that have not finished
-//! machine/      this board's files, disks, services and store
-//! remote/       requests to members, and ssh
-//! description/  what a new card needs beside the store
-//! k3s/          `k3s`, and the model of this board's k3s
-//! cluster/      `cluster`
-//! backup/       `backup`
-//! restore/      `restore`
-//! disk/         `disk`
-//! ```
+//! The modules form layers, from the bottom. Each may use only its own layer and those before it,
+//! and no imports form a cycle. `make tidy` checks both.
+//!
+//! | Layer | Modules |
+//! |---|---|
+//! | This machine's files and disks | [`machine`] |
+//! | The models of what is installed | [`model`] |
+//! | What several commands share | [`report`], [`follow`], [`operation`] |
+//! | The commands | [`backup`], [`restore`], [`disk`], [`cluster`], [`k3s`] |
 //!
 //! Each command derives its next step from the files, the service and the member list, so it can be
 //! run again after an interruption at any point.
 
 pub mod backup;
 pub mod cluster;
-pub mod description;
 pub mod disk;
+mod follow;
 pub mod k3s;
 pub mod machine;
+pub mod model;
 pub mod operation;
-pub mod remote;
+pub mod report;
 pub mod restore;
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,7 @@ use bramble_core::host::MountOption;
 
 use super::Exit;
 use crate::board::disk::{DiskArgs, Keep, show_location};
-use crate::board::machine::service::remount;
+use crate::board::model::service::remount;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::native::Run;
 use crate::frontend::session::invocation;

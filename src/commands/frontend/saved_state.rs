@@ -14,8 +14,8 @@ use bramble_core::ext::ConfigExt as _;
 
 use super::flags::{CommandLine, Flag, flag};
 use super::session::given_endpoints;
-use crate::board::backup::readable_destination;
-use crate::board::machine::service::Service;
+use crate::board::model::backups::readable_destination;
+use crate::board::model::service::Service;
 use crate::board::operation::check_target;
 use crate::terminal::progress::with_progress;
 use crate::terminal::{Exit, wrap_for};

@@ -5,8 +5,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::keyring::Keyring;
-use crate::board::k3s::model::files::ENCRYPTION_KEY;
-use crate::board::k3s::model::{Installation, Role};
+use crate::board::model::k3s::files::ENCRYPTION_KEY;
+use crate::board::model::k3s::{Installation, Role};
 use crate::board::operation::check_target;
 
 const FLAG: &str = "encryption-provider-config";

@@ -27,7 +27,7 @@ cluster_configuration() {
     low-wear | no-store)
         block kubeadm imageTag:
         echo '    extraEnvs:'
-        sed 's/\([^=]*\)=\(.*\)/    - {name: \1, value: "\2"}/' "$repo/src/commands/board/machine/service/low_wear.env"
+        sed 's/\([^=]*\)=\(.*\)/    - {name: \1, value: "\2"}/' "$repo/src/commands/board/model/service/low_wear.env"
         ;;
     *) fail "unknown load $1; the loads are etcd, bramble, low-wear and no-store" ;;
     esac

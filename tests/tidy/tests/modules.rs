@@ -31,10 +31,6 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
     ("api", &["migrate"]),
 ];
 
-/// Folders that only group modules by subject. The check for cycles treats those modules as
-/// siblings of the folder.
-const GROUPS: &[&str] = &["board::cluster", "board::k3s", "board::machine"];
-
 /// Stands for the root package's `cli`, which is above the map.
 const ROOT: &str = "main";
 
@@ -199,11 +195,9 @@ fn cyclic_edges(graph: &Graph) -> Vec<String> {
         .collect()
 }
 
-/// The submodule of `parent` that `path` is in. Within one of the [`GROUPS`], it has two segments.
+/// The submodule of `parent` that `path` is in.
 fn submodule(parent: &[String], path: &[String]) -> Option<String> {
-    let rest = path.strip_prefix(parent)?;
-    let is_grouped = GROUPS.contains(&path.get(..=parent.len())?.join("::").as_str());
-    Some(rest.get(..if is_grouped { 2 } else { 1 })?.join("::"))
+    path.strip_prefix(parent)?.first().cloned()
 }
 
 /// The imports between the direct submodules of `parent`, which is a path such as `ctl::cluster`.
@@ -321,6 +315,24 @@ fn submodules_have_no_import_cycles() {
         .collect();
     cycles.retain(|_, edges| !edges.is_empty());
     assert!(cycles.is_empty(), "these imports form a cycle: {cycles:#?}");
+}
+
+/// The table in `board/mod.rs` lists the layers from the bottom.
+#[test]
+fn board_modules_use_no_higher_layer() {
+    let text = fs::read_to_string(tidy::root().join("src/commands/board/mod.rs")).unwrap();
+    let rows = text.lines().filter(|line| line.starts_with("//! |")).enumerate();
+    let layers = BTreeMap::from_iter(rows.flat_map(|(layer, row)| {
+        row.split('`').skip(1).step_by(2).map(move |name| (name, layer))
+    }));
+    let layer = |name: &str| *layers.get(name).unwrap_or_else(|| panic!("{name} has no layer"));
+    let graph = submodule_graph("board", &sources());
+    assert!(graph.contains_key("restore"), "{graph:?}");
+    for (from, uses) in &graph {
+        for to in uses {
+            assert!(layer(to) <= layer(from), "board::{from} may not use board::{to}");
+        }
+    }
 }
 
 #[test]

@@ -9,10 +9,10 @@ use bramble_core::backup::{
 use bramble_core::ext::{BackupsExt as _, ConfigExt as _};
 use bramble_core::host::system_time;
 
-use super::carried;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
-use crate::board::machine::service::Service;
 use crate::board::machine::store::{Store, open_stopped};
+use crate::board::model::backups::carried;
+use crate::board::model::service::Service;
 use crate::board::operation::{self, Kind};
 use crate::terminal::progress::with_progress;
 use crate::terminal::{Result, failure, print_lines};

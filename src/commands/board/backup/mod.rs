@@ -1,56 +1,36 @@
 //! `backup`: has the installed service take a backup, or changes where its backups go.
 //!
 //! ```text
-//! plan.rs       decides how the settings change
-//! change.rs     inspects what a change needs, and carries it out
-//! directory.rs  makes a directory writable for the service
-//! settings.rs   the service's backup settings, which are tried before they are kept
-//! carried.rs    the copy of the description that backups carry
+//! refresh.rs    keeps the carried files and the status's reports current
+//! watcher.rs    notices changes to those files meanwhile
 //! remaining.rs  names the boards and files that a change of the encryption has not reached
-//! resume.rs     continues the backups of a lost card
-//! discard.rs    moves the backups of a discarded store aside
 //! restic.rs     the nightly backup of the volumes
 //! last.rs       the backup that a purge leaves
 //! ```
-//!
-//! The service takes every backup itself, so a success also proves its user, its sandbox and its
-//! credentials.
 
-mod carried;
-mod change;
-mod directory;
-mod discard;
 mod last;
-mod plan;
+mod refresh;
 mod remaining;
 mod restic;
-mod resume;
-mod settings;
 mod watcher;
-
-use std::ffi::OsString;
-use std::path::Path;
 
 use bramble_core::backup::{Destination, Recipient, SUBDIRECTORY, check_recipients};
 use bramble_core::config::lossless;
 use bramble_core::escape::{shell_argument, shell_word};
-use bramble_core::ext::ConfigExt as _;
 use bramble_core::pending_file::parent;
 
 use super::machine::mounts::Mounts;
 use super::machine::paths::DEFAULT_BACKUP_DIR;
-use super::machine::service::Service;
-use super::operation::pending::is_on_trial;
+use super::model::backups::change::{self, Change};
+use super::model::backups::settings::{self, is_on_trial};
+use super::model::backups::{back_up_now, environment, installed_destination, plan};
+use super::model::service::Service;
 use super::operation::{self, Invocation, Kind, Operation, location_word};
 use crate::terminal::{CommandError, Plan, Result, failure, misuse};
-use change::{Change, back_up};
 
-pub use carried::{follow_change, refresh_or_warn};
-pub use change::warn_of_shared_device;
-pub use discard::move_backups_aside;
 pub use last::save_stopped;
+pub use refresh::follow_change;
 pub use restic::back_up_volumes;
-pub use resume::{Place, Resumption, resume_on_new_card};
 
 /// The arguments of the command.
 pub struct BackupArgs {
@@ -176,12 +156,6 @@ impl BackupArgs {
     }
 }
 
-/// Has the running service take a backup that carries Kubernetes's current files.
-pub fn back_up_now(service: &Service) -> Result<()> {
-    refresh_or_warn(&service.config.dirs(), None);
-    back_up(service)
-}
-
 /// Only the owner can tell a new disk from a wrong one, so the backups' directory is never created
 /// without a request.
 fn advise_on_new_disk(error: CommandError, service: &Service) -> CommandError {
@@ -194,35 +168,6 @@ fn advise_on_new_disk(error: CommandError, service: &Service) -> CommandError {
         }
         _ => error,
     }
-}
-
-/// The destination of the service's backups, unless they are off.
-pub fn installed_destination(service: &Service) -> Option<Destination> {
-    service.config.backups.as_ref().map(Destination::of)
-}
-
-/// The destination that readers use by default. Backups may have been turned off after the last
-/// one.
-pub fn readable_destination(service: &Service) -> Destination {
-    installed_destination(service)
-        .unwrap_or_else(|| Destination::Directory(DEFAULT_BACKUP_DIR.into()))
-}
-
-/// The variables for a URL on the command line: the caller's, and the service's if the caller has
-/// no keys.
-pub fn environment(service: &Service) -> Vec<(String, String)> {
-    let as_text =
-        |(name, value): (OsString, OsString)| name.into_string().ok().zip(value.into_string().ok());
-    let mut variables: Vec<(String, String)> = std::env::vars_os().filter_map(as_text).collect();
-    let has_keys = variables.iter().any(|(name, value)| match name.as_str() {
-        "AWS_ACCESS_KEY_ID" | "AWS_SHARED_CREDENTIALS_FILE" => !value.is_empty(),
-        "HOME" => Path::new(value).join(".aws/credentials").exists(),
-        _ => false,
-    });
-    if !has_keys {
-        variables.extend_from_slice(&service.environment);
-    }
-    variables
 }
 
 /// Inspects the running service, after ending the trial of an interrupted run.

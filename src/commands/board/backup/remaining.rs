@@ -2,8 +2,8 @@
 
 use bramble_core::backup::{Destination, log_name};
 
-use crate::board::machine::service::Service;
-use crate::board::machine::service::encryption::Encryption;
+use crate::board::model::service::Service;
+use crate::board::model::service::encryption::Encryption;
 
 /// Prints the command for the other boards, unless they are known to have the same `recipients`.
 pub fn print_boards(service: &Service, recipients: &str) {

@@ -9,14 +9,14 @@ use base64::prelude::BASE64_STANDARD;
 use bramble_core::ext::ConfigExt as _;
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-use super::change::back_up;
-use super::{carried, directory};
-use crate::board::k3s::model::volumes::{self, PASSWORD, REPOSITORY, SETTINGS};
-use crate::board::k3s::model::{Installation, Settings, storage};
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::VOLUMES_STATE;
-use crate::board::machine::service::Service;
 use crate::board::machine::{access, folder};
+use crate::board::model::backups::change::back_up;
+use crate::board::model::backups::{carried, directory};
+use crate::board::model::k3s::volumes::{self, PASSWORD, REPOSITORY, SETTINGS};
+use crate::board::model::k3s::{Installation, Settings, storage};
+use crate::board::model::service::Service;
 use crate::terminal::{Result, failure};
 
 /// Keeps a daily copy for a week, and a weekly one for a month.

@@ -21,14 +21,14 @@ use bramble_core::pending_file::parent;
 use bramble_core::plural::counted;
 use bramble_core::server::offline::check_stopped;
 
-use super::backup::{installed_destination, resume_on_new_card, warn_of_shared_device};
-use super::description::{self, Files, Incoming};
-use super::k3s::model::connect;
-use super::k3s::model::report::print_step_after_replacement;
+use super::follow::connect;
 use super::machine::folder;
-use super::machine::service::{Service, remount};
 use super::machine::store::Store;
+use super::model::backups::{installed_destination, resume_on_new_card, warn_of_shared_device};
+use super::model::description::{self, Files, Incoming};
+use super::model::service::{Service, remount};
 use super::operation::{self, Invocation, Kind, Operation, location_word};
+use super::report::print_step_after_replacement;
 use crate::terminal::{Plan, Result, failure};
 use plan::{DiskAction, Refusal};
 

@@ -16,7 +16,7 @@ use crate::board::machine::mounts::{Mount, Mounts};
 use crate::board::machine::paths::{
     DEFAULT_DATA_DIR, DISK_DROP_IN, DISK_VARIABLES, LAZYTIME_DROP_IN,
 };
-use crate::board::machine::service::{Service, reload_units};
+use crate::board::model::service::{Service, reload_units};
 use crate::terminal::{CommandError, Result, failure};
 
 /// The data directory on a disk. Unlike the mount point, it is missing while the disk is.

@@ -20,8 +20,8 @@ use bramble_core::server::{DatedRevision, record_restore};
 use super::place::Place;
 use super::plan::{DiskAction, holds_data, is_copy};
 use crate::board::machine::folder;
-use crate::board::machine::service::Service;
 use crate::board::machine::store::{self, Aside, Store};
+use crate::board::model::service::Service;
 use crate::terminal::progress::with_elapsed;
 use crate::terminal::{Result, failure};
 

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use super::model::installation::Activity;
-use super::model::{Datastore, Installation, Role, elections};
-use crate::board::cluster::pki::kubernetes::ELECTING_COMPONENTS;
-use crate::board::machine::service::Service;
-use crate::board::machine::service::k3s::{self, DeferredStart};
+use crate::board::model::k3s::installation::Activity;
+use crate::board::model::k3s::{Datastore, Installation, Role, elections};
+use crate::board::model::pki::kubernetes::ELECTING_COMPONENTS;
+use crate::board::model::service::Service;
+use crate::board::model::service::k3s::{self, DeferredStart};
 use crate::board::operation::{self, Invocation, Kind};
 use crate::terminal::progress::with_elapsed;
 use crate::terminal::{Plan, Result, failure};

@@ -1,4 +1,4 @@
-//! This board's files, disks, services and store.
+//! This board's files, disks and store.
 //!
 //! ```text
 //! paths.rs   the files that commands write
@@ -7,7 +7,6 @@
 //! disks.rs   finds backups on them
 //! access.rs  the service's user, and its access to other disks
 //! store/     inspects a store, and moves it aside
-//! service/   the systemd service: its state, its settings and its restart
 //! ```
 
 pub mod access;
@@ -15,5 +14,4 @@ pub mod disks;
 pub mod folder;
 pub mod mounts;
 pub mod paths;
-pub mod service;
 pub mod store;

@@ -22,10 +22,10 @@ use bramble_core::backup::Destination;
 use bramble_core::config::lossless;
 use bramble_core::escape::{shell_argument, shell_word};
 
-use super::k3s::model::report;
-use super::machine::service::Unit;
 use super::machine::{access, folder};
-use super::remote::membership::is_local;
+use super::model::remote::membership::is_local;
+use super::model::service::Unit;
+use super::report;
 use crate::client::{Address, Endpoint};
 use crate::terminal::{CommandError, Consent, DRY_RUN, Plan, Result, misuse};
 

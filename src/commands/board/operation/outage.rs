@@ -10,11 +10,12 @@ use bramble_core::finding::Severity::{Critical, Note};
 use bramble_core::server::InstalledRoster;
 
 use super::pending::{self, Pending};
-use crate::board::k3s::model::state::SWITCH;
-use crate::board::k3s::model::{Assessment, Datastore, K3sFacts, StoreKind};
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::DISK_VARIABLES;
-use crate::board::machine::service::{Unit, UnitState};
+use crate::board::model::k3s::state::SWITCH;
+use crate::board::model::k3s::{Datastore, K3sFacts, StoreKind};
+use crate::board::model::service::{Unit, UnitState};
+use crate::board::report::Assessment;
 
 /// Why the service is down or has no store to open, with the first step first. Only root can see
 /// all causes.

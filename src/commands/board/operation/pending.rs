@@ -11,14 +11,16 @@ use bramble_core::finding::Severity::{self, Warning};
 use bramble_core::server::UNFINISHED_COMMANDS;
 
 use super::admission::{Kind, Progress, Situation};
-use crate::board::k3s::model::handover::{IF_LOST, UNFINISHED};
-use crate::board::k3s::model::state::can_resume;
-use crate::board::k3s::model::{Assessment, Handover, Journal};
 use crate::board::machine::folder;
 use crate::board::machine::paths::{
-    CLUSTER_DROP_IN, NOTE, RESTORE_COMMAND, RESTORE_UNFINISHED, SALVAGE, TRIAL_VARIABLES,
+    CLUSTER_DROP_IN, NOTE, RESTORE_COMMAND, RESTORE_UNFINISHED, SALVAGE,
 };
-use crate::board::machine::service::Service;
+use crate::board::model::backups::settings::is_on_trial;
+use crate::board::model::k3s::handover::{IF_LOST, UNFINISHED};
+use crate::board::model::k3s::state::can_resume;
+use crate::board::model::k3s::{Handover, Journal};
+use crate::board::model::service::Service;
+use crate::board::report::Assessment;
 use crate::terminal::{CommandError, Result, failure};
 
 /// The commands that leave a note, in the order in which to continue them.
@@ -95,11 +97,6 @@ pub fn restore_line(keeps_yes: bool) -> String {
     let line =
         fs::read_to_string(RESTORE_COMMAND).unwrap_or_else(|_| "sudo bramble restore".into());
     if keeps_yes { line } else { line.trim_end_matches(" --yes").into() }
-}
-
-/// Whether an interrupted run has left trial settings for the backups.
-pub fn is_on_trial() -> bool {
-    Path::new(TRIAL_VARIABLES).exists()
 }
 
 /// The command line in the note of an unfinished command.

@@ -18,8 +18,8 @@ use super::histories::{Found, Histories, related_chains};
 use super::present::Present;
 use super::source::{Checked, Reader};
 use super::text::{age, describe};
-use crate::board::machine::service::encryption::Encryption;
-use crate::board::machine::service::{Service, Unit};
+use crate::board::model::service::encryption::Encryption;
+use crate::board::model::service::{Service, Unit};
 use crate::terminal::progress::{with_elapsed, with_progress};
 use crate::terminal::{CommandError, Plan, Question, Result, failure, print_lines};
 

@@ -4,8 +4,8 @@ use bramble_core::backup::{Attachment, BackupFile, Identities, Recipient, Timeli
 use bramble_core::config::Config;
 
 use super::histories::related_chains;
-use crate::board::description::ServiceRecord;
-use crate::board::machine::service::encryption::Encryption;
+use crate::board::model::description::ServiceRecord;
+use crate::board::model::service::encryption::Encryption;
 
 /// The encryption of the backup that has `carried` these files. A release before 0.6.0 has not
 /// recorded its recipients, and the owner may have encrypted a file again, so the identities stand

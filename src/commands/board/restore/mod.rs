@@ -35,12 +35,13 @@ use bramble_core::backup::{
 };
 use bramble_core::ext::ConfigExt as _;
 
-use super::backup::Resumption;
-use super::description::{self, BackupTarget, Earlier, Files, Incoming, ServiceRecord};
-use super::k3s::model::{carried_files, report};
-use super::machine::service::Service;
-use super::machine::service::encryption::Encryption;
+use super::model::backups::Resumption;
+use super::model::description::{self, BackupTarget, Earlier, Files, Incoming, ServiceRecord};
+use super::model::k3s::carried_files;
+use super::model::service::Service;
+use super::model::service::encryption::Encryption;
 use super::operation::{self, Kind, Operation, pending};
+use super::report;
 use crate::terminal::progress::with_progress;
 use crate::terminal::{CommandError, Plan, Result, failure, misuse};
 use candidate::Candidate;

@@ -8,7 +8,7 @@ use bramble_core::server::{DatedRevision, REVISION_LIMIT_32_BIT};
 use super::candidate::Candidate;
 use super::journal::LastRestore;
 use super::present::Present;
-use crate::board::machine::service::Service;
+use crate::board::model::service::Service;
 use crate::terminal::Plan;
 
 /// The traces of used revisions, apart from the old store.

@@ -16,8 +16,8 @@ use bramble_core::host::retry_as_owner;
 use bramble_core::pending_file::parent;
 use bramble_core::server::offline::Salvage;
 
-use crate::board::backup::{environment, readable_destination};
-use crate::board::machine::service::Service;
+use crate::board::model::backups::{environment, readable_destination};
+use crate::board::model::service::Service;
 use crate::terminal::progress::with_progress;
 use crate::terminal::{Result, failure, print_lines};
 

@@ -8,10 +8,10 @@ use crate::board::cluster::coordinator::plan::Install;
 use crate::board::cluster::member::install_plan::{Action, Doubt, Folder, InstallFacts};
 use crate::board::cluster::member::recover::check_quorum_is_lost;
 use crate::board::cluster::member::rejoin::{self, Fate};
-use crate::board::cluster::pki::roster::{Board, CLIENT_PORT, PEER_PORT};
 use crate::board::machine::store::{Store, Summary, Usage};
-use crate::board::remote::membership::{ClusterView, MemberChange, Others, admission_step};
-use crate::board::remote::probe::{Probe, Target};
+use crate::board::model::pki::roster::{Board, CLIENT_PORT, PEER_PORT};
+use crate::board::model::remote::membership::{ClusterView, MemberChange, Others, admission_step};
+use crate::board::model::remote::probe::{Probe, Target};
 
 pub const COUNT: usize = 5;
 

@@ -10,7 +10,7 @@ use crate::board::cluster::coordinator::facts::{Directory, Survey};
 use crate::board::cluster::coordinator::plan::{Command, Rollout, plan};
 use crate::board::cluster::coordinator::survey::explore;
 use crate::board::cluster::member::install_plan::Folder;
-use crate::board::cluster::pki::client_folder::folder_name;
+use crate::board::model::pki::client_folder::folder_name;
 
 #[derive(Clone, Default)]
 pub struct Laptop {

@@ -10,9 +10,9 @@ use std::collections::BTreeSet;
 use bramble_core::host::sim::{self, SimRandom};
 
 use super::index;
-use crate::board::k3s::model::{Direction, Handover, LogEnd, Stage};
 use crate::board::k3s::several::plan;
 use crate::board::k3s::several::protocol::{Report, Server, Step};
+use crate::board::model::k3s::{Direction, Handover, LogEnd, Stage};
 
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 /// More than any step has.

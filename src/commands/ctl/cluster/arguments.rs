@@ -7,9 +7,9 @@ use bramble_core::config::lossless;
 use crate::board::cluster::coordinator;
 use crate::board::cluster::coordinator::plan::Command;
 use crate::board::cluster::coordinator::workspace::Options;
-use crate::board::cluster::pki::roster::{Board, parse_address};
 use crate::board::k3s::several::{Terms, grow};
-use crate::board::remote::ssh::Ssh;
+use crate::board::model::pki::roster::{Board, parse_address};
+use crate::board::model::remote::ssh::Ssh;
 use crate::ctl::Exit;
 use crate::terminal::Consent;
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use bramble_core::config::LOOPBACK_TLS_DIR;
 
 use crate::board::machine::folder::{CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED, ROSTER};
-use crate::board::machine::service::tuning::Tuning;
+use crate::board::model::service::tuning::Tuning;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::session::KUBEADM_PKI;
 

@@ -11,7 +11,7 @@ use crate::board::cluster::coordinator::clients;
 use crate::board::cluster::coordinator::plan::Command;
 use crate::board::cluster::member::install::{self, InstallArgs};
 use crate::board::cluster::member::{recover, rejoin};
-use crate::board::cluster::pki::roster::Board;
+use crate::board::model::pki::roster::Board;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::native::Run;
 use crate::frontend::output::Format;

@@ -15,10 +15,10 @@ use bramble_core::finding::Finding;
 use bytes::Bytes;
 
 use super::Exit;
-use crate::board::k3s::model::report;
 use crate::board::machine::paths::{HANDOVER_JOURNAL, SWITCH_JOURNAL};
-use crate::board::machine::service::Unit;
+use crate::board::model::service::Unit;
 use crate::board::operation::pending;
+use crate::board::report;
 use crate::client::{Failure, block_on, timeout_after};
 use crate::frontend::flags::CommandLine;
 use crate::frontend::native::Run;

@@ -15,7 +15,7 @@ use bramble_core::unit_status::{COMMAND_SEPARATOR, FAILED_STATUS, SHOW_LOG, STAR
 use super::Miss;
 use super::problem::critical;
 use crate::board::machine::paths::CLUSTER_DROP_IN;
-use crate::board::machine::service::{Unit, UnitState};
+use crate::board::model::service::{Unit, UnitState};
 use crate::board::operation::outage;
 use crate::client::Endpoint;
 

@@ -1,4 +1,4 @@
-//! The state of this board's k3s. Only root can read k3s's files, so `board::k3s` assesses them,
+//! The state of this board's k3s. Only root can read k3s's files, so `board::report` assesses them,
 //! and the server shows the result.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};

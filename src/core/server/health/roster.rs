@@ -10,7 +10,7 @@ use crate::net::local::{is_local, successor_of};
 use crate::net::tls::key_list::word_lines;
 
 /// The names and addresses in the installed `boards.txt`, whose format
-/// `board::cluster::pki::roster` owns. They are safe in a shell.
+/// `board::model::pki::roster` owns. They are safe in a shell.
 #[derive(Clone, Debug, Default)]
 pub struct InstalledRoster {
     /// The name of this board.

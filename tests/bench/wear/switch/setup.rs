@@ -12,8 +12,8 @@ use crate::support::{Security, Server};
 use crate::wear::{Instance, LONG_COMMIT, NOATIME};
 
 const LOW_WEAR_ENV: &str =
-    include_str!("../../../../src/commands/board/machine/service/low_wear.env");
-const ELECTION_ENV: &str = include_str!("../../../../src/commands/board/k3s/model/election.env");
+    include_str!("../../../../src/commands/board/model/service/low_wear.env");
+const ELECTION_ENV: &str = include_str!("../../../../src/commands/board/model/k3s/election.env");
 /// The defaults of k3s's own election, from `pkg/leader` of rancher/wrangler.
 const DEFAULT_ELECTION_ENV: &str = "CATTLE_ELECTION_LEASE_DURATION=45s\nCATTLE_ELECTION_RENEW_DEADLINE=30s\nCATTLE_ELECTION_RETRY_PERIOD=2s";
 

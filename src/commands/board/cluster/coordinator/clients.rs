@@ -3,9 +3,9 @@
 use bramble_core::go::quote;
 
 use super::workspace::{Options, Workspace};
-use crate::board::cluster::pki::certificates::{CLIENT_NAME, GATEWAY_CERT};
-use crate::board::cluster::pki::client_folder::{folder_name, is_name};
 use crate::board::machine::folder::CLIENT_CERT;
+use crate::board::model::pki::certificates::{CLIENT_NAME, GATEWAY_CERT};
+use crate::board::model::pki::client_folder::{folder_name, is_name};
 use crate::terminal::{Plan, Result, misuse};
 
 /// Writes the folder of the client `name`. If it exists, it keeps its key and gets new

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bramble_core::net::tls::key_list::Fingerprint;
 
-use crate::board::cluster::pki::client_folder;
-use crate::board::cluster::pki::record::Record;
-use crate::board::cluster::pki::roster::Board;
+use crate::board::model::pki::client_folder;
+use crate::board::model::pki::record::Record;
+use crate::board::model::pki::roster::Board;
 
 /// The contents of the CA's directory.
 #[derive(Clone, Debug, Default)]

@@ -22,11 +22,11 @@ pub mod workspace;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use super::pki::roster::Board;
-use crate::board::cluster::pki::kubernetes::ELECTIONS_NOTICE;
-use crate::board::k3s::model::handover::IF_LOST;
-use crate::board::machine::service::remount;
-use crate::board::machine::service::tuning::LOW_WEAR_ENDS;
+use crate::board::model::k3s::handover::IF_LOST;
+use crate::board::model::pki::kubernetes::ELECTIONS_NOTICE;
+use crate::board::model::pki::roster::Board;
+use crate::board::model::service::remount;
+use crate::board::model::service::tuning::LOW_WEAR_ENDS;
 use crate::board::operation::pending;
 use crate::terminal::{CommandError, Plan, Question, Result};
 use facts::{Machine, Survey};

@@ -5,9 +5,9 @@ use bramble_core::escape::shell_word;
 
 use super::plan::{Install, OnFailure, Rollout};
 use super::workspace::Options;
-use crate::board::cluster::pki::kubernetes::{K3S_SETTINGS, OWN_MEMBER};
-use crate::board::cluster::pki::roster::Board;
 use crate::board::machine::folder::{INSTALLED, ROSTER};
+use crate::board::model::pki::kubernetes::{K3S_SETTINGS, OWN_MEMBER};
+use crate::board::model::pki::roster::Board;
 use crate::terminal::{Plan, Result, failure, warn};
 
 /// Stops the service of a removed board for good. Its store stays in place.

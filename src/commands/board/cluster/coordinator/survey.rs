@@ -8,19 +8,19 @@ use bramble_core::server::K3sReport;
 use serde::Deserialize;
 
 use super::facts::{Card, Directory, Machine, MemberView, Survey};
-use crate::board::cluster::pki::certificates::certified_key;
-use crate::board::cluster::pki::record::Record;
-use crate::board::cluster::pki::roster::{Board, parse_address};
-use crate::board::k3s::model::Handover;
-use crate::board::k3s::model::elections::DISCARDED;
 use crate::board::machine::folder::{CA_CERT, CLIENT_CERT, INSTALLED, MEMBER_CERT};
 use crate::board::machine::paths::{
     BACKUP_DROP_IN, CLUSTER_DROP_IN, HANDOVER_JOURNAL, OWNERS_VARIABLES, TUNING_DROP_IN,
 };
-use crate::board::machine::service::Unit;
-use crate::board::machine::service::k3s::UNIT_DIRS;
-use crate::board::machine::service::tuning::{LOW_WEAR_DIRECTIVE, TLS_DIRECTIVE};
-use crate::board::remote::ssh::Ssh;
+use crate::board::model::k3s::Handover;
+use crate::board::model::k3s::elections::DISCARDED;
+use crate::board::model::pki::certificates::certified_key;
+use crate::board::model::pki::record::Record;
+use crate::board::model::pki::roster::{Board, parse_address};
+use crate::board::model::remote::ssh::Ssh;
+use crate::board::model::service::Unit;
+use crate::board::model::service::k3s::UNIT_DIRS;
+use crate::board::model::service::tuning::{LOW_WEAR_DIRECTIVE, TLS_DIRECTIVE};
 
 /// Precedes the name of each part of the script's output. Login scripts may print other lines.
 const PART: &str = "\nbramble-part ";

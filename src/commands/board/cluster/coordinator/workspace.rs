@@ -19,13 +19,13 @@ use bramble_core::plural::counted;
 use super::facts::Directory;
 use crate::board::cluster::member::configuration;
 use crate::board::cluster::member::settings::MemberSettings;
-use crate::board::cluster::pki::certificates::{self, Authority, Issuance};
-use crate::board::cluster::pki::client_folder;
-use crate::board::cluster::pki::kubernetes::Endpoints;
-use crate::board::cluster::pki::record::Record;
-use crate::board::cluster::pki::roster::{Board, RosterFile};
 use crate::board::machine::folder::{self, CA_CERT, CA_KEY, ISSUED, MEMBER_CERT, ROSTER};
-use crate::board::remote::ssh::Ssh;
+use crate::board::model::pki::certificates::{self, Authority, Issuance};
+use crate::board::model::pki::client_folder;
+use crate::board::model::pki::kubernetes::Endpoints;
+use crate::board::model::pki::record::Record;
+use crate::board::model::pki::roster::{Board, RosterFile};
+use crate::board::model::remote::ssh::Ssh;
 use crate::terminal::{Consent, Result, failure};
 
 /// Marks the folder of a board in [`Directory::vacant`].

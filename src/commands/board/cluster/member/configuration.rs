@@ -4,12 +4,12 @@
 use std::path::Path;
 
 use super::settings::MemberSettings;
-use crate::board::cluster::pki::kubernetes::{self, Endpoints};
-use crate::board::cluster::pki::record::Record;
-use crate::board::cluster::pki::roster::Board;
 use crate::board::machine::folder::{
     self, CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED, NOTICE, ROSTER,
 };
+use crate::board::model::pki::kubernetes::{self, Endpoints};
+use crate::board::model::pki::record::Record;
+use crate::board::model::pki::roster::Board;
 use crate::terminal::Result;
 
 /// Writes the files of `board` into `dir`.

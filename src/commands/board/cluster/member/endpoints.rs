@@ -5,12 +5,12 @@ use std::path::Path;
 use serde_json::Value;
 
 use super::install_plan::Folder;
-use crate::board::cluster::pki::kubernetes::{self, Endpoints, K3S_SETTINGS};
-use crate::board::k3s::model;
+use crate::board::follow::follow;
 use crate::board::machine::folder::{self, INSTALLED};
+use crate::board::model::pki::kubernetes::{self, Endpoints, K3S_SETTINGS};
+use crate::board::model::remote::membership::Others;
+use crate::board::model::remote::probe;
 use crate::board::operation::Operation;
-use crate::board::remote::membership::Others;
-use crate::board::remote::probe;
 use crate::terminal::{Plan, Result, failure};
 
 /// The own member is enough if it can relay. Without a report on the others, an earlier list of all
@@ -68,7 +68,7 @@ pub fn use_other_members(
         return Ok(());
     }
     kubernetes::write(Path::new(INSTALLED), INSTALLED, Endpoints::Remote, &remaining)?;
-    model::follow(&Vec::from_iter(boards), true)
+    follow(&Vec::from_iter(boards), true)
 }
 
 #[cfg(test)]

@@ -11,9 +11,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bramble_core::data_dir::DataDir;
 use bramble_core::host::{OsRandom, Random as _, modified_time, unix_time};
 
-use crate::board::cluster::pki::roster::{Board, PEER_PORT};
 use crate::board::machine::folder::{self, CREATED};
 use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
+use crate::board::model::pki::roster::{Board, PEER_PORT};
 use crate::terminal::Result;
 
 /// How long a folder counts as just created. The limit excludes a spare card that was prepared

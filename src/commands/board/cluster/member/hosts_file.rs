@@ -5,8 +5,8 @@ use std::path::Path;
 
 use bramble_core::net::resolver::{Host, find_in_hosts};
 
-use crate::board::cluster::pki::roster::{Board, Roster};
 use crate::board::machine::folder;
+use crate::board::model::pki::roster::{Board, Roster};
 
 /// The source of `/etc/hosts` under cloud-init, on Debian and Ubuntu.
 const TEMPLATE: &str = "/etc/cloud/templates/hosts.debian.tmpl";

@@ -18,25 +18,24 @@ use super::install_plan::{Action, Decision, Doubt, Folder, InstallFacts};
 use super::restart::StartedWith;
 use super::settings::MemberSettings;
 use super::{configuration, endpoints, founding, hosts_file, peer_urls, rejoin, removal, report};
-use crate::board::backup::resume_on_new_card;
-use crate::board::cluster::pki::certificates;
-use crate::board::cluster::pki::kubernetes::Endpoints;
-use crate::board::cluster::pki::record::{Record, read_list};
-use crate::board::cluster::pki::roster::{Board, PEER_PORT};
-use crate::board::k3s::model;
-use crate::board::k3s::model::handover::is_held;
+use crate::board::follow::follow;
 use crate::board::machine::folder::{
     self, CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED, MEMBER_CERT, MEMBER_KEY, REVOKED,
 };
 use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
-use crate::board::machine::service::Service;
-use crate::board::machine::service::encryption::{Encryption, Inheritance};
-use crate::board::machine::service::remount;
-use crate::board::machine::service::tuning::{LAZYTIME, LOW_WEAR_ENDS, Tuning};
 use crate::board::machine::store::{Aside, Store};
+use crate::board::model::backups::resume_on_new_card;
+use crate::board::model::k3s::handover::is_held;
+use crate::board::model::pki::certificates;
+use crate::board::model::pki::kubernetes::Endpoints;
+use crate::board::model::pki::record::{Record, read_list};
+use crate::board::model::pki::roster::{Board, PEER_PORT};
+use crate::board::model::remote::membership::{self, Others, Quorum};
+use crate::board::model::remote::probe;
+use crate::board::model::service::encryption::{Encryption, Inheritance};
+use crate::board::model::service::tuning::{LAZYTIME, LOW_WEAR_ENDS, Tuning};
+use crate::board::model::service::{Service, remount};
 use crate::board::operation::{self, Invocation, Kind, Operation, location_word};
-use crate::board::remote::membership::{self, Others, Quorum};
-use crate::board::remote::probe;
 use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY, SEE_LOG};
 use crate::terminal::progress::omit_details;
 use crate::terminal::{ADD_YES, CommandError, Question, Result, failure, misuse, warn};
@@ -277,7 +276,7 @@ impl Installer<'_> {
 
     fn update_k3s(&self, waits: bool) -> Result<()> {
         let former = self.facts.installed.iter().flat_map(|old| &old.record.roster.boards);
-        model::follow(&self.record.roster.boards.iter().chain(former).collect::<Vec<_>>(), waits)
+        follow(&self.record.roster.boards.iter().chain(former).collect::<Vec<_>>(), waits)
     }
 
     fn rejoin(self, operation: &Operation) -> Result<()> {

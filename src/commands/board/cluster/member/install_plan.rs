@@ -4,10 +4,10 @@
 use bramble_core::net::tls::key_list::Fingerprint;
 use bramble_core::pb::etcdserverpb::Member;
 
-use crate::board::cluster::pki::record::Record;
-use crate::board::cluster::pki::roster::{Board, PEER_PORT, Roster};
 use crate::board::machine::store::{Store, Summary};
-use crate::board::remote::membership::{ClusterView, Others, admission_step};
+use crate::board::model::pki::record::Record;
+use crate::board::model::pki::roster::{Board, PEER_PORT, Roster};
+use crate::board::model::remote::membership::{ClusterView, Others, admission_step};
 use crate::terminal::{Result, failure};
 
 const FIREWALL: &str = "If a board has a firewall, open its TCP ports 2379 and 2380 to the others";

@@ -7,9 +7,9 @@
 use bramble_core::config::Tls;
 use bramble_core::pb::etcdserverpb::Member;
 
-use crate::board::cluster::pki::roster::{Board, PEER_PORT, Roster};
-use crate::board::remote::membership::{self, MemberChange, Quorum};
-use crate::board::remote::probe;
+use crate::board::model::pki::roster::{Board, PEER_PORT, Roster};
+use crate::board::model::remote::membership::{self, MemberChange, Quorum};
+use crate::board::model::remote::probe;
 use crate::terminal::Result;
 
 /// Gives each member that runs at its board's address the peer URL of that board.

@@ -11,11 +11,11 @@ use bramble_core::ext::ConfigExt as _;
 use bramble_core::pb::etcdserverpb::Member;
 
 use crate::board::SEE_LOG;
-use crate::board::machine::service::{Service, Unit};
 use crate::board::machine::store::{Store, Summary};
+use crate::board::model::remote::probe::{self, Probe, Target};
+use crate::board::model::remote::waiting::Waiting;
+use crate::board::model::service::{Service, Unit};
 use crate::board::operation::{self, Invocation, Kind, Operation};
-use crate::board::remote::probe::{self, Probe, Target};
-use crate::board::remote::waiting::Waiting;
 use crate::terminal::{Plan, Question, Result, failure, misuse};
 
 const OTHER_REMEDIES: &str = "Run this on another board, or else run `sudo bramble restore`";

@@ -14,15 +14,15 @@ use bramble_core::escape::shell_argument;
 use bramble_core::ext::ConfigExt as _;
 use bramble_core::pb::etcdserverpb::Member;
 
-use crate::board::cluster::pki::roster::{Board, PEER_PORT, Roster};
 use crate::board::machine::folder;
 use crate::board::machine::paths::FOUNDING_SETTINGS;
-use crate::board::machine::service::Service;
 use crate::board::machine::store::{Aside, Store, Summary};
+use crate::board::model::pki::roster::{Board, PEER_PORT, Roster};
+use crate::board::model::remote::membership::{self, ClusterView, Quorum};
+use crate::board::model::remote::probe::{self, Probe, Target};
+use crate::board::model::remote::waiting::{self, Waiting};
+use crate::board::model::service::Service;
 use crate::board::operation::{self, Invocation, Kind, Operation};
-use crate::board::remote::membership::{self, ClusterView, Quorum};
-use crate::board::remote::probe::{self, Probe, Target};
-use crate::board::remote::waiting::{self, Waiting};
 use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY};
 use crate::terminal::{Plan, Question, Result, failure};
 

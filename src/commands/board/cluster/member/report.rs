@@ -5,8 +5,8 @@ use bramble_core::pb::etcdserverpb::Member;
 use bramble_core::plural::counted;
 
 use super::install_plan::{Action, Decision, Doubt};
-use crate::board::cluster::pki::roster::{Board, Roster};
-use crate::board::remote::probe::{self, Target};
+use crate::board::model::pki::roster::{Board, Roster};
+use crate::board::model::remote::probe::{self, Target};
 use crate::terminal::Plan;
 
 /// Reports that `this` board is a voter. Returns the names of the boards that are none.

@@ -11,10 +11,10 @@ use std::path::Path;
 use bramble_core::pb::etcdserverpb::Member;
 
 use super::settings::{KEY_CREDENTIAL, MemberSettings};
-use crate::board::cluster::pki::roster::{PEER_PORT, Roster};
 use crate::board::machine::folder::{self, INSTALLED, MEMBER_KEY};
-use crate::board::machine::service::{Restart, Service, Unit};
-use crate::board::remote::probe::{self, Probe};
+use crate::board::model::pki::roster::{PEER_PORT, Roster};
+use crate::board::model::remote::probe::{self, Probe};
+use crate::board::model::service::{Restart, Service, Unit};
 use crate::terminal::Result;
 
 const OWN_URL: &str = "ETCD_INITIAL_ADVERTISE_PEER_URLS";

@@ -5,11 +5,11 @@ use std::fmt::Write as _;
 use std::net::TcpListener;
 use std::path::Path;
 
-use crate::board::cluster::pki::roster::{Board, CLIENT_PORT, PEER_PORT, Roster};
 use crate::board::machine::folder::{INSTALLED, MEMBER_KEY, NOTICE, REVOKED};
 use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
-use crate::board::machine::service::Unit;
-use crate::board::machine::service::tuning::{
+use crate::board::model::pki::roster::{Board, CLIENT_PORT, PEER_PORT, Roster};
+use crate::board::model::service::Unit;
+use crate::board::model::service::tuning::{
     LAZYTIME, METRICS, REQUEST_LIMIT, certificate_variables,
 };
 use crate::terminal::{Result, failure};

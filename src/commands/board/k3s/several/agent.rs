@@ -11,12 +11,12 @@ use serde::Serialize;
 
 use super::protocol::{AgentRequest, GREETING, RESPONSE, Step};
 use super::{enter, inspect, invitation, leave};
-use crate::board::cluster::pki::roster::Roster;
-use crate::board::k3s::model::{Direction, Handover, Stage};
 use crate::board::machine::access;
 use crate::board::machine::paths::CLAIM;
+use crate::board::model::k3s::{Direction, Handover, Stage};
+use crate::board::model::pki::roster::Roster;
+use crate::board::model::remote::ssh::folder_files;
 use crate::board::operation::{self, Invocation, Kind, Operation};
-use crate::board::remote::ssh::folder_files;
 use crate::terminal::{Consent, Plan, Result, failure, misuse};
 
 /// Runs the step `name`, or with `serve` those that a coordinator sends.

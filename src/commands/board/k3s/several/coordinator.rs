@@ -11,13 +11,13 @@ use crate::board::cluster::coordinator;
 use crate::board::cluster::coordinator::facts::Survey;
 use crate::board::cluster::coordinator::plan::Command;
 use crate::board::cluster::coordinator::workspace::{Options, Workspace};
-use crate::board::cluster::pki::kubernetes::ELECTIONS_NOTICE;
-use crate::board::cluster::pki::roster::{Board, Roster};
-use crate::board::k3s::model::{Direction, Handover, Stage};
 use crate::board::k3s::single::proposal::points;
 use crate::board::machine::folder::INSTALLED;
-use crate::board::machine::service::remount;
-use crate::board::remote::ssh::folder_files;
+use crate::board::model::k3s::{Direction, Handover, Stage};
+use crate::board::model::pki::kubernetes::ELECTIONS_NOTICE;
+use crate::board::model::pki::roster::{Board, Roster};
+use crate::board::model::remote::ssh::folder_files;
+use crate::board::model::service::remount;
 use crate::terminal::{CommandError, Plan, Question, Result, failure, misuse};
 
 /// One run of a command.

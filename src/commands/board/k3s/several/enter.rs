@@ -15,22 +15,22 @@ use bramble_core::plural::counted;
 
 use super::inspect::{lock_held_etcd, propose};
 use crate::board::cluster::member::install;
-use crate::board::cluster::pki::certificates;
-use crate::board::cluster::pki::roster::{Board, Roster};
 use crate::board::disk::relocate_without_store;
-use crate::board::k3s::model::datastore::is_tombstone;
-use crate::board::k3s::model::facts::{self, API_SERVERS};
-use crate::board::k3s::model::installation::host_name;
-use crate::board::k3s::model::{
-    Datastore, Handover, Installation, LogEnd, Role, Settings, Stage, handover,
-};
 use crate::board::k3s::single::facts::{EMBEDDED_ETCD_URL, Node};
 use crate::board::k3s::single::rollback::rename;
 use crate::board::k3s::single::{enter, etcd_duties, sqlite};
 use crate::board::machine::folder::{self, CA_CERT, CREATED};
 use crate::board::machine::paths::HANDOVER_DIR;
-use crate::board::machine::service::{Service, k3s};
 use crate::board::machine::store::{self, Aside, discard_staging, open_stopped};
+use crate::board::model::k3s::datastore::is_tombstone;
+use crate::board::model::k3s::facts::{self, API_SERVERS};
+use crate::board::model::k3s::installation::host_name;
+use crate::board::model::k3s::{
+    Datastore, Handover, Installation, LogEnd, Role, Settings, Stage, handover,
+};
+use crate::board::model::pki::certificates;
+use crate::board::model::pki::roster::{Board, Roster};
+use crate::board::model::service::{Service, k3s};
 use crate::board::operation::Operation;
 use crate::terminal::{Result, failure};
 

@@ -8,7 +8,7 @@ use super::protocol::AgentRequest;
 use super::session::Session;
 use crate::board::cluster::coordinator::Surveyed;
 use crate::board::cluster::coordinator::plan::Command;
-use crate::board::remote::ssh::Ssh;
+use crate::board::model::remote::ssh::Ssh;
 use crate::terminal::{CommandError, Result, failure, print_lines};
 
 /// Invites the boards that `command` has set up, and prints their installers' lines. The cluster

@@ -14,24 +14,23 @@ use bramble_core::pb::etcdserverpb::{Member, MemberListRequest, RangeRequest, St
 use bramble_core::server::BOOTSTRAP;
 
 use super::protocol::{Membership, Report, Server};
-use crate::board::backup::installed_destination;
 use crate::board::cluster::member::install::check_is_this_board;
-use crate::board::cluster::pki::roster::Board;
-use crate::board::k3s::model::config::ENDPOINT;
-use crate::board::k3s::model::elections;
-use crate::board::k3s::model::facts::{self, API_SERVERS};
-use crate::board::k3s::model::{
-    Datastore, Direction, Fit, Handover, Installation, LogEnd, Origin, Role, Settings, Snapshots,
-    Stage,
-};
 use crate::board::k3s::single::Wishes;
 use crate::board::k3s::single::facts::{EMBEDDED_ETCD_URL, Node};
 use crate::board::k3s::single::plan::{self, Own, Switch, board_of};
 use crate::board::k3s::single::proposal::Proposal;
-use crate::board::machine::service::Service;
 use crate::board::machine::store::open_stopped;
-use crate::board::remote::membership::{REQUEST_TIMEOUT, describe, is_listening, resolve};
-use crate::board::remote::probe;
+use crate::board::model::backups::installed_destination;
+use crate::board::model::k3s::config::ENDPOINT;
+use crate::board::model::k3s::facts::{self, API_SERVERS};
+use crate::board::model::k3s::{
+    Datastore, Direction, Fit, Handover, Installation, LogEnd, Origin, Role, Settings, Snapshots,
+    Stage, elections,
+};
+use crate::board::model::pki::roster::Board;
+use crate::board::model::remote::membership::{REQUEST_TIMEOUT, describe, is_listening, resolve};
+use crate::board::model::remote::probe;
+use crate::board::model::service::Service;
 use crate::terminal::{Result, failure};
 
 /// Beside k3s's datastore, a board may hold two temporary copies of the data, and the new store.

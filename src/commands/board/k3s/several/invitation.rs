@@ -9,22 +9,23 @@ use bramble_core::error::Fault;
 use bramble_core::ext::ConfigExt as _;
 use serde::{Deserialize, Serialize};
 
-use crate::board::backup::{Place, Resumption, installed_destination};
-use crate::board::cluster::pki::roster::Board;
-use crate::board::description::{
+use crate::board::machine::folder;
+use crate::board::model::backups::{Place, Resumption, installed_destination};
+use crate::board::model::description::{
     Description, Earlier, Files, Incoming, KUBEADM_PKI, ServiceRecord, capture, is_restart_due,
 };
-use crate::board::k3s::model::facts::ask_for_bootstrap;
-use crate::board::k3s::model::files::NODE_PASSWORD;
-use crate::board::k3s::model::node::{self, NodeRole};
-use crate::board::k3s::model::{
+use crate::board::model::k3s::facts::ask_for_bootstrap;
+use crate::board::model::k3s::files::NODE_PASSWORD;
+use crate::board::model::k3s::node::{self, NodeRole};
+use crate::board::model::k3s::{
     Datastore, Fit, Installation, K3sFacts, K3sRecord, Role, Tokens, carried_files, installer,
-    prerequisites, report,
+    prerequisites,
 };
-use crate::board::machine::folder;
-use crate::board::machine::service::encryption::{Encryption, Inheritance};
-use crate::board::machine::service::{Restart, Service};
+use crate::board::model::pki::roster::Board;
+use crate::board::model::service::encryption::{Encryption, Inheritance};
+use crate::board::model::service::{Restart, Service};
 use crate::board::operation::Operation;
+use crate::board::report;
 use crate::terminal::progress::omit_details;
 use crate::terminal::{Plan, Result, failure, warn};
 

@@ -15,17 +15,17 @@ use bramble_core::pending_file::parent;
 
 use super::enter::Scratch;
 use super::inspect::{join_file, stopped_store_has_writes};
-use crate::board::k3s::model::{
-    Datastore, Handover, Installation, LogEnd, Origin, Role, Settings, Stage, handover,
-};
 use crate::board::k3s::single::facts::Node;
 use crate::board::k3s::single::rollback::rename;
 use crate::board::machine::folder::{self, INSTALLED};
 use crate::board::machine::paths::CLUSTER_DROP_IN;
-use crate::board::machine::service::tuning::Tuning;
-use crate::board::machine::service::{Service, k3s};
 use crate::board::machine::store::{Aside, discard_staging, move_files_aside, open_stopped};
-use crate::board::remote::membership::resolve;
+use crate::board::model::k3s::{
+    Datastore, Handover, Installation, LogEnd, Origin, Role, Settings, Stage, handover,
+};
+use crate::board::model::remote::membership::resolve;
+use crate::board::model::service::tuning::Tuning;
+use crate::board::model::service::{Service, k3s};
 use crate::terminal::{CommandError, Result, failure};
 
 /// Holds k3s down.

@@ -11,8 +11,8 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use super::protocol::{Report, Step};
-use crate::board::k3s::model::handover::IF_LOST;
-use crate::board::k3s::model::{Direction, Stage};
+use crate::board::model::k3s::handover::IF_LOST;
+use crate::board::model::k3s::{Direction, Stage};
 use crate::terminal::{Result, failure};
 
 /// The number of servers that a switch takes.

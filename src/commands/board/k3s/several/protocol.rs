@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::invitation::{Invitation, Terms};
-use crate::board::k3s::model::{Direction, Handover, Stage};
+use crate::board::model::k3s::{Direction, Handover, Stage};
 use crate::terminal::CommandError;
 
 /// The board's first line. Both ends must be of the same release.

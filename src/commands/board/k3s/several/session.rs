@@ -8,8 +8,8 @@ use serde::de::DeserializeOwned;
 
 use super::protocol::{AgentRequest, GREETING, RESPONSE};
 use crate::board::cluster::member::install::check_is_this_board;
-use crate::board::cluster::pki::roster::Board;
-use crate::board::remote::ssh::{SSH_FAILED, Ssh};
+use crate::board::model::pki::roster::Board;
+use crate::board::model::remote::ssh::{SSH_FAILED, Ssh};
 use crate::terminal::{Result, failure};
 
 /// sudo's prompt, which ends a line. sudo-rs puts words of its own before it.

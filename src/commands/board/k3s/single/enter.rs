@@ -16,20 +16,21 @@ use super::inherit::Wishes;
 use super::plan::{self, Choice, Own, Switch};
 use super::proposal::{self, Proposal};
 use super::{SwitchArgs, etcd_duties, release, rollback, sqlite};
-use crate::board::backup::{back_up_now, installed_destination, move_backups_aside};
-use crate::board::description::keep_aside;
 use crate::board::disk::relocate_without_store;
-use crate::board::k3s::model::installation::EXTRACTED_DIRS;
-use crate::board::k3s::model::journal::Source;
-use crate::board::k3s::model::{
-    Datastore, Direction, Installation, Journal, K3sRecord, Snapshots, StoreKind, carried_files,
-    datastore, elections, facts, installer, prerequisites, report,
-};
 use crate::board::machine::folder;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
-use crate::board::machine::service::{Service, k3s};
 use crate::board::machine::store::{self, Aside, Store, Summary};
+use crate::board::model::backups::{back_up_now, installed_destination, move_backups_aside};
+use crate::board::model::description::keep_aside;
+use crate::board::model::k3s::installation::EXTRACTED_DIRS;
+use crate::board::model::k3s::journal::Source;
+use crate::board::model::k3s::{
+    Datastore, Direction, Installation, Journal, K3sRecord, Snapshots, StoreKind, carried_files,
+    datastore, elections, facts, installer, prerequisites,
+};
+use crate::board::model::service::{Service, k3s};
 use crate::board::operation::Operation;
+use crate::board::report;
 use crate::terminal::progress::with_steps;
 use crate::terminal::{Plan, Result, choose, failure, print_lines};
 

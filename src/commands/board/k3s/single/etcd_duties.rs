@@ -5,10 +5,10 @@ use std::process::{Command, Stdio};
 
 use bramble_core::backup::Destination;
 
-use crate::board::backup::{Resumption, installed_destination};
-use crate::board::k3s::model::snapshots::RETENTION;
-use crate::board::k3s::model::{Settings, Snapshots};
-use crate::board::machine::service::{Restart, Service};
+use crate::board::model::backups::{Resumption, installed_destination};
+use crate::board::model::k3s::snapshots::RETENTION;
+use crate::board::model::k3s::{Settings, Snapshots};
+use crate::board::model::service::{Restart, Service};
 use crate::terminal::Result;
 
 /// Nothing handles it without the embedded etcd, so `kubectl delete node` would hang.

@@ -9,13 +9,13 @@ use bramble_core::pb::etcdserverpb::Member;
 use bramble_core::server::offline::check_stopped;
 
 use super::plan::refused;
-use crate::board::cluster::pki::certificates;
-use crate::board::k3s::model::drop_in::Texts;
-use crate::board::k3s::model::facts::StoreFacts;
-use crate::board::k3s::model::{Datastore, Installation, Journal, K3sFacts};
-use crate::board::machine::service::Service;
 use crate::board::machine::store::{Store, Summary};
-use crate::board::remote::probe;
+use crate::board::model::k3s::drop_in::Texts;
+use crate::board::model::k3s::facts::StoreFacts;
+use crate::board::model::k3s::{Datastore, Installation, Journal, K3sFacts};
+use crate::board::model::pki::certificates;
+use crate::board::model::remote::probe;
+use crate::board::model::service::Service;
 use crate::terminal::{Result, failure};
 
 /// The address at which the embedded etcd serves its own k3s.

@@ -1,8 +1,8 @@
 //! Decides the service's settings: what k3s's own datastore had, and what the owner asks for. It
 //! performs no I/O.
 
-use crate::board::k3s::model::Settings;
-use crate::board::machine::service::tuning::{METRICS, REQUEST_LIMIT, Tuning};
+use crate::board::model::k3s::Settings;
+use crate::board::model::service::tuning::{METRICS, REQUEST_LIMIT, Tuning};
 
 /// k3s binds the node's address as well as loopback. That address may change, and the server would
 /// then not start.

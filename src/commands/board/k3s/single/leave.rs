@@ -9,10 +9,11 @@ use bramble_core::pending_file::parent;
 use super::facts::Node;
 use super::plan::{self, Leave};
 use super::{release, sqlite};
-use crate::board::k3s::model::{Direction, Journal, StoreKind, report};
-use crate::board::machine::service::tuning::Tuning;
-use crate::board::machine::service::{Restart, Unit, k3s};
+use crate::board::model::k3s::{Direction, Journal, StoreKind};
+use crate::board::model::service::tuning::Tuning;
+use crate::board::model::service::{Restart, Unit, k3s};
 use crate::board::operation::Operation;
+use crate::board::report;
 use crate::terminal::{Plan, Result, failure};
 
 /// Runs the command.

@@ -31,12 +31,12 @@ pub mod sqlite;
 
 use std::time::Duration;
 
-use super::model::Handover;
+use crate::board::model::k3s::Handover;
 use crate::board::operation::{self, Invocation, Kind};
 use crate::terminal::Result;
 use facts::Node;
 
-pub use crate::board::k3s::model::journal::Direction;
+pub use crate::board::model::k3s::journal::Direction;
 pub use inherit::Wishes;
 pub use plan::Choice;
 

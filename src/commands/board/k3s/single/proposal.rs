@@ -20,16 +20,17 @@ use super::facts::Node;
 use super::inherit::{self, Offer, Wishes};
 use super::plan::{self, Own, Switch, refused};
 use super::sqlite;
-use crate::board::backup::Resumption;
-use crate::board::description::{self, Files, Incoming};
 use crate::board::disk::Place;
-use crate::board::k3s::model::elections;
-use crate::board::k3s::model::state::{self, SWITCH};
-use crate::board::k3s::model::{Datastore, Direction, Snapshots, StoreKind, carried_files};
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::{DEFAULT_BACKUP_DIR, DISK_VARIABLES};
-use crate::board::machine::service::remount;
-use crate::board::machine::service::tuning::{METRICS, REQUEST_LIMIT, Tuning, setting_name};
+use crate::board::model::backups::Resumption;
+use crate::board::model::description::{self, Files, Incoming};
+use crate::board::model::k3s::state::{self, SWITCH};
+use crate::board::model::k3s::{
+    Datastore, Direction, Snapshots, StoreKind, carried_files, elections,
+};
+use crate::board::model::service::remount;
+use crate::board::model::service::tuning::{METRICS, REQUEST_LIMIT, Tuning, setting_name};
 use crate::terminal::{Plan, Question, Result};
 
 /// A switch that has been checked, but not started.

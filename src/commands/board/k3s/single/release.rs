@@ -5,11 +5,11 @@ use bramble_core::backup::{Backup, MemberState, scratch_dir};
 
 use super::facts::Node;
 use super::sqlite;
-use crate::board::k3s::model::datastore::{self, SQLITE_ENDPOINT};
-use crate::board::k3s::model::{Datastore, Fit, Journal, StoreKind, drop_in};
-use crate::board::machine::service::k3s;
-use crate::board::machine::service::tuning::Tuning;
 use crate::board::machine::store::{Aside, Store, discard_staging};
+use crate::board::model::k3s::datastore::{self, SQLITE_ENDPOINT};
+use crate::board::model::k3s::{Datastore, Fit, Journal, StoreKind, drop_in};
+use crate::board::model::service::k3s;
+use crate::board::model::service::tuning::Tuning;
 use crate::terminal::progress::{with_elapsed, with_progress};
 use crate::terminal::{CommandError, Result, failure};
 

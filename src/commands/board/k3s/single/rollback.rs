@@ -11,12 +11,12 @@ use bramble_core::pending_file::{parent, sync_dir};
 
 use super::facts::Node;
 use super::release;
-use crate::board::k3s::model::journal::Source;
-use crate::board::k3s::model::{Journal, StoreKind};
 use crate::board::machine::folder;
-use crate::board::machine::service::k3s;
-use crate::board::machine::service::tuning::Tuning;
 use crate::board::machine::store::{self, Store, open_stopped};
+use crate::board::model::k3s::journal::Source;
+use crate::board::model::k3s::{Journal, StoreKind};
+use crate::board::model::service::k3s;
+use crate::board::model::service::tuning::Tuning;
 use crate::terminal::progress::with_elapsed;
 use crate::terminal::{CommandError, Result};
 

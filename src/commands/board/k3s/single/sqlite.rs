@@ -12,11 +12,11 @@ use bramble_core::migrate::KineExport;
 use bramble_core::pending_file::{parent, sync_dir};
 use bramble_core::plural::counted;
 
-use crate::board::k3s::model::datastore::{is_tombstone, place_tombstone};
-use crate::board::k3s::model::installation::has_open;
 use crate::board::machine::folder;
-use crate::board::machine::service::Unit;
 use crate::board::machine::store::move_files_aside;
+use crate::board::model::k3s::datastore::{is_tombstone, place_tombstone};
+use crate::board::model::k3s::installation::has_open;
+use crate::board::model::service::Unit;
 use crate::terminal::progress::with_progress;
 use crate::terminal::{Result, failure, warn};
 

@@ -3,7 +3,7 @@
 
 use super::Planner;
 use crate::board::cluster::coordinator::facts::{Card, Machine};
-use crate::board::cluster::pki::roster::Board;
+use crate::board::model::pki::roster::Board;
 use crate::terminal::{Result, failure};
 
 impl<'a> Planner<'a> {

@@ -2,7 +2,7 @@
 
 use super::{Install, OnFailure, Planner};
 use crate::board::cluster::coordinator::facts::Machine;
-use crate::board::cluster::pki::roster::Board;
+use crate::board::model::pki::roster::Board;
 
 impl Planner<'_> {
     /// Appends the install of a board that the operator has named.

@@ -17,7 +17,7 @@ mod roster;
 mod setup;
 
 use super::facts::{Card, Directory, MemberView, Survey};
-use crate::board::cluster::pki::roster::{Board, Roster};
+use crate::board::model::pki::roster::{Board, Roster};
 use crate::terminal::{CommandError, Result, misuse};
 
 /// A command with its arguments.

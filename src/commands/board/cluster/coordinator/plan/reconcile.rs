@@ -2,7 +2,7 @@
 
 use super::{Command, Planner};
 use crate::board::cluster::coordinator::facts::{Card, Machine};
-use crate::board::cluster::pki::record::Record;
+use crate::board::model::pki::record::Record;
 use crate::terminal::{Result, failure};
 
 impl<'a> Planner<'a> {

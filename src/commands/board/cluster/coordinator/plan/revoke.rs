@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::{OnFailure, Planner, Rollout};
 use crate::board::cluster::coordinator::facts::{Card, Machine};
-use crate::board::cluster::pki::client_folder::folder_name;
-use crate::board::cluster::pki::roster::Board;
+use crate::board::model::pki::client_folder::folder_name;
+use crate::board::model::pki::roster::Board;
 use crate::terminal::{Result, failure, misuse};
 
 impl Planner<'_> {

@@ -1,7 +1,7 @@
 //! The commands that change the roster: `add`, `replace`, `move` and `remove`.
 
 use super::{OnFailure, Planner};
-use crate::board::cluster::pki::roster::{Board, Roster};
+use crate::board::model::pki::roster::{Board, Roster};
 use crate::terminal::{Result, failure, misuse};
 
 impl Planner<'_> {

@@ -4,8 +4,8 @@ use bramble_core::plural::counted;
 
 use super::{OnFailure, Planner};
 use crate::board::cluster::coordinator::facts::{Card, Machine};
-use crate::board::cluster::pki::client_folder::folder_name;
-use crate::board::cluster::pki::roster::{Board, Roster};
+use crate::board::model::pki::client_folder::folder_name;
+use crate::board::model::pki::roster::{Board, Roster};
 use crate::terminal::{Result, failure, misuse};
 
 /// The owner of a replaced CA's key in the list of revoked keys. No folder has this name.

@@ -1,0 +1,228 @@
+//! A change of the backup settings: inspects what it needs, and carries it out.
+
+use std::path::Path;
+use std::time::Duration;
+
+use bramble_core::backup::{Destination, Placement, request_backup, requests_per_month};
+use bramble_core::config::server_config::server_config;
+use bramble_core::ext::{BackupsExt as _, ConfigExt as _};
+
+use super::plan::{self, Activation, BackupFacts};
+use super::settings::BackupSettings;
+use super::{carried, directory};
+use crate::board::machine::access;
+use crate::board::machine::mounts::Mounts;
+use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
+use crate::board::model::description::BackupTarget;
+use crate::board::model::service::{Service, Unit};
+use crate::terminal::progress::shows_details;
+use crate::terminal::{Result, failure};
+
+/// New settings that have been checked, but not written.
+pub struct Change {
+    /// `None` turns backups off.
+    pub destination: Option<Destination>,
+    /// The member names whose backups in the directory become the service's. If there are none, the
+    /// directory stays as it is.
+    members: Vec<String>,
+    /// The public keys, separated by commas.
+    pub recipients: String,
+    settings: BackupSettings,
+    mounts: Mounts,
+}
+
+impl Change {
+    /// Sends the backups to a destination that the operator has named. `members` are the names that
+    /// this board has had.
+    pub fn to(
+        service: &Service,
+        given: Destination,
+        recipients: &str,
+        members: Vec<String>,
+    ) -> Result<Change> {
+        let destination = match given {
+            Destination::Directory(dir) => Destination::Directory(directory::choose(
+                &dir,
+                &service.config,
+                &Mounts::current()?,
+            )?),
+            // The listing finds a wrong URL or key without a restart.
+            bucket => bucket.backups().map(|_| bucket)?,
+        };
+        Ok(Change { members, ..Change::new(service, Some(destination), recipients)? })
+    }
+
+    /// Takes `destination` as it is. `recipients` is separated by commas.
+    pub fn new(
+        service: &Service,
+        destination: Option<Destination>,
+        recipients: &str,
+    ) -> Result<Change> {
+        service.check_uses_variables()?;
+        let mounts = Mounts::current()?;
+        let settings = BackupSettings::new(destination.as_ref(), recipients, &mounts)?;
+        Ok(Change {
+            destination,
+            members: Vec::new(),
+            recipients: recipients.to_owned(),
+            settings,
+            mounts,
+        })
+    }
+
+    /// Inspects the running member and its cluster.
+    pub fn plan(&self, service: &Service) -> Result<Activation> {
+        let lacks_user = self.new_dir().is_some_and(|dir| dir != Path::new(DEFAULT_BACKUP_DIR))
+            && access::find_user()?.is_none();
+        let is_in_force = !lacks_user && self.settings.are_in_force(service)?;
+        let facts = BackupFacts {
+            is_in_force,
+            has_leader: !service.local_status().is_ok_and(|status| status.leader == 0),
+            quorum_risk: if is_in_force { None } else { service.quorum_risk() },
+            unmounted: self
+                .new_dir()
+                .filter(|dir| directory::is_unmounted(dir, &self.mounts))
+                .map(Path::to_owned),
+        };
+        plan::decide(&facts)
+    }
+
+    /// The defects that the backups would have in a new directory, as clauses.
+    pub fn defects(&self) -> Result<Vec<String>> {
+        let Some(dir) = self.new_dir().filter(|dir| *dir != Path::new(DEFAULT_BACKUP_DIR)) else {
+            return Ok(Vec::new());
+        };
+        Ok(directory::predict_defects(dir, !self.recipients.is_empty(), &self.mounts)?
+            .iter()
+            .map(ToString::to_string)
+            .collect())
+    }
+
+    /// Whether plain backups would follow this member's encrypted ones, as after a restore that
+    /// could not read their recipients. An unused store takes no backup, and gets the recipients
+    /// with its restore.
+    pub fn ends_encryption(&self, service: &Service) -> bool {
+        if !self.recipients.is_empty()
+            || service
+                .local_status()
+                .is_ok_and(|status| status.header.unwrap_or_default().revision <= 1)
+        {
+            return false;
+        }
+        let backups = self
+            .destination
+            .as_ref()
+            .and_then(|destination| destination.backups().ok())
+            .unwrap_or_default();
+        backups
+            .iter()
+            .rfind(|backup| backup.is_of(&service.config.name))
+            .is_some_and(|backup| backup.is_encrypted)
+    }
+
+    /// Carries out `plan`. The settings are kept only if a backup with them succeeds.
+    pub fn apply(&self, service: &Service, plan: &Activation) -> Result<()> {
+        let created = self.new_dir().filter(|dir| !dir.exists());
+        self.prepare_directory()?;
+        carried::refresh_or_warn(
+            &service.config.dirs(),
+            Some(&BackupTarget::new(self.destination.as_ref(), &self.recipients)),
+        );
+        let prove = || {
+            self.destination.iter().try_for_each(|_| back_up(service)).map_err(|error| {
+                match self.new_dir().and_then(directory::ownership_advice) {
+                    Some(advice) => error.remedy(advice),
+                    None => error,
+                }
+            })
+        };
+        let outcome = if plan.restarts { self.settings.apply(service, &prove) } else { prove() };
+        outcome.inspect_err(|_| created.into_iter().for_each(directory::remove_empty))?;
+        self.report(service);
+        Ok(())
+    }
+
+    /// Writes the settings for the next start, without proving them.
+    pub fn write(&self) -> Result<()> {
+        self.prepare_directory()?;
+        self.settings.keep()
+    }
+
+    fn new_dir(&self) -> Option<&Path> {
+        match &self.destination {
+            Some(Destination::Directory(dir)) if !self.members.is_empty() => Some(dir),
+            _ => None,
+        }
+    }
+
+    fn prepare_directory(&self) -> Result<()> {
+        let members: Vec<&str> = self.members.iter().map(String::as_str).collect();
+        self.new_dir().map_or(Ok(()), |dir| directory::prepare(dir, &members, &self.mounts))
+    }
+
+    fn report(&self, service: &Service) {
+        let Some(destination) = &self.destination else {
+            return println_escaped!(
+                "Scheduled backups are off. To turn them on again: sudo bramble backup {DEFAULT_BACKUP_DIR}"
+            );
+        };
+
+        let config = Unit::query()
+            .and_then(|unit| unit.environment())
+            .ok()
+            .and_then(|variables| server_config(&[], &variables).ok());
+        let log =
+            describe_log(destination, config.and_then(|config| config.backups?.log_interval()));
+        println_escaped!("Scheduled backups now go to {destination}. {log}");
+        carried::report(&service.config.dirs());
+        match self.recipients.is_empty() {
+            false => {
+                println_detail!(
+                    "This board encrypts them. Keep the secret key off this board: no restore works without it."
+                )
+            }
+            true => println_detail!(
+                "They are not encrypted, and hold every Secret. To encrypt them, add --recipient."
+            ),
+        }
+        warn_of_shared_device(destination, &service.config.data_dir);
+    }
+}
+
+/// Says how often changes go to `destination`, and what a bucket's provider may charge for.
+pub fn describe_log(destination: &Destination, interval: Option<Duration>) -> String {
+    match (interval, destination) {
+        (None, _) => "Changes between two backups are not sent.".into(),
+        (Some(interval), Destination::Directory(_)) => {
+            format!("Changes are sent every {interval:?}.")
+        }
+        (Some(interval), Destination::Bucket(_)) => format!(
+            "Changes are sent every {interval:?}: at most {} PUT requests per month, and as many DELETE requests.",
+            requests_per_month(interval)
+        ),
+    }
+}
+
+/// Warns if one failed disk or card would lose both the backups in `destination` and the store in
+/// `data_dir`.
+pub fn warn_of_shared_device(destination: &Destination, data_dir: &Path) {
+    if let Destination::Directory(dir) = destination
+        && Placement::of(dir)
+            .zip(Placement::of(data_dir))
+            .is_some_and(|(backups, store)| backups.shares_device(&store))
+    {
+        println_escaped!(
+            "Warning: the backups are on the same device as the store, and would be lost with it."
+        );
+    }
+}
+
+/// Has the running member take a backup.
+pub fn back_up(service: &Service) -> Result<()> {
+    let result = request_backup(&service.config.data_dir)
+        .map_err(|fault| failure(format!("the backup failed: {fault}")))?;
+    if shows_details() || result.contains("Warning: ") {
+        println_escaped!("Backup: {result}");
+    }
+    Ok(())
+}

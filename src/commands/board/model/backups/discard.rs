@@ -1,0 +1,36 @@
+//! Takes the backups of a store that the owner has given up out of the next store's way. It deletes
+//! none.
+
+use std::path::PathBuf;
+
+use bramble_core::backup::{Destination, log_name};
+use bramble_core::error::Fault;
+use bramble_core::ext::FaultExt as _;
+
+use super::installed_destination;
+use crate::board::machine::store::move_files_aside;
+use crate::board::model::service::Service;
+
+/// Moves the stopped service's backups into a subdirectory. A restore would prefer them, because
+/// their revisions are higher.
+pub fn move_backups_aside(service: &Service) {
+    let Some(destination) = installed_destination(service) else { return };
+    match move_within(&destination, &service.config.name) {
+        Ok(Some(dir)) => println_escaped!("Moved its backups to {}.", dir.display()),
+        Ok(None) => {}
+        Err(fault) => println_escaped!(
+            "Warning: the old cluster's backups stay in {destination} ({}). Move them away, or a restore may choose them.",
+            fault.cause()
+        ),
+    }
+}
+
+fn move_within(destination: &Destination, member: &str) -> Result<Option<PathBuf>, Fault> {
+    let Destination::Directory(dir) = destination else {
+        return Err(Fault::new("a bucket cannot rename them"));
+    };
+    let own = destination.backups()?.into_iter().filter(|backup| backup.is_of(member));
+    let paths: Vec<PathBuf> =
+        own.flat_map(|backup| [dir.join(log_name(&backup)), dir.join(backup.name)]).collect();
+    move_files_aside(&paths, &dir.join("backups"))
+}

@@ -1,0 +1,95 @@
+//! The record of the service's settings, beyond those that `k3s switch` has made.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use bramble_core::backup::{Attachment, Destination};
+use serde::{Deserialize, Serialize};
+
+use super::variables;
+use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
+use crate::board::model::pki::roster::Board;
+use crate::board::model::service::Service;
+use crate::terminal::Result;
+
+/// The path under which backups carry the record, with the version of its format. No such file
+/// exists on a board.
+pub const PATH: &str = "/var/lib/bramble/service-record-1.json";
+
+/// The record. It holds no secret.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceRecord {
+    /// The owner's variables that suit a new card.
+    pub variables: BTreeMap<String, String>,
+    /// The names of the others.
+    pub left_out: Vec<String>,
+    pub backups: BackupTarget,
+    /// The cluster's boards, as `NAME=ADDRESS`.
+    pub boards: Vec<String>,
+    /// The name of the described one among them.
+    pub board: Option<String>,
+}
+
+/// Where backups go, and who can read them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupTarget {
+    /// A directory other than the default one, or a bucket's URL without its options and keys.
+    pub destination: Option<String>,
+    /// Public keys, separated by commas.
+    pub recipients: String,
+}
+
+impl BackupTarget {
+    pub fn new(destination: Option<&Destination>, recipients: &str) -> BackupTarget {
+        let destination =
+            destination.map(ToString::to_string).filter(|place| place != DEFAULT_BACKUP_DIR);
+        BackupTarget { destination, recipients: recipients.to_owned() }
+    }
+}
+
+impl ServiceRecord {
+    /// Describes the service, with `target` in place of its present one.
+    pub fn of(service: &Service, target: Option<&BackupTarget>) -> Result<ServiceRecord> {
+        let (portable, others): (BTreeMap<_, _>, _) = variables::of_owner(service)?
+            .into_iter()
+            .partition(|(name, value)| variables::is_portable(name, value));
+        let destination = service.config.backups.as_ref().map(Destination::of);
+        let present = BackupTarget::new(destination.as_ref(), service.recipients());
+        Ok(ServiceRecord {
+            variables: portable,
+            left_out: others.into_keys().collect(),
+            backups: target.cloned().unwrap_or(present),
+            boards: service
+                .boards
+                .iter()
+                .flat_map(|(roster, _)| &roster.boards)
+                .map(Board::argument)
+                .collect(),
+            board: service.boards.as_ref().map(|(_, this)| this.name.clone()),
+        })
+    }
+
+    /// The record among `files`. Without one, the service had the package's settings, as far as
+    /// anything tells.
+    pub fn find(files: &[Attachment]) -> ServiceRecord {
+        let file = files.iter().find(|file| file.path() == Path::new(PATH));
+        file.and_then(|file| serde_json::from_slice(file.contents()).ok()).unwrap_or_default()
+    }
+
+    /// The record as a carried file, unless it is empty.
+    pub fn to_file(&self) -> Result<Option<Attachment>> {
+        if *self == ServiceRecord::default() {
+            return Ok(None);
+        }
+        Ok(Some(Attachment::new(
+            Path::new(PATH),
+            0o600,
+            bramble_core::json::to_string(self).into(),
+        )?))
+    }
+
+    /// The valid ones among the boards.
+    pub fn roster(&self) -> Vec<Board> {
+        self.boards.iter().filter_map(|text| Board::parse(text).ok()).collect()
+    }
+}

@@ -1,0 +1,52 @@
+//! Reads a k3s node's role from its Node object, and deletes its password Secret.
+
+use bramble_core::pb::etcdserverpb::{DeleteRangeRequest, RangeRequest};
+
+use crate::board::model::remote::membership::{REQUEST_TIMEOUT, describe};
+use crate::board::model::remote::probe;
+use crate::board::model::service::Service;
+
+/// The start of an agent's annotation `k3s.io/node-args`.
+const AGENT_ARGUMENTS: &str = r#"["agent""#;
+
+/// The command with which a node has registered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NodeRole {
+    Server,
+    Agent,
+}
+
+/// `None` if the running service has no Node called `name`.
+pub fn role(service: &Service, name: &str) -> Option<NodeRole> {
+    let request =
+        RangeRequest { key: format!("/registry/minions/{name}").into(), ..RangeRequest::default() };
+    let mut client = probe::connect(&service.local_target().url, &service.tls).ok()?;
+    let node = client.call_blocking(&request, REQUEST_TIMEOUT).ok()?.kvs.pop()?;
+    Some(if String::from_utf8_lossy(&node.value).contains(AGENT_ARGUMENTS) {
+        NodeRole::Agent
+    } else {
+        NodeRole::Server
+    })
+}
+
+/// Lets a new card register as the node `name`. It deletes the Secret with the hash of the old
+/// card's password, as k3s does when the Node is deleted. A failure is only a warning.
+pub fn forget_password(service: &Service, name: &str) {
+    let secret = format!("{name}.node-password.k3s");
+    let request = DeleteRangeRequest {
+        key: format!("/registry/secrets/kube-system/{secret}").into(),
+        ..DeleteRangeRequest::default()
+    };
+    let client = probe::connect(&service.local_target().url, &service.tls);
+    match client
+        .and_then(|mut client| client.call_blocking(&request, REQUEST_TIMEOUT).map_err(describe))
+    {
+        Ok(response) if response.deleted == 0 => {}
+        Ok(_) => println_escaped!(
+            "Deleted the Secret {secret}, so that k3s accepts the new card's password."
+        ),
+        Err(why) => println_escaped!(
+            "Warning: {why}. If k3s rejects this node, delete the Secret {secret} in kube-system."
+        ),
+    }
+}

@@ -1,0 +1,17 @@
+//! The models of what is installed on a board. They know no command.
+//!
+//! ```text
+//! pki/          the cluster's CA, its keys and the roster
+//! remote/       requests to members, and ssh
+//! service/      the systemd service: its state, its settings and its restart
+//! k3s/          k3s's installation, and how it relates to the store
+//! description/  what a new card needs beside the store
+//! backups/      the settings of the backups
+//! ```
+
+pub mod backups;
+pub mod description;
+pub mod k3s;
+pub mod pki;
+pub mod remote;
+pub mod service;

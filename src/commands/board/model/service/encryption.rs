@@ -1,0 +1,230 @@
+//! The encryption of the store's backups. Each board has a copy of the recipients, and one without
+//! them takes those of its store: from the other members, or from the backup that it restores.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use bramble_core::backup::Identities;
+use bramble_core::config::server_config::server_config;
+use serde::Deserialize;
+
+use super::{Service, reload_units};
+use crate::board::machine::folder;
+use crate::board::machine::paths::{
+    BACKUP_DROP_IN, BACKUP_VARIABLES, OWNERS_VARIABLES, TRIAL_VARIABLES,
+};
+use crate::board::model::remote::probe;
+use crate::terminal::{Plan, Result, failure};
+
+/// The variable with the public keys, which commas separate.
+pub const RECIPIENTS: &str = "ETCD_BACKUP_RECIPIENT";
+
+/// Whether backups are encrypted. A greater variant tells more.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Encryption {
+    #[default]
+    Off,
+    /// They are, but the recipients cannot be read.
+    UnknownRecipients,
+    /// Has the value of [`RECIPIENTS`].
+    To(String),
+}
+
+/// The part of a status page about backups.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct ReportedBackups {
+    is_encrypted: bool,
+    recipients: Vec<String>,
+}
+
+impl Encryption {
+    /// Interprets a value of [`RECIPIENTS`].
+    pub fn of(recipients: &str) -> Encryption {
+        if recipients.is_empty() { Encryption::Off } else { Encryption::To(recipients.to_owned()) }
+    }
+
+    /// The encryption of a store whose members have these. If their keys differ, the owner may have
+    /// replaced any of them.
+    pub fn agreed(members: impl IntoIterator<Item = Encryption>) -> Encryption {
+        let members = Vec::from_iter(members);
+        let sets = BTreeSet::from_iter(
+            members.iter().map(Encryption::keys).filter(|keys| !keys.is_empty()),
+        );
+        if sets.len() > 1 {
+            Encryption::UnknownRecipients
+        } else {
+            members.iter().max().cloned().unwrap_or_default()
+        }
+    }
+
+    /// Whether one of the `identities` opens such backups.
+    pub fn is_opened_by(&self, identities: &Identities) -> bool {
+        identities
+            .recipients()
+            .iter()
+            .any(|recipient| self.keys().contains(recipient.to_string().as_str()))
+    }
+
+    fn keys(&self) -> BTreeSet<&str> {
+        self.recipients().unwrap_or_default().split_terminator(',').map(str::trim).collect()
+    }
+
+    /// The value of [`RECIPIENTS`] for further backups.
+    pub fn recipients(&self) -> Result<&str> {
+        match self {
+            Encryption::Off => Ok(""),
+            Encryption::To(recipients) => Ok(recipients),
+            Encryption::UnknownRecipients => Err(failure(
+                "this store's backups are encrypted, but their public keys are unknown here, or differ between the boards",
+            )
+            .hint("give `sudo bramble backup` either --recipient or --no-encryption")),
+        }
+    }
+
+    fn of_status_page(page: &[u8]) -> Option<Encryption> {
+        let page: serde_json::Value = serde_json::from_slice(page).ok()?;
+        let backups = ReportedBackups::deserialize(&page["backups"]).unwrap_or_default();
+        if backups.is_encrypted && backups.recipients.is_empty() {
+            return Some(Encryption::UnknownRecipients);
+        }
+        Some(Encryption::of(&backups.recipients.join(",")))
+    }
+}
+
+impl Service {
+    /// This board's value of [`RECIPIENTS`].
+    pub fn recipients(&self) -> &str {
+        self.variable(RECIPIENTS).unwrap_or_default()
+    }
+
+    /// This board's encryption, or else that of the other members.
+    pub fn encryption(&self) -> Encryption {
+        match Encryption::of(self.recipients()) {
+            Encryption::Off => Encryption::agreed(
+                self.encryption_of_others().into_iter().filter_map(|(_, found)| found),
+            ),
+            own => own,
+        }
+    }
+
+    /// The name of each other board, with its encryption if it responds.
+    pub fn encryption_of_others(&self) -> Vec<(String, Option<Encryption>)> {
+        let boards = self.other_boards();
+        let found = probe::status_pages(&boards, &self.tls)
+            .into_iter()
+            .map(|page| Encryption::of_status_page(&page?));
+        boards.into_iter().map(|board| board.name).zip(found).collect()
+    }
+}
+
+/// The effect of a store's encryption on the service that gets that store.
+#[derive(Default)]
+pub enum Inheritance {
+    #[default]
+    Unchanged,
+    /// The service gets these validated recipients.
+    Recipients(String),
+    /// They are unknown, and the service already sends plain backups off the board.
+    Exposed,
+}
+
+impl Inheritance {
+    /// Fails if the service could not start with `encryption`.
+    pub fn plan(service: &Service, encryption: &Encryption) -> Result<Inheritance> {
+        match encryption {
+            _ if !service.recipients().is_empty() => Ok(Inheritance::Unchanged),
+            Encryption::To(recipients) => Inheritance::of(service, recipients),
+            Encryption::UnknownRecipients if service.has_other_destination() => {
+                Ok(Inheritance::Exposed)
+            }
+            Encryption::UnknownRecipients | Encryption::Off => Ok(Inheritance::Unchanged),
+        }
+    }
+
+    /// Gives the service these `recipients` instead of any others. Fails if it could not start with
+    /// them.
+    pub fn of(service: &Service, recipients: &str) -> Result<Inheritance> {
+        let recipients = recipients.split_whitespace().collect::<String>();
+        // The caller may be replacing other variables that are invalid.
+        let is_related = |name: &str| {
+            ["ETCD_BACKUP_", "ETCD_RESTORE_", "AWS_"].iter().any(|start| name.starts_with(start))
+        };
+        let mut variables = Vec::from_iter(
+            service.environment.iter().filter(|(name, _)| is_related(name)).cloned(),
+        );
+        variables.push((RECIPIENTS.into(), recipients.clone()));
+        server_config(&[], &variables).map_err(|why| {
+            failure(format!("cannot keep the backups encrypted: {why}")).remedy(format!(
+                "Correct {OWNERS_VARIABLES}, or first run `sudo bramble backup` with --recipient"
+            ))
+        })?;
+        Ok(Inheritance::Recipients(recipients))
+    }
+
+    /// Adds the effect to `plan`.
+    pub fn describe(&self, plan: &mut Plan) {
+        match self {
+            Inheritance::Unchanged => {}
+            Inheritance::Recipients(recipients) => plan.say(format!("Backups stay encrypted for {recipients}.")),
+            Inheritance::Exposed => plan.risks.push(
+                "this store has encrypted backups, but this board would send plain ones. To avoid that, first run `sudo bramble \
+                 backup` with --recipient"
+                    .into(),
+            ),
+        }
+    }
+
+    /// Sets the recipients for the next start, and keeps the destination.
+    pub fn write(&self) -> Result<()> {
+        let Inheritance::Recipients(recipients) = self else { return Ok(()) };
+        let assignment = format!("{RECIPIENTS}='{recipients}'");
+        // The trial of an interrupted command overrides the kept settings.
+        let trial = Some(Path::new(TRIAL_VARIABLES)).filter(|path| path.exists());
+        for path in [Path::new(BACKUP_VARIABLES)].into_iter().chain(trial) {
+            let text = folder::read_if_exists(path)?.unwrap_or_default();
+            let mut lines = Vec::from_iter(text.lines());
+            // In its usual place, the line does not make `backup` restart the service.
+            match lines.iter_mut().rfind(|line| line.starts_with(RECIPIENTS)) {
+                Some(line) => *line = &assignment,
+                None => lines.push(&assignment),
+            }
+            folder::write_private(path, &(lines.join("\n") + "\n"))?;
+        }
+        if !Path::new(BACKUP_DROP_IN).exists() {
+            folder::write(
+                Path::new(BACKUP_DROP_IN),
+                &format!("[Service]\nEnvironmentFile=-{BACKUP_VARIABLES}\n"),
+            )?;
+        }
+        reload_units()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn different_keys_are_not_inherited() {
+        let agreed = |members: [&str; 3]| Encryption::agreed(members.map(Encryption::of));
+        assert_eq!(agreed(["", "", ""]), Encryption::Off);
+        assert_eq!(agreed(["a,b", "", "b,a"]), Encryption::of("b,a"));
+        assert_eq!(agreed(["a", "b", "b"]), Encryption::UnknownRecipients);
+    }
+
+    #[test]
+    fn hidden_recipients_are_not_taken_for_plain_backups() {
+        for (backups, expected) in [
+            ("null", Encryption::Off),
+            ("{}", Encryption::Off),
+            (r#"{"isEncrypted":true,"recipients":[]}"#, Encryption::UnknownRecipients),
+            (r#"{"isEncrypted":true,"recipients":["a","b"]}"#, Encryption::To("a,b".into())),
+        ] {
+            assert_eq!(
+                Encryption::of_status_page(format!(r#"{{"backups":{backups}}}"#).as_bytes()),
+                Some(expected)
+            );
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! The settings that `k3s switch` gives the service: mutual TLS on loopback, low wear, and the
+//! limits that k3s had.
+//!
+//! They are one drop-in, so they change in one step. `/etc/default/bramble` and the settings of
+//! `cluster install` override them.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::net::TcpListener;
+use std::path::Path;
+
+use bramble_core::config::server_config::server_config;
+use bramble_core::config::{LOOPBACK_TLS_DIR, Url};
+use serde::{Deserialize, Serialize};
+
+use super::{Service, reload_units};
+use crate::board::machine::folder::{self, CA_CERT, MEMBER_CERT, MEMBER_KEY};
+use crate::board::machine::paths::TUNING_DROP_IN;
+use crate::board::model::pki::certificates;
+use crate::terminal::Result;
+
+/// The line of [`TUNING_DROP_IN`] that shows mutual TLS starts with this.
+pub const TLS_DIRECTIVE: &str = "LoadCredential=loopback.key:";
+/// kube-apiserver sends up to 2 MiB, and kine accepts that. The rest is for the header of the log
+/// entry.
+pub const REQUEST_LIMIT: (&str, &str) = ("ETCD_MAX_REQUEST_BYTES", "2101248");
+/// Serves the status page, which a browser cannot get from the client port without a certificate.
+pub const METRICS: (&str, &str) = ("ETCD_LISTEN_METRICS_URLS", "http://127.0.0.1:2381");
+
+/// The line of [`TUNING_DROP_IN`] that shows low wear.
+pub const LOW_WEAR_DIRECTIVE: &str = "Wants=bramble-lazytime.service";
+/// The consequence of a second member for a board with low wear.
+pub const LOW_WEAR_ENDS: &str =
+    "low wear ends, because a cluster syncs every write and k3s holds leader elections in it";
+
+const NOTICE: &str =
+    "# Written by `bramble k3s`, which overwrites changes. /etc/default/bramble overrides it.";
+/// The variables that a switch can take over from the embedded etcd.
+const INHERITABLE: [&str; 7] = [
+    REQUEST_LIMIT.0,
+    METRICS.0,
+    "ETCD_QUOTA_BACKEND_BYTES",
+    "ETCD_MAX_TXN_OPS",
+    "ETCD_METRICS",
+    "ETCD_BACKUP_INTERVAL",
+    "ETCD_BACKUP_RETENTION",
+];
+const LOW_WEAR: &str = include_str!("low_wear.env");
+/// The WAL looks at the mount options when it opens a file, so the remount comes first.
+pub const LAZYTIME: &str =
+    "[Unit]\nWants=bramble-lazytime.service\nAfter=bramble-lazytime.service\n";
+/// Follows [`LAZYTIME`], in its section.
+const LONG_COMMIT: &str = "Wants=bramble-commit.service\n";
+
+/// The contents of the drop-in. The default stands for a service without one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tuning {
+    /// Only root has a key with which to connect.
+    pub tls: bool,
+    /// Relaxed durability for Kubernetes's leases and events, and `lazytime` where that helps.
+    pub low_wear: bool,
+    /// Whether the owner has agreed to `commit=30` as a part of low wear. Releases before 0.9.0
+    /// neither write nor read it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub long_commit: bool,
+    /// The limits, the metrics listener and the schedule of backups.
+    pub variables: BTreeMap<String, String>,
+}
+
+/// A variable's name for a message, such as `backup interval`.
+pub fn setting_name(variable: &str) -> String {
+    match variable.trim_start_matches("ETCD_") {
+        "QUOTA_BACKEND_BYTES" => "quota".to_owned(),
+        "MAX_REQUEST_BYTES" => "request limit".to_owned(),
+        "LISTEN_METRICS_URLS" => "metrics address".to_owned(),
+        name => name.to_lowercase().replace('_', " "),
+    }
+}
+
+impl Tuning {
+    /// Reads the drop-in.
+    pub fn read() -> Result<Tuning> {
+        Ok(Tuning::parse(&folder::read_if_exists(Path::new(TUNING_DROP_IN))?.unwrap_or_default()))
+    }
+
+    /// Whether the service has the drop-in.
+    pub fn is_present(&self) -> bool {
+        *self != Tuning::default()
+    }
+
+    /// Whether the drop-in can hold this variable, and the server would start with it. The value
+    /// may come from a backup.
+    pub fn accepts(name: &str, value: &str) -> bool {
+        INHERITABLE.contains(&name)
+            && value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/.-:,".contains(&byte))
+            && (name != METRICS.0 || value.split(',').all(|url| url.starts_with("http://")))
+            && server_config(&[], &[(name.to_owned(), value.to_owned())]).is_ok()
+    }
+
+    /// The name of a variable of the operator's that would defeat mutual TLS.
+    pub fn tls_conflict(service: &Service) -> Option<&str> {
+        let own = tls_variables();
+        let is_listener_setting = |name: &str| {
+            own.iter().any(|(own, _)| own == name)
+                || ["_CLIENT_HTTP_URLS", "_CERT_", "_CRL_", "_AUTO_TLS"]
+                    .iter()
+                    .any(|part| name.contains(part))
+        };
+        let mut others = service
+            .environment
+            .iter()
+            .filter(|variable| variable.0.starts_with("ETCD_") && !own.contains(variable));
+        others.find(|(name, _)| is_listener_setting(name)).map(|(name, _)| name.as_str())
+    }
+
+    /// Whether the keys that these settings need are intact.
+    pub fn has_its_keys(&self) -> bool {
+        !self.tls || certificates::check(Path::new(LOOPBACK_TLS_DIR)).is_ok()
+    }
+
+    /// Leaves out a metrics listener on which the server could not start. The service and k3s's
+    /// embedded etcd must be stopped.
+    pub fn without_busy_listener(mut self) -> Tuning {
+        let urls =
+            self.variables.get(METRICS.0).and_then(|urls| Url::list(urls).ok()).unwrap_or_default();
+        if let Some((url, error)) =
+            urls.iter().find_map(|url| Some((url, TcpListener::bind(&url.host).err()?)))
+        {
+            println_escaped!(
+                "Warning: cannot serve the metrics at {}: {error}. Set {} to another URL.",
+                url.text,
+                METRICS.0
+            );
+            self.variables.remove(METRICS.0);
+        }
+        self
+    }
+
+    /// Makes these the settings of the service's next start. Intact keys are kept, and unused ones
+    /// are deleted.
+    pub fn write(&self) -> Result<()> {
+        let keys = Path::new(LOOPBACK_TLS_DIR);
+        if !self.has_its_keys() {
+            folder::remove_tree(keys)?;
+            folder::create_dir(keys, 0o755)?;
+            certificates::issue_for_loopback(keys)?;
+        }
+        if self.is_present() {
+            folder::write(Path::new(TUNING_DROP_IN), &self.text())?;
+        } else {
+            folder::remove(Path::new(TUNING_DROP_IN))?;
+        }
+        reload_units()?;
+        if self.tls { Ok(()) } else { folder::remove_tree(keys) }
+    }
+
+    fn parse(text: &str) -> Tuning {
+        let assignments =
+            text.lines().filter_map(|line| line.strip_prefix("Environment=")?.split_once('='));
+        let inherited = assignments.filter(|(name, _)| INHERITABLE.contains(name));
+        Tuning {
+            tls: text.contains(TLS_DIRECTIVE),
+            low_wear: text.contains(LAZYTIME),
+            long_commit: text.contains(LONG_COMMIT),
+            variables: inherited.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+        }
+    }
+
+    fn text(&self) -> String {
+        let lazytime = if self.low_wear { LAZYTIME } else { "" };
+        let long_commit = if self.low_wear && self.long_commit { LONG_COMMIT } else { "" };
+        let mut text = format!("{NOTICE}\n{lazytime}{long_commit}[Service]\n");
+        for (name, value) in
+            self.variables.iter().filter(|(name, value)| Tuning::accepts(name, value))
+        {
+            _ = writeln!(text, "Environment={name}={value}");
+        }
+        if self.low_wear {
+            text.extend(LOW_WEAR.lines().map(|line| format!("Environment={line}\n")));
+        }
+        if self.tls {
+            _ = writeln!(text, "{TLS_DIRECTIVE}{LOOPBACK_TLS_DIR}/{MEMBER_KEY}");
+            text.extend(
+                tls_variables().iter().map(|(name, value)| format!("Environment={name}={value}\n")),
+            );
+        }
+        text
+    }
+}
+
+/// The peer port needs a certificate too, because a peer can read and write everything.
+fn tls_variables() -> Vec<(String, String)> {
+    let ports = [
+        ("ETCD_LISTEN_CLIENT_URLS", 2379),
+        ("ETCD_ADVERTISE_CLIENT_URLS", 2379),
+        ("ETCD_LISTEN_PEER_URLS", 2380),
+    ];
+    let mut variables =
+        Vec::from(ports.map(|(name, port)| (name.to_owned(), format!("https://127.0.0.1:{port}"))));
+    variables.extend(certificate_variables(
+        LOOPBACK_TLS_DIR,
+        "/run/credentials/bramble.service/loopback.key",
+    ));
+    variables
+}
+
+/// The variables for mutual TLS on both ports, with the certificates in `dir`.
+pub fn certificate_variables(dir: &str, key_file: &str) -> Vec<(String, String)> {
+    let of_port = |prefix| {
+        [
+            (format!("{prefix}_CERT_FILE"), format!("{dir}/{MEMBER_CERT}")),
+            (format!("{prefix}_KEY_FILE"), key_file.to_owned()),
+            (format!("{prefix}_TRUSTED_CA_FILE"), format!("{dir}/{CA_CERT}")),
+            (format!("{prefix}_CLIENT_CERT_AUTH"), "true".to_owned()),
+        ]
+    };
+    ["ETCD", "ETCD_PEER"].map(of_port).concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn drop_in_is_read_back_and_is_valid_for_the_server() {
+        for (tls, low_wear, long_commit) in
+            [(false, false, false), (false, true, true), (true, false, false), (true, true, false)]
+        {
+            let variables = [REQUEST_LIMIT, METRICS]
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .into();
+            let tuning = Tuning { tls, low_wear, long_commit, variables };
+            let text = tuning.text();
+            assert_eq!(Tuning::parse(&text), tuning);
+            let assignments =
+                text.lines().filter_map(|line| line.strip_prefix("Environment=")?.split_once('='));
+            let environment: Vec<_> =
+                assignments.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+            let config = server_config(&[], &environment).unwrap();
+            assert_eq!(config.relaxed.is_some(), low_wear);
+            assert_eq!(
+                [config.client_tls.client_cert_auth, config.peer_tls.client_cert_auth],
+                [tls; 2]
+            );
+            assert!(config.max_request_bytes > 2 << 20);
+        }
+    }
+
+    #[test]
+    fn foreign_text_stays_out_of_the_drop_in() {
+        for (name, value) in [
+            ("LD_PRELOAD", "/x"),
+            ("ETCD_METRICS", "basic\nUser=root"),
+            (REQUEST_LIMIT.0, "many"),
+            (METRICS.0, "https://0.0.0.0:1"),
+        ] {
+            let tuning = Tuning {
+                variables: [(name.to_owned(), value.to_owned())].into(),
+                ..Tuning::default()
+            };
+            assert_eq!(tuning.text(), Tuning::default().text());
+        }
+    }
+}
