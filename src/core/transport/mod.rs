@@ -234,7 +234,7 @@ impl Links {
             ) {
                 (Some(link), _) if connected => link.send(message),
                 (_, Some(return_route)) => {
-                    drop(return_route.push(outbox::Outbound::Message(message)))
+                    return_route.push(outbox::Outbound::Message(message));
                 }
                 (Some(link), None) => link.send(message),
                 (None, None) => {

@@ -322,9 +322,10 @@ fn submodules_have_no_import_cycles() {
 fn board_modules_use_no_higher_layer() {
     let text = fs::read_to_string(tidy::root().join("src/commands/board/mod.rs")).unwrap();
     let rows = text.lines().filter(|line| line.starts_with("//! |")).enumerate();
-    let layers = BTreeMap::from_iter(rows.flat_map(|(layer, row)| {
-        row.split('`').skip(1).step_by(2).map(move |name| (name, layer))
-    }));
+    let layers =
+        BTreeMap::from_iter(rows.flat_map(|(layer, row)| {
+            row.split('`').skip(1).step_by(2).map(move |name| (name, layer))
+        }));
     let layer = |name: &str| *layers.get(name).unwrap_or_else(|| panic!("{name} has no layer"));
     let graph = submodule_graph("board", &sources());
     assert!(graph.contains_key("restore"), "{graph:?}");

@@ -78,7 +78,7 @@ fn write_string(text: &str, line: &mut String, escape_html: bool) {
                 line.extend(['\\', char::from(b"btnvfr"[c as usize - 8])])
             }
             _ if is_unsafe(c) || escape_html && matches!(c, '<' | '>' | '&') => {
-                drop(write!(line, "\\u{:04x}", u32::from(c)))
+                _ = write!(line, "\\u{:04x}", u32::from(c));
             }
             _ => line.push(c),
         }

@@ -242,7 +242,7 @@ impl ConsistencyCheck {
                 unreached.insert(member);
             }
             HashOutcome::Hashed { .. } | HashOutcome::Behind | HashOutcome::Compacted => {
-                drop(incomparable.insert(member))
+                incomparable.insert(member);
             }
             HashOutcome::Unheard => drop(unreached.insert(member)),
             HashOutcome::Failed => {}
