@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::names::{BackupFile, probe_name};
@@ -133,46 +132,6 @@ impl Reserve {
     }
 }
 
-/// Where a directory is stored.
-#[derive(Debug)]
-pub struct Placement {
-    /// The device number of the file system.
-    file_system: u64,
-    /// The whole disk in sysfs, if the file system is on a block device.
-    disk: Option<PathBuf>,
-}
-
-impl Placement {
-    pub fn of(dir: &Path) -> Option<Placement> {
-        let file_system = fs::metadata(dir).ok()?.dev();
-        let link = format!(
-            "/sys/dev/block/{}:{}",
-            rustix::fs::major(file_system),
-            rustix::fs::minor(file_system)
-        );
-        Some(Placement { file_system, disk: whole_disk(Path::new(&link)) })
-    }
-
-    /// Whether both directories draw on the same free space.
-    pub fn shares_file_system(&self, other: &Placement) -> bool {
-        self.file_system == other.file_system
-    }
-
-    /// Whether one failed disk or card loses both directories.
-    pub fn shares_device(&self, other: &Placement) -> bool {
-        self.shares_file_system(other) || (self.disk.is_some() && self.disk == other.disk)
-    }
-}
-
-/// In sysfs, a partition is a subdirectory of its disk.
-fn whole_disk(link: &Path) -> Option<PathBuf> {
-    let mut device = link.canonicalize().ok()?;
-    if device.join("partition").exists() {
-        device.pop();
-    }
-    Some(device)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -189,23 +148,5 @@ mod tests {
         }
         remove_partial_files(dir.path(), "pi").unwrap();
         assert_eq!(names(dir.path()).unwrap(), others);
-    }
-
-    #[test]
-    fn partitions_of_one_card_share_a_device() {
-        let sysfs = tempfile::tempdir().unwrap();
-        let placement = |file_system, device: &str| {
-            fs::create_dir_all(sysfs.path().join(device)).unwrap();
-            fs::write(sysfs.path().join(device).join("partition"), "").unwrap();
-            Placement { file_system, disk: whole_disk(&sysfs.path().join(device)) }
-        };
-        let root = placement(1, "mmcblk0/mmcblk0p2");
-        let boot = placement(2, "mmcblk0/mmcblk0p1");
-        assert!(root.shares_device(&boot) && !root.shares_file_system(&boot));
-        assert!(!root.shares_device(&placement(3, "sda/sda1")));
-        assert!(
-            !Placement { file_system: 4, disk: None }
-                .shares_device(&Placement { file_system: 5, disk: None })
-        );
     }
 }

@@ -15,7 +15,7 @@
 //! | [`mod@import`], [`mod@restore`], [`staging`] | Turn a snapshot into a checkpoint; create a data directory around it |
 //! | [`schedule`], [`request`], [`watchdog`] | Decide when to take a scheduled backup; take one on request; detect a hang |
 //! | [`attempt`], [`survey`], [`transfer`], [`includes`] | Take one; list the existing ones; write it and read it back; read the files that it carries |
-//! | [`defects`] | Check that they would survive a reboot, and are private |
+//! | [`defects`], [`placement`] | Check that they would survive a reboot, and are private; find their disk |
 //! | [`names`], [`ledger`], [`retention`] | Name the backups; record which are this store's; choose those to remove |
 //! | [`lineage`], [`succession`] | The record of what a backup continues; decide whether the store still continues its backups |
 //! | [`source`], [`timeline`] | Resolve a reader's argument; choose a state among scheduled backups |
@@ -48,6 +48,7 @@ mod lineage;
 mod member_state;
 mod names;
 mod open_error;
+mod placement;
 mod prefetch;
 mod request;
 mod restore;
@@ -75,7 +76,6 @@ pub use changes::{Chain, Replayed, Stop, log_name, requests_per_month};
 pub use checksum::Verifier;
 pub use defects::{Defect, find as find_defects};
 pub use destination::{Destination, SUBDIRECTORY};
-pub use directory::Placement;
 pub use encoder::{Compression, Encoding};
 pub use encryption::{Identities, Recipient, check_recipients};
 pub use export::save;
@@ -91,6 +91,7 @@ pub use ledger::Ledger;
 pub use lineage::Origin;
 pub use member_state::MemberState;
 pub use names::{BackupFile, format_time, is_foreign_metadata, next_sequence};
+pub use placement::Placement;
 pub use request::{Requests, request_backup};
 pub use restore::{
     RestoreOptions, Restored, new_cluster, restore, restore_opened, restore_scheduled,
