@@ -122,7 +122,7 @@ struct Details {
 
 /// The faults that a caller handles in a way of their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FaultKind {
+pub enum FaultKind {
     Other,
     /// A file of the data directory fails verification.
     Corrupt,
@@ -132,6 +132,22 @@ pub(crate) enum FaultKind {
     NoSpace,
     /// A snapshot file lacks its SHA-256.
     MissingHash,
+    /// The cluster has removed this member.
+    Removed,
+    /// The cluster that this member is to join does not list it.
+    Unlisted,
+    /// No member of the cluster that this member is to join has responded.
+    NoPeers,
+    /// The member's files are on a disk that is not mounted, or is lost.
+    MissingDisk,
+    /// The member has stopped so that its next start repairs it.
+    RepairDue,
+    /// The member was stopped while it waited for its peers to repair its corrupt files.
+    RepairInterrupted,
+    /// The member was stopped while it waited at startup because of this verdict.
+    Held(Verdict),
+    /// The member was restored into a new cluster, and its former cluster has a quorum.
+    RivalCluster,
 }
 
 impl Fault {
@@ -203,6 +219,12 @@ impl Fault {
         );
         fault.details.errno = self.errno();
         fault
+    }
+
+    /// The same fault, of another kind.
+    pub(crate) fn with_kind(mut self, kind: FaultKind) -> Fault {
+        self.details.kind = kind;
+        self
     }
 
     /// Adds a sentence to the cause.

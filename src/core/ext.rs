@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::config::{Backups, Config, Include};
 use crate::data_dir::DataDir;
-use crate::error::Fault;
+use crate::error::{Fault, FaultKind};
 
 pub trait ConfigExt {
     /// See [`Config::dirs`].
@@ -39,6 +39,8 @@ impl BackupsExt for Backups {
 pub trait FaultExt {
     fn cause(&self) -> &str;
     fn diagnosis(&self) -> String;
+    fn kind(&self) -> FaultKind;
+    fn errno(&self) -> Option<i32>;
     fn is_corruption(&self) -> bool;
     fn is_from_disk(&self) -> bool;
 }
@@ -50,6 +52,14 @@ impl FaultExt for Fault {
 
     fn diagnosis(&self) -> String {
         Fault::diagnosis(self)
+    }
+
+    fn kind(&self) -> FaultKind {
+        Fault::kind(self)
+    }
+
+    fn errno(&self) -> Option<i32> {
+        Fault::errno(self)
     }
 
     fn is_corruption(&self) -> bool {

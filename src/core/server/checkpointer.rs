@@ -15,7 +15,7 @@ use super::storage::checkpoint::CheckpointBatch;
 use super::storage::damaged::DamagedFiles;
 use crate::backend::{Backend, WriteError};
 use crate::data_dir::Marker;
-use crate::error::{Error, Fault, Remedy, is_no_space};
+use crate::error::{Error, Fault, FaultKind, Remedy, is_no_space};
 use crate::host;
 use crate::metrics;
 use crate::mvcc;
@@ -129,7 +129,7 @@ fn discard_checkpoint(shared: &Shared) -> Result<(), Fault> {
         return dirs.clear(Marker::Discarded).map(drop);
     }
     let cause = "this member's outdated checkpoint filled its disk, and was deleted to make room for a smaller one from a peer";
-    Err(Fault::new(cause).with_remedy(Remedy::Restart))
+    Err(Fault::of(FaultKind::RepairDue, cause).with_remedy(Remedy::Restart))
 }
 
 fn write_checkpoint(

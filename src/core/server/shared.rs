@@ -19,7 +19,7 @@ use super::status::{Lifecycle, RaftStatus};
 use super::storage::Storage;
 use super::storage::snapshot::SnapshotReader;
 use crate::data_dir::DataDir;
-use crate::error::{Error, Fault, Remedy};
+use crate::error::{Error, Fault, FaultKind, Remedy};
 use crate::host::Host;
 use crate::lease::Lessor;
 use crate::memory::Reservation;
@@ -220,5 +220,5 @@ pub(super) fn removal_fault(member: MemberId, dirs: &DataDir) -> Fault {
          its store is {}",
         dirs.member.display()
     );
-    Fault::new(cause).with_remedy(Remedy::Rejoin)
+    Fault::of(FaultKind::Removed, cause).with_remedy(Remedy::Rejoin)
 }

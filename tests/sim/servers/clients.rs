@@ -17,7 +17,7 @@ use bramble::raft::MemberId;
 use bramble::server::{Handle, Member, RequestError};
 
 use super::auth::Claim;
-use super::history::Value;
+use super::history::{History, Value};
 use super::machine::url;
 use super::watchers::range_of;
 use super::world::{Facts, MILLI};
@@ -401,7 +401,7 @@ impl Request {
                     .into_iter()
                     .filter(|value| value.key.starts_with(prefix))
                     .collect();
-                let found = rows_of(response)?;
+                let found = rows_of(response, history)?;
                 return if found == expected {
                     Ok(())
                 } else {
@@ -565,12 +565,12 @@ fn value_of(row: &bramble::pb::mvccpb::KeyValue) -> Result<Value, String> {
     Value::of(&prost::Message::encode_to_vec(row))
 }
 
-fn rows_of(mut response: RangeResult) -> Result<Vec<Value>, String> {
+fn rows_of(mut response: RangeResult, history: &History) -> Result<Vec<Value>, String> {
     let mut rows = Vec::new();
     let taken = response.rows.take_while(|row| {
         rows.push(Value::of(row));
         true
     });
-    taken.map_err(|fault| fault.to_string())?;
+    taken.map_err(|fault| history.unreadable(fault))?;
     rows.into_iter().collect()
 }

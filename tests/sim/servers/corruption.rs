@@ -10,6 +10,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bramble::backend::{self, Backend, Table};
+use bramble::error::{Fault, FaultKind};
+use bramble::ext::FaultExt as _;
 use bramble::host::{Disk, Host};
 use bramble::raft::{Index, LogId};
 use bramble::wal::{Options, Wal};
@@ -25,9 +27,6 @@ const CORRUPTION_END: u64 = FAULTS_END - 6 * SECOND;
 /// Most corruptions of one machine. A member refuses to be replaced more often.
 const MAX_CORRUPTIONS: u64 = 3;
 const PAGE: usize = 4096;
-/// Parts of the messages of faults that report corruption.
-const SYMPTOMS: [&str; 5] =
-    ["corrupt", "to repair it", "is missing", "holds no WAL", "cannot read"];
 
 impl World {
     /// Corrupts the files of one machine, and schedules the next corruption.
@@ -372,8 +371,10 @@ impl World {
     }
 
     /// Whether a victim's corruption explains why its member stopped or did not start.
-    pub fn is_corruption(&self, id: u64, why: &str) -> bool {
-        self.machines[&id].corruptions > 0 && SYMPTOMS.iter().any(|symptom| why.contains(symptom))
+    pub fn is_corruption(&self, id: u64, fault: &Fault) -> bool {
+        let is_symptom = fault.is_corruption()
+            || matches!(fault.kind(), FaultKind::RepairDue | FaultKind::RepairInterrupted);
+        self.machines[&id].corruptions > 0 && is_symptom
     }
 
     /// Counts the repairs that the machines' logs report, and checks that none is outstanding.

@@ -1,6 +1,8 @@
 //! Fault injection. As in the core simulation's `faults.rs`, each run has its own mix, and faulty
 //! and calm periods alternate.
 
+use bramble::error::FaultKind;
+use bramble::ext::FaultExt as _;
 use bramble::host::sim::SimDisk;
 
 use super::machine::{FASTEST, SLOWEST};
@@ -161,10 +163,8 @@ impl World {
                 self.end(id, true);
                 let disk = self.machine(id).swap_disk(SimDisk::new(changes));
                 let refusal = self.boot(id, &[]).expect_err("the member has no WAL");
-                assert!(
-                    refusal.contains("Mount its disk") || refusal.contains("the power has failed"),
-                    "{refusal}"
-                );
+                let has_lost_power = self.machines[&id].disk.has_crashed();
+                assert!(refusal.kind() == FaultKind::MissingDisk || has_lost_power, "{refusal}");
                 self.machine(id).swap_disk(disk);
                 "a WAL disk is not mounted"
             }

@@ -2,9 +2,11 @@
 //! report, from any member, must match. Revisions totally order the writes, so checking
 //! linearizability means comparing revision numbers.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
+use bramble::error::Fault;
 use bramble::mvcc::RowFields;
 
 use crate::checker::CheckResult;
@@ -41,6 +43,8 @@ pub struct History {
     refused: BTreeSet<u64>,
     /// Revisions that a delete response has claimed.
     claimed: BTreeSet<i64>,
+    /// The fault with which a member's read has just failed a check.
+    pub read_fault: Cell<Option<Fault>>,
     /// The highest revision for which compaction was requested.
     pub compactable: i64,
     /// Power cuts that no skip has been attributed to.
@@ -76,6 +80,13 @@ impl Value {
 }
 
 impl History {
+    /// Keeps the `fault` of a member's read, which corruption may explain. Returns its message.
+    pub fn unreadable(&self, fault: Fault) -> String {
+        let message = format!("a row cannot be read: {fault}");
+        self.read_fault.set(Some(fault));
+        message
+    }
+
     /// The latest revision applied on any member.
     pub fn current(&self) -> i64 {
         self.revisions.last_key_value().map_or(FIRST - 1, |(revision, _)| *revision)

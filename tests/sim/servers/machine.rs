@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bramble::config::{Command, Config, Program, read};
+use bramble::error::FaultKind;
 use bramble::host::sim::{FlashPages, SimClock, SimDisk, SimRandom};
 use bramble::host::{Disk, Host};
 use bramble::pb::etcdserverpb::ClusterState;
@@ -53,8 +54,8 @@ pub struct Machine {
     /// The member has forced a new cluster, so its transport exchanges no Raft messages with the
     /// others.
     pub is_forced: bool,
-    /// Parts of the messages with which the member may exit. It is then started again.
-    pub expected: &'static [&'static str],
+    /// The faults with which the member may exit. It is then started again.
+    pub expected: &'static [FaultKind],
     /// The ids that its member had before it was replaced.
     pub former_ids: Vec<MemberId>,
     /// The bootstrap query in progress.

@@ -277,7 +277,12 @@ impl World {
             Some(_) => match transfer.source.read(&mut chunk) {
                 Ok(read) => read,
                 // The sender stops on its next turn.
-                Err(error) if self.is_corruption(transfer.from.id, &error.to_string()) => {
+                Err(error)
+                    if error
+                        .get_ref()
+                        .and_then(|inner| inner.downcast_ref())
+                        .is_some_and(|fault| self.is_corruption(transfer.from.id, fault)) =>
+                {
                     return Ok(());
                 }
                 Err(error) => return Err(format!("cannot read a snapshot: {error}")),

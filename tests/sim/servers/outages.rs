@@ -6,6 +6,8 @@
 
 use std::fs;
 
+use bramble::error::FaultKind;
+use bramble::error::Verdict::{Conflict, Outdated, Rival};
 use bramble::host::sim::SimDisk;
 use bramble::raft::MemberId;
 
@@ -217,7 +219,7 @@ impl World {
         let ids = self.shuffled();
         let disks = [ids[0], ids[1]].map(|id| {
             self.switch_off(&[id]);
-            self.machine(id).expected = &["Mount its disk"];
+            self.machine(id).expected = &[FaultKind::MissingDisk];
             let disk = self.machine(id).swap_disk(SimDisk::new(id));
             self.switch_on(&[id]);
             self.assert_stays_down(id);
@@ -233,7 +235,8 @@ impl World {
     fn old_card(&mut self) {
         let id = self.shuffled()[0];
         let mut image = self.take_image(id);
-        self.machine(id).expected = &["replaced by an older one", "its files are older"];
+        self.machine(id).expected =
+            &[FaultKind::Verdict(Outdated), FaultKind::Held(Outdated), FaultKind::RepairDue];
         for _ in 0..2 {
             self.write(1, 15);
             self.converge();
@@ -269,8 +272,7 @@ impl World {
             self.call(self.leader(), Operation::Transfer);
             self.pass(SECOND / 4);
         }
-        self.machine(holder).expected =
-            &["conflicts with the committed log", "committed writes that the other members lack"];
+        self.machine(holder).expected = &[FaultKind::Verdict(Conflict), FaultKind::Held(Conflict)];
         self.switch_on(&[holder]);
         self.wait_for_verdict(holder, "conflict");
         self.switch_off(&[old, lagging]);
@@ -290,7 +292,8 @@ impl World {
         self.switch_on(&[forced]);
         self.write(1, 4);
         self.machine(forced).config.force_new_cluster = self.rng.permille(500);
-        self.machine(forced).expected = &["a second cluster"];
+        self.machine(forced).expected =
+            &[FaultKind::Verdict(Rival), FaultKind::Held(Rival), FaultKind::RivalCluster];
         self.facts.raft = Checker::default();
         self.switch_on(others);
         self.wait_for_verdict(forced, "rival");

@@ -9,6 +9,7 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use bramble::error::Fault;
 use bramble::pb::etcdserverpb::{ClusterState, PeerQuestion};
 use bramble::raft::MemberId;
 use bramble::server::stepped::{
@@ -61,7 +62,7 @@ impl World {
 
     /// Starts the member, which learns of its cluster from `views`. The power may fail during a
     /// repair.
-    pub fn boot(&mut self, id: u64, views: &[ClusterState]) -> Result<(), String> {
+    pub fn boot(&mut self, id: u64, views: &[ClusterState]) -> Result<(), Fault> {
         let may_crash =
             self.machine(id).corruptions > 0 && (self.now < FAULTS_END || self.plan.is_scripted);
         let crash_after = (may_crash && self.rng.permille(200)).then(|| self.rng.below(40));
@@ -91,9 +92,9 @@ impl World {
         );
         if crash_after.is_some() && !self.machine(id).disk.cancel_crash() {
             self.facts.coverage.hit("the power fails during a repair");
-            return Err("the power has failed".into());
+            return Err(Fault::new("the power has failed"));
         }
-        let (server, full_watch) = started.map_err(|fault| fault.to_string())?;
+        let (server, full_watch) = started?;
         if server.is_guarded() {
             self.after(SECOND, SimEvent::Guard(id));
         } else {

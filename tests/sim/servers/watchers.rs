@@ -50,9 +50,7 @@ impl Watcher {
                 self.take(delivery, history, &mut seen)?;
             }
             let Some(page) = self.stream.catch_up() else { return Ok(seen) };
-            self.stream
-                .finish_catch_up(page.read())
-                .map_err(|fault| format!("history cannot be read: {fault}"))?;
+            self.stream.finish_catch_up(page.read()).map_err(|fault| history.unreadable(fault))?;
         }
     }
 
@@ -125,7 +123,8 @@ impl Watcher {
 
     /// Checks the event's previous value, unless that is compacted.
     fn check_prev_value(&self, event: &Event, history: &History) -> Result<(), String> {
-        let row = self.stream.history().prev_row(event).map_err(|fault| fault.to_string())?;
+        let row =
+            self.stream.history().prev_row(event).map_err(|fault| history.unreadable(fault))?;
         let key = String::from_utf8_lossy(&event.key);
         let revision = event.revision.main;
         let before = history.at(&key, revision - 1);

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::task::Poll;
 use std::time::Duration;
 
+use bramble::error::{Fault, FaultKind};
+use bramble::ext::FaultExt as _;
 use bramble::raft::{MemberId, Message};
 use bramble::server::stepped::NoResponse;
 use bytes::Bytes;
@@ -37,13 +39,13 @@ const CLIENTS: usize = 4;
 const PRIORITY_SLOTS: u64 = 16;
 /// How often a member without state polls for its peers' bootstrap responses.
 pub const BOOTSTRAP_POLL: u64 = 20 * MILLI;
-/// Startup errors that permanently refuse a member that has lost its disk.
-const PERMANENT_REFUSALS: [&str; 3] =
-    ["already been bootstrapped", "has been removed", "the cluster has no member at"];
-/// Errors after which a first start is retried: it needs reachable peers that know of it, and free
+/// Startup faults that permanently refuse a member that has lost its disk.
+const PERMANENT_REFUSALS: [FaultKind; 3] =
+    [FaultKind::MissingDisk, FaultKind::Removed, FaultKind::Unlisted];
+/// Faults after which a first start is retried: it needs reachable peers that know of it, and free
 /// disk space.
-const RETRIED_START_ERRORS: [&str; 3] =
-    ["could not retrieve cluster information", "the cluster has no member at", "no space left"];
+const RETRIED_START_FAULTS: [FaultKind; 3] =
+    [FaultKind::NoPeers, FaultKind::Unlisted, FaultKind::NoSpace];
 /// The administrator's client number, which follows the ordinary clients.
 pub const ADMIN: usize = CLIENTS;
 
@@ -388,7 +390,7 @@ impl World {
                 self.machines.get_mut(&id).expect("the machine exists").gone |= removed;
                 Ok(())
             }
-            Err(fault) => self.faulted(id, &fault.to_string()),
+            Err(fault) => self.faulted(id, &fault),
         }
     }
 
@@ -409,10 +411,10 @@ impl World {
 
     /// Handles a member that stopped with a fault. Only an injected disk fault or corruption may
     /// cause that.
-    fn faulted(&mut self, id: u64, why: &str) -> CheckResult {
+    fn faulted(&mut self, id: u64, fault: &Fault) -> CheckResult {
         let machine = &self.machines[&id];
-        let why = machine.redact(why);
-        if (self.is_corruption(id, &why) || machine.expected.iter().any(|part| why.contains(part)))
+        let why = machine.redact(&fault.to_string());
+        if (self.is_corruption(id, fault) || machine.expected.contains(&fault.kind()))
             && !machine.disk.has_crashed()
         {
             self.note(|| format!("member {id} stopped: {why}"));
@@ -498,8 +500,8 @@ impl World {
             .entry(id)
             .or_insert(Timing::pick(self.mix, self.seed, id))
             .apply(&mut machine.config);
-        if let Err(why) = self.boot(id, &reported) {
-            return self.not_started(id, &why);
+        if let Err(fault) = self.boot(id, &reported) {
+            return self.not_started(id, &fault);
         }
         if is_wiped {
             if self.is_known(id) {
@@ -534,36 +536,31 @@ impl World {
             .any(|member| Some(member.id) == own && member.has_started())
     }
 
-    fn not_started(&mut self, id: u64, why: &str) -> CheckResult {
+    fn not_started(&mut self, id: u64, fault: &Fault) -> CheckResult {
         let machine = self.machines.get_mut(&id).expect("the machine exists");
-        let why = &machine.redact(why);
+        let why = machine.redact(&fault.to_string());
+        let kind = fault.kind();
         if machine.disk.has_crashed() {
             self.after(ELECTION / 4, SimEvent::Start(id));
-            return self.faulted(id, why);
+            return self.faulted(id, fault);
         } else if self.plan.is_scripted {
-            return self.faulted(id, why);
-        } else if why.contains("permanently removed") && self.facts.removed.contains(&id) {
+            return self.faulted(id, fault);
+        } else if kind == FaultKind::Removed && self.facts.removed.contains(&id) {
             machine.gone = true;
-        } else if machine.wiped && PERMANENT_REFUSALS.iter().any(|reason| why.contains(reason)) {
+        } else if machine.wiped && PERMANENT_REFUSALS.contains(&kind) {
             machine.gone = true;
             self.facts.coverage.hit("a member that has lost its disk is refused");
-        } else if machine.corruptions > 0
-            && why.contains("is corrupt. ")
-            && why.contains("This member waits")
-        {
+        } else if machine.corruptions > 0 && kind == FaultKind::RepairInterrupted {
             self.facts.coverage.hit("a corrupt member waits for its peers");
             if self.now > FAULTS_END + SECOND {
                 self.undo_corruption_if_no_state_suffices();
             }
             self.after(ELECTION / 4, SimEvent::Start(id));
-        } else if machine.corruptions > 0 && why.contains("no space")
-            || why.contains("no space left on the disk")
+        } else if kind == FaultKind::NoSpace && (machine.corruptions > 0 || fault.errno().is_none())
         {
             // These segments are too short to have the reserve that recovery uses on a full disk.
             self.after(ELECTION, SimEvent::Start(id));
-        } else if machine.member.is_none()
-            && RETRIED_START_ERRORS.iter().any(|reason| why.contains(reason))
-        {
+        } else if machine.member.is_none() && RETRIED_START_FAULTS.contains(&kind) {
             self.after(ELECTION, SimEvent::Start(id));
         } else if machine.corruptions > 0
             && !machine.disk_fault_armed
@@ -571,7 +568,7 @@ impl World {
         {
             return Err(format!("member {id} is not repaired: {why}"));
         } else {
-            return self.faulted(id, why);
+            return self.faulted(id, fault);
         }
         self.note(|| format!("member {id} does not start: {why}"));
         Ok(())
@@ -585,11 +582,9 @@ impl World {
 
     /// Stops a member whose watch has read a corrupt row, as the API does.
     fn stop_if_corrupt(&mut self, id: u64, checked: CheckResult) -> CheckResult {
-        match checked {
-            Err(why) if why.starts_with("at member") && self.is_corruption(id, &why) => {
-                self.faulted(id, &why)
-            }
-            checked => checked,
+        match self.facts.history.read_fault.take() {
+            Some(fault) if self.is_corruption(id, &fault) => self.faulted(id, &fault),
+            _ => checked,
         }
     }
 
@@ -598,7 +593,7 @@ impl World {
         let settled = self.settled();
         let machine = self.machines.get_mut(&id).expect("the machine exists");
         if machine.running.is_some() && machine.disk.has_crashed() {
-            return self.faulted(id, "the power has failed");
+            return self.faulted(id, &Fault::new("the power has failed"));
         }
         let Some(running) = &mut machine.running else { return Ok(()) };
         if let Some(raft) = running.server.raft() {

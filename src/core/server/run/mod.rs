@@ -50,7 +50,7 @@ use super::state::apply::{Applied, Applier};
 use super::state::membership::Change;
 use super::{progress, verdict};
 use crate::config::OnCorruption;
-use crate::error::{Error, Fault, Remedy};
+use crate::error::{Error, Fault, FaultKind, Remedy};
 use crate::raft::{Body, Core, Event, Index, LogId, MemberId, Message, ProposeError};
 use crate::wal;
 use checkpoints::Checkpoints;
@@ -228,7 +228,9 @@ impl EventLoop {
         self.shared.repairs.record().on_detected(fault.cause(), self.shared.host.clock.unix_time());
         self.shared.repairs.save_or_warn();
         match self.settings.checks.on_corruption {
-            OnCorruption::Repair => fault.leading_to(fault.cause()).with_remedy(Remedy::Restart),
+            OnCorruption::Repair => {
+                fault.with_kind(FaultKind::RepairDue).with_remedy(Remedy::Restart)
+            }
             OnCorruption::Stop => fault,
         }
     }

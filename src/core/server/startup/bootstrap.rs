@@ -10,7 +10,7 @@ use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
 use crate::config::{Config, same_urls};
-use crate::error::{Fault, Remedy};
+use crate::error::{Fault, FaultKind, Remedy};
 use crate::pb::etcdserverpb::ClusterState;
 use crate::raft::MemberId;
 use crate::server::peer::voters_of;
@@ -210,7 +210,7 @@ impl<'a> FirstStart<'a> {
         let mut urls = self.own_urls()?.to_vec();
         urls.sort_unstable();
         let cluster = self.query_peers().ok_or_else(|| {
-            Fault::new(
+            Fault::of(FaultKind::NoPeers,
                 "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs. With \
                  --initial-cluster-state=existing, --initial-cluster must name a running member",
             )
@@ -219,12 +219,15 @@ impl<'a> FirstStart<'a> {
         let Some(own) = find_by_urls(&members, &urls, self.discovery) else {
             let known: Vec<String> =
                 members.iter().map(|member| member.peer_urls.join(",")).collect();
-            return Err(Fault::new(format!(
-                "the cluster has no member at {} (its members are at {}): add this member first (etcdctl member add), with \
+            return Err(Fault::of(
+                FaultKind::Unlisted,
+                format!(
+                    "the cluster has no member at {} (its members are at {}): add this member first (etcdctl member add), with \
                  the same peer URLs",
-                urls.join(","),
-                known.join(" and ")
-            )));
+                    urls.join(","),
+                    known.join(" and ")
+                ),
+            ));
         };
         check_is_new(own.id, &cluster)?;
         let identity = Identity { cluster_id: cluster.cluster_id, member_id: own.id.0 };
@@ -255,14 +258,17 @@ pub(super) fn find_by_urls<'m>(
 
 fn check_is_new(id: MemberId, cluster: &ClusterState) -> Result<(), Fault> {
     if cluster.removed.contains(&id.0) {
-        return Err(Fault::new(format!(
-            "member {id} has been removed from the cluster: add it again (etcdctl member add) and use the flags that it prints"
-        )));
+        return Err(Fault::of(
+            FaultKind::Removed,
+            format!(
+                "member {id} has been removed from the cluster: add it again (etcdctl member add) and use the flags that it prints"
+            ),
+        ));
     }
     if cluster.started.contains(&id.0) {
         let cause =
             format!("member {id} has already been bootstrapped, but its data directory is empty");
-        return Err(Fault::new(cause).with_remedy(Remedy::MountDisk));
+        return Err(Fault::of(FaultKind::MissingDisk, cause).with_remedy(Remedy::MountDisk));
     }
     Ok(())
 }

@@ -309,7 +309,9 @@ impl Guard {
             Role::SoleVoter { .. } => Fault::of(FaultKind::Verdict(Verdict::Rival), second),
             // This member serves only once a majority has been restored, which ends the former
             // cluster for good.
-            Role::Restored { .. } => Fault::new(second).with_remedy(Remedy::ChooseCluster),
+            Role::Restored { .. } => {
+                Fault::of(FaultKind::RivalCluster, second).with_remedy(Remedy::ChooseCluster)
+            }
         }
     }
 }

@@ -13,7 +13,7 @@ use super::recovery::{boot_marker, is_sole_voter};
 use crate::backend::{self, Backend};
 use crate::config::OnCorruption;
 use crate::data_dir::{DataDir, Marker};
-use crate::error::{Fault, Remedy};
+use crate::error::{Fault, FaultKind, Remedy};
 use crate::host::Host;
 use crate::raft::Index;
 use crate::server::offline::reached_index;
@@ -182,7 +182,7 @@ impl<'a> Startup<'a> {
             Some(_) => Files::BadCheckpoint,
         };
         let defect = if files == Files::WrongDisk {
-            defect.leading_to(defect.cause()).with_remedy(Remedy::MountDisk)
+            defect.with_kind(FaultKind::MissingDisk).with_remedy(Remedy::MountDisk)
         } else {
             defect
         };

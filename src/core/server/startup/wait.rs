@@ -7,7 +7,7 @@ use prost::Message;
 
 use super::context::{Startup, StartupIo};
 use super::own_log::OwnLog;
-use crate::error::{Fault, Remedy};
+use crate::error::{Fault, FaultKind, Remedy};
 use crate::pb::etcdserverpb::ClusterState;
 use crate::raft::{Index, MemberId};
 use crate::server::health::Setup;
@@ -138,7 +138,14 @@ impl<'a> Waiter<'a> {
                 .io
                 .pause((clock.now().saturating_sub(since) / 10).clamp(POLL_DELAY, POLL_DELAY_MAX))
             {
-                break Err(cause.and(&format!("This member {status}")));
+                let kind = match self.report.state {
+                    WaitState::CorruptCheckpoint | WaitState::CorruptWal => {
+                        FaultKind::RepairInterrupted
+                    }
+                    WaitState::Verdict(verdict) => FaultKind::Held(verdict),
+                    WaitState::Empty | WaitState::UnusableDisk => cause.kind(),
+                };
+                break Err(cause.and(&format!("This member {status}")).with_kind(kind));
             }
         };
         self.start.publish(None);
