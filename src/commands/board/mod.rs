@@ -7,7 +7,7 @@
 //! |---|---|
 //! | This machine's files and disks | [`machine`] |
 //! | The models of what is installed | [`model`] |
-//! | What several commands share | [`report`], [`follow`], [`operation`] |
+//! | What several commands share | [`report`], [`follow`], [`operation`], [`new_card`] |
 //! | The commands | [`backup`], [`restore`], [`disk`], [`cluster`], [`k3s`] |
 //!
 //! Each command derives its next step from the files, the service and the member list, so it can be
@@ -20,6 +20,7 @@ mod follow;
 pub mod k3s;
 pub mod machine;
 pub mod model;
+mod new_card;
 pub mod operation;
 pub mod report;
 pub mod restore;

@@ -15,6 +15,7 @@ use super::model::k3s::state::{self, CONTINUE, RESTART, RESTORE, SHOW_INSTALLER,
 use super::model::k3s::token::Fit;
 use super::model::k3s::{coverage, elections, installer, prerequisites, volumes};
 use crate::board::machine::{access, disks, folder};
+use crate::board::model::remaining::Remaining;
 use crate::board::model::service::Service;
 use crate::terminal::{CommandError, Result, print_lines};
 
@@ -47,6 +48,7 @@ impl Assessment {
             {
                 report.findings.push(state::finding(K3sReport::ADVICE, message, RESTART));
             }
+            report.findings.extend(Remaining::K3sRestart.finding());
             report.findings.extend(withheld_settings(facts, &service));
             report.findings.extend(volumes::check(&k3s.settings));
             if let Some(finding) = unrestored_backup(facts, &service) {

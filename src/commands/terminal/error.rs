@@ -50,6 +50,12 @@ pub(crate) fn misuse(cause: impl Into<String>) -> CommandError {
 }
 
 impl CommandError {
+    /// Fails with all `errors`, unless there are none.
+    pub fn all(errors: Vec<CommandError>) -> Result<()> {
+        let join = |first, next| failure(format!("{first}. Also, {next}"));
+        errors.into_iter().reduce(join).map_or(Ok(()), Err)
+    }
+
     /// Names the next step in a sentence, unless a step that knows the cause better has done so.
     pub fn remedy(self, sentence: impl Into<String>) -> CommandError {
         CommandError { remedy: self.remedy.or(Some(Remedy::Sentence(sentence.into()))), ..self }

@@ -18,8 +18,8 @@ const CLIENT: &str = "/etc/bramble-client";
 const HOLD: &str = "/etc/systemd/system/k3s.service.d/bramble-hold.conf";
 /// A reinstalled package needs this record in order to lift the hold.
 const HOLD_RECORD: &str = "/var/lib/bramble-handover";
-/// This entry stands for files that have a command's name as their extension.
-const NOTE: &str = "/var/lib/bramble-unfinished-1";
+/// These entries stand for files that have the name of a command or a step as their extension.
+const RECORDS: [&str; 2] = ["/var/lib/bramble-unfinished-1", "/var/lib/bramble-remaining-1"];
 
 fn paths() -> Vec<String> {
     let parse =
@@ -27,7 +27,9 @@ fn paths() -> Vec<String> {
     let table = fs::read_to_string(TABLE).unwrap();
     let constants = table.lines().filter(|line| line.starts_with("pub const "));
     let paths = constants.map(|line| parse(line).unwrap_or_else(|| panic!("not a path: {line}")));
-    paths.map(|path| if path == NOTE { path + ".restore" } else { path }).collect()
+    paths
+        .map(|path| if RECORDS.contains(&path.as_str()) { path + ".restore" } else { path })
+        .collect()
 }
 
 /// Purges the package, and asserts that exactly those of `paths` remain that are within `kept`.

@@ -58,7 +58,7 @@ impl BackupArgs {
                 let line = format!("Plan: take a backup in {}.", current_destination(&service)?);
                 let plan =
                     if operation.consent.dry_run { Plan::new(line) } else { Plan::default() };
-                if operation.agree(&plan)? {
+                if operation.agree(&plan)?.is_some() {
                     back_up_now(&service).map_err(|error| advise_on_new_disk(error, &service))
                 } else {
                     Ok(())
@@ -111,14 +111,15 @@ impl BackupArgs {
             [] if !self.no_encryption => service.encryption().recipients()?.to_owned(),
             given => given.join(","),
         };
-        let change = match self.destination.first() {
+        let destination = match self.destination.first() {
             Some(text) => {
-                let given = Destination::parse(text, &environment(service))?;
-                Change::to(service, given, &recipients, vec![service.config.name.clone()])?
+                Some(change::resolve(service, Destination::parse(text, &environment(service))?)?)
             }
-            None if self.off => Change::new(service, None, &recipients)?,
-            None => Change::new(service, Some(current_destination(service)?), &recipients)?,
+            None if self.off => None,
+            None => Some(current_destination(service)?),
         };
+        let mut change = Change::new(service, destination, &recipients)?;
+        change.members.extend(self.destination.first().map(|_| service.config.name.clone()));
         let activation = change.plan(service)?;
         let action = change
             .destination
@@ -141,7 +142,7 @@ impl BackupArgs {
                     .into(),
             );
         }
-        if operation.agree(&plan)? {
+        if operation.agree(&plan)?.is_some() {
             change.apply(service, &activation)?;
             if self.no_encryption || !self.recipient.is_empty() {
                 remaining::print_boards(service, &recipients);
@@ -176,10 +177,13 @@ fn running_service(operation: &Operation) -> Result<Service> {
     let service = Service::inspect().or_else(|_| Service::inspect_directories())?;
     if is_on_trial() {
         let risks = Vec::from_iter(service.quorum_risk());
-        if operation.agree(&Plan {
-            risks,
-            ..Plan::new("Discarding the trial settings of an interrupted run.")
-        })? {
+        if operation
+            .agree(&Plan {
+                risks,
+                ..Plan::new("Discarding the trial settings of an interrupted run.")
+            })?
+            .is_some()
+        {
             settings::revert(&service)?;
         }
     } else if !service.found.is_running() {

@@ -21,12 +21,12 @@ use bramble_core::pending_file::parent;
 use bramble_core::plural::counted;
 use bramble_core::server::offline::check_stopped;
 
-use super::follow::connect;
 use super::machine::folder;
 use super::machine::store::Store;
-use super::model::backups::{installed_destination, resume_on_new_card, warn_of_shared_device};
-use super::model::description::{self, Files, Incoming};
+use super::model::backups::{installed_destination, warn_of_shared_device};
+use super::model::description;
 use super::model::service::{Service, remount};
+use super::new_card::{Arrival, Card, EarlierBackups, Incoming, Phase};
 use super::operation::{self, Invocation, Kind, Operation, location_word};
 use super::report::print_step_after_replacement;
 use crate::terminal::{Plan, Result, failure};
@@ -88,11 +88,11 @@ impl DiskArgs {
         );
         println_escaped!("Store in {}: {}", place.found.display(), describe(&disk));
         let step = self.decide(&present, &disk)?;
-        let files = match step {
+        let card = match step {
             DiskAction::Adopt | DiskAction::AdoptInstead => {
-                files_of(&service, &DataDir::at(&place.found), &disk)?
+                Some(plan_card(&service, &DataDir::at(&place.found), &disk)?)
             }
-            DiskAction::Move | DiskAction::AwaitRestore => Files::default(),
+            DiskAction::Move | DiskAction::AwaitRestore => None,
         };
         let mut plan =
             Plan { risks: risks(&service, &place, step), ..Plan::new(headline(step, &place)) };
@@ -113,11 +113,27 @@ impl DiskArgs {
         {
             plan.say(remount::long_commit_notice());
         }
-        files.describe(&mut plan);
+        if let Some(card) = &card {
+            card.describe(&mut plan);
+        }
         plan.lines.extend(place.fstab_warning()?);
-        if operation.agree(&plan)? {
-            self.switch(&service, &place, step, &disk, &files)?;
-            finish(&service, &place, step, &disk, &files)?;
+        let Some(agreement) = operation.agree(&plan)? else { return Ok(()) };
+        let run = |phase| card.iter().try_for_each(|card| card.run(phase, &service, agreement));
+        self.switch(&service, &place, step, &disk, &run)?;
+        let is_serving = match step {
+            DiskAction::Move => service.start().map(|()| true)?,
+            DiskAction::Adopt | DiskAction::AdoptInstead => start(&service, &disk)?,
+            DiskAction::AwaitRestore => start(&service, &Store::Missing)?,
+        };
+        if is_serving {
+            println_escaped!("bramble.service serves the store in {}.", place.dir.display());
+            if let Some(destination) = &installed_destination(&service) {
+                warn_of_shared_device(destination, &place.dir);
+            }
+            if let Some(card) = &card {
+                card.run(Phase::Serving, &Service::inspect()?, agreement)?;
+                print_step_after_replacement(card.record());
+            }
         }
         Ok(())
     }
@@ -149,7 +165,7 @@ impl DiskArgs {
         place: &Place,
         step: DiskAction,
         disk: &Store,
-        files: &Files,
+        run: &dyn Fn(Phase) -> Result<()>,
     ) -> Result<()> {
         service.stop()?;
         let prepare = || {
@@ -166,14 +182,8 @@ impl DiskArgs {
             service.undo_stop();
             error.outcome("The service keeps its present store")
         })?;
-        files.put_back()?;
-        if matches!(step, DiskAction::Adopt | DiskAction::AdoptInstead) {
-            resume_on_new_card(
-                service,
-                member_name(disk).unwrap_or(&service.config.name),
-                &Service::inspect()?.encryption(),
-            );
-        }
+        run(Phase::Files)?;
+        run(Phase::Store)?;
         steps::commit(place, service, &present)
     }
 }
@@ -186,7 +196,7 @@ fn stay(service: &Service, operation: &Operation) -> Result<()> {
             risks: vec!["the service gives up the store on the other disk".into()],
             ..Plan::default()
         };
-        if operation.agree(&plan)? {
+        if operation.agree(&plan)?.is_some() {
             folder::remove(&dirs.moved_link())?;
             println_escaped!(
                 "The move has kept the old store in a directory named *.old-N, which `restore` accepts like a backup."
@@ -200,21 +210,27 @@ fn stay(service: &Service, operation: &Operation) -> Result<()> {
         return Err(failure("a mount hides the store that is being served")
             .remedy("Mount that disk below /mnt instead, and name it"));
     }
-    if !service.found.is_running() && operation.agree(&Plan::default())? {
+    if !service.found.is_running() && operation.agree(&Plan::default())?.is_some() {
         start(service, &Store::inspect(&service.config)?)?;
     }
     Ok(())
 }
 
-/// The files beside an adopted store that the board lacks.
-fn files_of(service: &Service, dirs: &DataDir, store: &Store) -> Result<Files> {
+/// An adopted store has its description beside it.
+fn plan_card(service: &Service, dirs: &DataDir, store: &Store) -> Result<Card> {
     let files = Attachments::load(&dirs.carried_files())
         .inspect_err(|fault| println_escaped!("Warning: {fault}"));
-    let bootstrap = store.intact().and_then(|store| store.bootstrap.as_ref());
+    let bootstrap = store.intact().and_then(|store| store.bootstrap.clone());
     let is_alone = store.intact().is_some_and(|store| store.is_alone());
     let mut description = description::for_this_board(&files.unwrap_or_default(), is_alone, None)?;
     description.service.left_out.retain(|name| name != "ETCD_DATA_DIR");
-    Files::plan(service, Incoming { description: &description, bootstrap })
+    let member = member_name(store).unwrap_or(&service.config.name);
+    let backups = EarlierBackups::search(service, vec![member.to_owned()], None)?;
+    let arrival = Arrival::Adopt;
+    Card::plan(
+        service,
+        Incoming { arrival, description, bootstrap, backups, ..Incoming::default() },
+    )
 }
 
 fn member_name(store: &Store) -> Option<&str> {
@@ -259,31 +275,6 @@ fn risks(service: &Service, place: &Place, step: DiskAction) -> Vec<String> {
             .then(|| "the service gives up its missing store, and waits for a restore".to_owned()),
     ];
     risks.into_iter().flatten().collect()
-}
-
-fn finish(
-    service: &Service,
-    place: &Place,
-    step: DiskAction,
-    disk: &Store,
-    files: &Files,
-) -> Result<()> {
-    let is_serving = match step {
-        DiskAction::Move => service.start().map(|()| true)?,
-        DiskAction::Adopt | DiskAction::AdoptInstead => start(service, disk)?,
-        DiskAction::AwaitRestore => start(service, &Store::Missing)?,
-    };
-    if is_serving {
-        println_escaped!("bramble.service serves the store in {}.", place.dir.display());
-        if let Some(destination) = &installed_destination(service) {
-            warn_of_shared_device(destination, &place.dir);
-        }
-        if step != DiskAction::Move {
-            connect();
-            print_step_after_replacement(files.record().as_ref());
-        }
-    }
-    Ok(())
 }
 
 /// Starts the service on `store`, or prints the step that must come first. Returns whether it

@@ -19,6 +19,9 @@ pub const OWNERS_VARIABLES: &str = "/etc/default/bramble";
 /// With a dot and the command's name, the note of a command that has begun to act. In this format,
 /// 1, it holds the command line.
 pub const NOTE: &str = "/var/lib/bramble-unfinished-1";
+/// With a dot and the name of a step, the record that the step remains for the owner. In this
+/// format, 1, it holds one line of detail.
+pub const REMAINING: &str = "/var/lib/bramble-remaining-1";
 
 // `backup`
 

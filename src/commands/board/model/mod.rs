@@ -7,11 +7,13 @@
 //! k3s/          k3s's installation, and how it relates to the store
 //! description/  what a new card needs beside the store
 //! backups/      the settings of the backups
+//! remaining.rs  the records of the steps that remain for the owner
 //! ```
 
 pub mod backups;
 pub mod description;
 pub mod k3s;
 pub mod pki;
+pub mod remaining;
 pub mod remote;
 pub mod service;

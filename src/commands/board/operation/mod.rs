@@ -14,7 +14,7 @@ mod admission;
 pub mod outage;
 pub mod pending;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
@@ -23,6 +23,7 @@ use bramble_core::config::lossless;
 use bramble_core::escape::{shell_argument, shell_word};
 
 use super::machine::{access, folder};
+use super::model::remaining::Remaining;
 use super::model::remote::membership::is_local;
 use super::model::service::Unit;
 use super::report;
@@ -51,6 +52,19 @@ pub struct Operation {
     note: Option<(PathBuf, String)>,
     /// Whether a plan has been agreed to or, in a dry run, printed.
     has_begun: Cell<bool>,
+    /// The parts of its job that the command could not do.
+    undone: RefCell<Vec<CommandError>>,
+}
+
+/// The owner's agreement to a plan. Only [`Operation::agree`] creates one.
+#[derive(Clone, Copy)]
+pub struct Agreement<'a>(&'a Operation);
+
+impl Agreement<'_> {
+    /// Makes the command fail with `error` once it has finished.
+    pub fn leave_undone(self, error: CommandError) {
+        self.0.undone.borrow_mut().push(error);
+    }
 }
 
 /// Runs `command`. After an interruption, the status names `line`. A command has none if it keeps a
@@ -73,6 +87,7 @@ pub fn run<T>(
         is_resumed: path.exists(),
         note: line.map(|line| (path, line)),
         has_begun: Cell::new(false),
+        undone: RefCell::default(),
     };
     let result = command(&operation);
     let has_begun = operation.has_begun.get();
@@ -82,6 +97,7 @@ pub fn run<T>(
     if operation.consent.dry_run || result.is_err() && !has_begun {
         return result.map_err(CommandError::unchanged);
     }
+    Remaining::remove_done();
     report::publish();
     // After a failure, the error names the next step. A note that cannot be removed only keeps the
     // status warning.
@@ -91,21 +107,20 @@ pub fn run<T>(
     let closed =
         if result.is_ok() && has_begun { pending::close(kind.completes()) } else { Ok(()) };
     pending::publish();
-    closed.and(result)
+    closed.and(result).and_then(|value| CommandError::all(operation.undone.take()).map(|()| value))
 }
 
 impl Operation {
-    /// Prints `plan`, and asks its question. Returns whether the command is to act, which a dry run
-    /// is not.
+    /// Prints `plan`, and asks its question. Returns `None` for a dry run.
     ///
-    /// A command must change nothing before this has returned true, because every earlier error
-    /// says so.
-    pub fn agree(&self, plan: &Plan) -> Result<bool> {
+    /// A command must change nothing before this has returned an agreement, because every earlier
+    /// error says so.
+    pub fn agree(&self, plan: &Plan) -> Result<Option<Agreement<'_>>> {
         if self.consent.dry_run {
             // A command may have several plans, so `run` prints the closing line.
             plan.print();
             self.has_begun.set(true);
-            return Ok(false);
+            return Ok(None);
         }
         let answer = self.consent.agree(plan);
         answer.map_err(|error| {
@@ -116,7 +131,7 @@ impl Operation {
             // A full card must not keep the owner from moving the store or its backups off it.
             _ = folder::write_private(path, line);
         }
-        Ok(true)
+        Ok(Some(Agreement(self)))
     }
 }
 

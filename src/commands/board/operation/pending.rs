@@ -19,6 +19,7 @@ use crate::board::model::backups::settings::is_on_trial;
 use crate::board::model::k3s::handover::{IF_LOST, UNFINISHED};
 use crate::board::model::k3s::state::can_resume;
 use crate::board::model::k3s::{Handover, Journal};
+use crate::board::model::remaining::Remaining;
 use crate::board::model::service::Service;
 use crate::board::report::Assessment;
 use crate::terminal::{CommandError, Result, failure};
@@ -150,15 +151,16 @@ pub(super) fn close(kinds: &[Kind]) -> Result<()> {
     Ok(())
 }
 
-/// Tells the running server of the unfinished commands, other than those in k3s's report. It needs
+/// Tells the running server of the unfinished commands and steps, other than those in k3s's report. It needs
 /// root, and takes no lock.
 pub fn publish() {
     let mut published = None;
     // A command may end, and publish that, between the reading and the writing.
     loop {
-        let findings = Vec::from_iter(
+        let mut findings = Vec::from_iter(
             NOTED.into_iter().filter_map(|kind| Some(read_one(kind, None)?.public_finding(kind))),
         );
+        findings.extend(Remaining::Backups.finding());
         if published.as_ref() == Some(&findings) {
             return;
         }

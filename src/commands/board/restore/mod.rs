@@ -31,15 +31,16 @@ mod text;
 use std::fs;
 
 use bramble_core::backup::{
-    At, Attachment, BackupFile, Identities, Ledger, Source, Staging, Timeline, scratch_dir,
+    At, BackupFile, Destination, Identities, Ledger, Source, Staging, Timeline, scratch_dir,
 };
 use bramble_core::ext::ConfigExt as _;
 
-use super::model::backups::Resumption;
-use super::model::description::{self, BackupTarget, Earlier, Files, Incoming, ServiceRecord};
+use super::machine::store::Store;
+use super::model::description::{self, Description, Earlier, ServiceRecord};
 use super::model::k3s::carried_files;
 use super::model::service::Service;
 use super::model::service::encryption::Encryption;
+use super::new_card::{Arrival, BackupPlace, Card, EarlierBackups, Incoming, Phase};
 use super::operation::{self, Kind, Operation, pending};
 use super::report;
 use crate::terminal::progress::with_progress;
@@ -87,19 +88,6 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
     if request.selection().is_empty() {
         present = present.or_rolled_forward(&source, &service.config, reader)?;
     }
-    let resumption = |file: Option<&BackupFile>, carried: &[Attachment], restored: &Encryption| {
-        if request.no_resume {
-            return Resumption::Settled;
-        }
-        let own = Encryption::of(service.recipients());
-        let encryption = if own == Encryption::Off { restored } else { &own };
-        Resumption::plan(
-            service,
-            source.destination().zip(file),
-            encryption,
-            &ServiceRecord::find(carried).backups,
-        )
-    };
     let is_same = journal.is_unfinished() && request.command() == pending::restore_line(false);
     let is_unfinished = journal.is_unfinished() || operation.is_resumed;
     let is_repeated = is_same || journal.resembles(&source, request);
@@ -111,22 +99,7 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
                 return Err(failure("an earlier restore with the same --at has not finished")
                     .remedy(remedy));
             }
-            let plan = Plan::new(format!(
-                "An interrupted run has already restored the store from {source}. Only the start remains."
-            ));
-            let file = journal::restored_file();
-            let carried = carried_files(service);
-            let is_encrypted = file.as_ref().is_some_and(|file| file.is_encrypted);
-            let resumption = resumption(
-                file.as_ref(),
-                &carried,
-                &encryption::of_backup(&carried, is_encrypted, &reader.identities),
-            );
-            return if operation.agree(&plan)? {
-                replace::start(service, request, resumption)
-            } else {
-                Ok(())
-            };
+            return start_restored(request, &source, service, reader, operation);
         }
         Present::Intact(_)
             if is_unfinished
@@ -152,53 +125,92 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
     Staging::check_replaceable(&service.config.data_dir)?;
     let traces = Traces::gather(service, &candidate, &journal);
     let carried = candidate.backup.as_ref().map_or(&[][..], |checked| &checked.backup.attachments);
-    let resumption = resumption(candidate.file.as_ref(), carried, &candidate.encryption);
     let earlier = source.destination().map(|destination| Earlier {
         destination,
         identities: &reader.identities,
         ledger: &ledger,
     });
-    let files = plan_files(&candidate, request, service, earlier)?;
+    let card = plan_card(&candidate, request, service, earlier)?;
     let mut plan = candidate.describe(&present);
     traces.describe(&mut plan, &candidate, &present);
-    files.describe(&mut plan);
-    resumption.describe(&mut plan);
+    card.describe(&mut plan);
     if service.boards.is_none() && ServiceRecord::find(carried).roster().len() > 1 {
         plan.say("This is a cluster's backup. If its other boards still run, use `bramble cluster replace` instead, which loses nothing.");
     }
-    if !operation.agree(&plan)? {
-        return Ok(());
-    }
+    let Some(agreement) = operation.agree(&plan)? else { return Ok(()) };
     // The answer may have taken long.
     service.check_others_are_down().map_err(CommandError::unchanged)?;
-    replace::replace(service, &source, request, candidate, &files, &traces, reader)?;
+    let run = |phase| card.run(phase, service, agreement);
+    replace::replace(service, &source, request, candidate, &run, &traces, reader)?;
     // The state may have brought settings along.
     opened.reread()?;
-    replace::start(&opened, request, resumption)
+    replace::start(&opened, request, &|phase| card.run(phase, &opened, agreement))
+}
+
+/// Ends an interrupted restore that has already written the store.
+fn start_restored(
+    request: &RestoreArgs,
+    source: &Source,
+    service: &Service,
+    reader: &Reader,
+    operation: &Operation,
+) -> Result<()> {
+    let file = journal::restored_file();
+    let carried = carried_files(service);
+    let mut description = Description::of(&carried);
+    let is_encrypted = file.as_ref().is_some_and(|file| file.is_encrypted);
+    description.encryption = encryption::of_backup(&carried, is_encrypted, &reader.identities);
+    let card = Card::plan(
+        service,
+        Incoming {
+            arrival: Arrival::Restore { has_files: !request.no_files, is_resumed: true },
+            description,
+            bootstrap: Store::inspect(&service.config)?
+                .intact()
+                .and_then(|store| store.bootstrap.clone()),
+            backups: earlier_backups(request, source.destination().zip(file.as_ref()), service),
+            ..Incoming::default()
+        },
+    )?;
+    let mut plan = Plan::new(format!(
+        "An interrupted run has already restored the store from {source}. Only the start remains."
+    ));
+    card.describe(&mut plan);
+    let Some(agreement) = operation.agree(&plan)? else { return Ok(()) };
+    let run = |phase| card.run(phase, service, agreement);
+    run(Phase::Files)?;
+    run(Phase::Store)?;
+    replace::start(service, request, &run)
 }
 
 /// Ends an interrupted restore with the store that is in place.
 fn keep_present(service: &Service, operation: &Operation) -> Result<()> {
     if operation
         .agree(&Plan::new("Plan: end the interrupted restore, and serve the present store."))?
+        .is_some()
     {
         // This removes only an empty directory.
         _ = fs::remove_dir(service.config.dirs().staging());
         service.start()?;
-        Resumption::plan(service, None, &Encryption::Off, &BackupTarget::default()).apply(service);
         report::print_findings();
     }
     Ok(())
 }
 
-/// Chooses the files to put back.
-fn plan_files(
+fn plan_card(
     candidate: &Candidate,
     request: &RestoreArgs,
     service: &Service,
     earlier: Option<Earlier<'_>>,
-) -> Result<Files> {
-    let Some(Checked { backup, .. }) = &candidate.backup else { return Ok(Files::default()) };
+) -> Result<Card> {
+    let arrival = Arrival::Restore { has_files: !request.no_files, is_resumed: false };
+    let chosen = earlier.map(|earlier| earlier.destination).zip(candidate.file.as_ref());
+    let backups = earlier_backups(request, chosen, service);
+    let Some(Checked { backup, .. }) = &candidate.backup else {
+        // A salvaged store keeps the board's files.
+        let arrival = Arrival::Restore { has_files: false, is_resumed: false };
+        return Card::plan(service, Incoming { arrival, backups, ..Incoming::default() });
+    };
     let is_same_member =
         candidate.file.as_ref().is_none_or(|file| file.is_of(&service.config.name));
     let bootstrap = with_progress(|progress| backup.bootstrap(progress))?;
@@ -213,10 +225,26 @@ fn plan_files(
     {
         record.host_name.get_or_insert_with(|| file.member.clone());
     }
-    let state = Incoming { description: &description, bootstrap: bootstrap.as_ref() };
-    if request.no_files {
-        Files::without_files(service, state)
-    } else {
-        Files::plan(service, state)
-    }
+    Card::plan(
+        service,
+        Incoming { arrival, description, bootstrap, backups, ..Incoming::default() },
+    )
+}
+
+/// The backups continue after the `chosen` one, unless the owner only rehearses.
+fn earlier_backups(
+    request: &RestoreArgs,
+    chosen: Option<(&Destination, &BackupFile)>,
+    service: &Service,
+) -> EarlierBackups {
+    let mut members = vec![service.config.name.clone()];
+    members.extend(chosen.map(|(_, file)| file.member.clone()));
+    let place = match chosen {
+        _ if request.no_resume => BackupPlace::Ignored,
+        Some((destination, file)) => {
+            BackupPlace::Found { destination: destination.clone(), is_encrypted: file.is_encrypted }
+        }
+        None => BackupPlace::Unknown,
+    };
+    EarlierBackups::at(place, service, members)
 }

@@ -24,26 +24,25 @@ use super::candidate::Candidate;
 use super::journal;
 use super::revision::Traces;
 use super::source::{Checked, Reader};
-use crate::board::follow::connect;
 use crate::board::machine::paths::SALVAGE;
 use crate::board::machine::store::{Aside, block_empty_start, open_stopped};
-use crate::board::model::backups::{Resumption, refresh_or_warn};
-use crate::board::model::description::{Files, ServiceRecord};
-use crate::board::model::k3s::files::NODE_PASSWORD;
-use crate::board::model::k3s::{K3sRecord, carried_files, node};
+use crate::board::model::backups::refresh_or_warn;
+use crate::board::model::description::ServiceRecord;
+use crate::board::model::k3s::{K3sRecord, carried_files};
 use crate::board::model::pki::roster::Board;
 use crate::board::model::service::{Service, Unit};
+use crate::board::new_card::Phase;
 use crate::board::report::print_step_after_replacement;
 use crate::terminal::progress::{with_elapsed, with_progress};
 use crate::terminal::{CommandError, Result, failure, print_lines};
 
-/// Stops the service, and carries out `candidate`.
+/// Stops the service, and carries out `candidate`. `run` takes the card's steps.
 pub fn replace(
     service: &Service,
     source: &Source,
     request: &RestoreArgs,
     candidate: Candidate,
-    files: &Files,
+    run: &dyn Fn(Phase) -> Result<()>,
     traces: &Traces,
     reader: &Reader,
 ) -> Result<()> {
@@ -61,7 +60,7 @@ pub fn replace(
         let dated = planned
             .unwrap_or_else(|| DatedRevision::new(state.contents.revision, &[state.lease_renewal]));
         let revision = traces.new_revision(dated, old_revision);
-        files.put_back()?;
+        run(Phase::Files)?;
         journal::begin(source, request, candidate.file.as_ref(), revision)?;
         block_empty_start(&service.config.data_dir)?;
         Ok((state, revision))
@@ -73,7 +72,7 @@ pub fn replace(
         }
     })?;
     let old_store = service.move_store_aside(Aside::Old)?;
-    files.update_carried(service)?;
+    run(Phase::Store)?;
     let mut options = RestoreOptions::default();
     options.bump_revision = revision.abs_diff(state.contents.revision);
     let restored = with_progress(|progress| {
@@ -92,8 +91,13 @@ pub fn replace(
     Ok(())
 }
 
-/// Starts the service on the restored store, resumes the backups and prints the next steps.
-pub fn start(service: &Service, request: &RestoreArgs, resumption: Resumption) -> Result<()> {
+/// Starts the service on the restored store, has `run` take the card's last steps, and prints
+/// those of the owner.
+pub fn start(
+    service: &Service,
+    request: &RestoreArgs,
+    run: &dyn Fn(Phase) -> Result<()>,
+) -> Result<()> {
     let member = service.config.dirs().member;
     let device = || fs::metadata(&member).map(|metadata| metadata.dev()).ok();
     let written_to = device();
@@ -106,17 +110,14 @@ pub fn start(service: &Service, request: &RestoreArgs, resumption: Resumption) -
             .remedy("Run this command again"));
     }
     println_lossy!("bramble.service serves the restored store.");
-    connect();
-    let cluster = ServiceRecord::find(&carried);
-    if let (Some(board), Some(_), false) =
-        (&cluster.board, &record, Path::new(NODE_PASSWORD).exists())
-    {
-        node::forget_password(service, board);
-    }
-    resumption.apply(service);
+    run(Phase::Serving)?;
     service.print_rejoin_step();
     if service.config.initial_cluster.len() <= 1 {
-        print_cluster_step(&cluster.roster(), record.as_ref(), &request.identity);
+        print_cluster_step(
+            &ServiceRecord::find(&carried).roster(),
+            record.as_ref(),
+            &request.identity,
+        );
     }
     print_step_after_replacement(record.as_ref());
     Ok(())

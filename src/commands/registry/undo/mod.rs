@@ -153,7 +153,7 @@ impl Command<'_> {
             |is_agreed| if is_agreed { execution.run(&plane, restart) } else { Ok(()) };
         if restart == Some(Restart::K3s) {
             operation::run(Kind::Undo, Some(note), &invocation, |operation| {
-                execute_if(operation.agree(&description)?)
+                execute_if(operation.agree(&description)?.is_some())
             })
         } else {
             execute_if(invocation.consent.agree(&description)?)

@@ -68,6 +68,7 @@ stop_k3s() {
 case $* in
 "show k3s "*)
     printf 'LoadState=loaded\nSubState=%s\n' "$(cat $state/k3s 2>/dev/null || echo dead)"
+    sed 's/^/MainPID=/' $state/k3s.pid 2>/dev/null || true
     grep -s ^ExecStart= /etc/systemd/system/k3s.service | sed 's|=\(.*\)|={ path=/root/k3s ; argv[]=\1 ; }|'
     exit
     ;;

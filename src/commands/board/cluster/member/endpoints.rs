@@ -64,7 +64,7 @@ pub fn use_other_members(
     plan.say(format!(
         "With kubeadm, copy them from {INSTALLED}/kubeadm.yaml to the API server's --etcd-servers."
     ));
-    if !operation.agree(&plan)? {
+    if operation.agree(&plan)?.is_none() {
         return Ok(());
     }
     kubernetes::write(Path::new(INSTALLED), INSTALLED, Endpoints::Remote, &remaining)?;

@@ -24,7 +24,6 @@ use crate::board::machine::folder::{
 };
 use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
 use crate::board::machine::store::{Aside, Store};
-use crate::board::model::backups::resume_on_new_card;
 use crate::board::model::k3s::handover::is_held;
 use crate::board::model::pki::certificates;
 use crate::board::model::pki::kubernetes::Endpoints;
@@ -32,10 +31,10 @@ use crate::board::model::pki::record::{Record, read_list};
 use crate::board::model::pki::roster::{Board, PEER_PORT};
 use crate::board::model::remote::membership::{self, Others, Quorum};
 use crate::board::model::remote::probe;
-use crate::board::model::service::encryption::{Encryption, Inheritance};
 use crate::board::model::service::tuning::{LAZYTIME, LOW_WEAR_ENDS, Tuning};
 use crate::board::model::service::{Service, remount};
-use crate::board::operation::{self, Invocation, Kind, Operation, location_word};
+use crate::board::new_card::{Card, EarlierBackups, Incoming, Phase};
+use crate::board::operation::{self, Agreement, Invocation, Kind, Operation, location_word};
 use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY, SEE_LOG};
 use crate::terminal::progress::omit_details;
 use crate::terminal::{ADD_YES, CommandError, Question, Result, failure, misuse, warn};
@@ -63,9 +62,9 @@ struct Installer<'a> {
     record: Record,
     settings: MemberSettings,
     endpoints: Endpoints,
-    /// The encryption of this board's backups, or else of the cluster that it joins.
-    encryption: Encryption,
-    inheritance: Inheritance,
+    /// Present if the board joins others, or takes the place of a dead one.
+    card: Option<Card>,
+    agreement: Agreement<'a>,
 }
 
 /// Installs the folder `dir`, and returns when this board is a voting member.
@@ -136,10 +135,18 @@ pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Resu
         plan.say(format!("Warning: {LOW_WEAR_ENDS}."));
     }
     let joins_others = decision.0 != Action::Update && matches!(others, Others::Running(_));
-    let encryption =
-        if joins_others { service.encryption() } else { Encryption::of(service.recipients()) };
-    let inheritance = Inheritance::plan(&service, &encryption)?;
-    inheritance.describe(&mut plan);
+    // A coordinator resumes the backups with its invitation.
+    let resumes =
+        facts.installed.is_none() && decision.0 != Action::Rejoin && is_by_hand(dir, &board);
+    let backups = match board.replaces.last() {
+        Some(dead) if resumes => Some(EarlierBackups::search(&service, vec![dead.clone()], None)?),
+        _ => joins_others.then(EarlierBackups::default),
+    };
+    let incoming = backups.map(|backups| Incoming { backups, ..Incoming::default() });
+    let card = incoming.map(|incoming| Card::plan(&service, incoming)).transpose()?;
+    if let Some(card) = &card {
+        card.describe(&mut plan);
+    }
     let has_lazytime =
         folder::read(Path::new(CLUSTER_DROP_IN)).is_ok_and(|drop_in| drop_in.contains(LAZYTIME));
     if is_by_hand(dir, &board)
@@ -158,18 +165,10 @@ pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Resu
         Some(Doubt::GiveUp(_)) | None => Question::IfRisky,
     };
     match (operation.agree(&plan), &decision.1) {
-        (Ok(true), _) => Installer {
-            service,
-            dir,
-            options,
-            facts,
-            record,
-            settings,
-            endpoints,
-            encryption,
-            inheritance,
+        (Ok(Some(agreement)), _) => {
+            Installer { service, dir, options, facts, record, settings, endpoints, card, agreement }
+                .act(&decision, others, operation)
         }
-        .act(&decision, others, operation),
         (Err(error), Some(Doubt::GiveUp(problem))) => {
             Err(error.within(&format!("this board's store {problem}:")))
         }
@@ -261,7 +260,7 @@ pub fn check_is_this_board(board: &Board) -> Result<()> {
 
 impl Installer<'_> {
     fn act(self, decision: &Decision, others: Others, operation: &Operation) -> Result<()> {
-        self.inheritance.write()?;
+        self.run_card(Phase::Files)?;
         let identity = match decision.0 {
             Action::Rejoin => return self.rejoin(operation),
             Action::Update => self.update()?,
@@ -272,6 +271,10 @@ impl Installer<'_> {
         // k3s needs the new settings even if the quorum is still missing.
         let followed = self.update_k3s(completed.is_ok() && !self.options.no_wait);
         completed.and(followed)
+    }
+
+    fn run_card(&self, phase: Phase) -> Result<()> {
+        self.card.iter().try_for_each(|card| card.run(phase, &self.service, self.agreement))
     }
 
     fn update_k3s(&self, waits: bool) -> Result<()> {
@@ -316,13 +319,7 @@ impl Installer<'_> {
     fn start(&self, decision: &Decision, others: Others) -> Result<ResponseHeader> {
         self.service.stop()?;
         self.prepare_store(decision, others).inspect_err(|_| self.service.undo_stop())?;
-        let board = &self.facts.folder.board;
-        // A coordinator resumes the backups with its invitation.
-        if let (Some(dead), None) = (board.replaces.last(), &self.facts.installed)
-            && is_by_hand(self.dir, board)
-        {
-            resume_on_new_card(&self.service, dead, &self.encryption);
-        }
+        self.run_card(Phase::Store)?;
         self.write_files()?;
         self.service.start_and_ask(&|| membership::local_identity(&self.service.tls))
     }

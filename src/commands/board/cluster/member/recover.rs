@@ -74,7 +74,7 @@ fn recover(named: Option<&str>, operation: &Operation) -> Result<()> {
         "{} already is the only member of its cluster, so nothing is forced.",
         own.target.name
     ));
-    if !operation.agree(&if is_needed { describe_plan(&own, &others) } else { alone })? {
+    if operation.agree(&if is_needed { describe_plan(&own, &others) } else { alone })?.is_none() {
         return Ok(());
     }
     if is_needed {

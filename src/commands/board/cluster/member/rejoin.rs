@@ -150,7 +150,8 @@ impl Rejoiner<'_> {
         if self.is_confirmed || self.operation.consent.dry_run {
             println_escaped!("{fact}");
         } else {
-            self.is_confirmed = self.operation.agree(&Plan { question, ..Plan::new(fact) })?;
+            self.is_confirmed =
+                self.operation.agree(&Plan { question, ..Plan::new(fact) })?.is_some();
         }
         Ok(())
     }

@@ -107,9 +107,7 @@ fn serve() -> Result<()> {
             }
             AgentRequest::Invite => respond(invitation::issue()),
             AgentRequest::Accept(invitation, terms) => {
-                respond(operation::run(Kind::Servers, None, invocation, |operation| {
-                    invitation::accept(&invitation, &terms, operation)
-                }))
+                respond(Ok(invitation::accept(&invitation, &terms, invocation)))
             }
             AgentRequest::Claim if !has_claimed => {
                 has_claimed = true;
@@ -176,7 +174,7 @@ fn take(step: &Step, timeout: Duration, operation: &Operation) -> Result<Handove
         Step::Retire => enter::retire(record),
         Step::Install(founds, converted) => enter::install(record, *founds, *converted, operation),
         Step::Start => enter::start(record, timeout),
-        Step::Finish => enter::finish(),
+        Step::Finish => enter::finish(operation),
         Step::Pause => leave::pause(record),
         Step::Drain(converted) => leave::drain(record, *converted),
         Step::Resume => leave::resume(record),

@@ -228,14 +228,14 @@ fn has_written(service: &Service, settings: &Settings, revision: i64) -> bool {
 }
 
 /// Takes over etcd's duties, and takes a backup.
-pub fn finish() -> Result<()> {
+pub fn finish(operation: &Operation) -> Result<()> {
     let k3s = Installation::read()?;
     if matches!(k3s.role, Role::Server(_)) && !is_tombstone(&k3s.sqlite_path()) {
         sqlite::retire(&k3s.sqlite_path())?;
     }
     // Only a switch has staged a folder.
     if staged_folder().exists() {
-        etcd_duties::assume(&k3s.settings)?;
+        etcd_duties::assume(&k3s.settings, operation)?;
     }
     enter::back_up()?;
     Handover::remove()

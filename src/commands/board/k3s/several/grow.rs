@@ -9,11 +9,10 @@ use super::session::Session;
 use crate::board::cluster::coordinator::Surveyed;
 use crate::board::cluster::coordinator::plan::Command;
 use crate::board::model::remote::ssh::Ssh;
-use crate::terminal::{CommandError, Result, failure, print_lines};
+use crate::terminal::{CommandError, Result, print_lines};
 
-/// Invites the boards that `command` has set up, and prints their installers' lines. The cluster
-/// works without that, and a board may have another release, so only withheld settings are an
-/// error.
+/// Invites the boards that `command` has set up, and prints their installers' lines. Fails if
+/// a board has not got everything.
 pub fn invite(command: &Command, boards: &[Surveyed], terms: &Terms, ssh: &Ssh) -> Result<()> {
     let mut hosts = Vec::from_iter(boards.iter().filter(|found| can_invite(command, found)));
     hosts.sort_by_key(|Surveyed { was_member, traits, .. }| {
@@ -28,15 +27,9 @@ pub fn invite(command: &Command, boards: &[Surveyed], terms: &Terms, ssh: &Ssh) 
     if guests.is_empty() {
         return Ok(());
     }
-    let invitation = match gather(&hosts, ssh) {
-        Ok(invitation) => invitation,
-        Err(error) => {
-            warn(&error);
-            return Ok(());
-        }
-    };
+    let invitation = gather(&hosts, ssh).map_err(not_passed_on)?;
     let mut ready: BTreeMap<Instructions, Vec<&str>> = BTreeMap::new();
-    let mut withheld = Vec::new();
+    let mut errors = Vec::new();
     for Surveyed { board, was_member, traits } in guests {
         let mut terms = terms.clone();
         // A working server needs no backup, so it does not see the secret keys.
@@ -46,12 +39,13 @@ pub fn invite(command: &Command, boards: &[Surveyed], terms: &Terms, ssh: &Ssh) 
         match Session::open(ssh, board)
             .and_then(|mut session| session.call(&AgentRequest::Accept(invitation.clone(), terms)))
         {
-            Ok(Accepted::Server(instructions)) => {
-                ready.entry(instructions).or_default().push(&board.name)
+            Ok(Accepted { instructions, error }) => {
+                if let Some(instructions) = instructions {
+                    ready.entry(instructions).or_default().push(&board.name);
+                }
+                errors.extend(error.map(|error| error.within(&format!("on {},", board.name))));
             }
-            Ok(Accepted::Member) => {}
-            Ok(Accepted::Withheld(why)) => withheld.push(why),
-            Err(error) => warn(&error),
+            Err(error) => errors.push(not_passed_on(error)),
         }
     }
     for (Instructions { line, prerequisites, .. }, names) in &ready {
@@ -67,12 +61,7 @@ pub fn invite(command: &Command, boards: &[Surveyed], terms: &Terms, ssh: &Ssh) 
             "Then run `bramble cluster sync --ssh` here, which gives the new servers the longer leases."
         );
     }
-    if withheld.is_empty() {
-        return Ok(());
-    }
-    Err(failure(withheld.join("; "))
-        .outcome("The member runs, but do not install k3s there yet")
-        .remedy("Correct that, and run this command again. To go on without it, add --yes"))
+    CommandError::all(errors)
 }
 
 fn can_invite(command: &Command, found: &Surveyed) -> bool {
@@ -136,8 +125,7 @@ fn gather(hosts: &[&Surveyed], ssh: &Ssh) -> Result<Invitation> {
     chosen
 }
 
-fn warn(error: &CommandError) {
-    println_escaped!(
-        "Warning: cannot pass k3s's token and the settings on: {error}. Once that is corrected, run this command again."
-    );
+fn not_passed_on(error: CommandError) -> CommandError {
+    let error = error.within("cannot pass k3s's token and the settings on:");
+    error.outcome("The members run").remedy("Correct that, and run this command again")
 }

@@ -21,7 +21,7 @@ use crate::board::machine::folder;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::machine::store::{self, Aside, Store, Summary};
 use crate::board::model::backups::{back_up_now, installed_destination, move_backups_aside};
-use crate::board::model::description::keep_aside;
+use crate::board::model::k3s::files::keep_aside;
 use crate::board::model::k3s::installation::EXTRACTED_DIRS;
 use crate::board::model::k3s::journal::Source;
 use crate::board::model::k3s::{
@@ -29,7 +29,8 @@ use crate::board::model::k3s::{
     datastore, elections, facts, installer, prerequisites,
 };
 use crate::board::model::service::{Service, k3s};
-use crate::board::operation::Operation;
+use crate::board::new_card::{Card, Phase};
+use crate::board::operation::{Agreement, Operation};
 use crate::board::report;
 use crate::terminal::progress::with_steps;
 use crate::terminal::{Plan, Result, choose, failure, print_lines};
@@ -44,10 +45,9 @@ pub fn run(node: &mut Node, request: &SwitchArgs, operation: &Operation) -> Resu
     let proposal = Proposal::make(node, step, request.wishes, asks)?;
     let is_wanted = asks || request.wishes != Wishes::default();
     if has_work(node, &proposal, is_wanted)? {
-        if !operation.agree(&proposal.describe(node))? {
-            return Ok(());
-        }
-        carry_out(node, &proposal, request.timeout)?;
+        let Some(agreement) = operation.agree(&proposal.describe(node))? else { return Ok(()) };
+        let journal = carry_out(node, &proposal, request.timeout, agreement)?;
+        finish(node, journal, operation)?;
     } else {
         println_lossy!("k3s is already set to use Bramble.");
         if let (false, Some(record)) =
@@ -58,16 +58,16 @@ pub fn run(node: &mut Node, request: &SwitchArgs, operation: &Operation) -> Resu
         if is_wanted
             && node.facts.runs_on_store()
             && needs_tombstone(node)
-            && operation.agree(&Plan::default())?
+            && operation.agree(&Plan::default())?.is_some()
         {
             sqlite::retire(&node.k3s.sqlite_path())?;
         }
         let retry = Plan::new("Plan: send the backups to the place that had k3s's snapshots.");
         if node.facts.has_lost_snapshot_place
             && Snapshots::of(&node.k3s.settings).destination.is_some()
-            && operation.agree(&retry)?
+            && operation.agree(&retry)?.is_some()
         {
-            etcd_duties::take_over_snapshots(&node.k3s.settings)?;
+            etcd_duties::take_over_snapshots(&node.k3s.settings, operation)?;
             if Service::inspect()?.has_default_backups() {
                 return Err(failure("the backups stay on this card")
                     .remedy("Remove the cause above, and run this again"));
@@ -112,7 +112,13 @@ fn has_work(node: &Node, proposal: &Proposal, is_wanted: bool) -> Result<bool> {
     Ok(proposal.step != Switch::Adjust || is_unsafe || is_broken || is_wanted && is_outdated)
 }
 
-fn carry_out(node: &mut Node, proposal: &Proposal, timeout: Duration) -> Result<()> {
+/// Starts k3s on Bramble, or rolls back. Returns the journal, which is still saved.
+fn carry_out(
+    node: &mut Node,
+    proposal: &Proposal,
+    timeout: Duration,
+    agreement: Agreement<'_>,
+) -> Result<Journal> {
     let mut journal =
         node.journal.clone().unwrap_or(Journal::new(Direction::Switch, node.facts.is_serving));
     journal.command = Direction::Switch;
@@ -128,18 +134,23 @@ fn carry_out(node: &mut Node, proposal: &Proposal, timeout: Duration) -> Result<
     let has_cluster = matches!(proposal.step, Switch::Select | Switch::Continue(_))
         && node.facts.store.bootstrap_key.is_some();
     let record = if has_cluster {
-        proposal.files.record().or_else(|| K3sRecord::find(&carried_files(&node.service)))
+        proposal
+            .card
+            .as_ref()
+            .and_then(Card::record)
+            .cloned()
+            .or_else(|| K3sRecord::find(&carried_files(&node.service)))
     } else {
         None
     };
     journal.save()?;
     let started = match prepare(node, proposal, &mut journal)
-        .and_then(|()| commit(node, proposal, &journal))
+        .and_then(|()| commit(node, proposal, &journal, agreement))
     {
         Err(error) if !has_worked => return Err(release::recover(node, journal, error)),
         changed => changed.and_then(|()| start(node, record.as_ref(), timeout)),
     };
-    let Err(error) = started else { return finish(node, journal) };
+    let Err(error) = started else { return Ok(journal) };
     let outcome = if has_worked {
         rollback::restore_settings(node, journal, &previous)
     } else {
@@ -239,7 +250,12 @@ pub fn convert(
 }
 
 /// Makes the stopped k3s select Bramble.
-fn commit(node: &Node, proposal: &Proposal, journal: &Journal) -> Result<()> {
+fn commit(
+    node: &Node,
+    proposal: &Proposal,
+    journal: &Journal,
+    agreement: Agreement<'_>,
+) -> Result<()> {
     node.check_k3s_is_unchanged()?;
     // Once k3s has selected Bramble, a reboot must start it. Until then, an embedded etcd needs its
     // ports.
@@ -256,7 +272,7 @@ fn commit(node: &Node, proposal: &Proposal, journal: &Journal) -> Result<()> {
         println_escaped!("Moved etcd's data to {}.", kept.display());
     }
     // Until here, k3s's own datastore has needed its token and CAs.
-    proposal.files.put_back()
+    proposal.card.iter().try_for_each(|card| card.run(Phase::Files, &node.service, agreement))
 }
 
 /// Starts both services, and waits until k3s writes. `record` describes the k3s that the store's
@@ -307,7 +323,7 @@ fn needs_tombstone(node: &Node) -> bool {
 }
 
 /// Takes k3s's old database out of use, and takes a backup.
-fn finish(node: &Node, journal: Journal) -> Result<()> {
+fn finish(node: &Node, journal: Journal, operation: &Operation) -> Result<()> {
     if needs_tombstone(node) {
         sqlite::retire(&node.k3s.sqlite_path())?;
     }
@@ -326,7 +342,7 @@ fn finish(node: &Node, journal: Journal) -> Result<()> {
     if journal.source.as_ref().is_some_and(|source| source.etcd_member.is_some())
         || node.facts.has_lost_snapshot_place
     {
-        etcd_duties::assume(&node.k3s.settings)?;
+        etcd_duties::assume(&node.k3s.settings, operation)?;
     }
     let backed_up = back_up();
     journal.remove().and(backed_up).and(remounted)

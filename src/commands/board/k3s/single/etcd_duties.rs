@@ -5,35 +5,52 @@ use std::process::{Command, Stdio};
 
 use bramble_core::backup::Destination;
 
-use crate::board::model::backups::{Resumption, installed_destination};
+use crate::board::machine::access::check_can_enter;
+use crate::board::model::backups::installed_destination;
 use crate::board::model::k3s::snapshots::RETENTION;
 use crate::board::model::k3s::{Settings, Snapshots};
 use crate::board::model::service::{Restart, Service};
-use crate::terminal::Result;
+use crate::board::new_card::{Arrival, BackupPlace, Card, EarlierBackups, Incoming};
+use crate::board::operation::Operation;
+use crate::terminal::{Plan, Result};
 
 /// Nothing handles it without the embedded etcd, so `kubectl delete node` would hang.
 const FINALIZER: &str = "wrangler.cattle.io/managed-etcd-controller";
 
-/// Runs once k3s is up on Bramble. It only warns of what it cannot take over.
-pub fn assume(settings: &Settings) -> Result<()> {
+/// Runs once k3s is up on Bramble.
+pub fn assume(settings: &Settings, operation: &Operation) -> Result<()> {
     if let Err(why) = remove_finalizers(settings) {
         println_escaped!(
             "Warning: cannot remove etcd's finalizers: {why}. See \"After an embedded etcd\" in the manual's k3s.md."
         );
     }
-    take_over_snapshots(settings)
+    take_over_snapshots(settings, operation)
+}
+
+/// The plan that sends the backups to the `destination` of k3s's snapshots.
+pub fn plan_card(service: &Service, destination: Destination) -> Result<Card> {
+    let access =
+        if let Destination::Directory(dir) = &destination { check_can_enter(dir) } else { Ok(()) };
+    let place = match access {
+        Ok(()) => BackupPlace::Found { destination, is_encrypted: false },
+        Err(why) => BackupPlace::Unusable(destination, why),
+    };
+    let backups = EarlierBackups::at(place, service, vec![service.config.name.clone()]);
+    Card::plan(service, Incoming { arrival: Arrival::Convert, backups, ..Incoming::default() })
 }
 
 /// Sends the backups to the place of k3s's snapshots, unless the owner has chosen one. After a
 /// failure, the status warns.
-pub fn take_over_snapshots(settings: &Settings) -> Result<()> {
+pub fn take_over_snapshots(settings: &Settings, operation: &Operation) -> Result<()> {
     let Snapshots { destination, bucket_retention, .. } = Snapshots::of(settings);
     let place = destination.as_ref().map(ToString::to_string);
     let mut service = Service::inspect()?;
-    if service.has_default_backups()
-        && let Some(destination) = destination
-    {
-        Resumption::after_snapshots(&service, destination).apply(&service);
+    if let Some(destination) = destination {
+        let card = plan_card(&service, destination)?;
+        let mut plan = Plan::default();
+        card.describe(&mut plan);
+        let Some(agreement) = operation.agree(&plan)? else { return Ok(()) };
+        card.run_all(&service, agreement)?;
         service.reread()?;
     }
     let is_taken_over = matches!(installed_destination(&service), Some(own @ Destination::Bucket(_)) if Some(own.to_string()) == place);

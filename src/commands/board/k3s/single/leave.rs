@@ -28,7 +28,7 @@ pub fn run(node: &Node, operation: &Operation, timeout: Duration) -> Result<()> 
         Leave::Detach => detach(node, operation),
         Leave::Finish => {
             let line = "k3s already has its own datastore. Only the end of an interrupted command remains.";
-            if !operation.agree(&Plan::new(line))? {
+            if operation.agree(&Plan::new(line))?.is_none() {
                 return Ok(());
             }
             let journal = node.journal.clone().expect("a command was interrupted");
@@ -44,7 +44,7 @@ fn detach(node: &Node, operation: &Operation) -> Result<()> {
         "No k3s server runs on this board. Plan: remove Bramble's settings from {}.",
         drop_in.path.display()
     );
-    if !operation.agree(&Plan::new(line))? {
+    if operation.agree(&Plan::new(line))?.is_none() {
         return Ok(());
     }
     // A store that holds a cluster stays closed.
@@ -78,7 +78,7 @@ fn export(node: &Node, operation: &Operation, timeout: Duration) -> Result<()> {
         database.display()
     );
     let lines = vec![line, format!("To come back: {}", Direction::Switch.line())];
-    if !operation.agree(&Plan { lines, risks: risks(node), ..Plan::default() })? {
+    if operation.agree(&Plan { lines, risks: risks(node), ..Plan::default() })?.is_none() {
         return Ok(());
     }
     let mut journal = Journal::new(Direction::Leave, false);

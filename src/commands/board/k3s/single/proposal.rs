@@ -19,18 +19,18 @@ use bramble_core::plural::counted;
 use super::facts::Node;
 use super::inherit::{self, Offer, Wishes};
 use super::plan::{self, Own, Switch, refused};
-use super::sqlite;
+use super::{etcd_duties, sqlite};
 use crate::board::disk::Place;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::{DEFAULT_BACKUP_DIR, DISK_VARIABLES};
-use crate::board::model::backups::Resumption;
-use crate::board::model::description::{self, Files, Incoming};
+use crate::board::model::description;
 use crate::board::model::k3s::state::{self, SWITCH};
 use crate::board::model::k3s::{
     Datastore, Direction, Snapshots, StoreKind, carried_files, elections,
 };
 use crate::board::model::service::remount;
 use crate::board::model::service::tuning::{METRICS, REQUEST_LIMIT, Tuning, setting_name};
+use crate::board::new_card::{Arrival, Card, Incoming};
 use crate::terminal::{Plan, Question, Result};
 
 /// A switch that has been checked, but not started.
@@ -41,8 +41,8 @@ pub struct Proposal {
     /// The store's new directory, on the disk that has k3s's data.
     pub place: Option<Place>,
     pub history: History,
-    /// The files that let k3s continue the store's cluster.
-    pub files: Files,
+    /// The steps that let k3s continue the store's cluster.
+    pub card: Option<Card>,
     /// The consequences to which the owner must agree.
     pub risks: Vec<String>,
     /// The effects on settings and data. The sentences of a topic make one point of the plan.
@@ -69,11 +69,16 @@ impl Proposal {
         }
         let mut proposal = Proposal::for_store(node, &step, wishes, asks)?;
         if matches!(step, Switch::Continue(_)) {
-            let bootstrap = node.store.as_ref().and_then(|store| store.bootstrap.as_ref());
+            let bootstrap = node.store.as_ref().and_then(|store| store.bootstrap.clone());
             let description =
-                &description::for_this_board(&carried_files(&node.service), true, None)?;
-            proposal.files =
-                Files::for_k3s(&node.k3s, &node.service, Incoming { description, bootstrap })?;
+                description::for_this_board(&carried_files(&node.service), true, None)?;
+            let incoming = Incoming {
+                arrival: Arrival::Continue,
+                description,
+                bootstrap,
+                ..Incoming::default()
+            };
+            proposal.card = Some(Card::plan(&node.service, incoming)?);
         }
         if node.facts.store.kind != StoreKind::Shared {
             proposal.describe_access(node);
@@ -98,7 +103,7 @@ impl Proposal {
             tuning: node.service.tuning.clone(),
             place: None,
             history: History::Keep,
-            files: Files::default(),
+            card: None,
             risks: Vec::new(),
             effects: BTreeMap::new(),
             warnings: Vec::new(),
@@ -149,7 +154,9 @@ impl Proposal {
         lines.extend(points(self.details(), self.way_back(node)));
         let question = if self.risks.is_empty() { Question::IfAttended } else { Question::IfRisky };
         let mut plan = Plan { lines, risks: self.risks.clone(), question };
-        self.files.describe(&mut plan);
+        if let Some(card) = &self.card {
+            card.describe(&mut plan);
+        }
         plan
     }
 
@@ -297,11 +304,11 @@ impl Proposal {
                 && node.service.has_default_backups()
                 && let Some(place) = destination
             {
-                match Resumption::after_snapshots(&node.service, place.clone()) {
-                    Resumption::Impossible(Some(why)) => {
+                match etcd_duties::plan_card(&node.service, place.clone())?.why_backups_stay() {
+                    Some(why) => {
                         self.risks.push(format!("backups cannot go to {place}, because {why}"))
                     }
-                    _ => self.note(Topic::Backups, format!("They go to {place}.")),
+                    None => self.note(Topic::Backups, format!("They go to {place}.")),
                 }
             }
             self.warnings.extend(

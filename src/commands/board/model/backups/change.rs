@@ -24,7 +24,7 @@ pub struct Change {
     pub destination: Option<Destination>,
     /// The member names whose backups in the directory become the service's. If there are none, the
     /// directory stays as it is.
-    members: Vec<String>,
+    pub members: Vec<String>,
     /// The public keys, separated by commas.
     pub recipients: String,
     settings: BackupSettings,
@@ -32,26 +32,6 @@ pub struct Change {
 }
 
 impl Change {
-    /// Sends the backups to a destination that the operator has named. `members` are the names that
-    /// this board has had.
-    pub fn to(
-        service: &Service,
-        given: Destination,
-        recipients: &str,
-        members: Vec<String>,
-    ) -> Result<Change> {
-        let destination = match given {
-            Destination::Directory(dir) => Destination::Directory(directory::choose(
-                &dir,
-                &service.config,
-                &Mounts::current()?,
-            )?),
-            // The listing finds a wrong URL or key without a restart.
-            bucket => bucket.backups().map(|_| bucket)?,
-        };
-        Ok(Change { members, ..Change::new(service, Some(destination), recipients)? })
-    }
-
     /// Takes `destination` as it is. `recipients` is separated by commas.
     pub fn new(
         service: &Service,
@@ -186,6 +166,18 @@ impl Change {
             ),
         }
         warn_of_shared_device(destination, &service.config.data_dir);
+    }
+}
+
+/// The destination that the operator means by `given`.
+pub fn resolve(service: &Service, given: Destination) -> Result<Destination> {
+    match given {
+        Destination::Directory(dir) => {
+            directory::choose(&dir, &service.config, &Mounts::current()?)
+                .map(Destination::Directory)
+        }
+        // The listing finds a wrong URL or key without a restart.
+        bucket => Ok(bucket.backups().map(|_| bucket)?),
     }
 }
 

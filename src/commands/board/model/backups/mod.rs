@@ -6,7 +6,6 @@
 //! directory.rs  makes a directory writable for the service
 //! settings.rs   the files of the settings, which are tried before they are kept
 //! carried.rs    the copy of the description that backups carry
-//! resume.rs     continues the backups of a lost card
 //! discard.rs    moves the backups of a discarded store aside
 //! ```
 //!
@@ -18,7 +17,6 @@ pub mod change;
 pub mod directory;
 mod discard;
 pub mod plan;
-mod resume;
 pub mod settings;
 
 use std::ffi::OsString;
@@ -35,7 +33,6 @@ use change::back_up;
 pub use carried::refresh_or_warn;
 pub use change::warn_of_shared_device;
 pub use discard::move_backups_aside;
-pub use resume::{Place, Resumption, resume_on_new_card};
 
 /// Has the running service take a backup that carries Kubernetes's current files.
 pub fn back_up_now(service: &Service) -> Result<()> {

@@ -157,11 +157,13 @@ pub fn is_on_trial() -> bool {
     Path::new(TRIAL_VARIABLES).exists()
 }
 
-/// Whether there are trial settings, and no kept destination.
-pub fn is_first_trial() -> bool {
-    is_on_trial()
-        && !folder::read(Path::new(KEPT.variables))
-            .is_ok_and(|text| text.contains("ETCD_BACKUP_DIR="))
+/// Whether the owner has chosen a destination, or has turned backups off. The first trial does not
+/// count, because it ends with the next reboot.
+pub fn has_chosen_destination(service: &Service) -> bool {
+    let is_kept = || {
+        folder::read(Path::new(KEPT.variables)).is_ok_and(|text| text.contains("ETCD_BACKUP_DIR="))
+    };
+    !service.has_default_backups() && (!is_on_trial() || is_kept())
 }
 
 /// Ends a trial, and restarts the service with the kept settings.

@@ -7,8 +7,6 @@
 //! identify.rs   finds out whose description this board has been given, and finds its own
 //! adapt.rs      takes one board's own settings out, without I/O
 //! rewrite.rs    removes settings from a configuration file
-//! apply.rs      makes this board match a description
-//! place.rs      checks and writes one of its files
 //! ```
 //!
 //! A description is a set of files. Two of them are records, which exist on no board: k3s's and the
@@ -16,20 +14,15 @@
 //! is trusted.
 
 mod adapt;
-mod apply;
 mod capture;
 mod identify;
-mod place;
-mod rewrite;
-mod service;
+pub mod rewrite;
+pub mod service;
 #[cfg(test)]
 mod tests;
-mod variables;
+pub mod variables;
 
 pub use adapt::Description;
-pub use apply::{Files, Incoming};
 pub use capture::{KUBEADM_PKI, capture};
 pub use identify::{Earlier, for_this_board};
-pub use place::keep_aside;
 pub use service::{BackupTarget, ServiceRecord};
-pub use variables::is_restart_due;

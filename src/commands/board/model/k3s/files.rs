@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use bramble_core::backup::{Attachment, Attachments};
 use bramble_core::config::yaml::{self, Node};
 use bramble_core::error::Fault;
+use bramble_core::pending_file::{parent, sync_dir};
 
 use super::config::{Settings, split_flag};
 use super::installation::Installation;
@@ -224,6 +225,20 @@ fn collect(path: &Path, depth: u8, files: &mut Vec<PathBuf>) -> Result<(), Fault
         && !path.to_string_lossy().contains(&format!(".{KEPT_EXTENSION}"))
     {
         files.push(path.to_owned());
+    }
+    Ok(())
+}
+
+/// Renames `path` durably, if it exists.
+pub fn keep_aside(path: &Path) -> Result<(), Fault> {
+    if fs::symlink_metadata(path).is_ok() {
+        let mut names =
+            (1_u32..).map(|number| path.with_added_extension(format!("{KEPT_EXTENSION}{number}")));
+        let kept = names
+            .find(|name| fs::symlink_metadata(name).is_err())
+            .expect("a directory has fewer entries");
+        fs::rename(path, &kept).map_err(|error| Fault::io("move", path, &error))?;
+        sync_dir(parent(path))?;
     }
     Ok(())
 }

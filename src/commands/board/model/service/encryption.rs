@@ -14,7 +14,7 @@ use crate::board::machine::paths::{
     BACKUP_DROP_IN, BACKUP_VARIABLES, OWNERS_VARIABLES, TRIAL_VARIABLES,
 };
 use crate::board::model::remote::probe;
-use crate::terminal::{Plan, Result, failure};
+use crate::terminal::{Result, failure};
 
 /// The variable with the public keys, which commas separate.
 pub const RECIPIENTS: &str = "ETCD_BACKUP_RECIPIENT";
@@ -118,87 +118,45 @@ impl Service {
     }
 }
 
-/// The effect of a store's encryption on the service that gets that store.
-#[derive(Default)]
-pub enum Inheritance {
-    #[default]
-    Unchanged,
-    /// The service gets these validated recipients.
-    Recipients(String),
-    /// They are unknown, and the service already sends plain backups off the board.
-    Exposed,
+/// Fails if the service could not start with these `recipients`.
+pub fn check_recipients(service: &Service, recipients: &str) -> Result<()> {
+    // The caller may be replacing other variables that are invalid.
+    let is_related = |name: &str| {
+        ["ETCD_BACKUP_", "ETCD_RESTORE_", "AWS_"].iter().any(|start| name.starts_with(start))
+    };
+    let mut variables =
+        Vec::from_iter(service.environment.iter().filter(|(name, _)| is_related(name)).cloned());
+    variables.push((RECIPIENTS.into(), recipients.into()));
+    server_config(&[], &variables).map(drop).map_err(|why| {
+        failure(format!("cannot keep the backups encrypted: {why}")).remedy(format!(
+            "Correct {OWNERS_VARIABLES}, or first run `sudo bramble backup` with --recipient"
+        ))
+    })
 }
 
-impl Inheritance {
-    /// Fails if the service could not start with `encryption`.
-    pub fn plan(service: &Service, encryption: &Encryption) -> Result<Inheritance> {
-        match encryption {
-            _ if !service.recipients().is_empty() => Ok(Inheritance::Unchanged),
-            Encryption::To(recipients) => Inheritance::of(service, recipients),
-            Encryption::UnknownRecipients if service.has_other_destination() => {
-                Ok(Inheritance::Exposed)
-            }
-            Encryption::UnknownRecipients | Encryption::Off => Ok(Inheritance::Unchanged),
+/// Sets checked `recipients` for the next start, and keeps the destination.
+pub fn write_recipients(recipients: &str) -> Result<()> {
+    let recipients = String::from_iter(recipients.split_whitespace());
+    let assignment = format!("{RECIPIENTS}='{recipients}'");
+    // The trial of an interrupted command overrides the kept settings.
+    let trial = Some(Path::new(TRIAL_VARIABLES)).filter(|path| path.exists());
+    for path in [Path::new(BACKUP_VARIABLES)].into_iter().chain(trial) {
+        let text = folder::read_if_exists(path)?.unwrap_or_default();
+        let mut lines = Vec::from_iter(text.lines());
+        // In its usual place, the line does not make `backup` restart the service.
+        match lines.iter_mut().rfind(|line| line.starts_with(RECIPIENTS)) {
+            Some(line) => *line = &assignment,
+            None => lines.push(&assignment),
         }
+        folder::write_private(path, &(lines.join("\n") + "\n"))?;
     }
-
-    /// Gives the service these `recipients` instead of any others. Fails if it could not start with
-    /// them.
-    pub fn of(service: &Service, recipients: &str) -> Result<Inheritance> {
-        let recipients = recipients.split_whitespace().collect::<String>();
-        // The caller may be replacing other variables that are invalid.
-        let is_related = |name: &str| {
-            ["ETCD_BACKUP_", "ETCD_RESTORE_", "AWS_"].iter().any(|start| name.starts_with(start))
-        };
-        let mut variables = Vec::from_iter(
-            service.environment.iter().filter(|(name, _)| is_related(name)).cloned(),
-        );
-        variables.push((RECIPIENTS.into(), recipients.clone()));
-        server_config(&[], &variables).map_err(|why| {
-            failure(format!("cannot keep the backups encrypted: {why}")).remedy(format!(
-                "Correct {OWNERS_VARIABLES}, or first run `sudo bramble backup` with --recipient"
-            ))
-        })?;
-        Ok(Inheritance::Recipients(recipients))
+    if !Path::new(BACKUP_DROP_IN).exists() {
+        folder::write(
+            Path::new(BACKUP_DROP_IN),
+            &format!("[Service]\nEnvironmentFile=-{BACKUP_VARIABLES}\n"),
+        )?;
     }
-
-    /// Adds the effect to `plan`.
-    pub fn describe(&self, plan: &mut Plan) {
-        match self {
-            Inheritance::Unchanged => {}
-            Inheritance::Recipients(recipients) => plan.say(format!("Backups stay encrypted for {recipients}.")),
-            Inheritance::Exposed => plan.risks.push(
-                "this store has encrypted backups, but this board would send plain ones. To avoid that, first run `sudo bramble \
-                 backup` with --recipient"
-                    .into(),
-            ),
-        }
-    }
-
-    /// Sets the recipients for the next start, and keeps the destination.
-    pub fn write(&self) -> Result<()> {
-        let Inheritance::Recipients(recipients) = self else { return Ok(()) };
-        let assignment = format!("{RECIPIENTS}='{recipients}'");
-        // The trial of an interrupted command overrides the kept settings.
-        let trial = Some(Path::new(TRIAL_VARIABLES)).filter(|path| path.exists());
-        for path in [Path::new(BACKUP_VARIABLES)].into_iter().chain(trial) {
-            let text = folder::read_if_exists(path)?.unwrap_or_default();
-            let mut lines = Vec::from_iter(text.lines());
-            // In its usual place, the line does not make `backup` restart the service.
-            match lines.iter_mut().rfind(|line| line.starts_with(RECIPIENTS)) {
-                Some(line) => *line = &assignment,
-                None => lines.push(&assignment),
-            }
-            folder::write_private(path, &(lines.join("\n") + "\n"))?;
-        }
-        if !Path::new(BACKUP_DROP_IN).exists() {
-            folder::write(
-                Path::new(BACKUP_DROP_IN),
-                &format!("[Service]\nEnvironmentFile=-{BACKUP_VARIABLES}\n"),
-            )?;
-        }
-        reload_units()
-    }
+    reload_units()
 }
 
 #[cfg(test)]

@@ -134,7 +134,7 @@ impl Service {
     }
 
     /// Whether backups go to a place other than the default directory.
-    fn has_other_destination(&self) -> bool {
+    pub fn has_other_destination(&self) -> bool {
         self.variable("ETCD_BACKUP_URL")
             .or(self.variable("ETCD_BACKUP_DIR"))
             .is_some_and(|place| place != DEFAULT_BACKUP_DIR)

@@ -6,13 +6,13 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bramble_core::backup::Attachment;
 use bramble_core::error::Fault;
-use bramble_core::pending_file::{parent, sync_dir};
+use bramble_core::pending_file::parent;
 
-use super::adapt::Description;
 use crate::board::machine::folder;
+use crate::board::model::description::Description;
 use crate::board::model::k3s::additions::{MANIFESTS, skip_markers};
 use crate::board::model::k3s::files::{
-    CONFIG_DIR, ENCRYPTION_KEY, KEPT_EXTENSION, is_below, is_restorable,
+    CONFIG_DIR, ENCRYPTION_KEY, is_below, is_restorable, keep_aside,
 };
 use crate::terminal::Result;
 
@@ -77,20 +77,6 @@ pub fn write(path: &Path, carried: &Attachment) -> Result<()> {
         File::open(path)
             .and_then(backdate)
             .map_err(|error| Fault::io("set the time of", path, &error))?;
-    }
-    Ok(())
-}
-
-/// Renames `path` durably, if it exists.
-pub fn keep_aside(path: &Path) -> Result<(), Fault> {
-    if fs::symlink_metadata(path).is_ok() {
-        let mut names =
-            (1_u32..).map(|number| path.with_added_extension(format!("{KEPT_EXTENSION}{number}")));
-        let kept = names
-            .find(|name| fs::symlink_metadata(name).is_err())
-            .expect("a directory has fewer entries");
-        fs::rename(path, &kept).map_err(|error| Fault::io("move", path, &error))?;
-        sync_dir(parent(path))?;
     }
     Ok(())
 }

@@ -1,0 +1,82 @@
+//! The steps that remain for the owner of a new card. The status warns of each until it is seen to
+//! be done, or until the owner removes its record.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use bramble_core::finding::Finding;
+use bramble_core::finding::Severity::Warning;
+
+use super::backups::settings::has_chosen_destination;
+use super::k3s::state::RESTART;
+use super::service::{Service, k3s};
+use crate::board::machine::folder;
+use crate::board::machine::paths::REMAINING;
+use crate::terminal::Result;
+
+/// A step, whose record holds one detail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Remaining {
+    /// k3s has the caches, and perhaps the keys, of the replaced store. The detail is its
+    /// [`k3s::process_id`].
+    K3sRestart,
+    /// The backups stay on the card. The detail is their former destination.
+    Backups,
+}
+
+impl Remaining {
+    pub fn record(self, detail: &str) -> Result<()> {
+        folder::write_private(&self.path(), detail)
+    }
+
+    /// The warning, if the step remains. It needs root.
+    pub fn finding(self) -> Option<Finding> {
+        let detail = self.detail()?;
+        let (id, problem, command) = match self {
+            Remaining::K3sRestart => (
+                "k3s-restart",
+                "k3s has run since before its store was replaced: restart k3s".into(),
+                RESTART,
+            ),
+            Remaining::Backups => (
+                "off-board-backups-ended",
+                format!(
+                    "The backups went to {detail}, but now stay on this card: name a disk or a bucket"
+                ),
+                "sudo bramble backup /mnt/usb",
+            ),
+        };
+        let message =
+            format!("{problem}. To give that up, run `sudo rm {}`.", self.path().display());
+        Some(Finding::new(id, Warning, message).run(command.to_owned()))
+    }
+
+    /// Removes the records of the steps that are done. The caller holds the board's lock.
+    pub fn remove_done() {
+        for step in [Remaining::K3sRestart, Remaining::Backups] {
+            if step.detail().is_none() {
+                // A record that stays is still seen to be done.
+                _ = fs::remove_file(step.path());
+            }
+        }
+    }
+
+    /// The detail of the step, unless it is done.
+    fn detail(self) -> Option<String> {
+        let detail = folder::read(&self.path()).ok()?;
+        let is_done = match self {
+            Remaining::K3sRestart => k3s::process_id().as_ref() != Some(&detail),
+            Remaining::Backups => {
+                Service::inspect().is_ok_and(|service| has_chosen_destination(&service))
+            }
+        };
+        (!is_done).then_some(detail)
+    }
+
+    fn path(self) -> PathBuf {
+        Path::new(REMAINING).with_added_extension(match self {
+            Remaining::K3sRestart => "k3s-restart",
+            Remaining::Backups => "backups",
+        })
+    }
+}

@@ -1,0 +1,168 @@
+//! Takes a card's steps. Each can be repeated after an interruption.
+
+use std::path::Path;
+
+use bramble_core::backup::{Attachments, Destination};
+use bramble_core::ext::ConfigExt as _;
+use bramble_core::pending_file::parent;
+
+use super::differences::{FileAction, FileSet, files_of_k3s};
+use super::plan::{CardStep, Phase};
+use super::{Card, file};
+use crate::board::machine::folder;
+use crate::board::machine::paths::{OTHER_FILES, RESTORE_DIR};
+use crate::board::model::backups::change::Change;
+use crate::board::model::description::{KUBEADM_PKI, service, variables};
+use crate::board::model::k3s::files::{CONFIG_DIR, is_below, keep_aside};
+use crate::board::model::k3s::{Installation, K3sRecord, carried_files, installer, node};
+use crate::board::model::service::{Restart, Service, encryption};
+use crate::board::operation::Agreement;
+use crate::board::{follow, report};
+use crate::terminal::{Result, failure};
+
+impl Card {
+    /// Takes the steps of `phase`.
+    pub fn run(&self, phase: Phase, service: &Service, agreement: Agreement<'_>) -> Result<()> {
+        for (_, step) in self.plan.steps.iter().filter(|step| step.0 == phase) {
+            self.take(step, phase, service, agreement)?;
+        }
+        if phase == Phase::Files {
+            for obstacle in &self.plan.obstacles {
+                agreement.leave_undone(self.error(*obstacle));
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes all steps, on a card whose store is in place and serves.
+    pub fn run_all(&self, service: &Service, agreement: Agreement<'_>) -> Result<()> {
+        let phases = [Phase::Files, Phase::Store, Phase::Serving];
+        phases.into_iter().try_for_each(|phase| self.run(phase, service, agreement))
+    }
+
+    fn take(
+        &self,
+        step: &CardStep,
+        phase: Phase,
+        service: &Service,
+        agreement: Agreement<'_>,
+    ) -> Result<()> {
+        match step {
+            CardStep::Encrypt(recipients) => encryption::write_recipients(recipients)?,
+            CardStep::Configure => {
+                let settings = &self.facts.server.settings;
+                variables::append(&settings.variables)?;
+                settings.tuning.iter().try_for_each(|tuning| tuning.write())?;
+            }
+            CardStep::StoreSecrets => self.record().map_or(Ok(()), installer::store_secrets)?,
+            CardStep::PutBack(files) => put_back(files)?,
+            CardStep::Carry => self.carry(service)?,
+            CardStep::Record(remaining, detail) => remaining.record(detail)?,
+            CardStep::Connect => follow::connect(),
+            CardStep::SelectCluster { was_server } => select_cluster(*was_server)?,
+            CardStep::ForgetPassword(name) => node::forget_password(service, name),
+            CardStep::ShowProblem => report::print_problem(),
+            CardStep::ResumeBackups(destination, recipients) => {
+                if let Err(error) = self.resume(destination, recipients, phase, service) {
+                    let error = error.within(&format!("the backups cannot go to {destination}:"));
+                    agreement.leave_undone(
+                        error.outcome("They stay on this card, and the rest is done"),
+                    );
+                }
+            }
+            CardStep::Reload => {
+                let changed = Service::inspect()?;
+                if variables::is_restart_due(&changed)?
+                    && let Err(error) = changed.restart(Restart::IfSpare)
+                {
+                    agreement
+                        .leave_undone(error.within("the service's new settings are not in force:"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the records to the carried files, and k3s's files if their token fits the store. The
+    /// backups go on carrying them, whether they were put back or not.
+    fn carry(&self, service: &Service) -> Result<()> {
+        let description = &self.facts.server.description;
+        let has_k3s = self.facts.server.brings_token();
+        let mut files = Vec::from_iter(description.service.to_file()?);
+        if has_k3s {
+            files.extend(files_of_k3s(description).into_iter().cloned());
+            files.extend(description.k3s.as_ref().map(K3sRecord::to_file).transpose()?);
+        }
+        if files.is_empty() {
+            return Ok(());
+        }
+        let stays = |path: &Path| {
+            if has_k3s { is_below(path, KUBEADM_PKI) } else { path != Path::new(service::PATH) }
+        };
+        files.extend(carried_files(service).iter().filter(|file| stays(file.path())).cloned());
+        Ok(Attachments::new(files)?.store(&service.config.dirs().carried_files())?)
+    }
+
+    /// A service that serves is restarted, and keeps the settings only if a backup succeeds.
+    fn resume(
+        &self,
+        destination: &Destination,
+        recipients: &str,
+        phase: Phase,
+        service: &Service,
+    ) -> Result<()> {
+        let mut change = Change::new(service, Some(destination.clone()), recipients)?;
+        change.members.clone_from(&self.facts.backups.earlier.members);
+        if phase != Phase::Serving {
+            return change.write();
+        }
+        let service = &Service::inspect()?;
+        let activation = change.plan(service)?;
+        match activation.risks.first() {
+            Some(risk) => Err(failure(risk.clone())),
+            None => change.apply(service, &activation),
+        }
+    }
+}
+
+fn put_back(set: &FileSet) -> Result<()> {
+    for dir in &set.outdated {
+        keep_aside(dir)?;
+    }
+    if set.closes_config_dir {
+        let dir = Path::new(CONFIG_DIR);
+        if !parent(dir).exists() {
+            folder::create_dir(parent(dir), 0o755)?;
+        }
+        folder::create_dir(dir, 0o700)?;
+    }
+    // The CA and the token come last: a rerun that finds them leaves the other files alone.
+    let mut files = Vec::from_iter(&set.files);
+    files.sort_by_key(|(file, _)| {
+        file.path() == Path::new(KUBEADM_PKI).join("ca.crt") || file.path().ends_with("token")
+    });
+    for (carried, action) in files {
+        let mut path = carried.path().to_owned();
+        if *action == FileAction::Extract {
+            folder::create_dir(Path::new(RESTORE_DIR), 0o700)?;
+            path = Path::new(OTHER_FILES).join(path.strip_prefix("/").unwrap_or(&path));
+        }
+        file::write(&path, carried)?;
+    }
+    Ok(())
+}
+
+fn select_cluster(was_server: bool) -> Result<()> {
+    let drop_in = Installation::read()?.drop_in;
+    // Only `k3s.service` gets the variables, and some playbooks start k3s in another unit. An agent
+    // would exit on the file.
+    let needs_file = was_server || drop_in.has_server_settings();
+    if needs_file && !drop_in.has_server_settings() {
+        println_detail!("Moving k3s's datastore settings to {}.", drop_in.path.display());
+    }
+    drop_in.write(&if needs_file {
+        drop_in.with_folder()?
+    } else {
+        drop_in.with_folder_variables()?
+    })
+}

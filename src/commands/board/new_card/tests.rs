@@ -1,0 +1,198 @@
+//! Runs the decision over all combinations of its facts. `tests/e2e/operation` takes the steps.
+
+use std::collections::BTreeSet;
+
+use bramble_core::backup::Destination;
+use bramble_core::server::bootstrap_key;
+use serde_json::json;
+
+use super::differences::FileSet;
+use super::facts::{BackupState, CardFacts, ServerState};
+use super::plan::{CardPlan, CardStep, Notice, decide};
+use super::{Arrival, BackupPlace, EarlierBackups, Joiner};
+use crate::board::model::description::Description;
+use crate::board::model::k3s::facts::StoreFacts;
+use crate::board::model::k3s::installation::Activity;
+use crate::board::model::k3s::node::NodeRole;
+use crate::board::model::k3s::token::Token;
+use crate::board::model::k3s::{Datastore, Fit, K3sFacts, Role, StoreKind, Tokens};
+use crate::board::model::remaining::Remaining;
+use crate::board::model::service::encryption::Encryption;
+use crate::terminal::failure;
+
+/// The digits of a number, each of which selects the value of one fact.
+struct Digits(usize);
+
+impl Digits {
+    fn pick<T, const N: usize>(&mut self, values: [T; N]) -> T {
+        let at = self.0 % N;
+        self.0 /= N;
+        values.into_iter().nth(at).unwrap()
+    }
+
+    fn flag(&mut self) -> bool {
+        self.pick([false, true])
+    }
+}
+
+/// Every value that `make` can return.
+fn all<T>(make: fn(&mut Digits) -> T) -> Vec<T> {
+    let values = (0..).map(Digits).map(|mut digits| (make(&mut digits), digits.0));
+    values.take_while(|(_, overflow)| *overflow == 0).map(|(value, _)| value).collect()
+}
+
+fn arrivals() -> Vec<Arrival> {
+    let restores = all(|d| Arrival::Restore { has_files: d.flag(), is_resumed: d.flag() });
+    let joins = all(|d| {
+        let former_role = d.pick([None, Some(NodeRole::Server), Some(NodeRole::Agent)]);
+        let name = "pi".into();
+        Arrival::Join(Joiner {
+            name,
+            former_role,
+            is_replacement: d.flag(),
+            accepts_loss: d.flag(),
+        })
+    });
+    let others = vec![Arrival::Adopt, Arrival::Continue, Arrival::Convert, Arrival::Install];
+    [restores, joins, others].concat()
+}
+
+fn backups(d: &mut Digits) -> BackupState {
+    let usb = || Destination::Directory("/mnt/usb".into());
+    let place = d.pick([
+        BackupPlace::Ignored,
+        BackupPlace::Chosen(None),
+        BackupPlace::Found { destination: usb(), is_encrypted: false },
+        BackupPlace::Found { destination: usb(), is_encrypted: true },
+        BackupPlace::Unusable(usb(), failure("full")),
+        BackupPlace::Unmounted("/mnt/usb".into()),
+        BackupPlace::Unknown,
+    ]);
+    let key = Encryption::of;
+    let sources = || [key(""), Encryption::UnknownRecipients, key("a"), key("b")];
+    let (is_default, is_elsewhere) = d.pick([(true, false), (false, true), (false, false)]);
+    BackupState {
+        earlier: EarlierBackups { place, members: Vec::new() },
+        recorded: d.pick([None, Some(usb().to_string())]),
+        is_default,
+        is_elsewhere,
+        own: d.pick([key(""), key("a")]),
+        of_store: vec![d.pick(sources()), d.pick(sources())],
+        opened: d.pick([None, Some(key("a")), Some(key("b")), Some(key("c"))]),
+    }
+}
+
+fn server(d: &mut Digits) -> ServerState {
+    let mut token = || Token::parse(d.pick(["", "right", "wrong"]).as_bytes());
+    let mut tokens =
+        Tokens { configured: token(), file: token(), carried: token(), has_cas: false };
+    tokens.has_cas = tokens.file.is_some();
+    let bootstrap_key = d.pick([None, Some(bootstrap_key(b"right"))]);
+    let roles = [Activity::Running, Activity::Stopped].map(Role::Server);
+    let role = d.pick([Role::Absent, Role::Agent, roles[0].clone(), roles[1].clone()]);
+    let own = [Datastore::Sqlite("db".into()), Datastore::External("url".into())];
+    let datastore = d.pick([Datastore::None, Datastore::Bramble, own[0].clone(), own[1].clone()]);
+    let store =
+        StoreFacts { kind: StoreKind::Data, bootstrap_key: bootstrap_key.clone(), api_servers: 0 };
+    let k3s = K3sFacts {
+        tokens: tokens.clone(),
+        has_record: d.flag(),
+        ..K3sFacts::sample(role, datastore, store)
+    };
+    let record = json!({"version": 1, "flags": [], "variables": {}, "server_dir": "/", "is_single": true,
+        "tuning": {"tls": true, "low_wear": false, "variables": {}}});
+    let record = d.flag().then(|| serde_json::from_value(record).unwrap());
+    ServerState {
+        bootstrap_key,
+        process: k3s.is_running().then(String::new),
+        k3s: Some(k3s),
+        tokens,
+        has_node_password: d.flag(),
+        missing_inputs: d.pick([vec![], vec![String::new()]]),
+        k3s_files: Ok(FileSet { has_settings: true, ..FileSet::default() }),
+        ..ServerState::of(Description { k3s: record, ..Description::default() })
+    }
+}
+
+/// Pairs the values of the two halves, which do not depend on each other.
+#[test]
+fn keys_encryption_and_exit_code_hold_for_all_facts() {
+    let all_backups = all(backups);
+    let servers = all(server);
+    assert!(servers.len() >= all_backups.len() && all_backups.len() > 5000);
+    for arrival in arrivals() {
+        for (server, backups) in servers.iter().zip(all_backups.iter().cycle()) {
+            let facts = CardFacts {
+                arrival: arrival.clone(),
+                backups: backups.clone(),
+                server: server.clone(),
+            };
+            let plan = decide(&facts).unwrap();
+            let case = (&arrival, backups, &server.k3s, &server.missing_inputs);
+            assert!(returns_no_replaced_key(backups, &plan), "{case:?}");
+            assert!(sends_no_plain_backup(&facts, &plan), "{case:?}");
+            assert!(!plan.obstacles.is_empty() || misses_nothing(&facts, &plan), "{case:?}");
+        }
+    }
+}
+
+/// A key is the card's own, the one that the owner has shown, or the only one that the store has.
+fn returns_no_replaced_key(facts: &BackupState, plan: &CardPlan) -> bool {
+    let known = facts.of_store.iter().filter_map(|encryption| encryption.recipients().ok());
+    let keys = BTreeSet::from_iter(known.filter(|key| !key.is_empty()));
+    let is_chosen = facts.own != Encryption::Off && !facts.is_default;
+    plan.steps.iter().all(|(_, step)| {
+        let (CardStep::Encrypt(key) | CardStep::ResumeBackups(_, key)) = step else { return true };
+        let is_only = facts.own == Encryption::Off && keys == BTreeSet::from([key.as_str()]);
+        let is_shown = facts.opened == Some(Encryption::of(key)) && !is_chosen;
+        facts.own == Encryption::of(key) || is_only || is_shown
+    })
+}
+
+/// A service that already sends plain backups away gets the recipients first, or the owner is asked.
+fn sends_no_plain_backup(CardFacts { arrival, backups, .. }: &CardFacts, plan: &CardPlan) -> bool {
+    let is_encrypted = backups.of_store.iter().any(|encryption| *encryption != Encryption::Off);
+    let follows_encrypted = is_encrypted
+        || backups.own != Encryption::Off
+        || matches!(backups.earlier.place, BackupPlace::Found { is_encrypted: true, .. });
+    let is_plain =
+        |step: &CardStep| matches!(step, CardStep::ResumeBackups(_, key) if key.is_empty());
+    let gets_store = !matches!(arrival, Arrival::Continue | Arrival::Convert);
+    let is_exposed =
+        gets_store && is_encrypted && backups.is_elsewhere && backups.own == Encryption::Off;
+    let is_guarded = matches!(plan.steps.first(), Some((_, CardStep::Encrypt(_))))
+        || plan.notices.contains(&Notice::Exposure);
+    (!follows_encrypted || !has(plan, &is_plain)) && (!is_exposed || is_guarded)
+}
+
+/// Everything is in place, declined by the owner, or recorded as a step that remains.
+fn misses_nothing(CardFacts { arrival, backups, server }: &CardFacts, plan: &CardPlan) -> bool {
+    let records =
+        |wanted| has(plan, &|step| matches!(step, CardStep::Record(step, _) if *step == wanted));
+    let k3s = server.k3s.as_ref().unwrap();
+    let has_files = has(plan, &|step| matches!(step, CardStep::PutBack(set) if set.has_settings));
+    let carried = if has_files { server.tokens.carried.clone() } else { None };
+    let has_token = !matches!(server.fit(&Tokens { carried, ..server.tokens.clone() }), Fit::Lost);
+    let is_client =
+        k3s.role != Role::Agent && matches!(k3s.datastore, Datastore::None | Datastore::Bramble);
+    let is_replaced =
+        matches!(arrival, Arrival::Restore { is_resumed: false, .. } | Arrival::Adopt);
+    let needs_token = match arrival {
+        Arrival::Restore { has_files: false, .. } => false,
+        Arrival::Join(joiner) if joiner.accepts_loss || k3s.role != Role::Absent => false,
+        Arrival::Join(joiner) => joiner.former_role == Some(NodeRole::Server),
+        _ => is_replaced && is_client && server.description.k3s.is_some(),
+    };
+    let had_place =
+        matches!(backups.earlier.place, BackupPlace::Found { .. } | BackupPlace::Unusable(..));
+    let needs = [
+        (needs_token, has_token),
+        (is_replaced && is_client && k3s.is_running(), records(Remaining::K3sRestart)),
+        (had_place && *arrival != Arrival::Convert, records(Remaining::Backups)),
+    ];
+    needs.iter().all(|(is_needed, is_met)| !is_needed || *is_met)
+}
+
+fn has(plan: &CardPlan, is_wanted: &dyn Fn(&CardStep) -> bool) -> bool {
+    plan.steps.iter().any(|(_, step)| is_wanted(step))
+}
