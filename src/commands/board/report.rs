@@ -46,7 +46,8 @@ impl Assessment {
             if facts.runs_on_store()
                 && let Some(message) = elections::discarded(&k3s.settings, &k3s.drop_in.origin())
             {
-                report.findings.push(state::finding(K3sReport::ADVICE, message, RESTART));
+                report.findings.push(state::finding(K3sReport::ADVICE, &message, RESTART));
+                report.discarded_timings = Some(message);
             }
             report.findings.extend(Remaining::K3sRestart.finding());
             report.findings.extend(withheld_settings(facts, &service));
@@ -269,5 +270,6 @@ fn unreadable(error: &CommandError) -> K3sReport {
         state: "unknown".into(),
         summary: "has settings that cannot be read".into(),
         findings,
+        ..K3sReport::default()
     }
 }

@@ -4,6 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use bramble_core::backup::Destination;
 use bramble_core::data_dir::DataDir;
 use bramble_core::escape::shell_word;
 use bramble_core::finding::Finding;
@@ -100,8 +101,13 @@ pub fn restore_line(keeps_yes: bool) -> String {
     if keeps_yes { line } else { line.trim_end_matches(" --yes").into() }
 }
 
+/// The value that an unfinished command has given to `flag`.
+pub fn noted_value(kind: Kind, flag: &str) -> Option<String> {
+    shlex::split(&note(kind)?)?.into_iter().skip_while(|word| word != flag).nth(1)
+}
+
 /// The command line in the note of an unfinished command.
-pub fn note(kind: Kind) -> Option<String> {
+fn note(kind: Kind) -> Option<String> {
     fs::read_to_string(note_path(kind)).ok()
 }
 
@@ -212,7 +218,9 @@ impl Pending {
         } else {
             note_path(kind)
         };
-        let is_private = self.line.contains("://") || self.line.contains(" --identity ");
+        let is_private = shlex::split(&self.line).is_none_or(|words| {
+            words.iter().any(|word| word == "--identity" || Destination::is_url(word))
+        });
         self.finding(Warning).run(if is_private {
             format!("sudo cat {}", file.display())
         } else {

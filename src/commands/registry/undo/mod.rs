@@ -234,8 +234,7 @@ impl Command<'_> {
 /// [`report::repeat_command`].
 fn is_noted(since: Option<At>) -> bool {
     let Some(At::Revision(revision)) = since else { return false };
-    pending::note(Kind::Undo)
-        .is_some_and(|line| format!("{line} ").contains(&format!(" --since {revision} ")))
+    pending::noted_value(Kind::Undo, "--since") == Some(revision.to_string())
 }
 
 fn server(source: &mut Source) -> &mut Server {

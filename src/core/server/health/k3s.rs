@@ -6,7 +6,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::finding::{Finding, Severity};
 
 /// The assessment. It holds no secret, and a reboot removes it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct K3sReport {
     /// A stable name for programs, such as `switched`.
     pub state: String,
@@ -14,6 +14,9 @@ pub struct K3sReport {
     pub summary: String,
     #[serde(serialize_with = "write_findings", deserialize_with = "read_findings")]
     pub findings: Vec<Finding>,
+    /// The warning if k3s would drop the elections' timings of a cluster, for that cluster's plan.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub discarded_timings: Option<String>,
 }
 
 impl K3sReport {

@@ -13,7 +13,6 @@ use crate::board::machine::paths::{
     BACKUP_DROP_IN, CLUSTER_DROP_IN, HANDOVER_JOURNAL, OWNERS_VARIABLES, TUNING_DROP_IN,
 };
 use crate::board::model::k3s::Handover;
-use crate::board::model::k3s::elections::DISCARDED;
 use crate::board::model::pki::certificates::certified_key;
 use crate::board::model::pki::record::Record;
 use crate::board::model::pki::roster::{Board, parse_address};
@@ -99,13 +98,9 @@ pub fn inspect(ssh: &Ssh, address: &str, board: Option<&Board>) -> (Machine, Tra
         Err(why) => return (Machine::Unreachable(why), Traits::default()),
     };
     let handover = Handover::parse(part(output, "handover")).ok();
-    let findings = serde_json::from_str(part(output, "report"))
-        .map_or(Vec::new(), |report: K3sReport| report.findings);
+    let report: K3sReport = serde_json::from_str(part(output, "report")).unwrap_or_default();
     let traits = Traits {
-        discarded_timings: findings
-            .into_iter()
-            .map(|finding| finding.message)
-            .find(|message| message.starts_with(DISCARDED)),
+        discarded_timings: report.discarded_timings,
         is_server: has_part(output, "k3s"),
         has_settings: has_part(output, "settings"),
         has_destination: has_part(output, "destination"),

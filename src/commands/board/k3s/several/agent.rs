@@ -84,7 +84,12 @@ fn check_can_prepare(dir: &Path) -> Result<()> {
     {
         return Err(obstacle);
     }
-    Plan { lines: report.details, risks: report.risks, ..Plan::default() }.print();
+    Plan {
+        lines: [report.points, report.warnings].concat(),
+        risks: report.risks,
+        ..Plan::default()
+    }
+    .print();
     Ok(())
 }
 

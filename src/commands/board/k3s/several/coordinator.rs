@@ -11,7 +11,6 @@ use crate::board::cluster::coordinator;
 use crate::board::cluster::coordinator::facts::Survey;
 use crate::board::cluster::coordinator::plan::Command;
 use crate::board::cluster::coordinator::workspace::{Options, Workspace};
-use crate::board::k3s::single::proposal::points;
 use crate::board::machine::folder::INSTALLED;
 use crate::board::model::k3s::{Direction, Handover, Stage};
 use crate::board::model::pki::kubernetes::ELECTIONS_NOTICE;
@@ -165,10 +164,11 @@ impl<'a> Coordinator<'a> {
                 "To come back, run `sudo bramble k3s switch` on a server, which prints the command."
             }
         };
-        plan.lines.extend(points(
-            self.merged(|report| &report.details),
-            is_new.then(|| way_back.to_owned()),
-        ));
+        let points = self.merged(|report| &report.points).into_iter();
+        plan.lines.extend(
+            points.chain(is_new.then(|| way_back.into())).map(|point| format!("- {point}")),
+        );
+        plan.lines.extend(self.merged(|report| &report.warnings));
         plan.risks.extend(self.merged(|report| &report.risks));
         plan
     }

@@ -230,7 +230,8 @@ pub fn propose(node: &Node) -> Result<(PathBuf, Proposal)> {
 
 fn check_switch(node: &Node, boards: &[Board], this: &Board, report: &mut Report) -> Result<()> {
     let (_, proposal) = propose(node)?;
-    report.details = proposal.details();
+    report.points = proposal.points();
+    report.warnings = proposal.warnings;
     report.skips_lazytime = MountOption::for_this_kernel() != MountOption::Lazytime;
     report.risks.extend(proposal.risks);
     let discarded = elections::discarded(&node.k3s.settings, &node.k3s.drop_in.origin());

@@ -125,12 +125,11 @@ pub struct Report {
     pub is_deserted: bool,
     /// The deserted store does not respond, so a server on another machine may be waiting for it.
     pub is_silent: bool,
-    /// `lazytime` does not help on its kernel, so its member will not get that option. Releases
-    /// before 0.9.0 do not report this.
-    #[serde(default)]
+    /// `lazytime` does not help on its kernel, so its member will not get that option.
     pub skips_lazytime: bool,
-    /// Sentences for the plan.
-    pub details: Vec<String>,
+    /// The points of the plan, and the lines that follow them.
+    pub points: Vec<String>,
+    pub warnings: Vec<String>,
     pub risks: Vec<String>,
 }
 

@@ -48,7 +48,7 @@ pub struct Proposal {
     /// The effects on settings and data. The sentences of a topic make one point of the plan.
     effects: BTreeMap<Topic, Vec<String>>,
     /// The lines about what is left for the owner to do.
-    warnings: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// The points of a plan, apart from the way back.
@@ -151,7 +151,10 @@ impl Proposal {
             Switch::Fresh(None) => "Plan: move Bramble's store and k3s's CAs aside, so that k3s founds a new cluster.".into(),
         };
         let mut lines = Vec::from_iter(headline.lines().map(str::to_owned));
-        lines.extend(points(self.details(), self.way_back(node)));
+        lines.extend(
+            self.points().iter().chain(&self.way_back(node)).map(|point| format!("- {point}")),
+        );
+        lines.extend_from_slice(&self.warnings);
         let question = if self.risks.is_empty() { Question::IfAttended } else { Question::IfRisky };
         let mut plan = Plan { lines, risks: self.risks.clone(), question };
         if let Some(card) = &self.card {
@@ -160,13 +163,9 @@ impl Proposal {
         plan
     }
 
-    /// The points of the plan, and then its warnings.
-    pub fn details(&self) -> Vec<String> {
-        self.effects
-            .values()
-            .map(|sentences| sentences.join(" "))
-            .chain(self.warnings.iter().cloned())
-            .collect()
+    /// The points of the plan.
+    pub fn points(&self) -> Vec<String> {
+        self.effects.values().map(|sentences| sentences.join(" ")).collect()
     }
 
     fn way_back(&self, node: &Node) -> Option<String> {
@@ -395,7 +394,7 @@ impl Proposal {
     fn describe_elections(&mut self, node: &Node) {
         if let Some(warning) = elections::discarded(&node.k3s.settings, &node.k3s.drop_in.origin())
         {
-            self.note(Topic::Wear, format!("Warning: {warning}"));
+            self.warnings.push(format!("Warning: {warning}"));
         }
         if !node.facts.is_sole_server() {
             self.note(
@@ -491,13 +490,6 @@ impl Proposal {
             ));
         }
     }
-}
-
-/// The lines for [`Proposal::details`], with the way back as the last point.
-pub fn points(details: Vec<String>, way_back: Option<String>) -> Vec<String> {
-    let (warnings, effects): (Vec<_>, Vec<_>) =
-        details.into_iter().partition(|detail| detail.contains("Warning: "));
-    effects.into_iter().chain(way_back).map(|point| format!("- {point}")).chain(warnings).collect()
 }
 
 /// The command that applies what a plan with a question would have included, and `wishes` have not

@@ -15,7 +15,6 @@ use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::model::description::BackupTarget;
 use crate::board::model::service::{Service, Unit};
-use crate::terminal::progress::shows_details;
 use crate::terminal::{Result, failure};
 
 /// New settings that have been checked, but not written.
@@ -213,8 +212,6 @@ pub fn warn_of_shared_device(destination: &Destination, data_dir: &Path) {
 pub fn back_up(service: &Service) -> Result<()> {
     let result = request_backup(&service.config.data_dir)
         .map_err(|fault| failure(format!("the backup failed: {fault}")))?;
-    if shows_details() || result.contains("Warning: ") {
-        println_escaped!("Backup: {result}");
-    }
+    println_escaped!("Backup: {result}");
     Ok(())
 }

@@ -17,9 +17,6 @@ const TIMINGS: &str = include_str!("election.env");
 /// The same in a cluster. k3s's default lease of 45 s and deadline of 30 s are long enough.
 const CLUSTER_TIMING: &str = "CATTLE_ELECTION_RETRY_PERIOD=5s";
 
-/// The start of the warning of [`discarded`].
-pub const DISCARDED: &str = "k3s drops Bramble's election settings at";
-
 /// The elections whose timings the owner has chosen. They get none of Bramble's, because k3s exits
 /// on an inconsistent mix.
 pub struct OwnersTimings {
@@ -110,7 +107,7 @@ pub fn discarded(settings: &Settings, own: &Origin) -> Option<String> {
         match settings.last_replacement(name) {
             Some(origin @ Origin::DropIn(path)) if origin > own && !has_own_choice => {
                 Some(format!(
-                    "{DISCARDED} {}, so a slow card can restart k3s: write `{name}+` there.",
+                    "k3s drops Bramble's election settings at {}, so a slow card can restart k3s: write `{name}+` there.",
                     path.display()
                 ))
             }

@@ -115,7 +115,12 @@ pub fn assess(facts: &K3sFacts) -> K3sReport {
         }
         _ => next_step(state, facts).into_iter().collect(),
     };
-    K3sReport { state: state.name(), summary: summary(state, facts), findings }
+    K3sReport {
+        state: state.name(),
+        summary: summary(state, facts),
+        findings,
+        ..K3sReport::default()
+    }
 }
 
 /// Whether repeating an interrupted command is the cure. In any other state, more has happened
