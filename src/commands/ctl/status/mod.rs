@@ -35,6 +35,9 @@ const FIRST_ATTEMPT: Duration = Duration::from_secs(1);
 /// How long a report that the page must not lack may take.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Exists if systemd has booted the machine (sd_booted(3)).
+const SYSTEMD_DIR: &str = "/run/systemd/system";
+
 /// Show a summary of a Bramble member's health, cluster and storage.
 #[derive(ArgsInfo, FromArgs)]
 #[argh(
@@ -316,6 +319,13 @@ impl PageRequest<'_> {
 /// package.
 fn diagnose_without_service(miss: &Miss) -> Option<Finding> {
     match miss {
+        Miss::Refused(_) if Path::new(SYSTEMD_DIR).exists() && Unit::query_any().is_err() => {
+            Some(critical(
+                "service-stopped",
+                "No server runs at the default endpoint, and systemctl does not tell this user why, as happens without D-Bus.",
+                Some("sudo bramble status"),
+            ))
+        }
         Miss::Refused(_) => Some(critical(
             "service-stopped",
             "No server runs at the default endpoint, and systemd has no bramble.service. Start the server, or name it with \

@@ -1,5 +1,5 @@
-//! Inspects the boards through ssh. It reads only public files and the status page, so it needs no
-//! sudo, sends no key, and works with every release.
+//! Inspects the boards through ssh. It reads only public files and the status page, so it asks for
+//! no password, sends no key, and works with every release.
 
 use bramble_core::config::CLUSTER_RECORD_FILES;
 use bramble_core::host::{KERNEL_RELEASE, MountOption};
@@ -23,6 +23,9 @@ use crate::board::model::service::tuning::{LOW_WEAR_DIRECTIVE, TLS_DIRECTIVE};
 
 /// Precedes the name of each part of the script's output. Login scripts may print other lines.
 const PART: &str = "\nbramble-part ";
+/// Why a board's state is unknown.
+const NO_SYSTEMCTL: &str = "its member does not respond, and systemctl fails for this user, as it does without D-Bus: install dbus \
+    there, or add --ssh-user root";
 /// The most addresses that one command inspects.
 const MAX_ADDRESSES: usize = 100;
 
@@ -148,10 +151,11 @@ if [ -e {CLUSTER_DROP_IN} ]; then
     for file in {files} {CA_CERT} {MEMBER_CERT} {CLIENT_CERT}; do part $file; cat {INSTALLED}/$file; done
     if bramble cluster new-ca --help >/dev/null; then part new-ca; fi
 fi
-unit=$(systemctl show bramble --property=LoadState,SubState,StatusText)
+show="systemctl show bramble --property=LoadState,SubState,StatusText"
+unit=$($show || sudo -n $show)
 part unit; printf '%s\n' "$unit"
 part status
-case $unit in *SubState=running*) bramble status -w json --endpoints="${{url:-http://127.0.0.1:2381}}" ;; esac
+case $unit in *SubState=running* | '') bramble status -w json --endpoints="${{url:-http://127.0.0.1:2381}}" ;; esac
 for dir in {unit_dirs}; do [ ! -e $dir/k3s.service ] || part k3s; done
 if [ ! -e {CLUSTER_DROP_IN} ] && grep -qx {LOW_WEAR_DIRECTIVE} {TUNING_DROP_IN}; then part low-wear; fi
 if [ -e {TUNING_DROP_IN} ] || grep -q ^ETCD_ {OWNERS_VARIABLES}; then part settings; fi
@@ -172,6 +176,11 @@ fn parse(output: &str) -> Machine {
         return Machine::Unreachable("Bramble's package is not installed".into());
     }
     let Status { keys, members } = serde_json::from_str(part("status")).unwrap_or_default();
+    // Without D-Bus, only root can use systemctl. A member that responds runs nevertheless.
+    let is_unknown = unit.property("LoadState").is_empty();
+    if is_unknown && members.is_empty() {
+        return Machine::Unreachable(NO_SYSTEMCTL.into());
+    }
     // An install replaces damaged files.
     let (Ok((record, Some(this))), Some(ca)) =
         (Record::parse(&|name| part(name).to_owned()), certified_key(part(CA_CERT)))
@@ -186,7 +195,7 @@ fn parse(output: &str) -> Machine {
             .filter_map(|name| certified_key(part(name)))
             .collect(),
         record,
-        is_running: unit.is_running(),
+        is_running: is_unknown || unit.is_running(),
         members,
         can_change_ca: has_part(output, "new-ca"),
     }))

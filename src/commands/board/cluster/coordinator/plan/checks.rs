@@ -89,6 +89,18 @@ impl<'a> Planner<'a> {
         if self.cards.is_empty() || self.has_quorum() {
             return Ok(());
         }
+        let is_silent = self.cards.iter().all(|card| card.members.is_empty());
+        let voters = self.voters();
+        let may_run = |name: &&&str| {
+            let machine = self.roster().get(name).and_then(|board| self.machine(board));
+            self.is_running(name) || matches!(machine, Some(Machine::Unreachable(_)))
+        };
+        if is_silent && 2 * voters.iter().filter(may_run).count() > voters.len() {
+            return Err(failure(
+                "no member responds, and too few boards can be inspected to count a quorum",
+            )
+            .remedy("Correct the causes above, and run this again"));
+        }
         Err(failure(format!("the cluster has no quorum ({})", self.voters_down()))
             .remedy("Start those boards. If they are lost for good, run `sudo bramble cluster recover` on one that runs"))
     }
