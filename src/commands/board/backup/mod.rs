@@ -14,16 +14,15 @@ mod remaining;
 mod restic;
 mod watcher;
 
-use bramble_core::backup::{Destination, Recipient, SUBDIRECTORY, check_recipients};
+use bramble_core::backup::{Destination, Recipient, check_recipients};
 use bramble_core::config::lossless;
-use bramble_core::escape::{shell_argument, shell_word};
-use bramble_core::pending_file::parent;
+use bramble_core::escape::shell_argument;
 
-use super::machine::mounts::Mounts;
 use super::machine::paths::DEFAULT_BACKUP_DIR;
 use super::model::backups::change::{self, Change};
 use super::model::backups::settings::{self, is_on_trial};
 use super::model::backups::{back_up_now, environment, installed_destination, plan};
+use super::model::lockout;
 use super::model::service::Service;
 use super::operation::{self, Invocation, Kind, Operation, location_word};
 use crate::terminal::{CommandError, Plan, Result, failure, misuse};
@@ -59,7 +58,9 @@ impl BackupArgs {
                 let plan =
                     if operation.consent.dry_run { Plan::new(line) } else { Plan::default() };
                 if operation.agree(&plan)?.is_some() {
-                    back_up_now(&service).map_err(|error| advise_on_new_disk(error, &service))
+                    back_up_now(&service).map_err(|error| {
+                        change::advise(error, installed_destination(&service).as_ref())
+                    })
                 } else {
                     Ok(())
                 }
@@ -135,6 +136,9 @@ impl BackupArgs {
         {
             plan.say(change::describe_log(destination, plan::log_interval(destination)));
         }
+        if let Some(Destination::Directory(dir)) = &change.destination {
+            plan.lines.extend(lockout::warning(dir));
+        }
         plan.risks = [activation.risks.clone(), change.defects()?].concat();
         if !self.no_encryption && change.ends_encryption(service) {
             plan.risks.push(
@@ -154,20 +158,6 @@ impl BackupArgs {
             }
         }
         Ok(())
-    }
-}
-
-/// Only the owner can tell a new disk from a wrong one, so the backups' directory is never created
-/// without a request.
-fn advise_on_new_disk(error: CommandError, service: &Service) -> CommandError {
-    match (installed_destination(service), Mounts::current()) {
-        (Some(Destination::Directory(dir)), Ok(mounts))
-            if mounts.disk_holding(&dir).is_some() && !dir.exists() =>
-        {
-            let place = shell_word(if dir.ends_with(SUBDIRECTORY) { parent(&dir) } else { &dir });
-            error.remedy(format!("A disk is mounted there. If it is a new one for the backups, run: sudo bramble backup {place}"))
-        }
-        _ => error,
     }
 }
 

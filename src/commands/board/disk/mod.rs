@@ -25,6 +25,7 @@ use super::machine::folder;
 use super::machine::store::Store;
 use super::model::backups::{installed_destination, warn_of_shared_device};
 use super::model::description;
+use super::model::lockout;
 use super::model::service::{Service, remount};
 use super::new_card::{Arrival, Card, EarlierBackups, Incoming, Phase};
 use super::operation::{self, Invocation, Kind, Operation, location_word};
@@ -76,7 +77,7 @@ impl DiskArgs {
         }
         let place = Place::resolve(&lossless::path(&self.dir))?;
         if place.is(&service.config.data_dir) {
-            return stay(&service, operation);
+            return stay(&service, &place, operation);
         }
         Staging::check_replaceable(&place.dir)?;
         let present = Store::inspect(&service.config)?;
@@ -116,7 +117,7 @@ impl DiskArgs {
         if let Some(card) = &card {
             card.describe(&mut plan);
         }
-        plan.lines.extend(place.fstab_warning()?);
+        plan.lines.extend(place.warnings()?);
         let Some(agreement) = operation.agree(&plan)? else { return Ok(()) };
         let run = |phase| card.iter().try_for_each(|card| card.run(phase, &service, agreement));
         self.switch(&service, &place, step, &disk, &run)?;
@@ -189,7 +190,7 @@ impl DiskArgs {
 }
 
 /// Serves from the data directory that the service already has.
-fn stay(service: &Service, operation: &Operation) -> Result<()> {
+fn stay(service: &Service, place: &Place, operation: &Operation) -> Result<()> {
     let dirs = service.config.dirs();
     if !dirs.member.exists() && dirs.moved_link().is_symlink() {
         let plan = Plan {
@@ -210,7 +211,20 @@ fn stay(service: &Service, operation: &Operation) -> Result<()> {
         return Err(failure("a mount hides the store that is being served")
             .remedy("Mount that disk below /mnt instead, and name it"));
     }
-    if !service.found.is_running() && operation.agree(&Plan::default())?.is_some() {
+    let is_locked_out = lockout::of_store(&dirs.root).is_some();
+    let mut plan = Plan::default();
+    plan.lines.extend(
+        is_locked_out.then(|| "Plan: give that directory back to the service's user.".into()),
+    );
+    if !is_locked_out && service.found.is_running() || operation.agree(&plan)?.is_none() {
+        return Ok(());
+    }
+    if is_locked_out {
+        place.give_to_service()?;
+    }
+    if !service.found.is_running() {
+        // A failing service would otherwise wait for its next attempt.
+        service.stop()?;
         start(service, &Store::inspect(&service.config)?)?;
     }
     Ok(())

@@ -16,6 +16,7 @@ use crate::board::machine::mounts::{Mount, Mounts};
 use crate::board::machine::paths::{
     DEFAULT_DATA_DIR, DISK_DROP_IN, DISK_VARIABLES, LAZYTIME_DROP_IN,
 };
+use crate::board::model::lockout;
 use crate::board::model::service::{Service, reload_units};
 use crate::terminal::{CommandError, Result, failure};
 
@@ -64,16 +65,15 @@ impl Place {
         inode(other).is_some_and(|other| inode(&self.found) == Some(other))
     }
 
-    /// The warning if a reboot may not mount the disk.
-    pub fn fstab_warning(&self) -> Result<Option<String>> {
-        let Some(Mount { point, .. }) = &self.mount else { return Ok(None) };
-        let is_missing = Mounts::configured()?
-            .holding(point)
-            .is_none_or(|configured| configured.point != *point);
-        let consequence = "After a reboot, the service waits until it is mounted";
-        Ok(is_missing.then(|| {
-            format!("Warning: /etc/fstab does not list {}. {consequence}.", point.display())
-        }))
+    /// The warnings if a reboot may not mount the disk, or k3s may close it.
+    pub fn warnings(&self) -> Result<Vec<String>> {
+        let Some(Mount { point, .. }) = &self.mount else { return Ok(Vec::new()) };
+        let is_listed =
+            Mounts::configured()?.holding(point).is_some_and(|listed| listed.point == *point);
+        let unlisted = (!is_listed).then(|| format!(
+            "Warning: /etc/fstab does not list {}. After a reboot, the service waits until it is mounted.", point.display()
+        ));
+        Ok(unlisted.into_iter().chain(lockout::warning(&self.dir)).collect())
     }
 
     /// Creates the directory, and moves a store from the top of the disk into it.

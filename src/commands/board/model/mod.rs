@@ -7,12 +7,14 @@
 //! k3s/          k3s's installation, and how it relates to the store
 //! description/  what a new card needs beside the store
 //! backups/      the settings of the backups
+//! lockout.rs    the directories to which the service has lost access
 //! remaining.rs  the records of the steps that remain for the owner
 //! ```
 
 pub mod backups;
 pub mod description;
 pub mod k3s;
+pub mod lockout;
 pub mod pki;
 pub mod remaining;
 pub mod remote;

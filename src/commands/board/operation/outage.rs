@@ -14,6 +14,7 @@ use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::DISK_VARIABLES;
 use crate::board::model::k3s::state::SWITCH;
 use crate::board::model::k3s::{Datastore, K3sFacts, StoreKind};
+use crate::board::model::lockout;
 use crate::board::model::service::{Unit, UnitState};
 use crate::board::report::Assessment;
 
@@ -26,6 +27,8 @@ pub fn causes(unit: &Unit) -> Vec<Finding> {
         dir.map(|dir| fs::read_link(&dir).map(|target| dir.with_file_name(target)).unwrap_or(dir));
     let unfinished = pending::read(dir.as_deref()).into_iter().filter(Pending::explains_outage);
     let mut causes = Vec::from_iter(dir.as_deref().and_then(missing_mount));
+    let lockout = dir.as_deref().and_then(lockout::of_store);
+    causes.extend(lockout.map(|finding| Finding { severity: Critical, ..finding }));
     causes.extend(unfinished.map(|pending| pending.finding(Critical)));
     // A starting server may be restoring or converting its store by itself.
     if causes.is_empty() && unit.state != UnitState::Starting {

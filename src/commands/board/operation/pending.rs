@@ -20,6 +20,7 @@ use crate::board::model::backups::settings::is_on_trial;
 use crate::board::model::k3s::handover::{IF_LOST, UNFINISHED};
 use crate::board::model::k3s::state::can_resume;
 use crate::board::model::k3s::{Handover, Journal};
+use crate::board::model::lockout;
 use crate::board::model::remaining::Remaining;
 use crate::board::model::service::Service;
 use crate::board::report::Assessment;
@@ -157,9 +158,11 @@ pub(super) fn close(kinds: &[Kind]) -> Result<()> {
     Ok(())
 }
 
-/// Tells the running server of the unfinished commands and steps, other than those in k3s's report. It needs
-/// root, and takes no lock.
+/// Tells the running server of the unfinished commands and steps, other than those in k3s's
+/// report, and of lost access. It needs root, and takes no lock.
 pub fn publish() {
+    let lockouts =
+        Service::inspect().map(|service| lockout::findings(&service)).unwrap_or_default();
     let mut published = None;
     // A command may end, and publish that, between the reading and the writing.
     loop {
@@ -167,6 +170,7 @@ pub fn publish() {
             NOTED.into_iter().filter_map(|kind| Some(read_one(kind, None)?.public_finding(kind))),
         );
         findings.extend(Remaining::Backups.finding());
+        findings.extend_from_slice(&lockouts);
         if published.as_ref() == Some(&findings) {
             return;
         }

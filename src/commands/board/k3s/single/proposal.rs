@@ -245,7 +245,7 @@ impl Proposal {
                     self.risks
                         .push("the disk is mounted within k3s's directory, so k3s's uninstaller would delete the store".into());
                 }
-                self.warnings.extend(place.fstab_warning()?);
+                self.warnings.extend(place.warnings()?);
                 self.place = Some(place);
             }
             Err(error) => self.risks.push(format!(

@@ -3,9 +3,14 @@
 use std::path::Path;
 use std::time::Duration;
 
-use bramble_core::backup::{Destination, Placement, request_backup, requests_per_month};
+use bramble_core::backup::{
+    Destination, Placement, SUBDIRECTORY, request_backup, requests_per_month,
+};
 use bramble_core::config::server_config::server_config;
+use bramble_core::escape::shell_word;
 use bramble_core::ext::{BackupsExt as _, ConfigExt as _};
+use bramble_core::finding::Finding;
+use bramble_core::pending_file::parent;
 
 use super::plan::{self, Activation, BackupFacts};
 use super::settings::BackupSettings;
@@ -14,8 +19,9 @@ use crate::board::machine::access;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::model::description::BackupTarget;
+use crate::board::model::lockout;
 use crate::board::model::service::{Service, Unit};
-use crate::terminal::{Result, failure};
+use crate::terminal::{CommandError, Result, failure};
 
 /// New settings that have been checked, but not written.
 pub struct Change {
@@ -107,14 +113,11 @@ impl Change {
             &service.config.dirs(),
             Some(&BackupTarget::new(self.destination.as_ref(), &self.recipients)),
         );
-        let prove = || {
-            self.destination.iter().try_for_each(|_| back_up(service)).map_err(|error| {
-                match self.new_dir().and_then(directory::ownership_advice) {
-                    Some(advice) => error.remedy(advice),
-                    None => error,
-                }
-            })
+        let advise = |error| match self.new_dir().and_then(directory::ownership_advice) {
+            Some(advice) => CommandError::remedy(error, advice),
+            None => advise(error, self.destination.as_ref()),
         };
+        let prove = || self.destination.iter().try_for_each(|_| back_up(service)).map_err(advise);
         let outcome = if plan.restarts { self.settings.apply(service, &prove) } else { prove() };
         outcome.inspect_err(|_| created.into_iter().for_each(directory::remove_empty))?;
         self.report(service);
@@ -205,6 +208,25 @@ pub fn warn_of_shared_device(destination: &Destination, data_dir: &Path) {
         println_escaped!(
             "Warning: the backups are on the same device as the store, and would be lost with it."
         );
+    }
+}
+
+/// Adds the remedy for a failed backup, if `destination` is closed or its disk is a new one.
+pub fn advise(error: CommandError, destination: Option<&Destination>) -> CommandError {
+    if let Some(Finding { message, command: Some(command), .. }) =
+        destination.and_then(lockout::of_backups)
+    {
+        return error.remedy(format!("{message} Run: {command}"));
+    }
+    match (destination, Mounts::current()) {
+        // Only the owner can tell a new disk from a wrong one.
+        (Some(Destination::Directory(dir)), Ok(mounts))
+            if mounts.disk_holding(dir).is_some() && !dir.exists() =>
+        {
+            let place = shell_word(if dir.ends_with(SUBDIRECTORY) { parent(dir) } else { dir });
+            error.remedy(format!("A disk is mounted there. If it is a new one for the backups, run: sudo bramble backup {place}"))
+        }
+        _ => error,
     }
 }
 
