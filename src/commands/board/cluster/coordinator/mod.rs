@@ -46,6 +46,7 @@ pub struct Surveyed {
 pub fn run(command: &Command, options: &Options) -> Result<Vec<Surveyed>> {
     let mut workspace =
         Workspace::open(options, matches!(command, Command::Init(_) | Command::NewCa(_)))?;
+    let is_removal = matches!(command, Command::Remove(_));
     let traits = RefCell::new(BTreeMap::new());
     let inspect = |address: &str| {
         let board = command
@@ -54,7 +55,9 @@ pub fn run(command: &Command, options: &Options) -> Result<Vec<Surveyed>> {
             .rfind(|board| board.addresses[0] == address);
         let (machine, k3s) = survey::inspect(&options.ssh, address, board);
         traits.borrow_mut().insert(address.to_owned(), k3s);
-        println_escaped!("{address}: {}", survey::describe(&machine));
+        if !is_removal || !machine.card().is_some_and(|card| card.is_running) {
+            println_escaped!("{address}: {}", survey::describe(&machine));
+        }
         machine
     };
     let directory = &workspace.directory;

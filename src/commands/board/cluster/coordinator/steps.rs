@@ -62,14 +62,17 @@ impl Steps<'_> {
         self.redirect_servers();
         self.install()?;
         for board in &self.rollout.disabled {
-            println_lossy!("\nDisabling bramble.service on {}.", board.name);
-            if let Err(why) =
-                self.options.ssh.run_as_root_if(&board.addresses[0], &is_this_board(board), DISABLE)
-            {
-                println_escaped!(
-                    "Skipping {}: {why}. If it still runs, run `sudo {DISABLE}` there.",
-                    board.name
-                );
+            let name = &board.name;
+            let disable = format!("{DISABLE} --quiet");
+            match self.options.ssh.run_as_root_if(
+                &board.addresses[0],
+                &is_this_board(board),
+                &disable,
+            ) {
+                Ok(()) => println_lossy!("{name} is removed, and its bramble.service is off."),
+                Err(why) => println_escaped!(
+                    "{name} is removed, but {why}. If it still runs, run `sudo {DISABLE}` there."
+                ),
             }
         }
         if self.rollout.must_reach_all && !self.rollout.gaps.is_empty() {
@@ -78,9 +81,11 @@ impl Steps<'_> {
                 self.rollout.gaps.join("; ")
             )));
         }
-        println_lossy!(
-            "The folders are installed. To check a board, run there: sudo bramble status"
-        );
+        if self.rollout.disabled.is_empty() {
+            println_lossy!(
+                "The folders are installed. To check a board, run there: sudo bramble status"
+            );
+        }
         for name in &self.rollout.to_replace {
             println_escaped!(
                 "{name} has a new card. Next, with --identity FILE if backups are encrypted: bramble cluster replace {name} --ssh{}",

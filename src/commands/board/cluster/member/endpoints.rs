@@ -7,10 +7,12 @@ use serde_json::Value;
 use super::install_plan::Folder;
 use crate::board::follow::follow;
 use crate::board::machine::folder::{self, INSTALLED};
+use crate::board::model::k3s::{Installation, Role};
 use crate::board::model::pki::kubernetes::{self, Endpoints, K3S_SETTINGS};
 use crate::board::model::remote::membership::Others;
 use crate::board::model::remote::probe;
 use crate::board::operation::Operation;
+use crate::terminal::progress::omit_details;
 use crate::terminal::{Plan, Result, failure};
 
 /// The own member is enough if it can relay. Without a report on the others, an earlier list of all
@@ -58,12 +60,15 @@ pub fn use_other_members(
     if remaining.is_empty() {
         return Err(failure("no board would remain").unchanged());
     }
-    let mut plan = Plan::new(
-        "Plan: give any k3s server on this board the endpoints of the other members. No member is removed.",
-    );
-    plan.say(format!(
-        "With kubeadm, copy them from {INSTALLED}/kubeadm.yaml to the API server's --etcd-servers."
-    ));
+    // This prepares a removal, whose own plan has announced k3s's restart.
+    let mut plan = Plan::default();
+    if operation.consent.dry_run {
+        plan.say("Plan: point any k3s server on this board at the other members.");
+    }
+    if Installation::read().is_ok_and(|k3s| k3s.role == Role::Kubeadm) {
+        plan.say(format!("Copy the other members' endpoints from {INSTALLED}/kubeadm.yaml to the API server's --etcd-servers."));
+    }
+    omit_details();
     if operation.agree(&plan)?.is_none() {
         return Ok(());
     }

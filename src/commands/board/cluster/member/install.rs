@@ -124,11 +124,7 @@ pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Resu
     // A coordinator has shown its own plan, with these notices.
     let is_announced = !is_by_hand(dir, &board) && !operation.consent.dry_run;
     let mut plan = report::plan(&decision, &board.name, &options.remove);
-    if is_announced
-        && decision.1.is_none()
-        && options.remove.is_empty()
-        && decision.0 != Action::Rejoin
-    {
+    if is_announced && decision.1.is_none() && decision.0 != Action::Rejoin {
         plan.lines.clear();
     }
     if !is_announced && service.tuning.low_wear && facts.installed.is_none() {
@@ -410,8 +406,9 @@ impl Installer<'_> {
             removal::remove_members(&self.options.remove, &self.record.roster, &self.service.tls)?;
             quorum = self.wait_for_quorum()?;
         }
-        // The coordinator of a switch takes the next steps itself.
-        if is_held() {
+        // The coordinator of a switch takes the next steps itself, and that of a removal reports it.
+        let is_by_hand = is_by_hand(self.dir, &self.facts.folder.board);
+        if is_held() || !is_by_hand && !self.options.remove.is_empty() {
             return Ok(());
         }
         let missing = report::voters(
@@ -420,7 +417,7 @@ impl Installer<'_> {
             &self.facts.folder.board,
             &self.service.tls,
         );
-        if !is_by_hand(self.dir, &self.facts.folder.board) {
+        if !is_by_hand {
             return Ok(());
         }
         match missing[..] {

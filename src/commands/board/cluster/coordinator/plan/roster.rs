@@ -144,9 +144,12 @@ impl Planner<'_> {
         self.rollout.directory.record.roster.boards.retain(|board| !names.contains(&board.name));
         self.keep_a_founder();
         self.raise_generation();
-        if self.roster().boards.len() == 2 {
-            self.note("Two boards remain, and tolerate no failure.");
-        }
+        let two = if self.roster().boards.len() == 2 {
+            " Two boards remain, and neither may fail."
+        } else {
+            ""
+        };
+        self.note(format!("Plan: remove {} from the cluster.{two}", names.join(" and ")));
         self.install_others(&[], &leaving, OnFailure::Stop);
         for board in removed {
             self.disable(board);
