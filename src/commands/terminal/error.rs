@@ -16,7 +16,7 @@ pub(crate) type Result<T, E = CommandError> = std::result::Result<T, E>;
 pub(crate) struct CommandError {
     code: u8,
     pub cause: String,
-    outcome: Outcome,
+    outcome: Aftermath,
     remedy: Option<Remedy>,
 }
 
@@ -31,7 +31,7 @@ enum Remedy {
 
 /// The state of the board after a failure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Outcome {
+enum Aftermath {
     /// The step that has failed cannot tell. Its caller may.
     Unknown,
     Unchanged,
@@ -68,19 +68,19 @@ impl CommandError {
 
     /// Describes the state in which the failure has left the board.
     pub fn outcome(self, sentence: impl Into<String>) -> CommandError {
-        CommandError { outcome: Outcome::Changed(sentence.into()), ..self }
+        CommandError { outcome: Aftermath::Changed(sentence.into()), ..self }
     }
 
     /// Makes this a refusal: the command has changed nothing.
     pub fn unchanged(self) -> CommandError {
-        CommandError { outcome: Outcome::Unchanged, ..self }
+        CommandError { outcome: Aftermath::Unchanged, ..self }
     }
 
     /// Makes this a part of a larger failure, of a command that may have made other changes.
     /// `words` precede the cause.
     pub fn within(self, words: &str) -> CommandError {
         let outcome =
-            if self.outcome == Outcome::Unchanged { Outcome::Unknown } else { self.outcome };
+            if self.outcome == Aftermath::Unchanged { Aftermath::Unknown } else { self.outcome };
         CommandError { cause: format!("{words} {}", self.cause), outcome, ..self }
     }
 }
@@ -89,9 +89,9 @@ impl fmt::Display for CommandError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let cause = &self.cause;
         let outcome = match &self.outcome {
-            Outcome::Unknown => String::new(),
-            Outcome::Unchanged => ". Nothing was changed".to_owned(),
-            Outcome::Changed(sentence) => format!(". {sentence}"),
+            Aftermath::Unknown => String::new(),
+            Aftermath::Unchanged => ". Nothing was changed".to_owned(),
+            Aftermath::Changed(sentence) => format!(". {sentence}"),
         };
         match &self.remedy {
             Some(Remedy::Clause(clause)) => write!(f, "{cause}: {clause}{outcome}"),
@@ -103,7 +103,12 @@ impl fmt::Display for CommandError {
 
 impl From<Exit> for CommandError {
     fn from(exit: Exit) -> CommandError {
-        CommandError { code: exit.code, cause: exit.text, outcome: Outcome::Unknown, remedy: None }
+        CommandError {
+            code: exit.code,
+            cause: exit.text,
+            outcome: Aftermath::Unknown,
+            remedy: None,
+        }
     }
 }
 

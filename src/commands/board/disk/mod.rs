@@ -33,7 +33,7 @@ use super::report::print_step_after_replacement;
 use crate::terminal::{Plan, Result, failure};
 use plan::{DiskAction, Refusal};
 
-pub use place::Place;
+pub use place::StoreDir;
 pub use plan::Keep;
 pub use steps::relocate_without_store;
 
@@ -75,7 +75,7 @@ impl DiskArgs {
                 "the WAL is in a separate directory, and `bramble disk` moves only a whole store",
             ));
         }
-        let place = Place::resolve(&lossless::path(&self.dir))?;
+        let place = StoreDir::resolve(&lossless::path(&self.dir))?;
         if place.is(&service.config.data_dir) {
             return stay(&service, &place, operation);
         }
@@ -163,7 +163,7 @@ impl DiskArgs {
     fn switch(
         &self,
         service: &Service,
-        place: &Place,
+        place: &StoreDir,
         step: DiskAction,
         disk: &Store,
         run: &dyn Fn(Phase) -> Result<()>,
@@ -190,7 +190,7 @@ impl DiskArgs {
 }
 
 /// Serves from the data directory that the service already has.
-fn stay(service: &Service, place: &Place, operation: &Operation) -> Result<()> {
+fn stay(service: &Service, place: &StoreDir, operation: &Operation) -> Result<()> {
     let dirs = service.config.dirs();
     if !dirs.member.exists() && dirs.moved_link().is_symlink() {
         let plan = Plan {
@@ -268,7 +268,7 @@ fn describe(store: &Store) -> String {
     }
 }
 
-fn headline(step: DiskAction, place: &Place) -> String {
+fn headline(step: DiskAction, place: &StoreDir) -> String {
     let action = match step {
         DiskAction::Move => "Moving the present store to",
         DiskAction::Adopt | DiskAction::AdoptInstead => "Adopting the store in",
@@ -281,7 +281,7 @@ fn headline(step: DiskAction, place: &Place) -> String {
 }
 
 /// The consequences to which the operator must agree.
-fn risks(service: &Service, place: &Place, step: DiskAction) -> Vec<String> {
+fn risks(service: &Service, place: &StoreDir, step: DiskAction) -> Vec<String> {
     let risks = [
         service.quorum_risk(),
         volatility(parent(&place.dir)).map(|volatility| format!("the store would be {volatility}")),

@@ -27,7 +27,7 @@ const NOTICE: &str = "# Written by `bramble disk`, which overwrites changes.";
 const UNSUITABLE: [&str; 6] = ["vfat", "msdos", "exfat", "ntfs", "ntfs3", "fuseblk"];
 
 /// A data directory, which may not exist yet.
-pub struct Place {
+pub struct StoreDir {
     pub dir: PathBuf,
     /// The directory whose store counts as this place's: `dir`, or its parent if the disk was once
     /// mounted as the data directory.
@@ -36,15 +36,15 @@ pub struct Place {
     mount: Option<Mount>,
 }
 
-impl Place {
+impl StoreDir {
     /// The place that the operator means by `given`.
-    pub fn resolve(given: &Path) -> Result<Place> {
+    pub fn resolve(given: &Path) -> Result<StoreDir> {
         let default = Path::new(DEFAULT_DATA_DIR);
         let path = fs::canonicalize(given).map_err(|error| {
             CommandError::from(Fault::io("open", given, &error)).remedy("Mount the disk first")
         })?;
         if fs::canonicalize(default).is_ok_and(|default| default == path) {
-            return Ok(Place { dir: default.into(), found: default.into(), mount: None });
+            return Ok(StoreDir { dir: default.into(), found: default.into(), mount: None });
         }
         let mount = suitable_mount(&path)?;
         let dir = if path.ends_with(SUBDIRECTORY) && path != mount.point {
@@ -56,7 +56,7 @@ impl Place {
         let found = if !has_store(&dir) && has_store(parent(&dir)) { parent(&dir) } else { &dir }
             .to_owned();
         access::check_can_enter(parent(&found))?;
-        Ok(Place { dir, found, mount: Some(mount) })
+        Ok(StoreDir { dir, found, mount: Some(mount) })
     }
 
     /// Whether this is the directory `other`, by whatever path.

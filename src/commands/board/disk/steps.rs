@@ -17,7 +17,7 @@ use bramble_core::error::Fault;
 use bramble_core::ext::ConfigExt as _;
 use bramble_core::server::{DatedRevision, record_restore};
 
-use super::place::Place;
+use super::place::StoreDir;
 use super::plan::{DiskAction, holds_data, is_copy};
 use crate::board::machine::folder;
 use crate::board::machine::store::{self, Aside, Store};
@@ -27,7 +27,7 @@ use crate::terminal::{Result, failure};
 
 /// Puts the chosen store into `place`, and leaves the `present` one, in `from`, as it is.
 pub fn fill(
-    place: &Place,
+    place: &StoreDir,
     step: DiskAction,
     from: &DataDir,
     present: &Store,
@@ -55,7 +55,7 @@ pub fn fill(
 }
 
 /// Takes the `present` store out of service, and points the service at `place`.
-pub fn commit(place: &Place, service: &Service, present: &Store) -> Result<()> {
+pub fn commit(place: &StoreDir, service: &Service, present: &Store) -> Result<()> {
     if service.config.data_dir.exists() {
         store::block_empty_start(&service.config.data_dir)?;
         let link = service.config.dirs().moved_link();
@@ -69,7 +69,7 @@ pub fn commit(place: &Place, service: &Service, present: &Store) -> Result<()> {
 }
 
 /// Points the stopped service, which has no store, at `place`. The caller fills that.
-pub fn relocate_without_store(place: &Place, service: &Service) -> Result<()> {
+pub fn relocate_without_store(place: &StoreDir, service: &Service) -> Result<()> {
     place.create()?;
     place.give_to_service()?;
     place.configure(service)?;

@@ -11,7 +11,7 @@ use bramble_core::host::sim::{self, SimRandom};
 
 use super::index;
 use crate::board::k3s::several::plan;
-use crate::board::k3s::several::protocol::{Report, Server, Step};
+use crate::board::k3s::several::protocol::{K3sServer, Report, Step};
 use crate::board::model::k3s::{Direction, Handover, LogEnd, Stage};
 
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
@@ -83,7 +83,8 @@ impl World {
             } else {
                 Direction::Switch
             });
-            let server = Some(Server { has_joined: at != 1, has_reached, ..Server::default() });
+            let server =
+                Some(K3sServer { has_joined: at != 1, has_reached, ..K3sServer::default() });
             Report { record: self.record(at), server, ..Report::default() }
         };
         (0..self.boards.len()).map(report).collect()

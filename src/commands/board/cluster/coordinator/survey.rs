@@ -31,7 +31,7 @@ const MAX_ADDRESSES: usize = 100;
 
 /// The fields of a status page that a plan needs.
 #[derive(Default, Deserialize)]
-struct Status {
+struct StatusPage {
     keys: Option<u64>,
     members: Vec<MemberView>,
 }
@@ -175,7 +175,7 @@ fn parse(output: &str) -> Machine {
     if unit.property("LoadState") == "not-found" {
         return Machine::Unreachable("Bramble's package is not installed".into());
     }
-    let Status { keys, members } = serde_json::from_str(part("status")).unwrap_or_default();
+    let StatusPage { keys, members } = serde_json::from_str(part("status")).unwrap_or_default();
     // Without D-Bus, only root can use systemctl. A member that responds runs nevertheless.
     let is_unknown = unit.property("LoadState").is_empty();
     if is_unknown && members.is_empty() {

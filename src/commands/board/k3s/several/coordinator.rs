@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::plan::{self, Round, SERVERS};
 use super::protocol::{AgentRequest, Report, Step};
-use super::session::Session;
+use super::session::AgentLink;
 use crate::board::cluster::coordinator;
 use crate::board::cluster::coordinator::facts::Survey;
 use crate::board::cluster::coordinator::plan::Command;
@@ -24,7 +24,7 @@ struct Coordinator<'a> {
     options: &'a Options,
     /// How long k3s may take to become ready.
     timeout: Duration,
-    sessions: Vec<Session>,
+    sessions: Vec<AgentLink>,
     reports: Vec<Report>,
     started: Instant,
 }
@@ -96,7 +96,7 @@ impl<'a> Coordinator<'a> {
             started: Instant::now(),
         };
         for (this, board) in boards.iter().enumerate() {
-            let mut session = Session::open(&options.ssh, board)?;
+            let mut session = AgentLink::open(&options.ssh, board)?;
             coordinator.reports.push(session.call(&AgentRequest::Inspect {
                 boards: boards.iter().map(Board::argument).collect(),
                 this,

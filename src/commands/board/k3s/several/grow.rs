@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::invitation::{Accepted, Instructions, Invitation, Terms};
 use super::protocol::AgentRequest;
-use super::session::Session;
+use super::session::AgentLink;
 use crate::board::cluster::coordinator::Surveyed;
 use crate::board::cluster::coordinator::plan::Command;
 use crate::board::model::remote::ssh::Ssh;
@@ -36,7 +36,7 @@ pub fn invite(command: &Command, boards: &[Surveyed], terms: &Terms, ssh: &Ssh) 
         if *was_member && traits.is_server && matches!(command, Command::Sync(_)) {
             terms.identities.clear();
         }
-        match Session::open(ssh, board)
+        match AgentLink::open(ssh, board)
             .and_then(|mut session| session.call(&AgentRequest::Accept(invitation.clone(), terms)))
         {
             Ok(Accepted { instructions, error }) => {
@@ -102,7 +102,7 @@ fn is_named(command: &Command, found: &Surveyed) -> bool {
 /// responds. The destination may be that of another.
 fn gather(hosts: &[&Surveyed], ssh: &Ssh) -> Result<Invitation> {
     let ask = |host: &Surveyed| {
-        Session::open(ssh, &host.board)?.call::<Invitation>(&AgentRequest::Invite)
+        AgentLink::open(ssh, &host.board)?.call::<Invitation>(&AgentRequest::Invite)
     };
     let mut chosen = ask(hosts[0]);
     for host in &hosts[1..] {

@@ -13,7 +13,7 @@ use bramble_core::migrate::{EtcdMember, has_writes_after};
 use bramble_core::pb::etcdserverpb::{Member, MemberListRequest, RangeRequest, StatusRequest};
 use bramble_core::server::BOOTSTRAP;
 
-use super::protocol::{Membership, Report, Server};
+use super::protocol::{K3sServer, Membership, Report};
 use crate::board::cluster::member::install::check_is_this_board;
 use crate::board::k3s::single::Wishes;
 use crate::board::k3s::single::facts::{EMBEDDED_ETCD_URL, Node};
@@ -161,7 +161,7 @@ pub fn report(boards: &[Board], this: &Board) -> Result<Report> {
     Ok(report)
 }
 
-fn describe_server(k3s: &Installation, boards: &[Board], this: &Board) -> Result<Server> {
+fn describe_server(k3s: &Installation, boards: &[Board], this: &Board) -> Result<K3sServer> {
     let settings = &k3s.settings;
     let addresses = |authority: &str| {
         resolve(authority).unwrap_or_default().into_iter().map(|address| address.ip())
@@ -178,7 +178,7 @@ fn describe_server(k3s: &Installation, boards: &[Board], this: &Board) -> Result
         "disable" => (format!("{name}=servicelb"), value(name).contains("servicelb").to_string()),
         _ => (name.to_owned(), if settings.is_on(name) { value(name) } else { String::new() }),
     });
-    Ok(Server {
+    Ok(K3sServer {
         authority: this.authority(
             settings
                 .get("https-listen-port")

@@ -115,7 +115,7 @@ pub enum AgentRequest {
 pub struct Report {
     pub record: Handover,
     /// `None` if the board is only a member of Bramble's cluster.
-    pub server: Option<Server>,
+    pub server: Option<K3sServer>,
     /// Present at [`Stage::Etcd`] and [`Stage::Bramble`], if the datastore responds.
     pub membership: Option<Membership>,
     /// Why the board cannot leave that stage.
@@ -135,7 +135,7 @@ pub struct Report {
 
 /// The settings of a k3s server that the plan depends on.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Server {
+pub struct K3sServer {
     /// The host and the port at which other servers join it.
     pub authority: String,
     /// It has the setting `server`, and so depends on another one.

@@ -17,15 +17,15 @@ const PASSWORD_PROMPT: &str = "bramble-password";
 const MAX_LINE_BYTES: u64 = 1 << 20;
 
 /// A connection. Dropping it ends the board's process, once that has finished its step.
-pub struct Session {
+pub struct AgentLink {
     pub name: String,
     child: Child,
     output: BufReader<ChildStdout>,
 }
 
-impl Session {
+impl AgentLink {
     /// Connects to `board`, without ssh if it is this machine.
-    pub fn open(ssh: &Ssh, board: &Board) -> Result<Session> {
+    pub fn open(ssh: &Ssh, board: &Board) -> Result<AgentLink> {
         let serve = "bramble k3s step serve";
         let script = format!(
             r#"exec 2>&1; [ $(id -u) = 0 ] && exec {serve}; exec sudo -S -p "$(printf "{PASSWORD_PROMPT}\n ")" {serve}"#
@@ -38,7 +38,7 @@ impl Session {
         let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut child = spawned.map_err(|error| failure(format!("cannot run ssh: {error}")))?;
         let output = BufReader::new(child.stdout.take().expect("it is piped"));
-        let mut session = Session { name: board.name.clone(), child, output };
+        let mut session = AgentLink { name: board.name.clone(), child, output };
         let Err(mut why) = session.log_in() else { return Ok(session) };
         if session.child.wait().is_ok_and(|status| status.code() == Some(SSH_FAILED)) {
             if let Err(cause) = ssh.output_of(&board.addresses[0], "")
@@ -46,7 +46,7 @@ impl Session {
             {
                 why = cause;
             } else if ssh.try_name(board) {
-                return Session::open(ssh, board);
+                return AgentLink::open(ssh, board);
             }
         }
         Err(failure(format!("cannot use {}: {why}", board.name)))
@@ -79,7 +79,7 @@ impl Session {
         Err(format!("{needed} ({last})"))
     }
 
-    /// Sends a request. A failure shows in [`Session::receive`].
+    /// Sends a request. A failure shows in [`AgentLink::receive`].
     pub fn send(&mut self, request: &AgentRequest) {
         self.write_line(&bramble_core::json::to_string(request));
     }
@@ -120,7 +120,7 @@ impl Session {
     }
 }
 
-impl Drop for Session {
+impl Drop for AgentLink {
     fn drop(&mut self) {
         // `wait` closes the input first.
         _ = self.child.wait();

@@ -23,7 +23,7 @@ use crate::board::machine::store::{self, Aside, Store, Summary};
 use crate::board::model::backups::{back_up_now, installed_destination, move_backups_aside};
 use crate::board::model::k3s::files::keep_aside;
 use crate::board::model::k3s::installation::EXTRACTED_DIRS;
-use crate::board::model::k3s::journal::Source;
+use crate::board::model::k3s::journal::Original;
 use crate::board::model::k3s::{
     Datastore, Direction, Installation, Journal, K3sRecord, Snapshots, StoreKind, carried_files,
     datastore, elections, facts, installer, prerequisites,
@@ -228,7 +228,7 @@ fn fill_store(node: &Node, own: &Own, history: History, journal: &mut Journal) -
         "Converted {} at revision {revision}, and compared them with the original.",
         counted(keys, "key")
     );
-    journal.source = Some(Source { revision, etcd_member });
+    journal.source = Some(Original { revision, etcd_member });
     journal.save()
 }
 

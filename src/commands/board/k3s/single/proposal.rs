@@ -20,7 +20,7 @@ use super::facts::Node;
 use super::inherit::{self, Offer, Wishes};
 use super::plan::{self, Own, Switch, refused};
 use super::{etcd_duties, sqlite};
-use crate::board::disk::Place;
+use crate::board::disk::StoreDir;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::{DEFAULT_BACKUP_DIR, DISK_VARIABLES};
 use crate::board::model::description;
@@ -39,7 +39,7 @@ pub struct Proposal {
     /// The service's settings afterwards.
     pub tuning: Tuning,
     /// The store's new directory, on the disk that has k3s's data.
-    pub place: Option<Place>,
+    pub place: Option<StoreDir>,
     pub history: History,
     /// The steps that let k3s continue the store's cluster.
     pub card: Option<Card>,
@@ -231,7 +231,7 @@ impl Proposal {
         }
         let is_within_k3s =
             mount.point.starts_with(existing_part(parent(&node.k3s.settings.server_dir())));
-        match Place::resolve(&mount.point) {
+        match StoreDir::resolve(&mount.point) {
             Ok(place) if DataDir::at(&place.found).member.exists() => {
                 return Err(refused(&format!("k3s's disk has a store of Bramble, which may be newer: run `{command}` first")));
             }

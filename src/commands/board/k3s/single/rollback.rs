@@ -13,7 +13,7 @@ use super::facts::Node;
 use super::release;
 use crate::board::machine::folder;
 use crate::board::machine::store::{self, Store, open_stopped};
-use crate::board::model::k3s::journal::Source;
+use crate::board::model::k3s::journal::Original;
 use crate::board::model::k3s::{Journal, StoreKind};
 use crate::board::model::service::k3s;
 use crate::board::model::service::tuning::Tuning;
@@ -60,7 +60,7 @@ pub fn roll_back(node: &Node, journal: Journal, timeout: Duration) -> Result<Str
 }
 
 /// Makes the stopped k3s select the datastore `source`, after bringing that up to date.
-fn give_back(node: &Node, source: &Source) -> Result<()> {
+fn give_back(node: &Node, source: &Original) -> Result<()> {
     let mut store = open_stopped(&node.service.config)?;
     let has_writes = with_elapsed("Reading the store", || {
         migrate::has_writes_after(&mut store.verify()?, source.revision)

@@ -38,7 +38,7 @@ impl Direction {
 
 /// The datastore that a switch has converted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Source {
+pub struct Original {
     /// The revision of its data.
     pub revision: i64,
     /// The new name of the embedded etcd's `member` directory. `None` for SQLite, whose files stay
@@ -55,7 +55,7 @@ pub struct Journal {
     pub keeps_service: bool,
     /// The cluster id of the store that is only a copy while k3s uses its own datastore.
     pub copy: Option<u64>,
-    pub source: Option<Source>,
+    pub source: Option<Original>,
 }
 
 impl Journal {
@@ -109,7 +109,7 @@ mod tests {
     #[test]
     fn format_1_is_read_and_written() {
         let text = r#"{"version":1,"command":"switch","keeps_service":true,"copy":7,"source":{"revision":9,"etcd_member":"/m"}}"#;
-        let source = Some(Source { revision: 9, etcd_member: Some("/m".into()) });
+        let source = Some(Original { revision: 9, etcd_member: Some("/m".into()) });
         let journal = Journal { copy: Some(7), source, ..Journal::new(Direction::Switch, true) };
         assert_eq!(serde_json::to_string(&journal).unwrap(), text);
         assert_eq!(Journal::parse(text), Ok(journal));
