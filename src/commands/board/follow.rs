@@ -79,7 +79,7 @@ pub fn follow(boards: &[&Board], waits: bool) -> Result<()> {
         );
     }
     if texts != drop_in.texts {
-        folder::write(Path::new(RESTART_MARKER), "")?;
+        folder::write(RESTART_MARKER, "")?;
         println_detail!("Writing k3s's datastore settings to {}.", path.display());
     }
     drop_in.write(&texts)?;

@@ -97,7 +97,7 @@ fn create_password(repository: &OsString) -> Result<()> {
     }
     let restic = Restic { repository: repository.clone(), password: &candidate };
     restic.open_or_create(&format!("put its password in {PASSWORD}"))?;
-    folder::write_private(Path::new(PASSWORD), &folder::read(&candidate)?)?;
+    folder::write_private(PASSWORD, &folder::read(&candidate)?)?;
     folder::remove(&candidate).map(drop)
 }
 

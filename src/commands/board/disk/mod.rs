@@ -106,12 +106,7 @@ impl DiskArgs {
                 shell_word(&service.config.data_dir)
             ));
         }
-        if place
-            .dir
-            .ancestors()
-            .find(|dir| dir.exists())
-            .is_some_and(|dir| service.would_lengthen_commits(dir))
-        {
+        if service.would_lengthen_commits(&folder::existing_part(&place.dir)) {
             plan.say(remount::long_commit_notice());
         }
         if let Some(card) = &card {
@@ -198,7 +193,7 @@ fn stay(service: &Service, place: &StoreDir, operation: &Operation) -> Result<()
             ..Plan::default()
         };
         if operation.agree(&plan)?.is_some() {
-            folder::remove(&dirs.moved_link())?;
+            folder::remove(dirs.moved_link())?;
             println_escaped!(
                 "The move has kept the old store in a directory named *.old-N, which `restore` accepts like a backup."
             );

@@ -119,12 +119,12 @@ impl StoreDir {
                  ExecStartPre=test -d ${{ETCD_DATA_DIR}}\n"
             );
         }
-        folder::write(Path::new(LAZYTIME_DROP_IN), &unit)?;
-        folder::write(Path::new(DISK_DROP_IN), &settings)?;
+        folder::write(LAZYTIME_DROP_IN, &unit)?;
+        folder::write(DISK_DROP_IN, &settings)?;
         reload_units()?;
         // systemd reads this file at each start, so it switches the directory in one step.
         folder::write(
-            Path::new(DISK_VARIABLES),
+            DISK_VARIABLES,
             &format!("{NOTICE}\nETCD_DATA_DIR='{}'\n", self.dir.display()),
         )?;
         service.renew_lazytime();

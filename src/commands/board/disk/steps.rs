@@ -35,7 +35,7 @@ pub fn fill(
 ) -> Result<()> {
     let to = DataDir::at(&place.dir);
     place.create()?;
-    folder::remove(&to.moved_link())?;
+    folder::remove(to.moved_link())?;
     match step {
         DiskAction::Move => {
             move_aside(&to.root, disk)?;

@@ -5,12 +5,13 @@
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::Command;
 
 use bramble_core::escape::shell_word;
 use bramble_core::host::Owner;
 
-use crate::terminal::{CommandError, Result, failure};
+use super::program;
+use crate::terminal::{Result, failure};
 
 const USER: &str = "bramble";
 /// Directories that the unit's sandbox hides, or that a reboot empties.
@@ -27,47 +28,30 @@ pub fn check_is_root(cause: &str) -> Result<()> {
 }
 
 /// The fixed user, if it exists.
-pub fn find_user() -> Result<Option<Owner>> {
-    let id = |flag| {
-        Ok::<_, CommandError>(
-            String::from_utf8_lossy(&run("id", &[flag, USER])?.stdout).trim().parse::<u32>().ok(),
-        )
-    };
-    Ok(id("-u")?.zip(id("-g")?).map(|(user, group)| Owner { user, group }))
+pub fn find_user() -> Option<Owner> {
+    let id = |flag| run("id", &[flag, USER]).ok()?.trim().parse().ok();
+    id("-u").zip(id("-g")).map(|(user, group)| Owner { user, group })
 }
 
 /// The fixed user, which is created if it is missing: with `preferred_id`, if that is free.
 pub fn ensure_user(preferred_id: Option<u32>) -> Result<Owner> {
-    if let Some(owner) = find_user()? {
+    if let Some(owner) = find_user() {
         return Ok(owner);
     }
-    let flags = [
-        "--system",
-        "--user-group",
-        "--no-create-home",
-        "--home-dir=/nonexistent",
-        "--shell=/usr/sbin/nologin",
-        USER,
-    ];
-    let preferred = preferred_id
-        .map(|id| run("useradd", &[&["--uid", &id.to_string()], &flags[..]].concat()))
-        .transpose()?;
-    let output = preferred
-        .filter(|output| output.status.success())
-        .map_or_else(|| run("useradd", &flags), Ok)?;
-    if !output.status.success() {
-        return Err(failure(format!(
-            "cannot create the user {USER}: {}",
-            String::from_utf8_lossy(&output.stderr).trim()
-        )));
+    let flags =
+        "--system --user-group --no-create-home --home-dir=/nonexistent --shell=/usr/sbin/nologin";
+    let add =
+        |id: &[&str]| run("useradd", &[id, &Vec::from_iter(flags.split(' ')), &[USER]].concat());
+    if preferred_id.is_none_or(|id| add(&["--uid", &id.to_string()]).is_err()) {
+        add(&[]).map_err(|error| error.within(&format!("cannot create the user {USER}:")))?;
     }
     println_detail!("Created the system user {USER}, which owns the service's files.");
-    find_user()?.ok_or_else(|| failure(format!("cannot find the ids of the user {USER}")))
+    find_user().ok_or_else(|| failure(format!("cannot find the ids of the user {USER}")))
 }
 
 /// Fails unless the service's user can enter `dir` and the directories above it.
 pub fn check_can_enter(dir: &Path) -> Result<()> {
-    let user = find_user()?.map(|owner| owner.user);
+    let user = find_user().map(|owner| owner.user);
     let is_closed = |dir: &&Path| {
         dir.metadata().is_ok_and(|dir| dir.mode() & 0o001 == 0 && Some(dir.uid()) != user)
     };
@@ -93,13 +77,8 @@ pub fn unit_text(path: &Path) -> String {
     path.to_string_lossy().replace('\\', r"\\").replace('"', "\\\"").replace('%', "%%")
 }
 
-fn run(program: &str, args: &[&str]) -> Result<Output> {
+fn run(name: &str, args: &[&str]) -> Result<String> {
     // Without this documented switch of nss-systemd, the running service's dynamic user would count
     // as an existing one.
-    let output = Command::new(program)
-        .args(args)
-        .env("SYSTEMD_NSS_DYNAMIC_BYPASS", "1")
-        .stdin(Stdio::null())
-        .output();
-    output.map_err(|error| failure(format!("cannot run {program}: {error}")))
+    program::output(Command::new(name).args(args).env("SYSTEMD_NSS_DYNAMIC_BYPASS", "1"))
 }

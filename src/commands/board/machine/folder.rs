@@ -3,7 +3,7 @@
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bramble_core::config::CLUSTER_RECORD_FILES;
 use bramble_core::error::Fault;
@@ -44,16 +44,18 @@ pub const NOTICE: &str = "# Written by `bramble cluster`, which overwrites chang
 /// when creating the CA.
 pub fn write_creation_time(dir: &Path) -> Result<()> {
     create_dir(dir, 0o700)?;
-    write(&dir.join(CREATED), &format!("{}\n", unix_time().as_millis()))
+    write(dir.join(CREATED), &format!("{}\n", unix_time().as_millis()))
 }
 
 /// The text of a small file.
-pub fn read(path: &Path) -> Result<String> {
+pub fn read(path: impl AsRef<Path>) -> Result<String> {
+    let path = path.as_ref();
     read_if_exists(path)?.ok_or_else(|| failure(format!("{} does not exist", path.display())))
 }
 
 /// The text of a small file, or `None` if it does not exist.
-pub fn read_if_exists(path: &Path) -> Result<Option<String>> {
+pub fn read_if_exists(path: impl AsRef<Path>) -> Result<Option<String>> {
+    let path = path.as_ref();
     let mut bytes = Vec::new();
     match File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes)) {
         Ok(_) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
@@ -64,14 +66,15 @@ pub fn read_if_exists(path: &Path) -> Result<Option<String>> {
 
 /// Replaces a file atomically and durably, unless it already holds `text`. A `.key` file gets mode
 /// 0600, and any other 0644, whatever the umask. Missing directories are created.
-pub fn write(path: &Path, text: &str) -> Result<()> {
+pub fn write(path: impl AsRef<Path>, text: &str) -> Result<()> {
+    let path = path.as_ref();
     let is_key = path.extension().is_some_and(|extension| extension == "key");
     write_with_mode(path, text.as_bytes(), if is_key { 0o600 } else { 0o644 })
 }
 
 /// Like [`write()`], for a file that may hold secrets.
-pub fn write_private(path: &Path, text: &str) -> Result<()> {
-    write_with_mode(path, text.as_bytes(), 0o600)
+pub fn write_private(path: impl AsRef<Path>, text: &str) -> Result<()> {
+    write_with_mode(path.as_ref(), text.as_bytes(), 0o600)
 }
 
 /// Like [`write()`], with the `mode` for new contents.
@@ -112,7 +115,8 @@ pub fn publish(path: &str, report: Option<&impl Serialize>) {
 }
 
 /// Removes a file durably, if it exists.
-pub fn remove(path: &Path) -> Result<()> {
+pub fn remove(path: impl AsRef<Path>) -> Result<()> {
+    let path = path.as_ref();
     if remove_unsynced(path)? { Ok(sync_dir(parent(path))?) } else { Ok(()) }
 }
 
@@ -136,11 +140,17 @@ pub fn remove_tree(dir: &Path) -> Result<()> {
 }
 
 /// Creates a directory durably if it is missing, and gives it `mode`.
-pub fn create_dir(path: &Path, mode: u32) -> Result<()> {
+pub fn create_dir(path: impl AsRef<Path>, mode: u32) -> Result<()> {
+    let path = path.as_ref();
     let created = DirBuilder::new().recursive(true).mode(mode).create(path);
     let created = created.and_then(|()| fs::set_permissions(path, Permissions::from_mode(mode)));
     created.map_err(|error| Fault::io("create", path, &error))?;
     Ok(sync_dir(parent(path))?)
+}
+
+/// The resolved form of `path`, or of its nearest ancestor that exists.
+pub fn existing_part(path: &Path) -> PathBuf {
+    path.ancestors().find_map(|path| path.canonicalize().ok()).unwrap_or_default()
 }
 
 /// Locks a directory against a second command, until the result is dropped.

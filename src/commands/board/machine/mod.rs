@@ -6,6 +6,7 @@
 //! mounts.rs  the mounted file systems
 //! disks.rs   finds backups on them
 //! access.rs  the service's user, and its access to other disks
+//! program.rs runs other programs
 //! store/     inspects a store, and moves it aside
 //! ```
 
@@ -14,4 +15,5 @@ pub mod disks;
 pub mod folder;
 pub mod mounts;
 pub mod paths;
+pub mod program;
 pub mod store;

@@ -32,12 +32,12 @@ pub struct Mounts(pub Vec<Mount>);
 impl Mounts {
     /// The current mounts.
     pub fn current() -> Result<Mounts> {
-        Ok(Mounts::parse(&folder::read(Path::new("/proc/self/mounts"))?))
+        Ok(Mounts::parse(&folder::read("/proc/self/mounts")?))
     }
 
     /// The mounts in `/etc/fstab`.
     pub fn configured() -> Result<Mounts> {
-        Ok(Mounts::parse(&folder::read_if_exists(Path::new("/etc/fstab"))?.unwrap_or_default()))
+        Ok(Mounts::parse(&folder::read_if_exists("/etc/fstab")?.unwrap_or_default()))
     }
 
     /// Skips comments and incomplete lines.

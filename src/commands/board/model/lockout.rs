@@ -40,7 +40,7 @@ pub fn of_backups(destination: &Destination) -> Option<Finding> {
 pub fn warning(dir: &Path) -> Option<String> {
     let volumes = storage::resolve(&storage::volumes_dir(&Installation::read().ok()?.settings));
     let owner = Owner::of(&volumes).map(|owner| owner.user);
-    let is_given = find_user().ok()?.is_some_and(|user| Some(user.user) == owner);
+    let is_given = find_user().is_some_and(|user| Some(user.user) == owner);
     let word = shell_word(&volumes);
     (dir.starts_with(&volumes) && !is_given).then(|| format!(
         "Warning: {word} is k3s's default-local-storage-path, which each new claim closes to other users. So that the service \
@@ -59,7 +59,7 @@ fn find(dir: &Path, contents: &str, repair: &str) -> Option<Finding> {
     {
         return None;
     }
-    let user = find_user().ok()??;
+    let user = find_user()?;
     let denies = |path: &Path, access| {
         user.act(|| accessat(CWD, path, access, AtFlags::EACCESS)) == Err(rustix::io::Errno::ACCESS)
     };

@@ -26,7 +26,7 @@ pub enum Remaining {
 
 impl Remaining {
     pub fn record(self, detail: &str) -> Result<()> {
-        folder::write_private(&self.path(), detail)
+        folder::write_private(self.path(), detail)
     }
 
     /// The warning, if the step remains. It needs root.
@@ -63,7 +63,7 @@ impl Remaining {
 
     /// The detail of the step, unless it is done.
     fn detail(self) -> Option<String> {
-        let detail = folder::read(&self.path()).ok()?;
+        let detail = folder::read(self.path()).ok()?;
         let is_done = match self {
             Remaining::K3sRestart => k3s::process_id().as_ref() != Some(&detail),
             Remaining::Backups => {

@@ -144,7 +144,7 @@ fn put_back(set: &FileSet) -> Result<()> {
     for (carried, action) in files {
         let mut path = carried.path().to_owned();
         if *action == FileAction::Extract {
-            folder::create_dir(Path::new(RESTORE_DIR), 0o700)?;
+            folder::create_dir(RESTORE_DIR, 0o700)?;
             path = Path::new(OTHER_FILES).join(path.strip_prefix("/").unwrap_or(&path));
         }
         file::write(&path, carried)?;

@@ -27,7 +27,7 @@ const CREDENTIAL_TIME: Duration = Duration::from_secs(24 * 3600);
 /// Whether `dir`, which a description names, is unused or already k3s's.
 pub fn can_be_server_dir(dir: &Path, description: &Description) -> bool {
     let is_plain = dir.is_absolute() && dir.components().all(|part| part != Component::ParentDir);
-    let resolved = dir.ancestors().find_map(|dir| dir.canonicalize().ok()).unwrap_or_default();
+    let resolved = folder::existing_part(dir);
     // An interrupted run may have written these.
     let written = Vec::from_iter(
         description
@@ -43,7 +43,7 @@ pub fn can_be_server_dir(dir: &Path, description: &Description) -> bool {
     };
     let is_unused =
         fs::read_dir(dir).into_iter().flatten().flatten().all(|entry| is_put_back(entry.path()));
-    let is_used_by_k3s = folder::read(&dir.join("token"))
+    let is_used_by_k3s = folder::read(dir.join("token"))
         .is_ok_and(|token| token.starts_with("K10"))
         || dir.join("tls/server-ca.crt").exists();
     is_plain

@@ -58,7 +58,7 @@ impl LastRestore {
 
 /// Creates the directory of the journal.
 pub fn create() -> Result<()> {
-    folder::create_dir(Path::new(RESTORE_DIR), 0o700)
+    folder::create_dir(RESTORE_DIR, 0o700)
 }
 
 /// Records a restore that is about to replace the store. `revision` must exceed that of the old
@@ -69,13 +69,13 @@ pub fn begin(
     file: Option<&BackupFile>,
     revision: i64,
 ) -> Result<()> {
-    folder::write(Path::new(RESTORE_REVISION), &format!("{revision}\n"))?;
-    folder::write(Path::new(RESTORE_BACKUP), file.map_or("", |file| &file.name))?;
+    folder::write(RESTORE_REVISION, &format!("{revision}\n"))?;
+    folder::write(RESTORE_BACKUP, file.map_or("", |file| &file.name))?;
     folder::write(
-        Path::new(RESTORE_COMMAND),
+        RESTORE_COMMAND,
         &(request.command() + if request.invocation.consent.yes { " --yes" } else { "" }),
     )?;
-    folder::write(Path::new(RESTORE_UNFINISHED), &label(source, request))
+    folder::write(RESTORE_UNFINISHED, &label(source, request))
 }
 
 /// The scheduled backup that the last restore has chosen.

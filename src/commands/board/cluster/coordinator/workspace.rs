@@ -90,16 +90,16 @@ impl<'a> Workspace<'a> {
         // 0.2.0 accepts.
         let roster = self.write_roster()?;
         for name in &self.directory.vacant {
-            folder::create_dir(&dir.join(name), 0o700)?;
+            folder::create_dir(dir.join(name), 0o700)?;
             folder::write(
-                &dir.join(name).join(VACANT),
+                dir.join(name).join(VACANT),
                 &format!("Install this folder with `bramble cluster replace {name}`.\n"),
             )?;
         }
         self.directory.record.write_keys(dir)?;
         old.vacant
             .difference(&self.directory.vacant)
-            .try_for_each(|name| folder::remove(&dir.join(name).join(VACANT)))?;
+            .try_for_each(|name| folder::remove(dir.join(name).join(VACANT)))?;
         if old.ca.is_none() {
             self.create_ca()?;
         }
@@ -124,7 +124,7 @@ impl<'a> Workspace<'a> {
         let record = &self.directory.record;
         let text = record.roster.to_text_at(None, record.generation);
         if !RosterFile::read(&self.options.dir).is_ok_and(|file| file.to_text() == text) {
-            folder::write(&self.options.dir.join(ROSTER), &text)?;
+            folder::write(self.options.dir.join(ROSTER), &text)?;
         }
         Ok(text)
     }
@@ -154,12 +154,12 @@ impl<'a> Workspace<'a> {
         let mut fill = |name: &String, write: &dyn Fn(&Path, &Issuance<'_>) -> Result<()>| {
             let path = dir.join(name);
             folder::create_dir(&path, 0o700)?;
-            folder::write(&path.join(CA_CERT), &authority.certificate)?;
+            folder::write(path.join(CA_CERT), &authority.certificate)?;
             write(&path, &Issuance { days: *days, renew: renewed.contains(name), revoked })?;
             issued.0.extend(
                 certificates::fingerprints(&path)?.into_iter().map(|key| (key, name.clone())),
             );
-            folder::write(&dir.join(ISSUED), &issued.to_text())
+            folder::write(dir.join(ISSUED), &issued.to_text())
         };
         for board in &roster.boards {
             fill(&board.name, &|path, issuance| authority.issue(board, path, issuance))?;
@@ -180,7 +180,7 @@ impl<'a> Workspace<'a> {
         let record = &mut self.directory.record;
         let mut state = roster + &record.issued.to_text() + &record.revoked.to_text();
         for board in &record.roster.boards {
-            state += &folder::read(&dir.join(&board.name).join(MEMBER_CERT))?;
+            state += &folder::read(dir.join(&board.name).join(MEMBER_CERT))?;
         }
         record.history.0.insert(
             Fingerprint::of_key(state.as_bytes()),

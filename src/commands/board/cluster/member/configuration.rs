@@ -28,9 +28,9 @@ pub fn write(
         "{NOTICE}\nexport ETCDCTL_ENDPOINTS='{endpoints}'\nexport ETCDCTL_CACERT={ca}\nexport ETCDCTL_CERT={cert}\n\
          export ETCDCTL_KEY={key}\n"
     );
-    folder::write(&dir.join("bramble.env"), &settings.environment_file())?;
-    folder::write(&dir.join("cluster.conf"), &settings.drop_in())?;
-    folder::write(&dir.join("client.env"), &client)?;
+    folder::write(dir.join("bramble.env"), &settings.environment_file())?;
+    folder::write(dir.join("cluster.conf"), &settings.drop_in())?;
+    folder::write(dir.join("client.env"), &client)?;
     kubernetes::write(dir, INSTALLED, servers, &roster.boards)?;
-    folder::write(&dir.join(ROSTER), &roster.to_text_at(Some(board), *generation))
+    folder::write(dir.join(ROSTER), &roster.to_text_at(Some(board), *generation))
 }

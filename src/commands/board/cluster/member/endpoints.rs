@@ -25,7 +25,7 @@ pub fn choose(others: &mut Others, own_name: &str) -> Endpoints {
     };
     let status = page.and_then(|page| serde_json::from_slice(&page).ok());
     let had_all = || {
-        folder::read(&Path::new(INSTALLED).join(K3S_SETTINGS))
+        folder::read(Path::new(INSTALLED).join(K3S_SETTINGS))
             .is_ok_and(|text| text.contains(",https://"))
     };
     let needs_all = status.map_or_else(had_all, |status| has_only_old_peers(&status, own_name));

@@ -27,7 +27,7 @@ pub fn is_expected(dir: &Path, data_dir: &Path) -> Result<bool> {
     if Path::new(FOUNDING_SETTINGS).exists() {
         return Ok(true);
     }
-    let created = folder::read_if_exists(&dir.join(CREATED))?.and_then(|text| parse_time(&text));
+    let created = folder::read_if_exists(dir.join(CREATED))?.and_then(|text| parse_time(&text));
     // The directory's last new or removed entry is no older than the store.
     let store =
         if DataDir::at(data_dir).member.exists() { modified_time(data_dir).ok() } else { None };
@@ -45,7 +45,7 @@ pub fn write_settings(board: &Board) -> Result<()> {
     let settings = format!(
         "ETCD_INITIAL_CLUSTER={member}\nETCD_INITIAL_CLUSTER_STATE=new\nETCD_INITIAL_CLUSTER_TOKEN={token:x}\n"
     );
-    folder::write(Path::new(FOUNDING_SETTINGS), &settings)
+    folder::write(FOUNDING_SETTINGS, &settings)
 }
 
 fn parse_time(milliseconds: &str) -> Option<SystemTime> {

@@ -1,9 +1,7 @@
 //! Warns of boards whose names this one would forget at its next boot.
 
-use std::net::IpAddr;
-use std::path::Path;
-
 use bramble_core::net::resolver::{Host, find_in_hosts};
+use std::net::IpAddr;
 
 use crate::board::machine::folder;
 use crate::board::model::pki::roster::{Board, Roster};
@@ -13,7 +11,7 @@ const TEMPLATE: &str = "/etc/cloud/templates/hosts.debian.tmpl";
 
 /// A clause, if cloud-init is going to remove a name of another board from `/etc/hosts`.
 pub fn warning(roster: &Roster, this: &Board) -> Option<String> {
-    let read = |path: &str| folder::read(Path::new(path)).unwrap_or_default();
+    let read = |path: &str| folder::read(path).unwrap_or_default();
     let moves = transient_names(roster, this, &read("/etc/hosts"), &read(TEMPLATE)).join(" ");
     (!moves.is_empty()).then(|| {
         format!(

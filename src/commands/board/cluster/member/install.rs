@@ -144,7 +144,7 @@ pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Resu
         card.describe(&mut plan);
     }
     let has_lazytime =
-        folder::read(Path::new(CLUSTER_DROP_IN)).is_ok_and(|drop_in| drop_in.contains(LAZYTIME));
+        folder::read(CLUSTER_DROP_IN).is_ok_and(|drop_in| drop_in.contains(LAZYTIME));
     if is_by_hand(dir, &board)
         && !has_lazytime
         && MountOption::for_this_kernel() == MountOption::Lazytime
@@ -235,8 +235,8 @@ fn inspect(
 
 /// Whether the installed copy of a file equals that in `dir`.
 fn is_installed(dir: &Path, name: &str) -> Result<bool> {
-    Ok(folder::read_if_exists(&Path::new(INSTALLED).join(name))?
-        == Some(folder::read(&dir.join(name))?))
+    Ok(folder::read_if_exists(Path::new(INSTALLED).join(name))?
+        == Some(folder::read(dir.join(name))?))
 }
 
 /// Fails unless one of the board's addresses belongs to this machine.
@@ -262,7 +262,7 @@ impl Installer<'_> {
             Action::Update => self.update()?,
             Action::Keep | Action::Join(_) | Action::Found => self.start(decision, others)?,
         };
-        folder::remove(Path::new(FOUNDING_SETTINGS))?;
+        folder::remove(FOUNDING_SETTINGS)?;
         let completed = self.complete(&identity);
         // k3s needs the new settings even if the quorum is still missing.
         let followed = self.update_k3s(completed.is_ok() && !self.options.no_wait);
@@ -335,7 +335,7 @@ impl Installer<'_> {
         }
         match (action, others) {
             (Action::Join(board), Others::Running(mut quorum)) => {
-                folder::remove(Path::new(FOUNDING_SETTINGS))?;
+                folder::remove(FOUNDING_SETTINGS)?;
                 quorum.admit(&self.record.roster, board)?;
             }
             (Action::Found, _) => founding::write_settings(&self.facts.folder.board)?,
@@ -362,7 +362,7 @@ impl Installer<'_> {
         }
         // The CA comes last, so that a rerun repeats an interrupted change of it.
         for name in [CLIENT_KEY, CLIENT_CERT, MEMBER_CERT, MEMBER_KEY, CA_CERT] {
-            folder::write(&target.join(name), &folder::read(&self.dir.join(name))?)?;
+            folder::write(target.join(name), &folder::read(self.dir.join(name))?)?;
         }
         configuration::write(
             &self.settings,
@@ -372,7 +372,7 @@ impl Installer<'_> {
             self.endpoints,
         )?;
         self.record.write_history(target)?;
-        folder::write(Path::new(CLUSTER_DROP_IN), &self.settings.drop_in())?;
+        folder::write(CLUSTER_DROP_IN, &self.settings.drop_in())?;
         // The cluster's certificates replace those for loopback, and low wear ends. This also makes
         // systemd read both drop-ins.
         Tuning { tls: false, long_commit: false, ..self.service.tuning.clone() }.write()?;

@@ -5,7 +5,6 @@
 //! current member of that cluster keeps its store, so a repeated run continues where an interrupted
 //! one has stopped.
 
-use std::path::Path;
 use std::thread::sleep;
 use std::time::Instant;
 
@@ -195,7 +194,7 @@ impl Rejoiner<'_> {
             return Ok(found);
         }
         println_lossy!("Joining the cluster of {}.", found.source);
-        folder::remove(Path::new(FOUNDING_SETTINGS))?;
+        folder::remove(FOUNDING_SETTINGS)?;
         found.quorum.admit(
             self.roster,
             &Board { replaces: vec![self.board.name.clone()], ..self.board.clone() },

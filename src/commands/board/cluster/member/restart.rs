@@ -32,7 +32,7 @@ impl StartedWith {
     /// Inspects the running service. Call it before the installed files change: they stand in for
     /// what `/proc` does not show.
     pub fn inspect(unit: &Unit) -> Result<StartedWith> {
-        let installed_key = folder::read_if_exists(&Path::new(INSTALLED).join(MEMBER_KEY))?;
+        let installed_key = folder::read_if_exists(Path::new(INSTALLED).join(MEMBER_KEY))?;
         Ok(StartedWith {
             environment: unit.process_environment()?,
             key: fs::read_to_string(KEY_CREDENTIAL).ok().or(installed_key),
@@ -58,7 +58,7 @@ impl StartedWith {
         let causes = [
             (differs(OWN_URL), "its new address"),
             (
-                self.key != folder::read_if_exists(&Path::new(INSTALLED).join(MEMBER_KEY))?,
+                self.key != folder::read_if_exists(Path::new(INSTALLED).join(MEMBER_KEY))?,
                 "its new key",
             ),
             (names.any(differs), "its new settings"),

@@ -77,15 +77,15 @@ fn staged_folder() -> PathBuf {
 pub fn prepare(record: &mut Handover, files: &[(String, String)]) -> Result<()> {
     let dir = staged_folder();
     Handover::remove()?;
-    folder::create_dir(Path::new(HANDOVER_DIR), 0o755)?;
+    folder::create_dir(HANDOVER_DIR, 0o755)?;
     folder::create_dir(&dir, 0o700)?;
     // The time of creation would let the first board found an empty cluster.
     for (name, text) in files.iter().filter(|(name, _)| name != CREATED && !name.contains('/')) {
-        folder::write(&dir.join(name), text)?;
+        folder::write(dir.join(name), text)?;
     }
     certificates::check(&dir)?;
     record.boards = Roster::read(&dir)?.0.boards.iter().map(Board::argument).collect();
-    record.ca = crc32c(folder::read(&dir.join(CA_CERT))?.as_bytes());
+    record.ca = crc32c(folder::read(dir.join(CA_CERT))?.as_bytes());
     record.enter(Stage::Prepared)
 }
 
@@ -205,9 +205,8 @@ pub fn start(record: &mut Handover, timeout: Duration) -> Result<()> {
     record.has_served = true;
     record.enter(Stage::Started)?;
     handover::release()?;
-    if is_server && !k3s::wait_until(timeout, &|| has_written(&service, &k3s.settings, revision)) {
-        return Err(failure(format!("k3s has not come up on Bramble within {timeout:?}"))
-            .hint("see `sudo journalctl -u k3s`"));
+    if is_server {
+        k3s::await_start("Bramble", timeout, &|| has_written(&service, &k3s.settings, revision))?;
     }
     record.enter(Stage::Serving)
 }

@@ -98,7 +98,7 @@ impl SharedDestination {
             destination.variables()?.into_iter().partition(|(name, _)| *name == CA_VARIABLE);
         Ok(SharedDestination {
             variables: others.into_iter().map(|(name, value)| (name.to_owned(), value)).collect(),
-            ca: ca.first().map(|(_, path)| folder::read(Path::new(path))).transpose()?,
+            ca: ca.first().map(|(_, path)| folder::read(path)).transpose()?,
             recipients,
         })
     }
@@ -107,7 +107,7 @@ impl SharedDestination {
     fn open(&self, dir: &Path) -> Result<Destination> {
         let mut variables = self.variables.clone();
         if let Some(text) = &self.ca {
-            folder::write(&dir.join("ca.crt"), text)?;
+            folder::write(dir.join("ca.crt"), text)?;
             variables.push((CA_VARIABLE.into(), dir.join("ca.crt").display().to_string()));
         }
         Ok(Destination::parse(variables.first().map_or("", |(_, place)| place), &variables)?)

@@ -210,10 +210,8 @@ pub fn revert(record: &mut Handover) -> Result<()> {
 pub fn release(record: &mut Handover, timeout: Duration) -> Result<()> {
     record.enter(Stage::Releasing)?;
     handover::release()?;
-    if matches!(Installation::read()?.role, Role::Server(_)) && !k3s::wait_until(timeout, &|| true)
-    {
-        return Err(failure(format!("k3s has not come up on etcd within {timeout:?}"))
-            .hint("see `sudo journalctl -u k3s`"));
+    if matches!(Installation::read()?.role, Role::Server(_)) {
+        k3s::await_start("etcd", timeout, &|| true)?;
     }
     record.enter(Stage::Released)
 }
@@ -234,7 +232,7 @@ pub fn join(record: &mut Handover, server: &str, timeout: Duration) -> Result<()
             format!("token-file: {}\n", bramble_core::json::to_string(&file.to_string_lossy()))
         });
         folder::write(
-            &join_file(&k3s.settings),
+            join_file(&k3s.settings),
             &format!("server: \"https://{address}\"\n{}", token.unwrap_or_default()),
         )?;
         if !Installation::read()?.settings.is_on("server") {
@@ -262,10 +260,10 @@ pub fn clean() -> Result<()> {
     let service = turn_off()?;
     let settings = Installation::read()?.settings;
     drop(Scratch::of(&settings));
-    folder::remove(&join_file(&settings))?;
+    folder::remove(join_file(&settings))?;
     service.move_store_aside(Aside::Old)?;
     discard_staging(&service.config)?;
-    folder::remove(Path::new(CLUSTER_DROP_IN))?;
+    folder::remove(CLUSTER_DROP_IN)?;
     Tuning::default().write()?;
     // The folder may never have been installed.
     _ = fs::remove_dir_all(INSTALLED);

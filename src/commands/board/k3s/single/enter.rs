@@ -201,7 +201,7 @@ fn clear_store(node: &Node, step: &Switch, journal: &Journal) -> Result<()> {
         Aside::Old
     })?;
     // The old store has taken its token along.
-    folder::remove(&config.dirs().carried_files())?;
+    folder::remove(config.dirs().carried_files())?;
     if *step == Switch::Fresh(None) {
         // An empty staging directory only waits for the restore that the owner has declined.
         _ = fs::remove_dir(config.dirs().staging());
@@ -296,11 +296,9 @@ fn start(node: &Node, record: Option<&K3sRecord>, timeout: Duration) -> Result<(
     }
     k3s::start()?;
     println_lossy!("Waiting for k3s to become ready and to write, for at most {timeout:?}.");
-    match k3s::wait_until(timeout, &|| !facts::written_after(service, "/", revision).is_empty()) {
-        true => Ok(()),
-        false => Err(failure(format!("k3s has not come up on Bramble within {timeout:?}"))
-            .hint("see `sudo journalctl -u k3s`")),
-    }
+    k3s::await_start("Bramble", timeout, &|| {
+        !facts::written_after(service, "/", revision).is_empty()
+    })
 }
 
 fn print_installer_line(record: Option<&K3sRecord>) {

@@ -1,11 +1,12 @@
 //! Takes over the work that k3s does only for its own etcd: the Nodes' finalizers, and the
 //! snapshots.
 
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use bramble_core::backup::Destination;
 
 use crate::board::machine::access::check_can_enter;
+use crate::board::machine::program;
 use crate::board::model::backups::installed_destination;
 use crate::board::model::k3s::snapshots::RETENTION;
 use crate::board::model::k3s::{Settings, Snapshots};
@@ -71,17 +72,9 @@ fn remove_finalizers(settings: &Settings) -> Result<(), String> {
         // The owner's variable may name another cluster.
         command.args(["60", settings.program()?, "kubectl"]).args(args).env_remove("KUBECONFIG");
         command.envs(settings.get("write-kubeconfig").map(|file| ("KUBECONFIG", &file.value)));
-        let output = command
-            .stdin(Stdio::null())
-            .output()
-            .map_err(|error| format!("cannot run k3s: {error}"))?;
-        match output.status.success() {
-            true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-            false => Err(format!(
-                "kubectl has failed: {}",
-                String::from_utf8_lossy(&output.stderr).lines().last().unwrap_or_default()
-            )),
-        }
+        program::output(&mut command).map_err(|error| {
+            format!("kubectl has failed: {}", error.cause.lines().last().unwrap_or_default())
+        })
     };
     let nodes = kubectl(&[
         "get",

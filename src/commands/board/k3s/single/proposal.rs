@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use bramble_core::backup::{Placement, Staging};
 use bramble_core::config::server_config::server_config;
@@ -21,6 +21,7 @@ use super::inherit::{self, Offer, Wishes};
 use super::plan::{self, Own, Switch, refused};
 use super::{etcd_duties, sqlite};
 use crate::board::disk::StoreDir;
+use crate::board::machine::folder::existing_part;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::{DEFAULT_BACKUP_DIR, DISK_VARIABLES};
 use crate::board::model::description;
@@ -525,9 +526,4 @@ fn owners_value<'a>(node: &'a Node, name: &str) -> Option<&'a str> {
     node.service
         .variable(name)
         .filter(|value| node.service.tuning.variables.get(name).is_none_or(|own| own != value))
-}
-
-/// The resolved form of `path`, or of its closest ancestor that exists.
-fn existing_part(path: &Path) -> PathBuf {
-    path.ancestors().find_map(|path| path.canonicalize().ok()).unwrap_or_default()
 }

@@ -58,7 +58,7 @@ impl Change {
     /// Inspects the running member and its cluster.
     pub fn plan(&self, service: &Service) -> Result<Activation> {
         let lacks_user = self.new_dir().is_some_and(|dir| dir != Path::new(DEFAULT_BACKUP_DIR))
-            && access::find_user()?.is_none();
+            && access::find_user().is_none();
         let is_in_force = !lacks_user && self.settings.are_in_force(service)?;
         let facts = BackupFacts {
             is_in_force,

@@ -60,7 +60,7 @@ pub fn predict_defects(dir: &Path, is_encrypted: bool, mounts: &Mounts) -> Resul
     let owner = if is_share {
         probe.as_ref().and_then(|file| Owner::of(file.path()))
     } else {
-        access::find_user()?
+        access::find_user()
     };
     let owner = owner.unwrap_or(Owner { user: 0, group: 0 });
     Ok(find_defects(dir, &Vec::from_iter(probe.iter().map(|file| file.path().to_owned())), owner))
@@ -109,7 +109,7 @@ pub fn remove_empty(dir: &Path) {
 /// Sentences for the error of a backup to `dir`, if the directory does not belong to the service's
 /// user.
 pub fn ownership_advice(dir: &Path) -> Option<String> {
-    let owner = access::find_user().ok()??;
+    let owner = access::find_user()?;
     (dir != Path::new(DEFAULT_BACKUP_DIR) && Owner::of(dir)?.user != owner.user)
         .then(|| advice(dir, owner))
 }

@@ -93,9 +93,7 @@ impl BackupSettings {
     /// Whether a restart with these settings would change nothing. The sandbox's view of an added
     /// path may be outdated.
     pub fn are_in_force(&self, service: &Service) -> Result<bool> {
-        let holds = |path, text| {
-            Ok::<_, CommandError>(folder::read_if_exists(Path::new(path))? == Some(text))
-        };
+        let holds = |path, text| Ok::<_, CommandError>(folder::read_if_exists(path)? == Some(text));
         let are_kept =
             holds(KEPT.variables, self.assignments())? && holds(KEPT.drop_in, self.drop_in(&KEPT))?;
         let running = service.found.process_environment()?;
@@ -137,8 +135,8 @@ impl BackupSettings {
         if let Some((copy, text)) = &self.ca {
             folder::write(copy, text)?;
         }
-        folder::write_private(Path::new(place.variables), &self.assignments())?;
-        folder::write(Path::new(place.drop_in), &self.drop_in(place))
+        folder::write_private(place.variables, &self.assignments())?;
+        folder::write(place.drop_in, &self.drop_in(place))
     }
 
     fn assignments(&self) -> String {
@@ -160,9 +158,8 @@ pub fn is_on_trial() -> bool {
 /// Whether the owner has chosen a destination, or has turned backups off. The first trial does not
 /// count, because it ends with the next reboot.
 pub fn has_chosen_destination(service: &Service) -> bool {
-    let is_kept = || {
-        folder::read(Path::new(KEPT.variables)).is_ok_and(|text| text.contains("ETCD_BACKUP_DIR="))
-    };
+    let is_kept =
+        || folder::read(KEPT.variables).is_ok_and(|text| text.contains("ETCD_BACKUP_DIR="));
     !service.has_default_backups() && (!is_on_trial() || is_kept())
 }
 

@@ -62,7 +62,7 @@ pub fn of_owner(service: &Service) -> Result<BTreeMap<String, String>> {
     for path in
         [TUNING_DROP_IN, CLUSTER_DROP_IN, BACKUP_DROP_IN, TRIAL_DROP_IN, FOUNDING_SETTINGS, &member]
     {
-        texts.extend(folder::read_if_exists(Path::new(path))?);
+        texts.extend(folder::read_if_exists(path)?);
     }
     let words = texts.iter().flat_map(|text| text.split_whitespace());
     let generated: Vec<_> =

@@ -9,6 +9,7 @@ use bramble_core::data_dir::DataDir;
 use bramble_core::error::Fault;
 
 use super::config::{ENDPOINT, Origin, Settings};
+use crate::board::machine::folder::existing_part;
 
 /// The endpoint that selects SQLite at its default path, also with `cluster-init`.
 pub const SQLITE_ENDPOINT: &str = "sqlite://";
@@ -128,9 +129,8 @@ pub fn obstacle(settings: &Settings, own: &Origin, is_shared: bool) -> Option<St
     if settings.drop_in_dir.to_string_lossy().contains("://") {
         return Some("k3s reads its configuration from a URL".into());
     }
-    if let Some(dir) = settings.drop_in_dir.ancestors().find(|dir| dir.exists())
-        && rustix::fs::access(dir, rustix::fs::Access::WRITE_OK) == Err(rustix::io::Errno::ROFS)
-    {
+    let dir = existing_part(&settings.drop_in_dir);
+    if rustix::fs::access(&dir, rustix::fs::Access::WRITE_OK) == Err(rustix::io::Errno::ROFS) {
         return Some(format!("k3s's configuration is read-only, in {}", dir.display()));
     }
     if let Some(name) = UNSUPPORTED_SETTINGS.iter().find(|name| settings.is_on(name)) {

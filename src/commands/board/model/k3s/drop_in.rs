@@ -186,7 +186,7 @@ impl DropIn {
     /// alone selects the datastore.
     pub fn write(&self, texts: &Texts) -> Result<()> {
         if texts.unit.is_empty() && !self.texts.unit.contains(ENDPOINT_DIRECTIVE) {
-            folder::remove(Path::new(K3S_DROP_IN))?;
+            folder::remove(K3S_DROP_IN)?;
         }
         // k3s's kubectl reads this file as any user. Only the operator's settings may hold a
         // secret.
@@ -203,7 +203,7 @@ pub fn write_unit(text: &str) -> Result<()> {
 
 /// The variables that the drop-in of the unit sets.
 pub fn unit_variables() -> Result<Vec<(String, String)>> {
-    let text = folder::read_if_exists(Path::new(K3S_DROP_IN))?.unwrap_or_default();
+    let text = folder::read_if_exists(K3S_DROP_IN)?.unwrap_or_default();
     let pairs = text.lines().filter_map(|line| line.strip_prefix("Environment=")?.split_once('='));
     Ok(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
 }
@@ -218,7 +218,7 @@ fn operators_lines(config: &str) -> String {
 }
 
 fn folder_settings() -> Result<String> {
-    let read = |name: &str| folder::read(&Path::new(INSTALLED).join(name));
+    let read = |name: &str| folder::read(Path::new(INSTALLED).join(name));
     // A new certificate has the old one's path, and needs a restart too.
     Ok(format!("{}{STAMP}{:08x}\n", read(K3S_SETTINGS)?, crc32c(read(CLIENT_CERT)?.as_bytes())))
 }

@@ -121,7 +121,7 @@ impl Handover {
     /// Reads the record, if there is one. If the owner has lifted the hold, the recorded end of the
     /// log is void.
     pub fn read() -> Result<Option<Handover>> {
-        let Some(text) = folder::read_if_exists(Path::new(HANDOVER_JOURNAL))? else {
+        let Some(text) = folder::read_if_exists(HANDOVER_JOURNAL)? else {
             return Ok(None);
         };
         let mut record = Handover::parse(&text)?;
@@ -154,12 +154,12 @@ impl Handover {
     /// Durably records that the board is at `stage`.
     pub fn enter(&mut self, stage: Stage) -> Result<()> {
         self.stage = stage;
-        folder::write(Path::new(HANDOVER_JOURNAL), &bramble_core::json::to_string(self))
+        folder::write(HANDOVER_JOURNAL, &bramble_core::json::to_string(self))
     }
 
     /// Records that nothing remains to be done.
     pub fn remove() -> Result<()> {
-        folder::remove(Path::new(HANDOVER_JOURNAL))?;
+        folder::remove(HANDOVER_JOURNAL)?;
         // Only a copy of the board's folder is left.
         _ = std::fs::remove_dir_all(HANDOVER_DIR);
         Ok(())
@@ -183,7 +183,7 @@ pub fn hold() -> Result<()> {
     let text = format!(
         "# k3s waits while its datastore changes. See: sudo bramble k3s status\n[Unit]\nAssertPathExists=!{HOLD}\n"
     );
-    folder::write(Path::new(HOLD), &text)?;
+    folder::write(HOLD, &text)?;
     reload_units()?;
     k3s::query().map_or(Ok(()), |_| k3s::stop())
 }
@@ -195,7 +195,7 @@ pub fn is_held() -> bool {
 
 /// Lifts the hold, and begins k3s's start.
 pub fn release() -> Result<()> {
-    folder::remove(Path::new(HOLD))?;
+    folder::remove(HOLD)?;
     reload_units()?;
     k3s::query().map_or(Ok(()), |_| k3s::start())
 }

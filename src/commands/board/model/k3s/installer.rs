@@ -62,7 +62,7 @@ pub fn is_same(one: &K3sRecord, other: &K3sRecord) -> bool {
 /// Writes the files that [`line()`] reads.
 pub fn store_secrets(record: &K3sRecord) -> Result<()> {
     for (path, secret) in secrets(record) {
-        folder::create_dir(Path::new(RESTORE_DIR), 0o700)?;
+        folder::create_dir(RESTORE_DIR, 0o700)?;
         folder::write_private(&path, secret)?;
     }
     Ok(())

@@ -1,7 +1,7 @@
 //! The record of a `k3s switch` or `k3s leave` that has not finished. k3s's own settings say where
 //! its data is; this record only says what remains to be tidied up, and how to go back.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -66,10 +66,7 @@ impl Journal {
 
     /// Reads the record, if there is one.
     pub fn read() -> Result<Option<Journal>> {
-        folder::read_if_exists(Path::new(SWITCH_JOURNAL))?
-            .as_deref()
-            .map(Journal::parse)
-            .transpose()
+        folder::read_if_exists(SWITCH_JOURNAL)?.as_deref().map(Journal::parse).transpose()
     }
 
     fn parse(text: &str) -> Result<Journal> {
@@ -80,12 +77,12 @@ impl Journal {
     pub fn save(&self) -> Result<()> {
         let text = serde_json::to_string(self)
             .map_err(|error| failure(format!("cannot write {SWITCH_JOURNAL}: {error}")))?;
-        folder::write(Path::new(SWITCH_JOURNAL), &text)
+        folder::write(SWITCH_JOURNAL, &text)
     }
 
     /// Records that nothing remains to be done.
     pub fn remove(self) -> Result<()> {
-        folder::remove(Path::new(SWITCH_JOURNAL))
+        folder::remove(SWITCH_JOURNAL)
     }
 }
 

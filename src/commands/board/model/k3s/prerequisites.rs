@@ -66,7 +66,7 @@ fn addresses(settings: &Settings) -> Vec<String> {
 
 fn interface(settings: &Settings) -> Option<String> {
     let name = &settings.get("flannel-iface")?.value;
-    let interfaces = folder::read(Path::new("/proc/net/dev")).ok()?;
+    let interfaces = folder::read("/proc/net/dev").ok()?;
     let exists = interfaces.lines().any(|line| line.trim_start().starts_with(&format!("{name}:")));
     (!exists).then(|| format!("The network interface {name}, which flannel-iface names."))
 }
@@ -114,7 +114,7 @@ pub fn unmounted(record: &K3sRecord) -> Vec<&PathBuf> {
 }
 
 fn memory_cgroup() -> Option<String> {
-    let read = |path: &str| folder::read(Path::new(path)).ok();
+    let read = |path: &str| folder::read(path).ok();
     // Since Linux 6.12, /proc/cgroups lists only the controllers of cgroup v1.
     let is_missing = match read("/sys/fs/cgroup/cgroup.controllers") {
         Some(controllers) => !controllers.split_whitespace().any(|name| name == "memory"),

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use bramble_core::backup::Attachment;
 use serde::{Deserialize, Serialize};
@@ -12,6 +12,7 @@ use super::config::Settings;
 use super::files::{CONFIG_DIR, is_private_dir};
 use super::installation::{Installation, host_name};
 use super::{additions, drop_in, storage};
+use crate::board::machine::program;
 use crate::board::model::service::Service;
 use crate::board::model::service::tuning::Tuning;
 use crate::terminal::{Result, failure};
@@ -146,12 +147,8 @@ pub(super) fn is_passed_on(name: &str) -> bool {
 
 /// The program prints `k3s version v1.34.1+k3s1 (COMMIT)`.
 pub fn version_of(program: &str) -> Option<String> {
-    let output = Command::new("timeout")
-        .args(["20", program, "--version"])
-        .stdin(Stdio::null())
-        .output()
-        .ok()?;
-    String::from_utf8_lossy(&output.stdout)
+    program::output(Command::new("timeout").args(["20", program, "--version"]))
+        .ok()?
         .split_whitespace()
         .nth(2)
         .filter(|word| word.starts_with('v'))

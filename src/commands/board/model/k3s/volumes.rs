@@ -100,7 +100,7 @@ pub fn restore_step(record: &K3sRecord) -> Option<String> {
     }
     let mut restic = format!("restic -p {PASSWORD} restore latest --target /");
     let of_host = format!(" --host {}", shell_argument(host));
-    let settings = folder::read(Path::new(SETTINGS)).unwrap_or_default();
+    let settings = folder::read(SETTINGS).unwrap_or_default();
     let resume = format!("sudo systemctl enable --now {UNIT}.timer");
     if settings.lines().any(|line| line.trim_start().starts_with(&format!("{REPOSITORY}="))) {
         restic = format!("sh -ac {}", single_quoted(&format!(". {SETTINGS}; {restic}{of_host}")));

@@ -55,14 +55,14 @@ impl Authority {
     pub fn create(dir: &Path) -> Result<()> {
         let key = load_or_generate_key(&dir.join(CA_KEY))?;
         folder::write(
-            &dir.join(CA_CERT),
+            dir.join(CA_CERT),
             &ca_params().self_signed(&key).map_err(cannot_issue)?.pem(),
         )
     }
 
     /// Loads the CA in `dir`.
     pub fn load(dir: &Path) -> Result<Authority> {
-        let certificate = folder::read(&dir.join(CA_CERT))?;
+        let certificate = folder::read(dir.join(CA_CERT))?;
         let path = dir.join(CA_KEY);
         match load_key(&path)? {
             Some(key) if certifies(&certificate, &key) => Ok(Authority { certificate, issuer: Issuer::new(ca_params(), key) }),
@@ -148,11 +148,11 @@ pub fn issue_for_loopback(dir: &Path) -> Result<()> {
     {
         let key = generate_key(&dir.join(key_file))?;
         folder::write(
-            &dir.join(cert_file),
+            dir.join(cert_file),
             &params.signed_by(&key, &issuer).map_err(cannot_issue)?.pem(),
         )?;
     }
-    folder::write(&dir.join(CA_CERT), &ca.pem())
+    folder::write(dir.join(CA_CERT), &ca.pem())
 }
 
 /// The parameters of a client certificate. It has no host name, and the peer port requires the name
@@ -224,9 +224,9 @@ fn certifies(certificate: &str, key: &KeyPair) -> bool {
 pub fn fingerprints(dir: &Path) -> Result<Vec<Fingerprint>> {
     let mut found = Vec::new();
     for (cert_file, key_file) in [(MEMBER_CERT, MEMBER_KEY), (CLIENT_CERT, CLIENT_KEY)] {
-        let certificate = folder::read_if_exists(&dir.join(cert_file))?.unwrap_or_default();
+        let certificate = folder::read_if_exists(dir.join(cert_file))?.unwrap_or_default();
         found.extend(certified_key(&certificate));
-        let key = folder::read_if_exists(&dir.join(key_file))?.unwrap_or_default();
+        let key = folder::read_if_exists(dir.join(key_file))?.unwrap_or_default();
         found.extend(parse_key(&key).as_ref().map(fingerprint));
     }
     Ok(found)
@@ -282,7 +282,7 @@ mod tests {
         issue_for_loopback(dir.path()).unwrap();
         assert_eq!(check(dir.path()), Ok(()));
         for name in [CA_CERT, MEMBER_CERT, CLIENT_CERT] {
-            let der = first_block(&folder::read(&dir.path().join(name)).unwrap());
+            let der = first_block(&folder::read(dir.path().join(name)).unwrap());
             let validity = X509Certificate::from_der(&der).unwrap().1.validity().clone();
             assert_eq!(
                 [validity.not_before, validity.not_after].map(|time| time.to_datetime().year()),

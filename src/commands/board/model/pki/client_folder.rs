@@ -48,6 +48,6 @@ pub fn write_settings(dir: &Path, roster: &Roster) -> Result<()> {
          export ETCDCTL_CACERT=\"$PWD/{CA_CERT}\"\nexport ETCDCTL_CERT=\"$PWD/{CLIENT_CERT}\"\n\
          export ETCDCTL_KEY=\"$PWD/{CLIENT_KEY}\"\n"
     );
-    folder::write(&dir.join(ENVIRONMENT), &text)?;
+    folder::write(dir.join(ENVIRONMENT), &text)?;
     kubernetes::write(dir, CLIENT_DIR, Endpoints::Remote, &roster.boards)
 }

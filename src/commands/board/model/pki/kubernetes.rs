@@ -93,6 +93,6 @@ pub fn write(dir: &Path, installed: &str, endpoints: Endpoints, boards: &[Board]
                 .map(|component| format!("{component}:\n  extraArgs:\n{arguments}")),
         );
     }
-    folder::write(&dir.join(K3S_SETTINGS), &k3s)?;
-    folder::write(&dir.join("kubeadm.yaml"), &kubeadm)
+    folder::write(dir.join(K3S_SETTINGS), &k3s)?;
+    folder::write(dir.join("kubeadm.yaml"), &kubeadm)
 }

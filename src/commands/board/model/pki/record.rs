@@ -65,14 +65,14 @@ impl Record {
 
     /// Writes the issued and the revoked keys into `dir`.
     pub fn write_keys(&self, dir: &Path) -> Result<()> {
-        folder::write(&dir.join(ISSUED), &self.issued.to_text())?;
-        folder::write(&dir.join(REVOKED), &self.revoked.to_text())
+        folder::write(dir.join(ISSUED), &self.issued.to_text())?;
+        folder::write(dir.join(REVOKED), &self.revoked.to_text())
     }
 
     /// Writes the history into `dir`. Call it last, so that a copy whose update was interrupted
     /// still counts as outdated.
     pub fn write_history(&self, dir: &Path) -> Result<()> {
-        folder::write(&dir.join(HISTORY), &self.history.to_text())
+        folder::write(dir.join(HISTORY), &self.history.to_text())
     }
 
     /// Whether this copy has every change that `other` has.

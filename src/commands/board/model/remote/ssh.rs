@@ -280,7 +280,7 @@ pub fn folder_files(dir: &Path) -> Result<Vec<(String, String)>, String> {
         // The commands write only plain names. An editor's swap or backup file is left out.
         let name = entry.file_name().to_string_lossy().into_owned();
         if is_plain_word(&name) && !name.starts_with('.') && entry.path().is_file() {
-            files.push((name, folder::read(&entry.path()).map_err(|error| error.cause)?));
+            files.push((name, folder::read(entry.path()).map_err(|error| error.cause)?));
         }
     }
     Ok(files)

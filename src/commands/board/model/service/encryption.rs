@@ -152,7 +152,7 @@ pub fn write_recipients(recipients: &str) -> Result<()> {
     }
     if !Path::new(BACKUP_DROP_IN).exists() {
         folder::write(
-            Path::new(BACKUP_DROP_IN),
+            BACKUP_DROP_IN,
             &format!("[Service]\nEnvironmentFile=-{BACKUP_VARIABLES}\n"),
         )?;
     }

@@ -76,6 +76,16 @@ pub fn wait_until(timeout: Duration, condition: &dyn Fn() -> bool) -> bool {
     false
 }
 
+/// Like [`wait_until`], with an error that names k3s's `datastore`.
+pub fn await_start(datastore: &str, timeout: Duration, condition: &dyn Fn() -> bool) -> Result<()> {
+    let late = format!("k3s has not come up on {datastore} within {timeout:?}");
+    if wait_until(timeout, condition) {
+        Ok(())
+    } else {
+        Err(failure(late).hint("see `sudo journalctl -u k3s`"))
+    }
+}
+
 /// A child process that starts k3s when this one ends and so closes its pipe. Unlike a signal
 /// handler, that covers SIGKILL.
 pub struct DeferredStart(Child);

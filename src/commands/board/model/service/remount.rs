@@ -5,16 +5,16 @@
 //! where its option is useless.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use bramble_core::data_dir::DataDir;
-use bramble_core::error::Fault;
 use bramble_core::host::{Ext4Options, MountOption};
 
 use super::unit::systemctl;
 use super::{Service, Unit};
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::DEFAULT_DATA_DIR;
+use crate::board::machine::program;
 use crate::terminal::{Result, failure};
 
 /// Where `systemctl mask` links a unit to `/dev/null`, without and with `--runtime`.
@@ -147,23 +147,10 @@ fn wal_dir(option: MountOption) -> Result<PathBuf> {
 /// Keeps the other options as they are now, and not as `/etc/fstab` has them, so a file system that
 /// errors have made read-only stays so.
 fn remount(point: &Path, option: MountOption) -> Result<()> {
-    let output = Command::new("mount")
-        .args([
-            "--options-source=mtab",
-            "--options-source-force",
-            "-o",
-            &format!("remount,{option}"),
-        ])
-        .arg(point)
-        .stdin(Stdio::null())
-        .output()
-        .map_err(|error| Fault::io("run", Path::new("mount"), &error))?;
-    if output.status.success() {
-        return Ok(());
-    }
-    Err(failure(format!(
-        "cannot remount {} with {option}: {}",
-        point.display(),
-        String::from_utf8_lossy(&output.stderr).trim()
-    )))
+    let mut mount = Command::new("mount");
+    mount.args(["--options-source=mtab", "--options-source-force", "-o"]);
+    let failed = format!("cannot remount {} with {option}:", point.display());
+    program::output(mount.arg(format!("remount,{option}")).arg(point))
+        .map(drop)
+        .map_err(|error| error.within(&failed))
 }

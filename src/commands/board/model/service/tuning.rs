@@ -80,7 +80,7 @@ pub fn setting_name(variable: &str) -> String {
 impl Tuning {
     /// Reads the drop-in.
     pub fn read() -> Result<Tuning> {
-        Ok(Tuning::parse(&folder::read_if_exists(Path::new(TUNING_DROP_IN))?.unwrap_or_default()))
+        Ok(Tuning::parse(&folder::read_if_exists(TUNING_DROP_IN)?.unwrap_or_default()))
     }
 
     /// Whether the service has the drop-in.
@@ -146,9 +146,9 @@ impl Tuning {
             certificates::issue_for_loopback(keys)?;
         }
         if self.is_present() {
-            folder::write(Path::new(TUNING_DROP_IN), &self.text())?;
+            folder::write(TUNING_DROP_IN, &self.text())?;
         } else {
-            folder::remove(Path::new(TUNING_DROP_IN))?;
+            folder::remove(TUNING_DROP_IN)?;
         }
         reload_units()?;
         if self.tls { Ok(()) } else { folder::remove_tree(keys) }

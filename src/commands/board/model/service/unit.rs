@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use bramble_core::unit_status::STARTING_STATUS;
 
-use crate::board::machine::folder;
+use crate::board::machine::{folder, program};
 use crate::terminal::{Result, failure};
 
 /// The properties that a [`Unit`] has.
@@ -38,17 +38,8 @@ pub enum UnitState {
 
 /// Runs `systemctl` with the space-separated `args`, and returns its output.
 pub(super) fn systemctl(args: &str) -> Result<String> {
-    let output = Command::new("systemctl").args(args.split(' ')).stdin(Stdio::null()).output();
-    let output = output.map_err(|error| {
-        failure(format!("cannot run systemctl: {error}")).remedy("This command needs systemd")
-    })?;
-    if !output.status.success() {
-        return Err(failure(format!(
-            "`systemctl {args}` failed: {}",
-            String::from_utf8_lossy(&output.stderr).trim()
-        )));
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    program::output(Command::new("systemctl").args(args.split(' ')))
+        .map_err(|error| error.within(&format!("`systemctl {args}` failed:")))
 }
 
 /// Makes systemd read the files of all units again.
@@ -167,7 +158,7 @@ impl Unit {
         for file in values(&self.properties, "EnvironmentFiles") {
             let path = file.rsplit_once(" (").map_or(file, |(path, _)| path);
             assignments.push('\n');
-            assignments += &folder::read_if_exists(Path::new(path))?.unwrap_or_default();
+            assignments += &folder::read_if_exists(path)?.unwrap_or_default();
         }
         let pairs = assignments.split(['\n', '\r']).filter_map(|line| line.split_once('='));
         let last: BTreeMap<&str, &str> = pairs
