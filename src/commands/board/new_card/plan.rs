@@ -225,7 +225,9 @@ impl CardPlan {
         let Some(k3s) = &facts.k3s else { return Ok(()) };
         let was_server = joiner.former_role == Some(NodeRole::Server);
         if facts.record().is_none() {
-            if was_server && facts.fit(&facts.tokens) == Fit::Lost {
+            if was_server
+                && facts.fit(&Tokens { carried: None, ..facts.tokens.clone() }) == Fit::Lost
+            {
                 self.notices.push(Notice::NoToken);
                 self.obstacles.extend((!joiner.accepts_loss).then_some(Obstacle::NoToken));
             }
