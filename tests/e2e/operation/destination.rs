@@ -26,12 +26,13 @@ fn system_files_of_other_systems_hide_no_backup() {
     site.ok("bramble get mistake | grep mistake");
 }
 
-/// The ids of the problems of `pi1`, apart from that of its store's tmpfs.
+/// The ids of the problems of `pi1`, apart from those of its store's tmpfs, and of disks that only
+/// root can use.
 fn problems(site: &Site) -> Vec<String> {
     site.problems(1)
         .into_iter()
         .map(|finding| finding.id)
-        .filter(|id| id != "store-in-memory")
+        .filter(|id| id != "store-in-memory" && id != "access-lost")
         .collect()
 }
 

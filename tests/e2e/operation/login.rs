@@ -59,3 +59,13 @@ fn system_password_prompt_of_sudo_rs_is_recognised() {
     site.on_all(r"cd /run/bin; printf '#!/bin/sh\necho 1000\n' >id; chmod +x id");
     site.refuses(SWITCH_ALL, 1, "sudo needs a password");
 }
+
+/// Without D-Bus, systemctl works only for root, and the survey runs as an ordinary user.
+#[test]
+fn system_members_count_as_running_without_systemctl() {
+    let Some(site) = Start::Cluster.boot() else { return };
+    site.on_all(r"cd /run/bin; cp systemctl real; umount -l systemctl; printf '#!/bin/sh\ncase $* in *=LoadState,SubState,StatusText) exit 1 ;; esac\nexec real $*\n' >systemctl; chmod +x systemctl");
+    site.prints("bramble cluster remove pi2 --ssh --dry-run", &["Plan: remove pi2"]);
+    site.run_on(2, "systemctl stop bramble").success();
+    site.prints("bramble cluster sync --ssh --dry-run", &["--ssh-user root"]);
+}

@@ -1,6 +1,7 @@
 //! The rules that all commands that change a board share: their target, their record, and what may
 //! follow an interruption.
 
+mod access;
 mod advice;
 mod dead_hardware;
 mod destination;
@@ -14,6 +15,7 @@ mod purge;
 // LMDB's layout depends on the word size, and the fixtures are from a 64-bit binary.
 #[cfg(target_pointer_width = "64")]
 mod released;
+mod remaining;
 mod servers;
 mod site;
 mod slips;

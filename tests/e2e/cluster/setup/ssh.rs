@@ -39,7 +39,10 @@ cd "$RIG/home" && exec sh -c "$*""#,
         "grep",
         r#"{ [ "$2" = "this $HOST" ] || [ "${3##*/}" = k3s.yaml ]; } && [ ! -e "$RIG/$HOST.other" ]"#,
     ),
-    ("systemctl", r#"[ "$1" = show ] || echo "$HOST systemctl $*" >>"$RIG/steps.log""#),
+    (
+        "systemctl",
+        r#"[ "$1" != show ] || exec echo LoadState=loaded; echo "$HOST systemctl ${*%--quiet}" | xargs >>"$RIG/steps.log""#,
+    ),
     (
         "bramble",
         r#"[ "$2" = install ] || exit 1
