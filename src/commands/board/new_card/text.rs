@@ -76,7 +76,7 @@ impl Card {
         let mut renamed = Vec::new();
         let mut saved = Vec::new();
         let mut left_out = BTreeSet::new();
-        for (_, step) in self.plan.steps.iter().rev() {
+        for (_, step) in &self.plan.steps {
             if let CardStep::PutBack(set) = step {
                 for (file, action) in &set.files {
                     let path = file.path().display().to_string();
@@ -88,23 +88,21 @@ impl Card {
                 }
                 renamed.extend(set.outdated.iter().map(|dir| dir.display().to_string()));
                 left_out.extend(set.left_out.iter().cloned());
-            } else if let CardStep::Configure = step {
-                let settings = &self.facts.server.settings;
-                if let Some(tuning) = &settings.tuning {
-                    let flags = [(tuning.tls, " --tls"), (tuning.low_wear, " --low-wear")]
-                        .map(|(is_on, flag)| if is_on { flag } else { "" });
-                    returning.push(format!("the settings of `k3s switch{}`", flags.concat()));
-                    if tuning.long_commit
-                        && MountOption::for_this_kernel() == MountOption::LongCommit
-                    {
-                        plan.say(remount::long_commit_notice());
-                    }
-                }
-                returning.extend(
-                    settings.variables.iter().map(|(name, value)| format!("{name}={value}")),
-                );
-                left_out.extend(settings.left_out.iter().cloned());
             }
+        }
+        if self.plan.steps.iter().any(|(_, step)| matches!(step, CardStep::Configure)) {
+            let settings = &self.facts.server.settings;
+            if let Some(tuning) = &settings.tuning {
+                let flags = [(tuning.tls, " --tls"), (tuning.low_wear, " --low-wear")]
+                    .map(|(is_on, flag)| if is_on { flag } else { "" });
+                returning.push(format!("the settings of `k3s switch{}`", flags.concat()));
+                if tuning.long_commit && MountOption::for_this_kernel() == MountOption::LongCommit {
+                    plan.say(remount::long_commit_notice());
+                }
+            }
+            returning
+                .extend(settings.variables.iter().map(|(name, value)| format!("{name}={value}")));
+            left_out.extend(settings.left_out.iter().cloned());
         }
         let lists = [
             ("Putting back".to_owned(), returning),
