@@ -87,7 +87,7 @@ pub fn follow(boards: &[&Board], waits: bool) -> Result<()> {
         && !is_held()
         && matches!(role, Role::Server(activity) if *activity != Activity::Stopped)
     {
-        println_lossy!("Restarting k3s. Its pods keep running.");
+        println_detail!("Restarting k3s. Its pods keep running.");
         k3s::restart()?;
         if waits && !k3s::wait_until(START_TIMEOUT, &|| true) {
             println_lossy!("Warning: k3s is not ready yet: see `sudo journalctl -u k3s`.");

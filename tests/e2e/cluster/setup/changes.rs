@@ -120,7 +120,7 @@ fn remove_can_be_repeated_and_keeps_one_board() {
             ]
         );
         assert!(
-            output.contains("tolerate no failure") && output.contains("bramble cluster revoke pi1"),
+            output.contains("neither may fail") && output.contains("bramble cluster revoke pi1"),
             "{output}"
         );
         assert!(roster(dir).ends_with("\npi2=192.0.2.2 founder\npi3=192.0.2.3\n"));

@@ -99,6 +99,7 @@ impl Steps<'_> {
     fn redirect_servers(&self) {
         let redirect = self.redirect_command();
         for board in &self.rollout.disabled {
+            println_lossy!("Pointing any k3s server on {} at the other members.", board.name);
             // A server that has all endpoints needs no change, and its release may lack the
             // command.
             let condition = format!(

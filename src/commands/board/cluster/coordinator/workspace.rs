@@ -106,8 +106,7 @@ impl<'a> Workspace<'a> {
         self.issue(renewed)?;
         self.write_folders(roster)?;
         match renewed {
-            // The line about the new CA has named the directory.
-            [] if old.ca.is_none() && self.options.ssh.is_enabled => {}
+            [] if self.options.ssh.is_enabled => {}
             [] => println_escaped!("Wrote the folders in {}.", dir.display()),
             _ => println_escaped!(
                 "Wrote the folders in {}, with certificates for {}.",

@@ -69,7 +69,7 @@ impl StartedWith {
             ),
         ];
         let Some((_, what)) = causes.into_iter().find(|(is_found, _)| *is_found) else {
-            println_escaped!(
+            println_detail!(
                 "Updated {INSTALLED}. The running member reloads its certificates and the revoked keys."
             );
             return Ok(());
