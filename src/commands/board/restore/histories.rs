@@ -152,6 +152,10 @@ impl Histories<'_> {
             }
             (Some(store), Some((_, backup))) => match store.compare_foreign(backup.contents) {
                 Newer::Store if is_stale => Newer::Unknown,
+                // Nothing shows that the store is newer, and the operator has asked for a restore.
+                Newer::Store if store.contents.revision == backup.contents.revision => {
+                    Newer::Backup
+                }
                 newer => newer,
             },
         };
