@@ -146,7 +146,13 @@ fn ssh_takes_the_printed_steps() {
         assert_eq!(files(&rig.path(WORKSPACE)), before, "{command}");
         let printed = steps(&rig.run(command).success());
         assert!(rig.take("steps.log").is_empty() && !printed.is_empty());
-        rig.run(&format!("{command} --ssh")).success();
+        let output = rig.run(&format!("{command} --ssh"));
+        // These boards take no invitation.
+        if command.starts_with("replace") {
+            output.failure(1, "cannot pass k3s's token");
+        } else {
+            output.success();
+        }
         assert_eq!(rig.take("steps.log"), printed, "{command}");
     }
 }
@@ -178,7 +184,7 @@ fn first_failure_stops_the_steps() {
         assert!(
             rig.run(&format!("remove {name} --ssh"))
                 .success()
-                .contains(&format!("Skipping {name}"))
+                .contains(&format!("{name} is removed, but"))
         );
     }
     assert!(!rig.take("steps.log").concat().contains("systemctl"));
