@@ -4,14 +4,14 @@
 //! refresh.rs    keeps the carried files and the status's reports current
 //! watcher.rs    notices changes to those files meanwhile
 //! remaining.rs  names the boards and files that a change of the encryption has not reached
-//! restic.rs     the nightly backup of the volumes
+//! volumes.rs    the nightly backup of the volumes
 //! last.rs       the backup that a purge leaves
 //! ```
 
 mod last;
 mod refresh;
 mod remaining;
-mod restic;
+mod volumes;
 mod watcher;
 
 use bramble_core::backup::{Destination, Recipient, check_recipients};
@@ -29,7 +29,7 @@ use crate::terminal::{CommandError, Plan, Result, failure, misuse};
 
 pub use last::save_stopped;
 pub use refresh::follow_change;
-pub use restic::back_up_volumes;
+pub use volumes::back_up_volumes;
 
 /// The arguments of the command.
 pub struct BackupArgs {

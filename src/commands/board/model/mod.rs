@@ -5,6 +5,8 @@
 //! remote/       requests to members, and ssh
 //! service/      the systemd service: its state, its settings and its restart
 //! k3s/          k3s's installation, and how it relates to the store
+//! volumes/      the local volumes, and their copies in restic's repository
+//! prerequisites.rs  what a card lacks before k3s can start
 //! description/  what a new card needs beside the store
 //! backups/      the settings of the backups
 //! lockout.rs    the directories to which the service has lost access
@@ -16,6 +18,8 @@ pub mod description;
 pub mod k3s;
 pub mod lockout;
 pub mod pki;
+pub mod prerequisites;
 pub mod remaining;
 pub mod remote;
 pub mod service;
+pub mod volumes;

@@ -17,9 +17,9 @@ use crate::board::model::k3s::files::{
     is_node_identity, is_restorable,
 };
 use crate::board::model::k3s::installation::{EXTRACTED_DIRS, TOKEN, host_name};
-use crate::board::model::k3s::prerequisites::lacks_data_dir;
 use crate::board::model::k3s::token::Recovery;
 use crate::board::model::k3s::{Installation, Settings, Tokens, carried_files};
+use crate::board::model::prerequisites::lacks_data_dir;
 use crate::board::model::service::Service;
 use crate::board::model::service::tuning::Tuning;
 use crate::terminal::{Result, failure};

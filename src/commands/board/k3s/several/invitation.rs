@@ -13,9 +13,8 @@ use crate::board::machine::folder;
 use crate::board::model::backups::installed_destination;
 use crate::board::model::description::{Description, Earlier, KUBEADM_PKI, ServiceRecord, capture};
 use crate::board::model::k3s::facts::ask_for_bootstrap;
-use crate::board::model::k3s::{
-    Installation, K3sRecord, carried_files, installer, node, prerequisites,
-};
+use crate::board::model::k3s::{Installation, K3sRecord, carried_files, installer, node};
+use crate::board::model::prerequisites;
 use crate::board::model::service::Service;
 use crate::board::model::service::encryption::Encryption;
 use crate::board::new_card::{Arrival, Card, EarlierBackups, Incoming, Joiner};

@@ -26,8 +26,9 @@ use crate::board::model::k3s::installation::EXTRACTED_DIRS;
 use crate::board::model::k3s::journal::Original;
 use crate::board::model::k3s::{
     Datastore, Direction, Installation, Journal, K3sRecord, Snapshots, StoreKind, carried_files,
-    datastore, elections, facts, installer, prerequisites,
+    datastore, elections, facts, installer,
 };
+use crate::board::model::prerequisites;
 use crate::board::model::service::{Service, k3s};
 use crate::board::new_card::{Card, Phase};
 use crate::board::operation::{Agreement, Operation};

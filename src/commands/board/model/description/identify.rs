@@ -8,8 +8,8 @@ use bramble_core::backup::{Attachment, Destination, Identities, Ledger, read_hea
 use super::adapt::Description;
 use crate::board::model::k3s::Tokens;
 use crate::board::model::k3s::installation::host_name;
-use crate::board::model::k3s::prerequisites::unmounted;
 use crate::board::model::pki::roster::{Board, PEER_PORT};
+use crate::board::model::prerequisites::unmounted;
 use crate::board::model::remote::membership::is_local;
 use crate::board::model::service::k3s;
 use crate::terminal::Result;

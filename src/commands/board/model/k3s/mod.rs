@@ -14,9 +14,7 @@
 //! files.rs         the files that they carry
 //! additions.rs     the owner's files that no setting names
 //! storage.rs       the disks and links of its data and volumes
-//! volumes.rs       the state of the volumes' nightly backup
 //! installer.rs     the line that installs the recorded k3s
-//! prerequisites.rs what a card lacks before that k3s can start
 //! coverage.rs      whether they have everything
 //! snapshots.rs     translates the settings of k3s's etcd snapshots
 //! journal.rs       the record of an unfinished `k3s switch` or `k3s leave`
@@ -36,13 +34,11 @@ pub mod installation;
 pub mod installer;
 pub mod journal;
 pub mod node;
-pub mod prerequisites;
 pub mod record;
 pub mod snapshots;
 pub mod state;
 pub mod storage;
 pub mod token;
-pub mod volumes;
 
 pub use config::{Origin, Settings};
 pub use datastore::Datastore;

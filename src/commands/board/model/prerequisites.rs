@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use bramble_core::escape::shell_word;
 use bramble_core::pending_file::parent;
 
-use super::config::{Settings, bound_addresses};
-use super::files::DEFAULT_SERVER_DIR;
-use super::record::K3sRecord;
+use super::k3s::config::{Settings, bound_addresses};
+use super::k3s::files::DEFAULT_SERVER_DIR;
+use super::k3s::record::K3sRecord;
 use super::volumes;
 use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;

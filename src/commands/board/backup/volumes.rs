@@ -14,9 +14,9 @@ use crate::board::machine::paths::VOLUMES_STATE;
 use crate::board::machine::{access, folder};
 use crate::board::model::backups::change::back_up;
 use crate::board::model::backups::{carried, directory};
-use crate::board::model::k3s::volumes::{self, PASSWORD, REPOSITORY, SETTINGS};
 use crate::board::model::k3s::{Installation, Settings, storage};
 use crate::board::model::service::Service;
+use crate::board::model::volumes::{self, PASSWORD, REPOSITORY, SETTINGS};
 use crate::terminal::{Result, failure};
 
 /// Keeps a daily copy for a week, and a weekly one for a month.

@@ -14,9 +14,9 @@ use bramble_core::finding::Finding;
 use bramble_core::host::{modified_time, system_time};
 use bramble_core::time_text::span;
 
-use super::config::Settings;
-use super::record::K3sRecord;
-use super::{state, storage};
+use super::k3s::config::Settings;
+use super::k3s::record::K3sRecord;
+use super::k3s::{state, storage};
 use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::VOLUMES_STATE;
