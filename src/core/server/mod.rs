@@ -78,7 +78,10 @@ pub(crate) use handle::{Health, MemberHealth};
 pub(crate) use health::{
     BackupPlace, Contact, Exposure, Figures, HIGH_REVISION, Setup, SyncCounts, VolatileStore,
 };
-pub use health::{InstalledRoster, K3sReport, UNFINISHED_COMMANDS};
+pub use health::{
+    CardLoss, InstalledRoster, K3sReport, UNFINISHED_COMMANDS, UnsavedReason, UnsavedVolume,
+    VolumeReport,
+};
 pub use kubernetes::{BOOTSTRAP, Bootstrap, REVISION_LIMIT_32_BIT, bootstrap_key};
 pub(crate) use kubernetes::{has_only_ephemeral_rows, lease_renewal};
 pub use peer::NoResponse;

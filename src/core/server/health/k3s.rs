@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::volumes::VolumeReport;
 use crate::finding::{Finding, Severity};
 
 /// The assessment. It holds no secret, and a reboot removes it.
@@ -17,6 +18,9 @@ pub struct K3sReport {
     /// The warning if k3s would drop the elections' timings of a cluster, for that cluster's plan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub discarded_timings: Option<String>,
+    /// `None` if the cluster has no volumes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volumes: Option<VolumeReport>,
 }
 
 impl K3sReport {

@@ -15,6 +15,7 @@ mod sampled;
 mod setup;
 mod syncs;
 mod unfinished;
+mod volumes;
 
 use std::path::PathBuf;
 use std::sync::atomic::AtomicI32;
@@ -41,6 +42,7 @@ pub(super) use syncs::RecentSyncs;
 pub(crate) use syncs::SyncCounts;
 pub use unfinished::UNFINISHED_COMMANDS;
 pub(crate) use unfinished::unfinished_commands;
+pub use volumes::{CardLoss, UnsavedReason, UnsavedVolume, VolumeReport};
 
 /// The revision from which status reports the approach of 2^31. An idle Kubernetes takes over a
 /// year for the rest.
@@ -163,6 +165,11 @@ impl HealthState {
 }
 
 impl Figures {
+    /// The comparison of the volumes with their backups, if the board has published one.
+    pub fn volumes(&self) -> Option<&VolumeReport> {
+        self.k3s.as_ref()?.volumes.as_ref()
+    }
+
     /// The part of the quota that is in use, in percent; 0 without a quota.
     pub fn quota_percent(&self) -> u64 {
         self.db_in_use_bytes.saturating_mul(100).checked_div(self.quota_bytes).unwrap_or(0)

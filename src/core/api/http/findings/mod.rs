@@ -53,6 +53,7 @@ const CHECKS: &[fn(&Health) -> Vec<Finding>] = &[
     protection::certificates,
     protection::backups,
     restore::token,
+    restore::volumes,
     restore::ca,
     restore::off_board,
     secrets::mixed_encryption,

@@ -3,6 +3,8 @@
 
 use super::Severity::{Note, Warning};
 use super::{AT_THE_FOLDERS, Finding, backup_command, client_command};
+use crate::plural::counted;
+use crate::server::UnsavedReason;
 use crate::server::{BackupPlace, Health, MemberHealth};
 
 const TOKEN: &str = "/var/lib/rancher/k3s/server/token";
@@ -106,6 +108,28 @@ fn ended(health: &Health) -> Option<Finding> {
         last.name
     );
     Some(Finding::new("off-board-backups-ended", Warning, message).run(command))
+}
+
+/// These are notes, because the owner may protect the volumes in another way.
+pub fn volumes(health: &Health) -> Vec<Finding> {
+    let Some(report) = health.figures.volumes() else { return Vec::new() };
+    let reasons = Vec::from_iter(report.unsaved.iter().map(|volume| volume.reason));
+    let count = reasons.iter().filter(|reason| **reason != UnsavedReason::OtherBoard).count();
+    let mut findings = Vec::new();
+    if count > 0 {
+        let message = format!(
+            "This board has no current copy of {}. The line `volumes` says why.",
+            counted(count, "volume")
+        );
+        let command = "sudo apt install restic && sudo systemctl enable --now bramble-volumes.timer bramble-volumes.service";
+        let command = reasons.contains(&UnsavedReason::TimerOff).then(|| command.to_owned());
+        findings.push(Finding::new("volumes-unsaved", Note, message).run(command));
+    }
+    if report.shares_disk {
+        let message = "The volumes' copies would be lost with their own disk: name another repository in /etc/rancher/k3s/restic.env.";
+        findings.push(Finding::new("volumes-same-device", Note, message));
+    }
+    findings
 }
 
 fn on_board(health: &Health) -> Option<Finding> {

@@ -5,6 +5,7 @@ use super::{MemberStatus, milliseconds, span};
 use crate::api::http::findings::Verdict::{self, Degraded, Failing, Healthy};
 use crate::finding::{Finding, Severity};
 use crate::go::format_bytes;
+use crate::server::CardLoss;
 
 /// If one of these is critical, writes fail.
 const OUTAGES: &str = "no-leader quorum-failing alarm-nospace alarm-corrupt memory-limit";
@@ -81,7 +82,28 @@ fn service(status: &MemberStatus, findings: &[Finding]) -> Answer {
     }
 }
 
+/// The store's loss is the greater one, unless that is only the last moments.
 fn loss(status: &MemberStatus, findings: &[Finding]) -> Answer {
+    let mut store = store_loss(status, findings);
+    let Some(volumes) = status.health.figures.volumes() else { return store };
+    let time = volumes.saved_at.map(|time| status.ago(time)).unwrap_or_default();
+    let (verdict, headline, detail) = match volumes.card_loss {
+        CardLoss::Nothing => return store,
+        CardLoss::RecentChanges => {
+            (Healthy, "Recent files in volumes", format!("The volumes were saved {time}."))
+        }
+        CardLoss::Files => {
+            (Degraded, "Files in volumes", "Some volumes have no copy away from the card.".into())
+        }
+    };
+    if store.verdict == Some(Healthy) {
+        return answer(verdict, headline, format!("{detail} {}", store.detail));
+    }
+    store.detail += &format!(" {detail}");
+    store
+}
+
+fn store_loss(status: &MemberStatus, findings: &[Finding]) -> Answer {
     let health = &status.health;
     if health.voters().any(|voter| voter.id != health.own && voter.contact.is_working()) {
         return match health.failure_tolerance() {
@@ -139,8 +161,9 @@ fn loss(status: &MemberStatus, findings: &[Finding]) -> Answer {
             Healthy,
             headline,
             format!(
-                "Changes go to {} every {interval}. Files in volumes do not.",
-                backups.destination
+                "Changes to the store go to {} every {interval}.{}",
+                backups.destination,
+                if health.figures.volumes().is_some() { "" } else { " Files in volumes do not." }
             ),
         ),
     }
@@ -169,7 +192,23 @@ mod tests {
     use super::super::tests::{member, sample};
     use super::*;
     use crate::api::http::findings::check;
-    use crate::server::Health;
+    use crate::server::{Health, K3sReport, VolumeReport};
+
+    #[test]
+    fn loss_is_not_nothing_while_a_volume_would_be_lost() {
+        let mut status = sample();
+        status.health.members.truncate(1);
+        status.health.members.extend([member(2, "pi2"), member(3, "pi3")]);
+        for (card_loss, expected) in [
+            (CardLoss::Nothing, "Nothing"),
+            (CardLoss::RecentChanges, "Recent files in volumes"),
+            (CardLoss::Files, "Files in volumes"),
+        ] {
+            let volumes = Some(VolumeReport { card_loss, ..VolumeReport::default() });
+            status.health.figures.k3s = Some(K3sReport { volumes, ..K3sReport::default() });
+            assert_eq!(loss(&status, &[]).headline, expected);
+        }
+    }
 
     #[test]
     fn answers_follow_the_state() {

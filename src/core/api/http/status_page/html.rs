@@ -280,8 +280,11 @@ fn members(status: &MemberStatus, page: &mut String) {
 fn history(status: &MemberStatus, page: &mut String) {
     page.push_str("<section><h2>Backups and history</h2>\n<dl>\n");
     let backups = ("backups", status.backup_summary().unwrap_or_else(|| "off".into()));
-    for (name, summary) in
-        [backups].into_iter().chain(status.unsaved_summary()).chain(status.history())
+    for (name, summary) in [backups]
+        .into_iter()
+        .chain(status.unsaved_summary())
+        .chain(status.volume_summary())
+        .chain(status.history())
     {
         _ = writeln!(page, "<dt>{name}<dd>{}", escaped(&summary));
     }

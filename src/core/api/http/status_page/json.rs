@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::MemberStatus;
 use crate::api::http::findings::{self, Verdict};
 use crate::finding::Finding;
-use crate::server::Health;
+use crate::server::{Health, VolumeReport};
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -42,6 +42,8 @@ struct Status<'a> {
     /// The state of this board's k3s.
     #[serde(skip_serializing_if = "Option::is_none")]
     k3s: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    volumes: Option<&'a VolumeReport>,
 }
 
 /// Times are in Unix seconds.
@@ -228,6 +230,7 @@ pub fn write(status: &MemberStatus) -> String {
         written_bytes_per_year: status.bytes_per_year(),
         device,
         k3s: status.health.figures.k3s.as_ref().map(|k3s| k3s.state.as_str()),
+        volumes: status.health.figures.volumes(),
         advice: advice.as_slice(),
         writes_by_prefix: status
             .written()

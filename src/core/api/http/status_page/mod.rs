@@ -11,6 +11,7 @@ mod prefixes;
 mod text;
 mod titles;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
@@ -126,17 +127,37 @@ impl MemberStatus {
         })
     }
 
+    /// The age of a Unix time, as a phrase.
+    fn ago(&self, time: u64) -> String {
+        match self.health.now.checked_sub(time) {
+            Some(seconds) if time >= MIN_VALID_UNIX_TIME.as_secs() => {
+                format!("{} ago", span(Duration::from_secs(seconds)))
+            }
+            // The clock was not set then, or is not set now.
+            _ => "at an unknown time".to_owned(),
+        }
+    }
+
+    /// One line that counts the saved volumes, and names the others by their reasons.
+    fn volume_summary(&self) -> Option<(&'static str, String)> {
+        let report = self.health.figures.volumes()?;
+        let mut summary =
+            format!("{} of {} saved", report.saved, report.saved + report.unsaved.len());
+        summary.extend(report.saved_at.map(|time| format!(", {}", self.ago(time))));
+        let mut groups: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+        for volume in &report.unsaved {
+            groups.entry((volume.reason, volume.explanation())).or_default().push(&volume.name);
+        }
+        for ((_, explanation), names) in groups {
+            summary += &format!("; not {} ({explanation})", names.join(", "));
+        }
+        Some(("volumes", summary))
+    }
+
     /// The last power cut, corruption and scrub, each with its name.
     fn history(&self) -> [(&'static str, String); 3] {
-        let Health { history, integrity, now, .. } = &self.health;
-        let ago = |time: u64| match now
-            .checked_sub(time)
-            .filter(|_| time >= MIN_VALID_UNIX_TIME.as_secs())
-        {
-            Some(seconds) => format!("{} ago", span(Duration::from_secs(seconds))),
-            // The clock was not set then, or is not set now.
-            None => "at an unknown time".to_owned(),
-        };
+        let Health { history, integrity, .. } = &self.health;
+        let ago = |time| self.ago(time);
         let power_cut = history
             .last_power_cut
             .map(|last| format!("last {}; {} in all", ago(last.time), history.power_cut_count));

@@ -62,7 +62,9 @@ pub fn write(status: &MemberStatus) -> String {
     if let Some(summary) = status.backup_summary() {
         line("backups", summary);
     }
-    for (name, summary) in status.unsaved_summary().into_iter().chain(status.history()) {
+    for (name, summary) in
+        status.unsaved_summary().into_iter().chain(status.volume_summary()).chain(status.history())
+    {
         line(name, summary);
     }
     let written = format_bytes(status.written_bytes());

@@ -55,6 +55,9 @@ const TITLES: &[(&str, &str)] = &[
     ("backup-volatile", "A reboot would lose the backups"),
     ("backup-failing", "Backups fail"),
     ("backup-old backup-log-behind", "Backups are late"),
+    ("volumes-not-restored", "The volumes await their files"),
+    ("volumes-unsaved", "Some volumes have no backup"),
+    ("volumes-same-device", "The volumes and their copies share a disk"),
     ("volume-backup", "The volumes have no current backup"),
     ("backup-attention", "Backups need attention"),
     (
