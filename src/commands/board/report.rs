@@ -14,7 +14,8 @@ use super::model::k3s::record::K3sRecord;
 use super::model::k3s::state::{self, CONTINUE, RESTART, RESTORE, SHOW_INSTALLER, SWITCH, State};
 use super::model::k3s::token::Fit;
 use super::model::k3s::{coverage, elections, installer};
-use super::model::{prerequisites, volumes};
+use super::model::prerequisites;
+use super::model::volumes::{self, Volumes, timer};
 use crate::board::machine::{access, disks, folder};
 use crate::board::model::remaining::Remaining;
 use crate::board::model::service::Service;
@@ -50,9 +51,16 @@ impl Assessment {
                 report.findings.push(state::finding(K3sReport::ADVICE, &message, RESTART));
                 report.discarded_timings = Some(message);
             }
-            report.findings.extend(Remaining::K3sRestart.finding());
+            report.findings.extend(
+                [Remaining::Volumes, Remaining::K3sRestart]
+                    .into_iter()
+                    .filter_map(Remaining::finding),
+            );
             report.findings.extend(withheld_settings(facts, &service));
-            report.findings.extend(volumes::check(&k3s.settings));
+            if let Ok(volumes) = Volumes::of(k3s, &service) {
+                report.findings.extend(timer::check(&volumes));
+                report.volumes = volumes::coverage::report(&volumes, &service);
+            }
             if let Some(finding) = unrestored_backup(facts, &service) {
                 report.findings.insert(0, finding);
             }

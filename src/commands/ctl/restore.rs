@@ -14,7 +14,7 @@ use crate::terminal::Consent;
 #[derive(ArgsInfo, FromArgs)]
 #[argh(
     example = "sudo {command_name}\nsudo {command_name} --at 10m\nsudo {command_name} /mnt/backup --dry-run\n\
-               sudo {command_name} s3://bucket/home --identity key.txt",
+               sudo {command_name} s3://bucket/home --identity key.txt\nsudo {command_name} --volumes",
     note = "The present store is moved aside, never deleted. After an interruption, run the same command again."
 )]
 pub struct Restore {
@@ -41,6 +41,9 @@ pub struct Restore {
     /// do not put back the Kubernetes files that the backup carries
     #[argh(switch)]
     no_files: bool,
+    /// restore no store, but fill the missing or empty local volumes from restic's repository
+    #[argh(switch)]
+    volumes: bool,
     /// check the backup and show the plan, but change nothing
     #[argh(switch)]
     dry_run: bool,
@@ -53,6 +56,15 @@ impl Run for Restore {
     fn run(self, line: &CommandLine) -> Result<(), Exit> {
         let invocation =
             invocation("restore", line, Consent { dry_run: self.dry_run, yes: self.yes })?;
+        if self.volumes {
+            let selects = self.at.is_some() || self.member.is_some() || self.history.is_some();
+            if selects || self.no_files || !self.source.is_empty() || !self.identity.is_empty() {
+                return Err(Exit::bad_args(
+                    "--volumes takes only --no-resume, --dry-run and --yes",
+                ));
+            }
+            return Ok(restore::volumes(self.no_resume, &invocation)?);
+        }
         // A pattern such as `*.db.gz` must not select the oldest file, nor an unset variable the
         // default.
         let source = match &self.source[..] {

@@ -1,151 +1,263 @@
 //! The job of `bramble-volumes.service`: has restic back the local volumes up.
 
-use std::ffi::OsString;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{BufRead as _, BufReader};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
+use std::thread::{self, sleep};
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use bramble_core::backup::Placement;
+use bramble_core::error::Fault;
 use bramble_core::ext::ConfigExt as _;
+use bramble_core::go::format_bytes;
+use bramble_core::host::free_bytes;
 use ring::rand::{SecureRandom as _, SystemRandom};
+use rustix::process::{Pid, Signal, kill_process};
 
-use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::VOLUMES_STATE;
 use crate::board::machine::{access, folder};
+use crate::board::model::backups::carried;
 use crate::board::model::backups::change::back_up;
-use crate::board::model::backups::{carried, directory};
-use crate::board::model::k3s::{Installation, Settings, storage};
+use crate::board::model::k3s::Installation;
 use crate::board::model::service::Service;
-use crate::board::model::volumes::{self, PASSWORD, REPOSITORY, SETTINGS};
-use crate::terminal::{Result, failure};
+use crate::board::model::volumes::awaited::Awaited;
+use crate::board::model::volumes::coverage::Saved;
+use crate::board::model::volumes::restic::{self, Restic};
+use crate::board::model::volumes::snapshots::{self, COMPLETE, Completeness, INCOMPLETE, Snapshot};
+use crate::board::model::volumes::{PASSWORD, Volumes, claims};
+use crate::board::report;
+use crate::terminal::{CommandError, Result, failure};
 
-/// Keeps a daily copy for a week, and a weekly one for a month.
-const FORGET: [&str; 6] = ["forget", "--keep-daily", "7", "--keep-weekly", "4", "--prune"];
+/// The bytes that restic leaves free on a disk of the store or its backups, beyond twice the store.
+const RESERVED_BYTES: u64 = 128 << 20;
+/// How often that space is checked while restic writes.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// restic's exit code if it has saved a snapshot without some files.
+const SOME_UNREAD: i32 = 3;
+/// Before 0.18, only this text of `ENOENT` tells a file that has vanished from one that is unreadable.
+const VANISHED: &str = ": no such file or directory";
+const UNREAD_SUMMARY: &str = "Warning: at least one source file could not be read";
+
+/// One night's run.
+struct Job {
+    restic: Restic,
+    volumes: Volumes,
+    /// The bytes to leave free on the repository's disk, if the store needs that disk too.
+    reserve: Option<u64>,
+}
+
+/// The end of `restic backup`.
+enum Ending {
+    Complete,
+    ReadErrors,
+    DiskFull,
+}
 
 /// Creates the repository and its password if they are missing, saves the volumes, and removes the
 /// expired copies.
 pub fn back_up_volumes() -> Result<()> {
     access::check_is_root("only root can read the volumes")?;
     let service = Service::inspect()?;
-    let settings = Installation::read()?.settings;
-    // restic would save a link, and not its target.
-    let dir = storage::resolve(&storage::volumes_dir(&settings));
-    check_volumes_are_mounted(&dir, &settings)?;
-    let restic = Restic { repository: repository(&service)?, password: Path::new(PASSWORD) };
+    let volumes = Volumes::of(&Installation::read()?, &service)?;
+    volumes.check_are_mounted()?;
+    let restic = Restic::of(&service)?;
+    if !restic::is_installed() {
+        return Err(failure("cannot run restic").hint(format!("run `{}`", restic::INSTALL)));
+    }
     if !restic.password.exists() {
-        create_password(&restic.repository)?;
+        create_password(&restic)?;
         println_lossy!(
             "Created {PASSWORD}. Keep a copy away from this board, because nothing else opens the repository."
         );
         carried::refresh_or_warn(&service.config.dirs(), None);
         service.config.backups.iter().try_for_each(|_| back_up(&service))?;
-    } else {
-        restic.open_or_create(&format!("{PASSWORD} does not open it"))?;
     }
-    if !volumes::has_entries(&dir) {
-        println_escaped!("{} has no volumes to back up.", dir.display());
-        return Ok(());
-    }
-    // A power cut leaves a lock.
-    restic.run(&["unlock"])?;
-    restic.run(&["backup", &dir.to_string_lossy()])?;
-    restic.run(&FORGET)
+    let listed = restic.snapshots().or_else(|_| {
+        create(&restic, &format!("{PASSWORD} does not open it")).map(|()| Vec::new())
+    })?;
+    let earlier = snapshots::own(&listed, &volumes);
+    let result =
+        Job { reserve: reserve(&restic, &service), restic, volumes }.run(&earlier, &service);
+    report::publish();
+    result
 }
 
-/// A missing disk must not pass for a board without volumes.
-fn check_volumes_are_mounted(dir: &Path, settings: &Settings) -> Result<()> {
-    let current = Mounts::current()?;
-    let configured = Mounts::configured()?;
-    let unmounted = configured
-        .above(dir)
-        .map(|mount| mount.point.clone())
-        .find(|point| current.above(dir).all(|mount| mount.point != *point));
-    match unmounted
-        .or_else(|| storage::links(settings).into_values().find(|target| !target.exists()))
-    {
-        Some(place) => {
-            Err(failure(format!("the volumes are below {}, which is missing", place.display()))
-                .hint("mount its disk"))
+impl Job {
+    fn run(&self, earlier: &[Snapshot], service: &Service) -> Result<()> {
+        let Job { restic, volumes, .. } = self;
+        let present = volumes.list().map_err(|error| Fault::io("list", &volumes.dir, &error))?;
+        if present.is_empty() {
+            println_escaped!("{} has no volumes to back up.", volumes.dir.display());
+            return Ok(());
         }
-        None => Ok(()),
+        // A volume that awaits its files, or is missing although it is claimed, keeps its last copy.
+        let claims = claims::read(service);
+        let claimed = claims::directories(claims.as_deref().unwrap_or_default(), volumes);
+        let missing = &claimed - &present;
+        let awaited = Awaited::read();
+        let mut held = BTreeMap::new();
+        if awaited.is_some() || !missing.is_empty() {
+            held = volumes.copies(restic, earlier, claimed)?;
+            let is_awaited = |name: &str, copy: &_| {
+                awaited.as_ref().is_some_and(|record| !record.is_settled(name, copy, volumes))
+            };
+            held.retain(|name, copy| missing.contains(name) || is_awaited(name, copy));
+        }
+        let ending = restic.despite_locks(&|| self.save(held.keys()));
+        let mut all = snapshots::own(&restic.snapshots()?, volumes);
+        let mut kept = BTreeSet::from_iter(held.values().map(|copy| copy.snapshot.id.clone()));
+        let is_new = |snapshot: &&mut Snapshot| earlier.iter().all(|old| old.id != snapshot.id);
+        if let (Ok(Ending::Complete), Some(new)) = (&ending, all.iter_mut().find(is_new)) {
+            restic.despite_locks(&|| {
+                restic.run(&["tag", "--add", COMPLETE, "--remove", INCOMPLETE, &new.id])
+            })?;
+            new.completeness = Completeness::Complete;
+            // The tag has changed its id, and a wrong clock may make it seem old.
+            kept.insert(new.id.clone());
+            let saved = present.into_iter().filter(|name| !held.contains_key(name)).collect();
+            Saved::record(saved, new.time.as_second(), volumes, restic.dir())?;
+        } else if matches!(ending, Ok(Ending::Complete)) {
+            return Err(failure("restic has succeeded, but lists no new snapshot"));
+        }
+        // Without the claims, any snapshot may have the last copy of one.
+        let expired = if claims.is_ok() {
+            snapshots::expired(&all, &kept.iter().map(String::as_str).collect())
+        } else {
+            Vec::new()
+        };
+        let has_leftovers = matches!(ending, Ok(Ending::DiskFull) | Err(_));
+        let pruned =
+            if has_leftovers || !expired.is_empty() { self.prune(&expired) } else { Ok(()) };
+        let saved = ending.and_then(|ending| self.judge(&ending));
+        CommandError::all([saved.err(), pruned.err()].into_iter().flatten().collect())
+    }
+
+    /// Takes a snapshot, which says that the volumes with these names still await their files.
+    fn save<'a>(&self, awaited: impl Iterator<Item = &'a String>) -> Result<Ending> {
+        if self.spare_bytes() == Some(0) {
+            return Ok(Ending::DiskFull);
+        }
+        let Volumes { dir, node, excluded, .. } = &self.volumes;
+        let identity = || dir.metadata().ok().map(|dir| (dir.dev(), dir.ino()));
+        let before = identity();
+        let mut command = self.restic.command(&["backup", "--host", node, "--tag", INCOMPLETE]);
+        command.args(awaited.map(|name| format!("--tag={}", snapshots::awaits_tag(name))));
+        let within = excluded.iter().filter(|path| path.starts_with(dir) && *path != dir);
+        command.args(within.map(|path| format!("--exclude={}", restic::pattern(path))));
+        let mut child = restic::spawn(command.arg(dir).stderr(Stdio::piped()))?;
+        let errors = BufReader::new(child.stderr.take().expect("it is piped"));
+        let reader = thread::spawn(move || {
+            let mut have_vanished = true;
+            for line in errors.split(b'\n').map_while(Result::ok) {
+                let line = String::from_utf8_lossy(&line);
+                eprintln_lossy!("{}", bramble_core::escape::text(&line));
+                have_vanished &=
+                    line.ends_with(VANISHED) || ["", UNREAD_SUMMARY].contains(&line.trim());
+            }
+            have_vanished
+        });
+        let mut is_full = false;
+        let status = loop {
+            match child
+                .try_wait()
+                .map_err(|error| failure(format!("cannot wait for restic: {error}")))?
+            {
+                Some(status) => break status,
+                None if !is_full && self.spare_bytes() == Some(0) => {
+                    // restic then removes its lock. It may have just ended.
+                    _ = kill_process(Pid::from_child(&child), Signal::INT);
+                    is_full = true;
+                }
+                None => sleep(POLL_INTERVAL),
+            }
+        };
+        let have_vanished = reader.join().expect("a panic aborts the process");
+        match status.code() {
+            // All files vanish with a disk that is unplugged.
+            Some(0 | SOME_UNREAD) if identity() != before => Ok(Ending::ReadErrors),
+            Some(SOME_UNREAD) if !have_vanished => Ok(Ending::ReadErrors),
+            Some(0 | SOME_UNREAD) => Ok(Ending::Complete),
+            _ if is_full => Ok(Ending::DiskFull),
+            _ => Err(failure("`restic backup` has failed")),
+        }
+    }
+
+    fn judge(&self, ending: &Ending) -> Result<()> {
+        let error = match ending {
+            Ending::Complete => return Ok(()),
+            Ending::ReadErrors => failure("restic could not read the files above")
+                .remedy("Look for errors of their disk in `sudo dmesg`"),
+            Ending::DiskFull => {
+                let reserve = format_bytes(self.reserve.unwrap_or_default());
+                failure(format!("the volumes do not fit the repository's disk, whose last {reserve} are reserved for the store and its backups"))
+                    .remedy("Free some space, or use a larger disk")
+            }
+        };
+        Err(error.outcome("The last complete copy is kept"))
+    }
+
+    /// Removes the `expired` snapshots, and the data that no snapshot uses. It leaves that for
+    /// another night while another board uses the repository.
+    fn prune(&self, expired: &[&str]) -> Result<()> {
+        // restic writes the data that it repacks before it removes any.
+        let limit = self.spare_bytes().map(|bytes| format!("--max-repack-size={}", bytes / 2));
+        let mut arguments =
+            if expired.is_empty() { vec!["prune"] } else { vec!["forget", "--prune"] };
+        arguments.extend(limit.as_deref().iter().chain(expired));
+        if self.restic.run(&arguments).is_ok() {
+            return Ok(());
+        }
+        if self.restic.is_locked()? {
+            println_lossy!(
+                "Another process uses the repository, so old copies expire on another night."
+            );
+            return Ok(());
+        }
+        self.restic.run(&arguments).map(drop)
+    }
+
+    /// The free bytes beyond the reserve, if there is one.
+    fn spare_bytes(&self) -> Option<u64> {
+        let reserve = self.reserve?;
+        Some(free_bytes(self.restic.dir()?).ok()?.saturating_sub(reserve))
     }
 }
 
-/// The unit has read the variable from the owner's settings.
-fn repository(service: &Service) -> Result<OsString> {
-    let Some(named) = std::env::var_os(REPOSITORY).filter(|named| !named.is_empty()) else {
-        return Ok(volumes::default_repository(service)?.0.into());
-    };
-    if directory::is_unmounted(Path::new(&named), &Mounts::current()?) {
-        return Err(failure(format!(
-            "no disk is mounted for {}, which {SETTINGS} names",
-            named.display()
-        ))
-        .hint("mount it"));
-    }
-    Ok(named)
+fn reserve(restic: &Restic, service: &Service) -> Option<u64> {
+    let repository = Placement::of(restic.dir()?)?;
+    let backups = service.variable("ETCD_BACKUP_DIR").map(Path::new);
+    let mut places =
+        backups.into_iter().chain([&*service.config.data_dir]).filter_map(Placement::of);
+    let store_bytes =
+        service.local_status().map_or(0, |status| status.db_size_in_use.unsigned_abs());
+    places
+        .any(|place| place.shares_file_system(&repository))
+        .then_some(RESERVED_BYTES + 2 * store_bytes)
 }
 
 /// A password becomes the board's only once it has created the repository. Until then, it is kept
 /// aside for the next attempt.
-fn create_password(repository: &OsString) -> Result<()> {
-    let candidate = Path::new(VOLUMES_STATE).join("new-password");
-    if !candidate.exists() {
+fn create_password(restic: &Restic) -> Result<()> {
+    let mut restic = restic.clone();
+    restic.password = Path::new(VOLUMES_STATE).join("new-password");
+    if !restic.password.exists() {
         let mut secret = [0; 24];
         SystemRandom::new().fill(&mut secret).map_err(|_| failure("cannot generate a password"))?;
-        folder::write_private(&candidate, &(BASE64_STANDARD.encode(secret) + "\n"))?;
+        folder::write_private(&restic.password, &(BASE64_STANDARD.encode(secret) + "\n"))?;
     }
-    let restic = Restic { repository: repository.clone(), password: &candidate };
-    restic.open_or_create(&format!("put its password in {PASSWORD}"))?;
-    folder::write_private(PASSWORD, &folder::read(&candidate)?)?;
-    folder::remove(&candidate).map(drop)
+    if restic.snapshots().is_err() {
+        create(&restic, &format!("put its password in {PASSWORD}"))?;
+    }
+    folder::write_private(PASSWORD, &folder::read(&restic.password)?)?;
+    folder::remove(&restic.password)
 }
 
-/// A repository, with the file of its password.
-struct Restic<'a> {
-    repository: OsString,
-    password: &'a Path,
-}
-
-impl Restic<'_> {
-    /// restic refuses to overwrite a repository. `if_existing` ends the remedy for that case.
-    fn open_or_create(&self, if_existing: &str) -> Result<()> {
-        if succeeds(
-            self.command(&["--no-lock", "cat", "config"])
-                .stdout(Stdio::null())
-                .stderr(Stdio::null()),
-        )? {
-            return Ok(());
-        }
-        self.run(&["init"])
-            .map_err(|error| error.remedy(format!("If the repository exists, {if_existing}")))
-    }
-
-    fn run(&self, arguments: &[&str]) -> Result<()> {
-        if succeeds(&mut self.command(arguments))? {
-            Ok(())
-        } else {
-            Err(failure(format!("`restic {}` has failed", arguments[0])))
-        }
-    }
-
-    /// The repository is in a variable, because a URL may have a password. A cache would wear the
-    /// card.
-    fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new("restic");
-        command
-            .env(REPOSITORY, &self.repository)
-            .arg("--no-cache")
-            .arg("--password-file")
-            .arg(self.password);
-        command.args(arguments).stdin(Stdio::null());
-        command
-    }
-}
-
-fn succeeds(restic: &mut Command) -> Result<bool> {
-    let status = restic.status().map_err(|error| {
-        failure(format!("cannot run restic: {error}")).hint("run `sudo apt install restic`")
-    })?;
-    Ok(status.success())
+/// restic refuses to overwrite a repository. `if_existing` ends the remedy for that case.
+fn create(restic: &Restic, if_existing: &str) -> Result<()> {
+    let remedy = format!("If the repository exists, {if_existing}");
+    restic.run(&["init"]).map(drop).map_err(|error| error.remedy(remedy))
 }

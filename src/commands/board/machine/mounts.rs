@@ -63,7 +63,14 @@ impl Mounts {
         self.above(path).max_by_key(|mount| mount.point.components().count())
     }
 
-    /// The same, except for the tmpfs in which some systems create their mount points.
+    /// Whether `dir` is new, and on the card although its path suggests a disk.
+    pub fn lacks_disk_for(&self, dir: &Path) -> bool {
+        MOUNT_PARENTS.iter().any(|parent| dir.starts_with(parent))
+            && self.holding(dir).is_none()
+            && !dir.exists()
+    }
+
+    /// Like [`Mounts::holding`], except for the tmpfs in which some systems create their mount points.
     pub fn disk_holding(&self, path: &Path) -> Option<&Mount> {
         self.holding(path).filter(|mount| {
             mount.kind != "tmpfs" || MOUNT_PARENTS.iter().all(|dir| mount.point != Path::new(dir))

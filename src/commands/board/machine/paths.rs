@@ -20,7 +20,7 @@ pub const OWNERS_VARIABLES: &str = "/etc/default/bramble";
 /// 1, it holds the command line.
 pub const NOTE: &str = "/var/lib/bramble-unfinished-1";
 /// With a dot and the name of a step, the record that the step remains for the owner. In this
-/// format, 1, it holds one line of detail.
+/// format, 1, it holds one line of detail, which for the volumes is JSON.
 pub const REMAINING: &str = "/var/lib/bramble-remaining-1";
 
 // `backup`
@@ -96,3 +96,5 @@ pub const CLAIM: &str = "/run/bramble-handover.pid";
 /// The package creates this directory. Its file `result` has systemd's `$SERVICE_RESULT` of the
 /// last backup of the volumes.
 pub const VOLUMES_STATE: &str = "/var/lib/bramble-volumes";
+/// Lists the volumes that have a complete copy. Its name has the version of its format.
+pub const VOLUMES_SAVED: &str = "/var/lib/bramble-volumes/saved-1.json";

@@ -10,11 +10,10 @@ use bramble_core::pending_file::parent;
 use super::k3s::config::{Settings, bound_addresses};
 use super::k3s::files::DEFAULT_SERVER_DIR;
 use super::k3s::record::K3sRecord;
-use super::volumes;
+use super::volumes::awaited::{self, Awaited};
 use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
 use crate::board::model::remote::membership::is_local;
-use crate::board::model::service::k3s;
 
 /// The kernel's command line since Ubuntu 25.10, and on Raspberry Pi OS since and before Bookworm.
 const CMDLINE_FILES: [&str; 3] =
@@ -26,15 +25,14 @@ const MEMORY_CGROUP: &str = "cgroup_memory=1 cgroup_enable=memory";
 pub fn missing(record: Option<&K3sRecord>) -> Vec<String> {
     let mut items = Vec::new();
     if let Some(record) = record
-        && let Ok(settings) =
-            Settings::of(&record.flags.join(" "), &Vec::from_iter(record.variables.clone()))
+        && let Ok(settings) = record.settings_here()
     {
         items.extend(addresses(&settings));
         items.extend(interface(&settings));
         items.extend(disks(record, &settings));
-        if k3s::query().is_none() {
-            items.extend(volumes::restore_step(record));
-        }
+    }
+    if Awaited::read().is_some() {
+        items.push(format!("The files of its volumes. Run: {}", awaited::command()));
     }
     // It comes last, because it ends with a reboot.
     items.extend(memory_cgroup());
@@ -99,7 +97,8 @@ fn disks(record: &K3sRecord, settings: &Settings) -> Vec<String> {
     items
 }
 
-fn missing_links(record: &K3sRecord) -> impl Iterator<Item = (&PathBuf, &PathBuf)> {
+/// The recorded links that this card lacks, with their targets.
+pub fn missing_links(record: &K3sRecord) -> impl Iterator<Item = (&PathBuf, &PathBuf)> {
     record.links.iter().filter(|(link, _)| !link.is_symlink())
 }
 

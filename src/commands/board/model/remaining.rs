@@ -10,6 +10,7 @@ use bramble_core::finding::Severity::Warning;
 use super::backups::settings::has_chosen_destination;
 use super::k3s::state::RESTART;
 use super::service::{Service, k3s};
+use super::volumes::awaited;
 use crate::board::machine::folder;
 use crate::board::machine::paths::REMAINING;
 use crate::terminal::Result;
@@ -22,6 +23,8 @@ pub enum Remaining {
     K3sRestart,
     /// The backups stay on the card. The detail is their former destination.
     Backups,
+    /// The volumes await their files. The detail is an [`Awaited`](awaited::Awaited).
+    Volumes,
 }
 
 impl Remaining {
@@ -36,19 +39,24 @@ impl Remaining {
             Remaining::K3sRestart => (
                 "k3s-restart",
                 "k3s has run since before its store was replaced: restart k3s".into(),
-                RESTART,
+                RESTART.into(),
             ),
             Remaining::Backups => (
                 "off-board-backups-ended",
                 format!(
                     "The backups went to {detail}, but now stay on this card: name a disk or a bucket"
                 ),
-                "sudo bramble backup /mnt/usb",
+                "sudo bramble backup /mnt/usb".into(),
+            ),
+            Remaining::Volumes => (
+                "volumes-not-restored",
+                "The volumes await their files: restore those from restic's repository".into(),
+                awaited::command(),
             ),
         };
         let message =
             format!("{problem}. To give that up, run `sudo rm {}`.", self.path().display());
-        Some(Finding::new(id, Warning, message).run(command.to_owned()))
+        Some(Finding::new(id, Warning, message).run(command))
     }
 
     /// Removes the records of the steps that are done. The caller holds the board's lock.
@@ -65,6 +73,8 @@ impl Remaining {
     fn detail(self) -> Option<String> {
         let detail = folder::read(self.path()).ok()?;
         let is_done = match self {
+            // Only the command that fills the volumes can tell.
+            Remaining::Volumes => false,
             Remaining::K3sRestart => k3s::process_id().as_ref() != Some(&detail),
             Remaining::Backups => {
                 Service::inspect().is_ok_and(|service| has_chosen_destination(&service))
@@ -77,6 +87,7 @@ impl Remaining {
         Path::new(REMAINING).with_added_extension(match self {
             Remaining::K3sRestart => "k3s-restart",
             Remaining::Backups => "backups",
+            Remaining::Volumes => return awaited::Awaited::path(),
         })
     }
 }

@@ -8,7 +8,7 @@ use bramble_core::pending_file::parent;
 
 use super::differences::{FileAction, FileSet, files_of_k3s};
 use super::plan::{CardStep, Phase};
-use super::{Card, file};
+use super::{Card, VolumeRestore, file};
 use crate::board::machine::folder;
 use crate::board::machine::paths::{OTHER_FILES, RESTORE_DIR};
 use crate::board::model::backups::change::Change;
@@ -16,6 +16,8 @@ use crate::board::model::description::{KUBEADM_PKI, service, variables};
 use crate::board::model::k3s::files::{CONFIG_DIR, is_below, keep_aside};
 use crate::board::model::k3s::{Installation, K3sRecord, carried_files, installer, node};
 use crate::board::model::service::{Restart, Service, encryption};
+use crate::board::model::volumes::awaited::Awaited;
+use crate::board::model::volumes::{RESTORE, Volumes};
 use crate::board::operation::Agreement;
 use crate::board::{follow, report};
 use crate::terminal::{Result, failure};
@@ -70,6 +72,21 @@ impl Card {
                     );
                 }
             }
+            CardStep::AwaitVolumes => {
+                let description = &self.facts.server.description;
+                let settings = description
+                    .settings()
+                    .map_or_else(|| Installation::read().map(|k3s| k3s.settings), Ok)?;
+                let host = description.k3s.as_ref().and_then(|record| record.host_name.clone());
+                let volumes = Volumes::at(&settings, None);
+                Awaited::begin(&volumes, host, description.service.awaits_volumes).write()?;
+            }
+            CardStep::FillVolumes => fill_volumes(agreement).unwrap_or_else(|error| {
+                let error = error.within("the volumes are not restored:");
+                agreement.leave_undone(
+                    error.outcome(format!("The store serves, and `{RESTORE}` continues")),
+                );
+            }),
             CardStep::Reload => {
                 let changed = Service::inspect()?;
                 if variables::is_restart_due(&changed)?
@@ -123,6 +140,12 @@ impl Card {
             None => change.apply(service, &activation),
         }
     }
+}
+
+fn fill_volumes(agreement: Agreement<'_>) -> Result<()> {
+    let restore = VolumeRestore::plan(&Service::inspect()?)?;
+    restore.describe().print();
+    restore.run(true, agreement)
 }
 
 fn put_back(set: &FileSet) -> Result<()> {

@@ -7,6 +7,7 @@ use bramble_core::server::Bootstrap;
 
 use super::backups::EarlierBackups;
 use super::differences::{FileSet, ServiceSettings};
+use super::volumes::missing_places;
 use crate::board::model::description::Description;
 use crate::board::model::k3s::facts::{ask_for_bootstrap, count};
 use crate::board::model::k3s::files::NODE_PASSWORD;
@@ -14,6 +15,7 @@ use crate::board::model::k3s::node::NodeRole;
 use crate::board::model::k3s::{Fit, Installation, K3sFacts, K3sRecord, Tokens};
 use crate::board::model::service::encryption::Encryption;
 use crate::board::model::service::{Service, k3s};
+use crate::board::model::volumes::{PASSWORD, restic};
 use crate::terminal::Result;
 
 /// The way in which the card gets its store.
@@ -62,7 +64,7 @@ pub struct Incoming {
     pub identities: Identities,
 }
 
-/// The inputs of the decision. Its two halves share only the arrival.
+/// The inputs of the decision.
 pub struct CardFacts {
     pub arrival: Arrival,
     pub backups: BackupState,
@@ -105,6 +107,8 @@ pub struct ServerState {
     /// The installed k3s, if the description has one to compare it with.
     pub installed: Option<K3sRecord>,
     pub has_node_password: bool,
+    /// Whether restic is installed, and the card has all disks and links of the volumes.
+    pub can_fill_volumes: bool,
     /// The inputs that the owner could still supply, as clauses with their remedies.
     pub missing_inputs: Vec<String>,
     pub is_cluster_member: bool,
@@ -168,6 +172,7 @@ impl ServerState {
             process: None,
             installed: None,
             has_node_password: false,
+            can_fill_volumes: false,
             missing_inputs: Vec::new(),
             is_cluster_member: false,
             is_set_up: false,
@@ -206,6 +211,9 @@ impl ServerState {
             process: k3s::process_id(),
             installed: description.k3s.as_ref().and_then(|_| K3sRecord::installed(service)),
             has_node_password: Path::new(NODE_PASSWORD).exists(),
+            can_fill_volumes: description.file(PASSWORD).is_some()
+                && description.k3s.iter().flat_map(missing_places).next().is_none()
+                && restic::is_installed(),
             missing_inputs: description.missing_inputs(),
             is_cluster_member: service.boards.is_some(),
             is_set_up: match description.k3s {

@@ -12,6 +12,7 @@ use crate::board::model::k3s::node::NodeRole;
 use crate::board::model::k3s::{Datastore, Fit, K3sFacts, Role, Tokens, installer};
 use crate::board::model::remaining::Remaining;
 use crate::board::model::service::encryption::Encryption;
+use crate::board::model::volumes::PASSWORD;
 use crate::terminal::Result;
 
 /// The moments, in their order, at which a command has the card's steps taken.
@@ -51,6 +52,10 @@ pub enum CardStep {
     ShowProblem,
     /// Sends the backups there, for these recipients.
     ResumeBackups(Destination, String),
+    /// Records that the volumes await their files.
+    AwaitVolumes,
+    /// Brings those back, and resumes their nightly backup.
+    FillVolumes,
     /// Restarts the service if it runs without its new settings.
     Reload,
 }
@@ -116,6 +121,7 @@ pub fn decide(CardFacts { arrival, backups, server }: &CardFacts) -> Result<Card
     if matches!(arrival, Arrival::Join(_)) {
         plan.add(Phase::Serving, CardStep::Reload);
     }
+    plan.return_volumes(arrival, server, backups);
     Ok(plan)
 }
 
@@ -267,6 +273,33 @@ impl CardPlan {
             self.add(Phase::Serving, CardStep::ShowProblem);
         }
         Ok(())
+    }
+
+    /// k3s's settings return only to a card that has lost them, so a rewind leaves the volumes alone.
+    fn return_volumes(&mut self, arrival: &Arrival, facts: &ServerState, backups: &BackupState) {
+        let has_step =
+            |is_wanted: fn(&CardStep) -> bool| self.steps.iter().any(|step| is_wanted(&step.1));
+        let is_new_card =
+            has_step(|step| matches!(step, CardStep::PutBack(set) if set.has_settings));
+        let was_node = match arrival {
+            Arrival::Join(joiner) => joiner.former_role.is_some() || facts.description.is_same_node,
+            _ => true,
+        };
+        if !is_new_card || !was_node || facts.description.file(PASSWORD).is_none() {
+            return;
+        }
+        // The default repository is beside the backups, and a rehearsal must not write to it.
+        let has_repository = has_step(|step| matches!(step, CardStep::ResumeBackups(..)))
+            || matches!(backups.earlier.place, BackupPlace::Chosen(Some(_)));
+        // The record precedes the token, after which a repeated command finds no new card.
+        let files = self.steps.iter().rposition(|step| matches!(step.1, CardStep::PutBack(_)));
+        self.steps.insert(files.unwrap_or_default(), (Phase::Files, CardStep::AwaitVolumes));
+        if has_repository
+            && facts.can_fill_volumes
+            && matches!(arrival, Arrival::Restore { .. } | Arrival::Join(_))
+        {
+            self.add(Phase::Serving, CardStep::FillVolumes);
+        }
     }
 
     fn note_installation(&mut self, facts: &ServerState) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use bramble_core::backup::Destination;
+use bramble_core::backup::{Attachment, Destination};
 use bramble_core::server::bootstrap_key;
 use serde_json::json;
 
@@ -18,6 +18,7 @@ use crate::board::model::k3s::token::Token;
 use crate::board::model::k3s::{Datastore, Fit, K3sFacts, Role, StoreKind, Tokens};
 use crate::board::model::remaining::Remaining;
 use crate::board::model::service::encryption::Encryption;
+use crate::board::model::volumes::PASSWORD;
 use crate::terminal::failure;
 
 /// The digits of a number, each of which selects the value of one fact.
@@ -102,6 +103,7 @@ fn server(d: &mut Digits) -> ServerState {
     let record = json!({"version": 1, "flags": [], "variables": {}, "server_dir": "/", "is_single": true,
         "tuning": {"tls": true, "low_wear": false, "variables": {}}});
     let record = d.flag().then(|| serde_json::from_value(record).unwrap());
+    let files = vec![Attachment::new(PASSWORD.as_ref(), 0o600, Vec::new()).unwrap()];
     ServerState {
         bootstrap_key,
         process: k3s.is_running().then(String::new),
@@ -110,7 +112,8 @@ fn server(d: &mut Digits) -> ServerState {
         has_node_password: d.flag(),
         missing_inputs: d.pick([vec![], vec![String::new()]]),
         k3s_files: Ok(FileSet { has_settings: true, ..FileSet::default() }),
-        ..ServerState::of(Description { k3s: record, ..Description::default() })
+        can_fill_volumes: true,
+        ..ServerState::of(Description { k3s: record, files, ..Description::default() })
     }
 }
 
@@ -185,8 +188,14 @@ fn misses_nothing(CardFacts { arrival, backups, server }: &CardFacts, plan: &Car
     };
     let had_place =
         matches!(backups.earlier.place, BackupPlace::Found { .. } | BackupPlace::Unusable(..));
+    let awaits_volumes = has(plan, &|step| matches!(step, CardStep::AwaitVolumes));
     let needs = [
         (needs_token, has_token),
+        (
+            has_files && !matches!(arrival, Arrival::Join(Joiner { former_role: None, .. })),
+            awaits_volumes,
+        ),
+        (has(plan, &|step| matches!(step, CardStep::FillVolumes)), awaits_volumes && has_files),
         (is_replaced && is_client && k3s.is_running(), records(Remaining::K3sRestart)),
         (had_place && *arrival != Arrival::Convert, records(Remaining::Backups)),
     ];

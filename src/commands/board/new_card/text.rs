@@ -152,6 +152,7 @@ impl Card {
             (CardStep::ResumeBackups(destination, _), Arrival::Adopt | Arrival::Install) => {
                 format!("Backups resume to {destination}, which has this board's earlier ones.")
             }
+            (CardStep::FillVolumes, _) => "Then restic fills the volumes that are missing or empty, and their nightly backup resumes.".into(),
             _ => return None,
         })
     }

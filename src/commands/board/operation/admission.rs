@@ -9,6 +9,8 @@
 pub enum Kind {
     Backup,
     Restore,
+    /// `restore --volumes`, whose record is the step that remains.
+    Volumes,
     Disk,
     Install,
     Recover,
@@ -54,7 +56,7 @@ impl Kind {
     pub fn name(self) -> &'static str {
         match self {
             Kind::Backup => "backup",
-            Kind::Restore => "restore",
+            Kind::Restore | Kind::Volumes => "restore",
             Kind::Disk => "disk",
             Kind::Install => "install",
             Kind::Recover => "recover",
@@ -73,7 +75,7 @@ impl Kind {
             Kind::Install | Kind::Recover => &[Kind::Recover, Kind::Rejoin],
             Kind::Fresh => &[Kind::Restore],
             Kind::Undo => &[Kind::Undo],
-            Kind::Backup | Kind::Disk | Kind::Switch | Kind::Servers => &[],
+            Kind::Backup | Kind::Volumes | Kind::Disk | Kind::Switch | Kind::Servers => &[],
         }
     }
 }
@@ -95,7 +97,7 @@ impl Progress {
             (Progress::Restoring | Progress::Begun(Kind::Restore), Kind::Fresh) => true,
             (_, Kind::Switch | Kind::Fresh | Kind::Servers) => false,
             (Progress::Begun(_) | Progress::Switching { is_current: false }, _) => true,
-            (_, Kind::Undo) => false,
+            (_, Kind::Undo | Kind::Volumes) => false,
             (_, Kind::Backup) => service.takes_backups,
             (Progress::HandingOver { has_the_data }, _) => has_the_data,
             (Progress::Moved, _) => kind == Kind::Disk,

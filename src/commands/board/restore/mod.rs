@@ -40,11 +40,11 @@ use super::model::description::{self, Description, Earlier, ServiceRecord};
 use super::model::k3s::carried_files;
 use super::model::service::Service;
 use super::model::service::encryption::Encryption;
-use super::new_card::{Arrival, BackupPlace, Card, EarlierBackups, Incoming, Phase};
-use super::operation::{self, Kind, Operation, pending};
+use super::new_card::{Arrival, BackupPlace, Card, EarlierBackups, Incoming, Phase, VolumeRestore};
+use super::operation::{self, Invocation, Kind, Operation, pending};
 use super::report;
 use crate::terminal::progress::with_progress;
-use crate::terminal::{CommandError, Plan, Result, failure, misuse};
+use crate::terminal::{CommandError, Plan, Question, Result, failure, misuse};
 use candidate::Candidate;
 use journal::LastRestore;
 use present::Present;
@@ -57,6 +57,18 @@ pub use arguments::RestoreArgs;
 pub fn run(request: &RestoreArgs, identities: Identities) -> Result<()> {
     operation::run(Kind::Restore, Some(request.command()), &request.invocation, |operation| {
         restore(request, identities, operation)
+    })
+}
+
+/// `restore --volumes`. With `no_resume`, their nightly backup stays off.
+pub fn volumes(no_resume: bool, invocation: &Invocation) -> Result<()> {
+    operation::run(Kind::Volumes, None, invocation, |operation| {
+        let restore = VolumeRestore::plan(&Service::inspect()?)?;
+        let mut plan = restore.describe();
+        if plan.risks.is_empty() {
+            plan.question = Question::IfAttended;
+        }
+        operation.agree(&plan)?.map_or(Ok(()), |agreement| restore.run(!no_resume, agreement))
     })
 }
 

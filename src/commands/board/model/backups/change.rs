@@ -66,7 +66,7 @@ impl Change {
             quorum_risk: if is_in_force { None } else { service.quorum_risk() },
             unmounted: self
                 .new_dir()
-                .filter(|dir| directory::is_unmounted(dir, &self.mounts))
+                .filter(|dir| self.mounts.lacks_disk_for(dir))
                 .map(Path::to_owned),
         };
         plan::decide(&facts)

@@ -14,7 +14,7 @@ use bramble_core::host::{Disk as _, OsDisk, Owner, retry_as_owner};
 use bramble_core::pending_file::{parent, sync_dir};
 
 use crate::board::machine::access::{self, UNUSABLE, check_value};
-use crate::board::machine::mounts::{MOUNT_PARENTS, Mount, Mounts};
+use crate::board::machine::mounts::{Mount, Mounts};
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::terminal::{CommandError, Result, failure};
 
@@ -40,13 +40,6 @@ pub fn choose(given: &Path, config: &Config, mounts: &Mounts) -> Result<PathBuf>
     // On the disk itself, the mount options may give the service's user access once that exists.
     access::check_can_enter(parent(mounts.holding(&dir).map_or(&dir, |mount| &mount.point)))?;
     Ok(dir)
-}
-
-/// Whether `dir` is new, and on the card although its path suggests a disk.
-pub fn is_unmounted(dir: &Path, mounts: &Mounts) -> bool {
-    MOUNT_PARENTS.iter().any(|parent| dir.starts_with(parent))
-        && mounts.holding(dir).is_none()
-        && !dir.exists()
 }
 
 /// The defects that backups in `dir` would have. For plain ones, an empty file shows which owner

@@ -114,6 +114,7 @@ impl Description {
         }
         self.files.retain(|file| !is_node_identity(file.path()));
         self.service.board = None;
+        self.service.awaits_volumes = false;
         if let Some(record) = &mut self.k3s {
             record.server_dir = DEFAULT_SERVER_DIR.into();
             record.host_name = None;

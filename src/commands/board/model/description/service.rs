@@ -10,6 +10,7 @@ use super::variables;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::model::pki::roster::Board;
 use crate::board::model::service::Service;
+use crate::board::model::volumes::awaited::Awaited;
 use crate::terminal::Result;
 
 /// The path under which backups carry the record, with the version of its format. No such file
@@ -28,6 +29,10 @@ pub struct ServiceRecord {
     pub boards: Vec<String>,
     /// The name of the described one among them.
     pub board: Option<String>,
+    /// Whether that board's volumes still await their files. Releases before 0.9.0 neither write nor
+    /// read it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_volumes: bool,
 }
 
 /// Where backups go, and who can read them.
@@ -66,6 +71,7 @@ impl ServiceRecord {
                 .map(Board::argument)
                 .collect(),
             board: service.boards.as_ref().map(|(_, this)| this.name.clone()),
+            awaits_volumes: Awaited::read().is_some(),
         })
     }
 

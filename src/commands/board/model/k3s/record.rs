@@ -126,6 +126,11 @@ impl K3sRecord {
         Settings::of_files(&self.flags, &Vec::from_iter(self.variables.clone()), files)
     }
 
+    /// The settings of the recorded server, with this card's configuration files.
+    pub fn settings_here(&self) -> Result<Settings> {
+        Settings::of(&self.flags.join(" "), &Vec::from_iter(self.variables.clone()))
+    }
+
     /// The record as a carried file.
     pub fn to_file(&self) -> Result<Attachment> {
         let json = serde_json::to_vec(self)

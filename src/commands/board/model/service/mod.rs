@@ -34,7 +34,7 @@ use tuning::Tuning;
 use unit::systemctl;
 
 pub use restart::Restart;
-pub use unit::{Unit, UnitState, reload_units};
+pub use unit::{Unit, UnitState, enable_timer, parse_assignments, reload_units};
 
 /// `bramble.service`. Only a command that holds the board's lock may change it.
 pub struct Service {

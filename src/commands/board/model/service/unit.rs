@@ -160,13 +160,8 @@ impl Unit {
             assignments.push('\n');
             assignments += &folder::read_if_exists(path)?.unwrap_or_default();
         }
-        let pairs = assignments.split(['\n', '\r']).filter_map(|line| line.split_once('='));
-        let last: BTreeMap<&str, &str> = pairs
-            .map(|(name, value)| (name.trim(), value.trim().trim_matches(['"', '\''])))
-            .collect();
-        let set = last
-            .into_iter()
-            .filter(|(name, value)| !name.starts_with(['#', ';']) && !value.is_empty());
+        let last = BTreeMap::from_iter(parse_assignments(&assignments));
+        let set = last.into_iter().filter(|(_, value)| !value.is_empty());
         Ok(set.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     }
 
@@ -174,6 +169,18 @@ impl Unit {
     pub fn property(&self, name: &str) -> &str {
         values(&self.properties, name).pop().unwrap_or_default()
     }
+}
+
+/// The assignments in an environment file, without its comments and the quotes around the values.
+pub fn parse_assignments(text: &str) -> impl Iterator<Item = (&str, &str)> {
+    let pairs = text.split(['\n', '\r']).filter_map(|line| line.split_once('='));
+    let pairs = pairs.map(|(name, value)| (name.trim(), value.trim().trim_matches(['"', '\''])));
+    pairs.filter(|(name, _)| !name.starts_with(['#', ';']))
+}
+
+/// Turns a timer on, now and at every boot.
+pub fn enable_timer(name: &str) -> Result<()> {
+    systemctl(&format!("enable --now {name}.timer")).map(drop)
 }
 
 /// The values of all lines of the form `name=value`.

@@ -1,131 +1,148 @@
-//! The nightly backup of the local volumes, which restic takes: where it goes, whether it works,
-//! and how its files return.
+//! This board's local volumes, and their copies in restic's repository. restic does all the copying.
 //!
-//! `bramble-volumes.service` records the result of each run, and a drop-in does the same for the
-//! units of release 0.7.0's guide.
+//! ```text
+//! restic.rs     finds the repository, and runs restic
+//! snapshots.rs  which snapshots are this board's, hold a volume's good copy, and expire, without I/O
+//! claims.rs     reads the store's PersistentVolumes
+//! awaited.rs    the record that a new card's volumes await their files
+//! coverage.rs   compares the volumes with what is saved
+//! timer.rs      whether the nightly job is on, and works
+//! ```
+//!
+//! A volume is a directory directly below k3s's storage directory, and each snapshot holds all of
+//! them.
 
+pub mod awaited;
+pub mod claims;
+pub mod coverage;
+pub mod restic;
+pub mod snapshots;
+pub mod timer;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use bramble_core::backup::Destination;
-use bramble_core::escape::{shell_argument, shell_word, single_quoted};
-use bramble_core::finding::Finding;
-use bramble_core::host::{modified_time, system_time};
-use bramble_core::time_text::span;
-
-use super::k3s::config::Settings;
-use super::k3s::record::K3sRecord;
-use super::k3s::{state, storage};
-use crate::board::machine::folder;
+use super::k3s::installation::host_name;
+use super::k3s::{Installation, K3sRecord, Settings, carried_files, storage};
+use super::service::Service;
 use crate::board::machine::mounts::Mounts;
-use crate::board::machine::paths::VOLUMES_STATE;
-use crate::board::model::service::{Service, Unit};
-use crate::terminal::{CommandError, Result, failure};
+use crate::terminal::{Result, failure};
+use awaited::Awaited;
+use restic::Restic;
+use snapshots::{SavedCopy, Snapshot};
 
 /// These two are in k3s's directory, so that the backups carry them to a new card.
 pub const PASSWORD: &str = "/etc/rancher/k3s/restic-password";
 pub const SETTINGS: &str = "/etc/rancher/k3s/restic.env";
-/// restic's variable for the repository.
-pub const REPOSITORY: &str = "RESTIC_REPOSITORY";
+/// The command that brings the files back.
+pub const RESTORE: &str = "sudo bramble restore --volumes";
+/// The directory, among the volumes, in which a volume is filled before it gets its name.
+pub const STAGING: &str = ".bramble-partial";
 
-const UNIT: &str = "bramble-volumes";
-/// The units that the guide of release 0.7.0 had the owner write. They do not run while there is no
-/// volume.
-const GUIDES_UNIT: &str = "volume-backup";
-const MAX_AGE: Duration = Duration::from_secs(2 * 24 * 3600);
-
-/// The directory `volumes` on the disk or share that has the service's backups, and whether other
-/// boards can reach it.
-pub fn default_repository(service: &Service) -> Result<(PathBuf, bool)> {
-    let Some(Destination::Directory(dir)) = service.config.backups.as_ref().map(Destination::of)
-    else {
-        return Err(no_disk());
-    };
-    let mounts = Mounts::current()?;
-    match mounts.disk_holding(&dir) {
-        _ if service.has_default_backups() => Err(no_disk()),
-        Some(mount) if dir.exists() => Ok((mount.point.join("volumes"), mount.is_remote())),
-        _ => Err(failure(format!("{} is on no mounted disk", dir.display()))
-            .hint("mount it, and run `sudo bramble backup`")),
-    }
+/// The place of a board's volumes, and the names by which its snapshots are known.
+#[derive(Clone, Debug, Default)]
+pub struct Volumes {
+    /// The storage directory, as k3s's settings and the PersistentVolumes name it.
+    pub named_dir: PathBuf,
+    /// The same without links, because restic would save a link and not its target.
+    pub dir: PathBuf,
+    /// The name of the Node. Unlike the host's name, it outlasts the card.
+    pub node: String,
+    /// The host names under which releases before 0.9.0 may have saved the volumes.
+    pub hosts: Vec<String>,
+    /// The paths under which they may have.
+    pub former_dirs: Vec<PathBuf>,
+    /// The paths in the storage directory that are Bramble's own or the file system's.
+    pub excluded: Vec<PathBuf>,
 }
 
-fn no_disk() -> CommandError {
-    failure("the volumes' backup needs a repository, and Bramble's backups go to no disk")
-        .remedy(format!("Run `sudo bramble backup /mnt/usb`, or set {REPOSITORY} in {SETTINGS}"))
-}
-
-/// Whether `dir` exists, and has an entry.
-pub fn has_entries(dir: &Path) -> bool {
-    fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some())
-}
-
-/// The finding if a timer is on, and its last run has failed or is too old.
-pub fn check(settings: &Settings) -> Option<Finding> {
-    let unit = [UNIT, GUIDES_UNIT].into_iter().find(|unit| timer_link(unit).is_symlink())?;
-    let record = Path::new(VOLUMES_STATE).join("result");
-    let recorded = folder::read(&record).unwrap_or_default();
-    let current =
-        Unit::query_other(unit).map(|unit| unit.property("Result").to_owned()).unwrap_or_default();
-    let enabled = timer_link(unit).symlink_metadata().and_then(|link| link.modified()).ok();
-    let since = modified_time(&record)
-        .or_else(|_| modified_time(Path::new(VOLUMES_STATE)))
-        .ok()
-        .max(enabled)?;
-    let age = system_time().duration_since(since).unwrap_or_default();
-    let is_skipped = unit == GUIDES_UNIT && !has_entries(&storage::volumes_dir(settings));
-    let problem =
-        if [recorded.trim(), &current].iter().any(|result| !["", "success"].contains(result)) {
-            "The last backup of the volumes has failed".to_owned()
-        } else if age > MAX_AGE && !is_skipped {
-            format!("The volumes have had no backup for {}", span(age))
-        } else {
-            return None;
+impl Volumes {
+    /// Until k3s is installed, its flags are those of the record that has come with the store.
+    pub fn of(k3s: &Installation, service: &Service) -> Result<Volumes> {
+        let record = K3sRecord::find(&carried_files(service));
+        let mut hosts = vec![host_name()];
+        hosts.extend(record.as_ref().and_then(|record| record.host_name.clone()));
+        hosts.extend(Awaited::read().and_then(|awaited| awaited.host));
+        let recorded = match &record {
+            Some(record) if k3s.unit.is_none() => Some(record.settings_here()?),
+            _ => None,
         };
-    let message = format!(
-        "{problem}: correct the cause that `sudo journalctl -u {unit} -n 20` shows, and take one."
-    );
-    Some(state::finding("volume-backup", message, &format!("sudo systemctl start {unit}")))
-}
-
-/// The step that brings the files back to a new card and resumes their backups, if the board of
-/// `record` has had those.
-pub fn restore_step(record: &K3sRecord) -> Option<String> {
-    let host = record.host_name.as_ref()?;
-    if !Path::new(PASSWORD).exists()
-        || [UNIT, GUIDES_UNIT].iter().any(|unit| timer_link(unit).is_symlink())
-    {
-        return None;
+        let settings = recorded.as_ref().unwrap_or(&k3s.settings);
+        let mut volumes = Volumes { hosts, ..Volumes::at(settings, record.as_ref()) };
+        let backups = service.variable("ETCD_BACKUP_DIR").map(Path::new);
+        let own = backups.into_iter().chain([&*service.config.data_dir]).map(Path::to_owned);
+        volumes.excluded.extend(own.chain(Restic::local_repository(service)));
+        Ok(volumes)
     }
-    let mut restic = format!("restic -p {PASSWORD} restore latest --target /");
-    let of_host = format!(" --host {}", shell_argument(host));
-    let settings = folder::read(SETTINGS).unwrap_or_default();
-    let resume = format!("sudo systemctl enable --now {UNIT}.timer");
-    if settings.lines().any(|line| line.trim_start().starts_with(&format!("{REPOSITORY}="))) {
-        restic = format!("sh -ac {}", single_quoted(&format!(". {SETTINGS}; {restic}{of_host}")));
-    } else {
-        let (repository, is_shared) = default_repository(&Service::inspect().ok()?).ok()?;
-        if !has_entries(&repository.join("snapshots")) {
-            return has_entries(&repository).then(|| {
-                format!("The volumes' nightly backup. Run: sudo apt install restic && {resume}")
-            });
+
+    /// The volumes of a k3s with these `settings`, whose earlier card has the `record`.
+    pub fn at(settings: &Settings, record: Option<&K3sRecord>) -> Volumes {
+        let named_dir = storage::volumes_dir(settings);
+        let dir = storage::resolve(&named_dir);
+        let links = record.iter().flat_map(|record| &record.links);
+        let linked = links
+            .filter_map(|(link, target)| Some(target.join(named_dir.strip_prefix(link).ok()?)));
+        Volumes {
+            node: settings.node_name(&host_name()),
+            hosts: Vec::new(),
+            former_dirs: linked.chain([named_dir.clone(), dir.clone()]).collect(),
+            excluded: vec![dir.join(STAGING), dir.join("lost+found")],
+            named_dir,
+            dir,
         }
-        restic +=
-            &format!(" -r {}{}", shell_word(&repository), if is_shared { &of_host } else { "" });
     }
-    // Beside k3s, the line would overwrite the files of running pods.
-    let line = format!(
-        "test ! -e /etc/systemd/system/k3s.service && sudo apt install restic && sudo {restic} && {resume}"
-    );
-    let survivors = if record.mounts.is_empty() {
-        ""
-    } else {
-        " If they have survived on a disk, only install restic and enable the timer."
-    };
-    Some(format!("The files of its volumes.{survivors} Run: {line}"))
-}
 
-fn timer_link(unit: &str) -> PathBuf {
-    format!("/etc/systemd/system/timers.target.wants/{unit}.timer").into()
+    /// The names of the volumes that exist. Fails if the directory cannot be read.
+    pub fn list(&self) -> std::io::Result<BTreeSet<String>> {
+        let entries = match fs::read_dir(&self.dir) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+            entries => entries?.collect::<Result<_, _>>()?,
+        };
+        let dirs = entries.iter().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        let names = dirs.map(|entry| entry.file_name().to_string_lossy().into_owned());
+        Ok(names.filter(|name| self.is_volume(name)).collect())
+    }
+
+    /// Whether `name`, which may come from a snapshot, can be that of a volume.
+    pub fn is_volume(&self, name: &str) -> bool {
+        let path = self.dir.join(name);
+        path.file_name() == Some(name.as_ref()) && !self.excluded.contains(&path)
+    }
+
+    /// Whether the volume `name` is anything but a missing or an empty directory.
+    pub fn has_files(&self, name: &str) -> bool {
+        let path = self.dir.join(name);
+        match fs::read_dir(&path) {
+            _ if path.is_symlink() => true,
+            Ok(mut entries) => entries.next().is_some(),
+            Err(error) => error.kind() != std::io::ErrorKind::NotFound,
+        }
+    }
+
+    /// The good copy of each volume that the newest complete snapshot knows, or that is `claimed`.
+    pub fn copies(
+        &self,
+        restic: &Restic,
+        snapshots: &[Snapshot],
+        claimed: BTreeSet<String>,
+    ) -> Result<BTreeMap<String, SavedCopy>> {
+        let mut copies =
+            snapshots::good_copies(snapshots, claimed, &|snapshot| restic.list(snapshot))?;
+        copies.retain(|name, _| self.is_volume(name));
+        Ok(copies)
+    }
+
+    /// Fails if a disk is missing, which must not pass for a board without volumes.
+    pub fn check_are_mounted(&self) -> Result<()> {
+        let current = Mounts::current()?;
+        let configured = Mounts::configured()?;
+        let mut points = configured.above(&self.dir).map(|mount| &*mount.point);
+        let unmounted =
+            points.find(|point| current.above(&self.dir).all(|mount| mount.point != *point));
+        let dangling = || self.named_dir.ancestors().find(|dir| dir.is_symlink() && !dir.exists());
+        let Some(place) = unmounted.or_else(dangling) else { return Ok(()) };
+        Err(failure(format!("the volumes are below {}, which is missing", place.display()))
+            .hint("mount its disk"))
+    }
 }

@@ -1,0 +1,91 @@
+//! The record that a new card's volumes await their files. It exists until `restore --volumes` has
+//! seen each volume filled, or the owner has removed it.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::snapshots::SavedCopy;
+use super::{RESTORE, Volumes, restic};
+use crate::board::machine::folder;
+use crate::board::machine::paths::REMAINING;
+use crate::terminal::Result;
+
+/// Every volume that has a good copy is awaited, apart from those that are named here.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Awaited {
+    /// The host name of the last card.
+    pub host: Option<String>,
+    /// The volumes that had files before k3s could write any on this card.
+    pub survivors: BTreeSet<String>,
+    /// The volumes that `restore --volumes` has filled.
+    pub filled: BTreeSet<String>,
+    /// Whether the last card has died before its volumes were restored. A disk may then have
+    /// survived with the files that an application has written into an empty volume.
+    pub is_inherited: bool,
+}
+
+/// The command that brings the files back, after any that it needs first.
+pub fn command() -> String {
+    if restic::is_installed() {
+        RESTORE.to_owned()
+    } else {
+        format!("{} && {RESTORE}", restic::INSTALL)
+    }
+}
+
+impl Awaited {
+    pub fn path() -> PathBuf {
+        Path::new(REMAINING).with_added_extension("volumes")
+    }
+
+    /// A damaged record awaits every volume.
+    pub fn read() -> Option<Awaited> {
+        let text = folder::read_if_exists(Awaited::path()).unwrap_or(Some(String::new()))?;
+        Some(serde_json::from_str(&text).unwrap_or_default())
+    }
+
+    /// The record for a card whose volumes are as they are now. If there is an earlier one, k3s may
+    /// have written files since.
+    pub fn begin(volumes: &Volumes, host: Option<String>, is_inherited: bool) -> Awaited {
+        let mut present = volumes.list().unwrap_or_default();
+        present.retain(|name| volumes.has_files(name));
+        match Awaited::read() {
+            Some(earlier) => Awaited {
+                host,
+                survivors: &earlier.survivors & &present,
+                filled: &earlier.filled & &present,
+                ..earlier
+            },
+            None => Awaited { host, survivors: present, filled: BTreeSet::new(), is_inherited },
+        }
+    }
+
+    pub fn write(&self) -> Result<()> {
+        folder::write_private(Awaited::path(), &bramble_core::json::to_string(self))
+    }
+
+    /// Whether the volume `name` needs nothing of its `copy` any more.
+    pub fn is_settled(&self, name: &str, copy: &SavedCopy, volumes: &Volumes) -> bool {
+        let is_own = self.survivors.contains(name) && !self.is_inherited && !copy.was_awaited;
+        let is_known = is_own || self.filled.contains(name);
+        is_known && volumes.has_files(name)
+            || copy.size.entries == 0 && volumes.dir.join(name).exists()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn format_1_is_read_and_written() {
+        let text =
+            include_str!("../../../../../tests/compat/fixtures/volumes-awaited-1.json").trim_end();
+        let record: Awaited = serde_json::from_str(text).unwrap();
+        assert!(record.filled.contains("pvc-2_shop_cache"));
+        assert_eq!(bramble_core::json::to_string(&record), text);
+    }
+}
