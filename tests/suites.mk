@@ -83,7 +83,7 @@ RELEASE_SUITES := clients guards lab new-card switch kube
 PARTLY_GATED_SUITES := upgrade kubeadm board
 # and only the release checklist in CONTRIBUTING.md asks for these.
 MANUAL_SUITES := sim diff crash crash-disk power-cut linear chaos hostile limits kube-load migrate setup health tls registry ageing \
-	cross podman mutants
+	volumes cross podman mutants
 SUITES := $(RELEASE_SUITES) $(PARTLY_GATED_SUITES) $(MANUAL_SUITES)
 LIST_SUITES = printf '%s\n' "SUITE is one of:" "  in release-check: $(RELEASE_SUITES)" \
 	"  partly in CI or release-check: $(PARTLY_GATED_SUITES)" "  manual: $(MANUAL_SUITES)"
@@ -134,7 +134,9 @@ soak-migrate: toolchain oracle oracle-kube
 	tests/oracle/build.sh etcd34 etcd35 etcd36 kine
 	$(SOAK) e2e::etcd_directory:: $(addprefix e2e::migrate::,soak:: export:: moving::) compat::kubernetes::switch::
 soak-setup: released oracle
-	RELEASED_DIR=$(RELEASED_DIR) $(SOAK) e2e::cluster::setup:: e2e::operation::
+	RELEASED_DIR=$(RELEASED_DIR) $(SOAK) e2e::cluster::setup:: e2e::operation:: --skip volume_rounds::
+soak-volumes: toolchain oracle
+	N=$(or $(N),50) $(SOAK) e2e::operation::volume_rounds::
 soak-health: released oracle
 	RELEASED_DIR=$(RELEASED_DIR) $(SOAK) e2e::health::
 soak-tls: toolchain oracle
@@ -153,7 +155,7 @@ lab-package: $(if $(AT),,static)
 soak-lab: lab-package oracle last-package
 	tests/lab/run.sh $(LAB_DIR)/dist/*.deb $(LAST_PACKAGE) $(TASKS)
 soak-new-card: lab-package oracle last-package $(if $(KUBE_BIN),,oracle-kube)
-	RELEASED_DEB=$(LAST_PACKAGE) tests/lab/switch.sh $(LAB_DIR)/dist/*.deb $(or $(SCENARIOS),only-card one-card-of-three all-cards)
+	RELEASED_DEB=$(LAST_PACKAGE) tests/lab/switch.sh $(LAB_DIR)/dist/*.deb $(or $(SCENARIOS),only-card card-with-volumes one-card-of-three all-cards)
 soak-switch: switch-package oracle $(if $(KUBE_BIN),,oracle-kube)
 	tests/oracle/build.sh kine etcd35 etcd36
 	JOBS=$(SWITCH_JOBS) $(SWITCH_SUITE)

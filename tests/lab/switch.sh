@@ -16,7 +16,7 @@ kube_bin=$(realpath -m "${KUBE_BIN:-$here/../oracle/bin}")
 all=(kill-sqlite manual rollback-sqlite rollback-etcd kill-etcd kill-rollback-sqlite kill-rollback-etcd
     servers-etcd35 servers-etcd36 servers-power-cuts servers-failures sqlite etcd quick-start
     undo undo-kills servers-dead-board servers-by-hand checklist from-etcd servers-etcd37 refusals fresh bloated)
-losses=(encrypted-loss only-card one-card-of-three all-cards)
+losses=(encrypted-loss only-card card-with-volumes one-card-of-three all-cards)
 # shellcheck source=package/container.sh
 . "$here/../../package/container.sh"
 # shellcheck source=tests/lab/owner.sh
@@ -64,9 +64,9 @@ for scenario in "${scenarios[@]}"; do
     case $scenario in
     manual | undo*) kubernetes+=(kube-controller-manager kube-scheduler) ;;
     from-etcd | servers-etcd37 | encrypted-loss) ;;
-    *-card*)
+    *card*)
         [ -f "${RELEASED_DEB:-}" ] || fail "$scenario needs the last release's package: set RELEASED_DEB"
-        [ "$scenario" = only-card ] || command -v "${WEED:-weed}" >/dev/null || fail "$scenario needs SeaweedFS: install it, or set WEED"
+        [[ $scenario == only-card || $scenario == card-with-volumes ]] || command -v "${WEED:-weed}" >/dev/null || fail "$scenario needs SeaweedFS: install it, or set WEED"
         ;;
     servers-etcd35 | servers-power-cuts) oracles+=(etcd35) ;;
     servers-*) oracles+=(etcd36) ;;

@@ -24,6 +24,7 @@ mod table;
 mod target;
 mod undo;
 mod unfinished_restore;
+mod volume_rounds;
 mod volumes;
 
 #[test]

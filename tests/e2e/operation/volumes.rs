@@ -5,9 +5,11 @@ use super::start::{Start, wipe_card};
 use crate::support::skipped;
 
 const PHOTO: &str = "/var/lib/rancher/k3s/storage/pvc-1_shop_data/photo";
+pub const RESTORE: &str = "bramble restore --volumes";
+const STORAGE: &str = "/var/lib/rancher/k3s/storage";
 const PASSWORD: &str = "/etc/rancher/k3s/restic-password";
 const SETTINGS: &str = "/etc/rancher/k3s/restic.env";
-const RUN: &str = "bramble backup --volumes";
+pub const RUN: &str = "bramble backup --volumes";
 const WANTS: &str = "/etc/systemd/system/timers.target.wants";
 
 pub fn has_restic(site: &Site) -> bool {
@@ -24,23 +26,93 @@ fn boot() -> Option<Site> {
     Some(site)
 }
 
-/// Restores a new card, and brings the files back with the printed line.
-pub fn restore_with_files(site: &Site) {
-    let output = site.ok("bramble restore /mnt/usb --yes");
-    let (_, line) = output
-        .lines()
-        .find(|line| line.contains("The files of its volumes"))
-        .unwrap()
-        .split_once("Run: ")
-        .unwrap();
-    assert!(site.run("bramble k3s status").text().contains(line));
-    site.ok(&line.replace("sudo apt install restic", ":"));
+/// The line that runs restic on the default repository.
+pub const RESTIC: &str =
+    "restic --no-cache -r /mnt/usb/volumes -p /etc/rancher/k3s/restic-password";
+
+/// Lets a script take the place of restic. It has the real one as `$real`.
+pub fn wrap_restic(site: &Site, script: &str) {
+    site.ok(&format!(r"rm -f /run/bin/restic; printf '#!/bin/sh\nreal=%s\n%s\n' $(command -v restic) '{script}' >wrapper; install wrapper /run/bin/restic"));
+}
+
+pub fn warns_of_volumes(site: &Site) -> bool {
+    site.problems(1).iter().any(|finding| finding.id == "volumes-not-restored")
 }
 
 fn assert_files_return(site: &Site) {
     wipe_card(site, 1);
-    restore_with_files(site);
-    site.ok(&format!("cmp k3s {PHOTO}; ./k3s install"));
+    site.prints("bramble restore /mnt/usb --yes", &["Restored 1 volume"]);
+    site.ok(&format!("cmp k3s {PHOTO}; test -L {WANTS}/bramble-volumes.timer; ./k3s install"));
+    assert!(!warns_of_volumes(site));
+}
+
+#[test]
+fn system_volumes_are_filled_only_at_the_right_moment_and_never_by_halves() {
+    let Some(site) = boot() else { return };
+    site.refuses(RESTORE, 1, "restore the store first");
+    site.ok(&format!("bramble backup /mnt/usb; {RUN}"));
+    site.refuses(
+        &format!("unshare -u sh -c 'hostname pi9; {RESTORE}'"),
+        1,
+        "no complete copy of the volumes of pi9",
+    );
+    site.refuses(&format!("{RESTORE} /mnt/usb"), 128, "--volumes takes only");
+    site.ok(&format!(
+        "rm {PHOTO}; bramble restore saved.db --yes; test ! -e {PHOTO}; bramble backup"
+    ));
+    assert!(!warns_of_volumes(&site));
+
+    wipe_card(&site, 1);
+    wrap_restic(&site, "exit 127");
+    site.prints(
+        "bramble restore /mnt/usb --yes",
+        &["Run: sudo apt install restic && sudo bramble restore --volumes"],
+    );
+    for (end, code) in [("exit 1", 1), ("kill -9 $PPID", 137)] {
+        wrap_restic(
+            &site,
+            &format!(r#"$real "$@" || exit; case "$*" in *" restore "*) {end} ;; esac"#),
+        );
+        assert_eq!(site.run(&format!("{RESTORE} || exit $?")).code, Some(code));
+        site.ok(&format!("test ! -e $(dirname {PHOTO})"));
+        assert!(warns_of_volumes(&site));
+    }
+    site.ok(&format!("rm /run/bin/restic; {RESTORE} --dry-run; test ! -e {PHOTO}"));
+    site.ok(&format!(
+        "{RESTORE} --no-resume; cmp k3s {PHOTO}; test ! -L {WANTS}/bramble-volumes.timer"
+    ));
+    assert_eq!(site.ok(&format!("ls -A {STORAGE}")), "pvc-1_shop_data\n");
+    assert!(!warns_of_volumes(&site));
+
+    let output = site.ok(&format!("echo newer >{PHOTO}; {RESTORE}; grep -q newer {PHOTO}"));
+    site.ok(output.split_once("beside them: ").unwrap().1.lines().next().unwrap());
+    site.ok(&format!("cmp k3s $(dirname {PHOTO}).saved{PHOTO}"));
+}
+
+#[test]
+fn system_job_spares_its_repository_the_stores_space_and_its_secrets() {
+    let Some(site) = boot() else { return };
+    site.ok("echo default-local-storage-path: /mnt/usb >/etc/rancher/k3s/config.yaml; install -D k3s /mnt/usb/pvc/photo");
+    site.ok(&format!(
+        "bramble backup /mnt/usb; {RUN}; systemctl enable --now bramble-volumes.timer"
+    ));
+    assert_eq!(
+        site.ok(&format!("{RESTIC} ls latest | grep ^/mnt/usb/")),
+        "/mnt/usb/pvc\n/mnt/usb/pvc/photo\n"
+    );
+    site.prints("bramble status", &["1 of 1 saved", "lost with their own disk"]);
+
+    site.ok("head -c 100M /dev/urandom >/mnt/usb/pvc/film; fallocate -l $(($(df -m --output=avail /mnt/usb | tail -n 1) - 150))M /mnt/usb/other");
+    site.run(RUN).failure(1, "reserved for the store");
+    site.ok("test $(df -m --output=avail /mnt/usb | tail -n 1) -gt 140; bramble put a 1; bramble backup");
+
+    let output =
+        site.run(&format!("echo 'export AWS_SECRET_ACCESS_KEY=hush$1' >{SETTINGS}; {RUN} 2>&1"));
+    assert!(
+        output.code == Some(1)
+            && output.text().contains("AWS_SECRET")
+            && !output.text().contains("hush")
+    );
 }
 
 #[test]
@@ -56,7 +128,9 @@ fn system_volumes_return_from_the_backup_disk_or_a_named_repository() {
     site.ok(&format!("mv {PASSWORD} kept"));
     site.run(RUN).failure(1, "put its password in");
     site.ok(&format!("test ! -e {PASSWORD}; mv kept {PASSWORD}; rm -r /mnt/usb/volumes"));
-    site.ok(&format!("echo RESTIC_REPOSITORY=/mnt/ssd/restic >{SETTINGS}; bramble backup; set -a; . {SETTINGS}; {RUN}"));
+    site.ok(&format!(
+        "echo export RESTIC_REPOSITORY=/mnt/ssd/restic >{SETTINGS}; bramble backup; {RUN}"
+    ));
     assert_files_return(&site);
 
     site.ok("rm -r /var/lib/rancher/k3s/storage; ln -s /mnt/gone /var/lib/rancher/k3s/storage");

@@ -407,6 +407,32 @@ scenario_only_card() {
     check_survives_power_cut
 }
 
+# The last release has saved the volumes, in a repository that also has a later snapshot of the owner's.
+scenario_card_with_volumes() {
+    local file=/var/lib/rancher/k3s/storage/pvc-1_shop_data/photo
+    local restic='sudo restic --no-cache -r /mnt/usb/volumes -p /etc/rancher/k3s/restic-password'
+    package=released
+    destination=/mnt/usb
+    set_up pi1
+    attach_destination pi1
+    on pi1 "$SWITCH; sudo k3s install; sudo bramble backup /mnt/usb; sudo install -D -m 640 -o 999 /etc/debian_version $file"
+    on pi1 "sudo systemctl enable --now bramble-volumes.timer bramble-volumes.service; $restic backup /etc/hostname"
+    cut_power pi1
+
+    package=current
+    flash_prepared pi1 "$RENAMED"
+    install_package pi1
+    attach_destination pi1
+    on pi1 'sudo bramble restore /mnt/usb --yes'
+    said 'Restored 1 volume'
+    tr -d '\r' <"$box/output" >"$box/printed"
+    on pi1 "sudo cmp /etc/debian_version $file; sudo stat -c %a:%u $file; systemctl is-active bramble-volumes.timer; grep $RENAMED /etc/hostname"
+    said 640:999
+    install_as_printed pi1
+    on pi1 "sudo systemctl start bramble-volumes; $restic snapshots --path /etc/hostname | grep '^1 snapshots'"
+    until_true "the volume is saved" status_is pi1 '.health == "healthy" and .volumes.saved == 1'
+}
+
 # replace_member BOARD MACHINE: the machine has the directory bramble-cluster, and knows the old card's host key.
 replace_member() {
     local forget

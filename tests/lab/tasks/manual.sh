@@ -99,7 +99,6 @@ repeat_on() {
 # finish_new_card BOARD: takes the steps after `cluster replace`.
 finish_new_card() {
     tr -d '\r' <"$box/output" >"$box/printed"
-    on "$1" "$(instruction "$1" 'test ! -e')"
     on "$1" "sudo cmp /etc/debian_version $VOLUME_FILE"
     supply_prerequisites "$1"
     reports "$1" k3s-datastore
@@ -229,7 +228,7 @@ prepare_section() {
 
 # check_section PAGE#HEADING: takes the steps that the section gives in prose, and checks what it promises.
 check_section() {
-    local board line
+    local board
     case $1 in
     'README#Three commands') check_uses external ;;
     'guide#2. Switch k3s')
@@ -239,17 +238,14 @@ check_section() {
         said ETCD_RELAXED_PREFIXES
         ;;
     'guide#If the card dies')
-        fails pi1 'sudo bramble k3s status' 'files of its volumes'
-        line=$(grep -om1 'test ! -e.*' "$box/output")
-        on pi1 "$line"
         on pi1 "sudo cmp /etc/debian_version $VOLUME_FILE; sudo stat -c %a:%u $VOLUME_FILE; sudo systemctl start bramble-volumes"
         said 640:999
         fails pi1 'sudo bramble k3s status' 'memory cgroup'
         follow_installer pi1
         kubectl get configmap before-new-card
-        # Beside k3s, the recipe must keep newer files.
+        # Beside k3s, the command must keep newer files.
         as_root pi1 sh -c "echo newer >$VOLUME_FILE"
-        on pi1 "$line || true"
+        on pi1 'sudo bramble restore --volumes --yes'
         on pi1 "sudo grep newer $VOLUME_FILE; sudo cp /etc/debian_version $VOLUME_FILE"
         ;;
     'guide#Replace a card that still works') on pi1 'sudo systemctl start k3s' ;;
@@ -267,6 +263,8 @@ check_section() {
         reports pi1 volume-backup
         as_root pi1 sh -c 'rm -rf /mnt/usb/volumes/keys; mv /mnt/usb/keys /mnt/usb/volumes; systemctl start bramble-volumes'
         check_is_healthy
+        until_true "the status names the claim" status_is pi1 \
+            '.volumes.saved == 1 and .volumes.unsaved == [{name: "shop/data", reason: "other-path", place: "/srv/shop"}]'
         ;;
     'guide#Replace the backup disk')
         on pi1 'sudo ls /mnt/usb/volumes/snapshots/ | grep .'

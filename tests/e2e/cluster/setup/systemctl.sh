@@ -79,6 +79,7 @@ start*" k3s" | restart*" k3s")
     exit
     ;;
 "stop k3s") stop_k3s && exit ;;
+"enable --now "*.timer) mkdir -p /etc/systemd/system/timers.target.wants && exec ln -sf timer "/etc/systemd/system/timers.target.wants/$3" ;;
 esac
 
 case $1 in

@@ -4,7 +4,7 @@
 use super::{CARD, assert_serves_the_key, boot_released, pack, unpack};
 use crate::e2e::operation::site::Site;
 use crate::e2e::operation::start::Start;
-use crate::e2e::operation::volumes::{has_restic, restore_with_files};
+use crate::e2e::operation::volumes::{RESTIC, has_restic};
 
 const VERSION: &str = "0.8.0";
 /// The backup disk of a server whose volumes' directory is a link to another disk.
@@ -34,11 +34,16 @@ fn system_recorded_link_is_printed_on_a_new_card() {
 fn system_volumes_return_from_the_released_repository() {
     let Some(site) = Site::boot().filter(has_restic) else { return };
     unpack(&site, 1, VOLUMES);
-    restore_with_files(&site);
+    site.prints(
+        "bramble restore /mnt/usb --yes",
+        &["recorded no read errors", "Restored 1 volume"],
+    );
     assert_eq!(site.ok(&format!("cat {PHOTO}; stat -c %u:%a {PHOTO}")), "second night\n1000:640\n");
     site.ok(&format!("./k3s install; echo third night >{PHOTO}; bramble backup --volumes"));
-    let restic = "restic --no-cache -r /mnt/usb/volumes -p /etc/rancher/k3s/restic-password";
-    assert_eq!(site.ok(&format!("{restic} dump latest {PHOTO}")), "third night\n");
+    assert_eq!(
+        site.ok(&format!("{RESTIC} dump latest --tag bramble-volumes {PHOTO}")),
+        "third night\n"
+    );
 }
 
 #[test]
@@ -71,9 +76,8 @@ fn write_volumes() {
     site.ok(&format!("install -D -o 1000 -m 640 /dev/null {PHOTO}; bramble backup /mnt/usb"));
     site.ok(&format!("echo first night >{PHOTO}; bramble backup --volumes"));
     // The job keeps one snapshot a day, so the first one moves to an earlier day.
-    let restic = "restic --no-cache -r /mnt/usb/volumes -p /etc/rancher/k3s/restic-password";
     site.ok(&format!(
-        "{restic} forget latest; {restic} backup --time \"$(date -d yesterday '+%F %T')\" {STORAGE}"
+        "{RESTIC} forget latest; {RESTIC} backup --time \"$(date -d yesterday '+%F %T')\" {STORAGE}"
     ));
     site.ok(&format!("echo second night >{PHOTO}; bramble backup --volumes"));
     assert_eq!(site.ok("ls /mnt/usb/volumes/snapshots | wc -l"), "2\n");
