@@ -14,11 +14,11 @@ use crate::frontend::spool::Sorter;
 use crate::terminal::Exit;
 
 /// The objects that have changed, in name order.
-pub(super) type Changes<'a> = Box<dyn Iterator<Item = (Name, Change)> + 'a>;
+pub(super) type Changes<'a> = Box<dyn Iterator<Item = (Name, ObjectChange)> + 'a>;
 
 /// The net change of one object. The arrays hold the state before and after.
 #[derive(Debug, Default)]
-pub(super) struct Change {
+pub(super) struct ObjectChange {
     /// The number of puts and deletes.
     pub writes: u64,
     /// The total size of the written values.
@@ -27,7 +27,7 @@ pub(super) struct Change {
     pub values: [Option<Stored>; 2],
 }
 
-impl Change {
+impl ObjectChange {
     /// Accounts for one write, which leaves the key at `version` with a value of `bytes`.
     pub(super) fn add(&mut self, version: i64, bytes: u64) {
         if self.writes == 0 {
@@ -115,7 +115,7 @@ impl<'a> Entries<'a> {
     /// their insertion.
     fn into_changes(
         self,
-        sum: impl Fn(&mut dyn Iterator<Item = Entry>) -> Change + 'a,
+        sum: impl Fn(&mut dyn Iterator<Item = Entry>) -> ObjectChange + 'a,
     ) -> Changes<'a> {
         let mut sorted = self.sorter.into_sorted().peekable();
         let changes = std::iter::from_fn(move || {
@@ -163,8 +163,8 @@ pub(super) fn sum_writes<'a>(
 
 /// Sums one object's writes up to revision `last`. A server has its values from revision `oldest`
 /// on.
-fn sum_history(entries: &mut dyn Iterator<Item = Entry>, oldest: i64, last: i64) -> Change {
-    let mut change = Change::default();
+fn sum_history(entries: &mut dyn Iterator<Item = Entry>, oldest: i64, last: i64) -> ObjectChange {
+    let mut change = ObjectChange::default();
     // Several keys can have the same name, such as `minions/a` and `nodes/a`.
     let mut old_values = BTreeMap::new();
     for entry in entries {
@@ -223,7 +223,7 @@ pub(super) fn compare_states<'a>(
 /// The change between one object's two states, of which a server's is that of `revision`. The
 /// history between them is unknown, so `writes` is the smallest number that explains the key's
 /// versions, and `bytes` is the size of the new value.
-fn sum_states(entries: &mut dyn Iterator<Item = Entry>, revision: i64) -> Change {
+fn sum_states(entries: &mut dyn Iterator<Item = Entry>, revision: i64) -> ObjectChange {
     let mut states = [None, None];
     for entry in entries {
         let side = usize::from(!entry.is_old);
@@ -239,7 +239,7 @@ fn sum_states(entries: &mut dyn Iterator<Item = Entry>, revision: i64) -> Change
     };
     let bytes = states[1].as_ref().map_or(0, |new| new.bytes);
     let exists = states.each_ref().map(Option::is_some);
-    Change { writes, bytes, exists, values: states.map(|state| state?.into_value(revision)) }
+    ObjectChange { writes, bytes, exists, values: states.map(|state| state?.into_value(revision)) }
 }
 
 #[cfg(test)]
@@ -256,7 +256,7 @@ mod tests {
             (&[0, 1], "changed", 2),
         ];
         for (versions, kind, writes) in cases {
-            let mut change = Change::default();
+            let mut change = ObjectChange::default();
             for version in versions {
                 change.add(*version, 2);
             }

@@ -5,7 +5,7 @@ use bramble_core::go::format_bytes;
 use bytes::Bytes;
 
 use super::args::{Diff, Point, Watch};
-use super::changes::{Change, Changes, compare_states, sum_writes};
+use super::changes::{Changes, ObjectChange, compare_states, sum_writes};
 use super::contents::difference;
 use super::names::Name;
 use super::replay::Until;
@@ -136,7 +136,7 @@ fn print_values(
 /// Reads the old (0) or the new (1) value of each change.
 fn load_side(
     source: &mut Source,
-    batch: &[(Name, Change)],
+    batch: &[(Name, ObjectChange)],
     side: usize,
 ) -> Result<Vec<Option<Bytes>>, Exit> {
     let handles = batch.iter().map(|(_, change)| change.values[side].as_ref());
@@ -164,7 +164,7 @@ pub fn watch(args: &Watch, line: &CommandLine) -> Result<(), Exit> {
     source.replay(&Keys::under(&view.path), 0, Until::Never, args.values, &mut |write| {
         let Some(name) = view.name(&write.kv.key) else { return Ok(()) };
         let kv = write.kv;
-        let mut change = Change::default();
+        let mut change = ObjectChange::default();
         change.add(kv.version, kv.value.len() as u64);
         out.escaped_line(format!(
             "{} {} {name} {}",

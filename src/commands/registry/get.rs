@@ -7,7 +7,7 @@ use super::args::{Get, Notation};
 use super::contents::Contents;
 use super::decode::{drop_unknown_fields, is_protobuf};
 use super::export::{export, set};
-use super::lookup::{Found, Target};
+use super::lookup::{FoundObject, ObjectArgs};
 use super::names::Name;
 use super::render;
 use crate::frontend::flags::CommandLine;
@@ -17,12 +17,12 @@ use crate::frontend::session;
 use crate::terminal::Exit;
 
 pub fn run(args: &Get, line: &CommandLine) -> Result<(), Exit> {
-    let target = Target::parse(&args.object, "get")?;
+    let target = ObjectArgs::parse(&args.object, "get")?;
     let mut out = Output::new(line)?;
     let mut view = args.view();
     let mut source = view.open(line, Some(&target.resource))?;
     let found = target.find(&mut source, &view, args.rev)?;
-    let Found { key, name, response, deleted_at } = &found;
+    let FoundObject { key, name, response, deleted_at } = &found;
     let kv = &response.kvs[0];
     if let (Some(deleted_at), false) = (deleted_at, args.deleted) {
         let last = kv.mod_revision;
@@ -46,7 +46,7 @@ pub fn run(args: &Get, line: &CommandLine) -> Result<(), Exit> {
     out.flush()
 }
 
-fn print_fields(found: &Found, contents: &Contents<'_>, out: &mut Output) {
+fn print_fields(found: &FoundObject, contents: &Contents<'_>, out: &mut Output) {
     let kv = &found.response.kvs[0];
     let [api_version, kind] = contents.type_names();
     out.escaped_line(format!("{}: {api_version} {kind}, {} bytes", found.name, kv.value.len()));
@@ -65,7 +65,7 @@ fn print_fields(found: &Found, contents: &Contents<'_>, out: &mut Output) {
 /// Prints the object as kubectl does.
 fn print_manifest(
     args: &Get,
-    found: &Found,
+    found: &FoundObject,
     contents: &Contents<'_>,
     out: &mut Output,
 ) -> Result<(), Exit> {
@@ -81,7 +81,7 @@ fn print_manifest(
 
 /// The object as the API server returns it. That does not store the resource version: it is the
 /// key's revision.
-fn served(found: &Found, contents: &Contents<'_>) -> Result<Value, Exit> {
+fn served(found: &FoundObject, contents: &Contents<'_>) -> Result<Value, Exit> {
     let mut object = decoded(&found.name, contents)?;
     if let Some(metadata) = object.get_mut("metadata") {
         set(metadata, "resourceVersion", &found.response.kvs[0].mod_revision.to_string());

@@ -10,7 +10,7 @@ use super::args::History;
 use super::contents::{Contents, contains, difference};
 use super::decode::decode;
 use super::fields::text;
-use super::lookup::Target;
+use super::lookup::ObjectArgs;
 use super::names::{self, Name};
 use super::source::{Keys, Source};
 use crate::frontend::flags::CommandLine;
@@ -19,7 +19,7 @@ use crate::frontend::output::{Format, Output};
 use crate::terminal::Exit;
 
 pub fn run(args: &History, line: &CommandLine) -> Result<(), Exit> {
-    let target = Target::parse(&args.object, "history")?;
+    let target = ObjectArgs::parse(&args.object, "history")?;
     let rows = Listing::new(&["revision", "change", "detail"]);
     let mut timeline = Timeline { out: Output::new(line)?, events: VecDeque::new(), rows };
     let mut view = args.view();

@@ -57,14 +57,14 @@ pub fn defined_as(spec: &Value, word: &str) -> Option<String> {
 }
 
 /// The positional arguments that name an object.
-pub struct Target {
+pub struct ObjectArgs {
     pub resource: String,
     /// `NAME` or `NAMESPACE/NAME`.
     pub name: String,
 }
 
 /// An object that exists, or whose last value is retained.
-pub struct Found {
+pub struct FoundObject {
     pub key: String,
     pub name: Name,
     /// Holds the object as its only key-value.
@@ -73,13 +73,13 @@ pub struct Found {
     pub deleted_at: Option<i64>,
 }
 
-impl Target {
+impl ObjectArgs {
     /// Parses `RESOURCE [NAMESPACE/]NAME`, or the single slash-separated name that the other
     /// commands print.
-    pub fn parse(words: &[String], command: &str) -> Result<Target, Exit> {
+    pub fn parse(words: &[String], command: &str) -> Result<ObjectArgs, Exit> {
         match words.join("/").split_once('/') {
             Some((resource, name)) => {
-                Ok(Target { resource: resource.to_owned(), name: name.to_owned() })
+                Ok(ObjectArgs { resource: resource.to_owned(), name: name.to_owned() })
             }
             None => Err(Exit::bad_args(format!(
                 "registry {command} needs an object: RESOURCE [NAMESPACE/]NAME"
@@ -103,11 +103,16 @@ impl Target {
     }
 
     /// Finds the object at `revision` (0: the latest), or else its last value before that revision.
-    pub fn find(&self, source: &mut Source, view: &View, revision: i64) -> Result<Found, Exit> {
+    pub fn find(
+        &self,
+        source: &mut Source,
+        view: &View,
+        revision: i64,
+    ) -> Result<FoundObject, Exit> {
         let keys = self.keys(view);
         let found =
             |key: &String, response, deleted_at| match Name::parse(key.as_bytes(), &view.prefix) {
-                Some(name) => Ok(Found { key: key.clone(), name, response, deleted_at }),
+                Some(name) => Ok(FoundObject { key: key.clone(), name, response, deleted_at }),
                 None => Err(Exit::error(format!("{key} is not the key of a Kubernetes object"))),
             };
         let mut header = None;

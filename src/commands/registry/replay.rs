@@ -25,7 +25,7 @@ pub enum Until {
 
 /// How a replay ended.
 #[derive(Clone, Copy, Debug)]
-pub enum Outcome {
+pub enum ReplayEnd {
     Complete,
     /// The next event is compacted. This is the oldest revision that remains.
     Compacted(i64),
@@ -37,7 +37,7 @@ pub fn follow(
     create: WatchCreateRequest,
     until: Until,
     each: &mut dyn FnMut(Event) -> Result<(), Exit>,
-) -> Result<Outcome, Exit> {
+) -> Result<ReplayEnd, Exit> {
     let mut events =
         if server.may_be_stale { WatchStream::without_leader() } else { WatchStream::default() };
     let client = &mut server.session.client;
@@ -52,7 +52,7 @@ fn receive(
     events: &mut WatchStream,
     until: Until,
     each: &mut dyn FnMut(Event) -> Result<(), Exit>,
-) -> Result<Outcome, Exit> {
+) -> Result<ReplayEnd, Exit> {
     let start = Instant::now();
     loop {
         let pause = match until {
@@ -64,25 +64,25 @@ fn receive(
             block_on(timeout_after(Some(pause), events.next(client))).transpose()?
         else {
             if matches!(until, Until::Time(_)) {
-                return Ok(Outcome::Complete);
+                return Ok(ReplayEnd::Complete);
             }
             events.request_progress(client)?;
             continue;
         };
         if notification.response.canceled {
             return match notification.response.compact_revision {
-                oldest @ 1.. => Ok(Outcome::Compacted(oldest)),
+                oldest @ 1.. => Ok(ReplayEnd::Compacted(oldest)),
                 _ => Err(Exit::error(reason(&notification.response))),
             };
         }
         if matches!(until, Until::Revision(last) if notification.is_progress() && notification.revision() >= last)
         {
-            return Ok(Outcome::Complete);
+            return Ok(ReplayEnd::Complete);
         }
         for event in notification.response.events {
             let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
             if matches!(until, Until::Revision(last) if revision > last) {
-                return Ok(Outcome::Complete);
+                return Ok(ReplayEnd::Complete);
             }
             each(event)?;
         }

@@ -7,7 +7,7 @@ use bramble_core::pb::etcdserverpb::{
 use bramble_core::pb::mvccpb::KeyValue;
 use bytes::Bytes;
 
-use super::replay::{Outcome, Until, follow};
+use super::replay::{ReplayEnd, Until, follow};
 use super::server::Server;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::prefix::prefix_end;
@@ -192,9 +192,9 @@ impl Source {
         let mut start = from;
         loop {
             match self.try_replay(keys, start, until, with_previous, visit)? {
-                Outcome::Complete => return Ok(()),
-                Outcome::Compacted(oldest) if from == 1 => start = oldest,
-                Outcome::Compacted(oldest) => return Err(compacted(oldest)),
+                ReplayEnd::Complete => return Ok(()),
+                ReplayEnd::Compacted(oldest) if from == 1 => start = oldest,
+                ReplayEnd::Compacted(oldest) => return Err(compacted(oldest)),
             }
         }
     }
@@ -210,7 +210,7 @@ impl Source {
             has_begun = true;
             visit(write)
         })?;
-        if let (Outcome::Compacted(oldest), false) = (outcome, has_begun)
+        if let (ReplayEnd::Compacted(oldest), false) = (outcome, has_begun)
             && oldest <= last
         {
             self.list(keys, oldest, &mut |write| {
@@ -220,8 +220,8 @@ impl Source {
             first = oldest;
         }
         match outcome {
-            Outcome::Complete => Ok(first),
-            Outcome::Compacted(_) => Err(Exit::error(
+            ReplayEnd::Complete => Ok(first),
+            ReplayEnd::Compacted(_) => Err(Exit::error(
                 "the history was compacted while it was being read: run the command again",
             )),
         }
@@ -234,7 +234,7 @@ impl Source {
         until: Until,
         prev_kv: bool,
         visit: Visitor<'_>,
-    ) -> Result<Outcome, Exit> {
+    ) -> Result<ReplayEnd, Exit> {
         match (self, until) {
             (Source::Server(server), _)
                 if server.pinned_revision.is_none() || matches!(until, Until::Revision(_)) =>
@@ -259,13 +259,13 @@ impl Source {
                 })
             }
             (Source::Backup(keyspace), Until::Revision(_)) if from < keyspace.compacted => {
-                Ok(Outcome::Compacted(keyspace.compacted))
+                Ok(ReplayEnd::Compacted(keyspace.compacted))
             }
             (Source::Backup(keyspace), Until::Revision(last)) => {
                 scan(keyspace, keys, last, &mut |write| {
                     if write.kv.mod_revision < from { Ok(()) } else { visit(write) }
                 })?;
-                Ok(Outcome::Complete)
+                Ok(ReplayEnd::Complete)
             }
             _ => Err(Exit::bad_args(
                 "a backup receives no new writes: omit --backup and --at to follow a server",

@@ -39,7 +39,7 @@ pub enum Need {
 }
 
 /// An object that can return if all that it needs exists.
-pub struct Candidate<'c> {
+pub struct UndoCandidate<'c> {
     pub put: &'c Version,
     /// The value to write instead of the stored one.
     pub edited: Option<Vec<u8>>,
@@ -51,10 +51,10 @@ pub struct Candidate<'c> {
     pub is_removal: bool,
 }
 
-impl<'c> Candidate<'c> {
+impl<'c> UndoCandidate<'c> {
     /// A change of the existing value `put`, which needs nothing.
-    pub fn over(put: &'c Version, edited: Option<Vec<u8>>) -> Candidate<'c> {
-        Candidate {
+    pub fn over(put: &'c Version, edited: Option<Vec<u8>>) -> UndoCandidate<'c> {
+        UndoCandidate {
             put,
             edited,
             needs: Vec::new(),
@@ -112,18 +112,18 @@ impl<'a, 'c> Admission<'a, 'c> {
 
     /// An existing object gets its value from [`Admission::rescue`], because that depends on which
     /// of its owners return.
-    pub fn admit(&mut self, deletion: &Deletion<'c>) -> Result<Candidate<'c>, Refusal> {
+    pub fn admit(&mut self, deletion: &Deletion<'c>) -> Result<UndoCandidate<'c>, Refusal> {
         let name = deletion.name;
         if let Some(put) = self.cluster.past.versions.current(name) {
             let needs = self.foundations(name, &self.cluster.object(name, put))?;
-            return Ok(Candidate { needs, ..Candidate::over(put, None) });
+            return Ok(UndoCandidate { needs, ..UndoCandidate::over(put, None) });
         }
         let put = deletion.intact.ok_or("no value from before the deletion is left")?;
         let bytes = self.cluster.bytes(put);
         let object = self.cluster.object(name, put);
         self.formats.check(self.cluster, name, &bytes, &object)?;
         self.check_release(deletion)?;
-        let mut candidate = Candidate {
+        let mut candidate = UndoCandidate {
             put,
             edited: None,
             needs: self.needs(name, &object)?,
@@ -158,7 +158,7 @@ impl<'a, 'c> Admission<'a, 'c> {
     pub fn rescue(
         &mut self,
         deletion: &Deletion<'c>,
-        candidates: &BTreeMap<&'c Name, Candidate<'c>>,
+        candidates: &BTreeMap<&'c Name, UndoCandidate<'c>>,
     ) -> Result<Option<Vec<u8>>, Refusal> {
         let cluster = self.cluster;
         let object = cluster.current(deletion.name).unwrap_or_default();

@@ -3,7 +3,7 @@
 use argh::{ArgsInfo, FromArgs};
 use bramble_core::backup::{At, Selection};
 
-use super::super::lookup::Target;
+use super::super::lookup::ObjectArgs;
 use super::super::{View, names};
 use super::mistakes::Query;
 use crate::terminal::{Consent, Exit};
@@ -83,7 +83,7 @@ impl Undo {
         let object = if self.object.is_empty() {
             None
         } else {
-            Some(Target::parse(&self.object, "undo").map_err(|_| usage())?)
+            Some(ObjectArgs::parse(&self.object, "undo").map_err(|_| usage())?)
         };
         let query = Query {
             object,

@@ -8,13 +8,13 @@ use super::super::past::{Backups, DEFAULT_SPAN, Relation};
 use super::cluster::Cluster;
 use super::deletions::Deletion;
 use super::mistakes::{self, Mistake, Query};
-use super::{Command, deletions, first_revision, report};
+use super::{UndoCommand, deletions, first_revision, report};
 use crate::frontend::format::Listing;
 use crate::frontend::output::{Format, Output};
 use crate::frontend::saved_state::print_warnings;
 use crate::terminal::{self, CommandError, Exit, Result, failure, print_lines};
 
-impl Command<'_> {
+impl UndoCommand<'_> {
     /// Returns whether they were readable.
     fn read_backups(&mut self, since: Option<At>) -> Result<bool> {
         let past = &mut self.cluster.past;

@@ -23,7 +23,7 @@ const MAX_ELECTION_LEASE_AGE: Duration = Duration::from_secs(360);
 
 /// The way to write while no controller manager runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Restart {
+pub enum ControllerRestart {
     /// Hold the Lease of its election. The leader exits within this time.
     Election(Duration),
     /// Stop this board's k3s, and start it again.
@@ -101,24 +101,26 @@ impl ControlPlane {
         Ok(plane)
     }
 
-    pub fn restart(&self) -> Restart {
+    pub fn restart(&self) -> ControllerRestart {
         let sole_server = if self.api_servers <= 1 { self.k3s } else { None };
         // Its settings overrule a Lease from before a switch.
         let election =
             if sole_server.is_some_and(|k3s| !k3s.holds_election) { None } else { self.election };
         match (election, sole_server) {
-            (Some(exit_time), _) if self.api_servers > 0 => Restart::Election(exit_time),
-            (_, Some(k3s)) if k3s.is_stopped && !self.is_interrupted => Restart::AlreadyStopped,
-            (_, Some(_)) => Restart::K3s,
-            _ if self.api_servers == 0 => Restart::AlreadyStopped,
-            _ => Restart::Unavailable,
+            (Some(exit_time), _) if self.api_servers > 0 => ControllerRestart::Election(exit_time),
+            (_, Some(k3s)) if k3s.is_stopped && !self.is_interrupted => {
+                ControllerRestart::AlreadyStopped
+            }
+            (_, Some(_)) => ControllerRestart::K3s,
+            _ if self.api_servers == 0 => ControllerRestart::AlreadyStopped,
+            _ => ControllerRestart::Unavailable,
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Restart::*;
+    use super::ControllerRestart::*;
     use super::*;
 
     #[test]

@@ -10,14 +10,14 @@ use std::time::{Duration, Instant};
 use bramble_core::plural::counted;
 
 use super::super::names::Name;
-use super::controllers::{ControlPlane, Restart};
+use super::controllers::{ControlPlane, ControllerRestart};
 use super::election::Leadership;
 use super::mistakes::Mistake;
-use super::outcome::Outcome;
+use super::outcome::UndoOutcome;
 use super::plan::{Phase, UndoPlan};
-use super::probe::Probe;
+use super::probe::CollectorProbe;
 use super::write::write;
-use super::{Command, plan, report, server};
+use super::{UndoCommand, plan, report, server};
 use crate::board::k3s::pause;
 use crate::terminal::progress::StatusLine;
 use crate::terminal::{Result, failure};
@@ -35,11 +35,11 @@ const MAX_REWRITES: usize = 3;
 
 /// An undo to which the operator has agreed.
 pub struct Execution<'e, 'a> {
-    command: &'e mut Command<'a>,
+    command: &'e mut UndoCommand<'a>,
     mistake: &'e mut Mistake,
-    outcome: Outcome,
+    outcome: UndoOutcome,
     status: StatusLine,
-    probe: Probe,
+    probe: CollectorProbe,
     /// The last revision at which the deletion of a further object began.
     last_loss: i64,
     rewrites: usize,
@@ -47,17 +47,17 @@ pub struct Execution<'e, 'a> {
 
 impl<'e, 'a> Execution<'e, 'a> {
     pub fn new(
-        command: &'e mut Command<'a>,
+        command: &'e mut UndoCommand<'a>,
         mistake: &'e mut Mistake,
         agreed: BTreeSet<Name>,
     ) -> Self {
-        let outcome = Outcome { agreed, ..Outcome::default() };
+        let outcome = UndoOutcome { agreed, ..UndoOutcome::default() };
         Execution {
             command,
             mistake,
             outcome,
             status: StatusLine::default(),
-            probe: Probe::default(),
+            probe: CollectorProbe::default(),
             last_loss: 0,
             rewrites: 0,
         }
@@ -65,14 +65,14 @@ impl<'e, 'a> Execution<'e, 'a> {
 
     /// Writes, with a `restart` if the mistake needs one, and then reports what the store really
     /// holds.
-    pub fn run(mut self, plane: &ControlPlane, restart: Option<Restart>) -> Result<()> {
-        let limit = if restart == Some(Restart::Unavailable) {
+    pub fn run(mut self, plane: &ControlPlane, restart: Option<ControllerRestart>) -> Result<()> {
+        let limit = if restart == Some(ControllerRestart::Unavailable) {
             MAX_STALE_OBSERVATION
         } else {
             MAX_OBSERVATION
         };
         let result = self.write_while_stopped(restart).and_then(|()| match plane.restart() {
-            Restart::AlreadyStopped => self.write(Phase::All).map(drop),
+            ControllerRestart::AlreadyStopped => self.write(Phase::All).map(drop),
             _ => self.observe(limit, restart.is_some() && plane.has_plain_leases),
         });
         self.status.clear();
@@ -91,9 +91,9 @@ impl<'e, 'a> Execution<'e, 'a> {
         self.outcome.report(cluster, self.mistake, &plan(cluster, self.mistake)?, plane.restart())
     }
 
-    fn write_while_stopped(&mut self, restart: Option<Restart>) -> Result<()> {
+    fn write_while_stopped(&mut self, restart: Option<ControllerRestart>) -> Result<()> {
         match restart {
-            Some(Restart::Election(_)) => {
+            Some(ControllerRestart::Election(_)) => {
                 self.write(Phase::Rescue)?;
                 let client = server(&mut self.command.source).session.client.sibling(0);
                 let leadership = Leadership::take(client, &self.command.cluster.past.view.prefix)?;
@@ -105,11 +105,13 @@ impl<'e, 'a> Execution<'e, 'a> {
                 }
                 self.write_undisturbed()
             }
-            Some(Restart::K3s) => {
+            Some(ControllerRestart::K3s) => {
                 self.write(Phase::Rescue)?;
                 pause::while_stopped(|| self.write_undisturbed())
             }
-            Some(Restart::Unavailable | Restart::AlreadyStopped) | None => Ok(()),
+            Some(ControllerRestart::Unavailable | ControllerRestart::AlreadyStopped) | None => {
+                Ok(())
+            }
         }
     }
 
@@ -149,7 +151,7 @@ impl<'e, 'a> Execution<'e, 'a> {
     fn write(&mut self, phase: Phase) -> Result<Option<String>> {
         for _ in 0..MAX_ROUNDS {
             self.command.catch_up()?;
-            let Command { cluster, source, shown, .. } = &mut *self.command;
+            let UndoCommand { cluster, source, shown, .. } = &mut *self.command;
             let plan = plan(cluster, self.mistake)?;
             for warning in report::warnings(cluster, &plan) {
                 if !shown.contains(&warning) {
@@ -162,7 +164,7 @@ impl<'e, 'a> Execution<'e, 'a> {
             if std::mem::replace(&mut self.last_loss, plan.last_loss) != plan.last_loss
                 || !steps.is_empty()
             {
-                self.probe = Probe::default();
+                self.probe = CollectorProbe::default();
             }
             if phase == Phase::All
                 && steps.iter().any(|step| self.outcome.written.contains(step.name))

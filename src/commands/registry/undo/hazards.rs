@@ -12,7 +12,7 @@ use super::super::fields::text;
 use super::super::lifecycle::is_reclaimed;
 use super::super::names::{CLAIMS, NAMESPACES, Name, VOLUMES};
 use super::super::past::Version;
-use super::admission::{Candidate, Refusal};
+use super::admission::{Refusal, UndoCandidate};
 use super::cluster::{Cluster, uid};
 use super::deletions::{Deletion, root_of};
 use super::formats::encode;
@@ -55,10 +55,10 @@ pub fn retain<'c>(
     cluster: &Cluster<'_>,
     name: &Name,
     put: &'c Version,
-) -> Result<Candidate<'c>, Refusal> {
+) -> Result<UndoCandidate<'c>, Refusal> {
     let mut volume = cluster.object(name, put);
     set(&mut volume["spec"], "persistentVolumeReclaimPolicy", "Retain");
-    Ok(Candidate::over(put, Some(encode(volume, &cluster.bytes(put))?)))
+    Ok(UndoCandidate::over(put, Some(encode(volume, &cluster.bytes(put))?)))
 }
 
 pub fn would_reclaim(volume: &Name) -> Refusal {
@@ -69,7 +69,7 @@ pub fn would_reclaim(volume: &Name) -> Refusal {
 /// `returned` workloads get theirs.
 pub fn unserved_gates<'c>(
     cluster: &Cluster<'_>,
-    candidates: &BTreeMap<&'c Name, Candidate<'c>>,
+    candidates: &BTreeMap<&'c Name, UndoCandidate<'c>>,
     returned: &BTreeSet<&'c Name>,
 ) -> Vec<(&'c Name, Refusal)> {
     let future = |name: &Name| {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bramble_core::backup::At;
 
 use super::super::lifecycle::helm_record;
-use super::super::lookup::{Target, defined_as};
+use super::super::lookup::{ObjectArgs, defined_as};
 use super::super::names::{self, DEFINITIONS, NAMESPACES, Name};
 use super::super::past::Generation;
 use super::cluster::Cluster;
@@ -166,7 +166,7 @@ impl Mistake {
 
 /// The operator's arguments.
 pub struct Query<'q> {
-    pub object: Option<Target>,
+    pub object: Option<ObjectArgs>,
     /// Empty for any.
     pub namespace: &'q str,
     pub since: Option<At>,
@@ -305,7 +305,7 @@ pub fn ignored<'c>(cluster: &'c Cluster<'_>, query: &Query<'_>) -> Option<Genera
 }
 
 /// The namespace and the name of `target`. As with kubectl, the namespace defaults to `default`.
-fn split_name<'t>(target: &'t Target, namespace: &'t str) -> (&'t str, &'t str) {
+fn split_name<'t>(target: &'t ObjectArgs, namespace: &'t str) -> (&'t str, &'t str) {
     let default = if namespace.is_empty() { "default" } else { namespace };
     target.name.split_once('/').unwrap_or((default, &target.name))
 }
@@ -314,7 +314,7 @@ fn split_name<'t>(target: &'t Target, namespace: &'t str) -> (&'t str, &'t str) 
 fn named(
     cluster: &Cluster<'_>,
     deletions: &[Deletion<'_>],
-    target: &Target,
+    target: &ObjectArgs,
     namespace: &str,
 ) -> Vec<usize> {
     let word = target.resource.to_lowercase();

@@ -57,7 +57,7 @@ use crate::frontend::output::Format;
 use crate::terminal::{self, Consent, Exit, Plan, Question, Result, failure, print_lines};
 pub use args::Undo;
 use cluster::Cluster;
-use controllers::{ControlPlane, Restart};
+use controllers::{ControlPlane, ControllerRestart};
 use execution::Execution;
 use mistakes::Mistake;
 use plan::UndoPlan;
@@ -77,7 +77,7 @@ impl Run for Undo {
             keyring: None,
         };
         let mut command =
-            Command { line, consent: self.consent(), source, cluster, shown: Vec::new() };
+            UndoCommand { line, consent: self.consent(), source, cluster, shown: Vec::new() };
         // The key history comes first, because the next compaction may take it.
         command.catch_up()?;
         let chosen =
@@ -97,7 +97,7 @@ impl Run for Undo {
 }
 
 /// One run of `undo`.
-struct Command<'a> {
+struct UndoCommand<'a> {
     line: &'a CommandLine,
     consent: Consent,
     source: Source,
@@ -107,14 +107,14 @@ struct Command<'a> {
 }
 
 /// A plan, as the operator sees it.
-struct Proposal {
+struct UndoProposal {
     description: Plan,
     objects: BTreeSet<Name>,
     /// `None` if the mistake needs no restart.
-    restart: Option<Restart>,
+    restart: Option<ControllerRestart>,
 }
 
-impl Command<'_> {
+impl UndoCommand<'_> {
     /// Reads the server's new writes, and the API server's keys. Those of a stopped API server stay
     /// valid.
     fn catch_up(&mut self) -> Result<()> {
@@ -136,12 +136,12 @@ impl Command<'_> {
         let mut plane = ControlPlane::survey(&mut self.source, &view.prefix)?;
         if is_noted(since) || is_noted(Some(At::Revision(mistake.intact_at))) {
             plane.is_interrupted = true;
-            if plane.restart() != Restart::K3s {
+            if plane.restart() != ControllerRestart::K3s {
                 pause::close_interrupted(&self.invocation())?;
             }
         }
         self.ask_about_volumes(mistake)?;
-        let Some(Proposal { description, objects, restart }) =
+        let Some(UndoProposal { description, objects, restart }) =
             self.propose(mistake, since, &plane)?
         else {
             return Ok(());
@@ -151,7 +151,7 @@ impl Command<'_> {
         let execution = Execution::new(self, mistake, objects);
         let execute_if =
             |is_agreed| if is_agreed { execution.run(&plane, restart) } else { Ok(()) };
-        if restart == Some(Restart::K3s) {
+        if restart == Some(ControllerRestart::K3s) {
             operation::run(Kind::Undo, Some(note), &invocation, |operation| {
                 execute_if(operation.agree(&description)?.is_some())
             })
@@ -187,7 +187,7 @@ impl Command<'_> {
         mistake: &Mistake,
         since: Option<At>,
         plane: &ControlPlane,
-    ) -> Result<Option<Proposal>> {
+    ) -> Result<Option<UndoProposal>> {
         let cluster = &self.cluster;
         let plan = plan(cluster, mistake)?;
         let has_work = plan.has_work() || plane.is_interrupted;
@@ -218,7 +218,7 @@ impl Command<'_> {
             return Ok(None);
         }
         check_store(server(&mut self.source), &plan)?;
-        Ok(Some(Proposal {
+        Ok(Some(UndoProposal {
             description: Plan {
                 lines,
                 risks: Vec::new(),

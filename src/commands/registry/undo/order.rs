@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use super::super::export::rank;
 use super::super::names::Name;
-use super::admission::{Candidate, Need};
+use super::admission::{Need, UndoCandidate};
 
 /// The longest chain of objects that need each other. A longer one is taken for a cycle.
 const MAX_DEPTH: u8 = 16;
@@ -23,7 +23,7 @@ const GATES: [&str; 4] = [
 
 /// An object's place among the writes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct WritePosition {
     /// It is one of the [`GATES`] or needs one, and so returns only once the workloads have their
     /// Pods.
     pub awaits_pods: bool,
@@ -42,7 +42,9 @@ pub fn is_gate(name: &Name) -> bool {
 }
 
 /// The place of each candidate, except those that depend on a cycle.
-pub fn places<'c>(candidates: &BTreeMap<&'c Name, Candidate<'c>>) -> BTreeMap<&'c Name, Place> {
+pub fn places<'c>(
+    candidates: &BTreeMap<&'c Name, UndoCandidate<'c>>,
+) -> BTreeMap<&'c Name, WritePosition> {
     let mut places = BTreeMap::new();
     for _ in 0..MAX_DEPTH {
         for (index, (name, candidate)) in candidates.iter().enumerate() {
@@ -59,13 +61,13 @@ pub fn places<'c>(candidates: &BTreeMap<&'c Name, Candidate<'c>>) -> BTreeMap<&'
 /// Returns `None` until all that precedes the object has its place.
 fn place(
     name: &Name,
-    candidate: &Candidate<'_>,
+    candidate: &UndoCandidate<'_>,
     index: usize,
-    candidates: &BTreeMap<&Name, Candidate<'_>>,
-    places: &BTreeMap<&Name, Place>,
-) -> Option<Place> {
+    candidates: &BTreeMap<&Name, UndoCandidate<'_>>,
+    places: &BTreeMap<&Name, WritePosition>,
+) -> Option<WritePosition> {
     let has_owner = candidate.needs.iter().any(|(_, need)| *need == Need::Owner);
-    let mut place = Place {
+    let mut place = WritePosition {
         awaits_pods: is_gate(name),
         is_opaque: candidate.is_opaque,
         is_custom: name.definition().is_some(),
@@ -79,7 +81,7 @@ fn place(
         .filter(|(needed, need)| *need != Need::Companion && candidates.contains_key(needed))
     {
         let before = *places.get(needed).filter(|before| before.depth < MAX_DEPTH)?;
-        place = place.max(Place { depth: before.depth + 1, ..before });
+        place = place.max(WritePosition { depth: before.depth + 1, ..before });
     }
     Some(place)
 }

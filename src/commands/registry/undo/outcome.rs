@@ -9,7 +9,7 @@ use super::super::lifecycle::has_finished;
 use super::super::names::{CLAIMS, Name, enumerate};
 use super::admission::volume_of;
 use super::cluster::Cluster;
-use super::controllers::Restart;
+use super::controllers::ControllerRestart;
 use super::mistakes::Mistake;
 use super::plan::UndoPlan;
 use super::report;
@@ -17,7 +17,7 @@ use crate::terminal::{Result, failure, print_lines};
 
 /// The record of one run.
 #[derive(Default)]
-pub struct Outcome {
+pub struct UndoOutcome {
     /// The objects of the plan to which the operator has agreed.
     pub agreed: BTreeSet<Name>,
     /// The objects that have been created or taken back.
@@ -30,14 +30,14 @@ pub struct Outcome {
     pub awaits_collector: bool,
 }
 
-impl Outcome {
+impl UndoOutcome {
     /// Prints the result, and fails unless it is complete. `plan` has what remains to be done.
     pub fn report(
         &self,
         cluster: &Cluster<'_>,
         mistake: &Mistake,
         plan: &UndoPlan<'_>,
-        restart: Restart,
+        restart: ControllerRestart,
     ) -> Result<()> {
         println_lossy!("Brought back {}.", report::objects(self.written.len()));
         if !plan.workloads.is_empty() && plan.without_pods.is_empty() {
@@ -71,8 +71,8 @@ impl Outcome {
             problems.push(format!("Pods are missing for {}", enumerate(&plan.without_pods)));
         }
         let remedy = match (restart, plan.without_pods.first()) {
-            (Restart::AlreadyStopped, Some(_)) => "Start Kubernetes".to_owned(),
-            (Restart::Unavailable, lacking) if lacking.is_some() || !lost.is_empty() => {
+            (ControllerRestart::AlreadyStopped, Some(_)) => "Start Kubernetes".to_owned(),
+            (ControllerRestart::Unavailable, lacking) if lacking.is_some() || !lost.is_empty() => {
                 "Restart kube-controller-manager, or k3s on every server".to_owned()
             }
             (_, Some(workload)) => {

@@ -13,7 +13,7 @@ use super::super::lifecycle::{
 use super::super::names::{CLAIMS, DEFINITIONS, NAMESPACES, Name};
 use super::super::past::Version;
 use super::addresses::{RANGES, allocate};
-use super::admission::{Admission, Candidate, Refusal, is_gone, volume_of};
+use super::admission::{Admission, Refusal, UndoCandidate, is_gone, volume_of};
 use super::cluster::{Cluster, uid};
 use super::deletions::{Deletion, is_derived, last_of, root_of};
 use super::formats::encode;
@@ -26,12 +26,12 @@ use super::workloads::{self, expected_pods, is_workload};
 const MAX_DELETION_TIME: Duration = Duration::from_secs(120);
 
 type DeletionsByName<'d, 'c> = BTreeMap<&'c Name, &'d Deletion<'c>>;
-type Candidates<'c> = BTreeMap<&'c Name, Candidate<'c>>;
+type Candidates<'c> = BTreeMap<&'c Name, UndoCandidate<'c>>;
 
 /// One key to write.
-pub struct Step<'c> {
+pub struct UndoStep<'c> {
     pub name: &'c Name,
-    pub candidate: Candidate<'c>,
+    pub candidate: UndoCandidate<'c>,
 }
 
 /// The part of a plan that may be written.
@@ -66,16 +66,16 @@ pub struct Omission<'c> {
 pub struct UndoPlan<'c> {
     /// The released volumes that get the policy Retain before the rescues, which cannot wait and
     /// may start their provisioner.
-    pub retentions: Vec<Step<'c>>,
+    pub retentions: Vec<UndoStep<'c>>,
     /// The terminating objects to take back. Nothing is created until there are none.
-    pub rescues: Vec<Step<'c>>,
+    pub rescues: Vec<UndoStep<'c>>,
     /// The blank default ServiceAccounts that a rescued namespace has got during this undo, in the
     /// place of deleted ones.
-    stand_ins: Vec<Step<'c>>,
+    stand_ins: Vec<UndoStep<'c>>,
     /// The changed bitmaps of the allocators.
-    allocations: Vec<Step<'c>>,
+    allocations: Vec<UndoStep<'c>>,
     /// The objects to create, in order.
-    pub steps: Vec<Step<'c>>,
+    pub steps: Vec<UndoStep<'c>>,
     /// The number of steps before the first gate.
     ungated: usize,
     pub omitted: BTreeMap<Refusal, Vec<Omission<'c>>>,
@@ -139,7 +139,7 @@ impl<'c> UndoPlan<'c> {
     }
 
     /// The changes to other objects that must come first, and the objects to write next.
-    pub fn next_writes(&self, phase: Phase) -> (&[Step<'c>], &[Step<'c>]) {
+    pub fn next_writes(&self, phase: Phase) -> (&[UndoStep<'c>], &[UndoStep<'c>]) {
         if phase == Phase::Rescue || !self.retentions.is_empty() || !self.rescues.is_empty() {
             return (&self.retentions, &self.rescues);
         }
@@ -324,7 +324,7 @@ impl<'c> UndoPlan<'c> {
             };
             match admission.rescue(deletion, &candidates) {
                 Ok(None) => {}
-                Ok(value) => _ = candidates.insert(name, Candidate::over(put, value)),
+                Ok(value) => _ = candidates.insert(name, UndoCandidate::over(put, value)),
                 Err(refusal) => self.omit(cluster, deletion, refusal),
             }
         }
@@ -355,7 +355,7 @@ impl<'c> UndoPlan<'c> {
             if is_reviving {
                 match hazards::retain(cluster, volume, put) {
                     Ok(candidate) => {
-                        self.retentions.push(Step { name: volume, candidate });
+                        self.retentions.push(UndoStep { name: volume, candidate });
                         self.endangered.remove(volume);
                         continue;
                     }
@@ -375,7 +375,7 @@ impl<'c> UndoPlan<'c> {
 
     fn add_steps(&mut self, cluster: &Cluster<'_>, mut candidates: Candidates<'c>) {
         for (name, candidate) in candidates.extract_if(.., |name, _| cluster.exists(name)) {
-            self.rescues.push(Step { name, candidate });
+            self.rescues.push(UndoStep { name, candidate });
         }
         // These would delete the others again.
         self.rescues.sort_by_key(|step| !is_container(step.name));
@@ -384,7 +384,8 @@ impl<'c> UndoPlan<'c> {
         order.sort_unstable();
         self.ungated = order.partition_point(|(place, _)| !place.awaits_pods);
         for (_, name) in order {
-            self.steps.extend(candidates.remove(name).map(|candidate| Step { name, candidate }));
+            self.steps
+                .extend(candidates.remove(name).map(|candidate| UndoStep { name, candidate }));
         }
     }
 
@@ -473,9 +474,9 @@ impl<'c> UndoPlan<'c> {
                 && put.created > mistake.undone_from
                 && is_namespace_default(name, &cluster.object(name, put))
             {
-                self.stand_ins.push(Step {
+                self.stand_ins.push(UndoStep {
                     name,
-                    candidate: Candidate { is_removal: true, ..Candidate::over(put, None) },
+                    candidate: UndoCandidate { is_removal: true, ..UndoCandidate::over(put, None) },
                 });
             }
         }
@@ -490,7 +491,8 @@ impl<'c> UndoPlan<'c> {
             if let Some(Ok(value)) =
                 marked.map(|allocation| encode(allocation, &cluster.bytes(put)))
             {
-                self.allocations.push(Step { name, candidate: Candidate::over(put, Some(value)) });
+                self.allocations
+                    .push(UndoStep { name, candidate: UndoCandidate::over(put, Some(value)) });
             }
         }
     }
@@ -517,7 +519,7 @@ fn collected_again<'d, 'c>(
 /// The candidates that need an object which neither stays nor returns, or that need each other.
 fn unmet_needs<'c>(
     cluster: &Cluster<'_>,
-    candidates: &BTreeMap<&'c Name, Candidate<'c>>,
+    candidates: &BTreeMap<&'c Name, UndoCandidate<'c>>,
     wanted: &BTreeMap<&Name, &Deletion<'_>>,
 ) -> Vec<(&'c Name, Refusal)> {
     let obstacle = |needed: &Name| match cluster.current(needed) {

@@ -20,15 +20,15 @@ const PROBES: usize = 2;
 
 /// A sequence of probes.
 #[derive(Default)]
-pub struct Probe {
+pub struct CollectorProbe {
     /// The key of the probe that has not been collected yet.
     pending: Option<String>,
     collected: usize,
 }
 
-impl Probe {
+impl CollectorProbe {
     /// Whether the collector has examined everything that was written before the first
-    /// [`Probe::advance`].
+    /// [`CollectorProbe::advance`].
     pub fn has_passed(&self) -> bool {
         self.collected >= PROBES
     }

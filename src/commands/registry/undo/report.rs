@@ -17,9 +17,9 @@ use super::super::names::{CLAIMS, NAMESPACES, Name, PREFIX, VOLUMES, enumerate};
 use super::super::past::{Generation, Version};
 use super::admission::{advice_to_retain, volume_of};
 use super::cluster::Cluster;
-use super::controllers::Restart;
+use super::controllers::ControllerRestart;
 use super::mistakes::Mistake;
-use super::plan::{Step, UndoPlan};
+use super::plan::{UndoPlan, UndoStep};
 use crate::terminal::{CommandError, failure};
 
 /// The most export commands that are printed for one reason.
@@ -81,8 +81,9 @@ pub fn summary(
             .push(format!("- Write {} straight to the store: {kinds}.", objects(plan.steps.len())));
     }
     lines.extend(plan.steps.iter().filter_map(|step| grant(cluster, step)));
-    let has_volume =
-        |step: &Step<'_>| step.candidate.needs.iter().any(|(needed, _)| needed.resource == VOLUMES);
+    let has_volume = |step: &UndoStep<'_>| {
+        step.candidate.needs.iter().any(|(needed, _)| needed.resource == VOLUMES)
+    };
     for (words, names) in [
         (
             "Of these, the cluster-wide ones are",
@@ -108,24 +109,24 @@ pub fn summary(
 }
 
 /// The line about what restarts.
-pub fn restart(restart: Restart) -> String {
+pub fn restart(restart: ControllerRestart) -> String {
     match restart {
-        Restart::Election(time) => format!(
+        ControllerRestart::Election(time) => format!(
             "- Restart the controller manager, which takes about {} s to exit. With k3s, that restarts the leading server. Pods \
              keep running.",
             time.as_secs()
         ),
-        Restart::K3s => "- Stop k3s for the writes, and start it again. Pods keep running.".to_owned(),
-        Restart::Unavailable => "Warning: the controller manager remembers the deletion, and this command cannot restart it. It \
+        ControllerRestart::K3s => "- Stop k3s for the writes, and start it again. Pods keep running.".to_owned(),
+        ControllerRestart::Unavailable => "Warning: the controller manager remembers the deletion, and this command cannot restart it. It \
                                  is safer to stop kube-controller-manager first, and to start it when this command waits for it."
             .to_owned(),
-        Restart::AlreadyStopped => "- Kubernetes is not running, so nothing restarts.".to_owned(),
+        ControllerRestart::AlreadyStopped => "- Kubernetes is not running, so nothing restarts.".to_owned(),
     }
 }
 
 /// Describes an object that grants access. A role or an account does so through the bindings that
 /// still name it.
-fn grant(cluster: &Cluster<'_>, step: &Step<'_>) -> Option<String> {
+fn grant(cluster: &Cluster<'_>, step: &UndoStep<'_>) -> Option<String> {
     let object = || cluster.object(step.name, step.candidate.put);
     let detail = match step.name.resource.as_str() {
         "rolebindings" | "clusterrolebindings" => {
@@ -309,7 +310,7 @@ pub fn endangered_volumes(plan: &UndoPlan<'_>) -> Vec<String> {
     plan.endangered.iter().map(warning).collect()
 }
 
-fn names<'c>(plan: &UndoPlan<'c>, is_wanted: &dyn Fn(&Step<'_>) -> bool) -> Vec<&'c Name> {
+fn names<'c>(plan: &UndoPlan<'c>, is_wanted: &dyn Fn(&UndoStep<'_>) -> bool) -> Vec<&'c Name> {
     plan.steps.iter().filter(|step| is_wanted(step)).map(|step| step.name).collect()
 }
 

@@ -17,7 +17,7 @@ use bramble_core::pb::etcdserverpb::{
 use super::super::names::{NAMESPACES, Name};
 use super::admission::Need;
 use super::cluster::Cluster;
-use super::plan::Step;
+use super::plan::UndoStep;
 use crate::client::{CallId, Connection, Failure, Method, block_on, timeout_after};
 use crate::frontend::session::Session;
 use crate::terminal::Exit;
@@ -33,7 +33,7 @@ pub const MIN_TIMEOUT: Duration = Duration::from_secs(30);
 pub fn write(
     session: &mut Session,
     cluster: &Cluster<'_>,
-    steps: &[Step<'_>],
+    steps: &[UndoStep<'_>],
     written: &mut BTreeSet<Name>,
 ) -> Result<bool, Exit> {
     with_elapsed("Writing", || pipeline(session, cluster, steps, written))
@@ -80,7 +80,7 @@ fn comparison(
 fn pipeline(
     session: &mut Session,
     cluster: &Cluster<'_>,
-    steps: &[Step<'_>],
+    steps: &[UndoStep<'_>],
     written: &mut BTreeSet<Name>,
 ) -> Result<bool, Exit> {
     let timeout = session.timeout.max(MIN_TIMEOUT);
@@ -89,7 +89,7 @@ fn pipeline(
         .connected()
         .ok_or_else(|| Exit::error("the connection to the store is lost"))?;
     let mut unsent = steps.iter();
-    let mut in_flight: VecDeque<(CallId, &Step<'_>)> = VecDeque::new();
+    let mut in_flight: VecDeque<(CallId, &UndoStep<'_>)> = VecDeque::new();
     let mut bytes = 0;
     let mut result = Ok(true);
     loop {
@@ -119,7 +119,7 @@ fn pipeline(
     }
 }
 
-fn unwritten(step: &Step<'_>, failure: &Failure) -> Exit {
+fn unwritten(step: &UndoStep<'_>, failure: &Failure) -> Exit {
     Exit::error(format!("cannot write {}: {failure}", step.name))
 }
 
@@ -131,7 +131,7 @@ async fn has_succeeded(connection: &mut Connection, call: CallId) -> Result<bool
     Ok(has_succeeded)
 }
 
-fn transaction(cluster: &Cluster<'_>, Step { name, candidate }: &Step<'_>) -> TxnRequest {
+fn transaction(cluster: &Cluster<'_>, UndoStep { name, candidate }: &UndoStep<'_>) -> TxnRequest {
     let versions = &cluster.past.versions;
     let key = |name: &Name| name.key(&cluster.past.view.prefix);
     let guard = |name: &Name, target, result, value| comparison(&key(name), target, result, value);
