@@ -72,10 +72,7 @@ impl Run for Undo {
         let view = self.view();
         view.identities()?;
         let source = Source::Server(Box::new(Server::open(line)?));
-        let cluster = Cluster {
-            past: Past::new(&view, Scope::Objects(|name| name.resource != "nodes")),
-            keyring: None,
-        };
+        let cluster = Cluster { past: Past::new(&view, Scope::Objects(|_| true)), keyring: None };
         let mut command =
             UndoCommand { line, consent: self.consent(), source, cluster, shown: Vec::new() };
         // The key history comes first, because the next compaction may take it.

@@ -398,7 +398,9 @@ impl<'c> UndoPlan<'c> {
         if name.resource != "pods" {
             return None;
         }
-        self.awaited.insert(name, time(&object["metadata"]["deletionTimestamp"]));
+        if !workloads::is_stranded(cluster, &object) {
+            self.awaited.insert(name, time(&object["metadata"]["deletionTimestamp"]));
+        }
         Some("a Pod can return only once it has ended".to_owned())
     }
 

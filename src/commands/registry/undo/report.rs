@@ -20,6 +20,7 @@ use super::cluster::Cluster;
 use super::controllers::ControllerRestart;
 use super::mistakes::Mistake;
 use super::plan::{UndoPlan, UndoStep};
+use super::workloads::blocked_pods;
 use crate::terminal::{CommandError, failure};
 
 /// The most export commands that are printed for one reason.
@@ -185,6 +186,10 @@ pub fn warnings(cluster: &Cluster<'_>, plan: &UndoPlan<'_>) -> Vec<String> {
         (
             "these cannot be decrypted here, so their owners are not checked",
             names(plan, &|step| step.candidate.is_opaque),
+        ),
+        (
+            "these get no Pod in the place of one that is terminating on a node that is not ready",
+            plan.workloads.iter().copied().filter(|name| blocked_pods(cluster, name) > 0).collect(),
         ),
     ] {
         if !names.is_empty() {

@@ -55,7 +55,32 @@ pub fn expected_pods(name: &Name, object: &Value) -> u64 {
     }
 }
 
-/// Those of the existing `workloads` that have fewer than their [`expected_pods`].
+/// Whether `pod` is terminating on a node that is not ready. Only that node's kubelet can end it.
+pub fn is_stranded(cluster: &Cluster<'_>, pod: &Value) -> bool {
+    let is_ready = |state: &Value| state["type"] == "Ready" && state["status"] == "True";
+    let node = cluster.current(&Name::cluster_wide("nodes", text(&pod["spec"]["nodeName"])));
+    is_terminating(pod)
+        && node.is_some_and(|node| !items(&node["status"]["conditions"]).iter().any(is_ready))
+}
+
+/// The number of [`expected_pods`] that `name` cannot create while their predecessors are stranded.
+pub fn blocked_pods(cluster: &Cluster<'_>, name: &Name) -> u64 {
+    let object = cluster.current(name).unwrap_or_default();
+    let is_unique = matches!(name.resource.as_str(), "daemonsets" | "statefulsets");
+    if !is_unique && object["spec"]["podReplacementPolicy"] != "Failed" {
+        return 0;
+    }
+    let is_ordered = object["spec"]["podManagementPolicy"] == "OrderedReady";
+    let pods = existing(cluster, "pods", &name.namespace)
+        .filter(|pod| !is_ordered || pod.name.ends_with("-0"))
+        .filter_map(|pod| cluster.current(pod));
+    let own = pods.filter(|pod| controller(pod).is_some_and(|owner| owner == uid(&object)));
+    let stranded = own.filter(|pod| is_stranded(cluster, pod)).count() as u64;
+    // A DaemonSet wants no Pod on a node whose taint it does not tolerate.
+    stranded.saturating_sub(object["status"]["numberMisscheduled"].as_u64().unwrap_or(0))
+}
+
+/// Those of the existing `workloads` that lack [`expected_pods`] other than [`blocked_pods`].
 pub fn lacking_pods<'c>(cluster: &Cluster<'_>, workloads: &BTreeSet<&'c Name>) -> Vec<&'c Name> {
     // The number of Pods by the UID of their controller, and by that of its controller.
     let mut counts: BTreeMap<String, u64> = BTreeMap::new();
@@ -73,7 +98,8 @@ pub fn lacking_pods<'c>(cluster: &Cluster<'_>, workloads: &BTreeSet<&'c Name>) -
     }
     let lacks_pods = |name: &&Name| {
         cluster.current(name).is_some_and(|object| {
-            counts.get(uid(&object)).copied().unwrap_or(0) < expected_pods(name, &object)
+            let count = counts.get(uid(&object)).copied().unwrap_or(0);
+            count + blocked_pods(cluster, name) < expected_pods(name, &object)
         })
     };
     workloads.iter().copied().filter(lacks_pods).collect()

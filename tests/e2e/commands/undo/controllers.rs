@@ -146,3 +146,59 @@ fn default_account_of_a_rescued_namespace_replaces_a_blank_one() {
     store.collect_garbage(undo).success();
     assert_eq!(store.get(ACCOUNT), before);
 }
+
+/// A Pod of the workload at `owner` that is terminating on the node `pi2`.
+fn terminating_pod(store: &Store, owner: &str) -> Value {
+    let mut pod = owned_by(owner);
+    pod["metadata"]["deletionTimestamp"] = store.now().into();
+    pod["spec"] = json!({"nodeName": "pi2"});
+    pod
+}
+
+#[test]
+fn no_pod_is_expected_on_a_node_that_is_not_ready() {
+    let daemons = |misscheduled| json!({"status": {"desiredNumberScheduled": 1, "numberMisscheduled": misscheduled}});
+    let ordered = json!({"spec": {"replicas": 2, "podManagementPolicy": "OrderedReady"}});
+    let job = json!({"spec": {"parallelism": 1, "podReplacementPolicy": "Failed"}});
+    for (resource, object, ready, is_blocked) in [
+        ("daemonsets", daemons(0), "Unknown", true),
+        ("daemonsets", daemons(0), "True", false),
+        ("daemonsets", daemons(1), "Unknown", false),
+        ("statefulsets", json!({"spec": {"replicas": 1}}), "False", true),
+        ("statefulsets", ordered, "False", false),
+        ("jobs", job, "Unknown", true),
+        ("replicasets", json!({"spec": {"replicas": 1}}), "Unknown", false),
+    ] {
+        let store = Store::start();
+        let path = format!("{resource}/shop/a");
+        store.put(
+            "minions/pi2",
+            json!({"status": {"conditions": [{"type": "Ready", "status": ready}]}}),
+        );
+        store.put(&path, object);
+        store.terminate(&path);
+        store.put("pods/shop/a-1", terminating_pod(&store, &path));
+        let output = store.run("undo -n shop --yes");
+        if is_blocked {
+            assert_says(&output.success(), &[&format!("a node that is not ready: {path}.")]);
+        } else {
+            output.failure(1, &format!("Pods are missing for {path}"));
+        }
+    }
+}
+
+#[test]
+fn pod_on_a_node_that_is_not_ready_is_not_awaited() {
+    let store = Store::start();
+    store.seconds.set(jiff::Timestamp::now().as_second() + 3600);
+    store.put("pods/shop/a", json!({"spec": {"nodeName": "pi2"}}));
+    store.terminate("pods/shop/a");
+    for (ready, is_awaited) in [("True", true), ("Unknown", false)] {
+        store.put(
+            "minions/pi2",
+            json!({"status": {"conditions": [{"type": "Ready", "status": ready}]}}),
+        );
+        let text = store.run("undo -n shop --dry-run").text();
+        assert_eq!(text.contains("Wait for Kubernetes to finish deleting"), is_awaited, "{text}");
+    }
+}
