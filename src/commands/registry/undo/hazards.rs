@@ -2,7 +2,7 @@
 //! runs finalizers, and a webhook without a server refuses requests. Nothing in the store tells
 //! which workload is a provisioner or an operator.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bramble_core::escape::shell_argument;
 use serde_json::Value;
@@ -66,18 +66,18 @@ pub fn would_reclaim(volume: &Name) -> Refusal {
 }
 
 /// The gates among the `candidates` whose Service would have no Pod, although these and the
-/// `returned` workloads get theirs.
+/// workloads `without_pods` get theirs.
 pub fn unserved_gates<'c>(
     cluster: &Cluster<'_>,
     candidates: &BTreeMap<&'c Name, UndoCandidate<'c>>,
-    returned: &BTreeSet<&'c Name>,
+    without_pods: &[&'c Name],
 ) -> Vec<(&'c Name, Refusal)> {
     let future = |name: &Name| {
         cluster.current(name).or_else(|| Some(cluster.object(name, candidates.get(name)?.put)))
     };
     let mut refusals = Vec::new();
     for (gate, candidate) in candidates.iter().filter(|(name, _)| is_gate(name)) {
-        let workloads = candidates.keys().filter(|name| is_workload(name)).chain(returned);
+        let workloads = candidates.keys().filter(|name| is_workload(name)).chain(without_pods);
         let starting = Vec::from_iter(workloads.filter_map(|name| Some((*name, future(name)?))));
         for (service, _) in
             candidate.needs.iter().filter(|(needed, _)| needed.resource == "services")

@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 use super::super::export::rank;
 use super::super::names::Name;
 use super::admission::{Need, UndoCandidate};
+use super::cluster::Cluster;
+use super::workloads::is_served;
 
 /// The longest chain of objects that need each other. A longer one is taken for a cycle.
 const MAX_DEPTH: u8 = 16;
@@ -24,9 +26,9 @@ const GATES: [&str; 4] = [
 /// An object's place among the writes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WritePosition {
-    /// It is one of the [`GATES`] or needs one, and so returns only once the workloads have their
-    /// Pods.
+    /// It is one of the [`GATES`] whose Service has no Pod yet, or needs such a gate.
     pub awaits_pods: bool,
+    is_gate: bool,
     /// Any of the others may own such an object.
     is_opaque: bool,
     /// An operator finds the built-in objects in place.
@@ -43,13 +45,14 @@ pub fn is_gate(name: &Name) -> bool {
 
 /// The place of each candidate, except those that depend on a cycle.
 pub fn places<'c>(
+    cluster: &Cluster<'_>,
     candidates: &BTreeMap<&'c Name, UndoCandidate<'c>>,
 ) -> BTreeMap<&'c Name, WritePosition> {
     let mut places = BTreeMap::new();
     for _ in 0..MAX_DEPTH {
         for (index, (name, candidate)) in candidates.iter().enumerate() {
             if !places.contains_key(name)
-                && let Some(place) = place(name, candidate, index, candidates, &places)
+                && let Some(place) = place(cluster, name, candidate, index, candidates, &places)
             {
                 places.insert(*name, place);
             }
@@ -60,6 +63,7 @@ pub fn places<'c>(
 
 /// Returns `None` until all that precedes the object has its place.
 fn place(
+    cluster: &Cluster<'_>,
     name: &Name,
     candidate: &UndoCandidate<'_>,
     index: usize,
@@ -67,8 +71,13 @@ fn place(
     places: &BTreeMap<&Name, WritePosition>,
 ) -> Option<WritePosition> {
     let has_owner = candidate.needs.iter().any(|(_, need)| *need == Need::Owner);
+    let lacks_pod = |(needed, _): &(&Name, Need)| {
+        let has_pod = |service| is_served(cluster, &needed.namespace, &service, &[]);
+        needed.resource == "services" && !cluster.current(needed).is_some_and(has_pod)
+    };
     let mut place = WritePosition {
-        awaits_pods: is_gate(name),
+        awaits_pods: is_gate(name) && candidate.needs.iter().any(lacks_pod),
+        is_gate: is_gate(name),
         is_opaque: candidate.is_opaque,
         is_custom: name.definition().is_some(),
         rank: rank(&name.resource),

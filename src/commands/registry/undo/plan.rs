@@ -39,9 +39,9 @@ pub struct UndoStep<'c> {
 pub enum Phase {
     /// The terminating objects.
     Rescue,
-    /// Also the absent ones, except the gates.
+    /// Also the absent ones, while no controller manager runs.
     Create,
-    /// Also the gates, if the workloads have their Pods.
+    /// The same beside a running one.
     All,
 }
 
@@ -76,7 +76,7 @@ pub struct UndoPlan<'c> {
     allocations: Vec<UndoStep<'c>>,
     /// The objects to create, in order.
     pub steps: Vec<UndoStep<'c>>,
-    /// The number of steps before the first gate.
+    /// The number of steps before the first that awaits a Pod.
     ungated: usize,
     pub omitted: BTreeMap<Refusal, Vec<Omission<'c>>>,
     /// The Pods and the released volumes whose deletion has to end first, each with the time at
@@ -147,9 +147,7 @@ impl<'c> UndoPlan<'c> {
         if phase == Phase::Create && !self.stand_ins.is_empty() {
             return (&self.stand_ins, &[]);
         }
-        let are_gates_due =
-            phase == Phase::All && self.ungated == 0 && self.without_pods.is_empty();
-        (&self.allocations, if are_gates_due { &self.steps } else { &self.steps[..self.ungated] })
+        (&self.allocations, &self.steps[..self.ungated])
     }
 
     /// The deletions that must end first, unless they seem stuck.
@@ -283,7 +281,7 @@ impl<'c> UndoPlan<'c> {
         let hazard = hazards::terminating_stranger(cluster, deletions, mistake, wanted)
             .or(self.spared.first().map(|volume| hazards::would_reclaim(volume)));
         loop {
-            refusals.extend(hazards::unserved_gates(cluster, &candidates, &self.workloads));
+            refusals.extend(hazards::unserved_gates(cluster, &candidates, &self.without_pods));
             refusals.extend(unmet_needs(cluster, &candidates, wanted));
             let (existing, absent): (Vec<_>, Vec<_>) =
                 candidates.keys().copied().partition(|name| cluster.exists(name));
@@ -379,8 +377,8 @@ impl<'c> UndoPlan<'c> {
         }
         // These would delete the others again.
         self.rescues.sort_by_key(|step| !is_container(step.name));
-        let mut order =
-            Vec::from_iter(places(&candidates).into_iter().map(|(name, place)| (place, name)));
+        let places = places(cluster, &candidates);
+        let mut order = Vec::from_iter(places.into_iter().map(|(name, place)| (place, name)));
         order.sort_unstable();
         self.ungated = order.partition_point(|(place, _)| !place.awaits_pods);
         for (_, name) in order {
@@ -530,7 +528,7 @@ fn unmet_needs<'c>(
         None if wanted.contains_key(needed) => Some(format!("{needed} is left out")),
         None => Some(is_gone(needed)),
     };
-    let places = places(candidates);
+    let places = places(cluster, candidates);
     let mut obstacles = BTreeMap::new();
     let mut refusals = Vec::new();
     for (name, candidate) in candidates {

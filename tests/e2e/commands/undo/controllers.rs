@@ -35,7 +35,9 @@ impl Store {
 
     fn create_pod(&self) {
         self.put("replicasets/shop/web-1", owned_by(WEB));
-        self.put("pods/shop/web-1-a", owned_by("replicasets/shop/web-1"));
+        let mut pod = owned_by("replicasets/shop/web-1");
+        pod["metadata"]["labels"] = json!({"app": "web"});
+        self.put("pods/shop/web-1-a", pod);
     }
 
     /// Collects the probes until `undo` has ended.
@@ -201,4 +203,18 @@ fn pod_on_a_node_that_is_not_ready_is_not_awaited() {
         let text = store.run("undo -n shop --dry-run").text();
         assert_eq!(text.contains("Wait for Kubernetes to finish deleting"), is_awaited, "{text}");
     }
+}
+
+#[test]
+fn webhook_waits_only_for_the_pod_behind_its_own_service() {
+    const OTHER: &str = "deployments/shop/other";
+    let store = Store::with_election();
+    store.put(OTHER, json!({"spec": {"replicas": 1}}));
+    store.delete(&format!("{WEB} {OTHER} {WEBHOOK}"));
+    let undo = store.undo_until("Waiting for the Pods of 2 workloads");
+    assert!(store.get(WEBHOOK).is_null());
+    store.create_pod();
+    until("the webhook", || store.get(WEBHOOK).is_object().then_some(()));
+    store.put("pods/shop/other", owned_by(OTHER));
+    undo.finish().success();
 }
