@@ -12,6 +12,7 @@ use super::super::lifecycle::{
 use super::super::names::{CLAIMS, DEFINITIONS, NAMESPACES, Name, VOLUMES};
 use super::super::past::{Generation, Version};
 use super::cluster::{Cluster, uid};
+use super::workloads::{K3S_CHARTS, expected_pods, follows_deployment};
 
 /// The resources that their controller creates again. What else an operator owns may hold state, so
 /// it returns.
@@ -20,8 +21,6 @@ const RECREATED: [&str; 6] =
 /// The labels of objects that a controller maintains without owning them.
 const MAINTAINED_LABELS: [&str; 2] =
     ["kube-aggregator.kubernetes.io/automanaged", "svccontroller.k3s.cattle.io/svcname"];
-/// k3s uninstalls a release when the object of this resource with its name is deleted.
-pub const K3S_CHARTS: &str = "helmcharts.helm.cattle.io";
 
 /// The end of one object. It may still be in progress.
 pub struct Deletion<'c> {
@@ -210,7 +209,11 @@ fn deletion_of<'c>(
     let mut count = puts.len();
     let mut object = cluster.object(name, generation.last());
     let still_has_files = name.resource == VOLUMES && gone_by.is_none() && !is_released(&object);
-    if is_derived(cluster, name, &object) && !still_has_files {
+    // A Deployment does not replace a terminating ReplicaSet.
+    let is_recreated = || gone_by.is_some() && follows_deployment(cluster, name, generation.last());
+    let is_needed_set =
+        name.resource == "replicasets" && expected_pods(name, &object) > 0 && !is_recreated();
+    if is_derived(cluster, name, &object) && !still_has_files && !is_needed_set {
         return None;
     }
     if object.is_null() && ends_release && seems_uninstalled(cluster, generation) {

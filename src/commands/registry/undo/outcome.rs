@@ -52,6 +52,8 @@ impl UndoOutcome {
         let skipped = self
             .agreed
             .difference(&self.written)
+            // Each plan decides anew whether a Deployment recreates its ReplicaSet.
+            .filter(|name| name.resource != "replicasets")
             .filter(|name| !cluster.is_live(name) || plan.replaced.contains(name));
         let mut missing = plan.missing();
         missing.extend(skipped.chain(plan.rescues.iter().chain(&plan.steps).map(|step| step.name)));

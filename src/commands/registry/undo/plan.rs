@@ -20,7 +20,7 @@ use super::formats::encode;
 use super::hazards;
 use super::mistakes::Mistake;
 use super::order::{is_gate, places};
-use super::workloads::{self, expected_pods, is_workload};
+use super::workloads::{self, expected_pods, follows_deployment, is_workload};
 
 /// A deletion that takes longer is taken to be stuck. Pods have 30 seconds to end.
 const MAX_DELETION_TIME: Duration = Duration::from_secs(120);
@@ -254,7 +254,10 @@ impl<'c> UndoPlan<'c> {
             }
         }
         self.workloads.retain(|name| {
+            let is_current_set =
+                |put| name.resource == "replicasets" && follows_deployment(cluster, name, put);
             cluster.is_live(name)
+                && !cluster.past.versions.current(name).is_some_and(is_current_set)
                 && expected_pods(name, &cluster.current(name).unwrap_or_default()) > 0
         });
         self.without_pods = workloads::lacking_pods(cluster, &self.workloads);

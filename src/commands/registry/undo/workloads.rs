@@ -4,12 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
+use super::super::export::remove;
 use super::super::fields::{items, text};
 use super::super::lifecycle::{has_finished, is_terminating};
 use super::super::names::Name;
+use super::super::past::Version;
 use super::cluster::{Cluster, uid};
-use super::deletions::K3S_CHARTS;
 
+/// k3s uninstalls a release when the object of this resource with its name is deleted.
+pub const K3S_CHARTS: &str = "helmcharts.helm.cattle.io";
 /// The resources that can start a program, such as an operator or a provisioner.
 const WORKLOADS: [&str; 9] = [
     "cronjobs",
@@ -45,14 +48,25 @@ pub fn expected_pods(name: &Name, object: &Value) -> u64 {
     let replicas = spec["replicas"].as_u64().unwrap_or(0);
     match name.resource.as_str() {
         _ if spec["paused"] == true || spec["suspend"] == true => 0,
-        // Its Deployment stands for it.
-        "replicasets" if controller(object).is_some() => 0,
         "statefulsets" if spec["podManagementPolicy"] != "Parallel" => replicas.min(1),
         "deployments" | "replicasets" | "replicationcontrollers" | "statefulsets" => replicas,
         "daemonsets" => object["status"]["desiredNumberScheduled"].as_u64().unwrap_or(0),
         "jobs" if !has_finished(name, object) => spec["parallelism"].as_u64().unwrap_or(0).min(1),
         _ => 0,
     }
+}
+
+/// Whether the ReplicaSet `put` had the template of an unpaused Deployment, which recreates it.
+pub fn follows_deployment(cluster: &Cluster<'_>, name: &Name, put: &Version) -> bool {
+    let mut set = cluster.object(name, put);
+    remove(&mut set, "/spec/template/metadata/labels/pod-template-hash");
+    let owner = text(&set["metadata"]["ownerReferences"][0]["name"]);
+    let owner = Name::new("deployments", &name.namespace, owner);
+    let puts = cluster.past.versions.generations(&owner).flat_map(|generation| generation.puts);
+    puts.take_while(|earlier| earlier.revision <= put.until).last().is_some_and(|then| {
+        let spec = &cluster.object(&owner, then)["spec"];
+        spec["paused"] != true && spec["template"] == set["spec"]["template"]
+    })
 }
 
 /// Whether `pod` is terminating on a node that is not ready. Only that node's kubelet can end it.

@@ -218,3 +218,54 @@ fn webhook_waits_only_for_the_pod_behind_its_own_service() {
     store.put("pods/shop/other", owned_by(OTHER));
     undo.finish().success();
 }
+
+#[test]
+fn replica_set_that_ends_during_the_question_is_left_to_its_deployment() {
+    const SET: &str = "replicasets/shop/web-1";
+    let store = Store::start();
+    let mut set = owned_by(WEB);
+    set["spec"] = json!({"replicas": 1});
+    store.put(WEB, json!({}));
+    store.put(SET, set);
+    store.terminate(WEB);
+    store.terminate(SET);
+    let mut undo = store.ask("a\n");
+    store.delete(SET);
+    undo.write("y\n");
+    assert_says(&undo.finish().success(), &[SET, "Brought back 1 object."]);
+}
+
+#[test]
+fn replica_set_returns_unless_its_deployment_would_create_it() {
+    const SET: &str = "replicasets/shop/web-1";
+    let template =
+        |image, labels| json!({"metadata": {"labels": labels}, "spec": {"image": image}});
+    for (is_paused, image, replicas, is_gone, returns) in [
+        (false, "good", 1, true, false),
+        (true, "good", 1, true, true),
+        (false, "broken", 1, true, true),
+        (false, "broken", 0, true, false),
+        (false, "good", 1, false, true),
+    ] {
+        let store = Store::start();
+        let spec =
+            json!({"replicas": 1, "paused": is_paused, "template": template(image, json!({}))});
+        store.put(WEB, json!({"spec": spec}));
+        let mut set = owned_by(WEB);
+        set["spec"] = json!({"replicas": replicas, "template": template("good", json!({"pod-template-hash": "1"}))});
+        store.put(SET, set.clone());
+        store.delete(WEB);
+        if is_gone {
+            store.delete(SET);
+        } else {
+            store.terminate(SET);
+        }
+        store.run("undo -n shop --yes").failure(1, "Pods are missing");
+        assert_eq!(store.get(SET), if returns { completed(SET, set) } else { Value::Null });
+        store.put("pods/shop/a", owned_by(if returns { SET } else { WEB }));
+
+        // A later edit does not change what the deletion took.
+        store.put(WEB, json!({"spec": {"template": template("next", json!({}))}}));
+        assert_says(&store.undo("-n shop", ""), &["Nothing is left"]);
+    }
+}
