@@ -1,6 +1,6 @@
 //! Finds each deletion, and the deletion that has caused it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
@@ -88,6 +88,7 @@ impl Deletion<'_> {
 pub fn find<'c>(cluster: &'c Cluster<'_>) -> Vec<Deletion<'c>> {
     let versions = &cluster.past.versions;
     let mut deletions = Vec::new();
+    let mut ignored_uids = BTreeSet::new();
     for name in versions.names().filter(|name| !is_bookkeeping(name)) {
         let mut later_identities = Vec::new();
         let first = deletions.len();
@@ -110,6 +111,7 @@ pub fn find<'c>(cluster: &'c Cluster<'_>) -> Vec<Deletion<'c>> {
                     since,
                     taken_back_by,
                     &later_identities,
+                    &mut ignored_uids,
                 ));
             }
             if at > 0 {
@@ -121,8 +123,24 @@ pub fn find<'c>(cluster: &'c Cluster<'_>) -> Vec<Deletion<'c>> {
         deletions[first..].reverse();
         mark_replaced(cluster, &mut deletions[first..]);
     }
+    drop_dependents(&mut deletions, &ignored_uids);
     link_causes(cluster, &mut deletions);
     deletions
+}
+
+/// Drops the finished deletions of what belongs only to ignored objects, such as a scanner's report
+/// on a ReplicaSet. A claim stays, because the operator must learn of its files.
+fn drop_dependents(deletions: &mut Vec<Deletion<'_>>, ignored_uids: &BTreeSet<String>) {
+    let dropped = deletions.extract_if(.., |deletion| {
+        let is_gone = deletion.ended_by.is_some() && !deletion.was_taken_back;
+        let owners = &deletion.owner_uids;
+        let is_orphan = !owners.is_empty() && owners.iter().all(|uid| ignored_uids.contains(uid));
+        is_gone && is_orphan && deletion.name.resource != CLAIMS
+    });
+    let uids = BTreeSet::from_iter(dropped.map(|deletion| deletion.uid));
+    if !uids.is_empty() {
+        drop_dependents(deletions, &(ignored_uids | &uids));
+    }
 }
 
 /// The deletion at `index`, its cause, the cause of that, and so on.
@@ -196,6 +214,7 @@ fn deletion_of<'c>(
     since: i64,
     taken_back_by: Option<i64>,
     later_identities: &[(String, i64)],
+    ignored_uids: &mut BTreeSet<String>,
 ) -> Option<Deletion<'c>> {
     let Generation { name, puts, gone_by } = generation;
     // This spares decoding most of the store.
@@ -214,6 +233,7 @@ fn deletion_of<'c>(
     let is_needed_set =
         name.resource == "replicasets" && expected_pods(name, &object) > 0 && !is_recreated();
     if is_derived(cluster, name, &object) && !still_has_files && !is_needed_set {
+        ignored_uids.insert(uid(&object).to_owned());
         return None;
     }
     if object.is_null() && ends_release && seems_uninstalled(cluster, generation) {

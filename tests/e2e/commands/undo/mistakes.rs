@@ -242,3 +242,24 @@ fn prune_that_looks_like_two_mistakes_fails_until_both_are_undone() {
     );
     store.run("undo -n shop --yes").success();
 }
+
+#[test]
+fn dependents_of_ignored_objects_are_ignored_except_claims() {
+    const SET: &str = "replicasets/shop/web-1";
+    const REPORT: &str = "example.com/carts/shop/report";
+    for has_claim in [false, true] {
+        let store = Store::start();
+        store.put(CARTS, definition(&["v1"], &["v1"]));
+        store.put("deployments/shop/web", json!({}));
+        store.put(SET, owned_by("deployments/shop/web"));
+        store.put(REPORT, owned_by(SET));
+        store.put("configmaps/shop/details", owned_by(REPORT));
+        if has_claim {
+            store.put("persistentvolumeclaims/shop/a", owned_by(SET));
+        }
+        store.delete_shop();
+        let text = store.undo("-n shop", "namespaces/shop deployments/shop/web");
+        assert_eq!(text.contains("left out"), has_claim, "{text}");
+        assert!(!text.contains("report") && !text.contains("details"), "{text}");
+    }
+}
