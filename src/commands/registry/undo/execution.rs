@@ -160,7 +160,7 @@ impl<'e, 'a> Execution<'e, 'a> {
                     shown.push(warning);
                 }
             }
-            let (preparations, steps) = plan.next_writes(phase);
+            let (preparations, steps) = plan.next_writes(cluster, phase);
             if std::mem::replace(&mut self.last_loss, plan.last_loss) != plan.last_loss
                 || !steps.is_empty()
             {
@@ -180,8 +180,8 @@ impl<'e, 'a> Execution<'e, 'a> {
             self.status.clear();
             self.outcome.emptied.extend(plan.emptied().into_iter().cloned());
             let session = &mut server(source).session;
-            if write(session, cluster, preparations, &mut self.outcome.prepared)? {
-                write(session, cluster, steps, &mut self.outcome.written)?;
+            if write(session, cluster, &Vec::from_iter(preparations), &mut self.outcome.prepared)? {
+                write(session, cluster, &steps, &mut self.outcome.written)?;
             }
         }
         match phase {

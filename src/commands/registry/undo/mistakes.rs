@@ -137,10 +137,13 @@ impl Mistake {
                 .filter(|at| is_just_back(at) && is_own(at))
                 .map(|at| &deletions[at]),
         );
+        // An object that has returned early has a new revision, but its old UID.
+        let old = deletions.iter().filter(|deletion| deletion.created <= self.undone_from);
+        let old_uids = BTreeSet::from_iter(old.map(|deletion| &deletion.uid));
         let is_late_part = |part: &Deletion<'_>| {
             part.begun_by > self.undone_from
                 && part.begun_by <= self.controllers_stopped_by
-                && part.created <= self.undone_from
+                && old_uids.contains(&part.uid)
                 && rescued.iter().any(|whole| whole.name == part.name || whole.contains(part))
         };
         roots.extend((0..deletions.len()).filter(|at| is_late_part(&deletions[*at])));

@@ -10,7 +10,7 @@ use super::super::fields::{text, time};
 use super::super::lifecycle::{
     has_changed, helm_record, is_namespace_default, is_reclaimed, is_terminating,
 };
-use super::super::names::{CLAIMS, DEFINITIONS, NAMESPACES, Name};
+use super::super::names::{CLAIMS, DEFINITIONS, NAMESPACES, Name, VOLUMES};
 use super::super::past::Version;
 use super::addresses::{RANGES, allocate};
 use super::admission::{Admission, Refusal, UndoCandidate, is_gone, volume_of};
@@ -37,7 +37,7 @@ pub struct UndoStep<'c> {
 /// The part of a plan that may be written.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
-    /// The terminating objects.
+    /// The terminating objects, and the absent ones that [`may_return_early`].
     Rescue,
     /// Also the absent ones, while no controller manager runs.
     Create,
@@ -67,7 +67,7 @@ pub struct UndoPlan<'c> {
     /// The released volumes that get the policy Retain before the rescues, which cannot wait and
     /// may start their provisioner.
     pub retentions: Vec<UndoStep<'c>>,
-    /// The terminating objects to take back. Nothing is created until there are none.
+    /// The terminating objects to take back. Only what [`may_return_early`] precedes them.
     pub rescues: Vec<UndoStep<'c>>,
     /// The blank default ServiceAccounts that a rescued namespace has got during this undo, in the
     /// place of deleted ones.
@@ -139,15 +139,21 @@ impl<'c> UndoPlan<'c> {
     }
 
     /// The changes to other objects that must come first, and the objects to write next.
-    pub fn next_writes(&self, phase: Phase) -> (&[UndoStep<'c>], &[UndoStep<'c>]) {
+    pub fn next_writes(
+        &self,
+        cluster: &Cluster<'_>,
+        phase: Phase,
+    ) -> (&[UndoStep<'c>], Vec<&UndoStep<'c>>) {
         if phase == Phase::Rescue || !self.retentions.is_empty() || !self.rescues.is_empty() {
-            return (&self.retentions, &self.rescues);
+            // A rescued namespace accepts other clients' objects at once, so these precede it.
+            let early = self.steps.iter().filter(|step| may_return_early(cluster, step));
+            return (&self.retentions, early.chain(&self.rescues).collect());
         }
         // A running controller would create them again at once.
         if phase == Phase::Create && !self.stand_ins.is_empty() {
-            return (&self.stand_ins, &[]);
+            return (&self.stand_ins, Vec::new());
         }
-        (&self.allocations, &self.steps[..self.ungated])
+        (&self.allocations, self.steps[..self.ungated].iter().collect())
     }
 
     /// The deletions that must end first, unless they seem stuck.
@@ -504,6 +510,19 @@ impl<'c> UndoPlan<'c> {
 /// Whether the deletion of `name` takes others along, although it does not own them.
 fn is_container(name: &Name) -> bool {
     [NAMESPACES, DEFINITIONS].contains(&name.resource.as_str())
+}
+
+/// Whether `step` takes a name that a GitOps controller would give to an empty object, and loses
+/// nothing if a controller that has seen the deletion deletes it again.
+fn may_return_early(cluster: &Cluster<'_>, UndoStep { name, candidate }: &UndoStep<'_>) -> bool {
+    let is_harmless = match name.resource.as_str() {
+        CLAIMS => volume_of(&cluster.object(name, candidate.put))
+            .and_then(|volume| cluster.current(&volume))
+            .is_some_and(|volume| !is_reclaimed(&volume)),
+        resource => [VOLUMES, "secrets", "serviceaccounts"].contains(&resource),
+    };
+    let has_needs = candidate.needs.iter().all(|(needed, _)| cluster.exists(needed));
+    is_harmless && has_needs && !candidate.is_opaque
 }
 
 /// The last deletion of a dependent that had returned, if it was probably the garbage collector's.

@@ -33,7 +33,7 @@ pub const MIN_TIMEOUT: Duration = Duration::from_secs(30);
 pub fn write(
     session: &mut Session,
     cluster: &Cluster<'_>,
-    steps: &[UndoStep<'_>],
+    steps: &[&UndoStep<'_>],
     written: &mut BTreeSet<Name>,
 ) -> Result<bool, Exit> {
     with_elapsed("Writing", || pipeline(session, cluster, steps, written))
@@ -80,7 +80,7 @@ fn comparison(
 fn pipeline(
     session: &mut Session,
     cluster: &Cluster<'_>,
-    steps: &[UndoStep<'_>],
+    steps: &[&UndoStep<'_>],
     written: &mut BTreeSet<Name>,
 ) -> Result<bool, Exit> {
     let timeout = session.timeout.max(MIN_TIMEOUT);

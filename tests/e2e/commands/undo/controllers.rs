@@ -143,6 +143,7 @@ fn default_account_of_a_rescued_namespace_replaces_a_blank_one() {
     store.terminate("namespaces/shop");
     store.delete(ACCOUNT);
     let undo = store.undo_until("to exit");
+    store.delete(ACCOUNT);
     store.put(ACCOUNT, json!({"metadata": {"uid": "blank"}}));
     store.create_pod();
     store.collect_garbage(undo).success();
@@ -268,4 +269,18 @@ fn replica_set_returns_unless_its_deployment_would_create_it() {
         store.put(WEB, json!({"spec": {"template": template("next", json!({}))}}));
         assert_says(&store.undo("-n shop", ""), &["Nothing is left"]);
     }
+}
+
+#[test]
+fn secret_that_returned_early_returns_again_after_a_late_pass() {
+    const SECRET: &str = "secrets/shop/login";
+    let store = Store::with_election();
+    store.put(LEASE, json!({"spec": {"holderIdentity": "pi1", "leaseDurationSeconds": 200, "renewTime": store.now()}}));
+    store.put(SECRET, json!({}));
+    store.terminate("namespaces/shop");
+    store.delete(SECRET);
+    let undo = store.undo_until("to exit");
+    store.delete(SECRET);
+    until("the Secret", || store.get(SECRET).is_object().then_some(()));
+    undo.kill();
 }

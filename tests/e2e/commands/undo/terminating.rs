@@ -151,3 +151,23 @@ fn deletion_that_was_undone_does_not_explain_the_next() {
         );
     }
 }
+
+#[test]
+fn claims_and_secrets_return_before_their_namespace_reopens() {
+    const OWNED: &str = "secrets/shop/owned";
+    let store = Store::start();
+    store.put("persistentvolumes/a", json!({}));
+    store.put(CLAIM, json!({"spec": {"volumeName": "a"}}));
+    store.put("persistentvolumeclaims/shop/unbound", json!({}));
+    store.put("secrets/shop/login", json!({}));
+    store.put(OPERATOR, json!({}));
+    store.put(OWNED, owned_by(OPERATOR));
+    store.terminate("namespaces/shop");
+    store.delete(&format!(
+        "{CLAIM} persistentvolumeclaims/shop/unbound secrets/shop/login {OPERATOR} {OWNED}"
+    ));
+    store.undo(
+        "-n shop",
+        &format!("secrets/shop/login {CLAIM} namespaces/shop persistentvolumeclaims/shop/unbound {OPERATOR} {OWNED}"),
+    );
+}
