@@ -72,7 +72,7 @@ impl<'e, 'a> Execution<'e, 'a> {
             MAX_OBSERVATION
         };
         let result = self.write_while_stopped(restart).and_then(|()| match plane.restart() {
-            ControllerRestart::AlreadyStopped => self.write(Phase::All).map(drop),
+            ControllerRestart::AlreadyStopped => self.write_undisturbed(),
             _ => self.observe(limit, restart.is_some() && plane.has_plain_leases),
         });
         self.status.clear();

@@ -57,6 +57,7 @@ impl UndoOutcome {
             .filter(|name| !cluster.is_live(name) || plan.replaced.contains(name));
         let mut missing = plan.missing();
         missing.extend(skipped.chain(plan.rescues.iter().chain(&plan.steps).map(|step| step.name)));
+        missing.extend(plan.stand_ins.iter().map(|step| step.name));
         missing.retain(|name| !lost.contains(name));
 
         let mut problems = Vec::new();

@@ -69,9 +69,8 @@ pub struct UndoPlan<'c> {
     pub retentions: Vec<UndoStep<'c>>,
     /// The terminating objects to take back. Only what [`may_return_early`] precedes them.
     pub rescues: Vec<UndoStep<'c>>,
-    /// The blank default ServiceAccounts that a rescued namespace has got during this undo, in the
-    /// place of deleted ones.
-    stand_ins: Vec<UndoStep<'c>>,
+    /// The blank default ServiceAccounts in the place of deleted ones, in a namespace that is back.
+    pub stand_ins: Vec<UndoStep<'c>>,
     /// The changed bitmaps of the allocators.
     allocations: Vec<UndoStep<'c>>,
     /// The objects to create, in order.
@@ -119,11 +118,12 @@ impl<'c> UndoPlan<'c> {
         let candidates = plan.admit(cluster, deletions, mistake, &states);
         plan.add_steps(cluster, candidates);
         plan.add_allocations(cluster);
-        plan.add_stand_ins(cluster, mistake);
+        plan.add_stand_ins(cluster, &states);
 
         let owners =
             BTreeSet::from_iter(states.wanted.values().flat_map(|deletion| &deletion.owner_uids));
         plan.needs_restart = !plan.rescues.is_empty()
+            || !plan.stand_ins.is_empty()
             || !states.taken_back.is_empty()
             || plan.steps.iter().any(|step| is_container(step.name))
             || members.iter().any(|member| owners.contains(&member.uid));
@@ -133,6 +133,7 @@ impl<'c> UndoPlan<'c> {
     /// Whether anything is left to write or to wait for.
     pub fn has_work(&self) -> bool {
         !(self.rescues.is_empty()
+            && self.stand_ins.is_empty()
             && self.steps.is_empty()
             && self.without_pods.is_empty()
             && self.awaited().is_empty())
@@ -477,12 +478,15 @@ impl<'c> UndoPlan<'c> {
             .push(Omission { name: deletion.name, exportable_at: exportable.map(|put| put.until) });
     }
 
-    fn add_stand_ins(&mut self, cluster: &'c Cluster<'c>, mistake: &Mistake) {
-        for &name in &self.replaced {
+    fn add_stand_ins(&mut self, cluster: &'c Cluster<'c>, states: &States<'_, 'c>) {
+        for name in self.replaced.clone() {
+            let namespace = Name::cluster_wide(NAMESPACES, &name.namespace);
             if let Some(put) = cluster.past.versions.current(name)
-                && put.created > mistake.undone_from
+                && (states.returned.contains(&namespace)
+                    || states.taken_back.contains_key(&namespace))
                 && is_namespace_default(name, &cluster.object(name, put))
             {
+                self.replaced.remove(name);
                 self.stand_ins.push(UndoStep {
                     name,
                     candidate: UndoCandidate { is_removal: true, ..UndoCandidate::over(put, None) },

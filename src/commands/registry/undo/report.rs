@@ -98,6 +98,10 @@ pub fn summary(
                 step.name.resource == CLAIMS && has_volume(step) && step.candidate.edited.is_none()
             }),
         ),
+        (
+            "Put the deleted account in the place of the blank one",
+            &Vec::from_iter(plan.stand_ins.iter().map(|step| step.name)),
+        ),
         ("Wait for Kubernetes to finish deleting these", &plan.awaited()),
         ("These have yet to get their Pods", &plan.without_pods),
         ("These have changed since, and stay as they are now", survivors),

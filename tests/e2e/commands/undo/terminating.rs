@@ -171,3 +171,24 @@ fn claims_and_secrets_return_before_their_namespace_reopens() {
         &format!("secrets/shop/login {CLAIM} namespaces/shop persistentvolumeclaims/shop/unbound {OPERATOR} {OWNED}"),
     );
 }
+
+#[test]
+fn next_undo_replaces_the_blank_account_that_an_interrupted_one_left() {
+    const ACCOUNT: &str = "serviceaccounts/shop/default";
+    for (is_gone, uid) in [(false, "namespaces/shop"), (true, "namespaces/shop"), (true, "new")] {
+        let store = Store::start();
+        store.put(ACCOUNT, json!({"imagePullSecrets": [{"name": "registry"}]}));
+        store.terminate("namespaces/shop");
+        store.delete(ACCOUNT);
+        if is_gone {
+            store.delete("namespaces/shop");
+        }
+        store.put("namespaces/shop", json!({"metadata": {"uid": uid}}));
+        store.put(ACCOUNT, json!({"metadata": {"uid": "blank"}}));
+        // A namespace that someone else has created again keeps its own account.
+        let returns = uid != "new";
+        store.undo("-n shop", if returns { ACCOUNT } else { "" });
+        assert_eq!(store.get(ACCOUNT)["imagePullSecrets"].is_array(), returns);
+        assert_says(&store.undo("-n shop", ""), &["Nothing is left"]);
+    }
+}
