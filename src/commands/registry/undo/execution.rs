@@ -19,8 +19,8 @@ use super::probe::CollectorProbe;
 use super::write::write;
 use super::{UndoCommand, plan, report, server};
 use crate::board::k3s::pause;
-use crate::terminal::progress::StatusLine;
-use crate::terminal::{Result, failure};
+use crate::terminal::progress::{StatusLine, with_elapsed};
+use crate::terminal::{Result, failure, print_lines};
 
 /// How long Kubernetes may take to show the result.
 const MAX_OBSERVATION: Duration = Duration::from_secs(120);
@@ -32,6 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_ROUNDS: usize = 20;
 /// How often objects are written again after running controllers have deleted them.
 const MAX_REWRITES: usize = 3;
+const AWAITING_EXIT: &str = "Waiting for the controller manager to exit";
 
 /// An undo to which the operator has agreed.
 pub struct Execution<'e, 'a> {
@@ -43,6 +44,9 @@ pub struct Execution<'e, 'a> {
     /// The last revision at which the deletion of a further object began.
     last_loss: i64,
     rewrites: usize,
+    /// The warnings that wait until the controllers run again; `None` while they run. A write to a
+    /// terminal can block, and must not keep them stopped.
+    withheld: Option<Vec<String>>,
 }
 
 impl<'e, 'a> Execution<'e, 'a> {
@@ -60,6 +64,7 @@ impl<'e, 'a> Execution<'e, 'a> {
             probe: CollectorProbe::default(),
             last_loss: 0,
             rewrites: 0,
+            withheld: None,
         }
     }
 
@@ -92,27 +97,31 @@ impl<'e, 'a> Execution<'e, 'a> {
     }
 
     fn write_while_stopped(&mut self, restart: Option<ControllerRestart>) -> Result<()> {
-        match restart {
-            Some(ControllerRestart::Election(_)) => {
-                self.write(Phase::Rescue)?;
-                let client = server(&mut self.command.source).session.client.sibling(0);
-                let leadership = Leadership::take(client, &self.command.cluster.past.view.prefix)?;
-                while !leadership.is_exclusive()? {
-                    self.status.show("Waiting for the controller manager to exit");
-                    sleep(POLL_INTERVAL);
-                    // A pass that has begun goes on deleting.
-                    self.write(Phase::Rescue)?;
-                }
-                self.write_undisturbed()
-            }
-            Some(ControllerRestart::K3s) => {
-                self.write(Phase::Rescue)?;
-                pause::while_stopped(|| self.write_undisturbed())
-            }
-            Some(ControllerRestart::Unavailable | ControllerRestart::AlreadyStopped) | None => {
-                Ok(())
-            }
+        let Some(restart @ (ControllerRestart::Election(_) | ControllerRestart::K3s)) = restart
+        else {
+            return Ok(());
+        };
+        self.write(Phase::Rescue)?;
+        self.withheld = Some(Vec::new());
+        let result = if restart == ControllerRestart::K3s {
+            pause::while_stopped(|| self.write_undisturbed())
+        } else {
+            self.status.show(AWAITING_EXIT);
+            with_elapsed(AWAITING_EXIT, || self.write_as_leader())
+        };
+        print_lines("", self.withheld.take().unwrap_or_default());
+        result
+    }
+
+    fn write_as_leader(&mut self) -> Result<()> {
+        let client = server(&mut self.command.source).session.client.sibling(0);
+        let leadership = Leadership::take(client, &self.command.cluster.past.view.prefix)?;
+        while !leadership.is_exclusive()? {
+            sleep(POLL_INTERVAL);
+            // A pass that has begun goes on deleting.
+            self.write(Phase::Rescue)?;
         }
+        self.write_undisturbed()
     }
 
     /// Writes while no controller manager runs.
@@ -155,8 +164,12 @@ impl<'e, 'a> Execution<'e, 'a> {
             let plan = plan(cluster, self.mistake)?;
             for warning in report::warnings(cluster, &plan) {
                 if !shown.contains(&warning) {
-                    self.status.clear();
-                    println_escaped!("{warning}");
+                    if let Some(withheld) = &mut self.withheld {
+                        withheld.push(warning.clone());
+                    } else {
+                        self.status.clear();
+                        println_escaped!("{warning}");
+                    }
                     shown.push(warning);
                 }
             }
@@ -177,12 +190,16 @@ impl<'e, 'a> Execution<'e, 'a> {
             if preparations.is_empty() && steps.is_empty() {
                 return Ok(progress(&plan));
             }
-            self.status.clear();
             self.outcome.emptied.extend(plan.emptied().into_iter().cloned());
             let session = &mut server(source).session;
-            if write(session, cluster, &Vec::from_iter(preparations), &mut self.outcome.prepared)? {
-                write(session, cluster, &steps, &mut self.outcome.written)?;
-            }
+            let UndoOutcome { prepared, written, .. } = &mut self.outcome;
+            let mut write_all = || -> Result<()> {
+                if write(session, cluster, &Vec::from_iter(preparations), prepared)? {
+                    write(session, cluster, &steps, written)?;
+                }
+                Ok(())
+            };
+            if self.withheld.is_some() { write_all() } else { with_elapsed("Writing", write_all) }?;
         }
         match phase {
             // The rest is taken back once the controllers have stopped.

@@ -21,7 +21,6 @@ use super::plan::UndoStep;
 use crate::client::{CallId, Connection, Failure, Method, block_on, timeout_after};
 use crate::frontend::session::Session;
 use crate::terminal::Exit;
-use crate::terminal::progress::with_elapsed;
 
 const MAX_CALLS_IN_FLIGHT: usize = 64;
 const MAX_BYTES_IN_FLIGHT: u32 = 2 << 20;
@@ -31,53 +30,6 @@ pub const MIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Writes `steps`, and adds them to `written`. Returns false if a comparison has failed, so that
 /// the plan is outdated.
 pub fn write(
-    session: &mut Session,
-    cluster: &Cluster<'_>,
-    steps: &[&UndoStep<'_>],
-    written: &mut BTreeSet<Name>,
-) -> Result<bool, Exit> {
-    with_elapsed("Writing", || pipeline(session, cluster, steps, written))
-}
-
-/// A name that no other undo uses.
-pub fn unique_name() -> String {
-    format!(
-        "bramble-undo-{:x}",
-        system_time().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos()
-    )
-}
-
-pub fn guarded_put(compare: Vec<Compare>, key: &str, value: Vec<u8>) -> TxnRequest {
-    let put =
-        PutRequest { key: key.to_owned().into(), value: value.into(), ..PutRequest::default() };
-    TxnRequest {
-        compare,
-        success: vec![RequestOp { request: Some(Request::RequestPut(put)) }],
-        failure: Vec::new(),
-    }
-}
-
-/// The revision of an absent key is 0.
-pub fn has_revision(key: &str, revision: i64) -> Compare {
-    comparison(key, CompareTarget::Mod, CompareResult::Equal, TargetUnion::ModRevision(revision))
-}
-
-fn comparison(
-    key: &str,
-    target: CompareTarget,
-    result: CompareResult,
-    value: TargetUnion,
-) -> Compare {
-    Compare {
-        key: key.to_owned().into(),
-        target: target.into(),
-        result: result.into(),
-        target_union: Some(value),
-        ..Compare::default()
-    }
-}
-
-fn pipeline(
     session: &mut Session,
     cluster: &Cluster<'_>,
     steps: &[&UndoStep<'_>],
@@ -116,6 +68,44 @@ fn pipeline(
             Ok(false) => result = result.and(Ok(false)),
             Err(failure) => return Err(unwritten(step, &failure)),
         }
+    }
+}
+
+/// A name that no other undo uses.
+pub fn unique_name() -> String {
+    format!(
+        "bramble-undo-{:x}",
+        system_time().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos()
+    )
+}
+
+pub fn guarded_put(compare: Vec<Compare>, key: &str, value: Vec<u8>) -> TxnRequest {
+    let put =
+        PutRequest { key: key.to_owned().into(), value: value.into(), ..PutRequest::default() };
+    TxnRequest {
+        compare,
+        success: vec![RequestOp { request: Some(Request::RequestPut(put)) }],
+        failure: Vec::new(),
+    }
+}
+
+/// The revision of an absent key is 0.
+pub fn has_revision(key: &str, revision: i64) -> Compare {
+    comparison(key, CompareTarget::Mod, CompareResult::Equal, TargetUnion::ModRevision(revision))
+}
+
+fn comparison(
+    key: &str,
+    target: CompareTarget,
+    result: CompareResult,
+    value: TargetUnion,
+) -> Compare {
+    Compare {
+        key: key.to_owned().into(),
+        target: target.into(),
+        result: result.into(),
+        target_union: Some(value),
+        ..Compare::default()
     }
 }
 

@@ -284,3 +284,20 @@ fn secret_that_returned_early_returns_again_after_a_late_pass() {
     until("the Secret", || store.get(SECRET).is_object().then_some(()));
     undo.kill();
 }
+
+#[test]
+fn terminal_that_accepts_no_output_does_not_keep_the_lease() {
+    const STOP_OUTPUT: &str = "\x13";
+    const START_OUTPUT: &str = "\x11";
+    let store = Store::with_election();
+    store.delete_shop();
+    let mut undo = store.ask("a\ny\n");
+    let holder = || store.get(LEASE)["spec"]["holderIdentity"].take();
+    until("the Lease to be taken", || (holder() != "pi1").then_some(()));
+    undo.write(STOP_OUTPUT);
+    until("the Lease to be released", || (holder() == "").then_some(()));
+    assert!(store.get(WEB).is_object());
+    undo.write(START_OUTPUT);
+    store.create_pod();
+    store.collect_garbage(undo).success();
+}
