@@ -30,7 +30,7 @@ pub enum ControllerRestart {
     K3s,
     /// There is none.
     Unavailable,
-    /// Kubernetes is not running, so there is nothing to stop or to observe.
+    /// No controller manager runs, so there is nothing to stop or to observe.
     AlreadyStopped,
 }
 

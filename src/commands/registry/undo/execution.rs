@@ -11,7 +11,7 @@ use bramble_core::plural::counted;
 
 use super::super::names::Name;
 use super::controllers::{ControlPlane, ControllerRestart};
-use super::election::Leadership;
+use super::election::{Leadership, lease_name};
 use super::mistakes::Mistake;
 use super::outcome::UndoOutcome;
 use super::plan::{Phase, UndoPlan};
@@ -76,9 +76,14 @@ impl<'e, 'a> Execution<'e, 'a> {
         } else {
             MAX_OBSERVATION
         };
-        let result = self.write_while_stopped(restart).and_then(|()| match plane.restart() {
-            ControllerRestart::AlreadyStopped => self.write_undisturbed(),
-            _ => self.observe(limit, restart.is_some() && plane.has_plain_leases),
+        let mut state = plane.restart();
+        let result = self.is_stopped(plane, restart.is_some()).and_then(|is_stopped| {
+            if is_stopped {
+                state = ControllerRestart::AlreadyStopped;
+                return self.write_undisturbed();
+            }
+            self.write_while_stopped(restart)?;
+            self.observe(limit, restart.is_some() && plane.has_plain_leases)
         });
         self.status.clear();
         let cluster = &self.command.cluster;
@@ -93,7 +98,31 @@ impl<'e, 'a> Execution<'e, 'a> {
                     report::repeat_command(self.mistake, cluster.past.view)
                 ))
         })?;
-        self.outcome.report(cluster, self.mistake, &plan(cluster, self.mistake)?, plane.restart())
+        self.outcome.report(cluster, self.mistake, &plan(cluster, self.mistake)?, state)
+    }
+
+    /// Whether no controller manager runs. The servers' clocks may differ, so this watches the
+    /// Lease for a renewal, and meanwhile writes what needs no restart.
+    fn is_stopped(&mut self, plane: &ControlPlane, needs_restart: bool) -> Result<bool> {
+        let deadline = match plane.restart() {
+            ControllerRestart::Election(time) if !plane.is_interrupted => Instant::now() + time,
+            other => return Ok(other == ControllerRestart::AlreadyStopped),
+        };
+        let key = lease_name().key(&self.command.cluster.past.view.prefix);
+        let lease = self.command.source.get(&key, 0)?.kvs;
+        let phase = if needs_restart { Phase::Rescue } else { Phase::All };
+        while (self.write(phase)?.is_some() || needs_restart)
+            && self.command.source.get(&key, 0)?.kvs == lease
+        {
+            if Instant::now() >= deadline {
+                self.status.clear();
+                println_lossy!("No controller manager runs: none has renewed {}.", lease_name());
+                return Ok(true);
+            }
+            self.status.show("Checking that a controller manager runs");
+            sleep(POLL_INTERVAL);
+        }
+        Ok(false)
     }
 
     fn write_while_stopped(&mut self, restart: Option<ControllerRestart>) -> Result<()> {

@@ -74,7 +74,9 @@ impl UndoOutcome {
             problems.push(format!("Pods are missing for {}", enumerate(&plan.without_pods)));
         }
         let remedy = match (restart, plan.without_pods.first()) {
-            (ControllerRestart::AlreadyStopped, Some(_)) => "Start Kubernetes".to_owned(),
+            (ControllerRestart::AlreadyStopped, Some(_)) => {
+                "Start Kubernetes with its controller manager".to_owned()
+            }
             (ControllerRestart::Unavailable, lacking) if lacking.is_some() || !lost.is_empty() => {
                 "Restart kube-controller-manager, or k3s on every server".to_owned()
             }

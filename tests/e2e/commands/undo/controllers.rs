@@ -1,5 +1,7 @@
 //! The election and the observation, with the test in the role of the controller manager.
 
+use bramble::pb::etcdserverpb::compare::{CompareResult, TargetUnion};
+
 use super::*;
 use crate::support::wait::until;
 
@@ -29,8 +31,23 @@ impl Store {
     /// Starts an undo, and returns once it has printed `progress`.
     fn undo_until(&self, progress: &str) -> Running {
         let undo = Etcdctl::new(Version::Own, &self.server).spawn(&["undo", "-nshop", "--yes"], "");
-        until(progress, || undo.output_so_far().stderr.contains(progress).then_some(()));
+        until(progress, || {
+            self.renew_lease();
+            undo.output_so_far().stderr.contains(progress).then_some(())
+        });
         undo
+    }
+
+    /// Writes the Lease again, unless an undo has taken it.
+    fn renew_lease(&self) {
+        let client = self.server.client();
+        let path = format!("/registry/{LEASE}");
+        let Some(lease) = client.call(&key(&path)).kvs.pop() else { return };
+        if String::from_utf8_lossy(&lease.value).contains("pi1") {
+            let unchanged =
+                cmp(&path, CompareResult::Equal, TargetUnion::ModRevision(lease.mod_revision));
+            client.call(&txn(vec![unchanged], vec![put(&path, &lease.value).op()], Vec::new()));
+        }
     }
 
     fn create_pod(&self) {
@@ -293,11 +310,31 @@ fn terminal_that_accepts_no_output_does_not_keep_the_lease() {
     store.delete_shop();
     let mut undo = store.ask("a\ny\n");
     let holder = || store.get(LEASE)["spec"]["holderIdentity"].take();
-    until("the Lease to be taken", || (holder() != "pi1").then_some(()));
+    until("the Lease to be taken", || {
+        store.renew_lease();
+        (holder() != "pi1").then_some(())
+    });
     undo.write(STOP_OUTPUT);
     until("the Lease to be released", || (holder() == "").then_some(()));
     assert!(store.get(WEB).is_object());
     undo.write(START_OUTPUT);
     store.create_pod();
     store.collect_garbage(undo).success();
+}
+
+#[test]
+fn absent_controller_manager_is_named_and_not_awaited() {
+    for needs_restart in [false, true] {
+        let store = Store::with_election();
+        if needs_restart {
+            store.delete_shop();
+        } else {
+            store.delete(WEB);
+        }
+        let output = store.run("undo -n shop --yes");
+        output.failure(1, "Pods are missing for deployments/shop/web. Start Kubernetes with its");
+        assert_says(&output.text(), &["No controller manager runs"]);
+        assert!(!output.stderr.contains("Waiting"), "{}", output.stderr);
+        assert_eq!(store.get(LEASE)["spec"]["holderIdentity"], "pi1");
+    }
 }
