@@ -1,12 +1,16 @@
 #!/bin/bash
 # Makes mistakes under real controllers, undoes them, restarts the controller manager, and compares the objects with those from before.
 # Usage: undo-rounds.sh random|kills RESTART_COMMAND. SEED selects the random mistakes and delays, and N is their number.
-# It needs kubectl and bramble in the PATH, and stands in for the kubelet and a provisioner. A volume's UID stands for its files.
+# It needs kubectl and bramble in the PATH, and stands in for the kubelet of the node pi, a provisioner and a GitOps controller.
+# The node pi2 is off. A volume's UID stands for its files.
 set -euo pipefail
 
-MISTAKES=('namespace shop' 'namespace shop storage' 'database db' 'crd databases.example.com' 'deployment web --cascade=foreground'
-    'pvc --all' 'deployments,daemonsets,secrets --all')
+MISTAKES=('namespace shop' 'namespace shop storage' 'database db' 'crd databases.example.com' 'namespace wiki monitoring'
+    'pvc --all' 'deployments,daemonsets,secrets --all' 'deployment web --cascade=foreground' 'daemonset exporter -n monitoring')
 CLAIM='accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}'
+# The objects that the GitOps controller creates when they are missing.
+MANAGED=('{apiVersion: v1, kind: Secret, metadata: {name: editor, namespace: wiki}}'
+    "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: pages, namespace: wiki}, spec: {storageClassName: pages, $CLAIM}}")
 restart_command=$2
 output=$(mktemp)
 
@@ -29,11 +33,11 @@ create() {
     printf -- '---\n%s\n' "$@" | kubectl create --validate=false -f - >/dev/null
 }
 
-# workload KIND NAME METADATA POD_SPEC [SPEC]
+# [node=NODE] workload KIND NAME METADATA POD_SPEC [SPEC]
 workload() {
     echo "{apiVersion: apps/v1, kind: $1, metadata: {name: $2, $3}, spec: {selector: {matchLabels: {app: $2}},
-        template: {metadata: {labels: {app: $2}}, spec: {nodeName: pi, tolerations: [{operator: Exists}],
-        containers: [{name: main, image: main}], $4}}, ${5:-}}}"
+        template: {metadata: {labels: {app: $2}}, spec: {nodeName: ${node:-pi}, tolerations: [{operator: Exists}],
+        containers: [{name: main, image: $2}], $4}}, ${5:-}}}"
 }
 
 # volume NAME POLICY
@@ -45,7 +49,8 @@ volume() {
 
 install_application() {
     local owned
-    create '{apiVersion: v1, kind: Namespace, metadata: {name: '{shop,storage}'}}' '{apiVersion: v1, kind: Node, metadata: {name: pi}}' \
+    create '{apiVersion: v1, kind: Namespace, metadata: {name: '{shop,storage,wiki,monitoring}'}}' \
+        '{apiVersion: v1, kind: Node, metadata: {name: '{pi,pi2}'}}' \
         '{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: databases.example.com},
           spec: {group: example.com, scope: Namespaced, names: {kind: Database, plural: databases},
           versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]}}'
@@ -59,22 +64,51 @@ install_application() {
         "$(workload Deployment provisioner 'namespace: storage' 'terminationGracePeriodSeconds: 45')" \
         "$(workload StatefulSet db "$owned" '' "persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete},
             volumeClaimTemplates: [{metadata: {name: tables}, spec: {storageClassName: tables, $CLAIM}}]")"
+    # The finalizer keeps the emptied namespace terminating.
+    create "$(volume pages Retain)" "${MANAGED[@]}" \
+        '{apiVersion: v1, kind: ConfigMap, metadata: {name: held, namespace: wiki, finalizers: [example.com/hold]}}' \
+        "$(node=pi2 workload DaemonSet exporter 'namespace: monitoring' '')" \
+        "$(workload Deployment paused 'namespace: shop' '')" "$(workload Deployment stuck 'namespace: shop' '')"
 }
 
-# Ends each Pod after its grace period. While the provisioner has a Pod, it replaces a released volume with an empty one.
+# No Pod ever becomes ready, so a rollout keeps the old one.
+interrupt_rollouts() {
+    kubectl -n shop rollout pause deployment/paused
+    kubectl -n shop set image deployment/stuck main=typo
+    kubectl -n shop wait --for='jsonpath={.status.replicas}=2' --timeout=3m deployment/stuck
+}
+
+imitate_gitops() {
+    while sleep 3; do
+        create "${MANAGED[@]}" || true
+    done
+}
+
+report_readiness() {
+    kubectl patch node pi --subresource=status \
+        -p '{"status": {"conditions": [{"type": "Ready", "status": "True", "lastHeartbeatTime": "'"$(date -u +%FT%TZ)"'"}]}}'
+}
+
+send_heartbeats() {
+    while sleep 10; do
+        report_readiness || true
+    done
+}
+
+# Ends each Pod of pi after its grace period. While the provisioner has a Pod, it replaces a released volume with an empty one.
 imitate_node() {
-    local namespace name deleted phase policy is_provisioning
+    local namespace name deleted phase policy node is_provisioning
     while sleep 2; do
         is_provisioning=false
-        while IFS=, read -r namespace name deleted phase policy; do
+        while IFS=, read -r namespace name deleted phase policy node; do
             if [[ $namespace == storage && -z $deleted ]]; then
                 is_provisioning=true
-            elif [[ -n $namespace && -n $deleted && $deleted < $(date -u +%FT%TZ) ]]; then
+            elif [[ $node == pi && -n $deleted && $deleted < $(date -u +%FT%TZ) ]]; then
                 kubectl -n "$namespace" delete pod "$name" --force --wait=false
             elif [[ $is_provisioning,$phase,$policy == true,Released,Delete ]]; then
                 kubectl delete pv "$name" --wait=false && await create "$(volume "$name" Delete)"
             fi || true
-        done < <(fields pods,pv .metadata.{namespace,name,deletionTimestamp} .status.phase .spec.persistentVolumeReclaimPolicy)
+        done < <(fields pods,pv .metadata.{namespace,name,deletionTimestamp} .status.phase .spec.{persistentVolumeReclaimPolicy,nodeName})
     done
 }
 
@@ -90,12 +124,15 @@ objects() {
         '.metadata.ownerReferences[*].uid' .spec.{finalizers,volumeName}
 }
 
+# Whether each image that ran on pi has its Pods.
 has_pods() {
-    [ "$(fields pods .metadata.{labels.app,deletionTimestamp} | grep ',$' | sort | tr -d '\n')" = agent,db,provisioner,web,web, ]
+    local images
+    images=$(fields pods '.spec.containers[0].image' .metadata.deletionTimestamp | grep ',$' | grep -vE '^(exporter|typo),' | sort)
+    [ "$(tr -d '\n' <<<"$images")" = agent,db,paused,provisioner,stuck,web,web, ]
 }
 
 is_bound() {
-    [ "$(fields pv,pvc .status.phase | grep -c Bound)" = 4 ]
+    [ "$(fields pv,pvc .status.phase | grep -c Bound)" = 6 ]
 }
 
 is_absent() {
@@ -163,7 +200,7 @@ has_reached() {
     case $1 in
     rescue) bramble registry get namespace shop -o yaml | grep 'phase: Active' ;;
     stop) grep 'to exit' "$output" || ! kubectl get --raw /livez ;;
-    write) bramble registry get secret shop/login ;;
+    write) bramble registry get daemonset shop/agent ;;
     observation) grep -E 'Waiting for the (Pods|garbage)' "$output" ;;
     esac
 }
@@ -175,7 +212,7 @@ is_lease_free() {
 kills() {
     local step killed
     for step in rescue stop write observation; do
-        make_mistake 'secret/login namespace/shop' 8
+        make_mistake 'secret/login daemonset/agent namespace/shop' 8
         "${undo[@]}" &>"$output" &
         pause=0.05 await has_reached $step
         kill -KILL $!
@@ -190,8 +227,12 @@ kills() {
 trap 'jobs -p | xargs -r kill; rm "$output"' EXIT
 imitate_node &>/dev/null &
 install_application
+report_readiness
+send_heartbeats &>/dev/null &
+imitate_gitops &>/dev/null &
 # A new garbage collector discovers the definition at once.
 restart_controllers
 await has_pods
+interrupt_rollouts
 "$1"
 echo "passed after $SECONDS s"
