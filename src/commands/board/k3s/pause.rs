@@ -44,8 +44,10 @@ impl LocalServer {
 /// fails or this process dies.
 pub fn while_stopped(work: impl FnOnce() -> Result<()>) -> Result<()> {
     let start = DeferredStart::new()?;
-    let result = with_elapsed("Stopping k3s", k3s::stop).and_then(|()| work());
-    start.now().map_err(|error| error.hint("k3s is stopped, so run `sudo systemctl start k3s`"))?;
+    // The progress line ends only once the terminal accepts output, so k3s starts before that.
+    let (result, started) =
+        with_elapsed("Stopping k3s", || (k3s::stop().and_then(|()| work()), start.now()));
+    started.map_err(|error| error.hint("k3s is stopped, so run `sudo systemctl start k3s`"))?;
     result?;
     if with_elapsed("Starting k3s", || k3s::wait_until(START_TIMEOUT, &|| true)) {
         return Ok(());
