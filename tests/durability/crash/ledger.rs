@@ -283,7 +283,7 @@ impl Ledger {
     fn record_pending(&mut self, request: &Pending) {
         match request {
             Pending::Grant(id, ttl) => {
-                drop(self.leases.insert(*id, Lease { ttl: *ttl, until: None, pending: true }))
+                self.leases.insert(*id, Lease { ttl: *ttl, until: None, pending: true });
             }
             Pending::Revoke(id) => {
                 if let Some(lease) = self.leases.get_mut(id) {

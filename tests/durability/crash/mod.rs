@@ -83,7 +83,7 @@ impl Moment {
                         let mut log = Observations::default();
                         match self {
                             Moment::Compaction(_) => {
-                                drop(load::compact(&client, random, progress, &mut log))
+                                load::compact(&client, random, progress, &mut log);
                             }
                             _ => drop(load::defragment(&client, &mut log)),
                         }
