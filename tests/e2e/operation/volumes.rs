@@ -77,7 +77,8 @@ fn system_volumes_are_filled_only_at_the_right_moment_and_never_by_halves() {
         site.ok(&format!("test ! -e $(dirname {PHOTO})"));
         assert!(warns_of_volumes(&site));
     }
-    site.ok(&format!("rm /run/bin/restic; {RESTORE} --dry-run; test ! -e {PHOTO}"));
+    site.ok(&format!("rm /run/bin/restic {WANTS}/bramble-volumes.timer"));
+    site.ok(&format!("{RESTORE} --dry-run; test ! -e {PHOTO}"));
     site.ok(&format!(
         "{RESTORE} --no-resume; cmp k3s {PHOTO}; test ! -L {WANTS}/bramble-volumes.timer"
     ));
@@ -103,8 +104,12 @@ fn system_job_spares_its_repository_the_stores_space_and_its_secrets() {
     site.prints("bramble status", &["1 of 1 saved", "lost with their own disk"]);
 
     site.ok("head -c 100M /dev/urandom >/mnt/usb/pvc/film; fallocate -l $(($(df -m --output=avail /mnt/usb | tail -n 1) - 150))M /mnt/usb/other");
+    // An interrupted restic leaves such a file only at times.
+    site.ok("touch /mnt/usb/volumes/data/00/$(printf %064d 0)-tmp-1");
     site.run(RUN).failure(1, "reserved for the store");
-    site.ok("test $(df -m --output=avail /mnt/usb | tail -n 1) -gt 140; bramble put a 1; bramble backup");
+    assert_eq!(site.ok("find /mnt/usb/volumes -name '*-tmp-*'"), "");
+    site.ok("test $(df -m --output=avail /mnt/usb | tail -n 1) -gt 140");
+    site.ok("bramble put a 1; bramble backup");
 
     let output =
         site.run(&format!("echo 'export AWS_SECRET_ACCESS_KEY=hush$1' >{SETTINGS}; {RUN} 2>&1"));

@@ -208,16 +208,16 @@ impl Job {
         let mut arguments =
             if expired.is_empty() { vec!["prune"] } else { vec!["forget", "--prune"] };
         arguments.extend(limit.as_deref().iter().chain(expired));
-        if self.restic.run(&arguments).is_ok() {
-            return Ok(());
+        if self.restic.run(&arguments).is_err() {
+            if self.restic.is_locked()? {
+                println_lossy!(
+                    "Another process uses the repository, so old copies expire on another night."
+                );
+                return Ok(());
+            }
+            self.restic.run(&arguments)?;
         }
-        if self.restic.is_locked()? {
-            println_lossy!(
-                "Another process uses the repository, so old copies expire on another night."
-            );
-            return Ok(());
-        }
-        self.restic.run(&arguments).map(drop)
+        self.restic.remove_partial_packs()
     }
 
     /// The free bytes beyond the reserve, if there is one.

@@ -1,6 +1,7 @@
 //! Finds the volumes' repository, and runs restic on it. Every call works with restic 0.14 and later.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -27,6 +28,8 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// The bounds of the pause between two looks at the locks, each of which derives the key again.
 const MIN_LOCK_PAUSE: Duration = Duration::from_secs(2);
 const MAX_LOCK_PAUSE: Duration = Duration::from_secs(300);
+/// The length of a pack's name, which is a SHA-256 hash in hexadecimal.
+const PACK_ID_DIGITS: usize = 64;
 
 /// A repository, with the file of its password.
 #[derive(Clone)]
@@ -156,6 +159,21 @@ impl Restic {
     pub fn is_locked(&self) -> Result<bool> {
         self.run(&["unlock"])?;
         Ok(!self.run(&["list", "locks", "--no-lock", "--quiet"])?.trim().is_empty())
+    }
+
+    /// Removes the half-written packs of an interrupted restic, which `prune` overlooks. Call it
+    /// only if no process has a lock. One that starts meanwhile writes its pack again.
+    pub fn remove_partial_packs(&self) -> Result<()> {
+        let Some(dir) = self.dir() else { return Ok(()) };
+        let entries = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();
+        for file in entries(dir.join("data")).flat_map(|shard| entries(shard.path())) {
+            let name = file.file_name();
+            let id = name.to_str().and_then(|name| Some(name.split_once("-tmp-")?.0));
+            if id.is_some_and(|id| id.len() == PACK_ID_DIGITS) {
+                folder::remove(file.path())?;
+            }
+        }
+        Ok(())
     }
 
     /// Repeats a failed `attempt` for as long as another process has a lock, and once more.
