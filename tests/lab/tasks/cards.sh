@@ -420,13 +420,13 @@ scenario_card_with_volumes() {
     cut_power pi1
 
     package=current
-    flash_prepared pi1 "$RENAMED"
+    flash_prepared pi1 raspberrypi
     install_package pi1
     attach_destination pi1
     on pi1 'sudo bramble restore /mnt/usb --yes'
     said 'Restored 1 volume'
     tr -d '\r' <"$box/output" >"$box/printed"
-    on pi1 "sudo cmp /etc/debian_version $file; sudo stat -c %a:%u $file; systemctl is-active bramble-volumes.timer; grep $RENAMED /etc/hostname"
+    on pi1 "sudo cmp /etc/debian_version $file; sudo stat -c %a:%u $file; systemctl is-active bramble-volumes.timer; grep raspberrypi /etc/hostname"
     said 640:999
     install_as_printed pi1
     on pi1 "sudo systemctl start bramble-volumes; $restic snapshots --path /etc/hostname | grep '^1 snapshots'"
