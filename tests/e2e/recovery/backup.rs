@@ -81,7 +81,11 @@ fn system_backup_follows_the_k3s_token() {
         board.ok("bramble backup --refresh-files; stat -c %a /var/lib/bramble/member.files"),
         "600\n"
     );
-    board.ok("echo damaged >/var/lib/bramble/member.files; bramble backup");
+    // A restore holds this lock while it replaces the copy.
+    board.ok("echo damaged >/var/lib/bramble/member.files");
+    let refresh = "flock /run/bramble-files.lock timeout 2 bramble backup --refresh-files";
+    assert_eq!(board.run(refresh).code, Some(124));
+    board.ok("grep -qx damaged /var/lib/bramble/member.files; bramble backup");
     board.prints(
         &format!("rm {TOKEN}; bramble put a 1; bramble backup; {extract}; cat out{TOKEN}"),
         &["server:rotated"],

@@ -70,6 +70,8 @@ pub const FOUNDING_SETTINGS: &str = "/run/bramble-cluster.env";
 /// Exists from before a change of k3s's drop-in until its restart, so that an interrupted run is
 /// completed.
 pub const RESTART_MARKER: &str = "/run/bramble-k3s-restart";
+/// Locked while the copy of the carried files is replaced.
+pub const CARRIED_FILES_LOCK: &str = "/run/bramble-files.lock";
 
 // `cluster client`
 

@@ -11,6 +11,7 @@ use super::plan::{CardStep, Phase};
 use super::{Card, VolumeRestore, file};
 use crate::board::machine::folder;
 use crate::board::machine::paths::{OTHER_FILES, RESTORE_DIR};
+use crate::board::model::backups::carried;
 use crate::board::model::backups::change::Change;
 use crate::board::model::description::{KUBEADM_PKI, service, variables};
 use crate::board::model::k3s::files::{CONFIG_DIR, is_below, keep_aside};
@@ -116,6 +117,7 @@ impl Card {
         let stays = |path: &Path| {
             if has_k3s { is_below(path, KUBEADM_PKI) } else { path != Path::new(service::PATH) }
         };
+        let _lock = carried::lock();
         files.extend(carried_files(service).iter().filter(|file| stays(file.path())).cloned());
         Ok(Attachments::new(files)?.store(&service.config.dirs().carried_files())?)
     }
