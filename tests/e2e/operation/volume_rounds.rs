@@ -33,6 +33,8 @@ struct Model {
     saved: Files,
     /// The volumes that await those, while the new card's step remains.
     awaited: Option<BTreeSet<String>>,
+    /// The volumes that lacked their own files in the last complete snapshot.
+    marked: BTreeSet<String>,
     /// The ids of the other jobs' snapshots.
     foreign: Vec<String>,
 }
@@ -51,6 +53,7 @@ impl Model {
             files: Files::new(),
             saved: Files::new(),
             awaited: None,
+            marked: BTreeSet::new(),
             foreign: Vec::new(),
         };
         model.claim();
@@ -98,6 +101,11 @@ impl Model {
         let (true, Some(name)) = (has_read_error, self.files.keys().next()) else {
             self.site.ok(RUN);
             let is_saved = |name: &String| self.awaited.iter().all(|names| !names.contains(name));
+            if !self.files.is_empty() {
+                let lacks_files =
+                    |name: &&String| !is_saved(name) || !self.files.contains_key(*name);
+                self.marked = self.saved.keys().filter(lacks_files).cloned().collect();
+            }
             self.saved.extend(self.files.clone().into_iter().filter(|(name, _)| is_saved(name)));
             return;
         };
@@ -131,7 +139,9 @@ impl Model {
             self.files.clear();
         }
         // After a card that has died with the step remaining, no file is known to be a volume's own.
-        let is_awaited = |name: &&String| self.awaited.is_some() || !self.files.contains_key(*name);
+        let is_awaited = |name: &&String| {
+            self.awaited.is_some() || self.marked.contains(*name) || !self.files.contains_key(*name)
+        };
         self.awaited = Some(self.saved.keys().filter(is_awaited).cloned().collect());
         if skips_step {
             self.site.ok("touch no-restic; bramble restore /mnt/usb --yes; rm no-restic");
