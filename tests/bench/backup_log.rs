@@ -1,4 +1,8 @@
 //! Measures the cost of the backup log to the server, to a stick and to a bucket.
+//!
+//! The bucket is a mock on loopback that delays each response by 40 ms, and each connection by
+//! 80 ms. The stick is an ext4 loop device under ten minutes of the idle load, without full
+//! backups. Only the rate and the heap are repeated in each round.
 
 #[allow(dead_code, reason = "the benchmark injects no failures")]
 #[path = "../e2e/backup/bucket/mock.rs"]

@@ -1,4 +1,7 @@
 //! Measures the put latency through each member when one card of three is slow.
+//!
+//! Each member has its own ext4 volume. The rows compare the medians of 60 puts through each member
+//! with those on three fast cards.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};

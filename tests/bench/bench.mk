@@ -1,4 +1,4 @@
-# The benchmarks. docs/internals/benchmarks.md describes them.
+# The benchmarks. docs/performance.md has their results, and each module its method.
 
 # NAME lists benchmarks. They measure the static build. AT names a prebuilt binary.
 BENCH_PROFILE = $(if $(filter profile,$(NAME)),profiled,release)

@@ -1,5 +1,10 @@
 //! Measures Kubernetes' updates at the store, where a simulated SD card is the limit. Each member
 //! has its own card.
+//!
+//! The requests and flags are those of the `kubernetes` benchmark, but the three members use no
+//! TLS. 32 writers create 5,000 objects on a new store, warm it up with 30,000 updates without the
+//! card's limits, and make 10,000 measured ones. The burst of 200 MB makes 96,000 updates without a
+//! warm-up or a compaction, on a store of 40 MB.
 
 use super::Missed;
 use super::kube_client::{self, Load, VALUE_BYTES};

@@ -1,5 +1,10 @@
 //! Prints the instructions, system calls and bytes per request, and their spread over `ROUNDS`
 //! runs.
+//!
+//! It runs the static release build under valgrind. `make test-costs` holds the totals to `LIMITS`
+//! in `tests/support/measure/costs/mod.rs`, so a change that moves one must update it there. The
+//! counts omit the kernel, and overstate copies that `memcpy` makes with one long instruction,
+//! where each byte counts as one.
 
 use super::{Missed, machine, results};
 use crate::support::measure::costs::{Cost, FIGURES, Limit, load, release_binary};

@@ -3,6 +3,11 @@
 //!
 //! `LOADS` selects among `idle`, `killed`, `silent`, `quorum`, `power-cut`, `slow-syncs` and
 //! `stability`. The last two need root.
+//!
+//! A pause lasts from the signal to the next put through a surviving member. In `quorum` and
+//! `power-cut`, the members are killed, and the time runs from the start of the member that
+//! completes the quorum to the first put through it. etcd has k3s's heartbeat of 500 ms and
+//! election timeout of 5 s in those two, and its defaults in the others.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};

@@ -1,5 +1,14 @@
 //! Measures kube-apiserver's request pattern over mutual TLS, with etcd's Go client as the load
 //! generator (`tests/oracle/etcd/kube-client`).
+//!
+//! 1. It creates 5,000 objects of 2 KB of random bytes, with keys like
+//!    `/registry/pods/team-007/web-7d4b9c8f6d-0001207`.
+//! 2. 32 writers make 40,000 updates that are guarded by the mod revision, while a prefix watch
+//!    with `prev_kv` checks every event.
+//! 3. It lists all objects 40 times in pages of 500.
+//!
+//! kine on SQLite gets an eighth of the updates and lists. t4 is the same kine with
+//! `--endpoint=t4://DIR`: one node, without a bucket.
 
 use super::Missed;
 use super::kube_client::{self, Load};

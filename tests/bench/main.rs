@@ -6,6 +6,14 @@
 //!
 //! A benchmark prints and saves its [`results`], and the exit status is 1 if any missed one of the
 //! [`targets`].
+//!
+//! Other misses are only marked in its output. The servers take turns in each of `ROUNDS=3` rounds,
+//! but `steady-state`, `bad-board-sweep` and `bad-card` always have one. Bramble has the package's
+//! settings unless stated, including backups to the store's disk. In `kubernetes`, `card` and
+//! `one-member`, a single member takes its first backup before the load, so it pins its WAL.
+//!
+//! A result records the binary's commit, which only the builds of `make bench` and `make dist`
+//! know.
 
 mod apiserver;
 mod background;

@@ -1,4 +1,40 @@
 //! Attributes the instructions of a request to modules and functions, from callgrind's counts.
+//!
+//! `LOAD` is `put`, `txn`, `range`, `watch` or `keepalive`. `costs.rs` says what the counts omit.
+//!
+//! # Where the time goes
+//!
+//! In the static x86-64 build, with 100 requests in flight and values of 256 bytes:
+//!
+//! - A put takes 22,000 instructions: the allocator 2,900, `memcpy` 1,700, the connection's loop
+//!   1,300, and the index search 400.
+//! - A range of one key takes 11,600: `memcpy` 1,800, the connection's loop 1,200, and the index
+//!   search 400.
+//!
+//! Instruction counts miss system calls and cache misses, so also use `perf record -e cpu-clock`.
+//! Under Kubernetes' updates over TLS, the kernel takes a third of the CPU time, in WAL writes and
+//! sockets; the allocator 12%, and `memcpy` 9%. No function of Bramble's takes over about 2%. In a
+//! list, LMDB's search takes a fifth, encryption a seventh, and the rows' checksums and `memcpy`
+//! about a tenth each.
+//!
+//! # Why the larger parts remain
+//!
+//! - A put allocates once for each value that outlives its function: request, log entry, row, event
+//!   and response. Three more allocations are first clones of `Bytes`. Batches of 100 overflow the
+//!   per-thread cache, but a larger cache does not raise the rate.
+//! - A value is copied from the socket buffer into the log entry, the WAL frame, the row and the
+//!   checkpoint, because their layouts differ. Many of the other `memcpy` calls move futures.
+//! - Only the response of a transaction with one put is encoded by hand. The others have too many
+//!   forms.
+//! - Each further row of a large range costs about 620 instructions, mostly its copy.
+//! - Keepalives on many streams cost half a `write` each, because `FuturesUnordered` yields after
+//!   two futures wake themselves.
+//! - `prev_kv` rows in the checkpoint are read on the blocking pool, because a stalled disk must
+//!   not block an `rpc` thread. That costs about 5% of an update's CPU time.
+//! - A list verifies its rows' checksums when it measures the rows. Skipping that would not raise
+//!   the rate, because the same cache misses would occur later. Encoding a page in one pass would
+//!   be about a tenth faster, but needs its memory before the budget has granted it. Sorted
+//!   lookups, and DATA frames that fit one TLS record, make no measurable difference.
 
 use std::collections::BTreeMap;
 use std::path::Path;

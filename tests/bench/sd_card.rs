@@ -1,4 +1,7 @@
 //! The benchmarks' simulated SD card.
+//!
+//! The card is ext4 of 8 GB on a loop device, whose image is in a FUSE file system that serves one
+//! request at a time. Its limits therefore include ext4's journal.
 
 use std::fs::{self, File};
 use std::io::Write as _;

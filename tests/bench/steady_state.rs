@@ -1,5 +1,10 @@
 //! Measures a burst on stores that have had one before, and so reuse WAL segments. The other
 //! benchmarks start with new stores.
+//!
+//! Each store gets 80 MB, and a single member that has backups takes one. After five minutes, the
+//! WAL may reuse its segments. 32 writers then make 10,000 updates of 1,000 objects on the
+//! simulated card. On other such stores, 1000 clients make 80,000 puts of 256 bytes, for which
+//! Bramble must write no more bytes than etcd.
 
 use std::time::Duration;
 

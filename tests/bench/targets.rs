@@ -26,8 +26,9 @@ pub const SHARE_WITH_BACKUPS: f64 = 0.95;
 /// The bytes per put on a new store, as a multiple of etcd's. They include the zeros of new WAL
 /// segments, which the steady state lacks.
 pub const NEW_STORE_BYTES_FACTOR: f64 = 1.4;
-/// The rate of one client of kube-apiserver, or of 16 in a short burst, as a share of that when the
-/// card has nothing to write but the WAL's frames.
+/// The rate of one client of kube-apiserver, or of 16 for their first 4,000 Deployments, as a share
+/// of that when the card has nothing to write but the WAL's frames. For the 16, this only catches
+/// regressions: their rate over the whole task is below it.
 pub const SHARE_OF_CARD_LIMIT: f64 = 0.9;
 /// The slowest request of those 16, as a multiple of that with etcd. kube-apiserver itself causes
 /// most of it.

@@ -1,4 +1,36 @@
 //! Measures an owner's tasks at kube-apiserver, with each of k3s's stores on a simulated SD card.
+//!
+//! It needs root, and takes about 50 minutes. A real kube-apiserver uses each store with k3s's
+//! settings (`wear/switch/mod.rs`), and Bramble with those of `switch --tls --low-wear`. No
+//! controller runs. Each load has a new store. `LOADS` selects among:
+//!
+//! - `create`: one client creates Deployments for 10 s, and then 16 do, each over its own
+//!   connection. The store is idle for 7 s before each task.
+//! - `card-limit`: the same, with only Bramble's WAL on the card, and 20 spare segments prepared
+//!   beforehand. The checkpoint is in memory.
+//! - `limit`: the same, with all of Bramble's data in memory.
+//! - `long`: 16 clients create Deployments for 60 s.
+//! - `pull`: one client creates Deployments for 30 s, while files of 20 MB are written and synced
+//!   on the card, as in an image pull.
+//! - `start`: the store gets 30 MB of random Secrets of 100 kB, and then 300 MB. Each time, both
+//!   programs are killed, and the store's files leave the page cache. The time runs from the
+//!   store's start until kube-apiserver is ready. Bramble takes a backup before it is killed, and
+//!   then finds a new boot id. kine runs its default `VACUUM` on SQLite, and etcd is defragmented,
+//!   as k3s does at each start.
+//!
+//! # Gates
+//!
+//! Bramble must reach 90% of the card's limit with one client. That client's request takes a flush
+//! plus kube-apiserver's own time, so no store that syncs each write can exceed the limit.
+//!
+//! 16 clients do not reach 90% over their 10 s. Their gate covers only the first 4,000 Deployments,
+//! so it catches regressions, and is not a result to publish. That is about the size of a burst for
+//! which Bramble puts a checkpoint off, whereas the size of the whole task depends on the
+//! processor.
+//!
+//! After that, checkpoints and new WAL segments share the card with the syncs. Writing them in
+//! steps of 32 KiB instead of 256, pauses between the steps, and syncs without the group commit's
+//! delay do not raise the rate of `long`.
 
 mod clients;
 
@@ -91,7 +123,7 @@ fn missed_targets(samples: &Samples) -> Missed {
     };
     let mut missed = vec![
         at_least(
-            "a short burst, share of the card's limit",
+            "regression gate: the first 4,000 Deployments, share of the card's limit",
             share("many_first_rate"),
             targets::SHARE_OF_CARD_LIMIT,
         ),

@@ -4,6 +4,41 @@
 //! `LOADS` selects by the start of a name such as `stalled-reads-leader-bramble`. Each such trial
 //! has its own cluster for all its rounds. The trials mostly wait, so they run side by side, in two
 //! stages.
+//!
+//! Short events start at least 6 s apart. The second stage has the clusters that need much CPU
+//! time: `returns` and `repair`, which take turns, and etcd's bad cards. Bramble's `stalled-writes`
+//! runs at nice -10, because a neighbour's reconnecting API server can keep the cores for longer
+//! than that row's target. The benchmark needs root and an otherwise idle machine, and takes about
+//! 15 minutes.
+//!
+//! # Setup
+//!
+//! A real kube-apiserver has the loopback endpoint of one of three members. Clients and peers use
+//! mutual TLS. Three kube-schedulers stand in for k3s's elections. One that exits counts as a lost
+//! election, and is restarted after the round.
+//!
+//! Bramble has the settings of the package and of `cluster init`, including the elections' timings,
+//! but no revocation list or metrics listener. etcd has the default elections, k3s's heartbeat of
+//! 500 ms and election timeout of 5 s, and its own gRPC port.
+//!
+//! # Events
+//!
+//! - `silent`: another member gets SIGSTOP, and SIGCONT after 30 s.
+//! - `returns`: another member is killed, and misses 20,000 puts of 256 bytes. The requests begin
+//!   when it starts again.
+//! - `stalled-reads`: the local member's device completes no read, write or flush for 60 s. Its
+//!   database is defragmented first, and evicted from the page cache.
+//! - `stalled-writes`: its file system is frozen for 60 s.
+//! - `full`: other files take all free space for 30 s.
+//! - `read-only`: it is killed, as by a failed write, and its file system is read-only for 30 s. It
+//!   is restarted whenever it exits.
+//! - `upgrade`: it gets SIGTERM, and starts again as soon as it has exited.
+//! - `repair`: 256 KiB of its 100 MB store are overwritten. It finds that in a hash request, exits,
+//!   starts after the unit's `RestartSec`, and fetches a peer's state. Each round resets the
+//!   member's count of repairs.
+//!
+//! `case.rs` has each event's target for the outage, and no election may be lost. A round in which
+//! Bramble misses a target or fails a request leaves its logs in `target/tmp`.
 
 mod boards;
 mod case;

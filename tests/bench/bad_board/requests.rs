@@ -1,5 +1,15 @@
 //! An open-loop load on kube-apiserver: each request starts on schedule, without waiting for
 //! earlier ones.
+//!
+//! The requests are a create, a get, an update and a consistent list of ConfigMaps in turn: eight
+//! in an event's first 320 ms, and then one every 250 ms. A pause of writes that begins later can
+//! thus be up to 0.5 s longer than the slowest request. The gets and updates go through 100 old
+//! objects of 4 KiB. At most 64 requests are pending.
+//!
+//! A request is not repeated. Its time includes a new TLS connection, and it is given up after
+//! 60 s. The requests continue until the affected member has had its clients back for 3 s. The
+//! *outage* is the longest time from any request until that one, or a later one of its kind, has
+//! succeeded.
 
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread::{self, ScopedJoinHandle};

@@ -3,6 +3,20 @@
 //! elections.
 //!
 //! `LOADS` selects by the start of a name such as `pause-5000-leader-busy`.
+//!
+//! The members and the requests are those of `bad-board`. Each point affects the API server's
+//! board:
+//!
+//! - `pause-MS`, `pause-all-3000`: its device, or all three, completes nothing for that time, three
+//!   times with gaps of 3 s. The database is evicted from the page cache before each pause.
+//! - `delay-MS`: its peer traffic is delayed by that time in each direction, for 15 s.
+//! - `link-MBITS`: its peer connections share that bandwidth in each direction. One burst of 600 KB
+//!   Secrets fills it for 7.7 s: on 10 Mbit/s, 16 through a follower or 8 through the leader. The
+//!   burst counts towards the failed requests, but not towards the slowest.
+//!
+//! Four clusters run side by side, one for each server and role: first alone, and then beside four
+//! busy loops. The link is a TCP proxy, which loses no packets, and does not carry relayed
+//! connections.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, sleep};

@@ -31,15 +31,9 @@ pub fn requests(measured: &Measured) -> Option<String> {
         ]);
         Some(panel)
     };
-    let mut short_burst =
-        by_setup("Their rate for the first 4,000 Deployments", &[Setup::LowWear], |setup| {
-            measured.apiserver(CREATE, setup.store(), "many_first_rate")
-        })?;
-    short_burst.bars.push(limit("The card's limit", CARD_LIMIT, "many_first_rate")?);
     let panels = [
         with_limits("16 clients for 10 s: Deployments a second (more is better)", "many_rate")?,
         task("Their slowest request, in seconds (less is better)", CREATE, "many_slowest_s")?,
-        short_burst,
         task("16 clients for 60 s: Deployments a second", LONG, "long_rate")?,
         task("Their slowest request, in seconds", LONG, "long_slowest_s")?,
         with_limits("One client: Deployments a second", "one_rate")?,

@@ -10,6 +10,41 @@
 //! that a store defers for longer is measured by a clean shutdown, and counted once an hour: the
 //! interval of an idle Bramble's checkpoints. A backup is measured likewise, and counted twice a
 //! day.
+//!
+//! # Loads
+//!
+//! The simulated load makes about 102 writes a minute. A long-running member reuses its WAL
+//! segments, so they are created first. The count starts after five minutes of the load.
+//!
+//! The loads named `real` use kube-apiserver, kube-controller-manager and kube-scheduler instead,
+//! without nodes. Bramble then has the package's settings, with backups to the same device.
+//!
+//! The loads named `member` run on three members, of which the one with the clients is measured.
+//! They add three nodes and k3s's two further elections to the simulated load. Bramble has the
+//! generated election timings. The leases of the other two API servers are not simulated.
+//!
+//! # Biases
+//!
+//! - With `--wal-page-size=16384`, and with relaxed durability, the WAL creates its last segment
+//!   after the count starts. That one-time cost adds 0.40 GB a day to a row of 15 minutes, and half
+//!   as much to one of 30.
+//! - A `sync` by any program on the machine adds a journal commit to every row, so run nothing that
+//!   calls it. Other jobs may run, because no speed is measured.
+//! - Only `lazytime` depends on the kernel. With `noatime` alone or with `commit=30`, Linux 6.12
+//!   writes what Linux 7.3 does.
+//! - Each server's binary and database are locked in the page cache, because an eviction would
+//!   lower the RSS. The kernel also maps the cached neighbours of each page in use, so the lock
+//!   raises the RSS of a large binary most. On Linux 7.3, Bramble's RSS is also up to 2.7 MB higher
+//!   if its binary has been copied or read from the disk, which caches it in larger pieces than the
+//!   linker does. Neither affects anonymous memory.
+//!
+//! With relaxed durability, equal runs can differ by 0.04 GB a day. Linux divides its allowance of
+//! unwritten data among the disks, by how much each has written lately. Where several disks
+//! compete, an idle one's share can round to zero. The kernel then writes the WAL's unsynced page
+//! back every 5 s, instead of leaving it to the sync every 30 s. That adds bytes, but no flushes.
+//! Of 16 equal stores with `commit=30` under Debian's Linux 6.12 for x86-64, eight had a guaranteed
+//! share (`/sys/block/DISK/bdi/min_ratio` was 1), and wrote 0.070 to 0.076 GB a day. The other
+//! eight wrote 0.106 to 0.111.
 
 pub mod idle;
 mod locked;

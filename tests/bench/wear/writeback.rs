@@ -1,5 +1,10 @@
 //! Gives one volume the periodic writeback of a stock kernel, without changing the machine's
 //! settings.
+//!
+//! A stock kernel checks every 5 s for files that have been dirty for 30 s, so it writes a busy
+//! file about every 35 s. Where `vm.dirty_expire_centisecs` is larger, as in the published runs,
+//! this module calls `sync_file_range` at that interval on the volume's files and its device. That
+//! causes no flush.
 
 use std::fs::{self, File};
 use std::io;

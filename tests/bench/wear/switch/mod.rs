@@ -3,6 +3,41 @@
 //! Neither k3s nor the command runs. Each [`Setup`] gives their settings to a real store and a real
 //! control plane with one Node. It is started twice, because the [`probes`] leave large objects
 //! behind and may end the control plane.
+//!
+//! The benchmark needs root. With `MINUTES=10` it takes about 35 minutes, because all rounds run at
+//! once.
+//!
+//! # Setups
+//!
+//! - SQLite: kine with its default SQLite settings, on a Unix socket that only root may open, and
+//!   no elections. One column has `commit=30`.
+//! - etcd: mutual TLS and `--snapshot-count=10000`, and four elections, each renewed every 2 s.
+//! - t4: kine with t4's defaults, on the same kind of socket as SQLite, and the same four
+//!   elections, which kine asks k3s for.
+//! - All synced (`switch --yes`): the package's settings with `--max-request-bytes=2101248`, on
+//!   loopback, with backups to the same device. Only k3s's own election remains, with
+//!   `src/commands/board/model/k3s/election.env`.
+//! - Bramble (`switch --tls --low-wear`): the same, with mutual TLS, `commit=30` and
+//!   `src/commands/board/model/service/low_wear.env`.
+//!
+//! Every volume has `noatime`. kine runs as a process of its own, whereas k3s links it in. As in
+//! the source of k3s 1.35, the apiserver compacts it every five minutes.
+//!
+//! An additional kube-scheduler stands in for k3s's own election: it holds a client-go election
+//! with the same timings. For etcd and t4, another stands in for that of the cloud controller
+//! manager. No kubelet runs. The benchmark updates the Node's Lease every 10 s and its status every
+//! five minutes. There are no Pods, and none of k3s's add-ons.
+//!
+//! # Wear
+//!
+//! Wear is counted as in the `wear` benchmark, with these differences:
+//!
+//! - Each store first gets 1000 writes, because kine never compacts the last 1000 revisions. The
+//!   count starts ten minutes later, after the first compaction.
+//! - With `--low-wear`, a WAL segment lasts longer than the run. The count therefore lacks its
+//!   rotation, which takes about six flushes.
+//! - kine's shutdown is not counted, because it checkpoints SQLite's WAL after every compaction.
+//!   That favours t4, whose deferred writes count only if they fall into the run.
 
 mod node;
 mod probes;

@@ -1,4 +1,13 @@
 //! Probes a switch's effects other than wear: access to Secrets, elections, and the size limit.
+//!
+//! - Secrets: etcdctl asks the store for a Secret as the user `nobody`, without a client
+//!   certificate. As a control, root must succeed.
+//! - Elections: the Leases in `kube-system`, except the apiserver's identity.
+//! - Pause: the store gets SIGSTOP, and SIGCONT 60 s later. No component may exit, every leader
+//!   must renew its Lease, and the controller manager must give a new namespace its service
+//!   account. Requests can fail during the pause with every store.
+//! - Largest object: a binary search for the largest payload of a ControllerRevision that can be
+//!   created and then labelled.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
