@@ -1,4 +1,4 @@
-//! The layout of a data directory: its paths and marker files. `docs/internals/storage-formats.md`
+//! The layout of a data directory: its paths and marker files. `docs/internals/formats.md`
 //! describes their contents.
 //!
 //! A module that owns a file's format may be given one of these directories, and name its own files

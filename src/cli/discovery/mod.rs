@@ -3,6 +3,22 @@
 //! Startup calls [`discover`] only when it has to create the member's log, and then proceeds as if
 //! the result had been given in `--initial-cluster`. All members must get the same list, because
 //! the cluster's id is derived from it.
+//!
+//! # Differences from etcd
+//!
+//! - **Two members register one name:** etcd merges them into one member. Bramble rejects the
+//!   second.
+//! - **The service denies access to the keys:** etcd retries. Bramble exits.
+//! - **An SRV target does not resolve:** etcd omits that member. Bramble keeps it, so that all
+//!   members get the same list.
+//! - **The lookup of one scheme's records fails:** etcd continues with the other's. Bramble's
+//!   member exits, and its commands continue.
+//! - **Several records match one new member:** etcd starts with another member list than its peers.
+//!   Bramble exits.
+//! - **`endpoint status` with `--discovery-srv`:** etcd uses `--endpoints`. Bramble uses the
+//!   records, like every command.
+//! - **`https` records, and no peer CA:** etcd expects the domain in the peers' certificates.
+//!   Bramble expects the target, which must be inside the domain.
 
 mod service;
 mod srv;

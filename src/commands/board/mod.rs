@@ -12,6 +12,24 @@
 //!
 //! Each command derives its next step from the files, the service and the member list, so it can be
 //! run again after an interruption at any point.
+//!
+//! Only `model/service/` runs `systemctl`, and its one restart checks the quorum. Only
+//! `machine/store/` inspects a store or moves it aside.
+//!
+//! # Where each command decides
+//!
+//! - **`cluster init`, `add`, `replace`, `move`, `remove`, `revoke`, `renew`, `sync`, `new-ca`:**
+//!   inspects the CA's directory; with `--ssh`, each board's public files and status page. The
+//!   decision is in `cluster/coordinator/plan/`.
+//! - **`cluster install`:** inspects the installed folder, the other boards' records and member
+//!   list, the store. The decision is in `cluster/member/install_plan.rs`.
+//! - **`cluster recover`, `rejoin`:** inspects the other members, the store. The decision is in
+//!   `check_quorum_is_lost`, `rejoin::decide`.
+//! - **`k3s switch`, `leave`:** inspects k3s's unit, settings and files; the store. The decision is
+//!   in `k3s/single/plan.rs`.
+//! - **The new card, in all of these and in `restore` and `disk`:** inspects the store's
+//!   description, k3s's files, the service, the disks and the other members' recipients. The
+//!   decision is in `new_card/plan.rs`.
 
 pub mod backup;
 pub mod cluster;

@@ -1,4 +1,8 @@
 //! Shows the state of this board's k3s: to the server for its status page, and to the owner.
+//!
+//! Only root can read k3s's files. `bramble-files.service` therefore writes the result to
+//! `/run/bramble-k3s-1.json` whenever they change, and every five minutes. The server shows it, and
+//! `sudo bramble status` refreshes it first.
 
 use bramble_core::escape::shell_word;
 use bramble_core::ext::ConfigExt as _;

@@ -1,4 +1,16 @@
 //! Permission checks. All of them pass while auth is disabled.
+//!
+//! # Edge cases that differ from etcd
+//!
+//! `docs/tls.md` lists the differences that clients are likely to meet. These are the others:
+//!
+//! - A caller who lacks the user or role that a method needs gets that error before any error about
+//!   the request's fields.
+//! - A client without credentials never gets `database space exceeded`.
+//! - An inverted range, which is empty, needs the permission for its start. etcd's verdict depends
+//!   on the user's other permissions.
+//! - A transaction without keys accepts an outdated JWT.
+//! - An anonymous `UserGet` for the empty name fails with `user name is empty`.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,8 @@
 //! The identity under which a request runs.
+//!
+//! A `Caller` is a user name and the auth revision at which its credentials were valid. Key
+//! permissions are denied to an outdated caller, because its credentials may have been revoked in
+//! between.
 
 use std::sync::{Arc, LazyLock};
 

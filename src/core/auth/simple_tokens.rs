@@ -4,6 +4,11 @@
 //! secret's digest, so the WAL reveals no token. Each member expires tokens by its own clock and
 //! forgets them at a restart, as in etcd. A Raft snapshot carries the digests, in place of the
 //! entries that it covers.
+//!
+//! A login proposes the secret's SHA-256, and each member that applies the entry adds it to a table
+//! in memory. A member that has not reached the index waits for a read index first. Entries
+//! replayed at startup create no tokens, since those may have expired. A Raft snapshot brings the
+//! leader's unexpired tokens, and revokes all others if its auth state differs.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

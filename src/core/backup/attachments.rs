@@ -1,8 +1,8 @@
 //! The small files that a backup carries beside its snapshot, such as k3s's token, and their
 //! encoding.
 //!
-//! The encoding is described in `docs/internals/storage-formats.md`. Decoded paths and modes are
-//! untrusted: every [`Attachment`] has passed the checks of [`Attachment::new`].
+//! The encoding is described in `docs/internals/formats.md`. Decoded paths and modes are untrusted:
+//! every [`Attachment`] has passed the checks of [`Attachment::new`].
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Read, Write};

@@ -1,5 +1,26 @@
 //! One attempt at a scheduled backup: find this store's backups, write and verify a new one if it
 //! is needed, and prune.
+//!
+//! - A backup is gzipped, written (with mode 0600 in a directory), read back and verified. Only
+//!   then is an old one removed. An upload that differs is deleted. One that cannot be downloaded
+//!   is kept, and the attempt fails.
+//! - Nothing is written if the newest backup is intact and equals the current state. A store that
+//!   has never had a key writes no backup; it only checks the destination with a small test file. A
+//!   member with a `CORRUPT` alarm reports a failure instead of replacing a good backup.
+//!
+//! # Free space
+//!
+//! On the store's own file system, full backups and the log leave 64 MiB free. In the default
+//! directory they leave a tenth of the file system free, between 64 MiB and 4 GiB, because the
+//! kubelet evicts pods from a full disk. Each backup writes its compressed size, which
+//! `snapshot list` shows, to the card once.
+//!
+//! The next backup's size is estimated from the present store. With a log, four times as much and
+//! 2 MiB are added. If a directory lacks that space, the backup is measured by compressing it
+//! without writing. If it still lacks the space, this store's older chains are deleted: the early
+//! ones, then the other middle ones, and the oldest only for the backup itself. That happens only
+//! if the backup then fits. The newest chain that passes verification is never deleted to make
+//! space, nor is another history.
 
 use std::time::{Duration, Instant};
 

@@ -3,6 +3,18 @@
 //! A backup rewrites the whole store, and competes with the clients for the disk. It therefore
 //! waits until the WAL is as large as the store, and for the end of a burst, unless the member
 //! would lose its ability to repair itself or the room for the backup.
+//!
+//! A member without a backup log takes one in these cases:
+//!
+//! - The pinned WAL has 48 MiB, and the size of the store. The backup starts once the WAL has grown
+//!   by less than 8 MiB in 10 s.
+//! - It has 48 MiB, and the disk lacks the store's size plus 512 MiB beyond the backups' reserve.
+//!   The backup starts at once.
+//! - It has reached three quarters of its limit in bytes or in files (`server/storage/anchor.rs`).
+//!   The backup starts at once.
+//!
+//! In the first two cases, a segment that waits to be folded (`docs/internals/formats.md`) counts
+//! as a quarter of its size.
 
 use std::time::Duration;
 

@@ -1,5 +1,22 @@
 //! Writes the replicated state as a snapshot. The output depends only on the state, so equal
 //! checksums mean equal states.
+//!
+//! # Details of a snapshot
+//!
+//! - **Leases:** after a restore, they restart with their full TTL, or the last recorded remainder.
+//!   A key whose lease is missing is kept without one.
+//! - **Version:** Bramble's snapshots record none, so that every etcd from 3.4 on starts on them.
+//!   `snapshot status` shows an empty version.
+//! - **Skipped revisions:** etcd takes a snapshot's revision from its newest row. If no key was
+//!   written at the current revision, Bramble adds an empty row for it. That adds one to `status`'s
+//!   key count and changes etcd's HashKV.
+//! - **Power cuts:** a snapshot of a stopped single member that is saved after a possible loss at a
+//!   power cut (`docs/durability.md`) includes the jump in revisions that the member's next start
+//!   would make.
+//! - **Downloads:** two run at once; others wait up to five minutes. One that reads less than
+//!   256 KiB in a minute is dropped. `compaction --physical` waits for them.
+//! - **Size:** at most 64 GiB, and 256 MiB per value. A 32-bit board has a lower limit
+//!   (`docs/install.md`).
 
 use prost::Message;
 use ring::digest::{Context, SHA256};

@@ -4,6 +4,8 @@
 //! Only the sequence number orders a member's backups: the clock may jump, and the revision may
 //! fall after a restore. Each history of a member, that is, each store that has had its name,
 //! numbers its backups in a block of its own.
+//!
+//! A new history is numbered from the next multiple of 10,000.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -7,6 +7,18 @@
 //! The current time plays no part, and only periods that have a backup count. So neither downtime
 //! nor a clock that jumps expires anything: a wrong date costs each rule the one place that its
 //! period takes.
+//!
+//! # Rules
+//!
+//! A backup is *scheduled* if an interval has passed since the last scheduled one, by their dates
+//! or by the process's monotonic clock. Any other is *early*. `--backup-retention=N` keeps the last
+//! N scheduled chains, and up to N - 1 early ones after the first of those. Of too many early ones,
+//! that with the fewest pieces goes first, and then that with the nearest neighbours. The moments
+//! in its log are then out of reach. The newest N chains stay in any case, so there are at most
+//! 3N - 2.
+//!
+//! The hourly, daily and weekly rules use UTC, and weeks start on Monday. A backup that was taken
+//! before the clock was set counts only towards `--backup-retention`.
 
 use std::collections::BTreeSet;
 use std::time::UNIX_EPOCH;

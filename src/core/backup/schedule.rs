@@ -3,6 +3,11 @@
 //! Only a worker thread touches the destination, and it holds no lock and no view of the store
 //! while it does. A scheduler thread starts one worker at a time and reports it if it hangs.
 //! Neither startup nor shutdown waits for them. The backup log has a worker of its own.
+//!
+//! - A restart continues the schedule. A new destination, recipient or carried file causes a backup
+//!   at startup.
+//! - A failed attempt is logged, and retried after a minute, then at doubling delays up to the
+//!   interval.
 
 use std::path::PathBuf;
 use std::sync::mpsc::{self, RecvTimeoutError};

@@ -1,5 +1,10 @@
 //! Decides whether a store still continues its backups, and what its next one records. This module
 //! does no I/O.
+//!
+//! A store leaves its history if that has later backups that it does not know, a higher revision,
+//! another write at the log's end, or a revision that the store has skipped after a power cut
+//! (`docs/durability.md`). With relaxed durability, a loss of up to 1000 revisions within one
+//! `--relaxed-interval` does not count.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};

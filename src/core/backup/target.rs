@@ -3,6 +3,11 @@
 //! etcdctl renames its file over whatever has the name. So does this module for files and links to
 //! files, which keeps the older backup behind a link such as `latest.db`. Pipes, character devices
 //! and open descriptors are written to instead.
+//!
+//! - **A file:** written as `FILE.part` with mode 0600, and renamed when it is complete.
+//! - **`-`, `/dev/stdout`:** standard output carries the snapshot and nothing else.
+//! - **A FIFO, a character device, `/dev/fd/N`:** written to. etcdctl would replace it with a file.
+//! - **A directory, a disk, a terminal, a member's `snap/db`:** refused.
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, IsTerminal, Write};

@@ -2,6 +2,11 @@
 //! layer is detected from its contents, not from a file name.
 //!
 //! Scratch files have no name, so nothing remains of them when the process ends in any way.
+//!
+//! A command that reads a snapshot needs a plain file. Any other source is first unpacked to a
+//! temporary file, in the new data directory for a restore and otherwise in `$TMPDIR` or
+//! `/var/tmp`. That file's contents stay in the disk's free blocks. A decrypted snapshot of up to
+//! 64 MiB stays in memory instead.
 
 use std::fs::{File, Permissions};
 use std::io::{self, BufReader, Read, Seek, Write};

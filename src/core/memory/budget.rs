@@ -3,6 +3,28 @@
 //! Budgets form a tree: the process, then each connection, then each stream. A budget has capacity
 //! if it and all its ancestors are below their limits. A child may also have a floor, which is
 //! available whatever its ancestors hold, so that a light client makes progress beside a heavy one.
+//!
+//! A charge is one atomic addition per level of the tree.
+//!
+//! # Floors
+//!
+//! Each connection has children of `Calls`, `SmallRequests`, `Responses` and `RowLists`. It may use
+//! 32 KiB of each child even while the parent is exhausted. A floor admits no allocation larger
+//! than itself: chunks of long responses, long rows, `RangeStream` and watches that read history
+//! wait for the parent.
+//!
+//! - `Calls` has a child for open calls, and one for requests that wait. The floor of the latter is
+//!   the 64 KiB that a client may send before it has the server's SETTINGS. Neither has a limit per
+//!   connection.
+//! - `SmallRequests` has a child for requests, and one for unread input. Neither has a limit per
+//!   connection.
+//! - `Responses` has a child for unary responses, limited to 1 MiB, and one for streams, limited to
+//!   8 MiB, and to 64 KiB plus one message per stream.
+//! - `RowLists` has a child for unary responses and one for streams, limited to 8 MiB each.
+//!
+//! Unary calls and streams are separate so that a stalled stream blocks no call. A chunk under
+//! construction counts as the longest row that it could hold, up to 10 MiB for `RangeStream`. A
+//! watch stream queues at most 2 MiB of events, plus 512 bytes per watch.
 
 use std::fmt;
 use std::future::poll_fn;

@@ -4,6 +4,26 @@
 //! The events come from the key index, so a watcher pays only for the keys that it watches. A
 //! reader holds back no compaction, because that is how a full store recovers. It fails if one
 //! overtakes it.
+//!
+//! # Memory
+//!
+//! A committed entry is applied on every member and at every restart, so a deletion must fit
+//! whatever its size. A range deletion or a lease's expiry takes under 64 bytes of memory per key,
+//! until the next compaction.
+//!
+//! - **Index entry:** one allocation of 24 bytes per key, until the compaction.
+//! - **Tombstones:** a reference to each leaf's key buffer and a bit mask (`mvcc/key_set.rs`),
+//!   until the checkpoint. A revocation packs the keys that the lessor frees.
+//! - **The later compaction:** up to 32 bytes for each row that it removes, while it sorts them.
+//! - **Checkpoint:** LMDB spills its dirty pages to the file, and still commits them atomically.
+//! - **Events:** none are held for a transaction whose events exceed 1 MiB. Its watchers become
+//!   unsynced, and read their ranges from the key index in pages.
+//! - **Watch responses:** pieces of 128 KiB (`api/v3/watch/long_response.rs`), also for a
+//!   transaction with over 4 MiB of previous values.
+//!
+//! A watcher gets all of a deletion's events in one response, or in fragments if it has asked for
+//! them. A large response is read from the store as the client takes it. If a compaction overtakes
+//! that, the stream fails, and the client learns of the compaction when it resumes the watch.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, RwLockReadGuard};

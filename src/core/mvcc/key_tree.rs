@@ -9,6 +9,25 @@
 //!   an empty leaf.
 //! - A branch has one key between each two children: above all keys to its left, and at most the
 //!   first to its right.
+//!
+//! The tree holds no values, and is in memory only: startup rebuilds it from the checkpoint's rows
+//! (`loader.rs`).
+//!
+//! # Layout
+//!
+//! A node has at most 64 keys, or fewer if they exceed 16 KiB. It stores their shared prefix once,
+//! and the first four bytes of each suffix as an integer, so a search compares the prefix once and
+//! then mostly integers. A node's arrays grow by a quarter and are trimmed when it splits, so
+//! memory use depends little on the order of writes. Only compaction removes keys; a node that
+//! falls below 16 keys and 4 KiB merges with a neighbour.
+//!
+//! # Counting
+//!
+//! A range response has the `count` of all its keys, whatever its limit. Counting them one by one
+//! would make a paged list quadratic. Each node therefore records how many keys in its subtree
+//! exist now, and the newest revision written there. A count at that revision or a later one uses
+//! the number without descending. It visits only the leaves at both ends of the range, and those
+//! written since the revision that it reads.
 
 use std::ops::{ControlFlow, Range};
 use std::slice;

@@ -4,6 +4,10 @@
 //! misses. The loader therefore distributes a batch of rows over buckets of neighbouring keys, and
 //! inserts one bucket after another. That is cheaper than sorting the batch, and gives nearly the
 //! same locality.
+//!
+//! There are 256 buckets, chosen by the tree's top levels. A batch holds 16 bytes for each key
+//! already in the tree, which bounds the extra memory. Meanwhile the `read-ahead` thread has the
+//! kernel read the file sequentially.
 
 use super::key_index::KeyMetadata;
 use super::key_tree::KeyTree;

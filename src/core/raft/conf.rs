@@ -1,4 +1,17 @@
 //! Validation of configurations and of changes between them.
+//!
+//! # Safety
+//!
+//! A configuration takes effect when it is applied, as in etcd, and differs from its predecessor by
+//! at most one voter. A leader accepts no change until it has applied both the previous change and
+//! the first entry of its term (the 2015 correction to the thesis).
+//!
+//! Two members therefore never campaign with configurations that are two changes apart. A member
+//! that holds the second change knows durably that the first is committed: an append carries the
+//! leader's commit index, that index is persisted with the entries, and for a change it is
+//! persisted before the change is applied or reported. A member that knows a change to be committed
+//! does not campaign until it has applied it. Scripts: `conf_change`, `pending_conf`,
+//! `two_changes`, `removed_leader`.
 
 use crate::error::Fault;
 

@@ -1,5 +1,12 @@
 //! Ticks, elections and message dispatch (paper §5.2, §5.4.1; thesis §9.6 for PreVote, §6.2 for
 //! CheckQuorum, §3.10 for leadership transfer).
+//!
+//! # Removed members
+//!
+//! A member notifies a candidate of its removal if the member has applied at least the candidate's
+//! commit index, its configuration lacks the candidate, and that state is durable. It handles a
+//! merely unknown candidate normally, because it may be the one that lags. Script:
+//! `removed_member`.
 
 use std::cmp::Ordering;
 

@@ -7,6 +7,26 @@
 //! Safety does not depend on anything here: it only changes when a member campaigns. Every PreVote
 //! gets the response that it would get without an early election, and the election timer keeps
 //! running. If an early election fails, that timer starts an ordinary one.
+//!
+//! # Rules
+//!
+//! The caller calls `suspect_leader`, and then `hasten_election` at a short interval. That repeats
+//! only what needs no sync: the PreVote, and vote requests that have no response.
+//!
+//! - A pre-candidate that grants a rival's PreVote gives its own up, so the vote is rarely split.
+//!   If their requests have crossed and their logs are equal, the one with the lower id goes on. It
+//!   still grants the rival's request, because the rival may be the only one that can win.
+//! - A PreVote that the election timer has started is not given up, unless a voter has connected
+//!   since.
+//! - A member that has granted a PreVote pauses for five steps. One that has granted its vote waits
+//!   for the whole election timeout.
+//! - A candidate starts again once every voter but the lost leader has responded.
+//! - A follower forgets a leader that sends it a PreVote for a later term, because that leader has
+//!   stepped down. A returning member may first receive heartbeats that have waited in the
+//!   transport's queue (`docs/internals/formats.md`).
+//!
+//! Scripts: `early_election`, `early_election_split`, `early_election_rival`,
+//! `early_election_timer`, `check_quorum`.
 
 use super::core::{Core, Role};
 use super::message::Body;

@@ -3,6 +3,41 @@
 //! Invariants: `base <= applied <= emitted <= committed <= last`, `emitted <=
 //! submitted` and `durable <= submitted <= last`. `emitted` passes `durable` only under the
 //! conditions of [`Log::apply_limit`], or from [`Log::restore`] until the snapshot is persisted.
+//!
+//! # Applying ahead of the WAL
+//!
+//! A committed entry is durable on a majority, so a member applies it and responds without waiting
+//! for its own disk. It still acknowledges only synced entries to Raft, and a leader counts itself
+//! only after its sync. A single voter is its own majority, so it is never ahead.
+//!
+//! The lead is limited to 16 MiB of unsynced entries, and a follower receives at most 8 MiB that it
+//! has not acknowledged. A low `--memory-limit` reduces both (`memory/table.rs`). Beyond that, the
+//! member leaves service (`server/availability.rs`).
+//!
+//! There is no lead while the WAL's disk has less than 32 MiB free, because the checkpoint that
+//! frees a full WAL must not wait for it. If the disk fills between two samples, which are a second
+//! apart, that checkpoint may need free space or a restart.
+//!
+//! A leader with a stalled disk keeps its role while it applies every entry within an election
+//! timeout.
+//!
+//! The lead is safe in each of these cases:
+//!
+//! - **A checkpoint:** it waits until the WAL is synced up to its index.
+//! - **A new leader replaces entries, or sends a snapshot:** nothing is applied ahead until that is
+//!   durable. The WAL is thus a prefix of the applied log, and cannot hold another entry at a
+//!   checkpoint's index.
+//! - **A new term:** no message leaves before the term and the vote are durable.
+//! - **A membership change:** it is applied only once its commit is durable here, and later entries
+//!   wait for it.
+//! - **A restart loses applied entries:** the member never acknowledged them, and receives them
+//!   again. It takes no clients until then, unless no other member serves.
+//! - **A backup, a snapshot for a peer, or a hash:** each covers only committed entries. Only a
+//!   single member ties a backup to its WAL. A backup log that is ahead of the restarted store
+//!   waits for the catch-up.
+//! - **`cluster recover`:** it keeps what the survivor has synced, and skips revisions. Like any
+//!   member outside the majority, the survivor may lack acknowledged writes, including those to
+//!   which it responded.
 
 use std::collections::VecDeque;
 

@@ -52,6 +52,41 @@
 //! `install` precedes all of these: the snapshot replaces the state machine, and `persist` goes to
 //! a new log that starts after the snapshot. The switch must be atomic: a crash leaves either the
 //! old state and log, or the snapshot.
+//!
+//! # Why the safety properties hold
+//!
+//! The scripts that these modules name are in `tests/golden/scripts/raft`.
+//!
+//! - **Election safety:** a member casts one vote per term, durable before it is sent. Majorities
+//!   of adjacent configurations intersect. Scripts: `vote_once`, `election`.
+//! - **Leader append-only:** nothing else modifies a leader's log, and messages from a second
+//!   leader of the same term are ignored. Scripts: `malformed_messages`.
+//! - **Log matching:** an append names the preceding entry. A suffix is truncated only where terms
+//!   differ, and never at or below the commit index. Scripts: `log_conflict`, `figure_7`.
+//! - **Leader completeness:** votes go only to logs that are at least as up to date. Only entries
+//!   of the leader's term are committed by counting, and only durable replicas count. Scripts:
+//!   `vote_log`, `figure_8`, `commit`.
+//! - **State machine safety:** entries are released in order, once committed. The applied index and
+//!   the state share one transaction. Scripts: `restart`.
+//!
+//! Safety depends on the assumptions about the disk (`docs/durability.md`). With
+//! `--wal-page-size=0`, or a disk that ignores syncs, a power cut can make a member forget synced
+//! entries. It then raises its term (`docs/internals/formats.md`), but a committed entry can still
+//! be lost if too few other members hold it.
+//!
+//! # Further differences
+//!
+//! From the paper: vote requests and responses carry the commit index. A member adopts it if it
+//! holds that very entry (log matching), because it may need that knowledge to apply a change and
+//! win an election.
+//!
+//! From etcd's raft:
+//!
+//! - The reads of a batch share a round number instead of a context.
+//! - An append rejection that yields no new probe position waits for the next heartbeat.
+//! - Finishing a snapshot transfer does not advance the follower's progress; only its
+//!   acknowledgement does.
+//! - A removed member is notified by a Raft message.
 
 mod conf;
 mod core;

@@ -7,6 +7,9 @@
 //! A follower sends the leader one request for all its waiting reads. Request numbers increase too,
 //! and start at a random value, so that a response to a request from before a restart is not
 //! mistaken for a current one.
+//!
+//! Reads wait until the leader's first entry is committed. A leader change drops all pending reads,
+//! and the server retries them. Scripts: `read_index`, `forwarded_read`.
 
 use std::collections::VecDeque;
 

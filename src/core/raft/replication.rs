@@ -1,5 +1,19 @@
 //! Log replication, commitment, heartbeats and linearizable reads (paper §5.3, §5.4; thesis §6.4,
 //! §10.2.1).
+//!
+//! # Lost disks and second histories
+//!
+//! A heartbeat carries only a commit index that its receiver has acknowledged in this term. A
+//! receiver that lacks that entry has lost its disk, stops with a fault, and catches up
+//! (`server/startup/fetch.rs`) at its next start. A new leader cannot detect this, so a member with
+//! an empty data directory checks with its peers (`server/startup/bootstrap.rs`) before it starts.
+//! Script: `lost_disk`.
+//!
+//! A follower stops, and stays down (`server/startup/plan.rs`), if the leader lacks an entry that
+//! it knows to be committed. The evidence is an entry with another term at a committed index, a
+//! term out of order with the committed log, a read index below the commit index at the time of the
+//! request, or a snapshot with a lower revision than the follower's. Scripts: `log_conflict`,
+//! `second_history`.
 
 use crate::error::{Fault, FaultKind, Remedy, Verdict};
 

@@ -1,5 +1,10 @@
 //! Snapshots for followers that need compacted entries (paper §7). The core decides when to send
 //! and when to install one; the caller transfers the bytes.
+//!
+//! `Body::Snapshot` is an ordinary message. A follower installs it if its log cannot reach that
+//! index, adopts its configuration, and acknowledges it once it is on disk. Until then, nothing in
+//! the new log counts as durable. The leader probes the follower with each heartbeat, because the
+//! acknowledgement may be lost. Scripts: `snapshot`, `compaction`.
 
 use crate::error::Fault;
 

@@ -10,6 +10,39 @@
 //! - No connection is relayed twice.
 //! - A connection is cut only if its target is lost, or this process exits.
 //! - Nothing here waits for the disk, the event loop or the log.
+//!
+//! # Rules
+//!
+//! While a member does not serve, and until its clients are back, the relay asks each peer ten
+//! times a second for its offer (`docs/internals/formats.md`). Before the store is open, the repair
+//! log names the peers; a restored or forced member asks none then. The first suitable peer stays
+//! the target.
+//!
+//! - **Which connections?** Those to 127.0.0.1 or ::1 whose ClientHello offers `h2`, and neither
+//!   `http/1.1` nor `bramble-direct`. Of this member's addresses, another member's certificate
+//!   names only these two. Probes and our commands are left out, because they ask about this
+//!   member.
+//! - **Which addresses of the target?** Any but those two, so that no connection is relayed twice.
+//! - **Which targets?** Serving voters with the same cluster id and access policy, whose membership
+//!   includes this member. A relay admits no client that this member would refuse, and leads into
+//!   no recovered history.
+//! - **When does a client come back?** The target is asked to drain 20 connections a second, once
+//!   this member has served for 30 s, or for the first time. Only the target can send a GOAWAY. The
+//!   delay keeps the clients of a card that pauses repeatedly from moving each time.
+//! - **When does it move to another target?** The same happens once the target has left service, or
+//!   has lacked a leader for 4 s.
+//! - **When is a connection cut?** After 4 s without a byte from the target; if the access policies
+//!   come to differ; at this process's exit.
+//! - **What if the target cannot drain it?** It stays relayed until either side closes. A target of
+//!   release 0.6 is also cut after 4 s without a leader. That release lacks the request, and NAT
+//!   between the members hides the connection's address.
+//! - **How much memory?** The kernel's socket buffers, set to 128 KiB each. A relayed connection
+//!   counts twice towards the connection limit. Bytes are peeked, and consumed only once the other
+//!   side has taken them.
+//!
+//! A connection waits for a target instead of being refused, because gRPC backs off after each
+//! failure. For the same reason, the listeners stay open until the process exits, and a shutdown
+//! that takes more than 700 ms relays.
 
 mod hello;
 mod pipe;

@@ -9,6 +9,31 @@
 //! request therefore get a [wide window](Intake::stream_window).
 //!
 //! Small requests have another budget and never wait here.
+//!
+//! A request that exceeds the budget is admitted alone. One that fits the connection's floor does
+//! not queue.
+//!
+//! A JSON request reserves twice its `Content-Length`, or twice the size limit if it has none. A
+//! WebSocket keeps a buffer of twice its longest message, which after a second counts among the
+//! requests that wait.
+//!
+//! # Wide windows
+//!
+//! While the budget `LargeRequests` is at most half full, a connection that sends a large gRPC
+//! request gets stream windows of 1 MiB. Its next large request that finds others waiting ends
+//! them. The client may have sent its connection's window of 4 MiB by then, which is charged to
+//! `Calls`. The connections with wide windows are therefore limited to as many as fit in half of
+//! `Calls`: one at a limit of 64 MiB, six at 256 MiB, and at most 16.
+//!
+//! # Stalled senders
+//!
+//! If no request arrives in full for 10 s, the queue is stuck, and scarcity closes the stalled
+//! senders in it together. That ends when a request has arrived, or none waits. A large request
+//! fails with `too many requests` in two cases:
+//!
+//! - Others are waiting, and its client sends less than 16 KiB in 3 s, or needs more than 60 s for
+//!   the request. It loses its reservation.
+//! - It has waited for 60 s, and no request ahead of it has arrived for 10 s.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

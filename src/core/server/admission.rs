@@ -3,6 +3,16 @@
 //!
 //! Deletions and compactions are always admitted, because they are how an operator frees space. The
 //! puts with which Kubernetes frees space may use a bounded reserve.
+//!
+//! # The disk reserve
+//!
+//! Writes stop while the disk can still record the deletion of every key. The reserve is 16 MiB,
+//! plus about 70 bytes and the key's length for each key. Free pages inside the file count as
+//! space. A write above 8 KiB also needs its own size free on the disk, because it needs adjacent
+//! pages.
+//!
+//! If another program takes the last free block, the WAL continues in its preallocated segments,
+//! which hold about 250 syncs each, and reuses those that a checkpoint releases.
 
 mod cleanup;
 mod forecast;

@@ -2,6 +2,45 @@
 //! service*, for as long as other members can serve them.
 //!
 //! The network thread takes the decision, so it needs neither the event loop nor the disk.
+//!
+//! # Rules
+//!
+//! Five times a second, the network thread decides from the health answers whether a voter takes
+//! clients. The rule has two durations: a *patience* of 4 s for every stall, and 1 s for a change
+//! to settle.
+//!
+//! A member leaves:
+//!
+//! - If it has waited 4 s for one read of its checkpoint, has applied nothing for 4 s although a
+//!   peer has applied more, or has had no connection to its leader for 4 s. Another voter must
+//!   serve, and must not have waited 1 s for a read itself.
+//! - If for 4 s it has had no disk space or memory for growth, or too many rows that wait for a
+//!   checkpoint. Serving voters with 48 MiB of disk to spare, no such backlog, and release 0.5 or
+//!   later, must be a quorum without it.
+//! - Also as a learner, if for 1 s it has not completed a linearizable read since its start.
+//!   Another voter must serve, or else the member must have a leader and know no membership yet.
+//!
+//! It returns:
+//!
+//! - At once, when it has completed that read.
+//! - When it has been rid of any other cause for 1 s, and has applied all that its peers have
+//!   reported.
+//! - When it has lacked, for 4 s, the peers that its absence requires.
+//!
+//! A member that lags but keeps applying stays, because its relay would use the same slow link.
+//!
+//! A starting member keeps its client listeners silent for up to 5 s. If it has not caught up by
+//! then, it opens them while out of service, and makes serializable reads linearizable until it
+//! has.
+//!
+//! # While it is out of service
+//!
+//! A member that has left is *absent*. It sends GOAWAY, and ends open-ended streams with
+//! `Unavailable`, which clients resume elsewhere. Every other request continues until it ends or
+//! reaches its deadline. A new HTTP/2 connection gets no output before its first request. grpc-go
+//! waits for the server's SETTINGS, so it never picks that endpoint; a client that does not wait is
+//! served as far as possible. Until clients and leadership have moved, a full member still admits
+//! up to 4 MiB a second, which the others store.
 
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;

@@ -21,6 +21,14 @@
 //!
 //! `segment.rs`, `frame.rs` and `record.rs` define the format, and `fold.rs` that of compressed
 //! segments. [`Writer`] runs a [`Wal`] on its own thread.
+//!
+//! # Copies of a live directory
+//!
+//! `kubeadm upgrade` copies the live directory with `cp -r`. For such a copy, Bramble retains up to
+//! 32 MiB of old WAL segments for at least five minutes, while the disk has 128 MiB free. The copy
+//! is still not atomic: it can fail if `wal/` is copied before `snap/`, if several checkpoints are
+//! written while `db` is read, or if a new segment starts while `wal/` is read. Check it with
+//! `bramble verify`.
 
 mod boot;
 mod fold;

@@ -1,4 +1,11 @@
 //! The job of `bramble-files.service`, which follows the changes to Kubernetes's files.
+//!
+//! After a change, `bramble-files.path` has the board's description written to `member.files` in
+//! the data directory, and the service takes a backup. A file in a directory that the unit does not
+//! watch is noticed at k3s's next start, or within five minutes. The same can hold for a file that
+//! is replaced beside a watched path that does not exist, because systemd 252 then misses the
+//! event. systemd does not watch at all while `bramble-files.service` runs, so that service watches
+//! the same paths itself, until just before it exits. `sudo bramble backup` updates the copy too.
 
 use std::path::Path;
 use std::thread::sleep;

@@ -9,6 +9,8 @@
 //! pending.rs    reads the records of unfinished commands
 //! outage.rs     the other causes of an outage that the server cannot report
 //! ```
+//!
+//! Every error before the agreement says that nothing was changed.
 
 mod admission;
 pub mod outage;

@@ -1,5 +1,12 @@
 //! Compares the present store with the backup that the timeline has chosen. This module does no
 //! I/O.
+//!
+//! Within one history, the higher revision before any skip wins. A store without backups there
+//! loses if its revision is lower or it has under a quarter of the keys. Otherwise, if it has fewer
+//! keys than the backup, `restore` asks the operator.
+//!
+//! If only the present store's checkpoint is damaged, `restore` replays its WAL onto the last
+//! backup (`server/offline/roll_forward.rs`), and loses no write.
 
 use bramble_core::backup::{Contents, Origin, follows_restore, is_nearly_empty};
 use bramble_core::server::Skip;

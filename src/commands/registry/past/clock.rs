@@ -1,5 +1,9 @@
 //! Dates revisions. The store records no times, but the names of backups do, and so do the Leases
 //! of the control plane.
+//!
+//! `Clock::last_before` resolves the moment of every `registry` command. As in a restore, a date
+//! before that of an earlier revision is not trusted. A clock that went back and has passed its old
+//! time again cannot be detected.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

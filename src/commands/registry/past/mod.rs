@@ -8,6 +8,14 @@
 //! | [`values`] | Keep their values |
 //! | [`clock`] | Date revisions |
 //! | [`moment`] | Open the state that `--at` names |
+//!
+//! The module records which revisions are known. It reads the server first and copies the values to
+//! a temporary file, so a compaction during the command loses nothing. It reads a peer's chain only
+//! for revisions that are still unknown. It does not read backups on another board's card, or those
+//! of a history that a restore has rewound.
+//!
+//! Backups are refused if they are ahead of the server, disagree with it about a write, or have
+//! another UID for `kube-system`.
 
 mod backups;
 mod clock;

@@ -1,5 +1,30 @@
 //! Decides whether one object can return, in which form, and what it needs. This takes the place of
 //! the API server's checks.
+//!
+//! # Hazards and their rules
+//!
+//! - **One undecryptable value fails every list of its resource.** The value must decrypt with the
+//!   API server's configuration. Its key must be the first, or in use. A plain value needs the
+//!   `identity` provider.
+//! - **A retired version fails every list too.** A custom resource's version must be in its CRD's
+//!   `versions` and `storedVersions`. A built-in alpha or beta version must be in use.
+//! - **Two Services share an address.** No Service and no `IPAddress` may have it. The command
+//!   first marks it in the bitmaps under `ranges/`, which the API server would repair only after
+//!   three minutes. The API server creates a missing `IPAddress` at once, with a warning Event.
+//! - **The namespace controller or a CRD's finalizer deletes the objects again.** Neither may stay
+//!   terminating. One that was created again is used as it is.
+//! - **The garbage collector deletes an object without an owner.** Each owner must exist or return,
+//!   with the same UID, and is written first.
+//! - **A provisioner deletes the files under a returned claim.** A claim returns bound only to a
+//!   retained volume.
+//! - **A returning provisioner deletes a released volume.** No workload returns while one has the
+//!   policy `Delete`. A rescue cannot wait, so it first sets `Retain`.
+//! - **A webhook refuses the Pods that would serve it, or has no server.** Webhooks and APIServices
+//!   return last, each once its own Service selects a Pod.
+//! - **The store reaches its quota.** Twice the objects' size must fit.
+//!
+//! A rescued object, a claim without its volume, a Pod, an outdated CronJob and a bitmap need a
+//! change. They are written as JSON, which the API server reads too.
 
 use std::collections::{BTreeMap, BTreeSet};
 

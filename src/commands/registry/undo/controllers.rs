@@ -1,5 +1,11 @@
 //! Decides how the controller manager can be restarted, so that it forgets the deletions that it
 //! has seen.
+//!
+//! A Lease counts as an election if it was renewed within six minutes of the API server's own.
+//!
+//! On a single k3s server, undo takes the lock and leaves the note of the board commands
+//! (`board/operation/pending.rs`). A child process starts k3s when its pipe from undo closes, which
+//! also covers SIGKILL.
 
 use std::time::Duration;
 

@@ -1,4 +1,9 @@
 //! Finds each deletion, and the deletion that has caused it.
+//!
+//! A deletion begins with the write that sets `deletionTimestamp`, or with which Helm marks its
+//! record as `uninstalling`. The value before that write returns. A deletion's *cause* is the
+//! earliest one under way of its namespace, its CRD, its Helm release or an owner. One that has
+//! been undone counts only until the next pause, and yields to a later mistake.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,6 +4,24 @@
 //! until its renew deadline, and then exits. Like any other candidate, this one relies on those two
 //! together not exceeding the Lease's duration: 2 + 10 of 15 s by default, and 5 + 24 of 30 s with
 //! the settings of `cluster init`.
+//!
+//! Undo therefore waits for the Lease's duration and two seconds more. The behaviour is that of
+//! client-go 0.37.
+//!
+//! | Settings | Retry period and deadline | Undo waits |
+//! |---|--:|--:|
+//! | Kubernetes's defaults | 2 + 10 s | 17 s |
+//! | `cluster init`, a server with a member | 5 + 24 s | 32 s |
+//! | The same without a member | 5 + 30 s | 47 s |
+//!
+//! Before undo takes the Lease, it waits for one renewal. If none comes within that time, no
+//! controller manager runs, and there is nothing to stop or to observe.
+//!
+//! Undo renews a Lease of 20 s every two seconds. Its holder identity ends with the leader's own
+//! duration, for a second undo that takes the Lease over. A controller manager starts its informers
+//! only once it leads, so a standby has fresh caches too. While undo holds the Lease, only a
+//! separate thread writes to the terminal, and warnings wait. So a terminal that accepts no output
+//! does not delay the release.
 
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, JoinHandle};

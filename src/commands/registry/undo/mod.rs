@@ -15,7 +15,23 @@
 //! | [`execution`], [`election`], [`mod@write`] | Stop the controller manager, and write |
 //! | [`probe`], [`outcome`] | Observe and judge the result |
 //!
-//! `docs/internals/undo.md` gives the reasons for the rules.
+//! `kubectl apply` would lose those. Writing the stored bytes bypasses the API server, so the
+//! command makes its checks itself (`admission.rs`). They follow the source of Kubernetes 1.37.
+//!
+//! # Known limits
+//!
+//! - Where undo cannot restart the controller manager, that can still delete an object after the
+//!   observation.
+//! - Operators keep running. One can finish a finalizer that it has begun, also outside the
+//!   cluster, or create a new Secret first, which the command names.
+//! - Between the rescue of a namespace and the exit of the controller manager, a GitOps controller
+//!   can create a deleted owner again. Its old claims are then left out.
+//! - Across a gap in the backups, a custom resource returns with an outdated status, and its
+//!   operator may repeat work.
+//! - If Helm's record cannot be decrypted, its last value but one returns. With delete hooks, that
+//!   is still `uninstalling`, and needs `helm rollback`.
+//! - A partitioned StatefulSet's old ControllerRevision does not return, so all its Pods get the
+//!   newest template.
 
 mod addresses;
 mod admission;

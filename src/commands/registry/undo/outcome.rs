@@ -1,4 +1,8 @@
 //! Decides from the store's last state whether an undo has succeeded.
+//!
+//! Undo reads only the store. It counts the Pods that are neither terminating nor finished by their
+//! controller's UID, and writes what had to wait: webhooks, Pods whose predecessors were ending,
+//! and claims whose volumes were being deleted.
 
 use std::collections::BTreeSet;
 

@@ -3,6 +3,10 @@
 //! The probe is a Lease whose owner has never existed. The collector deletes it after it has taken
 //! all earlier objects from its queue. For the same reason, a probe that an interrupted undo leaves
 //! behind needs no cleanup.
+//!
+//! After a mistake that calls for a restart, undo probes the garbage collector. It writes the Lease
+//! `kube-system/bramble-undo-*` and waits for its deletion, twice in a row. A dependent that was
+//! collected again is rewritten, up to three times. With encrypted Leases, there is no probe.
 
 use bramble_core::backup::format_time;
 use bramble_core::host::system_time;

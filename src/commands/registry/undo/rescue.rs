@@ -1,4 +1,41 @@
 //! Removes a deletion from an object that still exists.
+//!
+//! The API server never removes a `deletionTimestamp`, so undo writes the current value without it.
+//! If that value is encrypted or has unknown fields, the last intact one takes its place, provided
+//! that their contents and owners agree. Namespaces and CRDs come first. Undo repeats this until
+//! the controllers have stopped, and an object that they delete until then joins the mistake.
+//!
+//! A terminating namespace refuses a GitOps controller's retries, and a rescued one does not. So
+//! Secrets, ServiceAccounts, retained volumes and their claims are written just before the rescue,
+//! unless an owner of theirs is gone or they cannot be decrypted. A controller that deletes one of
+//! them again destroys nothing, and undo writes it again.
+//!
+//! # Controllers that have seen the deletion
+//!
+//! These facts are from the source of Kubernetes 1.34:
+//!
+//! - The namespace controller begins after 5 s, and reads the namespace before each pass, but not
+//!   during one. A pass that has begun deletes all that it finds, claims included.
+//! - After a pass that leaves nothing, the namespace controller removes the finalizer `kubernetes`,
+//!   and retries on a conflict. That hits the rescued namespace, so undo puts the finalizer back.
+//! - The ReplicaSet and DaemonSet controllers count a Pod that a terminating namespace has refused
+//!   as created. They create no other until they restart.
+//! - The ServiceAccount controller gives a namespace without a `default` account a blank one. Once
+//!   the controllers have stopped, undo deletes it, so that the old one can return with its pull
+//!   secrets. So does a later run that finds the namespace back.
+//! - The CRD finalizer deletes all instances, and waits up to a minute for them. It gives up on a
+//!   conflict. Only the pass that has begun deletes anything.
+//! - The claim protection controller removes its finalizer with an update of the cached object, and
+//!   so does that of volumes. The update conflicts, and the next attempt sees no deletion.
+//! - The garbage collector never forgets that it has seen an object terminating. It reads an owner
+//!   again before it deletes a dependent. It does not collect such an object until the controller
+//!   manager restarts, so the owner may return later. References to owners that do not return are
+//!   dropped before that restart.
+//! - The garbage collector remembers the last 500 absent owners, even after they return. It can
+//!   delete their returned dependents until it restarts.
+//!
+//! A later run recognises a deletion that was taken back by the write that ends the terminating
+//! state. It can therefore finish an interrupted undo.
 
 use serde_json::{Value, json};
 

@@ -3,6 +3,10 @@
 //! Each object gets a transaction of its own. A client of the API server resumes a watch after the
 //! last resource version that it has seen, and would miss further objects of that revision. The
 //! transactions are pipelined, so they share their syncs.
+//!
+//! Each transaction compares the key with absence, and the namespace, the CRD, the volume and the
+//! owners with what the plan has seen. If a comparison fails, the command reads the new writes and
+//! plans again. Up to 64 transactions are in flight.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, UNIX_EPOCH};

@@ -1,5 +1,13 @@
 //! Applies a log to its full backup. A piece counts only once all of it is verified, so a replay
 //! always ends at a state that the store has had.
+//!
+//! - A missing, damaged or foreign piece ends the replay at the piece before it. The command names
+//!   the piece and the revision that it has reached before it writes the store.
+//! - At a revision inside a piece, users and roles are those of the piece before. A lease that
+//!   began and ended within that piece gets a TTL of 60 s.
+//! - Revisions that were compacted before they were sent cannot be chosen; the replay ends before
+//!   them, and says so. Kubernetes compacts only revisions that are five minutes old.
+//! - The log is unpacked and decrypted into temporary space.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, Read};

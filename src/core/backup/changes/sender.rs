@@ -3,6 +3,35 @@
 //!
 //! The log's end is kept only in memory, to spare the card. After a restart or a failure, it is
 //! found by listing the destination.
+//!
+//! A piece holds keys, leases, auth and compactions. It is compressed and checksummed, and in a
+//! directory read back.
+//!
+//! # Events
+//!
+//! - **Nothing has changed:** nothing is sent.
+//! - **Only keys below `leases/`, `masterleases/`, `peerserverleases/` and `events/` in
+//!   `/registry/`, etcd's leases and the compacted revision have changed:** they wait for 12
+//!   intervals, two minutes or 1 MiB, whichever comes first.
+//! - **The disk is nearly full, and the log exceeds its full backup or cannot be written:** a full
+//!   backup makes space (`backup/attempt.rs`) and starts a new chain.
+//! - **A full backup expires:** its log is removed with it.
+//! - **The log reaches 5,000 pieces, or unpacked both 256 MiB and twice the store's size:** a full
+//!   backup starts a new chain. If none succeeds, the log stops at twice that length.
+//! - **The destination is absent, full or hung:** serving continues, and nothing is queued in
+//!   memory or on the card.
+//! - **The destination returns, or the member restarts:** the chain continues if the store still
+//!   has the revisions since its end. Otherwise a new one begins, as after a single member's power
+//!   cut.
+//! - **A piece or the full backup disappears or changes its size:** a new chain begins within 60
+//!   pieces. If a piece is encrypted or in a bucket, and was cut while the member was down, only a
+//!   cut to under 64 bytes is noticed.
+//! - **A clean shutdown:** the last changes are sent. The shutdown waits at most 5 s for that.
+//!   `bramble-backup-mount@.service` delays the unmounting.
+//!
+//! The log causes at most five full backups in a row, and then one every five minutes. The finding
+//! `backup-log-behind` appears when a piece fails, or when changes have waited a minute longer than
+//! two intervals.
 
 use std::time::{Duration, Instant};
 

@@ -11,6 +11,25 @@
 //! | [`xml`] | Parse a response |
 //!
 //! A signed URL is a secret, and an error response may quote it. Neither may reach a message.
+//!
+//! # Behaviour and limits
+//!
+//! - A backup streams from memory in parts of 5 MiB, up to 48 GiB, and nothing is staged on the
+//!   card. It is downloaded once to be verified. An encrypted backup of 40 MiB to SeaweedFS over
+//!   TLS added 13.6 MB of anonymous memory, in an x86-64 test build (`cargo test --workspace --test
+//!   tests system_encrypted_multipart -- --show-output`).
+//! - The first `bramble backup` after a start also uploads, reads and deletes a test file of two
+//!   parts, so the setup fails wherever a large backup would.
+//! - Uploads carry the MD5 that Object Lock requires. The server checks a piece of the log against
+//!   it, so pieces are not downloaded again.
+//! - Connections are reused for 150 s. A restore downloads up to 16 pieces at once.
+//! - A listing may have 1000 pages, and about 60,000 backup files.
+//! - An unfinished upload is aborted at once, or by the next attempt after a crash.
+//! - A request fails after a minute without progress (less with a shorter interval, but at least
+//!   10 s), and a part after ten minutes. Compaction frees no space until the last part is
+//!   exported.
+//! - A dropped connection or an overloaded server gets two more tries. An error names the cause,
+//!   such as a wrong clock, region or key. No key or token is logged.
 
 mod agent;
 mod client;

@@ -1,4 +1,27 @@
 //! Answers which saved state a query means. This module does no I/O.
+//!
+//! Each full backup has a lineage (`docs/internals/formats.md`): how its store began, and where the
+//! member's earlier histories ended at that time. This module answers from that with one state, a
+//! question or nothing. On a question, `restore` asks, `--restore-if-empty` waits, and the other
+//! readers refuse.
+//!
+//! - **The newest state:** the end of the only history that no other has replaced. A store that was
+//!   restored, or that got its cluster's state, replaces the histories that ended before it began,
+//!   at or below its revision.
+//! - **A time:** the last state before it in the last history that had begun by then. Histories
+//!   that ran at once are a question.
+//! - **A revision:** the only history that spans it.
+//!
+//! These rules apply to every query:
+//!
+//! - A history that never had a key is ignored. If the board's store is damaged, `restore`
+//!   continues that store's history without asking.
+//! - Revisions order the states of a history. A state that is dated before an earlier one was
+//!   written under a wrong clock, and never answers a time. A date more than 30 days ahead is
+//!   ignored; after a smaller jump ahead, use revisions until its backups expire. A wrong date that
+//!   contradicts no other cannot be noticed.
+//! - Among peers, the highest revision wins. For a time, the lowest among those within three
+//!   minutes of it wins, because clocks differ. Members that contradict each other are a question.
 
 use std::cmp::Reverse;
 use std::time::SystemTime;

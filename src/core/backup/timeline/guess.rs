@@ -1,5 +1,10 @@
 //! Guesses at a lineage that nothing records: that of backups before release 0.5, of a renamed
 //! board, and of a store without backups.
+//!
+//! A history without a lineage replaces an earlier one if it begins after that one's last date and
+//! revision, and one of two signs shows that it has that one's data. Either it is 18 million
+//! revisions ahead, which is nearly the least jump of a restore, or its backups are no smaller. The
+//! empty store of a reinstalled board shows neither sign.
 
 use crate::backup::changes::{Chain, Stop};
 use crate::backup::names::{is_far_behind, unix_secs};

@@ -4,6 +4,25 @@
 //! cluster id is no evidence: single boards have the same one, and keep it when they grow. Nor does
 //! belonging to one cluster order two histories, because a rehearsed restore or a cloned card runs
 //! beside its original.
+//!
+//! # Relations and their evidence
+//!
+//! - **The same Kubernetes:** the UID of `kube-system`. If a history lacks it, as those of 0.5.0
+//!   do: the same carried k3s token, with its hash of the CA.
+//! - **Peers:** each names the other; in the same Kubernetes, one suffices, as does 0.5.0's mark of
+//!   a cluster. The board's configuration also counts.
+//! - **Renamed:** the new history names the other's last full backup, and begins at or above its
+//!   last revision. For 0.5.0: the same Kubernetes and origin, and a later date and revision.
+//! - **Converted again:** the same Kubernetes, converted after the other history's end, at or above
+//!   its last revision. A second conversion by 0.5.0 is a question.
+//! - **Restored under another name:** it was restored from the other's last revision. In the same
+//!   Kubernetes or on a peer, a later date and revision suffice.
+//!
+//! A history that is renamed, converted again or restored under another name replaces the earlier
+//! one, because it continues that one's writes. A rehearsed restore or a cloned card replaces
+//! nothing once its original saves another write, because each then has writes that the other
+//! lacks. `restore` on a new card then asks which is meant, and a board that runs one of the two
+//! stores keeps to its own.
 
 use super::guess::ROUNDING_SECS;
 use super::history::History;

@@ -1,5 +1,18 @@
 //! Finds the histories that a query concerns. The requester's name only says where to start
 //! looking.
+//!
+//! A reader starts from the histories with its board's names, and adds all related ones. An
+//! unrelated history causes a question in these cases:
+//!
+//! - The board's names have no backups, or only replaced ones, and the destination has several
+//!   clusters.
+//! - It is far ahead in revisions, and from another period.
+//! - The board's store has no backups there, and that history ends over three minutes later, or
+//!   both later and far ahead.
+//!
+//! `--member` settles the question, and the reader warns if the cluster has clearly newer backups.
+//! `undo` and `registry deleted` read back through renames, conversions and restores of the newest
+//! state, and fill a member's gaps from its peers.
 
 use super::at::At;
 use super::dates::USUAL_MISS;

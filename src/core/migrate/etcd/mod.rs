@@ -1,8 +1,10 @@
 //! Converts the data directory of a stopped member of etcd 3.4 to 3.7.
 //!
 //! Each member converts alone and keeps its Raft state: its ids, term and vote, and its log, entry
-//! for entry. To Raft the conversion is a restart. `docs/internals/migration.md` has the safety
-//! argument.
+//! for entry. To Raft, stopping all members and converting each is therefore a restart of the
+//! cluster, and its proof applies unchanged. No acknowledged write is lost if the state is read
+//! correctly (below, and `plan.rs`), each entry keeps its effect (`request.rs`), and the switch is
+//! atomic (`startup.rs`).
 //!
 //! | Module | Job |
 //! |---|---|
@@ -15,6 +17,24 @@
 //! | [`peers`] | Detect members that still run etcd |
 //! | [`startup`] | Convert in place when the server starts |
 //! | [`update`] | Give the member a newer state, when a switch is rolled back |
+//!
+//! # Where the state is read
+//!
+//! - **Keys, history, leases, alarms, users, roles:** the database, as of its consistent index.
+//!   That is `snap/db`, or `snap/INDEX.snap.db` if etcd had received a Raft snapshot and not yet
+//!   renamed it.
+//! - **Ids, term, vote, commit index, later entries:** the WAL. An entry replaces any at its index
+//!   and all after it; a received snapshot replaces a log that conflicts with it.
+//! - **Members, 3.6 and 3.7:** the database.
+//! - **Members, 3.4 and 3.5:** the v2 store in the newest readable `.snap` file, plus the entries
+//!   after it. The database can list members of an earlier cluster.
+//!
+//! An unreadable record ends the WAL only if it is in the last file, and is cut short or has a
+//! blank sector. Even then it is corruption if entries, a hard state and one more record follow,
+//! because etcd syncs such a write before it starts the next. Corruption of the very last writes is
+//! indistinguishable from a torn write. The database's data pages have no checksums: the conversion
+//! checks their structure and every row's fields, but only the comparison between members can
+//! detect a changed value.
 
 mod convert;
 mod database;

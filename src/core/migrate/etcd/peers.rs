@@ -1,5 +1,10 @@
 //! Detects members that still run etcd. Bramble cannot talk to them, and they might go on without
 //! this member.
+//!
+//! The conversion first asks each peer URL for `/raft/probing`, which only etcd serves, and stops
+//! if one responds. A peer that does not respond within five seconds counts as stopped. Safety does
+//! not depend on that check: a member that converts while the others go on as etcd is a lagging
+//! follower when they convert too.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,25 @@
 //! Decides, without writing anything, which entries of etcd's log a conversion applies and which it
 //! copies.
+//!
+//! etcd does not sync its commit index when nothing else changes, so acknowledged writes lie above
+//! it. No entry is therefore dropped.
+//!
+//! - Entries up to the higher of the commit index and the consistent index are applied to the new
+//!   checkpoint.
+//! - While the member is the sole voter, so is the next entry: no other member can be elected and
+//!   replace it.
+//! - The rest is copied to the new WAL, uncommitted, and the first election settles it. An
+//!   acknowledged entry is on a majority, so the new leader has it (Leader Completeness, Raft paper
+//!   §5.4). With `--force-new-cluster`, startup commits all of it.
+//!
+//! A member with peers also copies up to 5,000 committed entries or 4 MiB, so that a member that
+//! lags needs no Raft snapshot.
+//!
+//! A directory from `etcdutl snapshot restore` on which etcd has not run is treated as
+//! `bramble snapshot restore` would treat the snapshot: it gets the same log position and no
+//! alarms, so the members of one cluster may use either tool. If etcd has run on some members of
+//! such a cluster but not on this one, the positions disagree. The member then never passes the
+//! hash check, and has to be removed and added again.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::path::Path;

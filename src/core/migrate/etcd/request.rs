@@ -3,6 +3,34 @@
 //!
 //! Both programs log an `InternalRaftRequest` with the same field numbers, so most entries keep
 //! their bytes.
+//!
+//! Entries are requests, not results. etcd may have applied on one member what Bramble applies on
+//! another, so both must agree. Bramble's state machine checks permissions, auth revisions and
+//! alarms at the same point. A request that etcd denied is therefore denied again. These entries do
+//! not keep their bytes, and become:
+//!
+//! - **Reads, authentication, cluster and downgrade versions:** a no-op.
+//! - **Lease grant:** the same, with the TTL raised to the minimum, which Bramble does before it
+//!   proposes.
+//! - **Plain password (3.4):** its bcrypt hash. The salt derives from the cluster id, term and
+//!   index, so all members compute the same.
+//! - **Configuration change:** a membership change or peer URL update, which Bramble validates by
+//!   the same rules.
+//! - **Adding a learner beyond the limit:** a no-op: etcd checks the limit when it applies, Bramble
+//!   before it proposes.
+//! - **v2 request:** the member's attributes, or a no-op. Remaining v2 keys refuse the conversion.
+//!
+//! The directory does not record etcd's patch release, and patch releases differ on three kinds of
+//! request:
+//!
+//! - a transaction that is permitted only if nested transactions, and the lease and `prev_kv` of
+//!   its puts, go unchecked (before 3.7);
+//! - a permission on an empty range (before 3.6);
+//! - a plain password of more than 72 bytes.
+//!
+//! Such an entry above the consistent index refuses the conversion until etcd has applied it. One
+//! at or below that index is never copied, nor is any entry before it, so a member that lacks it
+//! gets a Raft snapshot.
 
 use base64::Engine;
 use bytes::Bytes;

@@ -3,6 +3,27 @@
 //! The new checkpoint and WAL are written beside etcd's files, and one rename onto `snap/db`
 //! commits the conversion. Before that rename the directory is still etcd's, and the next start
 //! converts it again. After it, etcd refuses the directory.
+//!
+//! # Steps
+//!
+//! etcd's lock on `snap/db` is held throughout, and none of etcd's files is written.
+//!
+//! 1. Read and validate the WAL and the rows; check the peers, the quota and the free space.
+//! 2. Write the checkpoint as `snap/db.1.new`, and compare its rows with a second read of the
+//!    source.
+//! 3. Apply the log and write the WAL into `wal/1`. Sync both, load them as startup would, and
+//!    compare them with the state in memory.
+//! 4. Create `snap/unverified` if there are peers, link `snap/db` as `snap/db.etcd`, and sync the
+//!    directory.
+//! 5. Rename the checkpoint onto `snap/db`, and sync the directory.
+//!
+//! Before step 5, `snap/db` is etcd's: etcd ignores the new files, and Bramble starts over. After
+//! it, etcd fails with `invalid database`. `member` and `snap/db` exist at every moment, so neither
+//! program can start empty. Bramble also refuses etcd's WAL without a database.
+//!
+//! Each step is linear in the size of the source. Memory holds one key index, the leases and
+//! tables, batches of 1 MiB, and the entries that are copied to the new WAL, which startup loads
+//! anyway.
 
 use std::fs::{self, File};
 use std::io::{self, Read};

@@ -3,6 +3,9 @@
 //! The log holds requests without their results, and values are not tracked, so the outcome of some
 //! requests is unknown. The model then errs towards a key that exists: it may refuse a directory
 //! without keys, but never accepts one that has a key.
+//!
+//! A v2 key no longer counts once it is deleted, or once a logged `SYNC` or the clock has passed
+//! its expiry or that of a directory above it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

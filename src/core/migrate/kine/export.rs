@@ -5,6 +5,15 @@
 //! keys, as the expiry of a lease does. The export therefore has each key's current row only,
 //! followed by the row that marks the history as compacted. That last row also carries the store's
 //! revision, so a client that has seen every event continues without a new list.
+//!
+//! Each key's row has `prev_revision` 0. The last row is kine's `compact_rev_key`, whose id is both
+//! the revision and the compacted revision. kine creates its indexes at startup.
+//!
+//! An export to kine's table, by `k3s leave` or `snapshot export`, has these limits:
+//!
+//! - kine holds one key per revision. Kubernetes writes no more than that, but further keys of
+//!   another client's transaction get new revisions.
+//! - kine has no users and roles, and reserves the key `compact_rev_key`. Those are left out.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};

@@ -12,6 +12,9 @@
 //! kine's compaction can stall, and the file then grows to many times the live data.
 //! [`History::Drop`] reads the whole table once, and afterwards only the pages that hold a current
 //! row.
+//!
+//! The next write gets a revision above every id that kine has issued, also those of rows that were
+//! deleted by hand.
 
 mod export;
 mod keys;

@@ -18,6 +18,29 @@
 //! - Lookups run on their own threads, never on the blocking pool.
 //! - An answer stays valid until a later answer replaces or withdraws it. Silence does neither (RFC
 //!   8767).
+//!
+//! # Behaviour
+//!
+//! Members and commands look names up in `/etc/hosts` and DNS. For a name such as `pi2.local`, the
+//! order is `/etc/hosts`, mDNS, DNS. A longer name, such as `etcd.default.svc.cluster.local`, goes
+//! to mDNS only if DNS denies it. mDNS uses IPv4 and IPv6 on every multicast interface except
+//! point-to-point links. The other board must run a responder such as Avahi; a board's own name
+//! needs none.
+//!
+//! - **DNS works:** an answer is reused for 5 s, and a failure for 2 s. Only new connections cause
+//!   lookups.
+//! - **`/etc/resolv.conf` has several name servers:** they count in its order. While an earlier one
+//!   is silent, a later one's records are used after 1.5 s, and its denial after 5 s.
+//! - **DNS is slow:** a lookup continues after its connection attempt has timed out, and serves the
+//!   next one. A name server has at least 10 s to respond.
+//! - **DNS is down or takes over 0.5 s, or mDNS is silent:** the last answer is used, whatever its
+//!   age, to dial a peer and to match its certificate to its address.
+//! - **A member restarts meanwhile:** it reads the last answers about its peers from
+//!   `member/peer-addresses` in the data directory.
+//! - **DNS knows `pi2.local`, and mDNS is silent for 0.5 s:** the DNS answer is used, after any
+//!   earlier mDNS answer. To avoid that wait, add the name to `/etc/hosts`.
+//! - **DNS responds that the name does not exist:** until the member restarts, it still dials the
+//!   last address. It refuses connections whose certificate has only that name, as etcd does.
 
 mod cache;
 mod exchange;

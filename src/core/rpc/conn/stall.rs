@@ -2,6 +2,11 @@
 //!
 //! The budgets make clients wait, but only closing a connection frees the memory that a stalled
 //! client holds. While memory is plentiful, a connection is not checked and has no timer.
+//!
+//! Memory is scarce while one of the budgets `Calls`, `SmallRequests`, `Responses` and `RowLists`
+//! is exhausted, or the queue of large requests is stuck. Each connection is then checked every
+//! 3 s. It is closed if it has moved under 16 KiB while a response waits for it, or while it has an
+//! unfinished header block or HTTP/2 request other than a watch or keepalive stream.
 
 use std::io;
 use std::pin::Pin;

@@ -1,4 +1,17 @@
 //! The reserve from which a full store admits Kubernetes's [`Cleanup`] puts.
+//!
+//! Kubernetes needs some puts in order to free space. With `--auto-disarm-nospace`, a full store
+//! therefore still admits updates of objects that are being deleted, renewals of existing Leases,
+//! and the put that precedes the API server's compaction.
+//!
+//! - These writes get 4 MiB between two compactions. They may exceed the quota by a tenth or
+//!   16 MiB, whichever is more, and may use 12 MiB of the disk reserve (`server/admission.rs`).
+//! - Bramble cannot recognise an update of an object that is encrypted at rest. Deletions without a
+//!   grace period or finalizer need no update.
+//! - Under the `NOSPACE` alarm, they need their own type of log entry
+//!   (`docs/internals/formats.md`). A member admits them only if every other member has reported,
+//!   since this member's start, that it can apply such an entry. Members report that from release
+//!   0.4 on.
 
 use std::sync::atomic::Ordering;
 

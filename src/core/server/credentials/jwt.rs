@@ -1,4 +1,7 @@
 //! JSON Web Tokens (RFC 7519) with etcd's claims, in the compact serialization of RFC 7515 §7.1.
+//!
+//! A JWT needs no log entry. Its signature is verified once, off the serving threads; up to 4096
+//! verified tokens are cached.
 
 use std::collections::HashMap;
 use std::path::PathBuf;

@@ -1,5 +1,14 @@
 //! Changes to users and roles, and the permission checks of reads. Writes are checked when they are
 //! applied.
+//!
+//! # Mixed versions
+//!
+//! Before the first change, the proposer sends every other member a peer request with `features`.
+//! 0.1.0 responds with no fields, and the change is refused unless all respond with
+//! `supports_auth`. Later changes need no such check, because an older binary cannot hold the
+//! state: it exits at an auth entry and refuses format 2 and stream version 2. It therefore never
+//! serves a key that was written after auth was enabled. What it forwards meanwhile is anonymous,
+//! and is denied.
 
 use futures_channel::oneshot;
 

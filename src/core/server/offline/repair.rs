@@ -3,6 +3,9 @@
 //! The state is any checkpoint that the member once committed, plus the log after it. A replacement
 //! therefore loses nothing if it is exactly such a checkpoint, and if the WAL continues it at least
 //! as far as any trace in the corrupt file shows that the member had come.
+//!
+//! Above 128 MiB of WAL, a member with an anchor does not try to rebuild its checkpoint from an
+//! empty store, which would hold all entries in memory. A salvage without the backup still does.
 
 #[cfg(test)]
 mod tests;

@@ -3,6 +3,23 @@
 //! That loses nothing: the backup is the state at a known entry, and the WAL is an unbroken chain
 //! from that entry to at least as far as any trace in the old checkpoint shows that the member had
 //! come.
+//!
+//! The repair requires all of these:
+//!
+//! - The backup has the anchor's SHA-256. That rules out an older backup, another store's, and one
+//!   of a history that a restore has forked.
+//! - The WAL has the anchor's ids and entry, and an unbroken CRC chain from there. That rules out a
+//!   foreign WAL, and any gap.
+//! - The WAL has lost no synced frame, and reaches every index and revision in the old checkpoint,
+//!   `db.head` and the names of this history's backups. That rules out an outdated copy of the WAL.
+//! - The resulting cluster has one member. That rules out later writes on a peer.
+//!
+//! If the WAL no longer reaches the anchor, the backup's log is replayed first, and its last piece
+//! names the entry. That piece must have the anchor's membership, which no log carries.
+//!
+//! The WAL is read once before anything is written. The replay then holds one segment and 4 MiB of
+//! rows at a time, and writes a checkpoint at the commit index. That is verified on the device and
+//! renamed into place. The WAL does not change, so an interrupted repair starts over.
 
 use std::path::Path;
 use std::sync::Arc;

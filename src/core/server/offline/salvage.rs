@@ -5,6 +5,23 @@
 //! the checkpoint, each [`Commit`] that is left in its file, and an empty store. A checkpoint with
 //! unreadable rows is rolled back to before the first of them, which works only down to the
 //! compacted revision.
+//!
+//! # What is salvaged
+//!
+//! `verify --salvage` and `bramble restore` recover this much, depending on where the corruption
+//! is:
+//!
+//! - **In the WAL:** everything before the first bad frame that the checkpoint does not cover.
+//! - **In the checkpoint, where a start would repair it (meta pages, branch pages, and pages that
+//!   the last checkpoint wrote):** everything.
+//! - **In a value that a later write has replaced and a compaction has removed:** everything.
+//! - **In any other row (one revision of a key):** the state just before that revision. If that
+//!   state has been compacted, nothing consistent remains; this is the usual case, because
+//!   Kubernetes compacts every five minutes.
+//! - **The same, with `--allow-gaps`:** every readable row. This is *not consistent*: keys in the
+//!   gaps are missing, outdated or undeleted.
+//! - **In the first 16 KiB of `db`, without a usable `db.head`:** with `--allow-gaps`, the rows of
+//!   all remaining leaf pages. This is *not consistent*: deleted keys may be back.
 
 mod damage;
 mod keys;

@@ -1,4 +1,16 @@
 //! Schedules the checkpoint thread's work: checkpoints, index pruning and defragmentation.
+//!
+//! # Compacted rows
+//!
+//! Compacted rows count as used until a checkpoint deletes them from the file. That figure decides
+//! about the quota, the alarm, defragmentation and the repair of a full peer, so these cases get a
+//! checkpoint at once:
+//!
+//! - The rows take at least 1 MiB, and four times as much as the checkpoint would write. A steady
+//!   load never reaches that ratio, so an idle Kubernetes keeps its hourly checkpoint.
+//! - There are more than 40,000 of them.
+//! - The store exceeds half of its quota, its disk is full, or any member has raised the `NOSPACE`
+//!   alarm.
 
 use std::sync::Arc;
 use std::time::Duration;

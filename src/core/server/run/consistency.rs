@@ -10,6 +10,28 @@
 //!
 //! Depending on the flags, a starting member also compares before it serves. A member that was
 //! converted from etcd always does, and does not serve until a majority agrees with it.
+//!
+//! # When hashes are compared
+//!
+//! Members compare hashes of the same revisions every `--corrupt-check-time`, after compactions
+//! with the `CompactHashCheck` feature gate, and before serving with `--initial-corrupt-check`.
+//! `docs/recovery.md` gives the outcomes.
+//!
+//! A member that has installed a snapshot or fetched a state is a *copy*, and says so with its
+//! hash. The mark ends when the member's hash matches that of every voter, which it checks a minute
+//! later. Releases before 0.4 neither set nor read it.
+//!
+//! An incomparable hash is checked again after a minute, and then at doubling intervals. After
+//! three such checks in a row, the member is reported as `hashes-incomparable`.
+//!
+//! # After a conversion from etcd
+//!
+//! A converted member with peers takes part in Raft at once, but serves no client. Once it has
+//! applied an entry of a current leader, the end of etcd's log is settled, and it compares its
+//! HashKV with the voters'. It serves if a majority has the same hash, exits if no majority can,
+//! and otherwise tries again. Majorities intersect, so all members that serve agree. The file
+//! `snap/unverified` carries this duty across restarts. HashKV covers keys and history, not leases
+//! or users.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -6,6 +6,31 @@
 //! its network is down. A leader that is only slow, with a stalled disk or a busy event loop, has
 //! the whole election timeout. Probes also make detection independent of the leader's heartbeat
 //! interval.
+//!
+//! # Timing
+//!
+//! With default flags, the followers start an election:
+//!
+//! - At once, if the leader exits or is killed.
+//! - After 600 ms, if it loses power or its network.
+//! - After 5 to 10 s, if it responds but cannot apply entries, or if its event loop is stuck,
+//!   unless it transfers its leadership first (`transfer.rs`).
+//!
+//! To detect silence, each follower probes a quiet leader ten times a second, unless its flags turn
+//! that off (`docs/clustering.md`). Fast failover needs a majority of members that probe, and a
+//! leader that responds to probes.
+//!
+//! A member without a leader also starts an election 200 ms after a voter has connected to it, so a
+//! returning quorum waits for no timeout. In that time, a working leader connects too, and its
+//! heartbeat prevents the election.
+//!
+//! A member cannot forward requests to a leader that it cannot dial. In an early election, it
+//! therefore ignores such a candidate for up to 1 s, unless that candidate's log is ahead of its
+//! own.
+//!
+//! Reads, writes and lease keepalives at the other members wait for the new leader, including those
+//! already forwarded to the old one. A candidate has at least 5 s to collect its votes, which is
+//! enough when a sync takes 2 s.
 
 use std::time::Duration;
 

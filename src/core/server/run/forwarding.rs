@@ -5,6 +5,21 @@
 //! missed its term: a leader appends a fenced proposal only in the term that the request names. The
 //! client gets its response when this member applies the entry. While there is no leader,
 //! everything waits.
+//!
+//! A follower forwards the proposals of one event loop iteration together, and the leader reports
+//! for each whether it was appended. The follower matches an applied entry to its client by the
+//! request id. If another entry is applied at a proposal's index, that proposal certainly took no
+//! effect.
+//!
+//! A silent leader reports nothing, so the follower fences its proposals. Once the follower has
+//! applied an entry of a later term, those that it has not seen are lost, and it sends them again.
+//! It does not if it has installed a snapshot meanwhile, or if the leader's response to a probe has
+//! not shown that it supports the fence. Other requests for the leader, except membership changes,
+//! are idempotent and go to the new leader at once.
+//!
+//! Reads get their read index from Raft and are served locally. Without a leader, reads and writes
+//! wait, so clients notice an election only if it outlasts their deadline. Watches are fed by local
+//! applies.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;

@@ -1,4 +1,15 @@
 //! Lease expiry on the leader.
+//!
+//! Renewals and TTL queries are forwarded to the leader, and only the leader expires leases. A new
+//! leader gives each lease its full TTL, or the logged remainder, plus two election timeouts and at
+//! least 300 ms.
+//!
+//! A leader that is not the only voter acknowledges a renewal only within 200 ms of starting a
+//! round of heartbeats that a quorum has confirmed, and starts a round if there is none. Any
+//! successor is elected after that start, so its extension covers the renewal whatever timeouts the
+//! two have, unless it runs 0.1.0 with an election timeout under 150 ms. A leader that runs 0.1.0
+//! renews for up to 6.5 s after a partition with default flags; a member that has followed one
+//! therefore extends leases to at least 10 s after losing it.
 
 use std::time::Duration;
 

@@ -1,5 +1,8 @@
 //! This member's own standing in the cluster: publishing its attributes, becoming ready, recording
 //! its peers, guarding against a lost disk, and exiting after its removal.
+//!
+//! A removed member keeps running until another member knows of the removal, because the last voter
+//! may need its messages to learn that it is alone.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -3,6 +3,10 @@
 //! `--strict-reconfig-check` has two parts. As in etcd, the member that receives the request must
 //! have been connected to enough voters for five seconds. The leader also requires that those
 //! voters respond to it.
+//!
+//! Changes go through the leader one at a time, under etcd's rules. With that flag, the leader also
+//! refuses to remove a working voter if too many of the remaining ones are full, hung or 5 s behind
+//! for a quorum to store a write.
 
 use std::time::Duration;
 

@@ -1,5 +1,17 @@
 //! Raft snapshots in flight, and compaction of the in-memory Raft log, which decides when a
 //! follower needs one.
+//!
+//! The in-memory Raft log spares lagging followers a snapshot. It keeps
+//! `--snapshot-catchup-entries`, plus the entries that reachable followers still need, up to
+//! 32 MiB. During a snapshot transfer the limit is 128 MiB, or the snapshot would be obsolete on a
+//! slow link. A low `--memory-limit` reduces both (`memory/table.rs`).
+//!
+//! The checkpoint records where the retained WAL begins, so the log survives a restart and rolling
+//! restarts need no snapshots. A follower whose checkpoint cannot keep up stops accepting entries
+//! until it can.
+//!
+//! A failed transfer is retried after five seconds, with exponential backoff. A receiver that ran
+//! out of disk space rejects snapshots for ten minutes, or until it has space.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,15 @@
 //! Leadership transfer (Raft thesis §3.10): when a leader gives up its role, to which member, and
 //! when that has ended.
+//!
+//! This module chooses the target of every transfer, and starts one by itself if the leader:
+//!
+//! - Is out of service.
+//! - Has had a stuck WAL for a second, and cannot apply ahead of it much longer.
+//! - Has no follower that serves, and one that cannot dial it.
+//! - Has had a full disk for 5 s.
+//!
+//! A read of the disk may block the event loop itself. After 4 s of a hung read, the leader
+//! therefore refuses probes, so that missing heartbeats start an early election.
 
 use std::time::Duration;
 

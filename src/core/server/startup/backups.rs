@@ -3,6 +3,15 @@
 //!
 //! The member waits for an absent destination instead of exiting, because a bucket would charge for
 //! every restart.
+//!
+//! Both steps try again after 1 to 60 s. A restore that fails on a damaged backup or a write error
+//! is repeated after an hour.
+//!
+//! # Filling an empty store
+//!
+//! The checkpoint and the WAL cannot appear in one rename, so the marker `member/filling` exists
+//! while they are written. A start that finds it sets both aside, unless a server has run on them.
+//! The restored store inherits the backups of its history, and so prunes them.
 
 use std::time::Duration;
 

@@ -5,6 +5,25 @@
 //! A joining member starts with an empty log and asks the others for its id. In both cases an id
 //! may start only once. A member that lost its disk has forgotten its votes and acknowledgements,
 //! which Raft requires to be durable. It must be removed and added again under a new id.
+//!
+//! # An empty data directory
+//!
+//! An empty data directory can mean a first start or a lost disk, and only the peers know which, so
+//! a member waits until at least one of them responds, even one that is equally new. Peers of
+//! another cluster do not count.
+//!
+//! - In a running cluster the leader decides. It also knows members that have acknowledged entries
+//!   but not yet published their name. Entries acknowledged to earlier leaders are on a majority of
+//!   the others by then, because the leader's first entry is.
+//! - A member that may have voted before it lost its disk does not vote until no candidate from
+//!   that time can remain. This takes three election timeouts, or until every voter but the
+//!   candidate has shown that it has no such campaign: by its first health answer, by leading or by
+//!   a PreVote. The pause also applies in a new cluster, to members that start after the first.
+//! - If too few peers respond to elect a leader without this member, it starts on their
+//!   information, since they may need its vote.
+//!
+//! The first log of a new cluster has one committed entry per member, so no member counts votes
+//! with a partial configuration.
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;

@@ -1,5 +1,9 @@
 //! Tells whether a repair that has failed is worth another attempt. Each one may write the whole
 //! store to a failing card.
+//!
+//! A failed rebuild or roll-forward, and a failure to store a peer's state, are recorded in
+//! `repair.json` with a checksum of the release, the boot id and the files' metadata. They are
+//! repeated only when that changes or, after a lack of space, when 1 MiB more is free.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

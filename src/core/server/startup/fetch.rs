@@ -12,6 +12,21 @@
 //! promised since. Each promise was made to a peer, so it asks all of them. It then takes a state
 //! that covers the most up-to-date of their logs, and gives up its vote in the highest of their
 //! terms.
+//!
+//! # Details
+//!
+//! The member takes the newest state that reaches the start of its WAL. It tells the peers that
+//! this start is committed, because a donor may hold it unapplied.
+//!
+//! If the WAL holds the state's last entry, its later entries stay, so a lagging donor loses no
+//! write. Otherwise a new WAL receives the hard state, the old WAL moves to `member/damaged`, and
+//! the checkpoint is renamed. Of two WALs, the newer counts once it has a frame.
+//!
+//! If the newer disk of an outdated member returns, that is then the outdated one, and catches up
+//! in the same way.
+//!
+//! If the others have a quorum but run a release before 0.4, or if the disk cannot hold a second
+//! checkpoint beside a corrupt one, the member is replaced instead.
 
 use std::sync::Arc;
 use std::time::Duration;

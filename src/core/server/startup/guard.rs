@@ -14,6 +14,35 @@
 //! nothing that Raft does not allow. For the same reason they are never told that they were
 //! removed, which would make them exit. Peers that do not respond count as down. A sole voter
 //! records [`Verdict::Rival`], and so stays down when that quorum ends.
+//!
+//! # When a member asks
+//!
+//! `--force-new-cluster` appends and commits the removal of all other members, and a restore
+//! creates a new log. The member asks the peers in `--initial-cluster` and in the store. They have
+//! a quorum if they have either a leader or a running majority. A peer that runs etcd counts as
+//! down.
+//!
+//! - A member that is about to force a new cluster, or a restored single member at its first start,
+//!   asks at startup for up to 10 s while a peer is starting. It then asks every second until it
+//!   has a second voter.
+//! - At a later start, while it is still the only voter, such a member asks for at most 500 ms, and
+//!   then every second as before.
+//! - One of several restored members that has received no entry asks once at startup, and then
+//!   every second until it applies an entry.
+//! - No other member asks.
+//!
+//! A restore with the old token has the old ids. The old cluster is then recognised by a leader
+//! that has not reached the restored index, or by having the client URLs of a member that has never
+//! run. Without a revision bump, that works only at the first start.
+//!
+//! The repair log records the members that were removed by force. The transport neither dials nor
+//! admits them, and refuses them as members of another cluster: the refusal for a removed member
+//! would make them exit. Members that join later have new ids, which the abandoned ones do not
+//! dial.
+//!
+//! `cluster recover` creates the file `member/recover`. The next start forces a new cluster, skips
+//! revisions, and deletes the file before it serves. It drops the request and exits if it finds a
+//! rival, or if it would complete a quorum itself.
 
 use std::sync::Arc;
 use std::time::Duration;

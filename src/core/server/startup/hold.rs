@@ -3,6 +3,14 @@
 //!
 //! The mere absence of the other side lifts no verdict. Service would otherwise alternate between
 //! two histories at each reboot.
+//!
+//! # Cases that no verdict detects
+//!
+//! - An old copy of a member that elects a leader together with a lagging member loses the writes
+//!   that only the third member has. The third member notices this only if it returns before the
+//!   new leader has both compacted its log and reached that member's revision. Otherwise it takes
+//!   the leader's data.
+//! - A clone that first starts while its original is down can stand in for it.
 
 use super::wait::{Survey, Waiter};
 use crate::data_dir::Marker;

@@ -4,6 +4,42 @@
 //! member can start, and otherwise through `hold`, `fetch` or `replace`, which all poll the peers
 //! in `wait`. A single member turns to its `backups`. If the disk fails any of that, a member with
 //! peers waits in `standby`.
+//!
+//! # Finding corruption
+//!
+//! - **Verification:** at startup, before serving. It finds any change to the checkpoint or to the
+//!   part of the WAL that is needed, including a write that the card dropped.
+//! - **Checksums:** at every read, checkpoint, compaction and backup. They find any change to the
+//!   data that is being read.
+//! - **Scrub:** every 24 hours (`--scrub-interval`). It finds any change to those files on the
+//!   card. The scrub bypasses the kernel's page cache, which may still hold a good copy for the
+//!   repair.
+//! - **Hash comparison:** in a cluster, every 6 hours (`--corrupt-check-time`). It finds data that
+//!   has valid checksums, but differs from the majority's.
+//!
+//! A scrub reads at most 4 MB a second, uses at most a tenth of the time, and writes nothing.
+//! Setting either flag to 0 turns its check off.
+//!
+//! Every finding is logged as `found corrupt data`, and counted in the metrics (`docs/status.md`).
+//! The last 20 are listed in `member/repair.json`.
+//!
+//! After a power cut, corruption of the WAL's very last write looks like an unfinished write, and
+//! is not reported. `docs/durability.md` gives the consequences.
+//!
+//! # Repairs from local files
+//!
+//! - **A scrub finds corruption in the checkpoint, and the page cache holds the data intact:** the
+//!   member rewrites the file while serving. This needs as much free space as the store.
+//! - **A scrub finds corruption in the WAL:** the member writes a checkpoint from memory while
+//!   serving, so that this part of the WAL is no longer needed.
+//! - **The checkpoint's header (LMDB's two meta pages), or the whole flash page that holds it, is
+//!   damaged or outdated:** the member restores it at startup, from a copy in `db.head`.
+//! - **The newest checkpoint is corrupt:** the member rebuilds it at startup from the previous one
+//!   and the WAL.
+//! - **WAL entries that the checkpoint covers are corrupt:** the member skips them at startup.
+//!
+//! No repair returns the member to an older state. If a scrub finds corruption that needs a
+//! restart, the member postpones its exit while the quorum needs it and no peer could repair it.
 
 mod backups;
 mod bootstrap;

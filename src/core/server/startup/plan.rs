@@ -1,5 +1,77 @@
-//! Decides the next step of a start from the facts alone. `docs/internals/startup.md` has the
-//! table, and a test compares the two.
+//! Decides the next step of a start from the facts alone.
+//!
+//! # Decision
+//!
+//! The first row that matches applies. A test compares this table with the code, for every
+//! combination of the facts.
+//!
+//! | Files | Verdict | Conditions | Step |
+//! |---|---|---|---|
+//! | any | rival, second-cluster, conflict, clone | | Hold |
+//! | any | any | replacement requested, peers may repair | Replace |
+//! | WrongDisk | any | | Refuse |
+//! | Empty | none | restore wanted, no peers | Restore |
+//! | Empty | none | restore wanted | Refuse |
+//! | Empty | none | | Create |
+//! | Intact | none | | Open |
+//! | LostTail | none | forced | Open |
+//! | BadCheckpoint, BadWal | none | repairs on, rebuild not tried | Rebuild |
+//! | BadCheckpoint | none | repairs on, no peers, anchored | RollForward |
+//! | any | any | peers may not repair | Refuse |
+//! | BadCheckpoint | none | | Fetch |
+//! | Intact, BadCheckpoint | outdated | | CatchUp |
+//! | any | any | | Replace |
+//!
+//! A start is *forced* by `--force-new-cluster` or by the marker of `cluster recover`. The marker
+//! overrules every verdict. The flag, which may have been left in the settings, overrules all but
+//! the first two. *Peers may repair* a member that has peers, is not forced, and has *repairs on*
+//! (`--on-corruption=repair`). A member is *anchored* if backups are scheduled and it has an anchor
+//! (`server/offline/roll_forward.rs`). A *restore is wanted* with `--restore-if-empty`, unless the
+//! member is joining a cluster.
+//!
+//! # Files
+//!
+//! - `Empty`: no WAL, no checkpoint, and no sign of former data: `repair.json`, `boot`, `db.head`,
+//!   or a `db` over 256 KiB.
+//! - `Intact`: the checkpoint passes verification, and the WAL continues it.
+//! - `WrongDisk`: the WAL is another member's. Or it is missing or behind the checkpoint, and was
+//!   kept apart by `--wal-dir`, a link or a mount point.
+//! - `BadCheckpoint`: the state cannot be loaded, but the WAL's newest segments, and so its hard
+//!   state and last entries, are intact.
+//! - `LostTail`: the files load, but the WAL has provably lost synced frames on which other voters
+//!   may rely.
+//! - `BadWal`: the state cannot be loaded, and the WAL is missing, corrupt in its newest segment,
+//!   or behind the checkpoint.
+//!
+//! A checkpoint that was deleted to make room (`server/run/space/reclaim.rs`) counts as
+//! `BadCheckpoint`, with the rebuild already tried.
+//!
+//! # Verdicts
+//!
+//! A *verdict* is a conclusion from the peers that the files do not show. It is an empty file,
+//! `member/verdict.NAME`, so it fits on a full disk.
+//!
+//! - `rival`: a forced or restored sole voter finds its former cluster with a quorum
+//!   (`server/startup/guard.rs`). It is lifted when `cluster rejoin` on another board names this
+//!   one.
+//! - `second-cluster`: a cluster of one is dialed by an unknown member with its cluster id. Only
+//!   the operator lifts it.
+//! - `conflict`: the leader's entries or read index (`raft/replication.rs`), or the state offered
+//!   for a repair, lack a committed entry. It is lifted when the responding peers are a majority
+//!   with this member, and each of their logs is a prefix or an extension of its own.
+//! - `clone`: a peer has had a health answer from this id since the process started, but the
+//!   process was never asked. It is lifted when a peer dials this process.
+//! - `diverged`: a majority of independent voters (`server/run/consistency.rs`) has another hash.
+//!   It is lifted when the member is replaced.
+//! - `outdated`: a heartbeat shows that this id has acknowledged entries beyond its log. It is
+//!   lifted when the member has caught up.
+//!
+//! # Steps
+//!
+//! `Step` describes each. `Open` looks for a rival if the member was forced or restored, recovers
+//! the WAL, and appends any forced removal or revision skip. `Rebuild` and `RollForward` succeed
+//! only if they provably lose nothing. `Restore` waits for a backup that it cannot read yet.
+//! `Fetch` and `CatchUp` keep the member's id.
 
 use crate::error::Verdict;
 
@@ -191,8 +263,10 @@ mod tests {
 
     #[test]
     fn every_combination_follows_the_published_table() {
-        let lines = include_str!("../../../../docs/internals/startup.md").lines();
-        let lines = lines
+        let lines = include_str!("plan.rs")
+            .lines()
+            .map_while(|line| line.strip_prefix("//!"))
+            .map(str::trim)
             .skip_while(|line| !line.starts_with("| Files | Verdict |"))
             .skip(2)
             .take_while(|line| !line.is_empty());

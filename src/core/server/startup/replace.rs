@@ -13,6 +13,22 @@
 //!
 //! The new id is added as a voter at once. Until it has caught up, the quorum depends on the same
 //! members as it did while the old id was down, so a phase as a learner would protect nothing.
+//!
+//! Under its old id, the member could help elect a leader that lacks a committed entry, or accept
+//! entries in a term that it had promised to leave. No waiting period rules the second out.
+//!
+//! # Stages
+//!
+//! The repair log records the stage. If that log is lost too, the member finds its peers through
+//! `--initial-cluster`.
+//!
+//! - No stage: wait for a leader's confirmed view. The member at this member's peer URLs must have
+//!   the recorded id, and the leader must have reached the checkpoint's index.
+//! - `requested`, recorded when the new id is chosen: request the removal and then the addition, as
+//!   the view calls for. Move the files once any member lists the new id.
+//! - `set_aside`, recorded when the files have moved: start as a joining member.
+//! - `catching_up`, recorded when the new WAL exists: serve once the member has applied its own
+//!   name. From here on, a missing WAL is corruption.
 
 use super::bootstrap::find_by_urls;
 use super::context::Startup;

@@ -1,5 +1,11 @@
 //! Keeps a member with peers up while its disk prevents a start, because only a running process
 //! relays its host's clients.
+//!
+//! A member with peers waits if its disk is read-only, returns I/O errors, is too full for a start,
+//! or has needed too many repairs. Its state is then `unusable-disk`, and the peers see it as down.
+//! It repeats the whole start at intervals that grow to a minute. Each such member syncs its lock
+//! file at startup, to find a card that rejects writes before it takes clients. It still exits if
+//! it cannot read the repair log, which names its cluster, or if a write fails after the start.
 
 use std::time::Duration;
 

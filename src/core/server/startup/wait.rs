@@ -1,5 +1,15 @@
 //! The loop in which a member that cannot start polls its peers. It reports its state, and writes
 //! nothing while it waits.
+//!
+//! At least every 2 s, the member asks its peers for their logs (`docs/internals/formats.md`), and
+//! sends them its state and last index. Its peer listeners serve `GET /waiting` (JSON with `state`,
+//! `lastIndex` and `text`) to `cluster recover`, and `DELETE /waiting`, which lifts the verdict
+//! `rival`, to `cluster rejoin`. Its client listeners stay silent, because a gRPC client sends
+//! requests to any endpoint that completes a handshake. The clients of its own host are relayed
+//! (`relay/mod.rs`).
+//!
+//! Before a repair, a peer must have dialed this process under the member's id. A clone at another
+//! address therefore neither evicts nor impersonates the original, whatever release the peers run.
 
 use std::time::Duration;
 

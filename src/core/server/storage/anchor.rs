@@ -3,6 +3,17 @@
 //! A backup has etcd's format, and so lacks the Raft state. The anchor supplies that, and names the
 //! backup by its SHA-256. It goes wherever the WAL goes, so the backup of another store, or of a
 //! history that a restore has forked, cannot match it.
+//!
+//! After verifying a full backup, the member writes the anchor, and *pins* the WAL's segments after
+//! that entry (`wal/pin.rs`). It keeps up to 64 MiB or 2048 files of that WAL. Without a backup
+//! log, it keeps up to 512 MiB, as far as that is an eighth of the free space, and takes early
+//! backups (`backup/early.rs`).
+//!
+//! Beyond the limit, or once less than 64 MiB of the disk are free, rolling the backup forward
+//! needs the backup log (`docs/backups.md`), and is otherwise impossible until the next full
+//! backup. The scrub does not read the pinned segments. Under a light load, they are compressed
+//! files that the WAL writes anyway. Pinned segments cannot be reused, so a burst needs new ones
+//! (`docs/internals/formats.md`).
 
 use std::fs;
 

@@ -3,6 +3,47 @@
 //! A power failure loses a suffix of the log. A strict entry makes all earlier entries durable, and
 //! with them everything that it may have read or depended on. An entry is strict unless it
 //! certainly writes only relaxed keys.
+//!
+//! # Which entries are relaxed
+//!
+//! - Puts and deletes of keys under `--relaxed-prefixes`, and transactions that write nothing else
+//!   in any branch.
+//! - With `--relaxed-leases`: lease grants, revocations of leases that hold only such keys, and
+//!   records of remaining TTL.
+//!
+//! Everything else is strict, including every doubtful case: a revocation while a strict entry is
+//! still unapplied, a range that extends beyond a prefix, compactions, alarms, membership changes,
+//! auth entries, and the writes of the Lock and Election services. With any other member, even a
+//! learner, everything is strict.
+//!
+//! # Write path
+//!
+//! 1. The event loop marks relaxed batches. The WAL writes them through the page cache and reports
+//!    them as `Written`. Raft treats that as durable, so they are applied, published and
+//!    acknowledged like any other. They survive the process, because the kernel holds them.
+//! 2. Their frames form one run, which awaits a single `fdatasync`. The next strict entry triggers
+//!    it. Otherwise the event loop does after `--relaxed-interval`, or the WAL does at 1000 entries
+//!    or 1 MiB. A new term, a vote, entries that replace others, and the first frame after a
+//!    clean-shutdown marker are always synced at once.
+//! 3. A checkpoint is captured immediately, but written only when the WAL is synced up to its
+//!    index.
+//! 4. A clean shutdown syncs everything and appends a marker. Without that marker in a segment with
+//!    relaxed durability, up to 1000 entries may be missing, each with at most one revision.
+//!    Startup then appends `SkipRevisions(1000)` in a new term before Raft starts, so every later
+//!    replay counts alike. It does so after a plain kill too. After a power cut, the larger skip
+//!    (`docs/internals/formats.md`) takes its place.
+//!
+//! # Consequences
+//!
+//! Recovery removes entries only from the end of the WAL, and a strict entry is acknowledged only
+//! after everything before it is synced. So a strict write never outlives anything that it read or
+//! compared, and a lost write leaves no hole.
+//!
+//! - The index of a lost entry is reused in a later term, so `raftIndex` can fall while `raftTerm`
+//!   rises.
+//! - A read, hash or compaction at a skipped revision sees the last revision before the gap.
+//! - After a kill, a watcher resumes without an error. After a power cut, it gets `ErrCompacted`.
+//! - Automatic compaction in `revision` mode counts skipped revisions.
 
 use bytes::Bytes;
 

@@ -6,6 +6,32 @@
 //! [`RESTORE_MARGIN`] plus the writes that [`WRITE_RATES`] allows for the age of the state. It
 //! grows with the clock, so a second restore of one backup overtakes the first without a record of
 //! it.
+//!
+//! # The size of the bump
+//!
+//! | Age of the state | Bump, in millions |
+//! |---|--:|
+//! | None, or unknown | 20 |
+//! | 1 hour | 24 |
+//! | 12 hours | 28 |
+//! | 1 week | 84 |
+//! | 30 days | 104 |
+//! | 1 year | 393 |
+//! | 3 years or more | 1,000 |
+//!
+//! A power cut of the lost store counts as a million writes.
+//!
+//! - **The age** comes from the time in a scheduled backup's name, or else from the file's
+//!   modification time. If Kubernetes last renewed a Lease in the backup earlier than that, the
+//!   Lease counts. Copy snapshots without Kubernetes's data with `cp -p` or `scp -p`.
+//! - **If the clock is unset or behind the backup**, `restore` warns and adds only the margin.
+//! - **The revision is also at least 20 million above** that of the old store, the running members,
+//!   the listed backups and this card's last restore.
+//! - **A new card has no record of earlier restores**, unless the restored store's backups are
+//!   listed. A second restore of the same backup still overtakes the first, if the store has kept
+//!   below the assumed rates since the first, and the backup is less than three years old. That may
+//!   not hold after several restores on the lost card, or for another backup. If in doubt, reboot
+//!   every node, so that no client remembers a revision.
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};

@@ -4,6 +4,12 @@
 //! never installed. So the first board's old folder on a new card looks like a first installation,
 //! and the operator has to confirm one. The exception is a folder that was just created, for a card
 //! that was already in service: no other card can have founded its cluster.
+//!
+//! The first board founds an empty cluster only if all others are reachable and run no member. Only
+//! `install` does that, never the service, so a board that has lost its store does not come back
+//! with an empty one. To confirm, `install` asks, or needs `--new-cluster` without a terminal. It
+//! does not ask during `init --ssh`, or if the folder is less than an hour old and the board's
+//! store is older than the folder.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

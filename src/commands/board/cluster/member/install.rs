@@ -3,6 +3,15 @@
 //! It inspects the other boards and its own store, decides (`install_plan.rs`) and asks, all before
 //! it stops the service. The drop-in is written last: until then, a reboot starts the old
 //! configuration.
+//!
+//! `install` first reads the other boards' lists of boards and revoked keys, which override those
+//! of an older folder. It refuses a folder of another board, one with revoked keys, and one from
+//! before this board was moved or removed. It also refuses while the service has a revocation list
+//! of the operator's own (`ETCD_CLIENT_CRL_FILE`, `ETCD_PEER_CRL_FILE`), which `revoked.txt` would
+//! replace. The peer port normally accepts only the members' certificates; if the operator has set
+//! `ETCD_PEER_CERT_ALLOWED_CN`, that list decides instead.
+//!
+//! Each member dials its peers from its board's first address, as with etcd's `SetMemberLocalAddr`.
 
 use std::mem::discriminant;
 use std::path::Path;

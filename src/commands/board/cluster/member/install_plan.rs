@@ -1,5 +1,26 @@
 //! The decisions of `cluster install`: the record that the board gets, and the fate of its store.
 //! This module does no I/O.
+//!
+//! `install` never deletes a store. If the board runs a standalone server, `install` decides on a
+//! copy of its store in `/var/tmp`. It then stops the server and checks again, so that no later
+//! write is overlooked.
+//!
+//! What `install` does depends on the store that the board has:
+//!
+//! - **The store of this member:** it keeps the store, also with new keys or addresses, or on a
+//!   disk that has outlived its card.
+//! - **The store of a member that was removed when the board was revoked or replaced:** it rejoins
+//!   (`docs/recovery.md`), which moves it aside.
+//! - **An empty store, as the package creates:** it renames the store to
+//!   `/var/lib/private/bramble.unused-N`, or `member.unused-N` on a separate disk.
+//! - **A single member's used store, while no other board runs a member:** it founds the cluster
+//!   with it, and with its users and roles. It asks first if the store has no keys, or if `init`
+//!   chose another board.
+//! - **Any other store, or an unreadable one:** it asks, and then moves the store to
+//!   `bramble.old-N`.
+//!
+//! A store counts as empty if it has no keys or leases, and has never had a user, a role or another
+//! member.
 
 use bramble_core::net::tls::key_list::Fingerprint;
 use bramble_core::pb::etcdserverpb::Member;

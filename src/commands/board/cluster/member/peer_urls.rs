@@ -3,6 +3,10 @@
 //! The members find each other at the new addresses through `--dial-initial-cluster`, so the update
 //! is an ordinary log entry. A URL changes only after the member has responded at the new address,
 //! so a mistyped address cuts no member off.
+//!
+//! Two members may not have the same peer URL. If a board moves to an address with which its
+//! previous owner is still listed, `install` therefore spells the port 2380 as `02380`. The next
+//! `install` after that other member has moved or was removed corrects it.
 
 use bramble_core::config::Tls;
 use bramble_core::pb::etcdserverpb::Member;

@@ -3,6 +3,14 @@
 //! The comparison is with the process, not with the files that `install` replaces, so an
 //! interrupted run still restarts the member the next time. The server transfers its leadership
 //! when it is asked to stop.
+//!
+//! `install` restarts a running member only if its address, key, generated settings or binary
+//! differ from the installed ones, or if it has no quorum and its peers have moved.
+//!
+//! - If the cluster keeps its quorum without the member, or has none, the member restarts.
+//! - With one or two voters it restarts too, and the cluster pauses meanwhile.
+//! - If the cluster needs the member because another is down, it keeps running, and `install`
+//!   fails. A member that has moved restarts anyway.
 
 use std::collections::BTreeMap;
 use std::fs;

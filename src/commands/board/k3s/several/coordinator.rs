@@ -1,4 +1,8 @@
 //! Inspects the boards, asks the owner, and has the boards take the steps that the plan chooses.
+//!
+//! Each board keeps its folder from `prepared` on. The coordinator holds one ssh connection per
+//! board, to `bramble k3s step serve`. A new coordinator shuts an earlier one out before its first
+//! step.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -6,6 +6,33 @@
 //! - A store is copied only while all its members are stopped for good, and from the member with
 //!   the longest log.
 //! - k3s starts on one store only once no board can start it on the other.
+//!
+//! # Stages
+//!
+//! Each board records its stage in `/var/lib/bramble-handover/journal.json`, format 1. In the
+//! stages in brackets, `k3s.service.d/bramble-hold.conf` fails every start of k3s.
+//!
+//! ```text
+//! switch      etcd -> prepared -> [held -> converted -> retired -> installed]
+//!                  -> started -> serving -> bramble
+//! leave       bramble -> [paused -> drained -> restored] -> releasing -> released -> etcd
+//! no writes   prepared ... installed, or drained -> [reverting -> reverted]
+//!                  -> releasing -> released -> etcd
+//! no servers  bramble -> released -> etcd
+//! no restore  [paused, drained or restored -> installed] -> started
+//! ```
+//!
+//! Only the board with the highest last term and index converts or restores, because its log has
+//! every acknowledged write. The others join it. k3s can still run outside its unit, so a board
+//! verifies its stage before each step. If etcd's log has grown, `held` and `converted` count as
+//! `prepared`, and the conversion is repeated. A start on the restored etcd makes `restored` count
+//! as `releasing`.
+//!
+//! At `installed`, each board records the revision of the conversion or, without a coordinator, the
+//! revision at which it has joined. A later write makes that stage count as `started`. A running
+//! store shows only its new keys, so `revert` first stops it and reads its history, and such boards
+//! revert before the others. Once any board is `reverting` or `releasing`, both commands complete
+//! the return to etcd.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;

@@ -17,6 +17,10 @@
 //! builds and verifies the other copy while k3s is stopped, and then changes that selection with
 //! one rename. A reboot at any point therefore starts k3s on current data, and a rerun finds its
 //! next step from the same selection.
+//!
+//! - Between SQLite and Bramble, in either direction, the rename is that of k3s's drop-in.
+//! - From the embedded etcd to Bramble, and in its rollback, it is that of etcd's `member`
+//!   directory. The drop-in has no effect while that exists.
 
 pub mod enter;
 pub mod etcd_duties;

@@ -1,4 +1,9 @@
 //! Undoes a switch on which k3s does not come up.
+//!
+//! A rollback returns to the original files if the store's key history since the revision of the
+//! conversion has only deletions of leased keys. Otherwise it exports the store. For etcd, it
+//! copies the member directory, and writes a database with Bramble's keys and leases whose
+//! consistent index is the WAL's last entry, so etcd applies no entry again.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! Finds the datastore that k3s selects at its next start. `docs/internals/administration.md` lists
-//! the rules and their sources.
+//! Finds the datastore that k3s selects at its next start. `mod.rs` lists the rules and their
+//! sources.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -12,7 +12,7 @@ use crate::board::machine::paths::{HANDOVER_DIR, HANDOVER_JOURNAL, HOLD};
 use crate::board::model::service::{k3s, reload_units};
 use crate::terminal::Result;
 
-/// How far a board has come. `docs/internals/administration.md` has the diagram.
+/// How far a board has come. `board/k3s/several/plan.rs` has the diagram.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Stage {

@@ -1,5 +1,8 @@
 //! The record of a `k3s switch` or `k3s leave` that has not finished. k3s's own settings say where
 //! its data is; this record only says what remains to be tidied up, and how to go back.
+//!
+//! `/var/lib/bramble-k3s.json`, format 1, exists until a command ends. It holds the cluster id of
+//! the store that is only a copy, which a rerun may move aside, and the revision of the conversion.
 
 use std::path::PathBuf;
 

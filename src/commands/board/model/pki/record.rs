@@ -4,6 +4,30 @@
 //! The three lists only grow, so copies merge without conflicts. The roster does not, so one copy's
 //! wins. The generation cannot choose it, because an old copy of the directory can count past the
 //! boards. The history can: a copy that lacks one of a board's hashes has missed a change.
+//!
+//! # Files
+//!
+//! The CA's directory, each folder and each board hold four public files. A member from
+//! `cluster install` serves them on its client port as `/board/NAME`.
+//!
+//! - `boards.txt`: the roster, and a generation that counts moves, removals and revocations.
+//! - `issued.txt` and `revoked.txt`: key lists, in the format of `net/tls/key_list.rs`.
+//! - `history.txt`: in the same format, a hash of each state of these files and the members'
+//!   certificates.
+//!
+//! # Merging
+//!
+//! Two copies of a list merge by union. The roster follows these rules:
+//!
+//! 1. A card whose key is revoked, or is being revoked, has no say. Unless the operator names its
+//!    board, it is sent no keys.
+//! 2. A copy is outdated if its generation is below a board's, or if it lacks one of that board's
+//!    hashes. It then takes the newest board's roster.
+//! 3. A member of the running cluster stays in the roster, unless the command removes or replaces
+//!    it.
+//!
+//! Release 0.3.0 has no `history.txt`. For its changes, rule 2 has only the generation, which
+//! commands without `--ssh` can raise in an old copy.
 
 use std::cmp::Reverse;
 use std::path::Path;

@@ -5,6 +5,18 @@
 //! encodings.rs   PKCS #1, PKCS #8 and SEC 1
 //! rsa.rs         RSA signatures
 //! ```
+//!
+//! # Signatures
+//!
+//! ring signs with P-256, P-384 and Ed25519 keys, and with RSA keys of 2048, 3072 and 4096 bits.
+//! The `p521` crate signs with P-521 keys, which etcd's auto TLS generates, and the `rsa` crate
+//! with the other RSA keys.
+//!
+//! Every new connection costs one signature. An RSA signature's cost grows with the cube of the
+//! key's size, so 8192 bits take at least 64 times as long as 2048. Listeners sign in the
+//! background, two handshakes at a time, so with such a key, clients that reconnect together wait
+//! for each other. A member signs for its outbound connections on the thread that carries
+//! heartbeats, so a slow peer key delays those.
 
 mod encodings;
 mod rsa;

@@ -20,6 +20,30 @@
 //! rustls's usual verifier, webpki, follows the rules of the public web instead. It refuses
 //! certificates that are common in private clusters, such as version 1 and leaves with `CA:TRUE`,
 //! and does not validate the trust anchor.
+//!
+//! # Rules
+//!
+//! Members and the client commands apply these rules in every handshake. TLS sessions are never
+//! resumed. Established connections stay open when a certificate expires or a CRL revokes it, and
+//! close when its key is revoked (`docs/tls.md`).
+//!
+//! - Each certificate, including the trusted CA, must be within its validity period, have no
+//!   unknown critical extension, and allow `clientAuth` or `serverAuth`, as needed, if it has an
+//!   extended key usage.
+//! - Each issuer, including the trusted CA, must have `CA:TRUE` (except a version 1 root), and
+//!   `keyCertSign` if it has a key usage.
+//! - Each certificate below an issuer must satisfy that issuer's path length and name constraints,
+//!   and the policy constraints of intermediates.
+//!
+//! A certificate that is itself in the CA file needs no issuer. An unusable CA does not affect the
+//! others in the file. The side that rejects a chain logs the reason:
+//!
+//! ```text
+//! x509: certificate has expired or is not yet valid: certificate "CN=bramble-ca" expired at
+//! 2026-01-01T00:00:00Z: renew it, ...
+//! ```
+//!
+//! `docs/compatibility.md` compares the verdicts with etcd's.
 
 mod algorithm;
 mod certificate;

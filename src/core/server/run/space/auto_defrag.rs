@@ -3,6 +3,17 @@
 //! Members take turns through their health reports. Each announces its intent for longer than a
 //! report takes to arrive, and then yields to one that is running or has a lower id. Safety does
 //! not depend on this: it only keeps a quorum's disks free for the WAL.
+//!
+//! A member rewrites its file when more than half of it, and more than 32 MiB, has been free for a
+//! minute. These cases are exceptions:
+//!
+//! - **A defragmentation has run recently, or the process died during the last one:** the member
+//!   waits for six hours or 250,000 writes.
+//! - **Another member is defragmenting, or is down:** it waits.
+//! - **The file has more free space than the disk:** it starts within seconds, also with a member
+//!   down, and at most every five minutes.
+//! - **Writes would have to wait for it, or the disk cannot hold the copy:** it keeps the old file,
+//!   and retries after ten minutes, doubling up to six hours.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -7,6 +7,17 @@
 //! The leader does not know that member's quota. While the member is active, the leader therefore
 //! waits until the store has shrunk. If that was not enough, the member rejects its next write and
 //! raises the alarm again, and nothing repeats until the store shrinks further.
+//!
+//! The store must be below 90% of its quota. Who clears the alarm depends on the member that has
+//! raised it:
+//!
+//! - A member that runs with the flag clears its own after 3 s.
+//! - For one that is down or was removed, the leader does so after 6 s.
+//! - For one that runs without the flag, or runs an earlier release, the leader does so 6 s after
+//!   the store has also shrunk by 10%.
+//!
+//! The leader does this only if it has the flag itself. An alarm that was raised through the API is
+//! cleared in the same way.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

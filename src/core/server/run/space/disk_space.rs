@@ -3,6 +3,12 @@
 //! Commands that grow the store are rejected while no quorum has free space, so that deletions and
 //! compactions, which need a little, can still free more. A leader with a full disk rejects writes
 //! for the whole cluster, so it transfers leadership to a member with free space.
+//!
+//! The leader decides whether writes may grow the store. They may if its own disk has space and the
+//! members with space form a quorum. A follower with a full disk lags until it has space again.
+//!
+//! A member with a full disk also frees the log that it keeps for absent followers, usually up to
+//! 32 MiB, except for the last 4 MiB. A follower that has missed more gets a snapshot.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

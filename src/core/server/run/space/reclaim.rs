@@ -3,6 +3,19 @@
 //!
 //! An earlier repair's files go first. The checkpoint goes only if it is itself what keeps the
 //! cluster's present data from fitting.
+//!
+//! A member that has left service and lacks space deletes `member/damaged`, if the other voters
+//! with headroom are a quorum. With `--auto-defrag` and `--on-corruption=repair`, it also exchanges
+//! its checkpoint once all of this has held for 20 s:
+//!
+//! - It applies nothing or cannot write a checkpoint, while every other voter serves and can send
+//!   its state.
+//! - The peers' store, plus a quarter and 32 MiB, fits only in place of the checkpoint, and is at
+//!   least 16 MiB smaller.
+//! - It has had at most one repair from its peers in 30 days. An exchange counts as one.
+//!
+//! It then deletes the checkpoint and exits. The next start fetches a state
+//! (`server/startup/fetch.rs`) under the same id, or waits if other files have taken the space.
 
 use std::time::Duration;
 

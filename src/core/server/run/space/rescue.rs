@@ -4,6 +4,10 @@
 //! Kubernetes would discard that history within two of its intervals, but only if its API server
 //! stays up for that long and the reserve admits its put. The history of other clients is left
 //! alone.
+//!
+//! The leader compacts all history after writes have failed for 10 s, then every two minutes and
+//! after each of Kubernetes's own compactions. It does so only in a store with the API server's
+//! `compact_rev_key`.
 
 use std::time::Duration;
 

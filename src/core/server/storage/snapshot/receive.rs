@@ -1,4 +1,16 @@
 //! Decodes, verifies and commits a received snapshot.
+//!
+//! If Raft accepts the snapshot, the event loop switches to the new state at once. Three steps
+//! follow on disk:
+//!
+//! 1. The hard state is written to the new WAL.
+//! 2. The new checkpoint, which names its WAL, is renamed over the old one.
+//! 3. The old WAL is removed.
+//!
+//! A crash before the rename leaves the old state with the old WAL; one after it leaves the new
+//! state with the new WAL. No message that depends on the snapshot is sent until the rename is
+//! durable. Watchers then read the events that they missed from the key history, or are canceled as
+//! compacted.
 
 use std::sync::Arc;
 use std::time::Instant;

@@ -1,4 +1,8 @@
 //! Encodes a snapshot.
+//!
+//! The sender reads the store page by page at one revision, and sends the rows that the index
+//! names. Index pruning is suspended meanwhile. The sender writes nothing and holds no LMDB
+//! transaction between pages.
 
 use std::io::{self, Read};
 

@@ -1,4 +1,12 @@
 //! The commands that install every board's folder: `init`, `new-ca`, `sync` and `renew`.
+//!
+//! # A change of the CA
+//!
+//! The new directory lists the old CA's key as revoked. A board accepts a folder with another CA
+//! exactly if that folder revokes the installed one, so the change needs no flag, can be completed
+//! later, and cannot be reversed. The member stops, gets its files with `ca.crt` last, and starts
+//! on its store. Its id and its log are unchanged, so to Raft the change is a partition that moves
+//! through the cluster.
 
 use bramble_core::plural::counted;
 
