@@ -1,6 +1,9 @@
 #!/usr/bin/env bash
 # Cargo's runner (.cargo/config.toml). Unless the arguments select tests, it leaves out the system tests and those of slow-tests.txt.
 # Usage: default-tier.sh PROGRAM [ARGUMENT...]
+#
+# To time each test, run this in tests/, with the path that `cargo test --no-run` prints:
+#   RUSTC_BOOTSTRAP=1 ../target/debug/deps/tests-HASH -Z unstable-options --report-time --skip ::system_
 set -eu
 here=$(dirname "$0")
 

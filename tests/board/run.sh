@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the ARM Debian packages on whole emulated boards, with Debian's kernel and systemd (docs/internals/testing.md).
+# Runs the ARM Debian packages on whole emulated boards, with Debian's kernel and systemd.
 # Usage, as root: run.sh ARM64_BINARY [SCENARIO...]
 #
 # A SCENARIO is a name from MATRIX below: a scenario runs on each board that lists it, and a board runs all of its scenarios.
@@ -7,6 +7,45 @@
 # `upgrade` needs RELEASED_PACKAGE, the ARM64 package of release 0.2.0, and `upgrade-low-wear` LAZYTIME_PACKAGE, that of 0.8.0.
 # `make soak SUITE=board` builds both.
 # Downloads and each board's console log stay in target/board.
+#
+# Each board has Debian's Linux 6.12, the mount options and journal settings of Raspberry Pi OS, no clock battery and no network
+# device. Every acknowledged write is reported on the serial console, and after each fault it must be read back with its revision
+# and value.
+#
+# The boards:
+# - `bookworm-small`: Bookworm, systemd 252; Cortex-A53, 512 MB.
+# - `trixie-pi5`: Trixie, systemd 257; Cortex-A76, 1 GB, 16 KiB pages.
+# - `trixie-small`: Trixie; Cortex-A53, 512 MB.
+# - `trixie-pi4`: Trixie; Cortex-A72, 2 GB.
+# - `bookworm32-pi2`: 32-bit Bookworm; Cortex-A7, 1 GB.
+# - `trixie32-pi4`: 32-bit Trixie on a 64-bit kernel; Cortex-A72, 2 GB.
+#
+# The scenarios, each with its fault and the expected result:
+# - `power-cut`: qemu is killed under load. The service starts at boot, skips revisions and reports `power-cut`.
+# - `restore`: The store is deleted. `bramble restore` brings every write back from a disk's backup and its log.
+# - `armv6`: The ARMv6 package replaces that for ARMv7. `power-cut` and `restore` pass again.
+# - `address-space`: Values of 1 MB fill the store to its 32-bit limit. The quota rejects writes. The store survives a power cut, is
+#   saved and restored, and accepts writes after a deletion.
+# - `full-card`: Root takes every free block. The service restarts, serves reads and deletes, and reports `disk-space`. Writes
+#   resume with space.
+# - `stalled-card`: Writes hang for longer than the watchdog's limit. Reads continue, `sync-pending` is reported, and the service is
+#   not restarted.
+# - `quota`: The store reaches its quota. After the command that `alarm-nospace` prints, the alarm clears itself.
+# - `failing-card`: Every write to the card fails. The log names the error, and the service works after a reboot.
+# - `failing-disk`: The same on a data disk. `bramble status` names the error too.
+# - `upgrade`: The package replaces that of 0.2.0. The keys, a lease, the member's id and `/etc/default/bramble` are kept.
+# - `upgrade-low-wear`: The package replaces that of 0.8.0, which has turned low wear on. The commit interval stays, `lazytime`
+#   ends, and the status advises `commit=30`.
+# - `lazytime`: That mount option has no effect on this kernel. Its unit does not remount. The command that the status prints adds
+#   `commit=30`, which saves two thirds of the journal's commits, shortens no interval and outlasts a power cut.
+# - `low-wear`: `k3s switch --tls --low-wear`, five minutes of an idle k3s's writes, and a power cut. The card gets at most a tenth
+#   of SQLite's published bytes, and fewer flushes. No synced write is lost. `--no-low-wear` ends `commit=30` at the next boot.
+# - `overlay`: The root is an overlay, as with `raspi-config`. `store-on-overlay` is reported, and its remedy keeps the writes.
+#
+# The boards are qemu's `virt` machine with one core and virtio disks, so they show nothing of a Pi's firmware, kernel patches or SD
+# driver. A power cut loses the page cache but not a card's own cache; the `power-cut` suite covers that.
+#
+# The whole suite takes about 70 minutes, a third of them for `address-space`.
 set -euo pipefail
 
 # Each row is a board, named SYSTEM-MODEL, and its scenarios. They run in order, on one card.

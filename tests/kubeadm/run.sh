@@ -4,6 +4,28 @@
 #
 # The nodes run in private namespaces and cgroups, without a route out. Downloads stay in target/kubeadm, and so do the logs of a
 # failed run. With HOLD=1, a failed run keeps its nodes until it is interrupted.
+#
+# The script packs the image as `make dist` does. Where the manual has a code block for a step, the suite runs that block. The
+# scenarios:
+# - `init`: kubeadm writes no flag of etcd 3.5, the probes pass, and `sudo bramble` finds the certificates.
+# - `objects`: The manual's `registry` commands with a running Pod; `registry get` equals `kubectl get`.
+# - `undo`: Pods run again after an undo, also of a namespace whose Pods are still ending, and read their retained volume; the
+#   recipes that protect volumes and revert an edit.
+# - `snapshot`: A snapshot that is saved in the pod outlives the container; a killed container does not count as a power cut.
+# - `power-cut`: After a reboot without a shutdown, objects are unchanged, revisions are skipped, and Pods run again.
+# - `restore`: A restore under a running kubelet, which must stop the Pod that the snapshot lacks.
+# - `join`: A second node joins, is reset, leaves no data, and joins again.
+# - `repair`: The first of three members, whose flags name only itself, heals from a damaged WAL under a new id, and then from a
+#   damaged checkpoint under the same id.
+# - `bad-card`: The first of three nodes keeps its API server, elections and containers while its card stalls with reads or is full,
+#   as a follower and as the leader.
+# - `switch`, `switch-three`: One and three nodes change from etcd 3.7.3 to Bramble and back.
+# - `upgrade`: A new image tag, then `kubeadm upgrade` from 1.33.4 to 1.34.3; kubeadm's copy of the data directory is intact.
+# - `wear`: Runs only if it is named, and measures what the whole node writes.
+#
+# Kubernetes comes from conda-forge, and containerd, runc and the CNI bridge plugin from Debian; they are unpacked, not installed.
+# Scripts stand in for systemd and `sudo`. There is no CoreDNS or kube-proxy, and Pods on different nodes cannot reach each other.
+# The power cut kills every process and changes the boot id, but keeps the page cache; the `power-cut` suite covers lost writes.
 set -euo pipefail
 
 here=$(dirname "$(realpath "$0")")

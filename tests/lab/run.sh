@@ -4,6 +4,40 @@
 #
 # With SAVE=DIR, the machines are shut down before each task, and their cards are copied to DIR. With FROM=TASK as well, the run
 # resumes from that copy, with the given package. ETCD_BIN names the directory of etcd, etcdctl and etcdutl.
+#
+# Three boards and a laptop run Debian 12 under `systemd-nspawn`, with real systemd, sshd and sudo, and no route out. One store
+# lives through all tasks, starting with the last release's package. After each task, every k3s server and every member must have
+# exactly the objects written so far, and every member must be `healthy`. A refused command or a `--dry-run` must leave settings,
+# stores and server processes in place. With `HOLD=1`, a failed run keeps its machines until you interrupt it.
+#
+# The tasks in order, with what the owner does, or does wrong:
+# - `quick-start`, `grow-released`: With the last release: sets up backups before k3s has a token, and grows to three boards.
+# - `upgrade`, `replace`: Upgrades one board at a time; replaces the founder's card.
+# - `move`, `k3s-rejected`: Gets new addresses for all boards; breaks k3s's TLS settings.
+# - `refill`, `token`: Restores onto one board, but only after k3s has filled its store and the power has failed; rotates k3s's
+#   token.
+# - `new-card`, `backups`: Restores under another host name and user id; boots without the backup disk.
+# - `ssd`, `old-ssd`: Moves the store to an SSD, boots without it, and repeats the move on a new card.
+# - `reinstall`, `purge`: Removes the package; purges it with the store on the SSD, and on the card.
+# - `grow`, `client`: Grows again, naming the board with the data second; adds an application, and enables auth.
+# - `read-only-card`: Starts a member that cannot write its directories, and reads through it.
+# - `forgotten-disk`: Replaces the founder's card, and forgets its backup disk.
+# - `board-down`: Runs `remove`, `revoke` and `backup` while another board is off.
+# - `revoke`, `old-directory`: Revokes a stolen card, then continues with a copy of the directory from before that.
+# - `recover`: Recovers on one board, then switches both others on at once.
+# - `restore-cluster`, `every-card-new`: Undoes a deletion with `--at`; restores the cluster onto three new cards.
+# - `laptop-lost`: Loses the CA's directory.
+# - `purge-member`, `remove-add`: Purges, removes and adds a member.
+# - `leave`: Moves the data to etcd.
+# - `k3s-released` to `k3s-grow`: Starts over with a k3s that the last release has switched from SQLite. Closes the store; loses the
+#   drop-in; reinstalls k3s, also with a fixed token, before a restore and as an agent; rotates a key; purges; moves to an SSD;
+#   starts afresh; grows.
+#
+# A script stands in for k3s: it reads the same settings when it starts, and needs the token that fits the store. A power cut kills
+# every process and changes the boot id, but keeps unsynced writes. `SAVE=` reboots the machines between tasks, so confirm a fix
+# without it. The machines come from `package/container.sh`, as in the package tests.
+#
+# SAVE takes about 250 MB for each task. A selection of tasks must include the ones that they build on.
 set -Eeuo pipefail
 
 here=$(dirname "$(realpath "$0")")

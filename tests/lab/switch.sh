@@ -7,6 +7,32 @@
 # For the kill-* scenarios, the package's binary must be linked dynamically, so that a preloaded library can kill it at each step.
 # For those that lose cards, RELEASED_DEB names the last release's package, and WEED the program of SeaweedFS.
 # ETCD_BIN names the directory of etcd, etcd35, etcd36, etcdctl, etcdutl and kine, and KUBE_BIN that of Kubernetes's programs.
+#
+# The stand-in for k3s runs kine or etcd where k3s would, and kube-apiserver. The scenarios:
+# - `quick-start`: The script of the GitHub workflow for real k3s: the installer, the switch, backups, an undone deletion and
+#   `leave`, with k3s installed first and last.
+# - `checklist`: The commands of the checklist for a real Pi.
+# - `undo`, `undo-kills`: Under real controllers, `N=3` mistakes that `SEED=` selects are undone after 0 to 60 s, or the undo is
+#   killed at each of four steps. One node is off, one Deployment is paused and one stuck in a rollout, and a GitOps controller
+#   creates what is missing. Exit code 0 must mean that all Pods exist. After another restart, every object must be back, except a
+#   volume that is also lost without an undo. The `kube` suite runs both with an election.
+# - `sqlite`, `etcd`: To Bramble, to SQLite and to Bramble again. Every object keeps its resource version, a watch sees each change
+#   once, kube-apiserver compacts, and the old files are unchanged.
+# - `from-etcd`: The first switch of `etcd`, which needs no kine.
+# - `fresh`, `bloated`, `refusals`: No k3s yet; a history above the quota; other datastores and roles, overriding settings, and full
+#   disks.
+# - `rollback-sqlite`, `rollback-etcd`: k3s exits on Bramble, or accepts writes without becoming ready.
+# - `kill-*`: A kill at each sync, rename, removal and change of a service, also during a rollback. Before half of the reruns, k3s
+#   starts and writes. These run without kube-apiserver.
+# - `servers-etcd35`, `servers-etcd36`: Three servers with 100 MB go to Bramble and back while a client writes, with the checks of
+#   `etcd`. `etcdutl` stands in for k3s's restore.
+# - `servers-etcd37`: The same way there and back, with little data and without kube-apiserver.
+# - `servers-failures`, `servers-power-cuts`, `servers-by-hand`, `servers-dead-board`: Refusals and each way back; all machines are
+#   killed as each step begins, which keeps unsynced writes; the routes without ssh and without one board. These run without
+#   kube-apiserver.
+# - `manual`: The code blocks of the manual (tasks/manual.sh).
+#
+# tasks/cards.sh describes the scenarios that lose cards.
 set -Eeuo pipefail
 
 here=$(dirname "$(realpath "$0")")

@@ -1,6 +1,14 @@
 #!/usr/bin/env bash
 # Runs release stages side by side, each as soon as its binaries exist and the machine has room. `make release-check` calls this.
 # Usage: run.sh [STAGE...]. The logs stay in target/logs/release.
+#
+# `switch` and `kube` start first, while the release binaries are built at idle priority, x86-64 before ARM. Every other stage
+# starts once its binaries exist, and at most two stages run at a time. `system`, and the test of `kube` that stalls disks, run
+# alone beside that build. A failure stops only the stages that need its output, and nothing is retried. The run ends by printing
+# the logs, failed ones last, and then each result and time. A missing prerequisite is a failure.
+#
+# With SINCE=, uncommitted and untracked files count as changed. If no selected stage needs an ARM binary, target/dist may be left
+# with only the x86-64 packages, and the run says so.
 set -euo pipefail
 
 root=$(realpath "$(dirname "$0")/../..")

@@ -12,6 +12,14 @@
 //! | `clients.rs`, `faults.rs` | The workload and the injected faults |
 //! | `checker.rs`, `rules.rs` | The cluster's safety properties, and the rules of each member |
 //! | `coverage.rs` | Counts of the situations reached |
+//!
+//! The faults are lost, duplicated and delayed messages; one-way and two-way partitions; kills and
+//! power loss, also during a write; failed syncs; full, slow, stalled and lost disks; paused
+//! processes; and clocks that drift or jump. The guards in `sim.guards` plant bugs that the
+//! simulator must find within 2,000 seeds, or in a scripted run.
+//!
+//! After the last fault, a cluster of Raft cores must have a leader and complete requests within 20
+//! election timeouts, and its members must be equal within 40.
 
 mod checker;
 mod clients;

@@ -4,6 +4,11 @@
 //! The apiserver has both of its self-checks enabled. It panics if a watch cache differs from the
 //! store (`KUBE_WATCHCACHE_CONSISTENCY_CHECKER`) or if it cannot decode an event
 //! (`KUBE_PANIC_WATCH_DECODE_ERROR`).
+//!
+//! The tests cover normal use, a runaway writer (as root), leader failures, backup and restore, the
+//! recovery of deleted objects, and undo of a chart and of random mistakes. They compare every
+//! stored object with kubectl's output. The test that stalls disks runs first and alone, and the
+//! others two at a time (`KUBE_JOBS=`).
 
 mod bad_card;
 mod checks;

@@ -1,5 +1,8 @@
 #!/bin/sh
 # Compares the crate's public API, with hidden items and signatures, against api.txt. BLESS=1 adds new items to that file.
+#
+# The list comes from the public-api crate, which reads rustdoc's unstable JSON, so a new compiler may need a new version of it. It
+# omits implementations whose type or trait no other program can name.
 set -eu
 
 here=$(cd "$(dirname "$0")" && pwd)

@@ -1,6 +1,39 @@
 # shellcheck shell=bash disable=SC2154,SC2034 # switch.sh sources the files that share these variables
 # The scenarios in which k3s servers lose their cards twice. The last release has switched them. After the first loss, the owner runs
 # the printed commands, and after the second one installs k3s in the same way as on the first day.
+#
+# Before each loss, the owner upgrades k3s, writes an audit policy and changes the quota; before the first, also adds
+# `secrets-encryption` and rotates its key. Each change must reach the backups without a command. The first day's installer line
+# has its `--cluster-init` or `--server`. In a cluster, one server then starts in a transient unit first.
+#
+# The backups are encrypted, and k3s binds to a VPN's address. A script imitates a card from Raspberry Pi Imager: each boot resets
+# the host name and `/etc/hosts`, and the memory cgroup is off until `cmdline.txt` turns it on. The stand-in does not start without
+# the cgroup or the address. Each new card therefore takes three commands: the cgroup, the VPN and the installer. The counts include
+# those, but not the package, the mount or the copying of keys.
+#
+# The scenarios:
+# - `only-card`: The backups are on a disk. The owner runs `restore`; after the second loss, first `backup`, as the status advises.
+#   That makes 4 commands, then 5, and 1 question. `encrypted-loss` is the first loss alone, without an upgrade.
+# - `card-with-volumes`: The disk also has the last release's repository of the volumes. The owner runs `restore`, once, on a host
+#   with another name.
+# - `one-card-of-three`: The backups are in a bucket. The owner runs `ssh-keygen -R` and `cluster replace`. The second loss includes
+#   `bramble-cluster`, and takes `new-ca` and `replace`. A third hits a board whose own backups are gone. That makes 5 commands, and
+#   no question but that of `new-ca`.
+# - `all-cards`: The backups are in a bucket. The owner runs `restore`, and `cluster init` on a new laptop. That makes 11 commands
+#   and 1 question.
+#
+# Afterwards kube-apiserver must decrypt the Secrets and audit by the newest policy, every member must be `healthy`, and a backup
+# must reach the old destination. The stand-in does not start with another board's `node-ip`, or with a node password that differs
+# from the registered one. Each scenario ends with a power cut of all boards, after which the VPN comes up late.
+#
+# After each of the owner's commands, every new file at the destination must be encrypted. A planted Secret, k3s's two tokens, the
+# bucket's key and the age key must be in no output, and in no file that the user `nobody` can read. A plan must fit 80 columns and
+# 24 lines, apart from its list of files.
+#
+# The new card must also equal the old one in k3s's version, all of /etc and k3s's server directory with modes and owners, and both
+# units' properties and variables. configuration.sh lists the exceptions. After `new-ca`, a card also lists the former CA as
+# revoked. A renamed card also has its own host name, and `node-name`. A board without backups of its own lacks its `bind-address`,
+# `node-ip` and `server`, and has a new node password.
 
 K3S_CONFIG=/etc/rancher/k3s/config.yaml
 AUDIT_POLICY=$SERVER/audit.yaml

@@ -3,6 +3,9 @@
 //! In some runs the victims are a minority of the first members, and may lose any file. In others
 //! they are all members but one, and keep their WALs. Any member can also lose the start of its
 //! checkpoint at a power cut, which it must repair alone.
+//!
+//! The WAL's last frames are spared, because after a power cut a member cannot tell their
+//! corruption from a torn write.
 
 use std::fs;
 use std::os::unix::fs::FileExt;

@@ -1,4 +1,9 @@
 //! A simulated machine: a disk, a clock, and a member that may be running.
+//!
+//! A power loss destroys whole flash pages only on the three quarters of the machines whose WAL
+//! isolates its pages. On the others that fault could lose a committed write, which the checker
+//! never allows. `wal::tests::page_loss` and `server::tests::page_loss` cover it with the default
+//! format, on one member.
 
 use std::collections::BTreeMap;
 use std::fs;

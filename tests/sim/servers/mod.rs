@@ -14,6 +14,13 @@
 //! | `timing.rs`, `failover.rs` | The members' timeouts; scripted runs that check them |
 //! | `elections.rs` | Runs that bound the time without a leader |
 //! | `history.rs`, `leases.rs` | The checks |
+//!
+//! The simulator calls the steps that the server's threads call. LMDB's file is in memory, and
+//! keeps its last commit at a power cut.
+//!
+//! Every third seed is a sequence of outages. Half of the other runs corrupt or delete checkpoints
+//! and WALs, and half of all runs use auth. After the last fault, the members must have equal
+//! hashes, leases, members and alarms, and respond within two seconds.
 
 mod admin;
 mod auth;

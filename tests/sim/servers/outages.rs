@@ -3,6 +3,9 @@
 //! An old image or a forced cluster is outside Raft's guarantees, so these faults are not mixed
 //! with the random ones. Every member that exits is started again, for ever. After each outage, all
 //! members must serve every acknowledged write.
+//!
+//! If no peer's state reaches a waiting member's WAL, the simulator undoes the corruption, and
+//! every write must still be there.
 
 use std::fs;
 

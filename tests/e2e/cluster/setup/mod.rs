@@ -1,5 +1,11 @@
 //! `bramble cluster`. This file, `changes` and `ssh` test the commands that write folders; the
 //! others need root and namespaces.
+//!
+//! `make soak SUITE=setup` runs them on three network namespaces, with a script in place of
+//! systemd. It sets up, grows, replaces and renews a cluster under load. Then, through a real sshd,
+//! a cluster of release 0.2.0 is upgraded, loses a card to revocation and moves to another subnet.
+//! Last, each board command is killed at every call of `systemctl`, and the test follows the
+//! status's advice.
 
 pub mod boards;
 mod changes;
