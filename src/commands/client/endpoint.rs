@@ -1,5 +1,12 @@
 //! Parses endpoints in the forms that etcd's client accepts: `host:port`, `:port`, `http://`,
 //! `https://`, `unix:path` and `unixs:path`, the last two also with `//`.
+//!
+//! - `pi1:2379`, `[fd00::1]:2379` connects to that host, with TLS if a certificate flag is set. The
+//!   port may be a name from `/etc/services`.
+//! - `:2379` connects to 127.0.0.1.
+//! - `http://pi1:2379`, `https://pi1:2379` connects to that host, without or with TLS.
+//! - `unix:PATH`, `unix://PATH`, `unix:@NAME` connects to a Unix socket, or an abstract one.
+//!   `unixs` adds TLS.
 
 use std::fs;
 use std::path::PathBuf;

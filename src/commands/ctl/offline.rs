@@ -1,4 +1,10 @@
 //! `etcdutl defrag` and `etcdutl hashkv`, which work on a stopped member's files.
+//!
+//! A `--timeout` of 0 waits forever; otherwise both commands exit with code 1 if the member still
+//! runs. `hashkv` includes the writes in Bramble's WAL. It cannot find a WAL in a separate
+//! `--wal-dir`: it then warns, and the hash covers all writes only if the member was shut down
+//! cleanly. With a separate WAL, and for a snapshot or etcd's file, it needs space for a copy in
+//! `$TMPDIR` or `/var/tmp`.
 
 use std::path::Path;
 use std::thread;

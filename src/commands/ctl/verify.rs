@@ -1,4 +1,11 @@
 //! `verify`: checks a stopped member's data directory, and salvages a corrupt one.
+//!
+//! A read-only mount works, and `--data-dir` may also name a `member` directory. A possible loss at
+//! a power cut is reported as a note, not as corruption. So is damage to WAL entries that the
+//! checkpoint already contains. `--salvage` exits with 0, and its file's name and `--recipient`
+//! select compression and encryption. A `Lost:` line starts with `possibly` or `any` if the files
+//! cannot show whether there were such writes. The last line names up to 50 affected keys, as far
+//! as the damaged rows and the readable WAL frames show them.
 
 use std::path::Path;
 

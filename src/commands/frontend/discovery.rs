@@ -1,4 +1,10 @@
 //! `--discovery-srv`: takes a command's endpoints from DNS SRV records.
+//!
+//! For a command, the records take precedence over `--endpoints`. `--insecure-discovery=false`
+//! ignores the `http` records; if there are no `https` ones, the command then uses `--endpoints`.
+//! With `--insecure-discovery=false` and no `--cacert`, an `https` target must be inside the
+//! domain, because a forged record could name any host that has a certificate from a public CA. The
+//! certificate must name the record's target, as for etcdctl 3.7.3.
 
 use bramble_core::net::resolver::LookupError;
 use bramble_core::net::resolver::srv::{self, Service, Target};

@@ -2,6 +2,9 @@
 //!
 //! Command flags and global flags may appear before, between and after the arguments. The parser is
 //! hand-written because argh supports neither `--flag=value` nor `-wjson`, nor etcdctl's errors.
+//!
+//! Keys, values and paths may hold any bytes, in arguments, variables and the input of `txn` and
+//! `watch`. Passwords and the names of users, roles and members must be UTF-8.
 
 use std::io::Read;
 use std::time::Duration;

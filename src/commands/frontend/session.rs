@@ -1,4 +1,17 @@
 //! The global flags, and the client and output that they configure.
+//!
+//! These flags, or their variables, select the identity:
+//!
+//! - `--user NAME` (`ETCDCTL_USER`): that user; the password comes from a prompt, or from the first
+//!   line of a piped stdin.
+//! - `--user NAME:PASSWORD` (`ETCDCTL_USER`): that user.
+//! - `--user NAME --password PASSWORD` (`ETCDCTL_USER`, `ETCDCTL_PASSWORD`): that user, whose name
+//!   may contain colons.
+//! - `--auth-jwt-token TOKEN` (`ETCDCTL_AUTH_JWT_TOKEN`): the token's user; it overrides `--user`.
+//! - Only `--cert` and `--key` (`ETCDCTL_CERT`, `ETCDCTL_KEY`): the certificate's common name.
+//!
+//! A cluster with auth off ignores the credentials. A failed login exits with code 2. Unlike in
+//! etcdctl, `--command-timeout` also limits the `user` and `role` commands.
 
 use std::fs::File;
 use std::io::ErrorKind;

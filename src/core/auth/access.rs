@@ -1,5 +1,26 @@
 //! Permission checks. All of them pass while auth is disabled.
 //!
+//! # What each request needs
+//!
+//! A permission must cover the request's whole range, whichever keys exist.
+//!
+//! - **Range, RangeStream, Watch:** read.
+//! - **Put, DeleteRange:** write; also read with `prev_kv`. A put with a lease needs write on all
+//!   of the lease's keys.
+//! - **Txn:** read on the compares, and the permissions of all operations in both branches, at any
+//!   depth.
+//! - **LeaseRevoke, LeaseKeepAlive:** any user with write on the lease's keys.
+//! - **LeaseTimeToLive with keys, LeaseLeases:** any user with read on the keys of that lease, or
+//!   of all leases.
+//! - **Locks and elections:** the permissions for the keys below the name.
+//! - **LeaseGrant, LeaseTimeToLive, MemberList, Status, listing alarms:** any user.
+//! - **UserGet, RoleGet:** that user, a holder of that role, or the `root` role.
+//! - **Compact, Snapshot and all other Maintenance, Cluster and Auth calls:** the `root` role.
+//! - **Authenticate, AuthStatus, gRPC health, `/health`, `/livez`, `/readyz`, `/version`,
+//!   `/metrics`:** nothing.
+//!
+//! Clients of etcd authenticate again when a token is rejected.
+//!
 //! # Edge cases that differ from etcd
 //!
 //! `docs/tls.md` lists the differences that clients are likely to meet. These are the others:

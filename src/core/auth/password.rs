@@ -1,4 +1,7 @@
 //! Password hashes, as Go's bcrypt package writes them. Hashing takes tens of milliseconds or more.
+//!
+//! Each step of `--bcrypt-cost` (4 to 31, default 10) doubles the time of a login. Logins use at
+//! most half of the cores.
 
 use super::AuthError;
 

@@ -9,6 +9,8 @@
 //! in memory. A member that has not reached the index waits for a read index first. Entries
 //! replayed at startup create no tokens, since those may have expired. A Raft snapshot brings the
 //! leader's unexpired tokens, and revokes all others if its auth state differs.
+//!
+//! A member keeps the 20,000 most recently used tokens.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -3,6 +3,9 @@
 //!
 //! The encoding is described in `docs/internals/formats.md`. Decoded paths and modes are untrusted:
 //! every [`Attachment`] has passed the checks of [`Attachment::new`].
+//!
+//! Each file keeps its absolute path and its permissions, but not its owner. `--extract` writes
+//! only below the directory, follows no link there, and never replaces a file.
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Read, Write};

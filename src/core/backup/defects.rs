@@ -2,6 +2,9 @@
 //!
 //! It looks at the files as they are, because a file system may ignore the owner and the mode that
 //! were requested.
+//!
+//! The check runs on the backup thread, because a share can hang. A remount therefore shows only at
+//! the next backup.
 
 use std::fmt;
 use std::fs::Metadata;

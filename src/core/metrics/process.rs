@@ -1,5 +1,9 @@
 //! Process metrics from `/proc`, named as in Prometheus's client libraries. A value that cannot be
 //! read is omitted.
+//!
+//! The status's `flash` is the kernel's count of the process's writes, without the file system's
+//! journal. The kernel counts whole memory pages, so the figure is capped at the device's own count
+//! if the WAL and the checkpoint share that device.
 
 use std::fs;
 

@@ -12,6 +12,12 @@
 //! | [`changes`] | Decides whether the result has had writes since |
 //!
 //! The serving path does not depend on this module.
+//!
+//! Leases start again with their full TTL, or the last recorded remainder. The conversion of etcd's
+//! directory keeps the member and cluster ids, alarms, users, roles, the writes that are only in
+//! etcd's WAL, and the certificates of `--auto-tls` and `--peer-auto-tls`. Clients with an auth
+//! token must log in again. After a kill, the server refuses to start on the directory until
+//! `migrate` has run again.
 
 mod changes;
 mod etcd;

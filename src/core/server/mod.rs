@@ -39,6 +39,25 @@
 //! | `links` | Adapter to the peer transport |
 //! | `startup` | Bootstrap, recovery, repair and thread start |
 //! | `stepped` | A member without threads, for the simulator |
+//!
+//! # Log lines with etcd's texts
+//!
+//! These log lines have etcd's texts, for scripts that wait for them, such as those of Bitnami's
+//! image:
+//!
+//! - `ready to serve client requests`: the member has a leader and accepts clients.
+//! - `serving client traffic securely`, or `insecurely; this is strongly discouraged!`: just before
+//!   that, for each client URL.
+//! - `established TCP streaming connection with remote peer`: a peer has accepted this member's
+//!   connection.
+//! - `the member has been permanently removed from the cluster`: the member learns of its removal.
+//!   It then exits.
+//! - `ignored streaming request; ID mismatch`: a peer expects another member at this URL.
+//! - `"error":"cluster ID mismatch"`, in the JSON log: a peer belongs to another cluster.
+//!
+//! A request to add a member that comes up to a second too early waits instead of failing. A
+//! removed member that still runs creates no new files, so a directory that a script has emptied
+//! stays empty.
 
 mod admission;
 mod availability;

@@ -4,11 +4,11 @@
 //! The records are the two journals of `k3s`, the record of `restore`, the link that `disk` leaves,
 //! and the trial settings of `backup`. Apart from `k3s`, each command also writes its command line
 //! to `/var/lib/bramble-unfinished-1.NAME` before its first change, and removes that note when it
-//! ends. The server shows the findings in `/run/bramble-unfinished-1.json`. A step that remains
-//! (`docs/recovery.md`) for the owner has the record `/var/lib/bramble-remaining-1.STEP`, which
-//! holds k3s's pid and start time, the backups' former destination, or in JSON the volumes that
-//! have their files. `/var/lib/bramble-volumes/saved-1.json` lists the volumes that have a complete
-//! copy. These names have the version of their format.
+//! ends. The server shows the findings in `/run/bramble-unfinished-1.json`. A step that remains for
+//! the owner has the record `/var/lib/bramble-remaining-1.STEP`, which holds k3s's pid and start
+//! time, the backups' former destination, or in JSON the volumes that have their files.
+//! `/var/lib/bramble-volumes/saved-1.json` lists the volumes that have a complete copy. These names
+//! have the version of their format.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,8 @@
 //! `snapshot save`: from a running or a stopped member, to a file or a stream.
+//!
+//! The file gets mode 0600, and appears only when it is complete. A name without `.gz`, `.zip` or
+//! `.age` gets the plain snapshot. A stream is gzipped if `--recipient` or `--include` is given.
+//! `save` and `status` both check the SHA-256.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};

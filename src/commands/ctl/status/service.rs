@@ -3,6 +3,10 @@
 //! The server reports each phase of its startup, and the cause of its exit, as the unit's status
 //! text. systemd clears that text at the next start, a second later, and only then is the journal
 //! needed.
+//!
+//! With `--endpoints`, the command asks systemd only for one of the service's own URLs. With
+//! `--command-timeout`, it first waits that long for the server. While the service is down, only
+//! root can see the record of an unfinished command.
 
 use std::path::Path;
 use std::process::{Command, Stdio};

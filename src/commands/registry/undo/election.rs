@@ -2,8 +2,7 @@
 //!
 //! client-go's leader (`tools/leaderelection`) sleeps for its retry period after a renewal, tries
 //! until its renew deadline, and then exits. Like any other candidate, this one relies on those two
-//! together not exceeding the Lease's duration: 2 + 10 of 15 s by default, and 5 + 24 of 30 s with
-//! the settings of `cluster init`.
+//! together not exceeding the Lease's duration.
 //!
 //! Undo therefore waits for the Lease's duration and two seconds more. The behaviour is that of
 //! client-go 0.37.

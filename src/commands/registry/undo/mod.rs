@@ -15,8 +15,9 @@
 //! | [`execution`], [`election`], [`mod@write`] | Stop the controller manager, and write |
 //! | [`probe`], [`outcome`] | Observe and judge the result |
 //!
-//! `kubectl apply` would lose those. Writing the stored bytes bypasses the API server, so the
-//! command makes its checks itself (`admission.rs`). They follow the source of Kubernetes 1.37.
+//! `kubectl apply` would lose an object's UID, owners, status and field managers. Writing the
+//! stored bytes bypasses the API server, so the command makes its checks itself (`admission.rs`).
+//! They follow the source of Kubernetes 1.37.
 //!
 //! # Known limits
 //!

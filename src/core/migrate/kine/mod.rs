@@ -15,6 +15,10 @@
 //!
 //! The next write gets a revision above every id that kine has issued, also those of rows that were
 //! deleted by hand.
+//!
+//! With `--drop-history`, every key keeps its value, revisions and lease, and the store is
+//! compacted at its newest revision. Memory and disk space then depend on the live keys, not on the
+//! size of the file.
 
 mod export;
 mod keys;

@@ -1,4 +1,10 @@
 //! Opens a database and its WAL file read-only, and detects other processes that use them.
+//!
+//! - A copy may be gzipped, zipped or encrypted, one file per archive. For `state.db.gz`, the WAL
+//!   is `state.db-wal.gz`, or `state.db-wal` unless a `state.db` is there too. Both are unpacked to
+//!   temporary files on disk.
+//! - SQLite has no page checksums. A corrupt structure or WAL is refused, but an altered value
+//!   cannot be detected.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,6 +1,10 @@
 //! Tracks when the certificates in use expire, for the log, `/metrics` and `/status`.
 //!
 //! The state is global, like the metrics, and stays empty until [`monitor_expiry`] is called.
+//!
+//! A member checks its certificate and CA files every minute. From 30 days before an expiry, it
+//! warns in the status, and once a day in the log. A CA causes no warning if its file also has a
+//! renewal with the same subject and key.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,4 +1,8 @@
 //! Limits and memory budgets for connections.
+//!
+//! The server accepts as many connections as the file descriptor limit (at most 65,536) minus 128.
+//! Up to 256 of these are for peers, and 32 for metrics. Further clients wait in the accept queue;
+//! a peer or metrics listener instead closes its oldest connection that is not a member's.
 
 use std::sync::Arc;
 use std::time::Duration;

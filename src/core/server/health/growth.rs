@@ -1,4 +1,7 @@
 //! Measures how fast the store grows, to warn before it is full.
+//!
+//! `store-filling` needs 30 s of growth, at a rate that fills the quota, the disk or the memory
+//! within two hours.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;

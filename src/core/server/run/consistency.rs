@@ -8,9 +8,6 @@
 //! member until its hash has matched that of all voters. A member whose hash cannot be compared is
 //! asked again soon, and is reported if that persists.
 //!
-//! Depending on the flags, a starting member also compares before it serves. A member that was
-//! converted from etcd always does, and does not serve until a majority agrees with it.
-//!
 //! # When hashes are compared
 //!
 //! Members compare hashes of the same revisions every `--corrupt-check-time`, after compactions
@@ -26,12 +23,12 @@
 //!
 //! # After a conversion from etcd
 //!
-//! A converted member with peers takes part in Raft at once, but serves no client. Once it has
-//! applied an entry of a current leader, the end of etcd's log is settled, and it compares its
-//! HashKV with the voters'. It serves if a majority has the same hash, exits if no majority can,
-//! and otherwise tries again. Majorities intersect, so all members that serve agree. The file
-//! `snap/unverified` carries this duty across restarts. HashKV covers keys and history, not leases
-//! or users.
+//! A converted member with peers always compares. It takes part in Raft at once, but serves no
+//! client. Once it has applied an entry of a current leader, the end of etcd's log is settled, and
+//! it compares its HashKV with the voters'. It serves if a majority has the same hash, exits if no
+//! majority can, and otherwise tries again. Majorities intersect, so all members that serve agree.
+//! The file `snap/unverified` carries this duty across restarts. HashKV covers keys and history,
+//! not leases or users.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

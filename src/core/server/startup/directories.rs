@@ -1,4 +1,10 @@
 //! Creates, locks and syncs the directories of a starting member.
+//!
+//! The log line `write path` names the file systems of the WAL and the checkpoint. Its `wal-io` is
+//! `direct` if a small write costs one sector (ext4 on Linux 6.1 or later), and `buffered` if it
+//! costs a page. If `copy-on-write` is true, every overwrite needs a free block. If there is no
+//! space to rewrite a file without copy-on-write, the server warns, starts, and tries again at the
+//! next start.
 
 use std::fs;
 use std::io::{self, Read};

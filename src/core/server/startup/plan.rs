@@ -24,10 +24,10 @@
 //!
 //! A start is *forced* by `--force-new-cluster` or by the marker of `cluster recover`. The marker
 //! overrules every verdict. The flag, which may have been left in the settings, overrules all but
-//! the first two. *Peers may repair* a member that has peers, is not forced, and has *repairs on*
-//! (`--on-corruption=repair`). A member is *anchored* if backups are scheduled and it has an anchor
-//! (`server/offline/roll_forward.rs`). A *restore is wanted* with `--restore-if-empty`, unless the
-//! member is joining a cluster.
+//! `rival` and `second-cluster`. *Peers may repair* a member that has peers, is not forced, and has
+//! *repairs on* (`--on-corruption=repair`). A member is *anchored* if backups are scheduled and it
+//! has an anchor (`server/storage/anchor.rs`). A *restore is wanted* with `--restore-if-empty`,
+//! unless the member is joining a cluster.
 //!
 //! # Files
 //!

@@ -1,4 +1,7 @@
 //! Checks that the backups carry what this k3s would need on a new card.
+//!
+//! `backup-incomplete` is reported while k3s runs on the store, and `member.files` cannot hold one
+//! of its files, or lacks a change that is over a minute old.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,9 @@
 //! The datastore settings of a Kubernetes server, for k3s and for kubeadm.
+//!
+//! The cluster commands write k3s's `bramble.yaml`, with elections on, if k3s has an endpoint on
+//! this or another board, is a stopped server with the store's token and no data, or is about to
+//! replace a server. A board without k3s, or with an agent, gets the drop-in
+//! `k3s.service.d/bramble.conf`, which only a server reads.
 
 use std::path::Path;
 

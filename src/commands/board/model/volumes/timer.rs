@@ -2,6 +2,9 @@
 //!
 //! `bramble-volumes.service` records the result of each run, and a drop-in does the same for the
 //! units of release 0.7.0's guide.
+//!
+//! The units write systemd's result to `/var/lib/bramble-volumes/result`, which outlasts a reboot.
+//! Without a run, the age of `volume-backup` counts from the timer's link.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,5 +1,9 @@
 //! Checks that the boards agree with the cluster: their addresses, roster and revocations, and
 //! their local clients' settings.
+//!
+//! `client-rejected` needs five failed TLS handshakes of a local client over 10 s or more. It
+//! clears 10 to 150 s after the last attempt. `revocation-missed` compares neither X.509 CRLs nor
+//! members of releases that do not report their revoked keys.
 
 use super::Severity::{Critical, Warning};
 use super::{AT_THE_FOLDERS, Finding, log_command};

@@ -1,5 +1,9 @@
 //! Checks that a restore would work after the loss of a board: some backups leave it, and they
 //! carry Kubernetes's keys.
+//!
+//! `off-board-backups-ended` needs this member to have seen backups leave a board, so a member with
+//! a new store cannot report it. `backup-token` means that the newest backup has no file named
+//! `*token` that fits k3s's bootstrap data.
 
 use super::Severity::{Note, Warning};
 use super::{AT_THE_FOLDERS, Finding, backup_command, client_command};

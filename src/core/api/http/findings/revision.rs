@@ -1,4 +1,7 @@
 //! Checks whether the revision is too large for some clients.
+//!
+//! `revision-32-bit` is a warning if a control plane Node runs a 32-bit Kubernetes 1.31 to 1.36. If
+//! the store has no control plane Node, a 32-bit member warns and a 64-bit one makes a note.
 
 use super::Finding;
 use super::Severity::{Note, Warning};

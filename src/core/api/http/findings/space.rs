@@ -1,4 +1,7 @@
 //! Checks the quota, the disk's free space, the memory limit and the NOSPACE alarm.
+//!
+//! The largest key prefixes are estimated from a sample that includes old revisions. Namespaces and
+//! keys are shown only to a caller who may read them.
 
 use std::time::Duration;
 

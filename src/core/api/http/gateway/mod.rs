@@ -14,6 +14,37 @@
 //! | [`responses`] | Writes a response message as JSON, in chunks if it is large |
 //! | [`errors`] | The HTTP status and JSON body of a gRPC status |
 //! | [`websocket`], [`charged_stream`] | Carries a call over a WebSocket, within the request budget |
+//!
+//! # Encoding
+//!
+//! Each route is served over HTTP/1.1 and HTTP/2. An empty body is an empty message, and `/v3beta/`
+//! is an alias of `/v3/`. Calls count in the `grpc_server_*` metrics.
+//!
+//! - **Field names:** in a request, `range_end` or `rangeEnd`; unknown fields are ignored. In a
+//!   response, `range_end`; fields with a default value are omitted.
+//! - **Keys and values:** in a request, base64, standard or URL-safe, with or without padding. In a
+//!   response, standard base64.
+//! - **64-bit integers:** in a request, a string or a number, read exactly. A whole value may have
+//!   a fraction or an exponent, as in `1.5e1`. In a response, a string.
+//! - **Enums:** in a request, a name, or a number in any of those spellings; an unknown name is
+//!   ignored. In a response, a name.
+//!
+//! `watch`, `keepalive`, `observe` and `snapshot` end with `{"error": ...}` if they fail. The body
+//! of `watch` and `keepalive` may hold any number of objects, and may stay open while the responses
+//! arrive. `Grpc-Metadata-NAME` headers become gRPC metadata.
+//!
+//! # Limits
+//!
+//! - JSON text of one request: 1.5 × (`--max-request-bytes` + 512 KiB), or 3 MiB by default. Beyond
+//!   that: 429; a WebSocket closes with code 1009.
+//! - Nesting: 127 objects and lists. Beyond that: 400.
+//! - The decoded request must fit the budget for small requests. Each object or list counts as
+//!   1 KiB, and each comma as 128 bytes. Beyond that: 500 with `etcdserver: too many requests`.
+//! - 60 s to send the body, including any wait for memory, except for `watch` and `keepalive`.
+//!   Beyond that: 504.
+//! - 5 minutes without reading a pending response. Beyond that: the stream or connection is closed.
+//! - Over 64 KiB of HTTP/1.1 input that has waited for 30 to 60 s behind a response. Beyond that:
+//!   the connection is closed.
 
 mod call;
 mod charged_stream;

@@ -17,6 +17,11 @@
 //! background, two handshakes at a time, so with such a key, clients that reconnect together wait
 //! for each other. A member signs for its outbound connections on the thread that carries
 //! heartbeats, so a slow peer key delays those.
+//!
+//! # Files
+//!
+//! The first PEM block whose label ends in `PRIVATE KEY` is used, so one file can hold both a key
+//! and its certificate. Encrypted keys are refused, as in etcd.
 
 mod encodings;
 mod rsa;
