@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2154 # switch.sh sources the files that share these variables
-# Runs the code blocks of the manual's first pages, in their order, as the user pi on a terminal. docs/internals/testing.md
-# describes the kinds of blocks.
+# Runs the code blocks of the manual's first pages, in the order of scenario_manual, as the user pi on a terminal.
+# docs/internals/testing.md describes the kinds of blocks.
 
 MARKER='^<!-- not run: (.+) -->$'
 # A question in a console block, and its answer.
@@ -87,12 +87,12 @@ prepare_board() {
     mount_disk "$1" "$2" /mnt/usb
 }
 
-# repeat_on BOARD HEADING [SED_SCRIPT]: runs the `sh` blocks of that section of the guide, as the script changes them.
+# repeat_on BOARD PAGE#HEADING [SED_SCRIPT]: runs the `sh` blocks of that section, as the script changes them.
 repeat_on() {
     local script
     # shellcheck disable=SC2016 # the backticks are Markdown's
-    script=$(sed -n "/^#* $2\$/,/^#/p" "$here/../../docs/guide.md" | sed -n '/^```sh$/,/^```$/p' | sed "/^\`/d; ${3:-}")
-    [ -n "$script" ] || fail "the guide should have commands under: $2"
+    script=$(sed -n "/^#* ${2#*#}\$/,/^#/p" "$here/../../docs/${2%%#*}.md" | sed -n '/^```sh$/,/^```$/p' | sed "/^\`/d; ${3:-}")
+    [ -n "$script" ] || fail "the manual should have commands under: $2"
     on "$1" "$script"
 }
 
@@ -137,7 +137,7 @@ prepare_section() {
     adaptation=
     case $1 in
     'guide#3. Send the backups to the USB disk') plug_usb_disk ;;
-    'guide#If the card dies')
+    'recovery#A dead card')
         save_object before-new-card
         flash_for_manual
         install_package pi1
@@ -155,33 +155,33 @@ prepare_section() {
         on pi1 'sudo mount /mnt/usb; sudo systemctl start k3s; sudo bramble backup'
         check_is_healthy
         ;;
-    'guide#Prepare the new boards')
+    'clustering#Prepare the new boards')
         prepare_board pi2 usb2
         prepare_board pi3 usb3
         ;;
-    'guide#Start k3s on the new boards')
+    'clustering#Start k3s on the new boards')
         tr -d '\r' <"$box/output" >"$box/printed"
         supply_prerequisites pi2 pi3
         install_as_printed pi2 pi3
         ;;
-    'guide#While a board is off')
+    'clustering#While a board is off')
         cut_power pi2
         reports pi1 member-down
         ;;
-    'guide#If one card of three dies') prepare_board pi2 usb2 ;;
-    'guide#If that card held the directory') prepare_board pi1 usb ;;
-    'guide#Replace the backup disk')
+    'recovery#If one card of three dies') prepare_board pi2 usb2 ;;
+    'recovery#If that card held the directory') prepare_board pi1 usb ;;
+    'backups#Replace the backup disk')
         on pi1 'sudo umount /mnt/usb'
         plug_usb_disk usb4
-        repeat_on pi1 '3. Send the backups to the USB disk'
+        repeat_on pi1 'guide#3. Send the backups to the USB disk'
         ;;
-    'guide#Change or replace the key')
+    'backups#Change or replace the key')
         for board in "${SERVERS[@]}"; do
             install -m 644 "$AGE_IDENTITY" "$box/$board/home/pi/key.txt"
         done
         adaptation="s/age1[.]*/$AGE_RECIPIENT/"
         ;;
-    'guide#Go back to one board')
+    'clustering#Go back to one board')
         for board in "${SERVERS[@]}"; do
             install_killall "$board"
             echo "{apiVersion: v1, kind: Node, metadata: {name: $board}}" >"$box/pi1/home/pi/node.yaml"
@@ -197,14 +197,14 @@ prepare_section() {
         save_object before-damage
         as_root pi1 sh -c 'systemctl stop k3s bramble; shred -n 1 /var/lib/bramble/member/snap/db /var/lib/bramble/member/wal/*'
         ;;
-    'guide#Undo a mistake') make_mistakes ;;
+    'undo#Undo a mistake') make_mistakes ;;
     'guide#Keep the volume of a deleted claim')
         kubectl create -f /lab/guest/mistakes.yaml
         kubectl -n shop wait --for='jsonpath={.status.phase}=Bound' pvc/data
         kubectl patch pv shop -p '{"spec": {"persistentVolumeReclaimPolicy": "Delete"}}'
         ;;
     'guide#Back the files up every night') as_root pi1 install -D -m 640 -o 999 /etc/debian_version $VOLUME_FILE ;;
-    'guide#Revert an edit')
+    'undo#Revert an edit')
         until_true "the key history has a date after the undo" lease_renewed_after "$(date -u +%FT%T.%6NZ)"
         use_present_moment
         kubectl -n shop set image deployment/web web=typo
@@ -237,7 +237,7 @@ check_section() {
         on pi1 'systemctl show bramble --property=Environment'
         said ETCD_RELAXED_PREFIXES
         ;;
-    'guide#If the card dies')
+    'recovery#A dead card')
         on pi1 "sudo cmp /etc/debian_version $VOLUME_FILE; sudo stat -c %a:%u $VOLUME_FILE; sudo systemctl start bramble-volumes"
         said 640:999
         fails pi1 'sudo bramble k3s status' 'memory cgroup'
@@ -248,13 +248,13 @@ check_section() {
         on pi1 'sudo bramble restore --volumes --yes'
         on pi1 "sudo grep newer $VOLUME_FILE; sudo cp /etc/debian_version $VOLUME_FILE"
         ;;
-    'guide#Replace a card that still works') on pi1 'sudo systemctl start k3s' ;;
+    'recovery#Replace a card that still works') on pi1 'sudo systemctl start k3s' ;;
     'guide#3. Send the backups to the USB disk')
-        repeat_on pi1 "${1#*#}" '/fstab/!d'
-        repeat_on pi1 "${1#*#}" '/fstab/!d; s/usb/usb2/g; s/sda1/sdz1/; s/.*/! { &; } || exit 1/'
+        repeat_on pi1 "$1" '/fstab/!d'
+        repeat_on pi1 "$1" '/fstab/!d; s/usb/usb2/g; s/sda1/sdz1/; s/.*/! { &; } || exit 1/'
         [ "$(grep -c /mnt/usb "$box/pi1/etc/fstab")" = 1 ] || fail "a repeated or mistyped line should add nothing to fstab"
         as_root pi1 sh -c 'mkdir /mnt/usb2; echo "UUID=0 /mnt/usb2 ext4 nofail" >>/etc/fstab'
-        repeat_on pi1 "${1#*#}" '/mountpoint/!d; s/usb/usb2/g; s/.*/! { &; } || exit 1/'
+        repeat_on pi1 "$1" '/mountpoint/!d; s/usb/usb2/g; s/.*/! { &; } || exit 1/'
         as_root pi1 sed -i /usb2/d /etc/fstab
         ;;
     'guide#Back the files up every night')
@@ -266,18 +266,18 @@ check_section() {
         until_true "the status names the claim" status_is pi1 \
             '.volumes.saved == 1 and .volumes.unsaved == [{name: "shop/data", reason: "other-path", place: "/srv/shop"}]'
         ;;
-    'guide#Replace the backup disk')
+    'backups#Replace the backup disk')
         on pi1 'sudo ls /mnt/usb/volumes/snapshots/ | grep .'
         check_three_boards
         ;;
-    'guide#Change or replace the key')
+    'backups#Change or replace the key')
         for board in pi2 pi3; do
             reports pi1 backup-unencrypted
-            repeat_on $board "${1#*#}" "$adaptation"
+            repeat_on $board "$1" "$adaptation"
         done
         check_three_boards
         ;;
-    'guide#Go back to one board')
+    'clustering#Go back to one board')
         until_true "pi1 is healthy and alone" status_is pi1 '.health == "healthy" and (.members | length) == 1'
         kubectl create configmap alone
         kubectl get configmap before-new-card
@@ -287,9 +287,9 @@ check_section() {
         kubectl get configmap before-damage
         ;;
     'guide#When something is wrong') check_is_healthy ;;
-    'guide#Bring a file back')
+    'undo#Bring a file back')
         check_restored_file
-        repeat_on pi1 'Bring a file back' "s/photo/'*_shop_data'/"
+        repeat_on pi1 "$1" "s/photo/'*_shop_data'/"
         check_restored_file
         ;;
     'guide#Check today that it would work')
@@ -297,20 +297,20 @@ check_section() {
         check_finds_damage .db.gz
         on pi1 'sudo bramble backup'
         ;;
-    'guide#Form the cluster') (($(wc -l <"$box/output") <= 32)) || fail_with_output "this should print about 30 lines" ;;
-    'guide#Start k3s on the new boards')
+    'clustering#Form the cluster') (($(wc -l <"$box/output") <= 32)) || fail_with_output "this should print about 30 lines" ;;
+    'clustering#Start k3s on the new boards')
         as_root pi2 install -D /etc/debian_version $VOLUME_FILE
-        repeat_on pi2 'Back the files up every night'
+        repeat_on pi2 'guide#Back the files up every night'
         check_three_boards
         ;;
-    'guide#While a board is off')
+    'clustering#While a board is off')
         switch_on pi2
         check_three_boards
         ;;
-    'guide#If one card of three dies') finish_new_card pi2 ;;
-    'guide#If that card held the directory') finish_new_card pi1 ;;
+    'recovery#If one card of three dies') finish_new_card pi2 ;;
+    'recovery#If that card held the directory') finish_new_card pi1 ;;
     'guide#Keep the volume of a deleted claim') kubectl get pv shop | grep Retain ;;
-    'guide#Revert an edit') kubectl -n shop get deployment web -o wide | grep nginx ;;
+    'undo#Revert an edit') kubectl -n shop get deployment web -o wide | grep nginx ;;
     'recovery#Rewind the whole store')
         on pi1 'sudo systemctl restart k3s'
         kubectl get configmap before-moment
@@ -437,6 +437,17 @@ follow_page() {
     check_section "$section"
 }
 
+# follow_part PAGE HEADING [NEXT_HEADING]: follows a page of docs/ from one heading until before the other, or to its end.
+follow_part() {
+    local heading
+    local script="/^#* $2\$/,\$ !d"
+    for heading in "${@:2}"; do
+        grep -qx "#* $heading" "$here/../../docs/$1.md" || fail "docs/$1.md should have the heading: $heading"
+    done
+    [ $# = 2 ] || script+="; /^#* $3\$/,\$ d"
+    follow_page "docs/$1.md" "$script"
+}
+
 # The status prints each loopback address that these pages give, and a browser gets the page there, also from `/`.
 check_page_address() {
     local urls url target
@@ -458,8 +469,6 @@ check_sections_exist() {
 
 # The README meets a running k3s, and the guide a new card. Neither needs kine.
 scenario_manual() {
-    local three_boards='/^## Grow to three boards/,$'
-    local page
     : >"$box/expected"
     rm -f "$box"/state/usb*.disk
     flash_for_manual flash_prepared
@@ -473,14 +482,23 @@ scenario_manual() {
     flash_for_manual
     # This is Kubernetes's default. The stand-in would compact every 5 s.
     configure_k3s 'kube-apiserver-arg: [etcd-compaction-interval=5m]'
-    follow_page docs/guide.md "$three_boards d"
-    for page in tutorial status recovery backups; do
-        follow_page "docs/$page.md"
-    done
+    # Each part needs the state that the earlier ones leave. Together they cover every page here but clustering.md.
+    follow_part guide 'Guide' 'Check today that it would work'
+    follow_part undo 'Undo' 'Kubernetes objects'
+    follow_part recovery 'Recovery' 'If one card of three dies'
+    follow_part guide 'Check today that it would work'
+    follow_part undo 'Kubernetes objects'
+    follow_page docs/status.md
+    follow_part recovery 'Restore a board'
+    follow_part backups 'Backups' 'Replace the backup disk'
     check_page_address
-    # The other pages need a single board, and their settings are not the guide's.
+
+    # The parts above need a single board, and their settings are not the guide's.
     on pi1 "sudo sed -i '/^ETCD_/d' /etc/default/bramble; sudo systemctl restart bramble k3s"
-    follow_page docs/guide.md "$three_boards !d"
+    follow_part clustering 'Grow to three boards' 'Three boards'
+    follow_part recovery 'If one card of three dies' 'Restore a board'
+    follow_part backups 'Replace the backup disk'
+    follow_part clustering 'Go back to one board' 'Move to other addresses'
     check_sections_exist
     echo "ok: $blocks_run blocks have run, and $blocks_marked are marked"
 }
