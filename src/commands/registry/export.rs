@@ -1,4 +1,17 @@
 //! Removes what the cluster has added to an object, so that `kubectl apply` can create it again.
+//!
+//! An export omits:
+//!
+//! - **Every object:** `status`, the metadata that the API server sets, deletion fields, owner
+//!   references, `last-applied-configuration`, and fields that are known only by number.
+//! - **Pod:** ephemeral containers, the priority and overhead from its classes, and the node unless
+//!   a client chose it.
+//! - **Service:** cluster IPs and node ports, unless a client chose them.
+//! - **Job:** the generated selector and its labels.
+//! - **Deployment:** the revision annotation.
+//! - **PersistentVolume and its claim:** the old claim's UID and the binding annotations, so that
+//!   the two bind again.
+//! - **A ServiceAccount's token Secret:** the token, which the controller issues again.
 
 use serde_json::Value;
 

@@ -3,6 +3,24 @@
 //!
 //! Definitions and volumes are shared with the rest of the cluster. Those that still exist are left
 //! out, so that their later changes remain.
+//!
+//! Whether the export has an object depends on its kind:
+//!
+//! - **The namespace and its objects:** yes. Secrets and claims even if a controller owns them.
+//! - **The definitions of its custom resources, and the volumes of its claims:** only if they no
+//!   longer exist, so that later changes remain. If a definition is new, kubectl may need a second
+//!   run.
+//! - **A volume that its deleted claim has released:** as it is now, without the old claim's UID. A
+//!   second `apply` of the same file fails for it, which keeps it bound.
+//! - **A volume with the policy `Delete` that the running cluster has released or deleted:** no.
+//!   Its claim asks for a new one.
+//! - **Events, leases, and what controllers recreate, such as a Deployment's Pods:** no.
+//! - **Finished Jobs and Pods:** no, because they would run again.
+//! - **Other cluster-scoped objects, such as ClusterRoles:** no. A warning names those that have
+//!   vanished, for `get --export`.
+//!
+//! `export` and `deleted` compare the backups with the running store. With `--backup`, they do so
+//! only if `--endpoints` is named too.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,7 @@
 //! Resolves the argument of a command that reads backups, and opens the state that it names.
+//!
+//! For a backup directory called `bramble`, its parent works as a source too. Every command that
+//! reads or creates a data directory refuses that of a running member.
 
 use std::fmt;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,7 @@
 //! Reads the existing backups and the settings for the next one, at the start of an attempt.
+//!
+//! The service looks at the files of a directory at its start and at each backup. Files that macOS,
+//! Windows, a Synology or Syncthing leave among the backups are ignored.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,4 +1,30 @@
 //! Decides what a card gets. This module does no I/O.
+//!
+//! In a cluster, a new card gets the following from another board:
+//!
+//! - **k3s's version, token and encryption key:** those of the other board. A former agent gets
+//!   none.
+//! - **k3s's settings and the files that they name:** those of its own last card, unchanged, if the
+//!   destination has that card's backups. The command warns where the other board's differ.
+//!   Otherwise the other board's, without those of one board, such as `node-ip`, `bind-address` and
+//!   `data-dir`.
+//! - **The node's password:** that of its last card. Otherwise, if the node has the board's name,
+//!   the command deletes the Secret with the old password, so that k3s accepts a new one.
+//! - **Bramble's limits, metrics and schedule:** those that the owner has not set there.
+//! - **The destination of the backups:** the other board's bucket, with its keys. Otherwise a
+//!   mounted disk that has this board's backups, or one at the other board's path.
+//!
+//! After a restore, the backups resume with the same destination and recipients, even under another
+//! host name or user id, or the plan says what they need. If the host has another name, k3s gets
+//! the old one as `node-name`, because local volumes are bound to it. A cluster command exits with
+//! 1 if it cannot pass k3s's token or the backups' destination on, as when the boards have
+//! different releases.
+//!
+//! Only `--no-encryption` ends the encryption. A board without recipients takes those of the
+//! backups that it restores, of the cluster that it joins, or of the other members when it gets a
+//! new destination. If it cannot read them, or the members' keys differ, its backups stay on the
+//! card, or the plan asks first. With `--identity`, a new card of a cluster prefers recipients that
+//! this key opens: the other members', and then those of its own last backup.
 
 use std::path::Path;
 

@@ -3,6 +3,18 @@
 //! A command is refused if it could lose the writes that the unfinished one guards, or would keep
 //! that one from continuing. The commands that recover from a dead disk or board stay available, or
 //! follow one explicit step that the refusal names.
+//!
+//! Each interrupted command makes these commands refuse:
+//!
+//! - **`restore`:** `cluster install`, and `k3s` without `--fresh`.
+//! - **`disk`, after it has moved the store:** all others.
+//! - **`k3s switch` or `leave`:** `disk`, unless the store's disk is lost; `cluster` on a single
+//!   board.
+//! - **The same with `--ssh`:** all but `backup`, except while Bramble's cluster has the data.
+//! - **`backup`, `undo`, `cluster install`, `recover`, `rejoin`, or `disk` at another step:**
+//!   `k3s`.
+//!
+//! An `undo` that would stop k3s refuses in all but the last case.
 
 /// A command that changes this board.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -16,6 +16,9 @@
 //!
 //! Backups are refused if they are ahead of the server, disagree with it about a write, or have
 //! another UID for `kube-system`.
+//!
+//! The backups of all members in this board's destination are read. A backup that no `--identity`
+//! opens is skipped with a warning. The space for the temporary file is checked first.
 
 mod backups;
 mod clock;

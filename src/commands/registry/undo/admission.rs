@@ -25,6 +25,43 @@
 //!
 //! A rescued object, a claim without its volume, a Pod, an outdated CronJob and a bitmap need a
 //! change. They are written as JSON, which the API server reads too.
+//!
+//! # What becomes of each kind of object
+//!
+//! - **Events, leases, Nodes, and what controllers recreate, such as a Deployment's Pods:**
+//!   ignored. If the user names a Node or a Pod, the command says how to export it.
+//! - **A Deployment's ReplicaSet:** returns if it had replicas and the Deployment would not create
+//!   it again, as when that is paused or in a rollout. The others are ignored, so
+//!   `kubectl rollout undo` loses its older history.
+//! - **What belongs only to ignored objects, such as a scanner's report on a ReplicaSet:** ignored,
+//!   unless it is a claim.
+//! - **A terminating object, other than a Pod:** stops terminating at once, and keeps its current
+//!   contents. It loses its references to owners that neither exist nor return.
+//! - **A Secret, a ServiceAccount or a claim with a retained volume, in a terminating namespace:**
+//!   returns just before the namespace reopens, so that a GitOps controller cannot take its name.
+//!   One whose owner is gone too returns with that owner.
+//! - **A deleted workload, while any volume is `Released` with the policy `Delete`:** left out,
+//!   because it may be the provisioner, unless the user answers that the files may be lost. `--yes`
+//!   is not that answer.
+//! - **Such a volume, when a terminating workload or its namespace is taken back:** gets the policy
+//!   `Retain` first, because that rescue cannot wait.
+//! - **A webhook or an APIService:** returns once its own Service selects a Pod. Left out with the
+//!   workloads, or if its Service is gone or would have no Pod.
+//! - **A workload, while a deletion of the mistake cannot be stopped, or another custom resource
+//!   has been terminating since then:** left out, because it may be the operator that would run the
+//!   finalizer.
+//! - **A claim or a Secret whose name belongs to a new one with other contents:** left out. Any
+//!   other object that was created again stays as it is now.
+//! - **A finished Job:** returns as finished.
+//! - **An unfinished Job, or a Pod that runs once:** left out.
+//! - **Another Pod without an owner:** returns with a new UID, and is scheduled again. The command
+//!   waits up to two minutes for the old one to end, unless its node is not ready.
+//! - **A Service whose address or node port is taken:** left out.
+//! - **A claim whose volume is about to be deleted, or has another claim:** left out, with its
+//!   StatefulSet.
+//! - **An object whose encryption key or API version has been retired:** left out.
+//! - **An object whose namespace, CRD or owner is gone:** left out.
+//! - **Helm's records, if the release has been installed again:** left out.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,6 +3,10 @@
 //! Undo reads only the store. It counts the Pods that are neither terminating nor finished by their
 //! controller's UID, and writes what had to wait: webhooks, Pods whose predecessors were ending,
 //! and claims whose volumes were being deleted.
+//!
+//! A StatefulSet that starts its Pods in order needs only one Pod to count as restored. Undo warns
+//! of other deletions in the namespace within about 20 s of the mistake. With `-n NAMESPACE --yes`
+//! and neither a name nor `--since`, those make it exit with 1 too.
 
 use std::collections::BTreeSet;
 

@@ -32,6 +32,9 @@
 //! The log causes at most five full backups in a row, and then one every five minutes. The finding
 //! `backup-log-behind` appears when a piece fails, or when changes have waited a minute longer than
 //! two intervals.
+//!
+//! In a bucket, each piece costs one PUT and later one DELETE: at 60 s, at most 43,200 of each in
+//! 30 days. Every 60th piece adds two listings.
 
 use std::time::{Duration, Instant};
 

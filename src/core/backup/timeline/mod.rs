@@ -14,6 +14,12 @@
 //! | [`read`] | List the destination, and open the chosen state |
 //!
 //! Only [`read`] does I/O.
+//!
+//! Commands follow a cluster through restores, renames, replaced boards and a second `k3s switch`,
+//! and consider the backups of all its members, so a new card may have any host name. On a new
+//! card, `restore` asks if its host name has no backups, or if another cluster's are clearly newer.
+//! The status warns if the store's revision is less than half that of another history, or more than
+//! 1000 below it.
 
 mod ancestry;
 mod at;

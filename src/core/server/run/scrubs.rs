@@ -6,6 +6,9 @@
 //! the repair. If it finds the same part corrupt, the member exits, and startup repairs it by other
 //! means. While that would end the quorum for good, the member stays: every read verifies its data,
 //! so nothing corrupt is served.
+//!
+//! With `--on-corruption=stop`, a member whose scrub finds the WAL corrupt writes a checkpoint
+//! before it exits, because its memory holds the last good copy.
 
 use std::sync::Arc;
 use std::time::Duration;

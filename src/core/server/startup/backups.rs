@@ -12,6 +12,17 @@
 //! The checkpoint and the WAL cannot appear in one rename, so the marker `member/filling` exists
 //! while they are written. A start that finds it sets both aside, unless a server has run on them.
 //! The restored store inherits the backups of its history, and so prunes them.
+//!
+//! With `--restore-if-empty`, the member waits in these cases:
+//!
+//! - The destination is unreachable, or has no backup with the member's name. A missing mount looks
+//!   the same.
+//! - The newest history does not continue the others, as after an empty start, an old image or a
+//!   rehearsed restore. Move the unwanted backups away.
+//! - The member's backups continue under another name. Run `sudo bramble restore`, or move those
+//!   away.
+//! - The newest backup or its log is damaged, encrypted, a cluster's, or from an old release. Run
+//!   `sudo bramble restore`.
 
 use std::time::Duration;
 

@@ -40,6 +40,30 @@
 //!
 //! No repair returns the member to an older state. If a scrub finds corruption that needs a
 //! restart, the member postpones its exit while the quorum needs it and no peer could repair it.
+//!
+//! # Repairs from the peers
+//!
+//! A member of a cluster uses the smallest repair that is safe:
+//!
+//! - **The checkpoint is damaged, while the end of the WAL is intact:** it fetches a peer's state,
+//!   and keeps its id, vote and log. This needs one running peer, and no leader. That peer may lag
+//!   by as much as this member's WAL reaches back: normally 5,000 writes or more.
+//! - **Nothing is damaged, but the member has booted from an older card or copy:** it fetches the
+//!   current state, and keeps its id. The newer disk stays usable. This needs all other members.
+//! - **The end of the WAL is damaged:** it has the leader remove its id and add a new one, because
+//!   it may have forgotten votes and writes. The name stays, and a learner stays a learner. This
+//!   needs a majority without this member, which a cluster of two lacks.
+//!
+//! If the disk has no space for a second checkpoint, the member gets a new id too. A repair needs
+//! no credentials besides the member's peer certificate, and continues after an interruption. The
+//! network and the card set its time: at 10 MB a second, 100 MB take 10 s.
+//!
+//! - **The superseded files move to `member/damaged`**, and those of a separate `--wal-dir` to
+//!   `damaged` in that directory. If the member got a new id, `bramble verify --data-dir` can read
+//!   them. They stay until the next such repair, unless the disk lacks space. The owner may delete
+//!   them.
+//! - **After three such repairs of corruption in 30 days, the member asks for a new disk.** While
+//!   the others have no quorum, it fetches a state up to ten times.
 
 mod backups;
 mod bootstrap;

@@ -12,6 +12,9 @@
 //! `ETCD_PEER_CERT_ALLOWED_CN`, that list decides instead.
 //!
 //! Each member dials its peers from its board's first address, as with etcd's `SetMemberLocalAddr`.
+//!
+//! `install` retries a membership change that fails with `unhealthy cluster` for 20 seconds, and
+//! waits ten minutes for a learner to catch up.
 
 use std::mem::discriminant;
 use std::path::Path;

@@ -4,6 +4,18 @@
 //! The store moves only after a quorum of the other boards has added this one as a learner. A
 //! current member of that cluster keeps its store, so a repeated run continues where an interrupted
 //! one has stopped.
+//!
+//! The outcome depends on the board:
+//!
+//! - **The board has an outdated or corrupt store, or none:** `rejoin` joins. If the cluster still
+//!   lists the board's old member, it removes that first.
+//! - **The board is a voter of that cluster, a clone of one, or the board that the command names:**
+//!   `rejoin` refuses.
+//! - **The board has a quorum in another cluster, or has writes of its own:** `rejoin` asks first,
+//!   because that cluster's writes are given up.
+//! - **The board finds no cluster with a quorum:** `rejoin` refuses after 20 seconds.
+//! - **The board has a new card, and so no cluster settings:** `rejoin` refuses. Run
+//!   `bramble cluster sync --ssh`, which joins in the same way.
 
 use std::thread::sleep;
 use std::time::Instant;

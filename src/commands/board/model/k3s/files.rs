@@ -1,4 +1,19 @@
 //! Finds the files that k3s needs beside its datastore. It changes nothing.
+//!
+//! The backups carry these files of k3s, for these reasons:
+//!
+//! - **`/var/lib/rancher/k3s/server/token`:** k3s stores its CAs in the datastore, encrypted with
+//!   this token, and does not start with another one.
+//! - **`/etc/rancher/node/password`:** a node proves its name with it.
+//! - **`server/cred/encryption-config.json`:** it is the key of encrypted Secrets, and the store
+//!   may not have it.
+//! - **`/etc/rancher/k3s` and the files that k3s's settings name, up to 64 files and 256 KiB:**
+//!   kube-apiserver exits without its audit policy, for example. Keep such files there or in k3s's
+//!   `server` directory, because a restore only saves the others for the owner to put back.
+//! - **The `.skip` files in `server/manifests`:** without one, k3s overwrites the owner's version
+//!   of that component.
+//! - **Its version, flags and variables, and the host name:** an older k3s may not read the data,
+//!   and another name makes another node.
 
 use std::fs;
 use std::io::ErrorKind;

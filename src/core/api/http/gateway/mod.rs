@@ -43,8 +43,8 @@
 //! - 60 s to send the body, including any wait for memory, except for `watch` and `keepalive`.
 //!   Beyond that: 504.
 //! - 5 minutes without reading a pending response. Beyond that: the stream or connection is closed.
-//! - Over 64 KiB of HTTP/1.1 input that has waited for 30 to 60 s behind a response. Beyond that:
-//!   the connection is closed.
+//! - The connection is closed once over 64 KiB of HTTP/1.1 input has waited for 30 to 60 s behind a
+//!   response.
 
 mod call;
 mod charged_stream;

@@ -1,4 +1,8 @@
 //! Chooses the boards that get their folders, and their order.
+//!
+//! `--ssh` stops at the first board that fails, except that `revoke`, `sync` and `new-ca` continue
+//! with the other boards. A board gets the election timings only once it is a k3s server, because
+//! it might become an agent, which rejects those settings.
 
 use super::{Install, OnFailure, Planner};
 use crate::board::cluster::coordinator::facts::Machine;
