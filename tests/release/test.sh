@@ -42,13 +42,13 @@ check_selection() (
     git config user.name test
     git config user.email test@example.invalid
     mkdir -p docs tests/board tests/kubeadm .ci
-    echo text | tee docs/limits.md docs/kubeadm.md tests/board/run.sh tests/kubeadm/run.sh .ci/run >/dev/null
+    echo text | tee docs/space.md docs/kubeadm.md tests/board/run.sh tests/kubeadm/run.sh .ci/run >/dev/null
     git add .
     git commit --quiet --message=base
     git tag base
     selects '' true
     selects '' 'echo more >>.ci/run'
-    selects dist 'echo more >>docs/limits.md; git commit --quiet --all --message=fix'
+    selects dist 'echo more >>docs/space.md; git commit --quiet --all --message=fix'
     selects 'dist system' 'echo more >>docs/kubeadm.md'
     selects boards 'touch tests/board/untracked.sh'
     selects 'boards system' 'git mv tests/board/run.sh tests/kubeadm/moved.sh'

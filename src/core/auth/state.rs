@@ -7,18 +7,9 @@
 //! are not logged. Bramble adds field 100 to the header (`requires_root`) and to the Authenticate
 //! entry (the digest). Entries hold password hashes, never passwords.
 //!
-//! The state is *used* once any change has taken effect. Until then nothing below is written, and a
-//! change without effect is answered without an entry, so the previous release can still open the
-//! store.
-//!
-//! With a used state, these places hold it:
-//!
-//! - **Checkpoint:** format 2. The metadata key `auth` holds a `StoredAuth`: the flag, the
-//!   revision, and etcd's `User` and `Role` messages. Format 2 without that key is corruption.
-//! - **Raft snapshot:** stream version 2, with the same key. Its field 100 maps log indexes to the
-//!   tokens' users and digests. Release 0.2 skips the field, and so does a reader of the
-//!   checkpoint.
-//! - **Backup:** etcd's buckets `auth`, `authUsers` and `authRoles`.
+//! The state is *used* once any change has taken effect. Until then it is not stored, and a change
+//! without effect is answered without an entry, so release 0.1.0 can still open the store.
+//! `docs/internals/formats.md` has its form in a checkpoint, a Raft snapshot and a backup.
 
 use std::collections::BTreeMap;
 use std::fmt;

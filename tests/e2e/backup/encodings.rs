@@ -43,7 +43,7 @@ fn secrets() -> TempDir {
     dir
 }
 
-/// A gzipped `snapshot` with these records of mode, path and contents, as `storage-formats.md`
+/// A gzipped `snapshot` with these records of mode, path and contents, as `formats.md`
 /// describes them.
 fn with_records(snapshot: &[u8], version: u8, records: &[(u16, &str, &str)]) -> Snapshot {
     let mut encoded = vec![version];

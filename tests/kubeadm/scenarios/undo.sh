@@ -1,7 +1,7 @@
 # shellcheck shell=bash
-# docs/guide.md: after an undo, Pods run again and find the file on their retained volume.
+# docs/undo.md: after an undo, Pods run again and find the file on their retained volume.
 
-# The guide has k3s's kubectl, which needs sudo. Here sudo would drop KUBECONFIG.
+# The manual has k3s's kubectl, which needs sudo. Here sudo would drop KUBECONFIG.
 plain_kubectl='s/sudo \(kubectl\|xargs\)/\1/g'
 
 reads_file() {
@@ -62,6 +62,6 @@ before=$(revision)
 kubectl -n shop patch deployment web -p '{"spec":{"template":{"spec":{"nodeSelector":{"disk":"typo"}}}}}'
 # A status update between the read and the write of `kubectl replace` would be a conflict.
 kubectl -n shop wait --for='jsonpath={.status.replicas}=2' --timeout=5m deployment/web
-follow pi1 guide 'kubectl replace' "$plain_kubectl; s/--at [^ ]*/--at $before/"
+follow pi1 undo 'kubectl replace' "$plain_kubectl; s/--at [^ ]*/--at $before/"
 refute "the edit is reverted" "$(kubectl -n shop get deployment web -o yaml)" typo
 kubectl delete namespace/shop pv/shop

@@ -1,4 +1,4 @@
-# The objects of the example in docs/guide.md, "Undo a mistake".
+# The objects of the example in docs/undo.md, "Undo a mistake".
 apiVersion: v1
 kind: List
 items:

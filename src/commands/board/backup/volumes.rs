@@ -1,4 +1,12 @@
 //! The job of `bramble-volumes.service`: has restic back the local volumes up.
+//!
+//! - A volume's last complete copy does not expire while the volume is claimed but missing, or
+//!   awaits its files on a new card.
+//! - A run waits for up to six hours for another board's lock. If it cannot prune because of a
+//!   lock, it leaves that to the next night.
+//! - A run leaves out the repository, the store and Bramble's backups if those are in the storage
+//!   directory. On a disk of the store or its backups, it stops restic when only 128 MiB and twice
+//!   the store's size are free, and removes what restic has written.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader};

@@ -10,14 +10,14 @@ use crate::config::value::Form;
 
 /// The manual's pages about each group of flags.
 const GUIDES: [(&str, &str); 11] = [
-    ("Member", "[Installation](install.md) and [Limits](limits.md)"),
+    ("Member", "[Installation](install.md) and [Limits](space.md#limits)"),
     ("Clustering", "[Clustering](clustering.md) and [Discovery](without-the-package.md#discovery)"),
-    ("Security", "[TLS](tls.md) and [Web pages](gateway.md#web-pages)"),
-    ("Auth", "[Authentication](auth.md)"),
-    ("Logging", "[Logging](configuration.md#logging)"),
+    ("Security", "[TLS](tls.md) and [Web pages](compatibility.md#web-pages)"),
+    ("Auth", "[Authentication](tls.md#authentication)"),
+    ("Logging", "[Logging](install.md#logging)"),
     ("Scheduled backups (not in etcd)", "[Backups](backups.md)"),
-    ("Quota (not in etcd)", "[Limits](limits.md)"),
-    ("Memory (not in etcd)", "[Limits](limits.md)"),
+    ("Quota (not in etcd)", "[Limits](space.md#limits)"),
+    ("Memory (not in etcd)", "[Limits](space.md#limits)"),
     (
         "Flash storage (not in etcd)",
         "[Power cuts and flash pages](durability.md#power-cuts-and-flash-pages)",
