@@ -36,6 +36,7 @@ check: tidy ## Check formatting, the module map, the generated code, lints and d
 	$(CARGO) fmt --check --manifest-path fuzz/Cargo.toml
 	$(CARGO) fmt --check --manifest-path tests/compat/public_api/lister/Cargo.toml
 	$(PROTOBUF_TEST)
+	tests/nonempty.sh $(CARGO) test --locked --quiet --package tidy --test changes -- --ignored
 	$(CARGO) clippy --locked --workspace --all-targets -- $(DENY_WARNINGS)
 	$(CARGO) clippy --locked --package tidy --features protobuf --test protobuf -- $(DENY_WARNINGS)
 	$(DOC) --exclude 'bramble-co*'

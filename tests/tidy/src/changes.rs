@@ -1,7 +1,10 @@
-//! Selects the guards whose source, tests or definition differ from a commit.
+//! Selects the guards whose source, tests or definition differ from a commit in more than their
+//! formatting and comments.
 
+use std::fs;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use crate::guards::{self, Guard, Target, Test};
 
@@ -22,7 +25,14 @@ impl Changes {
         let tracked =
             git(root, &["diff", "--name-only", "--no-renames", "--end-of-options", commit, "--"])?;
         let untracked = git(root, &["ls-files", "--others", "--exclude-standard"])?;
-        let files = tracked.lines().chain(untracked.lines()).map(PathBuf::from).collect();
+        // The old and the new text of a Rust file that exists on both sides.
+        let versions = |file: &Path| {
+            file.extension().filter(|kind| *kind == "rs")?;
+            let old = git(root, &["show", &format!("{commit}:{}", file.display())]).ok()?;
+            Some((old, fs::read_to_string(root.join(file)).ok()?))
+        };
+        let mut files = Vec::from_iter(tracked.lines().chain(untracked.lines()).map(PathBuf::from));
+        files.retain(|file| versions(file).is_none_or(|(old, new)| !is_same_code(&old, &new)));
         let mut old_guards = Vec::new();
         for file in git(root, &["ls-tree", "-r", "--name-only", commit, guards::DIRECTORY])?.lines()
         {
@@ -31,6 +41,19 @@ impl Changes {
                     Path::new(file),
                     &git(root, &["show", &format!("{commit}:{file}")])?,
                 ));
+            }
+        }
+        // A reformatted source needs new quotations, which still make the same mutation.
+        for new in guards::all() {
+            let is_counterpart = |old: &&mut Guard| {
+                (&old.title, &old.file, &old.tests) == (&new.title, &new.file, &new.tests)
+            };
+            if let Some(old) = old_guards.iter_mut().find(is_counterpart)
+                && !old.has_definition_of(&new)
+                && let Some((old_text, new_text)) = versions(&new.file)
+                && is_same_code(&old.apply_to(&old_text), &new.apply_to(&new_text))
+            {
+                *old = new;
             }
         }
         Ok(Changes { files, old_guards })
@@ -44,6 +67,28 @@ impl Changes {
         is_new
             || self.files.iter().any(|file| sources.iter().any(|source| file.starts_with(source)))
     }
+}
+
+/// Whether two Rust sources differ only in their formatting and their lines of comments. Without
+/// rustfmt, other formatting counts as a difference.
+pub fn is_same_code(old: &str, new: &str) -> bool {
+    let code = |text: &str| {
+        let is_code = |line: &&str| !line.trim().is_empty() && !line.trim_start().starts_with("//");
+        Vec::from_iter(text.lines().filter(is_code)).join("\n")
+    };
+    let old = code(old);
+    let new = code(new);
+    old == new || format(&old).is_some_and(|old| Some(old) == format(&new))
+}
+
+fn format(source: &str) -> Option<Vec<u8>> {
+    let mut rustfmt = Command::new("rustfmt");
+    rustfmt.arg("--edition=2024").current_dir(crate::root());
+    let mut child = rustfmt.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().ok()?;
+    // rustfmt reads all its input before it writes.
+    let written = child.stdin.take()?.write_all(source.as_bytes());
+    let output = child.wait_with_output().ok()?;
+    (written.is_ok() && output.status.success()).then_some(output.stdout)
 }
 
 /// The files and directories that hold a test and its helpers, relative to the repository root.

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use tidy::changes::{Changes, test_sources};
+use tidy::changes::{Changes, is_same_code, test_sources};
 use tidy::{guards, root};
 
 const GUARD: &str = "guard a frame is synced\nfile src/core/wal/sync.rs\n- sync();\n+\nlib wal::tests::append::syncs\n";
@@ -41,6 +41,16 @@ fn a_changed_definition_selects_a_guard() {
         assert!(is_selected("README.md", &GUARD.replace(new, old)), "{old}");
     }
     assert!(!is_selected("README.md", &GUARD.replace("a frame", "each frame")));
+}
+
+#[test]
+#[ignore = "needs rustfmt: make check"]
+fn formatting_and_comments_are_no_change() {
+    let old = "fn f() { match x { 1 => return g(a, \"b c\"), _ => {} } }";
+    let new = "/// Why.\nfn f() {\n    match x {\n        1 => return g(\n a,\n \"b c\",\n ),\n _ => {}\n}\n}";
+    assert!(is_same_code(old, new));
+    assert!(!is_same_code(old, &new.replace("b c", "b  c")));
+    assert!(!is_same_code(old, &new.replace("return ", "")));
 }
 
 fn contains(path: &Path, text: &str) -> bool {
