@@ -444,6 +444,7 @@ scenario_only_card() {
 scenario_card_with_volumes() {
     local file=/var/lib/rancher/k3s/storage/pvc-1_shop_data/photo
     local restic='sudo restic --no-cache -r /mnt/usb/volumes -p /etc/rancher/k3s/restic-password'
+    rm -f "$box/state/usb.disk"
     package=released
     destination=/mnt/usb
     set_up pi1
