@@ -210,7 +210,7 @@ impl Cleanup {
 }
 
 fn is_being_deleted(value: &[u8]) -> bool {
-    match decode::<Object>(value) {
+    match decode_object::<Object>(value) {
         Some(object) => object.metadata.deletion_timestamp.is_some(),
         None => serde_json::from_slice::<CustomObject>(value)
             .is_ok_and(|object| object.metadata.deletion_timestamp.is_some()),
@@ -222,7 +222,7 @@ fn is_being_deleted(value: &[u8]) -> bool {
 /// Kubernetes renews Leases every few seconds, so the last renewal dates a state, however its files
 /// were copied.
 pub(crate) fn lease_renewal(row: &RowFields<'_>) -> Option<Duration> {
-    let lease: Lease = row.key.starts_with(LEASES).then(|| decode(row.value))??;
+    let lease: Lease = row.key.starts_with(LEASES).then(|| decode_object(row.value))??;
     lease.spec.renew_time?.seconds.try_into().ok().map(Duration::from_secs)
 }
 
@@ -235,7 +235,7 @@ pub(super) fn last_lease_renewal(store: &Store) -> Result<Option<Duration>, Faul
 /// such node.
 pub(super) fn has_revision_limit(store: &Store) -> Result<Option<bool>, Fault> {
     max_under(store, NODES, |row| {
-        let Node { metadata, status: NodeStatus { info } } = decode(row.value)?;
+        let Node { metadata, status: NodeStatus { info } } = decode_object(row.value)?;
         // The API server's version is not stored. Its node's kubelet has the same, except during an
         // upgrade.
         let minor: u32 = info.kubelet_version.split('.').nth(1)?.parse().ok()?;
@@ -296,12 +296,13 @@ pub(super) fn stored_bootstrap(store: &Store) -> Result<Option<Bootstrap>, Fault
 /// life.
 pub(super) fn cluster_uid(store: &Store) -> Result<Option<String>, Fault> {
     max_under(store, SYSTEM_NAMESPACE, |row| {
-        let uid = decode::<Namespace>(row.value)?.metadata.uid;
+        let uid = decode_object::<Namespace>(row.value)?.metadata.uid;
         (row.key == SYSTEM_NAMESPACE && !uid.is_empty()).then_some(uid)
     })
 }
 
-fn decode<M: Message + Default>(value: &[u8]) -> Option<M> {
+/// Decodes an object that Kubernetes has stored as protobuf. `M` declares the needed fields.
+pub fn decode_object<M: Message + Default>(value: &[u8]) -> Option<M> {
     M::decode(Envelope::decode(value.strip_prefix(b"k8s\0")?).ok()?.raw).ok()
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use bramble_core::pb::etcdserverpb::RangeRequest;
+use bramble_core::server::decode_object;
 use prost::Message;
 use serde::Deserialize;
 
@@ -16,8 +17,6 @@ use crate::board::model::service::Service;
 const PREFIX: &str = "/registry/persistentvolumes/";
 /// The most PersistentVolumes that are read.
 const MAX_VOLUMES: i64 = 1000;
-/// The start of an object in Kubernetes's protobuf encoding.
-const PROTOBUF: &[u8] = b"k8s\0";
 const HOST_NAME_KEYS: [&str; 2] = ["kubernetes.io/hostname", "metadata.name"];
 
 /// A PersistentVolume that is or was bound.
@@ -40,7 +39,6 @@ macro_rules! message {
     };
 }
 
-message!(Envelope { #[prost(message, tag = "2")] raw: Option<PersistentVolume>, });
 message!(PersistentVolume { #[prost(message, tag = "2")] spec: Option<Spec>, });
 message!(Spec {
     #[prost(message, tag = "2")] #[serde(flatten)] source: Option<VolumeSource>,
@@ -103,10 +101,7 @@ impl Claim {
 
 /// `None` for a volume that has never been claimed.
 fn parse(name: &[u8], value: &[u8]) -> Option<Claim> {
-    let volume = match value.strip_prefix(PROTOBUF) {
-        Some(encoded) => Envelope::decode(encoded).ok().and_then(|envelope| envelope.raw),
-        None => serde_json::from_slice(value).ok(),
-    };
+    let volume = decode_object(value).or_else(|| serde_json::from_slice(value).ok());
     let Some(spec) = volume.and_then(|volume: PersistentVolume| volume.spec) else {
         return Some(Claim { name: String::from_utf8_lossy(name).into(), ..Claim::default() });
     };
@@ -140,6 +135,9 @@ mod tests {
             nodes: vec!["pi2".into()],
         };
         assert_eq!(parse(b"pv", json), Some(expected));
+        // The envelope, the spec, and its `claimRef`.
+        let protobuf = b"k8s\0\x12\x10\x12\x0e\x22\x0c\x12\x04shop\x1a\x04data";
+        assert_eq!(parse(b"pv", protobuf).unwrap().name, "shop/data");
         assert_eq!(parse(b"pv", br#"{"spec":{"nfs":{}}}"#), None);
         assert_eq!(parse(b"pv", b"k8s:enc:aescbc:v1:key:...").unwrap().name, "pv");
     }
