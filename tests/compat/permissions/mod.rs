@@ -1,6 +1,6 @@
 //! Calls every method as every kind of caller, over gRPC and through the JSON gateway, and checks
-//! who is admitted. A rejected call must change nothing. The expectations also hold for etcd, which
-//! the tests of the TLS flags run beside the server under test.
+//! its authorization. A rejected call must change nothing. The expectations also hold for etcd,
+//! which the tests of the TLS flags run beside the server under test.
 //!
 //! ```text
 //! fixture.rs  the users, keys and leases that the cases use

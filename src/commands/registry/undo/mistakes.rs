@@ -3,8 +3,8 @@
 //! A deletion without a cause is *routine* if the object has a generated name or, unless it is a
 //! claim, an owner, or is a Helm hook, a pruned Helm record, an expired Job or the like. The others
 //! are mistakes, and merge unless the dates show a pause between them. The store does not record
-//! who has deleted an object. So the list can include a controller's deletion, and an object that
-//! counts as routine must be named.
+//! which client has deleted an object. So the list can include a controller's deletion, and an
+//! object that counts as routine must be named.
 //!
 //! A Deployment creates only the ReplicaSet of its current template, and none while it is paused.
 //! Any other ReplicaSet with replicas therefore returns. The current one is left to the Deployment,

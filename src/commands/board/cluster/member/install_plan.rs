@@ -5,7 +5,7 @@
 //! copy of its store in `/var/tmp`. It then stops the server and checks again, so that no later
 //! write is overlooked.
 //!
-//! What `install` does depends on the store that the board has:
+//! The plan of `install` depends on the board's existing store:
 //!
 //! - **The store of this member:** it keeps the store, also with new keys or addresses, or on a
 //!   disk that has outlived its card.

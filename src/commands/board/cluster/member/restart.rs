@@ -37,8 +37,8 @@ pub struct StartedWith {
 }
 
 impl StartedWith {
-    /// Inspects the running service. Call it before the installed files change: they stand in for
-    /// what `/proc` does not show.
+    /// Inspects the running service. Call it before the installed files change: they supply
+    /// the settings that `/proc` does not show.
     pub fn inspect(unit: &Unit) -> Result<StartedWith> {
         let installed_key = folder::read_if_exists(Path::new(INSTALLED).join(MEMBER_KEY))?;
         Ok(StartedWith {
