@@ -186,6 +186,11 @@ fn snapshot_with_a_lower_revision_is_a_conflict() {
     [1, 2].into_iter().for_each(|member| cluster.spawn(member));
     cluster.call_with_retry(1, &put("newer", ""));
     (0..60).for_each(|_| _ = cluster.call_with_retry(1, &LeaseGrantRequest { id: 0, ttl: 600 }));
+    // The leader's first append may still be queued for member 0, and would conflict before the
+    // snapshot does. A restart empties that queue.
+    [1, 2].into_iter().for_each(|member| cluster.kill(member));
+    [1, 2].into_iter().for_each(|member| cluster.spawn(member));
+    cluster.call_with_retry(1, &key("newer"));
 
     cluster.spawn(0);
     assert_yields(
