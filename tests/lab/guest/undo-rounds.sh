@@ -68,7 +68,8 @@ install_application() {
     create "$(volume pages Retain)" "${MANAGED[@]}" \
         '{apiVersion: v1, kind: ConfigMap, metadata: {name: held, namespace: wiki, finalizers: [example.com/hold]}}' \
         "$(node=pi2 workload DaemonSet exporter 'namespace: monitoring' '')" \
-        "$(workload Deployment paused 'namespace: shop' '')" "$(workload Deployment stuck 'namespace: shop' '')"
+        "$(workload Deployment paused 'namespace: shop' '')" "$(workload Deployment stuck 'namespace: shop' '')" \
+        "$(workload StatefulSet held 'namespace: shop' '' 'updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: 1}}')"
 }
 
 # No Pod ever becomes ready, so a rollout keeps the old one.
@@ -76,6 +77,9 @@ interrupt_rollouts() {
     kubectl -n shop rollout pause deployment/paused
     kubectl -n shop set image deployment/stuck main=typo
     kubectl -n shop wait --for='jsonpath={.status.replicas}=2' --timeout=3m deployment/stuck
+    kubectl -n shop wait --for='jsonpath={.status.currentReplicas}=1' --timeout=3m statefulset/held
+    kubectl -n shop set image statefulset/held main=typo
+    kubectl -n shop wait --for='jsonpath={.status.observedGeneration}=2' --timeout=3m statefulset/held
 }
 
 imitate_gitops() {
@@ -128,7 +132,7 @@ objects() {
 has_pods() {
     local images
     images=$(fields pods '.spec.containers[0].image' .metadata.deletionTimestamp | grep ',$' | grep -vE '^(exporter|typo),' | sort)
-    [ "$(tr -d '\n' <<<"$images")" = agent,db,paused,provisioner,stuck,web,web, ]
+    [ "$(tr -d '\n' <<<"$images")" = agent,db,held,paused,provisioner,stuck,web,web, ]
 }
 
 is_bound() {

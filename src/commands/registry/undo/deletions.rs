@@ -17,7 +17,7 @@ use super::super::lifecycle::{
 use super::super::names::{CLAIMS, DEFINITIONS, NAMESPACES, Name, VOLUMES};
 use super::super::past::{Generation, Version};
 use super::cluster::{Cluster, uid};
-use super::workloads::{K3S_CHARTS, expected_pods, follows_deployment};
+use super::workloads::{K3S_CHARTS, expected_pods, follows_deployment, precedes_rollout};
 
 /// The resources that their controller creates again. What else an operator owns may hold state, so
 /// it returns.
@@ -235,9 +235,12 @@ fn deletion_of<'c>(
     let still_has_files = name.resource == VOLUMES && gone_by.is_none() && !is_released(&object);
     // A Deployment does not replace a terminating ReplicaSet.
     let is_recreated = || gone_by.is_some() && follows_deployment(cluster, name, generation.last());
-    let is_needed_set =
-        name.resource == "replicasets" && expected_pods(name, &object) > 0 && !is_recreated();
-    if is_derived(cluster, name, &object) && !still_has_files && !is_needed_set {
+    let has_needed_template = match name.resource.as_str() {
+        "replicasets" => expected_pods(name, &object) > 0 && !is_recreated(),
+        "controllerrevisions" => precedes_rollout(cluster, name, generation.last()),
+        _ => false,
+    };
+    if is_derived(cluster, name, &object) && !still_has_files && !has_needed_template {
         ignored_uids.insert(uid(&object).to_owned());
         return None;
     }

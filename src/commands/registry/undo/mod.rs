@@ -31,8 +31,6 @@
 //!   operator may repeat work.
 //! - If Helm's record cannot be decrypted, its last value but one returns. With delete hooks, that
 //!   is still `uninstalling`, and needs `helm rollback`.
-//! - A partitioned StatefulSet's old ControllerRevision does not return, so all its Pods get the
-//!   newest template.
 
 mod addresses;
 mod admission;

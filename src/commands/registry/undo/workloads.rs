@@ -60,13 +60,29 @@ pub fn expected_pods(name: &Name, object: &Value) -> u64 {
 pub fn follows_deployment(cluster: &Cluster<'_>, name: &Name, put: &Version) -> bool {
     let mut set = cluster.object(name, put);
     remove(&mut set, "/spec/template/metadata/labels/pod-template-hash");
-    let owner = text(&set["metadata"]["ownerReferences"][0]["name"]);
-    let owner = Name::new("deployments", &name.namespace, owner);
-    let puts = cluster.past.versions.generations(&owner).flat_map(|generation| generation.puts);
-    puts.take_while(|earlier| earlier.revision <= put.until).last().is_some_and(|then| {
-        let spec = &cluster.object(&owner, then)["spec"];
+    last_owner(cluster, "deployments", name, put).is_some_and(|deployment| {
+        let spec = &deployment["spec"];
         spec["paused"] != true && spec["template"] == set["spec"]["template"]
     })
+}
+
+/// Whether the ControllerRevision `put` had the template from which a StatefulSet was rolling out.
+/// The Pods below its `partition` get that template, which no other object holds.
+pub fn precedes_rollout(cluster: &Cluster<'_>, name: &Name, put: &Version) -> bool {
+    last_owner(cluster, "statefulsets", name, put).is_some_and(|set| {
+        let status = &set["status"];
+        status["currentRevision"] == name.name && status["updateRevision"] != name.name
+    })
+}
+
+/// The owner of `put`, an object of `resource`, as it was last written during that put's life.
+fn last_owner(cluster: &Cluster<'_>, resource: &str, name: &Name, put: &Version) -> Option<Value> {
+    let object = cluster.object(name, put);
+    let owner = text(&object["metadata"]["ownerReferences"][0]["name"]);
+    let owner = Name::new(resource, &name.namespace, owner);
+    let puts = cluster.past.versions.generations(&owner).flat_map(|generation| generation.puts);
+    let then = puts.take_while(|earlier| earlier.revision <= put.until).last()?;
+    Some(cluster.object(&owner, then))
 }
 
 /// Whether `pod` is terminating on a node that is not ready. Only that node's kubelet can end it.

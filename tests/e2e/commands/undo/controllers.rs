@@ -289,6 +289,27 @@ fn replica_set_returns_unless_its_deployment_would_create_it() {
 }
 
 #[test]
+fn revision_returns_if_its_stateful_set_was_rolling_out_from_it() {
+    const SET: &str = "statefulsets/shop/db";
+    const REVISION: &str = "controllerrevisions/shop/db-1";
+    for (current, update, returns) in [
+        ("db-1", "db-2", true),
+        ("db-1", "db-1", false),
+        ("db-0", "db-1", false),
+        ("db-2", "db-2", false),
+    ] {
+        let store = Store::start();
+        store.put(SET, json!({"status": {"currentRevision": current, "updateRevision": update}}));
+        store.put(REVISION, owned_by(SET));
+        store.delete(&format!("{SET} {REVISION}"));
+        store.run("undo -n shop --yes").success();
+        let expected = if returns { completed(REVISION, owned_by(SET)) } else { Value::Null };
+        assert_eq!(store.get(REVISION), expected, "from {current} to {update}");
+        assert_says(&store.undo("-n shop", ""), &["Nothing is left"]);
+    }
+}
+
+#[test]
 fn secret_that_returned_early_returns_again_after_a_late_pass() {
     const SECRET: &str = "secrets/shop/login";
     let store = Store::with_election();
