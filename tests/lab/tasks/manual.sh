@@ -297,7 +297,8 @@ check_section() {
         check_finds_damage .db.gz
         on pi1 'sudo bramble backup'
         ;;
-    'clustering#Form the cluster') (($(wc -l <"$box/output") <= 32)) || fail_with_output "this should print about 30 lines" ;;
+    # The report of each new board's backup takes a second line if the scheduled backup has come first.
+    'clustering#Form the cluster') (($(wc -l <"$box/output") <= 34)) || fail_with_output "this should print about 30 lines" ;;
     'clustering#Start k3s on the new boards')
         as_root pi2 install -D /etc/debian_version $VOLUME_FILE
         repeat_on pi2 'guide#Back the files up every night'
