@@ -173,6 +173,10 @@ task_restore_cluster() {
     for board in pi2 pi3; do
         on $board 'sudo bramble cluster rejoin pi1'
     done
+    reports pi1 k3s-restart
+    for board in "${members[@]}"; do
+        on "$board" 'sudo systemctl restart k3s'
+    done
     check_healthy
 }
 

@@ -214,6 +214,8 @@ task_k3s_purge() {
     check_advises_restore
     on pi1 'sudo bramble restore --yes'
     follow pi1 'sudo systemctl restart k3s'
+    reports pi1 off-board-backups-ended
+    follow pi1 'sudo bramble backup'
     check_closed
 }
 
