@@ -101,6 +101,9 @@ pub fn run<T>(
     }
     Remaining::remove_done();
     report::publish();
+    // Without its records, a command that is interrupted and repeated would start over. Nothing
+    // slow may therefore follow their removal.
+    let publish = pending::prepare_publishing();
     // After a failure, the error names the next step. A note that cannot be removed only keeps the
     // status warning.
     if let Some((path, _)) = &operation.note {
@@ -108,7 +111,7 @@ pub fn run<T>(
     }
     let closed =
         if result.is_ok() && has_begun { pending::close(kind.completes()) } else { Ok(()) };
-    pending::publish();
+    publish();
     closed.and(result).and_then(|value| CommandError::all(operation.undone.take()).map(|()| value))
 }
 

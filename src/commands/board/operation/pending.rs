@@ -170,16 +170,30 @@ pub(super) fn close(kinds: &[Kind]) -> Result<()> {
 /// Tells the running server of the unfinished commands and steps, other than those in k3s's
 /// report, and of lost access. It needs root, and takes no lock.
 pub fn publish() {
-    let lockouts =
-        Service::inspect().map(|service| lockout::findings(&service)).unwrap_or_default();
+    let lockouts = lockouts();
+    publish_with(|| Remaining::Backups.finding().into_iter().chain(lockouts.clone()).collect());
+}
+
+/// Inspects the board now, and returns the rest of [`publish`], which runs no program. The caller
+/// holds the board's lock.
+pub(super) fn prepare_publishing() -> impl FnOnce() {
+    let others = Vec::from_iter(Remaining::Backups.finding().into_iter().chain(lockouts()));
+    move || publish_with(|| others.clone())
+}
+
+fn lockouts() -> Vec<Finding> {
+    Service::inspect().map(|service| lockout::findings(&service)).unwrap_or_default()
+}
+
+/// Publishes the unfinished commands, followed by the `others`.
+fn publish_with(others: impl Fn() -> Vec<Finding>) {
     let mut published = None;
     // A command may end, and publish that, between the reading and the writing.
     loop {
         let mut findings = Vec::from_iter(
             NOTED.into_iter().filter_map(|kind| Some(read_one(kind, None)?.public_finding(kind))),
         );
-        findings.extend(Remaining::Backups.finding());
-        findings.extend_from_slice(&lockouts);
+        findings.extend(others());
         if published.as_ref() == Some(&findings) {
             return;
         }
