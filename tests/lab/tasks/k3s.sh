@@ -239,6 +239,9 @@ task_k3s_ssd() {
     refused pi1 'sudo bramble k3s switch --yes' 'has had a cluster'
     on pi1 'sudo bramble disk /mnt/nvme'
     reinstall_k3s pi1
+    mount_disk pi1 usb
+    reports pi1 off-board-backups-ended
+    follow pi1 'sudo bramble backup'
     check_closed
 }
 
