@@ -106,7 +106,7 @@ pub(crate) use kubernetes::{has_only_ephemeral_rows, lease_renewal};
 pub use peer::NoResponse;
 pub(crate) use relay_protocol::{RelayOffer, RelayPeers, RelayQuestion};
 #[cfg(test)]
-pub(crate) use repair_log::PowerCut;
+pub(crate) use repair_log::{OffBoardBackups, PowerCut};
 pub(crate) use startup::{BackupError, MAX_32_BIT_QUOTA, StartupBackups, StartupHooks};
 pub use startup::{Server, Tuning};
 pub(crate) use state::StateView;

@@ -111,7 +111,9 @@ fn ended(health: &Health) -> Option<Finding> {
         "No member's backups leave its board any more, as those of {} did: {advice}.",
         last.name
     );
-    Some(Finding::new("off-board-backups-ended", Warning, message).run(command))
+    let finding = Finding::new("off-board-backups-ended", Warning, message).run(command);
+    // A new card that has adopted its store reports this too, and knows the destination.
+    health.figures.unfinished.iter().all(|other| other.id != finding.id).then_some(finding)
 }
 
 /// These are notes, because the owner may protect the volumes in another way.

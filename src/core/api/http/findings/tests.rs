@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use super::*;
 use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
-use crate::server::{BackupPlace, Exposure, InstalledRoster, MemberHealth, PowerCut, Setup};
+use crate::server::{
+    BackupPlace, Exposure, InstalledRoster, MemberHealth, OffBoardBackups, PowerCut, Setup,
+};
 
 /// A cluster that `bramble cluster` set up, in which the members named in `dead` are unreachable.
 fn cluster(names: &[&str], dead: &[&str]) -> Health {
@@ -189,6 +191,18 @@ fn member_without_the_destination_of_its_peers_is_named() {
             find(&health, "backup-destination-lost").map(|finding| finding.message.contains("pi3"));
         assert_eq!(names_pi3, is_reported.then_some(true), "{places:?}");
     }
+}
+
+#[test]
+fn ended_backups_are_reported_once() {
+    let mut health = cluster(&["pi1"], &[]);
+    health.history.off_board_backups =
+        Some(OffBoardBackups { id: 1, name: "pi1".into(), ended: Some(1) });
+    let mut ended = find(&health, "off-board-backups-ended").unwrap();
+    ended.message = "The card's own report.".into();
+    health.figures.unfinished.push(ended.clone());
+    let same = check(&health).into_iter().filter(|finding| finding.id == ended.id);
+    assert_eq!(Vec::from_iter(same), [ended]);
 }
 
 #[test]
