@@ -25,7 +25,7 @@
 //!
 //! # Biases
 //!
-//! - With `--wal-page-size=16384`, and with relaxed durability, the WAL creates its last segment
+//! - With `--wal-page-size=16384`, and with relaxed durability, the WAL can create its last segment
 //!   after the count starts. That one-time cost adds 0.40 GB a day to a row of 15 minutes, and half
 //!   as much to one of 30.
 //! - A `sync` by any program on the machine adds a journal commit to every row, so run nothing that
