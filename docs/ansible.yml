@@ -22,7 +22,7 @@
       changed_when: "'already installed' not in install.stdout"
 
     - name: Switch k3s
-      ansible.builtin.command: bramble k3s switch --yes --tls --low-wear
+      ansible.builtin.command: bramble k3s switch --yes
       register: switch
       changed_when: "'k3s is already set to use Bramble.' not in switch.stdout_lines"
 

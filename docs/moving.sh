@@ -4,7 +4,8 @@
 # Usage: moving.sh FROM TO [PREFIX]
 #
 # FROM and TO are client URLs. PREFIX defaults to /, which includes k3s's CAs in /bootstrap, and "" selects all keys.
-# etcdctl's TLS variables (ETCDCTL_CACERT, ...) apply to FROM only, so TO must not use TLS.
+# etcdctl's TLS variables (ETCDCTL_CACERT, ...) apply to FROM only. An https URL as TO gets the certificate of the package's
+# closed store, which only root can read.
 # CLIENT names the client program: bramble, which is the default, or etcdctl.
 set -eu
 
@@ -12,17 +13,29 @@ from=${1:?usage: moving.sh FROM TO [PREFIX]}
 to=${2:?usage: moving.sh FROM TO [PREFIX]}
 prefix=${3-/}
 client=${CLIENT:-bramble}
+keys_dir=/etc/bramble-k3s
+case $to in
+https:*)
+    to_flags="--cacert=$keys_dir/ca.crt --cert=$keys_dir/client.crt --key=$keys_dir/client.key"
+    mirror_flags="--dest-cacert=$keys_dir/ca.crt --dest-cert=$keys_dir/client.crt --dest-key=$keys_dir/client.key"
+    ;;
+*)
+    to_flags=
+    mirror_flags=--dest-insecure-transport=true
+    ;;
+esac
 unset ETCDCTL_ENDPOINTS ETCDCTL_COMMAND_TIMEOUT # the client rejects a variable whose flag is also given
 
 # at URL COMMAND...: runs a client command against one server.
 at() {
     url=$1
     shift
-    set -- "$client" --endpoints="$url" --command-timeout="$command_timeout" "$@"
+    set -- --endpoints="$url" --command-timeout="$command_timeout" "$@"
     if [ "$url" = "$to" ]; then
-        env -u ETCDCTL_CACERT -u ETCDCTL_CERT -u ETCDCTL_KEY "$@"
+        # shellcheck disable=SC2086 # a list of flags
+        env -u ETCDCTL_CACERT -u ETCDCTL_CERT -u ETCDCTL_KEY "$client" $to_flags "$@"
     else
-        "$@"
+        "$client" "$@"
     fi
 }
 
@@ -40,10 +53,11 @@ keys=$(count "$from")
 [ -n "$keys" ] || fail "cannot count the keys at $from: see the error above"
 others=$(count "$to")
 [ -n "$others" ] || fail "cannot count the keys at $to: see the error above"
-[ "$others" = 0 ] || fail "$to already has keys with the prefix \"$prefix\". To delete them, run: $client --endpoints=$to del \"$prefix\" --prefix"
+[ "$others" = 0 ] || fail "$to already has keys with the prefix \"$prefix\". To delete them, run: $client --endpoints=$to $to_flags del \"$prefix\" --prefix"
 command_timeout=10m
 echo "copying $keys keys"
-"$client" --endpoints="$from" make-mirror "$to" --prefix="$prefix" --dest-insecure-transport=true >/dev/null &
+# shellcheck disable=SC2086 # a list of flags
+"$client" --endpoints="$from" make-mirror "$to" --prefix="$prefix" $mirror_flags >/dev/null &
 mirror=$!
 trap 'kill $mirror 2>/dev/null || true' EXIT
 trap 'exit 1' INT TERM

@@ -30,7 +30,7 @@ put() {
 fill() {
     mkdir -p "$(dirname "$work/$2")"
     sed "s/@NAME@/$name/g; s/@VERSION@/$version/g; s/@ARCHITECTURE@/${debian%%-*}/g; s/@SIZE@/$size/g;
-        s/@DATE@/$date/g; s/@DAY@/$day/g" "$1" >"$work/$2"
+        s/@DATE@/$date/g; s/@DAY@/$day/g; s|@RELAXED_PREFIXES@|$relaxed_prefixes|g" "$1" >"$work/$2"
 }
 
 # guides FOLDER: copies the pages that README.md links to, and the files that those pages use.
@@ -48,6 +48,7 @@ reset_times() {
 size=$(($(stat -c %s "$binary") / 1024 + 200))
 date=$(date -d "@$SOURCE_DATE_EPOCH" '+%B %-d, %Y')
 day=$(date -R -d "@$SOURCE_DATE_EPOCH")
+relaxed_prefixes=$(grep ^ETCD_RELAXED_PREFIXES= src/commands/board/model/service/low_wear.env)
 python3 package/notices.py "$target" >"$work/notices"
 
 folder=bramble-$version-$name-linux

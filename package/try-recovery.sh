@@ -100,7 +100,9 @@ create_pki() {
 
 start_kubernetes() {
     local pki=/etc/kubernetes/pki
-    inside systemd-run --quiet --collect --unit=kube-apiserver /opt/kube/kube-apiserver --etcd-servers=http://127.0.0.1:2379 \
+    local keys=/etc/bramble-k3s
+    inside systemd-run --quiet --collect --unit=kube-apiserver /opt/kube/kube-apiserver --etcd-servers=https://127.0.0.1:2379 \
+        --etcd-cafile=$keys/ca.crt --etcd-certfile=$keys/client.crt --etcd-keyfile=$keys/client.key \
         --bind-address=127.0.0.1 --advertise-address=127.0.0.1 --endpoint-reconciler-type=none --service-cluster-ip-range=10.96.0.0/16 \
         --tls-cert-file=$pki/apiserver.crt --tls-private-key-file=$pki/apiserver.key --token-auth-file=/laptop/tokens.csv \
         --service-account-key-file=$pki/sa.key --service-account-signing-key-file=$pki/sa.key --authorization-mode=RBAC \

@@ -10,7 +10,7 @@ etcdctl=$(realpath "${2:-$(dirname "$0")/../tests/oracle/bin/etcdctl}")
 . "$(dirname "$0")/container.sh"
 
 serves() {
-    [ "$(property ActiveState)" = active ] && inside etcdctl get greeting | grep -q hello
+    [ "$(property ActiveState)" = active ] && inside bramble get greeting | grep -q hello
 }
 
 # restarted_since PID: whether a new process serves the data.
@@ -36,11 +36,16 @@ switch_on board
 
 inside sh /release/install.sh /release >/dev/null
 [ "$(property ActiveState)" = active ] || fail "the service should be active after installation"
-inside etcdctl put greeting hello >/dev/null || fail "the service should accept a write"
+inside env -C /etc/bramble-k3s etcdctl --cacert=ca.crt --cert=client.crt --key=client.key put greeting hello >/dev/null ||
+    fail "the service should accept a write"
+! inside etcdctl --command-timeout=1s get greeting 2>/dev/null || fail "the service should require a certificate"
 [ "$(property StatusText)" = "serving clients" ] || fail "the service should report its status to systemd"
 [ "$(inside systemctl is-enabled bramble)" = enabled ] || fail "the service should be enabled"
 echo "ok: install.sh starts and enables the service"
 
+inside sh -ec 'sed -i "/^#ETCD_.*_CLIENT_URLS=/s/^#//" /etc/default/bramble; systemctl restart bramble'
+inside etcdctl get greeting | grep -q hello || fail "the listen URLs of the owner should open the store"
+serves || fail "the commands should follow the listen URLs of the owner"
 [ "$(http_status 'Host: localhost:2379')" = 200 ] || fail "the gateway should serve local programs"
 [ "$(http_status 'Host: localhost:2379' 'Origin: http://site.example')" = 403 ] || fail "the service should refuse another origin"
 [ "$(http_status 'Host: site.example:2379')" = 421 ] || fail "the service should refuse another host"
@@ -148,10 +153,11 @@ inside sh -ec 'cluster=pi1=http://127.0.0.1:2380,pi2=http://127.0.0.2:12380,pi3=
     done
     mkdir -p /run/systemd/system/bramble.service.d
     printf "[Service]\nEnvironment=%s %s %s\n" ETCD_NAME=pi1 "ETCD_INITIAL_CLUSTER=$cluster ETCD_SCRUB_INTERVAL=2s" \
-        ETCD_INITIAL_ADVERTISE_PEER_URLS=http://127.0.0.1:2380 >/run/systemd/system/bramble.service.d/soon.conf
+        "ETCD_INITIAL_ADVERTISE_PEER_URLS=http://127.0.0.1:2380 ETCD_LISTEN_PEER_URLS=http://127.0.0.1:2380" \
+        >/run/systemd/system/bramble.service.d/soon.conf
     dpkg -i /bramble.deb' >/dev/null
-until_true "the cluster of three accepts a write" inside etcdctl put greeting hello
-inside sh -ec 'etcdctl defrag >/dev/null; cd /var/lib/bramble/member; shred --exact --iterations=1 snap/db* wal/*.wal'
+until_true "the cluster of three accepts a write" inside bramble put greeting hello
+inside sh -ec 'bramble defrag >/dev/null; cd /var/lib/bramble/member; shred --exact --iterations=1 snap/db* wal/*.wal'
 until_true "a corrupt member is rebuilt from its peers" inside sh -c 'bramble status | grep "fetched the state from a peer"'
 serves || fail "the rebuilt member should have its data"
 inside sh -c 'systemctl stop pi2 pi3; rm -r /run/systemd/system/bramble.service.d; dpkg -P bramble' >/dev/null

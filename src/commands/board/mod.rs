@@ -8,7 +8,7 @@
 //! | This machine's files and disks | [`machine`] |
 //! | The models of what is installed | [`model`] |
 //! | What several commands share | [`report`], [`follow`], [`operation`], [`new_card`] |
-//! | The commands | [`backup`], [`restore`], [`disk`], [`cluster`], [`k3s`] |
+//! | The commands | [`backup`], [`restore`], [`disk`], [`close`], [`cluster`], [`k3s`] |
 //!
 //! Each command derives its next step from the files, the service and the member list, so it can be
 //! run again after an interruption at any point.
@@ -32,6 +32,7 @@
 //!   decision is in `new_card/plan.rs`.
 
 pub mod backup;
+pub mod close;
 pub mod cluster;
 pub mod disk;
 mod follow;

@@ -105,7 +105,7 @@ impl Assessment {
         let is_relaxed = config.relaxed.is_some() && config.initial_cluster.len() <= 1;
         let syncs = match (is_relaxed, self.service.tuning.low_wear) {
             (false, _) => "every write",
-            (true, true) => "every write, except Kubernetes's leases and events",
+            (true, true) => "every write, except Events and Kubernetes's heartbeats",
             (true, false) => "every write, except under the prefixes that you have chosen",
         };
         let stops_elections = facts.stops_elections || facts.owner_stops_elections;

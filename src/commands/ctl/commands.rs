@@ -6,6 +6,7 @@ use bramble_core::config::value::Form;
 use bramble_core::config::{ETCD_VERSION, lossless};
 
 use super::backup::Backup;
+use super::close::Close;
 use super::cluster::{Cluster, use_installed_certificates};
 use super::command::{Action, Command, command, group, native, usage};
 use super::disk::Disk;
@@ -78,6 +79,11 @@ const VERIFY: Command = native(
     "verify",
     "Check a stopped member's data directory, or salvage a corrupt one",
     Native::of::<Verify>(),
+);
+const CLOSE: Command = native(
+    "close",
+    "Make this board's stopped service require a client certificate",
+    Native::of::<Close>(),
 );
 const DISK: Command = native(
     "disk",
@@ -452,6 +458,7 @@ pub static ROOT: Command = group(
         ),
         RESTORE,
         DISK,
+        CLOSE,
         native(
             "k3s",
             "Move k3s servers to Bramble or back, or check this board's",

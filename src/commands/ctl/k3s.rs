@@ -44,8 +44,8 @@ enum Subcommand {
 #[argh(
     subcommand,
     name = "switch",
-    example = "sudo {command_name}\nsudo {command_name} --yes --tls --low-wear\n{command_name} pi1 pi2 pi3 --ssh",
-    note = "When it asks, its plan includes --tls, and --low-wear unless k3s had etcd. With --yes, only flags turn them on.",
+    example = "sudo {command_name}\nsudo {command_name} --yes\n{command_name} pi1 pi2 pi3 --ssh",
+    note = "A setting stays until you name the opposite flag.",
     note = "If k3s does not come up on Bramble, it gets its own datastore back, with every write."
 )]
 #[allow(clippy::struct_excessive_bools)] // flags
@@ -62,17 +62,17 @@ struct Switch {
     /// directory of the cluster's CA (default: bramble-cluster)
     #[argh(option, arg_name = "dir")]
     out: Option<String>,
-    /// let only root use the store, by mutual TLS
+    /// let only root use the store, by mutual TLS (default)
     #[argh(switch)]
     tls: bool,
     /// let every local user use the store
     #[argh(switch)]
     no_tls: bool,
-    /// sync Kubernetes's leases and events only every 30 s, and remount ext4 with lazytime or
+    /// sync Events and Kubernetes's heartbeats only every 30 s, and remount ext4 with lazytime or
     /// commit=30
     #[argh(switch)]
     low_wear: bool,
-    /// sync every write
+    /// sync every write (default)
     #[argh(switch)]
     no_low_wear: bool,
     /// if the store holds an earlier cluster, give that to k3s

@@ -9,13 +9,14 @@
 //! tokenize.rs      splits the input lines of `txn` and interactive `watch`
 //! ```
 //!
-//! `backup.rs`, `cluster/`, `disk.rs`, `k3s.rs`, `migrate.rs`, `restore.rs`, `status/` and
-//! `verify.rs` are Bramble's own commands. The remaining files implement etcdctl's.
+//! `backup.rs`, `close.rs`, `cluster/`, `disk.rs`, `k3s.rs`, `migrate.rs`, `restore.rs`, `status/`
+//! and `verify.rs` are Bramble's own commands. The remaining files implement etcdctl's.
 //! `tests/compat/etcdctl` compares their output with etcdctl 3.7.3.
 
 mod auth;
 mod backup;
 mod check;
+mod close;
 mod cluster;
 mod command;
 mod commands;

@@ -12,7 +12,7 @@ pub const GROUPS: [(&str, &[&str]); 6] = [
     ("Keys", &["get", "put", "del", "txn", "watch", "lease", "lock", "elect", "make-mirror"]),
     ("Members", &["endpoint", "member", "move-leader", "compaction", "defrag", "alarm", "check"]),
     ("Files", &["snapshot", "verify", "migrate"]),
-    ("Access", &["auth", "user", "role"]),
+    ("Access", &["close", "auth", "user", "role"]),
     ("Program", &["completion", "version", "options"]),
 ];
 

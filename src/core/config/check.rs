@@ -11,8 +11,8 @@ use super::table::RawArgs;
 use super::url::{AllUrls, Origins, Url, Urls};
 use super::value::{ClusterState, FallbackProxy, Gates, List, Set, path};
 use super::{
-    AutoCompaction, Config, ListenUrl, Log, LogRotation, MemberSource, Notice, Relaxed, bootstrap,
-    memory, tls,
+    AutoCompaction, Config, DEFAULT_CLIENT_URL, ListenUrl, Log, LogRotation, MemberSource, Notice,
+    Relaxed, bootstrap, memory, tls,
 };
 use crate::go::{Nanos, format_duration, parse_duration, quote};
 
@@ -29,7 +29,6 @@ pub struct Context<'a> {
 }
 
 const PEER_DEFAULT: &str = "http://localhost:2380";
-const CLIENT_DEFAULT: &str = "http://localhost:2379";
 const DEFAULT_NAME: &str = "default";
 const MIN_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// As in grpc-go. With a tiny interval, a connection's task would do nothing but send pings.
@@ -208,13 +207,13 @@ impl AllUrls {
             && raw.advertise_client_urls.is_none();
         Ok(AllUrls {
             listen_peer: or(&raw.listen_peer_urls, PEER_DEFAULT)?,
-            listen_client: or(&raw.listen_client_urls, CLIENT_DEFAULT)?,
+            listen_client: or(&raw.listen_client_urls, DEFAULT_CLIENT_URL)?,
             listen_client_http: or(&raw.listen_client_http_urls, "")?,
             listen_metrics: or(&raw.listen_metrics_urls, "")?,
             advertise_peer: or(&raw.initial_advertise_peer_urls, PEER_DEFAULT)?,
             advertise_client: or(
                 &raw.advertise_client_urls,
-                if required { "" } else { CLIENT_DEFAULT },
+                if required { "" } else { DEFAULT_CLIENT_URL },
             )?,
         })
     }
@@ -249,7 +248,7 @@ impl AllUrls {
         let mut detected = None;
         let pairs = [
             (&self.listen_peer, &mut self.advertise_peer, PEER_DEFAULT),
-            (&self.listen_client, &mut self.advertise_client, CLIENT_DEFAULT),
+            (&self.listen_client, &mut self.advertise_client, DEFAULT_CLIENT_URL),
         ];
         for (listen, advertise, default) in pairs {
             let wildcard = listen.first().filter(|url| url.hostname() == "0.0.0.0");

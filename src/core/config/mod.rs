@@ -63,8 +63,17 @@ pub const ETCD_VERSION: &str = "3.7.3";
 
 /// The directory in which `bramble cluster install` puts a board's certificates and settings.
 pub const CLUSTER_DIR: &str = "/etc/bramble-cluster";
-/// The directory of the certificates that `bramble k3s switch --tls` issues.
+/// The directory of the certificates with which the package closes its store.
 pub const LOOPBACK_TLS_DIR: &str = "/etc/bramble-k3s";
+/// The default of `--listen-client-urls` and `--advertise-client-urls`.
+pub const DEFAULT_CLIENT_URL: &str = "http://localhost:2379";
+
+/// Whether a service has the default client listener, which needs no certificate, although nobody
+/// has chosen it. `variable` is the service's `ETCD_LISTEN_CLIENT_URLS`.
+pub fn has_default_listener(config: &Config, variable: Option<&str>) -> bool {
+    variable != Some(DEFAULT_CLIENT_URL)
+        && config.listen_client_urls.iter().all(|listener| listener.url == DEFAULT_CLIENT_URL)
+}
 
 /// Whether a command has installed this certificate or key, so that `sudo bramble` finds it without
 /// flags.

@@ -21,11 +21,12 @@ fn system_preloaded_images_do_not_make_an_agent() {
     site.prints(SWITCH, &["install it as it was"]);
 }
 
-/// Below LUKS or LVM, a card cannot be told from another disk.
 #[test]
-fn system_switch_from_sqlite_offers_low_wear_on_any_disk() {
+fn system_switch_only_mentions_low_wear() {
     let Some(site) = Start::Sqlite.boot() else { return };
-    site.prints(SWITCH, &["--low-wear"]);
+    site.prints("echo y | script -qec 'bramble k3s switch' /dev/null", &["--low-wear"]);
+    site.assert_has_reached("bramble");
+    site.run("grep -rE 'RELAXED|lazytime|commit' /etc/systemd/system").failure(1, "");
 }
 
 #[test]

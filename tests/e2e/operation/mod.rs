@@ -3,6 +3,7 @@
 
 mod access;
 mod advice;
+mod closed_store;
 mod dead_hardware;
 mod destination;
 mod encryption;

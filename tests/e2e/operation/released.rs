@@ -9,6 +9,7 @@ use super::new_card::{assert_is_customised, customise};
 use super::site::{Site, UNFINISHED};
 use super::start::Start;
 use super::table::{self, Row};
+use crate::e2e::cluster::setup::boards::ERASE_CARD;
 use crate::support::fixtures;
 
 const DESCRIBED: &str = "5cf61663-described-backup";
@@ -72,7 +73,7 @@ fn system_unfinished_commands_block_others_and_continue() {
     for (fixture, row) in KILLED {
         println!("{fixture}");
         let Some(site) = Site::boot() else { return };
-        site.ok("systemctl stop bramble; rm -r /var/lib/* pi1");
+        site.ok(&format!("{ERASE_CARD}; rm -r pi1"));
         unpack(&site, 1, fixture);
         site.ok("systemctl daemon-reload; systemctl start k3s");
         if row.serves {

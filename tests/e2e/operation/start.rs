@@ -1,6 +1,7 @@
 //! The states in which the tests begin.
 
 use super::site::{BOARDS, Site};
+use crate::e2e::cluster::setup::boards::INSTALL_PACKAGE;
 
 /// A state with one acknowledged key. Unless it has two servers, `pi2` is unused.
 #[derive(Clone, Copy)]
@@ -80,9 +81,8 @@ impl Start {
 /// Leaves a server with only the package and its disks.
 pub fn wipe_card(site: &Site, number: u8) {
     let script = "./k3s uninstall; systemctl stop bramble
-        rm -rf /var/lib/* /etc/bramble-* /etc/default/bramble /etc/systemd/system/* /run/bramble-*
-        systemctl daemon-reload; systemctl start bramble";
-    site.run_on(number, script).success();
+        rm -rf /var/lib/* /etc/bramble-* /etc/default/bramble /etc/systemd/system/* /run/bramble-*; systemctl daemon-reload";
+    site.run_on(number, &format!("{script}; {INSTALL_PACKAGE}")).success();
 }
 
 /// Installs k3s on both boards, with a new embedded etcd.

@@ -35,7 +35,8 @@ fn system_restore_changes_nothing_without_a_good_backup_and_consent() {
     let mut outside_systemd = board.0.start("ssh pi1 'bramble --data-dir=/var/lib/bramble 2>&1'");
     assert!(outside_systemd.wait_for(DEADLINE, |log| log.contains("ready to serve")));
     board.run("bramble restore good.db --yes").failure(1, "in use by a running member");
-    assert_eq!(board.keys(), "a b");
+    let keys = board.ok("bramble --endpoints=127.0.0.1:2379 get \"\" --prefix --keys-only | xargs");
+    assert_eq!(keys, "a b\n");
 }
 
 #[test]

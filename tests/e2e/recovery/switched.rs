@@ -2,6 +2,7 @@
 //! converted store.
 
 use super::{Board, Boards, TOKEN};
+use crate::e2e::cluster::setup::boards::ERASE_CARD;
 use crate::support::{fixtures, released};
 
 /// The switch has finished.
@@ -30,7 +31,7 @@ fn install_k3s(board: &Board, on_bramble: &str) {
 
 fn boot_from(fixture: &str, on_bramble: &str) -> Option<Board> {
     let board = Board::boot()?;
-    board.ok("systemctl stop bramble; rm -r /var/lib/*");
+    board.ok(ERASE_CARD);
     board
         .0
         .sh(&format!("enter pi1 tar -xzC / <'{}.tar.gz'", fixtures::path(fixture).display()))
@@ -53,6 +54,7 @@ fn assert_is_on_sqlite(board: &Board) {
 #[test]
 fn system_switched_board_is_recognised_and_can_leave() {
     let Some(board) = boot_from(SWITCHED, WRITE) else { return };
+    board.prints("bramble k3s switch --yes", &["Only root can use the store"]);
     let before = board.footprint();
     board.prints("bramble k3s switch --yes", &["already set to use Bramble"]);
     assert_eq!(board.footprint(), before);

@@ -49,10 +49,9 @@ check_pods() {
     kubectl -n kube-system rollout status --timeout=5m deployment/coredns
 }
 
-# The flags are the plan that the command proposes on a card.
 install_and_switch() {
     sh "$dist/install.sh" "$dist"
-    sudo bramble k3s switch --yes --tls --low-wear
+    sudo bramble k3s switch --yes
 }
 
 [[ $# -ge 3 && $2 =~ ^(k3s|bramble)-first$ ]] || fail "usage: quick-start.sh DIST k3s-first|bramble-first K3S_INSTALLER..."

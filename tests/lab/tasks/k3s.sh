@@ -65,7 +65,7 @@ check_switched_since_0_5() {
     on pi1 'sudo bramble k3s switch --yes'
 }
 
-# An earlier release has switched a k3s from SQLite. An upgrade changes nothing, and then k3s loses its drop-in.
+# An earlier release has switched a k3s from SQLite. After the upgrade, the next switch closes the store. Then k3s loses its drop-in.
 task_k3s_released() {
     members=(pi1)
     package=released
@@ -80,10 +80,12 @@ task_k3s_released() {
     on pi1 'sudo k3s etcdctl put /registry/namespaces/kube-system {}'
     package=current
     install_package pi1
-    check_healthy
-    on pi1 'bramble get /bootstrap/ --prefix --keys-only; sudo bramble status'
-    said 'run: sudo bramble k3s switch --tls'
-    changes_nothing on pi1 'sudo bramble k3s switch --yes'
+    check_data
+    on pi1 'bramble get /bootstrap/ --prefix --keys-only'
+    reports pi1 store-open
+    said '^sudo bramble k3s switch$'
+    on pi1 'sudo bramble k3s switch --yes'
+    check_closed
     case $(released_version) in
     0.4.*) check_switched_by_0_4 ;;
     *) check_switched_since_0_5 ;;
@@ -91,7 +93,7 @@ task_k3s_released() {
     check_healthy
 }
 
-# A rerun with a question closes the store. Each setting can be taken back.
+# Each setting can be taken back, and a plain rerun keeps it.
 task_k3s_close() {
     answering y pi1 'sudo bramble k3s switch --low-wear'
     check_closed
@@ -100,13 +102,15 @@ task_k3s_close() {
     changes_nothing on pi1 'sudo bramble k3s switch --yes --tls --fresh'
     on pi1 'sudo bramble k3s switch --yes --no-tls --no-low-wear; bramble endpoint health; sudo bramble k3s status'
     said 'syncs +every write$'
+    changes_nothing on pi1 'sudo bramble k3s switch --yes; sudo bramble status --check'
+    notes pi1 store-open
     rehearsed pi1 'sudo bramble k3s switch --yes --tls --low-wear'
     fails pi1 'sudo rm /etc/bramble-k3s/client.key; sudo bramble k3s status' 'run: sudo bramble k3s switch'
     on pi1 'sudo bramble k3s switch --yes'
     reboot_board pi1
     check_data
     check_closed
-    on pi1 "$(grep '^sudo etcdctl' "$here/../../docs/k3s.md"); systemctl is-active bramble-files.timer"
+    on pi1 "$(grep '^sudo etcdctl' "$here/../../docs/tls.md"); systemctl is-active bramble-files.timer"
 }
 
 # Configuration management deletes the drop-in. k3s must serve neither old data nor none.
@@ -179,7 +183,7 @@ replace_card() {
 task_k3s_new_card() {
     replace_card
     on pi1 'sudo bramble restore /mnt/usb --no-files --dry-run'
-    said 'settings of .k3s switch --tls'
+    said 'settings of .k3s switch'
     rehearsed pi1 'sudo bramble restore /mnt/usb --yes'
     reinstall_k3s pi1
     has_file pi1 /etc/rancher/k3s/config.yaml 'kube-scheduler-arg: [v=2]'
@@ -222,15 +226,14 @@ task_k3s_purge() {
 # k3s returns to SQLite, moves to an SSD, and is switched again. Its data stays on the SSD, which outlives the card.
 task_k3s_ssd() {
     on pi1 'sudo bramble k3s leave --yes'
-    [ -z "$(as_root pi1 find /etc -name bramble-k3s -o -name k3s.conf -o -name bramble.conf -o -name bramble.yaml)" ] ||
-        fail "leave should remove every setting"
+    [ -z "$(as_root pi1 find /etc -name bramble.conf -o -name bramble.yaml)" ] || fail "leave should remove k3s's settings"
     fails pi1 'sudo bramble status' 'Nothing is wrong'
     mount_disk pi1 nvme
     on pi1 'sudo systemctl stop k3s; sudo mv /var/lib/rancher/k3s /mnt/nvme; sudo ln -s /mnt/nvme/k3s /var/lib/rancher; sudo systemctl start k3s'
     on pi1 "sudo systemd-run --quiet --unit=replicator --service-type=exec --property=StandardInput=file:$K3S_DATABASE sleep 600"
     refused pi1 'sudo bramble k3s switch --yes' "sleep has k3s's database open"
     on pi1 'sudo systemctl stop replicator'
-    rehearsed pi1 'sudo bramble k3s switch --yes --tls'
+    rehearsed pi1 'sudo bramble k3s switch --yes'
     check_closed
     switch_off pi1
     set_up pi1

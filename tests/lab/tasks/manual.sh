@@ -234,8 +234,8 @@ check_section() {
     'guide#2. Switch k3s')
         fails pi1 'bramble status' sudo
         [ "$(wc -l <"$box/output")" = 1 ] || fail_with_output "a missing sudo should be one line"
-        on pi1 'systemctl show bramble --property=Environment'
-        said ETCD_RELAXED_PREFIXES
+        on pi1 'systemctl show bramble --property=Environment,Wants'
+        ! grep -E 'RELAXED|lazytime|commit' "$box/output" || fail "the switch should relax no write, and change no mount option"
         ;;
     'recovery#A dead card')
         on pi1 "sudo cmp /etc/debian_version $VOLUME_FILE; sudo stat -c %a:%u $VOLUME_FILE; sudo systemctl start bramble-volumes"
@@ -452,7 +452,7 @@ follow_part() {
 # The status prints each loopback address that these pages give, and a browser gets the page there, also from `/`.
 check_page_address() {
     local urls url target
-    urls=$(grep -Eoh 'http://127[0-9.:/a-z]*' "$here"/../../docs/{status,k3s}.md | sort -u)
+    urls=$(grep -Eoh 'http://127[0-9.:/a-z]*' "$here"/../../docs/status.md | sort -u)
     on pi1 'sudo bramble status'
     for url in $urls; do
         said "^page +$url"

@@ -120,7 +120,7 @@ check_switched() {
     check_uses external
     check_is_finished
     backup_has_token pi1 /var/lib/bramble-backups || fail "the newest backup should carry the token"
-    until_true "the only findings are advice" status_is pi1 '[.findings[].id] - ["backup-same-device", "backup-on-card", "k3s-advice", "store-open"] == []'
+    until_true "the only findings are advice" status_is pi1 '[.findings[].id] - ["backup-same-device", "backup-on-card", "k3s-advice"] == []'
     changes_nothing on pi1 "$SWITCH"
     reboot_board pi1
     check_uses external
@@ -312,16 +312,16 @@ scenario_refusals() {
     refused_with $unit '[Service]\nEnvironment=K3S_URL=https://pi2:6443' 'the setting .server.'
     refused_with $unit '[Service]\nExecStart=\nExecStart=/usr/local/bin/k3s server --datastore-endpoint sqlite://' 'has the flag'
     refused_with $unit '[Service]\nExecStart=\nExecStart=/usr/local/bin/k3s agent' 'runs an agent'
-    on pi1 'bramble put greeting hello'
+    on pi1 'sudo bramble put greeting hello'
     refused_by_k3s "$SWITCH" 'both k3s and Bramble'
-    on pi1 "bramble del greeting; sudo fallocate -l $(($(df -B1 --output=avail "$box/pi1" | tail -n 1) - 10000000)) /filler"
+    on pi1 "sudo bramble del greeting; sudo fallocate -l $(($(df -B1 --output=avail "$box/pi1" | tail -n 1) - 10000000)) /filler"
     refused_by_k3s "$SWITCH" 'is full'
     on pi1 "sudo rm /filler; $SWITCH"
     on pi1 'sudo mv /usr/bin/sqlite3 /root'
     refused_by_k3s "$LEAVE" 'apt install sqlite3'
-    on pi1 'sudo mv /root/sqlite3 /usr/bin; bramble put /registry/masterleases/a ""; bramble put /registry/masterleases/b ""'
+    on pi1 'sudo mv /root/sqlite3 /usr/bin; sudo bramble put /registry/masterleases/a ""; sudo bramble put /registry/masterleases/b ""'
     refused_by_k3s "$LEAVE" '2 API servers'
-    on pi1 "bramble del --prefix /registry/masterleases/
+    on pi1 "sudo bramble del --prefix /registry/masterleases/
         sudo mount -t tmpfs -o size=4k none $SERVER/db"
     fails pi1 "$LEAVE" 'disk is full.*k3s is set to use Bramble'
     check_uses external
@@ -369,10 +369,11 @@ check_rolls_back() {
     check_kubernetes at-last
     # The same failure after a change of the settings brings the previous ones back.
     touch "$box/pi1/etc/lab/exit"
-    fails pi1 "$SWITCH --tls --wait 3" 'previous settings are back'
+    fails pi1 "$SWITCH --no-tls --wait 3" 'previous settings are back'
     rm "$box/pi1/etc/lab/exit"
     check_uses external
-    on pi1 'bramble endpoint health'
+    fails pi1 'bramble endpoint health' 'with sudo'
+    on pi1 'sudo bramble endpoint health'
 }
 
 scenario_rollback_sqlite() {
@@ -414,7 +415,7 @@ scenario_kill_sqlite() {
     until [ "$is_done" = switchleave ]; do
         ((++step))
         is_done=
-        killed $step switch --tls --low-wear || is_done+=switch
+        killed $step switch --low-wear || is_done+=switch
         ((step % 2)) || resume_services
         ((step % 3)) || { quietly "$LEAVE" && check_uses sqlite; }
         quietly "$SWITCH"

@@ -80,7 +80,7 @@ pub const CLIENT_DIR: &str = "/etc/bramble-client";
 
 // `k3s`
 
-/// The settings that a switch gives the service. Every user can read them.
+/// The settings that `close` and a switch give the service. Every user can read them.
 pub const TUNING_DROP_IN: &str = "/etc/systemd/system/bramble.service.d/k3s.conf";
 /// Those that it gives k3s's unit. k3s's uninstaller leaves the file.
 pub const K3S_DROP_IN: &str = "/etc/systemd/system/k3s.service.d/bramble.conf";

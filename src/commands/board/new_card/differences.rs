@@ -74,11 +74,14 @@ impl ServiceSettings {
         wanted.retain(|name, _| !own.contains_key(name));
         let variables = variables::usable(wanted.clone(), service);
         let tuned = &tuning.as_ref().unwrap_or(&service.tuning).variables;
-        let recorded = recorded.into_iter().flat_map(|tuning| tuning.variables.keys());
-        let unusable = recorded.filter(|name| !tuned.contains_key(*name)).cloned();
+        let recorded_names = recorded.into_iter().flat_map(|tuning| tuning.variables.keys());
+        let unusable = recorded_names.filter(|name| !tuned.contains_key(*name)).cloned();
         let names = wanted.into_keys().chain(unusable).chain(description.service.left_out.clone());
-        let left_out =
+        let mut left_out: BTreeSet<String> =
             names.filter(|name| !own.contains_key(name) && !variables.contains_key(name)).collect();
+        if service.tuning.tls && recorded.is_some_and(|tuning| tuning.no_tls) {
+            left_out.insert("k3s switch --no-tls".into());
+        }
         Ok(ServiceSettings { tuning, variables, left_out })
     }
 }

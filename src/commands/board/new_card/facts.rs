@@ -217,7 +217,7 @@ impl ServerState {
             missing_inputs: description.missing_inputs(),
             is_cluster_member: service.boards.is_some(),
             is_set_up: match description.k3s {
-                Some(_) => service.tuning.is_present(),
+                Some(_) => service.tuning.is_from_switch(),
                 None => count(service, "/").is_ok_and(|keys| keys > 0),
             },
             settings: ServiceSettings::lacked_by(service, description)?,

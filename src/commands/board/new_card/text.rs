@@ -93,9 +93,8 @@ impl Card {
         if self.plan.steps.iter().any(|(_, step)| matches!(step, CardStep::Configure)) {
             let settings = &self.facts.server.settings;
             if let Some(tuning) = &settings.tuning {
-                let flags = [(tuning.tls, " --tls"), (tuning.low_wear, " --low-wear")]
-                    .map(|(is_on, flag)| if is_on { flag } else { "" });
-                returning.push(format!("the settings of `k3s switch{}`", flags.concat()));
+                let flag = if tuning.low_wear { " --low-wear" } else { "" };
+                returning.push(format!("the settings of `k3s switch{flag}`"));
                 if tuning.long_commit && MountOption::for_this_kernel() == MountOption::LongCommit {
                     plan.say(remount::long_commit_notice());
                 }

@@ -5,14 +5,14 @@ use std::path::Path;
 use bramble_core::config::LOOPBACK_TLS_DIR;
 
 use crate::board::machine::folder::{CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED, ROSTER};
-use crate::board::model::service::tuning::Tuning;
+use crate::board::model::service::tuning::{Tuning, has_plain_listener};
 use crate::frontend::flags::CommandLine;
 use crate::frontend::session::KUBEADM_PKI;
 
 const KUBEADM_FILES: [&str; 3] = ["ca.crt", "healthcheck-client.crt", "healthcheck-client.key"];
 const KUBEADM_MANIFESTS: &str = "/etc/kubernetes/manifests";
 
-/// Makes the client certificate of an installed folder, of `k3s switch --tls` or of kubeadm the
+/// Makes the client certificate of an installed folder, of a closed store or of kubeadm the
 /// default. It has no effect if a flag or a variable says where or how to connect.
 pub fn use_installed_certificates(line: &mut CommandLine) {
     let connection_flags = [
@@ -29,7 +29,7 @@ pub fn use_installed_certificates(line: &mut CommandLine) {
     }
     let (dir, files) = if Path::new(INSTALLED).join(ROSTER).exists() {
         (INSTALLED, [CA_CERT, CLIENT_CERT, CLIENT_KEY])
-    } else if Tuning::read().is_ok_and(|tuning| tuning.tls) {
+    } else if has_closed_store() {
         (LOOPBACK_TLS_DIR, [CA_CERT, CLIENT_CERT, CLIENT_KEY])
     } else if has_stacked_etcd() {
         (KUBEADM_PKI, KUBEADM_FILES)
@@ -39,6 +39,13 @@ pub fn use_installed_certificates(line: &mut CommandLine) {
     for (flag, file) in ["cacert", "cert", "key"].into_iter().zip(files) {
         line.set_text(flag, format!("{dir}/{file}"));
     }
+}
+
+/// The package closes its store also on a node whose stacked etcd has the port.
+fn has_closed_store() -> bool {
+    Tuning::read().is_ok_and(|tuning| tuning.tls)
+        && !has_plain_listener()
+        && !Path::new(KUBEADM_MANIFESTS).join("etcd.yaml").exists()
 }
 
 /// A node keeps the certificates after a move to an external datastore, but not the manifest. The

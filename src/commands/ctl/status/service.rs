@@ -11,7 +11,7 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use bramble_core::config::is_board_certificate;
+use bramble_core::config::{DEFAULT_CLIENT_URL, is_board_certificate};
 use bramble_core::escape::shell_argument;
 use bramble_core::finding::Finding;
 use bramble_core::unit_status::{COMMAND_SEPARATOR, FAILED_STATUS, SHOW_LOG, STARTING_STATUS};
@@ -22,8 +22,6 @@ use crate::board::machine::paths::CLUSTER_DROP_IN;
 use crate::board::model::service::{Unit, UnitState};
 use crate::board::operation::outage;
 use crate::client::Endpoint;
-
-const DEFAULT_URL: &str = "http://localhost:2379";
 
 /// `None` without systemd, or without the unit.
 pub fn installed_unit() -> Option<Unit> {
@@ -198,7 +196,7 @@ fn variable(unit: &Unit, name: &str) -> Option<String> {
 }
 
 fn client_urls(unit: &Unit, name: &str) -> String {
-    variable(unit, name).unwrap_or_else(|| DEFAULT_URL.to_owned())
+    variable(unit, name).unwrap_or_else(|| DEFAULT_CLIENT_URL.to_owned())
 }
 
 fn stopped(message: &str, command: &str) -> Finding {

@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use crate::config::{CLUSTER_DIR, Config, LOOPBACK_TLS_DIR, ListenAddr};
+use crate::config::{CLUSTER_DIR, Config, LOOPBACK_TLS_DIR, ListenAddr, has_default_listener};
 use crate::error::Installation;
 use crate::host::{Volatility, volatility};
 
@@ -19,11 +19,13 @@ pub(crate) struct Setup {
     pub is_service: bool,
     /// `bramble cluster` set the member up.
     pub is_managed: bool,
-    /// The member has the certificates of `k3s switch --tls`.
+    /// The member has the certificates with which the package closes its store.
     pub has_loopback_tls: bool,
     /// The member has kubeadm's certificates.
     pub is_kubeadm: bool,
     pub exposure: Exposure,
+    /// The service is open, although the owner has not chosen a listener.
+    pub is_open_by_default: bool,
     pub volatile: Option<VolatileStore>,
     /// The peers' revocation list, or else the clients'.
     pub revocation_list: Option<PathBuf>,
@@ -101,12 +103,15 @@ impl Setup {
         let files = [&config.peer_tls.cert_file, &config.peer_tls.trusted_ca_file];
         let has_certificate_in =
             |dir| files.into_iter().flatten().any(|file| file.starts_with(dir));
+        let is_service = std::env::var_os(SERVICE_VARIABLE).is_some();
+        let listener = std::env::var("ETCD_LISTEN_CLIENT_URLS").ok();
         Setup {
-            is_service: std::env::var_os(SERVICE_VARIABLE).is_some(),
+            is_service,
             is_managed: has_certificate_in(CLUSTER_DIR),
             has_loopback_tls: has_certificate_in(LOOPBACK_TLS_DIR),
             is_kubeadm: has_certificate_in(KUBEADM_CERTIFICATES),
             exposure: Exposure::of(config),
+            is_open_by_default: is_service && has_default_listener(config, listener.as_deref()),
             volatile: None,
             page_url: page_url(config),
             revocation_list: config

@@ -84,6 +84,14 @@ ip address add 10.79.0.100/24 dev lan
 ip address add 10.80.0.100/24 dev lan
 "#;
 
+/// Stops the service, and removes what the package's installation has written, before a fixture
+/// takes the card's place.
+pub const ERASE_CARD: &str = "systemctl stop bramble; rm -rf /var/lib/* /etc/bramble-k3s /etc/systemd/system/bramble.service.d";
+
+/// What the package's installation does. The releases that write fixtures do not close the store.
+pub const INSTALL_PACKAGE: &str = "if bramble help | grep -qw close; then bramble close; fi; \
+                                   systemctl daemon-reload; systemctl start bramble";
+
 /// The first process of a board. Its argument is the directory of the commands.
 const INIT: &str = r#"
 mount -t tmpfs none /run
@@ -163,8 +171,7 @@ impl Boards {
         let peer = format!("eth0 address 02:00:00:00:00:0{number} netns $(cat bin/pi{number}.pid)");
         self.sh(&format!("ip link add pi{number} type veth peer name {peer}; ip link set pi{number} master lan up")).success();
         let network = format!("ip address add 10.79.0.{number}/24 dev eth0; ip link set eth0 up");
-        self.on(number, &format!("{network}; systemctl daemon-reload; systemctl start bramble"))
-            .success();
+        self.on(number, &format!("{network}; {INSTALL_PACKAGE}")).success();
         if let Some(sshd) = &self.sshd {
             let users = "(echo root:x:0:0::/root:/bin/sh; echo sshd:x:99:99::/run/sshd:/bin/false) >/etc/passwd";
             let start = format!(

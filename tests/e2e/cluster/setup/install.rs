@@ -1,13 +1,14 @@
 //! `cluster install` on boards in namespaces: its refusals, and interruptions.
 
-use super::boards::Boards;
+use super::boards::{Boards, ERASE_CARD, INSTALL_PACKAGE};
 use crate::support::wait::{DEADLINE, until};
 
-/// Waits until a board's service answers a request without TLS.
-fn wait_for_plain_service(boards: &Boards, number: u8) {
+/// Waits until a board's service answers a request with the package's certificate.
+fn wait_for_own_service(boards: &Boards, number: u8) {
     until("the old service", || {
-        (boards.on(number, "bramble --endpoints=127.0.0.1:2379 get a").code == Some(0))
-            .then_some(())
+        let tls = "--cacert=ca.crt --cert=client.crt --key=client.key";
+        let get = format!("cd /etc/bramble-k3s; bramble {tls} get a");
+        (boards.on(number, &get).code == Some(0)).then_some(())
     });
 }
 
@@ -17,7 +18,7 @@ fn system_install_replaces_no_used_store() {
     boards.sh("bramble cluster init pi1 pi2; scp -r bramble-cluster/pi1 pi2:").success();
     boards.on(2, "bramble cluster install pi1").failure(1, "Install it on pi1");
     boards.install(2).failure(1, "install or start the first board first");
-    wait_for_plain_service(&boards, 2);
+    wait_for_own_service(&boards, 2);
     boards.install(1).success();
 
     for (history, cause) in [
@@ -40,7 +41,7 @@ fn system_install_replaces_no_used_store() {
             )
             .success();
         if !history.contains("systemctl stop") {
-            wait_for_plain_service(&boards, 2);
+            wait_for_own_service(&boards, 2);
         }
         boards
             .on(2, "systemctl stop bramble; rm -r /var/lib/bramble/member; systemctl start bramble")
@@ -88,9 +89,7 @@ fn system_failed_start_blames_no_intact_store() {
     let Some(boards) = Boards::boot(1) else { return };
     let drop_ins = "/etc/systemd/system/bramble.service.d";
     boards.on(1, "bramble put a b; echo ETCD_QUOTA_BACKEND_BYTES=x >/etc/bad").success();
-    boards
-        .on(1, &format!("mkdir {drop_ins}; echo EnvironmentFile=/etc/bad >{drop_ins}/bad.conf"))
-        .success();
+    boards.on(1, &format!("echo EnvironmentFile=/etc/bad >{drop_ins}/bad.conf")).success();
     boards.sh("bramble cluster init pi1").success();
     boards
         .on(1, "echo ETCD_PEER_CERT_ALLOWED_CN=old >>/etc/bad; systemctl daemon-reload")
@@ -120,7 +119,7 @@ fn system_lost_store_founds_no_second_cluster() {
     boards.boot_new_card(1);
     boards.install(1).failure(1, "add --new-cluster");
     boards.on(1, "test ! -e /etc/bramble-cluster").success();
-    wait_for_plain_service(&boards, 1);
+    wait_for_own_service(&boards, 1);
     boards.on(1, "bramble put a b; bramble del a").success();
     boards.install(1).failure(1, "add --new-cluster");
     boards.on(1, "bramble cluster install pi1 --new-cluster").success();
@@ -137,6 +136,7 @@ fn system_own_settings_are_kept() {
     set("ETCD_CLIENT_CRL_FILE=/etc/own.crl");
     boards.install(1).failure(1, "would replace that one");
     set("");
+    boards.on(1, ERASE_CARD).success();
     let mut other = boards.start(
         "ssh pi1 'bramble --listen-metrics-urls=http://127.0.0.1:2381 --listen-peer-urls=unix://p \
         --listen-client-urls=unix://c --advertise-client-urls=unix://c 2>&1 & echo $! >other; wait'",
@@ -146,6 +146,7 @@ fn system_own_settings_are_kept() {
         "{:?}",
         other.output_so_far()
     );
+    assert!(boards.on(1, INSTALL_PACKAGE).success().contains("cannot serve the metrics"));
     assert!(boards.install(1).success().contains("127.0.0.1:2381 is in use"));
     boards.on(1, "kill $(cat other)").success();
     other.finish();
@@ -214,8 +215,11 @@ fn system_commands_find_the_certificates_of_a_stacked_etcd() {
             CERT_FILE=$PWD/member.crt KEY_FILE=$PWD/member.key TRUSTED_CA_FILE=$PWD/ca.crt >/etc/default/bramble
         systemctl start bramble";
     boards.on(1, node).success();
-    // First as in the pod, and then as on the node.
-    boards.on(1, "bramble put a 1 --command-timeout=60s").success();
+    // First as in the pod, which lacks the package's files, and then as on the node.
+    let drop_in = "/etc/systemd/system/bramble.service.d/k3s.conf";
+    let in_pod =
+        format!("mv {drop_in} .; bramble put a 1 --command-timeout=60s; mv k3s.conf {drop_in}");
+    boards.on(1, &in_pod).success();
     boards.on(1, "mkdir /etc/kubernetes/manifests; touch /etc/kubernetes/manifests/etcd.yaml; bramble put a 2").success();
     let external = "rm /etc/kubernetes/manifests/etcd.yaml; systemctl stop bramble; : >/etc/default/bramble; systemctl start bramble";
     boards.on(1, external).success();

@@ -6,7 +6,7 @@ mod handover;
 
 use serde_json::Value;
 
-use crate::e2e::cluster::setup::boards::Boards;
+use crate::e2e::cluster::setup::boards::{Boards, ERASE_CARD};
 use crate::support::fixtures;
 
 const K3S: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/e2e/operation/k3s.sh");
@@ -31,7 +31,7 @@ fn pack(boards: &Boards, number: u8, fixture: &str) {
 
 /// Replaces a board's card with a fixture. Both services stay down.
 fn unpack(boards: &Boards, number: u8, fixture: &str) {
-    let unpack = "systemctl stop bramble; rm -r /var/lib/*; tar -xzC /; systemctl daemon-reload";
+    let unpack = format!("{ERASE_CARD}; tar -xzC /; systemctl daemon-reload");
     boards
         .sh(&format!("enter pi{number} '{unpack}' <'{}.tar.gz'", fixtures::path(fixture).display()))
         .success();

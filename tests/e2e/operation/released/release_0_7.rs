@@ -2,6 +2,7 @@
 //! leaves on a card.
 
 use super::{CARD, assert_serves_the_key, boot_released, pack, unpack};
+use crate::e2e::cluster::setup::boards::ERASE_CARD;
 use crate::e2e::operation::site::Site;
 use crate::e2e::operation::start::{Start, wipe_card};
 use crate::support::fixtures;
@@ -88,7 +89,7 @@ fn system_election_timings_of_servers_are_replaced() {
 /// Replaces the store and the settings of a board, and starts its member. It does not wait, because
 /// the member may lack a quorum.
 fn insert_card(site: &Site, number: u8, fixture: &str) {
-    site.run_on(number, "systemctl stop bramble; rm -r /var/lib/*").success();
+    site.run_on(number, ERASE_CARD).success();
     unpack(site, number, fixture);
     site.run_on(number, "systemctl daemon-reload; systemctl start --no-block bramble").success();
 }

@@ -2,6 +2,7 @@
 //! undo, and the volumes' repository.
 
 use super::{CARD, assert_serves_the_key, boot_released, pack, unpack};
+use crate::e2e::cluster::setup::boards::ERASE_CARD;
 use crate::e2e::operation::site::Site;
 use crate::e2e::operation::start::Start;
 use crate::e2e::operation::volumes::{RESTIC, has_restic};
@@ -49,7 +50,7 @@ fn system_volumes_return_from_the_released_repository() {
 #[test]
 fn system_unfinished_undo_continues() {
     let Some(site) = Site::boot() else { return };
-    site.ok("systemctl stop bramble; rm -r /var/lib/*");
+    site.ok(ERASE_CARD);
     unpack(&site, 1, UNDO_KILLED);
     site.ok("systemctl daemon-reload; systemctl start bramble");
     let finding = site.unfinished(1).expect("the status reports the killed undo");

@@ -19,7 +19,7 @@ use crate::board::model::pki::roster::{Board, parse_address};
 use crate::board::model::remote::ssh::Ssh;
 use crate::board::model::service::Unit;
 use crate::board::model::service::k3s::UNIT_DIRS;
-use crate::board::model::service::tuning::{LOW_WEAR_DIRECTIVE, TLS_DIRECTIVE};
+use crate::board::model::service::tuning::{LOW_WEAR_DIRECTIVE, REQUEST_LIMIT, TLS_DIRECTIVE};
 
 /// Precedes the name of each part of the script's output. Login scripts may print other lines.
 const PART: &str = "\nbramble-part ";
@@ -140,6 +140,8 @@ fn script() -> String {
     let files = CLUSTER_RECORD_FILES.join(" ");
     let unit_dirs = UNIT_DIRS.join(" ");
     let report = K3sReport::PATH;
+    // Every switch sets it.
+    let request_limit = REQUEST_LIMIT.0;
     format!(
         r#"part() {{ printf '{PART}%s\n' "$1"; }}
 {{
@@ -158,7 +160,7 @@ part status
 case $unit in *SubState=running* | '') bramble status -w json --endpoints="${{url:-http://127.0.0.1:2381}}" ;; esac
 for dir in {unit_dirs}; do [ ! -e $dir/k3s.service ] || part k3s; done
 if [ ! -e {CLUSTER_DROP_IN} ] && grep -qx {LOW_WEAR_DIRECTIVE} {TUNING_DROP_IN}; then part low-wear; fi
-if [ -e {TUNING_DROP_IN} ] || grep -q ^ETCD_ {OWNERS_VARIABLES}; then part settings; fi
+if grep -q {request_limit} {TUNING_DROP_IN} || grep -q ^ETCD_ {OWNERS_VARIABLES}; then part settings; fi
 if grep -q 'LOG_INTERVAL=[1-9]' {BACKUP_DROP_IN}; then part destination; fi
 part kernel; cat {KERNEL_RELEASE}
 part report; cat {report}

@@ -43,7 +43,7 @@ use crate::board::model::pki::record::{Record, read_list};
 use crate::board::model::pki::roster::{Board, PEER_PORT};
 use crate::board::model::remote::membership::{self, Others, Quorum};
 use crate::board::model::remote::probe;
-use crate::board::model::service::tuning::{LAZYTIME, LOW_WEAR_ENDS, Tuning};
+use crate::board::model::service::tuning::{LAZYTIME, LOW_WEAR_ENDS};
 use crate::board::model::service::{Service, remount};
 use crate::board::new_card::{Card, EarlierBackups, Incoming, Phase};
 use crate::board::operation::{self, Agreement, Invocation, Kind, Operation, location_word};
@@ -387,7 +387,7 @@ impl Installer<'_> {
         folder::write(CLUSTER_DROP_IN, &self.settings.drop_in())?;
         // The cluster's certificates replace those for loopback, and low wear ends. This also makes
         // systemd read both drop-ins.
-        Tuning { tls: false, long_commit: false, ..self.service.tuning.clone() }.write()?;
+        self.service.tuning.for_member().write()?;
         self.service.enable()
     }
 

@@ -264,7 +264,7 @@ pub fn clean() -> Result<()> {
     service.move_store_aside(Aside::Old)?;
     discard_staging(&service.config)?;
     folder::remove(CLUSTER_DROP_IN)?;
-    Tuning::default().write()?;
+    Tuning::packaged().write()?;
     // The folder may never have been installed.
     _ = fs::remove_dir_all(INSTALLED);
     Handover::remove()

@@ -14,7 +14,7 @@ use bramble_core::plural::counted;
 use super::facts::Node;
 use super::inherit::Wishes;
 use super::plan::{self, Choice, Own, Switch};
-use super::proposal::{self, Proposal};
+use super::proposal::Proposal;
 use super::{SwitchArgs, etcd_duties, release, rollback, sqlite};
 use crate::board::disk::relocate_without_store;
 use crate::board::machine::folder;
@@ -80,9 +80,6 @@ pub fn run(node: &mut Node, request: &SwitchArgs, operation: &Operation) -> Resu
             println_lossy!("To start afresh, uninstall k3s first.");
         }
     }
-    if let Some(offer) = proposal::remaining_offer(node, request.wishes) {
-        println_lossy!("{offer}");
-    }
     Ok(())
 }
 
@@ -103,11 +100,12 @@ fn ask(node: &Node) -> Result<Choice> {
     Ok([Choice::Continue, Choice::Fresh][choose(2)?])
 }
 
-/// A script's plain rerun restarts a working k3s only to turn its elections on. `is_wanted` says
-/// that the owner is there, or has named a setting.
+/// A script's plain rerun restarts a working k3s only to close the store, or to turn its elections
+/// on. `is_wanted` says that the owner is there, or has named a setting.
 fn has_work(node: &Node, proposal: &Proposal, is_wanted: bool) -> Result<bool> {
     let facts = &node.facts;
-    let is_unsafe = facts.stops_elections && !facts.is_sole_server();
+    let closes_store = proposal.tuning.tls && !node.service.tuning.tls;
+    let is_unsafe = closes_store || facts.stops_elections && !facts.is_sole_server();
     let is_broken =
         node.journal.is_some() || !facts.is_serving || !node.service.tuning.has_its_keys();
     let is_outdated =

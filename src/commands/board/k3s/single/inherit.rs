@@ -15,30 +15,20 @@ pub struct Wishes {
     pub low_wear: Option<bool>,
 }
 
-/// The settings that the command turns on if it can ask. Without a question, it changes only what a
-/// flag names.
-#[derive(Clone, Copy, Default)]
-pub struct Offer {
-    pub tls: bool,
-    pub low_wear: bool,
-}
-
-/// The settings that follow `present`. `needs_long_commit` says that `commit=30` is the option that
-/// helps the store's disk.
-pub fn tuning(present: &Tuning, wishes: Wishes, offer: Offer, needs_long_commit: bool) -> Tuning {
-    let low_wear = wishes.low_wear.unwrap_or(present.low_wear || offer.low_wear);
-    // Low wear from an earlier release or another kernel is no consent to `commit=30`.
-    let is_chosen_now = wishes.low_wear == Some(true) || !present.low_wear;
-    let mut tuning = Tuning {
-        tls: wishes.tls.unwrap_or(present.tls || offer.tls),
-        low_wear,
-        long_commit: low_wear && (present.long_commit || is_chosen_now && needs_long_commit),
-        variables: present.variables.clone(),
+/// The settings that follow `present`. Only a wish changes the listener or the durability.
+/// `needs_long_commit` says that `commit=30` is the option that helps the store's disk.
+pub fn tuning(present: &Tuning, wishes: Wishes, needs_long_commit: bool) -> Tuning {
+    let mut tuning = match wishes.tls {
+        Some(true) => present.clone().closed(),
+        Some(false) => Tuning { tls: false, no_tls: true, ..present.clone() },
+        None => present.clone(),
     };
+    tuning.low_wear = wishes.low_wear.unwrap_or(present.low_wear);
+    // Low wear from an earlier release or another kernel is no consent to `commit=30`.
+    let is_chosen_now = wishes.low_wear == Some(true);
+    tuning.long_commit =
+        tuning.low_wear && (present.long_commit || is_chosen_now && needs_long_commit);
     tuning.variables.entry(REQUEST_LIMIT.0.into()).or_insert(REQUEST_LIMIT.1.into());
-    if tuning.tls && !present.tls {
-        tuning.variables.entry(METRICS.0.into()).or_insert(METRICS.1.into());
-    }
     tuning
 }
 
@@ -66,23 +56,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_flag_or_a_question_changes_the_listener_or_the_durability() {
-        for (present, wish, offer, expected) in [
-            (false, None, false, false),
-            (true, None, false, true),
-            (false, None, true, true),
-            (false, Some(true), false, true),
-            (true, Some(false), true, false),
+    fn only_a_wish_changes_the_listener_or_the_durability() {
+        for (present, wish, expected) in [
+            (false, None, false),
+            (true, None, true),
+            (false, Some(true), true),
+            (true, Some(false), false),
         ] {
             let present = Tuning { tls: present, low_wear: present, ..Tuning::default() };
-            let next = tuning(
-                &present,
-                Wishes { tls: wish, low_wear: wish },
-                Offer { tls: offer, low_wear: offer },
-                true,
-            );
+            let next = tuning(&present, Wishes { tls: wish, low_wear: wish }, true);
             assert_eq!([next.tls, next.low_wear], [expected; 2]);
-            assert_eq!(tuning(&next, Wishes::default(), Offer::default(), true), next);
+            assert_eq!(next.no_tls, wish == Some(false));
+            assert_eq!(tuning(&next, Wishes::default(), true), next);
         }
     }
 
@@ -91,23 +76,17 @@ mod tests {
         let without = Tuning::default();
         let upgraded = Tuning { low_wear: true, ..Tuning::default() };
         let agreed = Tuning { long_commit: true, ..upgraded.clone() };
-        for (present, wish, offer, is_needed, expected) in [
-            (&without, None, false, true, false),
-            (&without, None, true, true, true),
-            (&without, Some(true), false, true, true),
-            (&without, Some(true), false, false, false),
-            (&upgraded, None, true, true, false),
-            (&upgraded, Some(true), false, true, true),
-            (&agreed, None, false, false, true),
-            (&agreed, Some(false), true, true, false),
+        for (present, wish, is_needed, expected) in [
+            (&without, None, true, false),
+            (&without, Some(true), true, true),
+            (&without, Some(true), false, false),
+            (&upgraded, None, true, false),
+            (&upgraded, Some(true), true, true),
+            (&agreed, None, false, true),
+            (&agreed, Some(false), true, false),
         ] {
-            let next = tuning(
-                present,
-                Wishes { tls: None, low_wear: wish },
-                Offer { tls: false, low_wear: offer },
-                is_needed,
-            );
-            assert_eq!(next.long_commit, expected, "{present:?}, {wish:?}, {offer}, {is_needed}");
+            let next = tuning(present, Wishes { tls: None, low_wear: wish }, is_needed);
+            assert_eq!(next.long_commit, expected, "{present:?}, {wish:?}, {is_needed}");
         }
     }
 

@@ -10,7 +10,6 @@ use super::facts::Node;
 use super::plan::{self, Leave};
 use super::{release, sqlite};
 use crate::board::model::k3s::{Direction, Journal, StoreKind};
-use crate::board::model::service::tuning::Tuning;
 use crate::board::model::service::{Restart, Unit, k3s};
 use crate::board::operation::Operation;
 use crate::board::report;
@@ -47,9 +46,8 @@ fn detach(node: &Node, operation: &Operation) -> Result<()> {
     if operation.agree(&Plan::new(line))?.is_none() {
         return Ok(());
     }
-    // A store that holds a cluster stays closed.
-    if node.facts.store.kind == StoreKind::Empty && node.service.tuning.is_present() {
-        Tuning::default().write()?;
+    if node.facts.store.kind == StoreKind::Empty && node.service.tuning.is_from_switch() {
+        node.service.tuning.without_switch().write()?;
         if node.facts.is_serving {
             node.service.restart(Restart::Regardless)?;
         }

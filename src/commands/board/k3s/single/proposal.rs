@@ -17,7 +17,7 @@ use bramble_core::pending_file::parent;
 use bramble_core::plural::counted;
 
 use super::facts::Node;
-use super::inherit::{self, Offer, Wishes};
+use super::inherit::{self, Wishes};
 use super::plan::{self, Own, Switch, refused};
 use super::{etcd_duties, sqlite};
 use crate::board::disk::StoreDir;
@@ -25,9 +25,8 @@ use crate::board::machine::folder::existing_part;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::{DEFAULT_BACKUP_DIR, DISK_VARIABLES};
 use crate::board::model::description;
-use crate::board::model::k3s::state::{self, SWITCH};
 use crate::board::model::k3s::{
-    Datastore, Direction, Snapshots, StoreKind, carried_files, elections,
+    Datastore, Direction, Snapshots, StoreKind, carried_files, elections, state,
 };
 use crate::board::model::service::remount;
 use crate::board::model::service::tuning::{METRICS, REQUEST_LIMIT, Tuning, setting_name};
@@ -63,8 +62,11 @@ enum Topic {
 
 impl Proposal {
     /// `asks` says that the owner will see the plan, and can decline it.
-    pub fn make(node: &Node, step: Switch, wishes: Wishes, asks: bool) -> Result<Proposal> {
+    pub fn make(node: &Node, step: Switch, mut wishes: Wishes, asks: bool) -> Result<Proposal> {
         node.texts_for_bramble()?;
+        if node.service.is_open_by_default() && node.facts.store.kind != StoreKind::Shared {
+            wishes.tls.get_or_insert(true);
+        }
         if let Some(Own::Etcd(dir)) = step.source() {
             plan::check_single_etcd(&node.etcd_members(dir)?)?;
         }
@@ -110,7 +112,7 @@ impl Proposal {
             warnings: Vec::new(),
         };
         proposal.choose_disk(node, asks)?;
-        proposal.choose_tuning(node, wishes, asks)?;
+        proposal.choose_tuning(node, wishes)?;
         if let Some(own) = step.source() {
             proposal.check_source(node, own)?;
         }
@@ -126,10 +128,10 @@ impl Proposal {
             || is_resumed
             || self.tuning != node.service.tuning
             || !self.tuning.has_its_keys()
+            || self.tuning.low_wear && !self.tuning.is_written()
     }
 
-    /// The plan. An owner at a terminal is always asked, because it then includes settings that no
-    /// flag has named.
+    /// The plan. An owner at a terminal is always asked.
     pub fn describe(&self, node: &Node) -> Plan {
         let uses = |own: &Own| {
             format!("k3s uses {}, in {}.", node.facts.datastore.name(), own.path().display())
@@ -257,7 +259,7 @@ impl Proposal {
         Ok(())
     }
 
-    fn choose_tuning(&mut self, node: &Node, mut wishes: Wishes, asks: bool) -> Result<()> {
+    fn choose_tuning(&mut self, node: &Node, mut wishes: Wishes) -> Result<()> {
         let present = &node.service.tuning;
         if node.service.boards.is_some() && wishes.tls.take() == Some(false) {
             return Err(refused(
@@ -271,8 +273,10 @@ impl Proposal {
             None => false,
         };
         if needs_control && let Some(conflict) = tls_conflict(node) {
+            let alternative =
+                if present.tls { "" } else { ". To leave the store open, add --no-tls" };
             return Err(refused(&format!(
-                "the TLS settings cannot be changed, because {conflict}"
+                "the TLS settings cannot be changed, because {conflict}{alternative}"
             )));
         }
         if node.facts.store.kind == StoreKind::Shared {
@@ -283,15 +287,13 @@ impl Proposal {
                 Some(false) | None => Ok(()),
             };
         }
-        let offer = if asks { offer(node) } else { Offer::default() };
         self.tuning = inherit::tuning(
             present,
             wishes,
-            offer,
             self.mount_option(node) == Some(MountOption::LongCommit),
         );
         if matches!(self.step.source(), Some(Own::Etcd(_)))
-            || node.k3s.has_had_etcd() && !present.is_present()
+            || node.k3s.has_had_etcd() && !present.is_from_switch()
         {
             let dropped = inherit::add_etcd_settings(&mut self.tuning, &node.k3s.settings);
             let Snapshots { variables, destination, missing, .. } =
@@ -349,7 +351,7 @@ impl Proposal {
             self.note(
                 Topic::Wear,
                 format!(
-                    "To spare the disk, a power cut may lose 30 s of leases and events{times}."
+                    "To spare the disk, a power cut may lose 30 s of Events and Kubernetes's heartbeats{times}."
                 ),
             );
             if self.tuning.long_commit && option == Some(MountOption::LongCommit) {
@@ -361,6 +363,11 @@ impl Proposal {
             if present.long_commit {
                 self.note(Topic::Wear, "Low wear's mount option ends at the next boot.");
             }
+        } else {
+            self.note(
+                Topic::Wear,
+                "Every write is synced. To spare the card Events and heartbeats, add --low-wear.",
+            );
         }
     }
 
@@ -491,26 +498,6 @@ impl Proposal {
             ));
         }
     }
-}
-
-/// The command that applies what a plan with a question would have included, and `wishes` have not
-/// declined.
-pub fn remaining_offer(node: &Node, wishes: Wishes) -> Option<String> {
-    let present = &node.service.tuning;
-    let offered = inherit::tuning(present, wishes, offer(node), false);
-    let gains = [
-        (offered.tls && !present.tls, "close the store to other users", " --tls"),
-        (offered.low_wear && !present.low_wear, "spare the card or disk", " --low-wear"),
-    ];
-    let (aims, flags): (Vec<&str>, String) =
-        gains.into_iter().filter(|gain| gain.0).map(|(_, aim, flag)| (aim, flag)).unzip();
-    (!aims.is_empty() && node.service.boards.is_none())
-        .then(|| format!("To {}: {SWITCH}{flags}", aims.join(" and ")))
-}
-
-/// An embedded etcd syncs every write, and SQLite does not.
-fn offer(node: &Node) -> Offer {
-    Offer { tls: tls_conflict(node).is_none(), low_wear: !node.k3s.has_had_etcd() }
 }
 
 /// Why mutual TLS on loopback would have no effect, or would lock k3s out, as a clause.

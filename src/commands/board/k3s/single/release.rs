@@ -9,7 +9,6 @@ use crate::board::machine::store::{Aside, Store, discard_staging};
 use crate::board::model::k3s::datastore::{self, SQLITE_ENDPOINT};
 use crate::board::model::k3s::{Datastore, Fit, Journal, StoreKind, drop_in};
 use crate::board::model::service::k3s;
-use crate::board::model::service::tuning::Tuning;
 use crate::terminal::progress::{with_elapsed, with_progress};
 use crate::terminal::{CommandError, Result, failure};
 
@@ -118,9 +117,8 @@ pub fn finish(node: &Node, journal: Journal) -> Result<()> {
     if kind == StoreKind::Copy {
         service.move_store_aside(Aside::Old)?;
     }
-    // A store that still holds a cluster stays closed.
     if matches!(kind, StoreKind::Copy | StoreKind::Empty) {
-        Tuning::default().write()?;
+        service.tuning.without_switch().write()?;
     }
     if journal.copy.is_some() {
         discard_staging(config)?;

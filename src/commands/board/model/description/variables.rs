@@ -103,7 +103,10 @@ pub fn inherit(mut recorded: Tuning, service: &Service) -> Option<Tuning> {
     let mut tuning = service.tuning.clone();
     // A cluster has certificates of its own, and syncs every write.
     if service.boards.is_none() {
-        tuning.tls |= recorded.tls && Tuning::tls_conflict(service).is_none();
+        if recorded.tls && Tuning::tls_conflict(service).is_none() {
+            tuning.tls = true;
+            tuning.no_tls = false;
+        }
         tuning.low_wear |= recorded.low_wear;
         tuning.long_commit |= recorded.low_wear
             && recorded.long_commit

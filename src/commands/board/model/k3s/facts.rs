@@ -206,7 +206,7 @@ impl K3sFacts {
             is_local: store.kind != StoreKind::Shared
                 && listeners.iter().all(|url| !matches!(url.addr, ListenAddr::Tcp(address) if !address.ip().is_loopback())),
             is_open: listeners.iter().any(|url| !url.tls),
-            is_tuned: service.tuning.is_present(),
+            is_tuned: service.tuning.is_from_switch(),
             has_record: K3sRecord::find(&carried).is_some(),
             has_server_settings: drop_in.has_server_settings(),
             has_lost_drop_in: !drop_in.texts.unit.is_empty() && !drop_in.has_server_settings(),

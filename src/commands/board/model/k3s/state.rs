@@ -108,7 +108,7 @@ pub fn assess(facts: &K3sFacts) -> K3sReport {
             vec![finding("switch-unfinished", message, command.line())]
         }
         _ if state == State::Switched => {
-            [second_server, activity, lost_snapshots, single_endpoint, all_endpoints, improvement]
+            [second_server, activity, lost_snapshots, single_endpoint, all_endpoints]
                 .iter()
                 .filter_map(|check| check(facts))
                 .collect()
@@ -314,13 +314,6 @@ fn not_installed() -> Finding {
         "This store holds a cluster, but k3s is not installed: install it as it was.",
         SHOW_INSTALLER,
     )
-}
-
-fn improvement(facts: &K3sFacts) -> Option<Finding> {
-    let is_due =
-        facts.is_open && !facts.is_tuned && facts.is_sole_server() && facts.obstacle.is_none();
-    let message = "k3s holds leader elections that one server does not need: switch again, and add --low-wear for an SD card.";
-    is_due.then(|| finding(K3sReport::ADVICE, message, &format!("{SWITCH} --tls")))
 }
 
 /// A finding about k3s.

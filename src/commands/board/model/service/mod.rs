@@ -12,7 +12,7 @@ use std::thread::sleep;
 use std::time::Instant;
 
 use bramble_core::config::server_config::server_config;
-use bramble_core::config::{Config, LOOPBACK_TLS_DIR, Tls};
+use bramble_core::config::{Config, LOOPBACK_TLS_DIR, Tls, has_default_listener};
 use bramble_core::error::Fault;
 use bramble_core::ext::ConfigExt as _;
 use bramble_core::host::{OsRandom, Random as _};
@@ -30,7 +30,7 @@ use crate::board::machine::paths::{
 use crate::board::machine::store::{self, Aside};
 use crate::board::{CATCH_UP_TIMEOUT, CHANGE_TIMEOUT, RETRY_DELAY, SEE_LOG};
 use crate::terminal::{Result, failure};
-use tuning::Tuning;
+use tuning::{CLIENT_LISTENER, Tuning};
 use unit::systemctl;
 
 pub use restart::Restart;
@@ -48,7 +48,7 @@ pub struct Service {
     pub boards: Option<(Roster, Board)>,
     /// The board's client certificate, if it has one.
     pub tls: Tls,
-    /// The settings of `k3s switch`.
+    /// The settings of `close` and `k3s switch`.
     pub tuning: Tuning,
 }
 
@@ -114,10 +114,17 @@ impl Service {
         })
     }
 
-    /// Whether the certificates of `k3s switch --tls` are in force.
+    /// Whether clients connect with the certificates for loopback.
     pub fn has_loopback_tls(&self) -> bool {
-        self.variable("ETCD_TRUSTED_CA_FILE")
-            .is_some_and(|file| Path::new(file).starts_with(LOOPBACK_TLS_DIR))
+        self.variable(CLIENT_LISTENER).is_some_and(|urls| urls.contains("https://"))
+            && self
+                .variable("ETCD_TRUSTED_CA_FILE")
+                .is_some_and(|file| Path::new(file).starts_with(LOOPBACK_TLS_DIR))
+    }
+
+    /// Whether clients need no certificate, although the owner has not chosen that.
+    pub fn is_open_by_default(&self) -> bool {
+        has_default_listener(&self.config, self.variable(CLIENT_LISTENER))
     }
 
     /// The non-empty value of one of the service's variables.

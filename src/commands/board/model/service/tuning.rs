@@ -1,5 +1,5 @@
-//! The settings that `k3s switch` gives the service: mutual TLS on loopback, low wear, and the
-//! limits that k3s had.
+//! The settings that the package's installation and `k3s switch` give the service: mutual TLS on
+//! loopback, low wear, and the limits that k3s had.
 //!
 //! They are one drop-in, so they change in one step. `/etc/default/bramble` and the settings of
 //! `cluster install` override them.
@@ -10,17 +10,19 @@ use std::net::TcpListener;
 use std::path::Path;
 
 use bramble_core::config::server_config::server_config;
-use bramble_core::config::{LOOPBACK_TLS_DIR, Url};
+use bramble_core::config::{DEFAULT_CLIENT_URL, LOOPBACK_TLS_DIR, Url};
 use serde::{Deserialize, Serialize};
 
-use super::{Service, reload_units};
+use super::{Service, parse_assignments, reload_units};
 use crate::board::machine::folder::{self, CA_CERT, MEMBER_CERT, MEMBER_KEY};
-use crate::board::machine::paths::TUNING_DROP_IN;
+use crate::board::machine::paths::{OWNERS_VARIABLES, TUNING_DROP_IN};
 use crate::board::model::pki::certificates;
 use crate::terminal::Result;
 
 /// The line of [`TUNING_DROP_IN`] that shows mutual TLS starts with this.
 pub const TLS_DIRECTIVE: &str = "LoadCredential=loopback.key:";
+/// The variable that overrides the listener with TLS.
+pub const CLIENT_LISTENER: &str = "ETCD_LISTEN_CLIENT_URLS";
 /// kube-apiserver sends up to 2 MiB, and kine accepts that. The rest is for the header of the log
 /// entry.
 pub const REQUEST_LIMIT: (&str, &str) = ("ETCD_MAX_REQUEST_BYTES", "2101248");
@@ -34,7 +36,11 @@ pub const LOW_WEAR_ENDS: &str =
     "low wear ends, because a cluster syncs every write and k3s holds leader elections in it";
 
 const NOTICE: &str =
-    "# Written by `bramble k3s`, which overwrites changes. /etc/default/bramble overrides it.";
+    "# Written by `bramble`, which overwrites changes. /etc/default/bramble overrides it.";
+/// The record of `--no-tls`. The server takes a listener that a variable names for the owner's
+/// choice.
+const OPEN_VARIABLES: [(&str, &str); 2] =
+    [(CLIENT_LISTENER, DEFAULT_CLIENT_URL), ("ETCD_ADVERTISE_CLIENT_URLS", DEFAULT_CLIENT_URL)];
 /// The variables that a switch can take over from the embedded etcd.
 const INHERITABLE: [&str; 7] = [
     REQUEST_LIMIT.0,
@@ -54,10 +60,14 @@ const LONG_COMMIT: &str = "Wants=bramble-commit.service\n";
 
 /// The contents of the drop-in. The default stands for a service without one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::struct_excessive_bools)] // the fields of a stored record
 pub struct Tuning {
     /// Only root has a key with which to connect.
     pub tls: bool,
-    /// Relaxed durability for Kubernetes's leases and events, and `lazytime` where that helps.
+    /// Whether the owner has declined that with `--no-tls`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_tls: bool,
+    /// Relaxed durability for Events and Kubernetes's heartbeats, and `lazytime` where that helps.
     pub low_wear: bool,
     /// Whether the owner has agreed to `commit=30` as a part of low wear. Releases before 0.9.0
     /// neither write nor read it.
@@ -83,9 +93,51 @@ impl Tuning {
         Ok(Tuning::parse(&folder::read_if_exists(TUNING_DROP_IN)?.unwrap_or_default()))
     }
 
-    /// Whether the service has the drop-in.
-    pub fn is_present(&self) -> bool {
-        *self != Tuning::default()
+    /// The settings of a new installation.
+    pub fn packaged() -> Tuning {
+        Tuning::default().closed()
+    }
+
+    /// These settings with mutual TLS. The status page then needs a listener of its own.
+    pub fn closed(mut self) -> Tuning {
+        if !self.tls {
+            self.variables.entry(METRICS.0.into()).or_insert(METRICS.1.into());
+        }
+        Tuning { tls: true, no_tls: false, ..self }
+    }
+
+    /// The settings that remain on a member of a cluster, which has its own certificates and
+    /// metrics listener.
+    pub fn for_member(&self) -> Tuning {
+        if self.is_from_switch() {
+            Tuning { tls: false, no_tls: false, long_commit: false, ..self.clone() }
+        } else {
+            Tuning::default()
+        }
+    }
+
+    /// The settings of a service that k3s has left. It is closed, like a new installation's, and
+    /// gains no listener whose port another program may have.
+    pub fn without_switch(&self) -> Tuning {
+        let mut tuning = Tuning::packaged();
+        tuning.variables.retain(|name, _| self.variables.contains_key(name));
+        tuning
+    }
+
+    /// Whether a switch has set more than a new installation has.
+    pub fn is_from_switch(&self) -> bool {
+        let is_packaged =
+            |(name, value): (&String, &String)| (name.as_str(), value.as_str()) == METRICS;
+        self.low_wear || self.no_tls || !self.variables.iter().all(is_packaged)
+    }
+
+    /// Whether the drop-in has exactly these settings. Low wear may have had other prefixes when it
+    /// was written.
+    pub fn is_written(&self) -> bool {
+        let directives = |text: &str| {
+            Vec::from_iter(text.lines().filter(|line| !line.starts_with('#')).map(str::to_owned))
+        };
+        folder::read(TUNING_DROP_IN).is_ok_and(|text| directives(&text) == directives(&self.text()))
     }
 
     /// Whether the drop-in can hold this variable, and the server would start with it. The value
@@ -99,10 +151,16 @@ impl Tuning {
 
     /// The name of a variable of the operator's that would defeat mutual TLS.
     pub fn tls_conflict(service: &Service) -> Option<&str> {
-        let own = tls_variables();
+        if has_plain_listener() {
+            return Some(CLIENT_LISTENER);
+        }
+        let mut own = tls_variables();
+        if service.tuning.no_tls {
+            own.extend(OPEN_VARIABLES.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        }
         let is_listener_setting = |name: &str| {
             own.iter().any(|(own, _)| own == name)
-                || ["_CLIENT_HTTP_URLS", "_CERT_", "_CRL_", "_AUTO_TLS"]
+                || ["_CLIENT_HTTP_URLS", "_CERT_", "_CRL_", "_AUTO_TLS", "_CONFIG_FILE"]
                     .iter()
                     .any(|part| name.contains(part))
         };
@@ -139,27 +197,34 @@ impl Tuning {
     /// Makes these the settings of the service's next start. Intact keys are kept, and unused ones
     /// are deleted.
     pub fn write(&self) -> Result<()> {
+        self.save()?;
+        reload_units()?;
+        if self.tls { Ok(()) } else { folder::remove_tree(Path::new(LOOPBACK_TLS_DIR)) }
+    }
+
+    /// Writes the keys and the drop-in, and does not tell systemd.
+    pub fn save(&self) -> Result<()> {
         let keys = Path::new(LOOPBACK_TLS_DIR);
         if !self.has_its_keys() {
             folder::remove_tree(keys)?;
             folder::create_dir(keys, 0o755)?;
             certificates::issue_for_loopback(keys)?;
         }
-        if self.is_present() {
-            folder::write(TUNING_DROP_IN, &self.text())?;
+        if *self == Tuning::default() {
+            folder::remove(TUNING_DROP_IN)
         } else {
-            folder::remove(TUNING_DROP_IN)?;
+            folder::write(TUNING_DROP_IN, &self.text())
         }
-        reload_units()?;
-        if self.tls { Ok(()) } else { folder::remove_tree(keys) }
     }
 
     fn parse(text: &str) -> Tuning {
         let assignments =
             text.lines().filter_map(|line| line.strip_prefix("Environment=")?.split_once('='));
+        let no_tls = assignments.clone().any(|variable| variable == OPEN_VARIABLES[0]);
         let inherited = assignments.filter(|(name, _)| INHERITABLE.contains(name));
         Tuning {
             tls: text.contains(TLS_DIRECTIVE),
+            no_tls,
             low_wear: text.contains(LAZYTIME),
             long_commit: text.contains(LONG_COMMIT),
             variables: inherited.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
@@ -183,15 +248,27 @@ impl Tuning {
             text.extend(
                 tls_variables().iter().map(|(name, value)| format!("Environment={name}={value}\n")),
             );
+        } else if self.no_tls {
+            text.extend(
+                OPEN_VARIABLES.map(|(name, value)| format!("Environment={name}={value}\n")),
+            );
         }
         text
     }
 }
 
+/// Whether the owner's variables replace the client listener by one without TLS. A file that this
+/// user cannot read does not.
+pub fn has_plain_listener() -> bool {
+    let text = folder::read(OWNERS_VARIABLES).unwrap_or_default();
+    let urls = parse_assignments(&text).filter(|(name, _)| *name == CLIENT_LISTENER).last();
+    urls.is_some_and(|(_, urls)| !urls.contains("https://"))
+}
+
 /// The peer port needs a certificate too, because a peer can read and write everything.
 fn tls_variables() -> Vec<(String, String)> {
     let ports = [
-        ("ETCD_LISTEN_CLIENT_URLS", 2379),
+        (CLIENT_LISTENER, 2379),
         ("ETCD_ADVERTISE_CLIENT_URLS", 2379),
         ("ETCD_LISTEN_PEER_URLS", 2380),
     ];
@@ -223,13 +300,16 @@ mod tests {
 
     #[test]
     fn drop_in_is_read_back_and_is_valid_for_the_server() {
-        for (tls, low_wear, long_commit) in
-            [(false, false, false), (false, true, true), (true, false, false), (true, true, false)]
-        {
+        for (tls, no_tls, low_wear, long_commit) in [
+            (false, false, false, false),
+            (false, true, true, true),
+            (true, false, false, false),
+            (true, false, true, false),
+        ] {
             let variables = [REQUEST_LIMIT, METRICS]
                 .map(|(name, value)| (name.to_owned(), value.to_owned()))
                 .into();
-            let tuning = Tuning { tls, low_wear, long_commit, variables };
+            let tuning = Tuning { tls, no_tls, low_wear, long_commit, variables };
             let text = tuning.text();
             assert_eq!(Tuning::parse(&text), tuning);
             let assignments =
@@ -244,6 +324,16 @@ mod tests {
             );
             assert!(config.max_request_bytes > 2 << 20);
         }
+    }
+
+    #[test]
+    fn new_installation_is_closed_and_leaves_nothing_to_a_member() {
+        let packaged = Tuning::packaged();
+        assert!(packaged.tls && !packaged.low_wear && !packaged.is_from_switch());
+        assert_eq!(packaged.for_member(), Tuning::default());
+        let mut switched = Tuning { no_tls: true, ..Tuning::default() };
+        switched.variables.insert(REQUEST_LIMIT.0.into(), REQUEST_LIMIT.1.into());
+        assert_eq!(switched.for_member(), Tuning { no_tls: false, ..switched });
     }
 
     #[test]

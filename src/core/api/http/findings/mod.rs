@@ -96,7 +96,7 @@ impl Verdict {
     }
 }
 
-/// A client command. After `cluster install` or `k3s switch --tls`, and with kubeadm, only root can
+/// A client command. With a closed store, a cluster or kubeadm, only root can
 /// read the client certificate.
 fn client_command(health: &Health, arguments: &str) -> String {
     let needs_root =

@@ -79,12 +79,21 @@ pub fn open_store(health: &Health) -> Vec<Finding> {
         Exposure::Board => "Every user of this board, and every pod on its network,",
         Exposure::Network => "Everyone who can reach this board",
     };
-    let is_switched = health.figures.k3s.as_ref().is_some_and(|k3s| k3s.state == "switched");
-    let is_sole_k3s =
-        is_switched && health.members.len() == 1 && health.setup.exposure == Exposure::Board;
-    let message = format!("{readers} can read Kubernetes's Secrets: require a client certificate.");
+    let problem = format!("{readers} can read Kubernetes's Secrets");
+    if !health.setup.is_open_by_default {
+        let message = format!("{problem}, because the listener requires no client certificate.");
+        return vec![Finding::new("store-open", Note, message)];
+    }
+    let (advice, command) = if health.figures.bootstrap_key.is_some() {
+        ("close the store, which restarts k3s", "sudo bramble k3s switch")
+    } else {
+        (
+            "close the store, and give the API server https://127.0.0.1:2379 and the client certificate in /etc/bramble-k3s",
+            "sudo systemctl stop bramble && sudo bramble close && sudo systemctl start bramble",
+        )
+    };
     vec![
-        Finding::new("store-open", Note, message)
-            .run(is_sole_k3s.then(|| "sudo bramble k3s switch --tls".to_owned())),
+        Finding::new("store-open", Warning, format!("{problem}: {advice}."))
+            .run(command.to_owned()),
     ]
 }

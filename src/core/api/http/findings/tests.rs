@@ -284,6 +284,20 @@ fn plain_backups_are_reported_if_they_leave_the_board_beside_encrypted_ones() {
 }
 
 #[test]
+fn open_store_is_a_problem_unless_the_owner_has_chosen_it() {
+    let mut health = cluster(&["a"], &[]);
+    health.figures.has_kubernetes = true;
+    health.setup.exposure = Exposure::Board;
+    assert!(!find(&health, "store-open").unwrap().is_problem());
+    health.setup.is_open_by_default = true;
+    for (key, command) in [(None, "bramble close"), (Some("k3s".into()), "bramble k3s switch")] {
+        health.figures.bootstrap_key = key;
+        let finding = find(&health, "store-open").unwrap();
+        assert!(finding.is_problem() && finding.command.unwrap().contains(command));
+    }
+}
+
+#[test]
 fn safeguards_follow_from_the_contents_of_the_store() {
     type Change = fn(&mut Health);
     let cases: [(Change, [bool; 2]); 7] = [

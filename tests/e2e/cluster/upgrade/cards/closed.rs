@@ -48,13 +48,20 @@ fn system_closed_board_is_recognised_and_can_leave() {
     let footprint =
         format!("cat /run/service/pid; find {} -type f -exec sha256sum {{}} +", SETTINGS.join(" "));
     let before = boards.on(1, &footprint).success();
-    boards.on(1, "bramble k3s switch --yes --tls --low-wear").success();
+    boards.on(1, "bramble k3s switch --yes").success();
     assert_eq!(boards.on(1, &footprint).success(), before);
 
+    let relaxes_every_lease = format!("grep =/registry/leases/, {}", SETTINGS[2]);
+    boards.on(1, &relaxes_every_lease).success();
+    boards.on(1, "bramble k3s switch --yes --low-wear").success();
+    assert_eq!(boards.on(1, &relaxes_every_lease).code, Some(1));
+    assert_is_closed(&boards);
+
     boards.on(1, "bramble put /registry/pods/late 1; bramble k3s leave --yes; grep sqlite /run/datastore").success();
-    for path in SETTINGS {
+    for path in [SETTINGS[1], SETTINGS[3]] {
         assert_eq!(boards.on(1, &format!("test -e {path}")).code, Some(1), "{path}");
     }
+    assert_eq!(boards.on(1, &format!("grep RELAXED {}", SETTINGS[2])).code, Some(1));
     let names = boards
         .on(1, &format!("sqlite3 {SERVER_DIR}/db/state.db \"SELECT name FROM kine\""))
         .success();

@@ -1,0 +1,26 @@
+//! The arguments of `close`.
+
+use argh::{ArgsInfo, FromArgs};
+
+use super::Exit;
+use crate::board::{close, operation};
+use crate::frontend::flags::CommandLine;
+use crate::frontend::native::Run;
+use crate::frontend::session::invocation;
+use crate::terminal::Consent;
+
+/// Make this board's stopped service require a client certificate that only root can read.
+#[derive(ArgsInfo, FromArgs)]
+#[argh(
+    example = "sudo {command_name}",
+    note = "The package does this at its first installation, and `bramble k3s switch` does it for k3s."
+)]
+pub struct Close {}
+
+impl Run for Close {
+    fn run(self, line: &CommandLine) -> Result<(), Exit> {
+        let invocation = invocation("close", line, Consent { dry_run: false, yes: false })?;
+        operation::check_target(&invocation.endpoints)?;
+        Ok(close::run()?)
+    }
+}
