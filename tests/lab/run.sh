@@ -32,6 +32,7 @@
 # - `k3s-released` to `k3s-grow`: Starts over with a k3s that the last release has switched from SQLite. Closes the store; loses the
 #   drop-in; reinstalls k3s, also with a fixed token, before a restore and as an agent; rotates a key; purges; moves to an SSD;
 #   starts afresh; grows.
+# - `ways-in`: Gets a Secret into a new card's store in each documented way. Another user then tries to read it.
 #
 # A script stands in for k3s: it reads the same settings when it starts, and needs the token that fits the store. A power cut kills
 # every process and changes the boot id, but keeps unsynced writes. `SAVE=` reboots the machines between tasks, so confirm a fix
@@ -48,7 +49,8 @@ sequence=(quick-start grow-released upgrade replace move k3s-rejected
     refill token new-card backups ssd old-ssd reinstall purge
     grow read-only-card client forgotten-disk board-down revoke old-directory
     recover restore-cluster every-card-new laptop-lost purge-member remove-add leave
-    k3s-released k3s-close k3s-drop-in k3s-reinstall k3s-playbook k3s-rotation k3s-new-card k3s-agent k3s-purge k3s-ssd k3s-fresh k3s-grow)
+    k3s-released k3s-close k3s-drop-in k3s-reinstall k3s-playbook k3s-rotation k3s-new-card k3s-agent k3s-purge k3s-ssd k3s-fresh k3s-grow
+    ways-in)
 # shellcheck source=package/container.sh
 . "$here/../../package/container.sh"
 # shellcheck source=tests/lab/owner.sh
@@ -61,6 +63,8 @@ sequence=(quick-start grow-released upgrade replace move k3s-rejected
 . "$here/tasks/cluster.sh"
 # shellcheck source=tests/lab/tasks/k3s.sh
 . "$here/tasks/k3s.sh"
+# shellcheck source=tests/lab/tasks/access.sh
+. "$here/tasks/access.sh"
 
 usage() {
     echo "$1" >&2
