@@ -85,8 +85,10 @@ fn open(
             let mut source = view.open_source(line)?;
             // To a range request, 0 would mean the latest revision. Revision 1 is the empty store.
             let revision = (*revision).max(1);
-            let oldest = if need == Need::State { revision } else { revision + 1 };
-            if revision < source.revision(&view.path)? && source.is_compacted(&view.path, oldest)? {
+            let is_missing = revision < source.revision(&view.path)?
+                && source.is_compacted(&view.path, revision)?
+                && (need == Need::State || source.is_compacted(&view.path, revision + 1)?);
+            if is_missing {
                 match past::open(view, At::Revision(revision), line) {
                     Ok(saved) => return Ok((saved, 0)),
                     Err(exit) => print_warnings(&[exit.text]),
