@@ -14,7 +14,7 @@ use super::ledger::Ledger;
 use super::lineage::{Fingerprint, Handover, Lineage, MAX_EARLIER, MAX_PEERS, Origin, VERSION};
 use super::names::{BackupFile, MAX_CLOCK_LAG_SECS, next_sequence, portable, unix_secs};
 use crate::host::MIN_VALID_UNIX_TIME;
-use crate::server::MAX_UNSYNCED;
+use crate::server::{MAX_UNSYNCED, Skip};
 
 /// The facts about a store that [`Succession::claim`] compares with its backups.
 pub struct Standing<'a> {
@@ -107,7 +107,7 @@ impl Succession {
         // Early chains may be thinned out, and their dates with them.
         let inherited = recorded.filter(|_| !is_scheduled).map_or(0, |lineage| lineage.follows);
         let follows = latest_date(preceding, now).max(inherited);
-        let continues = ledger.skips.first().map_or(state.revision, |skip| skip.from);
+        let continues = self.first_unsaved_skip(ledger).map_or(state.revision, |skip| skip.from);
         let history = recorded
             .cloned()
             .unwrap_or_else(|| self.begin_history(ledger, state, now.max(follows), continues));
@@ -123,6 +123,14 @@ impl Succession {
             sequence,
             Lineage { continues, follows, is_scheduled, is_empty, kubernetes, peers, ..history },
         )
+    }
+
+    /// The store's first skip since its last full backup. After a rename, those do not count that
+    /// the log of the earlier name has continued across.
+    fn first_unsaved_skip<'l>(&self, ledger: &'l Ledger) -> Option<&'l Skip> {
+        let is_last = |chain: &&Chain| Some(&chain.full.name) == self.last_before_rename.as_ref();
+        let saved = self.others.iter().find(is_last).map_or(0, Chain::highest_revision);
+        ledger.skips.iter().find(|skip| skip.to > saved)
     }
 
     fn begin_history(
