@@ -4,14 +4,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use bramble::pb::etcdserverpb::WatchCreateRequest;
+use bramble::pb::etcdserverpb::{
+    DefragmentRequest, HashKvRequest, RangeRequest, WatchCreateRequest,
+};
 
-use crate::support::cluster::members::Cluster;
+use crate::support::cluster::members::{Address, Cluster};
 use crate::support::corruption::change_boot_id;
 use crate::support::random::Random;
-use crate::support::requests::{Revision, Watch, everything, put, watch_prefix};
+use crate::support::requests::{IntoOp, Revision, Watch, everything, put, then, watch_prefix};
 use crate::support::volume::Volume;
-use crate::support::{Server, http, skipped};
+use crate::support::{Client, Server, http, skipped, under_test};
 
 const PAGE: usize = 16 << 10;
 const SKIPPED: i64 = 1_000_000;
@@ -50,12 +52,7 @@ fn assert_reports_loss(server: &mut Server) {
     assert_eq!(found.revision(), found.count + 1 + SKIPPED);
     assert!(server.log_once_ready().contains(WARNING));
     assert!(http::get(server, "/metrics").body.contains("\nbramble_wal_tail_suspect 1\n"));
-    // The second watcher has seen every lost revision.
-    for start_revision in [found.count + 2, 92] {
-        let mut watch = Watch::open(&server.client());
-        watch.create(WatchCreateRequest { start_revision, ..watch_prefix("key") });
-        assert_eq!(watch.recv().compact_revision, found.revision());
-    }
+    assert_refuses_only_lost_revisions(&server.client(), found.count + 1);
     server.kill();
     server.restart();
     assert_eq!(
@@ -63,6 +60,48 @@ fn assert_reports_loss(server: &mut Server) {
         found.revision() + 1,
         "a kill skips nothing more"
     );
+    assert_refuses_only_lost_revisions(&server.client(), found.count + 1);
+}
+
+/// `last` is the last put that has survived, of those that a client has seen up to revision 91.
+#[track_caller]
+fn assert_refuses_only_lost_revisions(client: &Client, last: i64) {
+    let open = |start_revision| {
+        let mut watch = Watch::open(client);
+        watch.create(WatchCreateRequest { start_revision, ..watch_prefix("key") });
+        watch
+    };
+    assert_eq!(client.call(&RangeRequest { revision: last, ..everything() }).count, last - 1);
+    assert_eq!(open(last).events().events.len(), 1);
+    for lost in [last + 1, 91] {
+        assert_eq!(open(lost + 1).recv().compact_revision, last + SKIPPED);
+        let read = RangeRequest { revision: lost, ..everything() };
+        let write = then(vec![put("key", "").op(), read.clone().op()]);
+        let hash = HashKvRequest { revision: lost };
+        for refusal in [client.fail(&read), client.fail(&write), client.fail(&hash)] {
+            assert_eq!(refusal.message, "etcdserver: mvcc: required revision has been compacted");
+        }
+    }
+}
+
+#[test]
+fn gap_outlasts_defragmentation_and_reaches_a_new_member() {
+    let mut cluster = Cluster::of(under_test(), 1, &["--snapshot-catchup-entries=1"]);
+    for n in 0..80 {
+        cluster.call_with_retry(0, &put(format!("key{n:02}"), "value"));
+    }
+    cluster.kill(0);
+    change_boot_id(cluster.server(0).data_dir());
+    cluster.spawn(0);
+    cluster.wait_ready();
+    cluster.call_with_retry(0, &put("new", ""));
+    cluster.server(0).client().call(&DefragmentRequest {});
+    assert_refuses_only_lost_revisions(&cluster.server(0).client(), 81);
+    let joined = cluster.prepare(Address::direct());
+    cluster.join(joined, false);
+    cluster.wait_ready();
+    cluster.wait_converged();
+    assert_refuses_only_lost_revisions(&cluster.server(joined).client(), 81);
 }
 
 #[test]

@@ -74,6 +74,13 @@ pub trait History: Send + Sync {
     /// published its events.
     fn current(&self) -> i64;
 
+    /// If a watch from `start_revision`, which is positive, starts inside the revisions that were
+    /// skipped after a power cut: the revision at which that gap ends. The client may have seen a
+    /// lost write, so the watch must be canceled as compacted.
+    fn gap_at_start(&self, _start_revision: i64) -> Option<i64> {
+        None
+    }
+
     /// Reads one page of events with a main revision of at least `from`, for the keys that `wanted`
     /// accepts. Scans a bounded number of rows, and stops early after about `max_bytes` of events.
     fn page(

@@ -43,6 +43,9 @@ impl Store {
         if revision > current {
             return Ok(Err(Error::FutureRevision));
         }
+        if let Err(error) = state.gaps.check_read(revision, compacted) {
+            return Ok(Err(error));
+        }
         let upto = if revision == 0 { current } else { revision };
         let snapshots_installed = state.snapshots_installed;
         // The pin keeps later compactions from removing rows that the hash includes.

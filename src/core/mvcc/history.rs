@@ -72,6 +72,16 @@ impl History for Store {
         Store::current(self)
     }
 
+    fn gap_at_start(&self, start_revision: i64) -> Option<i64> {
+        // Most watches start at the end of the history, and skip the lock.
+        if start_revision < Store::current(self) {
+            let state = self.state();
+            state.gaps.at_watch_start(start_revision, state.compacted)
+        } else {
+            None
+        }
+    }
+
     fn page(
         &self,
         from: i64,

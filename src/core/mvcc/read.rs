@@ -196,11 +196,15 @@ impl Store {
     /// Serves a range request at the requested revision, or at the current one if none is given.
     ///
     /// # Errors
-    /// For the client: `Compacted`, `FutureRevision`, `InvalidSortOption`, or `AnswerTooLarge` if
-    /// sorting the rows would exceed the response budget. A fault if the checkpoint cannot be read.
+    /// For the client: `Compacted` (also for a revision that a power cut has skipped),
+    /// `FutureRevision`, `InvalidSortOption`, or `AnswerTooLarge` if sorting the rows would exceed
+    /// the response budget. A fault if the checkpoint cannot be read.
     pub fn range(&self, request: &RangeRequest) -> StoreResult<RangeResult> {
         metrics::MVCC_RANGES.inc();
         let state = self.state();
+        if let Err(error) = state.gaps.check_read(request.revision, state.compacted) {
+            return Ok(Err(error));
+        }
         let mut selection = match select_rows(&state, request, state.current) {
             Ok(selection) => selection,
             Err(error) => return Ok(Err(error)),

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Revision;
+use super::gaps::Gaps;
 use super::hash_cache::{UnhashedCompaction, push_bounded};
 use super::key_index::{KeyIndex, KeyMetadata};
 use super::key_range::KeyRange;
@@ -32,6 +33,8 @@ pub(super) struct State {
     pub current: i64,
     /// The compacted revision; -1 before the first compaction. Reads below it are rejected.
     pub compacted: i64,
+    /// The skipped revisions that are not compacted.
+    pub gaps: Gaps,
     /// The compactions whose hash must be computed before pruning continues, oldest first.
     pub unhashed: VecDeque<UnhashedCompaction>,
     /// The progress of pruning the index for `compacted`.
@@ -123,6 +126,7 @@ impl State {
             recent: Recent::default(),
             current: 1,
             compacted: -1,
+            gaps: Gaps::default(),
             unhashed: VecDeque::new(),
             pruning: Pruning::Done,
             pruned: Vec::new(),

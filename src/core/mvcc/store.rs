@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::Revision;
 use super::budget::DEFAULT_RESPONSE_BUDGET;
+use super::gaps::Gaps;
 use super::hash_cache::HashCache;
 use super::key_index::KeyMetadata;
 use super::key_range::KeyRange;
@@ -149,6 +150,7 @@ impl Store {
         let compacted =
             meta_number(&mut reader, COMPACTED, -1..=newest.unwrap_or(Revision::MAIN_MAX))?;
         let mut last = Revision::default();
+        let mut gaps = Gaps::default();
         backend.load(Table::Row, |key, row| {
             let (revision, fields) = validate_row(key, row)?;
             if revision <= last || newest.is_some_and(|newest| revision.main > newest) {
@@ -157,6 +159,8 @@ impl Store {
                     revision.main, revision.sub
                 )));
             }
+            // Revision 1 is the empty store, which has no row.
+            gaps.add(last.main.max(1), revision.main - 1);
             last = revision;
             loader.add(
                 fields.key,
@@ -174,9 +178,12 @@ impl Store {
         let mut state = State::new(backend.clone());
         state.index = loader.finish();
         state.current = newest.unwrap_or(state.current.max(last.main));
+        gaps.add(last.main.max(1), state.current);
+        state.gaps = gaps;
         state.checkpointed = newest.zip(compacted);
         if let Some(compacted) = compacted {
             state.compacted = compacted;
+            state.gaps.compact(compacted);
             // Resume any compaction that had not deleted all of its rows before the restart.
             state.pruning = Pruning::From(Box::default());
             while !state.prune(PRUNE_STEP) {}
@@ -254,6 +261,19 @@ impl Store {
             keys: state.index.live_keys(),
             recent_bytes: state.recent.bytes(),
         }
+    }
+
+    /// The number of revisions after the compacted one, not counting skipped ones.
+    pub(crate) fn retained_revisions(&self) -> i64 {
+        let state = self.state();
+        state.current - state.compacted - state.gaps.skipped(state.compacted)
+    }
+
+    /// The revision that lies `count` revisions before the current one, not counting skipped ones.
+    /// It may be compacted or negative.
+    pub(crate) fn revision_before(&self, count: i64) -> i64 {
+        let state = self.state();
+        state.gaps.revision_before(state.current, count)
     }
 
     /// Estimated memory use of the key index in bytes, with one revision per key. Deleted keys do

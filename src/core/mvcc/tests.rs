@@ -2,6 +2,7 @@
 
 mod checkpoint;
 mod compaction;
+mod gaps;
 mod hash;
 mod history;
 mod model;

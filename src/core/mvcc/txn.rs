@@ -42,26 +42,49 @@ fn is_within_key_limit(state: &State, ranges: &[KeyRange<'_>]) -> bool {
     ranges.len().saturating_mul(keys) <= max_keys || ranges.iter().all(&mut fits)
 }
 
-/// The multi-key ranges in a transaction's compares and branches, including nested transactions.
-fn ranges(request: &TxnRequest) -> Vec<KeyRange<'_>> {
-    let mut ranges = Vec::new();
-    let mut left = vec![request];
-    while let Some(txn) = left.pop() {
-        let from_compares = txn.compare.iter().map(|compare| (&compare.key, &compare.range_end));
-        let from_ops =
-            txn.success.iter().chain(&txn.failure).filter_map(|op| match op.request.as_ref()? {
-                Request::RequestRange(range) => Some((&range.key, &range.range_end)),
-                Request::RequestDeleteRange(delete) => Some((&delete.key, &delete.range_end)),
-                Request::RequestTxn(nested) => {
-                    left.push(nested);
-                    None
+/// What a transaction may read in its compares and branches, including nested transactions.
+#[derive(Default)]
+struct Reads<'r> {
+    /// The multi-key ranges.
+    ranges: Vec<KeyRange<'r>>,
+    /// The main revisions that its range requests name.
+    revisions: Vec<i64>,
+}
+
+impl<'r> Reads<'r> {
+    fn of(request: &'r TxnRequest) -> Reads<'r> {
+        let mut reads = Reads::default();
+        let mut nested = Vec::new();
+        let mut next = Some(request);
+        while let Some(txn) = next {
+            for compare in &txn.compare {
+                reads.add_range(&compare.key, &compare.range_end);
+            }
+            for op in txn.success.iter().chain(&txn.failure) {
+                match &op.request {
+                    Some(Request::RequestRange(range)) => {
+                        reads.add_range(&range.key, &range.range_end);
+                        if range.revision > 0 {
+                            reads.revisions.push(range.revision);
+                        }
+                    }
+                    Some(Request::RequestDeleteRange(delete)) => {
+                        reads.add_range(&delete.key, &delete.range_end);
+                    }
+                    Some(Request::RequestTxn(txn)) => nested.push(txn),
+                    Some(Request::RequestPut(_)) | None => {}
                 }
-                Request::RequestPut(_) => None,
-            });
-        let all = from_compares.chain(from_ops).filter(|(_, range_end)| !range_end.is_empty());
-        ranges.extend(all.map(|(key, range_end)| KeyRange::new(key, range_end)));
+            }
+            next = nested.pop();
+        }
+        reads
     }
-    ranges
+
+    fn add_range(&mut self, key: &'r [u8], range_end: &'r [u8]) {
+        if !range_end.is_empty() {
+            self.ranges.push(KeyRange::new(key, range_end));
+        }
+    }
 }
 
 /// The chosen branch of a transaction and of each transaction nested in it. All compares see the
@@ -282,19 +305,25 @@ fn check_range(state: &State, range: &RangeRequest) -> Result<(), Error> {
 }
 
 impl Store {
-    /// Checks that a transaction's ranges do not cover too many keys. Call this before proposing
-    /// it: a committed entry is executed whatever it costs.
+    /// Checks that a transaction's ranges do not cover too many keys, and that none reads a
+    /// revision that was skipped after a power cut. Call this before proposing it: a committed
+    /// entry is executed without these checks.
     ///
     /// # Errors
-    /// `TooManyOps` if they do.
+    /// `TooManyOps` or `Compacted`, whichever branch the transaction would take.
     pub fn admit_txn(&self, request: &TxnRequest) -> Result<(), Error> {
-        let ranges = ranges(request);
-        // Most transactions have no multi-key range and skip the lock.
-        if ranges.is_empty() || is_within_key_limit(&self.state(), &ranges) {
-            Ok(())
-        } else {
-            Err(Error::TooManyOps)
+        let Reads { ranges, revisions } = Reads::of(request);
+        // Most transactions have neither, and skip the lock.
+        if ranges.is_empty() && revisions.is_empty() {
+            return Ok(());
         }
+        let state = self.state();
+        if !is_within_key_limit(&state, &ranges) {
+            return Err(Error::TooManyOps);
+        }
+        revisions
+            .into_iter()
+            .try_for_each(|revision| state.gaps.check_read(revision, state.compacted))
     }
 
     /// The total size of the current rows of `keys`, in bytes. May wait for the disk.

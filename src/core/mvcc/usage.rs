@@ -123,7 +123,7 @@ impl Store {
     pub(crate) fn busiest_writer(&self) -> Result<Option<String>, Fault> {
         let stats = self.stats();
         let events = match self.bounded_page(
-            (stats.current - RECENT_REVISIONS).max(stats.compacted),
+            self.revision_before(RECENT_REVISIONS).max(stats.compacted),
             usize::MAX,
             BULK_BYTES,
             &|_| true,

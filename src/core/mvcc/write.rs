@@ -240,6 +240,7 @@ impl Batch<'_> {
         // Restart any unfinished pruning pass: keys it has visited may now have more to drop.
         self.state.compacted = revision;
         self.state.pruning = Pruning::From(Box::default());
+        self.state.gaps.compact(revision);
         Ok(())
     }
 
@@ -248,6 +249,8 @@ impl Batch<'_> {
     pub fn bump_revision(&mut self, revisions: u32, from: i64) {
         let current = self.state.current;
         self.advance(if current < from { from } else { current + i64::from(revisions) });
+        let end = self.state.current;
+        self.state.gaps.add(current, end);
     }
 
     /// Executes a transaction: the compares, then the operations of the chosen branch.

@@ -531,8 +531,7 @@ impl Admission {
 
     /// Estimated memory use of the key index.
     fn index_bytes(&self) -> u64 {
-        let stats = self.store.stats();
-        let revisions = u64::try_from(stats.current - stats.compacted).unwrap_or(0);
+        let revisions = u64::try_from(self.store.retained_revisions()).unwrap_or(0);
         self.store.index_bytes().saturating_add(revisions.saturating_mul(REVISION_BYTES))
     }
 }

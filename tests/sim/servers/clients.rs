@@ -396,6 +396,11 @@ impl Request {
                     if *serializable { 0 } else { floor },
                 )?;
                 let at = if *revision > 0 { *revision } else { response.revision };
+                if history.must_hide(at) {
+                    return Err(format!(
+                        "operation {operation} has read the skipped revision {at}"
+                    ));
+                }
                 let expected: Vec<Value> = history
                     .all_at(at)
                     .into_iter()
@@ -511,6 +516,12 @@ impl Request {
             (Error::Compacted, Operation::Read { revision, .. })
                 if *revision <= facts.history.compactable =>
             {
+                Ok(())
+            }
+            (Error::Compacted, Operation::Read { revision, .. })
+                if facts.history.may_hide(*revision) =>
+            {
+                facts.coverage.hit("a read inside a gap is refused");
                 Ok(())
             }
             (Error::Compacted | Error::FutureRevision, Operation::Compact { .. }) => Ok(()),

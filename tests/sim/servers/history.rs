@@ -122,6 +122,32 @@ impl History {
         Ok(())
     }
 
+    /// The last revision up to `revision` that has changes, or that of the empty store.
+    fn last_write(&self, revision: i64) -> i64 {
+        let mut earlier = self.revisions.range(..=revision);
+        earlier.rfind(|(_, changes)| !changes.is_empty()).map_or(FIRST - 1, |(at, _)| *at)
+    }
+
+    /// Whether a power cut has skipped `revision`, so that no member has ever been at it.
+    fn is_skipped(&self, revision: i64) -> bool {
+        revision >= FIRST && (revision - self.last_write(revision)) % SKIP != 0
+    }
+
+    /// Whether a compaction may have fallen among the revisions without changes around `revision`.
+    pub fn has_compacted_gap(&self, revision: i64) -> bool {
+        self.changes(revision).is_empty() && self.compactable > self.last_write(revision)
+    }
+
+    /// Whether a member may refuse `revision` as compacted because of a power cut.
+    pub fn may_hide(&self, revision: i64) -> bool {
+        self.is_skipped(revision) || self.has_compacted_gap(revision)
+    }
+
+    /// Whether every member must refuse `revision` because of a power cut.
+    pub fn must_hide(&self, revision: i64) -> bool {
+        self.is_skipped(revision) && !self.has_compacted_gap(revision)
+    }
+
     /// The changes of one revision.
     pub fn changes(&self, revision: i64) -> &[Change] {
         self.revisions.get(&revision).map_or(&[], Vec::as_slice)

@@ -114,12 +114,8 @@ impl Running {
     /// Adds the revisions that the member has applied or skipped to the history.
     pub fn poll_history(&mut self, history: &mut History) -> Result<Seen, String> {
         let stats = self.server.handle().store_stats();
-        let has_skipped = |history: &History| stats.current >= history.current() + SKIP;
-        if has_skipped(history) {
-            history.compactable = history.compactable.max(stats.compacted);
-        }
         let seen = self.full_watch.poll(history)?;
-        if has_skipped(history) {
+        if stats.current >= history.current() + SKIP {
             history.skip_to(stats.current)?;
         }
         Ok(seen)

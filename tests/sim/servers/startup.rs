@@ -77,8 +77,7 @@ impl World {
             ask: &|_| merge_cluster_views(views.to_vec()).ok().flatten(),
             ..Discovery::EMPTY
         };
-        // A write that was synced but not applied at a power cut is compacted right after its
-        // replay.
+        // The replay may compact a write that was synced but not applied before the restart.
         let watch = |handle: &_| Watcher::new(handle, "", next);
         let network = Network { world: RefCell::new(self), id, views };
         let started = Stepped::start_networked(

@@ -69,7 +69,10 @@ impl Watcher {
             }
             Delivery::Progress { revision, .. } => self.passed(revision, history)?,
             Delivery::Compacted { compact_revision, .. } => {
-                if compact_revision <= self.next || compact_revision > history.compactable {
+                // A compaction inside a gap cancels a watch with the end of that gap.
+                let is_justified = compact_revision <= history.compactable
+                    || history.has_compacted_gap(compact_revision - 1);
+                if compact_revision <= self.next || !is_justified {
                     return Err(format!(
                         "a watch from {} on ends for a compaction at {compact_revision}",
                         self.next

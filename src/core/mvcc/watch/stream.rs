@@ -51,7 +51,7 @@ enum Location {
     /// In the hub, unless the hub has just moved it to the queue's `demoted` list.
     Synced(Slot),
     Unsynced(Slot),
-    /// Canceled by compaction. As in etcd, the id stays in use until the client cancels the watch.
+    /// Canceled as compacted. As in etcd, the id stays in use until the client cancels the watch.
     Compacted,
 }
 
@@ -116,8 +116,11 @@ impl WatchStream {
 
     /// Creates a watch or rejects the request, and queues the response.
     pub fn create(&mut self, new: &NewWatch) {
+        let mut gap_end = None;
         if new.start_revision > 0 {
             self.unshare_unsynced();
+            // This may wait for the store's lock, so it precedes the hub's.
+            gap_end = self.hub.history.gap_at_start(new.start_revision);
         }
         let hub = self.hub.clone();
         let mut state = hub.lock();
@@ -126,7 +129,14 @@ impl WatchStream {
         let delivery = match self.admit(new) {
             Ok((watch_id, range)) => {
                 self.queue.push(Delivery::Created { watch_id, revision: now });
-                self.register(&mut state, watch_id, range, new, now);
+                let location = match gap_end {
+                    Some(compact_revision) => {
+                        self.queue.push(Delivery::Compacted { watch_id, compact_revision });
+                        Location::Compacted
+                    }
+                    None => self.register(&mut state, watch_id, range, new, now),
+                };
+                self.insert(watch_id, new, location);
                 return;
             }
             Err(refusal) => Delivery::Refused { revision: now, refusal },
@@ -166,7 +176,7 @@ impl WatchStream {
         range: WatchedKeys,
         new: &NewWatch,
         now: i64,
-    ) {
+    ) -> Location {
         let next = if new.start_revision == 0 { now + 1 } else { new.start_revision };
         let watcher = Watcher { id, next, options: new.options, last_batch: None, in_page: false };
         let location = if next > state.published {
@@ -178,6 +188,10 @@ impl WatchStream {
             Location::Unsynced(Arc::make_mut(&mut self.unsynced).insert(range, watcher))
         };
         self.hub.counters.watchers.fetch_add(1, Ordering::Relaxed);
+        location
+    }
+
+    fn insert(&mut self, id: i64, new: &NewWatch, location: Location) {
         let watch = Watch {
             start_revision: new.start_revision,
             progress_notify: new.options.progress_notify,

@@ -118,7 +118,7 @@ impl Handle {
                 Box::pin(self.deny_anonymous()).await?;
             }
             if let Err(error) = store.admit_txn(&txn) {
-                // The error reveals how many keys the ranges hold.
+                // The error reveals how many keys the ranges hold, or where the history has a gap.
                 self.check_txn(caller, &txn)?;
                 return Err(error.into());
             }

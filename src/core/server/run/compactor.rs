@@ -31,8 +31,8 @@ impl Compactor {
         Compactor { mode, next, samples: VecDeque::new(), last_compaction: now, compacted: 0 }
     }
 
-    /// The revision to compact at now, if any. `current` is the store's revision.
-    pub fn due(&mut self, now: Duration, current: i64) -> Option<i64> {
+    /// The revision to compact at now, if any. `before(n)` is the store's revision `n` writes ago.
+    pub fn due(&mut self, now: Duration, before: impl Fn(i64) -> i64) -> Option<i64> {
         if now < self.next {
             return None;
         }
@@ -43,12 +43,12 @@ impl Compactor {
             }
             AutoCompaction::Revision(keep) => {
                 self.next = now + REVISION_INTERVAL;
-                current - keep
+                before(keep)
             }
             AutoCompaction::Periodic(retention) => {
                 let interval = retention.min(HOUR);
                 self.next = now + (interval / SAMPLES).max(Duration::from_millis(1));
-                self.samples.push_back((now, current));
+                self.samples.push_back((now, before(0)));
                 let mut old_enough = None;
                 while let Some((taken, revision)) = self.samples.front()
                     && *taken + retention <= now
@@ -88,7 +88,7 @@ mod tests {
         let mut compactions = Vec::new();
         for minute in 0..=300 {
             if let Some(revision) =
-                compactor.due(minutes(minute), 1 + i64::try_from(minute).unwrap())
+                compactor.due(minutes(minute), |_| 1 + i64::try_from(minute).unwrap())
             {
                 compactions.push((minute, revision));
             }
@@ -99,15 +99,15 @@ mod tests {
     #[test]
     fn revision_mode_keeps_the_newest_revisions() {
         let mut compactor = Compactor::new(AutoCompaction::Revision(100), minutes(0));
-        assert_eq!(compactor.due(minutes(0), 900), None);
-        assert_eq!(compactor.due(minutes(4), 900), None);
-        assert_eq!(compactor.due(minutes(5), 900), Some(800));
-        assert_eq!(compactor.due(minutes(10), 900), None);
+        assert_eq!(compactor.due(minutes(0), |n| 900 - n), None);
+        assert_eq!(compactor.due(minutes(4), |n| 900 - n), None);
+        assert_eq!(compactor.due(minutes(5), |n| 900 - n), Some(800));
+        assert_eq!(compactor.due(minutes(10), |n| 900 - n), None);
     }
 
     #[test]
     fn disabled_mode_never_compacts() {
         let mut compactor = Compactor::new(AutoCompaction::Off, minutes(0));
-        assert_eq!(compactor.due(minutes(99_999), 1_000_000), None);
+        assert_eq!(compactor.due(minutes(99_999), |n| 1_000_000 - n), None);
     }
 }

@@ -82,7 +82,7 @@ impl EventLoop {
         }
         self.leader.check_leader_loss(now, &self.core);
         // Followers sample revisions too, so that a new leader has its own history to compact by.
-        let compaction = self.compactor.due(now, self.shared.state.store.current());
+        let compaction = self.compactor.due(now, |n| self.shared.state.store.revision_before(n));
         if self.core.is_leader() && elapsed <= self.settings.tick + PAUSE {
             for command in leases::due_commands(&self.shared, now) {
                 self.proposals.propose_as_leader(&mut self.core, self.applied.index, command);

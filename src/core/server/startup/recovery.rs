@@ -254,7 +254,7 @@ fn cover_tail_loss(
         skipped_revisions = skip.count;
         "unclean shutdown: writes with relaxed durability may have been lost if the power failed; revision bumped"
         );
-        return log.skip_revisions(stored, skip);
+        return log.skip_revisions(stored, skip, 1);
     }
     metrics::WAL_TAIL_SUSPECT.set(1);
     let advice = match config.wal_page_size {
@@ -264,10 +264,10 @@ fn cover_tail_loss(
     if let Some(skip) = skip {
         log::warn!(
         skipped_revisions = skip.count;
-        "a power cut or disk fault may have destroyed the last acknowledged writes: revision bumped and history compacted; \
-         watchers must re-list. {advice}"
+        "a power cut or disk fault may have destroyed the last acknowledged writes: revision bumped; a client that has seen \
+         a lost write must re-list. {advice}"
         );
-        return log.skip_revisions(stored, skip);
+        return log.skip_revisions(stored, skip, MAX_LOST_TERMS);
     }
     log::warn!(
         "a power cut or disk fault may have destroyed the end of the WAL: term raised, so that a newly elected leader sends the \
@@ -431,7 +431,7 @@ impl RecoveredWal {
             &self.entries,
             host.clock.unix_time(),
         )?;
-        self.skip_revisions(stored, skip)?;
+        self.skip_revisions(stored, skip, MAX_LOST_TERMS)?;
         record_restore(&dirs.root, skip.at_least);
         Ok(())
     }
@@ -441,17 +441,17 @@ impl RecoveredWal {
     /// anything else makes every replay count the same way. A single voter may do this: it acts as
     /// the leader of a new term that has only this entry.
     ///
-    /// A skip that compacts follows the loss of synced entries, and so of their terms, which it
-    /// skips too. The WAL pads such a jump, so that no later power cut destroys the entry.
+    /// The term rises by `terms`, which must be [`MAX_LOST_TERMS`] if synced entries, and so their
+    /// terms, may be lost. The WAL pads such a jump, so that no later power cut destroys the entry.
     fn skip_revisions(
         &mut self,
         stored: &Stored,
         request: SkipRevisionsRequest,
+        terms: u64,
     ) -> Result<(), Fault> {
         if let Some(power_cut) = &mut self.power_cut {
             power_cut.skipped_revisions = request.count;
         }
-        let terms = if request.compact { MAX_LOST_TERMS } else { 1 };
         let id = LogId {
             term: Term(self.hard_state.term.0 + terms),
             index: Index(self.last_entry(stored).index.0 + 1),

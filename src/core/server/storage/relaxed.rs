@@ -41,9 +41,9 @@
 //!
 //! - The index of a lost entry is reused in a later term, so `raftIndex` can fall while `raftTerm`
 //!   rises.
-//! - A read, hash or compaction at a skipped revision sees the last revision before the gap.
-//! - After a kill, a watcher resumes without an error. After a power cut, it gets `ErrCompacted`.
-//! - Automatic compaction in `revision` mode counts skipped revisions.
+//! - A kill loses nothing, so every watcher resumes, and a read at a skipped revision sees the last
+//!   write before it.
+//! - After a power cut, a client that has seen a lost write gets `ErrCompacted` (`mvcc/gaps.rs`).
 
 use bytes::Bytes;
 

@@ -6,13 +6,15 @@ use std::time::Duration;
 use super::restore_revision::{DatedRevision, RESTORE_MARGIN};
 use crate::data_dir::DataDir;
 use crate::error::Fault;
-use crate::mvcc::Store;
+use crate::mvcc::{POWER_CUT_SKIP, Store};
 use crate::pb::etcdserverpb::SkipRevisionsRequest;
 use crate::raft::{ConfState, Entry, EntryKind, Index};
 use crate::server::kubernetes::last_lease_renewal;
 use crate::server::state::command::Command;
 use crate::server::state::request::Request;
 use crate::wal;
+
+const _: () = assert!(POWER_CUT_SKIP >= wal::MAX_LOST_ENTRIES);
 
 /// The skip after a restore or a recovery from a lost quorum. It compacts, so that watchers
 /// re-list.
@@ -70,11 +72,8 @@ pub(in crate::server) struct TailLoss {
 
 impl TailLoss {
     pub fn of(recovery: &wal::Recovery) -> TailLoss {
-        let entries = if recovery.is_tail_suspect {
-            wal::MAX_LOST_ENTRIES
-        } else {
-            recovery.log.may_have_lost
-        };
+        let entries =
+            if recovery.is_tail_suspect { POWER_CUT_SKIP } else { recovery.log.may_have_lost };
         TailLoss { entries, includes_synced: recovery.is_tail_suspect }
     }
 
@@ -82,15 +81,14 @@ impl TailLoss {
     /// creates at most one revision.
     ///
     /// Only a member without peers acknowledges unsynced entries. A synced entry is lost for good
-    /// only if no other voter has it, and that skip also compacts, so that watchers re-list.
+    /// only if no other voter has it.
+    ///
+    /// The skip does not compact. The store refuses the revisions inside its gap instead
+    /// (`mvcc/gaps.rs`).
     pub fn revision_skip(self, conf: &ConfState) -> Option<SkipRevisionsRequest> {
         let has_peers = conf.members().count() > 1;
         let is_permanent = !has_peers || self.includes_synced && conf.voters.len() == 1;
-        let skip = SkipRevisionsRequest {
-            count: self.entries,
-            compact: self.includes_synced,
-            at_least: 0,
-        };
+        let skip = SkipRevisionsRequest { count: self.entries, compact: false, at_least: 0 };
         (self.entries > 0 && is_permanent).then_some(skip)
     }
 }

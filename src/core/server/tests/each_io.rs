@@ -319,7 +319,7 @@ fn start_on(rig: &Rig, file: Option<Vec<u8>>, tally: &mut Tally) -> Server {
 /// Runs the scenario with one fault at one point.
 fn run(reference: &Reference, injected: Injected, point: u64, tally: &mut Tally) {
     let Reference { steps, observed, .. } = reference;
-    // Without a page size, a power cut would skip revisions and compact.
+    // Without a page size, a power cut would skip revisions.
     let keeps_power = matches!(injected, Injected::Killed | Injected::Io | Injected::Full);
     let rig = if keeps_power && point.is_multiple_of(2) {
         Rig::small(point * 31 + 7)

@@ -1,6 +1,6 @@
 //! A single member on a flash card whose power cuts destroy the whole page being written.
 
-use super::rig::{Rig, get, put};
+use super::rig::{Rig, get, put, written_at};
 use super::stop;
 use crate::host::sim::{FlashPages, SimRandom};
 use crate::mvcc::watch::{Delivery, NewWatch};
@@ -86,12 +86,15 @@ fn power_cut_reuses_no_revision_and_makes_watchers_relist() {
                 "seed {seed}: {} after {seen}",
                 handle.revision()
             );
+            let is_lost = counter(&handle) < acknowledged;
+            assert_eq!(must_relist(&handle, seen + 1), is_lost, "seed {seed}");
+            assert_eq!(written_at(&handle, seen).is_err(), is_lost, "seed {seed}");
             assert!(
-                must_relist(&handle, seen + 1) && !must_relist(&handle, handle.revision() + 1),
+                !must_relist(&handle, 1) && !must_relist(&handle, handle.revision() + 1),
                 "seed {seed}"
             );
             assert!(counter(&handle) <= acknowledged + 1, "seed {seed}");
-            lossy_cuts += u64::from(counter(&handle) < acknowledged);
+            lossy_cuts += u64::from(is_lost);
         }
         stop(server);
     }
@@ -229,7 +232,9 @@ fn page_size_loses_nothing_and_can_be_switched() {
                     "seed {seed}"
                 );
             } else {
-                assert!(must_relist(&handle, seen + 1), "seed {seed}");
+                let is_lost = counter(&handle) < acknowledged;
+                assert!(handle.revision() > seen + SKIPPED / 2, "seed {seed}");
+                assert_eq!(must_relist(&handle, seen + 1), is_lost, "seed {seed}");
             }
             drop(handle);
             stop(server);

@@ -579,10 +579,10 @@ impl Model {
             .map(|(revision, _)| *revision)
             .collect();
         for revision in &taken {
-            let now = written_at(handle, *revision).unwrap();
-            assert!(
-                now.is_empty(),
-                "revision {revision} changed: {now:?}, not {:?}",
+            assert_eq!(
+                written_at(handle, *revision),
+                Err(Error::Compacted),
+                "revision {revision} had {:?}",
                 self.written[revision]
             );
             self.written.remove(revision);
@@ -601,8 +601,8 @@ impl Model {
         self.lost.extend(taken);
         for revision in self.lost.range(oldest.max(1)..) {
             assert_eq!(
-                written_at(handle, *revision).unwrap(),
-                [],
+                written_at(handle, *revision),
+                Err(Error::Compacted),
                 "revision {revision} was lost, and is back"
             );
         }

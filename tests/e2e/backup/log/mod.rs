@@ -322,6 +322,22 @@ fn store_that_went_back_does_not_continue_the_log() {
 }
 
 #[test]
+fn log_continues_across_a_power_cut_that_has_lost_nothing() {
+    let dir = TempDir::new().unwrap();
+    let mut server = start(dir.path(), &[]);
+    put_and_wait(&server, "saved");
+    let last = server.client().call(&put("unsaved", "")).revision();
+    server.kill();
+    change_boot_id(server.data_dir());
+    server.restart();
+    put_and_wait(&server, "later");
+    assert_eq!(entries(dir.path(), ".db.gz").len(), 1);
+    let at = format!("--at={last}");
+    assert_eq!(keys(&restore(text(dir.path()), &[&at]).0), "first saved unsaved");
+    assert_eq!(keys(&restore(text(dir.path()), &[]).0), "first later saved unsaved");
+}
+
+#[test]
 fn power_cuts_do_not_shorten_the_span() {
     let dir = TempDir::new().unwrap();
     let mut server = start(dir.path(), &["--backup-retention=3"]);

@@ -114,7 +114,7 @@ impl Model {
                 }
                 cluster.spawn(0);
                 cluster.wait_ready();
-                // A sole voter skips revisions after a power cut, and compacts.
+                // A sole voter skips revisions after a power cut.
                 self.revision = cluster.call_with_retry(0, &everything()).revision();
             }
             Event::Compaction => {
@@ -129,7 +129,7 @@ impl Model {
                 cluster.wait_ready();
             }
         }
-        if matches!(event, Event::Compaction | Event::PowerCut) {
+        if matches!(event, Event::Compaction) {
             self.unsent.push(self.saved..self.revision);
         }
     }

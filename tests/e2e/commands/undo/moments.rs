@@ -3,6 +3,7 @@
 use super::*;
 use crate::e2e::backup::log::put_and_wait;
 use crate::e2e::backup::scheduled::request;
+use crate::support::corruption::change_boot_id;
 use crate::support::random::Random;
 
 const COUNTER: &str = "configmaps/shop/counter";
@@ -109,4 +110,30 @@ fn commands_agree_and_never_choose_a_later_state() {
     let on_server = resolve_all("");
     store.server.client().call(&compact(states[8].revision + 1));
     assert_eq!(resolve_all(&format!("--backup {place}")), on_server);
+}
+
+#[test]
+fn server_has_the_past_from_before_a_power_cut() {
+    let mut store = Store::start();
+    let count = |count: &str| json!({"data": {"count": count}});
+    store.put(COUNTER, count("first"));
+    store.put("configmaps/shop/gone", count("gone"));
+    store.pause();
+    store.delete("configmaps/shop/gone");
+    let last = store.pause();
+    store.server.kill();
+    change_boot_id(store.server.data_dir());
+    store.server.restart();
+    store.put(COUNTER, count("second"));
+    for command in [
+        format!("registry diff {last} --values"),
+        "registry history configmap counter -n shop".to_owned(),
+    ] {
+        let stdout = store.run(&command).success();
+        assert!(stdout.contains("first") && stdout.contains("second"), "{command}: {stdout}");
+    }
+    let lost = store.run(&format!("registry get configmap counter -n shop --rev {}", last + 1));
+    lost.failure(1, "compacted");
+    store.run("undo configmap shop/gone --yes").success();
+    assert_eq!(store.get("configmaps/shop/gone")["data"]["count"], "gone");
 }
