@@ -4,6 +4,6 @@
 mod crash;
 pub mod linearizability;
 mod page_loss;
-mod power_cut;
+pub mod power_cut;
 mod syncs;
 mod wear;

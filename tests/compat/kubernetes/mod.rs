@@ -5,10 +5,10 @@
 //! store (`KUBE_WATCHCACHE_CONSISTENCY_CHECKER`) or if it cannot decode an event
 //! (`KUBE_PANIC_WATCH_DECODE_ERROR`).
 //!
-//! The tests cover normal use, a runaway writer (as root), leader failures, backup and restore, the
-//! recovery of deleted objects, and undo of a chart and of random mistakes. They compare every
-//! stored object with kubectl's output. The test that stalls disks runs first and alone, and the
-//! others two at a time (`KUBE_JOBS=`).
+//! The tests cover normal use, a runaway writer (as root), leader failures, power cuts, backup and
+//! restore, the recovery of deleted objects, and undo of a chart and of random mistakes. They
+//! compare every stored object with kubectl's output. The test that stalls disks runs first and
+//! alone, and the others two at a time (`KUBE_JOBS=`).
 
 mod bad_card;
 mod checks;
@@ -17,6 +17,7 @@ mod export;
 mod members;
 mod new_pod;
 mod objects;
+mod power_cuts;
 mod restore;
 mod runaway;
 mod scenario;

@@ -22,8 +22,9 @@ use crate::durability::crash::load::Load;
 use crate::durability::crash::relaxed::Relaxed;
 use crate::support::Server;
 use crate::support::random::Random;
-use disk::{Disk, Fault, Kind, Operation, Plan};
-use mount::Mounted;
+pub use disk::{Disk, Fault, Plan};
+use disk::{Kind, Operation};
+pub use mount::Mounted;
 
 /// Values are small enough for short runs, and large enough to cause segment rotation.
 const LOAD: Load = Load { writers: 4, longest_value: 600_000 };
@@ -41,7 +42,7 @@ const KINDS: [Kind; 6] = [
 ];
 
 /// Creates and mounts a disk. Reports a skip and returns `None` if FUSE is unavailable.
-fn mounted(seed: u64) -> Option<(Disk, Mounted)> {
+pub fn mounted(seed: u64) -> Option<(Disk, Mounted)> {
     let disk = Disk::new(seed);
     match Mounted::new(disk.clone()) {
         Ok(mounted) => Some((disk, mounted)),
