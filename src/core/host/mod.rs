@@ -35,7 +35,7 @@ pub(crate) use device::{DeviceMeter, DeviceWear};
 pub use file_system::{Volatility, free_bytes, volatility};
 pub(crate) use file_system::{WritePath, disable_copy_on_write};
 pub use memory::{anonymous_memory, share_one_heap, trim_heap};
-pub use mount_option::{Ext4Options, KERNEL_RELEASE, MountOption};
+pub use mount_option::{Ext4Options, MountOption};
 pub(crate) use note::NOTE_FILE;
 pub(crate) use owner::inherit_owner;
 pub use owner::{Owner, retry_as_owner};

@@ -13,7 +13,7 @@ use std::path::Path;
 use super::device_names::{name, number};
 
 /// The file with the running kernel's release, as `uname -r` prints it.
-pub const KERNEL_RELEASE: &str = "/proc/sys/kernel/osrelease";
+const KERNEL_RELEASE: &str = "/proc/sys/kernel/osrelease";
 
 /// The commit interval of [`MountOption::LongCommit`], in seconds.
 const LONG_COMMIT_INTERVAL: u32 = 30;

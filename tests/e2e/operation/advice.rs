@@ -56,27 +56,17 @@ fn system_growth_warns_that_low_wear_ends() {
 }
 
 #[test]
-fn system_members_of_a_cluster_get_lazytime_as_planned() {
+fn system_members_of_a_cluster_get_no_mount_option() {
     let grow = format!("bramble cluster init {BOARDS} --ssh --yes");
     for (start, command) in [(Start::Switched, grow.as_str()), (Start::Etcd, SWITCH_ALL)] {
         let Some(site) = start.boot() else { return };
-        site.on_all("touch /run/release; mount --bind /run/release /proc/sys/kernel/osrelease");
-        for (release, gets_lazytime) in [("6.1.0-rpi7-rpi-v8", true), ("6.12.47+rpt-rpi-v8", false)]
-        {
-            site.on_all(&format!("echo {release} >/run/release"));
-            let plan = site.ok(&format!("{command} --dry-run"));
-            assert_eq!(
-                plan.contains("systemctl mask bramble-lazytime"),
-                gets_lazytime,
-                "{release}: {plan}"
-            );
-        }
-        site.ok(command);
-        site.prints(
-            "cat /etc/systemd/system/bramble.service.d/cluster.conf",
-            &["Wants=bramble-lazytime.service"],
+        // `lazytime` works on this kernel.
+        site.on_all(
+            "echo 6.1.0-rpi7-rpi-v8 >/run/release; mount --bind /run/release /proc/sys/kernel/osrelease",
         );
-        site.on_all("! grep -r bramble-commit /etc/systemd/system");
+        let output = site.ok(command);
+        assert!(!output.contains("lazytime"), "{output}");
+        site.on_all("! grep -rE 'bramble-(lazytime|commit)|RELAXED' /etc/systemd/system/bramble.service.d");
     }
 }
 

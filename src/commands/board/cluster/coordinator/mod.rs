@@ -25,7 +25,6 @@ use std::collections::BTreeMap;
 use crate::board::model::k3s::handover::IF_LOST;
 use crate::board::model::pki::kubernetes::ELECTIONS_NOTICE;
 use crate::board::model::pki::roster::Board;
-use crate::board::model::service::remount;
 use crate::board::model::service::tuning::LOW_WEAR_ENDS;
 use crate::board::operation::pending;
 use crate::terminal::{CommandError, Plan, Question, Result};
@@ -84,12 +83,6 @@ pub fn run(command: &Command, options: &Options) -> Result<Vec<Surveyed>> {
         None => Question::IfAttended,
     };
     let mut plan = Plan { lines, risks, question };
-    let may_get_lazytime = traits.is_empty() || traits.values().any(|board| !board.skips_lazytime);
-    if may_get_lazytime
-        && matches!(command, Command::Init(_) | Command::Add(_) | Command::Replace { .. })
-    {
-        plan.say(remount::member_notice());
-    }
     if matches!(command, Command::Init(_) | Command::Add(_) | Command::Sync(_)) {
         plan.say(ELECTIONS_NOTICE);
     }

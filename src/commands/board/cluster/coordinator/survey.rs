@@ -2,7 +2,6 @@
 //! no password, sends no key, and works with every release.
 
 use bramble_core::config::CLUSTER_RECORD_FILES;
-use bramble_core::host::{KERNEL_RELEASE, MountOption};
 use bramble_core::plural::counted;
 use bramble_core::server::K3sReport;
 use serde::Deserialize;
@@ -83,8 +82,6 @@ pub struct Traits {
     pub has_destination: bool,
     /// Whether it is in no cluster, and `k3s switch` has given it low wear.
     pub has_low_wear: bool,
-    /// Whether it is known to have a kernel on which `lazytime` does not help.
-    pub skips_lazytime: bool,
     /// The warning if its k3s would drop the elections' timings.
     pub discarded_timings: Option<String>,
     /// The record of an unfinished change of several servers.
@@ -108,7 +105,6 @@ pub fn inspect(ssh: &Ssh, address: &str, board: Option<&Board>) -> (Machine, Tra
         has_settings: has_part(output, "settings"),
         has_destination: has_part(output, "destination"),
         has_low_wear: has_part(output, "low-wear"),
-        skips_lazytime: MountOption::for_kernel(part(output, "kernel")) != MountOption::Lazytime,
         handover,
     };
     (parse(output), traits)
@@ -162,7 +158,6 @@ for dir in {unit_dirs}; do [ ! -e $dir/k3s.service ] || part k3s; done
 if [ ! -e {CLUSTER_DROP_IN} ] && grep -qx {LOW_WEAR_DIRECTIVE} {TUNING_DROP_IN}; then part low-wear; fi
 if grep -q {request_limit} {TUNING_DROP_IN} || grep -q ^ETCD_ {OWNERS_VARIABLES}; then part settings; fi
 if grep -q 'LOG_INTERVAL=[1-9]' {BACKUP_DROP_IN}; then part destination; fi
-part kernel; cat {KERNEL_RELEASE}
 part report; cat {report}
 part handover; cat {HANDOVER_JOURNAL}
 part end

@@ -23,7 +23,6 @@ use std::time::Instant;
 
 use bramble_core::config::{Tls, lossless};
 use bramble_core::escape::shell_argument;
-use bramble_core::host::MountOption;
 use bramble_core::pb::etcdserverpb::ResponseHeader;
 
 use super::install_plan::{Action, Decision, Doubt, Folder, InstallFacts};
@@ -43,8 +42,8 @@ use crate::board::model::pki::record::{Record, read_list};
 use crate::board::model::pki::roster::{Board, PEER_PORT};
 use crate::board::model::remote::membership::{self, Others, Quorum};
 use crate::board::model::remote::probe;
-use crate::board::model::service::tuning::{LAZYTIME, LOW_WEAR_ENDS};
-use crate::board::model::service::{Service, remount};
+use crate::board::model::service::Service;
+use crate::board::model::service::tuning::LOW_WEAR_ENDS;
 use crate::board::new_card::{Card, EarlierBackups, Incoming, Phase};
 use crate::board::operation::{self, Agreement, Invocation, Kind, Operation, location_word};
 use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY, SEE_LOG};
@@ -154,14 +153,6 @@ pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Resu
     let card = incoming.map(|incoming| Card::plan(&service, incoming)).transpose()?;
     if let Some(card) = &card {
         card.describe(&mut plan);
-    }
-    let has_lazytime =
-        folder::read(CLUSTER_DROP_IN).is_ok_and(|drop_in| drop_in.contains(LAZYTIME));
-    if is_by_hand(dir, &board)
-        && !has_lazytime
-        && MountOption::for_this_kernel() == MountOption::Lazytime
-    {
-        plan.say(remount::member_notice());
     }
     plan.question = match &decision.1 {
         Some(Doubt::FoundEmpty | Doubt::FoundWithData(_)) => {

@@ -10,7 +10,7 @@ use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
 use crate::board::model::pki::roster::{Board, CLIENT_PORT, PEER_PORT, Roster};
 use crate::board::model::service::Unit;
 use crate::board::model::service::tuning::{
-    LAZYTIME, METRICS, REQUEST_LIMIT, certificate_variables,
+    METRICS, REQUEST_LIMIT, certificate_variables,
 };
 use crate::terminal::{Result, failure};
 
@@ -117,7 +117,7 @@ impl MemberSettings {
     /// certificates are not, so that the server can reload them.
     pub fn drop_in(&self) -> String {
         let mut text = format!(
-            "{NOTICE}\n{LAZYTIME}[Service]\nLoadCredential=cluster.key:{INSTALLED}/{MEMBER_KEY}\n\
+            "{NOTICE}\n[Service]\nLoadCredential=cluster.key:{INSTALLED}/{MEMBER_KEY}\n\
              EnvironmentFile={INSTALLED}/bramble.env\nEnvironmentFile=-{FOUNDING_SETTINGS}\n"
         );
         for (name, value) in &self.defaults {

@@ -20,7 +20,6 @@ use crate::board::model::k3s::{Direction, Handover, Stage};
 use crate::board::model::pki::kubernetes::ELECTIONS_NOTICE;
 use crate::board::model::pki::roster::{Board, Roster};
 use crate::board::model::remote::ssh::folder_files;
-use crate::board::model::service::remount;
 use crate::terminal::{CommandError, Plan, Question, Result, failure, misuse};
 
 /// One run of a command.
@@ -152,9 +151,6 @@ impl<'a> Coordinator<'a> {
                 plan.say(format!(
                     "- Keep {dir}. Only `bramble cluster` then adds and removes servers: a deleted Node still votes."
                 ));
-                if self.reports.iter().any(|report| !report.skips_lazytime) {
-                    plan.say(format!("- {}", remount::member_notice()));
-                }
             }
             Direction::Leave => {
                 plan.say("Plan: stop k3s everywhere, and copy the data to a new etcd. Bramble and its backups end.")

@@ -232,7 +232,6 @@ fn check_switch(node: &Node, boards: &[Board], this: &Board, report: &mut Report
     let (_, proposal) = propose(node)?;
     report.points = proposal.points();
     report.warnings = proposal.warnings;
-    report.skips_lazytime = MountOption::for_this_kernel() != MountOption::Lazytime;
     report.risks.extend(proposal.risks);
     let discarded = elections::discarded(&node.k3s.settings, &node.k3s.drop_in.origin());
     report.risks.extend(discarded.map(|warning| warning.trim_end_matches('.').to_owned()));

@@ -125,8 +125,6 @@ pub struct Report {
     pub is_deserted: bool,
     /// The deserted store does not respond, so a server on another machine may be waiting for it.
     pub is_silent: bool,
-    /// `lazytime` does not help on its kernel, so its member will not get that option.
-    pub skips_lazytime: bool,
     /// The points of the plan, and the lines that follow them.
     pub points: Vec<String>,
     pub warnings: Vec<String>,

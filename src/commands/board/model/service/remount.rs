@@ -19,6 +19,8 @@ use crate::terminal::{Result, failure};
 
 /// Where `systemctl mask` links a unit to `/dev/null`, without and with `--runtime`.
 const MASK_DIRS: [&str; 2] = ["/etc/systemd/system", "/run/systemd/system"];
+/// Where `systemctl enable` links the unit of `lazytime`.
+const LAZYTIME_LINK: &str = "/etc/systemd/system/multi-user.target.wants/bramble-lazytime.service";
 
 /// The option that would help a WAL in the existing directory `dir`, unless the owner has declined
 /// it.
@@ -46,38 +48,31 @@ pub fn long_commit_notice() -> String {
     format!("With the mount option {option}, {}.", option.cost())
 }
 
-/// The line of a plan that makes a board a member. Only boards whose kernel gets `lazytime` need
-/// it.
-pub fn member_notice() -> String {
-    let option = MountOption::Lazytime;
-    format!(
-        "A member's ext4 gets {option} if that spares the card with its kernel. Writes stay synced, but {}. To decline, first run \
-         on its board: sudo systemctl mask {}",
-        option.cost(),
-        option.unit()
-    )
-}
-
 impl Service {
-    /// Gives the store's present disk `lazytime`, if its last one had that from the package's unit.
-    /// The status reports a failure. The unit of `commit=30` needs no such step, because it runs
-    /// after each start of the service.
+    /// Gives the store's present disk `lazytime`, if the owner has chosen that. systemd logs a
+    /// failure. The unit of `commit=30` needs no such step, because it runs after each start of the
+    /// service.
     pub fn renew_lazytime(&self) {
-        _ = systemctl(&format!("try-restart {}", MountOption::Lazytime.unit()));
+        let option = MountOption::Lazytime;
+        // The unit stays active until the next boot, even if nothing wants it any more.
+        if self.wants(option) || Path::new(LAZYTIME_LINK).is_symlink() {
+            _ = systemctl(&format!("try-restart {}", option.unit()));
+        }
     }
 
     /// Whether the service's next start would give `commit=30` to a WAL in `dir`.
     pub fn would_lengthen_commits(&self, dir: &Path) -> bool {
         let option = MountOption::LongCommit;
-        let is_wanted = self
-            .found
-            .property("Wants")
-            .split(' ')
-            .any(|unit| unit.strip_suffix(".service") == Some(option.unit()));
-        is_wanted
+        self.wants(option)
             && !is_masked(option)
             && MountOption::for_this_kernel() == option
             && Ext4Options::of(dir).is_some_and(|ext4| ext4.lacks(option))
+    }
+
+    /// Whether starting the service also starts the option's unit.
+    fn wants(&self, option: MountOption) -> bool {
+        let mut units = self.found.property("Wants").split(' ');
+        units.any(|unit| unit.strip_suffix(".service") == Some(option.unit()))
     }
 
     /// Waits until the running service has the `commit=30` of its tuning. Fails if the remount
