@@ -34,9 +34,9 @@
 # - `failing-card`: Every write to the card fails. The log names the error, and the service works after a reboot.
 # - `failing-disk`: The same on a data disk. `bramble status` names the error too.
 # - `upgrade`: The package replaces that of 0.2.0. The keys, a lease, the member's id and `/etc/default/bramble` are kept.
-# - `upgrade-low-wear`: The package replaces that of 0.8.0, which has turned low wear on. The commit interval stays, `lazytime`
-#   ends, and the status advises `commit=30`.
-# - `lazytime`: That mount option has no effect on this kernel. Its unit does not remount. The command that the status prints adds
+# - `upgrade-low-wear`: The package replaces that of 0.8.0, which has turned low wear on. The commit interval stays, and
+#   `lazytime` ends.
+# - `lazytime`: That mount option has no effect on this kernel. Its unit does not remount. The other unit adds
 #   `commit=30`, which saves two thirds of the journal's commits, shortens no interval and outlasts a power cut.
 # - `low-wear`: `k3s switch --tls --low-wear`, five minutes of an idle k3s's writes, and a power cut. The card gets at most a tenth
 #   of SQLite's published bytes, and fewer flushes. No synced write is lost. `--no-low-wear` ends `commit=30` at the next boot.

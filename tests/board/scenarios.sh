@@ -173,12 +173,10 @@ scenario_upgrade() {
     must "the upgraded service should be healthy" bramble status --check
 }
 
-# Linux 6.12 journals timestamps in spite of lazytime, so the status must advise the option that does help.
+# Linux 6.12 journals timestamps in spite of lazytime, so only the other unit may remount.
 scenario_lazytime() {
     local before
     local after
-    prints 'commit=30.*other programs.*run: sudo systemctl enable --now bramble-commit$' bramble status ||
-        fail "the status should name the option, its cost and the command"
     must "the unit for lazytime should not remount" enable_unit bramble-lazytime ''
     before=$(on_board count_journal_commits)
     must "the command should add the option and keep the others" enable_unit bramble-commit commit=30
@@ -186,7 +184,6 @@ scenario_lazytime() {
     echo "journal commits in a minute: $before, and $after with commit=30"
     ((3 * after < before)) || fail "the option should save two thirds of the journal commits"
     must "the command should be repeatable" enable_unit bramble-commit ''
-    must "the advice should end" eval '! bramble status | grep ^advice'
     must "the service should restart with a longer interval" eval 'mount -o remount,commit=120 / && systemctl restart bramble bramble-commit'
     has_commit_interval 120 || fail "a longer interval should stay"
     must "the unit's link should reach the card" sync
@@ -232,7 +229,6 @@ scenario_upgrade_low_wear() {
     reboot_board
     expect_default_interval "neither a boot nor a switch that does not name low wear should change the interval"
     ! prints lazytime findmnt -no OPTIONS / || fail "the useless option should end"
-    prints 'enable --now bramble-commit$' bramble status || fail "the status should advise the option"
 }
 
 # The steps of docs/status.md, "A store in memory". The second disk stands for the owner's computer.

@@ -114,36 +114,13 @@ fn system_serial_status_omits_the_writes_of_a_launcher() {
     assert!((100_000..LAUNCHER_BYTES).contains(&written), "{written}");
 }
 
-/// The mount option that the status advises.
-fn advised_option(server: &Server) -> Option<String> {
-    let status = status(server);
-    let (_, rest) = status["advice"][0].as_str()?.split_once(" with the ")?;
-    Some(rest.split_once(" option")?.0.to_owned())
-}
-
 #[test]
-fn system_serial_status_advises_an_option_that_works_on_this_kernel() {
-    let advice_with = |options: &str| {
-        let volume = Volume::mount_with(64 << 20, options)?;
-        let server = Server::builder().data_dir(volume.path().join("data")).start();
-        Some(advised_option(&server))
-    };
-    let Some(advice) = advice_with("noatime") else { return };
-    let option = advice.expect("an advice for the default options");
-    for options in [option.as_str(), "commit=60"] {
-        assert_eq!(advice_with(options), Some(None), "{options}");
-    }
-    if option == "lazytime" {
-        let volume = Volume::mount_with(64 << 20, &option).unwrap();
-        let plain = File::create(volume.path().join("plain")).unwrap();
-        // ext4 journals each write to a file's last, partial block.
-        let commits = journal_commits(&volume, || {
-            plain.write_all_at(&[1; 4096], 0).and_then(|()| plain.sync_data()).unwrap()
-        });
-        assert!(commits < 5, "{commits} commits in spite of lazytime");
-    } else {
-        assert_eq!(option, "commit=30");
-    }
+fn system_serial_status_advises_no_mount_option() {
+    let Some(volume) = Volume::mount_with(64 << 20, "noatime") else { return };
+    let server = Server::builder().data_dir(volume.path().join("data")).start();
+    let page = http::get(&server, "/status").body;
+    assert!(page.contains("\ndevice "), "{page}");
+    assert!(!page.contains("lazytime") && !page.contains("commit=30"), "{page}");
 }
 
 #[test]

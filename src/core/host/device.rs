@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use super::SECTOR;
 use super::device_names::{name, number};
-use super::mount_option::{Ext4Options, MountOption};
 
 /// Counts the writes to a partition or disk, from the time of its creation.
 pub(crate) struct DeviceMeter {
@@ -26,8 +25,6 @@ pub(crate) struct DeviceWear {
     pub bytes: u64,
     /// The period that `bytes` covers.
     pub time: Duration,
-    /// The mount option that would save journal commits.
-    pub needed_option: Option<MountOption>,
 }
 
 impl DeviceMeter {
@@ -51,16 +48,12 @@ impl DeviceMeter {
         Some(sectors_written(self.device)?.saturating_sub(self.sectors_at_start) * SECTOR as u64)
     }
 
-    /// Reads the counter and the current mount options.
+    /// Reads the counter.
     pub fn read(&self) -> Option<DeviceWear> {
-        let option = MountOption::for_this_kernel();
         Some(DeviceWear {
             name: name(self.device)?,
             bytes: self.bytes()?,
             time: self.started.elapsed(),
-            needed_option: Ext4Options::of_device(self.device)
-                .is_some_and(|ext4| ext4.needs(option))
-                .then_some(option),
         })
     }
 }

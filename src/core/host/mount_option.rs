@@ -90,10 +90,7 @@ impl Ext4Options {
     /// Reads the options of the file system that holds `path`. Returns `None` unless that is ext4,
     /// and `/sys` and `/proc` show it.
     pub fn of(path: &Path) -> Option<Ext4Options> {
-        Ext4Options::of_device(fs::metadata(path).ok()?.dev())
-    }
-
-    pub(super) fn of_device(device: u64) -> Option<Ext4Options> {
+        let device = fs::metadata(path).ok()?.dev();
         let options =
             fs::read_to_string(format!("/proc/fs/ext4/{}/options", name(device)?)).ok()?;
         Some(Ext4Options {
@@ -113,19 +110,10 @@ impl Ext4Options {
     pub fn lacks(self, option: MountOption) -> bool {
         match option {
             MountOption::Lazytime => !self.has_lazytime,
-            MountOption::LongCommit => self.commits_often(),
+            MountOption::LongCommit => self.commit_interval.is_some_and(|seconds| seconds < LONG_COMMIT_INTERVAL),
         }
     }
 
-    /// Whether `option` would save enough to be advised. With a long commit interval, `lazytime`
-    /// saves little more.
-    pub(super) fn needs(self, option: MountOption) -> bool {
-        self.commits_often() && self.lacks(option)
-    }
-
-    fn commits_often(self) -> bool {
-        self.commit_interval.is_some_and(|seconds| seconds < LONG_COMMIT_INTERVAL)
-    }
 }
 
 /// Parses the start of a release such as `6.12.47+rpt-rpi-2712`. A missing third number is 0.
@@ -214,22 +202,15 @@ mod tests {
     }
 
     #[test]
-    fn only_a_metadata_journal_with_frequent_commits_needs_an_option() {
-        let ext4 = |options, has_lazytime| Ext4Options {
-            commit_interval: commit_interval(options),
-            has_lazytime,
-        };
-        let needs = |ext4: Ext4Options| [Lazytime, LongCommit].map(|option| ext4.needs(option));
-        assert_eq!(needs(ext4("rw\ncommit=5\ndata=ordered\n", false)), [true, true]);
-        assert_eq!(needs(ext4("rw\ncommit=5\ndata=ordered\n", true)), [false, true]);
-        for options in [
-            "commit=30\ndata=writeback\n",
-            "commit=60\ndata=ordered\n",
-            "commit=5\ndata=journal\n",
-            "commit=5\n",
-            "",
+    fn only_a_metadata_journal_has_a_commit_interval() {
+        for (options, interval) in [
+            ("rw\ncommit=5\ndata=ordered\n", Some(5)),
+            ("commit=30\ndata=writeback\n", Some(30)),
+            ("commit=5\ndata=journal\n", None),
+            ("commit=5\n", None),
+            ("", None),
         ] {
-            assert_eq!(needs(ext4(options, false)), [false, false], "{options}");
+            assert_eq!(commit_interval(options), interval, "{options}");
         }
     }
 

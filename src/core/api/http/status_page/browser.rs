@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::tests::{member, sample};
 use super::{MemberStatus, html};
-use crate::host::{DeviceWear, MountOption};
+use crate::host::{DeviceWear};
 use crate::metrics::WriteStats;
 use crate::mvcc::{Stats, Usage};
 use crate::server::Setup;
@@ -109,7 +109,6 @@ fn degraded_cluster() -> MemberStatus {
             name: "mmcblk0p2".into(),
             bytes: 720_000_000,
             time: Duration::from_secs(70_500),
-            needed_option: Some(MountOption::Lazytime),
         }),
         syncs: [
             ("0.002", 900),

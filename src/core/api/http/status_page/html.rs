@@ -200,10 +200,8 @@ fn flash(status: &MemberStatus, page: &mut String) {
     let missing = (hours..24).map(|_| (String::new(), 0));
     bars(&missing.chain(named).collect::<Vec<_>>(), page);
     page.push_str("<div class=\"scale\"><span>24 h ago</span><span>now</span></div>\n");
-    for (name, summary) in [("Device", status.device_summary()), ("Advice", status.advice())] {
-        if let Some(summary) = summary {
-            _ = writeln!(page, "<p><small><b>{name}:</b> {}</small></p>", escaped(&summary));
-        }
+    if let Some(summary) = status.device_summary() {
+        _ = writeln!(page, "<p><small><b>Device:</b> {}</small></p>", escaped(&summary));
     }
     page.push_str("</section>\n");
 }
@@ -307,7 +305,6 @@ mod tests {
             "<strong>50 MB</strong> in the last 2 h",
             "219 GB per year at this rate",
             "<b>Device:</b> 110 MB written to mmcblk0p2",
-            "<b>Advice:</b> mount mmcblk0p2 with the lazytime option",
             "<strong>≤ 2 ms</strong> median",
             "/registry/leases/<td>60.0",
             "pi2 <small>http://pi2:2379</small><td><small>seen 0 s ago</small><td><b class=\"healthy\">leader",

@@ -32,7 +32,6 @@ struct Status<'a> {
     #[serde(rename = "writtenBytesAYear")]
     written_bytes_per_year: u64,
     device: Option<Device<'a>>,
-    advice: &'a [String],
     writes_by_prefix: Vec<PrefixWrites<'a>>,
     syncs: Vec<SyncBucket<'a>>,
     backups: Option<Backups<'a>>,
@@ -206,7 +205,6 @@ pub fn write(status: &MemberStatus) -> String {
         written_seconds: wear.time.as_secs(),
         written_bytes: wear.bytes,
     });
-    let advice = status.advice();
     let json = Status {
         name: status.name(),
         health: Verdict::of(&findings).name(),
@@ -231,7 +229,6 @@ pub fn write(status: &MemberStatus) -> String {
         device,
         k3s: status.health.figures.k3s.as_ref().map(|k3s| k3s.state.as_str()),
         volumes: status.health.figures.volumes(),
-        advice: advice.as_slice(),
         writes_by_prefix: status
             .written()
             .writes

@@ -19,7 +19,7 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use super::gateway::HeaderMetadata;
 use super::{HttpEndpoints, PLAIN_TEXT, respond};
 use crate::go::format_bytes;
-use crate::host::{DeviceWear, MIN_VALID_UNIX_TIME, MountOption};
+use crate::host::{DeviceWear, MIN_VALID_UNIX_TIME};
 use crate::metrics::{self, BackupStatus, HistogramValues, WriteStats};
 use crate::net::tls::expiry_warnings;
 use crate::plural::counted;
@@ -226,24 +226,6 @@ impl MemberStatus {
         Some(format!(
             "{written} written to {name} in {} by all programs and the file system; {estimate}",
             span(*time)
-        ))
-    }
-
-    /// A change to the machine that would reduce flash wear.
-    fn advice(&self) -> Option<String> {
-        let DeviceWear { name, needed_option, .. } = self.device.as_ref()?;
-        let option = (*needed_option)?;
-        let effect = match option {
-            MountOption::Lazytime => {
-                "ext4's journal writes up to 0.2 GB a day for the WAL's timestamps".to_owned()
-            }
-            MountOption::LongCommit => {
-                format!("it saves about 0.15 GB a day of ext4's journal, but {}", option.cost())
-            }
-        };
-        let unit = option.unit();
-        Some(format!(
-            "mount {name} with the {option} option: {effect}. With the package, run: sudo systemctl enable --now {unit}"
         ))
     }
 
@@ -485,7 +467,6 @@ pub mod tests {
                 name: "mmcblk0p2".into(),
                 bytes: 110_000_000,
                 time: Duration::from_secs(7200),
-                needed_option: Some(MountOption::Lazytime),
             }),
             syncs: vec![
                 ("0.002".into(), 50),
@@ -630,7 +611,7 @@ pub mod tests {
             r#""name":"pi1""#,
             r#""leader":"2""#,
             r#""writtenBytesAYear":219000000000"#,
-            r#""device":{"name":"mmcblk0p2","writtenSeconds":7200,"writtenBytes":110000000},"advice":["mount mmcblk0p2 "#,
+            r#""device":{"name":"mmcblk0p2","writtenSeconds":7200,"writtenBytes":110000000}"#,
             r#"{"prefix":"/registry/pods/","writes":12}"#,
         ] {
             assert!(json.contains(part), "{part} is not in {json}");

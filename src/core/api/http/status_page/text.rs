@@ -73,10 +73,8 @@ pub fn write(status: &MemberStatus) -> String {
         "flash",
         format!("{written} written in {time} by Bramble itself; {}", status.own_yearly_estimate()),
     );
-    for (name, summary) in [("device", status.device_summary()), ("advice", status.advice())] {
-        if let Some(summary) = summary {
-            line(name, summary);
-        }
+    if let Some(summary) = status.device_summary() {
+        line("device", summary);
     }
     let syncs = status.sync_percentile(50).zip(status.sync_percentile(99));
     let syncs = syncs
@@ -124,7 +122,6 @@ integrity no corruption found
 self-test last passed 5 h ago
 flash     50 MB written in 2 h by Bramble itself; 219 GB per year at this rate
 device    110 MB written to mmcblk0p2 in 2 h by all programs and the file system; 482 GB per year at this rate
-advice    mount mmcblk0p2 with the lazytime option: ext4's journal writes up to 0.2 GB a day for the WAL's timestamps. With the package, run: sudo systemctl enable --now bramble-lazytime
 WAL sync  p50 <= 2 ms, p99 <= 4 ms
 writes    60.0 per minute  /registry/leases/
            0.1 per minute  /registry/pods/
