@@ -197,7 +197,7 @@ play_idle_k3s() {
     local lease
     for ((period = 1; period <= $1; period++)); do
         put_random leases/kube-node-lease/pi1 550
-        put_random leases/kube-system/apiserver 720
+        put_random leases/kube-system/apiserver-tz5qxk2nvb7hw3mjrc4dy6elfa 720
         read -r _ lease _ < <(bramble lease grant 15)
         put_random masterleases/pi1 63 --lease="$lease"
         ((period % 3)) || put_random leases/kube-system/k3s 480

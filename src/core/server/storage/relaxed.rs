@@ -7,7 +7,8 @@
 //! # Which entries are relaxed
 //!
 //! - Puts and deletes of keys under `--relaxed-prefixes`, and transactions that write nothing else
-//!   in any branch.
+//!   in any branch. The prefix [`API_SERVER_IDENTITIES`] covers only the names that kube-apiserver
+//!   generates.
 //! - With `--relaxed-leases`: lease grants, revocations of leases that hold only such keys, and
 //!   records of remaining TTL.
 //!
@@ -58,6 +59,12 @@ use crate::server::state::command::Command;
 /// after a possible loss skips this many revisions.
 pub(crate) const MAX_UNSYNCED: u32 = 1000;
 
+/// The start of the keys of kube-apiserver's identity Leases (KEP-1965). Applications keep their
+/// locks in the same namespace, under names such as `apiserver-network-proxy`.
+const API_SERVER_IDENTITIES: &[u8] = b"/registry/leases/kube-system/apiserver-";
+/// The length of the hash that follows: 16 bytes in lowercase base32, without padding.
+const IDENTITY_HASH_CHARS: usize = 26;
+
 /// The keys and leases for which the operator has enabled relaxed durability.
 #[derive(Clone)]
 pub(crate) struct RelaxedPolicy {
@@ -107,7 +114,11 @@ impl RelaxedPolicy {
     }
 
     fn allows_key(&self, key: &[u8]) -> bool {
-        self.prefixes.iter().any(|prefix| key.starts_with(prefix))
+        self.prefixes.iter().any(|prefix| match key.strip_prefix(&prefix[..]) {
+            Some(rest) if prefix == API_SERVER_IDENTITIES => is_identity_hash(rest),
+            Some(_) => true,
+            None => false,
+        })
     }
 
     /// A range is relaxed if it lies within one prefix. An end of `\0` means that it is unbounded.
@@ -115,7 +126,8 @@ impl RelaxedPolicy {
         let key = &delete.key[..];
         let end = &delete.range_end[..];
         let within = |prefix: &&Bytes| {
-            key.starts_with(prefix) && end_of(prefix).is_some_and(|bound| end <= &bound[..])
+            *prefix != API_SERVER_IDENTITIES
+                && key.starts_with(prefix) && end_of(prefix).is_some_and(|bound| end <= &bound[..])
         };
         match end {
             [] => self.allows_key(key),
@@ -132,6 +144,11 @@ impl RelaxedPolicy {
             Some(Request::RequestTxn(nested)) => self.allows_txn(nested),
         })
     }
+}
+
+fn is_identity_hash(name: &[u8]) -> bool {
+    name.len() == IDENTITY_HASH_CHARS
+        && name.iter().all(|byte| matches!(byte, b'a'..=b'z' | b'2'..=b'7'))
 }
 
 /// The first key after all keys with this prefix, if there is one.
@@ -237,6 +254,38 @@ mod tests {
                 && !put("")
                 && !put("x/r/leases/a")
         );
+    }
+
+    #[test]
+    fn low_wear_relaxes_heartbeats_and_events_but_no_lock() {
+        let settings = include_str!("../../../commands/board/model/service/low_wear.env");
+        let mut lines = settings.lines();
+        let list = lines.find_map(|line| line.strip_prefix("ETCD_RELAXED_PREFIXES=")).unwrap();
+        let prefixes = list.split(',').map(|prefix| Bytes::from_static(prefix.as_bytes()));
+        let policy = RelaxedPolicy { prefixes: prefixes.collect(), leases: true };
+        for (key, is_relaxed) in [
+            ("events/shop/db.17a", true),
+            ("leases/kube-node-lease/pi1", true),
+            ("leases/kube-system/apiserver-tz5qxk2nvb7hw3mjrc4dy6elfa", true),
+            ("masterleases/10.0.0.1", true),
+            ("peerserverleases/apiserver-tz5qxk2nvb7hw3mjrc4dy6elfa", true),
+            ("leases/shop/schema-migration", false),
+            ("leases/kube-node-lease-operator/lock", false),
+            ("leases/kube-system/apiserver-network-proxy-leader-elec", false),
+            ("leases/kube-system/apiserver-lock", false),
+            ("leases/kube-system/cert-manager-controller", false),
+            ("leases/kube-system/k3s", false),
+            ("leases/kube-system/kube-scheduler", false),
+            ("events.example.com/alerts/shop/a", false),
+        ] {
+            assert_eq!(policy.allows_key(format!("/registry/{key}").as_bytes()), is_relaxed, "{key}");
+        }
+        let all_names = DeleteRangeRequest {
+            key: API_SERVER_IDENTITIES.into(),
+            range_end: end_of(API_SERVER_IDENTITIES).unwrap().into(),
+            ..DeleteRangeRequest::default()
+        };
+        assert!(!policy.allows_deletion(&all_names));
     }
 
     #[test]
