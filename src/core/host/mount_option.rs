@@ -110,10 +110,11 @@ impl Ext4Options {
     pub fn lacks(self, option: MountOption) -> bool {
         match option {
             MountOption::Lazytime => !self.has_lazytime,
-            MountOption::LongCommit => self.commit_interval.is_some_and(|seconds| seconds < LONG_COMMIT_INTERVAL),
+            MountOption::LongCommit => {
+                self.commit_interval.is_some_and(|seconds| seconds < LONG_COMMIT_INTERVAL)
+            }
         }
     }
-
 }
 
 /// Parses the start of a release such as `6.12.47+rpt-rpi-2712`. A missing third number is 0.

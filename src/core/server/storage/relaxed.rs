@@ -127,7 +127,8 @@ impl RelaxedPolicy {
         let end = &delete.range_end[..];
         let within = |prefix: &&Bytes| {
             *prefix != API_SERVER_IDENTITIES
-                && key.starts_with(prefix) && end_of(prefix).is_some_and(|bound| end <= &bound[..])
+                && key.starts_with(prefix)
+                && end_of(prefix).is_some_and(|bound| end <= &bound[..])
         };
         match end {
             [] => self.allows_key(key),
@@ -278,7 +279,11 @@ mod tests {
             ("leases/kube-system/kube-scheduler", false),
             ("events.example.com/alerts/shop/a", false),
         ] {
-            assert_eq!(policy.allows_key(format!("/registry/{key}").as_bytes()), is_relaxed, "{key}");
+            assert_eq!(
+                policy.allows_key(format!("/registry/{key}").as_bytes()),
+                is_relaxed,
+                "{key}"
+            );
         }
         let all_names = DeleteRangeRequest {
             key: API_SERVER_IDENTITIES.into(),

@@ -9,9 +9,7 @@ use crate::board::machine::folder::{INSTALLED, MEMBER_KEY, NOTICE, REVOKED};
 use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
 use crate::board::model::pki::roster::{Board, CLIENT_PORT, PEER_PORT, Roster};
 use crate::board::model::service::Unit;
-use crate::board::model::service::tuning::{
-    METRICS, REQUEST_LIMIT, certificate_variables,
-};
+use crate::board::model::service::tuning::{METRICS, REQUEST_LIMIT, certificate_variables};
 use crate::terminal::{Result, failure};
 
 /// The copy of the member's key that systemd makes when it starts the service.

@@ -8,7 +8,7 @@ use bramble_core::data_dir::DataDir;
 use bramble_core::ext::{ConfigExt as _, FaultExt as _};
 use bramble_core::go::format_bytes;
 use bramble_core::host::crc32c::crc32c;
-use bramble_core::host::{MountOption, free_bytes};
+use bramble_core::host::free_bytes;
 use bramble_core::migrate::{EtcdMember, has_writes_after};
 use bramble_core::pb::etcdserverpb::{Member, MemberListRequest, RangeRequest, StatusRequest};
 use bramble_core::server::BOOTSTRAP;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::tests::{member, sample};
 use super::{MemberStatus, html};
-use crate::host::{DeviceWear};
+use crate::host::DeviceWear;
 use crate::metrics::WriteStats;
 use crate::mvcc::{Stats, Usage};
 use crate::server::Setup;
