@@ -53,7 +53,7 @@ python3 package/notices.py "$target" >"$work/notices"
 
 folder=bramble-$version-$name-linux
 put 755 "$binary" "$folder/bramble"
-for text in README.md CHANGELOG.md LICENSE systemd/bramble* systemd/browsers.conf package/bramble.default package/completion.bash; do
+for text in README.md CHANGELOG.md LICENSE systemd/bramble* package/bramble.default package/completion.bash; do
     put 644 "$text" "$folder/$(basename "$text")"
 done
 put 644 "$work/notices" "$folder/THIRD-PARTY"
@@ -71,7 +71,6 @@ for unit in systemd/bramble*; do
     put 644 "$unit" "deb/lib/systemd/system/${unit#*/}"
 done
 put 644 systemd/volume-backup.conf deb/lib/systemd/system/volume-backup.service.d/bramble.conf
-put 644 systemd/browsers.conf deb/usr/share/bramble/browsers.conf
 put 644 package/bramble.default deb/etc/default/bramble
 put 644 package/completion.bash deb/usr/share/bash-completion/completions/bramble
 put 644 README.md deb/usr/share/doc/bramble/README.md

@@ -48,10 +48,8 @@ inside etcdctl get greeting | grep -q hello || fail "the listen URLs of the owne
 serves || fail "the commands should follow the listen URLs of the owner"
 [ "$(http_status 'Host: localhost:2379')" = 200 ] || fail "the gateway should serve local programs"
 [ "$(http_status 'Host: localhost:2379' 'Origin: http://site.example')" = 403 ] || fail "the service should refuse another origin"
-[ "$(http_status 'Host: site.example:2379')" = 421 ] || fail "the service should refuse another host"
-inside sh -ec 'rm /etc/systemd/system/bramble.service.d/browsers.conf; dpkg -i /bramble.deb' >/dev/null
-[ "$(http_status 'Host: site.example:2379')" = 200 ] || fail "an upgrade should not restrict the hosts"
-echo "ok: a new installation refuses web pages, and an upgrade keeps the setting"
+[ "$(http_status 'Host: site.example:2379' 'Origin: http://site.example:2379')" = 421 ] || fail "the service should refuse a page's own host"
+echo "ok: the service refuses web pages"
 
 pid=$(property MainPID)
 inside sh -c "kill -9 $pid"

@@ -167,7 +167,6 @@ scenario_upgrade() {
     must "the service should run the new binary" expect_binary_of bramble.deb
     expect_no_loss
     [ "$(on_board describe_member)" = "$before" ] || fail "the member should keep its id, lease and settings"
-    must "an upgrade should not restrict the hosts" test ! -e /etc/systemd/system/bramble.service.d/browsers.conf
     must "the upgraded service should accept writes" write_keys 3
     must "the upgraded service should take a backup" bramble backup
     must "the upgraded service should be healthy" bramble status --check

@@ -171,14 +171,8 @@ impl Builder {
     /// Runs the server with the variables of a new installation of the package, except its name and
     /// directories.
     pub fn packaged(self) -> Builder {
-        let units = [
-            include_str!("../../systemd/bramble.service"),
-            include_str!("../../systemd/browsers.conf"),
-        ];
-        let lines = units
-            .into_iter()
-            .flat_map(str::lines)
-            .filter_map(|line| line.strip_prefix("Environment="));
+        let unit = include_str!("../../systemd/bramble.service");
+        let lines = unit.lines().filter_map(|line| line.strip_prefix("Environment="));
         let variables = lines
             .flat_map(str::split_whitespace)
             .filter_map(|assignment| assignment.split_once('='));

@@ -159,13 +159,8 @@ pub fn config(
         ),
         client_tls,
         peer_tls,
-        cors: raw.cors.clone().map_or_else(|| vec!["*".into()], |Origins(origins)| origins),
-        host_whitelist: raw
-            .host_whitelist
-            .clone()
-            .map(|Set(hosts)| hosts)
-            .filter(|h| !h.is_empty())
-            .unwrap_or(vec!["*".into()]),
+        cors: raw.cors.clone().map(|Origins(origins)| origins).unwrap_or_default(),
+        host_whitelist: raw.host_whitelist.clone().map(|Set(hosts)| hosts).unwrap_or_default(),
         socket_reuse_port: raw.socket_reuse_port.unwrap_or(false),
         socket_reuse_address: raw.socket_reuse_address.unwrap_or(false),
         extensive_metrics: raw.metrics.as_deref() == Some("extensive"),

@@ -371,9 +371,10 @@ pub struct Config {
     pub client_tls: Tls,
     /// TLS of the peer URLs.
     pub peer_tls: Tls,
-    /// `--cors`: allowed origins; `*` alone allows all.
+    /// `--cors`: the allowed origins besides the server's own; `*` alone allows all.
     pub cors: Vec<String>,
-    /// `--host-whitelist`: allowed host names of plaintext HTTP; `*` alone allows all.
+    /// `--host-whitelist`: allowed host names of plaintext HTTP; `*` alone allows all. If it
+    /// is empty, web pages must use one of the member's own names.
     pub host_whitelist: Vec<String>,
     /// `--socket-reuse-port`
     pub socket_reuse_port: bool,

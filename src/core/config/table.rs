@@ -290,8 +290,8 @@ flags! {
         "cipher-suites" cipher_suites: List = "", "comma-separated TLS 1.2 cipher suites to enable, by Go's names. Empty enables all supported ones: ECDHE with AES-GCM or ChaCha20-Poly1305.";
         "tls-min-version" tls_min_version: String = "TLS1.2", "minimum TLS version: TLS1.2 or TLS1.3.";
         "tls-max-version" tls_max_version: String = "", "maximum TLS version: TLS1.2 or TLS1.3. Empty means the latest.";
-        "cors" cors: Origins = "*", "comma-separated origins allowed to make cross-origin requests (CORS), or * for any. The JSON gateway rejects requests from other origins.";
-        "host-whitelist" host_whitelist: Set = "*", "comma-separated Host header values accepted on HTTP without TLS, or * for any. The hosts of the advertised http client URLs are always accepted.";
+        "cors" cors: Origins = "", "comma-separated origins whose web pages may use the JSON gateway and read responses (CORS), or * for any. etcd's default is *.";
+        "host-whitelist" host_whitelist: Set = "", "comma-separated Host header values accepted on HTTP without TLS, besides the hosts of the advertised http client URLs, or * for any. If unset, web pages must use an IP address, this machine's name or an advertised host, and other clients may use any name. etcd's default is *.";
     }
     "Auth" {
         "auth-token" auth_token: String = "simple", "type of auth tokens: simple, or jwt,sign-method=METHOD,priv-key=FILE,pub-key=FILE,ttl=5m.";

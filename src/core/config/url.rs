@@ -185,10 +185,11 @@ pub struct Origins(pub Vec<String>);
 impl Value for Origins {
     const FORM: Form = Form::Text;
     fn parse(text: &str) -> Result<Origins, String> {
-        if text.is_empty() || text == "*" {
-            return Ok(Origins(vec!["*".into()]));
-        }
-        Ok(Origins(Urls::parse(text)?.0.into_iter().map(|url| url.text).collect()))
+        Ok(Origins(match text {
+            "" => Vec::new(),
+            "*" => vec!["*".into()],
+            _ => Urls::parse(text)?.0.into_iter().map(|url| url.text).collect(),
+        }))
     }
 }
 

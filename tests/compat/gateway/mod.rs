@@ -44,9 +44,13 @@ struct Pair([Server; 2]);
 
 impl Pair {
     fn start(security: Security, flags: &[&str]) -> Pair {
+        // That is etcd's default, but not Bramble's.
+        let any_origin =
+            flags.iter().all(|flag| !flag.starts_with("--cors")).then_some(&"--cors=*");
         let builder = || {
             flags
                 .iter()
+                .chain(any_origin)
                 .fold(Server::builder().security(security), |builder, flag| builder.flag(*flag))
         };
         Pair([builder().binary(oracle("etcd")).start(), builder().start()])

@@ -287,7 +287,7 @@ fn client_http_port_serves_http() {
 
 #[test]
 fn cors_allows_configured_origins() {
-    let server = Server::start();
+    let server = Server::builder().flag("--cors=*").start();
     let response = request(&server, "GET", "/version", &[("Origin", "http://example.com")]);
     assert_eq!(response.headers["access-control-allow-origin"], "*");
     assert_eq!(response.headers["access-control-allow-methods"], "POST, GET, OPTIONS, PUT, DELETE");
@@ -313,6 +313,73 @@ fn host_whitelist_rejects_other_hosts() {
     };
     assert_eq!(["bad.example", "tls.example"].map(from), [421; 2]);
     assert_eq!(["good.example", "own.example:2379", "[fd00::1]:2379"].map(from), [200; 3]);
+}
+
+/// Sends a request that names the server as `host`, and returns the head and the body of the
+/// response, or only the status line if that accepts a WebSocket.
+fn send_as(server: &Server, host: &str, line: &str, headers: &str, body: &str) -> String {
+    let mut socket = TcpStream::connect(server.addr()).unwrap();
+    socket.set_read_timeout(Some(DEADLINE)).unwrap();
+    let length = body.len();
+    write!(
+        socket,
+        "{line} HTTP/1.1\r\nHost: {host}\r\n{headers}Content-Length: {length}\r\n\r\n{body}"
+    )
+    .unwrap();
+    let mut reader = BufReader::new(socket);
+    let mut response = String::new();
+    reader.read_line(&mut response).unwrap();
+    if headers.contains("Connection: close") {
+        reader.read_to_string(&mut response).unwrap();
+    }
+    response
+}
+
+#[test]
+fn defaults_refuse_foreign_pages_and_serve_programs_under_any_name() {
+    const CLOSE: &str = "Connection: close\r\n";
+    const UPGRADE: &str = "Connection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
+        Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n";
+    if is_etcd() {
+        return;
+    }
+    let server = Server::builder().flag("--advertise-client-urls=http://own.example:2379").start();
+    let machine = rustix::system::uname().nodename().to_str().unwrap().to_owned();
+    let mdns = format!("{}.local", machine.split('.').next().unwrap());
+    // The statuses of a put and of a WebSocket's handshake.
+    let statuses = |host: &str, origin: Option<&str>| {
+        let origin = origin.map(|origin| format!("Origin: {origin}\r\n")).unwrap_or_default();
+        let put = send_as(
+            &server,
+            host,
+            "POST /v3/kv/put",
+            &(origin.clone() + CLOSE),
+            r#"{"key":"YQ=="}"#,
+        );
+        let watch = send_as(&server, host, "GET /v3/watch", &(origin + UPGRADE), "");
+        [put, watch].map(|response| response.split(' ').nth(1).unwrap().parse::<u16>().unwrap())
+    };
+    for origin in ["http://site.example", "http://localhost:8080", "null"] {
+        assert_eq!(statuses("localhost:2379", Some(origin)), [403; 2], "{origin}");
+    }
+    for origin in ["http://site.example:2379", "null"] {
+        assert_eq!(statuses("site.example:2379", Some(origin)), [421; 2], "{origin}");
+    }
+    assert_eq!(server.client().call(&key("a")).count, 0);
+    for host in ["localhost", "192.0.2.1:2379", "[::1]:2379", "own.example", &machine, &mdns] {
+        assert_eq!(statuses(host, Some(&format!("http://{host}"))), [200, 101], "{host}");
+    }
+    assert_eq!(statuses("etcd.shop.svc:2379", None), [200, 101]);
+    let version = request(&server, "GET", "/version", &[("Origin", "http://site.example")]);
+    assert!(!version.headers.contains_key("access-control-allow-origin"));
+
+    // A page's GET has no origin, so it gets what a metrics listener shows.
+    write_prefixes(&server, || get(&server, "/status").body);
+    let page = |host, line| send_as(&server, host, line, CLOSE, "");
+    assert_eq!(shown(&page("own.example", "GET /status")), [true; 3]);
+    assert_eq!(shown(&page("site.example", "GET /status")), [true, false, false]);
+    assert!(page("site.example", "GET /debug/vars").contains(r#""cmdline":[]"#));
+    assert!(page("site.example", "GET /health").starts_with("HTTP/1.1 200"));
 }
 
 const PREFIXES: [&str; 3] = ["/registry/pods/", "/sessions/alice/", "/sessions/bob/"];

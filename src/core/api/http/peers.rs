@@ -4,7 +4,7 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use serde::Serialize;
 
 use super::{error, only_get, path, plain, respond, starting, version};
@@ -44,8 +44,12 @@ impl PeerEndpoints {
     fn respond_while_starting(&self, request: &Request<Bytes>) -> Response<Body> {
         match (path(request).as_ref(), self.waiting.report()) {
             ("/status", _) => only_get(request, starting::phase),
-            // A browser sends no DELETE to another origin without that origin's consent.
-            ("/waiting", _) if request.method() == Method::DELETE && self.waiting.choose() => {
+            // A web page's DELETE has an `Origin`, also after DNS rebinding.
+            ("/waiting", _)
+                if request.method() == Method::DELETE
+                    && !request.headers().contains_key(header::ORIGIN)
+                    && self.waiting.choose() =>
+            {
                 plain(StatusCode::OK, "ok\n")
             }
             ("/waiting", Some(report)) => only_get(request, || {

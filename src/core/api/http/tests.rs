@@ -9,6 +9,7 @@ use std::io::Read;
 use flate2::read::GzDecoder;
 use http::HeaderMap;
 
+use super::access::Hosts;
 use super::*;
 use crate::pb::etcdserverpb::AlarmType;
 use crate::rpc::service::PeerAddr;
@@ -110,7 +111,7 @@ fn endpoints(fake: Fake, access: Option<Access>) -> Arc<HttpEndpoints> {
 }
 
 fn open() -> Access {
-    Access { origins: vec!["*".to_owned()], hosts: vec!["*".to_owned()] }
+    Access { origins: vec!["*".to_owned()], hosts: Hosts::Listed(vec!["*".to_owned()]) }
 }
 
 /// Code, headers and body.
@@ -390,7 +391,7 @@ fn cors_headers_follow_the_origin_list() {
 fn host_whitelist_applies_to_plaintext() {
     let clients = endpoints(
         Fake::healthy(),
-        Some(Access { hosts: vec!["localhost".into(), "foo.com".into()], ..open() }),
+        Some(Access { hosts: Hosts::Listed(vec!["localhost".into(), "foo.com".into()]), ..open() }),
     );
     let code = |tls, host: &str, method: &str| {
         let request = Request::builder().method(method).uri("/version").header("host", host);

@@ -40,10 +40,7 @@ fn defaults_apply_without_flags() {
     assert_eq!(config.watch_progress_notify_interval, Duration::from_secs(600));
     assert_eq!(config.warning_apply_duration, Duration::from_millis(100));
     assert_eq!(config.warning_unary_request_duration, Duration::from_millis(300));
-    assert_eq!(
-        (&config.cors, &config.host_whitelist),
-        (&vec!["*".to_owned()], &vec!["*".to_owned()])
-    );
+    assert!(config.cors.is_empty() && config.host_whitelist.is_empty());
     assert!(
         config.pre_vote
             && config.strict_reconfig_check
@@ -142,7 +139,7 @@ fn flags_set_their_fields() {
         }),
         (&["--cors=http://b:1,http://a:1"], |c| c.cors == ["http://a:1", "http://b:1"]),
         (&["--host-whitelist=b,a"], |c| c.host_whitelist == ["a", "b"]),
-        (&["--host-whitelist="], |c| c.host_whitelist == ["*"]),
+        (&["--host-whitelist="], |c| c.host_whitelist.is_empty()),
         (&["--log-outputs=/x,stdout"], |c| c.log.outputs == ["/x", "stdout"]),
         (&["--log-level=debug"], |c| c.log.level == LevelFilter::Debug),
         (&["--log-level=fatal"], |c| c.log.level == LevelFilter::Error),

@@ -32,10 +32,7 @@ const PORTABLE: &str = "AUTH_TOKEN_TTL AUTO_COMPACTION_* AUTO_DEFRAG AUTO_DISARM
 /// The variables that a new card gets in another way.
 const PROVIDED: &str = "NAME BACKUP_DIR BACKUP_URL BACKUP_RECIPIENT";
 /// The package's own assignments.
-const PACKAGED: [&str; 2] = [
-    include_str!("../../../../../systemd/bramble.service"),
-    include_str!("../../../../../systemd/browsers.conf"),
-];
+const PACKAGED: &str = include_str!("../../../../../systemd/bramble.service");
 
 /// Whether `name` is among the space-separated `patterns`, in which a star matches any ending.
 pub fn is_among(name: &str, patterns: &str) -> bool {
@@ -57,7 +54,7 @@ pub fn is_portable(name: &str, value: &str) -> bool {
 /// The server's variables that neither the package nor a command has set. The store's disk counts
 /// as the owner's choice.
 pub fn of_owner(service: &Service) -> Result<BTreeMap<String, String>> {
-    let mut texts = PACKAGED.map(str::to_owned).to_vec();
+    let mut texts = vec![PACKAGED.to_owned()];
     let member = format!("{INSTALLED}/bramble.env");
     for path in
         [TUNING_DROP_IN, CLUSTER_DROP_IN, BACKUP_DROP_IN, TRIAL_DROP_IN, FOUNDING_SETTINGS, &member]
