@@ -2,13 +2,14 @@
 //!
 //! Only root can read k3s's files. `bramble-files.service` therefore writes the result to
 //! `/run/bramble-k3s-1.json` whenever they change, and every five minutes. The server shows it, and
-//! `sudo bramble status` refreshes it first.
+//! `sudo bramble status` refreshes it first. The names of claims go to
+//! `/run/bramble-volumes-1.json`, which only the service's group can read.
 
 use bramble_core::escape::shell_word;
 use bramble_core::ext::ConfigExt as _;
 use bramble_core::finding::Finding;
 use bramble_core::finding::Severity::Warning;
-use bramble_core::server::K3sReport;
+use bramble_core::server::{K3sReport, VolumeReport};
 
 use super::model::k3s::facts::{K3sFacts, StoreKind, carried_files};
 use super::model::k3s::handover::{Handover, UNFINISHED};
@@ -20,7 +21,8 @@ use super::model::k3s::token::Fit;
 use super::model::k3s::{coverage, elections, installer};
 use super::model::prerequisites;
 use super::model::volumes::{self, Volumes, timer};
-use crate::board::machine::{access, disks, folder};
+use crate::board::machine::folder::{self, Readers};
+use crate::board::machine::{access, disks};
 use crate::board::model::remaining::Remaining;
 use crate::board::model::service::Service;
 use crate::terminal::{CommandError, Result, print_lines};
@@ -188,13 +190,17 @@ fn unrestored_backup(facts: &K3sFacts, service: &Service) -> Option<Finding> {
 
 /// Gives the server a new report, and returns it. A failure leaves the server without one.
 pub fn publish() -> Option<K3sReport> {
-    let report = Assessment::take()
-        .ok()
-        .filter(Assessment::is_of_interest)
-        .map(|assessment| assessment.report);
-    if report != K3sReport::read() {
-        folder::publish(K3sReport::PATH, report.as_ref());
-    }
+    let assessment = Assessment::take().ok().filter(Assessment::is_of_interest);
+    let readers =
+        assessment.as_ref().map_or(Readers::Root, |assessment| assessment.service.found.readers());
+    let report = assessment.map(|assessment| assessment.report);
+    let volumes = report.as_ref().and_then(|report| report.volumes.as_ref());
+    folder::publish(VolumeReport::PATH, volumes, readers);
+    let public = report.clone().map(|report| K3sReport {
+        volumes: report.volumes.map(VolumeReport::without_names),
+        ..report
+    });
+    folder::publish(K3sReport::PATH, public.as_ref(), Readers::Everyone);
     report
 }
 

@@ -31,6 +31,7 @@ pub mod text;
 
 pub(crate) use backups::BACKUPS;
 pub use backups::BackupStatus;
+pub(crate) use backups::LogStatus;
 pub(crate) use day::prefix as key_prefix;
 pub use day::{DailyWrites, WriteStats};
 pub use kinds::{Counter, Gauge, GaugeGuard, Histogram, HistogramValues, Scale};

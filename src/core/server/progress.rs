@@ -15,17 +15,17 @@ struct Progress {
 }
 
 impl Progress {
-    fn describe(&self) -> String {
+    fn describe(&self, phase: &str) -> String {
         match &self.relay_target {
-            Some(target) => format!("{} (it relays this host's clients to {target})", self.phase),
-            None => self.phase.clone(),
+            Some(target) => format!("{phase} (it relays this host's clients to {target})"),
+            None => phase.to_owned(),
         }
     }
 
     /// The caller holds the lock, so that no call follows [`finish`].
     fn notify(&self) {
         if let Some(observer) = self.observer {
-            observer(&self.describe());
+            observer(&self.describe(&self.phase));
         }
     }
 }
@@ -60,7 +60,20 @@ pub(crate) fn relay_target() -> Option<String> {
 
 /// The last phase that was reported.
 pub(crate) fn current() -> String {
-    lock().describe()
+    let progress = lock();
+    progress.describe(&progress.phase)
+}
+
+/// The same for a listener that anyone can reach.
+pub(crate) fn public() -> String {
+    let progress = lock();
+    progress.describe(opening_words(&progress.phase))
+}
+
+/// The phase up to the first character that could start a cause, a path or a URL.
+fn opening_words(phase: &str) -> &str {
+    let is_prose = |c: char| c.is_ascii_alphanumeric() || " ,'".contains(c);
+    phase.split(|c| !is_prose(c)).next().unwrap_or_default().trim_end()
 }
 
 /// Stops calling the observer.
@@ -70,4 +83,27 @@ pub(crate) fn finish() {
 
 fn lock() -> MutexGuard<'static, Progress> {
     PROGRESS.lock().expect("a panic aborts the process")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn public_phase_has_no_cause_or_path() {
+        for (phase, public) in [
+            ("replaying the WAL", "replaying the WAL"),
+            (
+                "this member waits, because it has no data. No bucket `b`",
+                "this member waits, because it has no data",
+            ),
+            (
+                "this member cannot use its disk: cannot open /srv/a",
+                "this member cannot use its disk",
+            ),
+            ("waiting for /mnt/usb", "waiting for"),
+        ] {
+            assert_eq!(opening_words(phase), public);
+        }
+    }
 }

@@ -1,13 +1,16 @@
 //! HTTP: version, health, probes, metrics, status.
 
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpStream;
+
 use bramble::pb::authpb::permission;
 use bramble::pb::etcdserverpb::alarm_request::AlarmAction;
 use bramble::pb::etcdserverpb::{AlarmRequest, AlarmType};
 
 use crate::support::http::{get, get_plain, request};
-use crate::support::requests::{add_user_with_prefix, enable_auth, everything, put};
+use crate::support::requests::{add_user_with_prefix, enable_auth, everything, key, put};
 use crate::support::server::free_port;
-use crate::support::wait::until;
+use crate::support::wait::{DEADLINE, until};
 use crate::support::{Security, Server, is_etcd};
 
 fn raise(server: &Server, alarm: AlarmType) {

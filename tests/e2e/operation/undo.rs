@@ -56,6 +56,7 @@ fn system_undo_restarts_a_sole_server_also_after_a_kill() {
         site.eventually("grep running /run/service/k3s");
         let finding = site.unfinished(1).unwrap();
         assert_eq!(finding.id, "undo-unfinished");
+        site.ok("test -z \"$(find /run/bramble-unfinished-1.json -perm -o=r)\"");
         // The process that starts k3s may be killed too.
         site.ok("systemctl stop k3s");
         if loses_history {

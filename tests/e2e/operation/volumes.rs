@@ -91,6 +91,28 @@ fn system_volumes_are_filled_only_at_the_right_moment_and_never_by_halves() {
 }
 
 #[test]
+fn system_only_root_sees_the_names_of_volumes_and_the_destination() {
+    const NAMES: &str = "grep -E 'shop|/mnt/usb'";
+    let Some(site) = boot() else { return };
+    site.ok("bramble k3s switch --yes --tls; bramble backup /mnt/usb");
+    site.prints("bramble status", &["not pvc-1_shop_data (", "to /mnt/usb"]);
+    let fetch = "curl --noproxy '*' -fs http://127.0.0.1:2381";
+    site.prints(&format!("{fetch}/status"), &["0 of 1 saved; not 1 volume ("]);
+    for request in [
+        "status",
+        "status -H Accept:application/json",
+        "status -H Accept:text/html",
+        "metrics",
+        "health",
+    ] {
+        site.ok(&format!("{fetch}/{request} >page; ! {NAMES} page"));
+    }
+    site.ok("grep -q shop /run/bramble-volumes-1.json");
+    let public = "find /run /var/lib -maxdepth 2 -path '*/bramble*' -type f -perm -o=r";
+    assert_eq!(site.ok(&format!("{public} -exec grep -l pvc-1_shop {{}} + || true")), "");
+}
+
+#[test]
 fn system_job_spares_its_repository_the_stores_space_and_its_secrets() {
     let Some(site) = boot() else { return };
     site.ok("echo default-local-storage-path: /mnt/usb >/etc/rancher/k3s/config.yaml; install -D k3s /mnt/usb/pvc/photo");

@@ -2,7 +2,7 @@
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use bramble_core::config::CLUSTER_RECORD_FILES;
@@ -99,13 +99,28 @@ pub fn write_with_mode(path: &Path, contents: &[u8], mode: u32) -> Result<()> {
     Ok(file.commit()?)
 }
 
+/// The users who can read a report.
+#[derive(Clone, Copy)]
+pub enum Readers {
+    Everyone,
+    /// Root, and the members of the group with this id.
+    Group(u32),
+    Root,
+}
+
 /// Replaces a report for the server atomically. Several processes may do so at once. `None`, or a
 /// failure, leaves no report.
-pub fn publish(path: &str, report: Option<&impl Serialize>) {
+pub fn publish(path: &str, report: Option<&impl Serialize>, readers: Readers) {
+    let (mode, group) = match readers {
+        Readers::Everyone => (0o644, None),
+        Readers::Group(group) => (0o640, Some(group)),
+        Readers::Root => (0o600, None),
+    };
     let write = |report| -> io::Result<()> {
         let mut file = NamedTempFile::new_in(parent(Path::new(path)))?;
         file.write_all(&serde_json::to_vec(report)?)?;
-        file.as_file().set_permissions(Permissions::from_mode(0o644))?;
+        fchown(file.as_file(), None, group)?;
+        file.as_file().set_permissions(Permissions::from_mode(mode))?;
         Ok(file.persist(path).map(drop)?)
     };
     if report.is_none_or(|report| write(report).is_err()) {

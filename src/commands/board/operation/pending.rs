@@ -21,7 +21,7 @@ use bramble_core::finding::Severity::{self, Warning};
 use bramble_core::server::UNFINISHED_COMMANDS;
 
 use super::admission::{Kind, Progress, Situation};
-use crate::board::machine::folder;
+use crate::board::machine::folder::{self, Readers};
 use crate::board::machine::paths::{
     CLUSTER_DROP_IN, NOTE, RESTORE_COMMAND, RESTORE_UNFINISHED, SALVAGE,
 };
@@ -31,9 +31,11 @@ use crate::board::model::k3s::state::can_resume;
 use crate::board::model::k3s::{Handover, Journal};
 use crate::board::model::lockout;
 use crate::board::model::remaining::Remaining;
-use crate::board::model::service::Service;
+use crate::board::model::service::{Service, Unit};
 use crate::board::report::Assessment;
 use crate::terminal::{CommandError, Result, failure};
+
+const UNDO_UNFINISHED: &str = "undo-unfinished";
 
 /// The commands that leave a note, in the order in which to continue them.
 const NOTED: [Kind; 7] = [
@@ -197,7 +199,13 @@ fn publish_with(others: impl Fn() -> Vec<Finding>) {
         if published.as_ref() == Some(&findings) {
             return;
         }
-        folder::publish(UNFINISHED_COMMANDS, (!findings.is_empty()).then_some(&findings));
+        // The command line of an undo names namespaces and objects.
+        let readers = if findings.iter().any(|finding| finding.id == UNDO_UNFINISHED) {
+            Unit::query().map_or(Readers::Root, |unit| unit.readers())
+        } else {
+            Readers::Everyone
+        };
+        folder::publish(UNFINISHED_COMMANDS, (!findings.is_empty()).then_some(&findings), readers);
         published = Some(findings);
     }
 }
@@ -226,7 +234,7 @@ impl Pending {
                 ("move-unfinished", "A move of the store")
             }
             Progress::Begun(Kind::Backup) => ("backup-unfinished", "A change of the backups"),
-            Progress::Begun(Kind::Undo) => ("undo-unfinished", "An undo that restarts k3s"),
+            Progress::Begun(Kind::Undo) => (UNDO_UNFINISHED, "An undo that restarts k3s"),
             Progress::Begun(_) => ("cluster-unfinished", "A change of this board's member"),
         };
         Finding::new(

@@ -90,14 +90,14 @@ fn write(server: &Arc<dyn ServerView>, features: &[Feature]) -> String {
 
 fn certificates(text: &mut Text) {
     let expiries = crate::net::tls::expiries();
-    let labels: Vec<[Label<'_>; 3]> = expiries
-        .iter()
-        .map(|expiry| {
-            [("file", &*expiry.file), ("serial", &*expiry.serial), ("subject", &*expiry.subject)]
-        })
-        .collect();
-    let samples =
-        labels.iter().zip(&expiries).map(|(labels, expiry)| (&labels[..], expiry.not_after as f64));
+    // Anyone may scrape, so the label omits the directory. Copies of a certificate then coincide.
+    let mut times: BTreeMap<[Label<'_>; 3], f64> = BTreeMap::new();
+    for expiry in &expiries {
+        let file = expiry.file.rsplit('/').next().unwrap_or_default();
+        let labels = [("file", file), ("serial", &*expiry.serial), ("subject", &*expiry.subject)];
+        times.insert(labels, expiry.not_after as f64);
+    }
+    let samples = times.iter().map(|(labels, time)| (&labels[..], *time));
     text.values(
         "bramble_certificate_expiry_timestamp_seconds",
         "When a certificate or CA expires, in Unix time.",

@@ -228,6 +228,20 @@ impl HttpEndpoints {
         }
     }
 
+    /// The keys that the caller has shown it could read. A listener without gRPC and the gateway,
+    /// such as one for metrics, takes only a client certificate as evidence.
+    async fn read_permissions(&self, peer: &Peer, request: &Request<Bytes>) -> MayRead {
+        let has_access = self.serves_grpc || self.gateway.is_some() || peer.common_name.is_some();
+        let is_suspect =
+            self.access.as_ref().is_some_and(|access| access.may_be_rebound(peer, request));
+        match HeaderMetadata::parse(request.headers()) {
+            Ok(metadata) if has_access && !is_suspect => {
+                self.server.read_permissions(metadata, peer.common_name.clone()).await
+            }
+            _ => Box::new(|_, _| false),
+        }
+    }
+
     /// Applies access control and routes the paths that only client listeners have.
     async fn route_client(&self, peer: &Peer, request: &Request<Bytes>) -> Response<Body> {
         let Some(access) = &self.access else { return self.route_common(peer, request).await };
@@ -241,7 +255,11 @@ impl HttpEndpoints {
                 "/version" => {
                     only_get(request, || version::respond(self.server.cluster_version().as_deref()))
                 }
-                "/debug/vars" if request.method() == Method::GET => vars::serve(self).await,
+                "/debug/vars" if request.method() == Method::GET => {
+                    let shows_flags =
+                        status_page::reads_all(&self.read_permissions(peer, request).await);
+                    vars::serve(self, shows_flags).await
+                }
                 "/debug/vars" => method_not_allowed(),
                 "/v3" if self.gateway.is_some() => {
                     redirect::to_path(request, "/v3/".to_owned()).unwrap_or_else(not_found)
@@ -272,7 +290,10 @@ impl HttpEndpoints {
             "/" if is_get && (self.is_service || status_page::wants_html(request.headers())) => {
                 redirect::to_path(request, "/status".to_owned()).unwrap_or_else(not_found)
             }
-            "/status" if is_get => status_page::serve(self, peer, request.headers()).await,
+            "/status" if is_get => {
+                let may_read = self.read_permissions(peer, request).await;
+                status_page::serve(self, may_read, request.headers()).await
+            }
             "/status" => method_not_allowed(),
             "/health" if is_get => self.health(&query).await,
             "/health" => method_not_allowed(),

@@ -11,7 +11,7 @@ use super::{error, only_get, path, plain, respond, starting, version};
 use crate::json;
 use crate::net::BoxFuture;
 use crate::rpc::service::{Body, Endpoints, Peer};
-use crate::server::{Handle, Member, RelayPeers, WaitStatus};
+use crate::server::{Handle, Member, RelayPeers, WaitStatus, progress};
 
 /// The endpoints for `--listen-peer-urls`. Those listen before the server has started, and respond
 /// with 503 until [`PeerEndpoints::open`] is called.
@@ -43,7 +43,7 @@ impl PeerEndpoints {
     /// that completes a handshake.
     fn respond_while_starting(&self, request: &Request<Bytes>) -> Response<Body> {
         match (path(request).as_ref(), self.waiting.report()) {
-            ("/status", _) => only_get(request, starting::phase),
+            ("/status", _) => only_get(request, || starting::unavailable(&progress::current())),
             // A web page's DELETE has an `Origin`, also after DNS rebinding.
             ("/waiting", _)
                 if request.method() == Method::DELETE

@@ -45,12 +45,13 @@ impl Endpoints for MetricsEndpoints {
     }
 }
 
-/// The response that names the phase of startup.
-pub(super) fn phase() -> Response<Body> {
-    error(StatusCode::SERVICE_UNAVAILABLE, &format!("starting: {}", progress::current()))
+/// The response that names the `phase` of startup.
+pub(super) fn unavailable(phase: &str) -> Response<Body> {
+    error(StatusCode::SERVICE_UNAVAILABLE, &format!("starting: {phase}"))
 }
 
 fn respond_while_starting(request: &Request<Bytes>) -> Response<Body> {
+    let phase = || unavailable(&progress::public());
     match path(request).as_ref() {
         "/metrics" => respond(StatusCode::OK, Some(CONTENT_TYPE), metrics()),
         "/status" => only_get(request, phase),

@@ -8,7 +8,7 @@ use super::{HttpEndpoints, respond};
 use crate::rpc::service::Body;
 use crate::server::Handle;
 
-/// Flags whose values are not shown, because the endpoint needs no credentials.
+/// Flags whose values are not shown to any caller.
 const SECRET_FLAGS: [&str; 3] = ["discovery-password", "discovery-token", "discovery-user"];
 
 #[derive(Serialize)]
@@ -49,12 +49,17 @@ impl RaftStatus {
     }
 }
 
-pub async fn serve(endpoints: &HttpEndpoints) -> Response<Body> {
+/// Serves the variables. The command line names paths and the backups' destination, so it is empty
+/// without `shows_flags`.
+pub async fn serve(endpoints: &HttpEndpoints, shows_flags: bool) -> Response<Body> {
     let server = endpoints.server.clone();
+    let cmdline = if shows_flags {
+        redact(std::env::args_os().map(|argument| argument.to_string_lossy().into_owned()))
+    } else {
+        Vec::new()
+    };
     let vars = Vars {
-        cmdline: redact(
-            std::env::args_os().map(|argument| argument.to_string_lossy().into_owned()),
-        ),
+        cmdline,
         file_descriptor_limit: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
         raft_status: smol::unblock(move || server.raft_status()).await,
     };

@@ -24,7 +24,8 @@ pub struct K3sReport {
 }
 
 impl K3sReport {
-    /// The file, whose name has the version of the format.
+    /// The file, whose name has the version of the format. Every user can read it, so its volumes
+    /// have no names.
     pub const PATH: &str = "/run/bramble-k3s-1.json";
 
     /// The id of the only findings that leave the member healthy.
@@ -35,9 +36,13 @@ impl K3sReport {
         if id == K3sReport::ADVICE { Severity::Note } else { Severity::Warning }
     }
 
-    /// The last assessment since the boot, unless the board has no k3s.
-    pub fn read() -> Option<K3sReport> {
-        serde_json::from_slice(&std::fs::read(K3sReport::PATH).ok()?).ok()
+    /// The last assessment since the boot, unless the board has no k3s. Its volumes have their names
+    /// if this process may read those.
+    pub(crate) fn read() -> Option<K3sReport> {
+        let mut report: K3sReport =
+            serde_json::from_slice(&std::fs::read(K3sReport::PATH).ok()?).ok()?;
+        report.volumes = report.volumes.map(|counts| VolumeReport::read().unwrap_or(counts));
+        Some(report)
     }
 
     /// The first finding that is more than an advice.

@@ -17,7 +17,7 @@ pub struct VolumeReport {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnsavedVolume {
-    /// The claim, or a directory that has none.
+    /// The claim, or a directory that has none. It is empty for a reader who may not see it.
     pub name: String,
     pub reason: UnsavedReason,
     /// The path or the node that the reason refers to.
@@ -55,19 +55,56 @@ pub enum CardLoss {
     Files,
 }
 
+impl VolumeReport {
+    /// The file with the whole report, whose name has the version of the format. Only root and the
+    /// service can read it.
+    pub const PATH: &str = "/run/bramble-volumes-1.json";
+
+    /// The report for any reader: the same counts and reasons, without claims, paths and nodes.
+    pub fn without_names(mut self) -> VolumeReport {
+        for volume in &mut self.unsaved {
+            *volume = UnsavedVolume { name: String::new(), reason: volume.reason, place: None };
+        }
+        self
+    }
+
+    /// The last report since the boot, if this process may read it.
+    pub(super) fn read() -> Option<VolumeReport> {
+        serde_json::from_slice(&std::fs::read(VolumeReport::PATH).ok()?).ok()
+    }
+}
+
 impl UnsavedVolume {
     /// The reason in a few words.
     pub(crate) fn explanation(&self) -> String {
-        let place = self.place.as_deref().unwrap_or_default();
-        match self.reason {
-            UnsavedReason::TimerOff => "the timer is off".into(),
-            UnsavedReason::NotRestored => "not restored yet".into(),
-            UnsavedReason::NotYet => "no complete run yet".into(),
-            UnsavedReason::OtherJob => "left to volume-backup.timer".into(),
-            UnsavedReason::OtherPath => format!("in {place}"),
-            UnsavedReason::OtherStorage => "no local directory".into(),
-            UnsavedReason::OtherNode => format!("on the node {place}"),
-            UnsavedReason::OtherBoard => format!("on {place}; see its status"),
+        match (self.reason, &self.place) {
+            (UnsavedReason::TimerOff, _) => "the timer is off".into(),
+            (UnsavedReason::NotRestored, _) => "not restored yet".into(),
+            (UnsavedReason::NotYet, _) => "no complete run yet".into(),
+            (UnsavedReason::OtherJob, _) => "left to volume-backup.timer".into(),
+            (UnsavedReason::OtherPath, Some(path)) => format!("in {path}"),
+            (UnsavedReason::OtherPath, None) => "in another directory".into(),
+            (UnsavedReason::OtherStorage, _) => "no local directory".into(),
+            (UnsavedReason::OtherNode, Some(node)) => format!("on the node {node}"),
+            (UnsavedReason::OtherNode, None) => "on another node".into(),
+            (UnsavedReason::OtherBoard, Some(board)) => format!("on {board}; see its status"),
+            (UnsavedReason::OtherBoard, None) => "on another board; see its status".into(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn format_1_is_read_and_written() {
+        let text = concat!(
+            r#"{"saved":1,"savedAt":5,"sharesDisk":false,"#,
+            r#""unsaved":[{"name":"shop/data","reason":"other-path","place":"/srv"}],"cardLoss":"files"}"#
+        );
+        let report: VolumeReport = serde_json::from_str(text).unwrap();
+        assert_eq!(report.unsaved[0].explanation(), "in /srv");
+        assert_eq!(serde_json::to_string(&report).unwrap(), text);
     }
 }

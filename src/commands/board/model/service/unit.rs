@@ -8,6 +8,7 @@ use std::process::Command;
 
 use bramble_core::unit_status::STARTING_STATUS;
 
+use crate::board::machine::folder::Readers;
 use crate::board::machine::{folder, program};
 use crate::terminal::{Result, failure};
 
@@ -131,6 +132,18 @@ impl Unit {
     /// The main process's directory in `/proc`.
     pub fn process(&self) -> PathBuf {
         Path::new("/proc").join(self.property("MainPID"))
+    }
+
+    /// The readers of a report that only the server may see. A dynamic user has its group only while
+    /// it runs, so `bramble-files.service` publishes the reports again after each start.
+    pub fn readers(&self) -> Readers {
+        let status = fs::read_to_string(self.process().join("status")).unwrap_or_default();
+        // The real id comes first, and then the effective one (proc_pid_status(5)).
+        let ids = status.lines().find_map(|line| line.strip_prefix("Gid:")).unwrap_or_default();
+        ids.split_whitespace()
+            .nth(1)
+            .and_then(|id| id.parse().ok())
+            .map_or(Readers::Root, Readers::Group)
     }
 
     /// Whether the service's command line has flags, which [`Unit::variable`] does not see.

@@ -1,7 +1,7 @@
 //! Answers the three questions with which the page begins.
 
 use super::titles::{is_among, title};
-use super::{MemberStatus, milliseconds, span};
+use super::{MemberStatus, destination, milliseconds, span};
 use crate::api::http::findings::Verdict::{self, Degraded, Failing, Healthy};
 use crate::finding::{Finding, Severity};
 use crate::go::format_bytes;
@@ -162,7 +162,7 @@ fn store_loss(status: &MemberStatus, findings: &[Finding]) -> Answer {
             headline,
             format!(
                 "Changes to the store go to {} every {interval}.{}",
-                backups.destination,
+                destination(backups),
                 if health.figures.volumes().is_some() { "" } else { " Files in volumes do not." }
             ),
         ),

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use super::answers::{self, Answer};
 use super::titles::title;
 use super::{MemberStatus, milliseconds, span};
-use crate::api::http::findings::{self, Verdict};
+use crate::api::http::findings::Verdict;
 use crate::escape;
 use crate::finding::Finding;
 use crate::go::format_bytes;
@@ -19,7 +19,7 @@ const STYLE: &str = include_str!("style.css");
 /// Renders the complete status page.
 pub fn write(status: &MemberStatus) -> String {
     let name = escaped(&status.name());
-    let findings = findings::check(&status.health);
+    let findings = status.findings();
     let verdict = Verdict::of(&findings).name();
     let mut page = format!(
         "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n<meta name=\"viewport\" content=\"width=device-width\">\n\

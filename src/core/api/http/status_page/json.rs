@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::MemberStatus;
-use crate::api::http::findings::{self, Verdict};
+use crate::api::http::findings::Verdict;
 use crate::finding::Finding;
 use crate::server::{Health, VolumeReport};
 
@@ -166,7 +166,7 @@ fn history(Health { history, integrity, .. }: &Health) -> History<'_> {
 
 pub fn write(status: &MemberStatus) -> String {
     let figures = &status.health.figures;
-    let findings = findings::check(&status.health);
+    let findings = status.findings();
     let hex = |id: u64| format!("{id:x}");
     let members = status.health.members.iter().map(|row| Member {
         id: hex(row.id),

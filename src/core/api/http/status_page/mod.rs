@@ -1,5 +1,7 @@
 //! `/status`: a summary of this member, as HTML, plain text or JSON, depending on `Accept`.
 //!
+//! A caller who may not read every key gets the [`public`] form.
+//!
 //! The HTML page is self-contained: it loads no scripts, fonts or images.
 
 mod answers;
@@ -8,6 +10,7 @@ mod browser;
 mod html;
 mod json;
 mod prefixes;
+mod public;
 mod text;
 mod titles;
 
@@ -16,17 +19,17 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 
-use super::gateway::HeaderMetadata;
-use super::{HttpEndpoints, PLAIN_TEXT, respond};
+use super::{HttpEndpoints, PLAIN_TEXT, findings, respond};
+use crate::finding::Finding;
 use crate::go::format_bytes;
 use crate::host::{DeviceWear, MIN_VALID_UNIX_TIME};
 use crate::metrics::{self, BackupStatus, HistogramValues, WriteStats};
 use crate::net::tls::expiry_warnings;
 use crate::plural::counted;
-use crate::rpc::service::{Body, Peer};
+use crate::rpc::service::Body;
 use crate::server::{Contact, Handle, Health, MemberHealth};
 use crate::time_text::span;
-pub use prefixes::MayRead;
+pub use prefixes::{MayRead, reads_all};
 
 /// Seconds in a year.
 const YEAR: f64 = 365.0 * 86_400.0;
@@ -45,6 +48,8 @@ pub struct MemberStatus {
     pub(crate) device: Option<DeviceWear>,
     /// WAL sync latency: each bucket's upper bound in seconds and its non-cumulative count.
     pub syncs: Vec<(String, u64)>,
+    /// The findings of the [`public`] form, whose `health` no longer has their inputs.
+    public_findings: Option<Vec<Finding>>,
 }
 
 impl MemberStatus {
@@ -58,17 +63,18 @@ impl MemberStatus {
             expiry_warnings: expiry_warnings(),
             device: server.device_wear(),
             syncs: bucket_counts(&metrics::WAL_FSYNC.values()),
+            public_findings: None,
         }
     }
 
+    /// The findings that the caller sees, the most severe first.
+    fn findings(&self) -> Vec<Finding> {
+        self.public_findings.clone().unwrap_or_else(|| findings::check(&self.health))
+    }
+
     /// Merges the key prefixes that the caller may not see into "other keys". Only a reader of all
-    /// keys sees the backups' public keys, with which a backup can be forged.
+    /// keys sees other names, and the backups' public keys, with which a backup can be forged.
     fn hide_unreadable(&mut self, may_read: &MayRead) {
-        if let Some(recipients) = &mut self.health.setup.recipients
-            && !may_read(b"\0", b"\0")
-        {
-            recipients.clear();
-        }
         prefixes::hide_unreadable(&mut self.health.figures.written.writes, may_read);
         if let Some(usage) = &mut self.health.usage {
             prefixes::hide_unreadable(&mut usage.prefixes, may_read);
@@ -78,6 +84,12 @@ impl MemberStatus {
         }
         if let Some(filling) = &mut self.health.figures.filling {
             filling.writer.take_if(|writer| !prefixes::is_readable(writer, may_read));
+        }
+        if !reads_all(may_read) {
+            if let Some(recipients) = &mut self.health.setup.recipients {
+                recipients.clear();
+            }
+            self.make_public();
         }
     }
 
@@ -138,7 +150,7 @@ impl MemberStatus {
         }
     }
 
-    /// One line that counts the saved volumes, and names the others by their reasons.
+    /// One line that counts the saved volumes, and names or counts the others by their reasons.
     fn volume_summary(&self) -> Option<(&'static str, String)> {
         let report = self.health.figures.volumes()?;
         let mut summary =
@@ -149,7 +161,9 @@ impl MemberStatus {
             groups.entry((volume.reason, volume.explanation())).or_default().push(&volume.name);
         }
         for ((_, explanation), names) in groups {
-            summary += &format!("; not {} ({explanation})", names.join(", "));
+            let names =
+                if names.contains(&"") { counted(names.len(), "volume") } else { names.join(", ") };
+            summary += &format!("; not {names} ({explanation})");
         }
         Some(("volumes", summary))
     }
@@ -267,15 +281,7 @@ impl MemberStatus {
     /// One line about scheduled backups.
     fn backup_summary(&self) -> Option<String> {
         let backups = self.health.backups.as_ref()?;
-        let BackupStatus {
-            interval,
-            revision,
-            age,
-            ref destination,
-            shares_device,
-            is_age_unknown,
-            ..
-        } = *backups;
+        let BackupStatus { interval, revision, age, shares_device, is_age_unknown, .. } = *backups;
         let last = match revision {
             None if backups.is_loss_unknown() => "last good one unknown".to_owned(),
             None => "none yet".to_owned(),
@@ -291,8 +297,14 @@ impl MemberStatus {
         };
         let encryption =
             if self.health.setup.recipients.is_some() { "encrypted" } else { "not encrypted" };
+        let destination = destination(backups);
         Some(format!("{last}; {encryption}; every {} to {destination}{risk}", span(interval)))
     }
+}
+
+/// The destination of the backups for a sentence. The [`public`] form does not name it.
+fn destination(backups: &BackupStatus) -> &str {
+    if backups.destination.is_empty() { "the backup destination" } else { &backups.destination }
 }
 
 /// Converts cumulative buckets to individual counts, and trims empty buckets at both ends.
@@ -332,19 +344,6 @@ fn milliseconds(bound: &str) -> String {
     }
 }
 
-/// The caller's read access on the listener that it reached. A metrics listener gives no access
-/// to keys, whatever the credentials.
-async fn read_permissions(endpoints: &HttpEndpoints, peer: &Peer, headers: &HeaderMap) -> MayRead {
-    match HeaderMetadata::parse(headers) {
-        Ok(metadata) if endpoints.serves_grpc || endpoints.gateway.is_some() => {
-            // Only gRPC takes the certificate as an identity.
-            let common_name = peer.common_name.clone().filter(|_| endpoints.serves_grpc);
-            endpoints.server.read_permissions(metadata, common_name).await
-        }
-        _ => Box::new(|_, _| false),
-    }
-}
-
 /// Whether a request seems to be a browser's.
 pub fn wants_html(headers: &HeaderMap) -> bool {
     accepts(headers, "text/html")
@@ -358,11 +357,14 @@ fn accepts(headers: &HeaderMap, media_type: &str) -> bool {
 }
 
 /// Serves the status in the format that `Accept` asks for.
-pub async fn serve(endpoints: &HttpEndpoints, peer: &Peer, headers: &HeaderMap) -> Response<Body> {
+pub async fn serve(
+    endpoints: &HttpEndpoints,
+    may_read: MayRead,
+    headers: &HeaderMap,
+) -> Response<Body> {
     let is_html = wants_html(headers);
     let is_json = accepts(headers, "application/json");
     let server = endpoints.server.clone();
-    let may_read = read_permissions(endpoints, peer, headers).await;
     // Collecting queries the file system and the kernel.
     let (content_type, body) = smol::unblock(move || {
         let mut status = server.member_status();
@@ -474,6 +476,7 @@ pub mod tests {
                 ("0.008".into(), 0),
                 ("+Inf".into(), 1),
             ],
+            public_findings: None,
         }
     }
 

@@ -34,12 +34,17 @@ pub fn hide_unreadable(writes: &mut Vec<(String, u64)>, may_read: &MayRead) {
     }
 }
 
+/// Whether the caller may read every key.
+pub fn reads_all(may_read: &MayRead) -> bool {
+    may_read(b"\0", b"\0")
+}
+
 /// A key that is no directory counts as readable only for a reader of all keys.
 pub fn is_readable(prefix: &str, may_read: &MayRead) -> bool {
     // The bytes of a prefix that was not UTF-8 are lost, so only a reader of all keys may see it.
     match prefix.strip_suffix('/').filter(|_| !prefix.contains(char::REPLACEMENT_CHARACTER)) {
         Some(name) => may_read(prefix.as_bytes(), format!("{name}0").as_bytes()),
-        None => may_read(b"\0", b"\0"),
+        None => reads_all(may_read),
     }
 }
 

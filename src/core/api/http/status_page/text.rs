@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use super::{MemberStatus, milliseconds, span};
-use crate::api::http::findings::{self, Verdict};
+use crate::api::http::findings::Verdict;
 use crate::escape;
 use crate::go::format_bytes;
 use crate::plural::counted;
@@ -17,7 +17,7 @@ pub fn write(status: &MemberStatus) -> String {
     let mut line =
         |name: &str, value: String| _ = writeln!(text, "{name:<10}{}", escape::text(&value));
     line("member", format!("{} ({:x})", status.name(), status.health.own));
-    let findings = findings::check(&status.health);
+    let findings = status.findings();
     line("health", Verdict::of(&findings).name().to_owned());
     for finding in findings {
         line(finding.severity.name(), finding.message);
