@@ -98,7 +98,7 @@ fn directory_is_accepted_and_extended() {
     for file in ["ca.crt", "ca.key", "pi1/member.key", "pi2/client.key"] {
         assert!(is_kept(file), "{file} changed");
     }
-    let roster = "bramble-cluster 1\npi1=pi1 founder\npi2=192.0.2.2,pi2.example\npi4=pi4\npi5=pi5 replaces=pi3\n";
+    let roster = "bramble-cluster 2\ngeneration 1\npi1=pi1 founder\npi2=192.0.2.2,pi2.example\npi4=pi4\npi5=pi5 replaces=pi3\n";
     assert_eq!(fs::read_to_string(new.join("boards.txt")).unwrap(), roster);
 
     // Boards install their folders one at a time, so old and new certificates must work together.

@@ -136,6 +136,7 @@ impl Boards {
             client_urls: member.client_ur_ls.clone(),
             is_leader,
             is_learner: false,
+            is_reachable: self.running(number(&member.name)).is_some(),
         };
         let members = self.cluster(at).members.iter().filter(|_| is_running).map(view).collect();
         Machine::Installed(Box::new(Card {

@@ -65,7 +65,7 @@ impl World {
             0 | 1 => Command::Add(vec![self.boards.board(at)]),
             2 | 3 => {
                 let successor = (kind == 3).then(|| self.boards.board(index(random, COUNT)));
-                Command::Replace { dead: name, successor, revokes: random.below(3) == 0 }
+                Command::Replace { dead: name, successor }
             }
             4 => Command::Remove(vec![name]),
             5 => Command::Revoke { name, keeps_card: random.below(3) == 0 },
@@ -163,11 +163,7 @@ impl World {
         }
         for at in self.listed() {
             if !self.boards.serves_data(at) {
-                _ = self.run(&Command::Replace {
-                    dead: format!("pi{at}"),
-                    successor: None,
-                    revokes: false,
-                });
+                _ = self.run(&Command::Replace { dead: format!("pi{at}"), successor: None });
             }
         }
         self.run(&Command::Sync(Vec::new())).unwrap();

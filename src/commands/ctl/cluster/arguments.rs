@@ -11,7 +11,7 @@ use crate::board::k3s::several::{Terms, grow};
 use crate::board::model::pki::roster::{Board, parse_address};
 use crate::board::model::remote::ssh::Ssh;
 use crate::ctl::Exit;
-use crate::terminal::Consent;
+use crate::terminal::{CommandError, Consent};
 
 /// The default of `--out`.
 const DEFAULT_DIR: &str = "bramble-cluster";
@@ -92,8 +92,8 @@ folder_command! {
 }
 
 folder_command! {
-    /// Create the folder of a board that takes the place of a dead one.
-    #[argh(name = "replace", example = "{command_name} pi2 --ssh\n{command_name} pi2 pi4 --revoke --ssh")]
+    /// Put a new card in the place of a dead board, and revoke the old card's keys.
+    #[argh(name = "replace", example = "{command_name} pi2 --ssh\n{command_name} pi2 pi4 --ssh")]
     struct Replace {
         /// the name of the dead board
         #[argh(positional)]
@@ -101,9 +101,6 @@ folder_command! {
         /// NAME or NAME=ADDRESS[,ADDRESS...] of the new board, if it differs
         #[argh(positional)]
         pub board: Option<String>,
-        /// also revoke the keys on the dead board's card
-        #[argh(switch)]
-        pub revoke: bool,
         /// file with the secret key of encrypted backups, which have a new card's own settings
         /// (repeatable)
         #[argh(option, arg_name = "file")]
@@ -128,7 +125,7 @@ folder_command! {
 }
 
 folder_command! {
-    /// Take boards out of the cluster.
+    /// Take boards out of the cluster, and revoke the keys of those that are dead.
     #[argh(name = "remove", example = "{command_name} pi4 pi5 --ssh")]
     struct Remove {
         /// the name of a board
@@ -206,13 +203,10 @@ fn run(command: &Command, identities: &[String], options: &Options) -> Result<()
     }
     let identities =
         Identities::read_text(&Vec::from_iter(identities.iter().map(|file| lossless::path(file))))?;
-    let boards = coordinator::run(command, options)?;
-    Ok(grow::invite(
-        command,
-        &boards,
-        &Terms { identities, accepts_loss: options.consent.yes },
-        &options.ssh,
-    )?)
+    let outcome = coordinator::run(command, options)?;
+    let terms = Terms { identities, accepts_loss: options.consent.yes };
+    let invited = grow::invite(command, &outcome.reached, &terms, &options.ssh);
+    Ok(CommandError::all(outcome.incomplete.into_iter().chain(invited.err()).collect())?)
 }
 
 /// Validates `--out` and `--days`.

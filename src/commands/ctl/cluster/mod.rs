@@ -145,11 +145,7 @@ impl Run for Cluster {
                     .transpose()
                     .map_err(Exit::bad_args)?;
                 replace.run(
-                    &Command::Replace {
-                        dead: replace.dead.clone(),
-                        successor,
-                        revokes: replace.revoke,
-                    },
+                    &Command::Replace { dead: replace.dead.clone(), successor },
                     &replace.identity,
                 )
             }

@@ -223,26 +223,21 @@ fn revoke_replaces_keys_and_leaves_the_board_out_until_it_has_a_card() {
     // An interruption leaves a revoked key in the folder.
     fs::write(dir.join("pi1/member.key"), &card["pi1/member.key"]).unwrap();
     let output = cluster(dir, "replace", &["pi1"]).success();
-    assert_eq!(steps(&output), ["192.0.2.1 install pi1"]);
-    assert!(
-        !output.contains("--revoke")
-            && !revoked["revoked.txt"].contains(&key_hash(&files(dir)["pi1/member.crt"]))
+    assert_eq!(
+        steps(&output),
+        ["192.0.2.1 install pi1", "192.0.2.2 install pi2", "192.0.2.9 install pi3"]
     );
+    assert!(!files(dir)["revoked.txt"].contains(&key_hash(&files(dir)["pi1/member.crt"])));
 
     let output = cluster(dir, "revoke --keep", &["pi3"]).success();
     assert_eq!(
         steps(&output),
         ["192.0.2.9 install pi3", "192.0.2.2 install pi2", "192.0.2.1 install pi1"]
     );
-    assert!(cluster(dir, "replace", &["pi2"]).success().contains("run this again with --revoke"));
-    let output = cluster(dir, "replace --revoke", &["pi2", "pi4"]).success();
+    let output = cluster(dir, "replace", &["pi2", "pi4"]).success();
     assert_eq!(
         steps(&output),
-        [
-            "192.0.2.9 install pi3 --remove pi2",
-            "192.0.2.1 install pi1 --remove pi2",
-            "pi4 install pi4"
-        ]
+        ["pi4 install pi4", "192.0.2.9 install pi3", "192.0.2.1 install pi1"]
     );
     let list = &files(dir)["pi4/revoked.txt"];
     assert!(
@@ -281,7 +276,7 @@ fn refused_revocation_changes_nothing() {
     fs::remove_dir_all(dir.join("pi3")).unwrap();
     let before = files(dir);
     cluster(dir, "revoke", &["pi3"]).failure(1, "its keys are unknown");
-    cluster(dir, "replace --revoke", &["pi3"]).failure(1, "its keys are unknown");
+    cluster(dir, "replace", &["pi3"]).failure(1, "its keys are unknown");
     for name in ["pi9", "PI1", "./pi1", "\u{1b}[2J"] {
         cluster(dir, "revoke", &[name]).failure(128, "choose one of pi1, pi2, pi3");
     }

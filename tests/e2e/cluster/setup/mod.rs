@@ -191,7 +191,7 @@ fn add_replace_and_renew_can_be_repeated() {
     }
     assert_eq!(
         files(dir)["boards.txt"],
-        "bramble-cluster 1\npi1=pi1 founder\npi3=pi3\npi5=pi5 replaces=pi2 replaces=pi4\n"
+        "bramble-cluster 2\ngeneration 2\npi1=pi1 founder\npi3=pi3\npi5=pi5 replaces=pi2 replaces=pi4\n"
     );
     assert!(
         changed(dir, &first).iter().all(|name| !name.ends_with(".crt") && !name.ends_with(".key"))
@@ -205,7 +205,7 @@ fn add_replace_and_renew_can_be_repeated() {
     let before = files(dir);
     assert_eq!(
         before["boards.txt"],
-        "bramble-cluster 1\npi3=pi3\npi5=pi5 replaces=pi4\npi2=pi2\npi1=pi1 replaces=pi1\n"
+        "bramble-cluster 2\ngeneration 3\npi3=pi3\npi5=pi5 replaces=pi4\npi2=pi2\npi1=pi1 replaces=pi1\n"
     );
     cluster(dir, "renew --days 5000", &[]).success();
     let renewed = ["pi1", "pi2", "pi3", "pi5"]

@@ -138,7 +138,7 @@ fn ssh_takes_the_printed_steps() {
         "renew",
         "move pi3=fd00::3",
         "revoke pi2",
-        "replace pi2 --revoke",
+        "replace pi2",
         "remove pi4",
     ] {
         let before = files(&rig.path(WORKSPACE));
@@ -176,7 +176,7 @@ fn first_failure_stops_the_steps() {
         rig.set(state, false);
     }
     rig.set("pi3.down", true);
-    rig.run("replace pi3 --revoke --ssh").failure(1, "again without --revoke");
+    rig.run("replace pi3 --ssh").failure(1, "cannot inspect pi3");
 
     // A removed board may be dead, or its address may belong to another machine.
     rig.set("pi2.other", true);
@@ -195,18 +195,19 @@ fn revocation_reaches_the_boards_behind_one_that_is_down() {
     let rig = Rig::new();
     rig.run("init pi1 pi2 pi3 pi4").success();
     rig.set("pi1.down", true);
-    for (command, remaining) in [("revoke pi4 --ssh", 1), ("replace pi4 --revoke --ssh", 2)] {
-        let output = rig.run(command);
-        output.failure(1, "ssh cannot connect or log in to pi1");
-        assert_eq!(
-            rig.take("steps.log"),
-            ["pi2 install pi2 --remove pi4", "pi3 install pi3 --remove pi4"]
-        );
-        assert_eq!(
-            steps(&output.text()),
-            ["pi1 install pi1 --remove pi4", "pi4 install pi4"][..remaining]
-        );
-    }
+    let output = rig.run("revoke pi4 --ssh");
+    output.failure(1, "ssh cannot connect or log in to pi1");
+    assert_eq!(
+        rig.take("steps.log"),
+        ["pi2 install pi2 --remove pi4", "pi3 install pi3 --remove pi4"]
+    );
+    assert_eq!(steps(&output.text()), ["pi1 install pi1 --remove pi4"]);
+
+    // The new card joins all the same.
+    let output = rig.run("replace pi4 --ssh");
+    output.failure(1, "some members may still accept revoked keys");
+    output.failure(1, "ssh cannot connect or log in to pi1");
+    assert_eq!(rig.take("steps.log"), ["pi4 install pi4", "pi2 install pi2", "pi3 install pi3"]);
 }
 
 #[test]

@@ -62,19 +62,23 @@ pub struct MemberView {
     pub client_urls: Vec<String>,
     pub is_leader: bool,
     pub is_learner: bool,
+    pub is_reachable: bool,
 }
 
 impl Directory {
     /// Whether `name` is or was a board.
     pub fn knows_board(&self, name: &str) -> bool {
-        self.record.roster.get(name).is_some()
-            || Board::is_name(name) && !self.record.issued.owned_by(name).0.is_empty()
+        self.record.roster.get(name).is_some() || Board::is_name(name) && self.knows_keys_of(name)
+    }
+
+    /// Whether the CA has certified a key of the folder `name`.
+    pub fn knows_keys_of(&self, name: &str) -> bool {
+        !self.record.issued.owned_by(name).0.is_empty()
     }
 
     /// Whether `name` is a client, or was one before its folder was deleted.
     pub fn knows_client(&self, name: &str) -> bool {
-        client_folder::is_name(name)
-            && !self.record.issued.owned_by(&client_folder::folder_name(name)).0.is_empty()
+        client_folder::is_name(name) && self.knows_keys_of(&client_folder::folder_name(name))
     }
 
     /// Whether the card has this directory's CA, or one that it has replaced.

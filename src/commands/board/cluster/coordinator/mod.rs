@@ -41,8 +41,17 @@ pub struct Surveyed {
     pub traits: Traits,
 }
 
-/// Runs a command. Returns the boards that it has reached, and that hold valid keys.
-pub fn run(command: &Command, options: &Options) -> Result<Vec<Surveyed>> {
+/// The result of a command whose installs have left the members working.
+#[derive(Default)]
+pub struct Outcome {
+    /// The boards that the command has reached, and that hold valid keys.
+    pub reached: Vec<Surveyed>,
+    /// The error if a member may lack a revocation. The new cards still get k3s's settings first.
+    pub incomplete: Option<CommandError>,
+}
+
+/// Runs a command.
+pub fn run(command: &Command, options: &Options) -> Result<Outcome> {
     let mut workspace =
         Workspace::open(options, matches!(command, Command::Init(_) | Command::NewCa(_)))?;
     let is_removal = matches!(command, Command::Remove(_));
@@ -116,10 +125,10 @@ pub fn run(command: &Command, options: &Options) -> Result<Vec<Surveyed>> {
         }
     }
     if !options.consent.agree(&plan)? {
-        return Ok(Vec::new());
+        return Ok(Outcome::default());
     }
     workspace.save(rollout.directory.clone(), &rollout.renewed)?;
-    steps.take()?;
+    let incomplete = steps.take()?;
     let mut reached = Vec::new();
     let directory = &rollout.directory;
     for board in &directory.record.roster.boards {
@@ -137,5 +146,5 @@ pub fn run(command: &Command, options: &Options) -> Result<Vec<Surveyed>> {
             reached.push(Surveyed { board: board.clone(), was_member, traits });
         }
     }
-    Ok(reached)
+    Ok(Outcome { reached, incomplete })
 }

@@ -8,7 +8,7 @@ use super::workspace::Options;
 use crate::board::machine::folder::{INSTALLED, ROSTER};
 use crate::board::model::pki::kubernetes::{K3S_SETTINGS, OWN_MEMBER};
 use crate::board::model::pki::roster::Board;
-use crate::terminal::{Plan, Result, failure, warn};
+use crate::terminal::{CommandError, Plan, Result, failure, warn};
 
 /// Stops the service of a removed board for good. Its store stays in place.
 const DISABLE: &str = "systemctl disable --now bramble";
@@ -40,8 +40,9 @@ impl Steps<'_> {
         }
     }
 
-    /// Takes the steps with `--ssh`, or else prints them.
-    pub fn take(&self) -> Result<()> {
+    /// Takes the steps with `--ssh`, or else prints them. If the members work, but some may lack a
+    /// revocation, returns the error with which the command must end.
+    pub fn take(&self) -> Result<Option<CommandError>> {
         if !self.options.ssh.is_enabled {
             if !self.rollout.installs.is_empty() {
                 println_lossy!(
@@ -56,11 +57,11 @@ impl Steps<'_> {
                 }
                 self.print(&self.rollout.installs);
             }
-            return Ok(());
+            return Ok(None);
         }
         warn(&self.rollout.gaps);
         self.redirect_servers();
-        self.install()?;
+        let gaps = [self.rollout.gaps.clone(), self.install()?].concat();
         for board in &self.rollout.disabled {
             let name = &board.name;
             let disable = format!("{DISABLE} --quiet");
@@ -75,11 +76,11 @@ impl Steps<'_> {
                 ),
             }
         }
-        if self.rollout.must_reach_all && !self.rollout.gaps.is_empty() {
-            return Err(failure(format!(
-                "some members may still accept revoked keys: {}",
-                self.rollout.gaps.join("; ")
-            )));
+        if self.rollout.must_reach_all && !gaps.is_empty() {
+            let gaps = gaps.join("; ");
+            return Ok(Some(failure(format!(
+                "some members may still accept revoked keys: {gaps}"
+            ))));
         }
         if self.rollout.disabled.is_empty() {
             println_lossy!(
@@ -92,7 +93,7 @@ impl Steps<'_> {
                 self.shared_flags()
             );
         }
-        Ok(())
+        Ok(None)
     }
 
     /// Points the k3s of each removed board at the remaining members, before its own member stops.
@@ -124,7 +125,8 @@ impl Steps<'_> {
         format!("bramble cluster install {INSTALLED}{removals}")
     }
 
-    fn install(&self) -> Result<()> {
+    /// Returns the failures of the installs that only warn, each as a phrase with its remedy.
+    fn install(&self) -> Result<Vec<String>> {
         let mut failures = Vec::new();
         let remaining = self.rollout.run(&mut |install| {
             let name = &install.board.name;
@@ -138,10 +140,11 @@ impl Steps<'_> {
             outcome.is_ok()
         });
         if remaining.iter().all(|install| install.on_failure == OnFailure::Warn) {
-            for failure in &failures {
-                println_escaped!("Warning: {failure}. Later, run `bramble cluster sync --ssh`.");
+            for failure in &mut failures {
+                failure.push_str(". Later, run `bramble cluster sync --ssh`");
             }
-            return Ok(());
+            warn(&failures);
+            return Ok(failures);
         }
         println_lossy!("\nThese steps remain:\n");
         self.print(remaining);

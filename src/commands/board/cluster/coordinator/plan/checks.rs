@@ -25,6 +25,13 @@ impl<'a> Planner<'a> {
         self.card(name).is_some_and(|card| card.is_running)
     }
 
+    /// Whether the survey has found no card of the board `name` with valid keys, and no other member
+    /// hears from it. Without a survey, no board counts as dead.
+    pub(super) fn is_dead(&self, name: &str) -> bool {
+        let is_heard = self.members.iter().any(|member| member.name == name && member.is_reachable);
+        !self.cards.is_empty() && self.card(name).is_none() && !is_heard
+    }
+
     pub(super) fn is_member(&self, name: &str) -> bool {
         self.members.iter().any(|member| member.name == name)
     }

@@ -47,9 +47,9 @@ impl Planner<'_> {
         }
     }
 
-    /// After the `joined` boards, updates the running ones that lack an endpoint or a key. Without
-    /// a survey, `has_changed` decides.
-    pub(super) fn update_others(&mut self, joined: &[String], has_changed: bool) {
+    /// After the `joined` boards, updates the running ones that lack an endpoint or a key. A board
+    /// whose card is unknown may lack them.
+    pub(super) fn update_others(&mut self, joined: &[String]) {
         let record = &self.rollout.directory.record;
         let has_new_keys = joined
             .iter()
@@ -57,7 +57,7 @@ impl Planner<'_> {
         let mut excluded = joined.to_vec();
         for board in record.roster.boards.iter().filter(|board| !joined.contains(&board.name)) {
             let card = self.card(&board.name);
-            let is_behind = card.map_or(has_changed, |card| {
+            let is_behind = card.is_none_or(|card| {
                 let lacks = |board: &Board| {
                     card.record
                         .roster
@@ -71,7 +71,11 @@ impl Planner<'_> {
             });
             // An install would start a member that the operator has stopped.
             let is_down = !self.cards.is_empty() && !self.is_running(&board.name);
-            if is_behind && is_down && !self.rollout.directory.vacant.contains(&board.name) {
+            // A new card, or a board that must rejoin, gets a current record with its own command.
+            let may_return = !self.rollout.directory.vacant.contains(&board.name)
+                && !matches!(self.machine(board), Some(Machine::Standalone { .. }))
+                && (self.members.is_empty() || self.is_member(&board.name));
+            if is_behind && is_down && may_return {
                 self.rollout.gaps.push(format!(
                     "{} is down. When it is back, run `bramble cluster sync --ssh`",
                     board.name

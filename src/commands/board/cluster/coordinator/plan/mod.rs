@@ -33,7 +33,6 @@ pub enum Command {
     Replace {
         dead: String,
         successor: Option<Board>,
-        revokes: bool,
     },
     Move(Vec<Board>),
     Remove(Vec<String>),
@@ -61,7 +60,7 @@ pub struct Rollout {
     pub question: Option<&'static str>,
     /// The members that need a folder and get none, each as a phrase with its remedy.
     pub gaps: Vec<String>,
-    /// Whether a gap fails the command, after its installs.
+    /// Whether a gap, or any failed install, fails the command in the end.
     pub must_reach_all: bool,
     /// How to continue after a failed install, as a phrase.
     pub retry: &'static str,
@@ -87,7 +86,7 @@ pub enum OnFailure {
     /// The command fails, after the other installs of this kind. A board that is down leaves no
     /// other unprotected.
     Continue,
-    /// The command has reached its goal, and only warns.
+    /// The command goes on to its end, as with a gap.
     Warn,
 }
 
@@ -125,9 +124,7 @@ pub fn plan(command: &Command, directory: &Directory, survey: &Survey) -> Result
         Command::Sync(_) => planner.sync()?,
         Command::Renew => planner.renew()?,
         Command::Add(boards) => planner.add(boards)?,
-        Command::Replace { dead, successor, revokes } => {
-            planner.replace(dead, successor.as_ref(), *revokes)?
-        }
+        Command::Replace { dead, successor } => planner.replace(dead, successor.as_ref())?,
         Command::Move(boards) => planner.move_boards(boards)?,
         Command::Remove(names) => planner.remove(names)?,
         Command::Revoke { name, keeps_card } => planner.revoke(name, *keeps_card)?,

@@ -14,7 +14,7 @@ impl<'a> Planner<'a> {
         // A card that is being revoked may be in a thief's hands.
         let is_witness = |card: &&Card| match command {
             Command::Revoke { name, keeps_card: false }
-            | Command::Replace { dead: name, revokes: true, .. } => card.name != *name,
+            | Command::Replace { dead: name, successor: Some(_) } => card.name != *name,
             _ => true,
         };
         let revokes_ca =

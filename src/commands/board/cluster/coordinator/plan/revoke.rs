@@ -1,4 +1,4 @@
-//! `cluster revoke`: ends the access of a card or a client.
+//! Ends the access of a card or a client: for `cluster revoke`, and for a dead card.
 
 use std::collections::BTreeSet;
 
@@ -70,8 +70,22 @@ impl Planner<'_> {
         }
     }
 
+    /// Revokes the keys of a card that `replace` or `remove` gives up, unless an earlier run has.
+    pub(super) fn revoke_dead_card(&mut self, name: &str) -> Result<()> {
+        let directory = &self.rollout.directory;
+        let valid = directory.record.revoked.count_missing(&directory.record.issued.owned_by(name));
+        if valid == 0 && directory.knows_keys_of(name) {
+            return Ok(());
+        }
+        self.revoke_keys(name)?;
+        self.note(format!(
+            "This revokes the keys of {name}'s old card. The card still holds your Secrets, so destroy it before you discard it."
+        ));
+        Ok(())
+    }
+
     /// Revokes the keys of a card, and says what that cannot take back.
-    pub(super) fn revoke_card(&mut self, name: &str) -> Result<()> {
+    fn revoke_card(&mut self, name: &str) -> Result<()> {
         self.revoke_keys(name)?;
         self.keep_a_founder();
         self.rollout.directory.vacant.insert(name.to_owned());

@@ -18,52 +18,38 @@ impl Planner<'_> {
             self.check_target(board)?;
             self.join(board);
         }
-        self.update_others(&names(boards), true);
+        self.update_others(&names(boards));
         Ok(())
     }
 
     /// Gives the place of the board `dead` to `successor`, or to a board with the same name and
-    /// addresses.
-    pub(super) fn replace(
-        &mut self,
-        dead: &str,
-        successor: Option<&Board>,
-        revokes: bool,
-    ) -> Result<()> {
-        let leaving = [dead.to_owned()];
-        self.check_some_are_reachable(&leaving)?;
-        if !revokes {
-            self.check_has_quorum()?;
-        }
+    /// addresses, and revokes the old card's keys.
+    ///
+    /// The new card joins before the others learn of the revocation, so that one of them being down
+    /// cannot delay the return of a voter.
+    pub(super) fn replace(&mut self, dead: &str, successor: Option<&Board>) -> Result<()> {
+        self.check_some_are_reachable(&[dead.to_owned()])?;
+        self.check_has_quorum()?;
         let board = self.give_place(dead, successor)?;
-        let joined = [board.name.clone()];
-        if revokes {
-            // The revocation is urgent, so it does not wait for the new card.
-            self.revoke_card(dead)?;
-            self.install_others(&joined, &leaving, OnFailure::Continue);
-            self.join(&board);
-            // A second revocation would hit the keys that the new card may already have.
-            self.rollout.retry = "run this command again without --revoke";
-            return Ok(());
-        }
         self.check_target(&board)?;
-        let is_rerun = self
+        let is_in_place = self
             .machine(&board)
             .and_then(|machine| machine.card())
             .is_some_and(|card| card.name == dead && board.name == dead);
-        if self.is_running(dead) && !is_rerun {
-            return Err(failure(format!(
-                "{dead} is still running, and only a dead member is replaced"
-            ))
-            .remedy("Stop it first"));
-        }
-        if !self.rollout.directory.vacant.contains(dead) {
-            self.note(
-                "This revokes no keys. If the old card has valid ones, and may leave your hands, run this again with --revoke.",
-            );
+        match (self.is_running(dead), is_in_place) {
+            (false, _) => self.revoke_dead_card(dead)?,
+            // An earlier run has given this card its keys.
+            (true, true) => self.note(format!("{dead} is running, so its card keeps its keys.")),
+            (true, false) => {
+                return Err(failure(format!(
+                    "{dead} is still running, and only a dead member is replaced"
+                ))
+                .remedy("Stop it first"));
+            }
         }
         self.join(&board);
-        self.update_others(&joined, successor.is_some());
+        self.rollout.must_reach_all = true;
+        self.update_others(&[board.name]);
         Ok(())
     }
 
@@ -96,7 +82,8 @@ impl Planner<'_> {
     }
 
     /// Takes boards out of the roster, and their members out of the cluster. A board that has left
-    /// the roster can be named again.
+    /// the roster can be named again. A dead board's keys are revoked. Any other board keeps them,
+    /// because its k3s server goes on with the other members.
     pub(super) fn remove(&mut self, names: &[String]) -> Result<()> {
         let directory = &self.rollout.directory;
         if let Some(unknown) = names.iter().find(|name| {
@@ -150,8 +137,16 @@ impl Planner<'_> {
             ""
         };
         self.note(format!("Plan: remove {} from the cluster.{two}", names.join(" and ")));
+        let mut dead = leaving.clone();
+        dead.retain(|name| self.is_dead(name));
+        for name in &dead {
+            // A member that was added by hand has no keys of this CA.
+            if self.rollout.directory.knows_keys_of(name) {
+                self.revoke_dead_card(name)?;
+            }
+        }
         self.install_others(&[], &leaving, OnFailure::Stop);
-        for board in removed {
+        for board in removed.into_iter().filter(|board| !dead.contains(&board.name)) {
             self.disable(board);
         }
         Ok(())
