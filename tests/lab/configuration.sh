@@ -8,6 +8,9 @@ JUSTIFIED_DIFFERENCES=(
     # No backup has the keys of Bramble's own TLS, so a new card gets new ones. The other files list their fingerprints.
     '^. /etc/bramble-(k3s|cluster)/[a-z]*\.(crt|key): holds '
     '^. /etc/bramble-cluster/(history|issued).txt: holds '
+    # A replacement revokes the old card's keys, which starts a new generation of the list of boards.
+    '^> /etc/bramble-cluster/revoked.txt: holds [^ ]* pi.$'
+    '^. /etc/bramble-cluster/boards.txt: holds (bramble-cluster [12]|generation [0-9]+)$'
     '^. /etc/rancher/k3s/config.yaml.d/bramble.yaml: holds # Certificate: '
     # The list of boards records the founder and each replacement, and a replaced board moves to its end.
     '^. /etc/bramble-cluster/boards.txt: holds pi(.)=10.77.1.1\1( founder| replaces=pi.)*$'

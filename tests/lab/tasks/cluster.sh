@@ -62,10 +62,12 @@ task_client() {
 
 # The founder's card dies, and with it the only backups off a card.
 task_replace() {
+    on laptop 'cp -r bramble-cluster/pi1 discarded'
     set_up pi1
     reports pi2 member-down
     mount_disk pi1 usb
     rehearsed laptop 'bramble cluster replace pi1 --ssh'
+    check_rejected discarded pi1 pi2 pi3
     follow_installer pi1
     check_backs_up pi1 /mnt/usb/bramble
     check_healthy

@@ -26,10 +26,11 @@ impl<'a> Planner<'a> {
     }
 
     /// Whether the survey has found no card of the board `name` with valid keys, and no other member
-    /// hears from it. Without a survey, no board counts as dead.
+    /// hears from it. The survey looks only for the roster's boards, and only with `--ssh`.
     pub(super) fn is_dead(&self, name: &str) -> bool {
+        let was_sought = !self.cards.is_empty() && self.roster().get(name).is_some();
         let is_heard = self.members.iter().any(|member| member.name == name && member.is_reachable);
-        !self.cards.is_empty() && self.card(name).is_none() && !is_heard
+        was_sought && self.card(name).is_none() && !is_heard
     }
 
     pub(super) fn is_member(&self, name: &str) -> bool {

@@ -128,6 +128,7 @@ impl Planner<'_> {
             );
             return Err(failure(problem).remedy("Start or remove those boards first"));
         }
+        let dead: Vec<String> = names.iter().filter(|name| self.is_dead(name)).cloned().collect();
         self.rollout.directory.record.roster.boards.retain(|board| !names.contains(&board.name));
         self.keep_a_founder();
         self.raise_generation();
@@ -137,13 +138,8 @@ impl Planner<'_> {
             ""
         };
         self.note(format!("Plan: remove {} from the cluster.{two}", names.join(" and ")));
-        let mut dead = leaving.clone();
-        dead.retain(|name| self.is_dead(name));
         for name in &dead {
-            // A member that was added by hand has no keys of this CA.
-            if self.rollout.directory.knows_keys_of(name) {
-                self.revoke_dead_card(name)?;
-            }
+            self.revoke_dead_card(name)?;
         }
         self.install_others(&[], &leaving, OnFailure::Stop);
         for board in removed.into_iter().filter(|board| !dead.contains(&board.name)) {
