@@ -17,6 +17,8 @@ pub const IDLE_PAGE_GB_PER_DAY: f64 = 3.2;
 /// leave it, and with `commit=30`.
 pub const MEMBER_GB_PER_DAY: f64 = 0.45;
 pub const MEMBER_LONG_COMMIT_GB_PER_DAY: f64 = 0.3;
+/// The bytes of an idle k3s with the default settings, as a share of those with SQLite.
+pub const SHARE_OF_BYTES: f64 = 0.2;
 /// The bytes and the flushes of an idle k3s with low wear on Linux 6.12, as shares of those with
 /// SQLite.
 pub const LOW_WEAR_SHARE_OF_BYTES: f64 = 0.1;

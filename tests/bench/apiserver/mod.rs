@@ -1,7 +1,7 @@
 //! Measures an owner's tasks at kube-apiserver, with each of k3s's stores on a simulated SD card.
 //!
 //! It needs root, and takes about 50 minutes. A real kube-apiserver uses each store with k3s's
-//! settings (`wear/switch/mod.rs`), and Bramble with those of `switch --tls --low-wear`. No
+//! settings (`wear/switch/mod.rs`), and Bramble with those of a default switch. No
 //! controller runs. Each load has a new store. `LOADS` selects among:
 //!
 //! - `create`: one client creates Deployments for 10 s, and then 16 do, each over its own
@@ -69,8 +69,8 @@ pub const PULL: &str = "pull";
 /// The load that starts after a power cut.
 pub const START: &str = "start";
 
-/// Bramble has the settings that a switch proposes.
-pub const SETUPS: [Setup; 4] = [Setup::LowWear, Setup::Before, Setup::Etcd, Setup::T4];
+/// Bramble has the settings of a default switch.
+pub const SETUPS: [Setup; 4] = [Setup::Durable, Setup::Before, Setup::Etcd, Setup::T4];
 const CLIENTS: usize = 16;
 const WARM_UP: Duration = Duration::from_secs(2);
 const TASK_TIME: Duration = Duration::from_secs(10);
@@ -99,8 +99,8 @@ pub fn run() -> Missed {
                 });
             }
         };
-        measure(LIMIT, Setup::LowWear, create_in_memory);
-        measure(CARD_LIMIT, Setup::LowWear, create_at_card_limit);
+        measure(LIMIT, Setup::Durable, create_in_memory);
+        measure(CARD_LIMIT, Setup::Durable, create_at_card_limit);
         for setup in SETUPS.into_iter().cycle().skip(round).take(SETUPS.len()) {
             measure(CREATE, setup, create_on_card);
             measure(LONG, setup, create_for_long);

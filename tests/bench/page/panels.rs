@@ -64,12 +64,7 @@ pub fn start(measured: &Measured) -> Option<String> {
 pub fn idle_wear(samples: &Samples) -> Option<String> {
     let setups = switch::measured(samples);
     let panels = [
-        idle(
-            samples,
-            &setups,
-            "GB a day when idle, with the settings for Linux 6.12 (less is better)",
-            "gb_per_day",
-        )?,
+        idle(samples, &setups, "GB a day when idle (less is better)", "gb_per_day")?,
         idle(samples, &setups, "Flushes a minute", "flushes_per_minute")?,
     ];
     let text = with_provenance(&image("switch", &panels, Scale::PerPanel), switch::NAME, samples)?;

@@ -52,12 +52,20 @@ pub fn headline(measured: &Measured) -> Option<String> {
         ("From a power cut to a ready API server, with 30 MB, s", START, "ready_30_s"),
     ];
     let stores = &SETUPS.map(Setup::store);
-    by_store(
-        stores,
-        rows.map(|(title, load, figure)| {
-            row(title, stores, |store| measured.apiserver(load, store, figure))
-        }),
-    )
+    let idle = [
+        ("Idle: GB written a day", "gb_per_day"),
+        ("Idle: flushes a minute", "flushes_per_minute"),
+    ];
+    let idle = idle.map(|(title, figure)| {
+        row(title, stores, |store| {
+            let setup = SETUPS.into_iter().find(|setup| setup.store() == store)?;
+            switch::figure(&measured.k3s_switch, setup, figure)
+        })
+    });
+    let busy = rows.map(|(title, load, figure)| {
+        row(title, stores, |store| measured.apiserver(load, store, figure))
+    });
+    by_store(stores, idle.into_iter().chain(busy))
 }
 
 pub fn kubernetes(measured: &Measured) -> Option<String> {
@@ -159,7 +167,8 @@ pub fn real_wear(measured: &Measured) -> Option<String> {
 pub fn wear_table(measured: &Measured, cases: wear::Cases) -> Option<String> {
     let mut rows = Vec::new();
     for (mount, setups) in cases {
-        for (index, setup) in setups.iter().enumerate() {
+        let is_measured = |setup: &&wear::Setup| measured.wear(setup, mount, "minutes").is_some();
+        for (index, setup) in setups.iter().filter(is_measured).enumerate() {
             let condition =
                 if *mount == wear::LAZYTIME { ", not on Linux 6.6 to 7.0.11" } else { "" };
             let options = if index == 0 { format!("`{mount}`{condition}") } else { String::new() };
@@ -170,6 +179,9 @@ pub fn wear_table(measured: &Measured, cases: wear::Cases) -> Option<String> {
             }
             rows.push(row);
         }
+    }
+    if rows.is_empty() {
+        return None;
     }
     let header = [
         "Mount options",
@@ -201,7 +213,6 @@ pub fn k3s_switch(samples: &Samples) -> Option<String> {
     };
     let yes_or_no = |figure| if figure == 0.0 { "no" } else { "yes" }.to_owned();
     let rows = [
-        row("Any local user can read Secrets", "exposes_secrets", yes_or_no)?,
         row("Leader elections", "elections", |count| count.to_string())?,
         row("Survives a 60 s pause of the store", "survives_pause", yes_or_no)?,
         row("Largest object, KiB", "largest_object_kib", show)?,

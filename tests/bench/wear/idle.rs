@@ -82,7 +82,7 @@ pub fn play(server: &Server, nodes: usize, length: Duration, renewal: Duration) 
         let renewals = [
             ("kube-controller-manager", renewal.as_secs_f64(), leases.size, 0.0),
             ("kube-scheduler", renewal.as_secs_f64(), leases.size, 0.7),
-            ("apiserver-1", 10.0, 720, 0.3),
+            ("apiserver-tz5qxk2nvb7hw3mjrc4dy6elfa", 10.0, 720, 0.3),
         ];
         for (name, seconds, size, offset) in renewals {
             let mut object = Object::new(server, leases.key_in("kube-system", name), size);

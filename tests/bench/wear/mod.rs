@@ -79,11 +79,8 @@ pub const NAME: &str = "wear";
 /// warm-up.
 const LEAD_IN: Duration = Duration::from_secs(300);
 
-/// The relaxed durability flags that the documentation suggests for Kubernetes.
-const RELAXED: [&str; 2] = [
-    "--relaxed-prefixes=/registry/leases/,/registry/masterleases/,/registry/peerserverleases/,/registry/events/",
-    "--relaxed-leases",
-];
+/// The variables of low wear.
+const LOW_WEAR_ENV: &str = include_str!("../../../src/commands/board/model/service/low_wear.env");
 
 /// The number of backups with the default `--backup-interval`.
 const BACKUPS_PER_DAY: f64 = 2.0;
@@ -97,6 +94,8 @@ pub struct Setup {
     /// Describes the flags. Follows the store's name in the table.
     pub suffix: &'static str,
     flags: &'static [&'static str],
+    /// `NAME=VALUE` lines.
+    env: &'static str,
     load: Load,
 }
 
@@ -112,18 +111,18 @@ enum Load {
 
 /// A store with its default durability.
 pub const fn defaults(store: Store) -> Setup {
-    Setup { store, name: "default", suffix: "", flags: &[], load: Load::Simulated }
+    Setup { store, name: "default", suffix: "", flags: &[], env: "", load: Load::Simulated }
 }
 
 /// A store under a real control plane. Bramble has the package's settings, and so writes backups to
 /// the same device.
 pub const fn real(store: Store) -> Setup {
-    Setup { store, name: "real", suffix: "", flags: &[], load: Load::Real }
+    Setup { store, name: "real", suffix: "", flags: &[], env: "", load: Load::Real }
 }
 
 /// One member of a k3s cluster. Bramble has the package's settings.
 const fn member(store: Store) -> Setup {
-    Setup { store, name: "member", suffix: "", flags: &[], load: Load::Cluster }
+    Setup { store, name: "member", suffix: "", flags: &[], env: "", load: Load::Cluster }
 }
 
 const fn bramble(
@@ -131,11 +130,11 @@ const fn bramble(
     suffix: &'static str,
     flags: &'static [&'static str],
 ) -> Setup {
-    Setup { store: Store::Bramble, name, suffix, flags, load: Load::Simulated }
+    Setup { store: Store::Bramble, name, suffix, flags, env: "", load: Load::Simulated }
 }
 
 pub const DURABLE: Setup = defaults(Store::Bramble);
-const WITH_RELAXED: Setup = bramble("relaxed", ", relaxed", &RELAXED);
+const WITH_RELAXED: Setup = Setup { env: LOW_WEAR_ENV, ..bramble("relaxed", ", relaxed", &[]) };
 const WITH_PACKED: Setup = bramble("packed", ", `--wal-page-size=0`", &["--wal-page-size=0"]);
 const WITH_PAGES: Setup = bramble("paged", ", `--wal-page-size=16384`", &[PAGED]);
 const ETCD: Setup = defaults(Store::Etcd);
@@ -175,6 +174,11 @@ impl Setup {
         // `LOADS` is separated by commas.
         format!("{} {}", self.name, mount.replace(',', "+"))
     }
+}
+
+/// The assignments in a file of variables.
+fn variables(env_file: &str) -> impl Iterator<Item = (&str, &str)> {
+    env_file.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once('='))
 }
 
 /// Runs the `wear` benchmark.
@@ -294,6 +298,8 @@ impl Case {
             builder = builder.installed();
         }
         let builder = setup.flags.iter().fold(builder, |builder, flag| builder.flag(*flag));
+        let builder =
+            variables(setup.env).fold(builder, |builder, (name, value)| builder.env(name, value));
         let nodes = if setup.load == Load::Cluster { MEMBERS } else { nodes };
         let mut peers = if setup.load == Load::Cluster {
             start_cluster(builder, setup.store)
@@ -308,7 +314,7 @@ impl Case {
         } else {
             // The default layout creates its WAL segments during the fill, and would fold none
             // while it had more.
-            if !setup.flags.is_empty() {
+            if !setup.flags.is_empty() || !setup.env.is_empty() {
                 warm_up(&server);
             }
             idle::fill(&server, nodes);

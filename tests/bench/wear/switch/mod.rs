@@ -14,10 +14,10 @@
 //! - etcd: mutual TLS and `--snapshot-count=10000`, and four elections, each renewed every 2 s.
 //! - t4: kine with t4's defaults, on the same kind of socket as SQLite, and the same four
 //!   elections, which kine asks k3s for.
-//! - All synced (`switch --yes`): the package's settings with `--max-request-bytes=2101248`, on
-//!   loopback, with backups to the same device. Only k3s's own election remains, with
+//! - Bramble (`switch`): the package's settings with `--max-request-bytes=2101248` and mutual TLS,
+//!   with backups to the same device. Only k3s's own election remains, with
 //!   `src/commands/board/model/k3s/election.env`.
-//! - Bramble (`switch --tls --low-wear`): the same, with mutual TLS, `commit=30` and
+//! - Low wear (`switch --low-wear`): the same, with `commit=30` and
 //!   `src/commands/board/model/service/low_wear.env`.
 //!
 //! Every volume has `noatime`. kine runs as a process of its own, whereas k3s links it in. As in
@@ -110,15 +110,17 @@ pub fn run() -> Missed {
 
 fn missed_targets(samples: &Samples) -> Missed {
     let limits = [
-        ("gb_per_day", targets::LOW_WEAR_SHARE_OF_BYTES),
-        ("flushes_per_minute", targets::LOW_WEAR_SHARE_OF_FLUSHES),
+        (Setup::Durable, "gb_per_day", targets::SHARE_OF_BYTES),
+        (Setup::LowWear, "gb_per_day", targets::LOW_WEAR_SHARE_OF_BYTES),
+        (Setup::LowWear, "flushes_per_minute", targets::LOW_WEAR_SHARE_OF_FLUSHES),
     ];
-    let check = |(name, max): (&str, f64)| {
-        let share =
-            ratio(figure(samples, Setup::LowWear, name), figure(samples, Setup::Before, name));
-        at_most(&format!("{name} with low wear, as a share of SQLite's"), share, max)
+    let check = |(setup, name, max): (Setup, &str, f64)| {
+        let share = ratio(figure(samples, setup, name), figure(samples, Setup::Before, name));
+        at_most(&format!("{}: {name}, as a share of SQLite's", setup.title()), share, max)
     };
-    limits.into_iter().filter_map(check).collect()
+    let exposure = figure(samples, Setup::Durable, "exposes_secrets");
+    let exposed = at_most("Secrets that another user can read", exposure, 0.0);
+    limits.into_iter().filter_map(check).chain(exposed).collect()
 }
 
 /// A figure of a setup, or `None` if it was not measured.

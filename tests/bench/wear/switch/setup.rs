@@ -9,10 +9,8 @@ use crate::support::measure::slow_volume::SlowVolume;
 use crate::support::server::{Builder, KineDriver};
 use crate::support::wait::until_within;
 use crate::support::{Security, Server};
-use crate::wear::{Instance, LONG_COMMIT, NOATIME};
+use crate::wear::{Instance, LONG_COMMIT, LOW_WEAR_ENV, NOATIME, variables};
 
-const LOW_WEAR_ENV: &str =
-    include_str!("../../../../src/commands/board/model/service/low_wear.env");
 const ELECTION_ENV: &str = include_str!("../../../../src/commands/board/model/k3s/election.env");
 /// The defaults of k3s's own election, from `pkg/leader` of rancher/wrangler.
 const DEFAULT_ELECTION_ENV: &str = "CATTLE_ELECTION_LEASE_DURATION=45s\nCATTLE_ELECTION_RENEW_DEADLINE=30s\nCATTLE_ELECTION_RETRY_PERIOD=2s";
@@ -34,17 +32,17 @@ pub enum Setup {
     Etcd,
     /// kine on t4.
     T4,
-    /// After `switch --tls --low-wear` on Linux 6.12.
-    LowWear,
-    /// After `switch --yes`.
+    /// After `switch`, which syncs every write.
     Durable,
+    /// After `switch --low-wear` on Linux 6.12.
+    LowWear,
 }
 
 impl Setup {
     /// All setups, in the order of the table's columns.
     pub const ALL: [Setup; 6] = [
-        Setup::LowWear,
         Setup::Durable,
+        Setup::LowWear,
         Setup::Before,
         Setup::BeforeWithLongCommit,
         Setup::Etcd,
@@ -66,9 +64,9 @@ impl Setup {
     /// The setup's name in tables and charts.
     pub fn title(self) -> &'static str {
         match self {
-            Setup::Durable => "Bramble, all synced",
+            Setup::LowWear => "Bramble, low wear",
             Setup::BeforeWithLongCommit => "SQLite, commit=30",
-            Setup::Before | Setup::Etcd | Setup::T4 | Setup::LowWear => self.store().name(),
+            Setup::Before | Setup::Etcd | Setup::T4 | Setup::Durable => self.store().name(),
         }
     }
 
@@ -130,7 +128,9 @@ impl Setup {
                     .fold(builder.installed(), |builder, (name, value)| builder.env(name, value));
                 relaxed.security(Security::Mutual).flag(MAX_REQUEST_BYTES).start()
             }
-            Setup::Durable => builder.installed().flag(MAX_REQUEST_BYTES).start(),
+            Setup::Durable => {
+                builder.installed().security(Security::Mutual).flag(MAX_REQUEST_BYTES).start()
+            }
         }
     }
 
@@ -216,8 +216,4 @@ fn election_flags(env_file: &str) -> Vec<String> {
         format!("--leader-elect-{}={value}", setting.to_lowercase().replace('_', "-"))
     };
     variables(env_file).map(flag).collect()
-}
-
-fn variables(env_file: &str) -> impl Iterator<Item = (&str, &str)> {
-    env_file.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once('='))
 }
