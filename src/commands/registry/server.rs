@@ -1,6 +1,8 @@
 //! Reads from a server: linearizably while its cluster has a quorum, and otherwise from the
 //! member's own copy, with a warning.
 
+use std::ops::RangeInclusive;
+
 use bramble_core::error::Error;
 use bramble_core::grpc::Code;
 use bramble_core::pb::etcdserverpb::request_op::Request;
@@ -10,6 +12,7 @@ use bramble_core::pb::etcdserverpb::{
 };
 use bytes::Bytes;
 
+use crate::board::model::remote::probe;
 use crate::client::Failure;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::session::Session;
@@ -65,6 +68,15 @@ impl Server {
             }
             result => result,
         }
+    }
+
+    /// The revisions from the end of the member's backup log on that have changed only Leases,
+    /// Events and the status of Nodes. `None` if the member has no such span, or does not tell.
+    pub(super) fn deferred_span(&mut self) -> Option<RangeInclusive<i64>> {
+        let page = probe::http(&mut self.session.client, "GET", "/status").ok()??;
+        let status: serde_json::Value = serde_json::from_slice(&page).ok()?;
+        let span = &status["backups"]["logDeferred"];
+        Some(span["after"].as_i64()?..=span["through"].as_i64()?)
     }
 
     /// Whether `key` can no longer be read at `revision`.

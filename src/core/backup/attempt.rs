@@ -22,6 +22,7 @@
 //! if the backup then fits. The newest chain that passes verification is never deleted to make
 //! space, nor is another history.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
@@ -118,6 +119,7 @@ impl BackupJob {
         let ledger = Ledger::load_for_log(&config.dirs().member);
         LogSender::new(
             self.transfer.destination.clone(),
+            self.settings.is_default_dir,
             self.surveyor.recipients.clone(),
             self.server.clone(),
             self.link.clone(),
@@ -137,7 +139,7 @@ impl BackupJob {
             .map_or(newest.time, |path| host::modified_time(&path).ok());
         let age = time.and_then(|time| host::system_time().duration_since(time).ok());
         BACKUPS.succeeded(newest.revision, age);
-        self.offer_base(&survey, false);
+        self.offer_base(&survey, None);
         if self.last_written(&survey).is_some() {
             publish_credentials(&survey.encoding);
         }
@@ -174,6 +176,7 @@ impl BackupJob {
         let mut survey = self.survey()?;
         self.ledger.abort_upload(&self.transfer.destination);
         let is_current = !self.link.needs_full() && self.is_current(&survey)?;
+        let mut summary = None;
         let outcome = if is_current {
             if is_requested {
                 self.transfer.probe(&self.member)?;
@@ -184,7 +187,9 @@ impl BackupJob {
             self.make_room(&mut survey, store_bytes)?;
             let written = self.write_backup(&survey, store_bytes);
             self.has_outgrown_estimate |= written.as_ref().is_err_and(Fault::is_no_space);
-            survey.chains.own.push(written?);
+            let (chain, state) = written?;
+            survey.chains.own.push(chain);
+            summary = state;
             let destination = &self.transfer.destination;
             if !destination.is_remote() {
                 self.surveyor.check_destination(destination, &destination.backups()?);
@@ -193,7 +198,7 @@ impl BackupJob {
         };
         let newest = survey.newest().expect("a backup was found or written");
         BACKUPS.succeeded(newest.revision, Some(Duration::ZERO));
-        self.offer_base(&survey, !is_current);
+        self.offer_base(&survey, summary);
         publish_credentials(&survey.encoding);
         if self.settings.log_interval.is_some() && self.settings.retention == 1 {
             // A piece that arrived after the removal of its chain would stay for ever.
@@ -280,7 +285,8 @@ impl BackupJob {
     }
 
     /// Lets the log continue the newest backup, if that has the current recipients and files.
-    fn offer_base(&self, survey: &Survey, is_fresh: bool) {
+    /// `summary` is its state, if it has just been written.
+    fn offer_base(&self, survey: &Survey, summary: Option<Summary>) {
         if let (Some(file), Some(Written { snapshot, mark: Some(mark), .. })) =
             (survey.newest(), self.last_written(survey))
         {
@@ -290,7 +296,7 @@ impl BackupJob {
                 digest: snapshot.clone(),
                 mark: *mark,
                 reserve,
-                is_fresh,
+                summary: summary.map(Arc::new),
             });
         }
     }
@@ -387,8 +393,12 @@ impl BackupJob {
         others.map(|member| member.name).collect()
     }
 
-    /// Writes, verifies and commits a backup.
-    fn write_backup(&mut self, survey: &Survey, store_bytes: u64) -> Result<Chain, Fault> {
+    /// Writes, verifies and commits a backup. Also returns its state, if a log will continue it.
+    fn write_backup(
+        &mut self,
+        survey: &Survey,
+        store_bytes: u64,
+    ) -> Result<(Chain, Option<Summary>), Fault> {
         let started = Instant::now();
         let mut view = self.transfer.watchdog.suspended(|| trusted_view(&self.server))?;
         let revision = view.keyspace.revision();
@@ -404,7 +414,8 @@ impl BackupJob {
             waited: started - self.scheduled_at,
             random: OsRandom::new().next_u64(),
         };
-        let (sequence, lineage) = survey.chains.next(&self.ledger, &state);
+        let (sequence, mut lineage) = survey.chains.next(&self.ledger, &state);
+        lineage.ephemeral_since = ephemeral_since(view.keyspace.compacted());
         let mut backup = BackupFile::new(
             &self.member,
             sequence,
@@ -433,7 +444,7 @@ impl BackupJob {
             snapshot: encoded.snapshot_digest.clone(),
             encoding: fingerprint(&survey.encoding),
             store_bytes: Some(store_bytes),
-            mark: summary.map(|summary| summary.mark(&encoded.snapshot_digest)),
+            mark: summary.as_ref().map(|summary| summary.mark(&encoded.snapshot_digest)),
             bytes: Some(encoded.bytes),
             destination: Some(self.transfer.destination.to_string()),
         };
@@ -453,8 +464,14 @@ impl BackupJob {
         if lineage.is_scheduled {
             self.scheduled_at = started;
         }
-        Ok(Chain { lineage: Some(lineage), ..Chain::of(backup) })
+        Ok((Chain { lineage: Some(lineage), ..Chain::of(backup) }, summary))
     }
+}
+
+/// The end of the log, if only ephemeral rows lie between it and the later revision `compacted`.
+fn ephemeral_since(compacted: i64) -> Option<i64> {
+    let span = BACKUPS.status()?.deferred?;
+    (span.after < compacted && compacted <= span.through).then_some(span.after)
 }
 
 /// Whether `keyspace` has no row.

@@ -4,7 +4,7 @@
 //! waits until the WAL is as large as the store, and for the end of a burst, unless the member
 //! would lose its ability to repair itself or the room for the backup.
 //!
-//! A member without a backup log takes one in these cases:
+//! A member without a backup log, or with that of the default directory, takes one in these cases:
 //!
 //! - The pinned WAL has 48 MiB, and the size of the store. The backup starts once the WAL has grown
 //!   by less than 8 MiB in 10 s.

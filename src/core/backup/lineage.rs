@@ -47,6 +47,10 @@ pub struct Lineage {
     /// The names of the cluster's other members, as file names have them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<String>,
+    /// The end of the previous chain, if only Kubernetes's Leases, Events and Node status have
+    /// changed between it and the start of the full backup's key history. Since release 0.10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ephemeral_since: Option<i64>,
 }
 
 /// The first 64 bits of the SHA-256 of something that identifies a cluster.
@@ -171,7 +175,7 @@ mod tests {
             r#"{"renamed":{"revision":5,"last":"n"}}"#,
         ] {
             let fields = format!(
-                r#"false,"handover":{handover},"kubernetes":13436514500253700074,"peers":["pi2"]"#
+                r#"false,"handover":{handover},"kubernetes":13436514500253700074,"peers":["pi2"],"ephemeral_since":9"#
             );
             let json = FORMAT_1.replace("false", &fields);
             let fixture = [json.as_bytes(), &crc32c(json.as_bytes()).to_be_bytes()].concat();
@@ -200,6 +204,7 @@ mod tests {
             handover: Some(Handover::Renamed { revision: i64::MAX, last: file.name }),
             kubernetes: Some(Fingerprint(u64::MAX)),
             peers: vec![file.member; MAX_PEERS],
+            ephemeral_since: Some(i64::MAX),
         };
         assert!(lineage.encode().len() < 4087);
     }

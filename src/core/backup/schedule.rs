@@ -66,7 +66,7 @@ pub fn start_schedule(config: &Config, server: Handle) -> Result<Option<Link>, F
         watched_dir: settings.bucket.is_none().then(|| settings.dir.clone()),
         watchdog,
         link: link.clone(),
-        has_log: settings.log_interval.is_some(),
+        log_bridges_wal: settings.log_bridges_wal(),
         reserve: Reserve::new(&config.dirs().wal, true),
         early_refilled_at: Instant::now(),
         requests: Requests::new(&config.dirs().member),
@@ -85,7 +85,7 @@ struct Schedule {
     watched_dir: Option<PathBuf>,
     watchdog: Watchdog,
     link: Link,
-    has_log: bool,
+    log_bridges_wal: bool,
     /// The space that the WAL must leave free while an early backup waits.
     reserve: Reserve,
     /// When a whole burst of early backups is allowed again.
@@ -104,9 +104,9 @@ impl Schedule {
         let mut is_resumed = false;
         let mut is_stuck = false;
         loop {
-            // A log bridges any gap in the WAL, and a failing destination keeps its backoff. A
-            // backup that could not move the anchor is not repeated.
-            let watches_anchor = !self.has_log && retry == FIRST_RETRY && !is_stuck;
+            // A failing destination keeps its backoff, and a backup that could not move the anchor
+            // is not repeated.
+            let watches_anchor = !self.log_bridges_wal && retry == FIRST_RETRY && !is_stuck;
             let is_for_anchor =
                 self.wait(delay.min(self.interval), watches_anchor.then_some(member));
             let before = member.pinned_wal();

@@ -173,6 +173,7 @@ impl Succession {
             handover: Some(handover),
             kubernetes: None,
             peers: Vec::new(),
+            ephemeral_since: None,
         }
     }
 }

@@ -1,18 +1,20 @@
 //! The settings of scheduled backups.
 
-use std::path::{Component, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use super::bucket::BucketSettings;
 use super::env::{self, Env};
 use super::table::RawArgs;
 use super::value::{List, path};
-use super::{Notice, lossless};
+use super::{Notice, PACKAGED_BACKUP_DIR, lossless};
 use crate::go::{Nanos, format_duration, quote};
 
 // The defaults are those of k3s's scheduled snapshots.
 const DEFAULT_INTERVAL: Nanos = Nanos(12 * 3600 * 1_000_000_000);
 const DEFAULT_RETENTION: u64 = 5;
+/// The interval of the default directory's log.
+const DEFAULT_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Where and how often a member backs itself up.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,9 +26,9 @@ pub struct Backups {
     pub interval: Duration,
     /// `--backup-retention`: the number of backups to keep, at least 1.
     pub retention: usize,
-    /// `--backup-log-interval`, unless it is 0.
+    /// `--backup-log-interval`, unless it is 0. The default directory has a log without the flag.
     pub(crate) log_interval: Option<Duration>,
-    /// Whether `dir` comes from `--backup-default-dir`.
+    /// Whether `dir` comes from `--backup-default-dir`, or names the package's default.
     pub(crate) is_default_dir: bool,
     /// `--backup-url`
     pub(crate) bucket: Option<BucketSettings>,
@@ -56,6 +58,12 @@ pub struct Include {
 }
 
 impl Backups {
+    /// Whether the log follows the WAL closely enough for a repair to bridge any gap in the WAL.
+    /// That of the default directory can be hours behind an idle Kubernetes.
+    pub(crate) fn log_bridges_wal(&self) -> bool {
+        self.log_interval.is_some() && !self.is_default_dir
+    }
+
     /// Validates the flags without touching the directory, whose mount may hang.
     pub(super) fn from_flags(
         raw: &RawArgs,
@@ -91,15 +99,20 @@ impl Backups {
             notices
                 .push(Notice::warn("--backup-dir is not used, because --backup-url replaces it"));
         }
+        let is_default_dir = bucket.is_none()
+            && given_dir.as_ref().is_none_or(|dir| dir == Path::new(PACKAGED_BACKUP_DIR));
         let backups = Backups {
-            is_default_dir: bucket.is_none() && given_dir.is_none(),
+            is_default_dir,
             dir: given_dir
                 .or_else(|| path(&raw.backup_default_dir))
                 .filter(|_| bucket.is_none())
                 .unwrap_or_default(),
             bucket,
             interval: interval.to_duration(),
-            log_interval: log_interval.map(Nanos::to_duration),
+            log_interval: match raw.backup_log_interval {
+                None if is_default_dir => Some(DEFAULT_LOG_INTERVAL),
+                _ => log_interval.map(Nanos::to_duration),
+            },
             retention: count(Some(retention)),
             periods: KeptPeriods {
                 hours: count(raw.backup_keep_hourly),

@@ -61,6 +61,8 @@ pub use self::{ConfigError as Refusal, ConfigErrorKind as Cause};
 /// features by it.
 pub const ETCD_VERSION: &str = "3.7.3";
 
+/// The packaged unit's `ETCD_BACKUP_DEFAULT_DIR`, which systemd creates.
+pub const PACKAGED_BACKUP_DIR: &str = "/var/lib/bramble-backups";
 /// The directory in which `bramble cluster install` puts a board's certificates and settings.
 pub const CLUSTER_DIR: &str = "/etc/bramble-cluster";
 /// The directory of the certificates with which the package closes its store.

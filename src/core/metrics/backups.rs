@@ -3,6 +3,8 @@
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use serde::Serialize;
+
 use super::text::Text;
 
 pub(crate) static BACKUPS: BackupMetrics = BackupMetrics(Mutex::new(None));
@@ -32,12 +34,20 @@ pub(crate) struct LogStatus {
     pub interval: Duration,
     /// Time since the log last had all changes except Leases and Events, or since startup.
     pub lag: Duration,
-    /// Only Leases and Events were unsent at that time.
-    pub is_deferring: bool,
     /// Failed attempts since startup.
     pub failures: u64,
     /// The error of the last attempt, if it failed.
     pub error: Option<String>,
+}
+
+/// The revisions after the end of the log that have changed only Kubernetes's Leases, Events and
+/// Node status. The store may have compacted them.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(crate) struct DeferredSpan {
+    /// The revision at the end of the log.
+    pub after: i64,
+    /// The last revision that was inspected.
+    pub through: i64,
 }
 
 /// The outcome of scheduled backups so far.
@@ -77,6 +87,8 @@ pub struct BackupStatus {
     pub(crate) is_store_empty: bool,
     /// `None` if the log is off.
     pub(crate) log: Option<LogStatus>,
+    /// Present if the log has chosen not to send the last changes that it has inspected.
+    pub(crate) deferred: Option<DeferredSpan>,
     /// The revision that a restore would reach.
     pub(crate) saved_revision: i64,
     /// The revisions that are neither in a backup nor in its log.
@@ -120,16 +132,22 @@ impl BackupMetrics {
         if let Some(tracked) = &mut *self.lock() {
             tracked.log_revision = Some(revision);
             tracked.log_current_at = Some(at);
+            tracked.status.deferred = None;
             if let Some(log) = &mut tracked.status.log {
                 log.error = None;
             }
         }
     }
 
-    /// Records that the log lacks only Leases and Events of the changes before `at`.
-    pub fn log_deferred(&self, at: Instant) {
+    /// Records that the log lacks only `span` of the changes before `at`.
+    pub fn log_deferred(&self, span: DeferredSpan, at: Instant) {
         if let Some(tracked) = &mut *self.lock() {
+            tracked.log_revision = Some(span.after);
             tracked.log_deferred_at = Some(at);
+            tracked.status.deferred = Some(span);
+            if let Some(log) = &mut tracked.status.log {
+                log.error = None;
+            }
         }
     }
 
@@ -138,6 +156,7 @@ impl BackupMetrics {
         if let Some(tracked) = &mut *self.lock() {
             if Some(revision) < tracked.log_revision {
                 tracked.log_current_at = None;
+                tracked.status.deferred = None;
             }
             tracked.log_revision = Some(revision);
         }
@@ -223,8 +242,6 @@ impl BackupMetrics {
             status.unsaved_for = tracked.log_current_at.map_or(status.age, |at| at.elapsed());
         }
         if let Some(log) = &mut status.log {
-            log.is_deferring = tracked.log_current_at.is_some()
-                && tracked.log_deferred_at > tracked.log_current_at;
             log.lag = tracked
                 .log_current_at
                 .max(tracked.log_deferred_at)
@@ -247,6 +264,7 @@ pub(super) fn families(text: &mut Text) {
         failures,
         error,
         log,
+        deferred,
         unsaved_revisions,
         unsaved_for,
         ..
@@ -285,8 +303,7 @@ pub(super) fn families(text: &mut Text) {
         unsaved_revisions as f64,
     );
     // Alerts compare this with the log's interval, for which Leases and Events do not count.
-    let unsaved_for =
-        log.as_ref().filter(|log| log.is_deferring).map_or(unsaved_for, |log| log.lag);
+    let unsaved_for = log.as_ref().zip(deferred).map_or(unsaved_for, |(log, _)| log.lag);
     text.value(
         "bramble_backup_unsaved_seconds",
         "Time since the backups had every revision that is due.",

@@ -29,9 +29,8 @@ pub mod process;
 mod rejections;
 pub mod text;
 
-pub(crate) use backups::BACKUPS;
 pub use backups::BackupStatus;
-pub(crate) use backups::LogStatus;
+pub(crate) use backups::{BACKUPS, DeferredSpan, LogStatus};
 pub(crate) use day::prefix as key_prefix;
 pub use day::{DailyWrites, WriteStats};
 pub use kinds::{Counter, Gauge, GaugeGuard, Histogram, HistogramValues, Scale};

@@ -33,8 +33,8 @@ pub const BOOTSTRAP: &str = "/bootstrap/";
 const BOOTSTRAP_DIGITS: usize = 12;
 /// Most objects of one kind that are read from a store.
 const MAX_OBJECTS: i64 = 500;
-/// A piece of this size is worth the writes that its file costs.
-const MAX_DEFERRED_BYTES: usize = 1 << 20;
+/// The size of the rows that are classified in one read.
+const PAGE_BYTES: usize = 128 << 10;
 
 /// The lowest revision that kube-apiserver 1.31 to 1.36 cannot parse on a 32-bit system, because it
 /// uses Go's `int`.
@@ -46,10 +46,14 @@ fn is_ephemeral(key: &[u8]) -> bool {
     key == COMPACTION_KEY || prefixes.iter().any(|prefix| key.starts_with(prefix))
 }
 
-/// Whether the changes after `revision` are few, and are all Kubernetes's Leases and Events.
-pub(crate) fn has_only_ephemeral_rows(
+/// Whether the changes in `keyspace` after `revision` take at most `max_bytes`, and are all
+/// *ephemeral*: Kubernetes's Leases and Events, and the status that a kubelet reports for its Node.
+/// `store` supplies the earlier values of Nodes.
+pub(super) fn has_only_ephemeral_rows(
+    store: &Store,
     keyspace: &mut StoreSnapshot,
     revision: i64,
+    max_bytes: u64,
 ) -> Result<bool, Fault> {
     // A compaction may have removed a deletion.
     let mut can_wait = keyspace.compacted() <= revision;
@@ -57,13 +61,39 @@ pub(crate) fn has_only_ephemeral_rows(
     let mut has_more = true;
     keyspace.seek(revision + 1);
     while can_wait && has_more {
-        has_more = keyspace.page(MAX_DEFERRED_BYTES / 8, |_, row| {
-            bytes += row.len();
-            can_wait &= bytes <= MAX_DEFERRED_BYTES
-                && RowFields::parse(row).is_some_and(|row| is_ephemeral(row.key));
+        let mut nodes = Vec::new();
+        has_more = keyspace.page(PAGE_BYTES, |at, row| {
+            bytes += row.len() as u64;
+            match RowFields::parse(row) {
+                Some(row) if is_ephemeral(row.key) => {}
+                Some(row) if row.key.starts_with(NODES) => {
+                    nodes.push((Bytes::copy_from_slice(row.key), at.main, row.value.to_vec()))
+                }
+                _ => can_wait = false,
+            }
         })?;
+        can_wait &= bytes <= max_bytes;
+        for (key, written_at, value) in nodes {
+            can_wait = can_wait && is_status_report(store, key, written_at, &value)?;
+        }
     }
     Ok(can_wait)
+}
+
+/// Whether `value`, which was written to the Node `key` at `revision`, has changed at most its
+/// status. That is unknown for an encrypted Node, and once the previous value is compacted.
+fn is_status_report(store: &Store, key: Bytes, revision: i64, value: &[u8]) -> Result<bool, Fault> {
+    let request = RangeRequest { key, revision: revision - 1, ..RangeRequest::default() };
+    let Ok(mut result) = store.range(&request)? else { return Ok(false) };
+    let node = decode_object::<NodeWithoutStatus>(value);
+    let mut is_same = false;
+    result.rows.take_while(|row| {
+        is_same = RowFields::parse(row).is_some_and(|previous| {
+            previous.value == value || node.is_some() && node == decode_object(previous.value)
+        });
+        true
+    })?;
+    Ok(is_same)
 }
 
 /// Whether an API server has renewed its lease in the last 15 seconds.
@@ -107,6 +137,30 @@ struct Node {
     metadata: Metadata,
     #[prost(message, required, tag = "3")]
     status: NodeStatus,
+}
+
+/// The fields of a Node that a kubelet's status report leaves as they are.
+#[derive(PartialEq, Message)]
+struct NodeWithoutStatus {
+    #[prost(message, required, tag = "1")]
+    metadata: MetadataWithoutManagers,
+    #[prost(bytes = "bytes", tag = "2")]
+    spec: Bytes,
+}
+
+/// The mutable fields of `ObjectMeta`, apart from `managedFields`, which dates each report.
+#[derive(PartialEq, Message)]
+struct MetadataWithoutManagers {
+    #[prost(bytes = "bytes", tag = "9")]
+    deletion_timestamp: Bytes,
+    #[prost(bytes = "bytes", repeated, tag = "11")]
+    labels: Vec<Bytes>,
+    #[prost(bytes = "bytes", repeated, tag = "12")]
+    annotations: Vec<Bytes>,
+    #[prost(bytes = "bytes", repeated, tag = "13")]
+    owner_references: Vec<Bytes>,
+    #[prost(bytes = "bytes", repeated, tag = "14")]
+    finalizers: Vec<Bytes>,
 }
 
 #[derive(Message)]

@@ -101,8 +101,8 @@ pub use health::{
     CardLoss, InstalledRoster, K3sReport, UNFINISHED_COMMANDS, UnsavedReason, UnsavedVolume,
     VolumeReport,
 };
+pub(crate) use kubernetes::lease_renewal;
 pub use kubernetes::{BOOTSTRAP, Bootstrap, REVISION_LIMIT_32_BIT, bootstrap_key, decode_object};
-pub(crate) use kubernetes::{has_only_ephemeral_rows, lease_renewal};
 pub use peer::NoResponse;
 pub(crate) use relay_protocol::{RelayOffer, RelayPeers, RelayQuestion};
 #[cfg(test)]

@@ -20,7 +20,7 @@ fn send(board: &Board, script: &str) -> String {
 }
 
 #[test]
-fn system_backup_turns_the_log_on_except_on_the_card() {
+fn system_every_destination_gets_the_log() {
     let Some(board) = Board::boot() else { return };
     board
         .prints("bramble put a 1; bramble backup /mnt/usb/own", &["Changes are sent every 10s.\n"]);
@@ -35,7 +35,8 @@ fn system_backup_turns_the_log_on_except_on_the_card() {
         ),
         "998\n"
     );
-    board.prints("bramble backup /var/lib/bramble-backups", &["are not sent"]);
+    board.prints("bramble backup /var/lib/bramble-backups", &["Changes are sent every 10s.\n"]);
+    board.ok("bramble put c 1; systemctl restart bramble; ls /var/lib/bramble-backups/*.log/*.gz");
 }
 
 #[test]

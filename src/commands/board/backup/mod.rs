@@ -134,7 +134,7 @@ impl BackupArgs {
         if operation.consent.dry_run
             && let Some(destination) = &change.destination
         {
-            plan.say(change::describe_log(destination, plan::log_interval(destination)));
+            plan.say(change::describe_log(destination, Some(plan::log_interval(destination))));
         }
         if let Some(Destination::Directory(dir)) = &change.destination {
             plan.lines.extend(lockout::warning(dir));

@@ -26,6 +26,7 @@ mod moment;
 mod values;
 mod versions;
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bramble_core::backup::{At, Chain, OpenError, Origin, format_time};
@@ -61,6 +62,9 @@ pub struct Past<'v> {
     scope: Scope,
     /// The revision up to which the server has been read, or 0.
     server_revision: i64,
+    /// The spans that a backup log has omitted, because they have changed only Leases, Events and
+    /// the status of Nodes.
+    ephemeral_spans: Vec<RangeInclusive<i64>>,
     /// The UID of the [`system_namespace`] in the first source that has it.
     cluster_uid: Option<String>,
     /// Two sources disagree about that, or about a write.
@@ -94,6 +98,7 @@ impl<'v> Past<'v> {
             clock: Clock::default(),
             scope,
             server_revision: 0,
+            ephemeral_spans: Vec::new(),
             cluster_uid: None,
             has_conflict: false,
         }
@@ -127,6 +132,12 @@ impl<'v> Past<'v> {
             server.history(&keys, last, &mut |write| self.add_write(&write))?
         };
         self.versions.end_pass(&[first..=last]);
+        if !continues && let Source::Server(server) = server {
+            // The span may have grown beyond the revisions that were read.
+            let deferred = server.deferred_span();
+            self.ephemeral_spans.extend(deferred.map(|span| *span.start()..=last.min(*span.end())));
+        }
+        self.close_gaps();
         if self.clock.date(last).is_none() {
             self.clock.add(last, system_time());
         }
@@ -143,6 +154,7 @@ impl<'v> Past<'v> {
         server: Option<&mut Source>,
     ) -> Result<Relation, Exit> {
         let end = self.values.end();
+        let span_count = self.ephemeral_spans.len();
         let before = (self.versions.clone(), self.clock.clone(), self.server_revision);
         let result = self.add_chains(backups, since).and_then(|()| match server {
             Some(server) => self.read_server(server).map(|()| self.relation()),
@@ -151,6 +163,7 @@ impl<'v> Past<'v> {
         if result != Ok(Relation::SameStore) {
             (self.versions, self.clock, self.server_revision) = before;
             self.values.truncate(end);
+            self.ephemeral_spans.truncate(span_count);
         }
         result
     }
@@ -193,6 +206,12 @@ impl<'v> Past<'v> {
             )
         }));
         clauses
+    }
+
+    fn close_gaps(&mut self) {
+        for span in &self.ephemeral_spans {
+            self.versions.close_gap(span);
+        }
     }
 
     fn relation(&self) -> Relation {
@@ -274,6 +293,10 @@ impl<'v> Past<'v> {
             scanned.spans[0] = *from.min(scanned.spans[0].start())..=*scanned.spans[0].end();
         }
         self.versions.end_pass(&scanned.spans);
+        if let Some(since) = chain.lineage.as_ref().and_then(|lineage| lineage.ephemeral_since) {
+            self.ephemeral_spans.push(since..=*scanned.spans[0].start());
+        }
+        self.close_gaps();
         for state in chain.states() {
             if let Some(time) = state.time {
                 // The time in a full backup's name is rounded down.

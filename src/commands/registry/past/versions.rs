@@ -123,6 +123,15 @@ impl Versions {
         });
     }
 
+    /// Records that no object was created, deleted or edited in `span`. It has an effect only if
+    /// the states at both of its ends are known.
+    pub fn close_gap(&mut self, span: &RangeInclusive<i64>) {
+        let are_known = [*span.start(), *span.end()].into_iter().all(|end| self.covers(end, end));
+        if are_known && !span.is_empty() && !self.covers(*span.start(), *span.end()) {
+            self.end_pass(std::slice::from_ref(span));
+        }
+    }
+
     /// The oldest known revision, or 0.
     pub fn start(&self) -> i64 {
         self.spans.first().map_or(0, |span| *span.start())

@@ -7,6 +7,7 @@
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
+use super::capture::Summary;
 use crate::backup::directory::Reserve;
 use crate::backup::ledger::Mark;
 use crate::backup::names::BackupFile;
@@ -23,8 +24,9 @@ pub struct Base {
     pub digest: String,
     pub mark: Mark,
     pub reserve: Reserve,
-    /// This process has just written it, which proves that the store continues it.
-    pub is_fresh: bool,
+    /// Its state. Present only if this process has just written it, which proves that the store
+    /// continues it.
+    pub summary: Option<Arc<Summary>>,
 }
 
 /// A handle to the shared state.

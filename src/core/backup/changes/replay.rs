@@ -176,7 +176,8 @@ struct Replay<'a> {
     rows: Rows<'a>,
     revision: i64,
     compacted: i64,
-    /// The revisions before and after each span that was compacted before it was sent.
+    /// The revisions before and after each span that was compacted before it was sent, and may
+    /// have had rows that are not ephemeral.
     gaps: Vec<(i64, i64)>,
     leases: BTreeMap<i64, LeaseRecord>,
     /// The leases of a piece that `limit` divides. Only those that have keys by then are restored.
@@ -314,7 +315,10 @@ impl<'a> Replay<'a> {
                 )));
             }
             self.rows.retain(kept, header.from);
-            self.gaps.push((header.from, header.compacted));
+            if !header.lacks_only_ephemeral_rows {
+                self.rows.note_gap();
+                self.gaps.push((header.from, header.compacted));
+            }
             self.compacted = header.compacted;
         }
         let leases = header.leases.iter().map(|lease| (lease.id, lease.record()));

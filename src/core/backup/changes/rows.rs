@@ -19,6 +19,7 @@ const BUFFER_BYTES: usize = 128 << 10;
 const ROW_OVERHEAD_BYTES: u64 = 64;
 
 type Visitor<'a> = &'a mut dyn FnMut(Revision, &RowFields<'_>) -> Result<(), Fault>;
+type RawVisitor<'a> = &'a mut dyn FnMut(&Rows<'_>, Revision, &RowFields<'_>) -> Result<(), Fault>;
 /// The last argument is false if a write that the log lacks may have superseded the row.
 pub type HistoryVisitor<'a> =
     &'a mut dyn FnMut(Revision, &RowFields<'_>, bool) -> Result<(), Fault>;
@@ -29,9 +30,23 @@ pub struct Rows<'a> {
     file: BufWriter<File>,
     count: usize,
     bytes: u64,
-    /// Of the rows up to `kept_through`, only these exist. Sorted.
+    existing: Survivors,
+    /// The rows that existed after the last gap in the log.
+    after_gap: Survivors,
+}
+
+/// The rows that a compaction has left.
+#[derive(Clone, Default)]
+struct Survivors {
+    /// Of the rows up to revision `through`, only these are left. Sorted.
     kept: Vec<Revision>,
-    kept_through: i64,
+    through: i64,
+}
+
+impl Survivors {
+    fn contains(&self, revision: Revision) -> bool {
+        revision.main > self.through || self.kept.binary_search(&revision).is_ok()
+    }
 }
 
 impl<'a> Rows<'a> {
@@ -42,8 +57,8 @@ impl<'a> Rows<'a> {
             file: BufWriter::with_capacity(BUFFER_BYTES, file),
             count: 0,
             bytes: 0,
-            kept: Vec::new(),
-            kept_through: 0,
+            existing: Survivors::default(),
+            after_gap: Survivors::default(),
         })
     }
 
@@ -70,13 +85,13 @@ impl<'a> Rows<'a> {
 
     /// Drops the rows up to revision `through` that are not among `kept`, which is sorted.
     pub fn retain(&mut self, mut kept: Vec<Revision>, through: i64) {
-        kept.retain(|revision| self.exists(*revision));
-        self.kept = kept;
-        self.kept_through = through;
+        kept.retain(|revision| self.existing.contains(*revision));
+        self.existing = Survivors { kept, through };
     }
 
-    fn exists(&self, revision: Revision) -> bool {
-        revision.main > self.kept_through || self.kept.binary_search(&revision).is_ok()
+    /// Records that writes which the log lacks may have superseded the rows dropped so far.
+    pub fn note_gap(&mut self) {
+        self.after_gap = self.existing.clone();
     }
 
     /// Writes the rows that a store at `revision` has after a compaction at `compacted`, and
@@ -117,8 +132,8 @@ impl<'a> Rows<'a> {
 
     /// Visits the rows up to revision `through`.
     fn scan(&mut self, full: &Database, through: i64, visit: Visitor<'_>) -> Result<(), Fault> {
-        self.scan_all(full, through, &mut |at, row, exists| {
-            if exists { visit(at, row) } else { Ok(()) }
+        self.read(full, through, &mut |rows, at, row| {
+            if rows.existing.contains(at) { visit(at, row) } else { Ok(()) }
         })
     }
 
@@ -129,10 +144,14 @@ impl<'a> Rows<'a> {
         through: i64,
         visit: HistoryVisitor<'_>,
     ) -> Result<(), Fault> {
+        self.read(full, through, &mut |rows, at, row| visit(at, row, rows.after_gap.contains(at)))
+    }
+
+    fn read(&mut self, full: &Database, through: i64, visit: RawVisitor<'_>) -> Result<(), Fault> {
         full.scan(schema::KEY, &mut |key, value| {
             let (key, row) = schema::decode_row(key, value)?;
             let is_wanted = !value.is_empty() && key.revision.main <= through;
-            if is_wanted { visit(key.revision, &row, self.exists(key.revision)) } else { Ok(()) }
+            if is_wanted { visit(self, key.revision, &row) } else { Ok(()) }
         })?;
         self.file.rewind().map_err(|error| unusable(self.scratch, &error))?;
         let mut input = BufReader::with_capacity(BUFFER_BYTES, self.file.get_ref());
@@ -147,7 +166,7 @@ impl<'a> Rows<'a> {
             if revision.main > through {
                 break;
             }
-            visit(revision, &row, self.exists(revision))?;
+            visit(self, revision, &row)?;
         }
         Ok(())
     }

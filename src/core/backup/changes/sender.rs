@@ -10,9 +10,9 @@
 //! # Events
 //!
 //! - **Nothing has changed:** nothing is sent.
-//! - **Only keys below `leases/`, `masterleases/`, `peerserverleases/` and `events/` in
-//!   `/registry/`, etcd's leases and the compacted revision have changed:** they wait for 12
-//!   intervals, two minutes or 1 MiB, whichever comes first.
+//! - **Only ephemeral rows (`server/kubernetes.rs`), etcd's leases and the compacted revision have
+//!   changed:** they wait for 12 intervals, two minutes or 1 MiB, whichever comes first. In the
+//!   default directory, they [wait for another change](#the-default-directory).
 //! - **The disk is nearly full, and the log exceeds its full backup or cannot be written:** a full
 //!   backup makes space (`backup/attempt.rs`) and starts a new chain.
 //! - **A full backup expires:** its log is removed with it.
@@ -35,7 +35,24 @@
 //!
 //! In a bucket, each piece costs one PUT and later one DELETE: at 60 s, at most 43,200 of each in
 //! 30 days. Every 60th piece adds two listings.
+//!
+//! # The default directory
+//!
+//! It is on the card, so an idle Kubernetes must cause no piece there. Its compactions then remove
+//! rows that were never sent. The sender classifies the new rows at every interval, before that can
+//! happen, and keeps only the last revision that it has inspected. Three records tell a reader that
+//! the missing revisions hide no change to an object:
+//!
+//! | The span ends at | Record |
+//! |---|---|
+//! | The next piece | `Header::lacks_only_ephemeral_rows` |
+//! | The next full backup | `Lineage::ephemeral_since` |
+//! | The running store | `backups.logDeferred` in the status |
+//!
+//! A clean shutdown sends the deferred rows, so that the next start can continue the chain. After a
+//! crash, nothing proves that the store continues a compacted end of the log, so a new chain begins.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
@@ -56,8 +73,8 @@ use crate::backup::transfer::Transfer;
 use crate::backup::watchdog::Watchdog;
 use crate::error::Fault;
 use crate::host;
-use crate::metrics::BACKUPS;
-use crate::server::{Handle, has_only_ephemeral_rows};
+use crate::metrics::{BACKUPS, DeferredSpan};
+use crate::server::Handle;
 
 /// A log of this many pieces is long. Twelve hours at 10 s are 4,320.
 const LONG_PIECES: u32 = 5000;
@@ -72,6 +89,8 @@ const AUDIT_PIECES: u32 = 60;
 const DEFERRED_INTERVALS: u32 = 12;
 /// The limit on that wait. Kubernetes compacts revisions after five minutes.
 const MAX_DEFERRAL: Duration = Duration::from_secs(120);
+/// A piece of this size is worth the writes that its file costs.
+const MAX_DEFERRED_BYTES: u64 = 1 << 20;
 const MIN_HEADROOM_BYTES: u64 = 1 << 20;
 
 /// The most pieces that are uploaded in 30 days. Each is removed later.
@@ -89,6 +108,8 @@ pub fn log_headroom(full_bytes: u64) -> u64 {
 /// does.
 pub struct LogSender {
     destination: Destination,
+    /// Whether ephemeral rows wait for another change, however long that takes.
+    is_default_dir: bool,
     encoding: Encoding,
     server: Handle,
     link: Link,
@@ -114,7 +135,9 @@ struct Tail {
     revision: i64,
     mark: Mark,
     /// `None` if only the listing is known.
-    summary: Option<Summary>,
+    summary: Option<Arc<Summary>>,
+    /// The rows after `revision`, up to this revision, are known to be ephemeral.
+    ephemeral_through: i64,
     /// The uncompressed size of the log.
     bytes: u64,
 }
@@ -122,12 +145,14 @@ struct Tail {
 impl Tail {
     fn of(chain: &Chain, base: &Base) -> Tail {
         let last = chain.pieces.last();
+        let revision = chain.end(Stop::End).revision;
         Tail {
             number: last.map_or(0, |piece| piece.number),
             name: last.map(|piece| piece.name.clone()).unwrap_or_default(),
-            revision: chain.end(Stop::End).revision,
+            revision,
             mark: last.map_or(base.mark, |piece| piece.mark),
-            summary: None,
+            summary: if last.is_none() { base.summary.clone() } else { None },
+            ephemeral_through: revision,
             bytes: chain.log_bytes().saturating_mul(ASSUMED_RATIO),
         }
     }
@@ -136,6 +161,13 @@ impl Tail {
     fn excess(&self, store_bytes: u64) -> u64 {
         u64::from(self.number / LONG_PIECES).max(self.bytes / LONG_BYTES.max(2 * store_bytes))
     }
+}
+
+/// The result of a successful step.
+enum Outcome {
+    /// The log has every change, up to this revision.
+    Current(i64),
+    Deferred(DeferredSpan),
 }
 
 /// The reason why the changes were not sent.
@@ -155,6 +187,7 @@ impl From<Fault> for Unsent {
 impl LogSender {
     pub fn new(
         destination: Destination,
+        is_default_dir: bool,
         recipients: Vec<Recipient>,
         server: Handle,
         link: Link,
@@ -164,6 +197,7 @@ impl LogSender {
             Encoding { compression: Compression::Gzip, recipients, ..Encoding::default() };
         LogSender {
             destination,
+            is_default_dir,
             encoding,
             server,
             link,
@@ -197,12 +231,13 @@ impl LogSender {
                 };
             }
             let started = Instant::now();
-            match self.step(!is_stopping && started - current_at < deferral) {
-                Ok(Some(revision)) => {
+            let is_due = !self.is_default_dir && started - current_at >= deferral;
+            match self.step(!is_stopping && !is_due) {
+                Ok(Outcome::Current(revision)) => {
                     BACKUPS.log_succeeded(revision, started);
                     current_at = started;
                 }
-                Ok(None) => BACKUPS.log_deferred(started),
+                Ok(Outcome::Deferred(span)) => BACKUPS.log_deferred(span, started),
                 Err(Unsent::Gap(reason)) => {
                     self.base = None;
                     self.request_full(reason);
@@ -222,11 +257,10 @@ impl LogSender {
         }
     }
 
-    /// Brings the log up to date, and returns its revision. Returns `None` if the changes can wait,
-    /// and it `may_defer` them.
-    fn step(&mut self, may_defer: bool) -> Result<Option<i64>, Unsent> {
+    /// Brings the log up to date, unless the changes can wait and it `may_defer` them.
+    fn step(&mut self, may_defer: bool) -> Result<Outcome, Unsent> {
         if self.server.revision() == 1 {
-            return Ok(Some(1));
+            return Ok(Outcome::Current(1));
         }
         let Some(base) = self.base.clone() else {
             self.destination.backups().inspect_err(|_| self.has_requested_full = false)?;
@@ -241,9 +275,10 @@ impl LogSender {
             1 => self.request_full("the log is long"),
             _ => return Err(Unsent::Gap("the log is too long")),
         }
-        if may_defer && self.can_wait(&tail)? {
-            self.tail = Some(tail);
-            return Ok(None);
+        if may_defer && let Some(through) = self.deferrable_through(&tail)? {
+            let span = DeferredSpan { after: tail.revision, through };
+            self.tail = Some(Tail { ephemeral_through: through, ..tail });
+            return Ok(Outcome::Deferred(span));
         }
         let extended = self.extend(&base, &mut tail);
         // A new chain gains no space unless the log is larger than its full backup.
@@ -259,21 +294,27 @@ impl LogSender {
         if is_audit_due && self.list(&base)?.name != tail.name {
             return Err(Unsent::Gap("the log does not end with the last piece that was sent"));
         }
-        Ok(Some(self.tail.insert(tail).revision))
+        Ok(Outcome::Current(self.tail.insert(tail).revision))
     }
 
-    /// Whether there are changes since `tail`, and all are Leases and Events.
-    fn can_wait(&self, tail: &Tail) -> Result<bool, Fault> {
-        let Some(sent) = tail.summary.as_ref().filter(|_| self.server.revision() > tail.revision)
-        else {
-            return Ok(false);
+    /// The store's revision, if all changes since `tail` can wait.
+    fn deferrable_through(&self, tail: &Tail) -> Result<Option<i64>, Fault> {
+        let Some(sent) = &tail.summary else { return Ok(None) };
+        let (after, max_bytes) = if self.is_default_dir {
+            (tail.ephemeral_through, u64::MAX)
+        } else if self.server.revision() > tail.revision {
+            (tail.revision, MAX_DEFERRED_BYTES)
+        } else {
+            return Ok(None);
         };
         let mut view = trusted_view(&self.server)?;
+        let revision = view.keyspace.revision();
         let mut inspect = || {
-            Ok(has_only_ephemeral_rows(&mut view.keyspace, tail.revision)?
-                && Summary::of(&mut view, tail.revision)?.differs_only_in_leases(sent))
+            Ok(self.server.has_only_ephemeral_rows(&mut view.keyspace, after, max_bytes)?
+                && Summary::of(&mut view, revision)?.differs_only_in_leases(sent))
         };
-        inspect().map_err(|fault| self.server.on_read_fault(fault))
+        let can_wait = inspect().map_err(|fault| self.server.on_read_fault(fault))?;
+        Ok(can_wait.then_some(revision))
     }
 
     fn request_full(&mut self, reason: &str) {
@@ -316,7 +357,7 @@ impl LogSender {
     /// It may not: a power cut can take writes that were already sent, and the card may be an old
     /// image.
     fn find_tail(&mut self, base: &Base) -> Result<Tail, Unsent> {
-        let tail = self.list(base)?;
+        let mut tail = self.list(base)?;
         let transfer = self.transfer(base);
         remove_partial_pieces(&transfer.destination)?;
         self.ledger.abort_upload(&self.destination);
@@ -325,7 +366,7 @@ impl LogSender {
         }) {
             return Err(Unsent::Gap("the last piece cannot be verified"));
         }
-        if base.is_fresh && tail.number == 0 {
+        if base.summary.is_some() && tail.number == 0 {
             return Ok(tail);
         }
         if self.server.revision() < tail.revision {
@@ -353,6 +394,9 @@ impl LogSender {
             BACKUPS.log_ends_at(base.file.revision);
             return Err(Unsent::Gap("the store lacks the last write in the log"));
         }
+        if summary.mark(&base.digest).tables == tail.mark.tables {
+            tail.summary = Some(Arc::new(summary));
+        }
         Ok(tail)
     }
 
@@ -374,7 +418,8 @@ impl LogSender {
             revision,
             term: view.applied.term.0,
             index: view.applied.index.0,
-            ..summary.changes_since(tail.summary.as_ref())
+            lacks_only_ephemeral_rows: view.keyspace.compacted() <= tail.ephemeral_through,
+            ..summary.changes_since(tail.summary.as_deref())
         };
         let keyspace = view.keyspace;
         let stream = SnapshotStream::of(self.destination.stall_timeout(), move |producer| {
@@ -388,7 +433,8 @@ impl LogSender {
         }
         let name = Piece::name(number, now, revision, mark, base.file.is_encrypted);
         let bytes = tail.bytes + self.upload(base, &name, stream)?;
-        *tail = Tail { number, name, revision, mark, summary: Some(summary), bytes };
+        let summary = Some(Arc::new(summary));
+        *tail = Tail { number, name, revision, mark, summary, ephemeral_through: revision, bytes };
         Ok(true)
     }
 

@@ -17,7 +17,7 @@ use crate::server::health::{
     Protection, Setup, SyncCounts, kept_files, unfinished_commands,
 };
 use crate::server::kubernetes::{
-    has_api_server, has_kubernetes, has_only_ephemeral_rows, has_revision_limit, stored_bootstrap,
+    has_api_server, has_kubernetes, has_revision_limit, stored_bootstrap,
 };
 use crate::server::message::Input;
 use crate::server::repair_log::{History, PowerCut};
@@ -110,6 +110,9 @@ impl MemberHealth {
     }
 }
 
+/// Most bytes of unsaved rows that a status request reads. More than that count as unsaved work.
+const MAX_INSPECTED_BYTES: u64 = 1 << 20;
+
 impl Handle {
     /// Collects this member's health. Blocks for at most three seconds, whatever the disk and the
     /// event loop do.
@@ -200,7 +203,8 @@ impl Handle {
         // Behind NAT, the others reach this member at an address that its board does not have.
         let is_reached = self.shared.health.members.is_reached(self.shared.host.clock.now());
         let is_work_saved = BACKUPS.status().map_or(Ok(false), |backups| {
-            has_only_ephemeral_rows(&mut store.snapshot(), backups.saved_revision)
+            let known = backups.deferred.map_or(backups.saved_revision, |span| span.through);
+            self.has_only_ephemeral_rows(&mut store.snapshot(), known, MAX_INSPECTED_BYTES)
         });
         let mut figures = Figures {
             store: self.store_stats(),

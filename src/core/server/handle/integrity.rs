@@ -2,7 +2,8 @@
 
 use super::Handle;
 use crate::error::Fault;
-use crate::server::kubernetes::cluster_uid;
+use crate::mvcc::StoreSnapshot;
+use crate::server::kubernetes::{cluster_uid, has_only_ephemeral_rows};
 use crate::server::repair_log::{RECENT_DAYS, is_recent};
 use crate::server::state::StateView;
 use crate::server::state::skip::Skip;
@@ -58,6 +59,17 @@ impl Handle {
     /// The identity of the Kubernetes cluster that uses the store, if one does.
     pub(crate) fn kubernetes_uid(&self) -> Result<Option<String>, Fault> {
         cluster_uid(&self.shared.state.store).map_err(|fault| self.shared.on_read_fault(fault))
+    }
+
+    /// Whether the changes in `keyspace` after `revision` take at most `max_bytes`, and are all
+    /// Kubernetes's Leases, Events and Node status.
+    pub(crate) fn has_only_ephemeral_rows(
+        &self,
+        keyspace: &mut StoreSnapshot,
+        revision: i64,
+        max_bytes: u64,
+    ) -> Result<bool, Fault> {
+        has_only_ephemeral_rows(&self.shared.state.store, keyspace, revision, max_bytes)
     }
 
     /// Summarises the repair log and the last comparison of hashes.

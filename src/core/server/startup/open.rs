@@ -13,7 +13,7 @@ use super::recovery::{RecoveredWal, wal_layout};
 use super::tuning::Tuning;
 use crate::auth::SimpleTokens;
 use crate::backend;
-use crate::config::{Config, ExtraConfig};
+use crate::config::{Backups, Config, ExtraConfig};
 use crate::data_dir::Marker;
 use crate::error::Fault;
 use crate::host::Host;
@@ -94,10 +94,10 @@ pub(crate) fn open(
     let wal_layout = wal_layout(config, tuning);
     let repairs = RepairLog::load(&dirs, config.unsafe_no_fsync);
     let anchor = cluster.hooks.backups.and_then(|_| Anchor::load(&dirs));
-    // A backup log bridges any gap in the WAL, and causes no early backup that would shrink the pin
+    // A backup log that bridges any gap in the WAL causes no early backup that would shrink the pin
     // again.
-    let has_log = config.backups.as_ref().is_some_and(|backups| backups.log_interval.is_some());
-    let pin = if has_log { wal::Pin::default() } else { wal::Pin::growing() };
+    let is_bridged = config.backups.as_ref().is_some_and(Backups::log_bridges_wal);
+    let pin = if is_bridged { wal::Pin::default() } else { wal::Pin::growing() };
     pin.set(anchor.as_ref().map(|anchor| anchor.applied().index));
     let start = Startup {
         config,

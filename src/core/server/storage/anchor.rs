@@ -6,8 +6,8 @@
 //!
 //! After verifying a full backup, the member writes the anchor, and *pins* the WAL's segments after
 //! that entry (`wal/pin.rs`). It keeps up to 64 MiB or 2048 files of that WAL. Without a backup
-//! log, it keeps up to 512 MiB, as far as that is an eighth of the free space, and takes early
-//! backups (`backup/early.rs`).
+//! log, or with that of the default directory, it keeps up to 512 MiB, as far as that is an eighth
+//! of the free space, and takes early backups (`backup/early.rs`).
 //!
 //! Beyond the limit, or once less than 64 MiB of the disk are free, rolling the backup forward
 //! needs the backup log (`docs/backups.md`), and is otherwise impossible until the next full

@@ -53,16 +53,9 @@ impl Cluster {
     fn start(has_log: bool, provider: &str) -> Cluster {
         let dir = TempDir::new().unwrap();
         let place = dir.path().display();
-        let server = match has_log {
-            true => Server::builder()
-                .packaged()
-                .flag(format!("--backup-dir={place}"))
-                .flag("--backup-log-interval=10s")
-                .start(),
-            false => {
-                Server::builder().packaged().flag(format!("--backup-default-dir={place}")).start()
-            }
-        };
+        let builder = Server::builder().packaged().flag(format!("--backup-default-dir={place}"));
+        let server =
+            if has_log { builder.start() } else { builder.flag("--backup-log-interval=0").start() };
         let plane = ControlPlane::start_apiserver_only(
             &(&server).into(),
             &[&encryption_flag(&dir, &[provider])],

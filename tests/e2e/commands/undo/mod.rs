@@ -1,6 +1,7 @@
 //! `undo` on hand-made objects. `compat/kubernetes/undo` has a real control plane and Helm.
 
 mod controllers;
+mod default_directory;
 mod mistakes;
 mod moments;
 mod safety;

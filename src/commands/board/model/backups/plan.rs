@@ -68,13 +68,11 @@ pub fn check_destination(text: &str, is_dir: bool) -> Result<(), String> {
     ))
 }
 
-/// How often changes are sent to `destination`. A bucket charges for each request, and a log on the
-/// card would only wear it.
-pub fn log_interval(destination: &Destination) -> Option<Duration> {
+/// How often changes are sent to `destination`. A bucket charges for each request.
+pub fn log_interval(destination: &Destination) -> Duration {
     match destination {
-        Destination::Directory(dir) if dir == Path::new(DEFAULT_BACKUP_DIR) => None,
-        Destination::Directory(_) => Some(Duration::from_secs(10)),
-        Destination::Bucket(_) => Some(Duration::from_secs(60)),
+        Destination::Directory(_) => Duration::from_secs(10),
+        Destination::Bucket(_) => Duration::from_secs(60),
     }
 }
 

@@ -15,7 +15,7 @@ use crate::board::machine::access::{check_value, unit_text};
 use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::{
-    BACKUP_DROP_IN, BACKUP_VARIABLES, TRIAL_DROP_IN, TRIAL_VARIABLES,
+    BACKUP_DROP_IN, BACKUP_VARIABLES, DEFAULT_BACKUP_DIR, TRIAL_DROP_IN, TRIAL_VARIABLES,
 };
 use crate::board::model::service::encryption::RECIPIENTS;
 use crate::board::model::service::{Restart, Service, reload_units};
@@ -71,17 +71,23 @@ impl BackupSettings {
         variables
             .extend(ca.as_ref().map(|(copy, _)| ("AWS_CA_BUNDLE", copy.display().to_string())));
         variables.iter().try_for_each(|(name, value)| check_value(value, name))?;
+        // An empty value selects the server's own interval for the default directory.
+        let interval = match destination {
+            Some(Destination::Directory(dir)) if dir == Path::new(DEFAULT_BACKUP_DIR) => {
+                String::new()
+            }
+            Some(other) => format!("{}s", log_interval(other).as_secs()),
+            None => String::new(),
+        };
         // Unlike the variables, this yields to /etc/default/bramble.
-        let interval = destination.and_then(log_interval).unwrap_or_default();
-        let mut directives =
-            format!("Environment=ETCD_BACKUP_LOG_INTERVAL={}s\n", interval.as_secs());
+        let mut directives = format!("Environment=ETCD_BACKUP_LOG_INTERVAL={interval}\n");
         if let Some(Destination::Directory(dir)) = destination
             && let Some(path) = writable_path(dir, mounts).map_err(failure)?
         {
             directives += &format!("ReadWritePaths=\"-{}\"\n", unit_text(&path));
         }
         if let Some(Destination::Directory(dir)) = destination
-            && !interval.is_zero()
+            && !interval.is_empty()
         {
             // While the disk is missing, this guess keeps the settings unchanged.
             let point = mounts.holding(dir).map_or(parent(dir), |mount| &mount.point);

@@ -5,6 +5,7 @@ use serde::Serialize;
 use super::MemberStatus;
 use crate::api::http::findings::Verdict;
 use crate::finding::Finding;
+use crate::metrics::DeferredSpan;
 use crate::server::{Health, VolumeReport};
 
 #[derive(Serialize)]
@@ -118,6 +119,7 @@ struct Backups<'a> {
     is_unsaved_known: bool,
     log_interval_seconds: Option<u64>,
     log_error: Option<&'a str>,
+    log_deferred: Option<DeferredSpan>,
     is_encrypted: bool,
     recipients: &'a [String],
 }
@@ -196,6 +198,7 @@ pub fn write(status: &MemberStatus) -> String {
         is_unsaved_known: backups.revision.is_some() || backups.is_store_empty,
         log_interval_seconds: backups.log.as_ref().map(|log| log.interval.as_secs()),
         log_error: backups.log.as_ref().and_then(|log| log.error.as_deref()),
+        log_deferred: backups.deferred,
         is_encrypted: status.health.setup.recipients.is_some(),
         recipients: status.health.setup.recipients.as_deref().unwrap_or_default(),
     });

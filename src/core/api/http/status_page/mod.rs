@@ -250,8 +250,8 @@ impl MemberStatus {
         let time = backups
             .log
             .as_ref()
-            .filter(|log| log.is_deferring)
-            .map_or(backups.unsaved_for, |log| log.lag);
+            .zip(backups.deferred)
+            .map_or(backups.unsaved_for, |(log, _)| log.lag);
         let is_saved = self.health.figures.is_work_saved && self.health.blocked_for.is_none();
         (backups.unsaved_revisions > 0 && !is_saved).then(|| time.max(Duration::from_secs(1)))
     }

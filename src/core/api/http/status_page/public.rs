@@ -51,7 +51,6 @@ fn public_backups(all: &BackupStatus) -> BackupStatus {
     let public_log = |log: &LogStatus| LogStatus {
         interval: log.interval,
         lag: log.lag,
-        is_deferring: log.is_deferring,
         error: log.error.as_ref().map(withhold),
         ..LogStatus::default()
     };
@@ -68,6 +67,7 @@ fn public_backups(all: &BackupStatus) -> BackupStatus {
         is_age_unknown: all.is_age_unknown,
         is_store_empty: all.is_store_empty,
         log: all.log.as_ref().map(public_log),
+        deferred: all.deferred,
         saved_revision: all.saved_revision,
         unsaved_revisions: all.unsaved_revisions,
         unsaved_for: all.unsaved_for,
