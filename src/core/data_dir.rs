@@ -49,6 +49,9 @@ pub enum Marker {
     /// The member has deleted its checkpoint to make room for a peer's, so its absence is no
     /// corruption.
     Discarded,
+    /// The packaged service may start without a store, whatever backups it has. It is in the data
+    /// directory itself, and lasts until the next start.
+    MayStartEmpty,
     /// The member has stopped for this reason.
     Verdict(Verdict),
 }
@@ -162,6 +165,7 @@ impl DataDir {
     pub fn marker(&self, marker: Marker) -> PathBuf {
         match marker {
             Marker::Restored => self.root.join(RESTORED),
+            Marker::MayStartEmpty => self.root.join("member.may-start-empty"),
             Marker::Recover => self.member.join("recover"),
             Marker::Filling => self.member.join("filling"),
             Marker::Discarded => self.member.join("discarded"),

@@ -10,6 +10,7 @@
 //! | [`encryption`], [`gzip`], [`attachments`] | The layers: age, and gzip with the attached files in its headers |
 //! | [`member_state`] | The newest consistent state of a stopped member |
 //! | [`roll_forward`], [`startup`] | Bring a backup up to date with the WAL; repair or fill a starting member |
+//! | [`empty_start`] | Keep the packaged service from starting empty beside its backups |
 //! | [`status`] | The figures of `snapshot status` |
 //! | [`keyspace`] | Read a snapshot's keys and their history without restoring it |
 //! | [`mod@import`], [`mod@restore`], [`staging`] | Turn a snapshot into a checkpoint; create a data directory around it |
@@ -34,6 +35,7 @@ mod defects;
 mod destination;
 mod directory;
 mod early;
+mod empty_start;
 mod encoder;
 mod encryption;
 mod export;
@@ -76,6 +78,7 @@ pub use changes::{Chain, Replayed, Stop, log_name, requests_per_month};
 pub use checksum::Verifier;
 pub use defects::{Defect, find as find_defects};
 pub use destination::{Destination, SUBDIRECTORY};
+pub(crate) use empty_start::check_empty_start;
 pub use encoder::{Compression, Encoding};
 pub use encryption::{Identities, Recipient, check_recipients};
 pub use export::save;

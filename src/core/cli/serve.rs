@@ -179,7 +179,9 @@ fn start(
             status: Some(endpoints.wait_status()),
             backups: backups.as_ref().map(|backups| backups as _),
         };
-        let started = migrate::prepare_data_dir(owned_config).and_then(|()| {
+        let prepared = backup::check_empty_start(owned_config, &extra)
+            .and_then(|()| migrate::prepare_data_dir(owned_config));
+        let started = prepared.and_then(|()| {
             Server::start_with_extra(
                 owned_config,
                 &extra,

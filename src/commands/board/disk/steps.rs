@@ -71,6 +71,7 @@ pub fn commit(place: &StoreDir, service: &Service, present: &Store) -> Result<()
 /// Points the stopped service, which has no store, at `place`. The caller fills that.
 pub fn relocate_without_store(place: &StoreDir, service: &Service) -> Result<()> {
     place.create()?;
+    store::allow_empty_start(&place.dir)?;
     place.give_to_service()?;
     place.configure(service)?;
     // Lost settings must not start an empty store.

@@ -12,7 +12,7 @@ use bramble_core::server::InstalledRoster;
 use super::pending::{self, Pending};
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::DISK_VARIABLES;
-use crate::board::model::k3s::state::SWITCH;
+use crate::board::model::k3s::state::{FRESH, SWITCH};
 use crate::board::model::k3s::{Datastore, K3sFacts, StoreKind};
 use crate::board::model::lockout;
 use crate::board::model::service::{Unit, UnitState};
@@ -91,14 +91,19 @@ fn unmounted_above(dir: &Path, fstab: &Mounts, mounts: &Mounts) -> Option<PathBu
     fstab.above(dir).map(|mount| mount.point.clone()).filter(|point| !is_mounted(point)).min()
 }
 
-/// `bramble disk` leaves this state when it gives up a dead disk.
+/// `bramble disk` leaves this state when it gives up a dead disk, and the service when it finds
+/// backups of a Kubernetes but no store.
 fn awaited_data(dirs: &DataDir) -> Option<Finding> {
+    let restore = format!(
+        "restore a backup. To start with an empty store instead, run `{FRESH}`, or delete {}",
+        dirs.staging().display()
+    );
     let (advice, command) = match InstalledRoster::read() {
         _ if dirs.member.exists() || !dirs.staging().exists() => return None,
         Some(roster) if roster.boards.len() > 1 => {
             ("copy that from the other boards", "sudo bramble cluster rejoin")
         }
-        _ => ("restore a backup", "sudo bramble restore"),
+        _ => (restore.as_str(), "sudo bramble restore"),
     };
     let message = format!("bramble.service has no store, because it awaits its data: {advice}.");
     Some(Finding::new("restore-unfinished", Critical, message).run(command.to_owned()))

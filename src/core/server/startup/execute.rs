@@ -224,6 +224,7 @@ impl Startup<'_> {
         self.dirs.clear(Marker::Restored)?;
         self.dirs.clear(Marker::Recover)?;
         self.dirs.clear(Marker::Discarded)?;
+        self.dirs.clear(Marker::MayStartEmpty)?;
         self.record_start(is_replacement, first.joined_as())?;
         let needs_scrub =
             !is_replacement && self.close_incidents(repair, was_erased, log.repaired.as_deref());

@@ -27,7 +27,8 @@
 //! `rival` and `second-cluster`. *Peers may repair* a member that has peers, is not forced, and has
 //! *repairs on* (`--on-corruption=repair`). A member is *anchored* if backups are scheduled and it
 //! has an anchor (`server/storage/anchor.rs`). A *restore is wanted* with `--restore-if-empty`,
-//! unless the member is joining a cluster.
+//! unless the member is joining a cluster. The packaged service does not get as far as this table
+//! with an empty store beside its backups of a Kubernetes (`backup/empty_start.rs`).
 //!
 //! # Files
 //!

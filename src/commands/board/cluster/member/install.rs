@@ -34,7 +34,7 @@ use crate::board::machine::folder::{
     self, CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED, MEMBER_CERT, MEMBER_KEY, REVOKED,
 };
 use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
-use crate::board::machine::store::{Aside, Store};
+use crate::board::machine::store::{Aside, Store, discard_staging};
 use crate::board::model::k3s::handover::is_held;
 use crate::board::model::pki::certificates;
 use crate::board::model::pki::kubernetes::Endpoints;
@@ -346,7 +346,9 @@ impl Installer<'_> {
         }
         let kind =
             if matches!(question, Some(Doubt::GiveUp(_))) { Aside::Old } else { Aside::Unused };
-        self.service.move_store_aside(kind).map(drop)
+        self.service.move_store_aside(kind)?;
+        // After a reinstallation, the service may be waiting for a restore of the old store.
+        discard_staging(&self.service.config)
     }
 
     /// Installs the files and enables the service. The configuration is generated again from the

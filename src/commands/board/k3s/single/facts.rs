@@ -1,9 +1,11 @@
 //! Inspects k3s, the service and its store. It changes nothing.
 
+use std::fs;
 use std::path::Path;
 
 use bramble_core::config::Tls;
 use bramble_core::data_dir::DataDir;
+use bramble_core::ext::ConfigExt as _;
 use bramble_core::migrate::EtcdMember;
 use bramble_core::pb::etcdserverpb::Member;
 use bramble_core::server::offline::check_stopped;
@@ -12,7 +14,7 @@ use super::plan::refused;
 use crate::board::machine::store::{Store, Summary};
 use crate::board::model::k3s::drop_in::Texts;
 use crate::board::model::k3s::facts::StoreFacts;
-use crate::board::model::k3s::{Datastore, Installation, Journal, K3sFacts};
+use crate::board::model::k3s::{Datastore, Installation, Journal, K3sFacts, StoreKind};
 use crate::board::model::pki::certificates;
 use crate::board::model::remote::probe;
 use crate::board::model::service::Service;
@@ -47,6 +49,14 @@ impl Node {
             journal.as_ref(),
         );
         Ok(Node { service, k3s, journal, facts, store: store.intact().cloned() })
+    }
+
+    /// Whether the service of a single board has no store, and waits for one. A restore or a move
+    /// that has begun leaves files in the staging directory, and does not count.
+    pub fn awaits_restore(&self) -> bool {
+        let staged = fs::read_dir(self.service.config.dirs().staging());
+        self.facts.store.kind == StoreKind::Empty
+            && staged.is_ok_and(|mut entries| entries.next().is_none())
     }
 
     /// The datastore that k3s would select now.

@@ -74,9 +74,7 @@ pub fn move_aside(
 /// Creates the staging directory, so that a reboot does not start an empty store once the old one
 /// is gone.
 pub fn block_empty_start(data_dir: &Path) -> Result<(), Fault> {
-    // systemd's link remains if the directory behind it was deleted.
-    let dir = fs::read_link(data_dir)
-        .map_or_else(|_| data_dir.to_owned(), |target| parent(data_dir).join(target));
+    let dir = behind_link(data_dir);
     let staging = DataDir::at(&dir).staging();
     DirBuilder::new()
         .recursive(true)
@@ -85,6 +83,21 @@ pub fn block_empty_start(data_dir: &Path) -> Result<(), Fault> {
         .map_err(|error| Fault::io("create", &staging, &error))?;
     sync_dir(&dir)?;
     sync_dir(parent(&dir))
+}
+
+/// Records that the owner has given the store up, so that the service starts empty although it has
+/// backups. A staging directory still keeps it from starting.
+pub fn allow_empty_start(data_dir: &Path) -> Result<(), Fault> {
+    let dir = behind_link(data_dir);
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
+    created.map_err(|error| Fault::io("create", &dir, &error))?;
+    DataDir::at(&dir).set(Marker::MayStartEmpty)
+}
+
+/// The real place of `data_dir`. systemd's link remains if the directory behind it was deleted.
+fn behind_link(data_dir: &Path) -> PathBuf {
+    fs::read_link(data_dir)
+        .map_or_else(|_| data_dir.to_owned(), |target| parent(data_dir).join(target))
 }
 
 /// Removes the files of an interrupted conversion or restore. The server would refuse to start on

@@ -19,7 +19,8 @@ use crate::terminal::progress::with_elapsed;
 use crate::terminal::{Result, failure};
 
 pub use aside::{
-    Aside, block_empty_start, discard_staging, first_unused, move_aside, move_files_aside,
+    Aside, allow_empty_start, block_empty_start, discard_staging, first_unused, move_aside,
+    move_files_aside,
 };
 pub use copy::copy_tree;
 

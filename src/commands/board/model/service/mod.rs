@@ -270,8 +270,11 @@ impl Service {
     }
 
     /// Moves the stopped service's store aside. Returns the data directory that now holds it, if
-    /// there was one.
+    /// there was one. The next start may then be empty, unless a staging directory exists.
     pub fn move_store_aside(&self, kind: Aside) -> Result<Option<PathBuf>> {
+        self.link_data_dir()?;
+        // A full disk must not end a restore. Without the marker, the service waits and says why.
+        _ = store::allow_empty_start(&self.config.data_dir);
         Ok(store::move_aside(&self.config.data_dir, self.config.wal_dir.as_deref(), kind)?)
     }
 
