@@ -101,7 +101,7 @@ pub use restore::{
 };
 pub use roll_forward::salvage_with_backup;
 pub(crate) use schedule::{WORKER_THREAD, start_schedule};
-pub use source::Source;
+pub use source::{K3S_COPIES, Source};
 pub use staging::{Staging, chown_tree};
 pub(crate) use startup::OwnBackups;
 pub use status::{SnapshotStatus, scratch_dir};

@@ -1,7 +1,8 @@
 //! Resolves the argument of a command that reads backups, and opens the state that it names.
 //!
-//! For a backup directory called `bramble`, its parent works as a source too. Every command that
-//! reads or creates a data directory refuses that of a running member.
+//! For a backup directory called `bramble`, its parent works as a source too. So does a copy of
+//! k3s's `server/db`. Every command that reads or creates a data directory refuses that of a running
+//! member.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -18,6 +19,11 @@ use crate::error::Fault;
 use crate::host::retry_as_owner;
 use crate::pending_file::parent;
 use crate::plural::counted;
+
+/// The names of the snapshot that the package keeps in k3s's `server/db`: plain, and encrypted.
+pub const K3S_COPIES: [&str; 2] = ["bramble-backup.db.gz", "bramble-backup.db.gz.age"];
+/// Where a copy of k3s's `db`, `server` or data directory has that snapshot.
+const K3S_DIRS: [&str; 3] = ["", "db", "server/db"];
 
 /// Where a state comes from.
 pub enum Source {
@@ -53,7 +59,11 @@ impl Source {
             return Ok(Source::Store(path.to_owned()));
         }
         if retry_as_owner(path, || path.metadata()).is_ok_and(|metadata| metadata.is_dir()) {
-            return Ok(Source::Scheduled(Destination::Directory(path.to_owned()).or_nested()?));
+            let destination = Destination::Directory(path.to_owned()).or_nested()?;
+            return Ok(match Source::k3s_copy_in(path) {
+                Some(copy) if destination.backups()?.is_empty() => copy,
+                _ => Source::Scheduled(destination),
+            });
         }
         Ok(match path.file_name().and_then(|name| name.to_str()) {
             Some(name) => {
@@ -61,6 +71,21 @@ impl Source {
             }
             None => Source::Stream(path.to_owned()),
         })
+    }
+
+    /// The snapshot in a copy of k3s's directory. A job that deletes nothing can have collected both
+    /// kinds, and the later one counts.
+    fn k3s_copy_in(copy: &Path) -> Option<Source> {
+        let mut found = Vec::new();
+        for dir in K3S_DIRS.map(|dir| copy.join(dir)) {
+            for name in K3S_COPIES {
+                if let Ok(time) = dir.join(name).metadata().and_then(|file| file.modified()) {
+                    found.push((time, dir.clone(), name));
+                }
+            }
+        }
+        let (_, dir, name) = found.into_iter().max()?;
+        Some(Source::File(Destination::Directory(dir), name.to_owned()))
     }
 
     /// The directory or bucket, if the source is one or is in one.

@@ -16,6 +16,7 @@ use bramble_core::data_dir::DataDir;
 
 use super::watcher::{Watcher, unit_paths};
 use crate::board::model::backups::carried::refresh;
+use crate::board::model::backups::k3s_copy;
 use crate::board::model::k3s::datastore::place_tombstone;
 use crate::board::model::k3s::installation::Activity;
 use crate::board::model::k3s::{Installation, K3sFacts, Role};
@@ -35,9 +36,9 @@ const K3S_START_TIMEOUT: Duration = Duration::from_secs(600);
 /// may never stop changing.
 const MAX_REPEATS: usize = 3;
 
-/// Updates the carried files and the reports for the status, and asks
-/// for a backup if one is due. It takes no lock, because it runs whenever another command starts
-/// the service.
+/// Updates the snapshot in k3s's `server/db`, the carried files and the reports for the status, and
+/// asks for a backup if one is due. It does not take the commands' lock, because it runs whenever
+/// another command starts the service.
 pub fn follow_change() -> Result<()> {
     let Some(data_dir) = Unit::query()?.variable("ETCD_DATA_DIR")? else { return Ok(()) };
     let dirs = DataDir::at(Path::new(&data_dir));
@@ -45,6 +46,12 @@ pub fn follow_change() -> Result<()> {
         return Ok(());
     }
     pending::publish();
+    // This comes first, because only the loop below notices the changes that happen meanwhile.
+    if let Ok(service) = Service::inspect()
+        && service.is_running()
+    {
+        k3s_copy::refresh_or_warn(&service);
+    }
     let start = Instant::now();
     let mut is_due = false;
     let mut repeats = 0;

@@ -20,6 +20,7 @@ use crate::board::k3s::single::rollback::rename;
 use crate::board::machine::folder::{self, INSTALLED};
 use crate::board::machine::paths::CLUSTER_DROP_IN;
 use crate::board::machine::store::{Aside, discard_staging, move_files_aside, open_stopped};
+use crate::board::model::backups::k3s_copy;
 use crate::board::model::k3s::{
     Datastore, Handover, Installation, LogEnd, Origin, Role, Settings, Stage, handover,
 };
@@ -262,6 +263,7 @@ pub fn clean() -> Result<()> {
     drop(Scratch::of(&settings));
     folder::remove(join_file(&settings))?;
     service.move_store_aside(Aside::Old)?;
+    k3s_copy::remove(&settings)?;
     discard_staging(&service.config)?;
     folder::remove(CLUSTER_DROP_IN)?;
     Tuning::packaged().write()?;

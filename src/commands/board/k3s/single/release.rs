@@ -6,6 +6,7 @@ use bramble_core::backup::{Backup, MemberState, scratch_dir};
 use super::facts::Node;
 use super::sqlite;
 use crate::board::machine::store::{Aside, Store, discard_staging};
+use crate::board::model::backups::k3s_copy;
 use crate::board::model::k3s::datastore::{self, SQLITE_ENDPOINT};
 use crate::board::model::k3s::{Datastore, Fit, Journal, StoreKind, drop_in};
 use crate::board::model::service::k3s;
@@ -120,6 +121,7 @@ pub fn finish(node: &Node, journal: Journal) -> Result<()> {
     if matches!(kind, StoreKind::Copy | StoreKind::Empty) {
         service.tuning.without_switch().write()?;
     }
+    k3s_copy::remove(&node.k3s.settings)?;
     if journal.copy.is_some() {
         discard_staging(config)?;
     }

@@ -7,6 +7,7 @@
 //! settings.rs   the files of the settings, which are tried before they are kept
 //! carried.rs    the copy of the description that backups carry
 //! discard.rs    moves the backups of a discarded store aside
+//! k3s_copy.rs   the snapshot in k3s's `server/db`
 //! ```
 //!
 //! The service takes every backup itself, so a success also proves its user, its sandbox and its
@@ -16,6 +17,7 @@ pub mod carried;
 pub mod change;
 pub mod directory;
 mod discard;
+pub mod k3s_copy;
 pub mod plan;
 pub mod settings;
 
@@ -37,7 +39,9 @@ pub use discard::move_backups_aside;
 /// Has the running service take a backup that carries Kubernetes's current files.
 pub fn back_up_now(service: &Service) -> Result<()> {
     refresh_or_warn(&service.config.dirs(), None);
-    back_up(service)
+    back_up(service)?;
+    k3s_copy::refresh_or_warn(service);
+    Ok(())
 }
 
 /// The destination of the service's backups, unless they are off.
