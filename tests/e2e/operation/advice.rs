@@ -30,14 +30,6 @@ fn system_switch_only_mentions_low_wear() {
 }
 
 #[test]
-fn system_switch_warns_that_file_backups_go_stale() {
-    for (start, command) in [(Start::Sqlite, SWITCH), (Start::Etcd, SWITCH_ALL)] {
-        let Some(site) = start.boot() else { return };
-        site.prints(&format!("{command} --dry-run"), &["server/db", "/var/lib/bramble-backups"]);
-    }
-}
-
-#[test]
 fn system_etcd_with_a_separate_wal_is_sent_to_migrate() {
     let Some(site) = Site::boot() else { return };
     site.ok("systemctl disable --now bramble; ./k3s install --cluster-init=true --etcd-arg=wal-dir=/mnt/ssd/wal");

@@ -11,6 +11,7 @@ mod etcd_snapshots;
 mod first_minutes;
 mod interrupted;
 mod login;
+mod lost_store;
 mod new_card;
 mod purge;
 // LMDB's layout depends on the word size, and the fixtures are from a 64-bit binary.

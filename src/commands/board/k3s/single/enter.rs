@@ -43,6 +43,7 @@ pub fn run(node: &mut Node, request: &SwitchArgs, operation: &Operation) -> Resu
     let asks = operation.consent.can_ask();
     let step = match plan::switch(&node.facts, request.choice, asks)? {
         Switch::Ask => plan::switch(&node.facts, Some(ask(node)?), asks)?,
+        Switch::Select | Switch::Adjust if declines_restore(node, request) => Switch::Fresh(None),
         step => step,
     };
     let proposal = Proposal::make(node, step, request.wishes, asks)?;
@@ -81,6 +82,11 @@ pub fn run(node: &mut Node, request: &SwitchArgs, operation: &Operation) -> Resu
         }
     }
     Ok(())
+}
+
+/// Whether the service waits for a restore, and the owner asks for an empty cluster instead.
+fn declines_restore(node: &Node, request: &SwitchArgs) -> bool {
+    request.choice == Some(Choice::Fresh) && node.awaits_restore() && !node.facts.runs_on_store()
 }
 
 fn ask(node: &Node) -> Result<Choice> {

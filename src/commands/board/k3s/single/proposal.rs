@@ -23,7 +23,7 @@ use super::{etcd_duties, sqlite};
 use crate::board::disk::StoreDir;
 use crate::board::machine::folder::existing_part;
 use crate::board::machine::mounts::Mounts;
-use crate::board::machine::paths::{DEFAULT_BACKUP_DIR, DISK_VARIABLES};
+use crate::board::machine::paths::DISK_VARIABLES;
 use crate::board::model::description;
 use crate::board::model::k3s::{
     Datastore, Direction, Snapshots, StoreKind, carried_files, elections, state,
@@ -95,11 +95,20 @@ impl Proposal {
     /// The part that concerns only the store: its disk, its settings and its size. A switch of
     /// several servers needs no more.
     pub fn for_store(node: &Node, step: &Switch, wishes: Wishes, asks: bool) -> Result<Proposal> {
+        let replaces_store = match step {
+            Switch::Fresh(_) => true,
+            Switch::Convert(_) => node.awaits_restore(),
+            Switch::Adjust | Switch::Select | Switch::Continue(_) | Switch::Ask => false,
+        };
         if node.service.config.dirs().staging().exists()
             && node.journal.is_none()
-            && !matches!(step, Switch::Fresh(_))
+            && !replaces_store
         {
-            return Err(refused("bramble.service awaits the end of a restore or a move"));
+            return Err(refused(&format!(
+                "bramble.service awaits the end of a restore or a move. Run `{}`, or give the old cluster up with `{}`",
+                state::RESTORE,
+                state::FRESH
+            )));
         }
         let mut proposal = Proposal {
             step: step.clone(),
@@ -444,13 +453,6 @@ impl Proposal {
         }
         Staging::check_replaceable(data_dir)?;
         let (history, sentence) = plan::history(own, bytes, check_space(bytes).is_ok());
-        let job = format!(
-            "If a job of yours copies it, have that copy Bramble's backups, by default {DEFAULT_BACKUP_DIR}/*"
-        );
-        self.risks.push(format!(
-            "{} will no longer hold the cluster. {job}",
-            parent(own.path()).display()
-        ));
         self.history = history;
         if let Some(sentence) = sentence {
             self.note(Topic::Store, sentence);

@@ -1,0 +1,99 @@
+//! A switched board that loses its store: the service waits, and k3s's `server/db` has a backup.
+
+use super::site::Site;
+use super::start::Start;
+use super::table::SWITCH;
+
+const DB: &str = "/var/lib/rancher/k3s/server/db";
+const PUBLIC_KEY: &str = "age1vf89wgqj746e8xnkwrsrhqf8wwfr5uj86552csv2v367vjfjr4sqal0er8";
+const LOSE_STORE: &str = "systemctl stop k3s; systemctl stop bramble; rm -r /var/lib/bramble";
+
+/// Starts the service, and asserts that it waits for a restore.
+#[track_caller]
+fn assert_waits(site: &Site) {
+    site.ok("systemctl start --no-block bramble");
+    site.eventually("grep -q \"waits for its data\" /run/service/log");
+    site.ok("test ! -e /var/lib/bramble/member");
+    site.eventually("bramble status -w json | grep -q \"awaits its data.*sudo bramble restore\"");
+}
+
+#[test]
+fn system_service_waits_for_a_restore_beside_its_backups() {
+    let Some(site) = Start::Switched.boot() else { return };
+    site.ok(LOSE_STORE);
+    assert_waits(&site);
+    site.refuses(SWITCH, 1, "--fresh");
+    site.ok("bramble restore --yes; systemctl start k3s");
+    site.assert_serves_all();
+
+    // The restore has left no permission behind, and an empty directory is no store.
+    site.ok("systemctl stop k3s; systemctl stop bramble; rm -r /var/lib/bramble/member/*");
+    assert_waits(&site);
+    site.ok("rmdir /var/lib/bramble/member.restoring");
+    site.eventually("bramble put a 1");
+}
+
+#[test]
+fn system_missing_backup_disk_blocks_only_a_start_without_a_store() {
+    let Some(site) = Start::BackedUp.boot() else { return };
+    site.ok("systemctl stop bramble; mv /mnt/usb/bramble /mnt/usb/away; systemctl start bramble");
+    site.assert_serves_all();
+    site.ok(LOSE_STORE);
+    assert_waits(&site);
+}
+
+#[test]
+fn system_fresh_switch_declines_the_restore() {
+    let uninstall = "rm -r /var/lib/rancher /etc/rancher /etc/systemd/system/k3s.service";
+    for script in ["true", uninstall] {
+        let Some(site) = Start::Switched.boot() else { return };
+        site.ok(&format!("{LOSE_STORE}; {script}"));
+        assert_waits(&site);
+        site.refuses(SWITCH, 1, "--fresh");
+        site.ok("bramble k3s switch --fresh --yes; bramble put a 1");
+    }
+}
+
+#[test]
+fn system_board_that_has_left_starts_empty_and_can_switch_after_a_purge() {
+    let Some(site) = Start::Switched.boot() else { return };
+    site.ok(&format!("bramble k3s leave --yes; test -z \"$(find {DB} -name \"bramble-*\")\""));
+    site.ok("systemctl start bramble; systemctl stop bramble; rm -r /var/lib/bramble");
+    assert_waits(&site);
+    site.ok(SWITCH);
+    site.assert_has_reached("bramble");
+}
+
+#[test]
+fn system_copy_of_k3s_database_directory_restores_the_cluster() {
+    let Some(mut site) = Start::Switched.boot() else { return };
+    let file = format!("{DB}/bramble-backup.db.gz");
+    assert_eq!(site.ok(&format!("stat -c %u:%a {file}")), "0:600\n");
+    site.ok(&format!("! grep -q throwaway {file}"));
+    site.ok("grep -q throwaway /var/lib/bramble-backups/*.db.gz");
+
+    // A change of the destination takes a backup, which the timer's next run follows.
+    site.write();
+    site.ok("bramble backup /mnt/usb; bramble backup --refresh-files");
+    let inode = format!("bramble backup --refresh-files; stat -c %i {file}");
+    assert_eq!(site.ok(&inode), site.ok(&inode), "no write without a new backup");
+    site.ok(&format!(
+        "cp -r {DB} copy; {LOSE_STORE}; rm -r /mnt/usb/bramble/* /var/lib/bramble-backups/*"
+    ));
+    site.ok("bramble restore copy --yes; systemctl start k3s");
+    site.assert_serves_all();
+}
+
+#[test]
+fn system_backup_in_k3s_database_directory_is_encrypted_like_the_others() {
+    let Some(site) = Start::Switched.boot() else { return };
+    site.ok(&format!("bramble backup --recipient {PUBLIC_KEY}; bramble backup --refresh-files"));
+    site.ok(&format!("test ! -e {DB}/bramble-backup.db.gz"));
+    site.run(&format!("bramble snapshot status {DB}")).failure(1, "--identity");
+}
+
+#[test]
+fn system_each_server_has_a_backup_in_its_database_directory() {
+    let Some(site) = Start::Cluster.boot() else { return };
+    site.on_all(&format!("bramble snapshot status {DB}"));
+}
