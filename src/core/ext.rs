@@ -23,6 +23,7 @@ impl ConfigExt for Config {
 pub trait BackupsExt {
     fn log_interval(&self) -> Option<Duration>;
     fn includes(&self) -> &[Include];
+    fn no_encryption(&self) -> bool;
 }
 
 impl BackupsExt for Backups {
@@ -32,6 +33,10 @@ impl BackupsExt for Backups {
 
     fn includes(&self) -> &[Include] {
         &self.includes
+    }
+
+    fn no_encryption(&self) -> bool {
+        self.no_encryption
     }
 }
 

@@ -45,7 +45,7 @@ use super::watchdog::Watchdog;
 use crate::config::{Backups, Config};
 use crate::error::Fault;
 use crate::host::{self, OsRandom, Random as _};
-use crate::metrics::BACKUPS;
+use crate::metrics::{BACKUPS, PlainKeys};
 use crate::mvcc::StoreSnapshot;
 use crate::server::{Anchor, Handle, bootstrap_key};
 
@@ -216,11 +216,19 @@ impl BackupJob {
     }
 
     fn report(&self, outcome: String, is_empty: bool) -> Report {
+        let keys = match self.surveyor.plain_keys {
+            Some(PlainKeys::Sent) => Some("it has Kubernetes's keys, unencrypted"),
+            Some(PlainKeys::Withheld) => {
+                Some("it lacks Kubernetes's keys, which leave the board only encrypted")
+            }
+            Some(PlainKeys::Absent) | None => None,
+        };
         let warnings = self
             .surveyor
             .defects
             .iter()
             .map(ToString::to_string)
+            .chain(keys.map(str::to_owned))
             .chain(self.surveyor.warnings.iter().cloned());
         Report {
             summary: warnings

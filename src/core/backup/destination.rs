@@ -12,6 +12,7 @@ use super::s3::{Bucket, REQUEST_TIMEOUT, Upload};
 use super::stream::STALL_TIMEOUT;
 use crate::config::{Backups, BucketSettings, Env, lossless};
 use crate::error::Fault;
+use crate::host;
 use crate::pending_file::PendingFile;
 
 /// Where `bramble backup` puts its files in a directory that has others, such as a mount point.
@@ -100,6 +101,23 @@ impl Destination {
     /// Whether each operation is a request over the network.
     pub(super) fn is_remote(&self) -> bool {
         matches!(self, Destination::Bucket(_))
+    }
+
+    /// Whether `other` is the same directory, or the same prefix on the same server.
+    pub fn is_same(&self, other: &Destination) -> bool {
+        match (self, other) {
+            (Destination::Directory(one), Destination::Directory(other)) => one == other,
+            (Destination::Bucket(one), Destination::Bucket(other)) => one.is_same(other),
+            _ => false,
+        }
+    }
+
+    /// Whether this is a bucket, a share or a FUSE mount, as opposed to a disk of this machine.
+    pub fn leaves_board(&self) -> bool {
+        match self {
+            Destination::Directory(dir) => host::is_remote(dir),
+            Destination::Bucket(_) => true,
+        }
     }
 
     /// The path or URL of the file called `name`, for messages.

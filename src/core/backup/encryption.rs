@@ -9,6 +9,7 @@ use std::io::{self, BufRead, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use age::secrecy::ExposeSecret as _;
 use age::stream::StreamWriter;
 use age::{DecryptError, Decryptor, Encryptor, IdentityFile};
 
@@ -69,6 +70,26 @@ impl FromStr for Recipient {
 impl fmt::Display for Recipient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
+    }
+}
+
+/// A new X25519 key, of the kind that `age-keygen` creates.
+pub struct SecretKey(age::x25519::Identity);
+
+impl SecretKey {
+    /// Takes the key from the operating system's random number generator.
+    pub fn generate() -> SecretKey {
+        SecretKey(age::x25519::Identity::generate())
+    }
+
+    /// The key as the one line of an identity file.
+    pub fn reveal(&self) -> String {
+        self.0.to_string().expose_secret().to_owned()
+    }
+
+    /// The public key.
+    pub fn recipient(&self) -> Recipient {
+        Recipient(self.0.to_public().to_string())
     }
 }
 
@@ -215,7 +236,7 @@ mod tests {
 
     #[test]
     fn full_disk_keeps_its_error() {
-        let recipient = age::x25519::Identity::generate().to_public().to_string().parse().unwrap();
+        let recipient = SecretKey::generate().recipient();
         let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
         let error = encrypt(full, &[recipient]).unwrap().finish().unwrap().flush().unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::StorageFull);

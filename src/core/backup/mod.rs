@@ -16,6 +16,7 @@
 //! | [`mod@import`], [`mod@restore`], [`staging`] | Turn a snapshot into a checkpoint; create a data directory around it |
 //! | [`schedule`], [`request`], [`watchdog`] | Decide when to take a scheduled backup; take one on request; detect a hang |
 //! | [`attempt`], [`survey`], [`transfer`], [`includes`] | Take one; list the existing ones; write it and read it back; read the files that it carries |
+//! | [`plain_keys`] | Decide whether an unencrypted one that leaves the board carries those files |
 //! | [`defects`], [`placement`] | Check that they would survive a reboot, and are private; find their disk |
 //! | [`names`], [`ledger`], [`retention`] | Name the backups; record which are this store's; choose those to remove |
 //! | [`lineage`], [`succession`] | The record of what a backup continues; decide whether the store still continues its backups |
@@ -51,6 +52,7 @@ mod member_state;
 mod names;
 mod open_error;
 mod placement;
+mod plain_keys;
 mod prefetch;
 mod request;
 mod restore;
@@ -80,7 +82,7 @@ pub use defects::{Defect, find as find_defects};
 pub use destination::{Destination, SUBDIRECTORY};
 pub(crate) use empty_start::check_empty_start;
 pub use encoder::{Compression, Encoding};
-pub use encryption::{Identities, Recipient, check_recipients};
+pub use encryption::{Identities, Recipient, SecretKey, check_recipients};
 pub use export::save;
 pub(crate) use gzip::verify_gzip;
 pub use hash::hash_kv;
@@ -95,6 +97,7 @@ pub use lineage::Origin;
 pub use member_state::MemberState;
 pub use names::{BackupFile, format_time, is_foreign_metadata, next_sequence};
 pub use placement::Placement;
+pub use plain_keys::SERVICE_RECORD;
 pub use request::{Requests, request_backup};
 pub use restore::{
     RestoreOptions, Restored, new_cluster, restore, restore_opened, restore_scheduled,

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_lite::future::block_on;
 
+use super::attachments::Attachments;
 use super::changes::{Chain, Link};
 use super::defects::{self, Defect};
 use super::destination::Destination;
@@ -18,13 +19,14 @@ use super::includes;
 use super::ledger::Ledger;
 use super::names::{BackupFile, is_far_behind};
 use super::placement::Placement;
+use super::plain_keys;
 use super::succession::{Standing, Succession};
 use super::timeline::read_headers;
 use super::transfer::Transfer;
 use crate::config::{Backups, Config};
 use crate::error::Fault;
 use crate::host::{Owner, volatility};
-use crate::metrics::BACKUPS;
+use crate::metrics::{BACKUPS, PlainKeys};
 use crate::server::Handle;
 
 /// The result of [`Surveyor::survey`].
@@ -51,6 +53,8 @@ pub struct Surveyor {
     pub warnings: Vec<String>,
     /// The result of the last check of the destination.
     pub defects: Vec<Defect>,
+    /// The last survey's decision about the carried keys, if it needed one.
+    pub plain_keys: Option<PlainKeys>,
     server: Handle,
     carried_files: PathBuf,
     /// The data directory, and any separate WAL directory.
@@ -77,6 +81,7 @@ impl Surveyor {
             recipients,
             warnings: Vec::new(),
             defects: Vec::new(),
+            plain_keys: None,
             server,
             carried_files: config.dirs().carried_files(),
             store_dirs: config.wal_dir.iter().chain([&config.data_dir]).cloned().collect(),
@@ -107,7 +112,7 @@ impl Surveyor {
         self.check_destination(destination, &fulls);
         let last_before_rename =
             ledger.last_before_rename(&self.member, &destination.to_string(), &fulls);
-        let all = self.list(fulls, transfer, ledger)?;
+        let all = self.list(fulls.clone(), transfer, ledger)?;
         let mut revision = self.server.revision();
         if all.iter().any(|chain| ledger.has(&chain.full) && chain.highest_revision() > revision) {
             revision = transfer.watchdog.suspended(|| confirmed_revision(&self.server))?;
@@ -123,6 +128,7 @@ impl Surveyor {
         let chains = ledger.update(|ledger| Succession::claim(ledger, all, &standing));
         let (attachments, mut warnings) =
             includes::read(&self.carried_files, &self.settings.includes);
+        let attachments = self.select_files(attachments, destination, &chains, &fulls)?;
         let abandoned = chains
             .abandoned(ledger)
             .filter(|_| is_single_member)
@@ -142,6 +148,30 @@ impl Surveyor {
             lineage: None,
         };
         Ok(Survey { chains, encoding, reserve })
+    }
+
+    /// Those of `files` that the next backup may carry to a destination with the backups `fulls`.
+    fn select_files(
+        &mut self,
+        files: Attachments,
+        destination: &Destination,
+        chains: &Succession,
+        fulls: &[BackupFile],
+    ) -> Result<Attachments, Fault> {
+        let has_chosen = !self.recipients.is_empty() || self.settings.no_encryption;
+        let decision = if has_chosen || !destination.leaves_board() {
+            None
+        } else {
+            let own = Vec::from_iter(chains.own.iter().map(|chain| &chain.full));
+            Some(plain_keys::decide(&files, destination, &own, fulls)?)
+        };
+        let is_withheld = decision == Some(PlainKeys::Withheld);
+        if is_withheld && decision != self.plain_keys {
+            log::warn!(destination:%; "the backups lack their carried files, because they leave the board unencrypted: set --backup-recipient or --backup-no-encryption");
+        }
+        BACKUPS.set_plain_keys(decision);
+        self.plain_keys = decision;
+        if is_withheld { plain_keys::without_keys(&files) } else { Ok(files) }
     }
 
     /// Publishes the defects of a destination that has these `backups`. Each member checks its own.

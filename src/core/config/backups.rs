@@ -36,6 +36,8 @@ pub struct Backups {
     pub(crate) periods: KeptPeriods,
     /// `--backup-recipient`: age's public keys, not yet decoded.
     pub(crate) recipients: Vec<String>,
+    /// `--backup-no-encryption`
+    pub(crate) no_encryption: bool,
     /// `--backup-include`
     pub(crate) includes: Vec<Include>,
 }
@@ -120,6 +122,7 @@ impl Backups {
                 weeks: count(raw.backup_keep_weekly),
             },
             recipients: items(&raw.backup_recipient).map(recipient).collect::<Result<_, _>>()?,
+            no_encryption: raw.backup_no_encryption.unwrap_or(false),
             includes: items(&raw.backup_include)
                 .map(|text| include(text, env))
                 .collect::<Result<_, _>>()?,

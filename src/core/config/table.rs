@@ -343,6 +343,7 @@ flags! {
         "backup-keep-daily" backup_keep_daily: u64 = "0", "also keep the last backup of this many days (UTC) that have one.";
         "backup-keep-weekly" backup_keep_weekly: u64 = "0", "also keep the last backup of this many weeks that have one.";
         "backup-recipient" backup_recipient: List = "", "comma-separated public keys of the age tool (age1...) to encrypt the backups to. May be repeated.";
+        "backup-no-encryption" backup_no_encryption: bool = "false", "let backups to a bucket, a share or a FUSE mount carry their files, such as k3s's token, without --backup-recipient. Otherwise such a destination gets those files only if it already has them.";
         "backup-include" backup_include: List = "", "comma-separated files or directories that each backup carries, such as k3s's token. PATH=SOURCE reads PATH from another place, or from the systemd credential called SOURCE. May be repeated.";
         "restore-if-empty" restore_if_empty: bool = "false", "if a single member has no data, restore its newest backup at startup, with a revision bump. It waits for one instead of starting empty.";
     }

@@ -12,7 +12,9 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, IFlags, StatxFlags, ioctl_getflags, ioctl_setflags, statfs, statx};
+use rustix::fs::{
+    AtFlags, IFlags, StatxFlags, ioctl_getflags, ioctl_setflags, major, statfs, statx,
+};
 
 use super::{DIRECT_ALIGN, SECTOR};
 
@@ -41,6 +43,23 @@ fn name(path: &Path) -> &'static str {
         0x2fc1_2fc1 => "zfs",
         _ => "unknown",
     }
+}
+
+/// Whether files in `dir` may be stored on another machine, as on a share or a FUSE mount. For a
+/// missing directory, its nearest ancestor decides. It blocks on a share that does not respond.
+///
+/// A file system counts as local only if it has a block device, as NTFS and exFAT do even through
+/// FUSE, or is known to hide that device. The root file system counts too, because a board that
+/// boots from a share has all its own files there.
+pub(crate) fn is_remote(dir: &Path) -> bool {
+    let existing = dir.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new("."));
+    // Unlike stat(2), statfs(2) triggers a mount on demand, so it comes first.
+    let is_known_local =
+        matches!(name(existing), "bcachefs" | "btrfs" | "overlay" | "ramfs" | "tmpfs" | "zfs");
+    let device = |path: &Path| fs::metadata(path).ok().map(|metadata| metadata.dev());
+    let has_block_device = device(existing).is_some_and(|device| major(device) != 0);
+    let is_root = device(existing) == device(Path::new("/"));
+    !(is_known_local || has_block_device || is_root)
 }
 
 /// A kind of file system that does not keep its files.

@@ -33,7 +33,7 @@ mod write_back;
 pub(crate) use claim::{check_claim, claim_directories, release_directories};
 pub(crate) use device::{DeviceMeter, DeviceWear};
 pub use file_system::{Volatility, free_bytes, volatility};
-pub(crate) use file_system::{WritePath, disable_copy_on_write};
+pub(crate) use file_system::{WritePath, disable_copy_on_write, is_remote};
 pub use memory::{anonymous_memory, share_one_heap, trim_heap};
 pub use mount_option::{Ext4Options, MountOption};
 pub(crate) use note::NOTE_FILE;

@@ -50,6 +50,18 @@ pub(crate) struct DeferredSpan {
     pub through: i64,
 }
 
+/// What becomes of the carried keys in backups that leave the board, while the owner has chosen
+/// neither a recipient nor `--backup-no-encryption`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PlainKeys {
+    /// The member has none to carry.
+    Absent,
+    /// The backups carry them, because the destination already has them.
+    Sent,
+    /// The backups hold only the store.
+    Withheld,
+}
+
 /// The outcome of scheduled backups so far.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
@@ -79,6 +91,8 @@ pub struct BackupStatus {
     pub(crate) volatile: Option<String>,
     /// The same if other users can read them.
     pub(crate) readable: Option<String>,
+    /// `None` if the backups stay on the board, or the owner has chosen whether to encrypt them.
+    pub(crate) plain_keys: Option<PlainKeys>,
     /// Problems that do not stop backups.
     pub(crate) warnings: Vec<String>,
     /// The last good backup is dated after the clock, so `age` counts from startup.
@@ -218,6 +232,10 @@ impl BackupMetrics {
             status.volatile = volatile;
             status.readable = readable;
         });
+    }
+
+    pub fn set_plain_keys(&self, plain_keys: Option<PlainKeys>) {
+        self.update(|status| status.plain_keys = plain_keys);
     }
 
     pub fn set_warnings(&self, warnings: Vec<String>) {

@@ -30,7 +30,7 @@ mod rejections;
 pub mod text;
 
 pub use backups::BackupStatus;
-pub(crate) use backups::{BACKUPS, DeferredSpan, LogStatus};
+pub(crate) use backups::{BACKUPS, DeferredSpan, LogStatus, PlainKeys};
 pub(crate) use day::prefix as key_prefix;
 pub use day::{DailyWrites, WriteStats};
 pub use kinds::{Counter, Gauge, GaugeGuard, Histogram, HistogramValues, Scale};

@@ -70,6 +70,11 @@ impl Bucket {
         Bucket { settings, pool: Pool::default(), idle_timeout: DEFAULT_IDLE_TIMEOUT }
     }
 
+    /// Whether `other` is the same prefix on the same server, whatever its access keys are.
+    pub fn is_same(&self, other: &Bucket) -> bool {
+        self.settings.endpoint == other.settings.endpoint && self.to_string() == other.to_string()
+    }
+
     /// Returns what `select` makes of the name and size of each object directly below the prefix.
     pub fn list<T>(&self, select: impl Fn(&str, u64) -> Option<T>) -> Result<Vec<T>, Fault> {
         let prefix = &self.settings.prefix;

@@ -77,6 +77,52 @@ fn backups_rotate_across_pages_and_spare_other_objects() {
     assert!(http::get(&server, "/status").body.contains("every 1 s to s3://bucket/pre/fix\n"));
 }
 
+/// Takes a backup, and returns whether it carries a token, with the ids of the warnings.
+fn back_up_token(server: &Server, mock: &Mock) -> (bool, Vec<String>) {
+    server.client().call(&put("a", "1"));
+    let summary = request(server).unwrap();
+    let name = mock.keys().into_iter().find(|name| summary.contains(name)).unwrap();
+    let backup = Snapshot::with_bytes(&mock.state().objects[&name]);
+    let files = bramble(&["snapshot", "files", &backup.path]).text();
+    let status = crate::e2e::health::status(server);
+    let findings = status["findings"].as_array().unwrap().iter();
+    let warnings = findings.filter(|finding| finding["severity"] == "warning");
+    let ids = warnings.map(|finding| finding["id"].as_str().unwrap().to_owned());
+    (files.contains("server/token"), ids.collect())
+}
+
+#[test]
+fn plain_bucket_gets_keys_only_on_request_or_if_it_has_them() {
+    let mock = Mock::start();
+    let dir = TempDir::new().unwrap();
+    let token = dir.path().join("token");
+    let start = |name: &str, password: &str, no_encryption: bool| {
+        fs::write(&token, password).unwrap();
+        let include = format!("/k3s/server/token={}", token.display());
+        let url = mock.url().replace("pre/fix", name);
+        let choice = if no_encryption { "true" } else { "" };
+        builder(&url)
+            .env("ETCD_BACKUP_INCLUDE", include)
+            .env("ETCD_BACKUP_NO_ENCRYPTION", choice)
+            .start()
+    };
+    let withheld = (false, vec!["backup-lacks-keys".to_owned()]);
+    let exposed = (true, vec!["backup-exposed".to_owned()]);
+
+    let unasked = start("unasked", "first", false);
+    for _ in 0..2 {
+        assert_eq!(back_up_token(&unasked, &mock), withheld);
+    }
+    assert_eq!(back_up_token(&start("plain", "first", true), &mock), (true, Vec::new()));
+    assert_eq!(back_up_token(&start("plain", "of another cluster", false), &mock), withheld);
+
+    assert_eq!(back_up_token(&start("old", "first", true), &mock), (true, Vec::new()));
+    let successor = start("old", "first", false);
+    assert_eq!(back_up_token(&successor, &mock), exposed);
+    fs::write(&token, "rotated").unwrap();
+    assert_eq!(back_up_token(&successor, &mock), exposed);
+}
+
 #[test]
 fn refusals_name_their_remedy_and_no_secret() {
     use {Failure::*, Operation::*};

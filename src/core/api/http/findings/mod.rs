@@ -57,6 +57,7 @@ const CHECKS: &[fn(&Health) -> Vec<Finding>] = &[
     restore::ca,
     restore::off_board,
     secrets::mixed_encryption,
+    secrets::plain_destination,
     secrets::mixed_recipients,
     secrets::open_store,
     cluster::versions,

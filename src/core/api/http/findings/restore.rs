@@ -7,6 +7,7 @@
 
 use super::Severity::{Note, Warning};
 use super::{AT_THE_FOLDERS, Finding, backup_command, client_command};
+use crate::metrics::PlainKeys;
 use crate::plural::counted;
 use crate::server::UnsavedReason;
 use crate::server::{BackupPlace, Health, MemberHealth};
@@ -19,6 +20,9 @@ pub fn token(health: &Health) -> Vec<Finding> {
     let Some((carried, needed)) = carried.zip(health.figures.bootstrap_key.as_ref()) else {
         return Vec::new();
     };
+    if withholds_keys(health) {
+        return Vec::new();
+    }
     if carried.contains(needed) || carried.is_empty() && is_carried_elsewhere(health, needed) {
         return Vec::new();
     }
@@ -33,6 +37,11 @@ pub fn token(health: &Health) -> Vec<Finding> {
     };
     let message = format!("The newest backup {problem}, so k3s could not start from it: {advice}.");
     vec![Finding::new("backup-token", Warning, message).run(backup_command(health, ""))]
+}
+
+/// `backup-lacks-keys` then has the cause and the remedy.
+fn withholds_keys(health: &Health) -> bool {
+    health.backups.as_ref().is_some_and(|backups| backups.plain_keys == Some(PlainKeys::Withheld))
 }
 
 /// A board without k3s has no token. That does no harm if another member has it in backups that are
@@ -53,7 +62,8 @@ pub fn ca(health: &Health) -> Vec<Finding> {
     let message = "The backups lack Kubernetes's CA and service account key, without which a restored cluster rejects every \
                    kubeconfig and token: keep a copy of its PKI directory off this board.";
     Vec::from_iter(
-        (is_needed && is_missing).then(|| Finding::new("backup-lacks-ca", Note, message)),
+        (is_needed && is_missing && !withholds_keys(health))
+            .then(|| Finding::new("backup-lacks-ca", Note, message)),
     )
 }
 

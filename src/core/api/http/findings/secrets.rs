@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Severity::{Note, Warning};
 use super::{Finding, backup_command, client_command};
+use crate::metrics::PlainKeys;
 use crate::server::{BackupPlace, Exposure, Health, MemberHealth};
 
 /// Every member's backups hold the same Secrets, so one plain copy defeats the encryption of the
@@ -40,6 +41,35 @@ pub fn mixed_encryption(health: &Health) -> Vec<Finding> {
         "The backups of {exposed} leave the board unencrypted, unlike those of {encrypting}: {advice}."
     );
     vec![Finding::new("backup-unencrypted", Warning, message).run(command)]
+}
+
+/// Backups leave the board, and the owner has not chosen whether to encrypt them.
+pub fn plain_destination(health: &Health) -> Vec<Finding> {
+    let Some(backups) = &health.backups else { return Vec::new() };
+    let (id, problem) = match backups.plain_keys {
+        Some(PlainKeys::Sent) => (
+            "backup-exposed",
+            "Whoever can read the destination of the backups has Kubernetes's keys and every Secret",
+        ),
+        Some(PlainKeys::Absent) if health.setup.is_service => (
+            "backup-exposed",
+            "Whoever can read the destination of the backups has the whole store",
+        ),
+        Some(PlainKeys::Withheld) => (
+            "backup-lacks-keys",
+            "The backups leave the board unencrypted, so they hold only the store. A new card would lack Kubernetes's keys and \
+             settings, such as k3s's token, and any password of the volumes' copies",
+        ),
+        Some(PlainKeys::Absent) | None => return Vec::new(),
+    };
+    let advice = if health.setup.is_service {
+        "run this on a terminal to create a key. Or add --recipient with your own public key, or --no-encryption to send everything \
+         unencrypted"
+    } else {
+        "set --backup-recipient, or --backup-no-encryption to send everything unencrypted"
+    };
+    let message = format!("{problem}: {advice}.");
+    vec![Finding::new(id, Warning, message).run(backup_command(health, ""))]
 }
 
 /// No member knows which of the keys the owner still has, so the finding prints none.
