@@ -21,10 +21,10 @@ pub struct Backup {
     /// the new destination of scheduled backups
     #[argh(positional, arg_name = "[dir|url]")]
     destination: Vec<String>,
-    /// encrypt backups to this age public key (default: the present keys)
+    /// encrypt backups to this age public key (default: the present keys; for a bucket or a share, else a new one)
     #[argh(option, arg_name = "key")]
     recipient: Vec<String>,
-    /// stop encrypting backups
+    /// stop encrypting backups, or send Kubernetes's keys to a bucket or a share unencrypted
     #[argh(switch)]
     no_encryption: bool,
     /// turn scheduled backups off; existing ones are kept

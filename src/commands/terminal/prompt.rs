@@ -143,7 +143,8 @@ pub fn is_confirmed(question: &str) -> Result<bool> {
     Ok(matches!(ask(&format!("{question} [y/N] "))?.to_ascii_lowercase().as_str(), "y" | "yes"))
 }
 
-fn ask(prompt: &str) -> Result<String> {
+/// Prints `prompt`, and returns the trimmed answer. It is empty at the end of the input.
+pub fn ask(prompt: &str) -> Result<String> {
     // Without the prompt, the answer still decides.
     _ = std::io::Write::write_all(&mut std::io::stderr(), prompt.as_bytes());
     let mut answer = String::new();

@@ -53,8 +53,8 @@ fn system_healthy_backups_survive_a_reboot_and_are_private() {
     site.ok("bramble put /registry/secrets/shop/login planted; mkdir /mnt/disk lower upper work");
     for (format, mount, defect) in [
         ("mkfs.ext4 -q image", "mount -o loop image".to_owned(), None),
-        (NTFS, "ntfs-3g image".to_owned(), Some("backup-readable")),
-        (NTFS, format!("ntfs-3g {PRIVATE} image"), None),
+        (NTFS, format!("{LOOP}; ntfs-3g $device"), Some("backup-readable")),
+        (NTFS, format!("{LOOP}; ntfs-3g {PRIVATE} $device"), None),
         (EXFAT, format!("{LOOP}; mount.exfat-fuse $device"), Some("backup-readable")),
         (EXFAT, format!("{LOOP}; mount.exfat-fuse {PRIVATE} $device"), None),
         (":", "mount -t tmpfs none".to_owned(), Some("backup-volatile")),

@@ -21,9 +21,10 @@ use bramble_core::escape::shell_argument;
 use super::machine::paths::DEFAULT_BACKUP_DIR;
 use super::model::backups::change::{self, Change};
 use super::model::backups::settings::{self, is_on_trial};
-use super::model::backups::{back_up_now, environment, installed_destination, plan};
+use super::model::backups::{back_up_now, environment, installed_destination, new_key, plan};
 use super::model::lockout;
 use super::model::service::Service;
+use super::model::service::encryption::{CHOICES, Encryption, KeyPolicy};
 use super::operation::{self, Invocation, Kind, Operation, location_word};
 use crate::terminal::{CommandError, Plan, Result, failure, misuse};
 
@@ -52,7 +53,13 @@ impl BackupArgs {
             |operation| {
                 let service = running_service(operation)?;
                 if is_change {
-                    return self.change(&service, operation);
+                    let destination = self.destination(&service)?;
+                    let policy = self.key_policy(&service, destination.as_ref(), operation)?;
+                    return self.change(&service, destination, policy, operation);
+                }
+                if let Some(policy) = offer_encryption(&service, operation)? {
+                    let destination = installed_destination(&service);
+                    return self.change(&service, destination, policy, operation);
                 }
                 let line = format!("Plan: take a backup in {}.", current_destination(&service)?);
                 let plan =
@@ -105,28 +112,77 @@ impl BackupArgs {
             .map_err(|why| misuse(format!("--recipient: {why}")))
     }
 
-    fn change(&self, service: &Service, operation: &Operation) -> Result<()> {
-        // Encryption ends only on request, so it also outlasts --off.
-        let recipients = match &self.recipient[..] {
-            [] if self.off => service.recipients().to_owned(),
-            [] if !self.no_encryption => service.encryption().recipients()?.to_owned(),
-            given => given.join(","),
-        };
-        let destination = match self.destination.first() {
+    /// The destination after the change. `None` turns backups off.
+    fn destination(&self, service: &Service) -> Result<Option<Destination>> {
+        Ok(match self.destination.first() {
             Some(text) => {
                 Some(change::resolve(service, Destination::parse(text, &environment(service))?)?)
             }
             None if self.off => None,
             None => Some(current_destination(service)?),
+        })
+    }
+
+    /// The policy for `destination`. If that needs a choice, this creates a key on a terminal, and
+    /// fails otherwise. Only a dry run can return an undecided one.
+    fn key_policy(
+        &self,
+        service: &Service,
+        destination: Option<&Destination>,
+        operation: &Operation,
+    ) -> Result<KeyPolicy> {
+        // Encryption ends only on request, so it also outlasts --off.
+        let Some(destination) = destination else {
+            return Ok(KeyPolicy::new(service.recipients(), false));
         };
-        let mut change = Change::new(service, destination, &recipients)?;
+        // On a disk, the flag only ends the encryption. A share may be mounted there one day.
+        if self.no_encryption {
+            return Ok(KeyPolicy::new("", destination.leaves_board()));
+        }
+        if !self.recipient.is_empty() {
+            return Ok(KeyPolicy::Encrypt(self.recipient.join(",")));
+        }
+        let is_same = installed_destination(service).is_some_and(|own| own.is_same(destination));
+        let is_kept_plain = is_same && service.key_policy() == KeyPolicy::SendPlain;
+        let policy = KeyPolicy::new(service.encryption().recipients()?, is_kept_plain);
+        let can_ask = operation.consent.can_ask();
+        if !policy.is_undecided(destination) || can_ask && operation.consent.dry_run {
+            return Ok(policy);
+        }
+        let place = destination.to_string();
+        let recipient = if can_ask { new_key::offer(&place, "stop")? } else { None };
+        recipient.map(|key| KeyPolicy::Encrypt(key.to_string())).ok_or_else(|| {
+            failure(format!(
+                "backups carry Kubernetes's keys, and would reach {place} unencrypted, off this board"
+            ))
+            .remedy(CHOICES)
+        })
+    }
+
+    fn change(
+        &self,
+        service: &Service,
+        destination: Option<Destination>,
+        policy: KeyPolicy,
+        operation: &Operation,
+    ) -> Result<()> {
+        let recipients = policy.recipients().to_owned();
+        let needs_key = destination.as_ref().is_some_and(|place| policy.is_undecided(place));
+        let is_new_choice = self.no_encryption || recipients != service.recipients();
+        let mut change = Change::new(service, destination, policy)?;
         change.members.extend(self.destination.first().map(|_| service.config.name.clone()));
         let activation = change.plan(service)?;
         let action = change
             .destination
             .as_ref()
             .map_or("turn backups off".into(), |place| format!("send backups to {place}"));
-        let encrypted = if recipients.is_empty() || self.off { "" } else { ", encrypted" };
+        let encrypted = if needs_key {
+            ", encrypted with a new key"
+        } else if recipients.is_empty() || self.off {
+            ""
+        } else {
+            ", encrypted"
+        };
         let mut plan = Plan::new(format!(
             "Plan: {action}{encrypted}, {} a restart.",
             if activation.restarts { "with" } else { "without" }
@@ -140,7 +196,7 @@ impl BackupArgs {
             plan.lines.extend(lockout::warning(dir));
         }
         plan.risks = [activation.risks.clone(), change.defects()?].concat();
-        if !self.no_encryption && change.ends_encryption(service) {
+        if !self.no_encryption && !needs_key && change.ends_encryption(service) {
             plan.risks.push(
                 "this board's last backup there is encrypted, and the next would not be. Add --recipient, or --no-encryption"
                     .into(),
@@ -148,7 +204,7 @@ impl BackupArgs {
         }
         if operation.agree(&plan)?.is_some() {
             change.apply(service, &activation)?;
-            if self.no_encryption || !self.recipient.is_empty() {
+            if is_new_choice || !self.recipient.is_empty() {
                 remaining::print_boards(service, &recipients);
             }
             if let Some(destination) = &change.destination
@@ -159,6 +215,22 @@ impl BackupArgs {
         }
         Ok(())
     }
+}
+
+/// Offers a key on a terminal, if the present destination needs a choice. The owner may decline,
+/// because a backup must not wait for that.
+fn offer_encryption(service: &Service, operation: &Operation) -> Result<Option<KeyPolicy>> {
+    let Some(destination) = installed_destination(service) else { return Ok(None) };
+    let is_attended = operation.consent.can_ask() && !operation.consent.dry_run;
+    if !is_attended || !service.key_policy().is_undecided(&destination) {
+        return Ok(None);
+    }
+    // The status prints the command for the key that the other members have.
+    if service.encryption() != Encryption::Off {
+        return Ok(None);
+    }
+    let recipient = new_key::offer(&destination.to_string(), "take a backup as before")?;
+    Ok(recipient.map(|key| KeyPolicy::Encrypt(key.to_string())))
 }
 
 /// Inspects the running service, after ending the trial of an interrupted run.

@@ -28,10 +28,11 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::board::machine::paths::VOLUMES_STATE;
 use crate::board::machine::{access, folder};
-use crate::board::model::backups::carried;
 use crate::board::model::backups::change::back_up;
+use crate::board::model::backups::{carried, installed_destination};
 use crate::board::model::k3s::Installation;
 use crate::board::model::service::Service;
+use crate::board::model::service::encryption::CHOICES;
 use crate::board::model::volumes::awaited::Awaited;
 use crate::board::model::volumes::coverage::Saved;
 use crate::board::model::volumes::restic::{self, Restic};
@@ -77,6 +78,7 @@ pub fn back_up_volumes() -> Result<()> {
         return Err(failure("cannot run restic").hint(format!("run `{}`", restic::INSTALL)));
     }
     if !restic.password.exists() {
+        check_can_carry_password(&service)?;
         create_password(&restic)?;
         println_lossy!(
             "Created {PASSWORD}. Keep a copy away from this board, because nothing else opens the repository."
@@ -92,6 +94,17 @@ pub fn back_up_volumes() -> Result<()> {
         Job { reserve: reserve(&restic, &service), restic, volumes }.run(&earlier, &service);
     report::publish();
     result
+}
+
+/// Fails if the backups may leave a new password out, so that only the card would have it.
+fn check_can_carry_password(service: &Service) -> Result<()> {
+    match installed_destination(service) {
+        Some(place) if service.key_policy().is_undecided(&place) => Err(failure(format!(
+            "cannot create {PASSWORD}, because backups would have to carry it to {place} unencrypted"
+        ))
+        .remedy(CHOICES)),
+        _ => Ok(()),
+    }
 }
 
 impl Job {

@@ -10,6 +10,7 @@ use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::model::backups::change::{self, Change};
 use crate::board::model::backups::{installed_destination, settings};
 use crate::board::model::service::Service;
+use crate::board::model::service::encryption::KeyPolicy;
 use crate::terminal::{CommandError, Result};
 
 /// The backups that a board has had.
@@ -94,7 +95,9 @@ impl BackupPlace {
     /// Resolves a found destination, and checks that the service's settings can name it.
     pub(super) fn checked(self, service: &Service) -> BackupPlace {
         let BackupPlace::Found { destination: found, is_encrypted } = self else { return self };
-        let check = |own: Destination| Change::new(service, Some(own.clone()), "").map(|_| own);
+        let check = |own: Destination| {
+            Change::new(service, Some(own.clone()), KeyPolicy::Unset).map(|_| own)
+        };
         match change::resolve(service, found.clone()).and_then(check) {
             Ok(Destination::Directory(dir)) if dir == Path::new(DEFAULT_BACKUP_DIR) => {
                 BackupPlace::Unknown

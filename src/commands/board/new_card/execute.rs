@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use bramble_core::backup::{Attachments, Destination};
+use bramble_core::backup::{Attachments, Destination, SERVICE_RECORD};
 use bramble_core::ext::ConfigExt as _;
 use bramble_core::pending_file::parent;
 
@@ -13,10 +13,11 @@ use crate::board::machine::folder;
 use crate::board::machine::paths::{OTHER_FILES, RESTORE_DIR};
 use crate::board::model::backups::carried;
 use crate::board::model::backups::change::Change;
-use crate::board::model::description::{KUBEADM_PKI, service, variables};
+use crate::board::model::description::{KUBEADM_PKI, variables};
 use crate::board::model::k3s::files::{CONFIG_DIR, is_below, keep_aside};
 use crate::board::model::k3s::{Installation, K3sRecord, carried_files, installer, node};
-use crate::board::model::service::{Restart, Service, encryption};
+use crate::board::model::service::encryption::{self, KeyPolicy, NO_ENCRYPTION, RECIPIENTS};
+use crate::board::model::service::{Restart, Service};
 use crate::board::model::volumes::awaited::Awaited;
 use crate::board::model::volumes::{RESTORE, Volumes};
 use crate::board::operation::Agreement;
@@ -51,7 +52,8 @@ impl Card {
         agreement: Agreement<'_>,
     ) -> Result<()> {
         match step {
-            CardStep::Encrypt(recipients) => encryption::write_recipients(recipients)?,
+            CardStep::Encrypt(recipients) => encryption::write_variable(RECIPIENTS, recipients)?,
+            CardStep::AllowPlainKeys => encryption::write_variable(NO_ENCRYPTION, "true")?,
             CardStep::Configure => {
                 let settings = &self.facts.server.settings;
                 variables::append(&settings.variables)?;
@@ -65,8 +67,8 @@ impl Card {
             CardStep::SelectCluster { was_server } => select_cluster(*was_server)?,
             CardStep::ForgetPassword(name) => node::forget_password(service, name),
             CardStep::ShowProblem => report::print_problem(),
-            CardStep::ResumeBackups(destination, recipients) => {
-                if let Err(error) = self.resume(destination, recipients, phase, service) {
+            CardStep::ResumeBackups(destination, policy) => {
+                if let Err(error) = self.resume(destination, policy, phase, service) {
                     let error = error.within(&format!("the backups cannot go to {destination}:"));
                     agreement.leave_undone(
                         error.outcome("They stay on this card, and the rest is done"),
@@ -115,7 +117,7 @@ impl Card {
             return Ok(());
         }
         let stays = |path: &Path| {
-            if has_k3s { is_below(path, KUBEADM_PKI) } else { path != Path::new(service::PATH) }
+            if has_k3s { is_below(path, KUBEADM_PKI) } else { path != Path::new(SERVICE_RECORD) }
         };
         let _lock = carried::lock();
         files.extend(carried_files(service).iter().filter(|file| stays(file.path())).cloned());
@@ -126,11 +128,11 @@ impl Card {
     fn resume(
         &self,
         destination: &Destination,
-        recipients: &str,
+        policy: &KeyPolicy,
         phase: Phase,
         service: &Service,
     ) -> Result<()> {
-        let mut change = Change::new(service, Some(destination.clone()), recipients)?;
+        let mut change = Change::new(service, Some(destination.clone()), policy.clone())?;
         change.members.clone_from(&self.facts.backups.earlier.members);
         if phase != Phase::Serving {
             return change.write();

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use bramble_core::backup::Identities;
+use bramble_core::backup::{Destination, Identities};
 use bramble_core::server::Bootstrap;
 
 use super::backups::EarlierBackups;
@@ -58,7 +58,8 @@ pub struct Incoming {
     pub description: Description,
     pub bootstrap: Option<Bootstrap>,
     pub backups: EarlierBackups,
-    /// The encryption of the member whose destination is offered.
+    /// The encryption of the member whose destination is offered, or the key that a switch has
+    /// created.
     pub peer_encryption: Encryption,
     /// The secret keys with which the owner chooses among the members' recipients.
     pub identities: Identities,
@@ -77,6 +78,8 @@ pub struct BackupState {
     pub earlier: EarlierBackups,
     /// The destination that the description names.
     pub recorded: Option<String>,
+    /// Whether the owner has given `--no-encryption` for that destination.
+    pub is_recorded_plain: bool,
     /// Whether the service has the package's destination.
     pub is_default: bool,
     /// Whether it has one outside the package's directory.
@@ -133,6 +136,11 @@ impl CardFacts {
 }
 
 impl BackupState {
+    /// Whether the owner's recorded `--no-encryption` applies to `destination`.
+    pub fn allows_plain_keys(&self, destination: &Destination) -> bool {
+        self.is_recorded_plain && self.recorded == Some(destination.to_string())
+    }
+
     fn gather(service: &Service, incoming: &Incoming) -> BackupState {
         let Incoming { arrival, description, backups, identities, .. } = incoming;
         let own = Encryption::of(service.recipients());
@@ -151,6 +159,7 @@ impl BackupState {
         BackupState {
             earlier: EarlierBackups { place, members: backups.members.clone() },
             recorded: description.service.backups.destination.clone(),
+            is_recorded_plain: description.service.backups.no_encryption,
             is_default: service.has_default_backups(),
             is_elsewhere: service.has_other_destination(),
             own,

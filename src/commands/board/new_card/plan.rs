@@ -25,6 +25,9 @@
 //! new destination. If it cannot read them, or the members' keys differ, its backups stay on the
 //! card, or the plan asks first. With `--identity`, a new card of a cluster prefers recipients that
 //! this key opens: the other members', and then those of its own last backup.
+//!
+//! `--no-encryption` passes to a new card or member only with the destination for which the owner
+//! has given it.
 
 use std::path::Path;
 
@@ -37,7 +40,7 @@ use crate::board::model::k3s::files::NODE_PASSWORD;
 use crate::board::model::k3s::node::NodeRole;
 use crate::board::model::k3s::{Datastore, Fit, K3sFacts, Role, Tokens, installer};
 use crate::board::model::remaining::Remaining;
-use crate::board::model::service::encryption::Encryption;
+use crate::board::model::service::encryption::{Encryption, KeyPolicy};
 use crate::board::model::volumes::PASSWORD;
 use crate::terminal::Result;
 
@@ -57,6 +60,8 @@ pub enum Phase {
 pub enum CardStep {
     /// Gives the service these recipients.
     Encrypt(String),
+    /// Lets it send keys unencrypted to the destination that it has.
+    AllowPlainKeys,
     /// Gives it the described settings that it lacks.
     Configure,
     /// Writes the secrets that the installer's line reads.
@@ -76,8 +81,8 @@ pub enum CardStep {
     ForgetPassword(String),
     /// Prints how to connect a k3s that was installed before its board joined.
     ShowProblem,
-    /// Sends the backups there, for these recipients.
-    ResumeBackups(Destination, String),
+    /// Sends the backups there.
+    ResumeBackups(Destination, KeyPolicy),
     /// Records that the volumes await their files.
     AwaitVolumes,
     /// Brings those back, and resumes their nightly backup.
@@ -95,6 +100,8 @@ pub enum Notice {
     BackupsStay,
     /// k3s's settings return with the description's warnings, or without an input.
     Incomplete,
+    /// The backup has left its board without k3s's files.
+    NoFiles,
     /// The installed k3s has another version or other flags than the store's had.
     OtherK3s,
     /// The board has no token that fits the store.
@@ -140,7 +147,10 @@ pub fn decide(CardFacts { arrival, backups, server }: &CardFacts) -> Result<Card
             plan.note_installation(server);
             plan.put_back_k3s(server)?;
         }
-        Arrival::Join(joiner) => plan.join(server, joiner)?,
+        Arrival::Join(joiner) => {
+            plan.keep_plain_keys(backups);
+            plan.join(server, joiner)?;
+        }
         Arrival::Install | Arrival::Convert => {}
     }
     plan.resume_backups(arrival, backups);
@@ -178,6 +188,16 @@ impl CardPlan {
         }
     }
 
+    /// `cluster install` resumes the backups before the description brings the owner's choice.
+    fn keep_plain_keys(&mut self, facts: &BackupState) {
+        if let BackupPlace::Chosen(Some(destination)) = &facts.earlier.place
+            && self.encryption == Encryption::Off
+            && facts.allows_plain_keys(destination)
+        {
+            self.add(Phase::Files, CardStep::AllowPlainKeys);
+        }
+    }
+
     fn resume_backups(&mut self, arrival: &Arrival, facts: &BackupState) {
         let is_first_card = matches!(arrival, Arrival::Join(joiner) if !joiner.is_replacement);
         let former = match &facts.earlier.place {
@@ -202,7 +222,8 @@ impl CardPlan {
             (BackupPlace::Found { destination, is_encrypted }, Ok(recipients))
                 if !is_encrypted || !recipients.is_empty() =>
             {
-                let step = CardStep::ResumeBackups(destination.clone(), recipients.to_owned());
+                let policy = KeyPolicy::new(recipients, facts.allows_plain_keys(destination));
+                let step = CardStep::ResumeBackups(destination.clone(), policy);
                 self.add(if is_deferred { Phase::Store } else { Phase::Serving }, step);
             }
             _ => self.notices.push(Notice::BackupsStay),
@@ -233,11 +254,15 @@ impl CardPlan {
                 self.add(Phase::Store, CardStep::Record(Remaining::K3sRestart, process.clone()));
             }
         }
+        if facts.description.lacks_k3s_files() {
+            self.notices.push(Notice::NoFiles);
+        }
         let carried = if has_files { carried.clone() } else { None };
         if facts.fit(&Tokens { carried, ..facts.tokens.clone() }) == Fit::Lost {
             self.notices.push(Notice::NoToken);
             // Otherwise the store's k3s may run on another machine.
             let is_server = facts.description.k3s.is_some()
+                || facts.description.service.is_k3s_server
                 || facts.k3s.as_ref().is_some_and(K3sFacts::is_installed);
             if has_files && uses_store && is_server {
                 self.obstacles.push(Obstacle::NoToken);

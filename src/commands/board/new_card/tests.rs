@@ -17,7 +17,7 @@ use crate::board::model::k3s::node::NodeRole;
 use crate::board::model::k3s::token::Token;
 use crate::board::model::k3s::{Datastore, Fit, K3sFacts, Role, StoreKind, Tokens};
 use crate::board::model::remaining::Remaining;
-use crate::board::model::service::encryption::Encryption;
+use crate::board::model::service::encryption::{Encryption, KeyPolicy};
 use crate::board::model::volumes::PASSWORD;
 use crate::terminal::failure;
 
@@ -63,6 +63,7 @@ fn backups(d: &mut Digits) -> BackupState {
     let place = d.pick([
         BackupPlace::Ignored,
         BackupPlace::Chosen(None),
+        BackupPlace::Chosen(Some(usb())),
         BackupPlace::Found { destination: usb(), is_encrypted: false },
         BackupPlace::Found { destination: usb(), is_encrypted: true },
         BackupPlace::Unusable(usb(), failure("full")),
@@ -72,9 +73,16 @@ fn backups(d: &mut Digits) -> BackupState {
     let key = Encryption::of;
     let sources = || [key(""), Encryption::UnknownRecipients, key("a"), key("b")];
     let (is_default, is_elsewhere) = d.pick([(true, false), (false, true), (false, false)]);
+    let (recorded, is_recorded_plain) = d.pick([
+        (None, false),
+        (Some(usb().to_string()), false),
+        (Some(usb().to_string()), true),
+        (Some("s3://other".to_owned()), true),
+    ]);
     BackupState {
         earlier: EarlierBackups { place, members: Vec::new() },
-        recorded: d.pick([None, Some(usb().to_string())]),
+        recorded,
+        is_recorded_plain,
         is_default,
         is_elsewhere,
         own: d.pick([key(""), key("a")]),
@@ -134,6 +142,7 @@ fn keys_encryption_and_exit_code_hold_for_all_facts() {
             let case = (&arrival, backups, &server.k3s, &server.missing_inputs);
             assert!(returns_no_replaced_key(backups, &plan), "{case:?}");
             assert!(sends_no_plain_backup(&facts, &plan), "{case:?}");
+            assert!(allows_plain_keys_only_as_chosen(backups, &plan), "{case:?}");
             assert!(!plan.obstacles.is_empty() || misses_nothing(&facts, &plan), "{case:?}");
         }
     }
@@ -145,7 +154,10 @@ fn returns_no_replaced_key(facts: &BackupState, plan: &CardPlan) -> bool {
     let keys = BTreeSet::from_iter(known.filter(|key| !key.is_empty()));
     let is_chosen = facts.own != Encryption::Off && !facts.is_default;
     plan.steps.iter().all(|(_, step)| {
-        let (CardStep::Encrypt(key) | CardStep::ResumeBackups(_, key)) = step else { return true };
+        let (CardStep::Encrypt(key) | CardStep::ResumeBackups(_, KeyPolicy::Encrypt(key))) = step
+        else {
+            return true;
+        };
         let is_only = facts.own == Encryption::Off && keys == BTreeSet::from([key.as_str()]);
         let is_shown = facts.opened == Some(Encryption::of(key)) && !is_chosen;
         facts.own == Encryption::of(key) || is_only || is_shown
@@ -158,14 +170,23 @@ fn sends_no_plain_backup(CardFacts { arrival, backups, .. }: &CardFacts, plan: &
     let follows_encrypted = is_encrypted
         || backups.own != Encryption::Off
         || matches!(backups.earlier.place, BackupPlace::Found { is_encrypted: true, .. });
-    let is_plain =
-        |step: &CardStep| matches!(step, CardStep::ResumeBackups(_, key) if key.is_empty());
+    let is_plain = |step: &CardStep| matches!(step, CardStep::ResumeBackups(_, policy) if policy.recipients().is_empty());
     let gets_store = !matches!(arrival, Arrival::Continue | Arrival::Convert);
     let is_exposed =
         gets_store && is_encrypted && backups.is_elsewhere && backups.own == Encryption::Off;
     let is_guarded = matches!(plan.steps.first(), Some((_, CardStep::Encrypt(_))))
         || plan.notices.contains(&Notice::Exposure);
     (!follows_encrypted || !has(plan, &is_plain)) && (!is_exposed || is_guarded)
+}
+
+/// `--no-encryption` returns with its own destination, and with no other.
+fn allows_plain_keys_only_as_chosen(facts: &BackupState, plan: &CardPlan) -> bool {
+    let is_chosen = facts.is_recorded_plain && facts.recorded.as_deref() == Some("/mnt/usb");
+    plan.steps.iter().all(|(_, step)| match step {
+        CardStep::AllowPlainKeys | CardStep::ResumeBackups(_, KeyPolicy::SendPlain) => is_chosen,
+        CardStep::ResumeBackups(_, KeyPolicy::Unset) => !is_chosen,
+        _ => true,
+    })
 }
 
 /// Everything is in place, declined by the owner, or recorded as a step that remains.

@@ -13,7 +13,7 @@ use crate::board::machine::paths::OTHER_FILES;
 use crate::board::model::k3s::K3sRecord;
 use crate::board::model::k3s::files::{DEFAULT_SERVER_DIR, KEPT_EXTENSION};
 use crate::board::model::k3s::installation::TOKEN;
-use crate::board::model::service::encryption::Encryption;
+use crate::board::model::service::encryption::{Encryption, KeyPolicy};
 use crate::board::model::service::remount;
 use crate::terminal::{CommandError, Plan, failure};
 
@@ -137,6 +137,9 @@ impl Card {
                     "Backups are encrypted for {recipients} instead, which your --identity opens."
                 )
             }
+            (CardStep::ResumeBackups(destination, KeyPolicy::SendPlain), Arrival::Join(_)) => {
+                format!("Backups carry the keys to {destination} unencrypted, as you have chosen.")
+            }
             (CardStep::PutBack(files), _) => {
                 let (host, node) = files.node_name.as_ref()?;
                 format!(
@@ -174,6 +177,10 @@ impl Card {
                 let clauses = server.description.warnings.iter().chain(&server.missing_inputs);
                 plan.lines.extend(clauses.map(|clause| format!("Warning: {clause}.")));
             }
+            Notice::NoFiles => plan.say(
+                "Warning: this backup has left its board unencrypted, so it holds only the store. A new card needs your own copies of \
+                 k3s's token, of its version and flags, and of /etc/rancher/k3s, which has any password of the volumes' copies.",
+            ),
             Notice::OtherK3s => match (version(&server.description.k3s), version(&server.installed)) {
                 (Some(then), Some(now)) if then != now => plan.say(format!(
                     "Warning: this state is from k3s {then}, but {now} is installed. First run `sudo systemctl stop k3s`. The last \

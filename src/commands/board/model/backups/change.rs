@@ -20,6 +20,7 @@ use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::model::description::BackupTarget;
 use crate::board::model::lockout;
+use crate::board::model::service::encryption::{CHOICES, KeyPolicy};
 use crate::board::model::service::{Service, Unit};
 use crate::terminal::{CommandError, Result, failure};
 
@@ -30,29 +31,22 @@ pub struct Change {
     /// The member names whose backups in the directory become the service's. If there are none, the
     /// directory stays as it is.
     pub members: Vec<String>,
-    /// The public keys, separated by commas.
-    pub recipients: String,
+    policy: KeyPolicy,
     settings: BackupSettings,
     mounts: Mounts,
 }
 
 impl Change {
-    /// Takes `destination` as it is. `recipients` is separated by commas.
+    /// Takes `destination` as it is.
     pub fn new(
         service: &Service,
         destination: Option<Destination>,
-        recipients: &str,
+        policy: KeyPolicy,
     ) -> Result<Change> {
         service.check_uses_variables()?;
         let mounts = Mounts::current()?;
-        let settings = BackupSettings::new(destination.as_ref(), recipients, &mounts)?;
-        Ok(Change {
-            destination,
-            members: Vec::new(),
-            recipients: recipients.to_owned(),
-            settings,
-            mounts,
-        })
+        let settings = BackupSettings::new(destination.as_ref(), &policy, &mounts)?;
+        Ok(Change { destination, members: Vec::new(), policy, settings, mounts })
     }
 
     /// Inspects the running member and its cluster.
@@ -77,7 +71,7 @@ impl Change {
         let Some(dir) = self.new_dir().filter(|dir| *dir != Path::new(DEFAULT_BACKUP_DIR)) else {
             return Ok(Vec::new());
         };
-        Ok(directory::predict_defects(dir, !self.recipients.is_empty(), &self.mounts)?
+        Ok(directory::predict_defects(dir, !self.policy.recipients().is_empty(), &self.mounts)?
             .iter()
             .map(ToString::to_string)
             .collect())
@@ -87,7 +81,7 @@ impl Change {
     /// could not read their recipients. An unused store takes no backup, and gets the recipients
     /// with its restore.
     pub fn ends_encryption(&self, service: &Service) -> bool {
-        if !self.recipients.is_empty()
+        if !self.policy.recipients().is_empty()
             || service
                 .local_status()
                 .is_ok_and(|status| status.header.unwrap_or_default().revision <= 1)
@@ -111,7 +105,7 @@ impl Change {
         self.prepare_directory()?;
         carried::refresh_or_warn(
             &service.config.dirs(),
-            Some(&BackupTarget::new(self.destination.as_ref(), &self.recipients)),
+            Some(&BackupTarget::new(self.destination.as_ref(), &self.policy)),
         );
         let advise = |error| match self.new_dir().and_then(directory::ownership_advice) {
             Some(advice) => CommandError::remedy(error, advice),
@@ -156,8 +150,13 @@ impl Change {
         let log =
             describe_log(destination, config.and_then(|config| config.backups?.log_interval()));
         println_escaped!("Scheduled backups now go to {destination}. {log}");
+        if self.policy.is_undecided(destination) {
+            return println_escaped!(
+                "Next, choose how they carry Kubernetes's keys, which a new card needs. {CHOICES}."
+            );
+        }
         carried::report(&service.config.dirs());
-        match self.recipients.is_empty() {
+        match self.policy.recipients().is_empty() {
             false => {
                 println_detail!(
                     "This board encrypts them. Keep the secret key off this board: no restore works without it."

@@ -5,6 +5,7 @@
 //! change.rs     inspects what a change needs, and carries it out
 //! directory.rs  makes a directory writable for the service
 //! settings.rs   the files of the settings, which are tried before they are kept
+//! new_key.rs    creates the key of the backups, and hands it to the owner
 //! carried.rs    the copy of the description that backups carry
 //! discard.rs    moves the backups of a discarded store aside
 //! k3s_copy.rs   the snapshot in k3s's `server/db`
@@ -18,6 +19,7 @@ pub mod change;
 pub mod directory;
 mod discard;
 pub mod k3s_copy;
+pub mod new_key;
 pub mod plan;
 pub mod settings;
 

@@ -17,7 +17,7 @@ use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::{
     BACKUP_DROP_IN, BACKUP_VARIABLES, DEFAULT_BACKUP_DIR, TRIAL_DROP_IN, TRIAL_VARIABLES,
 };
-use crate::board::model::service::encryption::RECIPIENTS;
+use crate::board::model::service::encryption::{KeyPolicy, NO_ENCRYPTION, RECIPIENTS};
 use crate::board::model::service::{Restart, Service, reload_units};
 use crate::terminal::{CommandError, Result, failure};
 
@@ -54,14 +54,17 @@ pub struct BackupSettings {
 }
 
 impl BackupSettings {
-    /// Without a destination, the settings turn backups off. `recipients` is separated by commas.
+    /// Without a destination, the settings turn backups off.
     pub fn new(
         destination: Option<&Destination>,
-        recipients: &str,
+        policy: &KeyPolicy,
         mounts: &Mounts,
     ) -> Result<BackupSettings> {
         let mut variables = BTreeMap::from(CLEARED.map(|name| (name, String::new())));
-        variables.insert(RECIPIENTS, recipients.to_owned());
+        variables.insert(RECIPIENTS, policy.recipients().to_owned());
+        if *policy == KeyPolicy::SendPlain {
+            variables.insert(NO_ENCRYPTION, "true".into());
+        }
         variables.extend(destination.map(Destination::variables).transpose()?.unwrap_or_default());
         let ca = variables
             .get("AWS_CA_BUNDLE")

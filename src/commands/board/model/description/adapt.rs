@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use bramble_core::backup::Attachment;
+use bramble_core::backup::{Attachment, SERVICE_RECORD};
 
 use super::rewrite::{self, Selector};
-use super::service::{self, ServiceRecord};
+use super::service::ServiceRecord;
 use super::variables::{MEMORY_LIMIT, is_among};
 use crate::board::model::k3s::config::{
     DEFAULT_FILE, bound_addresses, setting_of_variable, split_flag,
@@ -55,7 +55,7 @@ impl Description {
     /// Parses the carried files.
     pub fn of(carried: &[Attachment]) -> Description {
         let is_record = |file: &Attachment| {
-            [record::PATH, service::PATH].iter().any(|path| file.path() == Path::new(path))
+            [record::PATH, SERVICE_RECORD].iter().any(|path| file.path() == Path::new(path))
         };
         let service = ServiceRecord::find(carried);
         Description {
@@ -70,6 +70,11 @@ impl Description {
     /// k3s's settings, if they are recorded and valid.
     pub fn settings(&self) -> Option<Settings> {
         self.k3s.as_ref()?.settings(&self.files).ok()
+    }
+
+    /// Whether this comes from a backup that has left a k3s server without k3s's files.
+    pub fn lacks_k3s_files(&self) -> bool {
+        self.service.is_k3s_server && self.k3s.is_none()
     }
 
     /// The paths of the files that k3s's settings name, directly or through another file.
@@ -144,7 +149,10 @@ impl Description {
             .variables
             .extend(self.service.variables.into_iter().filter(|(name, _)| name != MEMORY_LIMIT));
         own.service.boards = self.service.boards;
-        own.service.backups = self.service.backups;
+        // Each board may have a directory of its own on a share, to which its choice applies.
+        if !own.service.backups.no_encryption {
+            own.service.backups = self.service.backups;
+        }
         Description {
             encryption: self.encryption,
             own_encryption: own.encryption.clone(),

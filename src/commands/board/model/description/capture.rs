@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use bramble_core::backup::{Attachment, Attachments};
+use bramble_core::backup::{Attachment, Attachments, SERVICE_RECORD};
 use bramble_core::error::Fault;
 
-use super::service::{self, BackupTarget, ServiceRecord};
+use super::service::{BackupTarget, ServiceRecord};
 use crate::board::model::k3s::files::{
     self, Configuration, DEFAULT_SERVER_DIR, ENCRYPTION_KEY, NODE_PASSWORD, carried_key_path,
 };
@@ -60,7 +60,7 @@ pub fn capture(kept: &[Attachment], target: Option<&BackupTarget>) -> Result<Att
     settings.retain(|file| {
         !credentials
             .iter()
-            .chain([&Path::new(service::PATH)])
+            .chain([&Path::new(SERVICE_RECORD)])
             .any(|place| file.path().starts_with(place))
     });
     files.extend(settings);
@@ -72,6 +72,9 @@ pub fn capture(kept: &[Attachment], target: Option<&BackupTarget>) -> Result<Att
         record.boards = former.boards;
         record.board = former.board;
     }
+    let BackupTarget { destination, recipients, no_encryption } = &record.backups;
+    let may_lack_keys = destination.is_some() && recipients.is_empty() && !no_encryption;
+    record.is_k3s_server = may_lack_keys && K3sRecord::find(&files).is_some();
     files.extend(record.to_file()?);
     Ok(Attachments::new(files)?)
 }

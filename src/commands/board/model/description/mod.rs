@@ -24,8 +24,9 @@
 //!   out, the `.skip` files, the mount points of k3s's data and the links to it, and whether its
 //!   configuration directory is private.
 //! - **`service-record-1.json`:** the owner's portable variables, the names of the others, the
-//!   destination without its keys, the recipients, and the cluster's boards. Whether the volumes
-//!   still await their files is optional.
+//!   destination without its keys, the recipients, and the cluster's boards. Optional are whether
+//!   the volumes still await their files, the choice of `--no-encryption`, and whether the board is
+//!   a k3s server.
 //!
 //! # What a new card gets
 //!

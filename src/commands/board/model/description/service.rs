@@ -3,21 +3,19 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use bramble_core::backup::{Attachment, Destination};
+use bramble_core::backup::{Attachment, Destination, SERVICE_RECORD};
 use serde::{Deserialize, Serialize};
 
 use super::variables;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::model::pki::roster::Board;
 use crate::board::model::service::Service;
+use crate::board::model::service::encryption::KeyPolicy;
 use crate::board::model::volumes::awaited::Awaited;
 use crate::terminal::Result;
 
-/// The path under which backups carry the record, with the version of its format. No such file
-/// exists on a board.
-pub const PATH: &str = "/var/lib/bramble/service-record-1.json";
-
-/// The record. It holds no secret.
+/// The record, which backups carry as [`SERVICE_RECORD`]. It must hold no secret, because even a
+/// backup without keys has it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceRecord {
     /// The owner's variables that suit a new card.
@@ -33,6 +31,10 @@ pub struct ServiceRecord {
     /// read it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_volumes: bool,
+    /// Whether the board is a k3s server whose backups may lack k3s's files, because the owner has
+    /// chosen no [`KeyPolicy`]. Releases before 0.10.0 neither write nor read it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_k3s_server: bool,
 }
 
 /// Where backups go, and who can read them.
@@ -42,13 +44,21 @@ pub struct BackupTarget {
     pub destination: Option<String>,
     /// Public keys, separated by commas.
     pub recipients: String,
+    /// Whether the owner has given `--no-encryption` for this destination. Releases before 0.10.0
+    /// neither write nor read it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_encryption: bool,
 }
 
 impl BackupTarget {
-    pub fn new(destination: Option<&Destination>, recipients: &str) -> BackupTarget {
+    pub fn new(destination: Option<&Destination>, policy: &KeyPolicy) -> BackupTarget {
         let destination =
             destination.map(ToString::to_string).filter(|place| place != DEFAULT_BACKUP_DIR);
-        BackupTarget { destination, recipients: recipients.to_owned() }
+        BackupTarget {
+            destination,
+            recipients: policy.recipients().to_owned(),
+            no_encryption: *policy == KeyPolicy::SendPlain,
+        }
     }
 }
 
@@ -59,7 +69,7 @@ impl ServiceRecord {
             .into_iter()
             .partition(|(name, value)| variables::is_portable(name, value));
         let destination = service.config.backups.as_ref().map(Destination::of);
-        let present = BackupTarget::new(destination.as_ref(), service.recipients());
+        let present = BackupTarget::new(destination.as_ref(), &service.key_policy());
         Ok(ServiceRecord {
             variables: portable,
             left_out: others.into_keys().collect(),
@@ -72,13 +82,14 @@ impl ServiceRecord {
                 .collect(),
             board: service.boards.as_ref().map(|(_, this)| this.name.clone()),
             awaits_volumes: Awaited::read().is_some(),
+            is_k3s_server: false,
         })
     }
 
     /// The record among `files`. Without one, the service had the package's settings, as far as
     /// anything tells.
     pub fn find(files: &[Attachment]) -> ServiceRecord {
-        let file = files.iter().find(|file| file.path() == Path::new(PATH));
+        let file = files.iter().find(|file| file.path() == Path::new(SERVICE_RECORD));
         file.and_then(|file| serde_json::from_slice(file.contents()).ok()).unwrap_or_default()
     }
 
@@ -88,7 +99,7 @@ impl ServiceRecord {
             return Ok(None);
         }
         Ok(Some(Attachment::new(
-            Path::new(PATH),
+            Path::new(SERVICE_RECORD),
             0o600,
             bramble_core::json::to_string(self).into(),
         )?))

@@ -3,11 +3,11 @@
 
 use std::path::Path;
 
-use bramble_core::backup::Attachment;
+use bramble_core::backup::{Attachment, SERVICE_RECORD};
 use serde_json::json;
 
 use super::variables::{is_among, is_portable};
-use super::{Description, ServiceRecord, service};
+use super::{Description, ServiceRecord};
 use crate::board::model::k3s::config::DEFAULT_FILE;
 use crate::board::model::k3s::files::NODE_PASSWORD;
 use crate::board::model::k3s::{installer, record};
@@ -123,8 +123,16 @@ fn file_that_k3s_does_not_read_is_not_essential() {
 fn service_record_format_1_is_read_and_written() {
     let text =
         include_str!("../../../../../tests/compat/fixtures/service-record-1.json").trim_end();
-    let record = ServiceRecord::find(&[file(service::PATH, text)]);
+    let record = ServiceRecord::find(&[file(SERVICE_RECORD, text)]);
     assert_eq!(record.roster()[1].addresses, ["10.0.0.2", "10.0.1.2"]);
+    assert_eq!(record.to_file().unwrap().unwrap().contents(), text.as_bytes());
+}
+
+#[test]
+fn service_record_keeps_its_optional_fields() {
+    let text = r#"{"variables":{},"left_out":[],"backups":{"destination":"/mnt/nas","recipients":"","no_encryption":true},"boards":[],"board":null,"is_k3s_server":true}"#;
+    let record = ServiceRecord::find(&[file(SERVICE_RECORD, text)]);
+    assert!(record.backups.no_encryption && record.is_k3s_server);
     assert_eq!(record.to_file().unwrap().unwrap().contents(), text.as_bytes());
 }
 
@@ -147,7 +155,8 @@ fn every_flag_is_portable_or_has_a_reason() {
     let certificates =
         "cert-file key-file trusted-ca-file client-* peer-* auto-tls self-signed-* auth-token";
     let files = "config-file data-dir wal-dir wal-page-size logger log-outputs enable-log-rotation log-rotation-* backup-include";
-    let destination = "backup-dir backup-url backup-default-dir backup-recipient";
+    let destination =
+        "backup-dir backup-url backup-default-dir backup-recipient backup-no-encryption";
     let actions = "version force-new-cluster unsafe-no-fsync restore-if-empty";
     let reference = include_str!("../../../../../docs/flags.md");
     let (effective, _ignored) = reference.rsplit_once("\n## ").unwrap();

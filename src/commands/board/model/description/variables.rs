@@ -15,7 +15,7 @@ use crate::board::machine::paths::{
     BACKUP_DROP_IN, CLUSTER_DROP_IN, FOUNDING_SETTINGS, OWNERS_VARIABLES, TRIAL_DROP_IN,
     TUNING_DROP_IN,
 };
-use crate::board::model::service::encryption::RECIPIENTS;
+use crate::board::model::service::encryption::{NO_ENCRYPTION, RECIPIENTS};
 use crate::board::model::service::tuning::{METRICS, Tuning};
 use crate::board::model::service::{Service, remount};
 use crate::terminal::Result;
@@ -30,7 +30,7 @@ const PORTABLE: &str = "AUTH_TOKEN_TTL AUTO_COMPACTION_* AUTO_DEFRAG AUTO_DISARM
     LISTEN_METRICS_URLS LOG_FORMAT LOG_LEVEL MAX_* MEMORY_LIMIT METRICS ON_CORRUPTION QUOTA_BACKEND_BYTES RELAXED_* SCRUB_INTERVAL \
     SNAPSHOT_* SOCKET_REUSE_* STRICT_RECONFIG_CHECK TLS_* WARNING_* WATCH_*";
 /// The variables that a new card gets in another way.
-const PROVIDED: &str = "NAME BACKUP_DIR BACKUP_URL BACKUP_RECIPIENT";
+const PROVIDED: &str = "NAME BACKUP_DIR BACKUP_URL BACKUP_RECIPIENT BACKUP_NO_ENCRYPTION";
 /// The package's own assignments.
 const PACKAGED: &str = include_str!("../../../../../systemd/bramble.service");
 
@@ -154,11 +154,12 @@ pub fn append(variables: &BTreeMap<String, String>) -> Result<()> {
     )
 }
 
-/// Whether the running server has started without one of its portable variables, or without its
-/// recipients.
+/// Whether the running server has started without one of its portable variables, or without the
+/// choice about its backups' encryption.
 pub fn is_restart_due(service: &Service) -> Result<bool> {
     let running = service.found.process_environment()?;
     Ok(service.environment.iter().any(|(name, value)| {
-        (is_portable(name, value) || name == RECIPIENTS) && running.get(name) != Some(value)
+        let is_choice = name == RECIPIENTS || name == NO_ENCRYPTION;
+        (is_portable(name, value) || is_choice) && running.get(name) != Some(value)
     }))
 }

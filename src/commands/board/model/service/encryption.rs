@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use bramble_core::backup::Identities;
+use bramble_core::backup::{Destination, Identities};
 use bramble_core::config::server_config::server_config;
+use bramble_core::ext::BackupsExt as _;
 use serde::Deserialize;
 
 use super::{Service, reload_units};
@@ -18,6 +19,48 @@ use crate::terminal::{Result, failure};
 
 /// The variable with the public keys, which commas separate.
 pub const RECIPIENTS: &str = "ETCD_BACKUP_RECIPIENT";
+
+/// The variable that records `--no-encryption` for a destination off the board.
+pub const NO_ENCRYPTION: &str = "ETCD_BACKUP_NO_ENCRYPTION";
+/// The remedy for [`KeyPolicy::is_undecided`], without a terminal.
+pub const CHOICES: &str = "To encrypt the backups, run `sudo bramble backup` on a terminal, where it creates a key, or give it \
+                           --recipient with your own public key. To send the keys unencrypted, give it --no-encryption";
+
+/// The owner's choice about the keys that a board's backups carry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KeyPolicy {
+    /// The backups are unencrypted, and the server decides whether keys may go to the destination.
+    Unset,
+    /// The owner has given `--no-encryption` for this destination.
+    SendPlain,
+    /// Has the value of [`RECIPIENTS`].
+    Encrypt(String),
+}
+
+impl KeyPolicy {
+    /// Interprets a value of [`RECIPIENTS`], which takes precedence over `no_encryption`.
+    pub fn new(recipients: &str, no_encryption: bool) -> KeyPolicy {
+        match recipients {
+            "" if no_encryption => KeyPolicy::SendPlain,
+            "" => KeyPolicy::Unset,
+            recipients => KeyPolicy::Encrypt(recipients.to_owned()),
+        }
+    }
+
+    /// The value of [`RECIPIENTS`].
+    pub fn recipients(&self) -> &str {
+        match self {
+            KeyPolicy::Unset | KeyPolicy::SendPlain => "",
+            KeyPolicy::Encrypt(recipients) => recipients,
+        }
+    }
+
+    /// Whether `destination` needs a choice that the owner has not made. It blocks on a share that
+    /// does not respond.
+    pub fn is_undecided(&self, destination: &Destination) -> bool {
+        *self == KeyPolicy::Unset && destination.leaves_board()
+    }
+}
 
 /// Whether backups are encrypted. A greater variant tells more.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -98,6 +141,12 @@ impl Service {
         self.variable(RECIPIENTS).unwrap_or_default()
     }
 
+    /// The choice for this board's present destination.
+    pub fn key_policy(&self) -> KeyPolicy {
+        let backups = self.config.backups.as_ref();
+        KeyPolicy::new(self.recipients(), backups.is_some_and(|backups| backups.no_encryption()))
+    }
+
     /// This board's encryption, or else that of the other members.
     pub fn encryption(&self) -> Encryption {
         match Encryption::of(self.recipients()) {
@@ -134,17 +183,18 @@ pub fn check_recipients(service: &Service, recipients: &str) -> Result<()> {
     })
 }
 
-/// Sets checked `recipients` for the next start, and keeps the destination.
-pub fn write_recipients(recipients: &str) -> Result<()> {
-    let recipients = String::from_iter(recipients.split_whitespace());
-    let assignment = format!("{RECIPIENTS}='{recipients}'");
+/// Sets [`RECIPIENTS`] or [`NO_ENCRYPTION`] to a checked `value` for the next start, and keeps the
+/// destination.
+pub fn write_variable(name: &str, value: &str) -> Result<()> {
+    let value = String::from_iter(value.split_whitespace());
+    let assignment = format!("{name}='{value}'");
     // The trial of an interrupted command overrides the kept settings.
     let trial = Some(Path::new(TRIAL_VARIABLES)).filter(|path| path.exists());
     for path in [Path::new(BACKUP_VARIABLES)].into_iter().chain(trial) {
         let text = folder::read_if_exists(path)?.unwrap_or_default();
         let mut lines = Vec::from_iter(text.lines());
         // In its usual place, the line does not make `backup` restart the service.
-        match lines.iter_mut().rfind(|line| line.starts_with(RECIPIENTS)) {
+        match lines.iter_mut().rfind(|line| line.starts_with(name)) {
             Some(line) => *line = &assignment,
             None => lines.push(&assignment),
         }
