@@ -13,6 +13,7 @@ mod interrupted;
 mod login;
 mod lost_store;
 mod new_card;
+mod off_board;
 mod purge;
 // LMDB's layout depends on the word size, and the fixtures are from a 64-bit binary.
 #[cfg(target_pointer_width = "64")]

@@ -28,6 +28,8 @@ mod tests;
 mod text;
 mod volumes;
 
+use bramble_core::backup::Destination;
+
 use super::model::k3s::K3sRecord;
 use super::model::service::{Service, encryption};
 use crate::terminal::Result;
@@ -62,6 +64,17 @@ impl Card {
     /// How the store's k3s was installed, if its token has come along.
     pub fn record(&self) -> Option<&K3sRecord> {
         self.facts.server.record()
+    }
+
+    /// The bucket or share to which the backups would go without the owner's choice about their
+    /// encryption.
+    pub fn undecided_destination(&self) -> Option<&Destination> {
+        self.plan.steps.iter().find_map(|(_, step)| match step {
+            CardStep::ResumeBackups(destination, policy) if policy.is_undecided(destination) => {
+                Some(destination)
+            }
+            _ => None,
+        })
     }
 
     /// Whether this member is then ready for k3s's installer.

@@ -61,7 +61,7 @@ fn take_by_hand(
         (_, Some(_)) => return Err(unknown()),
     };
     claim()?;
-    let record = take(&step, timeout, operation)?;
+    let record = take(&step, timeout, "", operation)?;
     if let (Some(end), Stage::Held | Stage::Drained) = (record.log_end, record.stage) {
         println_lossy!("The log ends at term {}, index {}.", end.term, end.index);
     }
@@ -119,9 +119,10 @@ fn serve() -> Result<()> {
                 respond(claim().and_then(|()| inspect::verified_record()));
             }
             AgentRequest::Claim => respond(check_claim().and_then(|()| inspect::verified_record())),
-            AgentRequest::Take { step, wait_secs } => {
-                let take =
-                    |operation: &Operation| take(&step, Duration::from_secs(wait_secs), operation);
+            AgentRequest::Take { step, wait_secs, recipient } => {
+                let take = |operation: &Operation| {
+                    take(&step, Duration::from_secs(wait_secs), &recipient, operation)
+                };
                 respond(
                     check_claim()
                         .and_then(|()| operation::run(Kind::Servers, None, invocation, take)),
@@ -157,7 +158,13 @@ fn check_claim() -> Result<()> {
     if is_own { Ok(()) } else { Err(failure("another command has taken over")) }
 }
 
-fn take(step: &Step, timeout: Duration, operation: &Operation) -> Result<Handover> {
+/// `recipient` is as in [`AgentRequest::Take`].
+fn take(
+    step: &Step,
+    timeout: Duration,
+    recipient: &str,
+    operation: &Operation,
+) -> Result<Handover> {
     let record = &mut inspect::verified_record()?;
     if !step.stages().contains(&record.stage) {
         let needed = Vec::from_iter(step.stages().iter().copied().map(stage_name)).join(" or ");
@@ -179,7 +186,7 @@ fn take(step: &Step, timeout: Duration, operation: &Operation) -> Result<Handove
         Step::Retire => enter::retire(record),
         Step::Install(founds, converted) => enter::install(record, *founds, *converted, operation),
         Step::Start => enter::start(record, timeout),
-        Step::Finish => enter::finish(operation),
+        Step::Finish => enter::finish(recipient, operation),
         Step::Pause => leave::pause(record),
         Step::Drain(converted) => leave::drain(record, *converted),
         Step::Resume => leave::resume(record),

@@ -15,6 +15,7 @@ use crate::board::cluster::coordinator;
 use crate::board::cluster::coordinator::facts::Survey;
 use crate::board::cluster::coordinator::plan::Command;
 use crate::board::cluster::coordinator::workspace::{Options, Workspace};
+use crate::board::k3s::single::etcd_duties;
 use crate::board::machine::folder::INSTALLED;
 use crate::board::model::k3s::{Direction, Handover, Stage};
 use crate::board::model::pki::kubernetes::ELECTIONS_NOTICE;
@@ -30,6 +31,8 @@ struct Coordinator<'a> {
     sessions: Vec<AgentLink>,
     reports: Vec<Report>,
     started: Instant,
+    /// The public key for the backups, if the owner has saved a new key. Otherwise empty.
+    recipient: String,
 }
 
 /// A round that has not succeeded on every board.
@@ -76,6 +79,7 @@ pub fn run(
     if !options.consent.agree(&coordinator.describe(goal))? {
         return Ok(());
     }
+    coordinator.offer_key()?;
     coordinator.claim()?;
     if let Some((plan, workspace)) = &mut folders {
         workspace.save(plan.directory.clone(), &plan.renewed)?;
@@ -97,6 +101,7 @@ impl<'a> Coordinator<'a> {
             sessions: Vec::new(),
             reports: Vec::new(),
             started: Instant::now(),
+            recipient: String::new(),
         };
         for (this, board) in boards.iter().enumerate() {
             let mut session = AgentLink::open(&options.ssh, board)?;
@@ -193,6 +198,17 @@ impl<'a> Coordinator<'a> {
         Vec::from_iter(boards.iter().map(|at| self.sessions[*at].name.as_str())).join(", ")
     }
 
+    /// Offers one key for all boards, before k3s stops. The boards have no terminal of their own.
+    fn offer_key(&mut self) -> Result<()> {
+        if self.options.consent.can_ask()
+            && let Some(place) =
+                self.reports.iter().find_map(|report| report.undecided_place.as_ref())
+        {
+            self.recipient = etcd_duties::offer_key(place)?.recipients()?.to_owned();
+        }
+        Ok(())
+    }
+
     /// Shuts any other coordinator out. The plan holds only if no board has changed since the
     /// question.
     fn claim(&mut self) -> Result<()> {
@@ -276,8 +292,11 @@ impl<'a> Coordinator<'a> {
             .collect::<Result<_, _>>()
             .map_err(|cause| Setback { cause, can_turn: true })?;
         for (at, step) in boards.iter().zip(steps) {
-            self.sessions[*at]
-                .send(&AgentRequest::Take { step, wait_secs: self.timeout.as_secs() });
+            self.sessions[*at].send(&AgentRequest::Take {
+                step,
+                wait_secs: self.timeout.as_secs(),
+                recipient: self.recipient.clone(),
+            });
         }
         let mut causes = Vec::new();
         let mut can_turn = *step != Step::Finish;

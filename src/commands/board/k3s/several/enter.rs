@@ -30,6 +30,7 @@ use crate::board::model::k3s::{
 };
 use crate::board::model::pki::certificates;
 use crate::board::model::pki::roster::{Board, Roster};
+use crate::board::model::service::encryption::Encryption;
 use crate::board::model::service::{Service, k3s};
 use crate::board::operation::Operation;
 use crate::terminal::{Result, failure};
@@ -226,15 +227,16 @@ fn has_written(service: &Service, settings: &Settings, revision: i64) -> bool {
         || renewed(&format!("/registry/leases/kube-node-lease/{node}")).iter().any(String::is_empty)
 }
 
-/// Takes over etcd's duties, and takes a backup.
-pub fn finish(operation: &Operation) -> Result<()> {
+/// Takes over etcd's duties, and takes a backup. `recipient` is the public key that the owner has
+/// created for it, or empty.
+pub fn finish(recipient: &str, operation: &Operation) -> Result<()> {
     let k3s = Installation::read()?;
     if matches!(k3s.role, Role::Server(_)) && !is_tombstone(&k3s.sqlite_path()) {
         sqlite::retire(&k3s.sqlite_path())?;
     }
     // Only a switch has staged a folder.
     if staged_folder().exists() {
-        etcd_duties::assume(&k3s.settings, operation)?;
+        etcd_duties::assume(&k3s.settings, Encryption::of(recipient), operation)?;
     }
     enter::back_up()?;
     Handover::remove()

@@ -15,10 +15,10 @@ use bramble_core::server::BOOTSTRAP;
 
 use super::protocol::{K3sServer, Membership, Report};
 use crate::board::cluster::member::install::check_is_this_board;
-use crate::board::k3s::single::Wishes;
 use crate::board::k3s::single::facts::{EMBEDDED_ETCD_URL, Node};
 use crate::board::k3s::single::plan::{self, Own, Switch, board_of};
 use crate::board::k3s::single::proposal::Proposal;
+use crate::board::k3s::single::{Wishes, etcd_duties};
 use crate::board::machine::store::open_stopped;
 use crate::board::model::backups::installed_destination;
 use crate::board::model::k3s::config::ENDPOINT;
@@ -230,6 +230,7 @@ pub fn propose(node: &Node) -> Result<(PathBuf, Proposal)> {
 
 fn check_switch(node: &Node, boards: &[Board], this: &Board, report: &mut Report) -> Result<()> {
     let (_, proposal) = propose(node)?;
+    report.undecided_place = etcd_duties::undecided_place(&node.service, &node.k3s.settings)?;
     report.points = proposal.points();
     report.warnings = proposal.warnings;
     report.risks.extend(proposal.risks);

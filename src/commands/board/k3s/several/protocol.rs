@@ -93,16 +93,16 @@ impl Step {
 #[derive(Serialize, Deserialize)]
 pub enum AgentRequest {
     /// Returns a [`Report`], and changes nothing. `this` is the board's place among `boards`.
-    Inspect {
-        boards: Vec<String>,
-        this: usize,
-    },
+    Inspect { boards: Vec<String>, this: usize },
     /// Ends the authority of any other coordinator. Returns the board's [`Handover`], as the next
     /// request does.
     Claim,
     Take {
         step: Step,
         wait_secs: u64,
+        /// The public key for the backups, if the owner has just saved its secret key. Otherwise
+        /// empty.
+        recipient: String,
     },
     /// Returns an invitation for another board.
     Invite,
@@ -125,6 +125,8 @@ pub struct Report {
     pub is_deserted: bool,
     /// The deserted store does not respond, so a server on another machine may be waiting for it.
     pub is_silent: bool,
+    /// The bucket or share to which its backups would go without a choice about their encryption.
+    pub undecided_place: Option<String>,
     /// The points of the plan, and the lines that follow them.
     pub points: Vec<String>,
     pub warnings: Vec<String>,

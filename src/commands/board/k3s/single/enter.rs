@@ -31,6 +31,7 @@ use crate::board::model::k3s::{
     datastore, elections, facts, installer,
 };
 use crate::board::model::prerequisites;
+use crate::board::model::service::encryption::Encryption;
 use crate::board::model::service::{Service, k3s};
 use crate::board::new_card::{Card, Phase};
 use crate::board::operation::{Agreement, Operation};
@@ -71,7 +72,7 @@ pub fn run(node: &mut Node, request: &SwitchArgs, operation: &Operation) -> Resu
             && Snapshots::of(&node.k3s.settings).destination.is_some()
             && operation.agree(&retry)?.is_some()
         {
-            etcd_duties::take_over_snapshots(&node.k3s.settings, operation)?;
+            etcd_duties::take_over_snapshots(&node.k3s.settings, Encryption::Off, operation)?;
             if Service::inspect()?.has_default_backups() {
                 return Err(failure("the backups stay on this card")
                     .remedy("Remove the cause above, and run this again"));
@@ -349,7 +350,7 @@ fn finish(node: &Node, journal: Journal, operation: &Operation) -> Result<()> {
     if journal.source.as_ref().is_some_and(|source| source.etcd_member.is_some())
         || node.facts.has_lost_snapshot_place
     {
-        etcd_duties::assume(&node.k3s.settings, operation)?;
+        etcd_duties::assume(&node.k3s.settings, Encryption::Off, operation)?;
     }
     let backed_up = back_up();
     journal.remove().and(backed_up).and(remounted)

@@ -7,9 +7,10 @@ use bramble_core::backup::Destination;
 
 use crate::board::machine::access::check_can_enter;
 use crate::board::machine::program;
-use crate::board::model::backups::installed_destination;
+use crate::board::model::backups::{installed_destination, new_key};
 use crate::board::model::k3s::snapshots::RETENTION;
 use crate::board::model::k3s::{Settings, Snapshots};
+use crate::board::model::service::encryption::Encryption;
 use crate::board::model::service::{Restart, Service};
 use crate::board::new_card::{Arrival, BackupPlace, Card, EarlierBackups, Incoming};
 use crate::board::operation::Operation;
@@ -18,18 +19,48 @@ use crate::terminal::{Plan, Result};
 /// Nothing handles it without the embedded etcd, so `kubectl delete node` would hang.
 const FINALIZER: &str = "wrangler.cattle.io/managed-etcd-controller";
 
-/// Runs once k3s is up on Bramble.
-pub fn assume(settings: &Settings, operation: &Operation) -> Result<()> {
+/// Runs once k3s is up on Bramble. `encryption` has the key that the owner has already saved for
+/// the backups, if any.
+pub fn assume(settings: &Settings, encryption: Encryption, operation: &Operation) -> Result<()> {
     if let Err(why) = remove_finalizers(settings) {
         println_escaped!(
             "Warning: cannot remove etcd's finalizers: {why}. See \"After an embedded etcd\" in the manual's k3s.md."
         );
     }
-    take_over_snapshots(settings, operation)
+    take_over_snapshots(settings, encryption, operation)
+}
+
+/// The plan's sentence about backups that the `card` sends to `place`.
+pub fn announce(card: &Card, place: &Destination) -> String {
+    if card.undecided_destination().is_some() {
+        format!(
+            "They go to {place}, with k3s's keys only once you have saved a key to encrypt them."
+        )
+    } else {
+        format!("They go to {place}.")
+    }
+}
+
+/// The bucket or share of k3s's snapshots, if the backups would go there without the owner's choice
+/// about their encryption.
+pub fn undecided_place(service: &Service, settings: &Settings) -> Result<Option<String>> {
+    let Some(destination) = Snapshots::of(settings).destination else { return Ok(None) };
+    let card = plan_card(service, destination, Encryption::Off)?;
+    Ok(card.undecided_destination().map(ToString::to_string))
+}
+
+/// Offers the owner a key for the backups in `place`. It needs a terminal.
+pub fn offer_key(place: &str) -> Result<Encryption> {
+    let recipient = new_key::offer(place, "send only the store there, as k3s did")?;
+    Ok(recipient.map_or(Encryption::Off, |key| Encryption::To(key.to_string())))
 }
 
 /// The plan that sends the backups to the `destination` of k3s's snapshots.
-pub fn plan_card(service: &Service, destination: Destination) -> Result<Card> {
+pub fn plan_card(
+    service: &Service,
+    destination: Destination,
+    encryption: Encryption,
+) -> Result<Card> {
     let access =
         if let Destination::Directory(dir) = &destination { check_can_enter(dir) } else { Ok(()) };
     let place = match access {
@@ -37,17 +68,36 @@ pub fn plan_card(service: &Service, destination: Destination) -> Result<Card> {
         Err(why) => BackupPlace::Unusable(destination, why),
     };
     let backups = EarlierBackups::at(place, service, vec![service.config.name.clone()]);
-    Card::plan(service, Incoming { arrival: Arrival::Convert, backups, ..Incoming::default() })
+    Card::plan(
+        service,
+        Incoming {
+            arrival: Arrival::Convert,
+            backups,
+            peer_encryption: encryption,
+            ..Incoming::default()
+        },
+    )
 }
 
 /// Sends the backups to the place of k3s's snapshots, unless the owner has chosen one. After a
-/// failure, the status warns.
-pub fn take_over_snapshots(settings: &Settings, operation: &Operation) -> Result<()> {
+/// failure, the status warns. Without `encryption`, an owner at a terminal is offered a key for a
+/// bucket or a share.
+pub fn take_over_snapshots(
+    settings: &Settings,
+    encryption: Encryption,
+    operation: &Operation,
+) -> Result<()> {
     let Snapshots { destination, bucket_retention, .. } = Snapshots::of(settings);
     let place = destination.as_ref().map(ToString::to_string);
     let mut service = Service::inspect()?;
     if let Some(destination) = destination {
-        let card = plan_card(&service, destination)?;
+        let mut card = plan_card(&service, destination.clone(), encryption)?;
+        if operation.consent.can_ask()
+            && !operation.consent.dry_run
+            && let Some(undecided) = card.undecided_destination()
+        {
+            card = plan_card(&service, destination, offer_key(&undecided.to_string())?)?;
+        }
         let mut plan = Plan::default();
         card.describe(&mut plan);
         let Some(agreement) = operation.agree(&plan)? else { return Ok(()) };

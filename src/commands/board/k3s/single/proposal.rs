@@ -28,6 +28,7 @@ use crate::board::model::description;
 use crate::board::model::k3s::{
     Datastore, Direction, Snapshots, StoreKind, carried_files, elections, state,
 };
+use crate::board::model::service::encryption::Encryption;
 use crate::board::model::service::remount;
 use crate::board::model::service::tuning::{METRICS, REQUEST_LIMIT, Tuning, setting_name};
 use crate::board::new_card::{Arrival, Card, Incoming};
@@ -315,11 +316,12 @@ impl Proposal {
                 && node.service.has_default_backups()
                 && let Some(place) = destination
             {
-                match etcd_duties::plan_card(&node.service, place.clone())?.why_backups_stay() {
+                let card = etcd_duties::plan_card(&node.service, place.clone(), Encryption::Off)?;
+                match card.why_backups_stay() {
                     Some(why) => {
                         self.risks.push(format!("backups cannot go to {place}, because {why}"))
                     }
-                    None => self.note(Topic::Backups, format!("They go to {place}.")),
+                    None => self.note(Topic::Backups, etcd_duties::announce(&card, &place)),
                 }
             }
             self.warnings.extend(
