@@ -19,8 +19,6 @@ use crate::terminal::{Result, failure};
 
 /// Where `systemctl mask` links a unit to `/dev/null`, without and with `--runtime`.
 const MASK_DIRS: [&str; 2] = ["/etc/systemd/system", "/run/systemd/system"];
-/// Where `systemctl enable` links the unit of `lazytime`.
-const LAZYTIME_LINK: &str = "/etc/systemd/system/multi-user.target.wants/bramble-lazytime.service";
 
 /// The option that would help a WAL in the existing directory `dir`, unless the owner has declined
 /// it.
@@ -54,9 +52,10 @@ impl Service {
     /// service.
     pub fn renew_lazytime(&self) {
         let option = MountOption::Lazytime;
+        let unit = option.unit();
         // The unit stays active until the next boot, even if nothing wants it any more.
-        if self.wants(option) || Path::new(LAZYTIME_LINK).is_symlink() {
-            _ = systemctl(&format!("try-restart {}", option.unit()));
+        if self.wants(option) || systemctl(&format!("is-enabled {unit}")).is_ok() {
+            _ = systemctl(&format!("try-restart {unit}"));
         }
     }
 
