@@ -134,7 +134,7 @@ fn starting_member_reports_its_progress() {
     );
     machine
         .bramble(&format!("status --endpoints={metrics_url}"))
-        .failure(1, &format!("the server is starting: {phase}"));
+        .failure(1, "the server is starting: waiting for other members\n");
 
     let status = format!("status --endpoints={}", server.url());
     machine.set_service(&server.url(), &format!("SubState=start\nNRestarts=2\nStatusText={phase}"));

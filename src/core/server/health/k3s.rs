@@ -36,8 +36,8 @@ impl K3sReport {
         if id == K3sReport::ADVICE { Severity::Note } else { Severity::Warning }
     }
 
-    /// The last assessment since the boot, unless the board has no k3s. Its volumes have their names
-    /// if this process may read those.
+    /// The last assessment since the boot, unless the board has no k3s. Its volumes have their
+    /// names if this process may read those.
     pub(crate) fn read() -> Option<K3sReport> {
         let mut report: K3sReport =
             serde_json::from_slice(&std::fs::read(K3sReport::PATH).ok()?).ok()?;

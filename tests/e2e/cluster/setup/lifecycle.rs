@@ -161,16 +161,20 @@ fn soak_new_keys_and_removals_cost_no_quorum() {
     );
     assert_eq!(boards.voters(3), ["pi1", "pi2", "pi3"]);
     until("pi2 to be missed", || {
-        boards.on(3, "bramble status | grep 'down  *pi2'").code.filter(|code| *code == 0)
+        boards
+            .on(3, "bramble status")
+            .text()
+            .contains("Member pi2 has been unreachable")
+            .then_some(())
     });
     boards.sh("bramble cluster remove pi2 --ssh").success();
-    boards.on(3, "grep ' pi2$' /etc/bramble-cluster/revoked.txt").success();
+    boards.on(3, "grep -w pi2 /etc/bramble-cluster/revoked.txt").success();
     assert_eq!(boards.voters(3), ["pi1", "pi3"]);
     // A running board keeps its keys for its k3s, also if the command is repeated.
     for _ in 0..2 {
         boards.sh("bramble cluster remove pi1 --ssh").success();
     }
-    boards.on(3, "! grep ' pi1$' /etc/bramble-cluster/revoked.txt").success();
+    boards.on(3, "! grep -w pi1 /etc/bramble-cluster/revoked.txt").success();
     assert_eq!(boards.voters(3), ["pi3"]);
     assert_ne!(boards.sh("bramble cluster remove pi3 --ssh").code, Some(0));
     boards.readdress(&[(3, "10.80.0.3")]);

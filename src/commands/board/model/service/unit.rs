@@ -134,8 +134,8 @@ impl Unit {
         Path::new("/proc").join(self.property("MainPID"))
     }
 
-    /// The readers of a report that only the server may see. A dynamic user has its group only while
-    /// it runs, so `bramble-files.service` publishes the reports again after each start.
+    /// The readers of a report that only the server may see. A dynamic user has its group only
+    /// while it runs, so `bramble-files.service` publishes the reports again after each start.
     pub fn readers(&self) -> Readers {
         let status = fs::read_to_string(self.process().join("status")).unwrap_or_default();
         // The real id comes first, and then the effective one (proc_pid_status(5)).

@@ -25,8 +25,8 @@ impl<'a> Planner<'a> {
         self.card(name).is_some_and(|card| card.is_running)
     }
 
-    /// Whether the survey has found no card of the board `name` with valid keys, and no other member
-    /// hears from it. The survey looks only for the roster's boards, and only with `--ssh`.
+    /// Whether the survey has found no card of the board `name` with valid keys, and no other
+    /// member hears from it. The survey looks only for the roster's boards, and only with `--ssh`.
     pub(super) fn is_dead(&self, name: &str) -> bool {
         let was_sought = !self.cards.is_empty() && self.roster().get(name).is_some();
         let is_heard = self.members.iter().any(|member| member.name == name && member.is_reachable);
