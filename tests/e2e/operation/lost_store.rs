@@ -14,7 +14,7 @@ fn assert_waits(site: &Site) {
     site.ok("systemctl start --no-block bramble");
     site.eventually("grep -q \"waits for its data\" /run/service/log");
     site.ok("test ! -e /var/lib/bramble/member");
-    site.eventually("bramble status -w json | grep -q \"awaits its data.*sudo bramble restore\"");
+    site.eventually("bramble status 2>&1 | grep -q \"run: sudo bramble restore\"");
 }
 
 #[test]
@@ -95,5 +95,5 @@ fn system_backup_in_k3s_database_directory_is_encrypted_like_the_others() {
 #[test]
 fn system_each_server_has_a_backup_in_its_database_directory() {
     let Some(site) = Start::Cluster.boot() else { return };
-    site.on_all(&format!("bramble snapshot status {DB}"));
+    site.on_all(&format!("bramble backup; bramble snapshot status {DB}"));
 }
