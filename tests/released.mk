@@ -1,7 +1,7 @@
 # The binaries and packages of earlier releases, for the upgrade tests.
 
-# Releases 0.1.0 to 0.8.0, built from this repository's history as $(RELEASED_DIR)/bramble-COMMIT.
-RELEASED := 31b32ef f171c9a 3f2e32f b71f30b1 9bfe48e7 5cf61663 4e14aded ee43edfb
+# Releases 0.1.0 to 0.9.0, built from this repository's history as $(RELEASED_DIR)/bramble-COMMIT.
+RELEASED := 31b32ef f171c9a 3f2e32f b71f30b1 9bfe48e7 5cf61663 4e14aded ee43edfb 26275405
 LAST_RELEASE := $(lastword $(RELEASED))
 RELEASED_DIR = $(TARGET_DIR)/released
 released: $(addprefix $(RELEASED_DIR)/bramble-,$(RELEASED))

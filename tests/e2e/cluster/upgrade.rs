@@ -33,6 +33,7 @@ const RELEASE_0_5: &str = "9bfe48e7";
 const RELEASE_0_6: &str = "5cf61663";
 const RELEASE_0_7: &str = "4e14aded";
 const RELEASE_0_8: &str = "ee43edfb";
+const RELEASE_0_9: &str = "26275405";
 
 /// With so short a log, a restarted member needs a Raft snapshot.
 const SHORT_LOG: &str = "--snapshot-catchup-entries=10";
@@ -160,9 +161,15 @@ fn members_upgrade_one_at_a_time_from_4e14aded() {
 }
 
 #[test]
-#[ignore = "builds the released binary: make test-upgrade"]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn members_upgrade_one_at_a_time_from_ee43edfb() {
     upgrade_one_at_a_time(RELEASE_0_8);
+}
+
+#[test]
+#[ignore = "builds the released binary: make test-upgrade"]
+fn members_upgrade_one_at_a_time_from_26275405() {
+    upgrade_one_at_a_time(RELEASE_0_9);
 }
 
 #[test]
@@ -184,9 +191,15 @@ fn linearizable_when_a_relay_target_dies_beside_4e14aded() {
 }
 
 #[test]
-#[ignore = "builds the released binary: make test-upgrade"]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn linearizable_when_a_relay_target_dies_beside_ee43edfb() {
     super::relay::check_relays_with(&released(RELEASE_0_8));
+}
+
+#[test]
+#[ignore = "builds the released binary: make test-upgrade"]
+fn linearizable_when_a_relay_target_dies_beside_26275405() {
+    super::relay::check_relays_with(&released(RELEASE_0_9));
 }
 
 /// Only upgraded members fail over early, and only they may send a forwarded proposal again.

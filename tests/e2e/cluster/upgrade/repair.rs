@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::{
     OPERATIONS, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, RELEASE_0_8,
-    SHORT_LOG, WORKLOAD, installed_snapshots, released, under_load,
+    RELEASE_0_9, SHORT_LOG, WORKLOAD, installed_snapshots, released, under_load,
 };
 use crate::support::cluster::members::Cluster;
 use crate::support::cluster::net::Id;
@@ -99,9 +99,15 @@ fn upgraded_member_heals_among_members_of_4e14aded() {
 }
 
 #[test]
-#[ignore = "builds the released binary: make test-upgrade"]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn upgraded_member_heals_among_members_of_ee43edfb() {
     assert_heals(under_test(), released(RELEASE_0_8), "cluster-repair-upgraded-ee43edfb");
+}
+
+#[test]
+#[ignore = "builds the released binary: make test-upgrade"]
+fn upgraded_member_heals_among_members_of_26275405() {
+    assert_heals(under_test(), released(RELEASE_0_9), "cluster-repair-upgraded-26275405");
 }
 
 #[test]
@@ -123,7 +129,13 @@ fn member_of_4e14aded_heals_among_upgraded_members() {
 }
 
 #[test]
-#[ignore = "builds the released binary: make test-upgrade"]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn member_of_ee43edfb_heals_among_upgraded_members() {
     assert_heals(released(RELEASE_0_8), under_test(), "cluster-repair-released-ee43edfb");
+}
+
+#[test]
+#[ignore = "builds the released binary: make test-upgrade"]
+fn member_of_26275405_heals_among_upgraded_members() {
+    assert_heals(released(RELEASE_0_9), under_test(), "cluster-repair-released-26275405");
 }

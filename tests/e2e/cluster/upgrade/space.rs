@@ -1,7 +1,8 @@
 //! A full store, or a bad card, in a cluster that still has a member of an earlier release.
 
 use super::{
-    RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, RELEASE_0_8, released,
+    RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, RELEASE_0_8, RELEASE_0_9,
+    released,
 };
 use crate::e2e::cluster::faults::InjectedFault::{
     DiskFull, DiskStall, KillAllDuringStall, TransferLeadership,
@@ -75,9 +76,15 @@ fn full_store_admits_cleanup_beside_4e14aded() {
 }
 
 #[test]
-#[ignore = "builds the released binary: make test-upgrade"]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn full_store_admits_cleanup_beside_ee43edfb() {
     assert_full_store_recovers(RELEASE_0_8, true);
+}
+
+#[test]
+#[ignore = "builds the released binary: make test-upgrade"]
+fn full_store_admits_cleanup_beside_26275405() {
+    assert_full_store_recovers(RELEASE_0_9, true);
 }
 
 fn assert_linearizable_under_disk_faults(commit: &str) {
@@ -123,7 +130,13 @@ fn linearizable_under_disk_faults_beside_4e14aded() {
 }
 
 #[test]
-#[ignore = "builds the released binary: make test-upgrade"]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn linearizable_under_disk_faults_beside_ee43edfb() {
     assert_linearizable_under_disk_faults(RELEASE_0_8);
+}
+
+#[test]
+#[ignore = "builds the released binary: make test-upgrade"]
+fn linearizable_under_disk_faults_beside_26275405() {
+    assert_linearizable_under_disk_faults(RELEASE_0_9);
 }

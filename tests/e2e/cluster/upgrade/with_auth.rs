@@ -12,7 +12,7 @@ use bramble::pb::etcdserverpb::{
 
 use super::{
     OPERATIONS, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7,
-    RELEASE_0_8, SHORT_LOG, Step, released,
+    RELEASE_0_8, RELEASE_0_9, SHORT_LOG, Step, released,
 };
 use crate::support::cluster::directory::Directory;
 use crate::support::cluster::members::{Cluster, until_slowly};
@@ -228,7 +228,13 @@ fn members_upgrade_one_at_a_time_from_4e14aded() {
 }
 
 #[test]
-#[ignore = "builds the released binary: make test-upgrade"]
+#[ignore = "builds the released binary: make soak SUITE=upgrade"]
 fn members_upgrade_one_at_a_time_from_ee43edfb() {
     upgrade_one_at_a_time(RELEASE_0_8);
+}
+
+#[test]
+#[ignore = "builds the released binary: make test-upgrade"]
+fn members_upgrade_one_at_a_time_from_26275405() {
+    upgrade_one_at_a_time(RELEASE_0_9);
 }
