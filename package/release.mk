@@ -72,9 +72,7 @@ release-check-source: release-prerequisites
 	$(MAKE) $(addprefix soak-,$(filter-out $(ALL_STAGES),$(RELEASE_SUITES))) SINCE=$(LAST_RELEASE)
 release-check-boards: release-prerequisites dist
 	$(BOARD_SUITE) bookworm-small power-cut restore armv6
-# These tasks start with `k3s switch`, which 0.3.0 lacks.
-K3S_TASKS := k3s-released k3s-close k3s-drop-in k3s-reinstall k3s-rotation k3s-new-card
-EARLIER_TASKS = quick-start upgrade new-card ssd old-ssd grow replace $(if $(filter 3f2e32f,$(EARLIER_RELEASE)),,$(K3S_TASKS))
+EARLIER_TASKS = quick-start upgrade new-card ssd old-ssd grow replace k3s-released k3s-close k3s-drop-in k3s-reinstall k3s-rotation k3s-new-card
 # AT keeps the binary of `make dist` from being rebuilt without its commit.
 release-check-host: release-prerequisites dist dist-test
 	$(MAKE) soak-lab AT=$(STATIC) LAB_DIR=$(TARGET_DIR)/lab/host LAST_RELEASE=$(EARLIER_RELEASE) TASKS="$(EARLIER_TASKS)"

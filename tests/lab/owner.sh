@@ -110,18 +110,9 @@ reboot_board() {
     switch_on "$1"
 }
 
-released_version() {
-    as_root pi1 dpkg-deb --field /lab/released.deb Version
-}
-
-# configures_k3s BOARD: whether the board has a release that writes k3s's settings, which 0.3.0 does not.
-configures_k3s() {
-    [[ -e $box/$1/usr/bin/bramble && $(as_root "$1" bramble --version) != 'bramble 0.3.'* ]]
-}
-
-# install_k3s BOARD: as in the quick start of the installed release.
+# install_k3s BOARD: as in the quick start. A board without Bramble gets the endpoint of an etcd.
 install_k3s() {
-    if configures_k3s "$1"; then
+    if [ -e "$box/$1/usr/bin/bramble" ]; then
         on "$1" 'sudo bramble k3s switch; sudo k3s install'
         return
     fi

@@ -29,12 +29,6 @@ task_upgrade() {
     done
     if ((${#members[@]} > 1)); then
         install_package laptop
-        # Releases without the relay have given k3s all endpoints.
-        if [[ $(released_version) == 0.[345].* ]]; then
-            on pi1 "sudo grep -F $(address pi2) /run/k3s/flags; sudo bramble status"
-            said 'bramble cluster sync --ssh'
-            on laptop 'bramble cluster sync --ssh'
-        fi
         check_uses_own_member "${members[@]}"
         rehearsed laptop 'bramble cluster renew --ssh'
     fi

@@ -1,18 +1,10 @@
 # shellcheck shell=bash disable=SC2154 # run.sh sources the files that share these variables
 # The tasks of an owner with three boards and a laptop. pi1 has the backup disk.
 
-# With release 0.3.0, the owner copies k3s's settings by hand.
 task_grow_released() {
-    local board
     members=(pi1 pi2 pi3)
     set_up laptop pi2 pi3
     on laptop "bramble cluster init $(places pi1 pi2 pi3)--ssh"
-    if ! configures_k3s pi1; then
-        for board in "${members[@]}"; do
-            on "$board" 'sudo install -D -m 644 /etc/bramble-cluster/k3s.yaml /etc/rancher/k3s/config.yaml.d/bramble.yaml'
-        done
-        on pi1 'sudo systemctl restart k3s'
-    fi
     join_k3s pi2 pi3
     check_healthy
 }

@@ -48,23 +48,6 @@ check_closed() {
     check_data
 }
 
-# Release 0.4.0 has kept the elections and the old database. The status notices when k3s returns to that.
-check_switched_by_0_4() {
-    has_file pi1 /run/k3s/elections "$ALL_ELECTIONS"
-    on pi1 "sudo rm -r $K3S_DROP_IN /var/lib/rancher/k3s/server/cred; sudo systemctl restart k3s"
-    reports pi1 k3s-datastore
-    refused pi1 'sudo bramble k3s switch --yes' 'both k3s and Bramble.*--continue.*--fresh'
-    rehearsed pi1 'sudo bramble k3s switch --yes --continue'
-}
-
-# Later releases have turned the elections off, and have left k3s no database to return to.
-check_switched_since_0_5() {
-    has_file pi1 /run/k3s/elections k3s:150s
-    fails pi1 "sudo rm $K3S_DROP_IN; sudo systemctl restart k3s" failed
-    reports pi1 k3s-datastore
-    on pi1 'sudo bramble k3s switch --yes'
-}
-
 # An earlier release has switched a k3s from SQLite. After the upgrade, the next switch closes the store. Then k3s loses its drop-in.
 task_k3s_released() {
     members=(pi1)
@@ -86,10 +69,11 @@ task_k3s_released() {
     said '^sudo bramble k3s switch$'
     on pi1 'sudo bramble k3s switch --yes'
     check_closed
-    case $(released_version) in
-    0.4.*) check_switched_by_0_4 ;;
-    *) check_switched_since_0_5 ;;
-    esac
+    # The release has turned the elections off, and has left k3s no database to return to.
+    has_file pi1 /run/k3s/elections k3s:150s
+    fails pi1 "sudo rm $K3S_DROP_IN; sudo systemctl restart k3s" failed
+    reports pi1 k3s-datastore
+    on pi1 'sudo bramble k3s switch --yes'
     check_healthy
 }
 
