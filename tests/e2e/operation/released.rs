@@ -1,8 +1,9 @@
 //! Fixtures of release 5cf61663: a server's description in its backups, and the records of its
-//! unfinished commands.
+//! unfinished commands. The submodules test those of later releases.
 
 mod release_0_7;
 mod release_0_8;
+mod release_0_9;
 
 use super::interrupted::interrupt;
 use super::new_card::{assert_is_customised, customise};
@@ -48,6 +49,42 @@ fn unpack(site: &Site, number: u8, fixture: &str) {
         .success();
 }
 
+/// Replaces the store and the settings of a board, and starts its member. It does not wait, because
+/// the member may lack a quorum.
+fn insert_card(site: &Site, number: u8, fixture: &str) {
+    site.run_on(number, ERASE_CARD).success();
+    unpack(site, number, fixture);
+    site.run_on(number, "systemctl daemon-reload; systemctl start --no-block bramble").success();
+}
+
+/// Packs the cards of both servers, each as `server` with its board's number, and the owner's
+/// `directory` of their cluster.
+fn pack_servers(site: &Site, server: &str, directory: &str) {
+    for number in [1, 2] {
+        pack(site, number, &format!("{server}{number}"), CARD);
+    }
+    site.boards
+        .sh(&format!(
+            "tar --numeric-owner -czf '{}.tar.gz' bramble-cluster",
+            fixtures::path(directory).display()
+        ))
+        .success();
+}
+
+/// Starts Bramble and k3s from the fixtures of [`pack_servers`].
+fn start_servers(site: &Site, server: &str, directory: &str) {
+    site.boards
+        .sh(&format!(
+            "rm -r bramble-cluster; tar -xzf '{}.tar.gz'",
+            fixtures::path(directory).display()
+        ))
+        .success();
+    for number in [1, 2] {
+        insert_card(site, number, &format!("{server}{number}"));
+    }
+    site.on_all("systemctl start bramble; systemctl start k3s");
+}
+
 #[track_caller]
 fn assert_serves_the_key(site: &Site) {
     site.assert_has_reached("bramble");
@@ -56,8 +93,13 @@ fn assert_serves_the_key(site: &Site) {
 
 #[test]
 fn system_description_sets_up_a_new_card() {
+    check_description(DESCRIBED);
+}
+
+/// Restores a fixture of [`write_description`] on a new card.
+fn check_description(fixture: &str) {
     let Some(site) = Site::boot() else { return };
-    unpack(&site, 1, DESCRIBED);
+    unpack(&site, 1, fixture);
     site.prints("bramble restore /mnt/usb --yes", &["v1.34.1+k3s1", "ETCD_LOG_OUTPUTS"]);
     assert_is_customised(&site, 1);
     site.prints(
@@ -70,7 +112,12 @@ fn system_description_sets_up_a_new_card() {
 
 #[test]
 fn system_unfinished_commands_block_others_and_continue() {
-    for (fixture, row) in KILLED {
+    check_killed(&KILLED);
+}
+
+/// Continues the command in each fixture of [`write_killed`].
+fn check_killed(killed: &[(&str, &Row)]) {
+    for (fixture, row) in killed {
         println!("{fixture}");
         let Some(site) = Site::boot() else { return };
         site.ok(&format!("{ERASE_CARD}; rm -r pi1"));
@@ -81,7 +128,9 @@ fn system_unfinished_commands_block_others_and_continue() {
         }
         let finding = site.unfinished(1).expect("the status reports the killed command");
         assert!(finding.id == row.finding && finding.command.contains(row.line), "{finding:?}");
-        site.refuses(table::LEAVE, 1, UNFINISHED);
+        // A leave may follow an unfinished switch.
+        let blocked = if row.blocks.contains(&table::LEAVE) { table::LEAVE } else { table::DISK };
+        site.refuses(blocked, 1, UNFINISHED);
         site.obey_status();
         assert_serves_the_key(&site);
     }
@@ -90,12 +139,19 @@ fn system_unfinished_commands_block_others_and_continue() {
 #[test]
 #[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
 fn write_fixtures() {
-    let site = boot_released(Start::Switched, "0.6.0");
+    write_description(DESCRIBED, "0.6.0");
+    write_killed(&KILLED);
+}
+
+fn write_description(fixture: &str, version: &str) {
+    let site = boot_released(Start::Switched, version);
     customise(&site, 1);
     site.ok("bramble backup /mnt/usb");
-    pack(&site, 1, DESCRIBED, "mnt/usb");
-    drop(site);
-    for (fixture, row) in KILLED {
+    pack(&site, 1, fixture, "mnt/usb");
+}
+
+fn write_killed(killed: &[(&str, &Row)]) {
+    for (fixture, row) in killed {
         pack(&interrupt(row).unwrap().site, 1, fixture, "etc mnt root var/lib");
     }
 }

@@ -1,8 +1,10 @@
 //! Fixtures of release 4e14aded: its additions to a server's description, and the settings that it
 //! leaves on a card.
 
-use super::{CARD, assert_serves_the_key, boot_released, pack, unpack};
-use crate::e2e::cluster::setup::boards::ERASE_CARD;
+use super::{
+    CARD, assert_serves_the_key, boot_released, insert_card, pack, pack_servers, start_servers,
+    unpack,
+};
 use crate::e2e::operation::site::Site;
 use crate::e2e::operation::start::{Start, wipe_card};
 use crate::support::fixtures;
@@ -63,16 +65,7 @@ fn system_restored_card_keeps_its_secret_and_its_recipient() {
 #[test]
 fn system_election_timings_of_servers_are_replaced() {
     let Some(site) = Site::boot() else { return };
-    site.boards
-        .sh(&format!(
-            "rm -r bramble-cluster; tar -xzf '{}.tar.gz'",
-            fixtures::path(DIRECTORY).display()
-        ))
-        .success();
-    for number in [1, 2] {
-        insert_card(&site, number, &format!("{SERVER}{number}"));
-    }
-    site.on_all("systemctl start bramble; systemctl start k3s");
+    start_servers(&site, SERVER, DIRECTORY);
     assert_serves_the_key(&site);
 
     site.ok("bramble cluster remove pi2 --ssh --yes");
@@ -84,14 +77,6 @@ fn system_election_timings_of_servers_are_replaced() {
     site.on_all(
         "grep CATTLE_ELECTION_RETRY_PERIOD=5s /etc/systemd/system/k3s.service.d/bramble.conf",
     );
-}
-
-/// Replaces the store and the settings of a board, and starts its member. It does not wait, because
-/// the member may lack a quorum.
-fn insert_card(site: &Site, number: u8, fixture: &str) {
-    site.run_on(number, ERASE_CARD).success();
-    unpack(site, number, fixture);
-    site.run_on(number, "systemctl daemon-reload; systemctl start --no-block bramble").success();
 }
 
 #[test]
@@ -125,13 +110,5 @@ fn write_restored_card() {
 fn write_servers() {
     let site = boot_released(Start::Cluster, VERSION);
     site.ok("bramble cluster sync --ssh");
-    for number in [1, 2] {
-        pack(&site, number, &format!("{SERVER}{number}"), CARD);
-    }
-    site.boards
-        .sh(&format!(
-            "tar --numeric-owner -czf '{}.tar.gz' bramble-cluster",
-            fixtures::path(DIRECTORY).display()
-        ))
-        .success();
+    pack_servers(&site, SERVER, DIRECTORY);
 }

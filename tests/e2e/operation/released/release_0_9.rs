@@ -1,0 +1,204 @@
+//! Fixtures of release 26275405: a server's description, the settings of a switch, the records of
+//! unfinished commands and of remaining steps, and the tagged snapshots of the volumes.
+
+use super::{
+    CARD, assert_serves_the_key, boot_released, check_description, check_killed, insert_card, pack,
+    pack_servers, start_servers, unpack, write_description, write_killed,
+};
+use crate::e2e::operation::site::Site;
+use crate::e2e::operation::start::{Start, wipe_card};
+use crate::e2e::operation::table::{self, Row};
+use crate::e2e::operation::volumes::{
+    RESTIC, RESTORE, RUN, has_restic, warns_of_volumes, wrap_restic,
+};
+
+const VERSION: &str = "0.9.0";
+const DESCRIBED: &str = "26275405-described-backup";
+/// Each has a board's card and disks after the row's command was killed.
+const KILLED: [(&str, &Row); 5] = [
+    ("26275405-64bit-backup-killed", &table::BACKUP_ON_TRIAL),
+    ("26275405-64bit-restore-killed", &table::RESTORE_WITHOUT_STORE),
+    ("26275405-64bit-disk-killed", &table::MOVE_WITHOUT_STORE),
+    ("26275405-64bit-install-killed", &table::INSTALL_CONFIGURED),
+    ("26275405-64bit-switch-killed", &table::SWITCH_CONVERTED),
+];
+/// A server's card after `k3s switch --yes`, which has left the store open.
+const OPEN: &str = "26275405-64bit-open";
+/// A server's card after `k3s switch --yes --tls --low-wear`.
+const LOW_WEAR: &str = "26275405-64bit-low-wear";
+/// The cards of two k3s servers in a cluster, each with its board's number appended.
+const SERVER: &str = "26275405-64bit-server-pi";
+/// The owner's directory of that cluster.
+const DIRECTORY: &str = "26275405-cluster-init";
+/// A new card whose backups have not resumed, and whose k3s has run since before a restore.
+const REMAINING: &str = "26275405-64bit-remaining";
+/// A backup disk with three snapshots of the volumes. Only the oldest has [`PHOTO`], which the
+/// second one awaits. The second has the good copy of [`NOTES`], because the third is incomplete.
+const VOLUMES: &str = "26275405-volumes";
+/// The new card that has taken the last two of those snapshots. It still awaits [`PHOTO`].
+const AWAITING: &str = "26275405-64bit-awaiting";
+
+const PHOTO: &str = "/var/lib/rancher/k3s/storage/pvc-1_shop_data/photo";
+const NOTES: &str = "/var/lib/rancher/k3s/storage/pvc-2_blog_data/notes";
+/// Lists the drop-ins that a switch has given k3s.
+const LIST_DROP_INS: &str = "find /etc -name bramble.yaml -o -name bramble.conf";
+
+fn boot_card(fixture: &str) -> Option<Site> {
+    let site = Site::boot()?;
+    insert_card(&site, 1, fixture);
+    site.ok("systemctl start bramble; systemctl start k3s");
+    assert_serves_the_key(&site);
+    Some(site)
+}
+
+/// Asserts that `k3s leave` returns the key to SQLite, and removes the release's drop-ins.
+fn assert_leaves(site: &Site) {
+    assert_ne!(site.ok(LIST_DROP_INS), "");
+    site.ok(table::LEAVE);
+    assert_eq!(site.ok("./k3s datastore"), "sqlite\n");
+    site.prints("./k3s keys", &["/registry/pods/0\n"]);
+    assert_eq!(site.ok(LIST_DROP_INS), "");
+}
+
+#[test]
+fn system_description_sets_up_a_new_card() {
+    check_description(DESCRIBED);
+}
+
+#[test]
+fn system_unfinished_commands_block_others_and_continue() {
+    check_killed(&KILLED);
+}
+
+#[test]
+fn system_open_server_switches_again_and_leaves() {
+    let Some(site) = boot_card(OPEN) else { return };
+    site.ok(table::SWITCH);
+    assert_serves_the_key(&site);
+    assert_leaves(&site);
+}
+
+#[test]
+fn system_second_switch_keeps_low_wear_and_the_keys() {
+    const KEYS: &str = "sha256sum /etc/bramble-k3s/*.key";
+    let Some(site) = boot_card(LOW_WEAR) else { return };
+    let keys = site.ok(KEYS);
+    site.ok(table::SWITCH);
+    assert_serves_the_key(&site);
+    assert_eq!(site.ok(KEYS), keys);
+    site.prints(
+        "grep -z ^ETCD_RELAXED_PREFIXES= /proc/$(cat /run/service/pid)/environ",
+        &["/registry/events/"],
+    );
+    assert_leaves(&site);
+}
+
+#[test]
+fn system_servers_obey_their_clusters_directory() {
+    let Some(mut site) = Site::boot() else { return };
+    start_servers(&site, SERVER, DIRECTORY);
+    assert_serves_the_key(&site);
+    site.ok(table::SYNC);
+    assert_eq!(site.boards.voters(2), ["pi1", "pi2"]);
+    site.write();
+    site.assert_has_reached("bramble");
+}
+
+#[test]
+fn system_remaining_steps_are_reported_until_they_are_done() {
+    let Some(site) = boot_card(REMAINING) else { return };
+    let ids = Vec::from_iter(site.problems(1).into_iter().map(|finding| finding.id));
+    assert!(ids.iter().any(|id| id == "off-board-backups-ended"), "{ids:?}");
+    // k3s has started since its pid was recorded.
+    assert!(ids.iter().all(|id| id != "k3s-restart"), "{ids:?}");
+    site.prints("bramble status -w json || true", &["/mnt/usb/bramble"]);
+    site.ok("bramble backup /mnt/usb");
+    assert_eq!(site.ok("find /var/lib -name 'bramble-remaining-*'"), "");
+}
+
+#[test]
+fn system_tags_select_the_good_copy_of_each_volume() {
+    let Some(site) = Site::boot().filter(has_restic) else { return };
+    unpack(&site, 1, VOLUMES);
+    site.ok("bramble restore /mnt/usb --yes");
+    assert_eq!(site.ok(&format!("cat {PHOTO} {NOTES}")), "first card\ncomplete\n");
+    assert_eq!(site.ok(&format!("stat -c %u:%a {PHOTO}")), "1000:640\n");
+    site.ok("./k3s install");
+    assert_serves_the_key(&site);
+}
+
+#[test]
+fn system_awaited_volume_is_filled_and_the_other_is_kept() {
+    let Some(site) = Site::boot().filter(has_restic) else { return };
+    unpack(&site, 1, VOLUMES);
+    insert_card(&site, 1, AWAITING);
+    // The snapshots belong to the name of the host that has written the fixture.
+    site.ok("echo node-name: pi1 >/etc/rancher/k3s/config.yaml");
+    site.ok("systemctl start bramble; systemctl start k3s");
+    assert!(warns_of_volumes(&site));
+    // The record says that this volume's files are younger than the card, so the owner must choose.
+    site.run(RESTORE).failure(1, "pvc-2_blog_data");
+    assert_eq!(site.ok(&format!("cat {PHOTO} {NOTES}")), "first card\nincomplete\n");
+}
+
+#[test]
+#[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
+fn write_described_backup_and_killed_commands() {
+    write_description(DESCRIBED, VERSION);
+    write_killed(&KILLED);
+}
+
+#[test]
+#[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
+fn write_switched_cards() {
+    for (fixture, flags) in [(OPEN, ""), (LOW_WEAR, "--tls --low-wear")] {
+        let site = boot_released(Start::Sqlite, VERSION);
+        site.ok(&format!("bramble k3s switch --yes {flags}"));
+        pack(&site, 1, fixture, CARD);
+    }
+}
+
+#[test]
+#[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
+fn write_servers() {
+    let site = boot_released(Start::Cluster, VERSION);
+    site.ok(table::SYNC);
+    pack_servers(&site, SERVER, DIRECTORY);
+}
+
+#[test]
+#[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
+fn write_remaining_steps() {
+    const RESTORE_COPY: &str = "bramble restore copy.db.gz --yes";
+    let site = boot_released(Start::NewCard, VERSION);
+    site.ok(&format!("cp $(ls /mnt/usb/bramble/*.gz | tail -n 1) copy.db.gz; {RESTORE_COPY}"));
+    site.ok(&format!("./k3s install; {RESTORE_COPY}"));
+    site.ok("cd /var/lib; ls bramble-remaining-1.backups bramble-remaining-1.k3s-restart");
+    pack(&site, 1, REMAINING, CARD);
+}
+
+#[test]
+#[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
+fn write_volumes() {
+    let site = boot_released(Start::Switched, VERSION);
+    site.ok(&format!("install -D -o 1000 -m 640 /dev/null {PHOTO}; echo first card >{PHOTO}"));
+    site.ok(&format!("bramble backup /mnt/usb; {RUN}"));
+
+    wipe_card(&site, 1);
+    wrap_restic(&site, "exit 127");
+    site.ok("bramble restore /mnt/usb --yes; rm /run/bin/restic; ./k3s install");
+    site.ok(&format!("mkdir -p $(dirname {PHOTO} {NOTES}); echo complete >{NOTES}; {RUN}"));
+
+    // restic prints a read error, and exits with 3.
+    wrap_restic(
+        &site,
+        r#"$real "$@" || exit; case " $*" in *" backup "*) echo error: EIO >&2; exit 3 ;; esac"#,
+    );
+    assert_eq!(site.run(&format!("echo incomplete >{NOTES}; {RUN}")).code, Some(1));
+    site.prints(
+        &format!("{RESTIC} snapshots"),
+        &["bramble-volumes", "bramble-awaits=pvc-1", "bramble-incomplete", "3 snapshots"],
+    );
+    pack(&site, 1, AWAITING, CARD);
+    pack(&site, 1, VOLUMES, "mnt/usb");
+}
