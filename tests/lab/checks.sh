@@ -150,3 +150,24 @@ check_token() {
 backup_has_token() {
     as_root "$1" sh -c "bramble snapshot files \$(ls -t $2/*.db.gz | head -n 1) | grep $K3S_TOKEN"
 }
+
+SECRET_KEY=/registry/secrets/shop/db
+
+as_nobody() {
+    as_root pi1 setpriv --reuid=nobody --regid=nogroup --clear-groups "$@"
+}
+
+# Prints all that a user without a certificate gets from the service's ports, from the commands and from the board's files.
+public_view() {
+    local url
+    for url in http://127.0.0.1:{2379,2380,2381}; do
+        as_nobody bramble --endpoints="$url" --dial-timeout=200ms --command-timeout=200ms get $SECRET_KEY || true
+    done
+    as_nobody bramble get $SECRET_KEY || true
+    as_nobody bramble --endpoints=https://127.0.0.1:2379 --cacert=/etc/bramble-k3s/ca.crt --command-timeout=200ms get $SECRET_KEY || true
+    for url in 2379/v3/kv/range 2381/v3/kv/range 2381/status '2381/status?format=json' 2381/metrics 2381/health; do
+        ip netns exec pi1 curl --noproxy '*' -s "http://127.0.0.1:$url" || true
+    done
+    as_nobody find /etc /run /tmp /var -path /run/host -prune -o -type f -readable -size -20M \
+        \( -name '*.db*' -o -name '*.key' -o -path '*bramble*' \) -not -path '/var/lib/dpkg/*' -exec cat {} + || true
+} 2>&1

@@ -48,7 +48,8 @@ check_closed() {
     check_data
 }
 
-# An earlier release has switched a k3s from SQLite. After the upgrade, the next switch closes the store. Then k3s loses its drop-in.
+# An earlier release has switched a k3s from SQLite, with low wear and an open store. The upgrade keeps low wear, and the next
+# switch closes the store. Then k3s loses its drop-in.
 task_k3s_released() {
     members=(pi1)
     package=released
@@ -57,14 +58,16 @@ task_k3s_released() {
     set_up pi1
     mount_disk pi1 usb
     on pi1 "sudo mkdir -p /etc/rancher/k3s; echo 'kube-scheduler-arg: [v=2]' | sudo tee /etc/rancher/k3s/config.yaml; $INSTALL_K3S"
-    on pi1 'sudo bramble k3s switch --yes; sudo bramble backup /mnt/usb; sudo k3s rotate-keys'
+    on pi1 'sudo bramble k3s switch --yes --low-wear; sudo bramble backup /mnt/usb; sudo k3s rotate-keys'
     create_objects shop 50
     # Bramble recognises Kubernetes by this namespace, which only an API server would create.
     on pi1 'sudo k3s etcdctl put /registry/namespaces/kube-system {}'
     package=current
     install_package pi1
     check_data
-    on pi1 'bramble get /bootstrap/ --prefix --keys-only'
+    # shellcheck disable=SC2016 # the board expands it
+    on pi1 'bramble get /bootstrap/ --prefix --keys-only; sudo grep -z RELAXED_PREFIXES "/proc/$(systemctl show bramble -P MainPID)/environ" | tr "\0" "\n"'
+    said "^$(grep PREFIXES "$here/../../src/commands/board/model/service/low_wear.env")\$"
     reports pi1 store-open
     said '^sudo bramble k3s switch$'
     on pi1 'sudo bramble k3s switch --yes'
@@ -79,6 +82,7 @@ task_k3s_released() {
 
 # Each setting can be taken back, and a plain rerun keeps it.
 task_k3s_close() {
+    on pi1 'sudo bramble k3s switch --yes --no-low-wear'
     answering y pi1 'sudo bramble k3s switch --low-wear'
     check_closed
     on pi1 "cat $K3S_DROP_IN; head -c 2090000 /dev/zero | sudo k3s etcdctl put /large; sudo bramble del /large; findmnt -no OPTIONS /"

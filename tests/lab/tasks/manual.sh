@@ -265,6 +265,9 @@ check_section() {
         check_is_healthy
         until_true "the status names the claim" status_is pi1 \
             '.volumes.saved == 1 and .volumes.unsaved == [{name: "shop/data", reason: "other-path", place: "/srv/shop"}]'
+        public_view >"$box/public"
+        grep -aq '^volumes ' "$box/public" || fail "another user should get the count of the volumes"
+        ! grep -a -e shop/data -e /srv/shop "$box/public" || fail "another user should find no claim's name or path"
         ;;
     'backups#Replace the backup disk')
         on pi1 'sudo ls /mnt/usb/volumes/snapshots/ | grep .'
