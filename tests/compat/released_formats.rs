@@ -37,6 +37,11 @@ fn fixture(case: &str, bits: u32) -> String {
     format!("31b32ef-{bits}bit-{case}")
 }
 
+/// The commit whose fixtures an ignored test writes.
+fn release_to_write() -> String {
+    std::env::var("RELEASE").expect("set RELEASE to the prefix of the fixtures' names")
+}
+
 fn alarm(action: AlarmAction) -> AlarmRequest {
     AlarmRequest { action: action.into(), member_id: 5, alarm: AlarmType::Nospace.into() }
 }

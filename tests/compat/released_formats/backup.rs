@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::{add_user, assert_user_is_confined, describe_auth};
+use super::{add_user, assert_user_is_confined, describe_auth, release_to_write};
 use crate::support::command::run;
 use crate::support::dataset::{dump, populate};
 use crate::support::requests::{delete, enable_auth, put};
@@ -16,8 +16,14 @@ use crate::support::{Server, fixtures, released, under_test};
 /// An archive of the backup, because its file name is part of the format.
 const FIXTURE: &str = "f171c9a-scheduled-backup";
 const ENCRYPTED: &str = "3f2e32f-encrypted-backup";
-const LOG: &str = "b71f30b1-backup-log";
-const ENCRYPTED_LOG: &str = "b71f30b1-encrypted-backup-log";
+/// Each has a full backup and its log.
+const LOGS: [&str; 5] = [
+    "backup-log1",
+    "b71f30b1-backup-log",
+    "b71f30b1-encrypted-backup-log",
+    "26275405-backup-log",
+    "26275405-encrypted-backup-log",
+];
 /// The paths and contents of the files that the encrypted backup carries.
 const FILES: [(&str, &str); 2] = [
     ("etc/kubernetes/pki/ca.key", "not a key\n"),
@@ -131,9 +137,8 @@ fn write_fixture() {
 #[test]
 fn log_replays_intact() {
     let identity = identity_flag();
-    for (fixture, flags) in
-        [("backup-log1", &[][..]), (LOG, &[]), (ENCRYPTED_LOG, &[identity.as_str()])]
-    {
+    for fixture in LOGS {
+        let flags = if fixture.contains("encrypted") { &[identity.as_str()][..] } else { &[] };
         let dir = tempfile::tempdir().unwrap();
         fixtures::unpack(fixture, dir.path());
         let mut server = Server::builder().prepare();
@@ -162,8 +167,9 @@ fn lineage_tells_a_restored_store_from_a_new_one() {
 #[test]
 #[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
 fn write_log_fixtures() {
-    write_log(LOG, Server::builder());
-    write_log(ENCRYPTED_LOG, Server::builder().flag(recipient_flag()));
+    let release = release_to_write();
+    write_log(&format!("{release}-backup-log"), Server::builder());
+    write_log(&format!("{release}-encrypted-backup-log"), Server::builder().flag(recipient_flag()));
 }
 
 fn write_log(fixture: &str, builder: Builder) {

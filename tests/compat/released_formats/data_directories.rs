@@ -5,16 +5,16 @@ use std::fs;
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use super::{add_user, assert_user_is_confined, describe, describe_auth};
+use super::{add_user, assert_user_is_confined, describe, describe_auth, release_to_write};
 use crate::support::corruption::db_path;
 use crate::support::dataset::populate;
-use crate::support::requests::{enable_auth, key, put};
+use crate::support::requests::{Revision as _, enable_auth, key, put};
 use crate::support::{Client, Server, fixtures, released};
 
 /// `wal3` has 16 KiB pages, and `auth` has checkpoint format 2. A `killed` server ran under another
 /// boot id, so its directory looks as it does after a power cut. Without `wal3`, recovery then
-/// skips revisions.
-const CASES: [&str; 19] = [
+/// skips revisions. In `skipped`, the release has already done so, and has then run as in `wal3`.
+const CASES: [&str; 22] = [
     "f171c9a-64bit-wal3-clean",
     "f171c9a-64bit-wal3-killed",
     "f171c9a-64bit-auth-clean",
@@ -34,6 +34,9 @@ const CASES: [&str; 19] = [
     "4e14aded-64bit-folded-killed",
     "ee43edfb-64bit-auth-clean",
     "ee43edfb-64bit-folded-killed",
+    "26275405-64bit-auth-clean",
+    "26275405-64bit-folded-killed",
+    "26275405-64bit-skipped-killed",
 ];
 
 fn administrator(server: &Server, case: &str) -> Client {
@@ -136,13 +139,23 @@ fn write_until_folded(server: &Server) {
     }
 }
 
+/// Makes the server skip revisions, and writes once more. `dir` is that of
+/// [`released_under_another_boot_id`].
+fn recover_from_power_cut(server: &mut Server, dir: &Path) {
+    server.kill();
+    fs::write(dir.join("boot_id"), "00000000-0000-4000-8000-000000000002\n").unwrap();
+    // With this flag, the next power cut causes no second skip.
+    server.add_flag("--wal-page-size=16384");
+    server.restart();
+    assert!(server.client().call(&put("after-skip", "1")).revision() > 1_000_000);
+}
+
 #[test]
 #[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
 fn write_fixtures() {
     let dir = tempfile::tempdir().unwrap();
     let binary = released_under_another_boot_id(dir.path());
-    let release =
-        std::env::var("RELEASE").expect("set RELEASE to the prefix of the fixtures' names");
+    let release = release_to_write();
     for case in CASES.into_iter().filter(|case| case.starts_with(&release)) {
         let builder = Server::builder().binary(binary.clone()).flag("--bcrypt-cost=4");
         let mut server =
@@ -155,6 +168,9 @@ fn write_fixtures() {
         }
         if case.contains("folded") {
             write_until_folded(&server);
+        }
+        if case.contains("skipped") {
+            recover_from_power_cut(&mut server, dir.path());
         }
         if case.ends_with("clean") {
             _ = server.terminate()
