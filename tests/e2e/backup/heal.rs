@@ -146,7 +146,9 @@ fn any_damage_to_the_checkpoint_is_repaired_until_the_disk_counts_as_failing() {
 
 #[test]
 fn wal_outlasts_checkpoints_restarts_and_power_cuts() {
-    let mut rig = Rig::new(Server::builder().flag("--snapshot-catchup-entries=1"));
+    // A log would start a new chain after each power cut, and so move the anchor.
+    let builder = Server::builder().flag("--backup-log-interval=0");
+    let mut rig = Rig::new(builder.flag("--snapshot-catchup-entries=1"));
     for _ in 0..3 {
         change_boot_id(rig.server.data_dir());
         rig.server.restart();
