@@ -61,7 +61,7 @@ fn system_printed_commands_turn_backups_on_and_move_them() {
     });
     boards.on(1, "bramble backup --off").success();
     boards.on(1, &remedy(&boards, 1, "backups-off")).success();
-    expect_findings(&boards, 1, &["backup-volatile", "backup-same-device"]);
+    expect_findings(&boards, 1, &["backup-same-device"]);
     boards.on(1, &remedy(&boards, 1, "backup-same-device")).success();
     expect_findings(&boards, 1, &[]);
 }
