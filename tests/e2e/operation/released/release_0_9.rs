@@ -8,9 +8,7 @@ use super::{
 use crate::e2e::operation::site::Site;
 use crate::e2e::operation::start::{Start, wipe_card};
 use crate::e2e::operation::table::{self, Row};
-use crate::e2e::operation::volumes::{
-    RESTIC, RESTORE, RUN, has_restic, warns_of_volumes, wrap_restic,
-};
+use crate::e2e::operation::volumes::{RESTIC, RESTORE, RUN, has_restic, wrap_restic};
 
 const VERSION: &str = "0.9.0";
 const DESCRIBED: &str = "26275405-described-backup";
@@ -49,6 +47,14 @@ fn boot_card(fixture: &str) -> Option<Site> {
     site.ok("systemctl start bramble; systemctl start k3s");
     assert_serves_the_key(&site);
     Some(site)
+}
+
+/// Returns the status once it has the finding `id`. After a boot, the first status may not wait for
+/// the inspection of the board.
+fn await_finding(site: &Site, id: &str) -> String {
+    site.eventually(&format!(
+        "bramble status -w json >status || true; grep -q {id} status; cat status"
+    ))
 }
 
 /// Asserts that `k3s leave` returns the key to SQLite, and removes the release's drop-ins.
@@ -107,11 +113,10 @@ fn system_servers_obey_their_clusters_directory() {
 #[test]
 fn system_remaining_steps_are_reported_until_they_are_done() {
     let Some(site) = boot_card(REMAINING) else { return };
-    let ids = Vec::from_iter(site.problems(1).into_iter().map(|finding| finding.id));
-    assert!(ids.iter().any(|id| id == "off-board-backups-ended"), "{ids:?}");
+    let status = await_finding(&site, "off-board-backups-ended");
+    assert!(status.contains("/mnt/usb/bramble"), "{status}");
     // k3s has started since its pid was recorded.
-    assert!(ids.iter().all(|id| id != "k3s-restart"), "{ids:?}");
-    site.prints("bramble status -w json || true", &["/mnt/usb/bramble"]);
+    assert!(!status.contains("k3s-restart"), "{status}");
     site.ok("bramble backup /mnt/usb");
     assert_eq!(site.ok("find /var/lib -name 'bramble-remaining-*'"), "");
 }
@@ -135,7 +140,7 @@ fn system_awaited_volume_is_filled_and_the_other_is_kept() {
     // The snapshots belong to the name of the host that has written the fixture.
     site.ok("echo node-name: pi1 >/etc/rancher/k3s/config.yaml");
     site.ok("systemctl start bramble; systemctl start k3s");
-    assert!(warns_of_volumes(&site));
+    await_finding(&site, "volumes-not-restored");
     // The record says that this volume's files are younger than the card, so the owner must choose.
     site.run(RESTORE).failure(1, "pvc-2_blog_data");
     assert_eq!(site.ok(&format!("cat {PHOTO} {NOTES}")), "first card\nincomplete\n");
