@@ -8,6 +8,8 @@ mod anchor;
 mod backup;
 mod cluster_init;
 #[cfg(target_pointer_width = "64")]
+mod clusters;
+#[cfg(target_pointer_width = "64")]
 mod data_directories;
 mod lineage;
 #[cfg(target_pointer_width = "64")]
