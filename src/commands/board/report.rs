@@ -11,6 +11,7 @@ use bramble_core::finding::Finding;
 use bramble_core::finding::Severity::Warning;
 use bramble_core::server::{K3sReport, VolumeReport};
 
+use super::model::backups::k3s_copy;
 use super::model::k3s::facts::{K3sFacts, StoreKind, carried_files};
 use super::model::k3s::handover::{Handover, UNFINISHED};
 use super::model::k3s::installation::{Installation, Role};
@@ -63,6 +64,9 @@ impl Assessment {
                     .filter_map(Remaining::finding),
             );
             report.findings.extend(withheld_settings(facts, &service));
+            if facts.runs_on_store() {
+                report.findings.extend(k3s_copy::finding());
+            }
             if let Ok(volumes) = Volumes::of(k3s, &service) {
                 report.findings.extend(timer::check(&volumes));
                 report.volumes = volumes::coverage::report(&volumes, &service);

@@ -93,6 +93,16 @@ fn system_backup_in_k3s_database_directory_is_encrypted_like_the_others() {
 }
 
 #[test]
+fn system_status_warns_while_k3s_database_directory_is_full() {
+    let Some(site) = Start::Switched.boot() else { return };
+    let is_reported = || site.problems(1).iter().any(|finding| finding.id == "backup-incomplete");
+    site.ok(&format!("mount -t tmpfs -o size=4k none {DB}; bramble backup"));
+    assert!(is_reported());
+    site.ok(&format!("umount {DB}; bramble backup"));
+    assert!(!is_reported());
+}
+
+#[test]
 fn system_each_server_has_a_backup_in_its_database_directory() {
     let Some(site) = Start::Cluster.boot() else { return };
     site.on_all(&format!("bramble backup; bramble snapshot status {DB}"));

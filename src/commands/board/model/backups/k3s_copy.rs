@@ -15,12 +15,14 @@ use bramble_core::backup::{
 };
 use bramble_core::error::Fault;
 use bramble_core::ext::ConfigExt as _;
+use bramble_core::finding::Finding;
 use bramble_core::go::format_bytes;
 use bramble_core::host::{free_bytes, system_time};
 use bramble_core::pb::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 
 use crate::board::machine::folder;
-use crate::board::model::k3s::{Installation, K3sFacts, Settings, State, StoreKind};
+use crate::board::machine::paths::K3S_COPY_ERROR;
+use crate::board::model::k3s::{Installation, K3sFacts, Settings, State, StoreKind, state};
 use crate::board::model::remote::membership::describe;
 use crate::board::model::remote::probe;
 use crate::board::model::service::Service;
@@ -37,11 +39,23 @@ const RESERVED_BYTES: u64 = 64 << 20;
 /// The time limit for a member whose disk hangs.
 const TIMEOUT: Duration = Duration::from_mins(30);
 
-/// Renews the snapshot if it is due. After a failure, the previous one stays.
+/// Renews the snapshot if it is due. After a failure, the previous one stays, and the status warns.
 pub fn refresh_or_warn(service: &Service) {
-    if let Err(error) = refresh(service) {
-        println_escaped!("Warning: cannot renew the backup in k3s's server/db: {error}");
+    // Without its record, the failure is still printed.
+    match refresh(service) {
+        Ok(()) => _ = folder::remove_unsynced(K3S_COPY_ERROR),
+        Err(error) => {
+            println_escaped!("Warning: cannot renew the backup in k3s's server/db: {error}");
+            _ = folder::write_private(K3S_COPY_ERROR, &error.to_string());
+        }
     }
+}
+
+/// The warning while the snapshot cannot be renewed, because the owner's job then copies an old one.
+pub fn finding() -> Option<Finding> {
+    let cause = folder::read(K3S_COPY_ERROR).ok()?;
+    let message = format!("The backup in k3s's server/db cannot be renewed: {cause}.");
+    Some(state::finding("backup-incomplete", message, "sudo bramble backup"))
 }
 
 /// Removes the snapshot, once k3s has its own datastore again.
