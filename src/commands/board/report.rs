@@ -5,6 +5,8 @@
 //! `sudo bramble status` refreshes it first. The names of claims go to
 //! `/run/bramble-volumes-1.json`, which only the service's group can read.
 
+use std::path::Path;
+
 use bramble_core::escape::shell_word;
 use bramble_core::ext::ConfigExt as _;
 use bramble_core::finding::Finding;
@@ -25,7 +27,7 @@ use super::model::volumes::{self, Volumes, timer};
 use crate::board::machine::folder::{self, Readers};
 use crate::board::machine::{access, disks};
 use crate::board::model::remaining::Remaining;
-use crate::board::model::service::Service;
+use crate::board::model::service::{Service, k3s};
 use crate::terminal::{CommandError, Result, print_lines};
 
 /// The result of an inspection.
@@ -190,6 +192,12 @@ fn unrestored_backup(facts: &K3sFacts, service: &Service) -> Option<Finding> {
         backup.member
     );
     Some(state::finding(K3sReport::ADVICE, message, &format!("{RESTORE} {}", shell_word(&dir))))
+}
+
+/// Whether the board needs a report and has none yet, as just after a boot.
+pub fn is_missing() -> bool {
+    !Path::new(K3sReport::PATH).exists()
+        && (k3s::query().is_some() || Remaining::Volumes.finding().is_some())
 }
 
 /// Gives the server a new report, and returns it. A failure leaves the server without one.

@@ -117,7 +117,7 @@ fn refresh_reports() {
         let is_switching =
             [SWITCH_JOURNAL, HANDOVER_JOURNAL].iter().any(|record| Path::new(record).exists());
         block_on(timeout_after(
-            Some(if is_switching { REPORT_TIMEOUT } else { FIRST_ATTEMPT }),
+            Some(if is_switching || report::is_missing() { REPORT_TIMEOUT } else { FIRST_ATTEMPT }),
             smol::unblock(publish),
         ));
     }
