@@ -47,6 +47,9 @@ use crate::support::cluster::members::Cluster;
 use crate::support::random::Random;
 use crate::support::{Server, oracle, under_test};
 
+/// etcd's default, which adds its headers to every HTTP response. Bramble's refuses other origins.
+const ANY_ORIGIN: &str = "--cors=*";
+
 /// Steps per case: enough to build up history, and few enough to replay quickly.
 const STEPS: usize = 500;
 
@@ -91,8 +94,12 @@ impl Pair {
     fn of_followers(profile: Profile) -> Pair {
         // Long timeouts prevent spurious elections when six members share a busy machine.
         let timeouts = ["--heartbeat-interval=100", "--election-timeout=3000"];
-        let flags =
-            [&["--advertise-client-urls=http://127.0.0.1:2"], profile.flags(), &timeouts].concat();
+        let flags = [
+            &["--advertise-client-urls=http://127.0.0.1:2", ANY_ORIGIN],
+            profile.flags(),
+            &timeouts,
+        ]
+        .concat();
         let ours = Cluster::of(under_test(), 3, &flags);
         let etcd = ours.twin(oracle("etcd"), &[&flags[..], &["--unsafe-no-fsync=true"]].concat());
         let side = |implementation, cluster| {
@@ -110,7 +117,7 @@ impl Pair {
                 .flag("--initial-advertise-peer-urls=http://127.0.0.1:1")
                 .flag("--initial-cluster=m1=http://127.0.0.1:1")
                 .flag("--advertise-client-urls=http://127.0.0.1:2");
-            for flag in profile.flags() {
+            for flag in profile.flags().iter().chain(&[ANY_ORIGIN]) {
                 builder = builder.flag(*flag);
             }
             builder
