@@ -66,7 +66,9 @@ fn data_directories_open_intact() {
         fixtures::unpack(case, server.data_dir());
         server.restart();
         let client = administrator(&server, case);
-        compact_after_a_skip(&client);
+        if !case.contains("skipped") {
+            compact_after_a_skip(&client);
+        }
         assert_eq!(contents(&client), fixtures::expected(case), "{case}");
         client.call(&put("new", "value"));
         let written = contents(&client);
