@@ -86,9 +86,12 @@ pub fn run(command: &Command, options: &Options) -> Result<Outcome> {
     let risks = Vec::from_iter(
         traits.values().any(|k3s| k3s.has_low_wear).then(|| LOW_WEAR_ENDS.to_owned()),
     );
+    // The owner of a running Kubernetes should see which board's data founds the cluster.
+    let moves_k3s =
+        matches!(command, Command::Init(_)) && traits.values().any(|board| board.is_server);
     let question = match rollout.question {
         Some(question) => Question::Always(question.into()),
-        None if risks.is_empty() => Question::IfRisky,
+        None if risks.is_empty() && !moves_k3s => Question::IfRisky,
         None => Question::IfAttended,
     };
     let mut plan = Plan { lines, risks, question };
