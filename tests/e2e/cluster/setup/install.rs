@@ -132,10 +132,6 @@ fn system_own_settings_are_kept() {
     let has_page = |port: u16| {
         boards.on(1, &format!("curl -sf http://127.0.0.1:{port}/status | grep pi1")).code == Some(0)
     };
-    boards.sh("bramble cluster init pi1").success();
-    set("ETCD_CLIENT_CRL_FILE=/etc/own.crl");
-    boards.install(1).failure(1, "would replace that one");
-    set("");
     boards.on(1, ERASE_CARD).success();
     let mut other = boards.start(
         "ssh pi1 'bramble --listen-metrics-urls=http://127.0.0.1:2381 --listen-peer-urls=unix://p \
@@ -147,6 +143,10 @@ fn system_own_settings_are_kept() {
         other.output_so_far()
     );
     assert!(boards.on(1, INSTALL_PACKAGE).success().contains("cannot serve the metrics"));
+    boards.sh("bramble cluster init pi1").success();
+    set("ETCD_CLIENT_CRL_FILE=/etc/own.crl");
+    boards.install(1).failure(1, "would replace that one");
+    set("");
     assert!(boards.install(1).success().contains("127.0.0.1:2381 is in use"));
     boards.on(1, "kill $(cat other)").success();
     other.finish();
