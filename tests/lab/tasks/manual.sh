@@ -219,7 +219,9 @@ prepare_section() {
     'backups#Encryption') adaptation="s/age1[.]*/$AGE_RECIPIENT/" ;;
     'backups#Check the backups')
         # This keeps a change unsaved.
-        on pi1 'echo ETCD_BACKUP_LOG_INTERVAL=59s | sudo tee -a /etc/default/bramble; sudo systemctl restart bramble; sudo bramble backup'
+        on pi1 'echo ETCD_BACKUP_LOG_INTERVAL=59s | sudo tee -a /etc/default/bramble; sudo systemctl restart bramble'
+        until_true "the new settings cause no further backup" as_root pi1 sh -c '! systemctl is-active bramble-files.service'
+        on pi1 'sudo bramble backup'
         kubectl create configmap unsaved
         ;;
     'backups#Restore at startup') on pi1 'sudo bramble backup --no-encryption' ;;
