@@ -19,6 +19,8 @@ JUSTIFIED_DIFFERENCES=(
     '^. /etc/.*/cluster.conf: holds Environment=ETCD_LISTEN_METRICS_URLS=http://127.0.0.1:2381$'
     # A printed installer line has no secret. k3s then reads the token from its server directory.
     '^. (/etc/systemd/system/k3s.service.env: holds|k3s.service: runs with) K3S_TOKEN='
+    # Each card has its own latest backup there.
+    '^. /var/lib/rancher/k3s/server/db/bramble-backup\.[a-z.]*: holds '
     # The embedded etcd from before the switch has left these behind.
     '^< /var/lib/rancher/k3s/server/(db|tls)/etcd'
 )
