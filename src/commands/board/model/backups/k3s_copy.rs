@@ -25,7 +25,7 @@ use crate::board::machine::paths::K3S_COPY_ERROR;
 use crate::board::model::k3s::{Installation, K3sFacts, Settings, State, StoreKind, state};
 use crate::board::model::remote::membership::describe;
 use crate::board::model::remote::probe;
-use crate::board::model::service::Service;
+use crate::board::model::service::{Service, Unit};
 use crate::client::{Client, Method, block_on, timeout_after};
 use crate::terminal::{Result, failure};
 
@@ -41,14 +41,22 @@ const TIMEOUT: Duration = Duration::from_mins(30);
 
 /// Renews the snapshot if it is due. After a failure, the previous one stays, and the status warns.
 pub fn refresh_or_warn(service: &Service) {
-    // Without its record, the failure is still printed.
-    match refresh(service) {
-        Ok(()) => _ = folder::remove_unsynced(K3S_COPY_ERROR),
-        Err(error) => {
-            println_escaped!("Warning: cannot renew the backup in k3s's server/db: {error}");
-            _ = folder::write_private(K3S_COPY_ERROR, &error.to_string());
-        }
+    let server = running_server();
+    let Err(error) = refresh(service) else {
+        _ = folder::remove_unsynced(K3S_COPY_ERROR);
+        return;
+    };
+    println_escaped!("Warning: cannot renew the backup in k3s's server/db: {error}");
+    // A restart only interrupts the renewal, which the timer repeats.
+    if server.is_some() && running_server() == server {
+        _ = folder::write_private(K3S_COPY_ERROR, &error.to_string());
     }
+}
+
+/// The process id of the service, while it serves.
+fn running_server() -> Option<String> {
+    let unit = Unit::query().ok()?;
+    unit.is_running().then(|| unit.property("MainPID").to_owned())
 }
 
 /// The warning while the snapshot cannot be renewed, because the owner's job then copies an old one.
