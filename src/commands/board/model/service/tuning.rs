@@ -36,7 +36,7 @@ pub const LOW_WEAR_ENDS: &str =
     "low wear ends, because a cluster syncs every write and k3s holds leader elections in it";
 
 const NOTICE: &str =
-    "# Written by `bramble`, which overwrites changes. /etc/default/bramble overrides it.";
+    "# Written by `bramble k3s`, which overwrites changes. /etc/default/bramble overrides it.";
 /// The record of `--no-tls`. The server takes a listener that a variable names for the owner's
 /// choice.
 const OPEN_VARIABLES: [(&str, &str); 2] =
@@ -134,10 +134,7 @@ impl Tuning {
     /// Whether the drop-in has exactly these settings. Low wear may have had other prefixes when it
     /// was written.
     pub fn is_written(&self) -> bool {
-        let directives = |text: &str| {
-            Vec::from_iter(text.lines().filter(|line| !line.starts_with('#')).map(str::to_owned))
-        };
-        folder::read(TUNING_DROP_IN).is_ok_and(|text| directives(&text) == directives(&self.text()))
+        folder::read(TUNING_DROP_IN).is_ok_and(|text| text == self.text())
     }
 
     /// Whether the drop-in can hold this variable, and the server would start with it. The value
