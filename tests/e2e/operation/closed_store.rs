@@ -87,4 +87,6 @@ fn system_listen_urls_of_the_owner_open_the_store() {
     site.assert_has_reached("bramble");
     site.refuses(&format!("{SWITCH} --tls"), 1, "ETCD_LISTEN_CLIENT_URLS");
     site.prints("bramble close", &["keep the store open"]);
+    site.ok("bramble cluster install pi1 --yes");
+    assert!(!is_open(&site));
 }

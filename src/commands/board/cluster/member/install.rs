@@ -43,7 +43,7 @@ use crate::board::model::pki::roster::{Board, PEER_PORT};
 use crate::board::model::remote::membership::{self, Others, Quorum};
 use crate::board::model::remote::probe;
 use crate::board::model::service::Service;
-use crate::board::model::service::tuning::LOW_WEAR_ENDS;
+use crate::board::model::service::tuning::{LOW_WEAR_ENDS, PEER_LISTENER};
 use crate::board::new_card::{Card, EarlierBackups, Incoming, Phase};
 use crate::board::operation::{self, Agreement, Invocation, Kind, Operation, location_word};
 use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY, SEE_LOG};
@@ -211,8 +211,7 @@ fn inspect(
         None
     };
     let is_running_member = service.found.is_running()
-        && service.variable("ETCD_LISTEN_PEER_URLS").is_some()
-        && !service.has_loopback_tls();
+        && service.variable(PEER_LISTENER.0).is_some_and(|urls| urls != PEER_LISTENER.1);
     let is_update = is_running_member && installed.as_ref().is_some_and(|old| old.ca == folder.ca);
     let others = if is_update && service.local_status().is_ok_and(|status| status.leader != 0) {
         Quorum::at(membership::local_client(&service.tls))

@@ -23,6 +23,8 @@ use crate::terminal::Result;
 pub const TLS_DIRECTIVE: &str = "LoadCredential=loopback.key:";
 /// The variable that overrides the listener with TLS.
 pub const CLIENT_LISTENER: &str = "ETCD_LISTEN_CLIENT_URLS";
+/// The peer listener of a closed store, which no other member can reach.
+pub const PEER_LISTENER: (&str, &str) = ("ETCD_LISTEN_PEER_URLS", "https://127.0.0.1:2380");
 /// kube-apiserver sends up to 2 MiB, and kine accepts that. The rest is for the header of the log
 /// entry.
 pub const REQUEST_LIMIT: (&str, &str) = ("ETCD_MAX_REQUEST_BYTES", "2101248");
@@ -264,13 +266,10 @@ pub fn has_plain_listener() -> bool {
 
 /// The peer port needs a certificate too, because a peer can read and write everything.
 fn tls_variables() -> Vec<(String, String)> {
-    let ports = [
-        (CLIENT_LISTENER, 2379),
-        ("ETCD_ADVERTISE_CLIENT_URLS", 2379),
-        ("ETCD_LISTEN_PEER_URLS", 2380),
-    ];
-    let mut variables =
-        Vec::from(ports.map(|(name, port)| (name.to_owned(), format!("https://127.0.0.1:{port}"))));
+    let client_url = "https://127.0.0.1:2379";
+    let urls =
+        [(CLIENT_LISTENER, client_url), ("ETCD_ADVERTISE_CLIENT_URLS", client_url), PEER_LISTENER];
+    let mut variables = Vec::from(urls.map(|(name, url)| (name.to_owned(), url.to_owned())));
     variables.extend(certificate_variables(
         LOOPBACK_TLS_DIR,
         "/run/credentials/bramble.service/loopback.key",
