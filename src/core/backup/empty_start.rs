@@ -3,7 +3,7 @@
 //!
 //! The service then leaves the state of an interrupted restore: `member.restoring` without `member`.
 //! The status and every command know how to continue from there. It also sets
-//! [`Marker::MayStartEmpty`], so whoever removes `member.restoring` has chosen an empty store. A
+//! [`Marker::MayStartEmpty`], so removing `member.restoring` allows a start with an empty store. A
 //! command that moves a store aside sets the same marker.
 //!
 //! Only a start without a store reads the destination, for at most [`LISTING_TIMEOUT`]. If that

@@ -50,7 +50,7 @@ pub(crate) struct DeferredSpan {
     pub through: i64,
 }
 
-/// What becomes of the carried keys in backups that leave the board, while the owner has chosen
+/// Whether backups that leave the board include the carried keys, while the owner has chosen
 /// neither a recipient nor `--backup-no-encryption`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PlainKeys {

@@ -42,7 +42,7 @@ fn is_within_key_limit(state: &State, ranges: &[KeyRange<'_>]) -> bool {
     ranges.len().saturating_mul(keys) <= max_keys || ranges.iter().all(&mut fits)
 }
 
-/// What a transaction may read in its compares and branches, including nested transactions.
+/// The reads in a transaction's compares and branches, including nested transactions.
 #[derive(Default)]
 struct Reads<'r> {
     /// The multi-key ranges.

@@ -88,7 +88,7 @@ ip address add 10.80.0.100/24 dev lan
 /// takes the card's place.
 pub const ERASE_CARD: &str = "systemctl stop bramble; rm -rf /var/lib/* /etc/bramble-k3s /etc/systemd/system/bramble.service.d";
 
-/// What the package's installation does. The releases that write fixtures do not close the store.
+/// Closes the store and starts the service, as postinst does. Older releases lack `close`.
 pub const INSTALL_PACKAGE: &str = "if bramble help | grep -qw close; then bramble close; fi; \
                                    systemctl daemon-reload; systemctl start bramble";
 

@@ -49,11 +49,11 @@ pub fn plain_destination(health: &Health) -> Vec<Finding> {
     let (id, problem) = match backups.plain_keys {
         Some(PlainKeys::Sent) => (
             "backup-exposed",
-            "Whoever can read the destination of the backups has Kubernetes's keys and every Secret",
+            "Anyone who can read the destination of the backups has Kubernetes's keys and every Secret",
         ),
         Some(PlainKeys::Absent) if health.setup.is_service => (
             "backup-exposed",
-            "Whoever can read the destination of the backups has the whole store",
+            "Anyone who can read the destination of the backups has the whole store",
         ),
         Some(PlainKeys::Withheld) => (
             "backup-lacks-keys",
