@@ -28,19 +28,16 @@ RUST_VERSION = $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
 IS_RUST_VERSION = $(filter $(RUST_VERSION).%,$(shell $(CARGO) --version))
 DENY_WARNINGS = $(if $(CI)$(IS_RUST_VERSION),-D warnings)
 # `--examples` selects the dependencies' features that Clippy has used, so that rustdoc does not check them again.
-# The crates of `bramble` and `bramble-core` have one name, so they cannot be documented together.
 DOC = RUSTDOCFLAGS="$(DENY_WARNINGS)" $(CARGO) doc --locked --workspace --lib --examples --no-deps --document-private-items
 PROTOBUF_TEST = tests/nonempty.sh $(CARGO) test --locked --quiet --package tidy --features protobuf --test protobuf
 check: tidy ## Check formatting, the module map, the generated code, lints and documentation
 	$(CARGO) fmt --check --all
 	$(CARGO) fmt --check --manifest-path fuzz/Cargo.toml
-	$(CARGO) fmt --check --manifest-path tests/compat/public_api/lister/Cargo.toml
 	$(PROTOBUF_TEST)
 	tests/nonempty.sh $(CARGO) test --locked --quiet --package tidy --test changes -- --ignored
 	$(CARGO) clippy --locked --workspace --all-targets -- $(DENY_WARNINGS)
 	$(CARGO) clippy --locked --package tidy --features protobuf --test protobuf -- $(DENY_WARNINGS)
-	$(DOC) --exclude 'bramble-co*'
-	$(DOC) --exclude bramble
+	$(DOC)
 
 tidy: toolchain ## Check the module map, the links and the mutation guards' quotations, in seconds
 	tests/nonempty.sh $(CARGO) test --locked --quiet --package tidy

@@ -1,10 +1,5 @@
 # The checks and suites beyond `make check test-all`. docs/internals/testing.md describes them.
 
-check-api: toolchain ## Compare the crate's public API with its pinned list; BLESS=1 adds new items to the list
-	@test -n "$(IS_RUST_VERSION)" || { echo "rustdoc's JSON differs between Rust releases, and the list is that of $(RUST_VERSION). Run:"; \
-		echo "rustup toolchain install $(RUST_VERSION).0 && RUSTUP_TOOLCHAIN=$(RUST_VERSION).0 make check-api"; exit 1; }
-	BLESS=$(BLESS) tests/compat/public_api/check.sh
-
 check-cross: toolchain ## Type-check ARMv6; `make test-system` builds only the 64-bit boards
 	cross/build.sh $(ARMV6_TARGET) dev check
 

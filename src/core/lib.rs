@@ -4,8 +4,7 @@
 //! programs use the crate `bramble`.
 //!
 //! `bramble` lists the names that it re-exports, so a new `pub` item here stays internal. A `pub`
-//! method or field of a type on that list does not: give the other packages a free function or a
-//! method in [`ext`] instead. `make check-api` finds such a leak.
+//! method or field of a type on that list does not, unless it has `#[doc(hidden)]`.
 //!
 //! # Layers
 //!

@@ -14,12 +14,19 @@
 //! ```ignore
 #![doc = include_str!("example.rs")]
 //! ```
-// `tests/compat/public_api` compiles and runs the example, which is cheaper than linking a doctest.
+// `tests/compat/embed.rs` compiles and runs the example, which is cheaper than linking a doctest.
 
 #[doc(inline)]
 pub use bramble_core::{
+    auth::{AuthChange, AuthError, AuthState, Caller, Login},
     host::Host,
-    mvcc::{BudgetedResponse, RangeResult, Rows},
-    server::{Handle, Server},
+    metrics::WriteStats,
+    mvcc::watch::{
+        CatchUp, Counters, Delivery, EventBatch, NewWatch, PageRead, Refusal, WatchOptions,
+        WatchStream,
+    },
+    mvcc::{BudgetedResponse, HashKv, RangeResult, Rows, Stats},
+    raft::{Index, MemberId, Term},
+    server::{Handle, LeaseTimes, Member, RequestError, Server, Status},
     wal::{Metered, Observer},
 };

@@ -3,10 +3,10 @@
 mod certificates;
 mod clients;
 mod differential;
+mod embed;
 mod etcdctl;
 mod gateway;
 mod kubernetes;
 mod kubernetes_load;
 mod permissions;
-mod public_api;
 pub mod released_formats;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bramble::error::Error;
-use bramble::host::sim::SimRandom;
-use bramble::lease::{Config, LeaseId, LeaseRecord, Lessor, Renewal};
+use bramble_core::host::sim::SimRandom;
+use bramble_core::lease::{Config, LeaseId, LeaseRecord, Lessor, Renewal};
 use bytes::Bytes;
 
 use crate::golden::script::{Runner, run_scripts};
@@ -82,7 +82,7 @@ impl Runner for LeaseRunner {
             "lease" => return output(format!("{:?}", lessor.lease_of(words[1].as_bytes()))),
             "ttl" => {
                 let result = lessor.time_to_live(id(1), now);
-                let show = |ttl: bramble::lease::TimeToLive| {
+                let show = |ttl: bramble_core::lease::TimeToLive| {
                     format!("{} of {}", ttl.remaining_secs, ttl.granted_secs)
                 };
                 return output(result.map_or_else(|error| format!("{error:?}"), show));
@@ -96,14 +96,15 @@ impl Runner for LeaseRunner {
             "checkpoints" => return output(format!("{:?}", lessor.checkpoints_due(now, limit()))),
             "checkpoint" => lessor.apply_checkpoint(id(1), number(2)),
             "changed" => {
-                let show =
-                    |(id, record): (LeaseId, Option<bramble::lease::LeaseRecord>)| match record {
+                let show = |(id, record): (LeaseId, Option<bramble_core::lease::LeaseRecord>)| {
+                    match record {
                         Some(record) => format!(
                             "{}: ttl {} remaining {:?}",
                             id.0, record.ttl_secs, record.remaining_secs
                         ),
                         None => format!("{}: gone", id.0),
-                    };
+                    }
+                };
                 return lessor.take_changed().into_iter().map(show).collect();
             }
             "restart" => self.restart(),

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use bramble::raft::{ConfState, Entry, LogId, MemberId};
+use bramble_core::raft::{ConfState, Entry, LogId, MemberId};
 
 use super::coverage::Coverage;
 use super::log_model::LogModel;
@@ -208,5 +208,7 @@ impl Checker {
 }
 
 fn conf_of(entry: &Entry) -> Option<ConfState> {
-    (entry.kind == bramble::raft::EntryKind::ConfChange).then(|| decode_conf(&entry.data)).flatten()
+    (entry.kind == bramble_core::raft::EntryKind::ConfChange)
+        .then(|| decode_conf(&entry.data))
+        .flatten()
 }

@@ -1,7 +1,7 @@
 //! Clients that issue one read or write at a time, and an administrator that changes the
 //! membership.
 
-use bramble::raft::{ConfState, Event, MemberId};
+use bramble_core::raft::{ConfState, Event, MemberId};
 
 use super::checker::CheckResult;
 use super::member::Caller;

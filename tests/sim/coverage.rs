@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use bramble::raft::{Body, Core, Message};
+use bramble_core::raft::{Body, Core, Message};
 
 #[derive(Clone, Default)]
 pub struct Coverage {

@@ -2,7 +2,7 @@
 //! always mask another. Faulty and calm periods alternate, so that the state left by faults is
 //! exercised by a working cluster.
 
-use bramble::raft::Event;
+use bramble_core::raft::Event;
 
 use super::checker::CheckResult;
 use super::random::Rng;
@@ -143,7 +143,7 @@ impl World {
     fn may_wipe(&self, id: u64) -> bool {
         let conf = self.observers.checker.conf();
         let intact = conf.members().all(|member| !self.machines[&member.0].gone);
-        intact && conf.voters.len() >= 4 && conf.is_voter(bramble::raft::MemberId(id))
+        intact && conf.voters.len() >= 4 && conf.is_voter(bramble_core::raft::MemberId(id))
     }
 
     fn heal(&mut self, id: u64) {

@@ -1,6 +1,6 @@
 //! A model of a member's log that holds entry ids only.
 
-use bramble::raft::{Entry, HardState, LogId, Unsynced};
+use bramble_core::raft::{Entry, HardState, LogId, Unsynced};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogModel {
@@ -53,7 +53,7 @@ impl LogModel {
         let ours = self.hard_state;
         let theirs = durable.hard_state;
         let voted = (ours.term, ours.vote) == (theirs.term, theirs.vote)
-            || theirs.term == bramble::raft::Term(0);
+            || theirs.term == bramble_core::raft::Term(0);
         voted && ours.commit >= theirs.commit && durable.ids.iter().all(|&id| self.holds(id))
     }
 }

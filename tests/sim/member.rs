@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use bramble::raft::{
+use bramble_core::raft::{
     Body, ConfState, Config, Core, Effects, Entry, EntryKind, Event, HardState, Index, LogId,
     MemberId, Message, PersistSeq, ProposeError, Restored, Snapshot, Unsynced,
 };
-use bramble::wal::Wal;
+use bramble_core::wal::Wal;
 
 use super::checker::{CheckResult, Checker};
 use super::coverage::Coverage;

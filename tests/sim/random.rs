@@ -1,7 +1,7 @@
 //! The only source of randomness in a run.
 
-use bramble::host::Random as _;
-use bramble::host::sim::SimRandom;
+use bramble_core::host::Random as _;
+use bramble_core::host::sim::SimRandom;
 
 /// The simulator's distributions.
 pub struct Rng(SimRandom);

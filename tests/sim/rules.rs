@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bramble::raft::{
+use bramble_core::raft::{
     Body, Core, Effects, Entry, EntryKind, Event, Index, LogId, MemberId, Message, ProposeError,
     Unsynced,
 };

@@ -1,7 +1,7 @@
 //! The replicated state machine: a few registers, a revision that counts writes as etcd's does, and
 //! a running hash. Two instances are equal only if they applied the same entries in the same order.
 
-use bramble::raft::{ConfState, Entry, EntryKind, LogId, MemberId};
+use bramble_core::raft::{ConfState, Entry, EntryKind, LogId, MemberId};
 use bytes::Bytes;
 
 use super::random::digest;
@@ -93,8 +93,10 @@ impl Checkpoint {
         if digest(rest) != sum || rest.len() < fixed {
             return None;
         }
-        let applied =
-            LogId { term: bramble::raft::Term(rest[0]), index: bramble::raft::Index(rest[1]) };
+        let applied = LogId {
+            term: bramble_core::raft::Term(rest[0]),
+            index: bramble_core::raft::Index(rest[1]),
+        };
         let values = rest[5..fixed].try_into().ok()?;
         let machine = StateMachine { revision: rest[3], sum: rest[4], values };
         Some(Checkpoint { applied, log: rest[2], machine, conf: conf_of_words(&rest[fixed..])? })

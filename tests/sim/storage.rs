@@ -7,11 +7,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use bramble::error::Fault;
-use bramble::host::sim::{SimDisk, host};
-use bramble::host::{Disk, Host};
-use bramble::raft::{Entry, HardState, LogId, Snapshot, Unsynced};
-use bramble::wal::{AppendError, Identity, Options, Wal};
+use bramble_core::error::Fault;
+use bramble_core::host::sim::{SimDisk, host};
+use bramble_core::host::{Disk, Host};
+use bramble_core::raft::{Entry, HardState, LogId, Snapshot, Unsynced};
+use bramble_core::wal::{AppendError, Identity, Options, Wal};
 
 use super::state_machine::Checkpoint;
 

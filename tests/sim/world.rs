@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bramble::raft::{ConfState, Event, MemberId};
+use bramble_core::raft::{ConfState, Event, MemberId};
 
 use super::checker::CheckResult;
 use super::clients::Client;

@@ -2,8 +2,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use bramble::host::Random as _;
-use bramble::host::sim::SimRandom;
+use bramble_core::host::Random as _;
+use bramble_core::host::sim::SimRandom;
 
 /// A [`SimRandom`] whose seed can come from the environment.
 pub struct Random(SimRandom);

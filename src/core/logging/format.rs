@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! {"level":"warn","ts":"2026-01-02T15:04:05.123456Z","caller":"wal/mod.rs:12","msg":"slow disk","key":"value"}
-//! 2026-01-02T15:04:05.123Z WARN  [bramble::wal] slow disk key=value
+//! 2026-01-02T15:04:05.123Z WARN  [bramble_core::wal] slow disk key=value
 //! ```
 
 use std::fmt::Write as _;

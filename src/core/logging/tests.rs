@@ -63,12 +63,14 @@ fn console_line_includes_fields() {
     let fields =
         [("key", Value::from("two words")), ("n", Value::from(7)), ("empty", Value::from(""))];
     let line = console_line(
-        &record(Level::Warn, "bramble::wal", &&fields[..]).args(format_args!("slow disk")).build(),
+        &record(Level::Warn, "bramble_core::wal", &&fields[..])
+            .args(format_args!("slow disk"))
+            .build(),
         now(),
     );
     assert_eq!(
         line,
-        "2026-01-02T15:04:05.123Z WARN  [bramble::wal] slow disk key=\"two words\" n=7 empty=\"\"\n"
+        "2026-01-02T15:04:05.123Z WARN  [bramble_core::wal] slow disk key=\"two words\" n=7 empty=\"\"\n"
     );
 }
 

@@ -38,7 +38,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bramble::pb::etcdserverpb::DefragmentRequest;
-use bramble::wal;
+use bramble_core::wal;
 
 use crate::Missed;
 use crate::backup_log::back_up;

@@ -365,7 +365,7 @@ fn system_repair_waits_for_free_space() {
     rig.server.wait_for_phase("are free");
     rig.server.kill();
     let file = fs::File::options().write(true).open(&filler).unwrap();
-    while bramble::host::free_bytes(volume.path()).unwrap() < 1 << 20 {
+    while bramble_core::host::free_bytes(volume.path()).unwrap() < 1 << 20 {
         file.set_len(file.metadata().unwrap().len() - (256 << 10))
             .and_then(|()| file.sync_all())
             .unwrap();

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use bramble::bbolt::{Builder, Database, Layout};
+use bramble_core::bbolt::{Builder, Database, Layout};
 use tempfile::TempDir;
 
 use crate::support::command::{Output, run};

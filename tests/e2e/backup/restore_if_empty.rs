@@ -195,7 +195,7 @@ fn system_full_disk_leaves_no_partial_store() {
     let filler = volume.path().join("filler");
     fs::write(
         &filler,
-        vec![1; bramble::host::free_bytes(volume.path()).unwrap() as usize - (1 << 20)],
+        vec![1; bramble_core::host::free_bytes(volume.path()).unwrap() as usize - (1 << 20)],
     )
     .unwrap();
     let mut server =

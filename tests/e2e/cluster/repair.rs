@@ -3,11 +3,11 @@
 
 use std::fs;
 
-use bramble::backend::{Backend, Options, Table};
-use bramble::mvcc::{Revision, RowFields, encode_row};
 use bramble::pb::etcdserverpb::{
     AlarmRequest, DefragmentRequest, MemberAddRequest, MemberListRequest, MemberPromoteRequest,
 };
+use bramble_core::backend::{Backend, Options, Table};
+use bramble_core::mvcc::{Revision, RowFields, encode_row};
 
 use super::load::under_load;
 use super::{OPERATIONS, WORKLOAD};

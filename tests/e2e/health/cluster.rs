@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bramble::backend::{Backend, Options, Table};
-use bramble::mvcc::{Revision, RowFields, encode_row};
 use bramble::pb::etcdserverpb::{MemberAddRequest, PutRequest};
+use bramble_core::backend::{Backend, Options, Table};
+use bramble_core::mvcc::{Revision, RowFields, encode_row};
 
 use super::{
     assert_metric, expect, expect_cleared, expect_healthy, find, run_remedy, status, text,

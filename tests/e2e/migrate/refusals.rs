@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 
 use bramble::config::{self, Command, Program};
-use bramble::migrate::Options;
+use bramble_core::migrate::Options;
 use rustix::fs::{FlockOperation, fcntl_lock};
 
 use super::fixtures::{Fixture, edit};
@@ -125,7 +125,7 @@ fn database_that_changes_during_the_migration() {
                 change();
             }
         };
-        let fault = bramble::migrate::migrate(&options, &config, &progress).unwrap_err();
+        let fault = bramble_core::migrate::migrate(&options, &config, &progress).unwrap_err();
         assert!(!server.data_dir().exists());
         fault.to_string()
     };

@@ -166,7 +166,8 @@ fn system_repair_names_the_space_that_it_lacks() {
         &filler,
         vec![
             1;
-            bramble::host::free_bytes(&volume.path().join("data")).unwrap() as usize - (1 << 20)
+            bramble_core::host::free_bytes(&volume.path().join("data")).unwrap() as usize
+                - (1 << 20)
         ],
     )
     .unwrap();

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
 
-use bramble::raft::{
+use bramble_core::raft::{
     Body, ConfState, Config, Core, Effects, Entry, EntryKind, Event, HardState, Index, LogId,
     MemberId, Message, PersistSeq, Restored, Snapshot, Unsynced,
 };

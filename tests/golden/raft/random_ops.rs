@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 
-use bramble::host::sim::SimRandom;
-use bramble::raft::{Body, ConfState, Entry, EntryKind, Event, Index, MemberId, Term};
+use bramble_core::host::sim::SimRandom;
+use bramble_core::raft::{Body, ConfState, Entry, EntryKind, Event, Index, MemberId, Term};
 
 use super::cluster::{Cluster, Disk, ELECTION_TICKS, parse_conf, show_conf};
 

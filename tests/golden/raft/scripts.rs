@@ -1,6 +1,6 @@
 //! The commands of the scripts in `tests/golden/scripts/raft`.
 
-use bramble::raft::{
+use bramble_core::raft::{
     Body, ConfState, Core, Entry, EntryKind, Event, Index, LogId, MemberId, Message, Term,
 };
 

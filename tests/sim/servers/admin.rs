@@ -1,7 +1,7 @@
 //! The administrator: adds members, promotes learners, transfers leadership, and removes members,
 //! including those that lost their disks.
 
-use bramble::raft::MemberId;
+use bramble_core::raft::MemberId;
 
 use super::clients::Operation;
 use super::machine::Machine;

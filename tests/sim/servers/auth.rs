@@ -6,14 +6,14 @@
 
 use std::collections::BTreeMap;
 
-use bramble::auth::{AuthChange, AuthError, AuthState, Caller};
-use bramble::pb::authpb::{Permission, UserAddOptions};
-use bramble::pb::etcdserverpb::{
+use bramble_core::auth::{AuthChange, AuthError, AuthState, Caller};
+use bramble_core::pb::authpb::{Permission, UserAddOptions};
+use bramble_core::pb::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest,
     AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest,
     AuthUserDeleteRequest, AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest, TxnRequest,
 };
-use bramble::server::Handle;
+use bramble_core::server::Handle;
 
 use crate::checker::CheckResult;
 use crate::random::Rng;

@@ -4,17 +4,17 @@
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-use bramble::auth::{AuthChange, AuthError, Caller};
-use bramble::error::Error;
-use bramble::mvcc::{BudgetedResponse, RangeResult};
-use bramble::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use bramble::pb::etcdserverpb::request_op::Request as Op;
-use bramble::pb::etcdserverpb::{
+use bramble_core::auth::{AuthChange, AuthError, Caller};
+use bramble_core::error::Error;
+use bramble_core::mvcc::{BudgetedResponse, RangeResult};
+use bramble_core::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use bramble_core::pb::etcdserverpb::request_op::Request as Op;
+use bramble_core::pb::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest,
     PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest, TxnResponse,
 };
-use bramble::raft::MemberId;
-use bramble::server::{Handle, Member, RequestError};
+use bramble_core::raft::MemberId;
+use bramble_core::server::{Handle, Member, RequestError};
 
 use super::auth::Claim;
 use super::history::{History, Value};
@@ -572,7 +572,7 @@ fn check_value(expected: Option<&Value>, actual: Option<&Value>) -> CheckResult 
     }
 }
 
-fn value_of(row: &bramble::pb::mvccpb::KeyValue) -> Result<Value, String> {
+fn value_of(row: &bramble_core::pb::mvccpb::KeyValue) -> Result<Value, String> {
     Value::of(&prost::Message::encode_to_vec(row))
 }
 

@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bramble::raft::{Body, MemberId, Message};
-use bramble::server::Handle;
-use bramble::server::stepped::{on_peer_up, set_connected};
+use bramble_core::raft::{Body, MemberId, Message};
+use bramble_core::server::Handle;
+use bramble_core::server::stepped::{on_peer_up, set_connected};
 
 use super::world::World;
 

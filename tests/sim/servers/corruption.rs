@@ -12,12 +12,12 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use bramble::backend::{self, Backend, Table};
-use bramble::error::{Fault, FaultKind};
-use bramble::ext::FaultExt as _;
-use bramble::host::{Disk, Host};
-use bramble::raft::{Index, LogId};
-use bramble::wal::{Options, Wal};
+use bramble_core::backend::{self, Backend, Table};
+use bramble_core::error::{Fault, FaultKind};
+use bramble_core::ext::FaultExt as _;
+use bramble_core::host::{Disk, Host};
+use bramble_core::raft::{Index, LogId};
+use bramble_core::wal::{Options, Wal};
 
 use super::clients::Operation;
 use super::machine::Machine;

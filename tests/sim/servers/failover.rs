@@ -1,6 +1,6 @@
 //! Scripted runs that check when a leader is replaced, and when it is not. Times are simulated.
 
-use bramble::raft::{Body, Index, LogId, Message, Term};
+use bramble_core::raft::{Body, Index, LogId, Message, Term};
 
 use super::clients::Operation;
 use super::timing::Timing;

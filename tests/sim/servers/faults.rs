@@ -1,9 +1,9 @@
 //! Fault injection. As in the core simulation's `faults.rs`, each run has its own mix, and faulty
 //! and calm periods alternate.
 
-use bramble::error::FaultKind;
-use bramble::ext::FaultExt as _;
-use bramble::host::sim::SimDisk;
+use bramble_core::error::FaultKind;
+use bramble_core::ext::FaultExt as _;
+use bramble_core::host::sim::SimDisk;
 
 use super::machine::{FASTEST, SLOWEST};
 use super::world::{ELECTION, FAULTS_END, MILLI, SimEvent, World};

@@ -6,8 +6,8 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use bramble::error::Fault;
-use bramble::mvcc::RowFields;
+use bramble_core::error::Fault;
+use bramble_core::mvcc::RowFields;
 
 use crate::checker::CheckResult;
 

@@ -11,14 +11,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bramble::config::{Command, Config, Program, read};
-use bramble::error::FaultKind;
-use bramble::host::sim::{FlashPages, SimClock, SimDisk, SimRandom};
-use bramble::host::{Disk, Host};
-use bramble::pb::etcdserverpb::ClusterState;
-use bramble::raft::MemberId;
-use bramble::server::Tuning;
-use bramble::server::stepped::{Stepped, merge_cluster_views};
+use bramble_core::config::{Command, Config, Program, read};
+use bramble_core::error::FaultKind;
+use bramble_core::host::sim::{FlashPages, SimClock, SimDisk, SimRandom};
+use bramble_core::host::{Disk, Host};
+use bramble_core::pb::etcdserverpb::ClusterState;
+use bramble_core::raft::MemberId;
+use bramble_core::server::Tuning;
+use bramble_core::server::stepped::{Stepped, merge_cluster_views};
 
 use super::auth::Version;
 use super::clients::Request;

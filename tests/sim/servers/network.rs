@@ -5,10 +5,10 @@ use std::io::Read;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-use bramble::pb::etcdserverpb::{ClusterState, MemberListRequest, PeerQuestion};
-use bramble::raft::{Body, MemberId, Message};
-use bramble::server::Handle;
-use bramble::server::stepped::{
+use bramble_core::pb::etcdserverpb::{ClusterState, MemberListRequest, PeerQuestion};
+use bramble_core::raft::{Body, MemberId, Message};
+use bramble_core::server::Handle;
+use bramble_core::server::stepped::{
     NoResponse, PeerRequest, SnapshotReader, SnapshotReceiver, merge_cluster_views, read_cluster,
 };
 use bytes::Bytes;

@@ -9,10 +9,10 @@
 
 use std::fs;
 
-use bramble::error::FaultKind;
-use bramble::error::Verdict::{Conflict, Outdated, Rival};
-use bramble::host::sim::SimDisk;
-use bramble::raft::MemberId;
+use bramble_core::error::FaultKind;
+use bramble_core::error::Verdict::{Conflict, Outdated, Rival};
+use bramble_core::host::sim::SimDisk;
+use bramble_core::raft::MemberId;
 
 use super::clients::Operation;
 use super::machine::Files;

@@ -9,10 +9,10 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use bramble::error::Fault;
-use bramble::pb::etcdserverpb::{ClusterState, PeerQuestion};
-use bramble::raft::MemberId;
-use bramble::server::stepped::{
+use bramble_core::error::Fault;
+use bramble_core::pb::etcdserverpb::{ClusterState, PeerQuestion};
+use bramble_core::raft::MemberId;
+use bramble_core::server::stepped::{
     Discovery, PeerRequest, StartupNetwork, Stepped, merge_cluster_views,
 };
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! The timeouts of the simulated members. A run uses the defaults, short explicit timeouts, or a
 //! mix.
 
-use bramble::config::{Command, Config, Program, read};
+use bramble_core::config::{Command, Config, Program, read};
 
 use super::world::{ELECTION, SECOND};
 use crate::random::digest;

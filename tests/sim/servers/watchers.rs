@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use bramble::mvcc::watch::{Delivery, NewWatch, WatchOptions, WatchStream};
-use bramble::mvcc::{Event, EventKind};
-use bramble::server::Handle;
+use bramble_core::mvcc::watch::{Delivery, NewWatch, WatchOptions, WatchStream};
+use bramble_core::mvcc::{Event, EventKind};
+use bramble_core::server::Handle;
 use bytes::Bytes;
 
 use super::history::{Change, History, Value};

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::task::Poll;
 use std::time::Duration;
 
-use bramble::error::{Fault, FaultKind};
-use bramble::ext::FaultExt as _;
-use bramble::raft::{MemberId, Message};
-use bramble::server::stepped::NoResponse;
+use bramble_core::error::{Fault, FaultKind};
+use bramble_core::ext::FaultExt as _;
+use bramble_core::raft::{MemberId, Message};
+use bramble_core::server::stepped::NoResponse;
 use bytes::Bytes;
 
 use super::auth::Auth;

@@ -6,8 +6,8 @@ use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use bramble::config::Tls;
-use bramble::net::tls::client_config;
 use bramble::pb::etcdserverpb::RangeRequest;
+use bramble_core::net::tls::client_config;
 use tempfile::TempDir;
 
 use super::{members_of, serves};

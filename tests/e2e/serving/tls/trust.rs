@@ -98,7 +98,7 @@ fn verdict(binary: PathBuf, prefix: &str, names: &[&str], certs: &Certs) -> Verd
 /// Sends a request without a certificate. Returns `None` if the port does not serve yet.
 fn probe(port: u16) -> Option<Verdict> {
     let trust_all = Tls { auto_tls: true, min_version: TlsVersion::Tls13, ..Tls::default() };
-    let config = bramble::net::tls::client_config(&trust_all).unwrap();
+    let config = bramble_core::net::tls::client_config(&trust_all).unwrap();
     let connection =
         rustls::ClientConnection::new(config, "localhost".try_into().unwrap()).unwrap();
     let mut stream =

@@ -3,12 +3,12 @@
 
 use std::fs;
 
-use bramble::backup::{RestoreOptions, restore_scheduled};
-use bramble::config::{self, Command, Program};
-use bramble::host::Host;
-use bramble::pb::mvccpb::KeyValue;
-use bramble::server::Tuning;
-use bramble::server::stepped::{Discovery, Stepped};
+use bramble_core::backup::{RestoreOptions, restore_scheduled};
+use bramble_core::config::{self, Command, Program};
+use bramble_core::host::Host;
+use bramble_core::pb::mvccpb::KeyValue;
+use bramble_core::server::Tuning;
+use bramble_core::server::stepped::{Discovery, Stepped};
 use serde_json::json;
 
 use super::backup_pieces::{LogWriter, row};

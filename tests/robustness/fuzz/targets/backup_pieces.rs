@@ -6,7 +6,7 @@ use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use bramble::pb::mvccpb::KeyValue;
+use bramble_core::pb::mvccpb::KeyValue;
 use prost::Message;
 use prost::encoding::{int64, string};
 

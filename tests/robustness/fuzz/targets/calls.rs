@@ -6,7 +6,7 @@
 use std::io::Write;
 use std::time::Duration;
 
-use bramble::rpc::services::Method;
+use bramble_core::rpc::services::Method;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 

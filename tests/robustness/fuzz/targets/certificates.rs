@@ -9,8 +9,8 @@ use std::sync::{Arc, LazyLock};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use bramble::config::{Tls, TlsVersion};
-use bramble::net::tls::client_config;
+use bramble_core::config::{Tls, TlsVersion};
+use bramble_core::net::tls::client_config;
 use ring::signature::Ed25519KeyPair;
 use rustls::crypto::ring::sign;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};

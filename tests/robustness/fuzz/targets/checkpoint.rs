@@ -13,10 +13,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
-use bramble::backend::{Backend, Options, Table, WriteError};
-use bramble::error::Fault;
-use bramble::mvcc::Store;
-use bramble::pb::etcdserverpb::RangeRequest;
+use bramble_core::backend::{Backend, Options, Table, WriteError};
+use bramble_core::error::Fault;
+use bramble_core::mvcc::Store;
+use bramble_core::pb::etcdserverpb::RangeRequest;
 
 use super::data_dir::{self, DataDir, FIXTURE};
 use super::input::Input;

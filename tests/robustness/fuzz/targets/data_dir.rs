@@ -5,18 +5,18 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
-use bramble::backend::{Backend, Options, Table};
-use bramble::config::Config;
-use bramble::error::Fault;
-use bramble::host::sim::SimDisk;
-use bramble::host::{BootClock, Disk, Host, OsRandom};
-use bramble::pb::etcdserverpb::{
+use bramble_core::backend::{Backend, Options, Table};
+use bramble_core::config::Config;
+use bramble_core::error::Fault;
+use bramble_core::host::sim::SimDisk;
+use bramble_core::host::{BootClock, Disk, Host, OsRandom};
+use bramble_core::pb::etcdserverpb::{
     AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest,
     RangeRequest, alarm_request::AlarmAction,
 };
-use bramble::raft::{Index, LogId};
-use bramble::server::{Handle, Server};
-use bramble::wal::{self, NoObserver, Wal};
+use bramble_core::raft::{Index, LogId};
+use bramble_core::server::{Handle, Server};
+use bramble_core::wal::{self, NoObserver, Wal};
 use futures_lite::future::block_on;
 
 use super::input::Input;

@@ -4,9 +4,9 @@
 
 use std::net::IpAddr;
 
-use bramble::net::resolver::mdns::{Interface, MulticastQuery};
-use bramble::net::resolver::packet::{Question, Response};
-use bramble::net::resolver::{Host, file};
+use bramble_core::net::resolver::mdns::{Interface, MulticastQuery};
+use bramble_core::net::resolver::packet::{Question, Response};
+use bramble_core::net::resolver::{Host, file};
 
 pub fn run(data: &[u8]) {
     let Some((&mode, data)) = data.split_first() else { return };

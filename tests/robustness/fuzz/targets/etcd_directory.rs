@@ -4,11 +4,11 @@
 
 use std::fs;
 
-use bramble::config::{self, Command, Program};
-use bramble::host::Host;
-use bramble::migrate::prepare_data_dir;
-use bramble::server::Tuning;
-use bramble::server::stepped::{Discovery, Stepped};
+use bramble_core::config::{self, Command, Program};
+use bramble_core::host::Host;
+use bramble_core::migrate::prepare_data_dir;
+use bramble_core::server::Tuning;
+use bramble_core::server::stepped::{Discovery, Stepped};
 
 use super::etcd_files::{
     ADD_LEARNER, ADD_VOTER, EtcdFiles, MEMBER, REMOVE, UPDATE, member_json, nested, number,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use bramble::bbolt::{Builder, Layout};
+use bramble_core::bbolt::{Builder, Layout};
 use prost::encoding;
 
 /// The id of the member that owns the directory.

@@ -2,7 +2,7 @@
 //!
 //! Input: text. Lines before the first empty line are arguments, and lines after it are variables.
 
-use bramble::config::{self, Command, Config, ConfigError, ConfigErrorKind, Program};
+use bramble_core::config::{self, Command, Config, ConfigError, ConfigErrorKind, Program};
 
 pub fn run(data: &[u8]) {
     let text = String::from_utf8_lossy(data);

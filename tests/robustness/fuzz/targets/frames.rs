@@ -5,8 +5,8 @@
 
 use std::io::Write;
 
-use bramble::grpc::frame::{Encoding, Reader};
-use bramble::rpc::stream::Segment;
+use bramble_core::grpc::frame::{Encoding, Reader};
+use bramble_core::rpc::stream::Segment;
 use bytes::{Buf, Bytes};
 use flate2::write::MultiGzDecoder;
 

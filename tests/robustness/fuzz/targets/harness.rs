@@ -10,25 +10,25 @@ use std::task::{Poll, Waker};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use bramble::api::http::HttpEndpoints;
-use bramble::api::v3::{Api, Limits};
-use bramble::config::{self, Command, Config, Program};
-use bramble::grpc::Status;
-use bramble::host::Host;
-use bramble::net::BoxFuture;
-use bramble::net::timers::Timers;
-use bramble::net::tls::Protocol;
-use bramble::pb::etcdserverpb::alarm_request::AlarmAction;
-use bramble::pb::etcdserverpb::{
+use bramble_core::api::http::HttpEndpoints;
+use bramble_core::api::v3::{Api, Limits};
+use bramble_core::config::{self, Command, Config, Program};
+use bramble_core::grpc::Status;
+use bramble_core::host::Host;
+use bramble_core::net::BoxFuture;
+use bramble_core::net::timers::Timers;
+use bramble_core::net::tls::Protocol;
+use bramble_core::pb::etcdserverpb::alarm_request::AlarmAction;
+use bramble_core::pb::etcdserverpb::{
     AlarmRequest, HashKvRequest, HashKvResponse, PutRequest, RangeRequest, RangeResponse,
 };
-use bramble::rpc::budget::Budget;
-use bramble::rpc::conn::{ConnectionServer, ListenerServices, Settings};
-use bramble::rpc::service::{Call, MethodId, Peer, PeerAddr, Route, Services, UnaryResponse};
-use bramble::rpc::services::Method;
-use bramble::rpc::stream::{RequestStream, ResponseSender};
-use bramble::server::Server;
-use bramble::wal::NoObserver;
+use bramble_core::rpc::budget::Budget;
+use bramble_core::rpc::conn::{ConnectionServer, ListenerServices, Settings};
+use bramble_core::rpc::service::{Call, MethodId, Peer, PeerAddr, Route, Services, UnaryResponse};
+use bramble_core::rpc::services::Method;
+use bramble_core::rpc::stream::{RequestStream, ResponseSender};
+use bramble_core::server::Server;
+use bramble_core::wal::NoObserver;
 use bytes::Bytes;
 use futures_lite::{StreamExt, future};
 use prost::Message;

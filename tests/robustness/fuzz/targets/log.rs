@@ -6,10 +6,10 @@
 
 use std::cell::RefCell;
 
-use bramble::host::sim::SimDisk;
-use bramble::pb::etcdserverpb::*;
-use bramble::raft::{Entry, EntryKind, HardState, Index, LogId};
-use bramble::wal::{Options, Wal};
+use bramble_core::host::sim::SimDisk;
+use bramble_core::pb::etcdserverpb::*;
+use bramble_core::raft::{Entry, EntryKind, HardState, Index, LogId};
+use bramble_core::wal::{Options, Wal};
 use bytes::Bytes;
 use futures_lite::future::block_on;
 use prost::Message;

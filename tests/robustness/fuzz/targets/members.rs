@@ -7,12 +7,12 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bramble::config::Tls;
-use bramble::net::BoxFuture;
-use bramble::net::stream::Stream;
-use bramble::net::timers::Timers;
-use bramble::raft::{Body, MemberId, Message};
-use bramble::transport::{
+use bramble_core::config::Tls;
+use bramble_core::net::BoxFuture;
+use bramble_core::net::stream::Stream;
+use bramble_core::net::timers::Timers;
+use bramble_core::raft::{Body, MemberId, Message};
+use bramble_core::transport::{
     Identity, Links, Network, PREFACE, PeerHandler, SnapshotSink, TransportContext,
 };
 use bytes::Bytes;

@@ -1,12 +1,12 @@
 //! Builds mostly valid requests from fuzzer bytes. Keys come from a small set so that requests
 //! interact, and numbers favour boundary values.
 
-use bramble::pb::etcdserverpb::compare::TargetUnion;
-use bramble::pb::etcdserverpb::request_op::Request;
-use bramble::pb::etcdserverpb::watch_request::RequestUnion;
-use bramble::pb::etcdserverpb::*;
-use bramble::pb::health::HealthCheckRequest;
-use bramble::rpc::services::Method;
+use bramble_core::pb::etcdserverpb::compare::TargetUnion;
+use bramble_core::pb::etcdserverpb::request_op::Request;
+use bramble_core::pb::etcdserverpb::watch_request::RequestUnion;
+use bramble_core::pb::etcdserverpb::*;
+use bramble_core::pb::health::HealthCheckRequest;
+use bramble_core::rpc::services::Method;
 use bytes::Bytes;
 use prost::Message;
 

@@ -1,6 +1,6 @@
 //! Fuzzes the decoding and printing of Kubernetes objects. Input: a stored value.
 
-use bramble::ctl::{decode, render};
+use bramble_commands::ctl::{decode, render};
 use granit_parser::{Event, Parser, ScalarStyle};
 use serde_json::{Map, Value, json};
 

@@ -2,12 +2,12 @@
 //!
 //! Input: a sequence of requests, each a method and either raw bytes or field values.
 
-use bramble::config::Url;
-use bramble::mvcc::RowFields;
-use bramble::pb::etcdserverpb::*;
-use bramble::pb::health::HealthCheckResponse;
-use bramble::pb::mvccpb::KeyValue;
-use bramble::rpc::services::{Kind, Method};
+use bramble_core::config::Url;
+use bramble_core::mvcc::RowFields;
+use bramble_core::pb::etcdserverpb::*;
+use bramble_core::pb::health::HealthCheckResponse;
+use bramble_core::pb::mvccpb::KeyValue;
+use bramble_core::rpc::services::{Kind, Method};
 use bytes::Bytes;
 use prost::Message;
 

@@ -1,7 +1,7 @@
 //! Fuzzes the list of a cluster's boards. Input: the contents of `boards.txt`.
 
-use bramble::config::Url;
-use bramble::ctl::roster::{PEER_PORT, Roster};
+use bramble_commands::ctl::roster::{PEER_PORT, Roster};
+use bramble_core::config::Url;
 
 pub fn run(data: &[u8]) {
     let (roster, this) = match Roster::parse(&String::from_utf8_lossy(data)) {

@@ -5,11 +5,11 @@ use std::io::{Read, Write};
 use std::path::Path;
 use std::sync::LazyLock;
 
-use bramble::backup::{RestoreOptions, SnapshotStatus, restore};
-use bramble::config::{self, Command, Config, Program};
-use bramble::host::Host;
-use bramble::server::Tuning;
-use bramble::server::stepped::{Discovery, Stepped};
+use bramble_core::backup::{RestoreOptions, SnapshotStatus, restore};
+use bramble_core::config::{self, Command, Config, Program};
+use bramble_core::host::Host;
+use bramble_core::server::Tuning;
+use bramble_core::server::stepped::{Discovery, Stepped};
 
 use super::input::Input;
 

@@ -4,11 +4,11 @@ use std::fs;
 use std::io::Read;
 use std::sync::LazyLock;
 
-use bramble::config::{self, Command, Program};
-use bramble::host::Host;
-use bramble::migrate::{Options, migrate, migrate_current_state};
-use bramble::server::Tuning;
-use bramble::server::stepped::{Discovery, Stepped};
+use bramble_core::config::{self, Command, Program};
+use bramble_core::host::Host;
+use bramble_core::migrate::{Options, migrate, migrate_current_state};
+use bramble_core::server::Tuning;
+use bramble_core::server::stepped::{Discovery, Stepped};
 
 use super::input::Input;
 

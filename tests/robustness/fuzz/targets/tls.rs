@@ -6,9 +6,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
-use bramble::config::{Tls, TlsVersion};
-use bramble::net::stream::Stream;
-use bramble::net::tls::TlsAcceptor;
+use bramble_core::config::{Tls, TlsVersion};
+use bramble_core::net::stream::Stream;
+use bramble_core::net::tls::TlsAcceptor;
 use futures_lite::future::block_on;
 use tempfile::TempDir;
 

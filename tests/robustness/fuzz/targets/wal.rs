@@ -8,10 +8,10 @@ use std::io::Write as _;
 use std::path::Path;
 use std::sync::Arc;
 
-use bramble::host::sim::{SimClock, SimDisk, SimRandom};
-use bramble::host::{Disk, Host};
-use bramble::raft::{Entry, EntryKind, HardState, Index, LogId, MemberId, Term};
-use bramble::wal::{Identity, Options, Recovered, Wal};
+use bramble_core::host::sim::{SimClock, SimDisk, SimRandom};
+use bramble_core::host::{Disk, Host};
+use bramble_core::raft::{Entry, EntryKind, HardState, Index, LogId, MemberId, Term};
+use bramble_core::wal::{Identity, Options, Recovered, Wal};
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::DeflateEncoder;

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
-use bramble::config::{self, Command, ConfigErrorKind, Program};
+use bramble_core::config::{self, Command, ConfigErrorKind, Program};
 use tempfile::TempDir;
 
 use super::flags;

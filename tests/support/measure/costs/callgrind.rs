@@ -165,7 +165,7 @@ fn short(name: &str) -> String {
         .replace_all(name, "")
         .replace("{{closure}}", "{closure}");
     let path = without_generics(&name);
-    if let Some(ours) = path.strip_prefix("bramble::") {
+    if let Some(ours) = path.strip_prefix("bramble_core::") {
         return ours.to_owned();
     }
     let words: Vec<&str> = path.split("::").collect();
@@ -216,7 +216,7 @@ mod tests {
 
     #[test]
     fn exclusive_costs_and_allocations_are_parsed() {
-        let text = "events: Ir\n\nfl=(1) /rustc/1/library/core/a.rs\nfn=(1) bramble::x::y::h0123456789abcdef\n10 5\n+3 7\ncfn=(2) malloc\n\
+        let text = "events: Ir\n\nfl=(1) /rustc/1/library/core/a.rs\nfn=(1) bramble_core::x::y::h0123456789abcdef\n10 5\n+3 7\ncfn=(2) malloc\n\
                     calls=3 20 \n* 900\nfi=(2) src/core/wal/mod.rs\n12 1\nfe=(1)\n* 2\n\nfn=(2)\n20 900\n";
         let profile = Profile::read(text);
         let location = |file: &str, function: &str| Location {
@@ -236,15 +236,15 @@ mod tests {
     fn function_names_are_shortened() {
         for (long, expected) in [
             (
-                "bramble::rpc::http2::Connection<A,F>::turn::h00112233445566aa",
+                "bramble_core::rpc::http2::Connection<A,F>::turn::h00112233445566aa",
                 "rpc::http2::Connection::turn",
             ),
             (
-                "<bramble::pb::Range as prost::message::Message>::encode_raw",
+                "<bramble_core::pb::Range as prost::message::Message>::encode_raw",
                 "pb::Range::encode_raw",
             ),
             (
-                "bramble::http2::sending::<impl bramble::http2::Connection<H>>::send",
+                "bramble_core::http2::sending::<impl bramble_core::http2::Connection<H>>::send",
                 "http2::Connection::send",
             ),
             ("alloc::collections::btree::map::BTreeMap<K,V,A>::insert", "BTreeMap::insert"),
@@ -255,7 +255,7 @@ mod tests {
             ),
             ("async_executor::Executor::run::{{closure}}", "Executor::run::{closure}"),
             (
-                "<bramble::mvcc::Index>::range::<[u8]>::{closure#0}",
+                "<bramble_core::mvcc::Index>::range::<[u8]>::{closure#0}",
                 "mvcc::Index::range::{closure#0}",
             ),
             ("_int_malloc", "_int_malloc"),
