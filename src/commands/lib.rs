@@ -21,7 +21,6 @@
 #[macro_use]
 mod terminal;
 
-mod aliases;
 #[cfg(test)]
 #[path = "../core/net/testing/blackhole.rs"]
 mod blackhole;

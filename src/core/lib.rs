@@ -57,12 +57,9 @@
 //! | [`escape`] | Escapes untrusted text for terminals and logs | |
 //! | [`outgoing`] | The output buffer of a connection | |
 //! | [`error`] | `Error`, which goes to a client, and `Fault`, which ends the process | |
-//!
-//! The private `aliases` module keeps the public names of earlier releases, and is not on the map.
 
 #![allow(rustdoc::private_intra_doc_links)] // the documentation is built with private items
 
-mod aliases;
 pub mod api;
 pub mod auth;
 pub mod backend;

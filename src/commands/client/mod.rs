@@ -36,10 +36,6 @@ use prost::Message;
 pub(crate) use token::Renewals;
 use token::Token;
 
-// Names from release 0.1.0.
-#[doc(hidden)]
-pub use self::{block_on as wait, timeout_after as within};
-
 /// The delay before the endpoint list is tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 

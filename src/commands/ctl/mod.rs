@@ -50,6 +50,5 @@ mod watch;
 pub use crate::terminal::Exit;
 pub use commands::{brief_help, first_word, is_command, run};
 // For the fuzz targets.
-#[doc(hidden)]
 pub use crate::board::model::pki::roster;
 pub use crate::registry::{decode, render};

@@ -53,10 +53,6 @@ pub use url::{Scheme, Url};
 pub(crate) use value::OnCorruption;
 pub use variables::Env;
 
-// Names from release 0.1.0.
-#[doc(hidden)]
-pub use self::{ConfigError as Refusal, ConfigErrorKind as Cause};
-
 /// The etcd version whose API and flags Bramble implements. Clients such as kube-apiserver choose
 /// features by it.
 pub const ETCD_VERSION: &str = "3.7.3";

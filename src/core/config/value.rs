@@ -5,14 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use super::lossless;
-use crate::go::{IntError, parse_bool, parse_duration, parse_int, parse_uint};
-
-// Released paths of items that are now in `go`.
-#[doc(hidden)]
-pub use crate::go::{
-    Nanos, format_bytes, format_bytes as show_bytes, format_duration,
-    format_duration as show_duration, parse_duration as duration, quote, quote_bytes,
-};
+use crate::go::{IntError, Nanos, parse_bool, parse_duration, parse_int, parse_uint};
 
 /// The YAML type of a flag's value in a configuration file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -50,13 +50,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-// Names from release 0.1.0.
-#[doc(hidden)]
-pub use self::{
-    MIN_VALID_UNIX_TIME as CERTAINLY_PAST, anonymous_memory as own_memory,
-    trim_heap as give_back_memory,
-};
-
 /// The I/O implementations that a server uses. Cheap to clone.
 #[derive(Clone)]
 pub struct Host {

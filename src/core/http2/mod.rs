@@ -35,11 +35,5 @@ pub use headers::RequestHeaders;
 pub use hpack::Field;
 pub use stream::StreamId;
 
-// Names from release 0.1.0.
-#[doc(hidden)]
-pub use self::{
-    Activity as Signs, ConnectionError as Broken, RequestHeaders as Head, StreamId as Id,
-};
-
 /// The client connection preface (RFC 9113 §3.4).
 pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

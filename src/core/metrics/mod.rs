@@ -38,10 +38,3 @@ pub(crate) use local_clients::{LOCAL_CLIENTS, RejectedClient};
 pub use names::*;
 pub use peers::{PeerCounts, SnapshotCounts, peer};
 pub(crate) use rejections::Rejection;
-
-// Names from release 0.1.0.
-#[doc(hidden)]
-pub use self::{
-    DAILY_WRITES as DAY, DailyWrites as Day, GaugeGuard as Held, HistogramValues as Summed,
-    SNAPSHOTS_INSTALLING as COPIES_INSTALLING, SnapshotCounts as CopyCounts, WriteStats as Written,
-};

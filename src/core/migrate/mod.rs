@@ -30,16 +30,13 @@ mod sqlite;
 mod survey;
 
 pub use changes::has_writes_after;
-#[doc(hidden)] // for the fuzz target
 pub use etcd::{Source as EtcdMember, prepare_data_dir};
 pub use kine::{History, KineExport};
-#[doc(hidden)] // for the fuzz target
 pub use run::{Options, Outcome, Report, migrate, migrate_current_state, migrate_with};
 pub use space::check as check_space;
 
 /// The contents of a source.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct Summary {
     /// The kind of source, such as "etcd snapshot".
     pub description: String,

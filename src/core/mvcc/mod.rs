@@ -61,13 +61,5 @@ pub use txn::LeaseExists;
 pub(crate) use usage::Usage;
 pub use write::{Batch, WriteResult};
 
-// Names from release 0.1.0.
-#[doc(hidden)]
-pub use self::{
-    BudgetedResponse as Answered, DEFAULT_RESPONSE_BUDGET as MOST_HELD, RangeResult as RangeAnswer,
-    ResponseReservation as Held, RowFields as RowHead, StoreResult as Answer,
-    StoreSnapshot as StoreCopy, WriteResult as Written,
-};
-
 #[cfg(test)]
 mod tests;

@@ -16,7 +16,6 @@ use std::pin::Pin;
 pub mod local;
 pub mod poller;
 pub mod reach;
-#[doc(hidden)] // public for the fuzz targets
 pub mod resolver;
 pub mod stream;
 pub mod timers;

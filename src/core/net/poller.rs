@@ -33,10 +33,6 @@ use smol::Executor;
 
 use wakeups::{Sleeper, Target};
 
-// Names from release 0.1.0.
-#[doc(hidden)]
-pub use self::PolledSocket as Adopted;
-
 /// Maximum number of events per `epoll_wait`.
 const MAX_EVENTS: usize = 256;
 /// The epoll token of the waker's eventfd. A socket's token is its slab index.

@@ -15,10 +15,6 @@ use super::local::choose_source;
 pub(crate) use super::local::split_host_port;
 use super::resolver::{Host, LookupError, Resolver};
 
-// Names from release 0.1.0.
-#[doc(hidden)]
-pub use self::lookup_with_timeout as in_time;
-
 /// How long a caller that does not retry waits for a lookup. It covers slow responses in two search
 /// domains.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(20);

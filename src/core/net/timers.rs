@@ -13,12 +13,6 @@ use std::time::Duration;
 use super::BoxFuture;
 use crate::host::Clock;
 
-// Names from release 0.1.0.
-#[doc(hidden)]
-pub use self::{
-    ArmedTimer as Armed, DeadlineFuture as Alarm, DeadlineQueue as Alarms, with_timeout as within,
-};
-
 /// A monotonic clock with timers.
 pub trait Timers: Send + Sync + 'static {
     /// Time since some fixed moment, as [`Clock::now`].

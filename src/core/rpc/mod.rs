@@ -26,8 +26,5 @@ mod route;
 pub mod service;
 pub mod stream;
 
-#[doc(hidden)]
-pub use crate::aliases::rpc::*;
-
 #[cfg(test)]
 pub(crate) mod tests;

@@ -123,10 +123,3 @@ pub(crate) use storage::restore_revision::RESTORE_MARGIN;
 pub use storage::restore_revision::{DatedRevision, record_restore};
 pub use storage::snapshot::{SnapshotReader, SnapshotReceiver};
 pub(crate) use waiting::{WaitState, WaitStatus};
-
-// Names from release 0.1.0.
-#[doc(hidden)]
-pub use self::{
-    MAX_PEER_RESPONSE_BYTES as LONGEST_ANSWER, NoResponse as Unanswered,
-    SnapshotReader as Outgoing, SnapshotReceiver as Incoming,
-};

@@ -34,13 +34,6 @@ pub use super::startup::{Discovery, merge_cluster_views};
 pub use super::storage::snapshot::{SnapshotReader, SnapshotReceiver};
 pub use network::StartupNetwork;
 
-// Names from release 0.1.0.
-#[doc(hidden)]
-pub use self::{
-    Discovery as Outside, NoResponse as Unanswered, PeerRequest as Question,
-    SnapshotReader as Outgoing, SnapshotReceiver as Incoming, merge_cluster_views as put_together,
-};
-
 /// A member that runs one step at a time. Dropping it simulates a crash: no queued work reaches the
 /// disk.
 pub struct Stepped {
@@ -124,7 +117,6 @@ impl Stepped {
     ///
     /// # Errors
     /// As for [`Stepped::start`].
-    #[doc(hidden)]
     pub fn start_repairing<T>(
         config: &Config,
         host: &Host,
@@ -150,7 +142,6 @@ impl Stepped {
     ///
     /// # Errors
     /// As for [`Stepped::start`].
-    #[doc(hidden)]
     pub fn start_networked<T>(
         config: &Config,
         host: &Host,
@@ -247,14 +238,12 @@ impl Stepped {
 
     /// Whether this member was restored or forced, and so needs [`Stepped::check_rivals`] about
     /// every second.
-    #[doc(hidden)]
     pub fn is_guarded(&self) -> bool {
         self.guard.is_some()
     }
 
     /// Makes the next turn fail if the other members' `views` show that this member's former
     /// cluster has a quorum.
-    #[doc(hidden)]
     pub fn check_rivals(&mut self, views: &[ClusterState]) {
         self.guard.take_if(|guard| !guard.on_views(&self.shared, views));
     }
@@ -281,7 +270,6 @@ impl Stepped {
 
     /// Like [`Stepped::step_wal`], with the group commit of a disk whose syncs take `sync_time`.
     /// Returns false if the writer only waits for more entries.
-    #[doc(hidden)]
     pub fn step_wal_grouped(&self, sync_time: Duration) -> bool {
         lock(&self.pending.log).step_grouped(sync_time)
     }

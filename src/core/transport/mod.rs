@@ -65,14 +65,6 @@ pub use handshake::PREFACE;
 use outbox::Outbox;
 use peer::Link;
 
-// Names from release 0.1.0.
-#[doc(hidden)]
-pub use self::{
-    DiscoveryFailure as Silence, LogThrottle as Complaints, PeerHandler as Owner,
-    SnapshotSink as CopySink, TransportContext as Surroundings, query_cluster as ask_cluster,
-    refuse_while_starting as put_off,
-};
-
 /// Identifies a member and its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {

@@ -78,10 +78,6 @@ pub use spare::{FileJob, FileJobResult};
 pub(crate) use writer::{Activity, SLOW_SYNC, SyncTimer};
 pub use writer::{Metered, NoObserver, Observer, Report, Stepped, Synced, Writer};
 
-// Names from release 0.1.0.
-#[doc(hidden)]
-pub use self::{FileJob as Chore, FileJobResult as ChoreDone};
-
 /// The owner of a WAL. Every segment header records it, so that recovery detects a file from
 /// another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

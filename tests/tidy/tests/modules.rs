@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 /// Modules that hold only re-exports, a build script or test helpers. They may use any module, and
 /// any module may use them.
-const EXEMPT: &[&str] = &["lib", "build", "aliases", "testing"];
+const EXEMPT: &[&str] = &["lib", "build", "testing"];
 
 /// The sans-I/O modules, which leave time, randomness and I/O to their callers.
 const PURE: &[&str] = &["raft", "lease", "auth", "http2", "grpc"];

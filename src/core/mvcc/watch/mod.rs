@@ -43,12 +43,6 @@ use crate::memory::{Budget, BudgetKind};
 use queue::Queue;
 use watchers::{Slot, Watchers};
 
-// Names from the first release.
-#[doc(hidden)]
-pub use self::{
-    DEFAULT_MEMORY_BUDGET as MOST_BYTES, MAX_BATCH_BYTES as JOINED_BYTES, WatchHub as Hub,
-};
-
 /// The parameters of a `WatchCreateRequest`.
 #[derive(Clone, Debug, Default)]
 pub struct NewWatch {

@@ -49,13 +49,6 @@ pub use files::client_config;
 pub(crate) use policy::AccessPolicy;
 pub(crate) use revocable::revoked_key_prefixes;
 
-// Names from release 0.1.0.
-#[doc(hidden)]
-pub use self::{
-    Negotiated as Secured, explain_accept_error as reason,
-    explain_connect_error as refusal_of_server,
-};
-
 /// The ALPN token by which a client asks for the member that it has dialed, and is never relayed.
 /// No server selects it.
 pub const NO_RELAY_PROTOCOL: &[u8] = b"bramble-direct";

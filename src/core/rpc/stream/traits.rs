@@ -59,7 +59,6 @@ pub trait Outbound {
     }
 
     /// Whether the transport implements [`Outbound::send_piece`].
-    #[doc(hidden)]
     fn takes_pieces(&self) -> bool {
         false
     }
@@ -69,7 +68,6 @@ pub trait Outbound {
     ///
     /// # Errors
     /// The client is gone.
-    #[doc(hidden)]
     fn send_piece(&mut self, _length: Option<usize>, _piece: Bytes) -> Result<(), ClientGone> {
         Err(ClientGone)
     }

@@ -14,7 +14,6 @@ use crate::transport::DiscoveryFailure;
 use crate::wal::Identity;
 
 /// The other members, as a simulator presents them to one start. No time passes during a call.
-#[doc(hidden)]
 pub trait StartupNetwork {
     /// The views of the members at these peer URLs.
     fn views(&self, urls: &[String]) -> Vec<ClusterState>;
