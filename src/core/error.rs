@@ -233,11 +233,13 @@ impl Fault {
         self
     }
 
-    pub(crate) fn kind(&self) -> FaultKind {
+    #[doc(hidden)]
+    pub fn kind(&self) -> FaultKind {
         self.details.kind
     }
 
-    pub(crate) fn errno(&self) -> Option<i32> {
+    #[doc(hidden)]
+    pub fn errno(&self) -> Option<i32> {
         self.details.errno
     }
 
@@ -249,12 +251,14 @@ impl Fault {
     }
 
     /// The message without the [`Remedy`].
-    pub(crate) fn cause(&self) -> &str {
+    #[doc(hidden)]
+    pub fn cause(&self) -> &str {
         &self.details.cause
     }
 
     /// Whether the fault is corruption, as opposed to a missing permission, say.
-    pub(crate) fn is_corruption(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_corruption(&self) -> bool {
         self.kind() == FaultKind::Corrupt
             || matches!(self.kind(), FaultKind::Verdict(verdict) if verdict.is_repairable())
     }
@@ -264,7 +268,8 @@ impl Fault {
     }
 
     /// Whether the device or its file system has failed.
-    pub(crate) fn is_from_disk(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_from_disk(&self) -> bool {
         self.errno().is_some_and(|code| DISK_ERRORS.contains(&code))
     }
 
@@ -276,7 +281,8 @@ impl Fault {
     }
 
     /// The cause and, after an error of the store's disk, the safe first step.
-    pub(crate) fn diagnosis(&self) -> String {
+    #[doc(hidden)]
+    pub fn diagnosis(&self) -> String {
         let cause = self.cause();
         match self.errno() {
             Some(libc::EROFS) => format!(

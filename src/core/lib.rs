@@ -39,7 +39,6 @@
 //!
 //! | Module | Job | May use |
 //! |---|---|---|
-//! | [`ext`] | Private methods of released types, for the other packages | [`config`], [`data_dir`], [`error`] |
 //! | [`net`] | Sockets, name resolution, TLS, timers and the poller | [`config`], [`pending_file`], [`host`], [`time_text`], [`escape`], [`error`] |
 //! | [`logging`] | Log formats and outputs | [`config`], [`host`], [`time_text`], [`json`], [`escape`], [`error`] |
 //! | [`config`] | Flags, environment variables and the configuration file | [`data_dir`], [`memory`], [`go`], [`error`] |
@@ -70,7 +69,6 @@ pub mod config;
 pub mod data_dir;
 pub mod error;
 pub mod escape;
-pub mod ext;
 pub mod finding;
 pub mod go;
 pub mod grpc;

@@ -8,7 +8,6 @@
 use std::path::Path;
 
 use bramble_core::escape::shell_word;
-use bramble_core::ext::ConfigExt as _;
 use bramble_core::finding::Finding;
 use bramble_core::finding::Severity::Warning;
 use bramble_core::server::{K3sReport, VolumeReport};

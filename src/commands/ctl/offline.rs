@@ -14,7 +14,6 @@ use bramble_core::backup;
 use bramble_core::config::lossless;
 use bramble_core::config::value::Form;
 use bramble_core::error::Error;
-use bramble_core::ext::FaultExt as _;
 use bramble_core::server::offline::{check_stopped, defragment, member_of_checkpoint};
 
 use super::Exit;

@@ -4,7 +4,6 @@ use std::path::Path;
 
 use bramble_core::config::lossless;
 use bramble_core::error::Fault;
-use bramble_core::ext::FaultExt as _;
 use bramble_core::server::offline::StoppedMember;
 
 use super::Exit;

@@ -12,7 +12,6 @@ use std::path::Path;
 use argh::{ArgsInfo, FromArgs};
 use bramble_core::backup::{self, SnapshotWriter, Target};
 use bramble_core::config::lossless;
-use bramble_core::ext::FaultExt as _;
 use bramble_core::pending_file::{PendingFile, parent};
 use bramble_core::plural::counted;
 use bramble_core::server::offline::{Salvage, Verified};

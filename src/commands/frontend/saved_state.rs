@@ -10,7 +10,6 @@ use bramble_core::config::value::Form;
 use bramble_core::config::{Config, lossless};
 use bramble_core::error::Fault;
 use bramble_core::escape;
-use bramble_core::ext::ConfigExt as _;
 
 use super::flags::{CommandLine, Flag, flag};
 use super::session::given_endpoints;

@@ -27,7 +27,8 @@ pub struct Backups {
     /// `--backup-retention`: the number of backups to keep, at least 1.
     pub retention: usize,
     /// `--backup-log-interval`, unless it is 0. The default directory has a log without the flag.
-    pub(crate) log_interval: Option<Duration>,
+    #[doc(hidden)]
+    pub log_interval: Option<Duration>,
     /// Whether `dir` comes from `--backup-default-dir`, or names the package's default.
     pub(crate) is_default_dir: bool,
     /// `--backup-url`
@@ -37,9 +38,11 @@ pub struct Backups {
     /// `--backup-recipient`: age's public keys, not yet decoded.
     pub(crate) recipients: Vec<String>,
     /// `--backup-no-encryption`
-    pub(crate) no_encryption: bool,
+    #[doc(hidden)]
+    pub no_encryption: bool,
     /// `--backup-include`
-    pub(crate) includes: Vec<Include>,
+    #[doc(hidden)]
+    pub includes: Vec<Include>,
 }
 
 /// For how many hours, days and weeks the last backup is kept.

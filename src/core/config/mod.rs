@@ -41,8 +41,8 @@ pub mod yaml;
 mod tests;
 
 pub use auth::{Auth, JwtOptions, TokenType};
-pub use backups::Backups;
-pub(crate) use backups::{Include, KeptPeriods};
+pub(crate) use backups::KeptPeriods;
+pub use backups::{Backups, Include};
 pub use bootstrap::{members as parse_members, same_urls};
 pub(crate) use bucket::{AccessKeys, BucketSettings, KeySource};
 pub use discovery::{DiscoveryService, MemberSource};
@@ -411,7 +411,8 @@ pub struct Config {
 
 impl Config {
     /// The paths that `--data-dir` and `--wal-dir` give.
-    pub(crate) fn dirs(&self) -> DataDir {
+    #[doc(hidden)]
+    pub fn dirs(&self) -> DataDir {
         DataDir::at(&self.data_dir).with_wal(self.wal_dir.as_deref())
     }
 

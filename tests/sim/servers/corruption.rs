@@ -14,7 +14,6 @@ use std::sync::Arc;
 
 use bramble_core::backend::{self, Backend, Table};
 use bramble_core::error::{Fault, FaultKind};
-use bramble_core::ext::FaultExt as _;
 use bramble_core::host::{Disk, Host};
 use bramble_core::raft::{Index, LogId};
 use bramble_core::wal::{Options, Wal};

@@ -2,7 +2,6 @@
 //! and calm periods alternate.
 
 use bramble_core::error::FaultKind;
-use bramble_core::ext::FaultExt as _;
 use bramble_core::host::sim::SimDisk;
 
 use super::machine::{FASTEST, SLOWEST};

@@ -5,7 +5,6 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bramble_core::error::{Fault, FaultKind};
-use bramble_core::ext::FaultExt as _;
 use bramble_core::raft::{MemberId, Message};
 use bramble_core::server::stepped::NoResponse;
 use bytes::Bytes;

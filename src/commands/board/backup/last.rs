@@ -6,7 +6,6 @@ use bramble_core::backup::{
     BackupFile, Compression, Destination, Encoding, Ledger, Recipient, SnapshotWriter, Target,
     next_sequence, read_includes, save,
 };
-use bramble_core::ext::{BackupsExt as _, ConfigExt as _};
 use bramble_core::host::system_time;
 
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
@@ -35,7 +34,7 @@ pub fn save_stopped(dir: &Path) -> Result<()> {
     let mut member = open_stopped(config)?;
     let store = member.verify()?;
     carried::refresh(&dirs, None)?;
-    let includes = config.backups.as_ref().map_or(&[][..], |backups| backups.includes());
+    let includes = config.backups.as_ref().map_or(&[][..], |backups| &backups.includes);
     let (attachments, warnings) = read_includes(&dirs.carried_files(), includes);
     print_lines("Warning: ", &warnings);
     let recipients = service.recipients().split_terminator(',').map(str::parse);

@@ -20,7 +20,6 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bramble_core::backup::Placement;
 use bramble_core::error::Fault;
-use bramble_core::ext::ConfigExt as _;
 use bramble_core::go::format_bytes;
 use bramble_core::host::free_bytes;
 use ring::rand::{SecureRandom as _, SystemRandom};

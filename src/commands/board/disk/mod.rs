@@ -15,7 +15,6 @@ use bramble_core::backup::{Attachments, Staging};
 use bramble_core::config::lossless;
 use bramble_core::data_dir::DataDir;
 use bramble_core::escape::shell_word;
-use bramble_core::ext::ConfigExt as _;
 use bramble_core::host::volatility;
 use bramble_core::pending_file::parent;
 use bramble_core::plural::counted;

@@ -14,7 +14,6 @@ use std::path::Path;
 use bramble_core::backup::{Attachments, Staging};
 use bramble_core::data_dir::{DataDir, FIXTURES, Marker};
 use bramble_core::error::Fault;
-use bramble_core::ext::ConfigExt as _;
 use bramble_core::server::{DatedRevision, record_restore};
 
 use super::place::StoreDir;

@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use bramble_core::backup::{Attachments, Destination, SERVICE_RECORD};
-use bramble_core::ext::ConfigExt as _;
 use bramble_core::pending_file::parent;
 
 use super::differences::{FileAction, FileSet, files_of_k3s};

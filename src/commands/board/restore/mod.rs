@@ -33,7 +33,6 @@ use std::fs;
 use bramble_core::backup::{
     At, BackupFile, Destination, Identities, Ledger, Source, Staging, Timeline, scratch_dir,
 };
-use bramble_core::ext::ConfigExt as _;
 
 use super::machine::store::Store;
 use super::model::description::{self, Description, Earlier, ServiceRecord};

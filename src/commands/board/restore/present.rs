@@ -5,7 +5,6 @@ use std::path::Path;
 
 use bramble_core::backup::{Contents, Ledger, OpenError, Source};
 use bramble_core::config::Config;
-use bramble_core::ext::{ConfigExt as _, FaultExt as _};
 use bramble_core::server::offline::Salvage;
 
 use super::source::Reader;

@@ -15,7 +15,6 @@ use bramble_core::backup::{
     Encoding, OpenError, RestoreOptions, SnapshotWriter, Source, Target, save,
 };
 use bramble_core::escape::shell_argument;
-use bramble_core::ext::{ConfigExt as _, FaultExt as _};
 use bramble_core::plural::counted;
 use bramble_core::server::{DatedRevision, record_restore};
 

@@ -11,7 +11,6 @@ use bramble_core::backup::{
 use bramble_core::config::lossless;
 use bramble_core::data_dir::DataDir;
 use bramble_core::error::Fault;
-use bramble_core::ext::FaultExt as _;
 use bramble_core::host::retry_as_owner;
 use bramble_core::pending_file::parent;
 use bramble_core::server::offline::Salvage;

@@ -36,6 +36,7 @@ impl Handle {
     /// Queues a Raft message without blocking. Under overload the message is dropped, which Raft
     /// tolerates. The announcement of a snapshot belongs to [`Handle::receive_snapshot`], and is
     /// dropped too.
+    #[doc(hidden)]
     pub fn receive(&self, message: Message) {
         // Raft would discard its log for the sake of a snapshot that has not arrived.
         if !matches!(message.body, Body::Snapshot { .. }) {
@@ -45,6 +46,7 @@ impl Handle {
 
     /// Handles an encoded peer request and returns the encoded response, also for malformed input.
     /// `from` is 0 for a member that has no id yet.
+    #[doc(hidden)]
     pub async fn handle_peer_request(&self, from: MemberId, request: Bytes) -> Bytes {
         if let Some(question) = RelayQuestion::from_request(&request) {
             self.drain_relayed(&question);
@@ -298,6 +300,7 @@ impl Handle {
 
     /// Delivers the response to this member's peer request `number`, or the reason why there is
     /// none.
+    #[doc(hidden)]
     pub fn on_peer_response(&self, number: u64, response: Result<Bytes, NoResponse>) {
         self.shared.inbox.push(Input::PeerResponse(number, response));
     }
@@ -308,6 +311,7 @@ impl Handle {
     }
 
     /// Reports that another member has rejected this one as removed.
+    #[doc(hidden)]
     pub fn on_removed(&self) {
         self.shared.inbox.push(Input::Removed);
     }
@@ -318,11 +322,13 @@ impl Handle {
     }
 
     /// Reports that the connection to `member` indicates that its process has exited.
+    #[doc(hidden)]
     pub fn on_peer_down(&self, member: MemberId) {
         self.shared.inbox.push(Input::PeerDown(member));
     }
 
     /// Reports whether the snapshot that was sent to `to` has been delivered.
+    #[doc(hidden)]
     pub fn on_snapshot_sent(&self, to: MemberId, delivered: bool) {
         self.shared.inbox.push(Input::SnapshotSent(to, delivered));
     }
@@ -351,6 +357,7 @@ impl Handle {
     /// # Errors
     /// A fault to log, which is not fatal here: another snapshot is being received, the disk is
     /// full, or the message announces no snapshot.
+    #[doc(hidden)]
     pub fn receive_snapshot(&self, message: &Message) -> Result<SnapshotReceiver, Fault> {
         match &message.body {
             Body::Snapshot { last, conf } => {
@@ -366,6 +373,7 @@ impl Handle {
     /// # Errors
     /// A fault to log, which is not fatal here: the snapshot is corrupt or does not match its
     /// announcement.
+    #[doc(hidden)]
     pub fn finish_snapshot(
         &self,
         message: Message,

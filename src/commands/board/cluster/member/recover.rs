@@ -7,7 +7,6 @@
 //! interrupted one.
 
 use bramble_core::data_dir::Marker;
-use bramble_core::ext::ConfigExt as _;
 use bramble_core::pb::etcdserverpb::Member;
 
 use crate::board::SEE_LOG;

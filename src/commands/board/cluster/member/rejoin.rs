@@ -22,7 +22,6 @@ use std::time::Instant;
 
 use bramble_core::error::Verdict;
 use bramble_core::escape::shell_argument;
-use bramble_core::ext::ConfigExt as _;
 use bramble_core::pb::etcdserverpb::Member;
 
 use crate::board::machine::folder;

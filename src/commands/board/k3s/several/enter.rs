@@ -7,7 +7,6 @@ use std::time::Duration;
 use bramble_core::backup::{Encoding, SnapshotWriter, Target, save};
 use bramble_core::config::Config;
 use bramble_core::data_dir::DataDir;
-use bramble_core::ext::ConfigExt as _;
 use bramble_core::host::crc32c::crc32c;
 use bramble_core::migrate::{EtcdMember, History};
 use bramble_core::net::local::is_local;

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use bramble_core::config::{Tls, Url};
 use bramble_core::data_dir::DataDir;
-use bramble_core::ext::{ConfigExt as _, FaultExt as _};
 use bramble_core::go::format_bytes;
 use bramble_core::host::crc32c::crc32c;
 use bramble_core::host::free_bytes;

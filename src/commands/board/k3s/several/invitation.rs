@@ -6,7 +6,6 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bramble_core::backup::{Attachments, Destination, Identities, Ledger};
 use bramble_core::error::Fault;
-use bramble_core::ext::ConfigExt as _;
 use serde::{Deserialize, Serialize};
 
 use crate::board::machine::folder;

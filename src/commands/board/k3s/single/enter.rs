@@ -7,7 +7,6 @@ use std::time::Duration;
 use bramble_core::backup::{Destination, Identities, Progress, new_cluster};
 use bramble_core::config::Config;
 use bramble_core::data_dir::DataDir;
-use bramble_core::ext::ConfigExt as _;
 use bramble_core::migrate::{self, EtcdMember, History, Options, Outcome};
 use bramble_core::plural::counted;
 

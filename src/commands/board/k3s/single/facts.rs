@@ -5,7 +5,6 @@ use std::path::Path;
 
 use bramble_core::config::Tls;
 use bramble_core::data_dir::DataDir;
-use bramble_core::ext::ConfigExt as _;
 use bramble_core::migrate::EtcdMember;
 use bramble_core::pb::etcdserverpb::Member;
 use bramble_core::server::offline::check_stopped;

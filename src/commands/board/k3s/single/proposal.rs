@@ -9,7 +9,6 @@ use bramble_core::config::server_config::server_config;
 use bramble_core::data_dir::DataDir;
 use bramble_core::error::Fault;
 use bramble_core::escape::shell_word;
-use bramble_core::ext::ConfigExt as _;
 use bramble_core::go::format_bytes;
 use bramble_core::host::{MountOption, volatility};
 use bramble_core::migrate::{self, History};

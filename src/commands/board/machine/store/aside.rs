@@ -17,7 +17,6 @@ use bramble_core::backup::Staging;
 use bramble_core::config::Config;
 use bramble_core::data_dir::{DataDir, Marker};
 use bramble_core::error::Fault;
-use bramble_core::ext::ConfigExt as _;
 use bramble_core::pending_file::{parent, sync_dir};
 
 use crate::terminal::Result;

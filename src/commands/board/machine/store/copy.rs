@@ -6,7 +6,6 @@ use std::{fs, io};
 
 use bramble_core::config::Config;
 use bramble_core::data_dir::DataDir;
-use bramble_core::ext::ConfigExt as _;
 use tempfile::TempDir;
 
 use crate::terminal::{Result, failure};

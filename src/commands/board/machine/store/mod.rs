@@ -10,7 +10,6 @@ use bramble_core::backup::{Contents, scratch_dir};
 use bramble_core::config::Config;
 use bramble_core::data_dir::DataDir;
 use bramble_core::error::Fault;
-use bramble_core::ext::{ConfigExt as _, FaultExt as _};
 use bramble_core::pb::etcdserverpb::Member;
 use bramble_core::server::offline::{Condition, Salvage, StoppedMember, Verified, check_stopped};
 use bramble_core::server::{Bootstrap, Skip};

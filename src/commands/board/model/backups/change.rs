@@ -8,7 +8,6 @@ use bramble_core::backup::{
 };
 use bramble_core::config::server_config::server_config;
 use bramble_core::escape::shell_word;
-use bramble_core::ext::{BackupsExt as _, ConfigExt as _};
 use bramble_core::finding::Finding;
 use bramble_core::pending_file::parent;
 
@@ -147,8 +146,7 @@ impl Change {
             .and_then(|unit| unit.environment())
             .ok()
             .and_then(|variables| server_config(&[], &variables).ok());
-        let log =
-            describe_log(destination, config.and_then(|config| config.backups?.log_interval()));
+        let log = describe_log(destination, config.and_then(|config| config.backups?.log_interval));
         println_escaped!("Scheduled backups now go to {destination}. {log}");
         if self.policy.is_undecided(destination) {
             return println_escaped!(

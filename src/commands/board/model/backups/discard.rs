@@ -5,7 +5,6 @@ use std::path::PathBuf;
 
 use bramble_core::backup::{Destination, log_name};
 use bramble_core::error::Fault;
-use bramble_core::ext::FaultExt as _;
 
 use super::installed_destination;
 use crate::board::machine::store::move_files_aside;

@@ -14,7 +14,6 @@ use bramble_core::backup::{
     Compression, Encoding, K3S_COPIES, Ledger, Recipient, SnapshotWriter, Target, Verifier,
 };
 use bramble_core::error::Fault;
-use bramble_core::ext::ConfigExt as _;
 use bramble_core::finding::Finding;
 use bramble_core::go::format_bytes;
 use bramble_core::host::{free_bytes, system_time};

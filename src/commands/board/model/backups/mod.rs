@@ -27,7 +27,6 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use bramble_core::backup::Destination;
-use bramble_core::ext::ConfigExt as _;
 
 use super::service::Service;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;

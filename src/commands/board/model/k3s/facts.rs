@@ -3,7 +3,6 @@
 use bramble_core::backup::Attachments;
 use bramble_core::config::{LOOPBACK_TLS_DIR, ListenAddr};
 use bramble_core::data_dir::DataDir;
-use bramble_core::ext::ConfigExt as _;
 use bramble_core::pb::etcdserverpb::{RangeRequest, RangeResponse};
 use bramble_core::server::{BOOTSTRAP, Bootstrap};
 

@@ -4,7 +4,6 @@
 use bramble_core::backup::{Destination, SUBDIRECTORY};
 use bramble_core::config::units::Interval;
 use bramble_core::config::value::Value as _;
-use bramble_core::ext::FaultExt as _;
 
 use super::config::Settings;
 

@@ -6,7 +6,6 @@ use std::path::Path;
 
 use bramble_core::backup::{Destination, Identities};
 use bramble_core::config::server_config::server_config;
-use bramble_core::ext::BackupsExt as _;
 use serde::Deserialize;
 
 use super::{Service, reload_units};
@@ -144,7 +143,7 @@ impl Service {
     /// The choice for this board's present destination.
     pub fn key_policy(&self) -> KeyPolicy {
         let backups = self.config.backups.as_ref();
-        KeyPolicy::new(self.recipients(), backups.is_some_and(|backups| backups.no_encryption()))
+        KeyPolicy::new(self.recipients(), backups.is_some_and(|backups| backups.no_encryption))
     }
 
     /// This board's encryption, or else that of the other members.

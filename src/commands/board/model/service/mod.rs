@@ -14,7 +14,6 @@ use std::time::Instant;
 use bramble_core::config::server_config::server_config;
 use bramble_core::config::{Config, LOOPBACK_TLS_DIR, Tls, has_default_listener};
 use bramble_core::error::Fault;
-use bramble_core::ext::ConfigExt as _;
 use bramble_core::host::{OsRandom, Random as _};
 use bramble_core::pb::etcdserverpb::StatusResponse;
 
