@@ -14,9 +14,10 @@ pub mod embed;
 /// [`Config`](config::Config).
 pub mod config {
     pub use bramble_core::config::{
-        Auth, AutoCompaction, Backups, Command, Config, ConfigError, ConfigErrorKind, ETCD_VERSION,
-        Env, JwtOptions, ListenAddr, ListenUrl, Log, LogRotation, Notice, Program, Relaxed, Scheme,
-        Tls, TlsVersion, TokenType, Url, help, read, same_urls, usage,
+        Auth, AutoCompaction, Backups, Command, Config, ConfigError, ConfigErrorKind,
+        DiscoveryService, ETCD_VERSION, Env, JwtOptions, ListenAddr, ListenUrl, Log, LogRotation,
+        MemberSource, Notice, OnCorruption, Program, Relaxed, Scheme, Tls, TlsVersion, TokenType,
+        Url, help, read, same_urls, usage,
     };
 }
 

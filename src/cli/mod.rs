@@ -1,7 +1,7 @@
 //! The program's entry: dispatches arguments and environment to the server or to a command.
 //!
 //! The server exits with 0 after a clean shutdown, 1 after a failed startup or a fault, and 2 if
-//! the command line cannot be parsed. The commands of [`ctl`] use etcdctl's exit codes.
+//! the command line cannot be parsed. The other commands use etcdctl's exit codes.
 
 mod discovery;
 
@@ -10,10 +10,9 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
 use bramble_commands::ctl;
-use bramble_core::cli::{serve, systemd};
+use bramble_core::cli::systemd;
 use bramble_core::config::{
-    self, Command, Config, ConfigError, ConfigErrorKind, ETCD_VERSION, ExtraConfig, Notice,
-    Program, lossless,
+    self, Command, Config, ConfigError, ConfigErrorKind, ETCD_VERSION, Notice, Program, lossless,
 };
 use bramble_core::error::Fault;
 use bramble_core::unit_status::SHOW_LOG;
@@ -29,24 +28,7 @@ const FAILURE: u8 = 1;
 
 /// Runs the program with the process's arguments and environment, and returns its exit code.
 pub fn main() -> ExitCode {
-    dispatch(std::env::args_os(), std::env::vars_os(), serve_with_extra)
-}
-
-/// Like [`main`], with the caller's arguments, environment and server. `serve` receives only the
-/// settings that [`Config`] has.
-///
-/// `args` starts with the program's path. `serve` runs the server until it stops.
-pub fn run(
-    args: impl IntoIterator<Item = OsString>,
-    env: impl IntoIterator<Item = (OsString, OsString)>,
-    serve: impl FnOnce(Config) -> Result<(), Fault>,
-) -> ExitCode {
-    dispatch(args, env, |mut config, extra| {
-        let logged = config.notices.len();
-        extra.discard(&mut config);
-        log_notices(&config.notices[logged..]);
-        serve(config)
-    })
+    run(std::env::args_os(), std::env::vars_os(), serve)
 }
 
 /// Serves until SIGTERM or SIGINT, shuts down cleanly, and then terminates the process with that
@@ -55,19 +37,16 @@ pub fn run(
 /// # Errors
 /// The fault that prevented startup or stopped the server.
 pub fn serve(config: Config) -> Result<(), Fault> {
-    let extra = ExtraConfig::of(&config);
-    serve_with_extra(config, extra)
+    bramble_core::cli::serve::serve(config, discovery::discover)
 }
 
-/// Like [`serve()`], with the settings that `config` lacks.
-fn serve_with_extra(config: Config, extra: ExtraConfig) -> Result<(), Fault> {
-    serve::serve(config, extra, discovery::discover)
-}
-
-fn dispatch(
+/// Like [`main`], with the caller's arguments, environment and server.
+///
+/// `args` starts with the program's path. `serve` runs the server until it stops.
+pub fn run(
     args: impl IntoIterator<Item = OsString>,
     env: impl IntoIterator<Item = (OsString, OsString)>,
-    serve: impl FnOnce(Config, ExtraConfig) -> Result<(), Fault>,
+    serve: impl FnOnce(Config) -> Result<(), Fault>,
 ) -> ExitCode {
     let mut args = args.into_iter();
     let path = args.next().map(|path| path.to_string_lossy().into_owned()).unwrap_or_default();
@@ -92,12 +71,10 @@ fn dispatch(
     {
         return ExitCode::from(ctl::run(tool.unwrap_or(name), &args, &env));
     }
-    match config::read_with_extra(program, &args, &env) {
-        Ok((Command::Help, _)) => print_help(program),
-        Ok((Command::Version, _)) => print(&version(program)),
-        Ok((Command::Serve(config), extra)) => {
-            start(*config, |config| serve(config, extra.expect("a server has extra settings")))
-        }
+    match config::read(program, &args, &env) {
+        Ok(Command::Help) => print_help(program),
+        Ok(Command::Version) => print(&version(program)),
+        Ok(Command::Serve(config)) => start(*config, serve),
         Err(error) => report_config_error(name, &error),
     }
 }

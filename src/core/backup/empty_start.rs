@@ -21,7 +21,7 @@ use super::destination::Destination;
 use super::encryption::Identities;
 use super::names::BackupFile;
 use super::timeline::read_headers;
-use crate::config::{Backups, Config, ExtraConfig, PACKAGED_BACKUP_DIR};
+use crate::config::{Backups, Config, PACKAGED_BACKUP_DIR};
 use crate::data_dir::{DataDir, Marker};
 use crate::error::Fault;
 use crate::host::{Disk, OsDisk};
@@ -35,10 +35,10 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// If the service has no store, and must wait for a restore.
-pub fn check_empty_start(config: &Config, extra: &ExtraConfig) -> Result<(), Fault> {
+pub fn check_empty_start(config: &Config) -> Result<(), Fault> {
     let dirs = config.dirs();
     let has_peers =
-        config.join_existing || config.initial_cluster.len() > 1 || extra.member_source.is_some();
+        config.join_existing || config.initial_cluster.len() > 1 || config.member_source.is_some();
     let has_store = match fs::read_dir(&dirs.member) {
         Ok(mut entries) => entries.next().is_some(),
         // The start reports any other error.
@@ -48,7 +48,7 @@ pub fn check_empty_start(config: &Config, extra: &ExtraConfig) -> Result<(), Fau
         return Ok(());
     }
     if !dirs.staging().exists() {
-        let is_settled = extra.restore_if_empty || dirs.has(Marker::MayStartEmpty);
+        let is_settled = config.restore_if_empty || dirs.has(Marker::MayStartEmpty);
         match &config.backups {
             Some(settings) if !is_settled && has_lost_kubernetes(config, settings) => {}
             _ => return Ok(()),

@@ -17,7 +17,7 @@ use super::systemd;
 use crate::api::http::{HttpEndpoints, MetricsEndpoints, PeerEndpoints};
 use crate::api::v3::{Api, Limits};
 use crate::backup;
-use crate::config::{Config, ExtraConfig, ListenAddr, ListenUrl, MemberSource, Tls};
+use crate::config::{Config, ListenAddr, ListenUrl, MemberSource, Tls};
 use crate::data_dir::FIXTURES;
 use crate::error::{Fault, Installation, Remedy};
 use crate::host::{self, Host};
@@ -51,11 +51,11 @@ pub type Discover = fn(&Config, &MemberSource) -> Result<Config, Fault>;
 ///
 /// # Errors
 /// The fault that prevented startup or stopped the server.
-pub fn serve(config: Config, extra: ExtraConfig, discover: Discover) -> Result<(), Fault> {
-    run(&config, extra, discover).map_err(|fault| explain(&fault, &config))
+pub fn serve(config: Config, discover: Discover) -> Result<(), Fault> {
+    run(&config, discover).map_err(|fault| explain(&fault, &config))
 }
 
-fn run(config: &Config, extra: ExtraConfig, discover: Discover) -> Result<(), Fault> {
+fn run(config: &Config, discover: Discover) -> Result<(), Fault> {
     host::share_one_heap();
     host::release_directories();
     if cfg!(target_pointer_width = "32") {
@@ -68,7 +68,7 @@ fn run(config: &Config, extra: ExtraConfig, discover: Discover) -> Result<(), Fa
     let mut signals = Signals::new([Signal::Term, Signal::Int])
         .map_err(|e| Fault::new(format!("cannot install signal handlers: {e}")))?;
     let is_new = !config.dirs().member.exists();
-    if is_new && extra.member_source.is_none() {
+    if is_new && config.member_source.is_none() {
         config.verify_bootstrap(reach::addresses)?;
     }
     monitor_expiry();
@@ -103,14 +103,14 @@ fn run(config: &Config, extra: ExtraConfig, discover: Discover) -> Result<(), Fa
             ListenerServices { services: None, endpoints: Some(metrics.clone()), besides: None };
         executors[0].spawn(monitors.clone().accept(listener, services)).detach();
     }
-    let transport = acceptor.transport_context(config, &extra)?;
+    let transport = acceptor.transport_context(config)?;
     let mut clients = ClientListeners::new(
         sockets.clients,
         connection_server.clone(),
         &transport,
         acceptor.endpoints.clone(),
     );
-    let started = start(config, extra, discover, &host, &mut signals, acceptor, transport);
+    let started = start(config, discover, &host, &mut signals, acceptor, transport);
     progress::finish();
     let Some(server) = started? else { return Ok(()) };
     let api = Api::new(server.handle(), Limits::of(config), timers.clone(), &host);
@@ -157,7 +157,6 @@ fn run(config: &Config, extra: ExtraConfig, discover: Discover) -> Result<(), Fa
 /// survives that signal, as PID 1 does.
 fn start(
     config: &Config,
-    extra: ExtraConfig,
     discover: Discover,
     host: &Host,
     signals: &mut Signals,
@@ -170,8 +169,10 @@ fn start(
     let endpoints = acceptor.endpoints.clone();
     let work = move || {
         let owned_config = &owned_config;
-        let discover =
-            extra.member_source.as_ref().map(|source| move || discover(owned_config, source));
+        let discover = owned_config
+            .member_source
+            .as_ref()
+            .map(|source| move || discover(owned_config, source));
         let endpoints = acceptor.endpoints.clone();
         let backups = backup::OwnBackups::of(owned_config);
         let hooks = StartupHooks {
@@ -179,12 +180,11 @@ fn start(
             status: Some(endpoints.wait_status()),
             backups: backups.as_ref().map(|backups| backups as _),
         };
-        let prepared = backup::check_empty_start(owned_config, &extra)
+        let prepared = backup::check_empty_start(owned_config)
             .and_then(|()| migrate::prepare_data_dir(owned_config));
         let started = prepared.and_then(|()| {
-            Server::start_with_extra(
+            Server::start_linked(
                 owned_config,
-                &extra,
                 hooks,
                 host,
                 Arc::new(Metered),
@@ -334,12 +334,8 @@ impl PeerAcceptor {
         PeerAcceptor { executor, timers, endpoints, links, is_new }
     }
 
-    fn transport_context(
-        &self,
-        config: &Config,
-        extra: &ExtraConfig,
-    ) -> Result<TransportContext, Fault> {
-        let own_urls = if extra.sets_member_local_addr {
+    fn transport_context(&self, config: &Config) -> Result<TransportContext, Fault> {
+        let own_urls = if config.sets_member_local_addr {
             &config.initial_advertise_peer_urls[..]
         } else {
             &[]

@@ -12,7 +12,7 @@ use super::url::{AllUrls, Origins, Url, Urls};
 use super::value::{ClusterState, FallbackProxy, Gates, List, Set, path};
 use super::{
     AutoCompaction, Config, DEFAULT_CLIENT_URL, ListenUrl, Log, LogRotation, MemberSource, Notice,
-    Relaxed, bootstrap, memory, tls,
+    OnCorruption, Relaxed, bootstrap, memory, tls,
 };
 use crate::go::{Nanos, format_duration, parse_duration, quote};
 
@@ -35,6 +35,7 @@ const MIN_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 const MIN_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const DEFAULT_QUOTA: u64 = 2 << 30;
 const DEFAULT_RELAXED_INTERVAL: Nanos = Nanos(10_000_000_000);
+const DEFAULT_SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 const LARGE_QUOTA: u64 = 8 << 30;
 const LARGE_REQUEST: usize = 10 << 20;
 const MAX_ELECTION_MS: u64 = 50_000;
@@ -93,9 +94,10 @@ pub fn config(
     tls::check_urls(&raw, &client_tls, &peer_tls, &urls, notices)?;
     urls.check_http_urls_distinct()?;
     let auto_compaction = auto_compaction(&raw, auto_compaction_mode, notices)?;
+    let member_source = MemberSource::from_flags(&raw);
     let initial_cluster = match &raw.initial_cluster {
         // The default would let a caller that skips discovery bootstrap a cluster of one.
-        _ if MemberSource::from_flags(&raw).is_some() => Vec::new(),
+        _ if member_source.is_some() => Vec::new(),
         Some(text) => bootstrap::members(text)
             .map_err(|why| format!("error setting up initial cluster: {why}"))?,
         None => vec![(cluster_name(&name), texts(&urls.advertise_peer))],
@@ -116,6 +118,12 @@ pub fn config(
         advertise_client_urls: texts(&urls.advertise_client),
         initial_advertise_peer_urls: texts(&urls.advertise_peer),
         initial_cluster,
+        member_source,
+        dial_initial_cluster: raw.dial_initial_cluster.unwrap_or(false),
+        sets_member_local_addr: gates
+            .setting("SetMemberLocalAddr")
+            .or(raw.default_member_local_addr)
+            .unwrap_or(false),
         initial_cluster_token: raw
             .initial_cluster_token
             .clone()
@@ -132,6 +140,8 @@ pub fn config(
         snapshot_count: raw.snapshot_count.filter(|n| *n > 0).unwrap_or(10_000),
         snapshot_catchup_entries: raw.snapshot_catchup_entries.filter(|n| *n > 0).unwrap_or(5_000),
         quota_backend_bytes: quota(raw.quota_backend_bytes.unwrap_or(0), notices),
+        auto_disarm_nospace: raw.auto_disarm_nospace.unwrap_or(false),
+        auto_defrag: raw.auto_defrag.unwrap_or(false),
         memory_limit: memory_limit(raw.memory_limit.map_or(0, |size| size.0), context.memory)?,
         auth,
         enable_grpc_gateway: raw.enable_grpc_gateway.unwrap_or(true),
@@ -167,6 +177,8 @@ pub fn config(
         initial_corrupt_check: raw.initial_corrupt_check.unwrap_or(false)
             || gates.enabled("InitialCorruptCheck"),
         corrupt_check_time: span(raw.corrupt_check_time, Duration::ZERO),
+        disables_corrupt_check: raw.corrupt_check_time.is_some_and(|time| time.0 <= 0),
+        on_corruption: raw.on_corruption.unwrap_or(OnCorruption::Repair),
         compact_hash_check_time: match raw.compact_hash_check_enabled.unwrap_or(false)
             || gates.enabled("CompactHashCheck")
         {
@@ -182,6 +194,8 @@ pub fn config(
             "max-learners",
             raw.max_learners.map_or(1, |n| u64::try_from(n).unwrap_or(0)),
         )?,
+        scrub_interval: scrub_interval(&raw)?,
+        restore_if_empty: restore_if_empty(&raw)?,
         name,
         log,
         log_rotation: LogRotation::from_flags(&raw, notices),
@@ -462,6 +476,37 @@ fn relaxed(raw: &RawArgs, notices: &mut Vec<Notice>) -> Result<Option<Relaxed>, 
         .with("relaxed-leases", &leases.to_string());
     notices.push(notice.with("relaxed-interval", &format_duration(interval)));
     Ok(Some(Relaxed { prefixes, leases, interval: interval.to_duration() }))
+}
+
+fn scrub_interval(raw: &RawArgs) -> Result<Duration, String> {
+    match raw.scrub_interval.map(|interval| interval.0) {
+        Some(time) if time.0 != 0 && time.to_duration() < Duration::from_secs(1) => Err(format!(
+            "--scrub-interval must be 0 or at least 1s (set to {})",
+            format_duration(time)
+        )),
+        given => Ok(span(given, DEFAULT_SCRUB_INTERVAL)),
+    }
+}
+
+/// Refuses settings under which the flag could not work, while the store still exists.
+fn restore_if_empty(raw: &RawArgs) -> Result<bool, String> {
+    if raw.restore_if_empty != Some(true) {
+        return Ok(false);
+    }
+    if [&raw.backup_dir, &raw.backup_url, &raw.backup_default_dir]
+        .into_iter()
+        .flatten()
+        .all(String::is_empty)
+    {
+        return Err("--restore-if-empty needs --backup-dir or --backup-url".into());
+    }
+    if raw.backup_recipient.as_ref().is_some_and(|recipients| !recipients.0.is_empty()) {
+        return Err("--restore-if-empty cannot be combined with --backup-recipient: the server has no secret key".into());
+    }
+    if MemberSource::from_flags(raw).is_some() {
+        return Err("--restore-if-empty restores only a single member, and cannot be combined with discovery".into());
+    }
+    Ok(true)
 }
 
 fn memory_limit(bytes: i64, available: fn() -> Option<u64>) -> Result<Option<u64>, String> {

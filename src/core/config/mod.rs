@@ -20,7 +20,6 @@ mod bucket;
 mod check;
 mod discovery;
 mod env;
-mod extra;
 mod file;
 mod flags;
 mod help;
@@ -46,11 +45,10 @@ pub use backups::{Backups, Include};
 pub use bootstrap::{members as parse_members, same_urls};
 pub(crate) use bucket::{AccessKeys, BucketSettings, KeySource};
 pub use discovery::{DiscoveryService, MemberSource};
-pub use extra::ExtraConfig;
 pub use help::{help, help_for, usage, wrap};
 pub use logs::LogRotation;
 pub use url::{Scheme, Url};
-pub(crate) use value::OnCorruption;
+pub use value::OnCorruption;
 pub use variables::Env;
 
 /// The etcd version whose API and flags Bramble implements. Clients such as kube-apiserver choose
@@ -174,19 +172,8 @@ impl Notice {
 
 /// Parses and validates the arguments (without the program name) and the environment.
 pub fn read(program: Program, args: &[String], env: &Env) -> Result<Command, Box<ConfigError>> {
-    let (mut command, extra) = read_with_extra(program, args, env)?;
-    if let (Command::Serve(config), Some(extra)) = (&mut command, extra) {
-        extra.discard(config);
-    }
-    Ok(command)
-}
-
-/// Like [`read`], and also returns the [`ExtraConfig`] of a [`Command::Serve`].
-pub fn read_with_extra(program: Program, args: &[String], env: &Env) -> ReadResult {
     Reader { program, default_host, memory: memory::available }.read(args, env)
 }
-
-type ReadResult = Result<(Command, Option<ExtraConfig>), Box<ConfigError>>;
 
 /// The address of the default route's interface, which etcd advertises when listening on 0.0.0.0.
 /// Connecting a UDP socket sends no packet.
@@ -209,7 +196,7 @@ struct Reader {
 }
 
 impl Reader {
-    fn read(&self, args: &[String], env: &Env) -> ReadResult {
+    fn read(&self, args: &[String], env: &Env) -> Result<Command, Box<ConfigError>> {
         let default_log = self.program.default_log();
         let refuse = |cause, log: &Log, notices: &[Notice]| {
             Box::new(ConfigError { cause, log: log.clone(), notices: notices.to_vec() })
@@ -217,7 +204,7 @@ impl Reader {
         let command_line = flags::read(args)
             .map_err(|text| refuse(ConfigErrorKind::Usage(text), &default_log, &[]))?;
         let (mut settings, mut notices) = match command_line {
-            flags::CommandLine::Help => return Ok((Command::Help, None)),
+            flags::CommandLine::Help => return Ok(Command::Help),
             flags::CommandLine::Flags { positional: Some(positional), .. } => {
                 let text = format!("{} is not a valid flag", crate::go::quote(&positional));
                 return Err(refuse(ConfigErrorKind::Flags(text), &default_log, &[]));
@@ -232,7 +219,7 @@ impl Reader {
         };
         let typed = raw(&settings)?;
         if typed.version == Some(true) {
-            return Ok((Command::Version, None));
+            return Ok(Command::Version);
         }
         let file = typed.config_file.filter(|path| !path.is_empty());
         let file = file.or_else(|| env::get(env, "ETCD_CONFIG_FILE").map(str::to_owned));
@@ -264,14 +251,8 @@ impl Reader {
             default_host: self.default_host,
             memory: self.memory,
         };
-        let extra = ExtraConfig::from_flags(&raw);
-        match check::config(raw, log.clone(), &context, &mut notices)
-            .and_then(|config| Ok((config, extra?)))
-        {
-            Ok((mut config, extra)) => {
-                config.notices = notices;
-                Ok((Command::Serve(Box::new(config)), Some(extra)))
-            }
+        match check::config(raw, log.clone(), &context, &mut notices) {
+            Ok(config) => Ok(Command::Serve(Box::new(Config { notices, ..config }))),
             Err(text) => Err(refuse(ConfigErrorKind::Flags(text), &log, &notices)),
         }
     }
@@ -280,12 +261,13 @@ impl Reader {
 /// [`Config::wal_page_size`] without the flag. No value of the flag has the default's behaviour.
 pub(crate) const AUTO_WAL_PAGE_SIZE: u32 = u32::MAX;
 
-/// The validated configuration of a server. Get one from [`read`].
-///
-/// Programs may construct it, so its fields are final. Settings that are newer than release 0.2.0
-/// have no field, and take effect only through `cli::main`.
-// A new setting goes into `ExtraConfig`. `make check-api` refuses another field here.
+/// A hash check reads the whole store on every member, so it is rare.
+const DEFAULT_HASH_CHECK_INTERVAL: Duration = Duration::from_secs(6 * 3600);
+
+/// The validated configuration of a server. Get one from [`read`], and assign to its fields to
+/// change it.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Config {
     /// `--name`
     pub name: String,
@@ -308,6 +290,12 @@ pub struct Config {
     pub initial_advertise_peer_urls: Vec<String>,
     /// `--initial-cluster`: member name and its peer URLs, in name order.
     pub initial_cluster: Vec<(String, Vec<String>)>,
+    /// The `--discovery-*` flags. If set, `initial_cluster` is empty.
+    pub member_source: Option<MemberSource>,
+    /// `--dial-initial-cluster`
+    pub dial_initial_cluster: bool,
+    /// The feature gate `SetMemberLocalAddr`, or else `--default-member-local-addr`.
+    pub sets_member_local_addr: bool,
     /// `--initial-cluster-token`
     pub initial_cluster_token: String,
     /// `--initial-cluster-state=existing`
@@ -338,6 +326,10 @@ pub struct Config {
     /// `--quota-backend-bytes`, with 0 replaced by the default. `None` (a negative flag) disables
     /// the quota.
     pub quota_backend_bytes: Option<u64>,
+    /// `--auto-disarm-nospace`
+    pub auto_disarm_nospace: bool,
+    /// `--auto-defrag`
+    pub auto_defrag: bool,
     /// `--memory-limit`, in bytes. `None` means unlimited.
     pub memory_limit: Option<u64>,
     /// `--max-txn-ops`
@@ -384,6 +376,12 @@ pub struct Config {
     pub initial_corrupt_check: bool,
     /// `--corrupt-check-time`, or zero if it is not set.
     pub corrupt_check_time: Duration,
+    /// `--corrupt-check-time=0`, which disables the check that runs without the flag.
+    pub disables_corrupt_check: bool,
+    /// `--on-corruption`
+    pub on_corruption: OnCorruption,
+    /// `--scrub-interval`. Zero disables the scrub.
+    pub scrub_interval: Duration,
     /// `--compact-hash-check-time`, or zero (disabled) without the `CompactHashCheck` feature gate.
     pub compact_hash_check_time: Duration,
     /// `--unsafe-no-fsync`
@@ -401,6 +399,8 @@ pub struct Config {
     pub enable_grpc_gateway: bool,
     /// Scheduled backups; `None` without a directory or URL for them.
     pub backups: Option<Backups>,
+    /// `--restore-if-empty`
+    pub restore_if_empty: bool,
     /// The log format, level and outputs.
     pub log: Log,
     /// Rotation of the log file; `None` without `--enable-log-rotation`.
@@ -414,6 +414,19 @@ impl Config {
     #[doc(hidden)]
     pub fn dirs(&self) -> DataDir {
         DataDir::at(&self.data_dir).with_wal(self.wal_dir.as_deref())
+    }
+
+    /// The interval of the check that compares the members' hashes. Zero disables it.
+    pub(crate) fn hash_check_interval(&self) -> Duration {
+        // With `Stop`, a mismatch raises the CORRUPT alarm, which stops all members, so the
+        // operator has to ask for the check.
+        let has_default =
+            self.on_corruption == OnCorruption::Repair && !self.disables_corrupt_check;
+        if self.corrupt_check_time.is_zero() && has_default {
+            DEFAULT_HASH_CHECK_INTERVAL
+        } else {
+            self.corrupt_check_time
+        }
     }
 
     /// How long a request may take before it fails with a timeout, its outcome unknown: five

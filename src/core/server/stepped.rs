@@ -21,13 +21,13 @@ use super::run::{EventLoop, Next, Parts};
 use super::shared::Shared;
 use super::startup::{ClusterAccess, Guard, Opened, Tuning, open};
 use super::state::membership::Membership;
-use crate::config::{Config, ExtraConfig};
+use crate::config::Config;
 use crate::error::Fault;
 use crate::host::Host;
 use crate::pb::etcdserverpb::ClusterState;
 use crate::raft::{Core, Index, MemberId, Message, Unsynced};
 use crate::wal::{self, NoObserver};
-use network::{ChangesOnly, OneAttempt};
+use network::OneAttempt;
 
 pub use super::peer::{NoResponse, read_cluster};
 pub use super::startup::{Discovery, merge_cluster_views};
@@ -83,62 +83,15 @@ impl Stepped {
         tuning: Tuning,
         discovery: Discovery<'_>,
     ) -> Result<Stepped, Fault> {
-        Stepped::start_observed(config, host, tuning, discovery, |_| ()).map(|(server, ())| server)
+        Stepped::start_with(config, host, tuning, discovery.into(), |_| ())
+            .map(|(server, ())| server)
     }
 
-    /// Like [`Stepped::start`], and calls `observe` before the WAL is replayed. A watch that it
-    /// opens receives the replayed events, even if recovery then compacts them.
+    /// Like [`Stepped::start`], with every step of a real start, such as a repair from the peers.
+    /// Where that would wait for them, this fails.
     ///
-    /// # Errors
-    /// As for [`Stepped::start`].
-    pub fn start_observed<T>(
-        config: &Config,
-        host: &Host,
-        tuning: Tuning,
-        discovery: Discovery<'_>,
-        observe: impl FnOnce(&Handle) -> T,
-    ) -> Result<(Stepped, T), Fault> {
-        Stepped::start_with(
-            config,
-            &ExtraConfig::of(config),
-            host,
-            tuning,
-            discovery.into(),
-            observe,
-        )
-    }
-
-    /// Like [`Stepped::start_observed`], for a member that scrubs every `scrub_interval` and can be
-    /// repaired from its peers.
-    ///
-    /// Such a repair takes several starts. Each asks `discovery` for the cluster's state, and may
-    /// pass a request to `send`, with the id to send it as, before it fails. The request needs no
-    /// response.
-    ///
-    /// # Errors
-    /// As for [`Stepped::start`].
-    pub fn start_repairing<T>(
-        config: &Config,
-        host: &Host,
-        tuning: Tuning,
-        scrub_interval: Duration,
-        discovery: Discovery<'_>,
-        send: &dyn Fn(MemberId, PeerRequest),
-        observe: impl FnOnce(&Handle) -> T,
-    ) -> Result<(Stepped, T), Fault> {
-        Stepped::start_networked(
-            config,
-            host,
-            tuning,
-            scrub_interval,
-            discovery,
-            &ChangesOnly { discovery, send },
-            observe,
-        )
-    }
-
-    /// Like [`Stepped::start_repairing`], with every step of a real start. Where that would wait
-    /// for the peers, this fails.
+    /// It calls `observe` before the WAL is replayed. A watch that `observe` opens receives the
+    /// replayed events, even if recovery then compacts them.
     ///
     /// # Errors
     /// As for [`Stepped::start`].
@@ -146,26 +99,23 @@ impl Stepped {
         config: &Config,
         host: &Host,
         tuning: Tuning,
-        scrub_interval: Duration,
         discovery: Discovery<'_>,
         network: &dyn StartupNetwork,
         observe: impl FnOnce(&Handle) -> T,
     ) -> Result<(Stepped, T), Fault> {
-        let extra = ExtraConfig { scrub_interval, ..ExtraConfig::of(config) };
         let cluster = ClusterAccess { io: Some(&OneAttempt(network)), ..discovery.into() };
-        Stepped::start_with(config, &extra, host, tuning, cluster, observe)
+        Stepped::start_with(config, host, tuning, cluster, observe)
     }
 
     fn start_with<T>(
         config: &Config,
-        extra: &ExtraConfig,
         host: &Host,
         tuning: Tuning,
         cluster: ClusterAccess<'_>,
         observe: impl FnOnce(&Handle) -> T,
     ) -> Result<(Stepped, T), Fault> {
         let Opened { wal, core, settings, compactor, applied, locks, shared, stopping, guard } =
-            open(config, extra, host, tuning, cluster)?;
+            open(config, host, tuning, cluster)?;
         let reports = shared.clone();
         let report = Box::new(move |report| reports.inbox.push(Input::Wal(report)));
         let (writer, log) = wal::Writer::stepped(wal, Arc::new(NoObserver), report);

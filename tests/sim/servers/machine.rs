@@ -149,6 +149,7 @@ impl Machine {
             format!("--election-timeout={}", ELECTION / MILLI),
             "--snapshot-catchup-entries=50".to_owned(),
             // Corruption checks must not raise false alarms.
+            "--scrub-interval=3s".to_owned(),
             "--corrupt-check-time=3s".to_owned(),
             "--compact-hash-check-time=2s".to_owned(),
             "--feature-gates=CompactHashCheck=true".to_owned(),

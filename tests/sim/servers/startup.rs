@@ -25,8 +25,6 @@ use super::watchers::Watcher;
 use super::world::{BOOTSTRAP_POLL, FAULTS_END, SECOND, SimEvent, World};
 use crate::checker::CheckResult;
 
-const SCRUB_INTERVAL: Duration = Duration::from_secs(3);
-
 /// The cluster as the starting machine `id` sees it.
 struct Network<'a> {
     world: RefCell<&'a mut World>,
@@ -80,15 +78,7 @@ impl World {
         // The replay may compact a write that was synced but not applied before the restart.
         let watch = |handle: &_| Watcher::new(handle, "", next);
         let network = Network { world: RefCell::new(self), id, views };
-        let started = Stepped::start_networked(
-            &config,
-            &host,
-            tuning,
-            SCRUB_INTERVAL,
-            discovery,
-            &network,
-            watch,
-        );
+        let started = Stepped::start_networked(&config, &host, tuning, discovery, &network, watch);
         if crash_after.is_some() && !self.machine(id).disk.cancel_crash() {
             self.facts.coverage.hit("the power fails during a repair");
             return Err(Fault::new("the power has failed"));

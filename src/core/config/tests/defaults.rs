@@ -29,7 +29,7 @@ fn settings(program: Program, flag: &Flag, value: Option<&str>) -> Option<String
     let mut args = strings(prerequisites(flag));
     args.extend(value.map(|value| format!("--{}={value}", flag.name)));
     let reader = Reader { program, default_host: || None, memory: || Some(512 << 20) };
-    let (Command::Serve(mut config), extra) = reader.read(&args, &[]).ok()? else { return None };
+    let Command::Serve(mut config) = reader.read(&args, &[]).ok()? else { return None };
     config.notices.clear();
     match flag.name {
         // Any value of these turns off fast failover, and changes the minimum lease TTL to etcd's
@@ -38,11 +38,11 @@ fn settings(program: Program, flag: &Flag, value: Option<&str>) -> Option<String
             config.fast_failover = false;
             config.min_lease_ttl = Duration::ZERO;
         }
-        // This field is zero without the flag. `extra` has the interval in effect.
-        "corrupt-check-time" => config.corrupt_check_time = Duration::ZERO,
+        // This field is zero without the flag.
+        "corrupt-check-time" => config.corrupt_check_time = config.hash_check_interval(),
         _ => {}
     }
-    Some(format!("{config:#?} {extra:#?}"))
+    Some(format!("{config:#?}"))
 }
 
 fn other_value(flag: &Flag) -> &'static str {

@@ -30,7 +30,7 @@ fn read_as(
         default_host: || Some([192, 168, 7, 9].into()),
         memory: || Some(512 << 20),
     };
-    reader.read(&strings(args), &env).map(|(command, _)| command)
+    reader.read(&strings(args), &env)
 }
 
 fn config_of(args: &[&str]) -> Config {

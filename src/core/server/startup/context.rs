@@ -101,9 +101,6 @@ impl<'a> From<Discovery<'a>> for ClusterAccess<'a> {
 /// One start of a member whose data directory is locked.
 pub(super) struct Startup<'a> {
     pub config: &'a Config,
-    pub on_corruption: OnCorruption,
-    /// `--restore-if-empty`
-    pub restore_if_empty: bool,
     /// `None` unless backups are scheduled.
     pub anchor: Option<Anchor>,
     pub pin: &'a wal::Pin,

@@ -93,12 +93,12 @@ impl Startup<'_> {
             mode,
             verdict: self.dirs.verdict().or(record.is_diverged.then_some(Verdict::Diverged)),
             is_replacement_requested: record.stage() == Some(Stage::Requested),
-            may_repair: self.on_corruption == OnCorruption::Repair,
+            may_repair: self.config.on_corruption == OnCorruption::Repair,
             has_peers: self.cluster.io.is_some() && !self.peer_urls().is_empty(),
             has_tried_rebuild: self.dirs.has(Marker::Discarded)
                 || defect.is_some_and(|defect| self.failed_rebuild(defect).is_some()),
             has_anchor: self.anchor.is_some(),
-            wants_restore: self.restore_if_empty
+            wants_restore: self.config.restore_if_empty
                 && !self.config.join_existing
                 && record.stage().is_none(),
         }

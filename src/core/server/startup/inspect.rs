@@ -124,7 +124,7 @@ impl<'a> Startup<'a> {
             kept: stored.kept.index,
             applied: stored.applied,
         };
-        let may_repair = self.on_corruption == OnCorruption::Repair;
+        let may_repair = self.config.on_corruption == OnCorruption::Repair;
         let wal = Unopened::read(
             self.host,
             &dir,

@@ -101,7 +101,7 @@ use super::links::PeerLinks;
 use super::message::Input;
 use super::run::{EventLoop, Parts};
 use super::shared::Shared;
-use crate::config::{Config, ExtraConfig};
+use crate::config::Config;
 use crate::error::{Error, Fault};
 use crate::host::Host;
 use crate::metrics;
@@ -137,28 +137,8 @@ impl Server {
     ///
     /// # Errors
     /// A fault that names the problem with the data directory or the flags, and its remedy.
-    pub fn start_linked(
+    pub(crate) fn start_linked(
         config: &Config,
-        host: Host,
-        observer: Arc<dyn wal::Observer>,
-        context: &TransportContext,
-        on_links: impl FnOnce(&Handle, &Links),
-    ) -> Result<Server, Fault> {
-        Server::start_with_extra(
-            config,
-            &ExtraConfig::of(config),
-            StartupHooks::default(),
-            host,
-            observer,
-            context,
-            on_links,
-        )
-    }
-
-    /// Like [`Server::start_linked`], with the settings that `config` lacks.
-    pub(crate) fn start_with_extra(
-        config: &Config,
-        extra: &ExtraConfig,
         hooks: StartupHooks<'_>,
         host: Host,
         observer: Arc<dyn wal::Observer>,
@@ -166,7 +146,7 @@ impl Server {
         on_links: impl FnOnce(&Handle, &Links),
     ) -> Result<Server, Fault> {
         let configured =
-            if extra.dial_initial_cluster { config.initial_cluster.clone() } else { Vec::new() };
+            if config.dial_initial_cluster { config.initial_cluster.clone() } else { Vec::new() };
         let connect = |own: &Handle| {
             let linked = PeerLinks::new(own, context.clone(), configured.clone());
             on_links(own, linked.links());
@@ -188,36 +168,36 @@ impl Server {
             transport: Some(context),
             hooks: StartupHooks { find_members, ..hooks },
         };
-        Server::start_tuned(config, extra, host, observer, Tuning::default(), cluster, connect)
+        Server::start_tuned(config, host, observer, Tuning::default(), cluster, connect)
     }
 
-    /// Starts a member without a peer transport.
+    /// Starts a member without listeners, a peer transport or scheduled backups.
     ///
     /// # Errors
-    /// As [`Server::start_linked`].
+    /// A fault that names the problem with the data directory or the flags, and its remedy.
     pub fn start(
         config: &Config,
         host: Host,
         observer: Arc<dyn wal::Observer>,
     ) -> Result<Server, Fault> {
+        // Ignoring either setting would found an empty cluster.
+        if config.restore_if_empty || config.member_source.is_some() {
+            return Err(Fault::new(
+                "cannot start an embedded member with --restore-if-empty or a --discovery-* flag: \
+                 remove the flag, or call cli::serve",
+            ));
+        }
         // Other members are unreachable, so waiting for a leader is pointless.
         let tuning = Tuning { ready_wait: Duration::from_millis(50), ..Tuning::default() };
-        Server::start_tuned(
-            config,
-            &ExtraConfig::of(config),
-            host,
-            observer,
-            tuning,
-            Discovery::EMPTY,
-            |_| Ok(Box::new(NoPeers)),
-        )
+        Server::start_tuned(config, host, observer, tuning, Discovery::EMPTY, |_| {
+            Ok(Box::new(NoPeers))
+        })
     }
 
     /// Starts a member. `cluster` is queried if it has no usable state, and `connect` creates its
     /// transport.
     pub(super) fn start_tuned<'a>(
         config: &Config,
-        extra: &ExtraConfig,
         host: Host,
         observer: Arc<dyn wal::Observer>,
         tuning: Tuning,
@@ -227,7 +207,7 @@ impl Server {
         let cluster = cluster.into();
         let Opened { wal, core, settings, compactor, applied, locks, shared, stopping, guard } =
             standby::until_disk_works(config, &host, cluster, || {
-                open(config, extra, &host, tuning, cluster)
+                open(config, &host, tuning, cluster)
             })?;
         let handle = Handle::new(shared.clone());
         let reports = shared.clone();

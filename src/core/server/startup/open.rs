@@ -13,7 +13,7 @@ use super::recovery::{RecoveredWal, wal_layout};
 use super::tuning::Tuning;
 use crate::auth::SimpleTokens;
 use crate::backend;
-use crate::config::{Backups, Config, ExtraConfig};
+use crate::config::{Backups, Config};
 use crate::data_dir::Marker;
 use crate::error::Fault;
 use crate::host::Host;
@@ -63,7 +63,6 @@ pub(crate) struct Opened {
 /// Recovers from the data directory, or bootstraps a new one.
 pub(crate) fn open(
     config: &Config,
-    extra: &ExtraConfig,
     host: &Host,
     tuning: Tuning,
     cluster: ClusterAccess<'_>,
@@ -77,7 +76,7 @@ pub(crate) fn open(
         if config.wal_dir.is_some() {
             dirs.check_wal_is_empty(host)?;
         }
-        if !extra.restore_if_empty || config.join_existing {
+        if !config.restore_if_empty || config.join_existing {
             dirs.origin(&first)?;
         }
     }
@@ -101,8 +100,6 @@ pub(crate) fn open(
     pin.set(anchor.as_ref().map(|anchor| anchor.applied().index));
     let start = Startup {
         config,
-        on_corruption: extra.on_corruption,
-        restore_if_empty: extra.restore_if_empty,
         anchor,
         pin: &pin,
         host,
@@ -148,7 +145,7 @@ pub(crate) fn open(
         memory_bytes: config.memory_limit,
         request_bytes: config.max_request_bytes,
         checkpoint_bytes: tuning.checkpoint_recent_bytes,
-        admits_cleanup: extra.auto_disarm_nospace,
+        admits_cleanup: config.auto_disarm_nospace,
     };
     let (lifecycle, stopping) = Lifecycle::new();
     let applied = stored.applied.index;
@@ -162,7 +159,7 @@ pub(crate) fn open(
         raft: RaftStatus::new(log.hard_state.term, log.hard_state.commit.max(applied), applied),
         lifecycle,
         credentials,
-        health: health_state(config, extra, host, &repairs, log.power_cut),
+        health: health_state(config, host, &repairs, log.power_cut),
         repairs,
         wal_progress: Default::default(),
         availability: Default::default(),
@@ -179,9 +176,7 @@ pub(crate) fn open(
         core,
         settings: Settings {
             may_have_voted: first.may_have_voted(),
-            auto_disarm_nospace: extra.auto_disarm_nospace,
-            auto_defrag: extra.auto_defrag,
-            ..settings(config, tuning, checks(config, extra, needs_scrub))
+            ..settings(config, tuning, checks(config, needs_scrub))
         },
         compactor: Compactor::new(config.auto_compaction, host.clock.now()),
         applied: stored.applied,
@@ -195,7 +190,6 @@ pub(crate) fn open(
 /// Also records `power_cut` in the repair log, which the event loop saves when it starts.
 fn health_state(
     config: &Config,
-    extra: &ExtraConfig,
     host: &Host,
     repairs: &RepairLog,
     power_cut: Option<PowerCut>,
@@ -205,7 +199,7 @@ fn health_state(
         history.add_power_cut(power_cut);
     }
     // A store in RAM is then intended. The default directory, however, is as volatile as the store.
-    let is_restored = extra.restore_if_empty
+    let is_restored = config.restore_if_empty
         && config.backups.as_ref().is_some_and(|backups| !backups.is_default_dir);
     HealthState::new(
         if is_restored { Setup::of(config) } else { Setup::inspect(config) },
@@ -301,21 +295,21 @@ fn settings(config: &Config, tuning: Tuning, checks: Checks) -> Settings {
         strict_reconfig_check: config.strict_reconfig_check,
         max_learners: config.max_learners,
         may_have_voted: false,
-        auto_disarm_nospace: false,
-        auto_defrag: false,
+        auto_disarm_nospace: config.auto_disarm_nospace,
+        auto_defrag: config.auto_defrag,
         checks,
     }
 }
 
-fn checks(config: &Config, extra: &ExtraConfig, scrub_at_start: bool) -> Checks {
+fn checks(config: &Config, scrub_at_start: bool) -> Checks {
     Checks {
         at_start: config.initial_corrupt_check,
-        interval: extra.hash_check_interval,
+        interval: config.hash_check_interval(),
         after_compaction: config.compact_hash_check_time,
         may_raise_alarm: !(config.corrupt_check_time.is_zero()
             && config.compact_hash_check_time.is_zero()),
-        scrub_interval: extra.scrub_interval,
+        scrub_interval: config.scrub_interval,
         scrub_at_start,
-        on_corruption: extra.on_corruption,
+        on_corruption: config.on_corruption,
     }
 }

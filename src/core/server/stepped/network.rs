@@ -54,28 +54,3 @@ impl StartupIo for OneAttempt<'_> {
         false
     }
 }
-
-/// A network that carries only membership changes. To any other request, its members respond as
-/// release 0.3.0 does.
-pub(super) struct ChangesOnly<'a> {
-    pub discovery: Discovery<'a>,
-    pub send: &'a dyn Fn(MemberId, PeerRequest),
-}
-
-impl StartupNetwork for ChangesOnly<'_> {
-    fn views(&self, urls: &[String]) -> Vec<ClusterState> {
-        (self.discovery.ask)(urls).into_iter().collect()
-    }
-
-    fn request(&self, from: MemberId, request: PeerRequest) -> Option<Bytes> {
-        if PeerQuestion::decode(request.question.clone()).ok()?.change.is_none() {
-            return Some(Bytes::new());
-        }
-        (self.send)(from, request);
-        None
-    }
-
-    fn is_dialed(&self, _: MemberId) -> bool {
-        true
-    }
-}

@@ -25,7 +25,7 @@ use super::startup::{Discovery, Opened, Server, Tuning, open};
 use super::state::apply::Applier;
 use super::state::command::Command as Applied;
 use super::state::request::Request as LogRequest;
-use crate::config::{Command, Config, ExtraConfig, Program, read};
+use crate::config::{Command, Config, Program, read};
 use crate::error::{Error, Fault};
 use crate::host::Host;
 use crate::host::sim::SimClock;
@@ -54,7 +54,7 @@ fn start(dir: &Path, more: &[&str]) -> Server {
 /// Opens a member that has the default flags and no peers.
 fn open_alone(dir: &Path, host: &Host) -> Result<Opened, Fault> {
     let config = config(dir, &[]);
-    open(&config, &ExtraConfig::of(&config), host, Tuning::default(), Discovery::EMPTY.into())
+    open(&config, host, Tuning::default(), Discovery::EMPTY.into())
 }
 
 fn stop(server: Server) {

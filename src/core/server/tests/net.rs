@@ -12,7 +12,6 @@ use bytes::Bytes;
 use smol::block_on;
 
 use super::config;
-use crate::config::ExtraConfig;
 use crate::error::Fault;
 use crate::host::{Disk, File, Host, OsDisk};
 use crate::pb::etcdserverpb::{ClusterState, MemberListRequest, PeerQuestion};
@@ -221,15 +220,7 @@ impl Board {
         let config = config(self.dir.path(), &flags);
         let host = Host { disk: Arc::new(FakeFreeSpace(self.free.clone())), ..Host::real() };
         let discovery = Discovery { ask: &|urls| net.cluster(urls), ..Discovery::EMPTY };
-        Server::start_tuned(
-            &config,
-            &ExtraConfig::of(&config),
-            host,
-            Arc::new(NoObserver),
-            tuning,
-            discovery,
-            connect,
-        )
+        Server::start_tuned(&config, host, Arc::new(NoObserver), tuning, discovery, connect)
     }
 
     pub fn wal_dir(&self) -> PathBuf {

@@ -12,7 +12,7 @@ use smol::block_on;
 use smol::future::poll_once;
 
 use super::config;
-use crate::config::{ExtraConfig, OnCorruption};
+use crate::config::{Config, OnCorruption};
 use crate::error::{Error, Fault};
 use crate::host::Host;
 use crate::host::sim::{FlashPages, SimClock, SimDisk, SimRandom};
@@ -101,10 +101,10 @@ impl Rig {
 
     pub fn start(&self) -> Result<Server, Fault> {
         let flags: Vec<&str> = self.flags.iter().map(String::as_str).collect();
-        let config = config(self.dir.path(), &flags);
+        let config =
+            Config { on_corruption: self.on_corruption, ..config(self.dir.path(), &flags) };
         Server::start_tuned(
             &config,
-            &ExtraConfig { on_corruption: self.on_corruption, ..ExtraConfig::of(&config) },
             self.host.clone(),
             self.wal_syncs.clone(),
             self.tuning,
