@@ -108,7 +108,7 @@ fn name(program: Program) -> &'static str {
 fn start(config: Config, serve: impl FnOnce(Config) -> Result<(), Fault>) -> ExitCode {
     // Logging may start a thread, which must not get a malloc arena of its own.
     host::share_one_heap();
-    if let Err(fault) = logging::install_with_rotation(&config.log, config.log_rotation.as_ref()) {
+    if let Err(fault) = logging::install(&config.log, config.log_rotation.as_ref()) {
         report_without_logger(&fault.to_string());
         return ExitCode::from(FAILURE);
     }
@@ -135,10 +135,13 @@ fn report_config_error(name: &str, error: &ConfigError) -> ExitCode {
         }
     };
     systemd::failed(&cause, "sudoedit /etc/default/bramble");
-    if let Err(fault) = logging::install(&error.log) {
+    if let Err(fault) = logging::install(&error.log, None) {
         print_error(&format!("{}{fault}\n", logging::fatal_prefix()));
         // The configuration error must still be reported. This cannot fail, as it opens no file.
-        _ = logging::install(&config::Log { outputs: vec!["stderr".into()], ..error.log.clone() });
+        _ = logging::install(
+            &config::Log { outputs: vec!["stderr".into()], ..error.log.clone() },
+            None,
+        );
     }
     log_notices(&error.notices);
     match &error.cause {

@@ -7,7 +7,7 @@ mod verdict;
 
 use std::fmt;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 pub(crate) use remedy::{Installation, Remedy};
 pub use verdict::Verdict;
@@ -185,11 +185,6 @@ impl Fault {
     }
 
     /// A fault for corruption at byte `offset` of the file at `path`. `what` describes the defect.
-    pub fn corrupt_at(path: PathBuf, offset: u64, what: &str, remedy: &str) -> Fault {
-        Fault::corrupt_file(&path, offset, what).with_remedy(Remedy::Text(remedy.into()))
-    }
-
-    /// Like [`Fault::corrupt_at`], with the usual remedy.
     pub(crate) fn corrupt_file(path: &Path, offset: u64, what: &str) -> Fault {
         Fault::corrupt(format!("{} is corrupt at byte {offset}: {what}", path.display()))
     }

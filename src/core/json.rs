@@ -1,6 +1,5 @@
 //! JSON output that is byte for byte that of Go's `encoding/json`, which etcd and etcdctl use.
 
-use std::fmt::{self, Display};
 use std::io;
 
 use base64::Engine as _;
@@ -49,72 +48,6 @@ impl serde_json::ser::Formatter for GoFormatter {
     }
 }
 
-/// An untyped JSON value, kept for compatibility. New code derives `Serialize` instead.
-#[doc(hidden)]
-#[derive(Clone, Debug, PartialEq)]
-pub enum Json {
-    Null,
-    Bool(bool),
-    Number(i128),
-    Text(String),
-    List(Vec<Json>),
-    Map(Vec<(&'static str, Json)>),
-}
-
-impl Json {
-    /// A base64 string.
-    pub fn bytes(bytes: &[u8]) -> Json {
-        Json::Text(BASE64_STANDARD.encode(bytes))
-    }
-
-    /// An array of strings.
-    pub fn texts(texts: &[String]) -> Json {
-        Json::List(texts.iter().cloned().map(Json::Text).collect())
-    }
-
-    /// Whether Go omits this value from a field tagged `omitempty`.
-    fn is_empty(&self) -> bool {
-        match self {
-            Json::Null | Json::Bool(false) | Json::Number(0) => true,
-            Json::Text(text) => text.is_empty(),
-            Json::List(items) => items.is_empty(),
-            Json::Bool(true) | Json::Number(_) | Json::Map(_) => false,
-        }
-    }
-
-    /// An object without the fields that `omitempty` would omit.
-    pub fn filled(fields: impl IntoIterator<Item = (&'static str, Json)>) -> Json {
-        Json::Map(fields.into_iter().filter(|(_, value)| !value.is_empty()).collect())
-    }
-}
-
-impl<T: Into<i128>> From<T> for Json {
-    fn from(number: T) -> Json {
-        Json::Number(number.into())
-    }
-}
-
-impl Serialize for Json {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self {
-            Json::Null => serializer.serialize_unit(),
-            Json::Bool(on) => serializer.serialize_bool(*on),
-            Json::Number(number) => serializer.serialize_i128(*number),
-            Json::Text(text) => serializer.serialize_str(text),
-            Json::List(items) => serializer.collect_seq(items),
-            Json::Map(fields) => {
-                serializer.collect_map(fields.iter().map(|(name, value)| (name, value)))
-            }
-        }
-    }
-}
-
-impl Display for Json {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&to_string(self))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -133,22 +66,5 @@ mod tests {
             key: Vec<u8>,
         }
         assert_eq!(to_string(&Pair { key: vec![0, 0xff] }), r#"{"key":"AP8="}"#);
-    }
-
-    #[test]
-    fn untyped_values_match_go() {
-        let json = Json::Map(vec![
-            ("a", Json::List(vec![Json::Null, Json::Bool(true), (-5).into()])),
-            ("b", Json::Text("<é\"\n\u{1}\\>".into())),
-            ("c", Json::bytes(b"\0\xff")),
-            (
-                "d",
-                Json::filled([("x", 0.into()), ("y", Json::Text(String::new())), ("z", 1.into())]),
-            ),
-        ]);
-        assert_eq!(
-            json.to_string(),
-            r#"{"a":[null,true,-5],"b":"\u003cé\"\n\u0001\\\u003e","c":"AP8=","d":{"z":1}}"#
-        );
     }
 }

@@ -77,7 +77,7 @@ struct CallState {
     http_status: u16,
 }
 
-/// A failed attempt to connect. [`Failure`] is public, and so cannot gain the kind.
+/// A failed attempt to connect, with the kind of its cause.
 pub(super) struct DialError {
     pub failure: Failure,
     pub kind: io::ErrorKind,
@@ -94,11 +94,6 @@ fn tls_error_kind(Options { tls, .. }: &Options) -> io::ErrorKind {
 
 impl Connection {
     /// Connects to an endpoint.
-    pub async fn open(endpoint: &Endpoint, options: &Options) -> Result<Connection, Failure> {
-        Connection::dial(endpoint, options).await.map_err(|error| error.failure)
-    }
-
-    /// Like [`Connection::open`], but the error keeps its cause.
     pub(super) async fn dial(
         endpoint: &Endpoint,
         options: &Options,

@@ -6,7 +6,7 @@ use argh::{ArgsInfo, FromArgs};
 use bramble_core::config::lossless;
 use bramble_core::config::server_config::server_config;
 use bramble_core::go::format_bytes;
-use bramble_core::migrate::{History, Options, Outcome, Report, migrate_with};
+use bramble_core::migrate::{History, Options, Outcome, Report, migrate};
 use bramble_core::plural::counted;
 
 use super::Exit;
@@ -96,7 +96,7 @@ impl Run for Migrate {
         let identities = read_identities(&self.identity)?;
         let history = if self.drop_history { History::Drop } else { History::Keep };
         let report =
-            with_steps(|progress| migrate_with(&options, &identities, history, &config, progress))?;
+            with_steps(|progress| migrate(&options, &identities, history, &config, progress))?;
         print_source(&report);
         print_outcome(&report.outcome, &config.data_dir);
         Ok(())

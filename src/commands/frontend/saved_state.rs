@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use bramble_core::backup::{
     At, Backup, Destination, HashCheck, Identities, Ledger, Progress, ReadOptions, Requester,
-    RestoreOptions, Restored, Selection, Source, restore_opened, scratch_dir,
+    RestoreOptions, Restored, Selection, Source, restore, scratch_dir,
 };
 use bramble_core::config::value::Form;
 use bramble_core::config::{Config, lossless};
@@ -114,7 +114,7 @@ impl Named {
         if matches!(self.source, Source::Scheduled(_)) || self.selection.at.is_some() {
             // The choice is printed before the store is written, which a line of progress would
             // garble.
-            return restore_opened(
+            return restore(
                 &name,
                 &|options| self.open(options),
                 identities,
@@ -127,7 +127,7 @@ impl Named {
             let open = |options: ReadOptions<'_>| {
                 Ok(self.source.open(&self.selection, &self.requester, options, progress)?.0)
             };
-            restore_opened(&name, &open, identities, config, options, progress)
+            restore(&name, &open, identities, config, options, progress)
         })
     }
 

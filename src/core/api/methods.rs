@@ -19,7 +19,8 @@ const HEALTH: &str = "grpc.health.v1.Health";
 /// [`OnLearner`] policy, the [`Permission`], the handler in [`super::v3`] and the paths of the JSON
 /// gateway. Routing searches in order, so frequent methods come first.
 ///
-/// Add new rows at the end, because a row's position is its public [`MethodId`].
+/// A row's position is its [`MethodId`]. Add new rows at the end, because the fuzzer's corpus picks
+/// methods by position.
 macro_rules! method_table {
     ($consumer:ident) => {
         $consumer! {

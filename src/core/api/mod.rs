@@ -20,7 +20,7 @@ mod context;
 mod errors;
 pub mod http;
 mod identity;
-pub(crate) mod methods;
+pub mod methods;
 mod metrics;
 pub mod v3;
 mod validate;

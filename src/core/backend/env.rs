@@ -24,7 +24,7 @@ use crate::error::Fault;
 use crate::host::disk_reads::ReadGuard;
 
 pub use error::WriteError;
-pub use reader::{ReadAhead, Reader};
+pub use reader::Reader;
 pub use writer::Writer;
 
 /// Granularity of the map size. LMDB needs a multiple of the page size (lmdb.h), and 64 KiB is one

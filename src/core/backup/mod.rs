@@ -99,9 +99,7 @@ pub use names::{BackupFile, format_time, is_foreign_metadata, next_sequence};
 pub use placement::Placement;
 pub use plain_keys::SERVICE_RECORD;
 pub use request::{Requests, request_backup};
-pub use restore::{
-    RestoreOptions, Restored, new_cluster, restore, restore_opened, restore_scheduled,
-};
+pub use restore::{RestoreOptions, Restored, new_cluster, restore};
 pub use roll_forward::salvage_with_backup;
 pub(crate) use schedule::{WORKER_THREAD, start_schedule};
 pub use source::{K3S_COPIES, Source};

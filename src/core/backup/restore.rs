@@ -1,17 +1,12 @@
 //! Creates a member's data directory from a snapshot.
 
-use std::path::Path;
-
 use super::Progress;
-use super::destination::Destination;
 use super::encryption::Identities;
 use super::import::{Imported, import};
-use super::input::{Backup, HashCheck, OpenError, ReadOptions};
+use super::input::{Backup, HashCheck, ReadOptions};
 use super::ledger::Ledger;
 use super::lineage::Origin;
-use super::source::Source;
 use super::staging::Staging;
-use super::timeline::{At, Requester, Selection};
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::error::Fault;
@@ -45,53 +40,13 @@ pub struct Restored {
     pub warnings: Vec<String>,
 }
 
-/// Restores `snapshot` into the directories of `config`, as a member of the new cluster that
-/// `config` describes.
+/// Restores the backup that `open` returns into the directories of `config`, as a member of the new
+/// cluster that `config` describes. `source` names the backup in errors.
 ///
 /// # Errors
-/// If the snapshot is unusable, a directory holds data, or the disk fails. Existing data is never
+/// If the backup is unusable, a directory holds data, or the disk fails. Existing data is never
 /// changed.
 pub fn restore(
-    snapshot: &Path,
-    config: &Config,
-    options: RestoreOptions,
-    progress: Progress<'_>,
-) -> Result<Restored, Fault> {
-    let open = |options: ReadOptions<'_>| {
-        Backup::open(snapshot, options, progress).map_err(OpenError::into_fault)
-    };
-    restore_opened(
-        &format!("{snapshot:?}"),
-        &open,
-        &Identities::default(),
-        config,
-        options,
-        progress,
-    )
-}
-
-/// Like [`restore`], for the scheduled backups of one member in `dir`. It replays their log up to
-/// `revision`, or to its end.
-///
-/// # Errors
-/// As [`restore`]. A missing or damaged piece of the log only ends the replay, with a warning.
-pub fn restore_scheduled(
-    dir: &Path,
-    revision: Option<i64>,
-    config: &Config,
-    options: RestoreOptions,
-    progress: Progress<'_>,
-) -> Result<Restored, Fault> {
-    let selection = Selection { at: revision.map(At::Revision), ..Selection::default() };
-    let source = Source::Scheduled(Destination::Directory(dir.to_owned()));
-    let open = |options: ReadOptions<'_>| {
-        Ok(source.open(&selection, &Requester::default(), options, progress)?.0)
-    };
-    restore_opened(&format!("{dir:?}"), &open, &Identities::default(), config, options, progress)
-}
-
-/// Like [`restore`], for the backup that `open` returns. `source` names it in errors.
-pub fn restore_opened(
     source: &str,
     open: &dyn Fn(ReadOptions<'_>) -> Result<Backup, Fault>,
     identities: &Identities,

@@ -33,7 +33,7 @@ use crate::rpc::conn::{
     Settings, raise_file_limit,
 };
 use crate::server::{Handle, MAX_PEER_RESPONSE_BYTES, Server, Setup, StartupHooks, progress};
-use crate::transport::{Links, Network, PREFACE, TransportContext, refuse_and_observe};
+use crate::transport::{Links, Network, PREFACE, TransportContext, refuse_while_starting};
 use crate::wal::Metered;
 
 /// How long in-flight requests may run after shutdown begins.
@@ -114,8 +114,7 @@ fn run(config: &Config, discover: Discover) -> Result<(), Fault> {
     progress::finish();
     let Some(server) = started? else { return Ok(()) };
     let api = Api::new(server.handle(), Limits::of(config), timers.clone(), &host);
-    let endpoints =
-        HttpEndpoints::clients_with_gateway(config, server.handle(), timers.clone(), api.clone());
+    let endpoints = HttpEndpoints::clients(config, server.handle(), timers.clone(), api.clone());
     metrics.open(HttpEndpoints::metrics(config, server.handle(), timers));
     clients.open(&server.handle(), api, endpoints, &executors[0]);
     let backup_log = backup::start_schedule(config, server.handle())?;
@@ -312,7 +311,7 @@ impl PeerAcceptor {
                     None => {
                         let endpoints = endpoints.clone();
                         let on_dialed = move |identity| endpoints.wait_status().on_dialed(identity);
-                        Box::pin(refuse_and_observe(
+                        Box::pin(refuse_while_starting(
                             stream,
                             timers.clone(),
                             is_new.load(Ordering::Relaxed),

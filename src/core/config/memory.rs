@@ -3,20 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::Config;
 pub(super) use crate::memory::MIN_LIMIT;
-
-impl Config {
-    /// Scales `max` bytes down in proportion to a `--memory-limit` below 1 GiB. The server itself
-    /// takes its budgets from a table.
-    #[doc(hidden)]
-    pub fn scaled_budget(&self, max: usize) -> usize {
-        const FULL_SIZE: u64 = 1 << 30;
-        let limit = self.memory_limit.map_or(FULL_SIZE, |limit| limit.clamp(MIN_LIMIT, FULL_SIZE));
-        // The result is at most `max`, so the cast is lossless.
-        (max as u128 * u128::from(limit) / u128::from(FULL_SIZE)) as usize
-    }
-}
 
 /// The default `--memory-limit`: half of the available memory. It is capped for 32-bit processes,
 /// which on some boards have 2 GiB of address space, half of it taken by the checkpoint's map.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use super::lossless;
-use crate::go::{IntError, Nanos, parse_bool, parse_duration, parse_int, parse_uint};
+use crate::go::{IntError, Nanos, parse_bool, parse_duration, parse_int, parse_uint, quote};
 
 /// The YAML type of a flag's value in a configuration file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

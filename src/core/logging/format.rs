@@ -146,12 +146,6 @@ impl<'kvs> VisitSource<'kvs> for ConsoleFields<'_> {
     }
 }
 
-/// Appends `text` as a quoted JSON string. Kept for compatibility; new code uses serde.
-#[doc(hidden)]
-pub fn json_string(out: &mut String, text: &str) {
-    _ = write!(out, "{}", Json::from(text));
-}
-
 /// Formats `now` in UTC as RFC 3339, with `digits` (at most 9) after the decimal point.
 ///
 /// Times outside the years 1970 to 9999 are clamped to that range.

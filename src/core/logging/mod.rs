@@ -26,29 +26,18 @@ use crate::host;
 use console::Console;
 use rotation::RotatingFile;
 
-pub use format::{json_string, timestamp};
+pub use format::timestamp;
 pub use journal::fatal_prefix;
 
 /// Log target of the line that reports why the process exits. In JSON its level is `fatal`.
 pub const FATAL: &str = "fatal";
 
 /// Installs the global logger. With console format on stderr, this also starts a thread and adds
-/// a panic hook for that thread.
+/// a panic hook for that thread. With `rotation`, it starts a thread that rotates the log file.
 ///
 /// # Errors
-/// A log file cannot be opened, or a logger is already installed.
-pub fn install(log: &config::Log) -> Result<(), Fault> {
-    install_with_rotation(log, None)
-}
-
-/// Like [`install`]. With `rotation`, it also starts a thread that rotates the log file.
-///
-/// # Errors
-/// As [`install`], or the thread cannot be started.
-pub fn install_with_rotation(
-    log: &config::Log,
-    rotation: Option<&LogRotation>,
-) -> Result<(), Fault> {
+/// A log file cannot be opened, a thread cannot be started, or a logger is already installed.
+pub fn install(log: &config::Log, rotation: Option<&LogRotation>) -> Result<(), Fault> {
     let logger = Logger::open(log, rotation)?;
     let rotating = logger.outputs.iter().find_map(|output| match output {
         Output::Rotating(file) => Some(file.clone()),

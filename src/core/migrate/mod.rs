@@ -32,7 +32,7 @@ mod survey;
 pub use changes::has_writes_after;
 pub use etcd::{Source as EtcdMember, prepare_data_dir};
 pub use kine::{History, KineExport};
-pub use run::{Options, Outcome, Report, migrate, migrate_current_state, migrate_with};
+pub use run::{Options, Outcome, Report, migrate};
 pub use space::check as check_space;
 
 /// The contents of a source.

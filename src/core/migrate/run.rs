@@ -63,33 +63,13 @@ pub enum Outcome {
 }
 
 /// Creates the directories of `config` from another store's data. A source without members founds
-/// the cluster that `config` describes.
+/// the cluster that `config` describes. `identities` open an encrypted source, and only kine's
+/// SQLite file can be imported without its `history`.
 ///
 /// # Errors
 /// If the source is in use, corrupt or unknown, if the target holds data or lacks space, or if the
 /// disk fails. Neither the source nor existing data is ever changed.
 pub fn migrate(
-    options: &Options,
-    config: &Config,
-    progress: Progress<'_>,
-) -> Result<Report, Fault> {
-    migrate_with(options, &Identities::default(), History::Keep, config, progress)
-}
-
-/// Like [`migrate`], but imports only the current state of kine's SQLite file.
-///
-/// # Errors
-/// As for [`migrate`], and for any other kind of source.
-pub fn migrate_current_state(
-    options: &Options,
-    config: &Config,
-    progress: Progress<'_>,
-) -> Result<Report, Fault> {
-    migrate_with(options, &Identities::default(), History::Drop, config, progress)
-}
-
-/// Like [`migrate`], for a source that may be encrypted, or whose history is to be dropped.
-pub fn migrate_with(
     options: &Options,
     identities: &Identities,
     history: History,

@@ -190,18 +190,8 @@ impl Batch<'_> {
         self.transaction(|tx| tx.delete_range(request))
     }
 
-    /// Deletes those of `keys` that exist, in the given order and in one revision.
-    pub fn delete_keys(&mut self, keys: &[Bytes]) -> Vec<Change> {
-        self.delete_many(keys.len(), |tx| {
-            for key in keys {
-                if tx.state.live(key).is_some() {
-                    tx.delete(key);
-                }
-            }
-        })
-    }
-
-    /// Like [`Batch::delete_keys`] for distinct keys in ascending order, whose memory it reuses.
+    /// Deletes those of `keys` that exist, in one revision. They are distinct and in ascending
+    /// order, and their memory is reused.
     pub(crate) fn delete_sorted(&mut self, keys: Vec<Bytes>) -> Vec<Change> {
         self.delete_many(keys.len(), |tx| {
             tx.delete_sets(KeySet::pack(

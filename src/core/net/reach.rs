@@ -137,19 +137,6 @@ async fn within(
     future::or(connecting, timeout).await
 }
 
-/// Runs a blocking function on the thread pool. After one second, returns `None` and leaves it
-/// running. Only the API of release 0.1.0 needs this.
-#[doc(hidden)]
-pub async fn lookup_with_timeout<T: Send + 'static>(
-    lookup: impl FnOnce() -> T + Send + 'static,
-) -> Option<T> {
-    let timeout = async {
-        Timer::after(Duration::from_secs(1)).await;
-        None
-    };
-    future::or(async { Some(smol::unblock(lookup).await) }, timeout).await
-}
-
 #[cfg(test)]
 mod tests {
     use smol::block_on;

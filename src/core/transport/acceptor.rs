@@ -32,13 +32,8 @@ const RESPONSE_QUEUE_BYTES: usize = 1 << 20;
 
 /// Refuses a peer that connects before this member has started. The peer may be starting too, and
 /// waiting for a response. `is_new` reports that this member has no state yet, as far as it knows.
-pub async fn refuse_while_starting(stream: Stream, timers: Arc<dyn Timers>, is_new: bool) {
-    refuse_and_observe(stream, timers, is_new, drop).await;
-}
-
-/// Like [`refuse_while_starting`]. `on_dialed` receives the member that the peer expects at this
-/// address.
-pub(crate) async fn refuse_and_observe(
+/// `on_dialed` receives the member that the peer expects at this address.
+pub(crate) async fn refuse_while_starting(
     mut stream: Stream,
     timers: Arc<dyn Timers>,
     is_new: bool,

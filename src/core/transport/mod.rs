@@ -55,8 +55,7 @@ use crate::net::BoxFuture;
 use crate::net::timers::Timers;
 use crate::raft::{MemberId, Message};
 
-pub(crate) use acceptor::refuse_and_observe;
-pub use acceptor::refuse_while_starting;
+pub(crate) use acceptor::refuse_while_starting;
 pub use dial::{Dial, Network};
 pub(crate) use discovery::{DiscoveryConnection, request_as};
 pub use discovery::{DiscoveryFailure, query_cluster};

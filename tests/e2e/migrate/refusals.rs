@@ -3,7 +3,8 @@
 use std::fs::{self, File};
 
 use bramble::config::{self, Command, Program};
-use bramble_core::migrate::Options;
+use bramble_core::backup::Identities;
+use bramble_core::migrate::{History, Options};
 use rustix::fs::{FlockOperation, fcntl_lock};
 
 use super::fixtures::{Fixture, edit};
@@ -125,7 +126,14 @@ fn database_that_changes_during_the_migration() {
                 change();
             }
         };
-        let fault = bramble_core::migrate::migrate(&options, &config, &progress).unwrap_err();
+        let fault = bramble_core::migrate::migrate(
+            &options,
+            &Identities::default(),
+            History::Keep,
+            &config,
+            &progress,
+        )
+        .unwrap_err();
         assert!(!server.data_dir().exists());
         fault.to_string()
     };

@@ -7,7 +7,6 @@
 use std::cell::RefCell;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use bramble_core::error::Fault;
 use bramble_core::pb::etcdserverpb::{ClusterState, PeerQuestion};

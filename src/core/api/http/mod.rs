@@ -175,14 +175,9 @@ pub struct HttpEndpoints {
 }
 
 impl HttpEndpoints {
-    /// Like [`HttpEndpoints::clients_with_gateway`], without the JSON gateway.
-    pub fn clients(config: &Config, server: Handle, timers: Arc<dyn Timers>) -> Arc<HttpEndpoints> {
-        Arc::new(HttpEndpoints::new(config, server, timers, Some(Access::of(config))))
-    }
-
     /// For `--listen-client-urls` and `--listen-client-http-urls`. The JSON gateway calls `api`,
     /// unless `config` disables it.
-    pub fn clients_with_gateway(
+    pub fn clients(
         config: &Config,
         server: Handle,
         timers: Arc<dyn Timers>,

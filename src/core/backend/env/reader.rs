@@ -16,12 +16,6 @@ use crate::error::Fault;
 use crate::host::disk_reads::ReadGuard;
 use crate::metrics;
 
-/// The result of [`Backend::read_ahead`].
-#[doc(hidden)]
-pub struct ReadAhead {
-    _private: (),
-}
-
 impl Backend {
     /// Returns a consistent view of the last committed batch. Drop it soon, because it pins the
     /// pages that it can see.
@@ -85,13 +79,6 @@ impl Backend {
         rows.end()
             .map_err(|missing| incomplete_row_fault(&self.path, &[Table::Row as u8], missing))?;
         self.save_head()
-    }
-
-    /// Has no effect, because [`Backend::load`] reads ahead by itself. Releases up to 0.2.0 needed
-    /// it.
-    #[doc(hidden)]
-    pub fn read_ahead(&self) -> ReadAhead {
-        ReadAhead { _private: () }
     }
 }
 

@@ -188,16 +188,12 @@ fn min_lease_ttl_follows_timeouts() {
 }
 
 #[test]
-fn budgets_scale_with_memory_limit() {
-    let shares = |args: &[&str]| {
-        let config = config_of(args);
-        (config.memory_limit.map(|bytes| bytes >> 20), config.scaled_budget(128 << 20) >> 20)
-    };
-    assert_eq!(shares(&[]), (Some(256), 32), "half of 512 MiB");
-    assert_eq!(shares(&["--memory-limit=-1"]), (None, 128));
-    assert_eq!(shares(&["--memory-limit=1073741824"]), (Some(1024), 128));
-    assert_eq!(shares(&["--memory-limit=201326592"]), (Some(192), 24));
-    assert_eq!(shares(&["--memory-limit=64M"]), (Some(64), 8));
+fn memory_limit_is_parsed() {
+    let limit = |args: &[&str]| config_of(args).memory_limit.map(|bytes| bytes >> 20);
+    assert_eq!(limit(&[]), Some(256), "half of 512 MiB");
+    assert_eq!(limit(&["--memory-limit=-1"]), None);
+    assert_eq!(limit(&["--memory-limit=201326592"]), Some(192));
+    assert_eq!(limit(&["--memory-limit=64M"]), Some(64));
     let refused =
         ConfigErrorKind::Flags("--memory-limit must be at least 67108864 (set to 1000)".into());
     assert_eq!(cause_of(&["--memory-limit=1000"], &[]), refused);

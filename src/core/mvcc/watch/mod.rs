@@ -127,10 +127,6 @@ const LIMITS: Limits = Limits {
     low_memory_page: 16 << 10,
 };
 
-/// The default memory budget in bytes, and the largest useful argument to
-/// [`WatchHub::with_memory_budget`].
-pub const DEFAULT_MEMORY_BUDGET: usize = LIMITS.watches;
-
 /// The measured cost of a watch in bytes, excluding its keys: its entries in the stream, the hub
 /// and the range lookup.
 const WATCH_OVERHEAD: usize = 600;
@@ -182,20 +178,6 @@ impl WatchHub {
     /// Creates a hub for a store whose current main revision is `published`.
     pub fn new(history: Arc<dyn History>, published: i64) -> Arc<WatchHub> {
         WatchHub::with_limits(history, published, LIMITS)
-    }
-
-    /// Like [`WatchHub::new`], with a budget of `bytes` for watches and another of `bytes` for
-    /// queued events.
-    pub fn with_memory_budget(
-        bytes: usize,
-        history: Arc<dyn History>,
-        published: i64,
-    ) -> Arc<WatchHub> {
-        WatchHub::with_limits(
-            history,
-            published,
-            Limits { watches: bytes, queues: bytes, ..LIMITS },
-        )
     }
 
     /// Like [`WatchHub::new`], with the budgets of a `--memory-limit` of `limit`.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::bootstrap::{Discovery, FindMembers};
 use crate::backend;
-use crate::config::{Config, OnCorruption};
+use crate::config::Config;
 use crate::data_dir::{DataDir, Marker};
 use crate::error::{Fault, Verdict};
 use crate::host::Host;

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use prost::Message;
 
 use super::PeerRequest;
-use crate::pb::etcdserverpb::{ClusterState, PeerQuestion};
+use crate::pb::etcdserverpb::ClusterState;
 use crate::raft::MemberId;
-use crate::server::startup::{Discovery, StartupIo};
+use crate::server::startup::StartupIo;
 use crate::server::state::membership::Member;
 use crate::transport::DiscoveryFailure;
 use crate::wal::Identity;

@@ -3,7 +3,9 @@
 
 use std::fs;
 
-use bramble_core::backup::{RestoreOptions, restore_scheduled};
+use bramble_core::backup::{
+    At, Destination, Identities, ReadOptions, Requester, RestoreOptions, Selection, Source, restore,
+};
 use bramble_core::config::{self, Command, Program};
 use bramble_core::host::Host;
 use bramble_core::pb::mvccpb::KeyValue;
@@ -34,9 +36,14 @@ pub fn run(bytes: &[u8]) {
     let Ok(Command::Serve(config)) = config::read(Program::Bramble, &args, &[]) else {
         panic!("the flags are valid")
     };
+    let selection = Selection { at: at.map(At::Revision), ..Selection::default() };
+    let source = Source::Scheduled(Destination::Directory(dir.path().to_owned()));
+    let open = |options: ReadOptions<'_>| {
+        Ok(source.open(&selection, &Requester::default(), options, &|_, _, _| {})?.0)
+    };
+    let options = RestoreOptions::default();
     let restored =
-        restore_scheduled(dir.path(), at, &config, RestoreOptions::default(), &|_, _, _| {})
-            .unwrap();
+        restore("log", &open, &Identities::default(), &config, options, &|_, _, _| {}).unwrap();
     let goal = at.unwrap_or(log.revision);
     assert!((goal.min(BASE + 1)..=goal).contains(&restored.revision), "{restored:?}");
     assert!(restored.revision == goal || !restored.warnings.is_empty(), "{restored:?}");

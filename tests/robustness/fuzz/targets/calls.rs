@@ -6,7 +6,7 @@
 use std::io::Write;
 use std::time::Duration;
 
-use bramble_core::rpc::services::Method;
+use bramble_core::api::methods::Rpc;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
@@ -41,7 +41,7 @@ pub fn run(data: &[u8]) {
 struct Client<'a> {
     connection: Connection<'a>,
     /// The method of each call, in order of stream id (1, 3, 5, ...).
-    calls: Vec<Method>,
+    calls: Vec<Rpc>,
 }
 
 impl Client<'_> {
@@ -78,14 +78,14 @@ impl Client<'_> {
     }
 
     /// Picks a call and returns its stream id and method.
-    fn pick(&self, input: &mut Input<'_>) -> (u32, Method) {
+    fn pick(&self, input: &mut Input<'_>) -> (u32, Rpc) {
         let index = usize::from(input.byte()) % self.calls.len().max(1);
-        (self.stream(index), self.calls.get(index).copied().unwrap_or(Method::Range))
+        (self.stream(index), self.calls.get(index).copied().unwrap_or(Rpc::Range))
     }
 
     fn start_call(&mut self, input: &mut Input<'_>) {
-        let method = input.pick(&Method::ALL);
-        let (service, name, _) = method.path();
+        let method = input.pick(super::messages::methods());
+        let (service, name) = method.path();
         let mut path = format!("/{service}/{name}").into_bytes();
         let anomaly = input.byte();
         let bits = input.byte();

@@ -83,8 +83,8 @@ fn check_spellings(program: Program, args: &[String], env: &[(String, String)], 
     let Some(flags) = plain(args) else { return };
     let spelled = |args: &[String], env: &[(String, String)]| match config::read(program, args, env)
     {
-        Ok(Command::Serve(other)) => {
-            let other = Config { notices: config.notices.clone(), ..*other };
+        Ok(Command::Serve(mut other)) => {
+            other.notices = config.notices.clone();
             assert_eq!(format!("{other:?}"), format!("{config:?}"), "{args:?} {env:?}");
         }
         other => panic!("equivalent input {args:?} {env:?} gives {other:?}"),

@@ -11,6 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bramble_core::api::http::HttpEndpoints;
+use bramble_core::api::methods::Rpc;
 use bramble_core::api::v3::{Api, Limits};
 use bramble_core::config::{self, Command, Config, Program};
 use bramble_core::grpc::Status;
@@ -25,7 +26,6 @@ use bramble_core::pb::etcdserverpb::{
 use bramble_core::rpc::budget::Budget;
 use bramble_core::rpc::conn::{ConnectionServer, ListenerServices, Settings};
 use bramble_core::rpc::service::{Call, MethodId, Peer, PeerAddr, Route, Services, UnaryResponse};
-use bramble_core::rpc::services::Method;
 use bramble_core::rpc::stream::{RequestStream, ResponseSender};
 use bramble_core::server::Server;
 use bramble_core::wal::NoObserver;
@@ -186,12 +186,7 @@ impl Harness {
         let in_flight = Arc::<AtomicUsize>::default();
         let listener_services = ListenerServices {
             services: Some(Arc::new(Counted { api: api.clone(), in_flight: in_flight.clone() })),
-            endpoints: Some(HttpEndpoints::clients_with_gateway(
-                &config,
-                server.handle(),
-                shared,
-                api.clone(),
-            )),
+            endpoints: Some(HttpEndpoints::clients(&config, server.handle(), shared, api.clone())),
             besides: None,
         };
         Harness {
@@ -214,7 +209,7 @@ impl Harness {
     }
 
     /// Calls a unary method directly, as the connection server would.
-    pub fn call_unary(&self, method: Method, message: Bytes) -> Result<Bytes, Status> {
+    pub fn call_unary(&self, method: Rpc, message: Bytes) -> Result<Bytes, Status> {
         let call = Call {
             head: Arc::default(),
             peer: Arc::new(peer()),
@@ -241,7 +236,7 @@ impl Harness {
     /// Revision and hash of the store.
     pub fn state(&self) -> HashKvResponse {
         let hash = self
-            .call_unary(Method::HashKv, HashKvRequest::default().encode_to_vec().into())
+            .call_unary(Rpc::HashKv, HashKvRequest::default().encode_to_vec().into())
             .expect("HashKV succeeds");
         HashKvResponse::decode(hash).expect("the response decodes")
     }
@@ -258,7 +253,7 @@ impl Harness {
             let member_id = alarm.member_id;
             let alarm = alarm.alarm;
             let request = AlarmRequest { action: AlarmAction::Deactivate as i32, member_id, alarm };
-            self.call_unary(Method::Alarm, request.encode_to_vec().into())
+            self.call_unary(Rpc::Alarm, request.encode_to_vec().into())
                 .expect("an alarm is disarmed");
         }
     }
@@ -276,15 +271,15 @@ impl Harness {
             // The input's last requests may still be in flight and raise another alarm.
             let is_accepted = (0..16).any(|_| {
                 self.disarm();
-                self.call_unary(Method::Put, put.encode_to_vec().into()).is_ok()
+                self.call_unary(Rpc::Put, put.encode_to_vec().into()).is_ok()
             });
             assert!(is_accepted, "a put succeeds");
             let range =
-                self.call_unary(Method::Range, get.encode_to_vec().into()).expect("Range succeeds");
+                self.call_unary(Rpc::Range, get.encode_to_vec().into()).expect("Range succeeds");
             let range = RangeResponse::decode(range).expect("the response decodes");
             assert_eq!(range.kvs[0].value, value, "the value is stored");
         } else {
-            self.call_unary(Method::Range, get.encode_to_vec().into()).expect("Range succeeds");
+            self.call_unary(Rpc::Range, get.encode_to_vec().into()).expect("Range succeeds");
         }
     }
 

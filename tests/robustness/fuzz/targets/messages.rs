@@ -1,12 +1,12 @@
 //! Builds mostly valid requests from fuzzer bytes. Keys come from a small set so that requests
 //! interact, and numbers favour boundary values.
 
+use bramble_core::api::methods::Rpc;
 use bramble_core::pb::etcdserverpb::compare::TargetUnion;
 use bramble_core::pb::etcdserverpb::request_op::Request;
 use bramble_core::pb::etcdserverpb::watch_request::RequestUnion;
 use bramble_core::pb::etcdserverpb::*;
 use bramble_core::pb::health::HealthCheckRequest;
-use bramble_core::rpc::services::Method;
 use bytes::Bytes;
 use prost::Message;
 
@@ -15,8 +15,13 @@ use super::input::Input;
 /// Maximum nesting depth of generated transactions. The server's limit is 32.
 const DEPTH: u32 = 40;
 
+/// The methods for which [`message`] has requests.
+pub fn methods() -> &'static [Rpc] {
+    &Rpc::ALL[..=Rpc::HealthWatch as usize]
+}
+
 /// An encoded request for `method`, sometimes with corrupted encoding.
-pub fn message(method: Method, input: &mut Input<'_>) -> Vec<u8> {
+pub fn message(method: Rpc, input: &mut Input<'_>) -> Vec<u8> {
     let mut bytes = well_formed(method, input);
     match input.byte() {
         0..200 => {}
@@ -33,42 +38,43 @@ pub fn message(method: Method, input: &mut Input<'_>) -> Vec<u8> {
     bytes
 }
 
-fn well_formed(method: Method, input: &mut Input<'_>) -> Vec<u8> {
+fn well_formed(method: Rpc, input: &mut Input<'_>) -> Vec<u8> {
     match method {
-        Method::Range | Method::RangeStream => range(input).encode_to_vec(),
-        Method::Put => put(input).encode_to_vec(),
-        Method::DeleteRange => delete_range(input).encode_to_vec(),
-        Method::Txn => txn(input, DEPTH).encode_to_vec(),
-        Method::Compact => compaction(input).encode_to_vec(),
-        Method::Watch => watch(input).encode_to_vec(),
-        Method::LeaseGrant => lease_grant(input).encode_to_vec(),
-        Method::LeaseRevoke => lease_revoke(input).encode_to_vec(),
-        Method::LeaseKeepAlive => LeaseKeepAliveRequest { id: lease(input) }.encode_to_vec(),
-        Method::LeaseTimeToLive => {
+        Rpc::Range | Rpc::RangeStream => range(input).encode_to_vec(),
+        Rpc::Put => put(input).encode_to_vec(),
+        Rpc::DeleteRange => delete_range(input).encode_to_vec(),
+        Rpc::Txn => txn(input, DEPTH).encode_to_vec(),
+        Rpc::Compact => compaction(input).encode_to_vec(),
+        Rpc::Watch => watch(input).encode_to_vec(),
+        Rpc::LeaseGrant => lease_grant(input).encode_to_vec(),
+        Rpc::LeaseRevoke => lease_revoke(input).encode_to_vec(),
+        Rpc::LeaseKeepAlive => LeaseKeepAliveRequest { id: lease(input) }.encode_to_vec(),
+        Rpc::LeaseTimeToLive => {
             LeaseTimeToLiveRequest { id: lease(input), keys: input.bool() }.encode_to_vec()
         }
-        Method::LeaseLeases => LeaseLeasesRequest {}.encode_to_vec(),
-        Method::MemberAdd => {
+        Rpc::LeaseLeases => LeaseLeasesRequest {}.encode_to_vec(),
+        Rpc::MemberAdd => {
             MemberAddRequest { peer_ur_ls: urls(input), is_learner: input.bool() }.encode_to_vec()
         }
-        Method::MemberRemove => MemberRemoveRequest { id: input.u64() }.encode_to_vec(),
-        Method::MemberUpdate => {
+        Rpc::MemberRemove => MemberRemoveRequest { id: input.u64() }.encode_to_vec(),
+        Rpc::MemberUpdate => {
             MemberUpdateRequest { id: input.u64(), peer_ur_ls: urls(input) }.encode_to_vec()
         }
-        Method::MemberList => MemberListRequest { linearizable: input.bool() }.encode_to_vec(),
-        Method::MemberPromote => MemberPromoteRequest { id: input.u64() }.encode_to_vec(),
-        Method::Alarm => alarm(input).encode_to_vec(),
-        Method::Status => StatusRequest {}.encode_to_vec(),
-        Method::Defragment => DefragmentRequest {}.encode_to_vec(),
-        Method::Hash => HashRequest {}.encode_to_vec(),
-        Method::HashKv => HashKvRequest { revision: input.number() }.encode_to_vec(),
-        Method::MoveLeader => MoveLeaderRequest { target_id: input.u64() }.encode_to_vec(),
-        Method::Downgrade => {
+        Rpc::MemberList => MemberListRequest { linearizable: input.bool() }.encode_to_vec(),
+        Rpc::MemberPromote => MemberPromoteRequest { id: input.u64() }.encode_to_vec(),
+        Rpc::Alarm => alarm(input).encode_to_vec(),
+        Rpc::Status => StatusRequest {}.encode_to_vec(),
+        Rpc::Defragment => DefragmentRequest {}.encode_to_vec(),
+        Rpc::Hash => HashRequest {}.encode_to_vec(),
+        Rpc::HashKv => HashKvRequest { revision: input.number() }.encode_to_vec(),
+        Rpc::MoveLeader => MoveLeaderRequest { target_id: input.u64() }.encode_to_vec(),
+        Rpc::Downgrade => {
             DowngradeRequest { action: input.number() as i32, version: text(input) }.encode_to_vec()
         }
-        Method::HealthCheck | Method::HealthWatch => {
+        Rpc::HealthCheck | Rpc::HealthWatch => {
             HealthCheckRequest { service: text(input) }.encode_to_vec()
         }
+        other => unreachable!("{other:?} is not fuzzed"),
     }
 }
 

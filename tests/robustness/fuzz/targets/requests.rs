@@ -2,12 +2,12 @@
 //!
 //! Input: a sequence of requests, each a method and either raw bytes or field values.
 
+use bramble_core::api::methods::{Mode, Rpc};
 use bramble_core::config::Url;
 use bramble_core::mvcc::RowFields;
 use bramble_core::pb::etcdserverpb::*;
 use bramble_core::pb::health::HealthCheckResponse;
 use bramble_core::pb::mvccpb::KeyValue;
-use bramble_core::rpc::services::{Kind, Method};
 use bytes::Bytes;
 use prost::Message;
 
@@ -19,8 +19,8 @@ pub fn run(data: &[u8]) {
     harness::with(|harness| {
         let mut input = Input::new(data);
         for _ in 0..16 {
-            let method = input.pick(&Method::ALL);
-            if method.path().2 != Kind::Unary || input.is_empty() {
+            let method = input.pick(super::messages::methods());
+            if !matches!(method.mode(), Mode::Unary | Mode::UnaryEncoded) || input.is_empty() {
                 continue;
             }
             let message = match input.bool() {
@@ -33,7 +33,7 @@ pub fn run(data: &[u8]) {
         for learner in members(harness).iter().filter(|member| member.is_learner) {
             let request = MemberRemoveRequest { id: learner.id };
             harness
-                .call_unary(Method::MemberRemove, request.encode_to_vec().into())
+                .call_unary(Rpc::MemberRemove, request.encode_to_vec().into())
                 .expect("a learner can be removed");
         }
         check_row_parser(input.rest());
@@ -42,7 +42,7 @@ pub fn run(data: &[u8]) {
 
 /// Builds a plausible membership request, since random bytes rarely form a member id or a URL.
 /// Returns `None` for other methods.
-fn membership_request(harness: &Harness, method: Method, input: &mut Input<'_>) -> Option<Vec<u8>> {
+fn membership_request(harness: &Harness, method: Rpc, input: &mut Input<'_>) -> Option<Vec<u8>> {
     let id = |input: &mut Input<'_>| {
         members(harness).get(usize::from(input.byte() % 3)).map_or(1, |member| member.id)
     };
@@ -65,24 +65,24 @@ fn membership_request(harness: &Harness, method: Method, input: &mut Input<'_>) 
     };
     let urls = |input: &mut Input<'_>| (0..input.byte() % 3).map(|_| url(input)).collect();
     Some(match method {
-        Method::MemberAdd => {
+        Rpc::MemberAdd => {
             MemberAddRequest { peer_ur_ls: urls(input), is_learner: true }.encode_to_vec()
         }
-        Method::MemberUpdate => {
+        Rpc::MemberUpdate => {
             MemberUpdateRequest { id: id(input), peer_ur_ls: urls(input) }.encode_to_vec()
         }
-        Method::MemberRemove => MemberRemoveRequest { id: id(input) }.encode_to_vec(),
-        Method::MemberPromote => MemberPromoteRequest { id: id(input) }.encode_to_vec(),
-        Method::MoveLeader => MoveLeaderRequest { target_id: id(input) }.encode_to_vec(),
+        Rpc::MemberRemove => MemberRemoveRequest { id: id(input) }.encode_to_vec(),
+        Rpc::MemberPromote => MemberPromoteRequest { id: id(input) }.encode_to_vec(),
+        Rpc::MoveLeader => MoveLeaderRequest { target_id: id(input) }.encode_to_vec(),
         _ => return None,
     })
 }
 
 /// Turns a member addition into a learner addition. A second voter that never starts would cost the
 /// cluster its quorum.
-fn force_learner(method: Method, message: Vec<u8>) -> Vec<u8> {
+fn force_learner(method: Rpc, message: Vec<u8>) -> Vec<u8> {
     let added =
-        (method == Method::MemberAdd).then(|| MemberAddRequest::decode(&*message).ok()).flatten();
+        (method == Rpc::MemberAdd).then(|| MemberAddRequest::decode(&*message).ok()).flatten();
     added
         .map_or(message, |request| MemberAddRequest { is_learner: true, ..request }.encode_to_vec())
 }
@@ -90,7 +90,7 @@ fn force_learner(method: Method, message: Vec<u8>) -> Vec<u8> {
 /// Lists the members and asserts that all their peer URLs are valid.
 fn members(harness: &Harness) -> Vec<Member> {
     let MemberListResponse { members, .. } = decode_canonical(
-        harness.call_unary(Method::MemberList, Bytes::new()).expect("MemberList succeeds"),
+        harness.call_unary(Rpc::MemberList, Bytes::new()).expect("MemberList succeeds"),
     );
     for Member { peer_ur_ls: urls, .. } in &members {
         assert!(
@@ -101,7 +101,7 @@ fn members(harness: &Harness) -> Vec<Member> {
     members
 }
 
-fn run_request(harness: &Harness, method: Method, message: Bytes) {
+fn run_request(harness: &Harness, method: Rpc, message: Bytes) {
     let before = writes(method).then(|| harness.state());
     match harness.call_unary(method, message.clone()) {
         Ok(response) => check_response(harness, method, &message, response),
@@ -119,23 +119,18 @@ fn run_request(harness: &Harness, method: Method, message: Bytes) {
 }
 
 /// Whether a successful call may change the store.
-fn writes(method: Method) -> bool {
+fn writes(method: Rpc) -> bool {
     matches!(
         method,
-        Method::Put
-            | Method::Txn
-            | Method::DeleteRange
-            | Method::LeaseRevoke
-            | Method::LeaseGrant
-            | Method::Compact
+        Rpc::Put | Rpc::Txn | Rpc::DeleteRange | Rpc::LeaseRevoke | Rpc::LeaseGrant | Rpc::Compact
     )
 }
 
 /// Asserts that a response has its method's type, is canonically encoded and is consistent with the
 /// request.
-fn check_response(harness: &Harness, method: Method, request: &Bytes, response: Bytes) {
+fn check_response(harness: &Harness, method: Rpc, request: &Bytes, response: Bytes) {
     match method {
-        Method::Range => {
+        Rpc::Range => {
             let request =
                 RangeRequest::decode(request.clone()).expect("the server accepted the request");
             let RangeResponse { kvs, more, count, .. } = decode_canonical(response);
@@ -147,7 +142,7 @@ fn check_response(harness: &Harness, method: Method, request: &Bytes, response: 
             assert!(count >= kvs.len() as i64);
             assert!(!request.keys_only || kvs.iter().all(|row| row.value.is_empty()), "keys only");
         }
-        Method::Put => {
+        Rpc::Put => {
             let request =
                 PutRequest::decode(request.clone()).expect("the server accepted the request");
             let response: PutResponse = decode_canonical(response);
@@ -158,7 +153,7 @@ fn check_response(harness: &Harness, method: Method, request: &Bytes, response: 
             let found = RangeRequest { key: request.key, ..RangeRequest::default() };
             let found: RangeResponse = decode_canonical(
                 harness
-                    .call_unary(Method::Range, found.encode_to_vec().into())
+                    .call_unary(Rpc::Range, found.encode_to_vec().into())
                     .expect("Range succeeds"),
             );
             let row = &found.kvs[0];
@@ -166,7 +161,7 @@ fn check_response(harness: &Harness, method: Method, request: &Bytes, response: 
             assert!(request.ignore_value || row.value == request.value, "the value is stored");
             assert!(request.ignore_lease || row.lease == request.lease, "the lease is attached");
         }
-        Method::DeleteRange => {
+        Rpc::DeleteRange => {
             let request = DeleteRangeRequest::decode(request.clone())
                 .expect("the server accepted the request");
             let response: DeleteRangeResponse = decode_canonical(response);
@@ -178,36 +173,34 @@ fn check_response(harness: &Harness, method: Method, request: &Bytes, response: 
             };
             let left: RangeResponse = decode_canonical(
                 harness
-                    .call_unary(Method::Range, left.encode_to_vec().into())
+                    .call_unary(Rpc::Range, left.encode_to_vec().into())
                     .expect("Range succeeds"),
             );
             assert_eq!(left.count, 0, "the deleted range is empty");
         }
-        Method::Txn => check(decode_canonical::<TxnResponse>(response)),
-        Method::Compact => check(decode_canonical::<CompactionResponse>(response)),
-        Method::LeaseGrant => {
+        Rpc::Txn => check(decode_canonical::<TxnResponse>(response)),
+        Rpc::Compact => check(decode_canonical::<CompactionResponse>(response)),
+        Rpc::LeaseGrant => {
             let response: LeaseGrantResponse = decode_canonical(response);
             assert!(response.id != 0 && response.ttl > 0, "{response:?}");
         }
-        Method::LeaseRevoke => check(decode_canonical::<LeaseRevokeResponse>(response)),
-        Method::LeaseTimeToLive => check(decode_canonical::<LeaseTimeToLiveResponse>(response)),
-        Method::LeaseLeases => check(decode_canonical::<LeaseLeasesResponse>(response)),
-        Method::MemberAdd => check(decode_canonical::<MemberAddResponse>(response)),
-        Method::MemberRemove => check(decode_canonical::<MemberRemoveResponse>(response)),
-        Method::MemberUpdate => check(decode_canonical::<MemberUpdateResponse>(response)),
-        Method::MemberList => check(decode_canonical::<MemberListResponse>(response)),
-        Method::MemberPromote => check(decode_canonical::<MemberPromoteResponse>(response)),
-        Method::Alarm => check(decode_canonical::<AlarmResponse>(response)),
-        Method::Status => check(decode_canonical::<StatusResponse>(response)),
-        Method::Defragment => check(decode_canonical::<DefragmentResponse>(response)),
-        Method::Hash => check(decode_canonical::<HashResponse>(response)),
-        Method::HashKv => check(decode_canonical::<HashKvResponse>(response)),
-        Method::MoveLeader => check(decode_canonical::<MoveLeaderResponse>(response)),
-        Method::Downgrade => check(decode_canonical::<DowngradeResponse>(response)),
-        Method::HealthCheck => check(decode_canonical::<HealthCheckResponse>(response)),
-        Method::RangeStream | Method::Watch | Method::LeaseKeepAlive | Method::HealthWatch => {
-            unreachable!("streams")
-        }
+        Rpc::LeaseRevoke => check(decode_canonical::<LeaseRevokeResponse>(response)),
+        Rpc::LeaseTimeToLive => check(decode_canonical::<LeaseTimeToLiveResponse>(response)),
+        Rpc::LeaseLeases => check(decode_canonical::<LeaseLeasesResponse>(response)),
+        Rpc::MemberAdd => check(decode_canonical::<MemberAddResponse>(response)),
+        Rpc::MemberRemove => check(decode_canonical::<MemberRemoveResponse>(response)),
+        Rpc::MemberUpdate => check(decode_canonical::<MemberUpdateResponse>(response)),
+        Rpc::MemberList => check(decode_canonical::<MemberListResponse>(response)),
+        Rpc::MemberPromote => check(decode_canonical::<MemberPromoteResponse>(response)),
+        Rpc::Alarm => check(decode_canonical::<AlarmResponse>(response)),
+        Rpc::Status => check(decode_canonical::<StatusResponse>(response)),
+        Rpc::Defragment => check(decode_canonical::<DefragmentResponse>(response)),
+        Rpc::Hash => check(decode_canonical::<HashResponse>(response)),
+        Rpc::HashKv => check(decode_canonical::<HashKvResponse>(response)),
+        Rpc::MoveLeader => check(decode_canonical::<MoveLeaderResponse>(response)),
+        Rpc::Downgrade => check(decode_canonical::<DowngradeResponse>(response)),
+        Rpc::HealthCheck => check(decode_canonical::<HealthCheckResponse>(response)),
+        other => unreachable!("{other:?} is a stream, or is not fuzzed"),
     }
 }
 

@@ -5,7 +5,9 @@ use std::io::{Read, Write};
 use std::path::Path;
 use std::sync::LazyLock;
 
-use bramble_core::backup::{RestoreOptions, SnapshotStatus, restore};
+use bramble_core::backup::{
+    Backup, Identities, OpenError, ReadOptions, RestoreOptions, SnapshotStatus, restore,
+};
 use bramble_core::config::{self, Command, Config, Program};
 use bramble_core::host::Host;
 use bramble_core::server::Tuning;
@@ -80,7 +82,11 @@ fn restore_file(bytes: &[u8], dir: &Path, config: &Config) -> bool {
     fs::write(&path, bytes).unwrap();
     let mut options = RestoreOptions::default();
     options.skip_hash_check = true;
-    let restored = restore(&path, config, options, &|_, _, _| {});
+    let open = |options: ReadOptions<'_>| {
+        Backup::open(&path, options, &|_, _, _| {}).map_err(OpenError::into_fault)
+    };
+    let restored =
+        restore("snapshot", &open, &Identities::default(), config, options, &|_, _, _| {});
     assert_eq!(config.data_dir.exists(), restored.is_ok());
     if let (Ok(status), Ok(restored)) = (SnapshotStatus::read(&path, &|_, _, _| {}), &restored) {
         assert!(

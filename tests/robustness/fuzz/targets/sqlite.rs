@@ -4,9 +4,10 @@ use std::fs;
 use std::io::Read;
 use std::sync::LazyLock;
 
+use bramble_core::backup::Identities;
 use bramble_core::config::{self, Command, Program};
 use bramble_core::host::Host;
-use bramble_core::migrate::{Options, migrate, migrate_current_state};
+use bramble_core::migrate::{History, Options, migrate};
 use bramble_core::server::Tuning;
 use bramble_core::server::stepped::{Discovery, Stepped};
 
@@ -47,8 +48,8 @@ pub fn run(bytes: &[u8]) {
         panic!("the flags are valid")
     };
     let options = Options { from: dir.path().join("state.db"), ..Options::default() };
-    let convert = if mode & 8 == 0 { migrate } else { migrate_current_state };
-    match convert(&options, &config, &|_, _, _| {}) {
+    let history = if mode & 8 == 0 { History::Keep } else { History::Drop };
+    match migrate(&options, &Identities::default(), history, &config, &|_, _, _| {}) {
         Ok(_) => {
             _ = Stepped::start(&config, &Host::real(), Tuning::default(), Discovery::EMPTY)
                 .expect("the member starts")

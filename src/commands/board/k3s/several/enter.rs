@@ -134,8 +134,9 @@ pub fn convert(record: &mut Handover) -> Result<()> {
     let convert = |from: PathBuf, config: &Config| {
         enter::convert(&from, History::Keep, config, &|_, _, _| {})
     };
-    let member =
-        Config { data_dir: scratch.0.join("converted"), wal_dir: None, ..service.restore_config() };
+    let mut member = service.restore_config();
+    member.data_dir = scratch.0.join("converted");
+    member.wal_dir = None;
     let (revision, keys) = convert(settings.server_dir().join("db/etcd"), &member)?;
     if convert(scratch.save(&member)?, &service.restore_config())? != (revision, keys) {
         return Err(failure("the new store differs from etcd's data"));

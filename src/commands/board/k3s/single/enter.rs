@@ -250,9 +250,7 @@ pub fn convert(
     progress: Progress<'_>,
 ) -> Result<(i64, usize)> {
     let options = Options { from: from.to_owned(), ..Options::default() };
-    match migrate::migrate_with(&options, &Identities::default(), history, config, progress)?
-        .outcome
-    {
+    match migrate::migrate(&options, &Identities::default(), history, config, progress)?.outcome {
         Outcome::Migrated { revision, keys, .. } => Ok((revision, keys)),
         _ => Err(failure("another command has filled the store meanwhile")),
     }

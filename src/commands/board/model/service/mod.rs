@@ -280,15 +280,12 @@ impl Service {
     /// The configuration with which to restore a backup: a new cluster of this member alone. The
     /// random token gives it ids that no member of an earlier cluster accepts.
     pub fn restore_config(&self) -> Config {
-        Config {
-            initial_cluster: vec![(
-                self.config.name.clone(),
-                self.config.initial_advertise_peer_urls.clone(),
-            )],
-            initial_cluster_token: format!("{:x}", OsRandom::new().next_u64()),
-            join_existing: false,
-            ..Config::clone(&self.config)
-        }
+        let mut config = Config::clone(&self.config);
+        config.initial_cluster =
+            vec![(config.name.clone(), config.initial_advertise_peer_urls.clone())];
+        config.initial_cluster_token = format!("{:x}", OsRandom::new().next_u64());
+        config.join_existing = false;
+        config
     }
 
     /// Fails while other boards run a cluster that has a quorum, or is about to.
