@@ -33,9 +33,8 @@
 //!   has lacked a leader for 4 s.
 //! - **When is a connection cut?** After 4 s without a byte from the target; if the access policies
 //!   come to differ; at this process's exit.
-//! - **What if the target cannot drain it?** It stays relayed until either side closes. A target of
-//!   release 0.6 is also cut after 4 s without a leader. That release lacks the request, and NAT
-//!   between the members hides the connection's address.
+//! - **What if the target cannot drain it,** because NAT between the members hides the connection's
+//!   address? It stays relayed until either side closes.
 //! - **How much memory?** The kernel's socket buffers, set to 128 KiB each. A relayed connection
 //!   counts twice towards the connection limit. Bytes are peeked, and consumed only once the other
 //!   side has taken them.

@@ -31,7 +31,7 @@ const LOOKUP_WAIT: Duration = Duration::from_secs(1);
 /// The meaning of one answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
-    /// The member has another cluster, other demands of its clients, or an earlier release.
+    /// The member has another cluster, or other demands of its clients.
     Incompatible,
     OutOfService,
     Leaderless,
@@ -146,7 +146,7 @@ impl Targets {
                 if verdict == Verdict::Leaderless { leaderless_answers + 1 } else { 0 };
             let is_stranded = leaderless_answers > MAX_LEADERLESS_ANSWERS;
             let is_unusable = is_stranded || verdict == Verdict::OutOfService;
-            let must_cut = verdict == Verdict::Incompatible || is_stranded && !offer.can_drain;
+            let must_cut = verdict == Verdict::Incompatible;
             if let Some(target) = known {
                 target.mark_alive();
                 if is_unusable || must_cut {
@@ -155,7 +155,7 @@ impl Targets {
                 if must_cut {
                     target.cut();
                     *known = None;
-                } else if offer.can_drain && (is_unusable || self.lock().is_recalling) {
+                } else if is_unusable || self.lock().is_recalling {
                     question.drain = target.next_to_drain();
                 }
             }

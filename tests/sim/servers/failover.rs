@@ -333,22 +333,11 @@ fn leader_with_a_blocked_event_loop_has_the_election_timeout() {
 }
 
 #[test]
-fn upgraded_followers_keep_a_leader_of_the_first_release() {
-    let mut world = World::calm(1, 3, &[Timing::FirstRelease]);
-    let leader = world.leader();
-    let term = world.highest_term();
-    world.followers().into_iter().for_each(|id| world.restart_with(id, Timing::Default));
-    world.pause(leader, 3 * SECOND);
-    world.pass(10 * SECOND);
-    assert_eq!(world.highest_term(), term);
-}
-
-#[test]
-fn follower_of_the_first_release_only_delays_the_election() {
+fn follower_without_fast_failover_only_delays_the_election() {
     let mut world = World::calm(1, 3, &[Timing::Default]);
     let leader = world.leader();
     let followers = world.followers();
-    world.restart_with(followers[0], Timing::FirstRelease);
+    world.restart_with(followers[0], Timing::Explicit);
     world.pass(15 * SECOND);
     world.pause(leader, 60 * SECOND);
     assert!(world.put(followers[1]) < 7 * SECOND);

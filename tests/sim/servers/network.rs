@@ -209,11 +209,6 @@ impl World {
         };
         self.facts.coverage.hit("a peer request is delivered");
         let from = self.machines[&by.id].member.expect("the member has started");
-        let question = if self.timings[&to] == Timing::FirstRelease {
-            as_first_release(question)
-        } else {
-            question
-        };
         let response = Box::pin(async move { handle.handle_peer_request(from, question).await });
         let machine = self.machines.get_mut(&to).expect("the machine exists");
         machine.advance_clock(self.now);
@@ -388,12 +383,6 @@ impl World {
         let views = machine.bootstrap_query.take().expect("just used").reported;
         if reported.is_ok() || machine.has_state { Poll::Ready(views) } else { Poll::Pending }
     }
-}
-
-/// Removes the fields for failover, which release 0.1.0 ignores.
-fn as_first_release(question: Bytes) -> Bytes {
-    let question: PeerQuestion = prost::Message::decode(question).expect("a peer request");
-    prost::Message::encode_to_vec(&PeerQuestion { probe: false, term: 0, ..question }).into()
 }
 
 fn query_peer(handle: Handle) -> PendingClusterState {

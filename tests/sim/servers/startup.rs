@@ -102,9 +102,6 @@ impl World {
         {
             return None;
         }
-        if self.timings[&to] == Timing::FirstRelease {
-            return Some(Bytes::new());
-        }
         let mut response = pin!(handle.handle_peer_request(from, request.question));
         loop {
             if let Poll::Ready(response) =

@@ -15,9 +15,6 @@ pub enum Timing {
     Short,
     /// The default timeouts as flags, which turns fast failover off.
     Explicit,
-    /// Like [`Timing::Explicit`]. The member also ignores the fields of peer requests that release
-    /// 0.1.0 does not know.
-    FirstRelease,
 }
 
 /// The timings from which the members of a run are drawn.
@@ -25,7 +22,7 @@ pub const MIXES: [&[Timing]; 4] = [
     &[Timing::Default],
     &[Timing::Default],
     &[Timing::Short],
-    &[Timing::Default, Timing::Short, Timing::FirstRelease],
+    &[Timing::Default, Timing::Short, Timing::Explicit],
 ];
 
 impl Timing {
@@ -43,9 +40,7 @@ impl Timing {
         let flags: &[&str] = match self {
             Timing::Default => &[],
             Timing::Short => &["--heartbeat-interval=200", "--election-timeout=1000"],
-            Timing::Explicit | Timing::FirstRelease => {
-                &["--heartbeat-interval=500", "--election-timeout=5000"]
-            }
+            Timing::Explicit => &["--heartbeat-interval=500", "--election-timeout=5000"],
         };
         let flags: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
         let Ok(Command::Serve(parsed)) = read(Program::Bramble, &flags, &[]) else {

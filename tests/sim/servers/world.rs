@@ -148,12 +148,7 @@ impl World {
         let members = [1, 3, 3, 3, 5][rng.below(5) as usize];
         let mut world = World::idle(seed, members, MIXES[rng.below(MIXES.len() as u64) as usize]);
         world.plan = FaultPlan::new(&mut rng);
-        if members > 1
-            && world.plan.corrupts
-            && !world.plan.changes
-            && !world.mix.contains(&Timing::FirstRelease)
-            && rng.permille(700)
-        {
+        if members > 1 && world.plan.corrupts && !world.plan.changes && rng.permille(700) {
             world.plan.witness = Some(rng.between(1, members + 1));
             world.shorten_and_separate_wals();
         }

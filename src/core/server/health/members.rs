@@ -94,7 +94,7 @@ pub(crate) struct Contact {
     pub silence: Duration,
     /// Whether it has answered since this member started.
     pub has_answered: bool,
-    /// Bramble's version; `None` if it has not answered, or runs a release that does not tell.
+    /// Bramble's version; `None` if it has not answered.
     pub version: Option<String>,
     /// The committed entries that it had not applied at its last answer. `None` like `version`.
     pub lag_entries: Option<u64>,
@@ -105,7 +105,7 @@ pub(crate) struct Contact {
     pub can_send_state: bool,
     pub applies_cleanup: bool,
     pub defrag: DefragPhase,
-    /// `None` if it has not answered, or runs a release that does not tell.
+    /// `None` if it has not answered.
     pub protection: Option<Protection>,
     pub applied: u64,
     pub is_unavailable: bool,
@@ -206,8 +206,7 @@ impl MemberTracker {
         tracked.is_asked = false;
         tracked.is_answering = answer.is_some();
         let Some(answer) = answer else { return };
-        let is_known = !answer.version.is_empty();
-        if !is_known || answer.applied >= tracked.target.0 {
+        if answer.applied >= tracked.target.0 {
             tracked.target = (committed, now);
         }
         tracked.heard_at = now;
@@ -215,7 +214,7 @@ impl MemberTracker {
         tracked.contact = Contact {
             silence: Duration::ZERO,
             has_answered: true,
-            lag_entries: is_known.then(|| committed.saturating_sub(answer.applied)),
+            lag_entries: Some(committed.saturating_sub(answer.applied)),
             lag_time: now.saturating_sub(tracked.target.1),
             is_disk_stalled: answer.is_disk_stalled,
             is_disk_full: answer.is_disk_full,
@@ -235,7 +234,7 @@ impl MemberTracker {
                 .or(answer.campaign_term.map(Term)),
             uncommitted: answer.uncommitted,
             waiting: None,
-            version: is_known.then_some(answer.version),
+            version: Some(answer.version),
         };
     }
 

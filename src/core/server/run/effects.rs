@@ -112,9 +112,6 @@ impl EventLoop {
 
     fn on_leadership_changed(&mut self, leadership: Leadership) {
         self.leader.on_changed(leadership, &self.core);
-        if self.failover.follows_first_release() {
-            self.leader.on_first_release_leader_lost();
-        }
         self.failover.on_leadership_changed(self.now(), &self.core);
         self.forwarding.on_leader_changed(leadership.leader);
         self.transfer.poll(self.now(), &self.core);

@@ -17,8 +17,7 @@
 //!   unless it transfers its leadership first (`transfer.rs`).
 //!
 //! To detect silence, each follower probes a quiet leader ten times a second, unless its flags turn
-//! that off (`docs/clustering.md`). Fast failover needs a majority of members that probe, and a
-//! leader that responds to probes.
+//! that off (`docs/clustering.md`). Fast failover needs a majority of members that probe.
 //!
 //! A member without a leader also starts an election 200 ms after a voter has connected to it, so a
 //! returning quorum waits for no timeout. In that time, a working leader connects too, and its
@@ -60,7 +59,7 @@ const UNDIALABLE_DELAY: Duration = Duration::from_secs(1);
 const PROBE: u64 = 1 << 63;
 
 pub(super) struct Failover {
-    /// If false, each leader is probed only once, to learn what it supports.
+    /// If false, no leader is probed.
     is_enabled: bool,
     election_timeout: Duration,
     state: State,
@@ -88,8 +87,6 @@ enum State {
         leader: MemberId,
         silent_intervals: u32,
     },
-    /// The leader runs release 0.1.0, which cannot say whether it still leads.
-    FollowingFirstRelease,
     /// There is no leader, and an early election runs until this time.
     Electing(Duration),
 }
@@ -118,30 +115,25 @@ impl Failover {
         self.due
     }
 
-    pub fn follows_first_release(&self) -> bool {
-        self.state == State::FollowingFirstRelease
-    }
-
     /// Handles a new term or leader.
     pub fn on_leadership_changed(&mut self, now: Duration, core: &Core) {
         if core.leader().is_some() {
             self.ignoring_since = None;
         }
         self.state = match (core.leader(), self.state) {
+            _ if !self.is_enabled => State::Idle,
             (Some(leader), _) if leader == core.id() => State::Leading,
             // A late message has restored a suspected leader. If that leader is dead, no probe will
             // succeed.
-            (Some(leader), _) if self.is_enabled && self.probed_term == Some(core.term()) => {
+            (Some(leader), _) if self.probed_term == Some(core.term()) => {
                 State::Watching { leader, silent_intervals: 0 }
             }
             (Some(leader), _) => State::Connecting(leader),
             (None, State::Electing(_)) => return,
-            (None, State::Leading | State::Connecting(_) | State::Watching { .. })
-                if self.is_enabled =>
-            {
+            (None, State::Leading | State::Connecting(_) | State::Watching { .. }) => {
                 self.electing(now)
             }
-            (None, _) => State::Idle,
+            (None, State::Idle) => State::Idle,
         };
         self.due = match self.state {
             State::Idle | State::Leading => Duration::MAX,
@@ -231,40 +223,29 @@ impl Failover {
             }
             State::Electing(until) if now < *until => core.hasten_election(),
             State::Electing(_) => (self.state, self.due) = (State::Idle, Duration::MAX),
-            State::Idle | State::Leading | State::FollowingFirstRelease => self.due = Duration::MAX,
+            State::Idle | State::Leading => self.due = Duration::MAX,
         }
     }
 
-    /// Handles the outcome of a probe. Returns true if the leader of the current term has
-    /// responded, and so shown that it checks the term of forwarded proposals.
+    /// Handles the outcome of a probe.
     pub fn on_response(
         &mut self,
         number: u64,
         response: Result<Bytes, NoResponse>,
         core: &mut Core,
-    ) -> bool {
+    ) {
         let is_current = number & !PROBE == core.term().0;
-        let (Ok(bytes), true) = (response, is_current) else { return false };
-        let response = decode_response(bytes);
+        let (Ok(bytes), true) = (response, is_current) else { return };
         self.is_refused =
-            !response.as_ref().is_ok_and(|response| response.leader_term == core.term().0);
-        let Ok(response) = response else { return false };
-        if response.leader_term == 0 && matches!(self.state, State::Connecting(_)) {
-            self.state = State::FollowingFirstRelease;
-        }
-        if response.leader_term == 0 || response.leader_term != core.term().0 {
-            return false;
+            !decode_response(bytes).is_ok_and(|response| response.leader_term == core.term().0);
+        if self.is_refused {
+            return;
         }
         if let State::Connecting(leader) | State::Watching { leader, .. } = self.state {
-            self.state = if self.is_enabled {
-                State::Watching { leader, silent_intervals: 0 }
-            } else {
-                State::Idle
-            };
+            self.state = State::Watching { leader, silent_intervals: 0 };
         }
         self.probed_term = Some(core.term());
         core.trust_leader();
-        true
     }
 }
 

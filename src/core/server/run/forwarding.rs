@@ -13,9 +13,8 @@
 //!
 //! A silent leader reports nothing, so the follower fences its proposals. Once the follower has
 //! applied an entry of a later term, those that it has not seen are lost, and it sends them again.
-//! It does not if it has installed a snapshot meanwhile, or if the leader's response to a probe has
-//! not shown that it supports the fence. Other requests for the leader, except membership changes,
-//! are idempotent and go to the new leader at once.
+//! It does not if it has installed a snapshot meanwhile. Other requests for the leader, except
+//! membership changes, are idempotent and go to the new leader at once.
 //!
 //! Reads get their read index from Raft and are served locally. Without a leader, reads and writes
 //! wait, so clients notice an election only if it outlasts their deadline. Watches are fed by local
@@ -57,8 +56,6 @@ pub(super) struct Forwarding {
     last_number: u64,
     /// Backoff after the supposed leader rejected a request or was unreachable.
     not_before: Duration,
-    /// The latest term whose leader is known to support fenced proposals.
-    fenced_term: Option<Term>,
     /// The term of the last applied entry.
     applied_term: Term,
 }
@@ -231,7 +228,7 @@ impl Forwarding {
 
     /// Marks the next batch of proposals as sent in the next peer request, and returns their data
     /// and ids.
-    fn next_batch(&mut self, fence: Option<Term>) -> (Vec<Bytes>, Vec<u64>) {
+    fn next_batch(&mut self, fence: Term) -> (Vec<Bytes>, Vec<u64>) {
         let mut proposals = Vec::new();
         let mut ids = Vec::new();
         let mut bytes = 0;
@@ -244,8 +241,10 @@ impl Forwarding {
             bytes += proposal.data.len();
             proposals.push(proposal.data.clone());
             ids.push(proposal.id);
-            self.sent
-                .insert(proposal.id, Sent { at, proposal, number: self.last_number + 1, fence });
+            self.sent.insert(
+                proposal.id,
+                Sent { at, proposal, number: self.last_number + 1, fence: Some(fence) },
+            );
         }
         (proposals, ids)
     }
@@ -272,11 +271,6 @@ impl Forwarding {
                 pending => drop(self.in_flight.insert(number, pending)),
             }
         }
-    }
-
-    /// Records that the leader of `term` supports fenced proposals.
-    pub fn enable_fence(&mut self, term: Term) {
-        self.fenced_term = Some(term);
     }
 
     /// Requeues the proposals that were fenced to a term before `applied_term`. Terms in the log
@@ -306,10 +300,8 @@ impl Forwarding {
 
     /// Sends all queued proposals and requests to another member that is the leader of `term`.
     pub fn send_all(&mut self, leader: MemberId, term: Term, peers: &mut dyn PeerIo) {
-        let fence = self.fenced_term.filter(|fenced| *fenced == term);
-        let term = fence.map_or(0, |fence| fence.0);
         while !self.waiting.is_empty() {
-            let (proposals, ids) = self.next_batch(fence);
+            let (proposals, ids) = self.next_batch(term);
             if ids.is_empty() {
                 break;
             }
@@ -317,7 +309,11 @@ impl Forwarding {
             peers.request(
                 leader,
                 number,
-                encode_request(&PeerQuestion { proposals, term, ..PeerQuestion::default() }),
+                encode_request(&PeerQuestion {
+                    proposals,
+                    term: term.0,
+                    ..PeerQuestion::default()
+                }),
             );
         }
         for request in std::mem::take(&mut self.unsent) {

@@ -19,9 +19,6 @@ const LEADER_LOSS_TIMEOUTS: u32 = 3;
 /// protocol, so members may have different timeouts. The difference allows for clock drift.
 const RENEWAL_WINDOW: Duration = Duration::from_millis(200);
 const MIN_LEASE_EXTENSION: Duration = Duration::from_millis(300);
-/// How long a partitioned leader of release 0.1.0 may go on renewing leases: two of its default
-/// election timeouts.
-const FIRST_RELEASE_RENEWALS: Duration = Duration::from_secs(10);
 
 /// The leader-related state that the server keeps outside the Raft core.
 pub(super) struct LeaderState {
@@ -35,8 +32,6 @@ pub(super) struct LeaderState {
     leader_since: Option<Duration>,
     /// Requests waiting for this leader to be established, with their start times.
     waiters: Vec<(Duration, Responder<()>)>,
-    /// Until when an earlier leader that runs release 0.1.0 may renew leases.
-    foreign_renewals_until: Duration,
 }
 
 impl LeaderState {
@@ -48,7 +43,6 @@ impl LeaderState {
             leaderless_since: None,
             leader_since: None,
             waiters: Vec::new(),
-            foreign_renewals_until: Duration::ZERO,
         }
     }
 
@@ -100,17 +94,10 @@ impl LeaderState {
         self.shared.raft.extend_fresh_until(started + RENEWAL_WINDOW);
     }
 
-    /// Records the loss of a leader that does not keep to [`RENEWAL_WINDOW`].
-    pub fn on_first_release_leader_lost(&mut self) {
-        self.foreign_renewals_until = self.now() + FIRST_RELEASE_RENEWALS;
-    }
-
     /// The time that a new leader adds to every lease. Clients could not renew while there was no
     /// leader, or they renewed at the old one after it was replaced.
     fn lease_extension(&self) -> Duration {
-        (self.election_timeout * 2)
-            .max(MIN_LEASE_EXTENSION)
-            .max(self.foreign_renewals_until.saturating_sub(self.now()))
+        (self.election_timeout * 2).max(MIN_LEASE_EXTENSION)
     }
 
     /// Establishes this leader once it has applied an entry of its own term.

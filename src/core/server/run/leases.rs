@@ -7,9 +7,7 @@
 //! A leader that is not the only voter acknowledges a renewal only within 200 ms of starting a
 //! round of heartbeats that a quorum has confirmed, and starts a round if there is none. Any
 //! successor is elected after that start, so its extension covers the renewal whatever timeouts the
-//! two have, unless it runs 0.1.0 with an election timeout under 150 ms. A leader that runs 0.1.0
-//! renews for up to 6.5 s after a partition with default flags; a member that has followed one
-//! therefore extends leases to at least 10 s after losing it.
+//! two have.
 
 use std::time::Duration;
 

@@ -380,9 +380,7 @@ impl EventLoop {
                 self.revoke_waiters.add(lease, self.now(), responder)
             }
             Input::PeerResponse(number, response) if Failover::is_probe(number) => {
-                if self.failover.on_response(number, response, &mut self.core) {
-                    self.forwarding.enable_fence(self.core.term());
-                }
+                self.failover.on_response(number, response, &mut self.core)
             }
             Input::PeerResponse(number, response) => {
                 let retry_at = self.now() + self.settings.tick;

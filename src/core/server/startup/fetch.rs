@@ -25,7 +25,7 @@
 //! If the newer disk of an outdated member returns, that is then the outdated one, and catches up
 //! in the same way.
 //!
-//! If the others have a quorum but run a release before 0.4, or if the disk cannot hold a second
+//! If the others have a quorum, but no state of theirs is usable or the disk cannot hold a second
 //! checkpoint beside a corrupt one, the member is replaced instead.
 
 use std::sync::Arc;
@@ -60,7 +60,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(1800);
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fetched {
     Installed,
-    /// The other members have a quorum, but this repair is impossible: they run an earlier release,
+    /// The other members have a quorum, but this repair is impossible: none has a usable state,
     /// or the disk cannot hold two checkpoints.
     NeedsReplacement,
 }
@@ -122,8 +122,6 @@ impl Fetcher<'_> {
             } else {
                 MAX_REPAIRS_FOR_QUORUM
             })?;
-        } else if has_quorum && survey.peers.iter().any(|(_, report)| report.is_none()) {
-            return Ok(Fetched::NeedsReplacement);
         } else if self.forgotten.is_none() {
             self.forgotten = Some(self.bound_promises(&survey)?);
         }
@@ -156,8 +154,7 @@ impl Fetcher<'_> {
         let others =
             survey.members.iter().filter(|other| other.id.0 != self.log.identity.member_id);
         for member in others.filter(|other| !other.learner || other.has_started()) {
-            let Some((_, Some(report))) =
-                survey.peers.iter().find(|(peer, _)| peer.id == member.id)
+            let Some((_, report)) = survey.peers.iter().find(|(peer, _)| peer.id == member.id)
             else {
                 let why = format!(
                     "It needs its current disk, or a response from every member, and {} sends none",
@@ -183,7 +180,7 @@ impl Fetcher<'_> {
         &self,
         survey: &'s Survey,
     ) -> Result<Option<(&'s Member, LogReport)>, Obstacle> {
-        let reports = || survey.peers.iter().filter_map(|(peer, report)| Some((peer, (*report)?)));
+        let reports = || survey.peers.iter().map(|(peer, report)| (peer, *report));
         let usable = reports()
             .filter(|(_, report)| self.is_usable(self.log.fit_of(report), report.applied.id()));
         if let Some(donor) = usable.max_by_key(|(_, report)| report.applied.index) {
@@ -200,15 +197,15 @@ impl Fetcher<'_> {
         }
         // A leader that has restarted since its view may not have applied its log again.
         let is_current = |report: &LogReport| report.applied.index >= survey.view.applied;
-        if survey.peers.iter().any(|(peer, report)| {
-            survey.leader() == Some(peer) && report.as_ref().is_none_or(is_current)
-        }) {
+        if survey
+            .peers
+            .iter()
+            .any(|(peer, report)| survey.leader() == Some(peer) && is_current(report))
+        {
             return Ok(None);
         }
-        let why = format!(
-            "It needs a peer with release 0.4 or later that has reached index {}",
-            self.log.base().index.max(1)
-        );
+        let why =
+            format!("It needs a peer that has reached index {}", self.log.base().index.max(1));
         Err(self.waiter.unavailable(&why, &Remedy::StartOthers))
     }
 

@@ -67,8 +67,8 @@ pub(super) struct Survey {
     pub view: ClusterState,
     /// The members in that view.
     pub members: Vec<Member>,
-    /// The other members that have responded, with their logs. A release before 0.4 reports none.
-    pub peers: Vec<(Member, Option<LogReport>)>,
+    /// The other members that have responded, with their logs.
+    pub peers: Vec<(Member, LogReport)>,
 }
 
 impl Survey {
@@ -211,21 +211,10 @@ impl<'a> Waiter<'a> {
             .collect();
         let request = RepairRequest { log: Some(self.query()), chunk: None };
         let responses = self.io.broadcast(own, &others, request.encode_to_vec().into());
-        let peers =
-            others.into_iter().zip(responses).filter_map(|(member, response)| {
-                match response.ok()? {
-                    bytes if bytes.is_empty() => Some((member, None)),
-                    bytes => Some((
-                        member,
-                        Some(
-                            RepairResponse::decode(bytes)
-                                .ok()?
-                                .log
-                                .filter(LogReport::is_in_range)?,
-                        ),
-                    )),
-                }
-            });
+        let peers = others.into_iter().zip(responses).filter_map(|(member, response)| {
+            let report = RepairResponse::decode(response.ok()?).ok()?.log?;
+            report.is_in_range().then_some((member, report))
+        });
         Ok(Survey { view, members, peers: peers.collect() })
     }
 

@@ -221,11 +221,7 @@ pub fn versions(health: &Health) -> Vec<Finding> {
         return Vec::new();
     }
     let describe = |member: &MemberHealth| {
-        format!(
-            "{} runs {}",
-            member.label(),
-            member.contact.version.as_deref().unwrap_or("an earlier release")
-        )
+        format!("{} runs {}", member.label(), member.contact.version.as_deref().unwrap_or_default())
     };
     let versions = answering().map(describe).collect::<Vec<_>>().join(", ");
     let message = format!(
