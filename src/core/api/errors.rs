@@ -73,26 +73,9 @@ impl From<AuthError> for Status {
             AuthError::VerifyOnly => {
                 (Unknown, "auth: token signing attempted with verify-only key")
             }
-
-            AuthError::MemberTooOld(id) => {
-                return unsupported_by(id, "runs a release without it: upgrade");
-            }
-            AuthError::MemberUnreachable(id) => {
-                return unsupported_by(
-                    id,
-                    "is unreachable and may run a release without it: start",
-                );
-            }
         };
         Status { code, message: Cow::Borrowed(message) }
     }
-}
-
-fn unsupported_by(member: u64, cause_and_remedy: &str) -> Status {
-    let message = format!(
-        "bramble: cannot set up authentication: member {member:x} {cause_and_remedy} or remove that member"
-    );
-    Status::new(Code::FailedPrecondition, message)
 }
 
 /// The match is exhaustive so that a new error does not compile until it has a code and a text.

@@ -45,8 +45,4 @@ pub enum AuthError {
     PermissionNotGranted,
     /// The change would lock root out, or grants an empty range.
     InvalidManagement,
-    /// The member with this id runs a release without auth.
-    MemberTooOld(u64),
-    /// The member with this id did not say whether it supports auth.
-    MemberUnreachable(u64),
 }

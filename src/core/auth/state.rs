@@ -7,8 +7,7 @@
 //! are not logged. Bramble adds field 100 to the header (`requires_root`) and to the Authenticate
 //! entry (the digest). Entries hold password hashes, never passwords.
 //!
-//! The state is *used* once any change has taken effect. Until then it is not stored, and a change
-//! without effect is answered without an entry, so release 0.1.0 can still open the store.
+//! The state is *used* once any change has taken effect. Until then it is not stored.
 //! `docs/internals/formats.md` has its form in a checkpoint, a Raft snapshot and a backup.
 
 use std::collections::BTreeMap;

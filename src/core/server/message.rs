@@ -76,8 +76,6 @@ pub(super) enum Input {
     TransferLeadership(Option<MemberId>, Responder<()>),
     /// Send an encoded peer request to the leader.
     ForwardToLeader(Bytes, Responder<PeerAnswer>),
-    /// Send an encoded peer request to this member, once.
-    AskPeer(MemberId, Bytes, Responder<PeerAnswer>),
     /// Respond once this leader has applied an entry of its term, or with `NotLeader`.
     AwaitLeadership(Responder<()>),
     /// Another member reports that its disk is full.

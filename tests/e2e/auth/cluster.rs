@@ -1,6 +1,8 @@
 //! Auth with several members. One voter and its learners need no elections, so nothing is retried
 //! there.
 
+use bramble::pb::etcdserverpb::AuthUserListRequest;
+
 use super::*;
 use crate::support::cluster::members::{Address, Cluster, name, until_slowly};
 use crate::support::{Status, under_test};
@@ -8,9 +10,7 @@ use crate::support::{Status, under_test};
 /// The outcome of a request, which is repeated while leadership changes.
 #[track_caller]
 fn settled<R: Unary>(client: &Client, request: &R) -> Result<R::Response, Status> {
-    let is_transient = |status: &Status| {
-        status.code == Code::Unavailable || status.message.contains("unreachable")
-    };
+    let is_transient = |status: &Status| status.code == Code::Unavailable;
     until_slowly(R::PATH, || {
         Some(client.try_call(request)).filter(|outcome| !outcome.as_ref().is_err_and(is_transient))
     })
@@ -66,21 +66,15 @@ fn new_member_gets_auth_from_a_raft_snapshot_and_keeps_it() {
 }
 
 #[test]
-fn first_auth_change_waits_for_every_member() {
-    let mut cluster = Cluster::of(under_test(), 1, &[]);
-    let learner = cluster.prepare(Address::free());
-    cluster.join(learner, true);
-    cluster.kill(learner);
-    let refusal = cluster.server(0).client().fail(&role_add("first"));
-    assert_eq!(refusal.code, Code::FailedPrecondition);
-    assert!(
-        refusal.message.contains(&format!("member {:x} is unreachable", cluster.id(learner))),
-        "{refusal:?}"
-    );
-    cluster.spawn(learner);
-    ensure(&cluster.server(0).client(), &role_add("first"));
-    cluster.kill(learner);
-    cluster.server(0).client().call(&role_add("second"));
+fn first_user_is_added_while_a_member_is_down() {
+    let mut cluster = Cluster::of(under_test(), 3, &["--bcrypt-cost=4"]);
+    let absent = cluster.follower();
+    cluster.kill(absent);
+    let client = cluster.server(cluster.leader()).client();
+    ensure(&client, &user_add("first", "secret"));
+    cluster.spawn(absent);
+    let listed = cluster.call_with_retry(absent, &AuthUserListRequest {});
+    assert_eq!(listed.users, ["first"]);
 }
 
 #[test]

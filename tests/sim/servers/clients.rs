@@ -471,12 +471,8 @@ impl Request {
                 facts.auth.check_denial(claim, error)?;
                 facts.history.refuse(self.operation)
             }
-            // A random change may not fit the current users and roles, and the first needs every
-            // member.
-            (
-                None,
-                AuthError::UserNotFound | AuthError::RoleNotFound | AuthError::MemberUnreachable(_),
-            ) => Ok(()),
+            // A random change may not fit the current users and roles.
+            (None, AuthError::UserNotFound | AuthError::RoleNotFound) => Ok(()),
             (None, AuthError::RoleNotGranted | AuthError::PermissionNotGranted) => Ok(()),
             (None, error) => Err(format!("the trusted caller is denied with {error:?}")),
         }

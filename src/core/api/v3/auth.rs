@@ -15,10 +15,6 @@ use crate::server::RequestError;
 
 /// Longest name of a user or role, in bytes. Names are keys in a backup, and this is bbolt's limit.
 const MAX_NAME_BYTES: usize = 32_768;
-/// How long a cluster's first change waits for an unreachable member, whose connection may still be
-/// opening. It is shorter than etcdctl's timeout, so that the user sees the reason.
-const MEMBER_WAIT: Duration = Duration::from_secs(2);
-const MEMBER_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Defines the handlers that propose their request as it is.
 macro_rules! change_handlers {
@@ -102,18 +98,9 @@ async fn change(
     ctx: &RequestContext<'_>,
     change: AuthChange,
 ) -> Result<Option<ResponseHeader>, RequestError> {
-    let deadline = api.timers.now() + MEMBER_WAIT;
     // Boxed, because every unary call's future is as large as that of the largest handler.
-    let propose = Box::pin(async move {
-        loop {
-            match api.server.change_auth(&api.identify(ctx).await?, change.clone()).await {
-                Err(RequestError::Auth(AuthError::MemberUnreachable(_)))
-                    if api.timers.now() < deadline => {}
-                outcome => return outcome,
-            }
-            api.timers.sleep(MEMBER_RETRY_INTERVAL).await;
-        }
-    });
+    let propose =
+        Box::pin(async move { api.server.change_auth(&api.identify(ctx).await?, change).await });
     Ok(Some(api.server.header(propose.await?)))
 }
 

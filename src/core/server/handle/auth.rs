@@ -1,23 +1,9 @@
 //! Changes to users and roles, and the permission checks of reads. Writes are checked when they are
 //! applied.
-//!
-//! # Mixed versions
-//!
-//! Before the first change, the proposer sends every other member a peer request with `features`.
-//! 0.1.0 responds with no fields, and the change is refused unless all respond with
-//! `supports_auth`. Later changes need no such check, because an older binary cannot hold the
-//! state: it exits at an auth entry and refuses format 2 and stream version 2. It therefore never
-//! serves a key that was written after auth was enabled. What it forwards meanwhile is anonymous,
-//! and is denied.
-
-use futures_channel::oneshot;
 
 use super::{Handle, RequestError};
 use crate::auth::{Access, AuthChange, AuthError, AuthState, Caller};
-use crate::pb::etcdserverpb::{PeerQuestion, TxnRequest};
-use crate::raft::MemberId;
-use crate::server::message::Input;
-use crate::server::peer::encode_request;
+use crate::pb::etcdserverpb::TxnRequest;
 use crate::server::state::auth::AuthEpoch;
 use crate::server::state::command::Command;
 use crate::server::state::request::Request;
@@ -95,8 +81,7 @@ impl Handle {
     ///
     /// # Errors
     /// As [`Handle::put`], or the reason why the change is invalid or denied. A change that holds a
-    /// plain password is invalid. A cluster's first change fails unless every member confirms that
-    /// it supports auth.
+    /// plain password is invalid.
     pub async fn change_auth(
         &self,
         caller: &Caller,
@@ -105,41 +90,8 @@ impl Handle {
         if change.has_plain_password() || matches!(change, AuthChange::Login(_)) {
             return Err(AuthError::InvalidManagement.into());
         }
-        if !self.auth_epoch().is_used() {
-            self.read_index().await?;
-        }
-        if !self.auth_epoch().is_used() {
-            // Any auth entry prevents a rollback to an older release, so one without effect is not
-            // logged.
-            let mut trial = AuthState::default();
-            trial.apply(caller, &change)?;
-            if !trial.is_used() {
-                return Ok(self.revision());
-            }
-            self.check_members_support_auth().await?;
-        }
         self.submit_for_revision(Request::new(Command::Auth(Box::new(change)), caller.clone()))
             .await
-    }
-
-    /// Asks every other member, learners included. An older one would exit at the first auth entry.
-    async fn check_members_support_auth(&self) -> Result<(), AuthError> {
-        let question = encode_request(&PeerQuestion { features: true, ..PeerQuestion::default() });
-        let ask = |member: MemberId| {
-            let (responder, answer) = oneshot::channel();
-            self.shared.inbox.push(Input::AskPeer(member, question.clone(), responder));
-            (member, answer)
-        };
-        let others =
-            self.members().into_iter().map(|member| member.id).filter(|id| *id != self.member_id());
-        for (member, answer) in others.map(ask).collect::<Vec<_>>() {
-            match answer.await {
-                Ok(Ok(answer)) if answer.supports_auth => {}
-                Ok(Ok(_)) => return Err(AuthError::MemberTooOld(member.0)),
-                Ok(Err(_)) | Err(_) => return Err(AuthError::MemberUnreachable(member.0)),
-            }
-        }
-        Ok(())
     }
 
     /// The caller of the methods that take none. Whoever holds a handle is trusted. While auth is

@@ -282,8 +282,7 @@ impl Handle {
             && request.caller.is_anonymous()
             && !request.requires_root
         {
-            // The sender has checked nothing: it runs an older release, or has missed that auth was
-            // enabled.
+            // The sender has checked nothing: it has missed that auth was enabled.
             return Err(Error::Unhealthy);
         }
         self.shared.admit_command(&request.command)?;

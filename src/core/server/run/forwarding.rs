@@ -40,8 +40,6 @@ use crate::server::state::apply::Applied;
 
 /// A batch of forwarded proposals is closed once it has this many bytes.
 const BATCH_BYTES: usize = 1 << 20;
-/// How long a request for one particular member waits for its response.
-const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct Forwarding {
@@ -71,10 +69,10 @@ struct Sent {
 }
 
 /// An encoded peer request, with its start time.
-pub(super) struct PeerRequest {
-    pub at: Duration,
-    pub body: Bytes,
-    pub responder: Responder<PeerAnswer>,
+struct PeerRequest {
+    at: Duration,
+    body: Bytes,
+    responder: Responder<PeerAnswer>,
 }
 
 impl PeerRequest {
@@ -92,8 +90,6 @@ enum InFlight {
     Hash(MemberId),
     /// A request for whichever member is the leader, and the member that it was sent to.
     Leader(MemberId, PeerRequest),
-    /// A request for one particular member.
-    Peer(PeerRequest),
 }
 
 /// The outcome of [`Forwarding::request_hash`].
@@ -200,8 +196,6 @@ impl Forwarding {
             respond(request.responder, Err(cause(request.at)));
         }
         self.in_flight.retain(|_, pending| !matches!(pending, InFlight::Leader(_, request) if request.responder.is_canceled()));
-        // Dropping the responder fails the request.
-        self.in_flight.retain(|_, pending| !matches!(pending, InFlight::Peer(request) if request.at + PEER_TIMEOUT <= now));
     }
 
     /// Queues a request for the leader. It fails with `NotLeader` if this member is the leader.
@@ -212,12 +206,6 @@ impl Forwarding {
     /// Sends `member` an encoded hash request.
     pub fn request_hash(&mut self, member: MemberId, body: Bytes, peers: &mut dyn PeerIo) {
         peers.request(member, self.register(InFlight::Hash(member)), body);
-    }
-
-    /// Sends `member` a request, which is not retried.
-    pub fn ask_peer(&mut self, member: MemberId, request: PeerRequest, peers: &mut dyn PeerIo) {
-        let body = request.body.clone();
-        peers.request(member, self.register(InFlight::Peer(request)), body);
     }
 
     fn register(&mut self, request: InFlight) -> u64 {
@@ -350,12 +338,6 @@ impl Forwarding {
             }
             InFlight::Proposals(ids) => {
                 self.on_proposals_response(number, &ids, response, retry_at)
-            }
-            InFlight::Peer(request) => {
-                respond(
-                    request.responder,
-                    response.map_or(Err(Error::TimeoutConnectionLost), decode_response),
-                );
             }
             InFlight::Leader(_, request) => match response.map(decode_response) {
                 Ok(Err(Error::NotLeader)) | Err(NoResponse::Unheard) => {

@@ -368,13 +368,6 @@ impl EventLoop {
             Input::ForwardToLeader(request, responder) => {
                 self.forwarding.queue_request(self.now(), request, responder)
             }
-            Input::AskPeer(member, body, responder) => {
-                self.forwarding.ask_peer(
-                    member,
-                    PeerRequest { at: self.now(), body, responder },
-                    &mut *self.io.peers,
-                );
-            }
             Input::AwaitLeadership(responder) => self.leader.add_waiter(responder),
             Input::AwaitRevoke(lease, responder) => {
                 self.revoke_waiters.add(lease, self.now(), responder)
