@@ -110,7 +110,6 @@ impl Shared {
                 || self.state.alarms().is_active(AlarmType::Nospace))
             && (meets_alarm || admitted == Err(Error::NoSpace))
             && let Some(cleanup) = Cleanup::of(txn)
-            && (!meets_alarm || self.peer_contacts().iter().all(|(_, peer)| peer.applies_cleanup))
         {
             return self
                 .admission

@@ -100,10 +100,13 @@ fn cluster_with_a_member_down_resumes_without_a_clients_compaction() {
     let absent = (0..3).find(|member| ![follower, cluster.leader()].contains(member)).unwrap();
     let client = cluster.server(follower).client();
     fill(&client);
-    until_slowly("the members' reports", || {
-        client.try_call(&update(&client, COMPACTION_KEY, "1")).ok()
-    });
     cluster.kill(absent);
+    // The follower then has no report of the absent member.
+    cluster.terminate(follower);
+    cluster.spawn(follower);
+    cluster.call_with_retry(follower, &key(POD));
+    let client = cluster.server(follower).client();
+    cluster.call_with_retry(follower, &update(&client, COMPACTION_KEY, "1"));
     cluster.call_with_retry(follower, &update(&client, POD, TERMINATING));
     cluster.call_with_retry(follower, &delete_range("key", "key999"));
     until_slowly("writes to resume", || client.try_call(&put("k", vec![0; 100_000])).ok());

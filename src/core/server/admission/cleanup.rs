@@ -9,9 +9,7 @@
 //! - Bramble cannot recognise an update of an object that is encrypted at rest. Deletions without a
 //!   grace period or finalizer need no update.
 //! - Under the `NOSPACE` alarm, they need their own type of log entry
-//!   (`docs/internals/formats.md`). A member admits them only if every other member has reported,
-//!   since this member's start, that it can apply such an entry. Members report that from release
-//!   0.4 on.
+//!   (`docs/internals/formats.md`).
 
 use std::sync::atomic::Ordering;
 

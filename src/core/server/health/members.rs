@@ -103,7 +103,6 @@ pub(crate) struct Contact {
     pub is_disk_stalled: bool,
     pub is_disk_full: bool,
     pub can_send_state: bool,
-    pub applies_cleanup: bool,
     pub defrag: DefragPhase,
     /// `None` if it has not answered.
     pub protection: Option<Protection>,
@@ -219,7 +218,6 @@ impl MemberTracker {
             is_disk_stalled: answer.is_disk_stalled,
             is_disk_full: answer.is_disk_full,
             can_send_state: answer.can_send_state,
-            applies_cleanup: answer.applies_cleanup,
             defrag: answer.defrag(),
             protection: answer.protection,
             applied: answer.applied,
