@@ -116,12 +116,7 @@ impl<'a> Unopened<'a> {
                 *segment = Closed { len, form: Form::Folded, ..*segment };
             }
         }
-        // Older releases can open the WAL only if it needs no folded segment.
-        let needs_folded = |base: &LogId| {
-            closed.iter().any(|segment| segment.form == Form::Folded && segment.until > base.index)
-        };
-        let rewrite_after =
-            base.filter(|base| recovery.repaired.is_some() || !layout.folds && needs_folded(base));
+        let rewrite_after = if recovery.repaired.is_some() { base } else { None };
         let pool = open_pool(host, dir, &listing, layout.options)?;
         let Recovered { last, hard_state, .. } = recovery.log;
         let mut wal = Wal {

@@ -131,11 +131,17 @@ fn corrupt_segment_is_not_folded() {
 }
 
 #[test]
-fn explicit_page_size_makes_folded_segments_unnecessary() {
+fn explicit_page_size_continues_a_wal_with_folded_segments() {
     let (_, disk) = sample(1, 40);
-    drop(recover(&disk, Layout { folds: false, ..layout() }, id(1, 5)).unwrap());
-    (1..=4).for_each(|sequence| disk.remove(&folded(sequence)).unwrap());
-    assert!(open(&next_host(&disk, 7), 0).unwrap().1.entries == entries(40));
+    let unfolding = Layout { folds: false, ..layout() };
+    let (mut wal, _) = recover(&disk, unfolding, id(1, 5)).unwrap();
+    append_up_to(&mut wal, &disk, 60).unwrap();
+    drop(wal);
+    let (mut wal, recovery) = recover(&disk, unfolding, LogId::default()).unwrap();
+    assert!(recovery.log.entries == entries(60));
+    wal.release(Index(60));
+    run_file_jobs(&mut wal);
+    assert!(disk.list(dir()).unwrap().iter().all(|name| !name.ends_with(".fold")));
 }
 
 #[test]
