@@ -17,13 +17,13 @@
 //! | Module | Job | May use |
 //! |---|---|---|
 //! | [`cli`] | Starts and stops the server's process | [`relay`], [`api`], [`migrate`], [`backup`], [`rpc`], [`server`], [`transport`], [`wal`] |
-//! | [`relay`] | Passes local clients to another member while this one cannot serve | [`rpc`], [`server`], [`transport`] |
+//! | [`relay`] | Passes local clients to another member while this one cannot serve | [`rpc`], [`server`], [`transport`], [`pb`] |
 //! | [`api`] | etcd's gRPC services and HTTP endpoints | [`backup`], [`rpc`], [`server`], [`mvcc`], [`auth`], [`raft`], [`grpc`], [`pb`] |
 //! | [`migrate`] | Converts etcd's data directory and kine's SQLite file | [`backup`], [`server`], [`transport`], [`wal`], [`mvcc`], [`bbolt`], [`auth`], [`raft`], [`lease`], [`pb`] |
 //! | [`backup`] | Backups in etcd's snapshot format, and restore | [`server`], [`wal`], [`mvcc`], [`bbolt`], [`auth`], [`raft`], [`lease`], [`pb`] |
 //! | [`rpc`] | A gRPC and HTTP server, independent of etcd's API | [`grpc`], [`http2`] |
 //! | [`server`] | The event loop: proposes, applies, checkpoints, recovers | [`transport`], [`wal`], [`mvcc`], [`backend`], [`auth`], [`raft`], [`lease`], [`pb`] |
-//! | [`transport`] | Connections between members | [`raft`] |
+//! | [`transport`] | Connections between members | [`raft`], [`pb`] |
 //! | [`wal`] | The write-ahead log | [`raft`] |
 //! | [`mvcc`] | The revisioned key-value store and the watch hub | [`backend`], [`pb`] |
 //! | [`backend`] | The LMDB checkpoint file | |

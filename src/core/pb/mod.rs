@@ -11,10 +11,15 @@ pub mod mvccpb {
     include!("generated/mvccpb.rs");
 }
 
-/// Requests and responses of the KV, Watch, Lease, Cluster, Maintenance and Auth services, Raft
-/// log entries and peer requests.
+/// Requests and responses of the KV, Watch, Lease, Cluster, Maintenance and Auth services, and
+/// Raft log entries.
 pub mod etcdserverpb {
     include!("generated/etcdserverpb.rs");
+}
+
+/// The requests between members, and their responses.
+pub mod peerpb {
+    include!("generated/peerpb.rs");
 }
 
 /// Users, roles and permissions.

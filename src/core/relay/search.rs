@@ -15,7 +15,8 @@ use crate::net::reach::split_host_port;
 use crate::net::resolver::Resolver;
 use crate::net::timers::with_timeout;
 use crate::net::tls::{AccessPolicy, TlsAcceptor};
-use crate::server::{PATIENCE, RelayOffer, RelayPeers, RelayQuestion};
+use crate::pb::peerpb::{PeerQuestion, RelayOffer};
+use crate::server::{PATIENCE, RelayPeers};
 use crate::transport::{DiscoveryConnection, TransportContext};
 
 /// The time between two questions to a member.
@@ -40,7 +41,7 @@ enum Verdict {
 
 fn judge(offer: &RelayOffer, cluster_id: u64, policy: Option<AccessPolicy>) -> Verdict {
     let is_compatible =
-        offer.cluster_id == cluster_id && policy.is_some_and(|policy| offer.policy == policy);
+        offer.cluster_id == cluster_id && policy.is_some_and(|policy| offer.policy == policy[..]);
     match (is_compatible, offer.is_serving, offer.has_leader) {
         (false, ..) => Verdict::Incompatible,
         (true, false, _) => Verdict::OutOfService,
@@ -137,9 +138,9 @@ impl Targets {
         mut connection: DiscoveryConnection,
         known: &mut Option<Arc<Target>>,
     ) {
-        let mut question = RelayQuestion::default();
+        let mut drain = Vec::new();
         let mut leaderless_answers = 0;
-        while let Some(offer) = self.ask(&mut connection, std::mem::take(&mut question)).await {
+        while let Some(offer) = self.ask(&mut connection, std::mem::take(&mut drain)).await {
             let cluster_id = self.lock().peers.cluster_id;
             let verdict = judge(&offer, cluster_id, self.tls.policy());
             leaderless_answers =
@@ -156,7 +157,7 @@ impl Targets {
                     target.cut();
                     *known = None;
                 } else if is_unusable || self.lock().is_recalling {
-                    question.drain = target.next_to_drain();
+                    drain = target.next_to_drain();
                 }
             }
             if !self.lock().found.iter().any(|(found, _)| found == url) {
@@ -169,12 +170,13 @@ impl Targets {
     async fn ask(
         &self,
         connection: &mut DiscoveryConnection,
-        question: RelayQuestion,
+        drain: Vec<String>,
     ) -> Option<RelayOffer> {
+        let question = PeerQuestion { relay: true, drain, ..PeerQuestion::default() };
         let response = with_timeout(
             &*self.context.timers,
             PATIENCE,
-            connection.request(question.to_request()),
+            connection.request(question.encode_to_vec().into()),
         )
         .await;
         RelayOffer::decode(response?.ok()?).ok()
@@ -244,7 +246,7 @@ mod tests {
     fn target_has_the_same_cluster_and_policy() {
         let good = RelayOffer {
             cluster_id: 7,
-            policy: vec![1; 32],
+            policy: vec![1; 32].into(),
             is_serving: true,
             has_leader: true,
             ..RelayOffer::default()
@@ -254,13 +256,13 @@ mod tests {
             (RelayOffer { has_leader: false, ..good.clone() }, Verdict::Leaderless),
             (RelayOffer { is_serving: false, ..good.clone() }, Verdict::OutOfService),
             (RelayOffer { cluster_id: 8, ..good.clone() }, Verdict::Incompatible),
-            (RelayOffer { policy: vec![2; 32], ..good.clone() }, Verdict::Incompatible),
+            (RelayOffer { policy: vec![2; 32].into(), ..good.clone() }, Verdict::Incompatible),
             (RelayOffer::default(), Verdict::Incompatible),
         ] {
             assert_eq!(judge(&offer, 7, Some([1; 32])), expected, "{offer:?}");
         }
         assert_eq!(
-            judge(&RelayOffer { policy: Vec::new(), ..good }, 7, None),
+            judge(&RelayOffer { policy: Vec::new().into(), ..good }, 7, None),
             Verdict::Incompatible
         );
     }

@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use prost::Message;
 
 use super::availability::STEP;
 use super::handle::Handle;
-use super::health::{HEALTH_QUESTION, HealthAnswer};
+use super::peer::encode_request;
 use crate::net::timers::Timers;
+use crate::pb::peerpb::{HealthAnswer, PeerQuestion};
 use crate::transport::Links;
 
 /// The steps from one regular round of questions to the next, which make a second.
@@ -17,6 +17,7 @@ const STEPS_PER_ROUND: u32 = 5;
 
 /// Runs until it is dropped.
 pub(super) async fn poll_members(own: Handle, links: Links, timers: Arc<dyn Timers>) {
+    let question = encode_request(&PeerQuestion { health: true, ..PeerQuestion::default() });
     let started = timers.now();
     let mut step = 0;
     let mut stride = 1;
@@ -34,7 +35,7 @@ pub(super) async fn poll_members(own: Handle, links: Links, timers: Arc<dyn Time
                 own.on_health_answer(member, None, committed);
                 continue;
             }
-            let response = links.probe(member, Bytes::from_static(HEALTH_QUESTION));
+            let response = links.probe(member, question.clone());
             let own = own.clone();
             let record = async move {
                 let answer = response.await.ok().and_then(|bytes| HealthAnswer::decode(bytes).ok());

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use futures_channel::oneshot;
 
 use super::peer::NoResponse;
-use super::repair_protocol::{Chunk, ChunkRequest, LogQuery, LogReport};
 use super::state::StateView;
 use super::state::apply::Applied;
 use super::state::membership::Change;
@@ -17,7 +16,7 @@ use super::storage::snapshot::{ChunkedSnapshot, ReceivedSnapshot, SnapshotCommit
 use crate::error::{Error, Fault};
 use crate::lease::LeaseId;
 use crate::mvcc::HashKv;
-use crate::pb::etcdserverpb::PeerAnswer;
+use crate::pb::peerpb::{Chunk, ChunkRequest, LogQuery, LogReport, PeerAnswer};
 use crate::raft::{Index, LogId, MemberId, Message, Term};
 use crate::wal;
 

@@ -22,8 +22,7 @@
 //! |---|---|
 //! | `state`, `peer`, `status` | Replicated state machine; peer request encoding; published Raft status |
 //! | `progress`, `wal_progress` | The phase of startup; whether writes make progress |
-//! | `relay_protocol` | The request by which a member finds another for its clients |
-//! | `verdict`, `waiting`, `repair_protocol` | Why a member stops or waits, and its requests meanwhile |
+//! | `verdict`, `waiting`, `entry_digest` | Why a member stops or waits, and how it compares logs meanwhile |
 //! | `repair_log` | The record of corruption, repairs and power cuts |
 //! | `kubernetes` | The few fields of Kubernetes's objects that the server reads |
 //! | `health` | Measurements for the health checks |
@@ -63,6 +62,7 @@ mod admission;
 mod availability;
 mod checkpointer;
 mod credentials;
+mod entry_digest;
 mod handle;
 mod health;
 mod health_poll;
@@ -74,9 +74,7 @@ mod message;
 pub mod offline;
 mod peer;
 pub mod progress;
-mod relay_protocol;
 mod repair_log;
-mod repair_protocol;
 mod run;
 mod scrub;
 mod shared;
@@ -93,18 +91,17 @@ mod wal_progress;
 
 pub(crate) use availability::PATIENCE;
 pub use handle::{Handle, LeaseTimes, MAX_PEER_RESPONSE_BYTES, RequestError, Status};
-pub(crate) use handle::{Health, MemberHealth};
-pub(crate) use health::{
-    BackupPlace, Contact, Exposure, Figures, HIGH_REVISION, Setup, SyncCounts, VolatileStore,
-};
+pub(crate) use handle::{Health, MemberHealth, RelayPeers};
 pub use health::{
     CardLoss, InstalledRoster, K3sReport, UNFINISHED_COMMANDS, UnsavedReason, UnsavedVolume,
     VolumeReport,
 };
+pub(crate) use health::{
+    Contact, Exposure, Figures, HIGH_REVISION, Setup, SyncCounts, VolatileStore,
+};
 pub(crate) use kubernetes::lease_renewal;
 pub use kubernetes::{BOOTSTRAP, Bootstrap, REVISION_LIMIT_32_BIT, bootstrap_key, decode_object};
 pub use peer::NoResponse;
-pub(crate) use relay_protocol::{RelayOffer, RelayPeers, RelayQuestion};
 #[cfg(test)]
 pub(crate) use repair_log::{OffBoardBackups, PowerCut};
 pub(crate) use startup::{BackupError, MAX_32_BIT_QUOTA, StartupBackups, StartupHooks};

@@ -1,5 +1,5 @@
-//! Encodes the requests that members send each other besides Raft messages (`PeerQuestion` and
-//! `PeerAnswer`). A request gets at most one response. Without a response, the sender may not know
+//! Encodes the requests that members send each other besides Raft messages (`pb/peer.proto`).
+//! A request gets at most one response. Without a response, the sender may not know
 //! whether the request was handled.
 
 use bytes::Bytes;
@@ -7,7 +7,8 @@ use prost::Message;
 
 use crate::auth::{AuthError, Caller};
 use crate::error::Error;
-use crate::pb::etcdserverpb::{ClusterState, PeerAnswer, PeerQuestion, RequestHeader};
+use crate::pb::etcdserverpb::RequestHeader;
+use crate::pb::peerpb::{ClusterState, PeerAnswer, PeerQuestion};
 
 /// Why a peer request has no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,15 +17,6 @@ pub enum NoResponse {
     Unheard,
     /// The request may or may not have been handled.
     Unknown,
-}
-
-/// Appended to a `PeerAnswer` that carries a hash. An earlier release neither sends nor reads it.
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct HashOrigin {
-    /// The responder's state is a copy of another member's, and has not yet matched that of all
-    /// voters.
-    #[prost(bool, tag = "110")]
-    pub is_copy: bool,
 }
 
 /// Defines both directions of the mapping from one list. The match on `Error` is exhaustive, so a
@@ -157,6 +149,49 @@ pub fn read_cluster(bytes: Bytes) -> Option<ClusterState> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The bytes are those that 0.9.0 sends and expects.
+    #[test]
+    fn encodings_are_fixed() {
+        use crate::pb::peerpb::*;
+
+        let empty = PeerQuestion::default;
+        let log = LogQuery { state: "clone".into(), last_index: 4, commit_index: 5, base: None };
+        let chunk = ChunkRequest { transfer: 6, offset: 7 };
+        let questions: [(PeerQuestion, &[u8]); 4] = [
+            (PeerQuestion { health: true, ..empty() }, b"\xa0\x06\x01"),
+            (
+                PeerQuestion { relay: true, drain: vec!["a".into()], ..empty() },
+                b"\x90\x08\x01\x9a\x08\x01a",
+            ),
+            (
+                PeerQuestion { log: Some(log), ..empty() },
+                b"\xc2\x07\x0b\x0a\x05clone\x10\x04\x18\x05",
+            ),
+            (PeerQuestion { chunk: Some(chunk), ..empty() }, b"\xca\x07\x04\x08\x06\x10\x07"),
+        ];
+        for (question, bytes) in questions {
+            assert_eq!(encode_request(&question), bytes);
+        }
+
+        // A field with another number or type would be lost here.
+        fn assert_round_trip<M: Message + Default>(bytes: &[u8]) {
+            assert_eq!(M::decode(bytes).unwrap().encode_to_vec(), bytes);
+        }
+        assert_round_trip::<PeerAnswer>(b"\x40\x01\xf0\x06\x01");
+        assert_round_trip::<HealthAnswer>(
+            b"\xa2\x06\x011\xa8\x06\x02\xb0\x06\x03\xb8\x06\x01\xc0\x06\x01\xc8\x06\x01\xd0\x06\x00\xd8\x06\x01\xe0\x06\x02\
+              \xea\x06\x0f\x08\x03\x12\x01k\x18\x01\x22\x04\x07\0\0\0\x28\x01\xf0\x06\x01\xf8\x06\x01\x80\x07\x04\x88\x07\x05\
+              \x90\x07\x06\x98\x07\x01\xa2\x07\x0c\x08\x07\x12\x08\x08\0\0\0\0\0\0\0"
+        );
+        assert_round_trip::<RelayOffer>(
+            b"\x90\x08\x07\x9a\x08\x01n\xa2\x08\x01u\xaa\x08\x01\x09\xb0\x08\x01\xb8\x08\x01\xc2\x08\x08\x03\0\0\0\0\0\0\0\
+              \xc8\x08\x01"
+        );
+        assert_round_trip::<RepairResponse>(
+            b"\xc2\x07\x06\x08\x08\x12\0\x1a\0\xca\x07\x0e\x0a\x09\x08\x01\x10\x02\x1d\x03\0\0\0\x12\x01x"
+        );
+    }
 
     #[test]
     fn error_codes_round_trip() {

@@ -24,7 +24,7 @@ use super::state::membership::Membership;
 use crate::config::Config;
 use crate::error::Fault;
 use crate::host::Host;
-use crate::pb::etcdserverpb::ClusterState;
+use crate::pb::peerpb::ClusterState;
 use crate::raft::{Core, Index, MemberId, Message, Unsynced};
 use crate::wal::{self, NoObserver};
 use network::OneAttempt;

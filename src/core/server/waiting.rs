@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::{Mutex, MutexGuard};
 
-use super::relay_protocol::RelayPeers;
+use super::handle::RelayPeers;
 use crate::error::Verdict;
 use crate::transport::Identity;
 

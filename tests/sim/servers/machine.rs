@@ -15,7 +15,7 @@ use bramble_core::config::{Command, Config, Program, read};
 use bramble_core::error::FaultKind;
 use bramble_core::host::sim::{FlashPages, SimClock, SimDisk, SimRandom};
 use bramble_core::host::{Disk, Host};
-use bramble_core::pb::etcdserverpb::ClusterState;
+use bramble_core::pb::peerpb::ClusterState;
 use bramble_core::raft::MemberId;
 use bramble_core::server::Tuning;
 use bramble_core::server::stepped::{Stepped, merge_cluster_views};

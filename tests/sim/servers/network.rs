@@ -5,7 +5,8 @@ use std::io::Read;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-use bramble_core::pb::etcdserverpb::{ClusterState, MemberListRequest, PeerQuestion};
+use bramble_core::pb::etcdserverpb::MemberListRequest;
+use bramble_core::pb::peerpb::{ClusterState, PeerQuestion};
 use bramble_core::raft::{Body, MemberId, Message};
 use bramble_core::server::Handle;
 use bramble_core::server::stepped::{

@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 use bramble_core::error::Fault;
-use bramble_core::pb::etcdserverpb::{ClusterState, PeerQuestion};
+use bramble_core::pb::peerpb::{ClusterState, PeerQuestion};
 use bramble_core::raft::MemberId;
 use bramble_core::server::stepped::{
     Discovery, PeerRequest, StartupNetwork, Stepped, merge_cluster_views,

@@ -23,7 +23,8 @@ fn generate(source: &Path, output: &Path) {
     compiler.include_source_info(false).include_imports(true).open_files(FILES).unwrap();
     fs::write(output.join("descriptors.bin"), compiler.encode_file_descriptor_set()).unwrap();
 
-    let descriptors = protox::compile(FILES, [source]).unwrap();
+    // The gateway serves none of the peers' messages.
+    let descriptors = protox::compile(FILES.iter().chain(&["peer.proto"]), [source]).unwrap();
     // With `Bytes`, decoded keys and values borrow the receive buffer instead of copying.
     prost_build::Config::new().bytes(["."]).out_dir(output).compile_fds(descriptors).unwrap();
 }

@@ -1,7 +1,5 @@
 //! `etcdserverpb.Auth`. Changes go through Raft, and queries are linearizable reads.
 
-use std::time::Duration;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 

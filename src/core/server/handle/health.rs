@@ -10,11 +10,12 @@ use crate::metrics::{BACKUPS, BackupStatus, LOCAL_CLIENTS, RejectedClient};
 use crate::mvcc::Usage;
 use crate::net::tls::{Expiry, expiries};
 use crate::pb::etcdserverpb::AlarmMember;
+use crate::pb::peerpb::{HealthAnswer, Protection};
 use crate::raft::{Index, MemberId};
 use crate::server::availability::Absence;
 use crate::server::health::{
-    Contact, Figures, Filling, FreeSpace, HIGH_REVISION, HealthAnswer, InstalledRoster, K3sReport,
-    Protection, Setup, SyncCounts, kept_files, unfinished_commands,
+    Contact, Figures, Filling, FreeSpace, HIGH_REVISION, InstalledRoster, K3sReport, Setup,
+    SyncCounts, kept_files, unfinished_commands,
 };
 use crate::server::kubernetes::{
     has_api_server, has_kubernetes, has_revision_limit, stored_bootstrap,

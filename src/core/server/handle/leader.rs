@@ -4,7 +4,7 @@ use futures_channel::oneshot;
 
 use super::Handle;
 use crate::error::Error;
-use crate::pb::etcdserverpb::{PeerAnswer, PeerQuestion};
+use crate::pb::peerpb::{PeerAnswer, PeerQuestion};
 use crate::server::message::Input;
 use crate::server::peer::encode_request;
 

@@ -9,8 +9,9 @@ use crate::lease::{LeaseId, Renewal};
 use crate::metrics;
 use crate::pb::etcdserverpb::{
     LeaseCheckpoint, LeaseCheckpointRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse, PeerAnswer, PeerQuestion,
+    LeaseTimeToLiveResponse,
 };
+use crate::pb::peerpb::{PeerAnswer, PeerQuestion};
 use crate::server::message::Input;
 use crate::server::peer::{request_of, unless_denied};
 use crate::server::state::command::Command;

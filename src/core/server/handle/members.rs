@@ -6,7 +6,7 @@ use super::{Handle, RequestError};
 use crate::auth::Caller;
 use crate::error::Error;
 use crate::metrics;
-use crate::pb::etcdserverpb::{PeerAnswer, PeerQuestion};
+use crate::pb::peerpb::{PeerAnswer, PeerQuestion};
 use crate::raft::MemberId;
 use crate::server::message::Input;
 use crate::server::peer::{request_of, unless_denied};

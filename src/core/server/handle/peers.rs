@@ -10,18 +10,13 @@ use crate::auth::{Access, AuthError};
 use crate::error::{Error, Fault};
 use crate::host::disk_reads;
 use crate::pb::etcdserverpb::{
-    self as pb, ClusterState, HashKvResponse, LeaseKeepAliveResponse, LeaseTimeToLiveResponse,
-    MemberListRequest, PeerAnswer, PeerQuestion,
+    self as pb, HashKvResponse, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, MemberListRequest,
 };
+use crate::pb::peerpb::{ClusterState, HealthAnswer, PeerAnswer, PeerQuestion, RepairResponse};
 use crate::raft::{Body, MemberId, Message, Term};
 use crate::server::availability::PATIENCE;
-use crate::server::health::{HEALTH_QUESTION, HealthAnswer};
 use crate::server::message::{Acceptance, Input, Proposal};
-use crate::server::peer::{
-    HashOrigin, NoResponse, caller_of, denial, encode_response, error_code, voters_of,
-};
-use crate::server::relay_protocol::RelayQuestion;
-use crate::server::repair_protocol::{RepairRequest, RepairResponse};
+use crate::server::peer::{NoResponse, caller_of, denial, encode_response, error_code, voters_of};
 use crate::server::state::command::Command;
 use crate::server::state::membership::Change;
 use crate::server::state::request::Request;
@@ -48,31 +43,12 @@ impl Handle {
     /// `from` is 0 for a member that has no id yet.
     #[doc(hidden)]
     pub async fn handle_peer_request(&self, from: MemberId, request: Bytes) -> Bytes {
-        if let Some(question) = RelayQuestion::from_request(&request) {
-            self.drain_relayed(&question);
-            return self.relay_offer().encode_to_vec().into();
-        }
-        if request == HEALTH_QUESTION && from.0 != 0 {
-            let silence =
-                self.shared.health.members.on_question(from, self.shared.host.clock.now());
-            let requester_silence_ms =
-                silence.and_then(|silence| silence.as_millis().try_into().ok());
-            return HealthAnswer { requester_silence_ms, ..self.health_answer() }
-                .encode_to_vec()
-                .into();
-        }
-        if let Some(request) = RepairRequest::decode(&request[..])
-            .ok()
-            .filter(|request| from.0 != 0 && *request != RepairRequest::default())
-        {
-            let response = self.handle_repair_request(from, request).await;
-            return response.map_or_else(
-                |error| encode_response(Err(error)),
-                |response| response.encode_to_vec().into(),
-            );
-        }
         let result = match PeerQuestion::decode(request) {
-            // A sender that has not joined may only ask for the member list.
+            Ok(request) if request.relay => {
+                self.drain_relayed(&request.drain);
+                return self.relay_offer().encode_to_vec().into();
+            }
+            // A sender that has not joined may otherwise only ask for the member list.
             Ok(request) if from.0 == 0 => {
                 let cluster = if request.members.is_some() {
                     Some(self.cluster_for_joiner().await)
@@ -81,18 +57,22 @@ impl Handle {
                 };
                 Ok(PeerAnswer { cluster, ..PeerAnswer::default() })
             }
+            Ok(request) if request.health => {
+                return self.answer_health_question(from).encode_to_vec().into();
+            }
+            Ok(request) if request.log.is_some() || request.chunk.is_some() => {
+                match self.handle_repair_request(from, request).await {
+                    Ok(response) => return response.encode_to_vec().into(),
+                    Err(error) => Err(error),
+                }
+            }
             Ok(request) => self.handle_request(from, request).await,
             Err(error) => {
                 log::warn!(from:% = from, error:% = error; "cannot decode peer request");
                 Err(Error::Timeout)
             }
         };
-        let has_hash = result.as_ref().is_ok_and(|response| response.hash.is_some());
         let bytes = encode_response(result);
-        if has_hash {
-            let origin = HashOrigin { is_copy: self.shared.repairs.record().is_copy };
-            return [&bytes[..], &origin.encode_to_vec()].concat().into();
-        }
         if bytes.len() <= MAX_PEER_RESPONSE_BYTES {
             return bytes;
         }
@@ -100,10 +80,16 @@ impl Handle {
         encode_response(Err(Error::RequestTooLarge))
     }
 
+    fn answer_health_question(&self, from: MemberId) -> HealthAnswer {
+        let silence = self.shared.health.members.on_question(from, self.shared.host.clock.now());
+        let requester_silence_ms = silence.and_then(|silence| silence.as_millis().try_into().ok());
+        HealthAnswer { requester_silence_ms, ..self.health_answer() }
+    }
+
     async fn handle_repair_request(
         &self,
         from: MemberId,
-        request: RepairRequest,
+        request: PeerQuestion,
     ) -> Result<RepairResponse, Error> {
         let mut response = RepairResponse::default();
         if let Some(query) = request.log {
@@ -224,6 +210,7 @@ impl Handle {
                 compact_revision,
                 hash_revision,
             });
+            response.is_copy = self.shared.repairs.record().is_copy;
         } else if request.lacks_room {
             self.shared.inbox.push(Input::PeerDiskFull(from));
         } else if request.members.is_some() {

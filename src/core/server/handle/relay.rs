@@ -6,7 +6,23 @@ use std::sync::Arc;
 
 use super::Handle;
 use crate::net::tls::TlsAcceptor;
-use crate::server::relay_protocol::{RelayListeners, RelayOffer, RelayPeers, RelayQuestion};
+use crate::pb::peerpb::RelayOffer;
+
+/// The client listeners that take relayed connections.
+pub(in crate::server) struct RelayListeners {
+    pub tls: Arc<TlsAcceptor>,
+    /// Drains the connection from this address.
+    pub drain: Box<dyn Fn(SocketAddr) + Send + Sync>,
+}
+
+/// The members that may be asked to take this one's clients.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RelayPeers {
+    pub cluster_id: u64,
+    /// The member that asks.
+    pub member_id: u64,
+    pub peer_urls: Vec<String>,
+}
 
 impl Handle {
     /// Lets other members relay their clients to the listeners that use `tls`, and take them back
@@ -19,9 +35,9 @@ impl Handle {
         self.shared.relay_listeners.get_or_init(|| RelayListeners { tls, drain: Box::new(drain) });
     }
 
-    pub(super) fn drain_relayed(&self, question: &RelayQuestion) {
+    pub(super) fn drain_relayed(&self, sources: &[String]) {
         let Some(listeners) = self.shared.relay_listeners.get() else { return };
-        for address in question.drain.iter().filter_map(|address| address.parse().ok()) {
+        for address in sources.iter().filter_map(|address| address.parse().ok()) {
             (listeners.drain)(address);
         }
     }
@@ -57,7 +73,7 @@ impl Handle {
                 .relay_listeners
                 .get()
                 .and_then(|own| own.tls.policy())
-                .map(Vec::from)
+                .map(|digest| digest.to_vec().into())
                 .unwrap_or_default(),
             name: own.name,
             member_ids,

@@ -3,18 +3,8 @@
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use crate::pb::peerpb::Uncommitted;
 use crate::raft::{Core, Index};
-
-/// A leader's report on an entry that is not committed.
-#[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Uncommitted {
-    /// The oldest such entry is at least this old.
-    #[prost(uint64, tag = "1")]
-    pub age_ms: u64,
-    /// The other voters that have not acknowledged it.
-    #[prost(fixed64, repeated, tag = "2")]
-    pub awaited: Vec<u64>,
-}
 
 /// Follows one entry at a time. The entry also ages while the event loop is blocked.
 #[derive(Default)]

@@ -7,14 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use super::commits::Uncommitted;
-use super::protection::{BackupPlace, Protection};
+use crate::pb::peerpb::{BackupPlace, DefragPhase, HealthAnswer, Protection, Uncommitted};
 use crate::raft::{MemberId, Term};
 use crate::server::waiting::WaitReport;
 
-/// A `PeerQuestion` with only field 100, set to true. An earlier release ignores the field, and
-/// responds with no fields.
-pub(crate) const HEALTH_QUESTION: &[u8] = &[0xa0, 0x06, 0x01];
 /// A member is unreachable after this long without an answer.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
 /// How long an answer shows that its sender serves. It outlasts one round of questions, but not
@@ -23,69 +19,6 @@ const FRESH_FOR: Duration = Duration::from_millis(1800);
 /// How long a waiting member's report stays valid. Between two reports, it may run into two
 /// timeouts of the transport.
 const WAIT_REPORT_TTL: Duration = Duration::from_secs(15);
-
-/// The response to [`HEALTH_QUESTION`]. Its field numbers are unused in `PeerAnswer`, a released
-/// struct that cannot grow.
-#[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct HealthAnswer {
-    /// Bramble's version. Empty from an earlier release, whose other fields are then unknown too.
-    #[prost(string, tag = "100")]
-    pub version: String,
-    #[prost(uint64, tag = "101")]
-    pub committed: u64,
-    #[prost(uint64, tag = "102")]
-    pub applied: u64,
-    /// A WAL write has been pending for the request timeout.
-    #[prost(bool, tag = "103")]
-    pub is_disk_stalled: bool,
-    #[prost(bool, tag = "104")]
-    pub is_disk_full: bool,
-    /// The responder supports state transfers, and knows of no corruption in its store.
-    #[prost(bool, tag = "105")]
-    pub can_send_state: bool,
-    /// The milliseconds since the requester's id last answered the responder's own question, if it
-    /// ever has.
-    #[prost(uint64, optional, tag = "106")]
-    pub requester_silence_ms: Option<u64>,
-    /// The responder knows the log entry that bypasses the NOSPACE alarm.
-    #[prost(bool, tag = "107")]
-    pub applies_cleanup: bool,
-    #[prost(enumeration = "DefragPhase", tag = "108")]
-    pub defrag: i32,
-    #[prost(message, optional, tag = "109")]
-    pub protection: Option<Protection>,
-    /// The responder cannot take another member's clients.
-    #[prost(bool, tag = "110")]
-    pub is_unavailable: bool,
-    /// It has disk space and memory to spare.
-    #[prost(bool, tag = "111")]
-    pub has_headroom: bool,
-    /// The bytes that count towards its quota.
-    #[prost(uint64, tag = "112")]
-    pub used_bytes: u64,
-    /// The mean duration of its recent syncs; 0 if there were too few.
-    #[prost(uint64, tag = "113")]
-    pub mean_sync_us: u64,
-    /// It has been a candidate in no later term.
-    #[prost(uint64, optional, tag = "114")]
-    pub campaign_term: Option<u64>,
-    /// It hears from its leader, but cannot connect to it.
-    #[prost(bool, tag = "115")]
-    pub cannot_dial_leader: bool,
-    /// Present if it leads, and has an entry that is not committed.
-    #[prost(message, optional, tag = "116")]
-    pub uncommitted: Option<Uncommitted>,
-}
-
-/// How far a member is with an automatic defragmentation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
-#[repr(i32)]
-pub(crate) enum DefragPhase {
-    Idle = 0,
-    /// It waits for its turn.
-    Announced = 1,
-    Running = 2,
-}
 
 /// This member's knowledge of one member, which may be itself.
 #[derive(Clone, Debug, Default)]
@@ -288,48 +221,7 @@ impl MemberTracker {
 
 #[cfg(test)]
 mod tests {
-    use prost::Message;
-
     use super::*;
-    use crate::pb::etcdserverpb::{PeerAnswer, PeerQuestion};
-
-    #[test]
-    fn messages_are_empty_to_an_earlier_release() {
-        assert_eq!(PeerQuestion::decode(HEALTH_QUESTION), Ok(PeerQuestion::default()));
-        let answer = HealthAnswer {
-            version: "1".into(),
-            committed: 2,
-            applied: 3,
-            is_disk_stalled: true,
-            is_disk_full: true,
-            can_send_state: true,
-            requester_silence_ms: Some(0),
-            applies_cleanup: true,
-            defrag: DefragPhase::Running.into(),
-            protection: Some(Protection {
-                backups: 3,
-                bootstrap_keys: vec!["k".into()],
-                revoked_count: 1,
-                revoked_keys: vec![7],
-                is_encrypted: Some(true),
-                recipients: None,
-            }),
-            is_unavailable: true,
-            has_headroom: true,
-            used_bytes: 4,
-            mean_sync_us: 5,
-            campaign_term: Some(6),
-            cannot_dial_leader: true,
-            uncommitted: Some(Uncommitted { age_ms: 7, awaited: vec![8] }),
-        };
-        assert_eq!(
-            answer.encode_to_vec(),
-            b"\xa2\x06\x011\xa8\x06\x02\xb0\x06\x03\xb8\x06\x01\xc0\x06\x01\xc8\x06\x01\xd0\x06\x00\xd8\x06\x01\xe0\x06\x02\
-              \xea\x06\x0f\x08\x03\x12\x01k\x18\x01\x22\x04\x07\0\0\0\x28\x01\xf0\x06\x01\xf8\x06\x01\x80\x07\x04\x88\x07\x05\
-              \x90\x07\x06\x98\x07\x01\xa2\x07\x0c\x08\x07\x12\x08\x08\0\0\0\0\0\0\0"
-        );
-        assert_eq!(PeerAnswer::decode(&answer.encode_to_vec()[..]), Ok(PeerAnswer::default()));
-    }
 
     #[test]
     fn member_that_trails_a_steady_load_has_no_lag_time() {

@@ -1,7 +1,7 @@
 //! Remembers that a member's backups have left its board, because nothing else shows that once its
 //! card is replaced.
 
-use super::protection::BackupPlace;
+use crate::pb::peerpb::BackupPlace;
 use crate::server::repair_log::OffBoardBackups;
 
 /// How long the end of those backups is remembered, in seconds.

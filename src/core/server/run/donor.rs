@@ -9,10 +9,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::error::Error;
+use crate::pb::peerpb::{Chunk, ChunkRequest, EntryDigest, LogQuery, LogReport};
 use crate::raft::{Core, Index, MemberId};
 use crate::server::io::Io;
 use crate::server::message::{Job, Responder, respond};
-use crate::server::repair_protocol::{Chunk, ChunkRequest, EntryDigest, LogQuery, LogReport};
 use crate::server::shared::Shared;
 use crate::server::storage::snapshot::ChunkedSnapshot;
 
@@ -90,8 +90,8 @@ pub(super) fn report_log(core: &Core, query: &LogQuery) -> LogReport {
         |index| digest_at(core, index).expect("the log reaches from the applied entry to the last");
     LogReport {
         term: core.term().0,
-        last: held(core.last().index),
-        applied: held(core.applied()),
+        last: Some(held(core.last().index)),
+        applied: Some(held(core.applied())),
         at_last: digest_at(core, Index(query.last_index)),
         at_commit: digest_at(core, Index(query.commit_index)),
     }

@@ -36,7 +36,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::settings::Settings;
-use crate::pb::etcdserverpb::PeerQuestion;
+use crate::pb::peerpb::PeerQuestion;
 use crate::raft::{Body, Core, MemberId, Message, Term};
 use crate::server::io::PeerIo;
 use crate::server::peer::{NoResponse, decode_response, encode_request};

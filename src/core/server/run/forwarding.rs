@@ -29,13 +29,12 @@ use prost::Message as _;
 use crate::error::Error;
 use crate::metrics;
 use crate::mvcc::HashKv;
-use crate::pb::etcdserverpb::{HashKvResponse, PeerAnswer, PeerQuestion};
+use crate::pb::etcdserverpb::HashKvResponse;
+use crate::pb::peerpb::{PeerAnswer, PeerQuestion};
 use crate::raft::{MemberId, Term};
 use crate::server::io::PeerIo;
 use crate::server::message::{Proposal, Responder, respond};
-use crate::server::peer::{
-    HashOrigin, NoResponse, decode_response, encode_request, error_from_code,
-};
+use crate::server::peer::{NoResponse, decode_response, encode_request, error_from_code};
 use crate::server::state::apply::Applied;
 
 /// A batch of forwarded proposals is closed once it has this many bytes.
@@ -115,16 +114,13 @@ pub(super) enum HashOutcome {
 
 impl HashOutcome {
     fn of(response: Result<Bytes, NoResponse>) -> HashOutcome {
-        let is_copy = response
-            .as_ref()
-            .is_ok_and(|bytes| HashOrigin::decode(&bytes[..]).is_ok_and(|origin| origin.is_copy));
-        match response.map(|bytes| decode_response(bytes).map(|response| response.hash)) {
-            Ok(Ok(Some(HashKvResponse {
-                hash,
-                compact_revision,
-                hash_revision: revision,
-                ..
-            }))) => HashOutcome::Hashed {
+        match response
+            .map(|bytes| decode_response(bytes).map(|answer| (answer.hash, answer.is_copy)))
+        {
+            Ok(Ok((
+                Some(HashKvResponse { hash, compact_revision, hash_revision: revision, .. }),
+                is_copy,
+            ))) => HashOutcome::Hashed {
                 hash: HashKv { hash, compact_revision, revision, current: revision },
                 is_copy,
             },

@@ -59,7 +59,7 @@ use consistency::ConsistencyCheck;
 use contacts::Contacts;
 use donor::Donor;
 use failover::Failover;
-use forwarding::{Forwarding, PeerRequest};
+use forwarding::Forwarding;
 use heap_trim::HeapTrim;
 use history::HistoryRecorder;
 use invariants::Watermarks;

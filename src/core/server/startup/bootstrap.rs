@@ -30,7 +30,7 @@ use std::collections::BTreeSet;
 
 use crate::config::{Config, same_urls};
 use crate::error::{Fault, FaultKind, Remedy};
-use crate::pb::etcdserverpb::ClusterState;
+use crate::pb::peerpb::ClusterState;
 use crate::raft::MemberId;
 use crate::server::peer::voters_of;
 use crate::server::state::membership::{Member, Membership, cluster_id, member_id};

@@ -37,10 +37,8 @@ use super::own_log::{Fit, OwnLog};
 use super::wait::{MAX_REPAIRS, MAX_REPAIRS_FOR_QUORUM, Obstacle, Survey, Waiter};
 use crate::data_dir::Marker;
 use crate::error::{Fault, FaultKind, Remedy, Verdict};
+use crate::pb::peerpb::{Chunk, ChunkRequest, LogReport, PeerQuestion, RepairResponse};
 use crate::raft::{HardState, LogId, MemberId, Term};
-use crate::server::repair_protocol::{
-    Chunk, ChunkRequest, LogReport, RepairRequest, RepairResponse,
-};
 use crate::server::state::membership::Member;
 use crate::server::storage::damaged::DamagedFiles;
 use crate::server::storage::snapshot::{SnapshotCommit, SnapshotReceiver};
@@ -164,7 +162,7 @@ impl Fetcher<'_> {
             };
             bounds = Forgotten {
                 term: bounds.term.max(Term(report.term)),
-                last: bounds.last.max(report.last.id()),
+                last: bounds.last.max(report.last().id()),
             };
         }
         Ok(bounds)
@@ -182,8 +180,8 @@ impl Fetcher<'_> {
     ) -> Result<Option<(&'s Member, LogReport)>, Obstacle> {
         let reports = || survey.peers.iter().map(|(peer, report)| (peer, *report));
         let usable = reports()
-            .filter(|(_, report)| self.is_usable(self.log.fit_of(report), report.applied.id()));
-        if let Some(donor) = usable.max_by_key(|(_, report)| report.applied.index) {
+            .filter(|(_, report)| self.is_usable(self.log.fit_of(report), report.applied().id()));
+        if let Some(donor) = usable.max_by_key(|(_, report)| report.applied().index) {
             return Ok(Some(donor));
         }
         if reports().any(|(_, report)| self.log.fit_of(&report) == Fit::Conflicts) {
@@ -196,7 +194,7 @@ impl Fetcher<'_> {
             )));
         }
         // A leader that has restarted since its view may not have applied its log again.
-        let is_current = |report: &LogReport| report.applied.index >= survey.view.applied;
+        let is_current = |report: &LogReport| report.applied().index >= survey.view.applied;
         if survey
             .peers
             .iter()
@@ -243,8 +241,8 @@ impl Fetcher<'_> {
         start.repairs.save()?;
         let request = ChunkRequest { transfer: start.host.random.next_u64(), offset: 0 };
         let first = self.request_chunk(donor, request)?;
-        let applied = first.applied.id();
-        let fit = self.log.fit(first.applied);
+        let applied = first.applied().id();
+        let fit = self.log.fit(first.applied());
         if !self.is_usable(fit, applied) {
             return Err(Obstacle::Unavailable(format!("Member {} has restarted", donor.id)));
         }
@@ -281,7 +279,9 @@ impl Fetcher<'_> {
             io.request(
                 self.log.identity,
                 donor,
-                RepairRequest { log: None, chunk: Some(request) }.encode_to_vec().into(),
+                PeerQuestion { chunk: Some(request), ..PeerQuestion::default() }
+                    .encode_to_vec()
+                    .into(),
             )
         };
         let mut response = send();
@@ -312,7 +312,7 @@ impl Fetcher<'_> {
     ) -> Result<SnapshotCommit, Obstacle> {
         let mut receiver = SnapshotReceiver::new(
             storage,
-            chunk.applied.id(),
+            chunk.applied().id(),
             None,
             self.waiter.start.lease_config.clone(),
         )?;

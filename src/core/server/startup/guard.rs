@@ -55,7 +55,7 @@ use crate::config::Config;
 use crate::data_dir::Marker;
 use crate::error::{Fault, FaultKind, Remedy, Verdict};
 use crate::host::Clock;
-use crate::pb::etcdserverpb::ClusterState;
+use crate::pb::peerpb::ClusterState;
 use crate::raft::{Index, MemberId};
 use crate::server::message::Input;
 use crate::server::peer::voters_of;

@@ -58,8 +58,5 @@ fn has_one_history(waiter: &Waiter<'_>, survey: &Survey) -> bool {
         *voter == log.identity.member_id || survey.peers.iter().any(|(peer, _)| peer.id.0 == *voter)
     };
     2 * voters_of(&survey.view).filter(is_present).count() > voters_of(&survey.view).count()
-        && survey
-            .peers
-            .iter()
-            .all(|(_, report)| report.is_some_and(|report| log.shares_history_with(&report)))
+        && survey.peers.iter().all(|(_, report)| log.shares_history_with(report))
 }

@@ -2,8 +2,8 @@
 
 use super::context::Startup;
 use crate::error::Fault;
+use crate::pb::peerpb::{EntryDigest, LogReport};
 use crate::raft::HardState;
-use crate::server::repair_protocol::{EntryDigest, LogReport};
 use crate::server::storage::{WAL_NUMBERS, wal_dir};
 use crate::wal::{Identity, Suffix, Wal};
 
@@ -106,18 +106,18 @@ impl OwnLog {
     /// Like [`OwnLog::fit`] for the applied state of `peer`, which must also have applied this
     /// log's last committed entry.
     pub fn fit_of(&self, peer: &LogReport) -> Fit {
-        let applied = peer.at_commit.filter(|entry| entry.index <= peer.applied.index);
+        let applied = peer.at_commit.filter(|entry| entry.index <= peer.applied().index);
         if applied.is_some_and(|entry| self.fit(entry) == Fit::Conflicts) {
             Fit::Conflicts
         } else {
-            self.fit(peer.applied)
+            self.fit(peer.applied())
         }
     }
 
     /// Whether one of the two logs is provably a prefix of the other. The last entry counts, and
     /// not the commit index, because the stored commit index lags behind the acknowledged writes.
     pub fn shares_history_with(&self, peer: &LogReport) -> bool {
-        self.holds(peer.last) || peer.at_last.is_some_and(|entry| entry.matches(self.last()))
+        self.holds(peer.last()) || peer.at_last.is_some_and(|entry| entry.matches(self.last()))
     }
 }
 
@@ -173,8 +173,11 @@ mod tests {
         ] {
             assert_eq!(log().fit(applied), fit, "{applied:?}");
         }
-        let peer =
-            |applied| LogReport { applied, at_commit: Some(entry(2, 12)), ..LogReport::default() };
+        let peer = |applied| LogReport {
+            applied: Some(applied),
+            at_commit: Some(entry(2, 12)),
+            ..LogReport::default()
+        };
         assert_eq!(log().fit_of(&peer(entry(5, 99))), Fit::Conflicts);
         assert_eq!(
             log().fit_of(&peer(entry(3, 11))),
@@ -186,7 +189,11 @@ mod tests {
     #[test]
     fn shared_history_needs_proof() {
         let shares = |last, at_last| {
-            log().shares_history_with(&LogReport { last, at_last, ..LogReport::default() })
+            log().shares_history_with(&LogReport {
+                last: Some(last),
+                at_last,
+                ..LogReport::default()
+            })
         };
         assert!(shares(entry(3, 11), None) && shares(entry(5, 99), Some(entry(3, 13))));
         assert!(

@@ -35,7 +35,7 @@ use super::context::Startup;
 use super::wait::{MAX_REPAIRS, Obstacle, Survey, Waiter};
 use crate::auth::Caller;
 use crate::error::{Fault, Remedy, Verdict};
-use crate::pb::etcdserverpb::PeerQuestion;
+use crate::pb::peerpb::PeerQuestion;
 use crate::raft::MemberId;
 use crate::server::peer::{decode_response, encode_request, request_of};
 use crate::server::repair_log::{Replacement, Stage};

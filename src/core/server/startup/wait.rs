@@ -18,12 +18,11 @@ use prost::Message;
 use super::context::{Startup, StartupIo};
 use super::own_log::OwnLog;
 use crate::error::{Fault, FaultKind, Remedy};
-use crate::pb::etcdserverpb::ClusterState;
+use crate::pb::peerpb::{ClusterState, LogQuery, LogReport, PeerQuestion, RepairResponse};
 use crate::raft::{Index, MemberId};
 use crate::server::health::Setup;
 use crate::server::offline::reached_index;
 use crate::server::progress;
-use crate::server::repair_protocol::{LogQuery, LogReport, RepairRequest, RepairResponse};
 use crate::server::state::membership::Member;
 use crate::server::storage::{WAL_NUMBERS, wal_dir};
 use crate::server::waiting::{WaitReport, WaitState};
@@ -209,7 +208,7 @@ impl<'a> Waiter<'a> {
             .filter(|member| is_admitted && member.id.0 != own.member_id)
             .cloned()
             .collect();
-        let request = RepairRequest { log: Some(self.query()), chunk: None };
+        let request = PeerQuestion { log: Some(self.query()), ..PeerQuestion::default() };
         let responses = self.io.broadcast(own, &others, request.encode_to_vec().into());
         let peers = others.into_iter().zip(responses).filter_map(|(member, response)| {
             let report = RepairResponse::decode(response.ok()?).ok()?.log?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::PeerRequest;
-use crate::pb::etcdserverpb::ClusterState;
+use crate::pb::peerpb::ClusterState;
 use crate::raft::MemberId;
 use crate::server::startup::StartupIo;
 use crate::server::state::membership::Member;

@@ -8,9 +8,10 @@
 use super::Severity::{Note, Warning};
 use super::{AT_THE_FOLDERS, Finding, backup_command, client_command};
 use crate::metrics::PlainKeys;
+use crate::pb::peerpb::BackupPlace;
 use crate::plural::counted;
 use crate::server::UnsavedReason;
-use crate::server::{BackupPlace, Health, MemberHealth};
+use crate::server::{Health, MemberHealth};
 
 const TOKEN: &str = "/var/lib/rancher/k3s/server/token";
 const SEND_AWAY: &str = "send them to a bucket, or to another disk such as one mounted at /mnt/usb";

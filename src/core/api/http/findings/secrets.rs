@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use super::Severity::{Note, Warning};
 use super::{Finding, backup_command, client_command};
 use crate::metrics::PlainKeys;
-use crate::server::{BackupPlace, Exposure, Health, MemberHealth};
+use crate::pb::peerpb::BackupPlace;
+use crate::server::{Exposure, Health, MemberHealth};
 
 /// Every member's backups hold the same Secrets, so one plain copy defeats the encryption of the
 /// others.

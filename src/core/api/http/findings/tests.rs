@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use super::*;
 use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
-use crate::server::{
-    BackupPlace, Exposure, InstalledRoster, MemberHealth, OffBoardBackups, PowerCut, Setup,
-};
+use crate::pb::peerpb::BackupPlace;
+use crate::server::{Exposure, InstalledRoster, MemberHealth, OffBoardBackups, PowerCut, Setup};
 
 /// A cluster that `bramble cluster` set up, in which the members named in `dead` are unreachable.
 fn cluster(names: &[&str], dead: &[&str]) -> Health {

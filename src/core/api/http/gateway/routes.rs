@@ -18,7 +18,8 @@ pub struct Route {
 /// The routes by [`route_of`] their paths. They are built on first use, so that a server without
 /// gateway clients does not pay for the descriptors in memory.
 static ROUTES: LazyLock<HashMap<&'static str, Route>> = LazyLock::new(|| {
-    let pool = DescriptorPool::decode(pb::DESCRIPTORS).expect("build.rs wrote valid descriptors");
+    let pool =
+        DescriptorPool::decode(pb::DESCRIPTORS).expect("the generated descriptors are valid");
     let mut routes = HashMap::new();
     for method in Rpc::ALL {
         for path in method.gateway_paths() {

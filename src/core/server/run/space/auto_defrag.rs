@@ -18,7 +18,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::server::health::DefragPhase::{self, Announced, Idle, Running};
+use crate::pb::peerpb::DefragPhase::{self, Announced, Idle, Running};
 use crate::server::io::Io;
 use crate::server::message::Job;
 use crate::server::run::checkpoints::Checkpoints;

@@ -4,7 +4,7 @@ use std::io::{self, Read};
 
 use super::send::SnapshotReader;
 use crate::error::{Error, Fault};
-use crate::server::repair_protocol::{Chunk, EntryDigest};
+use crate::pb::peerpb::{Chunk, EntryDigest};
 
 /// The size of a chunk. Each costs a connection, and must arrive within the transport's timeout on
 /// a slow link.
@@ -23,7 +23,7 @@ impl ChunkedSnapshot {
     pub fn new(reader: SnapshotReader, applied: EntryDigest) -> ChunkedSnapshot {
         ChunkedSnapshot {
             reader: Some(reader),
-            last: Chunk { applied, ..Chunk::default() },
+            last: Chunk { applied: Some(applied), ..Chunk::default() },
             offset: 0,
         }
     }
