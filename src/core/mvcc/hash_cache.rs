@@ -3,7 +3,7 @@
 //! A compaction at R removes rows that the hash at R included. The store therefore hashes those
 //! rows before it prunes the index, and returns the hash to clients afterwards, together with the
 //! previous compacted revision. The cache is not persistent. The corruption check between members
-//! does not use it, because members restart at different times and older releases have no cache.
+//! does not use it, because members restart at different times.
 
 use std::collections::{BTreeMap, VecDeque};
 

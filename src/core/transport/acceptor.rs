@@ -9,10 +9,11 @@ use smol::lock::Semaphore;
 
 use super::connection::{CloseReason, FrameHandler, Params, UNEXPECTED_FRAME, drive, write_all};
 use super::frame::{self, Frame};
-use super::handshake::{self, Hello, Lane, PREFACE, Refusal};
+use super::handshake::{self, Hello, Lane, PREFACE, Refusal, VERSIONS};
 use super::message::Fields;
 use super::outbox::{Outbound, Outbox, Overflow, kind};
 use super::peer::{ENTRIES_QUEUE_BYTES, read_frame};
+use super::release::UPGRADE_TOGETHER;
 use super::{Identity, Shared, WARN_INTERVAL, snapshot};
 use crate::metrics::PeerCounts;
 use crate::net::stream::Stream;
@@ -66,7 +67,11 @@ impl Shared {
                 }
                 None => return log::debug!(address:% = address; "peer handshake timed out"),
             };
-        let checked = self.check(&hello);
+        let mut checked = self.check(&hello);
+        if checked.is_ok() && self.is_too_old(hello.from.member, hello.versions.1, hello.lane).await
+        {
+            checked = Err(Refusal::OtherVersion(VERSIONS.1));
+        }
         if hello.lane == Lane::Urgent
             && hello.from.cluster == self.own.cluster
             && let Some(observer) = self.dial_observer.get()
@@ -85,7 +90,7 @@ impl Shared {
         if hello.lane != Lane::Discovery {
             on_admitted();
         }
-        if write_frame(&mut stream, handshake::WELCOME, &Bytes::new()).await.is_err() {
+        if welcome(&mut stream).await.is_err() {
             return;
         }
         let end =
@@ -117,6 +122,7 @@ impl Shared {
             Refusal::Abandoned => {
                 "this member was forced into a new cluster without it; run `sudo bramble cluster rejoin` there, or stop it".into()
             }
+            Refusal::OtherVersion(_) if hello.versions.1 < VERSIONS.1 => UPGRADE_TOGETHER.into(),
             Refusal::OtherVersion(_) => format!(
                 "it supports only versions {} to {} of the peer protocol, which this member does not; run the same release on both",
                 hello.versions.0, hello.versions.1
@@ -235,6 +241,11 @@ async fn read_hello(stream: &mut Stream) -> Result<Hello, String> {
     Ok(Hello::read(frame.body)?)
 }
 
+async fn welcome(stream: &mut Stream) -> std::io::Result<()> {
+    let version = Bytes::copy_from_slice(&VERSIONS.1.to_le_bytes());
+    write_frame(stream, handshake::WELCOME, &version).await
+}
+
 async fn write_frame(
     stream: &mut Stream,
     kind: u8,
@@ -293,6 +304,6 @@ impl FrameHandler for RequestHandler<'_> {
 #[cfg(test)]
 pub async fn accept_any_handshake(stream: &mut Stream) -> Lane {
     let hello = read_hello(stream).await.expect("a hello");
-    write_frame(stream, handshake::WELCOME, &Bytes::new()).await.expect("the dialer is connected");
+    welcome(stream).await.expect("the dialer is connected");
     hello.lane
 }

@@ -15,14 +15,15 @@ use crate::raft::MemberId;
 /// with a recognizable error.
 pub const PREFACE: &[u8] = b"BRAMBLE MEMBER\r\n\r\n";
 /// The oldest and newest supported protocol versions.
-const VERSIONS: (u16, u16) = (1, 1);
+pub const VERSIONS: (u16, u16) = (1, 2);
 
 /// The largest handshake frame body, in bytes.
 pub const LIMIT: usize = 1024;
 
 /// Frame kind of a [`Hello`].
 pub const HELLO: u8 = 1;
-/// Frame kind of the response that accepts the connection.
+/// Frame kind of the response that accepts the connection. Its body is the acceptor's newest
+/// version, or empty for version 1.
 pub const WELCOME: u8 = 2;
 /// Frame kind of a [`Refusal`].
 pub const REFUSED: u8 = 3;
@@ -127,7 +128,7 @@ pub enum Refusal {
     /// The dialer was removed from the cluster.
     Removed,
     /// The acceptor was forced into a new cluster without the dialer. It is sent as another cluster
-    /// with id 0, which earlier releases understand, and survive.
+    /// with id 0, which is what 0.9.0 expects.
     Abandoned,
     /// The acceptor is still starting. True if it has no state and is itself querying its peers to
     /// bootstrap.
@@ -216,7 +217,7 @@ mod tests {
         assert_eq!(hello(7, 1, 1).check(OWN), Err(Refusal::SameMember));
         assert_eq!(hello(7, 2, 3).check(OWN), Err(Refusal::OtherMember(MemberId(1))));
         let later = Hello { versions: (9, 12), ..hello(7, 2, 1) };
-        assert_eq!(later.check(OWN), Err(Refusal::OtherVersion(1)));
+        assert_eq!(later.check(OWN), Err(Refusal::OtherVersion(2)));
         // A joining member knows neither the cluster id nor its own.
         assert_eq!(
             Hello::new(Lane::Discovery, Identity { cluster: 0, member: MemberId(0) }, MemberId(0))

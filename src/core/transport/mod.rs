@@ -9,6 +9,7 @@
 //! snapshot.rs    snapshot transfer, both sides  connection.rs read, write and keepalive loops
 //! discovery.rs   queries before joining         outbox.rs     bounded send queue
 //! dial.rs        peer URL to stream             requests.rs   requests that await a response
+//! release.rs     refusal of old members
 //! ```
 //!
 //! Each member opens its own connections to every peer, one per *lane*: one for small messages, one
@@ -22,7 +23,7 @@
 //! Invariants:
 //! - No call from the server blocks, and every send queue is bounded.
 //! - No input causes a panic, or an allocation much larger than the bytes received.
-//! - Members of other clusters, and removed and abandoned members, are refused.
+//! - Members of other clusters, and removed, abandoned and outdated members, are refused.
 
 mod acceptor;
 mod connection;
@@ -33,6 +34,7 @@ mod handshake;
 mod message;
 mod outbox;
 mod peer;
+mod release;
 mod requests;
 mod snapshot;
 

@@ -15,6 +15,7 @@ use super::frame::{self, Decoder, Frame};
 use super::handshake::{self, Hello, Lane, PREFACE, Refusal};
 use super::message::{self, Fields};
 use super::outbox::{Outbound, Outbox, Overflow, kind};
+use super::release::UPGRADE_TOGETHER;
 use super::requests::Requests;
 use super::{Shared, WARN_INTERVAL};
 use crate::metrics::PeerCounts;
@@ -155,7 +156,7 @@ impl Link {
 }
 
 impl Peer {
-    fn url(&self) -> &str {
+    pub fn url(&self) -> &str {
         let index = self.url.load(Ordering::Relaxed) % self.urls.len().max(1);
         self.urls.get(index).map_or("", |url| url)
     }
@@ -337,7 +338,12 @@ pub async fn open(shared: &Shared, peer: &Peer, lane: Lane) -> Result<Stream, St
     let hello = Hello::new(lane, shared.own, peer.id);
     let opened = dial_and_handshake(&shared.context.dial, peer.url(), &hello);
     match with_timeout(&*shared.context.timers, OPEN_TIMEOUT, opened).await {
-        Some(Ok(Ok(stream))) => Ok(stream),
+        Some(Ok(Ok((stream, version)))) => {
+            if shared.is_too_old(peer.id, version, lane).await {
+                return Err(UPGRADE_TOGETHER.into());
+            }
+            Ok(stream)
+        }
         Some(Ok(Err(refusal))) => {
             match refusal {
                 Refusal::Removed => shared.handler.removed(peer.id),
@@ -366,13 +372,13 @@ fn log_cluster_mismatch(shared: &Shared, peer: &Peer) {
     }
 }
 
-/// Dials `url` and performs the handshake. The outer error is a connection failure, the inner one
-/// the peer's refusal.
+/// Dials `url` and performs the handshake. Returns the stream and the peer's newest protocol
+/// version. The outer error is a connection failure, the inner one the peer's refusal.
 pub async fn dial_and_handshake(
     dial: &Arc<dyn Dial>,
     url: &str,
     hello: &Hello,
-) -> Result<Result<Stream, Refusal>, String> {
+) -> Result<Result<(Stream, u16), Refusal>, String> {
     let mut stream = dial.clone().dial(url.to_owned()).await?;
     let mut out = Outgoing::new();
     out.put(PREFACE);
@@ -380,7 +386,10 @@ pub async fn dial_and_handshake(
     write_all(&mut stream, &mut out).await.map_err(|error| explain_connect_error(&error))?;
     let response = read_frame(&mut stream).await?;
     match response.kind {
-        handshake::WELCOME => Ok(Ok(stream)),
+        handshake::WELCOME => {
+            let version = Fields(response.body).array().map_or(1, u16::from_le_bytes);
+            Ok(Ok((stream, version)))
+        }
         handshake::REFUSED => Ok(Err(Refusal::read(response.body)?)),
         _ => Err("the peer sent an invalid handshake response".into()),
     }

@@ -64,19 +64,18 @@ fn alarm_clears_only_with_the_flag_and_a_margin() {
     assert_eq!([alarms(&bare).len(), alarms(&nearly_full).len()], [1, 1]);
 }
 
-/// The member without the flag acts as one of an earlier release does.
 #[test]
 fn leader_clears_alarms_of_members_that_cannot() {
     let mut cluster = Cluster::of(under_test(), 3, &[AUTO_DISARM]);
-    let older = cluster.follower();
-    cluster.terminate(older);
-    cluster.add_flag(older, &format!("{AUTO_DISARM}=false"));
-    cluster.add_flag(older, QUOTA);
-    cluster.spawn(older);
+    let unflagged = cluster.follower();
+    cluster.terminate(unflagged);
+    cluster.add_flag(unflagged, &format!("{AUTO_DISARM}=false"));
+    cluster.add_flag(unflagged, QUOTA);
+    cluster.spawn(unflagged);
     cluster.wait_ready();
-    let client = cluster.server(older).client();
+    let client = cluster.server(unflagged).client();
     exceed_quota(&client);
-    let own = (cluster.id(older), AlarmType::Nospace as i32);
+    let own = (cluster.id(unflagged), AlarmType::Nospace as i32);
     // No member has this id. The leader is far below its own quota, but the store has not shrunk.
     raise(&client, 7, AlarmType::Nospace);
     until_slowly("the stranger's alarm to clear", || (alarms(&client).len() < 2).then_some(()));
@@ -85,5 +84,5 @@ fn leader_clears_alarms_of_members_that_cannot() {
     raise(&client, 7, AlarmType::Corrupt);
     until_slowly("the member's alarm to clear", || (!alarms(&client).contains(&own)).then_some(()));
     assert_eq!(alarms(&client), [(7, AlarmType::Corrupt as i32)]);
-    assert!(!cluster.server(older).log().contains(CLEARING));
+    assert!(!cluster.server(unflagged).log().contains(CLEARING));
 }

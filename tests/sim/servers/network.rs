@@ -15,7 +15,6 @@ use bramble_core::server::stepped::{
 use bytes::Bytes;
 
 use super::machine::url;
-use super::timing::Timing;
 use super::world::{ELECTION, MILLI, SECOND, SimEvent, World};
 use crate::checker::CheckResult;
 

@@ -19,7 +19,6 @@ use prost::Message;
 
 use super::machine::url;
 use super::network::Instance;
-use super::timing::Timing;
 use super::watchers::Watcher;
 use super::world::{BOOTSTRAP_POLL, FAULTS_END, SECOND, SimEvent, World};
 use crate::checker::CheckResult;

@@ -13,7 +13,7 @@
 //!
 //! - A member that runs with the flag clears its own after 3 s.
 //! - For one that is down or was removed, the leader does so after 6 s.
-//! - For one that runs without the flag, or runs an earlier release, the leader does so 6 s after
+//! - For one that runs without the flag, the leader does so 6 s after
 //!   the store has also shrunk by 10%.
 //!
 //! The leader does this only if it has the flag itself. An alarm that was raised through the API is
