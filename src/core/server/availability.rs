@@ -15,8 +15,8 @@
 //!   peer has applied more, or has had no connection to its leader for 4 s. Another voter must
 //!   serve, and must not have waited 1 s for a read itself.
 //! - If for 4 s it has had no disk space or memory for growth, or too many rows that wait for a
-//!   checkpoint. Serving voters with 48 MiB of disk to spare, no such backlog, and release 0.5 or
-//!   later, must be a quorum without it.
+//!   checkpoint. Serving voters with 48 MiB of disk to spare and no such backlog must be a quorum
+//!   without it.
 //! - Also as a learner, if for 1 s it has not completed a linearizable read since its start.
 //!   Another voter must serve, or else the member must have a leader and know no membership yet.
 //!

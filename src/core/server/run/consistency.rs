@@ -16,7 +16,7 @@
 //!
 //! A member that has installed a snapshot or fetched a state is a *copy*, and says so with its
 //! hash. The mark ends when the member's hash matches that of every voter, which it checks a minute
-//! later. Releases before 0.4 neither set nor read it.
+//! later.
 //!
 //! An incomparable hash is checked again after a minute, and then at doubling intervals. After
 //! three such checks in a row, the member is reported as `hashes-incomparable`.

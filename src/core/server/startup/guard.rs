@@ -10,10 +10,9 @@
 //!   voter.
 //!
 //! If it finds a *rival*, a cluster with another history and a quorum, it exits. It is always this
-//! side that yields: the peers may run a release that knows none of this, and they have done
-//! nothing that Raft does not allow. For the same reason they are never told that they were
-//! removed, which would make them exit. Peers that do not respond count as down. A sole voter
-//! records [`Verdict::Rival`], and so stays down when that quorum ends.
+//! side that yields: the peers have done nothing that Raft does not allow. For the same reason they
+//! are never told that they were removed, which would make them exit. Peers that do not respond
+//! count as down. A sole voter records [`Verdict::Rival`], and so stays down when that quorum ends.
 //!
 //! # When a member asks
 //!

@@ -124,7 +124,7 @@ struct Backups<'a> {
     recipients: &'a [String],
 }
 
-/// The problems that make the member unhealthy, as the first releases listed them.
+/// The problems that make the member unhealthy, for the field `errors`.
 fn errors(health: &Health) -> Vec<String> {
     let backup = health
         .backups
@@ -141,7 +141,7 @@ fn errors(health: &Health) -> Vec<String> {
         .collect()
 }
 
-/// The other problems that the first releases listed.
+/// The other problems, for the field `warnings`.
 fn warnings(status: &MemberStatus) -> Vec<String> {
     let backups = status.health.backups.iter().flat_map(|backups| &backups.warnings);
     status

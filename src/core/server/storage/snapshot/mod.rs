@@ -13,8 +13,7 @@
 //! `BRMBLCPY`, a version (4 bytes), and then the checkpoint's rows, each as: table (1 byte), key
 //! length (2 bytes), value length (4 bytes), key, value. A zero byte and the CRC-32C of everything
 //! before it end the stream. Integers are little-endian. The value of the row `auth` ends with the
-//! leader's simple tokens, in a protobuf field that readers of the checkpoint, and receivers before
-//! 0.3, skip.
+//! leader's simple tokens, in a protobuf field that readers of the checkpoint skip.
 
 mod chunks;
 mod receive;
