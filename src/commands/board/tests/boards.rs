@@ -146,7 +146,6 @@ impl Boards {
             record,
             is_running,
             members,
-            can_change_ca: true,
         }))
     }
 

@@ -45,7 +45,8 @@ cd "$RIG/home" && exec sh -c "$*""#,
     ),
     (
         "bramble",
-        r#"[ "$2" = install ] || exit 1
+        r#"[ "$1" != --version ] || [ ! -e "$RIG/$HOST.old" ] || exec echo bramble 0.8.0
+[ "$2" = install ] || exit 1
 dir=$3; shift 3
 [ "$dir" != /etc/bramble-cluster ] || { echo "$HOST" install "$dir" "$@" >>"$RIG/steps.log"; exit; }
 [ "$(stat -c %a "$dir" "$dir/member.key" | xargs)" = "700 600" ] || exit 9
@@ -208,6 +209,26 @@ fn revocation_reaches_the_boards_behind_one_that_is_down() {
     output.failure(1, "some members may still accept revoked keys");
     output.failure(1, "ssh cannot connect or log in to pi1");
     assert_eq!(rig.take("steps.log"), ["pi4 install pi4", "pi2 install pi2", "pi3 install pi3"]);
+}
+
+#[test]
+fn board_with_a_release_that_is_too_old_gets_no_folder_and_can_be_revoked() {
+    let rig = Rig::new();
+    rig.run("init pi1 pi2 pi3").success();
+    rig.set("pi3.old", true);
+    let before = files(&rig.path(WORKSPACE));
+    for command in ["sync", "renew", "replace pi3", "remove pi2"] {
+        let output = rig.run(&format!("{command} --ssh"));
+        output.failure(1, "pi3 runs a release of Bramble before 0.9.0");
+        output.failure(1, "Stop all members, upgrade them together");
+        assert_eq!(files(&rig.path(WORKSPACE)), before, "{command}");
+        assert_eq!(rig.take("steps.log"), [""; 0], "{command}");
+    }
+    rig.run("revoke pi3 --ssh").success();
+    assert_eq!(
+        rig.take("steps.log"),
+        ["pi1 install pi1 --remove pi3", "pi2 install pi2 --remove pi3"]
+    );
 }
 
 #[test]

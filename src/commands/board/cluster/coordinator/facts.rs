@@ -49,8 +49,6 @@ pub struct Card {
     pub is_running: bool,
     /// Its member's view. It is empty if the member is stopped, or has no status page.
     pub members: Vec<MemberView>,
-    /// Whether its release can change the CA.
-    pub can_change_ca: bool,
 }
 
 /// A row of a status page's member list.

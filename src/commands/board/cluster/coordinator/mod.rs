@@ -25,11 +25,12 @@ use std::collections::BTreeMap;
 use crate::board::model::k3s::handover::IF_LOST;
 use crate::board::model::pki::kubernetes::ELECTIONS_NOTICE;
 use crate::board::model::pki::roster::Board;
+use crate::board::model::remote::version;
 use crate::board::model::service::tuning::LOW_WEAR_ENDS;
 use crate::board::operation::pending;
 use crate::terminal::{CommandError, Plan, Question, Result};
 use facts::{Machine, Survey};
-use plan::Command;
+use plan::{Command, Install};
 use steps::Steps;
 use survey::Traits;
 use workspace::{Options, Workspace};
@@ -82,6 +83,12 @@ pub fn run(command: &Command, options: &Options) -> Result<Outcome> {
         return Err(pending::refusal(IF_LOST, &record.command_line()));
     }
     let rollout = plan::plan(command, directory, &survey).map_err(CommandError::unchanged)?;
+    // A card that gets no folder does not count, so that it can still be revoked or removed.
+    for Install { board, .. } in &rollout.installs {
+        if traits.get(&board.addresses[0]).is_some_and(|found| found.is_too_old) {
+            return Err(version::refusal(&board.name).unchanged());
+        }
+    }
     let lines = rollout.notes.iter().flat_map(|note| note.lines()).map(str::to_owned).collect();
     let risks = Vec::from_iter(
         traits.values().any(|k3s| k3s.has_low_wear).then(|| LOW_WEAR_ENDS.to_owned()),

@@ -1,5 +1,5 @@
 //! Inspects the boards through ssh. It reads only public files and the status page, so it asks for
-//! no password, sends no key, and works with every release.
+//! no password, and sends no key.
 
 use bramble_core::config::CLUSTER_RECORD_FILES;
 use bramble_core::plural::counted;
@@ -16,6 +16,7 @@ use crate::board::model::pki::certificates::certified_key;
 use crate::board::model::pki::record::Record;
 use crate::board::model::pki::roster::{Board, parse_address};
 use crate::board::model::remote::ssh::Ssh;
+use crate::board::model::remote::version;
 use crate::board::model::service::Unit;
 use crate::board::model::service::k3s::UNIT_DIRS;
 use crate::board::model::service::tuning::{LOW_WEAR_DIRECTIVE, REQUEST_LIMIT, TLS_DIRECTIVE};
@@ -76,6 +77,8 @@ pub fn explore(
 #[allow(clippy::struct_excessive_bools)] // independent facts
 pub struct Traits {
     pub is_server: bool,
+    /// Whether its release cannot share a cluster with this one.
+    pub is_too_old: bool,
     /// Whether its service has variables from the owner or from a switch.
     pub has_settings: bool,
     /// Whether `backup` has been given a destination there.
@@ -102,6 +105,9 @@ pub fn inspect(ssh: &Ssh, address: &str, board: Option<&Board>) -> (Machine, Tra
     let traits = Traits {
         discarded_timings: report.discarded_timings,
         is_server: has_part(output, "k3s"),
+        is_too_old: part(output, "version")
+            .strip_prefix("bramble ")
+            .is_some_and(version::is_too_old),
         has_settings: has_part(output, "settings"),
         has_destination: has_part(output, "destination"),
         has_low_wear: has_part(output, "low-wear"),
@@ -147,7 +153,6 @@ if [ -e {CLUSTER_DROP_IN} ] || grep -q '^{TLS_DIRECTIVE}' {TUNING_DROP_IN}; then
 fi
 if [ -e {CLUSTER_DROP_IN} ]; then
     for file in {files} {CA_CERT} {MEMBER_CERT} {CLIENT_CERT}; do part $file; cat {INSTALLED}/$file; done
-    if bramble cluster new-ca --help >/dev/null; then part new-ca; fi
 fi
 show="systemctl show bramble --property=LoadState,SubState,StatusText"
 unit=$($show || sudo -n $show)
@@ -158,6 +163,7 @@ for dir in {unit_dirs}; do [ ! -e $dir/k3s.service ] || part k3s; done
 if [ ! -e {CLUSTER_DROP_IN} ] && grep -qx {LOW_WEAR_DIRECTIVE} {TUNING_DROP_IN}; then part low-wear; fi
 if grep -q {request_limit} {TUNING_DROP_IN} || grep -q ^ETCD_ {OWNERS_VARIABLES}; then part settings; fi
 if grep -q 'LOG_INTERVAL=[1-9]' {BACKUP_DROP_IN}; then part destination; fi
+part version; bramble --version
 part report; cat {report}
 part handover; cat {HANDOVER_JOURNAL}
 part end
@@ -194,7 +200,6 @@ fn parse(output: &str) -> Machine {
         record,
         is_running: is_unknown || unit.is_running(),
         members,
-        can_change_ca: has_part(output, "new-ca"),
     }))
 }
 

@@ -41,7 +41,7 @@ use crate::board::model::pki::kubernetes::Endpoints;
 use crate::board::model::pki::record::{Record, read_list};
 use crate::board::model::pki::roster::{Board, PEER_PORT};
 use crate::board::model::remote::membership::{self, Others, Quorum};
-use crate::board::model::remote::probe;
+use crate::board::model::remote::{probe, version};
 use crate::board::model::service::Service;
 use crate::board::model::service::tuning::{LOW_WEAR_ENDS, PEER_LISTENER};
 use crate::board::new_card::{Card, EarlierBackups, Incoming, Phase};
@@ -132,6 +132,11 @@ pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Resu
     service.boards = Some((record.roster.clone(), board.clone()));
     let settings = MemberSettings::new(&record.roster, &board).adapt_to(&service.found)?;
     let decision = facts.decide(&record.roster, || Store::inspect(&service.config))?;
+    if let Others::Running(quorum) = &mut others
+        && decision.0 != Action::Update
+    {
+        version::check_member(&mut quorum.client)?;
+    }
     // A coordinator has shown its own plan, with these notices.
     let is_announced = !is_by_hand(dir, &board) && !operation.consent.dry_run;
     let mut plan = report::plan(&decision, &board.name, &options.remove);

@@ -30,6 +30,7 @@ use crate::board::machine::store::{Aside, Store, Summary};
 use crate::board::model::pki::roster::{Board, PEER_PORT, Roster};
 use crate::board::model::remote::membership::{self, ClusterView, Quorum};
 use crate::board::model::remote::probe::{self, Probe, Target};
+use crate::board::model::remote::version;
 use crate::board::model::remote::waiting::{self, Waiting};
 use crate::board::model::service::Service;
 use crate::board::operation::{self, Invocation, Kind, Operation};
@@ -186,6 +187,7 @@ impl Rejoiner<'_> {
             self.leave_quorum(own, is_source_named)?;
         }
         let mut found = self.find(is_source_named)?;
+        version::check_member(&mut found.quorum.client)?;
         let cluster = found.quorum.view.clone();
         let running = own.filter(|own| !own.has_quorum);
         if let Some(member) =

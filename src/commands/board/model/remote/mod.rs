@@ -4,10 +4,12 @@
 //! membership.rs  finds the running cluster, and changes its members
 //! probe.rs       asks members that may have no quorum
 //! waiting.rs     asks members that wait at startup
+//! version.rs     refuses boards whose release is too old
 //! ssh.rs         runs commands on other boards
 //! ```
 
 pub mod membership;
 pub mod probe;
 pub mod ssh;
+pub mod version;
 pub mod waiting;

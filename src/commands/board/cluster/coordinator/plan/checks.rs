@@ -156,10 +156,6 @@ impl<'a> Planner<'a> {
     /// other.
     pub(super) fn check_ca_change(&mut self, is_intended: bool) -> Result<()> {
         let has_old_ca = |card: &Card| self.rollout.directory.ca.as_ref() != Some(&card.ca);
-        if let Some(card) = self.cards.iter().find(|card| has_old_ca(card) && !card.can_change_ca) {
-            return Err(failure(format!("the release on {} cannot change its CA", card.name))
-                .remedy("Upgrade Bramble there"));
-        }
         let Some(card) = self
             .cards
             .iter()

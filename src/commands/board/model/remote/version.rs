@@ -1,0 +1,63 @@
+//! Refuses boards whose release is too old to share a cluster with this one.
+
+use serde_json::Value;
+
+use super::probe;
+use crate::client::Client;
+use crate::terminal::{CommandError, Result, failure};
+
+/// The major and minor version of the oldest release from which a cluster upgrades one member at a
+/// time.
+const OLDEST: (u32, u32) = (0, 9);
+
+/// Whether `version`, such as `0.8.0`, precedes [`OLDEST`]. Any other text does not.
+pub fn is_too_old(version: &str) -> bool {
+    let mut numbers = version.split('.').map_while(|number| number.parse::<u32>().ok());
+    numbers.next().zip(numbers.next()).is_some_and(|found| found < OLDEST)
+}
+
+/// The error for the board `name`, whose release is too old.
+pub fn refusal(name: &str) -> CommandError {
+    let (major, minor) = OLDEST;
+    failure(format!("{name} runs a release of Bramble before {major}.{minor}.0"))
+        .remedy("Stop all members, upgrade them together, and run this again")
+}
+
+/// Fails if the status page of the member behind `client` shows a release that is too old.
+pub fn check_member(client: &mut Client) -> Result<()> {
+    let page = probe::http(client, "GET", "/status").ok().flatten();
+    check_page(&page.and_then(|page| serde_json::from_slice(&page).ok()).unwrap_or_default())
+}
+
+/// Only the responding member counts, because a dead one must not prevent its own replacement.
+fn check_page(page: &Value) -> Result<()> {
+    let mut members = page["members"].as_array().into_iter().flatten();
+    match members.find(|member| member["id"] == page["member"]) {
+        Some(own) if own["version"].as_str().is_none_or(is_too_old) => {
+            Err(refusal(page["name"].as_str().unwrap_or("another board")))
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_the_responding_members_release_counts() {
+        for (version, is_accepted) in [
+            (None, false),
+            (Some("0.8.0"), false),
+            (Some("0.9.0"), true),
+            (Some("0.10.0"), true),
+            (Some("1.0.0-rc1"), true),
+        ] {
+            let members = json!([{"id": "a", "version": "0.8.0"}, {"id": "b", "version": version}]);
+            let page = json!({"name": "pi2", "member": "b", "members": members});
+            assert_eq!(check_page(&page).is_ok(), is_accepted, "{version:?}");
+        }
+    }
+}
