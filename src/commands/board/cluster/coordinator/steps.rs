@@ -101,8 +101,7 @@ impl Steps<'_> {
         let redirect = self.redirect_command();
         for board in &self.rollout.disabled {
             println_lossy!("Pointing any k3s server on {} at the other members.", board.name);
-            // A server that has all endpoints needs no change, and its release may lack the
-            // command.
+            // A server that has all endpoints needs no change.
             let condition = format!(
                 "{} && grep -qs {OWN_MEMBER}.$ {INSTALLED}/{K3S_SETTINGS} || exit 0",
                 is_this_board(board)

@@ -22,7 +22,6 @@ use crate::board::cluster::member::settings::MemberSettings;
 use crate::board::machine::folder::{self, CA_CERT, CA_KEY, ISSUED, MEMBER_CERT, ROSTER};
 use crate::board::model::pki::certificates::{self, Authority, Issuance};
 use crate::board::model::pki::client_folder;
-use crate::board::model::pki::kubernetes::Endpoints;
 use crate::board::model::pki::record::Record;
 use crate::board::model::pki::roster::{Board, RosterFile};
 use crate::board::model::remote::ssh::Ssh;
@@ -193,7 +192,6 @@ impl<'a> Workspace<'a> {
                 &path,
                 record,
                 board,
-                Endpoints::OwnMember,
             )?;
             record.write_history(&path)?;
         }

@@ -13,13 +13,7 @@ use crate::board::model::pki::roster::Board;
 use crate::terminal::Result;
 
 /// Writes the files of `board` into `dir`.
-pub fn write(
-    settings: &MemberSettings,
-    dir: &Path,
-    record: &Record,
-    board: &Board,
-    servers: Endpoints,
-) -> Result<()> {
+pub fn write(settings: &MemberSettings, dir: &Path, record: &Record, board: &Board) -> Result<()> {
     let Record { roster, generation, .. } = record;
     let endpoints = Endpoints::All.urls(&roster.boards).join(",");
     let [ca, cert, key] =
@@ -31,6 +25,6 @@ pub fn write(
     folder::write(dir.join("bramble.env"), &settings.environment_file())?;
     folder::write(dir.join("cluster.conf"), &settings.drop_in())?;
     folder::write(dir.join("client.env"), &client)?;
-    kubernetes::write(dir, INSTALLED, servers, &roster.boards)?;
+    kubernetes::write(dir, INSTALLED, Endpoints::OwnMember, &roster.boards)?;
     folder::write(dir.join(ROSTER), &roster.to_text_at(Some(board), *generation))
 }

@@ -37,7 +37,6 @@ use crate::board::machine::paths::{CLUSTER_DROP_IN, FOUNDING_SETTINGS};
 use crate::board::machine::store::{Aside, Store, discard_staging};
 use crate::board::model::k3s::handover::is_held;
 use crate::board::model::pki::certificates;
-use crate::board::model::pki::kubernetes::Endpoints;
 use crate::board::model::pki::record::{Record, read_list};
 use crate::board::model::pki::roster::{Board, PEER_PORT};
 use crate::board::model::remote::membership::{self, Others, Quorum};
@@ -72,7 +71,6 @@ struct Installer<'a> {
     /// The record to install.
     record: Record,
     settings: MemberSettings,
-    endpoints: Endpoints,
     /// Present if the board joins others, or takes the place of a dead one.
     card: Option<Card>,
     agreement: Agreement<'a>,
@@ -123,7 +121,6 @@ pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Resu
     service.boards = Some((folder.record.roster.clone(), board.clone()));
     service.tls = client_tls(dir, &folder.record);
     let (facts, mut others) = inspect(&service, dir, folder, options)?;
-    let endpoints = endpoints::choose(&mut others, &board.name);
     let (mut record, warnings) = facts.record()?;
     // The revocations also outlast a damaged or half-installed folder.
     record.revoked.merge(&read_list(&Path::new(INSTALLED).join(REVOKED)).unwrap_or_default());
@@ -170,7 +167,7 @@ pub fn install(dir: &Path, options: &InstallArgs, operation: &Operation) -> Resu
     };
     match (operation.agree(&plan), &decision.1) {
         (Ok(Some(agreement)), _) => {
-            Installer { service, dir, options, facts, record, settings, endpoints, card, agreement }
+            Installer { service, dir, options, facts, record, settings, card, agreement }
                 .act(&decision, others, operation)
         }
         (Err(error), Some(Doubt::GiveUp(problem))) => {
@@ -373,13 +370,7 @@ impl Installer<'_> {
         for name in [CLIENT_KEY, CLIENT_CERT, MEMBER_CERT, MEMBER_KEY, CA_CERT] {
             folder::write(target.join(name), &folder::read(self.dir.join(name))?)?;
         }
-        configuration::write(
-            &self.settings,
-            target,
-            &self.record,
-            &self.facts.folder.board,
-            self.endpoints,
-        )?;
+        configuration::write(&self.settings, target, &self.record, &self.facts.folder.board)?;
         self.record.write_history(target)?;
         folder::write(CLUSTER_DROP_IN, &self.settings.drop_in())?;
         // The cluster's certificates replace those for loopback, and low wear ends. This also makes

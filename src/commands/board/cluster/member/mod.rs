@@ -5,7 +5,7 @@
 //! install.rs       `install`, which makes a board match its folder
 //! install_plan.rs  its decisions, without I/O
 //! settings.rs      the variables that it gives to the service
-//! endpoints.rs     the members that it names to this board's Kubernetes server
+//! endpoints.rs     how it points a removed board's Kubernetes server at the other members
 //! founding.rs      when it may found an empty cluster
 //! hosts_file.rs    warns of names that cloud-init would remove
 //! restart.rs       when it restarts a running member

@@ -38,7 +38,7 @@ pub const ELECTIONS_NOTICE: &str = "k3s's elections get 30 s leases for slow car
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Endpoints {
     OwnMember,
-    /// All of them, from a board whose member has no other to relay to.
+    /// All of them, from a shell on a board.
     All,
     /// All of them, from a machine without a member.
     Remote,
