@@ -123,7 +123,7 @@ fn remove_can_be_repeated_and_keeps_one_board() {
             output.contains("neither may fail") && output.contains("bramble cluster revoke pi1"),
             "{output}"
         );
-        assert!(roster(dir).ends_with("\npi2=192.0.2.2 founder\npi3=192.0.2.3\n"));
+        assert!(roster(dir).ends_with("\npi2=192.0.2.2\npi3=192.0.2.3\n"));
     }
     // The board that now has the address keeps its service.
     cluster(dir, "replace", &["pi3", "pi4=192.0.2.1"]).success();
@@ -202,7 +202,7 @@ fn revoke_replaces_keys_and_leaves_the_board_out_until_it_has_a_card() {
     );
     assert_eq!(
         roster(dir),
-        "bramble-cluster 2\ngeneration 1\npi2=192.0.2.2 founder\npi3=192.0.2.3\npi1=192.0.2.1 replaces=pi1\n"
+        "bramble-cluster 2\ngeneration 1\npi2=192.0.2.2\npi3=192.0.2.3\npi1=192.0.2.1 replaces=pi1\n"
     );
     let mut entries =
         ["pi1/member.crt", "pi1/client.crt"].map(|name| format!("{} pi1\n", key_hash(&card[name])));

@@ -87,7 +87,6 @@ impl Planner<'_> {
     /// Revokes the keys of a card, and says what that cannot take back.
     fn revoke_card(&mut self, name: &str) -> Result<()> {
         self.revoke_keys(name)?;
-        self.keep_a_founder();
         self.rollout.directory.vacant.insert(name.to_owned());
         self.note(format!(
             "The card of {name} still holds all data that it has stored, including every Kubernetes Secret. Change:\n  \

@@ -130,7 +130,6 @@ impl Planner<'_> {
         }
         let dead: Vec<String> = names.iter().filter(|name| self.is_dead(name)).cloned().collect();
         self.rollout.directory.record.roster.boards.retain(|board| !names.contains(&board.name));
-        self.keep_a_founder();
         self.raise_generation();
         let two = if self.roster().boards.len() == 2 {
             " Two boards remain, and neither may fail."
@@ -177,15 +176,6 @@ impl Planner<'_> {
         }
         self.push(board.clone())?;
         Ok(board)
-    }
-
-    /// Makes the first board the founder if there is none. In release 0.3.0, only a founder can
-    /// bring in a restored store.
-    pub(super) fn keep_a_founder(&mut self) {
-        let boards = &mut self.rollout.directory.record.roster.boards;
-        if !boards.iter().any(|board| board.is_founder) {
-            boards[0].is_founder = true;
-        }
     }
 
     /// Appends a board. Its name stands for a live member from now on, so no other board may remove
