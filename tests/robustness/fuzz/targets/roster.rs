@@ -22,5 +22,5 @@ pub fn run(data: &[u8]) {
             "the server rejects the URL of {board:?}"
         );
     }
-    assert_eq!(Roster::parse(&roster.to_text(this.as_ref())), Ok((roster, this)));
+    assert_eq!(Roster::parse(&roster.to_text(this.as_ref(), 0)), Ok((roster, this)));
 }

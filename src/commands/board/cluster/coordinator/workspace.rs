@@ -85,8 +85,6 @@ impl<'a> Workspace<'a> {
             check_is_empty(dir)?;
         }
         let old = std::mem::replace(&mut self.directory, new);
-        // The generation comes first, so that no folder with a revocation has a roster that release
-        // 0.2.0 accepts.
         let roster = self.write_roster()?;
         for name in &self.directory.vacant {
             folder::create_dir(dir.join(name), 0o700)?;
@@ -120,7 +118,7 @@ impl<'a> Workspace<'a> {
     /// comments.
     fn write_roster(&self) -> Result<String> {
         let record = &self.directory.record;
-        let text = record.roster.to_text_at(None, record.generation);
+        let text = record.roster.to_text(None, record.generation);
         if !RosterFile::read(&self.options.dir).is_ok_and(|file| file.to_text() == text) {
             folder::write(self.options.dir.join(ROSTER), &text)?;
         }

@@ -26,5 +26,5 @@ pub fn write(settings: &MemberSettings, dir: &Path, record: &Record, board: &Boa
     folder::write(dir.join("cluster.conf"), &settings.drop_in())?;
     folder::write(dir.join("client.env"), &client)?;
     kubernetes::write(dir, INSTALLED, Endpoints::OwnMember, &roster.boards)?;
-    folder::write(dir.join(ROSTER), &roster.to_text_at(Some(board), *generation))
+    folder::write(dir.join(ROSTER), &roster.to_text(Some(board), *generation))
 }

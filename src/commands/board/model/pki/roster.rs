@@ -2,15 +2,12 @@
 //!
 //! ```text
 //! bramble-cluster 2          the format version
-//! generation 3               only in version 2
+//! generation 3               missing in version 1, where it is 0
 //! this pi2                   only in a board's folder
 //! pi1=pi1 founder
 //! pi2=10.0.0.2,10.0.1.2
 //! pi4=pi4.local replaces=pi3
 //! ```
-//!
-//! Version 1 is written while the generation is 0. Release 0.2.0 refuses version 2, and so installs
-//! no folder whose moves, removals or revocations it would ignore.
 //!
 //! Names and addresses end up in paths, unit files, shell commands and YAML. [`Board::parse`]
 //! admits only host names and IP addresses, which need no escaping in any of them.
@@ -187,17 +184,8 @@ impl Roster {
     }
 
     /// The text of the file, for the folder of `this` board or for the CA's directory.
-    pub fn to_text(&self, this: Option<&Board>) -> String {
-        self.to_text_at(this, 0)
-    }
-
-    /// Like [`Roster::to_text`], with a generation.
-    pub(crate) fn to_text_at(&self, this: Option<&Board>, generation: u64) -> String {
-        let mut text = if generation == 0 {
-            format!("{MAGIC} 1\n")
-        } else {
-            format!("{MAGIC} 2\ngeneration {generation}\n")
-        };
+    pub fn to_text(&self, this: Option<&Board>, generation: u64) -> String {
+        let mut text = format!("{MAGIC} 2\ngeneration {generation}\n");
         if let Some(this) = this {
             _ = writeln!(text, "this {}", this.name);
         }
@@ -241,7 +229,7 @@ impl RosterFile {
 
     /// The text of the file.
     pub fn to_text(&self) -> String {
-        self.roster.to_text_at(self.this.as_ref(), self.generation)
+        self.roster.to_text(self.this.as_ref(), self.generation)
     }
 
     /// Like [`Roster::parse`].
@@ -300,10 +288,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn format_1_round_trips() {
+    fn format_1_is_written_as_format_2() {
         let text = "bramble-cluster 1\nthis pi4\npi1=pi1 founder\npi2=fd00::2,10.0.1.2\npi4=pi4.local replaces=pi3 replaces=pi4\n";
         let (roster, this) = Roster::parse(text).unwrap();
-        assert_eq!(roster.to_text(this.as_ref()), text);
+        let converted = text.replace("cluster 1\n", "cluster 2\ngeneration 0\n");
+        assert_eq!(RosterFile::parse(text).unwrap().to_text(), converted);
         assert_eq!(
             roster.join(" ", &|board| board.url(1)),
             "https://pi1:1 https://[fd00::2]:1 https://pi4.local:1"

@@ -191,7 +191,7 @@ impl Planner<'_> {
         self.rollout.notes.push(text.into());
     }
 
-    /// Makes all earlier folders outdated, also for release 0.3.0.
+    /// Makes all earlier folders outdated.
     fn raise_generation(&mut self) {
         let generation = &mut self.rollout.directory.record.generation;
         *generation = generation.saturating_add(1);
