@@ -132,7 +132,7 @@ fn print_page(
     if at > 0 && session.out.format == Format::Simple {
         session.out.line("");
     }
-    // A member of an earlier release does not escape its page.
+    // Any server may have responded, and its text must not control the terminal.
     for line in String::from_utf8_lossy(page).lines().map(|line| flags.add_to_line(line)) {
         session.out.line(match session.out.format {
             Format::Json => escape::json(&line),

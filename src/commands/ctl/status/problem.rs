@@ -13,17 +13,12 @@ pub fn critical(id: &'static str, message: impl Into<String>, command: Option<&s
 /// The problems on a status page in JSON, worst first.
 pub fn on_page(page: &[u8]) -> Vec<Finding> {
     let page: Value = serde_json::from_slice(page).unwrap_or_default();
-    if let Ok(findings) = Vec::<Finding>::deserialize(&page["findings"]) {
-        return findings.into_iter().filter(Finding::is_problem).collect();
+    match Vec::<Finding>::deserialize(&page["findings"]) {
+        Ok(findings) => findings.into_iter().filter(Finding::is_problem).collect(),
+        Err(_) => {
+            vec![critical("no-status", "The response is not a status page of Bramble.", None)]
+        }
     }
-    // Earlier releases have no findings.
-    let Some(errors) = page["errors"].as_array() else {
-        return vec![critical("no-status", "The response is not a status page of Bramble.", None)];
-    };
-    let errors =
-        errors.iter().filter_map(Value::as_str).map(|error| critical("error", error, None));
-    let warnings = page["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    errors.chain(warnings.map(|text| Finding::new("warning", Severity::Warning, text))).collect()
 }
 
 #[cfg(test)]
@@ -42,10 +37,8 @@ mod tests {
     }
 
     #[test]
-    fn pages_without_findings_are_understood() {
-        assert_eq!(printed(r#"{"errors":[]}"#), [""; 0]);
-        assert_eq!(printed(r#"{"errors":["a"],"warnings":["b"]}"#), ["critical  a", "warning   b"]);
-        for page in ["", "<html>", "{}", "[1]"] {
+    fn page_without_findings_is_a_problem() {
+        for page in ["", "<html>", "{}", "[1]", r#"{"errors":[]}"#] {
             assert_eq!(printed(page), ["critical  The response is not a status page of Bramble."]);
         }
     }
