@@ -2,7 +2,6 @@
 
 use argh::ArgsInfo as _;
 
-use super::k3s::K3s;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::native::normalise;
 use crate::frontend::session;
@@ -20,33 +19,6 @@ fn registry(words: &str) -> Result<(String, String), String> {
         &mut args,
     )?;
     Ok((args.join(" "), line.text("write-out").to_owned()))
-}
-
-#[test]
-fn released_abbreviations_keep_their_meaning() {
-    assert!(
-        registry("d 2").unwrap().0.starts_with("diff")
-            && registry("de").unwrap().0.starts_with("deleted")
-    );
-}
-
-#[test]
-fn released_flags_may_still_precede_the_subcommand() {
-    let k3s = |words: &str| {
-        let mut args = Vec::new();
-        normalise(
-            "k3s",
-            &K3s::get_args_info(),
-            &mut CommandLine::new(session::FLAGS),
-            &mut words.split(' '),
-            &mut args,
-        )?;
-        Ok::<_, String>(args.join(" "))
-    };
-    assert_eq!(k3s("--dry-run switch"), Ok("switch --dry-run --".into()));
-    for words in ["--dry-run status", "status --dry-run"] {
-        assert_eq!(k3s(words), Err("unknown flag: --dry-run".into()));
-    }
 }
 
 #[test]

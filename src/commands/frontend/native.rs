@@ -7,7 +7,6 @@
 
 use argh::{
     ArgsInfo, CommandInfoWithArgs, EarlyExit, FlagInfo, FlagInfoKind, FromArgs, Optionality,
-    SubCommandInfo,
 };
 use bramble_core::config::lossless;
 use bramble_core::config::value::Form;
@@ -18,10 +17,6 @@ use super::flags::{CommandLine, Flag};
 use super::help::{find_command, unknown_command};
 use super::native_help::help;
 use crate::terminal::Exit;
-
-/// Release 0.4.0 lacks these. They must not change what its abbreviations mean, or which flags may
-/// precede a subcommand.
-const LATER_SUBCOMMANDS: [&str; 3] = ["deleted", "status", "step"];
 
 /// The parsed arguments of a command that argh declares.
 pub trait Run: ArgsInfo + FromArgs {
@@ -108,20 +103,12 @@ pub fn normalise<'w>(
     words: &mut impl Iterator<Item = &'w str>,
     args: &mut Vec<String>,
 ) -> Result<(), String> {
-    let mut foreign = Vec::new();
     if let Some(first) = command.commands.first() {
-        // Flags that all earlier subcommands share may precede the subcommand's name.
-        let has = |sub: &SubCommandInfo, flag: &Flag| {
-            flags(&sub.command).any(|own| own.name == flag.name)
-        };
+        // Flags that all subcommands share may precede the subcommand's name.
         let is_shared = |flag: &Flag| {
-            command
-                .commands
-                .iter()
-                .all(|sub| has(sub, flag) || LATER_SUBCOMMANDS.contains(&sub.name))
+            command.commands.iter().all(|sub| flags(&sub.command).any(|own| own.name == flag.name))
         };
-        let shared: Vec<Flag> = flags(&first.command).filter(is_shared).collect();
-        line.allow(&shared);
+        line.allow(&flags(&first.command).filter(is_shared).collect::<Vec<_>>());
         match line.read_to_word(words)?.filter(|word| *word != "help") {
             Some(word) => {
                 let unknown = || {
@@ -131,21 +118,16 @@ pub fn normalise<'w>(
                         command.commands.iter().map(|subcommand| subcommand.name),
                     )
                 };
-                let subcommand =
-                    find_command(&command.commands, |sub| sub.name, word, &LATER_SUBCOMMANDS)
-                        .ok_or_else(unknown)?;
+                let subcommand = find_command(&command.commands, |sub| sub.name, word, &[])
+                    .ok_or_else(unknown)?;
                 args.push(subcommand.name.to_owned());
                 command = &subcommand.command;
-                foreign.extend(shared.into_iter().filter(|flag| !has(subcommand, flag)));
             }
             None => line.wants_help = true,
         }
     }
     line.allow(&flags(command).collect::<Vec<_>>());
     line.parse_rest(words)?;
-    if let Some(flag) = foreign.iter().find(|flag| line.is_given(flag.name)) {
-        return Err(format!("unknown flag: --{}", flag.name));
-    }
     if line.wants_help {
         args.push("--help".to_owned());
         return Ok(());
