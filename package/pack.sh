@@ -70,7 +70,6 @@ put 755 "$binary" deb/usr/bin/bramble
 for unit in systemd/bramble*; do
     put 644 "$unit" "deb/lib/systemd/system/${unit#*/}"
 done
-put 644 systemd/volume-backup.conf deb/lib/systemd/system/volume-backup.service.d/bramble.conf
 put 644 package/bramble.default deb/etc/default/bramble
 put 644 package/completion.bash deb/usr/share/bash-completion/completions/bramble
 put 644 README.md deb/usr/share/doc/bramble/README.md

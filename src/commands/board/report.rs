@@ -69,7 +69,7 @@ impl Assessment {
                 report.findings.extend(k3s_copy::finding());
             }
             if let Ok(volumes) = Volumes::of(k3s, &service) {
-                report.findings.extend(timer::check(&volumes));
+                report.findings.extend(timer::check());
                 report.volumes = volumes::coverage::report(&volumes, &service);
             }
             if let Some(finding) = unrestored_backup(facts, &service) {

@@ -171,21 +171,17 @@ fn system_status_warns_of_a_failed_or_old_run_of_an_enabled_timer() {
         site.ok(script);
         site.run("bramble k3s status").text().contains("warning")
     };
-    for unit in ["bramble-volumes", "volume-backup"] {
-        let link = format!("{WANTS}/{unit}.timer");
-        assert!(!warns(&format!(
-            "mkdir -p {WANTS} /var/lib/bramble-volumes; echo exit-code >/var/lib/bramble-volumes/result"
-        )));
-        assert!(warns(&format!("ln -s timer {link}")));
-        assert!(
-            site.problems(1)
-                .iter()
-                .any(|finding| finding.command == format!("sudo systemctl start {unit}"))
-        );
-        assert!(!warns("echo success >/var/lib/bramble-volumes/result"));
-        assert!(warns(&format!(
-            "touch -h -d '49 hours ago' {link} /var/lib/bramble-volumes/result"
-        )));
-        assert!(!warns(&format!("rm {link}")));
-    }
+    let link = format!("{WANTS}/bramble-volumes.timer");
+    assert!(!warns(&format!(
+        "mkdir -p {WANTS} /var/lib/bramble-volumes; echo exit-code >/var/lib/bramble-volumes/result"
+    )));
+    assert!(warns(&format!("ln -s timer {link}")));
+    assert!(
+        site.problems(1)
+            .iter()
+            .any(|finding| finding.command == "sudo systemctl start bramble-volumes")
+    );
+    assert!(!warns("echo success >/var/lib/bramble-volumes/result"));
+    assert!(warns(&format!("touch -h -d '49 hours ago' {link} /var/lib/bramble-volumes/result")));
+    assert!(!warns(&format!("rm {link}")));
 }

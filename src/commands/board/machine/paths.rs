@@ -100,5 +100,7 @@ pub const CLAIM: &str = "/run/bramble-handover.pid";
 /// The package creates this directory. Its file `result` has systemd's `$SERVICE_RESULT` of the
 /// last backup of the volumes.
 pub const VOLUMES_STATE: &str = "/var/lib/bramble-volumes";
+/// The link that exists while the timer for the volumes is enabled.
+pub const VOLUMES_TIMER: &str = "/etc/systemd/system/timers.target.wants/bramble-volumes.timer";
 /// Lists the volumes that have a complete copy. Its name has the version of its format.
 pub const VOLUMES_SAVED: &str = "/var/lib/bramble-volumes/saved-1.json";

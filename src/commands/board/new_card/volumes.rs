@@ -194,7 +194,7 @@ impl VolumeRestore {
         if is_done && in_doubt.is_empty() {
             folder::remove(Awaited::path())?;
         }
-        if resumes && timer::enabled().is_none() {
+        if resumes && !timer::is_enabled() {
             enable_timer(timer::UNIT)?;
             println_lossy!("Their nightly backup is on again.");
         }

@@ -33,8 +33,6 @@ pub enum UnsavedReason {
     NotRestored,
     /// No complete run has seen the volume.
     NotYet,
-    /// The owner's own timer is on, whose job does not tell what it has saved.
-    OtherJob,
     OtherPath,
     /// The volume is no directory of a node.
     OtherStorage,
@@ -81,7 +79,6 @@ impl UnsavedVolume {
             (UnsavedReason::TimerOff, _) => "the timer is off".into(),
             (UnsavedReason::NotRestored, _) => "not restored yet".into(),
             (UnsavedReason::NotYet, _) => "no complete run yet".into(),
-            (UnsavedReason::OtherJob, _) => "left to volume-backup.timer".into(),
             (UnsavedReason::OtherPath, Some(path)) => format!("in {path}"),
             (UnsavedReason::OtherPath, None) => "in another directory".into(),
             (UnsavedReason::OtherStorage, _) => "no local directory".into(),

@@ -83,10 +83,10 @@ pub fn report(volumes: &Volumes, service: &Service) -> Option<VolumeReport> {
         },
         listed,
         saved: saved.unwrap_or_default(),
-        obstacle: match timer::enabled() {
-            None => Some(UnsavedReason::TimerOff),
-            Some(timer::UNIT) => Awaited::read().map(|_| UnsavedReason::NotRestored),
-            Some(_) => Some(UnsavedReason::OtherJob),
+        obstacle: if timer::is_enabled() {
+            Awaited::read().map(|_| UnsavedReason::NotRestored)
+        } else {
+            Some(UnsavedReason::TimerOff)
         },
         boards: service.other_boards().into_iter().map(|board| board.name).collect(),
     };
