@@ -230,7 +230,8 @@ fn plan_card(service: &Service, dirs: &DataDir, store: &Store) -> Result<Card> {
         .inspect_err(|fault| println_escaped!("Warning: {fault}"));
     let bootstrap = store.intact().and_then(|store| store.bootstrap.clone());
     let is_alone = store.intact().is_some_and(|store| store.is_alone());
-    let mut description = description::for_this_board(&files.unwrap_or_default(), is_alone, None)?;
+    let carried = description::Description::of(&files.unwrap_or_default());
+    let mut description = description::for_this_board(carried, is_alone, None)?;
     description.service.left_out.retain(|name| name != "ETCD_DATA_DIR");
     let member = member_name(store).unwrap_or(&service.config.name);
     let backups = EarlierBackups::search(service, vec![member.to_owned()], None)?;

@@ -225,16 +225,10 @@ fn plan_card(
     let is_same_member =
         candidate.file.as_ref().is_none_or(|file| file.is_of(&service.config.name));
     let bootstrap = with_progress(|progress| backup.bootstrap(progress))?;
-    let mut description =
-        description::for_this_board(&backup.attachments, is_same_member, earlier)?;
+    let carried = Description::of_backup(&backup.attachments, candidate.file.as_ref());
+    let mut description = description::for_this_board(carried, is_same_member, earlier)?;
     if candidate.encryption != Encryption::Off {
         description.encryption = candidate.encryption.clone();
-    }
-    // Release 0.5.0 has recorded no host name, but has named a single board's backups after it.
-    if let (Some(record), Some(file)) =
-        (description.k3s.as_mut().filter(|record| record.is_single), &candidate.file)
-    {
-        record.host_name.get_or_insert_with(|| file.member.clone());
     }
     Card::plan(
         service,

@@ -73,8 +73,8 @@ impl Proposal {
         let mut proposal = Proposal::for_store(node, &step, wishes, asks)?;
         if matches!(step, Switch::Continue(_)) {
             let bootstrap = node.store.as_ref().and_then(|store| store.bootstrap.clone());
-            let description =
-                description::for_this_board(&carried_files(&node.service), true, None)?;
+            let carried = description::Description::of(&carried_files(&node.service));
+            let description = description::for_this_board(carried, true, None)?;
             let incoming = Incoming {
                 arrival: Arrival::Continue,
                 description,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use bramble_core::backup::{Attachment, SERVICE_RECORD};
+use bramble_core::backup::{Attachment, BackupFile, SERVICE_RECORD};
 
 use super::rewrite::{self, Selector};
 use super::service::ServiceRecord;
@@ -65,6 +65,19 @@ impl Description {
             service,
             ..Description::default()
         }
+    }
+
+    /// Parses the files that `backup` carries. If a single board's record has no host name, the
+    /// backup is named after that host.
+    pub fn of_backup(carried: &[Attachment], backup: Option<&BackupFile>) -> Description {
+        let mut description = Description::of(carried);
+        if let Some(record) = &mut description.k3s
+            && record.is_single
+            && record.host_name.is_none()
+        {
+            record.host_name = backup.map(|backup| backup.member.clone());
+        }
+        description
     }
 
     /// k3s's settings, if they are recorded and valid.

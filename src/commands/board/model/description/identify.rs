@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::path::PathBuf;
 
-use bramble_core::backup::{Attachment, Destination, Identities, Ledger, read_headers};
+use bramble_core::backup::{Destination, Identities, Ledger, read_headers};
 
 use super::adapt::Description;
 use crate::board::model::k3s::Tokens;
@@ -83,14 +83,13 @@ fn unreadable(name: &str, why: &str) -> String {
     format!("the own settings of {name}, such as its node-name and taints, cannot be read: {why}")
 }
 
-/// Adapts the files that came with a store. `is_same_member` decides whose they are if their
+/// Adapts the description that came with a store. `is_same_member` decides whose it is if its
 /// records do not.
 pub fn for_this_board(
-    carried: &[Attachment],
+    mut description: Description,
     is_same_member: bool,
     earlier: Option<Earlier<'_>>,
 ) -> Result<Description> {
-    let mut description = Description::of(carried);
     // The newest state may come from a member without k3s.
     if let (None, Some(earlier)) = (&description.k3s, earlier) {
         description = earlier.any_server_or(description);
