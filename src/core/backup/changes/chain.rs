@@ -81,8 +81,8 @@ pub struct Chain {
     pub lineage: Option<Lineage>,
     /// Of the k3s token that the full backup carries, if that has been read.
     pub token: Option<Fingerprint>,
-    /// The full backup is known to come from a member with peers.
-    pub has_peers: bool,
+    /// The full backup comes from a member with peers, and its lineage does not name them.
+    pub has_unnamed_peers: bool,
 }
 
 /// The state of a full backup, or that at the end of a piece.
@@ -106,7 +106,7 @@ pub enum Stop {
 impl Chain {
     /// A chain whose log is not listed.
     pub fn of(full: BackupFile) -> Chain {
-        Chain { full, pieces: Vec::new(), lineage: None, token: None, has_peers: false }
+        Chain { full, pieces: Vec::new(), lineage: None, token: None, has_unnamed_peers: false }
     }
 
     /// Lists the log of `full`.

@@ -69,8 +69,9 @@ impl Timeline {
                     read => read.unwrap_or_default(),
                 };
                 chain.token = k3s_token(&headers.attachments);
-                // Early releases did not mark a single member.
-                chain.has_peers = headers.lineage.is_some() && !headers.is_single_member;
+                // A backup without a lineage may also lack the mark of a single member.
+                chain.has_unnamed_peers = !headers.is_single_member
+                    && headers.lineage.as_ref().is_some_and(|lineage| lineage.peers.is_empty());
                 chain.lineage = headers.lineage;
             }
         }

@@ -7,14 +7,15 @@
 //!
 //! # Relations and their evidence
 //!
-//! - **The same Kubernetes:** the UID of `kube-system`. If a history lacks it, as those of 0.5.0
-//!   do: the same carried k3s token, with its hash of the CA.
-//! - **Peers:** each names the other; in the same Kubernetes, one suffices, as does 0.5.0's mark of
-//!   a cluster. The board's configuration also counts.
+//! - **The same Kubernetes:** the UID of `kube-system`. If a history lacks it: the same carried k3s
+//!   token, with its hash of the CA.
+//! - **Peers:** each names the other; in the same Kubernetes, one suffices, as do unnamed peers. The
+//!   board's configuration also counts.
 //! - **Renamed:** the new history names the other's last full backup, and begins at or above its
-//!   last revision. For 0.5.0: the same Kubernetes and origin, and a later date and revision.
+//!   last revision. If its lineage has no handover: the same Kubernetes and origin, and a later date
+//!   and revision.
 //! - **Converted again:** the same Kubernetes, converted after the other history's end, at or above
-//!   its last revision. A second conversion by 0.5.0 is a question.
+//!   its last revision. If its lineage has no handover, `restore` asks.
 //! - **Restored under another name:** it was restored from the other's last revision. In the same
 //!   Kubernetes or on a peer, a later date and revision suffice.
 //!
@@ -137,20 +138,12 @@ pub fn are_peers(a: History<'_>, b: History<'_>) -> bool {
     if a.member() == b.member() || is_restored_beyond(a, b) || is_restored_beyond(b, a) {
         return false;
     }
-    // Release 0.5 recorded only that there were peers.
-    let has_unnamed_peers = |history: History<'_>| {
-        history.0.iter().any(|chain| {
-            chain.has_peers
-                && chain.lineage.as_ref().is_some_and(|lineage| lineage.peers.is_empty())
-        })
-    };
     match is_same_cluster(a, b) {
         // The last full backup of one may precede the other's joining.
         Some(true) => {
             names_as_peer(a, b)
                 || names_as_peer(b, a)
-                || has_unnamed_peers(a)
-                || has_unnamed_peers(b)
+                || a.0.iter().chain(b.0).any(|chain| chain.has_unnamed_peers)
         }
         Some(false) => false,
         None => names_as_peer(a, b) && names_as_peer(b, a),
@@ -176,7 +169,7 @@ pub fn resumes(later: History<'_>, earlier: History<'_>) -> bool {
         }
         Some(Handover::Converted { revision }) => continues_from(*revision),
         Some(Handover::None) => false,
-        // Release 0.5 recorded no rename, but repeated the store's origin under the new name.
+        // A lineage without a handover repeats the store's origin under the new name.
         None => {
             let may_be_renamed =
                 later.member() != earlier.member() && later.origin() == earlier.origin();

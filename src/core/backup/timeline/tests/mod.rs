@@ -154,11 +154,7 @@ impl World {
             self.scheduled_at = self.now;
         }
         self.backed_up_at = self.now;
-        self.chains.push(Chain {
-            lineage: Some(lineage),
-            has_peers: !self.peers.is_empty(),
-            ..Chain::of(full)
-        });
+        self.chains.push(Chain { lineage: Some(lineage), ..Chain::of(full) });
         claimed.own.extend(self.chains.last().cloned());
         let expired = retention::expired(&claimed.own, RETENTION, KeptPeriods::default());
         assert!(claimed.own.len() - expired.len() <= 3 * RETENTION - 2);

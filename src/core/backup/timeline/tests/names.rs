@@ -28,6 +28,7 @@ fn as_released(chains: &[Chain]) -> Vec<Chain> {
         let token = recorded.kubernetes;
         Chain {
             token,
+            has_unnamed_peers: !recorded.peers.is_empty(),
             lineage: Some(Lineage {
                 handover: None,
                 kubernetes: None,
