@@ -45,8 +45,8 @@ pub(crate) struct Record {
     pub incident_count: u64,
     /// The latest incidents, oldest first.
     pub incidents: Vec<Incident>,
-    /// The form in which release 0.3.0 records
-    /// [`Verdict::Diverged`](crate::error::Verdict::Diverged).
+    /// [`Verdict::Diverged`](crate::error::Verdict::Diverged), in a file of release 0.3.0.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_diverged: bool,
     pub replacement: Option<Replacement>,
     /// When the recent repairs from the peers or a backup happened, in Unix seconds.
