@@ -1,10 +1,10 @@
 //! The service's variables: finds the owner's, and gives those and the switch's to a new card.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::{fs, mem};
 
 use bramble_core::config::server_config::server_config;
 use bramble_core::config::{ListenAddr, Url};
@@ -101,8 +101,7 @@ pub fn inherit(mut recorded: Tuning, service: &Service) -> Option<Tuning> {
     // A cluster has certificates of its own, and syncs every write.
     if service.boards.is_none() {
         if recorded.tls && Tuning::tls_conflict(service).is_none() {
-            tuning.tls = true;
-            tuning.no_tls = false;
+            tuning = tuning.closed();
         }
         tuning.low_wear |= recorded.low_wear;
         tuning.long_commit |= recorded.low_wear
@@ -111,11 +110,12 @@ pub fn inherit(mut recorded: Tuning, service: &Service) -> Option<Tuning> {
     } else {
         recorded.variables.retain(|name, _| !tuning.variables.contains_key(name));
     }
-    if tuning.tls && !service.tuning.tls && !tuning.variables.contains_key(METRICS.0) {
-        recorded.variables.entry(METRICS.0.into()).or_insert(METRICS.1.into());
-    }
-    recorded.variables.retain(|name, value| Tuning::accepts(name, value));
-    tuning.variables.extend(usable(recorded.variables, service));
+    // The metrics listener of a newly closed store must be usable too.
+    let mut wanted = mem::replace(&mut tuning.variables, service.tuning.variables.clone());
+    wanted.extend(
+        recorded.variables.into_iter().filter(|(name, value)| Tuning::accepts(name, value)),
+    );
+    tuning.variables.extend(usable(wanted, service));
     (tuning != service.tuning).then_some(tuning)
 }
 
