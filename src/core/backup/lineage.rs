@@ -38,7 +38,7 @@ pub struct Lineage {
     pub is_scheduled: bool,
     /// The full backup has no key.
     pub is_empty: bool,
-    /// Release 0.5 recorded neither this nor the following fields, and ignores them.
+    /// A record of release 0.5.0 lacks this and the following fields.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handover: Option<Handover>,
     /// Of the UID of the Kubernetes cluster in the full backup.
@@ -48,7 +48,7 @@ pub struct Lineage {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<String>,
     /// The end of the previous chain, if only Kubernetes's Leases, Events and Node status have
-    /// changed between it and the start of the full backup's key history. Since release 0.10.
+    /// changed between it and the start of the full backup's key history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ephemeral_since: Option<i64>,
 }

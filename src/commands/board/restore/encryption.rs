@@ -7,9 +7,9 @@ use super::histories::related_chains;
 use crate::board::model::description::ServiceRecord;
 use crate::board::model::service::encryption::Encryption;
 
-/// The encryption of the backup that has `carried` these files. A release before 0.6.0 has not
-/// recorded its recipients, and the owner may have encrypted a file again, so the identities stand
-/// in if none of them is recorded.
+/// The encryption of the backup that has `carried` these files. They may name no recipients, and
+/// the owner may have encrypted a file again, so the identities stand in if none of them is
+/// recorded.
 pub fn of_backup(
     carried: &[Attachment],
     is_encrypted: bool,

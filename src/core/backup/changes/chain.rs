@@ -162,8 +162,8 @@ impl Chain {
         self.lineage.as_ref().is_some_and(is_blank) && self.highest_revision() == self.full.revision
     }
 
-    /// Whether the chain takes one of the places of `--backup-retention`, as all did before release
-    /// 0.5.
+    /// Whether the chain takes one of the places of `--backup-retention`, as one without a lineage
+    /// does.
     pub fn is_scheduled(&self) -> bool {
         self.lineage.as_ref().is_none_or(|lineage| lineage.is_scheduled)
     }

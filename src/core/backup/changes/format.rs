@@ -69,7 +69,7 @@ pub struct Header {
     #[prost(fixed64, tag = "14")]
     pub membership: u64,
     /// Whether any rows that a compaction has removed before they were sent were only Kubernetes's
-    /// Leases, Events and Node status. Releases before 0.10 ignore it, and report a gap.
+    /// Leases, Events and Node status. 0.9.0 ignores it, and reports a gap.
     #[prost(bool, tag = "15")]
     pub lacks_only_ephemeral_rows: bool,
 }

@@ -197,8 +197,8 @@ impl<'a> Workspace<'a> {
     }
 }
 
-/// Completes `record` from the folders in `dir`. Release 0.2.0 has recorded their keys nowhere
-/// else.
+/// Completes `record` from the folders in `dir`. `issued.txt` may lack their keys: after an
+/// interruption, and in a directory of release 0.2.0, which has no such file.
 fn read_folders(dir: &Path, record: Record) -> Result<Directory> {
     let mut directory =
         Directory { record, clients: client_folder::list(dir)?, ..Directory::default() };

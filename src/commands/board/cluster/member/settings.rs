@@ -18,8 +18,7 @@ pub const KEY_CREDENTIAL: &str = "/run/credentials/bramble.service/cluster.key";
 /// Keeps client certificates off the peer port, where no role is checked. Every member certificate
 /// that any release has issued is valid for this name, and no client certificate is.
 const PEER_NAME: (&str, &str) = ("ETCD_PEER_CERT_ALLOWED_HOSTNAME", "localhost");
-/// Dials from the address in the certificate. `ETCD_FEATURE_GATES` stays the operator's, and
-/// earlier releases ignore this.
+/// Dials from the address in the certificate. `ETCD_FEATURE_GATES` stays the operator's.
 const LOCAL_ADDRESS: (&str, &str) = ("ETCD_DEFAULT_MEMBER_LOCAL_ADDR", "true");
 
 /// Settings of an earlier setup that would bypass TLS or reject the new certificates. The operator

@@ -24,7 +24,7 @@ pub fn tuning(present: &Tuning, wishes: Wishes, needs_long_commit: bool) -> Tuni
         None => present.clone(),
     };
     tuning.low_wear = wishes.low_wear.unwrap_or(present.low_wear);
-    // Low wear from an earlier release or another kernel is no consent to `commit=30`.
+    // An earlier choice of low wear, as on another kernel, is no consent to `commit=30`.
     let is_chosen_now = wishes.low_wear == Some(true);
     tuning.long_commit =
         tuning.low_wear && (present.long_commit || is_chosen_now && needs_long_commit);

@@ -27,12 +27,11 @@ pub struct ServiceRecord {
     pub boards: Vec<String>,
     /// The name of the described one among them.
     pub board: Option<String>,
-    /// Whether that board's volumes still await their files. Releases before 0.9.0 neither write nor
-    /// read it.
+    /// Whether that board's volumes still await their files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_volumes: bool,
     /// Whether the board is a k3s server whose backups may lack k3s's files, because the owner has
-    /// chosen no [`KeyPolicy`]. Releases before 0.10.0 neither write nor read it.
+    /// chosen no [`KeyPolicy`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_k3s_server: bool,
 }
@@ -44,8 +43,7 @@ pub struct BackupTarget {
     pub destination: Option<String>,
     /// Public keys, separated by commas.
     pub recipients: String,
-    /// Whether the owner has given `--no-encryption` for this destination. Releases before 0.10.0
-    /// neither write nor read it.
+    /// Whether the owner has given `--no-encryption` for this destination.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_encryption: bool,
 }

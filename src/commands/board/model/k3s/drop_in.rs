@@ -231,7 +231,7 @@ fn write_file(path: &Path, text: &str, is_public: bool) -> Result<()> {
         return folder::write_private(path, text);
     }
     folder::write(path, text)?;
-    // Release 0.4.0 has written the same text for root only.
+    // A private file that already has this text has kept its mode.
     Ok(fs::set_permissions(path, Permissions::from_mode(0o644))
         .map_err(|error| Fault::io("change the mode of", path, &error))?)
 }

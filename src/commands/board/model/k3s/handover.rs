@@ -135,8 +135,8 @@ impl Handover {
         Ok(Some(record))
     }
 
-    /// The revision of Bramble's store up to which the old etcd has every write. Release 0.5.0
-    /// recorded it only on the founder.
+    /// The revision of Bramble's store up to which the old etcd has every write: that of the
+    /// conversion on the founder, and otherwise the one that `install` has recorded.
     pub fn base_revision(&self) -> Option<i64> {
         self.converted.or_else(|| Some(self.log_end?.contents?.0))
     }

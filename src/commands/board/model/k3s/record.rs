@@ -21,7 +21,7 @@ use crate::terminal::{Result, failure};
 pub const PATH: &str = "/var/lib/rancher/k3s/server/bramble-installation.json";
 const FORMAT_VERSION: u32 = 1;
 
-/// The record. One from a backup is untrusted.
+/// The record. One from a backup is untrusted, and may lack the fields that have a default.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct K3sRecord {
     version: u32,
@@ -34,15 +34,13 @@ pub struct K3sRecord {
     /// Whether the store has no other member, so that any board that restores it succeeds this one.
     pub is_single: bool,
     pub tuning: Tuning,
-    /// Release 0.5.0 neither writes nor reads this field and the next.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_name: Option<String>,
     /// The names of the unit's other variables, and the paths of the files that backups do not
     /// carry.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_out: Vec<String>,
-    /// The `.skip` files, relative to `server/manifests`. Releases before 0.7.0 neither write nor
-    /// read this field and the following.
+    /// The `.skip` files, relative to `server/manifests`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skip_markers: Vec<String>,
     /// The mount points that hold k3s's data and its local volumes.
@@ -51,8 +49,7 @@ pub struct K3sRecord {
     /// Whether other users cannot enter `/etc/rancher/k3s`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_config_private: bool,
-    /// The symbolic links that lead to k3s's data and volumes, with their targets. Releases before
-    /// 0.8.0 neither write nor read it.
+    /// The symbolic links that lead to k3s's data and volumes, with their targets.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub links: BTreeMap<PathBuf, PathBuf>,
 }

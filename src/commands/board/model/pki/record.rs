@@ -26,8 +26,8 @@
 //! 3. A member of the running cluster stays in the roster, unless the command removes or replaces
 //!    it.
 //!
-//! Release 0.3.0 has no `history.txt`. For its changes, rule 2 has only the generation, which
-//! commands without `--ssh` can raise in an old copy.
+//! A copy that release 0.3.0 or an earlier one has written has no `history.txt`. For it, rule 2 has
+//! only the generation, which commands without `--ssh` can raise in an old copy.
 
 use std::cmp::Reverse;
 use std::path::Path;
@@ -38,7 +38,7 @@ use super::roster::{Board, Roster, RosterFile};
 use crate::board::machine::folder::{self, HISTORY, ISSUED, REVOKED, ROSTER};
 use crate::terminal::{Result, failure};
 
-/// One copy. A list is empty if the release that wrote the copy did not keep it.
+/// One copy. A list is empty if its file is missing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
     pub roster: Roster,
@@ -152,7 +152,7 @@ pub fn read_list(path: &Path) -> Result<KeyList> {
 
 fn newest_first<'r>(records: &[&'r Record]) -> Vec<&'r Record> {
     let mut sorted = records.to_vec();
-    // In the copies of release 0.3.0, only the length of the roster shows an `add`.
+    // In copies without a history, only the length of the roster shows an `add`.
     sorted.sort_by_key(|record| {
         Reverse((record.generation, record.history.0.len(), record.roster.boards.len()))
     });

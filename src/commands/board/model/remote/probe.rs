@@ -146,7 +146,7 @@ pub fn all(targets: &[Target], tls: &Tls) -> Vec<Result<Probe, String>> {
     })
 }
 
-/// The records of those `targets` that serve one. Release 0.3.0 does not.
+/// The records of those `targets` that respond.
 pub fn records(targets: &[Target], tls: &Tls) -> Vec<Record> {
     let fetch = |target: &Target| {
         let mut client = connect(&target.url, tls).ok()?;

@@ -71,8 +71,7 @@ pub struct Tuning {
     pub no_tls: bool,
     /// Relaxed durability for Events and Kubernetes's heartbeats, and `lazytime` where that helps.
     pub low_wear: bool,
-    /// Whether the owner has agreed to `commit=30` as a part of low wear. Releases before 0.9.0
-    /// neither write nor read it.
+    /// Whether the owner has agreed to `commit=30` as a part of low wear.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub long_commit: bool,
     /// The limits, the metrics listener and the schedule of backups.

@@ -43,7 +43,7 @@ impl<'a> Planner<'a> {
         let record = &mut self.rollout.directory.record;
         let known_revocations = record.revoked.0.len();
         let is_outdated = record.merge(&records) || record.revoked.0.len() > known_revocations;
-        // Release 0.3.0 gave the boards no list of issued keys.
+        // A card's keys must be revocable even if no list of issued keys has them.
         for card in &self.cards {
             for key in &card.keys {
                 record.issued.0.entry(key.clone()).or_insert_with(|| card.name.clone());
