@@ -194,6 +194,7 @@ fn client_has_the_rights_of_its_user_until_it_is_revoked() {
     let flags = [("cacert", "ca.crt"), ("cert", "client.crt"), ("key", "client.key")]
         .map(|(flag, file)| format!("--{flag}={}", root.join(file).display()));
     let endpoint = format!("--endpoints=https://{}", server.addr());
+    let (_, advice) = advice.split_once("any other application").unwrap();
     for line in advice.lines().filter_map(|line| line.strip_prefix("  sudo bramble ")) {
         let line = line.split('#').next().unwrap().replace("app --no-password", "app:secret");
         let options = [
@@ -239,4 +240,34 @@ fn client_has_the_rights_of_its_user_until_it_is_revoked() {
             .is_err())
     );
     Client::connect(&target(&server, &folder, "client")).unwrap().call(&put("/app/a", "2"));
+}
+
+#[test]
+fn printed_steps_give_kubernetes_every_key_and_an_application_its_prefix() {
+    for (heading, may_use_registry) in [("A Kubernetes server", true), ("To limit", false)] {
+        let workspace = Workspace::new();
+        let output = workspace.run("client app");
+        let server = workspace.serve_clients();
+        let run_as = |folder: &str, line: &str| {
+            let folder = workspace.current.join(folder);
+            let files = [("cacert", "ca.crt"), ("cert", "client.crt"), ("key", "client.key")];
+            let mut flags = Vec::from(
+                files.map(|(flag, file)| format!("--{flag}={}", folder.join(file).display())),
+            );
+            flags.push(format!("--endpoints=https://{}", server.addr()));
+            let words = line.split_whitespace().take_while(|word| *word != "#");
+            let args = Vec::from_iter(flags.iter().map(String::as_str).chain(words));
+            command::run(&under_test(), &args)
+        };
+        for heading in [heading, "In either case"] {
+            let block = output.split_once(heading).unwrap().1.split("\n\n").nth(1).unwrap();
+            for line in block.lines() {
+                run_as("pi1", line.strip_prefix("  sudo bramble ").unwrap()).success();
+            }
+        }
+        assert!(run_as("pi1", "auth status").success().contains("true"));
+        run_as("client_app", "put /app/a 1").success();
+        let outcome = run_as("client_app", "put /registry/a 1");
+        assert_eq!(outcome.code == Some(0), may_use_registry, "{}", outcome.stderr);
+    }
 }

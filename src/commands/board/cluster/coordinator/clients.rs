@@ -48,12 +48,15 @@ fn print_usage(name: &str) {
         return;
     }
     println_lossy!(
-        "To limit this one to the keys below /{name}/, run this on a board:\n\n  \
+        "A Kubernetes server needs every key. If this one is for Kubernetes and auth is to be enabled, run this on a board:\n\n  \
+         sudo bramble user add {name} --no-password\n  \
+         sudo bramble user grant-role {name} root\n\n\
+         To limit any other application to the keys below /{name}/, run this instead:\n\n  \
          sudo bramble role add {name}\n  \
          sudo bramble role grant-permission --prefix {name} readwrite /{name}/\n  \
          sudo bramble user add {name} --no-password    # for the gateway, leave the option out\n  \
          sudo bramble user grant-role {name} {name}\n\n\
-         If `sudo bramble auth status` prints false, also run:\n\n  \
+         In either case, if `sudo bramble auth status` prints false, also run:\n\n  \
          sudo bramble user add root --no-password\n  \
          sudo bramble user grant-role root root\n  \
          sudo bramble auth enable"
