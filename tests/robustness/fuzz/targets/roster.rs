@@ -1,16 +1,16 @@
 //! Fuzzes the list of a cluster's boards. Input: the contents of `boards.txt`.
 
-use bramble_commands::ctl::roster::{PEER_PORT, Roster};
+use bramble_commands::ctl::roster::{PEER_PORT, RosterFile};
 use bramble_core::config::Url;
 
 pub fn run(data: &[u8]) {
-    let (roster, this) = match Roster::parse(&String::from_utf8_lossy(data)) {
+    let file = match RosterFile::parse(&String::from_utf8_lossy(data)) {
         Ok(parsed) => parsed,
         Err(why) => {
             return assert!(!why.contains(char::is_control), "a control character in {why:?}");
         }
     };
-    for board in &roster.boards {
+    for board in &file.roster.boards {
         // These words go unescaped into paths, unit files, shell commands and YAML.
         for word in [&board.name].into_iter().chain(&board.addresses).chain(&board.replaces) {
             let is_plain =
@@ -22,5 +22,5 @@ pub fn run(data: &[u8]) {
             "the server rejects the URL of {board:?}"
         );
     }
-    assert_eq!(Roster::parse(&roster.to_text(this.as_ref(), 0)), Ok((roster, this)));
+    assert_eq!(RosterFile::parse(&file.to_text()), Ok(file));
 }

@@ -14,7 +14,7 @@ use super::{enter, inspect, invitation, leave};
 use crate::board::machine::access;
 use crate::board::machine::paths::CLAIM;
 use crate::board::model::k3s::{Direction, Handover, Stage};
-use crate::board::model::pki::roster::Roster;
+use crate::board::model::pki::roster::RosterFile;
 use crate::board::model::remote::ssh::folder_files;
 use crate::board::operation::{self, Invocation, Kind, Operation};
 use crate::terminal::{Consent, Plan, Result, failure, misuse};
@@ -71,7 +71,7 @@ fn take_by_hand(
 
 /// The checks of a coordinator, as far as one board can make them.
 fn check_can_prepare(dir: &Path) -> Result<()> {
-    let (roster, this) = Roster::read(dir)?;
+    let RosterFile { roster, this, .. } = RosterFile::read(dir)?;
     let report = inspect::report(
         &roster.boards,
         &this.ok_or_else(|| failure("name this board's folder inside that directory"))?,

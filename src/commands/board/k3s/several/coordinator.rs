@@ -19,7 +19,7 @@ use crate::board::k3s::single::etcd_duties;
 use crate::board::machine::folder::INSTALLED;
 use crate::board::model::k3s::{Direction, Handover, Stage};
 use crate::board::model::pki::kubernetes::ELECTIONS_NOTICE;
-use crate::board::model::pki::roster::{Board, Roster};
+use crate::board::model::pki::roster::{Board, Roster, RosterFile};
 use crate::board::model::remote::ssh::folder_files;
 use crate::terminal::{CommandError, Plan, Question, Result, failure, misuse};
 
@@ -50,10 +50,11 @@ pub fn run(
     timeout: Duration,
 ) -> Result<()> {
     if boards.is_empty() && goal == Direction::Leave {
-        let known = Roster::read(&options.dir).or_else(|_| Roster::read(Path::new(INSTALLED)));
+        let known =
+            RosterFile::read(&options.dir).or_else(|_| RosterFile::read(Path::new(INSTALLED)));
         boards = known
             .map_err(|_| misuse("name the boards, or set --out to the directory of their CA"))?
-            .0
+            .roster
             .boards;
     }
     if goal == Direction::Switch && !SERVERS.contains(&boards.len()) {

@@ -20,7 +20,7 @@ use bramble_core::go::quote;
 use bramble_core::net::tls::key_list::word_lines;
 
 use crate::board::machine::folder::{self, CA_CERT, CA_KEY, HISTORY, ISSUED, REVOKED, ROSTER};
-use crate::terminal::{CommandError, Exit, failure};
+use crate::terminal::{CommandError, failure};
 
 /// The port on which every board serves clients.
 pub const CLIENT_PORT: u16 = 2379;
@@ -55,7 +55,7 @@ pub struct Roster {
 
 /// The contents of the file.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct RosterFile {
+pub struct RosterFile {
     pub roster: Roster,
     /// The board whose folder holds the file. `None` in the CA's directory.
     pub this: Option<Board>,
@@ -203,21 +203,11 @@ impl Roster {
         }
         text
     }
-
-    /// Reads the file in `dir`. If that is a board's folder, it also returns that board.
-    pub fn read(dir: &Path) -> Result<(Roster, Option<Board>), Exit> {
-        Ok(RosterFile::read(dir).map(|file| (file.roster, file.this))?)
-    }
-
-    /// Parses the text of the file. The error follows "cannot use FILE:".
-    pub fn parse(text: &str) -> Result<(Roster, Option<Board>), String> {
-        RosterFile::parse(text).map(|file| (file.roster, file.this))
-    }
 }
 
 impl RosterFile {
     /// Reads the file in `dir`.
-    pub fn read(dir: &Path) -> Result<RosterFile, CommandError> {
+    pub(crate) fn read(dir: &Path) -> Result<RosterFile, CommandError> {
         let path = dir.join(ROSTER);
         let Some(text) = folder::read_if_exists(&path)? else {
             return Err(failure(format!("{} does not exist", path.display()))
@@ -232,7 +222,7 @@ impl RosterFile {
         self.roster.to_text(self.this.as_ref(), self.generation)
     }
 
-    /// Like [`Roster::parse`].
+    /// Parses the text of the file. The error follows "cannot use FILE:".
     pub fn parse(text: &str) -> Result<RosterFile, String> {
         let mut lines = word_lines(text);
         let has_generation = match lines.next().as_deref() {
@@ -290,7 +280,7 @@ mod tests {
     #[test]
     fn format_1_is_written_as_format_2() {
         let text = "bramble-cluster 1\nthis pi4\npi1=pi1 founder\npi2=fd00::2,10.0.1.2\npi4=pi4.local replaces=pi3 replaces=pi4\n";
-        let (roster, this) = Roster::parse(text).unwrap();
+        let RosterFile { roster, this, .. } = RosterFile::parse(text).unwrap();
         let converted = text.replace("cluster 1\n", "cluster 2\ngeneration 0\n");
         assert_eq!(RosterFile::parse(text).unwrap().to_text(), converted);
         assert_eq!(
@@ -310,10 +300,10 @@ mod tests {
     #[test]
     fn damaged_files_are_rejected() {
         for text in ["", "pi1=pi1\n", "bramble-cluster 3\n", "bramble-cluster 2\ngeneration x\n"] {
-            assert!(Roster::parse(text).is_err(), "{text}");
+            assert!(RosterFile::parse(text).is_err(), "{text}");
         }
         for lines in ["generation 1", "this pi2\npi1=pi1", "pi1=10.0.0.", "pi1=pi1 replaces=$x"] {
-            assert!(Roster::parse(&format!("bramble-cluster 1\n{lines}")).is_err(), "{lines}");
+            assert!(RosterFile::parse(&format!("bramble-cluster 1\n{lines}")).is_err(), "{lines}");
         }
     }
 }

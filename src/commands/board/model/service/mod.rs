@@ -18,7 +18,7 @@ use bramble_core::host::{OsRandom, Random as _};
 use bramble_core::pb::etcdserverpb::StatusResponse;
 
 use super::pki::certificates;
-use super::pki::roster::{Board, CLIENT_PORT, Roster};
+use super::pki::roster::{Board, CLIENT_PORT, Roster, RosterFile};
 use super::remote::probe::{self, Probe, Target};
 use crate::board::machine::folder::{
     CLIENT_CERT, CLIENT_KEY, INSTALLED, MEMBER_CERT, MEMBER_KEY, ROSTER,
@@ -59,7 +59,7 @@ impl Service {
         // An interrupted `cluster install` may have copied the folder without configuring the
         // service.
         if dir.join(ROSTER).exists() && Path::new(CLUSTER_DROP_IN).exists() {
-            let (roster, this) = Roster::read(dir)?;
+            let RosterFile { roster, this, .. } = RosterFile::read(dir)?;
             service.boards = this.map(|this| (roster, this));
             service.tls = certificates::tls(dir, CLIENT_CERT, CLIENT_KEY);
         } else if service.has_loopback_tls() {
