@@ -6,7 +6,7 @@ set -eu
 
 binary=${1:?usage: check.sh BINARY [BOARD]}
 board=${2:-}
-max_bytes=16000000
+max_bytes=18000000
 
 fail() {
     echo "cross/check.sh: $binary $*" >&2

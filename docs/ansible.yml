@@ -9,9 +9,6 @@
       ansible.builtin.command: mountpoint /mnt/usb
       changed_when: false
 
-    - name: Install sqlite3, with which k3s can return to SQLite
-      ansible.builtin.apt: {name: sqlite3, cache_valid_time: 86400}
-
     - name: Copy the release
       ansible.builtin.copy: {src: "{{ item }}", dest: /root/bramble/, mode: "0644"}
       with_fileglob: ["{{ dist }}/*.deb", "{{ dist }}/install.sh", "{{ dist }}/SHA256SUMS"]

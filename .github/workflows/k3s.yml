@@ -55,10 +55,8 @@ jobs:
         with:
           name: dist
           path: dist
-      - name: Install sqlite3, and mount a disk for the backups
+      - name: Mount a disk for the backups
         run: |
-          sudo apt-get update
-          sudo apt-get install -y sqlite3
           sudo mkfs.ext4 -q /var/tmp/usb.img 1G
           echo '/var/tmp/usb.img /mnt/usb ext4 loop,noatime,nofail' | sudo tee -a /etc/fstab
           sudo systemctl daemon-reload

@@ -71,8 +71,8 @@ int posix_spawnp(pid_t *pid, const char *file, const posix_spawn_file_actions_t 
                  char *const argv[], char *const envp[]) {
     __typeof__(posix_spawnp) *next = dlsym(RTLD_NEXT, "posix_spawnp");
     int is_query = 0;
-    /* The number of polls with `systemctl show` or `sqlite3 -readonly` varies. */
-    for (char *const *arg = argv; *arg != NULL; arg++) is_query |= !strcmp(*arg, "show") || !strcmp(*arg, "-readonly");
+    /* The number of polls with `systemctl show` varies. */
+    for (char *const *arg = argv; *arg != NULL; arg++) is_query |= !strcmp(*arg, "show");
     if (!is_query) step(file, argv[1] != NULL ? argv[1] : "");
     return next(pid, file, actions, attributes, argv, envp);
 }

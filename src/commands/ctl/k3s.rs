@@ -95,12 +95,7 @@ struct Switch {
 /// Return one k3s server to SQLite, or several to etcd, with the current data, and turn Bramble
 /// off.
 #[derive(ArgsInfo, FromArgs)]
-#[argh(
-    subcommand,
-    name = "leave",
-    example = "sudo {command_name}\n{command_name} --ssh",
-    note = "A single server needs the sqlite3 program."
-)]
+#[argh(subcommand, name = "leave", example = "sudo {command_name}\n{command_name} --ssh")]
 struct Leave {
     /// NAME or NAME=ADDRESS of each server, with --ssh (default: those in --out)
     #[argh(positional, arg_name = "[board...]")]

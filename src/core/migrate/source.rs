@@ -191,7 +191,7 @@ impl Source {
                     open_unpacked(path, options, progress).map_err(OpenError::into_fault)
                 };
                 Source::open_kine(
-                    sqlite::Database::open_packed(path, file, &unpack)?,
+                    sqlite::Database::open_packed(path, file, &unpack, reading.scratch)?,
                     reading.history,
                     progress,
                 )

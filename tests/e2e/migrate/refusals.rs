@@ -36,25 +36,26 @@ fn replace(file: &mut [u8], old: &[u8], new: &[u8]) {
 
 #[test]
 fn corrupt_or_unknown_database() {
-    let defects: [Defect; 12] = [
+    let defects: [Defect; 13] = [
         (|file| file.truncate(file.len() - PAGE_BYTES), "corrupt: it is truncated"),
+        (|file| file.truncate(file.len() - 1), "corrupt: it is truncated"),
         (|file| file.truncate(50), "is truncated"),
         (|file| file[16] = 3, "its page size is invalid"),
         (|file| file[19] = 3, "unknown SQLite format version 3"),
         (
             |file| file[ROOT + 8..ROOT + 12].copy_from_slice(&2_u32.to_be_bytes()),
-            "it refers to page 2 twice",
+            "2nd reference to page 2",
         ),
-        (|file| file[ROOT + 8] = 0xff, "which does not exist"),
-        (|file| file[ROOT..ROOT + PAGE_BYTES].fill(0), "page 2 is malformed"),
+        (|file| file[ROOT + 8] = 0xff, "invalid page number"),
+        (|file| file[ROOT..ROOT + PAGE_BYTES].fill(0), "the database is corrupt"),
         // One cell fewer would silently drop rows.
-        (|file| file[ROOT + 4] -= 1, "page 2 is malformed"),
-        (|file| file[ROOT + 12..ROOT + 16].rotate_left(2), "is out of order"),
+        (|file| file[ROOT + 4] -= 1, "the database is corrupt"),
+        (|file| file[ROOT + 12..ROOT + 16].rotate_left(2), "out of order"),
         (
             |file| replace(file, b"\x15\x01kine", b"\x15\x0fkine"),
-            "sqlite_sequence holds no integer",
+            "sqlite_sequence has a value that kine does not write",
         ),
-        (|file| replace(file, b"tablekinekine", b"tablekindkind"), "without the table `kine`"),
+        (|file| replace(file, b"kine", b"kind"), "without the table `kine`"),
         (|file| replace(file, b"created INTEGER", b"changed INTEGER"), "has an unknown schema"),
     ];
     for (change, cause) in defects {
@@ -69,7 +70,7 @@ fn corrupt_or_unknown_database() {
         // A record of 2^64 - 1 bytes.
         file[cell..cell + 9].fill(0xff);
     });
-    assert_refused(&fixture.database, &[], "is malformed");
+    assert_refused(&fixture.database, &[], "the database is corrupt");
 }
 
 #[test]
@@ -87,6 +88,14 @@ fn corrupt_wal() {
         edit(&fixture.wal, change);
         assert_refused(&fixture.database, &[], cause);
     }
+}
+
+/// SQLite would read the pages that neither file has as zeros.
+#[test]
+fn truncated_database_with_a_wal() {
+    let fixture = Fixture::killed();
+    edit(&fixture.database, |file| file.truncate(PAGE_BYTES));
+    assert_refused(&fixture.database, &[], "it is truncated, and lacks page");
 }
 
 #[test]

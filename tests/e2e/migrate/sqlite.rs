@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};
+use std::path::Path;
 
 use bramble::pb::etcdserverpb::{
     LeaseLeasesRequest, LeaseTimeToLiveRequest, MemberListRequest, StatusRequest,
@@ -9,16 +10,48 @@ use bramble::pb::etcdserverpb::{
 
 use super::fixtures::{Fixture, edit};
 use super::history::{COMPACT_REV_KEY, assert_same, compact_like_apiserver, dump};
-use super::{fingerprint, migrate, migrated};
+use super::{arguments, fingerprint, migrate, migrated};
+use crate::support::command::run;
 use crate::support::kubernetes::kine::BOOTSTRAP_KEY;
 use crate::support::requests::*;
 use crate::support::server::Ports;
-use crate::support::{Server, dataset, skipped};
+use crate::support::{Server, dataset, skipped, under_test};
 
 #[test]
 fn every_revision_and_event_is_kept() {
     for fixture in [Fixture::clean(), Fixture::killed()] {
         assert_same(&dump(&migrated(&fixture.database).client()), &fixture.expected);
+    }
+}
+
+/// [`migrated`] asserts that no file appears or changes.
+#[test]
+fn name_and_other_files_of_the_database_do_not_matter() {
+    for fixture in [Fixture::clean(), Fixture::killed()] {
+        fs::write(fixture.database.with_extension("db-shm"), [0xff; 32_768]).unwrap();
+        fs::write(fixture.database.with_extension("db-journal"), [0; 512]).unwrap();
+        fs::File::options().append(true).create(true).open(&fixture.wal).unwrap();
+        let dir = fixture.dir.path().join("é %41?mode=rw#");
+        fs::rename(fixture.dir.path().join("db"), &dir).unwrap();
+        assert_same(&dump(&migrated(&dir).client()), &fixture.expected);
+    }
+}
+
+#[test]
+fn system_source_may_be_on_a_read_only_file_system() {
+    if !rustix::process::geteuid().is_root() {
+        return skipped("mounting needs root");
+    }
+    for fixture in [Fixture::clean(), Fixture::killed()] {
+        let mut server = Server::builder().prepare();
+        let binary = under_test();
+        let script = r#"mount --bind -o ro "$0" "$0" && exec "$@""#;
+        let dir = fixture.dir.path().to_str().unwrap();
+        let command = ["--mount", "sh", "-c", script, dir, binary.to_str().unwrap()];
+        let arguments = arguments(&fixture.database, &server, &[]);
+        run(Path::new("unshare"), &[&command[..], &arguments].concat()).success();
+        server.restart();
+        assert_same(&dump(&server.client()), &fixture.expected);
     }
 }
 

@@ -25,7 +25,7 @@ fn install_k3s(board: &Board, on_bramble: &str) {
     let write_row = "INSERT INTO kine SELECT NULL, name, 0, 0, create_revision, id, lease, value, value FROM kine ORDER BY id DESC LIMIT 1";
     board.ok(&format!(
         "touch /etc/systemd/system/k3s.service; cat >k3s <<\\END\n\
-         if grep -qs http {DROP_IN}; then {on_bramble}; else sqlite3 {DATABASE} \"{write_row}\"; fi\nEND"
+         if grep -qs http {DROP_IN}; then {on_bramble}; else command -p sqlite3 {DATABASE} \"{write_row}\"; fi\nEND"
     ));
 }
 
@@ -60,6 +60,47 @@ fn system_switched_board_is_recognised_and_can_leave() {
     assert_eq!(board.footprint(), before);
     board.ok("bramble k3s leave --yes");
     assert_is_on_sqlite(&board);
+}
+
+#[test]
+fn system_kines_files_convert_and_return_without_the_sqlite3_program() {
+    let kine = concat!(env!("CARGO_MANIFEST_DIR"), "/e2e/migrate/kine");
+    let rows = format!(
+        "sqlite3 -readonly {DATABASE} \"SELECT id, name, lease, hex(value) FROM kine WHERE NOT deleted AND \
+         id IN (SELECT max(id) FROM kine GROUP BY name) AND id <= $(cat last)\" | grep /registry/"
+    );
+    for (files, does_k3s_fail) in
+        [(&["clean.db"][..], false), (&["killed.db", "killed.db-wal"], true)]
+    {
+        let Some(board) = Board::boot() else { return };
+        for (file, suffix) in files.iter().zip(["", "-wal"]) {
+            let unpack = format!("mkdir -p $(dirname {DATABASE}); gunzip >{DATABASE}{suffix}");
+            board.0.sh(&format!("enter pi1 '{unpack}' <'{kine}/{file}.gz'")).success();
+        }
+        // The bootstrap key is named after the token's password. The WAL file stays as it is.
+        let rename = "UPDATE kine SET name = '/bootstrap/$(printf throwaway | sha256sum | cut -c-12)' WHERE name LIKE '/bootstrap/%'";
+        let keep_wal = "echo .dbconfig no_ckpt_on_close on";
+        board
+            .0
+            .sh(&format!("({keep_wal}; echo \"{rename}\") | enter pi1 sqlite3 {DATABASE}"))
+            .success();
+        board.ok(&format!("echo K10f00d::server:throwaway >{TOKEN}"));
+        board.ok(&format!("sqlite3 -readonly {DATABASE} \"SELECT max(id) FROM kine\" >last"));
+        let before = board.ok(&rows);
+        assert!(before.contains("/registry/pods/11"), "{before}");
+        install_k3s(&board, &format!("{WRITE}; exit {}", u8::from(does_k3s_fail)));
+        board.ok("mkdir bin; IFS=:; for dir in $PATH; do ln -s $dir/* bin || :; done 2>/dev/null; rm bin/sqlite3");
+
+        let switch = board.run("PATH=$PWD/bin bramble k3s switch --yes");
+        if does_k3s_fail {
+            assert!(switch.stderr.contains("on its own datastore again"), "{switch:?}");
+        } else {
+            switch.success();
+            board.ok("PATH=$PWD/bin bramble k3s leave --yes");
+        }
+        assert_is_on_sqlite(&board);
+        assert_eq!(board.ok(&rows), before);
+    }
 }
 
 #[test]

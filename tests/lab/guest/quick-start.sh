@@ -2,7 +2,7 @@
 # Follows the quick start on this machine, undoes a deletion, and leaves. It installs software, so use a disposable machine.
 # Usage, as a user with sudo: quick-start.sh DIST k3s-first|bramble-first K3S_INSTALLER...
 #
-# DIST is the output of `make dist`. The machine needs sqlite3, and a disk at /mnt/usb. NO_KUBELET=1 omits the checks of the
+# DIST is the output of `make dist`. The machine needs a disk at /mnt/usb. NO_KUBELET=1 omits the checks of the
 # node and its pods, for a stand-in that runs neither.
 set -euo pipefail
 

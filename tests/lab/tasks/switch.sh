@@ -317,9 +317,7 @@ scenario_refusals() {
     on pi1 "sudo bramble del greeting; sudo fallocate -l $(($(df -B1 --output=avail "$box/pi1" | tail -n 1) - 10000000)) /filler"
     refused_by_k3s "$SWITCH" 'is full'
     on pi1 "sudo rm /filler; $SWITCH"
-    on pi1 'sudo mv /usr/bin/sqlite3 /root'
-    refused_by_k3s "$LEAVE" 'apt install sqlite3'
-    on pi1 'sudo mv /root/sqlite3 /usr/bin; sudo bramble put /registry/masterleases/a ""; sudo bramble put /registry/masterleases/b ""'
+    on pi1 'sudo bramble put /registry/masterleases/a ""; sudo bramble put /registry/masterleases/b ""'
     refused_by_k3s "$LEAVE" '2 API servers'
     on pi1 "sudo bramble del --prefix /registry/masterleases/
         sudo mount -t tmpfs -o size=4k none $SERVER/db"

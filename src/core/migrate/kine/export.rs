@@ -1,5 +1,4 @@
-//! Writes the current state of a snapshot as SQL, from which the `sqlite3` program creates kine's
-//! database.
+//! Writes the current state of a snapshot as kine's database, or as the SQL that creates it.
 //!
 //! kine has one row per revision, so it cannot hold a history in which one revision deletes several
 //! keys, as the expiry of a lease does. The export therefore has each key's current row only,
@@ -16,8 +15,12 @@
 //! - kine has no users and roles, and reserves the key `compact_rev_key`. Those are left out.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+
+use rusqlite::Connection;
 
 use super::row::{APISERVER_COMPACT_REV_KEY, COMPACT_REV_KEY};
 use super::{History, Kine};
@@ -28,9 +31,7 @@ use crate::migrate::sqlite::Database;
 use crate::mvcc::RowFields;
 use crate::plural::counted;
 
-/// `.bail` keeps the rows out of a database that already has the table. kine creates its indexes at
-/// every start.
-const PROLOGUE: &str = ".bail on\nBEGIN;\nCREATE TABLE kine (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT, created INTEGER, \
+const PROLOGUE: &str = "BEGIN;\nCREATE TABLE kine (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT, created INTEGER, \
                         deleted INTEGER, create_revision INTEGER, prev_revision INTEGER, lease INTEGER, value BLOB, old_value BLOB);\n";
 
 /// The rows that kine gets from one snapshot.
@@ -93,20 +94,42 @@ impl<'a> KineExport<'a> {
         self.backup.warnings.iter().cloned().chain(renumbered).collect()
     }
 
-    /// Writes one transaction, so a truncated output creates nothing.
+    /// Writes input for the `sqlite3` program.
     pub fn write_sql(&self, out: &mut dyn Write, progress: Progress<'_>) -> Result<(), Fault> {
         let unwritable = |error: io::Error| Fault::new(format!("cannot write the SQL: {error}"));
-        out.write_all(PROLOGUE.as_bytes()).map_err(unwritable)?;
-        self.scan(progress, &mut |row| write_insert(out, &row).map_err(unwritable))?;
+        // This keeps the rows out of a database that already has the table.
+        out.write_all(b".bail on\n").map_err(unwritable)?;
+        self.statements(progress, &mut |sql| out.write_all(sql.as_bytes()).map_err(unwritable))?;
+        out.flush().map_err(unwritable)
+    }
+
+    /// Creates a database at `path` that only this user can read, syncs it, and reads it back.
+    pub fn write_database(&self, path: &Path, progress: Progress<'_>) -> Result<(), Fault> {
+        let file = File::options().write(true).create_new(true).mode(0o600).open(path);
+        drop(file.map_err(|error| Fault::io("create", path, &error))?);
+        let unwritable = |error| Fault::new(format!("cannot write {}: {error}", path.display()));
+        let connection = Connection::open(path).map_err(unwritable)?;
+        self.statements(progress, &mut |sql| connection.execute_batch(sql).map_err(unwritable))?;
+        drop(connection);
+        self.compare(path, progress)
+    }
+
+    /// Passes the SQL to `execute`. It is one transaction, so a part of it creates nothing.
+    fn statements(
+        &self,
+        progress: Progress<'_>,
+        execute: &mut dyn FnMut(&str) -> Result<(), Fault>,
+    ) -> Result<(), Fault> {
+        execute(PROLOGUE)?;
+        self.scan(progress, &mut |row| execute(&insert(&row)))?;
         let id = self.last_id();
-        let last = format!(
+        execute(&format!(
             "INSERT INTO kine VALUES ({id}, 'compact_rev_key', 1, 0, 0, {id}, 0, X'', NULL);\nCOMMIT;\n"
-        );
-        out.write_all(last.as_bytes()).and_then(|()| out.flush()).map_err(unwritable)
+        ))
     }
 
     /// Fails unless the SQLite database at `path` has exactly the exported rows.
-    pub fn compare(&self, path: &Path, progress: Progress<'_>) -> Result<(), Fault> {
+    fn compare(&self, path: &Path, progress: Progress<'_>) -> Result<(), Fault> {
         let mut expected = Checksums::default();
         self.scan(progress, &mut |row| expected.add(&row))?;
         let kine = Kine::open(Database::open(path)?, History::Keep, progress)?;
@@ -149,26 +172,23 @@ impl<'a> KineExport<'a> {
 }
 
 /// Keys and values are written in hexadecimal, so none of their bytes can end a literal.
-fn write_insert(out: &mut dyn Write, row: &RowFields<'_>) -> io::Result<()> {
+fn insert(row: &RowFields<'_>) -> String {
     let RowFields { key, create_revision, mod_revision: id, value, lease, .. } = *row;
     let is_created = create_revision == id;
-    write!(out, "INSERT INTO kine VALUES ({id}, CAST(X'")?;
-    out.write_all(&hex(key))?;
-    write!(
-        out,
-        "' AS TEXT), {}, 0, {}, 0, {lease}, X'",
+    format!(
+        "INSERT INTO kine VALUES ({id}, CAST(X'{}' AS TEXT), {}, 0, {}, 0, {lease}, X'{}', NULL);\n",
+        hex(key),
         u8::from(is_created),
-        if is_created { 0 } else { create_revision }
-    )?;
-    out.write_all(&hex(value))?;
-    out.write_all(b"', NULL);\n")
+        if is_created { 0 } else { create_revision },
+        hex(value),
+    )
 }
 
-fn hex(bytes: &[u8]) -> Vec<u8> {
+fn hex(bytes: &[u8]) -> String {
     bytes
         .iter()
         .flat_map(|byte| [byte >> 4, byte & 0xf])
-        .map(|digit| b"0123456789abcdef"[usize::from(digit)])
+        .map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)]))
         .collect()
 }
 

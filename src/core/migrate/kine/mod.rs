@@ -23,11 +23,11 @@
 mod export;
 mod keys;
 mod row;
+mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
 
-use super::sqlite::{Database, Table, corrupt};
+use super::sqlite::{Database, corrupt};
 use super::survey::{RowVisitor, Survey};
 use crate::backup::{Imported, Progress};
 use crate::error::Fault;
@@ -37,7 +37,7 @@ use crate::server::offline::{CheckpointBuilder, InitialState};
 use crate::server::{Member, Membership, Tables};
 pub use export::KineExport;
 use keys::LiveKeys;
-use row::{COLUMNS, MAX_REVISION, Row};
+use row::Row;
 
 /// Selects the revisions that a migration from kine keeps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,7 +52,6 @@ pub enum History {
 /// A kine database whose rows are all well-formed.
 pub(super) struct Kine {
     database: Database,
-    table: Table,
     revision: i64,
     /// -1 if the store was never compacted.
     compacted: i64,
@@ -66,22 +65,19 @@ pub(super) struct Kine {
 impl Kine {
     /// Reads `database` once for its revisions, leases and keys.
     pub fn open(
-        database: Database,
+        mut database: Database,
         history: History,
         progress: Progress<'_>,
     ) -> Result<Kine, Fault> {
-        let table = find_table(&database)?;
-        let mut revision = last_issued_id(&database)?.max(1);
+        table::check_schema(&database.connection)?;
+        let mut revision = table::last_issued_id(&database.connection)?.max(1);
         let mut compacted = 0;
         let mut leases = BTreeSet::new();
         let mut keys = LiveKeys::default();
-        database.scan(
-            &table,
-            &|_| true,
-            &|done, total| progress("Checking", done, total),
-            |id, columns| {
+        let total = database.bytes;
+        database.while_checking("kine", |connection| {
+            table::scan(connection, &|done| progress("Checking", done, total), &mut |id, row| {
                 revision = revision.max(id);
-                let row = Row::parse(id, &columns)?;
                 keys.apply(id, &row);
                 match row {
                     Row::Compaction(revision) => compacted = compacted.max(revision),
@@ -89,8 +85,8 @@ impl Kine {
                     Row::Put { .. } | Row::Delete { .. } | Row::Gap => {}
                 }
                 Ok(())
-            },
-        )?;
+            })
+        })?;
         // A compaction removes tombstones, so it may have removed the last row.
         revision = revision.max(compacted);
         let compacted = match history {
@@ -101,7 +97,6 @@ impl Kine {
         let current_rows = (history == History::Drop).then(|| keys.current_rows(revision));
         Ok(Kine {
             database,
-            table,
             revision,
             compacted,
             leases,
@@ -114,7 +109,7 @@ impl Kine {
     pub fn notes(&self) -> Vec<String> {
         let note = "the database has no -wal file, which is normal after a clean shutdown. If it is a copy, make sure that the \
                     original has none either: that file holds the newest writes";
-        self.database.lacks_wal().then(|| note.to_owned()).into_iter().collect()
+        self.database.lacks_wal.then(|| note.to_owned()).into_iter().collect()
     }
 
     /// Reads every row.
@@ -165,65 +160,28 @@ impl Kine {
         visit: RowVisitor<'_>,
     ) -> Result<(), Fault> {
         let current = self.current_rows.as_ref();
-        let is_wanted =
-            |ids: RangeInclusive<i64>| current.is_none_or(|rows| rows.range(ids).next().is_some());
         let mut keys = LiveKeys::default();
-        let mut count = 0;
-        self.database.scan(
-            &self.table,
-            &is_wanted,
-            &|done, total| progress(step, done, total),
-            |id, columns| {
-                count += 1;
-                let row = Row::parse(id, &columns)?;
-                let version = current.map_or_else(|| keys.apply(id, &row), |rows| rows[&id]);
-                let fields = match &row {
-                    Row::Compaction(_) | Row::Gap => return Ok(()),
-                    Row::Delete { key } => RowFields { key, ..RowFields::default() },
-                    &Row::Put { ref key, value, create_revision, lease, .. } => {
-                        RowFields { key, create_revision, mod_revision: id, version, value, lease }
-                    }
-                };
-                if !fields.is_valid(id) {
-                    return Err(corrupt(&format!("row {id} is inconsistent")));
+        let mut convert = |id, row: Row<'_>| {
+            let version = current.map_or_else(|| keys.apply(id, &row), |rows| rows[&id]);
+            let fields = match &row {
+                Row::Compaction(_) | Row::Gap => return Ok(()),
+                Row::Delete { key } => RowFields { key, ..RowFields::default() },
+                &Row::Put { ref key, value, create_revision, lease, .. } => {
+                    RowFields { key, create_revision, mod_revision: id, version, value, lease }
                 }
-                visit(Revision::first_of(id), fields)
-            },
-        )?;
-        if current.is_some_and(|rows| rows.len() != count) {
-            self.check_unchanged()?;
-            return Err(corrupt("a row cannot be found by its id"));
-        }
-        Ok(())
+            };
+            if !fields.is_valid(id) {
+                return Err(corrupt(&format!("row {id} is inconsistent")));
+            }
+            visit(Revision::first_of(id), fields)
+        };
+        let connection = &self.database.connection;
+        let progress = |done| progress(step, done, self.database.bytes);
+        let result = match current {
+            None => table::scan(connection, &progress, &mut convert),
+            Some(rows) => table::look_up(connection, rows, &progress, &mut convert),
+        };
+        // A concurrent writer makes an intact database look corrupt.
+        result.map_err(|fault| self.check_unchanged().err().unwrap_or(fault))
     }
-}
-
-/// The highest id that kine has issued. Clients may know it even if its row has been deleted, so it
-/// must not be used again.
-fn last_issued_id(database: &Database) -> Result<i64, Fault> {
-    let id = database.last_rowid("kine")?;
-    if id > MAX_REVISION {
-        Err(corrupt("sqlite_sequence has a value that kine does not write"))
-    } else {
-        Ok(id)
-    }
-}
-
-/// Columns are read by position, so their names are checked against the `CREATE TABLE` statement.
-fn find_table(database: &Database) -> Result<Table, Fault> {
-    let table = database.table("kine")?;
-    let table = table.ok_or_else(|| {
-        Fault::new("it is an SQLite database without the table `kine`, so k3s did not write it")
-    })?;
-    let definitions = table.sql.split_once('(').map_or("", |(_, definitions)| definitions);
-    let names = definitions
-        .split(',')
-        .map(|column| column.split_whitespace().next().unwrap_or("").trim_matches(['"', '`']));
-    if !names.eq(COLUMNS) {
-        return Err(Fault::new(format!(
-            "its table `kine` has an unknown schema. This release reads the columns {}",
-            COLUMNS.join(", ")
-        )));
-    }
-    Ok(table)
 }

@@ -2,22 +2,11 @@
 
 use std::borrow::Cow;
 
-use crate::error::Fault;
-use crate::migrate::sqlite::{Value, corrupt};
-use crate::mvcc::Revision;
+use rusqlite::types::ValueRef::{self, Blob, Integer, Null, Real, Text};
 
-/// The table's columns, in order.
-pub(super) const COLUMNS: [&str; 9] = [
-    "id",
-    "name",
-    "created",
-    "deleted",
-    "create_revision",
-    "prev_revision",
-    "lease",
-    "value",
-    "old_value",
-];
+use crate::error::Fault;
+use crate::migrate::sqlite::corrupt;
+use crate::mvcc::Revision;
 
 /// The key in which kube-apiserver coordinates compactions. kine uses the name for its own
 /// compacted revision.
@@ -49,20 +38,20 @@ pub(super) enum Row<'a> {
 }
 
 impl<'a> Row<'a> {
-    /// Interprets the row with rowid `id`.
-    pub fn parse(id: i64, columns: &[Value<'a>; COLUMNS.len()]) -> Result<Row<'a>, Fault> {
+    /// Interprets the row with rowid `id`, from its columns `name` to `value`.
+    pub fn parse(id: i64, columns: [ValueRef<'a>; 7]) -> Result<Row<'a>, Fault> {
         let row = Row::from_columns(id, columns).filter(|_| (1..=MAX_REVISION).contains(&id));
         row.ok_or_else(|| corrupt(&format!("row {id} has a value that kine does not write")))
     }
 
-    fn from_columns(id: i64, columns: &[Value<'a>; COLUMNS.len()]) -> Option<Row<'a>> {
-        let [_, name, created, deleted, create_revision, prev_revision, lease, value, _] = *columns;
+    fn from_columns(id: i64, columns: [ValueRef<'a>; 7]) -> Option<Row<'a>> {
+        let [name, created, deleted, create_revision, prev_revision, lease, value] = columns;
         let name = match name {
-            Value::Bytes(name) if !name.is_empty() => Cow::Borrowed(name),
+            Text(name) | Blob(name) if !name.is_empty() => Cow::Borrowed(name),
             // Older versions declare the column as INTEGER, so SQLite stores a key of digits as a
             // number.
-            Value::Integer(name) => Cow::Owned(name.to_string().into_bytes()),
-            Value::Bytes(_) | Value::Null | Value::Real => return None,
+            Integer(name) => Cow::Owned(name.to_string().into_bytes()),
+            Text(_) | Blob(_) | Null | Real(_) => return None,
         };
         if *name == *COMPACT_REV_KEY {
             return integer(prev_revision)
@@ -77,9 +66,9 @@ impl<'a> Row<'a> {
             return Some(if is_gap { Row::Gap } else { Row::Delete { key } });
         }
         let value = match value {
-            Value::Bytes(value) => value,
-            Value::Null => b"",
-            Value::Integer(_) | Value::Real => return None,
+            Text(value) | Blob(value) => value,
+            Null => b"",
+            Integer(_) | Real(_) => return None,
         };
         let (version, value) =
             if is_compact_rev_key { split_version(value) } else { (None, value) };
@@ -97,15 +86,15 @@ impl<'a> Row<'a> {
     }
 }
 
-fn integer(value: Value<'_>) -> Option<i64> {
+fn integer(value: ValueRef<'_>) -> Option<i64> {
     match value {
-        Value::Null => Some(0),
-        Value::Integer(number) => Some(number),
-        Value::Real | Value::Bytes(_) => None,
+        Null => Some(0),
+        Integer(number) => Some(number),
+        Real(_) | Text(_) | Blob(_) => None,
     }
 }
 
-fn boolean(value: Value<'_>) -> Option<bool> {
+fn boolean(value: ValueRef<'_>) -> Option<bool> {
     integer(value).filter(|number| matches!(number, 0 | 1)).map(|number| number == 1)
 }
 
@@ -118,25 +107,12 @@ fn split_version(stored: &[u8]) -> (Option<i64>, &[u8]) {
 
 #[cfg(test)]
 mod tests {
-    use super::Value::{Bytes, Integer, Null};
     use super::*;
 
     /// Row 9, which updates or deletes a key that revision 3 created.
-    fn row<'a>(name: Value<'a>, deleted: i64, value: &'a [u8]) -> Result<Row<'a>, Fault> {
-        Row::parse(
-            9,
-            &[
-                Null,
-                name,
-                Integer(0),
-                Integer(deleted),
-                Integer(3),
-                Integer(5),
-                Null,
-                Bytes(value),
-                Null,
-            ],
-        )
+    fn row<'a>(name: ValueRef<'a>, deleted: i64, value: &'a [u8]) -> Result<Row<'a>, Fault> {
+        let [created, deleted, create, previous] = [0, deleted, 3, 5].map(Integer);
+        Row::parse(9, [name, created, deleted, create, previous, Null, Blob(value)])
     }
 
     fn put<'a>(key: &'a [u8], value: &'a [u8], version: Option<i64>) -> Row<'a> {
@@ -147,28 +123,25 @@ mod tests {
     fn rows_of_older_versions_are_read() {
         assert_eq!(row(Integer(42), 0, b"v").unwrap(), put(b"42", b"v", None));
         assert_eq!(
-            row(Bytes(APISERVER_COMPACT_REV_KEY), 0, b"4").unwrap(),
+            row(Text(APISERVER_COMPACT_REV_KEY), 0, b"4").unwrap(),
             put(COMPACT_REV_KEY, b"0", Some(4))
         );
-        assert_eq!(
-            row(Bytes(b"k"), 1, b"old value").unwrap(),
-            Row::Delete { key: b"k"[..].into() }
-        );
+        assert_eq!(row(Text(b"k"), 1, b"old value").unwrap(), Row::Delete { key: b"k"[..].into() });
     }
 
     #[test]
     fn internal_rows_are_not_keys() {
-        assert_eq!(row(Bytes(COMPACT_REV_KEY), 0, b"").unwrap(), Row::Compaction(5));
-        assert_eq!(row(Bytes(b"gap-9"), 1, b"").unwrap(), Row::Gap);
-        assert_eq!(row(Bytes(b"gap-3"), 1, b"").unwrap(), Row::Delete { key: b"gap-3"[..].into() });
+        assert_eq!(row(Text(COMPACT_REV_KEY), 0, b"").unwrap(), Row::Compaction(5));
+        assert_eq!(row(Text(b"gap-9"), 1, b"").unwrap(), Row::Gap);
+        assert_eq!(row(Text(b"gap-3"), 1, b"").unwrap(), Row::Delete { key: b"gap-3"[..].into() });
     }
 
     #[test]
     fn impossible_values_are_refused() {
         assert!(
             row(Null, 0, b"").is_err()
-                && row(Bytes(b""), 0, b"").is_err()
-                && row(Bytes(b"k"), 2, b"").is_err()
+                && row(Text(b""), 0, b"").is_err()
+                && row(Text(b"k"), 2, b"").is_err()
         );
     }
 }

@@ -1,17 +1,17 @@
 //! Opens a database and its WAL file read-only, and detects other processes that use them.
 //!
-//! - A copy may be gzipped, zipped or encrypted, one file per archive. For `state.db.gz`, the WAL
-//!   is `state.db-wal.gz`, or `state.db-wal` unless a `state.db` is there too. Both are unpacked to
-//!   temporary files on disk.
-//! - SQLite has no page checksums. A corrupt structure or WAL is refused, but an altered value
-//!   cannot be detected.
+//! A copy may be gzipped, zipped or encrypted, one file per archive. For `state.db.gz`, the WAL is
+//! `state.db-wal.gz`, or `state.db-wal` unless a `state.db` is there too. Both are unpacked to
+//! temporary files on disk.
 
 use std::fs::{self, File};
-use std::io;
-use std::os::unix::fs::FileExt;
+use std::io::{self, Seek};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use rustix::fs::{AtFlags, CWD, linkat};
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 
 use crate::error::Fault;
@@ -50,6 +50,21 @@ impl Input {
     fn unpacked(file: File, path: PathBuf) -> Result<Input, Fault> {
         let length = file.metadata().map_err(|error| Fault::io("unpack", &path, &error))?.len();
         Ok(Input { file, path, length })
+    }
+
+    /// Makes the contents available at `target`. An unnamed file is linked, if the file system can
+    /// do that. A link to any other file would change the source.
+    fn link(&self, target: &Path) -> io::Result<()> {
+        let mut file = &self.file;
+        let name = format!("/proc/self/fd/{}", file.as_raw_fd());
+        if file.metadata()?.nlink() > 0
+            || linkat(CWD, name, CWD, target, AtFlags::SYMLINK_FOLLOW).is_err()
+        {
+            let mut copy = File::options().write(true).create_new(true).mode(0o600).open(target)?;
+            file.rewind()?;
+            io::copy(&mut file, &mut copy)?;
+        }
+        Ok(())
     }
 
     /// Fills `buffer` from `offset`.
@@ -99,6 +114,14 @@ impl Files {
             wal: open("-wal")?,
             stamps: stamps(path),
         })
+    }
+
+    /// Gives the files the names in `dir` that SQLite expects. Returns that of the database.
+    pub fn link_into(&self, dir: &Path) -> Result<PathBuf, Fault> {
+        for (input, name) in [&self.main].into_iter().chain(&self.wal).zip(["db", "db-wal"]) {
+            input.link(&dir.join(name)).map_err(|error| Fault::io("unpack into", dir, &error))?;
+        }
+        Ok(dir.join("db"))
     }
 
     /// Fails if another process has opened or changed the database. A reader cannot lock out a

@@ -1,144 +1,149 @@
-//! Reads the tables of an SQLite database that no process has open, including the transactions in
-//! its WAL file. The format is described at <https://www.sqlite.org/fileformat2.html>.
+//! Opens an SQLite database that no process has open, including the transactions in its WAL file.
+//! No file is written or created, so the database may be on a read-only file system.
 //!
-//! No library fits: SQLite's own would add 1.1 MB to the binary and writes to a database when it
-//! recovers the WAL, and the pure-Rust readers that handle a WAL have had only a first release. A
-//! table scan needs no SQL.
-//!
-//! The reader never writes and trusts no input. It reads each page at most once per scan, and holds
-//! one record at a time. SQLite's pages have no checksums, so the reader detects a corrupt
-//! structure but not an altered value.
+//! SQLite ignores a WAL from its first invalid frame on, and reads the missing end of a file as
+//! zeros. Both would lose data silently, so the files are checked first. Pages have no checksums,
+//! so a corrupt structure is detected, but an altered value is not.
 //!
 //! | Module | Job |
 //! |---|---|
-//! | [`files`] | Opens the files, and detects other users of them |
-//! | [`wal`] | Finds the committed pages in the WAL file |
-//! | [`pager`] | Reads a page from whichever file has its newest version |
-//! | [`btree`] | Walks a table in rowid order |
-//! | [`record`] | Decodes the columns of a row |
+//! | [`files`] | Finds the files, and detects other users of them |
+//! | [`complete`] | Checks that the files hold every committed page |
 
-mod btree;
+mod complete;
 mod files;
-mod pager;
-mod record;
-mod wal;
 
 use std::fs::File;
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+use std::thread;
+
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+use rusqlite::config::DbConfig;
+use rusqlite::limits::Limit;
+use rusqlite::{Connection, ErrorCode, OpenFlags};
 
 pub(super) use crate::backup::SQLITE_MAGIC as MAGIC;
 use crate::error::Fault;
-use btree::Filter;
 use files::{Files, Unpack};
-use pager::Pager;
-pub(super) use record::Value;
 
-/// The root page of `sqlite_schema`.
-const SCHEMA_ROOT: u32 = 1;
+/// Largest value that is read into memory. kine's request limit is 2 MiB.
+const MAX_VALUE_BYTES: i32 = 16 << 20;
 
 /// An open database.
 pub(super) struct Database {
-    pager: Pager,
-}
-
-/// A table of the schema.
-pub(super) struct Table {
-    root: u32,
-    /// Its `CREATE TABLE` statement.
-    pub sql: String,
+    pub connection: Connection,
+    /// A second connection, for the thread of [`Database::while_checking`].
+    checker: Connection,
+    files: Files,
+    /// Whether the database is in WAL mode but has no WAL file, as after a clean shutdown or an
+    /// incomplete copy.
+    pub lacks_wal: bool,
+    /// The size of all pages.
+    pub bytes: u64,
 }
 
 impl Database {
-    /// Opens the database at `path`. Fails if it is in use, needs a rollback, or has a corrupt
-    /// header or WAL.
+    /// Opens the database at `path`. Fails if it is in use, needs a rollback, is truncated, or has
+    /// a corrupt header or WAL.
     pub fn open(path: &Path) -> Result<Database, Fault> {
-        Ok(Database { pager: Pager::open(Files::open(path)?)? })
+        let files = Files::open(path)?;
+        Database::connect(&files.main.path.clone(), files)
     }
 
     /// Opens `file`, which holds the contents of the compressed or encrypted database at `path`.
-    /// `unpack` opens its WAL file.
-    pub fn open_packed(path: &Path, file: File, unpack: Unpack<'_>) -> Result<Database, Fault> {
-        Ok(Database { pager: Pager::open(Files::open_packed(path, file, unpack)?)? })
+    /// `unpack` opens its WAL file. SQLite opens files only by name, so they have names in
+    /// `scratch` until this function returns.
+    pub fn open_packed(
+        path: &Path,
+        file: File,
+        unpack: Unpack<'_>,
+        scratch: &Path,
+    ) -> Result<Database, Fault> {
+        let files = Files::open_packed(path, file, unpack)?;
+        let dir = tempfile::tempdir_in(scratch)
+            .map_err(|error| Fault::io("unpack into", scratch, &error))?;
+        Database::connect(&files.link_into(dir.path())?, files)
     }
 
-    /// Whether the database is in WAL mode but has no WAL file, as after a clean shutdown or an
-    /// incomplete copy.
-    pub fn lacks_wal(&self) -> bool {
-        self.pager.is_wal_mode && self.pager.files.wal.is_none()
+    fn connect(path: &Path, files: Files) -> Result<Database, Fault> {
+        let header = complete::check(&files)?;
+        let has_wal = files.wal.as_ref().is_some_and(|wal| wal.length > 0);
+        Ok(Database {
+            connection: connect(path, has_wal).map_err(unreadable)?,
+            checker: connect(path, has_wal).map_err(unreadable)?,
+            lacks_wal: header.is_wal_mode && files.wal.is_none(),
+            bytes: header.page_count * header.page_bytes,
+            files,
+        })
     }
 
     /// Fails if another process has opened or changed the database since [`Database::open`].
     pub fn check_unchanged(&self) -> Result<(), Fault> {
-        self.pager.files.check_unchanged()
+        self.files.check_unchanged()
     }
 
-    /// Looks up a table by name.
-    pub fn table(&self, name: &str) -> Result<Option<Table>, Fault> {
-        let mut found = None;
-        btree::scan(&self.pager, SCHEMA_ROOT, &|_| true, &|_, _| {}, &mut |_, payload| {
-            let columns = record::decode(payload)
-                .ok_or_else(|| corrupt("an entry of the schema is malformed"))?;
-            if let [
-                Value::Bytes(b"table"),
-                Value::Bytes(own),
-                _,
-                Value::Integer(root),
-                Value::Bytes(sql),
-            ] = columns
-                && own == name.as_bytes()
-            {
-                let root = u32::try_from(root)
-                    .map_err(|_| corrupt("the schema has an invalid page number"))?;
-                found = Some(Table { root, sql: String::from_utf8_lossy(sql).into_owned() });
-            }
-            Ok(())
-        })?;
-        Ok(found)
-    }
-
-    /// The highest rowid that the `AUTOINCREMENT` table `name` has ever had, or 0 if that is not
-    /// recorded.
-    pub fn last_rowid(&self, name: &str) -> Result<i64, Fault> {
-        let Some(sequences) = self.table("sqlite_sequence")? else { return Ok(0) };
-        let mut last = 0;
-        self.scan(&sequences, &|_| true, &|_, _| {}, |_, [table, rowid]| {
-            match rowid {
-                _ if table != Value::Bytes(name.as_bytes()) => {}
-                Value::Integer(rowid) => last = last.max(rowid),
-                Value::Null | Value::Real | Value::Bytes(_) => {
-                    return Err(corrupt("sqlite_sequence holds no integer"));
-                }
-            }
-            Ok(())
-        })?;
-        Ok(last)
-    }
-
-    /// Passes the rowid and the first `N` columns of each wanted row to `visit`, in rowid order.
-    /// `progress` receives the bytes read so far and the size of the database.
-    pub fn scan<const N: usize>(
-        &self,
-        table: &Table,
-        is_wanted: Filter<'_>,
-        progress: &dyn Fn(u64, u64),
-        mut visit: impl FnMut(i64, [Value<'_>; N]) -> Result<(), Fault>,
+    /// Calls `read`, while another thread checks the b-trees of `table`. A query alone does not
+    /// notice that a corrupt page has lost a row. Both read the same pages, so the disk is read
+    /// once.
+    pub fn while_checking(
+        &mut self,
+        table: &str,
+        read: impl FnOnce(&Connection) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
-        btree::scan(&self.pager, table.root, is_wanted, progress, &mut |rowid, payload| {
-            visit(
-                rowid,
-                record::decode(payload)
-                    .ok_or_else(|| corrupt(&format!("row {rowid} is malformed")))?,
-            )
+        let checker = &mut self.checker;
+        let check = move || {
+            checker.query_row(&format!("PRAGMA quick_check({table})"), [], |row| row.get(0))
+        };
+        thread::scope(|scope| {
+            let thread = thread::Builder::new()
+                .spawn_scoped(scope, check)
+                .map_err(|error| Fault::new(format!("cannot start a thread: {error}")))?;
+            let result = read(&self.connection);
+            let report: String =
+                thread.join().expect("the check does not panic").map_err(unreadable)?;
+            // A line of asterisks names the database, and each further line is a finding.
+            match report.lines().find(|line| !line.starts_with('*')) {
+                Some("ok") => result,
+                finding => Err(corrupt(finding.unwrap_or(&report))),
+            }
         })
+    }
+}
+
+/// An ordinary read-only connection would create `-wal` and `-shm` files. An immutable one creates
+/// none, but ignores the WAL. In exclusive mode, SQLite indexes the WAL in memory; the VFS without
+/// locks grants that mode to a reader. See <https://www.sqlite.org/wal.html#noshm>.
+///
+/// As root, SQLite gives an existing WAL file the database's owner, as it does for k3s.
+fn connect(path: &Path, has_wal: bool) -> rusqlite::Result<Connection> {
+    let path = percent_encode(path.as_os_str().as_bytes(), NON_ALPHANUMERIC);
+    let uri = format!("file:{path}?{}", if has_wal { "vfs=unix-none" } else { "immutable=1" });
+    let flags = OpenFlags::SQLITE_OPEN_READ_ONLY
+        | OpenFlags::SQLITE_OPEN_URI
+        | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    let connection = Connection::open_with_flags(uri, flags)?;
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
+    connection.set_limit(Limit::SQLITE_LIMIT_LENGTH, MAX_VALUE_BYTES)?;
+    // A scan reads each page once, so a cache of 64 KiB suffices. Setting it opens the WAL file.
+    connection.execute_batch(
+        "PRAGMA locking_mode = EXCLUSIVE; PRAGMA cell_size_check = ON; PRAGMA cache_size = -64",
+    )?;
+    Ok(connection)
+}
+
+/// The fault for an error of SQLite while it reads.
+pub(super) fn unreadable(error: rusqlite::Error) -> Fault {
+    match error.sqlite_error_code() {
+        Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase) => corrupt(&error.to_string()),
+        Some(ErrorCode::TooBig) => {
+            Fault::new(format!("it has a value above the limit of {MAX_VALUE_BYTES} bytes"))
+        }
+        _ => Fault::new(format!("SQLite cannot read it: {error}")),
     }
 }
 
 /// The fault for a database that violates its format.
 pub(super) fn corrupt(cause: &str) -> Fault {
     Fault::new(format!("the database is corrupt: {cause}. Migrate a backup of it"))
-}
-
-/// The big-endian number at `offset`, which the caller has checked.
-fn u32_at(bytes: &[u8], offset: usize) -> u32 {
-    u32::from_be_bytes(*bytes[offset..].first_chunk().expect("the offset is in range"))
 }

@@ -68,9 +68,6 @@ fn detach(node: &Node, operation: &Operation) -> Result<()> {
 
 fn export(node: &Node, operation: &Operation, timeout: Duration) -> Result<()> {
     let database = node.k3s.sqlite_path();
-    if !sqlite::is_installed() {
-        return Err(failure("the sqlite3 program is missing").hint(sqlite::INSTALL));
-    }
     let line = format!(
         "Plan: write Bramble's data to {}, start k3s on it, and turn bramble.service off. No data is deleted.",
         database.display()

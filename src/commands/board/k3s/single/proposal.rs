@@ -476,12 +476,6 @@ impl Proposal {
         if self.step.source().is_some() || facts.is_running() && node.journal.is_none() {
             self.risks.push("Kubernetes's API is down meanwhile".into());
         }
-        if matches!(self.step.source(), Some(Own::Sqlite(_))) && !sqlite::is_installed() {
-            self.risks.push(format!(
-                "if k3s fails after its first write, only the sqlite3 program can take it back: {}",
-                sqlite::INSTALL
-            ));
-        }
         if matches!(self.step, Switch::Continue(Some(_)))
             || facts.serves_sqlite && self.step.source().is_none()
         {
