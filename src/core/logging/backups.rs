@@ -6,14 +6,15 @@
 use std::ffi::OsStr;
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, Read as _, Write as _};
-use std::mem::MaybeUninit;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
 
 use super::format::timestamp;
 use crate::config::LogRotation;
@@ -144,13 +145,8 @@ impl Backups {
 
 /// Shifts `time` by the offset of the local time zone, which `TZ` or `/etc/localtime` names.
 fn to_local(time: SystemTime) -> Option<SystemTime> {
-    let seconds = time.duration_since(UNIX_EPOCH).ok()?.as_secs().try_into().ok()?;
-    let mut fields = MaybeUninit::<libc::tm>::zeroed();
-    // SAFETY: both pointers are valid during the call. localtime_r(3) returns null or its second
-    // argument, which is initialised. It reads `TZ`, and this program never changes its
-    // environment.
-    let offset = unsafe { libc::localtime_r(&seconds, fields.as_mut_ptr()).as_ref() }?.tm_gmtoff;
-    let shift = Duration::from_secs(u32::try_from(offset.abs()).ok()?.into());
+    let offset = TimeZone::system().to_offset(Timestamp::try_from(time).ok()?).seconds();
+    let shift = Duration::from_secs(offset.unsigned_abs().into());
     if offset < 0 { time.checked_sub(shift) } else { time.checked_add(shift) }
 }
 

@@ -8,11 +8,11 @@
 use std::fmt::Write as _;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use jiff::SignedDuration;
 use log::kv::{self, Key, Value, VisitSource, VisitValue};
 use log::{Level, Record};
 use serde::Serializer as _;
 use serde_json::Value as Json;
-use time::{OffsetDateTime, PrimitiveDateTime};
 
 use super::FATAL;
 use crate::escape;
@@ -150,9 +150,8 @@ impl<'kvs> VisitSource<'kvs> for ConsoleFields<'_> {
 ///
 /// Times outside the years 1970 to 9999 are clamped to that range.
 pub fn timestamp(now: SystemTime, digits: usize) -> String {
+    const END_OF_9999: SignedDuration = SignedDuration::new(253_402_300_799, 999_999_999);
     let since = now.duration_since(UNIX_EPOCH).unwrap_or_default();
-    let utc = time::Duration::try_from(since)
-        .ok()
-        .and_then(|since| OffsetDateTime::UNIX_EPOCH.checked_add(since));
-    format_utc(utc.unwrap_or(PrimitiveDateTime::MAX.assume_utc()), digits)
+    let since = SignedDuration::try_from(since).unwrap_or(END_OF_9999).min(END_OF_9999);
+    format_utc(since, digits).expect("the time is in range")
 }

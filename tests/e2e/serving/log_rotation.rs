@@ -53,3 +53,24 @@ fn full_log_is_rotated_compressed_and_pruned() {
         fs::read_to_string(&log).unwrap().contains("ready to serve client requests").then_some(())
     });
 }
+
+#[test]
+fn rotated_log_may_be_named_by_the_local_time() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = dir.path().join("server.log");
+    fs::write(&log, "earlier\n".repeat(150_000)).unwrap();
+    let zone = jiff::tz::Offset::constant(-9);
+    let name_now = || {
+        let now = zone.to_datetime(jiff::Timestamp::now());
+        format!("server-{now:.3}.log").replace(':', "-")
+    };
+    let before = name_now();
+    let _server = Server::builder()
+        .env("TZ", "WEST9")
+        .flag(format!("--log-outputs=stderr,{}", log.display()))
+        .flag("--enable-log-rotation")
+        .flag(r#"--log-rotation-config-json={"maxsize": 1, "localtime": true}"#)
+        .start();
+    let names = until("the rotation", || Some(names(dir.path())).filter(|names| names.len() == 2));
+    assert!((before..=name_now()).contains(&names[0]), "{names:?}");
+}

@@ -2,9 +2,10 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use bramble_core::time_text::format_utc;
+use jiff::SignedDuration;
 use prost::encoding::decode_varint;
 use serde_json::{Map, Value};
-use time::OffsetDateTime;
 
 use super::super::schema::{self, Field, Shape, Type};
 use super::wire::{Wire, first_fields, is_text, take_field};
@@ -286,11 +287,12 @@ fn time(contents: Contents<'_>, with_microseconds: bool) -> Result<Value> {
     if bytes(contents)?.is_empty() || (seconds, microseconds) == (ZERO_TIME, 0) {
         return Ok(Value::Null);
     }
-    let utc = OffsetDateTime::from_unix_timestamp(seconds)
-        .ok()
-        .filter(|_| (0..1_000_000).contains(&microseconds));
-    let utc = utc.ok_or_else(|| malformed("a time is out of range"))?;
-    let (hour, minute, second) = utc.to_hms();
-    let fraction = if with_microseconds { format!(".{microseconds:06}") } else { String::new() };
-    Ok(format!("{}T{hour:02}:{minute:02}:{second:02}{fraction}Z", utc.date()).into())
+    let out_of_range = || malformed("a time is out of range");
+    if !(0..1_000_000).contains(&microseconds) {
+        return Err(out_of_range());
+    }
+    let since_epoch =
+        SignedDuration::from_secs(seconds) + SignedDuration::from_micros(microseconds);
+    let digits = if with_microseconds { 6 } else { 0 };
+    Ok(format_utc(since_epoch, digits).ok_or_else(out_of_range)?.into())
 }

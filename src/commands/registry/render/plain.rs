@@ -1,7 +1,7 @@
 //! Decides whether a string needs quotes in YAML. Kubernetes reads YAML 1.1, in which `no` is a
 //! boolean and `1_000` a number.
 
-use time::{Date, Month};
+use jiff::civil::Date;
 
 /// The words that mean a boolean, null, a special float or a merge.
 const KEYWORDS: &str = "y Y yes Yes YES n N no No NO true True TRUE false False FALSE on On ON off Off OFF ~ null Null NULL \
@@ -77,8 +77,8 @@ fn is_sexagesimal(text: &str) -> bool {
 /// optional.
 fn timestamp(mut text: &[u8]) -> Option<()> {
     let year = take_number(&mut text, 4..=4, b"-")?;
-    let month = Month::try_from(take_number(&mut text, 1..=2, b"-")? as u8).ok()?;
-    Date::from_calendar_date(year, month, take_number(&mut text, 1..=2, b"")? as u8).ok()?;
+    let month = take_number(&mut text, 1..=2, b"-")?;
+    Date::new(year as i16, month as i8, take_number(&mut text, 1..=2, b"")? as i8).ok()?;
     let Some(separator) = text.split_off_first() else { return Some(()) };
     text = text.trim_ascii_start();
     for (limit, end) in [(24, &b":"[..]), (60, b":"), (60, b"")] {

@@ -171,14 +171,7 @@ impl Connection {
 
 /// The current time as an IMF-fixdate (RFC 9110 §5.6.7).
 fn date() -> HeaderValue {
-    let now = time::OffsetDateTime::from(crate::host::system_time());
-    let weekday = now.weekday();
-    let day = now.day();
-    let month = now.month();
-    let year = now.year();
-    let (hour, minute, second) = now.to_hms();
-    let text =
-        format!("{weekday:.3}, {day:02} {month:.3} {year} {hour:02}:{minute:02}:{second:02} GMT");
+    let text = httpdate::fmt_http_date(crate::host::system_time());
     HeaderValue::try_from(text).expect("a date is ASCII")
 }
 
