@@ -39,9 +39,9 @@
 //!
 //! | Module | Job | May use |
 //! |---|---|---|
-//! | [`net`] | Sockets, name resolution, TLS, timers and the poller | [`config`], [`pending_file`], [`host`], [`time_text`], [`escape`], [`error`] |
+//! | [`net`] | Sockets, name resolution, TLS, timers and the poller | [`config`], [`pending_file`], [`host`], [`text_file`], [`time_text`], [`escape`], [`error`] |
 //! | [`logging`] | Log formats and outputs | [`config`], [`host`], [`time_text`], [`json`], [`escape`], [`error`] |
-//! | [`config`] | Flags, environment variables and the configuration file | [`data_dir`], [`memory`], [`go`], [`error`] |
+//! | [`config`] | Flags, environment variables and the configuration file | [`data_dir`], [`memory`], [`go`], [`text_file`], [`error`] |
 //! | [`pending_file`] | Atomic creation and replacement of a file | [`host`], [`error`] |
 //! | [`host`] | File system, clocks and randomness, replaceable in tests | [`data_dir`] |
 //! | [`data_dir`] | The paths and marker files of a data directory | [`error`] |
@@ -50,6 +50,7 @@
 //! | [`go`] | Go's syntax for strings, numbers, durations and sizes | |
 //! | [`plural`] | Counts in messages | |
 //! | [`time_text`] | Formats dates and elapsed times | |
+//! | [`text_file`] | Decodes a text file, however an editor has saved it | |
 //! | [`json`] | JSON with Go's escaping | |
 //! | [`finding`] | A problem or an advice in a status | [`escape`] |
 //! | [`unit_status`] | The status text of the systemd unit | |
@@ -92,6 +93,7 @@ pub mod rpc;
 pub mod server;
 #[cfg(test)]
 mod testing;
+pub mod text_file;
 pub mod time_text;
 pub mod transport;
 pub mod unit_status;

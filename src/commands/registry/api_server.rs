@@ -4,6 +4,8 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use bramble_core::text_file;
+
 use super::keyring::Keyring;
 use crate::board::model::k3s::files::ENCRYPTION_KEY;
 use crate::board::model::k3s::{Installation, Role};
@@ -28,7 +30,7 @@ pub fn keyring(endpoints: &[String]) -> Option<Keyring> {
         }
         None => file_of_k3s()?,
     };
-    let mut keyring = Keyring::parse(&fs::read_to_string(&file).ok()?)?;
+    let mut keyring = Keyring::parse(&text_file::read(&file).ok()?)?;
     keyring.is_generated = file.ends_with(ENCRYPTION_KEY);
     Some(keyring)
 }

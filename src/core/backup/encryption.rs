@@ -15,6 +15,7 @@ use age::{DecryptError, Decryptor, Encryptor, IdentityFile};
 
 use super::open_error::OpenError;
 use crate::error::Fault;
+use crate::text_file;
 
 /// The first bytes of an encrypted file.
 pub const MAGIC: &[u8] = b"age-encryption.org/";
@@ -218,15 +219,13 @@ fn read_identity_file(path: &Path) -> Result<String, Fault> {
              a passphrase"
         ))
     };
-    let text = File::open(path).and_then(|file| io::read_to_string(file.take(MAX_IDENTITY_BYTES)));
-    let text = text.map_err(|error| match error.kind() {
-        io::ErrorKind::InvalidData => not_identity(),
-        _ => Fault::io("read the identity file", path, &error),
-    })?;
-    // An editor or a password manager may have added a byte order mark or spaces, which the library
-    // rejects.
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(MAX_IDENTITY_BYTES).read_to_end(&mut bytes))
+        .map_err(|error| Fault::io("read the identity file", path, &error))?;
+    // A password manager may have added spaces, which the library rejects.
     let trimmed: String =
-        text.trim_start_matches('\u{feff}').lines().flat_map(|line| [line.trim(), "\n"]).collect();
+        text_file::decode(&bytes).lines().flat_map(|line| [line.trim(), "\n"]).collect();
     if Identities::parse(&trimmed).is_some() { Ok(trimmed) } else { Err(not_identity()) }
 }
 

@@ -10,6 +10,8 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
+use crate::text_file;
+
 use super::flags::{Setting, setting};
 use super::table::{Lookup, lookup};
 use super::value::Form;
@@ -92,20 +94,12 @@ fn read_text(path: &Path) -> Result<String, (&'static str, io::Error)> {
             io::Error::other("the file is larger than 1 MiB, the limit for a configuration file"),
         ));
     }
-    decode(bytes).ok_or_else(|| {
-        ("read", io::Error::other("the file is neither UTF-8 nor UTF-16: save it as UTF-8"))
-    })
-}
-
-/// Decodes UTF-8, or UTF-16 with a byte order mark.
-fn decode(bytes: Vec<u8>) -> Option<String> {
-    let unit = match bytes[..] {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8(bytes).ok(),
-    };
-    let (pairs, []) = bytes.as_chunks::<2>() else { return None };
-    String::from_utf16(&pairs.iter().map(|pair| unit(*pair)).collect::<Vec<_>>()).ok()
+    let text = text_file::decode(&bytes);
+    if text.contains(char::REPLACEMENT_CHARACTER) && str::from_utf8(&bytes).is_err() {
+        let cause = "the file is neither UTF-8 nor UTF-16: save it as UTF-8";
+        return Err(("read", io::Error::other(cause)));
+    }
+    Ok(text)
 }
 
 fn go_error_text(error: &io::Error) -> String {

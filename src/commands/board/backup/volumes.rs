@@ -9,6 +9,7 @@
 //!   the store's size are free, and removes what restic has written.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -272,7 +273,10 @@ fn create_password(restic: &Restic) -> Result<()> {
     if restic.snapshots().is_err() {
         create(&restic, &format!("put its password in {PASSWORD}"))?;
     }
-    folder::write_private(PASSWORD, &folder::read(&restic.password)?)?;
+    // Another line end within the file would make it another password.
+    let password =
+        fs::read(&restic.password).map_err(|error| Fault::io("read", &restic.password, &error))?;
+    folder::write_with_mode(Path::new(PASSWORD), &password, 0o600)?;
     folder::remove(&restic.password)
 }
 

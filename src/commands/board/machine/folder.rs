@@ -9,6 +9,7 @@ use bramble_core::config::CLUSTER_RECORD_FILES;
 use bramble_core::error::Fault;
 use bramble_core::host::unix_time;
 use bramble_core::pending_file::{PendingFile, parent, sync_dir};
+use bramble_core::text_file;
 use serde::Serialize;
 use tempfile::NamedTempFile;
 
@@ -55,10 +56,14 @@ pub fn read(path: impl AsRef<Path>) -> Result<String> {
 
 /// The text of a small file, or `None` if it does not exist.
 pub fn read_if_exists(path: impl AsRef<Path>) -> Result<Option<String>> {
-    let path = path.as_ref();
+    Ok(read_bytes(path.as_ref())?.map(|bytes| text_file::decode(&bytes)))
+}
+
+/// The exact contents of a small file, or `None` if it does not exist.
+pub fn read_bytes(path: &Path) -> Result<Option<Vec<u8>>> {
     let mut bytes = Vec::new();
     match File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes)) {
-        Ok(_) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
+        Ok(_) => Ok(Some(bytes)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(Fault::io("read", path, &error).into()),
     }

@@ -1,9 +1,9 @@
 //! Finds the access keys, in variables or in AWS's credentials file.
 
-use std::fs;
 use std::io::ErrorKind;
 
 use crate::config::{AccessKeys, KeySource};
+use crate::text_file;
 
 const REMEDY: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or add credentials-file=FILE to the URL's options";
 
@@ -15,7 +15,7 @@ pub fn load(source: &KeySource) -> Result<AccessKeys, String> {
         KeySource::Missing => return Err(format!("there are no access keys: {REMEDY}")),
     };
     let shown = path.display();
-    let text = fs::read_to_string(path).map_err(|error| match error.kind() {
+    let text = text_file::read(path).map_err(|error| match error.kind() {
         ErrorKind::NotFound => {
             format!("there are no access keys, and {shown} does not exist: {REMEDY}")
         }
@@ -28,12 +28,7 @@ pub fn load(source: &KeySource) -> Result<AccessKeys, String> {
 
 fn parse(text: &str, profile: &str) -> Option<AccessKeys> {
     let header = |line: &str| Some(line.strip_prefix('[')?.split_once(']')?.0.trim() == profile);
-    let section = text
-        .trim_start_matches('\u{feff}')
-        .lines()
-        .map(str::trim)
-        .skip_while(|line| header(line) != Some(true))
-        .skip(1);
+    let section = text.lines().map(str::trim).skip_while(|line| header(line) != Some(true)).skip(1);
     let settings = section
         .take_while(|line| header(line).is_none())
         .filter_map(|line| line.split_once(['=', ':']));
@@ -66,11 +61,12 @@ mod tests {
 
     #[test]
     fn byte_order_mark_and_colons_are_accepted() {
-        let keys = parse(
-            "\u{feff}[default] \naws_access_key_id: a= \naws_secret_access_key = b:c\t\n",
-            "default",
-        )
-        .unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = "\u{feff}[default] \naws_access_key_id: a= \naws_secret_access_key = b:c\t\n";
+        std::fs::write(&file, Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes)))
+            .unwrap();
+        let keys =
+            load(&KeySource::File { path: file.path().into(), profile: "default".into() }).unwrap();
         assert_eq!([keys.id, keys.secret], ["a=", "b:c"]);
     }
 }

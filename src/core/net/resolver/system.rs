@@ -6,6 +6,8 @@
 use std::cmp::Reverse;
 use std::net::{IpAddr, Ipv4Addr};
 
+use crate::text_file;
+
 use super::exchange::socket;
 use super::{Host, LookupError, unicast};
 
@@ -49,7 +51,7 @@ pub(super) fn is_in_hosts_file(host: &Host) -> bool {
 }
 
 fn read_hosts_file() -> String {
-    String::from_utf8_lossy(&std::fs::read("/etc/hosts").unwrap_or_default()).into_owned()
+    text_file::read("/etc/hosts").unwrap_or_default()
 }
 
 /// All addresses of a name, or the first name of an address, in the text of a hosts(5) file.

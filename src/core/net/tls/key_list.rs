@@ -104,11 +104,10 @@ impl KeyList {
     }
 }
 
-/// The words of each line that has any. It skips `#` comments and a byte order mark, and accepts
-/// any line ending.
+/// The words of each line that has any. It skips `#` comments.
 pub fn word_lines(text: &str) -> impl Iterator<Item = Vec<&str>> {
-    let lines = text.trim_start_matches('\u{feff}').split(['\n', '\r']);
-    let uncommented = lines.map(|line| line.split_once('#').map_or(line, |(content, _)| content));
+    let uncommented =
+        text.lines().map(|line| line.split_once('#').map_or(line, |(content, _)| content));
     uncommented
         .map(|line| line.split_whitespace().collect::<Vec<_>>())
         .filter(|words| !words.is_empty())
@@ -131,7 +130,7 @@ mod tests {
             "\u{feff}# keys\r\nbramble-keys\t1 \r\n\r\n{} pi3 # stolen",
             ABC.to_uppercase()
         );
-        assert_eq!(KeyList::parse(&edited), Ok(list));
+        assert_eq!(KeyList::parse(&crate::text_file::decode(edited.as_bytes())), Ok(list));
     }
 
     #[test]

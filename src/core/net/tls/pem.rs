@@ -6,6 +6,8 @@ use base64::Engine as _;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 
+use crate::text_file;
+
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new()
@@ -29,7 +31,7 @@ pub fn blocks(file: &[u8]) -> Vec<Block> {
     let mut blocks = Vec::new();
     // The block being read. Its `der` holds Base64 text until the end marker.
     let mut open: Option<Block> = None;
-    for line in String::from_utf8_lossy(file).split(['\n', '\r']).map(str::trim_end) {
+    for line in text_file::decode(file).lines().map(str::trim_end) {
         if let Some(label) = line.strip_prefix("-----BEGIN ") {
             open = label.strip_suffix("-----").map(|label| Block {
                 label: label.into(),
@@ -61,7 +63,7 @@ pub fn blocks(file: &[u8]) -> Vec<Block> {
 pub(super) fn explain_missing(kind: &str, file: &[u8]) -> String {
     const DER_SEQUENCE: u8 = 0x30;
     let blocks = blocks(file);
-    if String::from_utf8_lossy(file).matches("-----BEGIN ").count() > blocks.len() {
+    if text_file::decode(file).matches("-----BEGIN ").count() > blocks.len() {
         "is malformed PEM: check that it is complete, and that its BEGIN and END lines are not indented".into()
     } else if let Some(block) = blocks.first() {
         format!(
@@ -80,6 +82,14 @@ pub(super) fn explain_missing(kind: &str, file: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn byte_order_mark_does_not_hide_the_first_block() {
+        let text = "\u{feff}-----BEGIN A-----\r\nAQID\r\n-----END A-----\r\n";
+        for file in [text.into(), Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes))] {
+            assert_eq!(blocks(&file)[0].der, [1, 2, 3]);
+        }
+    }
 
     #[test]
     fn malformed_blocks_and_other_text_are_skipped() {

@@ -12,6 +12,8 @@ use rustls::{CertificateError, Error};
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::revocation_list::CertificateRevocationList;
 
+use crate::text_file;
+
 use super::key_list::{Fingerprint, KeyList};
 
 /// The contents of the file.
@@ -26,7 +28,7 @@ pub struct Revocations {
 impl Revocations {
     /// Parses the file.
     pub fn parse(file: &[u8]) -> Result<Revocations, String> {
-        let text = String::from_utf8_lossy(file);
+        let text = text_file::decode(file);
         if KeyList::is_key_list(&text) {
             return Ok(Revocations { keys: KeyList::parse(&text)?, serials: HashSet::new() });
         }

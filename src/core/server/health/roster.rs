@@ -1,6 +1,5 @@
 //! Compares the roster that `cluster install` has left on this board with the board's addresses.
 
-use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
 
@@ -8,6 +7,7 @@ use crate::config::CLUSTER_DIR;
 use crate::escape::is_plain_word;
 use crate::net::local::{is_local, successor_of};
 use crate::net::tls::key_list::word_lines;
+use crate::text_file;
 
 /// The names and addresses in the installed `boards.txt`, whose format
 /// `board::model::pki::roster` owns. They are safe in a shell.
@@ -31,7 +31,7 @@ impl InstalledRoster {
     /// `None` if there is no such file. Blocks on the disk.
     pub fn read() -> Option<InstalledRoster> {
         Some(InstalledRoster::parse(
-            &fs::read_to_string(Path::new(CLUSTER_DIR).join("boards.txt")).ok()?,
+            &text_file::read(Path::new(CLUSTER_DIR).join("boards.txt")).ok()?,
         ))
     }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use bramble_core::backup::{Attachment, BackupFile, SERVICE_RECORD};
+use bramble_core::text_file;
 
 use super::rewrite::{self, Selector};
 use super::service::ServiceRecord;
@@ -230,8 +231,11 @@ impl Description {
             setting_of_variable(variable).is_none_or(|name| !is_removed(&name, value))
         });
         for file in self.files.iter_mut().filter(|file| settings.is_config_file(file.path())) {
-            let text = rewrite::without(&String::from_utf8_lossy(file.contents()), is_removed);
-            *file = Attachment::new(file.path(), file.mode(), text.into())?;
+            let text = text_file::decode(file.contents());
+            let edited = rewrite::without(&text, is_removed);
+            if edited != text {
+                *file = Attachment::new(file.path(), file.mode(), edited.into())?;
+            }
         }
         Ok(select(&settings, is_removed).into_keys().map(str::to_owned).collect())
     }

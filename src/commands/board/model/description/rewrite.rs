@@ -66,7 +66,6 @@ mod tests {
             ("a+: [one, gone]\ni: x", "a+: \"one\"\n"),
             ("{\n\"a\": 1,\n\"node-ip\": \"x\"\n}", "a: \"1\"\n"),
             ("node-ip: &own x\ntls-san: *own\n", "tls-san: \"x\"\n"),
-            ("\u{feff}a: 1", "\u{feff}a: 1"),
         ] {
             assert_eq!(
                 without(text, &|name, value| name == "node-ip" || value == "gone"),

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use bramble_core::backup::Attachment;
 use bramble_core::config::yaml::{self, Node};
 use bramble_core::error::Fault;
+use bramble_core::text_file;
 
 use crate::board::machine::folder;
 use crate::board::model::service::Unit;
@@ -187,7 +188,7 @@ impl Settings {
         environment: &[(String, String)],
         files: &[Attachment],
     ) -> Result<Settings> {
-        let text = |file: &Attachment| String::from_utf8_lossy(file.contents()).into_owned();
+        let text = |file: &Attachment| text_file::decode(file.contents());
         let read = |path: &Path| Ok(files.iter().find(|file| file.path() == path).map(text));
         Settings::assemble(flags.to_vec(), environment, &read, &|_| {
             Ok(files.iter().map(|file| file.path().to_owned()).collect())
@@ -365,7 +366,7 @@ fn parse_file(text: &str, path: &Path, origin: &Origin) -> Result<Vec<Assignment
     let invalid = |line: usize, why: &str| {
         failure(format!("cannot read {}, line {line}: {why}", path.display()))
     };
-    let parsed = yaml::parse_version_1_1(text.trim_start_matches('\u{feff}'));
+    let parsed = yaml::parse_version_1_1(text);
     let entries = match parsed.map_err(|(line, why)| invalid(line, &why))?.0 {
         Node::Map(entries) => entries,
         Node::Null => Vec::new(),

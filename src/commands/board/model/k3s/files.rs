@@ -24,6 +24,7 @@ use bramble_core::backup::{Attachment, Attachments};
 use bramble_core::config::yaml::{self, Node};
 use bramble_core::error::Fault;
 use bramble_core::pending_file::{parent, sync_dir};
+use bramble_core::text_file;
 
 use super::config::{Settings, split_flag};
 use super::installation::Installation;
@@ -169,8 +170,7 @@ pub fn named_by_settings(settings: &Settings) -> Vec<PathBuf> {
 /// The paths in those of `files` that are YAML, but hold no `settings`: a registry's CA, or an
 /// admission plugin's configuration.
 pub fn named_by_files(files: &[Attachment], settings: &Settings) -> Vec<PathBuf> {
-    let parse =
-        |file: &Attachment| Some(yaml::parse(str::from_utf8(file.contents()).ok()?).ok()?.0);
+    let parse = |file: &Attachment| Some(yaml::parse(&text_file::decode(file.contents())).ok()?.0);
     let mut nodes: Vec<Node> = files
         .iter()
         .filter(|file| !settings.is_config_file(file.path()))

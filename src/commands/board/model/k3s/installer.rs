@@ -26,7 +26,8 @@ pub fn line(record: &K3sRecord) -> String {
     let secrets = secrets(record);
     let masked = |name: &str, value: &str| {
         let (path, _) = secrets.iter().find(|(_, secret)| *secret == value)?;
-        let is_stored = folder::read(path).is_ok_and(|stored| stored == value);
+        let is_stored = folder::read_bytes(path)
+            .is_ok_and(|stored| stored.as_deref() == Some(value.as_bytes()));
         // A shell fails at the placeholder, whereas a missing file would give k3s an empty value.
         let word = if is_stored {
             format!("\"$(sudo cat {})\"", path.display())

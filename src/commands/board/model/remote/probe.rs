@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use bramble_core::config::{CLUSTER_RECORD_FILES, Tls, Url};
 use bramble_core::pb::etcdserverpb::{Member, MemberListRequest, StatusRequest, StatusResponse};
+use bramble_core::text_file;
 use bytes::Bytes;
 
 use super::membership::{REQUEST_TIMEOUT, client, describe, is_listening};
@@ -157,7 +158,7 @@ pub fn records(targets: &[Target], tls: &Tls) -> Vec<Record> {
                 http(&mut client, "GET", &format!("/board/{name}")).ok()?.unwrap_or_default(),
             );
         }
-        Some(Record::parse(&|name| String::from_utf8_lossy(&texts[name]).into_owned()).ok()?.0)
+        Some(Record::parse(&|name| text_file::decode(&texts[name])).ok()?.0)
     };
     in_parallel(targets, &fetch).into_iter().flatten().collect()
 }

@@ -7,6 +7,8 @@ use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use bramble_core::text_file;
+
 use super::unit::{Unit, systemctl};
 use crate::board::RETRY_DELAY;
 use crate::terminal::{Result, failure};
@@ -39,7 +41,7 @@ pub fn other_units() -> Vec<(String, String)> {
             .into_string()
             .ok()
             .filter(|name| name.starts_with("k3s-") && name.ends_with(".service"))?;
-        Some((name, fs::read_to_string(entry.path()).ok()?))
+        Some((name, text_file::read(entry.path()).ok()?))
     };
     entries.filter_map(read).collect()
 }

@@ -171,7 +171,8 @@ impl Unit {
         for file in values(&self.properties, "EnvironmentFiles") {
             let path = file.rsplit_once(" (").map_or(file, |(path, _)| path);
             assignments.push('\n');
-            assignments += &folder::read_if_exists(path)?.unwrap_or_default();
+            assignments +=
+                &String::from_utf8_lossy(&folder::read_bytes(Path::new(path))?.unwrap_or_default());
         }
         let last = BTreeMap::from_iter(parse_assignments(&assignments));
         let set = last.into_iter().filter(|(_, value)| !value.is_empty());
