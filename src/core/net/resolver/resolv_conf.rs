@@ -2,7 +2,10 @@
 
 use std::net::SocketAddr;
 
+use resolv_conf::ScopedIp;
+
 use super::Host;
+use crate::text_file;
 
 /// Most name servers and search domains.
 const MAX_SERVERS: usize = 3;
@@ -19,37 +22,22 @@ pub(in crate::net) struct Settings {
 
 impl Settings {
     pub fn load() -> Settings {
-        Settings::parse(&String::from_utf8_lossy(
-            &std::fs::read("/etc/resolv.conf").unwrap_or_default(),
-        ))
+        Settings::parse(&text_file::read("/etc/resolv.conf").unwrap_or_default())
     }
 
+    /// Skips malformed lines, as the C library does.
     pub fn parse(text: &str) -> Settings {
-        let mut settings = Settings { servers: Vec::new(), search: Vec::new(), ndots: 1 };
-        for line in text.lines() {
-            let mut words =
-                line.split_whitespace().take_while(|word| !word.starts_with(['#', ';']));
-            match words.next() {
-                Some("nameserver") => settings.servers.extend(
-                    words.next().and_then(|word| Host::parse_address(word)?.with_port(PORT)),
-                ),
-                Some("search" | "domain") => {
-                    let domains = words.filter(|domain| *domain != ".").take(MAX_SEARCH_DOMAINS);
-                    settings.search = domains.map(str::to_owned).collect();
-                }
-                Some("options") => {
-                    settings.ndots = words
-                        .find_map(|word| word.strip_prefix("ndots:")?.parse().ok())
-                        .unwrap_or(settings.ndots);
-                }
-                _ => {}
-            }
+        let text = String::from_iter(text.split_inclusive(char::is_whitespace).map(number_zone));
+        let (config, _) = resolv_conf::Config::parse_with_errors(text.as_bytes());
+        let address = |server: &ScopedIp| Host::parse_address(&server.to_string())?.with_port(PORT);
+        let mut servers =
+            Vec::from_iter(config.nameservers.iter().filter_map(address).take(MAX_SERVERS));
+        if servers.is_empty() {
+            servers.push(([127, 0, 0, 1], PORT).into());
         }
-        settings.servers.truncate(MAX_SERVERS);
-        if settings.servers.is_empty() {
-            settings.servers.push(([127, 0, 0, 1], PORT).into());
-        }
-        settings
+        let domains = config.get_last_search_or_domain().filter(|domain| *domain != ".");
+        let search = domains.take(MAX_SEARCH_DOMAINS).cloned().collect();
+        Settings { servers, search, ndots: config.ndots as usize }
     }
 
     /// The fully qualified forms of `host`, in order of precedence.
@@ -68,6 +56,14 @@ impl Settings {
     }
 }
 
+/// Replaces the interface in a word such as `fe80::1%eth0.10` by its index. The parser refuses a
+/// name with punctuation.
+fn number_zone(word: &str) -> String {
+    let address = word.trim_end();
+    Host::parse_address(address)
+        .map_or(word.into(), |host| format!("{host}{}", &word[address.len()..]))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -84,6 +80,15 @@ mod tests {
         assert_eq!(settings.candidates(&host("pi.")), hosts("pi."));
         assert_eq!(settings.candidates(&host("10.0.0.1")), hosts("10.0.0.1"));
         assert_eq!(Settings::parse("").servers, ["127.0.0.1:53".parse().unwrap()]);
+    }
+
+    #[test]
+    fn malformed_line_does_not_discard_the_others() {
+        let settings = Settings::parse(
+            "nameserver\nnameserver x\nwhat\noptions new ndots:3\nnameserver 10.0.0.53\nsearch . a\n",
+        );
+        assert_eq!(settings.servers, ["10.0.0.53:53".parse().unwrap()]);
+        assert_eq!((settings.search, settings.ndots), (vec!["a".to_owned()], 3));
     }
 
     #[test]
