@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, StatxFlags, major, minor, statx};
 
+use crate::host::Mount;
+
 /// Where a directory is stored.
 #[derive(Debug)]
 pub struct Placement {
@@ -29,15 +31,11 @@ impl Placement {
     /// Returns `None` before Linux 5.8, which has no mount id in `statx(2)`.
     fn of_mount(dir: &Path) -> Option<Placement> {
         let id = statx(CWD, dir, AtFlags::empty(), StatxFlags::MNT_ID).ok()?.stx_mnt_id;
-        let mounts = fs::read("/proc/self/mountinfo").ok()?;
-        Placement::of_listed(&String::from_utf8_lossy(&mounts), id)
+        Placement::of_listed(Mount::current().ok()?.find(|mount| mount.id == id)?)
     }
 
-    /// Searches proc_pid_mountinfo(5) for the mount `id`.
-    fn of_listed(mounts: &str, id: u64) -> Option<Placement> {
-        let line = mounts.lines().find(|line| line.starts_with(&format!("{id} ")))?;
-        let mut fields = line.split_once(" - ")?.1.split(' ');
-        let disks = match (fields.next()?, fields.next()?) {
+    fn of_listed(mount: Mount) -> Option<Placement> {
+        let disks = match (mount.kind.as_str(), mount.source.as_str()) {
             ("zfs", dataset) => BTreeSet::from([dataset.split('/').next()?.into()]),
             ("btrfs" | "bcachefs", source) => {
                 let device = fs::canonicalize(source).unwrap_or(source.into());
@@ -45,7 +43,7 @@ impl Placement {
             }
             _ => return None,
         };
-        Some(Placement { file_system: line.split(' ').nth(2)?.into(), disks })
+        Some(Placement { file_system: mount.device, disks })
     }
 
     /// Whether both directories draw on the same free space.
@@ -113,10 +111,14 @@ mod tests {
             32 1 0:51 / /d rw - zfs tank/d rw\n\
             33 1 0:52 / /e rw - zfs other rw\n\
             34 1 0:53 / /f rw - tmpfs none rw";
-        let placement = |id| Placement::of_listed(mounts, id).unwrap();
+        let listed = |id| {
+            let mut all = mounts.lines().filter_map(|line| Mount::from_mountinfo(line.as_bytes()));
+            Placement::of_listed(all.find(|mount| mount.id == id).unwrap())
+        };
+        let placement = |id| listed(id).unwrap();
         assert!(placement(3).shares_file_system(&placement(30)));
         assert!(placement(31).shares_device(&placement(32)));
         assert!(!placement(31).shares_device(&placement(33)));
-        assert!(Placement::of_listed(mounts, 34).is_none());
+        assert!(listed(34).is_none());
     }
 }

@@ -20,6 +20,7 @@ mod file_system;
 #[cfg(any(test, not(target_env = "gnu")))] // glibc builds compile it only for its tests
 mod heap;
 mod memory;
+mod mount;
 mod mount_option;
 mod note;
 mod owner;
@@ -35,6 +36,7 @@ pub(crate) use device::{DeviceMeter, DeviceWear};
 pub use file_system::{Volatility, free_bytes, volatility};
 pub(crate) use file_system::{WritePath, disable_copy_on_write, is_remote};
 pub use memory::{anonymous_memory, share_one_heap, trim_heap};
+pub use mount::Mount;
 pub use mount_option::{Ext4Options, MountOption};
 pub(crate) use note::NOTE_FILE;
 pub(crate) use owner::inherit_owner;

@@ -4,12 +4,12 @@
 //! seconds. The package's units, the commands' plans and the status all take the remedy from here.
 
 use std::fmt;
-use std::fs::{self, File};
-use std::io::{BufRead, BufReader};
+use std::fs;
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use super::Mount;
 use super::device_names::{name, number};
 
 /// The file with the running kernel's release, as `uname -r` prints it.
@@ -138,25 +138,9 @@ fn commit_interval(options: &str) -> Option<u32> {
 /// Whether the file system on `device` is mounted with `lazytime`, which `statvfs(3)` does not
 /// report.
 pub(super) fn has_lazytime(device: u64) -> bool {
-    File::open("/proc/self/mountinfo")
-        .is_ok_and(|mounts| lists_lazytime(&mut BufReader::new(mounts), &number(device)))
-}
-
-/// Searches proc_pid_mountinfo(5), in which the third field is the device and the last has the
-/// options of the file system. Paths need not be UTF-8.
-fn lists_lazytime(mounts: &mut dyn BufRead, device: &str) -> bool {
-    let mut line = Vec::new();
-    while mounts.read_until(b'\n', &mut line).is_ok_and(|read| read > 0) {
-        let text = String::from_utf8_lossy(&line);
-        let mut fields = text.split_ascii_whitespace();
-        if fields.nth(2) == Some(device) {
-            return fields
-                .next_back()
-                .is_some_and(|options| options.split(',').any(|option| option == "lazytime"));
-        }
-        line.clear();
-    }
-    false
+    let device = number(device);
+    let mount = Mount::current().into_iter().flatten().find(|mount| mount.device == device);
+    mount.is_some_and(|mount| mount.options.split(',').any(|option| option == "lazytime"))
 }
 
 #[cfg(test)]
@@ -190,16 +174,6 @@ mod tests {
         ] {
             assert_eq!(MountOption::for_kernel(release), LongCommit, "{release}");
         }
-    }
-
-    #[test]
-    fn lazytime_is_found_by_device() {
-        let mounts = b"50 32 7:0 / /mnt/\xff,lazytime rw,noatime - ext4 /dev/loop0 rw\n\
-            52 32 7:2 / /data rw,noatime shared:1 - ext4 /dev/loop2 rw,lazytime,commit=9\n";
-        assert_eq!(
-            ["7:0", "7:2", "7:20"].map(|device| lists_lazytime(&mut &mounts[..], device)),
-            [false, true, false]
-        );
     }
 
     #[test]

@@ -8,11 +8,12 @@ use bramble_core::backup::chown_tree;
 use bramble_core::data_dir::DataDir;
 use bramble_core::error::Fault;
 use bramble_core::escape::shell_word;
+use bramble_core::host::Mount;
 use bramble_core::pending_file::{parent, sync_dir};
 
 use crate::board::machine::access::{self, UNUSABLE, check_value, unit_text};
 use crate::board::machine::folder;
-use crate::board::machine::mounts::{Mount, Mounts};
+use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::{
     DEFAULT_DATA_DIR, DISK_DROP_IN, DISK_VARIABLES, LAZYTIME_DROP_IN,
 };

@@ -6,8 +6,9 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use bramble_core::backup::{BackupFile, Destination, SUBDIRECTORY};
+use bramble_core::host::Mount;
 
-use super::mounts::{MOUNT_PARENTS, Mount, Mounts};
+use super::mounts::{MOUNT_PARENTS, Mounts};
 use crate::terminal::Result;
 
 /// How long the search waits for a mount, which may be a dead share or a sleeping disk.

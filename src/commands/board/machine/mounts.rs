@@ -1,7 +1,10 @@
 //! The mounted file systems, and those of `/etc/fstab`. Reading them touches no mount, so a dead
 //! share cannot block it.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
+
+use bramble_core::error::Fault;
+use bramble_core::host::Mount;
 
 use super::folder;
 use crate::terminal::Result;
@@ -9,30 +12,14 @@ use crate::terminal::Result;
 /// Where disks are mounted. The unit lets the service write below them.
 pub const MOUNT_PARENTS: [&str; 2] = ["/mnt", "/media"];
 
-/// One line of fstab(5), whose format the kernel's list shares.
-#[derive(Clone, Debug, Default)]
-pub struct Mount {
-    pub source: String,
-    pub point: PathBuf,
-    /// The type of the file system.
-    pub kind: String,
-}
-
-impl Mount {
-    /// Whether an access can wait for another machine, or for a mount on demand.
-    pub fn is_remote(&self) -> bool {
-        let kinds = ["nfs", "nfs4", "cifs", "smb3", "ceph", "9p", "autofs", "fuse"];
-        kinds.contains(&self.kind.as_str()) || self.kind.starts_with("fuse.")
-    }
-}
-
 /// A table of mounts, in the order of mounting.
 pub struct Mounts(pub Vec<Mount>);
 
 impl Mounts {
     /// The current mounts.
     pub fn current() -> Result<Mounts> {
-        Ok(Mounts::parse(&folder::read("/proc/self/mounts")?))
+        let unreadable = |error| Fault::io("read", Path::new(Mount::TABLE), &error);
+        Ok(Mounts(Mount::current().map_err(unreadable)?.collect()))
     }
 
     /// The mounts in `/etc/fstab`.
@@ -40,15 +27,9 @@ impl Mounts {
         Ok(Mounts::parse(&folder::read_if_exists("/etc/fstab")?.unwrap_or_default()))
     }
 
-    /// Skips comments and incomplete lines.
+    /// Parses the format of fstab(5).
     pub fn parse(text: &str) -> Mounts {
-        let parse = |line: &str| {
-            let mut fields = line.split_ascii_whitespace();
-            let source = fields.next().filter(|source| !source.starts_with('#'))?.to_owned();
-            let point = fields.next()?.replace(r"\040", " ").replace(r"\134", r"\").into();
-            Some(Mount { source, point, kind: fields.next()?.to_owned() })
-        };
-        Mounts(text.lines().filter_map(parse).collect())
+        Mounts(text.lines().filter_map(Mount::from_fstab).collect())
     }
 
     /// The mounts that lead to `path`, apart from the root.

@@ -7,14 +7,14 @@ use bramble_core::backup::{Destination, SUBDIRECTORY};
 use bramble_core::escape::shell_word;
 use bramble_core::finding::Finding;
 use bramble_core::finding::Severity::Warning;
-use bramble_core::host::Owner;
+use bramble_core::host::{Mount, Owner};
 use bramble_core::pending_file::parent;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 
 use super::k3s::{Installation, storage};
 use super::service::Service;
 use crate::board::machine::access::find_user;
-use crate::board::machine::mounts::{Mount, Mounts};
+use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::{DEFAULT_BACKUP_DIR, DEFAULT_DATA_DIR};
 
 /// The findings for both directories of the service.

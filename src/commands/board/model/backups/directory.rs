@@ -10,11 +10,11 @@ use bramble_core::backup::{
 };
 use bramble_core::config::Config;
 use bramble_core::error::Fault;
-use bramble_core::host::{Disk as _, OsDisk, Owner, retry_as_owner};
+use bramble_core::host::{Disk as _, Mount, OsDisk, Owner, retry_as_owner};
 use bramble_core::pending_file::{parent, sync_dir};
 
 use crate::board::machine::access::{self, UNUSABLE, check_value};
-use crate::board::machine::mounts::{Mount, Mounts};
+use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::terminal::{CommandError, Result, failure};
 

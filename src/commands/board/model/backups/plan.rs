@@ -4,9 +4,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bramble_core::backup::Destination;
+use bramble_core::host::Mount;
 use bramble_core::pending_file::parent;
 
-use crate::board::machine::mounts::{MOUNT_PARENTS, Mount, Mounts};
+use crate::board::machine::mounts::{MOUNT_PARENTS, Mounts};
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::terminal::{Result, failure};
 
