@@ -7,11 +7,13 @@
 //! disks.rs   finds backups on them
 //! access.rs  the service's user, and its access to other disks
 //! program.rs runs other programs
+//! environment.rs  parses the variables of units and environment files
 //! store/     inspects a store, and moves it aside
 //! ```
 
 pub mod access;
 pub mod disks;
+pub mod environment;
 pub mod folder;
 pub mod mounts;
 pub mod paths;

@@ -10,6 +10,7 @@ use bramble_core::config::server_config::server_config;
 use bramble_core::config::{ListenAddr, Url};
 use bramble_core::host::MountOption;
 
+use crate::board::machine::environment;
 use crate::board::machine::folder::{self, INSTALLED};
 use crate::board::machine::paths::{
     BACKUP_DROP_IN, CLUSTER_DROP_IN, FOUNDING_SETTINGS, OWNERS_VARIABLES, TRIAL_DROP_IN,
@@ -54,19 +55,16 @@ pub fn is_portable(name: &str, value: &str) -> bool {
 /// The server's variables that neither the package nor a command has set. The store's disk counts
 /// as the owner's choice.
 pub fn of_owner(service: &Service) -> Result<BTreeMap<String, String>> {
-    let mut texts = vec![PACKAGED.to_owned()];
-    let member = format!("{INSTALLED}/bramble.env");
-    for path in
-        [TUNING_DROP_IN, CLUSTER_DROP_IN, BACKUP_DROP_IN, TRIAL_DROP_IN, FOUNDING_SETTINGS, &member]
-    {
-        texts.extend(folder::read_if_exists(path)?);
+    let mut generated = environment::in_unit(PACKAGED);
+    for path in [TUNING_DROP_IN, CLUSTER_DROP_IN, BACKUP_DROP_IN, TRIAL_DROP_IN] {
+        generated.extend(environment::in_unit(&folder::read_if_exists(path)?.unwrap_or_default()));
     }
-    let words = texts.iter().flat_map(|text| text.split_whitespace());
-    let generated: Vec<_> =
-        words.filter_map(|word| word.trim_start_matches("Environment=").split_once('=')).collect();
-    let is_owners = |(name, value): &&(String, String)| {
-        name.strip_prefix("ETCD_").is_some_and(|flag| !is_among(flag, PROVIDED))
-            && !generated.contains(&(name, value))
+    for path in [FOUNDING_SETTINGS, &format!("{INSTALLED}/bramble.env")] {
+        generated.extend(environment::read_file(path)?);
+    }
+    let is_owners = |variable: &&(String, String)| {
+        variable.0.strip_prefix("ETCD_").is_some_and(|flag| !is_among(flag, PROVIDED))
+            && !generated.contains(variable)
     };
     Ok(service.environment.iter().filter(is_owners).cloned().collect())
 }

@@ -15,6 +15,7 @@ use bramble_core::host::crc32c::crc32c;
 
 use super::config::{ENDPOINT, Origin, Settings};
 use super::elections::{self, OwnersTimings};
+use crate::board::machine::environment;
 use crate::board::machine::folder::{self, CA_CERT, CLIENT_CERT, CLIENT_KEY, INSTALLED};
 use crate::board::machine::paths::K3S_DROP_IN;
 use crate::board::model::pki::kubernetes::{DEADLINES_COMMENT, K3S_SETTINGS};
@@ -203,9 +204,7 @@ pub fn write_unit(text: &str) -> Result<()> {
 
 /// The variables that the drop-in of the unit sets.
 pub fn unit_variables() -> Result<Vec<(String, String)>> {
-    let text = folder::read_if_exists(K3S_DROP_IN)?.unwrap_or_default();
-    let pairs = text.lines().filter_map(|line| line.strip_prefix("Environment=")?.split_once('='));
-    Ok(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    Ok(environment::in_unit(&folder::read_if_exists(K3S_DROP_IN)?.unwrap_or_default()))
 }
 
 fn operators_lines(config: &str) -> String {

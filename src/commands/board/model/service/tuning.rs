@@ -13,7 +13,8 @@ use bramble_core::config::server_config::server_config;
 use bramble_core::config::{DEFAULT_CLIENT_URL, LOOPBACK_TLS_DIR, Url};
 use serde::{Deserialize, Serialize};
 
-use super::{Service, parse_assignments, reload_units};
+use super::{Service, reload_units};
+use crate::board::machine::environment;
 use crate::board::machine::folder::{self, CA_CERT, MEMBER_CERT, MEMBER_KEY};
 use crate::board::machine::paths::{OWNERS_VARIABLES, TUNING_DROP_IN};
 use crate::board::model::pki::certificates;
@@ -216,16 +217,18 @@ impl Tuning {
     }
 
     fn parse(text: &str) -> Tuning {
-        let assignments =
-            text.lines().filter_map(|line| line.strip_prefix("Environment=")?.split_once('='));
-        let no_tls = assignments.clone().any(|variable| variable == OPEN_VARIABLES[0]);
-        let inherited = assignments.filter(|(name, _)| INHERITABLE.contains(name));
+        let variables = environment::in_unit(text);
+        let no_tls = variables
+            .iter()
+            .any(|(name, value)| (name.as_str(), value.as_str()) == OPEN_VARIABLES[0]);
+        let inherited =
+            variables.into_iter().filter(|(name, _)| INHERITABLE.contains(&name.as_str()));
         Tuning {
             tls: text.contains(TLS_DIRECTIVE),
             no_tls,
             low_wear: text.contains(LAZYTIME),
             long_commit: text.contains(LONG_COMMIT),
-            variables: inherited.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+            variables: inherited.collect(),
         }
     }
 
@@ -258,8 +261,8 @@ impl Tuning {
 /// Whether the owner's variables replace the client listener by one without TLS. A file that this
 /// user cannot read does not.
 pub fn has_plain_listener() -> bool {
-    let text = folder::read(OWNERS_VARIABLES).unwrap_or_default();
-    let urls = parse_assignments(&text).filter(|(name, _)| *name == CLIENT_LISTENER).last();
+    let variables = environment::read_file(OWNERS_VARIABLES).unwrap_or_default();
+    let urls = variables.into_iter().rfind(|(name, _)| name == CLIENT_LISTENER);
     urls.is_some_and(|(_, urls)| !urls.contains("https://"))
 }
 
@@ -307,11 +310,7 @@ mod tests {
             let tuning = Tuning { tls, no_tls, low_wear, long_commit, variables };
             let text = tuning.text();
             assert_eq!(Tuning::parse(&text), tuning);
-            let assignments =
-                text.lines().filter_map(|line| line.strip_prefix("Environment=")?.split_once('='));
-            let environment: Vec<_> =
-                assignments.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-            let config = server_config(&[], &environment).unwrap();
+            let config = server_config(&[], &environment::in_unit(&text)).unwrap();
             assert_eq!(config.relaxed.is_some(), low_wear);
             assert_eq!(
                 [config.client_tls.client_cert_auth, config.peer_tls.client_cert_auth],

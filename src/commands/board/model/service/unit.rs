@@ -9,7 +9,7 @@ use std::process::Command;
 use bramble_core::unit_status::STARTING_STATUS;
 
 use crate::board::machine::folder::Readers;
-use crate::board::machine::{folder, program};
+use crate::board::machine::{environment, program};
 use crate::terminal::{Result, failure};
 
 /// The properties that a [`Unit`] has.
@@ -161,35 +161,18 @@ impl Unit {
     /// The non-empty variables of the service. As in systemd, later assignments override earlier
     /// ones, and files override `Environment=`.
     pub fn environment(&self) -> Result<Vec<(String, String)>> {
-        let mut is_quoted = false;
-        let words = self.property("Environment").split(|c| {
-            is_quoted ^= c == '"';
-            c == ' ' && !is_quoted
-        });
-        let mut assignments =
-            words.map(|word| word.trim_matches('"')).collect::<Vec<_>>().join("\n");
+        let mut last = BTreeMap::from_iter(environment::in_words(self.property("Environment")));
         for file in values(&self.properties, "EnvironmentFiles") {
             let path = file.rsplit_once(" (").map_or(file, |(path, _)| path);
-            assignments.push('\n');
-            assignments +=
-                &String::from_utf8_lossy(&folder::read_bytes(Path::new(path))?.unwrap_or_default());
+            last.extend(environment::read_file(path)?);
         }
-        let last = BTreeMap::from_iter(parse_assignments(&assignments));
-        let set = last.into_iter().filter(|(_, value)| !value.is_empty());
-        Ok(set.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+        Ok(last.into_iter().filter(|(_, value)| !value.is_empty()).collect())
     }
 
     /// The value of one of [`PROPERTIES`], or an empty string.
     pub fn property(&self, name: &str) -> &str {
         values(&self.properties, name).pop().unwrap_or_default()
     }
-}
-
-/// The assignments in an environment file, without its comments and the quotes around the values.
-pub fn parse_assignments(text: &str) -> impl Iterator<Item = (&str, &str)> {
-    let pairs = text.split(['\n', '\r']).filter_map(|line| line.split_once('='));
-    let pairs = pairs.map(|(name, value)| (name.trim(), value.trim().trim_matches(['"', '\''])));
-    pairs.filter(|(name, _)| !name.starts_with(['#', ';']))
 }
 
 /// Turns a timer on, now and at every boot.

@@ -15,8 +15,8 @@ use serde::Deserialize;
 use super::snapshots::{Listed, Listing, Snapshot};
 use super::{PASSWORD, SETTINGS};
 use crate::board::machine::mounts::Mounts;
-use crate::board::machine::{folder, program};
-use crate::board::model::service::{Service, parse_assignments};
+use crate::board::machine::{environment, folder, program};
+use crate::board::model::service::Service;
 use crate::terminal::{CommandError, Result, failure};
 
 /// restic's variable for the repository. Unlike a flag, it keeps a URL's password from `ps`.
@@ -211,18 +211,19 @@ pub fn pattern(path: &Path) -> String {
 /// names only the variable, because its value may be a secret.
 fn parse_settings(text: &str) -> Result<BTreeMap<String, String>> {
     let mut variables = BTreeMap::new();
-    for line in text.lines() {
-        let Some((name, value)) = parse_assignments(line).next() else { continue };
+    let mut rest = text;
+    while let Some((name, value)) = environment::take_assignment(&mut rest) {
+        let is_literal = text[..text.len() - rest.len()].trim_end().ends_with('\'');
         let exported = name.strip_prefix("export ").map(str::trim);
-        let name = exported.unwrap_or(name);
+        let name = exported.unwrap_or(&name);
         // The owner would expect a shell to expand that.
-        if exported.is_some() && value.contains(['$', '`']) && !line.trim_end().ends_with('\'') {
+        if exported.is_some() && value.contains(['$', '`']) && !is_literal {
             return Err(failure(format!(
                 "{name} in {SETTINGS} has a $ or a `, which only a shell expands"
             ))
             .hint("write the value itself, between single quotes"));
         }
-        variables.insert(name.to_owned(), value.to_owned());
+        variables.insert(name.to_owned(), value);
     }
     Ok(variables)
 }
