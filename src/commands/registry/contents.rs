@@ -2,11 +2,12 @@
 
 use serde_json::Value;
 
-use super::View;
-use super::decode::{Undecodable, decode, hide_secret, is_protobuf};
-use super::fields::{Emit, compare};
+use super::decode::{
+    Undecodable, decode, decode_without_schema, hide_secret, is_protobuf, type_names,
+};
+use super::fields::{Emit, compare, items};
 use super::names::Name;
-use super::object::Object;
+use super::{View, render};
 
 /// A stored value, and whether it may be shown.
 pub struct Contents<'v> {
@@ -43,46 +44,41 @@ impl Contents<'_> {
         match &self.decoded {
             Ok(object) => ["apiVersion", "kind"]
                 .map(|field| object[field].as_str().unwrap_or_default().to_owned()),
-            Err(_) => {
-                let Object { api_version, kind, .. } = self.without_schema();
-                [api_version, kind]
-            }
+            Err(_) => type_names(self.bytes),
         }
     }
 
-    /// Decodes as much as possible without the schemas, and labels the rest.
-    fn without_schema(&self) -> Object {
-        Object::read(self.bytes, self.is_hidden, !self.is_hidden)
-    }
-
-    /// Emits all fields: JSON as it is stored, and other formats with one field per line.
+    /// Emits all fields: JSON indented, and other formats with one field per line.
     pub fn describe(&self, emit: Emit<'_>) {
-        let mut lines = self.without_schema().lines;
-        let mut rest = None;
+        let size = self.bytes.len();
         match self.object() {
-            Ok(_) if self.bytes.starts_with(b"{") && !self.is_hidden => {}
-            Ok(mut object) if is_protobuf(self.bytes) => {
-                // These lines summarise the managed fields, which would otherwise outnumber the
-                // rest.
-                lines.retain(|line| line.starts_with("metadata."));
-                for field in ["apiVersion", "kind", "metadata"] {
-                    object.as_object_mut().and_then(|fields| fields.remove(field));
-                }
-                rest = Some(object)
-                    .filter(|object| object.as_object().is_some_and(|fields| !fields.is_empty()));
+            Ok(object) if self.bytes.starts_with(b"{") && !self.is_hidden => {
+                render::json(&object, &mut |line| emit('+', line));
             }
-            Ok(object) => (lines, rest) = (Vec::new(), Some(object)),
+            Ok(object) if is_protobuf(self.bytes) => describe_built_in(object, emit),
+            Ok(object) => compare("", None, Some(&object), emit),
             // Corruption can move the contents into any field.
             Err(problem) if self.is_hidden => {
-                lines = vec![format!("(hidden, {} bytes; {problem})", self.bytes.len())]
+                emit('+', &format!("(hidden, {size} bytes; {problem})"))
             }
-            Err(Undecodable::Encrypted(_) | Undecodable::NotAnObject) => {}
-            Err(problem) => emit('+', &format!("({problem})")),
+            Err(Undecodable::Encrypted(provider)) => {
+                emit('+', &format!("(encrypted by {provider}, {size} bytes)"));
+            }
+            Err(problem) => {
+                if *problem != Undecodable::NotAnObject {
+                    emit('+', &format!("({problem})"));
+                }
+                match (decode_without_schema(self.bytes), str::from_utf8(self.bytes)) {
+                    (Some(object), _) => describe_built_in(object, emit),
+                    (None, Ok(text)) if !is_protobuf(self.bytes) => {
+                        for line in text.lines() {
+                            emit('+', line);
+                        }
+                    }
+                    (None, _) => emit('+', &format!("(unknown, {size} bytes)")),
+                }
+            }
         }
-        for line in &lines {
-            emit('+', line);
-        }
-        compare("", None, rest.as_ref(), emit);
     }
 
     /// The object as a difference shows it: without the field lists of its managers, which repeat
@@ -101,10 +97,30 @@ impl Contents<'_> {
     }
 }
 
+/// Emits the metadata first, and omits the type. Each manager gets one line, because its managed
+/// fields would outnumber the rest.
+fn describe_built_in(object: Value, emit: Emit<'_>) {
+    let Value::Object(mut fields) = object else { return };
+    let [.., mut metadata] = ["apiVersion", "kind", "metadata"].map(|name| fields.remove(name));
+    let managers =
+        metadata.as_mut().and_then(|metadata| metadata.as_object_mut()?.remove("managedFields"));
+    compare("metadata", None, metadata.as_ref(), emit);
+    for manager in managers.iter().flat_map(items) {
+        let part = |name| Some(format!("{name}: {}", render::compact(manager.get(name)?)));
+        let parts = Vec::from_iter(
+            ["manager", "operation", "time", "subresource"].into_iter().filter_map(part),
+        );
+        emit('+', &format!("metadata.managedFields: {}", parts.join(", ")));
+    }
+    if !fields.is_empty() {
+        compare("", None, Some(&Value::Object(fields)), emit);
+    }
+}
+
 /// Whether a value that does not decode could be a Secret.
 fn may_be_secret(bytes: &[u8], problem: &Undecodable) -> bool {
     let is_over_limit = matches!(problem, Undecodable::TooDeep | Undecodable::TooLarge);
-    let kind = if is_over_limit { Object::read(bytes, true, false).kind } else { String::new() };
+    let [_, kind] = if is_over_limit { type_names(bytes) } else { Default::default() };
     if kind.is_empty() {
         // The kind is unknown, so any JSON or protobuf string that names a Secret counts.
         return contains(bytes, b"\"Secret\"") || contains(bytes, b"\x06Secret");

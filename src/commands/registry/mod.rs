@@ -14,7 +14,6 @@
 //! | [`names`], [`lookup`] | Map kubectl's names to keys |
 //! | [`schema`], [`decode`], [`render`] | Decode a value by the Kubernetes schemas, and print it as JSON or YAML |
 //! | [`api_server`], [`keyring`] | Find the API server's encryption keys; decrypt |
-//! | [`object`] | Decode a value without the schemas |
 //! | [`contents`], [`fields`] | Hide Secrets; list and compare fields |
 //! | [`export`] | Prepare an object for `kubectl apply` |
 
@@ -34,7 +33,6 @@ mod lifecycle;
 mod lookup;
 mod names;
 mod namespace;
-mod object;
 mod past;
 pub mod render;
 mod replay;

@@ -332,6 +332,37 @@ fn undecodable_values_are_labelled() {
 }
 
 #[test]
+fn get_prints_the_fields_of_each_encoding() {
+    let server = Server::start();
+    let manager = field(
+        17,
+        [field(1, "kubectl"), field(2, "Update"), field(7, field(1, r#"{"f:a":{}}"#))].concat(),
+    );
+    let label = field(11, [field(1, "app"), field(2, "web")].concat());
+    let metadata = field(1, [field(1, "b"), label, manager].concat());
+    let data = field(2, [field(1, "key"), field(2, "value")].concat());
+    let built_in = [
+        r#"metadata.labels[app]: "web""#,
+        r#"metadata.name: "b""#,
+        r#"metadata.managedFields: manager: "kubectl", operation: "Update""#,
+        r#"data.key: "value""#,
+    ];
+    let wrong_type = "(the value is malformed: a protobuf field has the wrong type)";
+    for (value, kind, expected) in [
+        (stored("ConfigMap", &[metadata, data]), "v1 ConfigMap", &built_in[..]),
+        (stored("ConfigMap", &[vec![1 << 3, 7]]), "v1 ConfigMap", &[wrong_type, "#1: 7"]),
+        (br#"{"kind":"X"}"#.into(), " X", &["{", r#"    "kind": "X""#, "}"]),
+        (b"one\ntwo".into(), " ", &["one", "two"]),
+        (b"\xff".into(), " ", &["(unknown, 1 bytes)"]),
+    ] {
+        server.client().call(&put("/registry/configmaps/a/b", value));
+        let output = registry(&server, "get configmaps/a/b").success();
+        assert!(output.starts_with(&format!("configmaps/a/b: {kind}, ")), "{output}");
+        assert_eq!(Vec::from_iter(output.lines().skip(2)), expected);
+    }
+}
+
+#[test]
 fn custom_resources_are_found_by_their_definition() {
     let server = Server::start();
     for (group, plural, kind, short) in [

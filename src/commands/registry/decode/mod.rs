@@ -16,6 +16,7 @@ pub(super) mod wire;
 
 use std::fmt;
 
+use serde::Deserialize;
 use serde_json::Value;
 
 /// The magic prefix of a protobuf value.
@@ -97,6 +98,28 @@ pub fn decode(value: &[u8]) -> Result<Value> {
     decoder.upgrade_definition(&mut object)?;
     default_claim_phase(&mut object);
     if object.is_object() { Ok(object) } else { Err(Undecodable::NotAnObject) }
+}
+
+/// Decodes a protobuf value that does not fit its schema. Fields outside the metadata are named by
+/// their numbers.
+pub fn decode_without_schema(value: &[u8]) -> Option<Value> {
+    let (_, message) = protobuf::open_envelope(value.strip_prefix(PROTOBUF)?).ok()?;
+    Decoder { memory_left: MAX_MEMORY_BYTES }.any_kind(message).ok().map(Value::Object)
+}
+
+/// Returns the API version and the kind of a value that [`decode`] refuses; empty if unknown.
+pub fn type_names(value: &[u8]) -> [String; 2] {
+    #[derive(Default, Deserialize)]
+    #[serde(default, rename_all = "camelCase")]
+    struct TypeMeta {
+        api_version: String,
+        kind: String,
+    }
+    if let Some(envelope) = value.strip_prefix(PROTOBUF) {
+        return protobuf::open_envelope(envelope).map(|(names, _)| names).unwrap_or_default();
+    }
+    let TypeMeta { api_version, kind } = serde_json::from_slice(value).unwrap_or_default();
+    [api_version, kind]
 }
 
 /// Adds the phase of a new PersistentVolumeClaim. The API server stores the other defaults, but

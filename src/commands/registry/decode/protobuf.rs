@@ -53,26 +53,31 @@ fn parts(contents: Contents<'_>) -> Result<[Contents<'_>; 3]> {
     first_fields(bytes(contents)?).ok_or_else(invalid)
 }
 
+/// Splits a `runtime.Unknown`: field 1 is the type {1 apiVersion, 2 kind}, and field 2 the object.
+pub(super) fn open_envelope(envelope: &[u8]) -> Result<([String; 2], &[u8])> {
+    let [type_meta @ Some(_), object @ Some(_), _] = parts(Some(Wire::Bytes(envelope)))? else {
+        return Err(invalid());
+    };
+    let [api_version, kind, _] = parts(type_meta)?;
+    Ok(([text(bytes(api_version)?), text(bytes(kind)?)], bytes(object)?))
+}
+
 impl Decoder {
-    /// Decodes a `runtime.Unknown`: field 1 is the type {1 apiVersion, 2 kind}, and field 2 the
-    /// object.
+    /// Decodes a `runtime.Unknown`.
     pub(super) fn protobuf(&mut self, envelope: &[u8]) -> Result<Value> {
-        let [type_meta @ Some(_), object @ Some(_), _] = parts(Some(Wire::Bytes(envelope)))? else {
-            return Err(invalid());
-        };
-        let [api_version, kind, _] = parts(type_meta)?;
-        let api_version = text(bytes(api_version)?);
-        let kind = text(bytes(kind)?);
-        let message = bytes(object)?;
+        let ([api_version, kind], message) = open_envelope(envelope)?;
         let mut object = match schema::kind(&api_version, &kind) {
             Some(fields) => self.object(fields, message, 0)?,
-            None => self
-                .object(schema::any_kind(), message, 0)
-                .or_else(|_| self.object(&[], message, 0))?,
+            None => self.any_kind(message)?,
         };
         object.insert("apiVersion".to_owned(), api_version.into());
         object.insert("kind".to_owned(), kind.into());
         Ok(Value::Object(object))
+    }
+
+    /// Decodes an object without the schema of its kind. Only its metadata has names.
+    pub(super) fn any_kind(&mut self, message: &[u8]) -> Result<Map<String, Value>> {
+        self.object(schema::any_kind(), message, 0).or_else(|_| self.object(&[], message, 0))
     }
 
     /// Decodes a message into a JSON object.
