@@ -21,7 +21,7 @@ fn in_file(mut text: &str) -> Vec<Variable> {
 }
 
 /// Removes the next assignment, and the comments before it, from the rest of an environment file.
-pub fn take_assignment(text: &mut &str) -> Option<Variable> {
+fn take_assignment(text: &mut &str) -> Option<Variable> {
     loop {
         let rest = text.trim_ascii_start();
         let is_comment = rest.starts_with(['#', ';']);

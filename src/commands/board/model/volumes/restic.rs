@@ -15,7 +15,7 @@ use serde::Deserialize;
 use super::snapshots::{Listed, Listing, Snapshot};
 use super::{PASSWORD, SETTINGS};
 use crate::board::machine::mounts::Mounts;
-use crate::board::machine::{environment, folder, program};
+use crate::board::machine::{folder, program};
 use crate::board::model::service::Service;
 use crate::terminal::{CommandError, Result, failure};
 
@@ -207,15 +207,18 @@ pub fn pattern(path: &Path) -> String {
     ['\\', '*', '?', '['].into_iter().fold(path.display().to_string(), escape)
 }
 
-/// Reads the settings as systemd would, and also takes the `export` of restic's manual. An error
-/// names only the variable, because its value may be a secret.
+/// Reads lines of the form `NAME=value`, with or without the `export` of restic's manual. Unlike in
+/// systemd's files, a value is literal apart from the quotes around it: it may be the password of
+/// an existing repository. An error names only the variable, for the same reason.
 fn parse_settings(text: &str) -> Result<BTreeMap<String, String>> {
     let mut variables = BTreeMap::new();
-    let mut rest = text;
-    while let Some((name, value)) = environment::take_assignment(&mut rest) {
-        let is_literal = text[..text.len() - rest.len()].trim_end().ends_with('\'');
+    for line in text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';'])) {
+        let Some((name, value)) = line.split_once('=') else { continue };
+        let name = name.trim_end();
+        let value = value.trim_start().trim_matches(['"', '\'']);
+        let is_literal = line.ends_with('\'');
         let exported = name.strip_prefix("export ").map(str::trim);
-        let name = exported.unwrap_or(&name);
+        let name = exported.unwrap_or(name);
         // The owner would expect a shell to expand that.
         if exported.is_some() && value.contains(['$', '`']) && !is_literal {
             return Err(failure(format!(
@@ -223,7 +226,7 @@ fn parse_settings(text: &str) -> Result<BTreeMap<String, String>> {
             ))
             .hint("write the value itself, between single quotes"));
         }
-        variables.insert(name.to_owned(), value);
+        variables.insert(name.to_owned(), value.to_owned());
     }
     Ok(variables)
 }
@@ -255,6 +258,7 @@ mod tests {
         let parsed =
             parse_settings("A=a$1\n# export B=no\n  export  C='c $1'\nexport D=\"d=\"\n").unwrap();
         assert_eq!(format!("{parsed:?}"), r#"{"A": "a$1", "C": "c $1", "D": "d="}"#);
+        assert_eq!(parse_settings("P=a\\b'c\\\nQ=q").unwrap()["P"], "a\\b'c\\");
         let error = parse_settings("export KEY=$(cat hush)").unwrap_err().to_string();
         assert!(error.contains("KEY") && !error.contains("hush"), "{error}");
     }
