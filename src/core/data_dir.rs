@@ -92,18 +92,18 @@ impl DataDir {
     }
 
     /// Applies `--wal-dir`.
-    pub fn with_wal(self, wal_dir: Option<&Path>) -> DataDir {
+    pub(crate) fn with_wal(self, wal_dir: Option<&Path>) -> DataDir {
         DataDir { wal: wal_dir.map_or(self.wal, Path::to_owned), ..self }
     }
 
     /// Whether the WAL is in its default place.
-    pub fn has_default_wal(&self) -> bool {
+    pub(crate) fn has_default_wal(&self) -> bool {
         self.wal == DataDir::of_member(&self.member).wal
     }
 
     /// Whether the WAL is in a place that can be unmounted without the rest: by `--wal-dir`, a link
     /// or a mount point.
-    pub fn is_wal_separate(&self) -> bool {
+    pub(crate) fn is_wal_separate(&self) -> bool {
         let device = |dir: &Path| fs::metadata(dir).map(|dir| dir.dev()).ok();
         let is_mounted =
             device(&self.wal).zip(device(&self.member)).is_some_and(|(wal, member)| wal != member);
@@ -115,12 +115,12 @@ impl DataDir {
         self.member.join("lock")
     }
 
-    pub fn repair_log(&self) -> PathBuf {
+    pub(crate) fn repair_log(&self) -> PathBuf {
         self.member.join("repair.json")
     }
 
     /// The position of the newest full backup in the WAL.
-    pub fn anchor(&self) -> PathBuf {
+    pub(crate) fn anchor(&self) -> PathBuf {
         self.member.join("anchor")
     }
 
@@ -130,7 +130,7 @@ impl DataDir {
     }
 
     /// The record of the source of `bramble migrate`.
-    pub fn migration_origin(&self) -> PathBuf {
+    pub(crate) fn migration_origin(&self) -> PathBuf {
         self.member.join("migrated")
     }
 
@@ -157,7 +157,7 @@ impl DataDir {
     }
 
     /// Where a repair keeps the old files. A separate WAL stays on its own file system.
-    pub fn damaged(&self) -> DataDir {
+    pub(crate) fn damaged(&self) -> DataDir {
         let wal = (!self.has_default_wal()).then(|| self.wal.join("damaged"));
         DataDir::at(&self.member.join("damaged")).with_wal(wal.as_deref())
     }

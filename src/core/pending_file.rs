@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use crate::error::Fault;
 
 /// Suffix of a file that is still being written. etcdctl uses the same.
-pub const PARTIAL_SUFFIX: &str = ".part";
+pub(crate) const PARTIAL_SUFFIX: &str = ".part";
 /// Bytes written between two syncs. A backlog of dirty pages would delay the WAL's syncs and take a
 /// small board's memory.
 const SYNC_BYTES: usize = 4 << 20;
@@ -40,7 +40,7 @@ impl PendingFile {
     }
 
     /// Like [`PendingFile::replace`], and writes `contents`. The umask applies to `mode`.
-    pub fn with_contents(
+    pub(crate) fn with_contents(
         destination: &Path,
         contents: &[u8],
         mode: u32,
@@ -89,7 +89,7 @@ impl PendingFile {
 
     /// Syncs the file, and rewinds it to be read from the medium. On SMB, its lock would fail a
     /// read through another descriptor.
-    pub fn read_back(&self) -> Result<&File, Fault> {
+    pub(crate) fn read_back(&self) -> Result<&File, Fault> {
         self.sync()?;
         let _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed);
         (&self.file).rewind().map_err(|error| Fault::io("read", &self.path, &error))?;
@@ -104,7 +104,7 @@ impl PendingFile {
     }
 
     /// Gives the file its final name without a sync, for `--unsafe-no-fsync`.
-    pub fn commit_unsynced(mut self) -> Result<(), Fault> {
+    pub(crate) fn commit_unsynced(mut self) -> Result<(), Fault> {
         self.rename()
     }
 

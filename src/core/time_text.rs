@@ -14,7 +14,7 @@ pub fn format_utc(since_epoch: SignedDuration, digits: usize) -> Option<String> 
 }
 
 /// Formats a Unix time in seconds with [`format_utc`]. A certificate's dates may precede 1970.
-pub fn rfc3339(unix_time: i64) -> String {
+pub(crate) fn rfc3339(unix_time: i64) -> String {
     format_utc(SignedDuration::from_secs(unix_time), 0)
         .unwrap_or_else(|| format!("Unix time {unix_time}"))
 }

@@ -110,7 +110,7 @@ pub enum Mode {
 
 impl Mode {
     /// The value of the `grpc_type` metric label.
-    pub fn grpc_type(self) -> &'static str {
+    pub(crate) fn grpc_type(self) -> &'static str {
         match self {
             Mode::Unary | Mode::UnaryEncoded | Mode::LongUnary => "unary",
             Mode::Download | Mode::Subscription => "server_stream",

@@ -121,7 +121,7 @@ impl Backend {
     ///
     /// # Errors
     /// Fails if the file could not be reopened earlier.
-    pub fn map_bytes(&self) -> Result<u64, Fault> {
+    pub(crate) fn map_bytes(&self) -> Result<u64, Fault> {
         Ok(self.generation()?.env().info().map_size as u64)
     }
 

@@ -103,7 +103,7 @@ mod table;
 mod tests;
 mod throttle;
 
-pub(crate) use env::MAX_32_BIT_MAP_BYTES;
-pub use env::{Backend, Options, Reader, Size, WriteError, Writer};
+pub use env::{Backend, Options, Reader, Size, WriteError};
+pub(crate) use env::{MAX_32_BIT_MAP_BYTES, Writer};
 pub(crate) use salvage::{Commit, DamagedFile, Proof, Salvaged};
 pub use table::Table;

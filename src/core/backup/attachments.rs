@@ -74,7 +74,7 @@ impl Attachment {
 
     /// Writes the file under its own path below `dir`, and returns the resulting path. Fails if
     /// that leads through a link.
-    pub fn write_below(&self, dir: &Path) -> Result<PathBuf, Fault> {
+    pub(crate) fn write_below(&self, dir: &Path) -> Result<PathBuf, Fault> {
         let target = dir.join(&self.path[1..]);
         if let Some(link) =
             target.ancestors().take_while(|path| *path != dir).find(|path| path.is_symlink())

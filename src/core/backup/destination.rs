@@ -144,7 +144,7 @@ impl Destination {
 
     /// If this is a URL that ends like the name of a snapshot file, returns the prefix that has the
     /// file, and its name.
-    pub fn split_file(&self) -> Option<(Destination, String)> {
+    pub(crate) fn split_file(&self) -> Option<(Destination, String)> {
         let Destination::Bucket(bucket) = self else { return None };
         let (parent, name) = bucket.split_last()?;
         let is_file = [".db", ".gz", ".zip", ".age"].iter().any(|suffix| name.ends_with(suffix));

@@ -60,7 +60,7 @@ impl Backup {
 
     /// Reads a backup file from `reader`. An error of the reader itself is
     /// [`OpenError::Unavailable`].
-    pub fn from_reader(
+    pub(crate) fn from_reader(
         reader: &mut dyn Read,
         options: ReadOptions<'_>,
         progress: Progress<'_>,

@@ -94,7 +94,7 @@ impl Ledger {
     }
 
     /// Like [`Ledger::load`], for the uploads of the backup log.
-    pub fn load_for_log(member_dir: &Path) -> Ledger {
+    pub(crate) fn load_for_log(member_dir: &Path) -> Ledger {
         Ledger::read(member_dir.join(LOG_FILE))
     }
 
@@ -129,7 +129,7 @@ impl Ledger {
         })
     }
 
-    pub fn set_origin(&mut self, origin: Origin) {
+    pub(crate) fn set_origin(&mut self, origin: Origin) {
         self.origin = Some(origin);
     }
 
@@ -139,14 +139,14 @@ impl Ledger {
     }
 
     /// The digest of the stored bytes of `backup`, if it is one of the last two.
-    pub fn file_digest(&self, backup: &BackupFile) -> Option<&str> {
+    pub(crate) fn file_digest(&self, backup: &BackupFile) -> Option<&str> {
         let last = self.last.iter().map(|last| (&last.name, &last.file));
         let mut known = last.chain(self.previous_file.iter().map(|(name, digest)| (name, digest)));
         known.find(|(name, _)| **name == backup.name).map(|(_, digest)| digest.as_str())
     }
 
     /// The backup that was written last, to any destination.
-    pub fn last_file(&self) -> Option<BackupFile> {
+    pub(crate) fn last_file(&self) -> Option<BackupFile> {
         BackupFile::parse(self.names.last()?, 0)
     }
 
@@ -163,7 +163,7 @@ impl Ledger {
 
     /// The store's last backup to `destination`, which has the backups `present`, if the member had
     /// another name then.
-    pub fn last_before_rename(
+    pub(crate) fn last_before_rename(
         &self,
         member: &str,
         destination: &str,
@@ -224,20 +224,20 @@ impl Ledger {
     }
 
     /// Records a multipart upload before its first part is sent.
-    pub fn begin_upload(&mut self, name: &str, id: &str) {
+    pub(crate) fn begin_upload(&mut self, name: &str, id: &str) {
         self.upload = Some(OpenUpload { name: name.to_owned(), id: id.to_owned() });
         self.save();
     }
 
     /// Records that the file called `name` is complete.
-    pub fn end_upload(&mut self, name: &str) {
+    pub(crate) fn end_upload(&mut self, name: &str) {
         if self.upload.take_if(|upload| upload.name == name).is_some() {
             self.save();
         }
     }
 
     /// Discards the parts that a crash or an unreachable server has left behind.
-    pub fn abort_upload(&mut self, destination: &Destination) {
+    pub(crate) fn abort_upload(&mut self, destination: &Destination) {
         let (Destination::Bucket(bucket), Some(upload)) = (destination, &self.upload) else {
             return;
         };

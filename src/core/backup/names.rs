@@ -110,12 +110,12 @@ impl BackupFile {
     }
 
     /// Whether both backups belong to the same history of the same member.
-    pub fn is_in_history_of(&self, other: &BackupFile) -> bool {
+    pub(crate) fn is_in_history_of(&self, other: &BackupFile) -> bool {
         self.member == other.member && self.history() == other.history()
     }
 
     /// Whether the backup began its history.
-    pub fn is_first(&self) -> bool {
+    pub(crate) fn is_first(&self) -> bool {
         self.sequence % HISTORY_BLOCK == 1
     }
 

@@ -60,7 +60,7 @@ impl Requests {
     }
 
     /// Answers the request that was accepted last.
-    pub fn answer(&self, outcome: Result<&str, &Fault>) {
+    pub(crate) fn answer(&self, outcome: Result<&str, &Fault>) {
         let json = crate::json::to_string(&outcome.map_err(Fault::to_string));
         let write = |mut file: PendingFile| {
             file.write_all(json.as_bytes())

@@ -89,7 +89,7 @@ impl Backup {
     }
 
     /// A sentence for a command that leaves the attachments in the backup, if there are any.
-    pub fn describe_attachments(&self) -> Option<String> {
+    pub(crate) fn describe_attachments(&self) -> Option<String> {
         let first = self.attachments.first()?.path();
         let files = match self.attachments.len() {
             1 => format!("the file {first:?}"),

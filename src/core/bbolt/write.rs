@@ -38,7 +38,7 @@ impl Layout {
     }
 
     /// Length of the file in bytes.
-    pub fn file_bytes(&self) -> u64 {
+    pub(crate) fn file_bytes(&self) -> u64 {
         self.0.database_bytes()
     }
 

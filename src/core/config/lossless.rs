@@ -12,7 +12,7 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::PathBuf;
 
 /// An encoded comma, which does not separate the items of a list.
-pub const COMMA: &str = "\x002c";
+pub(crate) const COMMA: &str = "\x002c";
 
 /// Encodes bytes as a string from which [`bytes()`] recovers them.
 pub fn encode(bytes: &[u8]) -> String {

@@ -40,8 +40,8 @@ pub mod yaml;
 mod tests;
 
 pub use auth::{Auth, JwtOptions, TokenType};
-pub(crate) use backups::KeptPeriods;
-pub use backups::{Backups, Include};
+pub use backups::Backups;
+pub(crate) use backups::{Include, KeptPeriods};
 pub use bootstrap::{members as parse_members, same_urls};
 pub(crate) use bucket::{AccessKeys, BucketSettings, KeySource};
 pub use discovery::{DiscoveryService, MemberSource};
@@ -56,7 +56,7 @@ pub use variables::Env;
 pub const ETCD_VERSION: &str = "3.7.3";
 
 /// The packaged unit's `ETCD_BACKUP_DEFAULT_DIR`, which systemd creates.
-pub const PACKAGED_BACKUP_DIR: &str = "/var/lib/bramble-backups";
+pub(crate) const PACKAGED_BACKUP_DIR: &str = "/var/lib/bramble-backups";
 /// The directory in which `bramble cluster install` puts a board's certificates and settings.
 pub const CLUSTER_DIR: &str = "/etc/bramble-cluster";
 /// The directory of the certificates with which the package closes its store.

@@ -248,7 +248,7 @@ fn is_ipv6(text: &str) -> bool {
 }
 
 /// Go's `net.SplitHostPort`: `host:port` or `[v6]:port`.
-pub fn split_host_port(text: &str) -> Option<(&str, &str)> {
+pub(crate) fn split_host_port(text: &str) -> Option<(&str, &str)> {
     if let Some(rest) = text.strip_prefix('[') {
         let (host, rest) = rest.split_once(']')?;
         return rest.strip_prefix(':').filter(|port| !port.contains(':')).map(|port| (host, port));

@@ -62,7 +62,7 @@ impl Verdict {
 
     /// Whether the peers hold everything of value in the member's store, so that a repair may
     /// supersede it.
-    pub fn is_repairable(self) -> bool {
+    pub(crate) fn is_repairable(self) -> bool {
         matches!(self, Verdict::Diverged | Verdict::Outdated)
     }
 }

@@ -28,7 +28,7 @@ impl Heap {
 
     /// Allocates `count` blocks of `size` bytes under one lock, or fewer if memory runs out, and
     /// passes each to `receive`, which must not allocate. They are aligned to two words.
-    pub fn allocate_batch(&self, size: usize, count: usize, receive: impl FnMut(*mut u8)) {
+    pub(crate) fn allocate_batch(&self, size: usize, count: usize, receive: impl FnMut(*mut u8)) {
         let mut heap = self.lock();
         // SAFETY: any size is valid.
         (0..count)
@@ -41,7 +41,7 @@ impl Heap {
     ///
     /// # Safety
     /// Each block must have come from this heap, and must not be used or freed again.
-    pub unsafe fn free_batch(&self, blocks: impl Iterator<Item = *mut u8>) {
+    pub(crate) unsafe fn free_batch(&self, blocks: impl Iterator<Item = *mut u8>) {
         let mut heap = self.lock();
         // SAFETY: the caller guarantees it.
         for block in blocks {

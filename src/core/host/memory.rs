@@ -30,7 +30,7 @@ pub fn trim_heap() {
 
 /// Returns all free heap pages to the kernel. Allocations block meanwhile.
 #[cfg(not(target_env = "gnu"))]
-pub fn trim_heap() {
+pub(crate) fn trim_heap() {
     ALLOCATOR.trim();
 }
 

@@ -33,9 +33,10 @@ mod write_back;
 
 pub(crate) use claim::{check_claim, claim_directories, release_directories};
 pub(crate) use device::{DeviceMeter, DeviceWear};
-pub use file_system::{Volatility, free_bytes, volatility};
-pub(crate) use file_system::{WritePath, disable_copy_on_write, is_remote};
-pub use memory::{anonymous_memory, share_one_heap, trim_heap};
+pub(crate) use file_system::{Volatility, WritePath, disable_copy_on_write, is_remote};
+pub use file_system::{free_bytes, volatility};
+pub use memory::share_one_heap;
+pub(crate) use memory::{anonymous_memory, trim_heap};
 pub use mount::Mount;
 pub use mount_option::{Ext4Options, MountOption};
 pub(crate) use note::NOTE_FILE;
@@ -75,9 +76,9 @@ impl Host {
 }
 
 /// The size of a disk sector in bytes.
-pub const SECTOR: usize = 512;
+pub(crate) const SECTOR: usize = 512;
 /// Buffer alignment for direct writes, in bytes. One page suits every disk.
-pub const DIRECT_ALIGN: usize = 4096;
+pub(crate) const DIRECT_ALIGN: usize = 4096;
 
 /// Whether the buffer and offset are aligned for a direct write.
 fn suits_direct(buf: &[u8], offset: u64) -> bool {

@@ -40,7 +40,7 @@ impl MountOption {
 
     /// The option that helps on the kernel whose `uname -r` is `release`. An unknown kernel gets
     /// the one that helps on all.
-    pub fn for_kernel(release: &str) -> MountOption {
+    pub(crate) fn for_kernel(release: &str) -> MountOption {
         match parse_release(release) {
             Some(version) if !LAZYTIME_IS_INEFFECTIVE.contains(&version) => MountOption::Lazytime,
             _ => MountOption::LongCommit,

@@ -239,7 +239,7 @@ impl<H> Connection<H> {
     }
 
     /// Whether the fixed string of the client preface has been received.
-    pub fn is_established(&self) -> bool {
+    pub(crate) fn is_established(&self) -> bool {
         self.preface == PREFACE.len()
     }
 
@@ -309,9 +309,9 @@ impl<H> Connection<H> {
         self.streams.len()
     }
 
-    /// Takes the request data received so far. Yields `None` at the end of the body, or the error
-    /// code if the stream was reset.
-    pub fn poll_body(
+    /// Like [`Connection::poll_body_within`], but reopens the stream's window by what it takes.
+    #[cfg(test)]
+    pub(crate) fn poll_body(
         &mut self,
         id: StreamId,
         cx: &Context<'_>,
@@ -323,10 +323,12 @@ impl<H> Connection<H> {
         self.poll_body_within(id, 0, cx)
     }
 
-    /// Like [`Connection::poll_body`], but the caller controls the stream's window: if no data is
-    /// buffered, the client is allowed to send up to `window` bytes. With zero it gets no more
-    /// window. Taken data always returns to the connection's window, so that a stream that is held
-    /// back does not block the others.
+    /// Takes the request data received so far. Yields `None` at the end of the body, or the error
+    /// code if the stream was reset.
+    ///
+    /// The caller controls the stream's window: if no data is buffered, the client is allowed to
+    /// send up to `window` bytes. With zero it gets no more window. Taken data always returns to
+    /// the connection's window, so that a stream that is held back does not block the others.
     pub(crate) fn poll_body_within(
         &mut self,
         id: StreamId,
@@ -391,7 +393,7 @@ impl<H> Connection<H> {
     }
 
     /// Resolves when the stream is reset or the connection closes.
-    pub fn poll_reset(&mut self, id: StreamId, cx: &Context<'_>) -> Poll<Reason> {
+    pub(crate) fn poll_reset(&mut self, id: StreamId, cx: &Context<'_>) -> Poll<Reason> {
         let stream = &mut self.streams[id.slot];
         match stream.reset {
             Some(reason) => Poll::Ready(reason),
@@ -431,13 +433,13 @@ impl<H> Connection<H> {
     }
 
     /// Queues a GOAWAY with the given error code and debug data.
-    pub fn go_away(&mut self, reason: Reason, debug_data: &[u8]) {
+    pub(crate) fn go_away(&mut self, reason: Reason, debug_data: &[u8]) {
         self.put_go_away(self.last_stream_id, reason, debug_data);
     }
 
     /// Starts a graceful shutdown (RFC 9113 §6.8). Sends a GOAWAY and a PING; the PING's ACK fixes
     /// the last stream identifier for a second GOAWAY. Streams up to that one are still served.
-    pub fn start_graceful_shutdown(&mut self) {
+    pub(crate) fn start_graceful_shutdown(&mut self) {
         if self.phase == Phase::Open {
             self.phase = Phase::GoAwaySent;
             self.put_go_away(u32::MAX >> 1, Reason::NO_ERROR, b"");
@@ -458,7 +460,7 @@ impl<H> Connection<H> {
     }
 
     /// Bytes received but not yet consumed: request data and any incomplete header block.
-    pub fn unconsumed_bytes(&self) -> usize {
+    pub(crate) fn unconsumed_bytes(&self) -> usize {
         let missing = i64::from(self.settings.connection_window)
             - self.receive_window
             - i64::from(self.consumed);
@@ -467,12 +469,12 @@ impl<H> Connection<H> {
     }
 
     /// Returns the activity since the previous call.
-    pub fn take_activity(&mut self) -> Activity {
+    pub(crate) fn take_activity(&mut self) -> Activity {
         std::mem::take(&mut self.activity)
     }
 
     /// The total bytes written and the total bytes queued since the connection opened.
-    pub fn byte_totals(&self) -> (u64, u64) {
+    pub(crate) fn byte_totals(&self) -> (u64, u64) {
         self.outgoing.byte_totals()
     }
 
@@ -483,7 +485,7 @@ impl<H> Connection<H> {
 
     /// The pending bytes that are not response data: frame headers, header blocks and control
     /// frames. May overestimate.
-    pub fn control_bytes(&self) -> usize {
+    pub(crate) fn control_bytes(&self) -> usize {
         self.outgoing.control_bytes()
     }
 

@@ -44,16 +44,16 @@ pub mod setting {
 pub struct Reason(pub u32);
 
 impl Reason {
-    pub const NO_ERROR: Reason = Reason(0);
-    pub const PROTOCOL_ERROR: Reason = Reason(1);
-    pub const INTERNAL_ERROR: Reason = Reason(2);
-    pub const FLOW_CONTROL_ERROR: Reason = Reason(3);
-    pub const STREAM_CLOSED: Reason = Reason(5);
-    pub const FRAME_SIZE_ERROR: Reason = Reason(6);
+    pub(crate) const NO_ERROR: Reason = Reason(0);
+    pub(crate) const PROTOCOL_ERROR: Reason = Reason(1);
+    pub(crate) const INTERNAL_ERROR: Reason = Reason(2);
+    pub(crate) const FLOW_CONTROL_ERROR: Reason = Reason(3);
+    pub(crate) const STREAM_CLOSED: Reason = Reason(5);
+    pub(crate) const FRAME_SIZE_ERROR: Reason = Reason(6);
     pub const REFUSED_STREAM: Reason = Reason(7);
     pub const CANCEL: Reason = Reason(8);
-    pub const COMPRESSION_ERROR: Reason = Reason(9);
-    pub const ENHANCE_YOUR_CALM: Reason = Reason(11);
+    pub(crate) const COMPRESSION_ERROR: Reason = Reason(9);
+    pub(crate) const ENHANCE_YOUR_CALM: Reason = Reason(11);
 }
 
 /// A frame header (RFC 9113 §4.1).

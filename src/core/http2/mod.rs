@@ -29,11 +29,12 @@ mod stream;
 mod tests;
 
 pub use client::{Client, Event};
-pub use connection::{Activity, Connection, ConnectionError, Request, Settings};
+pub(crate) use connection::ConnectionError;
+pub use connection::{Activity, Connection, Request, Settings};
 pub use frame::Reason;
-pub use headers::RequestHeaders;
+pub(crate) use headers::RequestHeaders;
 pub use hpack::Field;
-pub use stream::StreamId;
+pub(crate) use stream::StreamId;
 
 /// The client connection preface (RFC 9113 §3.4).
 pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

@@ -18,7 +18,8 @@ mod lessor;
 
 use std::fmt;
 
-pub use lessor::{Config, LeaseRecord, Lessor, MAX_TTL_SECS, Renewal, TimeToLive};
+pub(crate) use lessor::MAX_TTL_SECS;
+pub use lessor::{Config, LeaseRecord, Lessor, Renewal, TimeToLive};
 
 /// A lease's id: any number except 0, which the client may choose. `Display` prints hexadecimal, as
 /// etcd's tools do.
@@ -27,7 +28,7 @@ pub struct LeaseId(pub i64);
 
 impl LeaseId {
     /// Stands for "no lease" on the wire.
-    pub const NONE: LeaseId = LeaseId(0);
+    pub(crate) const NONE: LeaseId = LeaseId(0);
 }
 
 impl fmt::Display for LeaseId {

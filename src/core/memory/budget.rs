@@ -95,13 +95,13 @@ impl Budget {
 
     /// Charges `bytes` until the reservation is dropped. It ignores the limit, so use it for memory
     /// that is already allocated.
-    pub fn charge(self: &Arc<Budget>, bytes: usize) -> Reservation {
+    pub(crate) fn charge(self: &Arc<Budget>, bytes: usize) -> Reservation {
         self.add(bytes);
         Reservation { budget: self.clone(), bytes }
     }
 
     /// Waits until the budget has capacity.
-    pub async fn wait_for_capacity(self: &Arc<Budget>) {
+    pub(crate) async fn wait_for_capacity(self: &Arc<Budget>) {
         if !self.has_capacity() {
             let mut waiter = CapacityWaiter::of(self);
             poll_fn(|cx| waiter.poll(cx)).await;
@@ -123,7 +123,7 @@ impl Budget {
     }
 
     /// Whether at least one more byte fits.
-    pub fn has_capacity(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.allows(1)
     }
 
@@ -148,13 +148,13 @@ impl Budget {
     }
 
     /// Whether nothing is charged.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.held() == 0
     }
 
     /// The size of the next chunk: `wanted` if the parent could hold four times as much, otherwise
     /// at most 16 KiB. This makes large transfers leave memory for other clients.
-    pub fn chunk_size(&self, wanted: usize) -> usize {
+    pub(crate) fn chunk_size(&self, wanted: usize) -> usize {
         if self.parent.as_ref().is_none_or(|parent| parent.fits(wanted.saturating_mul(4))) {
             wanted
         } else {
@@ -252,7 +252,7 @@ pub struct Reservation {
 impl Reservation {
     /// Charges `more` bytes if they fit, and returns whether they did.
     #[must_use]
-    pub fn grow(&mut self, more: usize) -> bool {
+    pub(crate) fn grow(&mut self, more: usize) -> bool {
         let fits = self.budget.fits(more);
         if fits {
             self.add(more);
@@ -283,7 +283,7 @@ impl Reservation {
     }
 
     /// Releases all but `bytes`.
-    pub fn shrink_to(&mut self, bytes: usize) {
+    pub(crate) fn shrink_to(&mut self, bytes: usize) {
         let surplus = self.bytes.saturating_sub(bytes);
         self.bytes -= surplus;
         self.budget.release(surplus);

@@ -45,5 +45,6 @@
 mod budget;
 mod table;
 
-pub use budget::{Budget, CapacityWaiter, Reservation};
+pub use budget::Budget;
+pub(crate) use budget::{CapacityWaiter, Reservation};
 pub(crate) use table::{BudgetKind, MIN_LIMIT};

@@ -73,11 +73,6 @@ impl DailyWrites {
         DailyWrites(Mutex::new(None))
     }
 
-    /// Starts the window now, unless it has started already.
-    pub fn start(&self) {
-        self.with(Instant::now(), |_| ());
-    }
-
     /// Starts a new window now. Its bytes never exceed those that `device` reports.
     pub(crate) fn restart(&self, device: DeviceBytes) {
         *self.0.lock().expect("a panic aborts the process") =

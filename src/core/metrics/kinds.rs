@@ -14,7 +14,7 @@ impl Counter {
     }
 
     /// Adds 1.
-    pub fn inc(&self) {
+    pub(crate) fn inc(&self) {
         self.add(1);
     }
 
@@ -94,19 +94,19 @@ impl Scale {
     }
 
     /// Like [`Scale::seconds`], but exports milliseconds.
-    pub const fn millis(first_micros: u64, count: usize) -> Scale {
+    pub(crate) const fn millis(first_micros: u64, count: usize) -> Scale {
         assert!(count < MAX_BUCKETS);
         Scale { bounds: Bounds::Doubling { first: first_micros * 1000, count }, units: 1e6 }
     }
 
     /// Observes and exports integers, with `count` bounds: 1, 2, 4 and so on.
-    pub const fn powers_of_two(count: usize) -> Scale {
+    pub(crate) const fn powers_of_two(count: usize) -> Scale {
         assert!(count < MAX_BUCKETS);
         Scale { bounds: Bounds::Doubling { first: 1, count }, units: 1.0 }
     }
 
     /// Seconds, with the bounds that Prometheus's Go library has by default: 5 ms to 10 s.
-    pub const fn default_seconds() -> Scale {
+    pub(crate) const fn default_seconds() -> Scale {
         const MILLIS: u64 = 1_000_000;
         const DEFAULT: &[u64] = &[
             5 * MILLIS,
@@ -205,7 +205,7 @@ impl Histogram {
     }
 
     /// Records a value in the scale's observation unit, which is nanoseconds for durations.
-    pub fn observe_units(&self, value: u64) {
+    pub(crate) fn observe_units(&self, value: u64) {
         self.buckets[self.scale.index(value)].fetch_add(1, Relaxed);
         self.sum.fetch_add(value, Relaxed);
     }
@@ -235,7 +235,7 @@ impl Histogram {
 
 /// A number as Go's `strconv` prints it with `'g', -1`: the shortest digits that read back as the
 /// same number, with an exponent of two digits or more below 1e-4 and from 1e6 on.
-pub fn go_float(value: f64) -> String {
+pub(crate) fn go_float(value: f64) -> String {
     if value.is_nan() {
         return "NaN".to_owned();
     }

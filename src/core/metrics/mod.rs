@@ -29,12 +29,12 @@ pub mod process;
 mod rejections;
 pub mod text;
 
-pub use backups::BackupStatus;
-pub(crate) use backups::{BACKUPS, DeferredSpan, LogStatus, PlainKeys};
+pub(crate) use backups::{BACKUPS, BackupStatus, DeferredSpan, LogStatus, PlainKeys};
+pub use day::WriteStats;
 pub(crate) use day::prefix as key_prefix;
-pub use day::{DailyWrites, WriteStats};
-pub use kinds::{Counter, Gauge, GaugeGuard, Histogram, HistogramValues, Scale};
+pub use kinds::Histogram;
+pub(crate) use kinds::{Counter, Gauge, GaugeGuard, HistogramValues, Scale};
 pub(crate) use local_clients::{LOCAL_CLIENTS, RejectedClient};
 pub use names::*;
-pub use peers::{PeerCounts, SnapshotCounts, peer};
+pub(crate) use peers::{PeerCounts, SnapshotCounts, peer};
 pub(crate) use rejections::Rejection;

@@ -8,22 +8,22 @@ use super::text::{Label, Text};
 // Disk.
 
 /// Latency of WAL syncs.
-pub static WAL_FSYNC: Histogram = Histogram::new(Scale::seconds(1000, 14));
+pub(crate) static WAL_FSYNC: Histogram = Histogram::new(Scale::seconds(1000, 14));
 /// Latency of WAL writes, excluding the sync. A segment's first write is omitted: it is part of
 /// segment creation.
-pub static WAL_WRITE: Histogram = Histogram::new(Scale::seconds(1000, 14));
+pub(crate) static WAL_WRITE: Histogram = Histogram::new(Scale::seconds(1000, 14));
 /// Bytes written to the WAL, padding included.
-pub static WAL_BYTES: Counter = Counter::new();
+pub(crate) static WAL_BYTES: Counter = Counter::new();
 /// 1 if startup found that the end of the WAL may have been lost.
-pub static WAL_TAIL_SUSPECT: Gauge = Gauge::new();
+pub(crate) static WAL_TAIL_SUSPECT: Gauge = Gauge::new();
 /// Bytes that scrubs have read.
 pub(crate) static SCRUB_BYTES: Counter = Counter::new();
 /// When the last scrub passed, in Unix seconds.
 pub(crate) static SCRUB_LAST_PASSED: Gauge = Gauge::new();
 /// Latency of checkpoint commits to LMDB.
-pub static BACKEND_COMMIT: Histogram = Histogram::new(Scale::seconds(1000, 14));
+pub(crate) static BACKEND_COMMIT: Histogram = Histogram::new(Scale::seconds(1000, 14));
 /// Write statistics for the last 24 hours.
-pub static DAILY_WRITES: DailyWrites = DailyWrites::new();
+pub(crate) static DAILY_WRITES: DailyWrites = DailyWrites::new();
 /// Duration of defragmentations.
 pub static DEFRAG: Histogram = Histogram::new(Scale::seconds(100_000, 13));
 /// Exports of a snapshot, for a client or a scheduled backup.
@@ -39,72 +39,72 @@ pub(crate) static SNAPSHOT_SAVE: Histogram = Histogram::new(Scale::seconds(100_0
 /// Latency of the final sync of a received Raft snapshot.
 pub(crate) static SNAPSHOT_SYNC: Histogram = Histogram::new(Scale::seconds(1000, 14));
 /// Defragmentations in progress.
-pub static DEFRAGS_INFLIGHT: Gauge = Gauge::new();
+pub(crate) static DEFRAGS_INFLIGHT: Gauge = Gauge::new();
 /// Open read transactions of LMDB.
-pub static READ_TRANSACTIONS: Gauge = Gauge::new();
+pub(crate) static READ_TRANSACTIONS: Gauge = Gauge::new();
 
 // The event loop.
 
 /// Leader changes seen, including the first leader.
-pub static LEADER_CHANGES: Counter = Counter::new();
+pub(crate) static LEADER_CHANGES: Counter = Counter::new();
 /// Heartbeats that this member sent late as leader.
-pub static LATE_HEARTBEATS: Counter = Counter::new();
+pub(crate) static LATE_HEARTBEATS: Counter = Counter::new();
 /// Learners promoted to voter while this member was leader.
-pub static LEARNERS_PROMOTED: Counter = Counter::new();
+pub(crate) static LEARNERS_PROMOTED: Counter = Counter::new();
 /// 1 while a snapshot is being installed.
-pub static SNAPSHOTS_INSTALLING: Gauge = Gauge::new();
+pub(crate) static SNAPSHOTS_INSTALLING: Gauge = Gauge::new();
 /// Client proposals that await their result.
-pub static PROPOSALS_PENDING: Gauge = Gauge::new();
+pub(crate) static PROPOSALS_PENDING: Gauge = Gauge::new();
 /// Proposals that Raft dropped, or whose outcome is unknown.
-pub static PROPOSALS_FAILED: Counter = Counter::new();
+pub(crate) static PROPOSALS_FAILED: Counter = Counter::new();
 /// Applies that took longer than `--warning-apply-duration`.
-pub static SLOW_APPLY: Counter = Counter::new();
+pub(crate) static SLOW_APPLY: Counter = Counter::new();
 /// Linearizable reads that were not confirmed in time.
-pub static SLOW_READ_INDEXES: Counter = Counter::new();
+pub(crate) static SLOW_READ_INDEXES: Counter = Counter::new();
 /// Linearizable reads that failed.
-pub static READ_INDEXES_FAILED: Counter = Counter::new();
+pub(crate) static READ_INDEXES_FAILED: Counter = Counter::new();
 /// Latency of applying a command, by operation and success.
-pub static APPLY: ByOutcome<{ Op::ALL.len() }> = ByOutcome::new(Scale::seconds(100, 20));
+pub(crate) static APPLY: ByOutcome<{ Op::ALL.len() }> = ByOutcome::new(Scale::seconds(100, 20));
 
 // mvcc.
 
 /// Puts, in transactions too.
-pub static MVCC_PUTS: Counter = Counter::new();
+pub(crate) static MVCC_PUTS: Counter = Counter::new();
 /// Range deletions, in transactions too.
-pub static MVCC_DELETES: Counter = Counter::new();
+pub(crate) static MVCC_DELETES: Counter = Counter::new();
 /// Ranges, in transactions too.
-pub static MVCC_RANGES: Counter = Counter::new();
+pub(crate) static MVCC_RANGES: Counter = Counter::new();
 /// Transactions of more than one operation.
-pub static MVCC_TXNS: Counter = Counter::new();
+pub(crate) static MVCC_TXNS: Counter = Counter::new();
 /// Bytes of keys and values put.
-pub static MVCC_PUT_BYTES: Counter = Counter::new();
+pub(crate) static MVCC_PUT_BYTES: Counter = Counter::new();
 /// Duration of hashing the whole store.
 pub static HASH: Histogram = Histogram::new(Scale::seconds(10_000, 15));
 /// Duration of hashing up to a revision.
-pub static HASH_REV: Histogram = Histogram::new(Scale::seconds(10_000, 15));
+pub(crate) static HASH_REV: Histogram = Histogram::new(Scale::seconds(10_000, 15));
 /// Revisions that compactions removed.
-pub static COMPACTED_KEYS: Counter = Counter::new();
+pub(crate) static COMPACTED_KEYS: Counter = Counter::new();
 /// Unix time of the last compaction, in seconds. 0 if there was none since startup.
-pub static COMPACTION_LAST: Gauge = Gauge::new();
+pub(crate) static COMPACTION_LAST: Gauge = Gauge::new();
 /// Total duration of pruning the index after a compaction.
-pub static COMPACTION_TOTAL: Histogram = Histogram::new(Scale::millis(100_000, 14));
+pub(crate) static COMPACTION_TOTAL: Histogram = Histogram::new(Scale::millis(100_000, 14));
 /// Time for which each pruning step holds the store's lock.
-pub static INDEX_COMPACTION_PAUSE: Histogram = Histogram::new(Scale::millis(500, 14));
+pub(crate) static INDEX_COMPACTION_PAUSE: Histogram = Histogram::new(Scale::millis(500, 14));
 /// Duration of each checkpoint that deletes compacted rows.
 pub(crate) static DB_COMPACTION_PAUSE: Histogram = Histogram::new(Scale::millis(1000, 13));
 
 // Leases.
 
 /// Leases granted.
-pub static LEASES_GRANTED: Counter = Counter::new();
+pub(crate) static LEASES_GRANTED: Counter = Counter::new();
 /// Lease renewals requested by clients.
-pub static LEASES_RENEWED: Counter = Counter::new();
+pub(crate) static LEASES_RENEWED: Counter = Counter::new();
 /// Leases revoked, expired ones included.
-pub static LEASES_REVOKED: Counter = Counter::new();
+pub(crate) static LEASES_REVOKED: Counter = Counter::new();
 /// Leases found expired.
-pub static LEASES_EXPIRED: Counter = Counter::new();
+pub(crate) static LEASES_EXPIRED: Counter = Counter::new();
 /// TTLs of granted leases, in seconds.
-pub static LEASE_TTL: Histogram = Histogram::new(Scale::powers_of_two(24));
+pub(crate) static LEASE_TTL: Histogram = Histogram::new(Scale::powers_of_two(24));
 
 /// The kind of an applied command, for the `op` label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -188,7 +188,7 @@ impl<const N: usize> ByOutcome<N> {
 }
 
 /// Writes the process-wide, per-peer, backup and rejection metric families.
-pub fn families(text: &mut Text) {
+pub(crate) fn families(text: &mut Text) {
     disk(text);
     snapshots(text);
     server(text);

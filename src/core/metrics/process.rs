@@ -13,7 +13,7 @@ use rustix::process::{Resource, getrlimit};
 use super::text::Text;
 
 /// Writes the process's metric families. Reading `/proc` may block.
-pub fn families(text: &mut Text) {
+pub(crate) fn families(text: &mut Text) {
     if let Some(stat) = fs::read_to_string("/proc/self/stat").ok().as_deref().and_then(Stat::parse)
     {
         let ticks = clock_ticks_per_second() as f64;
@@ -68,7 +68,7 @@ pub fn families(text: &mut Text) {
 
 /// Bytes that the process has written to storage (proc_pid_io(5)), excluding the file system's own
 /// writes.
-pub fn written_bytes() -> Option<u64> {
+pub(crate) fn written_bytes() -> Option<u64> {
     let io = fs::read_to_string("/proc/self/io").ok()?;
     io.lines().find_map(|line| line.strip_prefix("write_bytes:")?.trim().parse().ok())
 }

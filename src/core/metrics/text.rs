@@ -1,11 +1,11 @@
 //! Prometheus's text exposition format, version 0.0.4. Numbers are formatted as in Go, because
 //! histogram bounds are labels, and queries compare labels as strings.
 
-pub use super::kinds::go_float;
-use super::kinds::{Counter, Gauge, Histogram};
+use super::kinds::{Counter, Gauge, Histogram, go_float};
 
 /// The format's content type, exactly as etcd 3.7 sends it.
-pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
+pub(crate) const CONTENT_TYPE: &str =
+    "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
 
 /// A label's name and value.
 pub type Label<'a> = (&'a str, &'a str);
@@ -46,7 +46,7 @@ impl Text {
     }
 
     /// Writes a counter without labels.
-    pub fn counter(&mut self, name: &str, help: &str, counter: &Counter) {
+    pub(crate) fn counter(&mut self, name: &str, help: &str, counter: &Counter) {
         self.counters(name, help, [(&[][..], counter.get() as f64)]);
     }
 
@@ -61,7 +61,7 @@ impl Text {
     }
 
     /// Writes a gauge without labels.
-    pub fn gauge(&mut self, name: &str, help: &str, gauge: &Gauge) {
+    pub(crate) fn gauge(&mut self, name: &str, help: &str, gauge: &Gauge) {
         self.value(name, help, gauge.get() as f64);
     }
 
@@ -81,12 +81,12 @@ impl Text {
     }
 
     /// Writes a histogram without labels.
-    pub fn histogram(&mut self, name: &str, help: &str, histogram: &Histogram) {
+    pub(crate) fn histogram(&mut self, name: &str, help: &str, histogram: &Histogram) {
         self.histograms(name, help, [(&[][..], histogram)]);
     }
 
     /// Writes a family of labelled histograms.
-    pub fn histograms<'a>(
+    pub(crate) fn histograms<'a>(
         &mut self,
         name: &str,
         help: &str,

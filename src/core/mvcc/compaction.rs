@@ -21,7 +21,7 @@ impl Store {
     /// compaction also hashes the history that it is about to remove, and may block on the disk.
     ///
     /// A corrupt row that the hash meets is only logged.
-    pub fn prune_step(&self) -> bool {
+    pub(crate) fn prune_step(&self) -> bool {
         self.try_prune_step().unwrap_or_else(|fault| {
             log::error!(error:% = fault; "cannot hash the history before a compaction");
             true
@@ -61,7 +61,7 @@ impl Store {
     }
 
     /// Whether [`Store::prune_step`] has work and is not suspended.
-    pub fn needs_pruning(&self) -> bool {
+    pub(crate) fn needs_pruning(&self) -> bool {
         self.state().pruning != Pruning::Done && !self.has_open_snapshot()
     }
 

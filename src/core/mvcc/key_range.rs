@@ -1,7 +1,5 @@
 //! The set of keys that a request's `key` and `range_end` fields denote.
 
-use std::ops::Bound;
-
 /// A single key or a half-open interval of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyRange<'a> {
@@ -34,16 +32,6 @@ impl<'a> KeyRange<'a> {
             KeyRange::One(one) => key == *one,
             KeyRange::From(first) => key >= *first,
             KeyRange::Between(first, end) => key >= *first && key < *end,
-        }
-    }
-
-    /// The range as `BTreeMap` bounds. Check [`KeyRange::is_empty`] first: `BTreeMap::range` panics
-    /// on inverted bounds.
-    pub fn bounds(&self) -> (Bound<&'a [u8]>, Bound<&'a [u8]>) {
-        match self {
-            KeyRange::One(one) => (Bound::Included(one), Bound::Included(one)),
-            KeyRange::From(first) => (Bound::Included(first), Bound::Unbounded),
-            KeyRange::Between(first, end) => (Bound::Included(first), Bound::Excluded(end)),
         }
     }
 }

@@ -43,23 +43,27 @@ mod usage;
 pub mod watch;
 mod write;
 
-pub use budget::{BudgetedResponse, DEFAULT_RESPONSE_BUDGET, ResponseReservation};
+pub use budget::BudgetedResponse;
+pub(crate) use budget::ResponseReservation;
 pub(crate) use bulk::BulkEvents;
-pub use event::{Event, EventKind, History, HistoryError, HistoryPage, Prev};
+pub use event::{Event, EventKind, History};
+pub(crate) use event::{HistoryError, HistoryPage};
 pub(crate) use gaps::POWER_CUT_SKIP;
 pub use hash_cache::HashKv;
-pub use key_range::KeyRange;
+pub(crate) use key_range::KeyRange;
 pub(crate) use key_set::KeySet;
-pub use read::{RangeResult, Rows, StoreResult};
+pub(crate) use read::StoreResult;
+pub use read::{RangeResult, Rows};
 pub use revision::Revision;
-pub use row::{RowFields, encode_delete, encode_row};
-pub use snapshot::StoreSnapshot;
+pub use row::{RowFields, encode_row};
+pub(crate) use snapshot::StoreSnapshot;
 pub use state::Change;
 pub(crate) use store::{COMPACTED as META_COMPACTED, REVISION as META_REVISION};
 pub use store::{Checkpoint, Stats, Store};
-pub use txn::LeaseExists;
 pub(crate) use usage::Usage;
-pub use write::{Batch, WriteResult};
+pub(crate) use write::{Batch, WriteResult};
+#[cfg(test)]
+pub(crate) use {event::Prev, row::encode_delete};
 
 #[cfg(test)]
 mod tests;

@@ -12,14 +12,14 @@ pub struct Revision {
 
 impl Revision {
     /// Exclusive upper bound of `sub`. The key index uses the top bit as its tombstone flag.
-    pub const SUB_END: u32 = 1 << 31;
+    pub(crate) const SUB_END: u32 = 1 << 31;
 
     /// The largest `main` accepted from disk. Writes never reach it, and above it revision
     /// arithmetic could overflow.
-    pub const MAIN_MAX: i64 = i64::MAX / 2;
+    pub(crate) const MAIN_MAX: i64 = i64::MAX / 2;
 
     /// Length of an encoded revision in bytes.
-    pub const KEY_BYTES: usize = 12;
+    pub(crate) const KEY_BYTES: usize = 12;
 
     /// The first revision with this `main`.
     pub fn first_of(main: i64) -> Revision {
@@ -45,7 +45,7 @@ impl Revision {
 
     /// The inverse of [`Revision::to_key`]; `None` if the key is not the revision of a possible
     /// write.
-    pub fn from_key(key: &[u8]) -> Option<Revision> {
+    pub(crate) fn from_key(key: &[u8]) -> Option<Revision> {
         let (main, sub) = key.split_first_chunk::<8>()?;
         let revision = Revision {
             main: i64::from_be_bytes(*main),

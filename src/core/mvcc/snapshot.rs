@@ -51,7 +51,7 @@ impl Store {
     ///
     /// # Panics
     /// If `other` has a lower revision. This store must be an earlier state of the same history.
-    pub fn install_snapshot(&self, other: Store) {
+    pub(crate) fn install_snapshot(&self, other: Store) {
         let mut new = other.into_state();
         let mut state = self.state_mut();
         assert!(
@@ -162,7 +162,7 @@ impl StoreSnapshot {
 
     /// The names and values of the `Meta` table entries that a checkpoint built from this snapshot
     /// needs besides the rows.
-    pub fn meta_entries(&self) -> [(&'static [u8], i64); 2] {
+    pub(crate) fn meta_entries(&self) -> [(&'static [u8], i64); 2] {
         [(REVISION, self.at), (COMPACTED, self.compacted)]
     }
 }

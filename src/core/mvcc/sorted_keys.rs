@@ -67,7 +67,7 @@ impl SortedKeys {
 
     /// The bytes allocated, including spare capacity.
     #[cfg(test)]
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         self.bytes.capacity() + self.slots.capacity() * size_of::<Slot>()
     }
 

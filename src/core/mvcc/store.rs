@@ -107,12 +107,12 @@ impl Checkpoint {
     }
 
     /// Whether it removes compacted rows.
-    pub fn removes_rows(&self) -> bool {
+    pub(crate) fn removes_rows(&self) -> bool {
         !self.removed.is_empty()
     }
 
     /// Whether compacted rows are left for the next checkpoint to remove.
-    pub fn leaves_garbage(&self) -> bool {
+    pub(crate) fn leaves_garbage(&self) -> bool {
         self.leaves_garbage
     }
 
@@ -208,7 +208,7 @@ impl Store {
 
     /// Sets the memory budget, in bytes, for buffered write and transaction responses. The default
     /// is [`DEFAULT_RESPONSE_BUDGET`].
-    pub fn set_response_budget(&mut self, bytes: usize) {
+    pub(crate) fn set_response_budget(&mut self, bytes: usize) {
         self.budget = Budget::new(bytes);
     }
 
@@ -236,7 +236,7 @@ impl Store {
 
     /// The backend to write `checkpoint` to; `None` if a snapshot has been installed since it was
     /// captured.
-    pub fn backend_for(&self, checkpoint: &Checkpoint) -> Option<Arc<Backend>> {
+    pub(crate) fn backend_for(&self, checkpoint: &Checkpoint) -> Option<Arc<Backend>> {
         let state = self.state();
         (state.snapshots_installed == checkpoint.snapshots_installed).then(|| state.backend.clone())
     }
@@ -350,14 +350,14 @@ impl Store {
     }
 
     /// Whether all rows compacted up to `revision` have been deleted from disk.
-    pub fn is_compaction_finished(&self, revision: i64) -> bool {
+    pub(crate) fn is_compaction_finished(&self, revision: i64) -> bool {
         let state = self.state();
         state.pruning == Pruning::Done
             && state.garbage.front().is_none_or(|garbage| garbage.compacted > revision)
     }
 
     /// Whether so many compacted rows await deletion that a checkpoint should run soon.
-    pub fn has_compaction_backlog(&self) -> bool {
+    pub(crate) fn has_compaction_backlog(&self) -> bool {
         self.state().garbage_len() > MAX_GARBAGE_ROWS
     }
 
@@ -450,7 +450,7 @@ impl Store {
     }
 
     /// Records that `checkpoint` is durable, and releases its rows from memory.
-    pub fn on_checkpoint_durable(&self, checkpoint: &Checkpoint) {
+    pub(crate) fn on_checkpoint_durable(&self, checkpoint: &Checkpoint) {
         let mut state = self.state_mut();
         if state.snapshots_installed != checkpoint.snapshots_installed {
             return;

@@ -311,7 +311,7 @@ impl Store {
     ///
     /// # Errors
     /// `TooManyOps` or `Compacted`, whichever branch the transaction would take.
-    pub fn admit_txn(&self, request: &TxnRequest) -> Result<(), Error> {
+    pub(crate) fn admit_txn(&self, request: &TxnRequest) -> Result<(), Error> {
         let Reads { ranges, revisions } = Reads::of(request);
         // Most transactions have neither, and skip the lock.
         if ranges.is_empty() && revisions.is_empty() {

@@ -86,7 +86,7 @@ pub fn is_local(address: IpAddr) -> bool {
 
 /// The address that has most likely taken the place of `lost`: the one on the route to it, or else
 /// that of the first interface.
-pub fn successor_of(lost: IpAddr) -> Option<IpAddr> {
+pub(crate) fn successor_of(lost: IpAddr) -> Option<IpAddr> {
     let listed =
         interfaces::list().unwrap_or_default().into_iter().map(|interface| interface.address);
     let mut candidates = source_address(&Host::Address(lost, 0)).into_iter().chain(listed);

@@ -14,7 +14,7 @@
 use std::pin::Pin;
 
 pub mod local;
-pub mod poller;
+pub(crate) mod poller;
 pub mod reach;
 pub mod resolver;
 pub mod stream;

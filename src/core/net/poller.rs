@@ -109,12 +109,6 @@ impl Poller {
         }))
     }
 
-    /// Runs the executor's tasks on the calling thread, forever.
-    pub fn run(self: Arc<Poller>, executor: &Executor<'_>) -> Infallible {
-        self.run_until_replaced(executor);
-        unreachable!("no other thread knows this poller")
-    }
-
     /// Identifies the current run of tasks; `None` while the thread waits for sockets.
     pub(crate) fn busy_turn(&self) -> Option<u32> {
         Some(self.turn.load(Ordering::Acquire)).filter(|turn| turn % 2 == 1)
@@ -134,7 +128,7 @@ impl Poller {
             .is_ok()
     }
 
-    /// Like [`Poller::run`], but returns once another thread has called [`Poller::take_over`].
+    /// Runs the executor's tasks on the calling thread, until another has called [`Poller::take_over`].
     pub(crate) fn run_until_replaced(self: Arc<Poller>, executor: &Executor<'_>) {
         CURRENT.with(|current| {
             current.set(self.clone()).unwrap_or_else(|_| panic!("a thread has one poller"))
@@ -348,7 +342,7 @@ mod tests {
         let executor = Arc::new(Executor::new());
         let poller = Poller::new().unwrap();
         let run = executor.clone();
-        thread::spawn(move || poller.run(&run));
+        thread::spawn(move || poller.run_until_replaced(&run));
         executor
     }
 

@@ -93,7 +93,7 @@ impl AsyncWrite for Stream {
 }
 
 /// Reads at most `max` bytes into the thread-local buffer, and passes them to `take`.
-pub fn poll_read_scratch(
+pub(crate) fn poll_read_scratch(
     stream: &mut (impl AsyncRead + Unpin),
     cx: &mut Context<'_>,
     max: usize,
@@ -144,7 +144,7 @@ impl Socket {
     }
 
     /// Resets the read limit. The connection's task calls this each time it is polled.
-    pub fn begin_turn(&mut self) {
+    pub(crate) fn begin_turn(&mut self) {
         self.turn_left = MAX_READ_PER_TURN;
     }
 

@@ -48,7 +48,7 @@ impl Timers for SystemTimers {
 }
 
 /// Runs `work` with a timeout. Returns `None` if `limit` elapses first.
-pub async fn with_timeout<T>(
+pub(crate) async fn with_timeout<T>(
     timers: &dyn Timers,
     limit: Duration,
     work: impl Future<Output = T>,

@@ -341,7 +341,7 @@ impl Core {
     /// Marks the restored entries up to `index` as applied before the restart. Call it right after
     /// [`Core::new`]. Those entries stay in the log for lagging followers, and [`Restored::conf`]
     /// must be the configuration at `index`.
-    pub fn restore_applied(&mut self, index: Index) {
+    pub(crate) fn restore_applied(&mut self, index: Index) {
         self.log.restore_applied(index);
     }
 
@@ -409,7 +409,7 @@ impl Core {
 
     /// The lowest index to pass to [`Core::compact`] so that the remaining entries use at most
     /// `max_bytes`.
-    pub fn compaction_index_for(&self, max_bytes: usize) -> Index {
+    pub(crate) fn compaction_index_for(&self, max_bytes: usize) -> Index {
         self.log.compaction_index_for(max_bytes)
     }
 

@@ -105,6 +105,6 @@ mod types;
 pub use core::{Config, Core, Effects, Event, ProposeError, Restored, Snapshot};
 pub use message::{Body, Message};
 pub use types::{
-    ConfState, Entry, EntryKind, HardState, Index, Leadership, LogId, MemberId, PersistSeq,
-    ReadState, Term, Unsynced,
+    ConfState, Entry, EntryKind, HardState, Index, LogId, MemberId, PersistSeq, Term, Unsynced,
 };
+pub(crate) use types::{Leadership, ReadState};

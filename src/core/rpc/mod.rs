@@ -15,10 +15,6 @@
 //! client input causes a panic. A waiting handler never keeps its connection from reading, writing
 //! or acknowledging PINGs.
 
-/// The budget types that this module's signatures use.
-pub mod budget {
-    pub use crate::memory::{Budget, CapacityWaiter, Reservation};
-}
 mod call;
 pub mod conn;
 pub(crate) mod intake;

@@ -90,8 +90,8 @@ mod waiting;
 mod wal_progress;
 
 pub(crate) use availability::PATIENCE;
-pub use handle::{Handle, LeaseTimes, MAX_PEER_RESPONSE_BYTES, RequestError, Status};
-pub(crate) use handle::{Health, MemberHealth, RelayPeers};
+pub use handle::{Handle, LeaseTimes, RequestError, Status};
+pub(crate) use handle::{Health, MAX_PEER_RESPONSE_BYTES, MemberHealth, RelayPeers};
 pub use health::{
     CardLoss, InstalledRoster, K3sReport, UNFINISHED_COMMANDS, UnsavedReason, UnsavedVolume,
     VolumeReport,
@@ -107,10 +107,10 @@ pub(crate) use repair_log::{OffBoardBackups, PowerCut};
 pub(crate) use startup::{BackupError, MAX_32_BIT_QUOTA, StartupBackups, StartupHooks};
 pub use startup::{Server, Tuning};
 pub(crate) use state::StateView;
-pub use state::alarm::Alarms;
+pub(crate) use state::alarm::Alarms;
 pub use state::apply::Response;
-pub(crate) use state::membership::Membership;
-pub use state::membership::{Change, Member, cluster_id, member_id};
+pub use state::membership::{Change, Member, member_id};
+pub(crate) use state::membership::{Membership, cluster_id};
 pub(crate) use state::skip::MAX_SKIPS;
 pub use state::skip::Skip;
 pub(crate) use state::tables::Tables;

@@ -213,12 +213,7 @@ impl Stepped {
         lock(&self.pending.log).has_work()
     }
 
-    /// Runs one step of the WAL writer: writes and syncs one frame.
-    pub fn step_wal(&self) {
-        lock(&self.pending.log).step();
-    }
-
-    /// Like [`Stepped::step_wal`], with the group commit of a disk whose syncs take `sync_time`.
+    /// Writes and syncs one frame, with the group commit of a disk whose syncs take `sync_time`.
     /// Returns false if the writer only waits for more entries.
     pub fn step_wal_grouped(&self, sync_time: Duration) -> bool {
         lock(&self.pending.log).step_grouped(sync_time)

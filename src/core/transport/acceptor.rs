@@ -302,7 +302,7 @@ impl FrameHandler for RequestHandler<'_> {
 
 /// Accepts any handshake, for a test that acts as the peer.
 #[cfg(test)]
-pub async fn accept_any_handshake(stream: &mut Stream) -> Lane {
+pub(crate) async fn accept_any_handshake(stream: &mut Stream) -> Lane {
     let hello = read_hello(stream).await.expect("a hello");
     welcome(stream).await.expect("the dialer is connected");
     hello.lane

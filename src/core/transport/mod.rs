@@ -58,9 +58,9 @@ use crate::net::timers::Timers;
 use crate::raft::{MemberId, Message};
 
 pub(crate) use acceptor::refuse_while_starting;
-pub use dial::{Dial, Network};
-pub(crate) use discovery::{DiscoveryConnection, request_as};
-pub use discovery::{DiscoveryFailure, query_cluster};
+pub(crate) use dial::Dial;
+pub use dial::Network;
+pub(crate) use discovery::{DiscoveryConnection, DiscoveryFailure, query_cluster, request_as};
 pub use handshake::PREFACE;
 
 use outbox::Outbox;
@@ -187,7 +187,7 @@ impl Links {
 
     /// Sets the members with their peer URLs, and the ids of removed members, and opens and closes
     /// links to match. This member's own entry is ignored.
-    pub fn set_members(&self, members: &[(MemberId, Vec<String>)], removed: &[MemberId]) {
+    pub(crate) fn set_members(&self, members: &[(MemberId, Vec<String>)], removed: &[MemberId]) {
         let mut now = self.0.members();
         now.links.retain(|id, link| {
             members.iter().any(|(member, urls)| member == id && link.has_urls(urls))
@@ -345,7 +345,7 @@ pub struct LogThrottle(Mutex<BTreeMap<String, Duration>>);
 impl LogThrottle {
     /// Returns whether `text` should be logged, and if so records it. False if it was recorded less
     /// than `interval` ago, or if 100 other texts were.
-    pub fn should_log(&self, text: &str, interval: Duration, now: Duration) -> bool {
+    pub(crate) fn should_log(&self, text: &str, interval: Duration, now: Duration) -> bool {
         const MAX_ENTRIES: usize = 100;
         let mut logged = self.0.lock().expect("lock poisoned");
         logged.retain(|_, at| now.saturating_sub(*at) < interval);

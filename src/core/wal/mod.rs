@@ -74,9 +74,9 @@ pub(crate) use pin::{Pin, Pinned};
 pub(crate) use recover::inspect::{Suffix, read_only, readable_prefix};
 pub(crate) use recover::scrub::scrub;
 pub(crate) use recover::{Checkpointed, Recovery};
-pub use spare::{FileJob, FileJobResult};
-pub(crate) use writer::{Activity, SLOW_SYNC, SyncTimer};
-pub use writer::{Metered, NoObserver, Observer, Report, Stepped, Synced, Writer};
+pub(crate) use spare::{FileJob, FileJobResult};
+pub(crate) use writer::{Activity, SLOW_SYNC, SyncTimer, Writer};
+pub use writer::{Metered, NoObserver, Observer, Report, Stepped};
 
 /// The owner of a WAL. Every segment header records it, so that recovery detects a file from
 /// another member.
@@ -284,7 +284,7 @@ impl Wal {
     }
 
     /// Removes one spare from `dir` to free disk space. Returns whether there was one.
-    pub fn remove_spare(host: &Host, dir: &Path) -> Result<bool, Fault> {
+    pub(crate) fn remove_spare(host: &Host, dir: &Path) -> Result<bool, Fault> {
         let listing = Listing::read_if_exists(&*host.disk, dir)?;
         let Some(number) = listing.spares.first() else { return Ok(false) };
         let path = Name::Spare(*number).path(dir);
@@ -543,7 +543,7 @@ impl Wal {
 
     /// Returns whether this append needs a spare that the outstanding file job may deliver.
     /// Appending anyway is correct, but creates a second spare.
-    pub fn awaits_file_job(&self, hard_state: Option<HardState>, entries: &[Entry]) -> bool {
+    pub(crate) fn awaits_file_job(&self, hard_state: Option<HardState>, entries: &[Entry]) -> bool {
         let payload = Payload { in_run: self.in_run(), ..Payload::new(hard_state, entries) };
         let bytes = frame::total(payload.size(), SECTOR);
         self.pool.has_outstanding_job()
@@ -553,7 +553,8 @@ impl Wal {
 
     /// Bytes of frames that fit in the current segment and the spares, and so can be appended even
     /// if the disk is full.
-    pub fn reserve_bytes(&self) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn reserve_bytes(&self) -> u64 {
         self.current.remaining_bytes() + self.pool.reserve_bytes()
     }
 

@@ -260,6 +260,7 @@ impl Segment {
 }
 
 /// Bytes available for frames in a segment of format 1 or 2 with `len` bytes.
+#[cfg(test)]
 pub(super) fn frame_capacity(len: u64) -> u64 {
     len.saturating_sub(SECTOR as u64 + reserved_bytes(len, 0))
 }

@@ -20,7 +20,7 @@ use crate::host::{Disk, File, WRITE_BACK_BYTES};
 use crate::raft::Index;
 
 use super::fold;
-use super::segment::{Header, Name, frame_capacity};
+use super::segment::{Header, Name};
 use super::{AppendError, Options, failed};
 
 /// Delay before the next file job after one found the disk full.
@@ -342,8 +342,9 @@ impl Pool {
     }
 
     /// Bytes of frames that fit in the spares.
+    #[cfg(test)]
     pub(super) fn reserve_bytes(&self) -> u64 {
-        self.spares.iter().map(|spare| frame_capacity(spare.len)).sum()
+        self.spares.iter().map(|spare| super::segment::frame_capacity(spare.len)).sum()
     }
 
     /// Whether a spare of at least `len` bytes is available.

@@ -135,8 +135,7 @@ impl Writer {
     /// Queues a batch and returns its sequence number, starting at 1. Batches become durable in
     /// order.
     ///
-    /// Never blocks on the disk. The queue itself is unbounded: the caller applies backpressure
-    /// using [`Writer::queued_bytes`].
+    /// Never blocks on the disk. The queue itself is unbounded: the caller applies backpressure.
     pub fn submit(&self, batch: Unsynced) -> u64 {
         self.enqueue(batch, true)
     }
@@ -176,7 +175,6 @@ impl Writer {
 
     fn enqueue(&self, batch: Unsynced, strict: bool) -> u64 {
         let bytes = Payload::new(batch.hard_state, &batch.entries).size() as u64;
-        self.shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         let mut state = self.shared.lock();
         let State { queue, next, .. } = &mut *state;
         let queue = next.as_mut().map_or(queue, |next| &mut next.queue);
@@ -216,11 +214,6 @@ impl Writer {
         self.shared.wake.notify_all();
     }
 
-    /// Bytes submitted and not yet written (and synced, unless the batch is relaxed).
-    pub fn queued_bytes(&self) -> u64 {
-        self.shared.queued_bytes.load(Ordering::Relaxed)
-    }
-
     /// Bytes written since startup, padding included.
     pub fn written_bytes(&self) -> u64 {
         self.shared.written_bytes.load(Ordering::Relaxed)
@@ -243,23 +236,7 @@ impl Writer {
         }
     }
 
-    /// Bytes that can be appended even if the disk is full.
-    pub fn reserve_bytes(&self) -> u64 {
-        self.shared.reserve_bytes.load(Ordering::Relaxed)
-    }
-
-    /// Time that the last sync took.
-    pub fn last_sync(&self) -> Duration {
-        Duration::from_nanos(self.shared.last_sync.load(Ordering::Relaxed))
-    }
-
-    /// How long the current write has taken so far, or zero if the thread is idle or waits for
-    /// disk space.
-    pub fn stalled_for(&self) -> Duration {
-        self.shared.timer.pending_for()
-    }
-
-    /// The timer behind [`Writer::stalled_for`], for threads that do not own the writer.
+    /// Tells any thread how long the current write has taken so far.
     pub(crate) fn sync_timer(&self) -> Arc<SyncTimer> {
         self.shared.timer.clone()
     }
@@ -370,10 +347,7 @@ struct Shared {
     state: Mutex<State>,
     wake: Condvar,
     clock: Arc<dyn Clock>,
-    queued_bytes: AtomicU64,
     written_bytes: AtomicU64,
-    reserve_bytes: AtomicU64,
-    last_sync: AtomicU64,
     timer: Arc<SyncTimer>,
     unsynced_since: AtomicU64,
     /// Index of the last durable entry.
@@ -387,10 +361,7 @@ impl Shared {
             wake: Condvar::new(),
             timer: Arc::new(SyncTimer::new(clock.clone())),
             clock,
-            queued_bytes: AtomicU64::new(0),
             written_bytes: AtomicU64::new(0),
-            reserve_bytes: AtomicU64::new(wal.reserve_bytes()),
-            last_sync: AtomicU64::new(0),
             unsynced_since: AtomicU64::new(0),
             synced_to: AtomicU64::new(wal.last().index.0),
         }

@@ -24,7 +24,7 @@ pub const PROTOBUF: &[u8] = b"k8s\0";
 /// The prefix of a value that is encrypted at rest.
 const ENCRYPTED: &[u8] = b"k8s:enc:";
 /// The self-described CBOR tag (RFC 8949, section 3.4.6).
-pub const CBOR: &[u8] = &[0xd9, 0xd9, 0xf7];
+const CBOR: &[u8] = &[0xd9, 0xd9, 0xf7];
 
 /// The deepest nesting of objects and lists. It bounds the recursion of all code that walks a
 /// decoded value.

@@ -46,7 +46,7 @@ use gateway::{Gateway, HeaderMetadata};
 use status_page::{MayRead, MemberStatus};
 use vars::RaftStatus;
 
-pub use peers::PeerEndpoints;
+pub(crate) use peers::PeerEndpoints;
 pub(crate) use starting::MetricsEndpoints;
 
 /// The server state that the endpoints read. It is a trait so that tests can fake an unhealthy

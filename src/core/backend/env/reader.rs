@@ -117,7 +117,7 @@ impl Reader {
     ///
     /// # Errors
     /// Fails if LMDB reports an error, or if the first part of a split row is corrupt.
-    pub fn value_len(&mut self, table: Table, key: &[u8]) -> Result<Option<usize>, Fault> {
+    pub(crate) fn value_len(&mut self, table: Table, key: &[u8]) -> Result<Option<usize>, Fault> {
         tree_key(table, key, &mut self.key);
         let _reading = ReadGuard::begin();
         in_lmdb(|| self.find_len())

@@ -18,7 +18,7 @@ impl Backend {
     ///
     /// # Errors
     /// Returns a fault if the file cannot be created.
-    pub fn create_staged(path: &Path, options: Options) -> Result<Backend, WriteError> {
+    pub(crate) fn create_staged(path: &Path, options: Options) -> Result<Backend, WriteError> {
         let staging_path = unique_sibling(path, "new");
         let lmdb = Lmdb::open(&staging_path, Options { no_fsync: true, ..options })
             .map_err(WriteError::Fault)?;

@@ -157,14 +157,14 @@ impl Chain {
     }
 
     /// Whether it is known to come from a store that was never used.
-    pub fn is_blank(&self) -> bool {
+    pub(crate) fn is_blank(&self) -> bool {
         let is_blank = |lineage: &Lineage| lineage.origin == Origin::Fresh && lineage.is_empty;
         self.lineage.as_ref().is_some_and(is_blank) && self.highest_revision() == self.full.revision
     }
 
     /// Whether the chain takes one of the places of `--backup-retention`, as one without a lineage
     /// does.
-    pub fn is_scheduled(&self) -> bool {
+    pub(crate) fn is_scheduled(&self) -> bool {
         self.lineage.as_ref().is_none_or(|lineage| lineage.is_scheduled)
     }
 
@@ -179,7 +179,7 @@ impl Chain {
     }
 
     /// The number of the last listed piece, or 0.
-    pub fn last_number(&self) -> u32 {
+    pub(crate) fn last_number(&self) -> u32 {
         self.pieces.last().map_or(0, |piece| piece.number)
     }
 

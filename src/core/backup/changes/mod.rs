@@ -22,8 +22,11 @@ mod sender;
 
 pub use capture::Summary;
 #[cfg(test)]
-pub use chain::Piece;
-pub use chain::{Chain, SavedState, Stop, log_name, open_full, remove_log};
-pub use link::{Base, Link};
+pub(crate) use chain::Piece;
+pub use chain::{Chain, Stop, log_name};
+pub(crate) use chain::{SavedState, open_full, remove_log};
+pub(crate) use link::Base;
+pub use link::Link;
 pub use replay::Replayed;
-pub use sender::{LogSender, log_headroom, requests_per_month};
+pub use sender::requests_per_month;
+pub(crate) use sender::{LogSender, log_headroom};

@@ -42,10 +42,10 @@ use std::fmt;
 use std::io::{self, Read};
 use std::time::{Duration, Instant};
 
-pub use self::agent::MAX_CONNECTIONS;
-pub use self::client::REQUEST_TIMEOUT;
+pub(crate) use self::agent::MAX_CONNECTIONS;
+pub(crate) use self::client::REQUEST_TIMEOUT;
 use self::client::{Client, Pool};
-pub use self::upload::{PART_BYTES, Upload};
+pub(crate) use self::upload::{PART_BYTES, Upload};
 use crate::config::BucketSettings;
 use crate::error::Fault;
 

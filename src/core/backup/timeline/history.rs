@@ -22,7 +22,7 @@ impl<'t> History<'t> {
     }
 
     /// The oldest full backup that remains.
-    pub fn oldest(self) -> &'t BackupFile {
+    pub(crate) fn oldest(self) -> &'t BackupFile {
         &self.0[0].full
     }
 
@@ -32,7 +32,7 @@ impl<'t> History<'t> {
     }
 
     /// The Unix time of the first backup, as far as that is known.
-    pub fn began(self) -> u64 {
+    pub(crate) fn began(self) -> u64 {
         self.lineage().map_or(unix_secs(self.oldest().time), |lineage| lineage.began)
     }
 
@@ -42,7 +42,7 @@ impl<'t> History<'t> {
     }
 
     /// Whether both stores ran at once, by their dates.
-    pub fn overlaps(self, other: History<'_>) -> bool {
+    pub(crate) fn overlaps(self, other: History<'_>) -> bool {
         other.began() < self.ended() && self.began() < other.ended()
     }
 
@@ -70,7 +70,7 @@ impl<'t> History<'t> {
 
     /// The revision at which the store began, as far as that is known. Its backups from then may
     /// have expired.
-    pub fn first_revision(self) -> i64 {
+    pub(crate) fn first_revision(self) -> i64 {
         if self.oldest().is_first() {
             return self.oldest().revision;
         }
@@ -100,7 +100,7 @@ impl<'t> History<'t> {
     }
 
     /// Whether two stores have used this number, as after the merger of two directories.
-    pub fn is_mixed(self) -> bool {
+    pub(crate) fn is_mixed(self) -> bool {
         let recorded = || {
             self.0
                 .iter()
@@ -117,7 +117,7 @@ impl<'t> History<'t> {
 
     /// Whether the store was never used. It has backups only because a power cut has raised its
     /// revision.
-    pub fn is_blank(self) -> bool {
+    pub(crate) fn is_blank(self) -> bool {
         self.0.iter().all(Chain::is_blank)
     }
 

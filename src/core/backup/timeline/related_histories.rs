@@ -63,7 +63,7 @@ impl<'t> RelatedHistories<'t> {
     }
 
     /// The history that has last taken the place of `history`, directly or not.
-    pub fn last_successor(&self, history: History<'t>) -> Option<History<'t>> {
+    pub(crate) fn last_successor(&self, history: History<'t>) -> Option<History<'t>> {
         let line = self.closure(vec![history], &|earlier, later| self.succeeds(later, earlier));
         line.into_iter().skip(1).max_by_key(|later| later.highest_revision())
     }

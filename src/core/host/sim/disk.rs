@@ -218,7 +218,8 @@ impl SimDisk {
     }
 
     /// Enables or disables direct writes.
-    pub fn set_direct(&self, direct: bool) {
+    #[cfg(test)]
+    pub(crate) fn set_direct(&self, direct: bool) {
         self.state().direct = direct;
     }
 
@@ -235,12 +236,14 @@ impl SimDisk {
     }
 
     /// After `changes` more changes, makes the next one fail without effect. Later changes succeed.
-    pub fn fail_change_after(&self, changes: u64) {
+    #[cfg(test)]
+    pub(crate) fn fail_change_after(&self, changes: u64) {
         self.state().changes_until_failure = Some(changes);
     }
 
     /// After `changes` more changes, makes the next `writes` writes fail with `StorageFull`.
-    pub fn fill_up_after(&self, changes: u64, writes: u64) {
+    #[cfg(test)]
+    pub(crate) fn fill_up_after(&self, changes: u64, writes: u64) {
         self.state().changes_until_full = Some((changes + 1, writes));
     }
 
@@ -302,12 +305,14 @@ impl SimDisk {
     }
 
     /// Makes file syncs block until [`SimDisk::release_syncs`] is called.
-    pub fn hold_syncs(&self) {
+    #[cfg(test)]
+    pub(crate) fn hold_syncs(&self) {
         self.state().holding = true;
     }
 
     /// Blocks until a sync is being held.
-    pub fn await_held_sync(&self) {
+    #[cfg(test)]
+    pub(crate) fn await_held_sync(&self) {
         let state = self.state();
         drop(
             self.0
@@ -318,7 +323,8 @@ impl SimDisk {
     }
 
     /// Lets held syncs proceed.
-    pub fn release_syncs(&self) {
+    #[cfg(test)]
+    pub(crate) fn release_syncs(&self) {
         self.state().holding = false;
         self.0.syncing.notify_all();
     }

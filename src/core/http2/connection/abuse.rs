@@ -29,7 +29,7 @@ impl<const BURST: u32> RateLimit<BURST> {
 impl<H> Connection<H> {
     /// Tells the connection the time, on any monotonic clock, which lets its rate limits recover.
     /// Without it they count over the connection's lifetime.
-    pub fn set_time(&mut self, now: Duration) {
+    pub(crate) fn set_time(&mut self, now: Duration) {
         if now.as_secs() > self.secs {
             let secs = u32::try_from(now.as_secs() - self.secs).unwrap_or(u32::MAX);
             self.secs = now.as_secs();

@@ -11,7 +11,7 @@ use crate::http2::stream::{StreamId, register_waker};
 impl<H> Connection<H> {
     /// Waits for flow-control window, and returns how many of the `wanted` bytes may be sent. The
     /// window is not reserved, so the caller must send them immediately.
-    pub fn poll_capacity(
+    pub(crate) fn poll_capacity(
         &mut self,
         id: StreamId,
         wanted: usize,
@@ -65,7 +65,7 @@ impl<H> Connection<H> {
 
     /// Sends response headers. Each field is `(name, value, index)`; set `index` for a field that
     /// will be repeated, to add it to the HPACK dynamic table.
-    pub fn send_headers<'a>(
+    pub(crate) fn send_headers<'a>(
         &mut self,
         id: StreamId,
         status: u16,
@@ -76,7 +76,7 @@ impl<H> Connection<H> {
     }
 
     /// Sends trailers, which end the response.
-    pub fn send_trailers<'a>(
+    pub(crate) fn send_trailers<'a>(
         &mut self,
         id: StreamId,
         fields: impl IntoIterator<Item = (&'a [u8], &'a [u8], bool)>,

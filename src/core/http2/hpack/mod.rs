@@ -6,8 +6,8 @@ mod encoder;
 mod huffman;
 mod table;
 
-pub use decoder::Decoder;
-pub use encoder::Encoder;
+pub(crate) use decoder::Decoder;
+pub(crate) use encoder::Encoder;
 pub use table::Field;
 #[cfg(test)]
 mod tests;

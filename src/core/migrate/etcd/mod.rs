@@ -114,7 +114,7 @@ impl Source {
     }
 
     /// Fails if another member still runs etcd.
-    pub fn check_peers_stopped(&self, config: &Config) -> Result<(), Fault> {
+    pub(crate) fn check_peers_stopped(&self, config: &Config) -> Result<(), Fault> {
         self.check_peers(&config.peer_tls, OnTlsFailure::Refuse)
     }
 

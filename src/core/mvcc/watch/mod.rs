@@ -29,7 +29,6 @@ mod watchers;
 
 pub use queue::{Delivery, EventBatch, Refusal};
 pub use stream::{CatchUp, PageRead, WatchStream};
-pub use watchers::WatchedKeys;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -86,7 +85,7 @@ impl WatchOptions {
 
 /// The size, in bytes, up to which consecutive transactions are merged into one watch response. A
 /// single transaction may exceed it.
-pub const MAX_BATCH_BYTES: usize = 256 << 10;
+pub(crate) const MAX_BATCH_BYTES: usize = 256 << 10;
 
 /// Memory limits for watches. Event sizes are in bytes, as computed by [`queue::cost_of`].
 #[derive(Clone, Copy, Debug)]
@@ -255,7 +254,7 @@ impl WatchHub {
     /// Advances to `revision` after a snapshot was installed. The events in between were never
     /// published, so every watcher becomes unsynced: it reads them from history, or is canceled if
     /// they are compacted.
-    pub fn on_snapshot_installed(&self, revision: i64) {
+    pub(crate) fn on_snapshot_installed(&self, revision: i64) {
         self.skip_to(revision, Watchers::slots);
     }
 

@@ -12,9 +12,8 @@ use std::task::{Context, Poll, Waker};
 
 use super::queue::Queue;
 use super::testing::{Change, FakeHistory, Rng};
-use super::{
-    Delivery, Limits, NewWatch, Refusal, WatchHub, WatchOptions, WatchStream, WatchedKeys, Watcher,
-};
+use super::watchers::WatchedKeys;
+use super::{Delivery, Limits, NewWatch, Refusal, WatchHub, WatchOptions, WatchStream, Watcher};
 use crate::mvcc::{Event, EventKind};
 
 fn new_hub() -> (Arc<FakeHistory>, Arc<WatchHub>) {

@@ -248,7 +248,7 @@ impl Cache {
 
     /// Whether no thread of the cache is running.
     #[cfg(test)]
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         let state = self.state();
         state.threads == [0, 0] && !state.is_saving
     }

@@ -73,11 +73,6 @@ const BUCKET_CLIENT: Terms = Terms {
     client_pair_flags: "the server to accept clients without one",
 };
 
-/// Explains to an operator why a client's handshake failed.
-pub fn explain_accept_error(error: &io::Error) -> String {
-    explain(error, Role::ClientListener, None)
-}
-
 /// Explains to an operator why a handshake with a peer failed. With TLS 1.3, the error may come
 /// from the first read.
 pub fn explain_connect_error(error: &io::Error) -> String {

@@ -55,7 +55,7 @@ impl Fingerprint {
 
 impl KeyList {
     /// Whether `text` claims to be a key list of any version.
-    pub fn is_key_list(text: &str) -> bool {
+    pub(crate) fn is_key_list(text: &str) -> bool {
         word_lines(text).next().is_some_and(|words| words[0] == MAGIC)
     }
 

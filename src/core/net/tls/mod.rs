@@ -41,10 +41,11 @@ use super::stream::Stream;
 use crate::config::Tls;
 use crate::error::Fault;
 
-pub use auto::with_auto_certificate;
+pub(crate) use auto::with_auto_certificate;
 pub use connector::TlsConnector;
 pub(crate) use expiry::{Expiry, expiries, expiry_warnings, monitor_expiry};
-pub use explain::{Role, explain, explain_accept_error, explain_connect_error};
+pub(crate) use explain::explain_connect_error;
+pub use explain::{Role, explain};
 pub use files::client_config;
 pub(crate) use policy::AccessPolicy;
 pub(crate) use revocable::revoked_key_prefixes;
@@ -134,7 +135,7 @@ impl TlsAcceptor {
 
     /// Like [`TlsAcceptor::new`], for a peer listener. A peer's certificate must also match its
     /// source address, unless `--peer-skip-client-san-verification` is set.
-    pub fn for_peers(tls: &Tls) -> Result<Arc<TlsAcceptor>, Fault> {
+    pub(crate) fn for_peers(tls: &Tls) -> Result<Arc<TlsAcceptor>, Fault> {
         TlsAcceptor::load(tls, Role::PeerListener, "peer listeners")
     }
 

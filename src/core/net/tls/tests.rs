@@ -441,7 +441,7 @@ fn ca_expires_without_a_reload() {
             rustls::pki_types::UnixTime::since_unix_epoch(std::time::Duration::from_secs(secs));
         trusted
             .verify(leaf.der(), &[], x509::Purpose::Client, now)
-            .map_err(|why| explain_accept_error(&io::Error::other(why)))
+            .map_err(|why| explain(&io::Error::other(why), Role::ClientListener, None))
     };
     assert_eq!(verify(last_second), Ok(()));
     let why = verify(last_second + 1).unwrap_err();
@@ -690,7 +690,7 @@ fn peer_handshake(
         };
         let (server, client) = futures_lite::future::zip(server, client).await;
         (
-            server.err().map_or(String::new(), |error| explain_accept_error(&error)),
+            server.err().map_or(String::new(), |error| explain(&error, Role::ClientListener, None)),
             client.err().map_or(String::new(), |e| explain_connect_error(&e)),
         )
     })

@@ -10,7 +10,7 @@ mod unary;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use finished::FinishedCalls;
+pub(crate) use finished::FinishedCalls;
 pub use streaming::stream;
 pub use unary::unary;
 

@@ -175,7 +175,7 @@ impl Incoming {
 
 impl Listener {
     /// Binds all `urls`. URLs with the same address share a socket, as in etcd.
-    pub fn bind_all(
+    pub(crate) fn bind_all(
         urls: &[ListenUrl],
         tls: Option<&Arc<TlsAcceptor>>,
         reuse_port: bool,
@@ -218,7 +218,7 @@ impl Listener {
     }
 
     /// Sets whether the log calls this listener the metrics endpoint.
-    pub fn for_metrics(self, is_for_metrics: bool) -> Listener {
+    pub(crate) fn for_metrics(self, is_for_metrics: bool) -> Listener {
         Listener { is_for_metrics, ..self }
     }
 
@@ -237,7 +237,7 @@ impl Listener {
     }
 
     /// The bound address, with the port that the kernel chose for port 0. `None` for a Unix socket.
-    pub fn tcp_addr(&self) -> Option<SocketAddr> {
+    pub(crate) fn tcp_addr(&self) -> Option<SocketAddr> {
         match &self.socket {
             Socket::Tcp(listener) => listener.local_addr().ok(),
             Socket::Unix(..) => None,

@@ -31,14 +31,9 @@ mod settings;
 mod shutdown;
 mod stall;
 
-pub use context::{
-    ConnectionContext, ExtraProtocol, ListenerServices, MarkIdentified, overloaded_response,
-    plain_text,
-};
-pub(crate) use listener::Incoming;
-pub use listener::Listener;
+pub use context::ListenerServices;
+pub(crate) use context::{ExtraProtocol, MarkIdentified};
+pub(crate) use listener::{Incoming, Listener};
 pub use server::ConnectionServer;
-pub(crate) use settings::GRPC_OVERHEAD;
-pub use settings::{
-    ConnectionBudgets, ConnectionLimits, ProcessBudgets, Settings, raise_file_limit,
-};
+pub use settings::Settings;
+pub(crate) use settings::{GRPC_OVERHEAD, ProcessBudgets, raise_file_limit};

@@ -76,7 +76,7 @@ impl ConnectionServer {
     /// Creates a server for metrics listeners, with the same memory budgets but its own connection
     /// limit, so that monitoring still works when clients have used up theirs. It must be shut down
     /// separately.
-    pub fn for_monitors(&self) -> Arc<ConnectionServer> {
+    pub(crate) fn for_monitors(&self) -> Arc<ConnectionServer> {
         let settings = Settings {
             max_connections: ConnectionLimits::get().monitors,
             makes_room: true,

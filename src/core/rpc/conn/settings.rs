@@ -81,7 +81,7 @@ impl Settings {
 
     /// The settings for peer listeners. They have their own connection limit and evict unidentified
     /// connections, so that neither clients nor other hosts can lock members out.
-    pub fn for_peers(config: &Config) -> Settings {
+    pub(crate) fn for_peers(config: &Config) -> Settings {
         Settings {
             max_connections: ConnectionLimits::get().members,
             makes_room: true,
@@ -90,7 +90,7 @@ impl Settings {
     }
 
     /// The largest request message, in bytes.
-    pub fn message_limit(&self) -> usize {
+    pub(crate) fn message_limit(&self) -> usize {
         self.max_request_bytes.saturating_add(GRPC_OVERHEAD)
     }
 }

@@ -18,5 +18,4 @@ pub use responses::ResponseSender;
 pub use segment::Segment;
 pub(super) use sender::Sender;
 pub(super) use traits::MessageObserver;
-pub use traits::{ClientGone, Inbound, Outbound};
-pub(crate) use traits::{first, next, reserve, send};
+pub(crate) use traits::{ClientGone, Inbound, Outbound, first, next, reserve, send};

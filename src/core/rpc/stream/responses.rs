@@ -36,7 +36,7 @@ impl ResponseSender {
     }
 
     /// Queues the concatenation of `parts` as one message, without copying. It must be under 4 GiB.
-    pub async fn send_parts(
+    pub(crate) async fn send_parts(
         &mut self,
         parts: impl IntoIterator<Item = Bytes>,
     ) -> Result<(), ClientGone> {
@@ -65,7 +65,7 @@ impl ResponseSender {
     }
 
     /// The polling form of [`ResponseSender::ready`].
-    pub fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ClientGone>> {
+    pub(crate) fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ClientGone>> {
         if self.queue.poll_closed(cx).is_ready() {
             return Poll::Ready(Err(ClientGone));
         }

@@ -36,7 +36,7 @@ impl Segment {
     }
 
     /// Charges the segment to `budget` until it is dropped.
-    pub fn charged_to(self, budget: &Arc<Budget>) -> Segment {
+    pub(crate) fn charged_to(self, budget: &Arc<Budget>) -> Segment {
         let reservation = Some(budget.charge(self.remaining() + SEGMENT_OVERHEAD));
         Segment { reservation, ..self }
     }
@@ -61,7 +61,7 @@ impl Segment {
     }
 
     /// Takes the body and the reservation, leaving only the prefix.
-    pub fn take_body(&mut self) -> (Bytes, Option<Reservation>) {
+    pub(crate) fn take_body(&mut self) -> (Bytes, Option<Reservation>) {
         (std::mem::take(&mut self.body), self.reservation.take())
     }
 

@@ -40,7 +40,7 @@ use crate::pb::etcdserverpb::{
 use crate::raft::{Index, MemberId, Term};
 
 pub(crate) use health::{Health, MemberHealth};
-pub use peers::MAX_PEER_RESPONSE_BYTES;
+pub(crate) use peers::MAX_PEER_RESPONSE_BYTES;
 pub(super) use relay::RelayListeners;
 pub(crate) use relay::RelayPeers;
 pub use writes::RequestError;

@@ -116,7 +116,7 @@ impl StoppedMember {
     }
 
     /// A `member` directory that the caller is still building, and has locked.
-    pub fn staged(member: &Path, wal: &Path) -> StoppedMember {
+    pub(crate) fn staged(member: &Path, wal: &Path) -> StoppedMember {
         let DataDir { db, wal, .. } = DataDir::of_member(member).with_wal(Some(wal));
         StoppedMember {
             member: member.to_owned(),

@@ -137,12 +137,12 @@ impl Membership {
     }
 
     /// The cluster version, once it has been set.
-    pub fn cluster_version(&self) -> Option<&str> {
+    pub(crate) fn cluster_version(&self) -> Option<&str> {
         self.cluster_version.as_deref()
     }
 
     /// Sets the version.
-    pub fn set_cluster_version(&mut self, version: String) {
+    pub(crate) fn set_cluster_version(&mut self, version: String) {
         self.cluster_version = Some(version);
     }
 
@@ -216,7 +216,7 @@ impl Membership {
     ///
     /// # Errors
     /// `MemberNotEnoughStarted`.
-    pub fn check_quorum_started(&self, change: &Change) -> Result<(), Error> {
+    pub(crate) fn check_quorum_started(&self, change: &Change) -> Result<(), Error> {
         let started = |except: Option<MemberId>| {
             self.voters().filter(|m| m.has_started() && Some(m.id) != except).count()
         };
@@ -249,7 +249,7 @@ impl Membership {
     }
 
     /// Sets the name and client URLs that a member has published. An unknown member is ignored.
-    pub fn set_attributes(&mut self, id: MemberId, name: String, client_urls: Vec<String>) {
+    pub(crate) fn set_attributes(&mut self, id: MemberId, name: String, client_urls: Vec<String>) {
         if let Some(member) = self.members.get_mut(&id) {
             member.name = name;
             member.client_urls = client_urls;
@@ -262,7 +262,7 @@ impl Membership {
     }
 
     /// The membership as a Raft configuration.
-    pub fn conf_state(&self) -> ConfState {
+    pub(crate) fn conf_state(&self) -> ConfState {
         let ids = |learner: bool| {
             self.members.values().filter(|m| m.learner == learner).map(|m| m.id).collect()
         };

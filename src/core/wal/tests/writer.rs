@@ -7,7 +7,8 @@ use std::time::Duration;
 use super::*;
 use crate::host::Disk;
 use crate::raft::Unsynced;
-use crate::wal::{NoObserver, Observer, Report, Synced, Writer};
+use crate::wal::writer::Synced;
+use crate::wal::{NoObserver, Observer, Report, Writer};
 
 fn start(wal: Wal) -> (Writer, Receiver<Report>) {
     let (sender, reports) = mpsc::channel();
@@ -54,10 +55,8 @@ fn batch_is_reported_when_durable() {
         writer.submit(Unsynced { hard_state: Some(state(1, 1, 0)), entries: vec![entry(1, 1, 9)] });
     disk.await_held_sync();
     assert!(reports.try_recv().is_err(), "nothing is reported before the sync ends");
-    assert_eq!(writer.queued_bytes(), 25 + 21 + 9);
     disk.release_syncs();
     assert_eq!(synced(&reports), Synced { ticket, last: id(1, 1), hard_state: state(1, 1, 0) });
-    assert_eq!(writer.queued_bytes(), 0);
     let copy = disk.fork();
     copy.power_cut();
     assert_eq!(open(&next_host(&copy, 2), 0).unwrap().1.entries, [entry(1, 1, 9)]);
@@ -179,11 +178,9 @@ fn full_disk_stalls_until_release() {
     };
     assert!(matches!(stalled, Report::Stalled), "{stalled:?}");
     assert!(last > 4);
-    assert!(writer.queued_bytes() > 0);
     writer.submit(batch(vec![entry(1, last + 1, 700)]));
     writer.release(Index(last - 1));
     assert_eq!(durable(&reports, last + 1).last, id(1, last + 1));
-    assert_eq!(writer.queued_bytes(), 0);
     writer.close();
     disk.power_cut();
     let (_, recovered) = open(&host, last - 1).unwrap();
@@ -281,16 +278,15 @@ fn slow_sync_is_observable() {
     let host = Host { clock: clock.clone(), ..sim_host };
     let (writer, reports) = start(create(&host, SMALL));
     clock.advance(Duration::from_secs(100));
-    assert_eq!(writer.stalled_for(), Duration::ZERO);
+    assert_eq!(writer.sync_timer().pending_for(), Duration::ZERO);
     disk.hold_syncs();
     let ticket = writer.submit(batch(vec![entry(1, 1, 1)]));
     disk.await_held_sync();
     clock.advance(Duration::from_secs(5));
-    assert_eq!(writer.stalled_for(), Duration::from_secs(5));
+    assert_eq!(writer.sync_timer().pending_for(), Duration::from_secs(5));
     disk.release_syncs();
     durable(&reports, ticket);
-    assert_eq!(writer.last_sync(), Duration::from_secs(5));
-    assert_eq!(writer.stalled_for(), Duration::ZERO);
+    assert_eq!(writer.sync_timer().pending_for(), Duration::ZERO);
 }
 
 #[test]

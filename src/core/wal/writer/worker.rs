@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::group::{Delay, GroupCommit};
 use super::timer::SlowSyncLog;
-use super::{Observer, Queue, Report, Shared, State, Synced, nanos};
+use super::{Observer, Queue, Report, Shared, State, Synced};
 use crate::error::Fault;
 use crate::raft::{Entry, Index};
 use crate::wal::boot::Phase;
@@ -230,7 +230,6 @@ impl Worker {
         if let Some(job) = self.wal.next_file_job() {
             self.jobs.send(job).expect("the file job thread outlives the WAL thread");
         }
-        self.shared.reserve_bytes.store(self.wal.reserve_bytes(), Ordering::Relaxed);
         Ok(())
     }
 
@@ -253,7 +252,6 @@ impl Worker {
         let all = in_flight.written == in_flight.queue.entries.len();
         if all {
             self.done = in_flight.queue.sequence;
-            self.shared.queued_bytes.fetch_sub(in_flight.queue.bytes, Ordering::Relaxed);
         }
         self.shared.written_bytes.fetch_add(appended.bytes, Ordering::Relaxed);
         self.unsynced_bytes += appended.bytes;
@@ -276,7 +274,6 @@ impl Worker {
 
     fn synced(&mut self, appended: Appended) {
         (self.stalled, self.has_unsynced) = (false, false);
-        self.shared.last_sync.store(nanos(appended.sync), Ordering::Relaxed);
         self.shared.unsynced_since.store(0, Ordering::Relaxed);
         let last = self.wal.last().index.0;
         let entries = last.saturating_sub(self.shared.synced_to.swap(last, Ordering::Relaxed));

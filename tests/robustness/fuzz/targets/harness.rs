@@ -16,6 +16,7 @@ use bramble_core::api::v3::{Api, Limits};
 use bramble_core::config::{self, Command, Config, Program};
 use bramble_core::grpc::Status;
 use bramble_core::host::Host;
+use bramble_core::memory::Budget;
 use bramble_core::net::BoxFuture;
 use bramble_core::net::timers::Timers;
 use bramble_core::net::tls::Protocol;
@@ -23,7 +24,6 @@ use bramble_core::pb::etcdserverpb::alarm_request::AlarmAction;
 use bramble_core::pb::etcdserverpb::{
     AlarmRequest, HashKvRequest, HashKvResponse, PutRequest, RangeRequest, RangeResponse,
 };
-use bramble_core::rpc::budget::Budget;
 use bramble_core::rpc::conn::{ConnectionServer, ListenerServices, Settings};
 use bramble_core::rpc::service::{Call, MethodId, Peer, PeerAddr, Route, Services, UnaryResponse};
 use bramble_core::rpc::stream::{RequestStream, ResponseSender};

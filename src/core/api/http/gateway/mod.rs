@@ -69,10 +69,10 @@ use crate::net::timers::Timers;
 use crate::rpc::service::{Body, Chunks, Exchange, ExchangeResources, Payload, Peer};
 use crate::server::Handle;
 use call::{Call, Reply};
-pub use metadata::HeaderMetadata;
+pub(crate) use metadata::HeaderMetadata;
 use requests::Framing;
 use routes::Route;
-pub use routes::route_of;
+pub(crate) use routes::route_of;
 
 const JSON: &str = "application/json";
 

@@ -29,7 +29,7 @@ use crate::plural::counted;
 use crate::rpc::service::Body;
 use crate::server::{Contact, Handle, Health, MemberHealth};
 use crate::time_text::span;
-pub use prefixes::{MayRead, reads_all};
+pub(crate) use prefixes::{MayRead, reads_all};
 
 /// Seconds in a year.
 const YEAR: f64 = 365.0 * 86_400.0;

@@ -27,8 +27,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use smol::lock::Semaphore;
 
-pub use election::{campaign, leader, observe, proclaim, resign};
-pub use lock::{lock, unlock};
+pub use election::campaign;
+pub(crate) use election::{leader, observe, proclaim, resign};
+pub use lock::lock;
+pub(crate) use lock::unlock;
 
 use crate::grpc::{Code, Status};
 use crate::net::timers::Timers;

@@ -69,11 +69,12 @@ use rustls::{CertificateError, OtherError};
 use self::key::{MAX_PRESENTED_RSA_BITS, MIN_RSA_BITS};
 use crate::time_text::rfc3339;
 
-pub use certificate::{check_encoding, printable_subject, public_key};
-pub(crate) use handshake::handshake_methods;
-pub use handshake::{verify_schemes, verify_tls12_signature, verify_tls13_signature};
-pub use identity::{common_name, verify_hostname};
-pub use trust::TrustStore;
+pub(crate) use certificate::{check_encoding, printable_subject, public_key};
+pub(crate) use handshake::{
+    handshake_methods, verify_schemes, verify_tls12_signature, verify_tls13_signature,
+};
+pub(crate) use identity::{common_name, verify_hostname};
+pub(crate) use trust::TrustStore;
 
 /// The side of a TLS connection that presents a chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
