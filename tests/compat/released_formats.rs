@@ -26,10 +26,10 @@ use bramble::pb::etcdserverpb::{
     AuthUserGetRequest, AuthUserListRequest, MemberListRequest,
 };
 
-use crate::support::dataset::{dump, hash, populate};
+use crate::support::dataset::{dump, hash};
 use crate::support::requests::{add_user_with_prefix, key, put};
 use crate::support::server::Builder;
-use crate::support::{Client, Code, Server, fixtures, released};
+use crate::support::{Client, Code, Server, fixtures};
 
 /// The WAL format and how the server ended. All have checkpoint format 1.
 const CASES: [&str; 4] = ["wal1-clean", "wal1-killed", "wal2-clean", "wal2-killed"];
@@ -37,11 +37,6 @@ const CASES: [&str; 4] = ["wal1-clean", "wal1-killed", "wal2-clean", "wal2-kille
 /// LMDB's layout depends on the word size.
 fn fixture(case: &str, bits: u32) -> String {
     format!("31b32ef-{bits}bit-{case}")
-}
-
-/// The commit whose fixtures an ignored test writes.
-fn release_to_write() -> String {
-    std::env::var("RELEASE").expect("set RELEASE to the prefix of the fixtures' names")
 }
 
 fn alarm(action: AlarmAction) -> AlarmRequest {
@@ -122,28 +117,4 @@ pub fn assert_fixtures_open(builder: impl Fn() -> Builder, bits: u32) {
 #[test]
 fn released_data_directories_open_intact() {
     assert_fixtures_open(Server::builder, usize::BITS);
-}
-
-#[test]
-#[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
-fn write_fixtures() {
-    let bits = std::env::var("BITS").unwrap().parse().unwrap();
-    for case in CASES {
-        let prefixes = if case.starts_with("wal2") { "/relaxed/" } else { "" };
-        let mut server = Server::builder()
-            .binary(released())
-            .flag(format!("--relaxed-prefixes={prefixes}"))
-            .start();
-        populate(&server.client());
-        server.client().call(&alarm(AlarmAction::Activate));
-        if case.ends_with("clean") {
-            _ = server.terminate()
-        } else {
-            server.kill()
-        }
-        let name = fixture(case, bits);
-        fixtures::pack(&name, server.data_dir());
-        server.restart();
-        fixtures::set_expected(&name, &describe(&server.client()));
-    }
 }

@@ -13,6 +13,11 @@ pub fn expected(name: &str) -> String {
     std::fs::read_to_string(path(&format!("{name}.txt"))).unwrap()
 }
 
+/// The commit whose fixtures the ignored tests write, from `RELEASE`. Their names start with it.
+pub fn release_to_write() -> String {
+    std::env::var("RELEASE").expect("set RELEASE to the prefix of the fixtures' names")
+}
+
 /// Records the text for [`expected`].
 pub fn set_expected(name: &str, text: &str) {
     std::fs::write(path(&format!("{name}.txt")), text).unwrap();

@@ -79,10 +79,3 @@ pub fn under_test() -> PathBuf {
         |path| tidy::root().join(path),
     )
 }
-
-/// The binary of a release, which `RELEASED_BIN` names.
-pub fn released() -> PathBuf {
-    std::env::var_os("RELEASED_BIN")
-        .expect("set RELEASED_BIN to the path of the released binary")
-        .into()
-}

@@ -4,14 +4,14 @@
 use std::fs;
 use std::path::Path;
 
-use super::{add_user, assert_user_is_confined, describe_auth, release_to_write};
+use super::{add_user, assert_user_is_confined, describe_auth};
 use crate::support::command::run;
 use crate::support::dataset::{dump, populate};
 use crate::support::requests::{delete, enable_auth, put};
 use crate::support::server::Builder;
 use crate::support::snapshot::Snapshot;
 use crate::support::wait::until;
-use crate::support::{Server, fixtures, released, under_test};
+use crate::support::{Server, fixtures, under_test};
 
 /// An archive of the backup, because its file name is part of the format.
 const FIXTURE: &str = "f171c9a-scheduled-backup";
@@ -116,25 +116,6 @@ fn encrypted_backup_restores_with_its_files() {
 }
 
 #[test]
-#[ignore = "writes a fixture: see tests/compat/fixtures/README.md"]
-fn write_encrypted_fixture() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut flags = vec![recipient_flag()];
-    for (file, text) in FILES {
-        let source = dir.path().join(Path::new(file).file_name().unwrap());
-        fs::write(&source, text).unwrap();
-        flags.push(format!("--backup-include=/{file}={}", source.display()));
-    }
-    write_backup(ENCRYPTED, &flags);
-}
-
-#[test]
-#[ignore = "writes a fixture: see tests/compat/fixtures/README.md"]
-fn write_fixture() {
-    write_backup(FIXTURE, &[]);
-}
-
-#[test]
 fn log_replays_intact() {
     let identity = identity_flag();
     for fixture in LOGS {
@@ -167,7 +148,7 @@ fn lineage_tells_a_restored_store_from_a_new_one() {
 #[test]
 #[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
 fn write_log_fixtures() {
-    let release = release_to_write();
+    let release = fixtures::release_to_write();
     write_log(&format!("{release}-backup-log"), Server::builder());
     write_log(&format!("{release}-encrypted-backup-log"), Server::builder().flag(recipient_flag()));
 }
@@ -176,8 +157,7 @@ fn write_log(fixture: &str, builder: Builder) {
     let mount = tempfile::tempdir().unwrap();
     let dir = mount.path().join("bramble");
     fs::create_dir(&dir).unwrap();
-    let builder =
-        builder.binary(released()).flag("--bcrypt-cost=4").flag("--backup-log-interval=1s");
+    let builder = builder.flag("--bcrypt-cost=4").flag("--backup-log-interval=1s");
     let mut server = builder.flag(format!("--backup-dir={}", dir.display())).start();
     let client = server.client();
     client.call(&put("kept", "1"));
@@ -196,17 +176,4 @@ fn write_log(fixture: &str, builder: Builder) {
     fixtures::set_expected(fixture, &contents(&server));
     server.terminate();
     fixtures::pack_entry(fixture, mount.path(), "bramble");
-}
-
-fn write_backup(fixture: &str, flags: &[String]) {
-    let dir = tempfile::tempdir().unwrap();
-    let mut server = Server::builder().binary(released()).flag("--bcrypt-cost=4").start();
-    populate(&server.client());
-    add_user(&enable_auth(&server.client()), "early");
-    fixtures::set_expected(fixture, &contents(&server));
-    server.terminate();
-    flags.iter().for_each(|flag| server.add_flag(flag));
-    server.add_flag(format!("--backup-dir={}", dir.path().display()));
-    server.restart();
-    fixtures::pack_entry(fixture, dir.path(), &wait_for_backup(dir.path(), 1)[0]);
 }

@@ -8,7 +8,7 @@ use std::process::Command;
 use crate::support::command::{Output, Running, run};
 use crate::support::server::Ports;
 use crate::support::wait::until;
-use crate::support::{fixtures, released, under_test};
+use crate::support::{fixtures, under_test};
 
 const FIXTURE: &str = "f171c9a-cluster-init";
 /// It has the clients `app` and `lost`. `lost` and `pi2` are revoked, and copies of their old
@@ -18,8 +18,9 @@ const REVOKED: &str = "3f2e32f-cluster-revoked";
 const WORKSPACE: &str = "bramble-cluster";
 const BOARDS: [&str; 3] = ["pi1", "pi2=192.0.2.2,pi2.example", "pi3=2001:db8::3"];
 
-fn cluster(binary: &Path, workspace: &Path, args: &[&str]) {
-    run(binary, &[&["cluster"], args, &["--out", workspace.to_str().unwrap()]].concat()).success();
+fn cluster(workspace: &Path, args: &[&str]) {
+    run(&under_test(), &[&["cluster"], args, &["--out", workspace.to_str().unwrap()]].concat())
+        .success();
 }
 
 /// Starts a single member on loopback ports, with the other settings and the certificates of the
@@ -89,11 +90,11 @@ fn directory_is_accepted_and_extended() {
     let is_kept =
         |file: &str| fs::read(old.join(file)).unwrap() == fs::read(new.join(file)).unwrap();
 
-    cluster(&under_test(), &new, &[&["init"], &BOARDS[..]].concat());
-    cluster(&under_test(), &new, &["add", "pi4"]);
-    cluster(&under_test(), &new, &["replace", "pi3", "pi5"]);
+    cluster(&new, &[&["init"], &BOARDS[..]].concat());
+    cluster(&new, &["add", "pi4"]);
+    cluster(&new, &["replace", "pi3", "pi5"]);
     assert!(is_kept("pi1/member.crt") && is_kept("pi2/client.crt"));
-    cluster(&under_test(), &new, &["renew"]);
+    cluster(&new, &["renew"]);
     assert!(!is_kept("pi1/member.crt") && !is_kept("pi2/client.crt"));
     for file in ["ca.crt", "ca.key", "pi1/member.key", "pi2/client.key"] {
         assert!(is_kept(file), "{file} changed");
@@ -118,7 +119,7 @@ fn revocations_hold_before_and_after_a_renewal() {
         fixtures::unpack(REVOKED, dir.path());
         let workspace = dir.path().join(WORKSPACE);
         if is_renewed {
-            cluster(&under_test(), &workspace, &["renew"]);
+            cluster(&workspace, &["renew"]);
         }
         let ports = Ports::free();
         let server = serve(&workspace, &dir.path().join("data"), ports);
@@ -130,33 +131,4 @@ fn revocations_hold_before_and_after_a_renewal() {
         }
         until("the reason", || server.output_so_far().stderr.contains("revoked").then_some(()));
     }
-}
-
-#[test]
-#[ignore = "writes a fixture: see tests/compat/fixtures/README.md"]
-fn write_revoked_fixture() {
-    let dir = tempfile::tempdir().unwrap();
-    let workspace = dir.path().join(WORKSPACE);
-    let change = |args: &[&str]| cluster(&released(), &workspace, args);
-    change(&[&["init", "--days", "65535"], &BOARDS[..]].concat());
-    change(&["client", "app", "--days", "65535"]);
-    change(&["client", "lost", "--days", "65535"]);
-    let folders = ["pi2", "client_lost"].map(|folder| workspace.join(folder));
-    assert!(Command::new("cp").arg("-r").args(folders).arg(dir.path()).status().unwrap().success());
-    change(&["revoke", "lost", "--days", "65535"]);
-    change(&["revoke", "pi2", "--days", "65535"]);
-    fixtures::pack_entry(REVOKED, dir.path(), ".");
-}
-
-#[test]
-#[ignore = "writes a fixture: see tests/compat/fixtures/README.md"]
-fn write_fixture() {
-    let dir = tempfile::tempdir().unwrap();
-    // The longest validity, 179 years, so that the test does not expire.
-    cluster(
-        &released(),
-        &dir.path().join(WORKSPACE),
-        &[&["init", "--days", "65535"], &BOARDS[..]].concat(),
-    );
-    fixtures::pack_entry(FIXTURE, dir.path(), WORKSPACE);
 }

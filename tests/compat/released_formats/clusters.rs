@@ -6,8 +6,8 @@
 use std::fs;
 use std::path::Path;
 
-use super::data_directories::released_under_another_boot_id;
-use super::{add_user, assert_user_is_confined, describe, describe_auth, release_to_write};
+use super::data_directories::under_another_boot_id;
+use super::{add_user, assert_user_is_confined, describe, describe_auth};
 use crate::support::cluster::members::{Address, Cluster, name};
 use crate::support::cluster::net::Id;
 use crate::support::dataset::populate;
@@ -120,33 +120,25 @@ fn populate_through_raft_snapshot(cluster: &mut Cluster) {
     populate(&cluster.server(0).client());
     cluster.spawn(LAGGING);
     cluster.wait_converged();
-    let log = cluster.server(LAGGING).log();
-    assert!(
-        log.contains("installing snapshot") || log.contains("going on from a copy of the state")
-    );
+    assert!(cluster.server(LAGGING).log().contains("installing snapshot"));
 }
 
 #[test]
 #[ignore = "writes a fixture: see tests/compat/fixtures/README.md"]
 fn write_fixture() {
-    let release = release_to_write();
+    let release = fixtures::release_to_write();
     let dir = tempfile::tempdir().unwrap();
     let addresses = [1, 2, 3].map(|proxy_port| Address { proxy_port, ..Address::free() });
     let flags = ["--snapshot-catchup-entries=1", "--bcrypt-cost=4"];
-    let mut cluster = Cluster::at(&addresses, released_under_another_boot_id(dir.path()), &flags);
+    let mut cluster = Cluster::at(&addresses, under_another_boot_id(dir.path()), &flags);
     cluster.move_leader(0);
     add_and_remove_learner(&mut cluster);
     populate_through_raft_snapshot(&mut cluster);
-    // These releases add the first user only while every member is up.
-    if release != RELEASE_0_1 {
-        enable_auth(&cluster.server(0).client());
-    }
+    enable_auth(&cluster.server(0).client());
     cluster.terminate(LAGGING);
     let client = administrator(cluster.server(0), &release);
     client.call(&put("late", "1"));
-    if release != RELEASE_0_1 {
-        add_user(&client, "late");
-    }
+    add_user(&client, "late");
     fixtures::set_expected(&fixture(&release), &contents(cluster.server(0), &release));
     cluster.terminate(1);
     cluster.kill(0);

@@ -5,11 +5,11 @@ use std::fs;
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use super::{add_user, assert_user_is_confined, describe, describe_auth, release_to_write};
+use super::{add_user, assert_user_is_confined, describe, describe_auth};
 use crate::support::corruption::db_path;
 use crate::support::dataset::populate;
 use crate::support::requests::{Revision as _, enable_auth, key, put};
-use crate::support::{Client, Server, fixtures, released};
+use crate::support::{Client, Server, fixtures, under_test};
 
 /// `wal3` has 16 KiB pages, and `auth` has checkpoint format 2. A `killed` server ran under another
 /// boot id, so its directory looks as it does after a power cut. Without `wal3`, recovery then
@@ -47,8 +47,8 @@ fn contents(administrator: &Client) -> String {
     describe(administrator) + &describe_auth(administrator)
 }
 
-/// Releases up to 0.9 compacted after a power cut, and so do the contents that they have recorded.
-/// Checks that this one has kept the history, and then compacts alike.
+/// The recorded contents are compacted after a power cut, because releases up to 0.9 did that.
+/// Checks that the member has kept the history, and then compacts alike.
 fn compact_after_a_skip(administrator: &Client) {
     let current = administrator.call(&key("a")).header.unwrap().revision;
     if current > 1_000_000 {
@@ -101,16 +101,16 @@ fn stored_head_repairs_the_checkpoint() {
     }
 }
 
-/// Writes a script that runs the released binary in a mount namespace with a fixed boot id. A
+/// Writes a script that runs the binary under test in a mount namespace with a fixed boot id. A
 /// fixture with the real boot id would open differently before and after this machine's next
 /// reboot.
-pub(super) fn released_under_another_boot_id(dir: &Path) -> PathBuf {
+pub(super) fn under_another_boot_id(dir: &Path) -> PathBuf {
     let boot_id = dir.join("boot_id");
     fs::write(&boot_id, "00000000-0000-4000-8000-000000000001\n").unwrap();
     let mount = format!("mount --bind {} /proc/sys/kernel/random/boot_id", boot_id.display());
     let text = format!(
         "#!/bin/sh\nexec unshare --mount sh -ec '{mount}; exec \"$@\"' sh {} \"$@\"\n",
-        released().display()
+        under_test().display()
     );
     let script = dir.join("bramble");
     fs::write(&script, text).unwrap();
@@ -142,7 +142,7 @@ fn write_until_folded(server: &Server) {
 }
 
 /// Makes the server skip revisions, and writes once more. `dir` is that of
-/// [`released_under_another_boot_id`].
+/// [`under_another_boot_id`].
 fn recover_from_power_cut(server: &mut Server, dir: &Path) {
     server.kill();
     fs::write(dir.join("boot_id"), "00000000-0000-4000-8000-000000000002\n").unwrap();
@@ -156,13 +156,10 @@ fn recover_from_power_cut(server: &mut Server, dir: &Path) {
 #[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
 fn write_fixtures() {
     let dir = tempfile::tempdir().unwrap();
-    let binary = released_under_another_boot_id(dir.path());
-    let release = release_to_write();
-    for case in CASES.into_iter().filter(|case| case.starts_with(&release)) {
-        let builder = Server::builder().binary(binary.clone()).flag("--bcrypt-cost=4");
-        let mut server =
-            if case.contains("wal3") { builder.flag("--wal-page-size=16384") } else { builder }
-                .start();
+    let binary = under_another_boot_id(dir.path());
+    for kind in ["auth-clean", "folded-killed", "skipped-killed"] {
+        let case = &format!("{}-64bit-{kind}", fixtures::release_to_write());
+        let mut server = Server::builder().binary(binary.clone()).flag("--bcrypt-cost=4").start();
         if case.contains("auth") {
             populate_with_auth(&server)
         } else {
@@ -180,8 +177,12 @@ fn write_fixtures() {
             server.kill()
         }
         fixtures::pack(case, server.data_dir());
-        server.set_binary(released());
+        server.set_binary(under_test());
         server.restart();
-        fixtures::set_expected(case, &contents(&administrator(&server, case)));
+        let client = administrator(&server, case);
+        if !case.contains("skipped") {
+            compact_after_a_skip(&client);
+        }
+        fixtures::set_expected(case, &contents(&client));
     }
 }

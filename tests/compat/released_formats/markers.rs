@@ -3,15 +3,13 @@
 
 use std::fs;
 
-use bramble::pb::etcdserverpb::{MemberAddRequest, MemberListRequest};
+use bramble::pb::etcdserverpb::MemberListRequest;
 
 use super::backup::{backups, wait_for_backup};
-use super::data_directories::released_under_another_boot_id;
-use crate::support::corruption::{db_path, ruin};
-use crate::support::dataset::{dump, populate};
+use crate::support::dataset::dump;
 use crate::support::http::get;
 use crate::support::requests::{Revision as _, key, put};
-use crate::support::{Server, fixtures, released};
+use crate::support::{Server, fixtures};
 
 /// A member that has repaired its checkpoint, was restored, and has taken a backup. The archive has
 /// that in `backups`.
@@ -71,47 +69,4 @@ fn interrupted_recovery_is_completed() {
     assert!((20_000_000..1 << 31).contains(&response.revision()));
     assert_eq!(server.client().call(&MemberListRequest::default()).members.len(), 1);
     assert!(!server.data_dir().join("member/recover").exists());
-}
-
-#[test]
-#[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
-fn write_fixtures_of_a_restore() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut server = Server::builder().binary(released_under_another_boot_id(dir.path())).start();
-    populate(&server.client());
-    server.terminate();
-    ruin(&db_path(server.data_dir()));
-    server.restart();
-    server.terminate();
-    restart_as_restored(&mut server);
-    fixtures::set_expected(RESTORED_KILLED, &dump(&server.client()));
-    server.kill();
-    fixtures::pack(RESTORED_KILLED, server.data_dir());
-
-    let backup_dir = dir.path().join("backups");
-    fs::create_dir(&backup_dir).unwrap();
-    server.add_flag(format!("--backup-dir={}", backup_dir.display()));
-    server.set_binary(released());
-    server.restart();
-    wait_for_backup(&backup_dir, 1);
-    fixtures::set_expected(RESTORED, &dump(&server.client()));
-    server.terminate();
-    fs::rename(backup_dir, server.data_dir().join("backups")).unwrap();
-    fixtures::pack_entry(RESTORED, server.data_dir(), ".");
-}
-
-#[test]
-#[ignore = "writes a fixture: see tests/compat/fixtures/README.md"]
-fn write_fixture_of_a_recovery() {
-    let mut server = Server::builder().binary(released()).start();
-    populate(&server.client());
-    // No other test can have this port when the recovering member asks its peer.
-    server.client().call(&MemberAddRequest {
-        peer_ur_ls: vec!["http://127.0.0.1:1".into()],
-        is_learner: false,
-    });
-    server.terminate();
-    let data_dir = server.data_dir();
-    fs::write(data_dir.join("member/recover"), "").unwrap();
-    fixtures::pack(RECOVERING, data_dir);
 }

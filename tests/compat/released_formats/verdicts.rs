@@ -2,9 +2,7 @@
 
 use std::fs;
 
-use super::data_directories::released_under_another_boot_id;
-use crate::support::cluster::members::{Address, Cluster};
-use crate::support::requests::{key, put};
+use crate::support::requests::key;
 use crate::support::wait::until;
 use crate::support::{Server, fixtures};
 
@@ -49,26 +47,4 @@ fn every_released_name_keeps_its_meaning() {
         assert!(server.log().contains(reason) && !server.log().contains(READY), "{name}");
         server.kill();
     }
-}
-
-#[test]
-#[ignore = "writes a fixture: see tests/compat/fixtures/README.md"]
-fn write_fixture() {
-    let dir = tempfile::tempdir().unwrap();
-    // No other test can have these ports when the member asks its former peers.
-    let addresses = [1, 2, 3].map(|proxy_port| Address { proxy_port, ..Address::free() });
-    let mut cluster = Cluster::at(&addresses, released_under_another_boot_id(dir.path()), &[]);
-    cluster.call_with_retry(0, &put("shared", ""));
-    cluster.wait_converged();
-    for member in 0..3 {
-        cluster.terminate(member);
-    }
-    cluster.add_flag(0, "--force-new-cluster");
-    cluster.spawn(0);
-    cluster.call_with_retry(0, &put("own", ""));
-    cluster.spawn(1);
-    cluster.spawn(2);
-    cluster.wait_exited(0);
-    assert!(cluster.server(0).data_dir().join(MARKER).exists());
-    fixtures::pack(FIXTURE, cluster.server(0).data_dir());
 }

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Stands in for k3s as /root/k3s, which the boards' systemctl runs at each start of k3s.service. It selects its datastore as k3s does.
-# Its embedded etcd is a real one, and its SQLite database has kine's table. A card that `prepare` has written has no certificate
-# for an etcd, so its embedded etcd is only a directory.
+# Its embedded etcd is a real one, and its SQLite database has kine's table. Some fixtures' cards have no certificate
+# for an etcd, so their embedded etcd is only a directory.
 set -eu
 
 server=/var/lib/rancher/k3s/server
@@ -71,14 +71,6 @@ write_files() {
     echo "K10$(sha256sum <$server/tls/server-ca.crt | cut -c-64)::server:throwaway" >$server/token
 }
 
-# prepare_card FLAG...: for a fixture, whose writer supplies the data. It starts nothing.
-prepare_card() {
-    write_files "$@"
-    mkdir -p /etc/rancher/node
-    echo 'kube-scheduler-arg: [v=2]' >/etc/rancher/k3s/config.yaml
-    echo throwaway >/etc/rancher/node/password
-}
-
 # install_server FLAG...: etcd borrows the certificates of the board's folder.
 install_server() {
     write_files "$@"
@@ -144,7 +136,6 @@ case $1 in
 --version) echo 'k3s version v1.34.1+k3s1 (0)' ;;
 kubectl) ;;
 server) reset_cluster "$@" ;;
-prepare) shift && prepare_card "$@" ;;
 install) shift && install_server "$@" ;;
 uninstall) systemctl stop k3s && rm -r $unit /etc/rancher /var/lib/rancher ;;
 datastore) datastore ;;

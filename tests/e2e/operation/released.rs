@@ -5,10 +5,10 @@ mod release_0_7;
 mod release_0_8;
 mod release_0_9;
 
-use super::interrupted::interrupt;
-use super::new_card::{assert_is_customised, customise};
+use std::path::PathBuf;
+
+use super::new_card::assert_is_customised;
 use super::site::{Site, UNFINISHED};
-use super::start::Start;
 use super::table::{self, Row};
 use crate::e2e::cluster::setup::boards::ERASE_CARD;
 use crate::support::fixtures;
@@ -24,10 +24,10 @@ const KILLED: [(&str, &Row); 4] = [
 
 const CARD: &str = "etc var/lib";
 
-fn boot_released(start: Start, version: &str) -> Site {
-    let site = start.boot().unwrap();
-    site.prints("bramble --version", &[&format!("bramble {version}\n")]);
-    site
+/// The archive that the release in `RELEASE` gets in the place of an earlier release's `fixture`.
+fn archive_to_write(fixture: &str) -> PathBuf {
+    let (_, kind) = fixture.split_once('-').expect("a fixture's name starts with its commit");
+    fixtures::path(&format!("{}-{kind}.tar.gz", fixtures::release_to_write()))
 }
 
 fn pack(site: &Site, number: u8, fixture: &str, paths: &str) {
@@ -36,7 +36,7 @@ fn pack(site: &Site, number: u8, fixture: &str, paths: &str) {
         "tar --sparse --hole-detection=raw --numeric-owner --exclude=root/k3s -czC / {paths}"
     );
     site.boards
-        .sh(&format!("enter pi{number} '{pack}' >'{}.tar.gz'", fixtures::path(fixture).display()))
+        .sh(&format!("enter pi{number} '{pack}' >'{}'", archive_to_write(fixture).display()))
         .success();
 }
 
@@ -65,8 +65,8 @@ fn pack_servers(site: &Site, server: &str, directory: &str) {
     }
     site.boards
         .sh(&format!(
-            "tar --numeric-owner -czf '{}.tar.gz' bramble-cluster",
-            fixtures::path(directory).display()
+            "tar --numeric-owner -czf '{}' bramble-cluster",
+            archive_to_write(directory).display()
         ))
         .success();
 }
@@ -96,7 +96,7 @@ fn system_description_sets_up_a_new_card() {
     check_description(DESCRIBED);
 }
 
-/// Restores a fixture of [`write_description`] on a new card.
+/// Restores the backup disk of a customised server on a new card.
 fn check_description(fixture: &str) {
     let Some(site) = Site::boot() else { return };
     unpack(&site, 1, fixture);
@@ -115,7 +115,7 @@ fn system_unfinished_commands_block_others_and_continue() {
     check_killed(&KILLED);
 }
 
-/// Continues the command in each fixture of [`write_killed`].
+/// Continues the killed command in each fixture.
 fn check_killed(killed: &[(&str, &Row)]) {
     for (fixture, row) in killed {
         println!("{fixture}");
@@ -133,25 +133,5 @@ fn check_killed(killed: &[(&str, &Row)]) {
         site.refuses(blocked, 1, UNFINISHED);
         site.obey_status();
         assert_serves_the_key(&site);
-    }
-}
-
-#[test]
-#[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
-fn write_fixtures() {
-    write_description(DESCRIBED, "0.6.0");
-    write_killed(&KILLED);
-}
-
-fn write_description(fixture: &str, version: &str) {
-    let site = boot_released(Start::Switched, version);
-    customise(&site, 1);
-    site.ok("bramble backup /mnt/usb");
-    pack(&site, 1, fixture, "mnt/usb");
-}
-
-fn write_killed(killed: &[(&str, &Row)]) {
-    for (fixture, row) in killed {
-        pack(&interrupt(row).unwrap().site, 1, fixture, "etc mnt root var/lib");
     }
 }

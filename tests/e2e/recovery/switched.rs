@@ -1,9 +1,9 @@
 //! Boards on which release b71f30b1 has run `k3s switch`: its drop-in, its journal and the
 //! converted store.
 
-use super::{Board, Boards, TOKEN};
+use super::Board;
 use crate::e2e::cluster::setup::boards::ERASE_CARD;
-use crate::support::{fixtures, released};
+use crate::support::fixtures;
 
 /// The switch has finished.
 const SWITCHED: &str = "b71f30b1-64bit-switched";
@@ -125,34 +125,4 @@ fn system_interrupted_switch_is_rolled_back() {
         "{output:?}"
     );
     assert_is_on_sqlite(&board);
-}
-
-#[test]
-#[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
-fn write_fixtures() {
-    let kine = concat!(env!("CARGO_MANIFEST_DIR"), "/e2e/migrate/kine/clean.db.gz");
-    for (fixture, on_bramble, code) in [(SWITCHED, WRITE, 0), (INTERRUPTED, "kill -9 $1", 128 + 9)]
-    {
-        let board = Board::with_disk(Boards::boot_with(1, &released(), None).unwrap());
-        board
-            .0
-            .sh(&format!(
-                "enter pi1 'mkdir -p $(dirname {DATABASE}); gunzip >{DATABASE}' <'{kine}'"
-            ))
-            .success();
-        // The bootstrap key is named after the token's password.
-        let rename = "UPDATE kine SET name = '/bootstrap/$(printf throwaway | sha256sum | cut -c-12)' WHERE name LIKE '/bootstrap/%'";
-        board.0.sh(&format!("echo \"{rename}\" | enter pi1 sqlite3 {DATABASE}")).success();
-        board.ok(&format!("echo K10f00d::server:throwaway >{TOKEN}"));
-        install_k3s(&board, on_bramble);
-        let output = board.run("bramble k3s switch --yes || exit");
-        assert_eq!(output.code, Some(code), "{output:?}");
-        fixtures::set_expected(fixture, &board.ok(LIST_PODS));
-        board.ok("systemctl stop bramble");
-        let pack = "tar --sparse --numeric-owner -czC / etc/rancher var/lib";
-        board
-            .0
-            .sh(&format!("enter pi1 {pack} >'{}.tar.gz'", fixtures::path(fixture).display()))
-            .success();
-    }
 }

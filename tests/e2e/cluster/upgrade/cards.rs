@@ -11,31 +11,18 @@ use crate::support::fixtures;
 
 const K3S: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/e2e/operation/k3s.sh");
 const SERVER_DIR: &str = "/var/lib/rancher/k3s/server";
-/// The key of k3s's bootstrap data, as a shell word. It is named after the token's password.
-const BOOTSTRAP_KEY: &str = "/bootstrap/$(printf throwaway | sha256sum | cut -c-12)";
 /// Prints the objects with their revisions.
 const LIST_PODS: &str = "bramble get /registry/pods/ --prefix -w fields | grep -E \"^.(Key|CreateRevision|ModRevision)\"; \
                          bramble get /registry/pods/ --prefix | sha256sum";
 
-/// Gives a board the stand-in for k3s's program, without a unit or data.
-fn add_k3s(boards: &Boards, number: u8) {
-    boards.sh(&format!("enter pi{number} 'cat >k3s; chmod +x k3s' <'{K3S}'")).success();
-}
-
-fn pack(boards: &Boards, number: u8, fixture: &str) {
-    let pack = "systemctl stop bramble; tar --sparse --hole-detection=raw --numeric-owner -czC / etc var/lib";
-    boards
-        .sh(&format!("enter pi{number} '{pack}' >'{}.tar.gz'", fixtures::path(fixture).display()))
-        .success();
-}
-
-/// Replaces a board's card with a fixture. Both services stay down.
+/// Replaces a board's card with a fixture, and adds the stand-in for k3s's program. Both services
+/// stay down.
 fn unpack(boards: &Boards, number: u8, fixture: &str) {
     let unpack = format!("{ERASE_CARD}; tar -xzC /; systemctl daemon-reload");
     boards
         .sh(&format!("enter pi{number} '{unpack}' <'{}.tar.gz'", fixtures::path(fixture).display()))
         .success();
-    add_k3s(boards, number);
+    boards.sh(&format!("enter pi{number} 'cat >k3s; chmod +x k3s' <'{K3S}'")).success();
 }
 
 /// The output of `k3s status`, which must exit with `code`.

@@ -1,16 +1,11 @@
 //! Fixtures of release 4e14aded: its additions to a server's description, and the settings that it
 //! leaves on a card.
 
-use super::{
-    CARD, assert_serves_the_key, boot_released, insert_card, pack, pack_servers, start_servers,
-    unpack,
-};
+use super::{assert_serves_the_key, insert_card, start_servers, unpack};
 use crate::e2e::operation::site::Site;
-use crate::e2e::operation::start::{Start, wipe_card};
-use crate::support::fixtures;
 
-const VERSION: &str = "0.7.0";
-/// The backup disk of the server that [`OWNERS_CHANGES`] has set up.
+/// The backup disk of a server whose record of k3s has a value in every optional field: a mount
+/// point, a private configuration directory, `.skip` files, 20 manifests and an agent token.
 const DESCRIBED: &str = "4e14aded-described-backup";
 /// A new card after a restore of that server's encrypted backup with `--no-resume`.
 const RESTORED: &str = "4e14aded-64bit-restored";
@@ -21,14 +16,6 @@ const DIRECTORY: &str = "4e14aded-cluster-init";
 
 const CONFIG_DIR: &str = "/etc/rancher/k3s";
 const MANIFESTS: &str = "/var/lib/rancher/k3s/server/manifests";
-
-/// Gives every optional field of k3s's record a value. The manifests are more than the record names
-/// one by one.
-const OWNERS_CHANGES: &str = "
-    echo default-local-storage-path: /mnt/ssd/volumes >/etc/rancher/k3s/config.yaml; chmod 700 /etc/rancher/k3s
-    (mkdir -p /var/lib/rancher/k3s/server/manifests/apps; cd /var/lib/rancher/k3s/server/manifests
-    touch local-storage.yaml.skip apps/old.yaml.skip $(seq -f own-%02g.yaml 20))
-    ./k3s install --agent-token=hush";
 
 #[test]
 fn system_every_added_field_reaches_a_new_card() {
@@ -77,38 +64,4 @@ fn system_election_timings_of_servers_are_replaced() {
     site.on_all(
         "grep CATTLE_ELECTION_RETRY_PERIOD=5s /etc/systemd/system/k3s.service.d/bramble.conf",
     );
-}
-
-#[test]
-#[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
-fn write_described_backup() {
-    let site = boot_released(Start::Switched, VERSION);
-    site.ok(&format!("{OWNERS_CHANGES}; bramble backup /mnt/usb"));
-    pack(&site, 1, DESCRIBED, "mnt/usb");
-}
-
-#[test]
-#[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
-fn write_restored_card() {
-    let site = boot_released(Start::Switched, VERSION);
-    site.boards
-        .sh(&format!(
-            "enter pi1 'cat >key.txt' <'{}'",
-            fixtures::path("age-identity.txt").display()
-        ))
-        .success();
-    site.ok(&format!(
-        "{OWNERS_CHANGES}; bramble backup /mnt/usb --recipient $(grep -om1 'age1.*' key.txt)"
-    ));
-    wipe_card(&site, 1);
-    site.ok("bramble restore /mnt/usb --identity key.txt --no-resume --yes");
-    pack(&site, 1, RESTORED, CARD);
-}
-
-#[test]
-#[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
-fn write_servers() {
-    let site = boot_released(Start::Cluster, VERSION);
-    site.ok("bramble cluster sync --ssh");
-    pack_servers(&site, SERVER, DIRECTORY);
 }

@@ -1,13 +1,11 @@
 //! Fixtures of release ee43edfb: the links in a server's description, the record of an unfinished
 //! undo, and the volumes' repository.
 
-use super::{CARD, assert_serves_the_key, boot_released, pack, unpack};
+use super::{assert_serves_the_key, unpack};
 use crate::e2e::cluster::setup::boards::ERASE_CARD;
 use crate::e2e::operation::site::Site;
-use crate::e2e::operation::start::Start;
 use crate::e2e::operation::volumes::{RESTIC, has_restic};
 
-const VERSION: &str = "0.8.0";
 /// The backup disk of a server whose volumes' directory is a link to another disk.
 const DESCRIBED: &str = "ee43edfb-described-backup";
 /// A backup disk after two runs of the volumes' timer. The backups carry the repository's password.
@@ -58,39 +56,4 @@ fn system_unfinished_undo_continues() {
     site.ok(&format!("{} --yes", finding.command));
     site.ok(&format!("test -e /run/service/k3s.pid && bramble get {NAMESPACE} | grep shop"));
     assert!(site.unfinished(1).is_none());
-}
-
-#[test]
-#[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
-fn write_described_backup() {
-    let site = boot_released(Start::Switched, VERSION);
-    site.ok(&format!(
-        "mkdir /mnt/ssd/volumes; ln -s /mnt/ssd/volumes {STORAGE}; bramble backup /mnt/usb"
-    ));
-    pack(&site, 1, DESCRIBED, "mnt/usb");
-}
-
-#[test]
-#[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
-fn write_volumes() {
-    let site = boot_released(Start::Switched, VERSION);
-    site.ok(&format!("install -D -o 1000 -m 640 /dev/null {PHOTO}; bramble backup /mnt/usb"));
-    site.ok(&format!("echo first night >{PHOTO}; bramble backup --volumes"));
-    // The job keeps one snapshot a day, so the first one moves to an earlier day.
-    site.ok(&format!(
-        "{RESTIC} forget latest; {RESTIC} backup --time \"$(date -d yesterday '+%F %T')\" {STORAGE}"
-    ));
-    site.ok(&format!("echo second night >{PHOTO}; bramble backup --volumes"));
-    assert_eq!(site.ok("ls /mnt/usb/volumes/snapshots | wc -l"), "2\n");
-    pack(&site, 1, VOLUMES, "mnt/usb");
-}
-
-#[test]
-#[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
-fn write_killed_undo() {
-    let site = boot_released(Start::Switched, VERSION);
-    site.ok(&format!("bramble put {NAMESPACE} {{}} && bramble del {NAMESPACE}; echo 'stop k3s' >/run/interrupt-at"));
-    assert_ne!(site.run("bramble undo -n shop --yes").code, Some(0));
-    site.eventually("grep running /run/service/k3s");
-    pack(&site, 1, UNDO_KILLED, CARD);
 }

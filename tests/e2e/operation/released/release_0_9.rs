@@ -1,16 +1,18 @@
 //! Fixtures of release 26275405: a server's description, the settings of a switch, the records of
-//! unfinished commands and of remaining steps, and the tagged snapshots of the volumes.
+//! unfinished commands and of remaining steps, and the tagged snapshots of the volumes. The ignored
+//! tests write the same kinds for a new release.
 
 use super::{
-    CARD, assert_serves_the_key, boot_released, check_description, check_killed, insert_card, pack,
-    pack_servers, start_servers, unpack, write_description, write_killed,
+    CARD, assert_serves_the_key, check_description, check_killed, insert_card, pack, pack_servers,
+    start_servers, unpack,
 };
+use crate::e2e::operation::interrupted::interrupt;
+use crate::e2e::operation::new_card::customise;
 use crate::e2e::operation::site::Site;
 use crate::e2e::operation::start::{Start, wipe_card};
 use crate::e2e::operation::table::{self, Row};
 use crate::e2e::operation::volumes::{RESTIC, RESTORE, RUN, has_restic, wrap_restic};
 
-const VERSION: &str = "0.9.0";
 const DESCRIBED: &str = "26275405-described-backup";
 /// Each has a board's card and disks after the row's command was killed.
 const KILLED: [(&str, &Row); 5] = [
@@ -149,15 +151,21 @@ fn system_awaited_volume_is_filled_and_the_other_is_kept() {
 #[test]
 #[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
 fn write_described_backup_and_killed_commands() {
-    write_description(DESCRIBED, VERSION);
-    write_killed(&KILLED);
+    let site = Start::Switched.boot().unwrap();
+    customise(&site, 1);
+    site.ok("bramble backup /mnt/usb");
+    pack(&site, 1, DESCRIBED, "mnt/usb");
+    drop(site);
+    for (fixture, row) in KILLED {
+        pack(&interrupt(row).unwrap().site, 1, fixture, "etc mnt root var/lib");
+    }
 }
 
 #[test]
 #[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
 fn write_switched_cards() {
-    for (fixture, flags) in [(OPEN, ""), (LOW_WEAR, "--tls --low-wear")] {
-        let site = boot_released(Start::Sqlite, VERSION);
+    for (fixture, flags) in [(OPEN, "--no-tls"), (LOW_WEAR, "--tls --low-wear")] {
+        let site = Start::Sqlite.boot().unwrap();
         site.ok(&format!("bramble k3s switch --yes {flags}"));
         pack(&site, 1, fixture, CARD);
     }
@@ -166,7 +174,7 @@ fn write_switched_cards() {
 #[test]
 #[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
 fn write_servers() {
-    let site = boot_released(Start::Cluster, VERSION);
+    let site = Start::Cluster.boot().unwrap();
     site.ok(table::SYNC);
     pack_servers(&site, SERVER, DIRECTORY);
 }
@@ -175,7 +183,7 @@ fn write_servers() {
 #[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
 fn write_remaining_steps() {
     const RESTORE_COPY: &str = "bramble restore copy.db.gz --yes";
-    let site = boot_released(Start::NewCard, VERSION);
+    let site = Start::NewCard.boot().unwrap();
     site.ok(&format!("cp $(ls /mnt/usb/bramble/*.gz | tail -n 1) copy.db.gz; {RESTORE_COPY}"));
     site.ok(&format!("./k3s install; {RESTORE_COPY}"));
     site.ok("cd /var/lib; ls bramble-remaining-1.backups bramble-remaining-1.k3s-restart");
@@ -185,7 +193,7 @@ fn write_remaining_steps() {
 #[test]
 #[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
 fn write_volumes() {
-    let site = boot_released(Start::Switched, VERSION);
+    let site = Start::Switched.boot().unwrap();
     site.ok(&format!("install -D -o 1000 -m 640 /dev/null {PHOTO}; echo first card >{PHOTO}"));
     site.ok(&format!("bramble backup /mnt/usb; {RUN}"));
 

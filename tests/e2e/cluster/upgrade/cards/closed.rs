@@ -1,8 +1,8 @@
 //! One server after `k3s switch --tls --low-wear`: its keys, its three drop-ins, and the record of
 //! k3s's installation.
 
-use super::{BOOTSTRAP_KEY, Boards, LIST_PODS, SERVER_DIR, add_k3s, k3s_status, pack, unpack};
-use crate::support::{fixtures, released};
+use super::{Boards, LIST_PODS, SERVER_DIR, k3s_status, unpack};
+use crate::support::fixtures;
 
 const FIXTURE: &str = "9bfe48e7-64bit-closed";
 const SETTINGS: [&str; 4] = [
@@ -95,18 +95,4 @@ fn system_record_in_a_backup_closes_a_new_card() {
     assert!(INSTALLER.iter().all(|part| output.contains(part)), "{output}");
     assert_has_k3s_files(&boards);
     assert_is_closed(&boards);
-}
-
-#[test]
-#[ignore = "writes a fixture: see tests/compat/fixtures/README.md"]
-fn write_fixture() {
-    let kine = concat!(env!("CARGO_MANIFEST_DIR"), "/e2e/migrate/kine/clean.db.gz");
-    let boards = Boards::boot_with(1, &released(), None).unwrap();
-    add_k3s(&boards, 1);
-    boards.sh(&format!("enter pi1 './k3s prepare --disable=traefik; gunzip >{SERVER_DIR}/db/state.db' <'{kine}'")).success();
-    let rename = format!("UPDATE kine SET name = '{BOOTSTRAP_KEY}' WHERE name LIKE '/bootstrap/%'");
-    boards.sh(&format!("echo \"{rename}\" | enter pi1 sqlite3 {SERVER_DIR}/db/state.db")).success();
-    boards.on(1, "bramble k3s switch --yes --tls --low-wear").success();
-    fixtures::set_expected(FIXTURE, &boards.on(1, LIST_PODS).success());
-    pack(&boards, 1, FIXTURE);
 }

@@ -1,9 +1,8 @@
 //! Three servers in the middle of a `k3s switch` or a `k3s leave`: their records, their holds and
 //! their staged folders.
 
-use super::{BOOTSTRAP_KEY, Boards, LIST_PODS, SERVER_DIR, add_k3s, k3s_status, pack, unpack};
-use crate::support::command::Running;
-use crate::support::{fixtures, oracle, released};
+use super::{Boards, LIST_PODS, SERVER_DIR, k3s_status, unpack};
+use crate::support::fixtures;
 
 /// A switch in which every k3s is held down, and pi1 has converted its member of etcd.
 const CONVERTED: &str = "9bfe48e7-64bit-converted";
@@ -83,59 +82,4 @@ fn system_unfinished_leave_is_finished() {
         .success();
     boards.on(4, "bramble restore restored.db --yes").success();
     assert_eq!(boards.on(4, LIST_PODS).success(), fixtures::expected(DRAINED));
-}
-
-/// Installs k3s, and runs a real etcd on its directory, with the certificate of the board's folder.
-fn start_etcd(boards: &Boards, number: u8) -> Running {
-    add_k3s(boards, number);
-    boards.sh(&format!("scp -r bramble-cluster/pi{number} pi{number}:")).success();
-    let tls = format!("{SERVER_DIR}/tls/etcd");
-    let install = format!(
-        "systemctl stop bramble; ./k3s prepare --cluster-init; mkdir {tls}; cd pi{number}; \
-         cp ca.crt {tls}/server-ca.crt; cp client.crt client.key {tls}"
-    );
-    boards.on(number, &install).success();
-    let members =
-        NUMBERS.map(|number| format!("pi{number}-5d41402a=http://10.79.0.{number}:2380")).join(",");
-    boards.start(&format!(
-        "enter pi{number} 'cat >etcd; chmod +x etcd; echo $$ >etcd.pid; exec ./etcd --name=pi{number}-5d41402a \
-         --data-dir={SERVER_DIR}/db/etcd --cert-file=pi{number}/member.crt --key-file=pi{number}/member.key \
-         --listen-client-urls=https://127.0.0.1:2379 --advertise-client-urls=https://127.0.0.1:2379 --initial-cluster={members} \
-         --listen-peer-urls=http://10.79.0.{number}:2380 --initial-advertise-peer-urls=http://10.79.0.{number}:2380' <'{}'",
-        oracle("etcd").display()
-    ))
-}
-
-fn pack_all(boards: &Boards, fixture: &str) {
-    for number in NUMBERS {
-        pack(boards, number, &format!("{fixture}-pi{number}"));
-    }
-}
-
-#[test]
-#[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
-fn write_fixtures() {
-    let boards = Boards::boot_with(3, &released(), None).unwrap();
-    // The longest validity, so that the tests do not expire.
-    boards.sh(&format!("bramble cluster init --days 65535 {BOARDS}")).success();
-    let members = NUMBERS.map(|number| start_etcd(&boards, number));
-    let put = "etcdctl --endpoints=https://127.0.0.1:2379 --cacert pi?/ca.crt --dial-timeout=60s --command-timeout=60s put";
-    on_all(&boards, &format!("{put} {BOOTSTRAP_KEY} ca; {put} /registry/pods/$(echo pi?) on-etcd"));
-    on_all(&boards, "bramble k3s step prepare pi?");
-    // pi1 stops last, so that no log is longer than its own.
-    for (number, member) in NUMBERS.into_iter().zip(members).rev() {
-        boards.on(number, "kill $(cat etcd.pid)").success();
-        member.finish();
-    }
-    on_all(&boards, "bramble k3s step hold");
-    boards.on(1, "bramble k3s step convert").success();
-    pack_all(&boards, CONVERTED);
-
-    boards.sh(&format!("bramble k3s switch {BOARDS} --ssh --yes")).success();
-    fixtures::set_expected(CONVERTED, &boards.on(1, LIST_PODS).success());
-    boards.on(2, "bramble put /registry/pods/late on-bramble").success();
-    fixtures::set_expected(DRAINED, &boards.on(1, LIST_PODS).success());
-    on_all(&boards, "bramble k3s step pause");
-    on_all(&boards, "bramble k3s step drain");
-    pack_all(&boards, DRAINED);
 }
