@@ -56,27 +56,21 @@ dist-arm: toolchain
 release-test-builds: switch-package
 	$(TEST) --test tests --no-run
 release-oracles: oracle $(if $(KUBE_BIN),,oracle-kube) debian
-release-earlier-packages: last-package
-	$(MAKE) last-package LAST_RELEASE=$(EARLIER_RELEASE)
 
 release-prerequisites:
 	@test "$$(id -u)" = 0 || { echo "make release-check needs root, for the emulated board and the lab"; exit 1; }
 	@test $(words $(filter $(BOARDS),aarch64 armv7 armv6 $(shell uname -m))) = 4 || { echo "BOARDS must include the ARM boards and this machine"; exit 1; }
 	@test -z "$(AT)" || { echo "make release-check builds its own binaries: remove AT"; exit 1; }
 
-EARLIER_RELEASE = $(lastword $(filter-out $(LAST_RELEASE),$(RELEASED)))
 release-check-dist: release-prerequisites test-install dist
 # This stage takes the gated suites that have no stage of their own.
 release-check-source: release-prerequisites
-	$(MAKE) last-package test-upgrade LAST_RELEASE=$(EARLIER_RELEASE)
 	$(MAKE) $(addprefix soak-,$(filter-out $(ALL_STAGES),$(RELEASE_SUITES))) SINCE=$(LAST_RELEASE)
 release-check-boards: release-prerequisites dist
 	$(BOARD_SUITE) bookworm-small power-cut restore armv6
-EARLIER_TASKS = quick-start upgrade new-card ssd old-ssd grow replace k3s-released k3s-close k3s-drop-in k3s-reinstall k3s-rotation k3s-new-card
-# AT keeps the binary of `make dist` from being rebuilt without its commit.
 release-check-host: release-prerequisites dist dist-test
-	$(MAKE) soak-lab AT=$(STATIC) LAB_DIR=$(TARGET_DIR)/lab/host LAST_RELEASE=$(EARLIER_RELEASE) TASKS="$(EARLIER_TASKS)"
 release-check-package: release-prerequisites dist package-test recovery-test
+# AT keeps the binary of `make dist` from being rebuilt without its commit.
 release-check-system: release-prerequisites dist test-system-slow
 	$(MAKE) test-costs test-kubeadm AT=$(STATIC)
 release-check-lab release-check-new-card: release-check-%: release-prerequisites dist

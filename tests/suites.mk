@@ -48,7 +48,7 @@ arm64-dev: toolchain
 	if command -v qemu-aarch64 >/dev/null; then cross/build.sh $(ARM64_TARGET) dev; fi
 
 test-upgrade: last-release ## Upgrade a cluster from the last release, and repair members of a mixed one
-	RELEASED_DIR=$(RELEASED_DIR) $(LIMITED_TEST) --test tests -- --ignored --test-threads=2 _$(LAST_RELEASE)
+	RELEASED_BIN=$(RELEASED_BIN) $(LIMITED_TEST) --test tests -- --ignored --test-threads=2 e2e::cluster::upgrade::
 
 BOARD_SUITE = ARMV7_BIN=$(TARGET_DIR)/$(ARMV7_TARGET)/release/bramble ARMV6_BIN=$(TARGET_DIR)/$(ARMV6_TARGET)/release/bramble \
 	tests/board/run.sh $(or $(AT),$(ARM64))
@@ -75,7 +75,7 @@ test-manual: switch-package oracle $(if $(KUBE_BIN),,oracle-kube) ## Run the cod
 # Long suites, by their gate. `make release-check` runs these whole,
 RELEASE_SUITES := clients guards lab new-card switch kube
 # it or CI runs a part of these,
-PARTLY_GATED_SUITES := upgrade kubeadm board
+PARTLY_GATED_SUITES := kubeadm board
 # and only the release checklist in CONTRIBUTING.md asks for these.
 MANUAL_SUITES := sim diff crash crash-disk power-cut linear chaos hostile limits kube-load migrate setup health tls registry ageing \
 	volumes cross podman mutants
@@ -120,28 +120,26 @@ soak-kube-load: release oracle
 	BRAMBLE_BIN=$(abspath $(or $(AT),$(RELEASE))) $(SOAK) compat::kubernetes_load::
 soak-kubeadm: static oracle
 	tests/kubeadm/run.sh $(STATIC) $(SCENARIOS)
-soak-upgrade: released
-	RELEASED_DIR=$(RELEASED_DIR) $(SOAK) e2e::cluster::upgrade::
 soak-clients: toolchain
 	tests/compat/clients/install.sh $(TARGET_DIR)/clients
 	CLIENTS_DIR=$(TARGET_DIR)/clients $(SOAK) compat::clients::
 soak-migrate: toolchain oracle oracle-kube
 	tests/oracle/build.sh etcd34 etcd35 etcd36 kine
 	$(SOAK) e2e::etcd_directory:: $(addprefix e2e::migrate::,soak:: export:: moving::) compat::kubernetes::switch::
-soak-setup: released oracle
-	RELEASED_DIR=$(RELEASED_DIR) $(SOAK) e2e::cluster::setup:: e2e::operation:: --skip volume_rounds::
+soak-setup: toolchain oracle
+	$(SOAK) e2e::cluster::setup:: e2e::operation::soak_
 soak-volumes: toolchain oracle
 	N=$(or $(N),50) $(SOAK) e2e::operation::volume_rounds::
-soak-health: released oracle
-	RELEASED_DIR=$(RELEASED_DIR) $(SOAK) e2e::health::
+soak-health: toolchain oracle
+	$(SOAK) e2e::health::
 soak-tls: toolchain oracle
 	$(SOAK) e2e::serving::tls:: compat::certificates::
 soak-registry: release oracle
 	BRAMBLE_BIN=$(RELEASE) $(SOAK) e2e::commands::registry_scale::
 soak-ageing: static
 	BRAMBLE_BIN=$(STATIC) $(SOAK) robustness::ageing::
-soak-board: arm64 arm32 released-package
-	RELEASED_PACKAGE=$(RELEASED_PACKAGE) LAZYTIME_PACKAGE=$(LAZYTIME_PACKAGE) $(BOARD_SUITE) $(SCENARIOS)
+soak-board: arm64 arm32 $(RELEASED_PACKAGE)
+	RELEASED_PACKAGE=$(RELEASED_PACKAGE) $(BOARD_SUITE) $(SCENARIOS)
 # Concurrent suites need different directories.
 LAB_DIR = $(TARGET_DIR)/lab
 lab-package: $(if $(AT),,static)

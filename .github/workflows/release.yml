@@ -23,7 +23,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-          # The upgrade tests build an earlier release.
+          # The labs build the last release.
           fetch-depth: 0
       - name: Check the tag against the version and the changelog
         run: package/release-notes.sh "$GITHUB_REF_NAME"

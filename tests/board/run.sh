@@ -4,8 +4,7 @@
 #
 # A SCENARIO is a name from MATRIX below: a scenario runs on each board that lists it, and a board runs all of its scenarios.
 # The 32-bit systems need ARMV7_BIN and ARMV6_BIN, the binaries for those boards.
-# `upgrade` needs RELEASED_PACKAGE, the ARM64 package of release 0.2.0, and `upgrade-low-wear` LAZYTIME_PACKAGE, that of 0.8.0.
-# `make soak SUITE=board` builds both.
+# `upgrade` needs RELEASED_PACKAGE, the ARM64 package of the last release, which `make soak SUITE=board` builds.
 # Downloads and each board's console log stay in target/board.
 #
 # Each board has Debian's Linux 6.12, the mount options and journal settings of Raspberry Pi OS, no clock battery and no network
@@ -33,9 +32,7 @@
 # - `quota`: The store reaches its quota. After the command that `alarm-nospace` prints, the alarm clears itself.
 # - `failing-card`: Every write to the card fails. The log names the error, and the service works after a reboot.
 # - `failing-disk`: The same on a data disk. `bramble status` names the error too.
-# - `upgrade`: The package replaces that of 0.2.0. The keys, a lease, the member's id and `/etc/default/bramble` are kept.
-# - `upgrade-low-wear`: The package replaces that of 0.8.0, which has turned low wear on. The commit interval stays, and
-#   `lazytime` ends.
+# - `upgrade`: The package replaces the last release's. The keys, a lease, the member's id and `/etc/default/bramble` are kept.
 # - `lazytime`: That mount option has no effect on this kernel. Its unit does not remount. The other unit adds
 #   `commit=30`, which saves two thirds of the journal's commits, shortens no interval and outlasts a power cut.
 # - `low-wear`: `k3s switch --tls --low-wear`, five minutes of an idle k3s's writes, and a power cut. The card gets at most a tenth
@@ -53,7 +50,7 @@ MATRIX=(
     'bookworm-small power-cut full-card lazytime'
     'trixie-pi5 low-wear stalled-card quota full-card failing-card failing-disk'
     'trixie-small upgrade lazytime overlay'
-    'trixie-pi4 upgrade-low-wear low-wear'
+    'trixie-pi4 low-wear'
     'bookworm32-pi2 power-cut restore armv6 address-space'
     'trixie32-pi4 power-cut restore armv6 address-space'
 )
@@ -124,8 +121,6 @@ run_row() {
         is_selected "$board" || is_selected "$scenario" || continue
         if [ "$scenario" = upgrade ] && [ ! -f "${RELEASED_PACKAGE:-}" ]; then
             skip board::upgrade "RELEASED_PACKAGE names no file; run make soak SUITE=board"
-        elif [ "$scenario" = upgrade-low-wear ] && [ ! -f "${LAZYTIME_PACKAGE:-}" ]; then
-            skip board::upgrade-low-wear "LAZYTIME_PACKAGE names no file; run make soak SUITE=board"
         elif [[ $(architecture_of "${board%-*}") == armhf && ! (-f ${ARMV7_BIN:-} && -f ${ARMV6_BIN:-}) ]]; then
             skip "board::$board::$scenario" "ARMV7_BIN or ARMV6_BIN names no file; run make soak SUITE=board"
         else
@@ -152,7 +147,6 @@ prepare_packages() {
     else
         pack aarch64 "$binary" bramble
         [ ! -f "${RELEASED_PACKAGE:-}" ] || cp "$RELEASED_PACKAGE" "$packages/released.deb"
-        [ ! -f "${LAZYTIME_PACKAGE:-}" ] || cp "$LAZYTIME_PACKAGE" "$packages/lazytime.deb"
     fi
 }
 

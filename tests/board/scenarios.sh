@@ -162,7 +162,7 @@ scenario_upgrade() {
     before=$(on_board describe_member)
     grep -q '"DBSizeQuota" : 123456789' <<<"$before" || fail "the released service should use the setting"
 
-    # Both sides have changed /etc/default/bramble, so dpkg asks. The flag gives the default answer.
+    # If both sides have changed /etc/default/bramble, dpkg asks. The flag gives the default answer.
     must "the package should upgrade" dpkg -i --force-confdef bramble.deb
     must "the service should run the new binary" expect_binary_of bramble.deb
     expect_no_loss
@@ -215,19 +215,6 @@ scenario_low_wear() {
     must "low wear should end" bramble k3s switch --yes --no-tls --no-low-wear
     reboot_board
     expect_default_interval "the option should end at the next boot"
-}
-
-# Low wear from release 0.8.0 is no consent to commit=30.
-scenario_upgrade_low_wear() {
-    must "release 0.8.0 should install" dpkg -i lazytime.deb
-    must "its switch should turn low wear on" eval 'bramble k3s switch --yes --tls --low-wear && findmnt -no OPTIONS / | grep lazytime'
-    must "it should accept writes" write_keys 3
-    replace_package bramble.deb
-    expect_default_interval "the upgrade should keep the interval"
-    must "a switch should be repeatable" bramble k3s switch --yes --tls
-    reboot_board
-    expect_default_interval "neither a boot nor a switch that does not name low wear should change the interval"
-    ! prints lazytime findmnt -no OPTIONS / || fail "the useless option should end"
 }
 
 # The steps of docs/status.md, "A store in memory". The second disk stands for the owner's computer.

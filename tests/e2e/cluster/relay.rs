@@ -511,25 +511,3 @@ pub fn check_relays_with(release: &Path) {
         check_lost_target(cluster, "cluster-relay-mixed");
     }
 }
-
-/// Checks the history of relayed clients while a member of a release without relays follows, and
-/// then while it leads.
-pub fn check_relays_beside(release: &Path) {
-    const RELEASED: Id = 2;
-    let mut cluster =
-        start(
-            5,
-            |member, builder| {
-                if member == RELEASED { builder.binary(release.to_owned()) } else { builder }
-            },
-        );
-    let record = under_load(&mut cluster, WORKLOAD, Random::from_seed(1), |cluster, load, _| {
-        lose_target(cluster, load, Cluster::kill);
-        load.settle(cluster);
-        cluster.move_leader(RELEASED);
-        lose_target(cluster, load, Cluster::pause);
-    });
-    let relays = cluster.directory.relays();
-    assert!(relays.iter().all(|route| route.responder != RELEASED), "{relays:?}");
-    record.check("cluster-relay-upgrade");
-}

@@ -2,7 +2,7 @@
 //! that majority no harm.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use bramble::pb::etcdserverpb::{LeaseGrantRequest, MemberListRequest};
 
@@ -14,16 +14,14 @@ use crate::support::{command, under_test};
 
 const SECOND_CLUSTER: &str = "refusing to serve a second cluster";
 
-/// Three members that run `binary`. Member 0 is stopped, lacks the key `newer`, and will run the
-/// binary under test.
-fn cluster_with_stale_member(binary: PathBuf, snapshot: &Path) -> Cluster {
-    let mut cluster = Cluster::of(binary, 3, &[]);
+/// Three members. Member 0 is stopped, and lacks the key `newer`.
+fn cluster_with_stale_member(snapshot: &Path) -> Cluster {
+    let mut cluster = Cluster::start(3);
     cluster.call_with_retry(0, &put("older", ""));
     cluster.wait_converged();
     save(&cluster, snapshot);
     cluster.terminate(0);
     cluster.call_with_retry(1, &put("newer", ""));
-    cluster.set_binary(0, under_test());
     cluster
 }
 
@@ -113,10 +111,10 @@ fn check_majority_returns(cluster: &mut Cluster, lacked: &str) {
     );
 }
 
-/// The majority runs `binary`.
-pub fn check_forced_member(binary: PathBuf) {
+#[test]
+fn forced_member_yields_to_the_majority() {
     let dir = tempfile::tempdir().unwrap();
-    let mut cluster = cluster_with_stale_member(binary, &dir.path().join("backup.db"));
+    let mut cluster = cluster_with_stale_member(&dir.path().join("backup.db"));
     cluster.add_flag(0, "--force-new-cluster");
     assert_is_refused(&mut cluster, "refusing to force a new cluster");
     cluster.add_flag(0, "--force-new-cluster=false");
@@ -130,15 +128,10 @@ pub fn check_forced_member(binary: PathBuf) {
 }
 
 #[test]
-fn forced_member_yields_to_the_majority() {
-    check_forced_member(under_test());
-}
-
-#[test]
 fn restored_member_yields_to_the_majority() {
     let dir = tempfile::tempdir().unwrap();
     let snapshot = dir.path().join("backup.db");
-    let mut cluster = cluster_with_stale_member(under_test(), &snapshot);
+    let mut cluster = cluster_with_stale_member(&snapshot);
     let alone = format!("--initial-cluster=m1={}", cluster.peer_url(0));
     // The first two have the ids of the running cluster.
     let bump = ["--bump-revision=1000000000", "--mark-compacted"];

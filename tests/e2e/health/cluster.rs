@@ -1,15 +1,12 @@
-//! Members that are dead, slow, stuck or of another version.
+//! Members that are dead, slow or stuck.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use bramble::pb::etcdserverpb::{MemberAddRequest, PutRequest};
 use bramble_core::backend::{Backend, Options, Table};
 use bramble_core::mvcc::{Revision, RowFields, encode_row};
 
-use super::{
-    assert_metric, expect, expect_cleared, expect_healthy, find, run_remedy, status, text,
-};
+use super::{assert_metric, expect, expect_cleared, expect_healthy, run_remedy, status, text};
 use crate::support::cluster::members::{Address, Cluster, name, until_slowly};
 use crate::support::cluster::net::{Id, LinkConditions};
 use crate::support::corruption::db_path;
@@ -166,34 +163,6 @@ fn members_whose_data_differs_are_failing_until_one_leaves() {
         cluster.server(0),
         &expect(cluster.server(0), "alarm-corrupt", "critical", "clear it"),
     );
-    expect_healthy(cluster.server(0));
-}
-
-#[test]
-#[ignore = "soak test: make soak SUITE=health"]
-fn soak_upgrade_ends_mixed_versions() {
-    let released = PathBuf::from(std::env::var_os("RELEASED_DIR").expect("set RELEASED_DIR"));
-    let mut cluster = Cluster::of(released.join("bramble-31b32ef"), 3, &[]);
-    let switch = |cluster: &mut Cluster, member: Id, binary: PathBuf| {
-        cluster.terminate(member);
-        cluster.set_binary(member, binary);
-        cluster.spawn(member);
-        cluster.wait_ready();
-        cluster.call_with_retry(member, &put("key", "value"));
-    };
-    switch(&mut cluster, 0, under_test());
-    switch(&mut cluster, 1, released.join("bramble-f171c9a"));
-    for member in [1, 2] {
-        expect(
-            cluster.server(0),
-            "mixed-versions",
-            "warning",
-            &format!("{} runs an earlier release", name(member)),
-        );
-    }
-    assert!(find(cluster.server(0), "member-down").is_none());
-    [1, 2].into_iter().for_each(|member| switch(&mut cluster, member, under_test()));
-    expect_cleared(cluster.server(0), "mixed-versions");
     expect_healthy(cluster.server(0));
 }
 

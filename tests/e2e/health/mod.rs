@@ -45,7 +45,7 @@ fn find(server: &Server, id: &str) -> Option<Value> {
 
 /// Waits for a finding with this id and severity whose message contains `part`.
 #[track_caller]
-fn expect(server: &Server, id: &str, severity: &str, part: &str) -> Value {
+pub fn expect(server: &Server, id: &str, severity: &str, part: &str) -> Value {
     let matches = |finding: &Value| {
         finding["severity"] == severity && finding["message"].as_str().unwrap().contains(part)
     };
@@ -55,7 +55,7 @@ fn expect(server: &Server, id: &str, severity: &str, part: &str) -> Value {
 }
 
 #[track_caller]
-fn expect_cleared(server: &Server, id: &str) {
+pub fn expect_cleared(server: &Server, id: &str) {
     until_within(&format!("{id} to clear"), DEADLINE, POLL_INTERVAL, || {
         find(server, id).is_none().then_some(())
     });

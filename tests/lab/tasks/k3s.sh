@@ -48,7 +48,7 @@ check_closed() {
     check_data
 }
 
-# An earlier release has switched a k3s from SQLite, with low wear and an open store. The upgrade keeps low wear, and the next
+# The last release has switched a k3s from SQLite, with low wear and an open store. The upgrade keeps low wear, and the next
 # switch closes the store. Then k3s loses its drop-in.
 task_k3s_released() {
     members=(pi1)

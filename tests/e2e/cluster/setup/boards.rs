@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
-use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -69,34 +68,18 @@ echo "ssh: connect to host $1: No route to host" >&2
 exit 255
 "#;
 
-/// Creates the keys and settings of the real `ssh` and `sshd`, and makes the operator's commands
-/// use them.
-const REAL_SSH: &str = r#"
-for key in host user; do ssh-keygen -q -t ed25519 -N '' -f $key.key; done
-echo "* $(cat host.key.pub)" >known_hosts
-printf '%s\n' "IdentityFile $PWD/user.key" 'IdentitiesOnly yes' "UserKnownHostsFile $PWD/known_hosts" 'BatchMode yes' \
-    'ConnectTimeout 10' >ssh_config
-printf '%s\n' "HostKey $PWD/host.key" "AuthorizedKeysFile $PWD/user.key.pub" 'StrictModes no' 'PasswordAuthentication no' \
-    'SetEnv PATH=/run/bin:/usr/sbin:/usr/bin:/sbin:/bin' >sshd_config
-printf '#!/bin/sh\nexec /usr/bin/ssh -F %s/ssh_config "$@"\n' "$PWD" >bin/ssh
-printf '#!/bin/sh\nexec /usr/bin/scp -O -S %s/bin/ssh "$@"\n' "$PWD" >bin/scp
-ip address add 10.79.0.100/24 dev lan
-ip address add 10.80.0.100/24 dev lan
-"#;
-
 /// Stops the service, and removes what the package's installation has written, before a fixture
 /// takes the card's place.
 pub const ERASE_CARD: &str = "systemctl stop bramble; rm -rf /var/lib/* /etc/bramble-k3s /etc/systemd/system/bramble.service.d";
 
-/// Closes the store and starts the service, as postinst does. Older releases lack `close`.
-pub const INSTALL_PACKAGE: &str = "if bramble help | grep -qw close; then bramble close; fi; \
-                                   systemctl daemon-reload; systemctl start bramble";
+/// Closes the store and starts the service, as postinst does.
+pub const INSTALL_PACKAGE: &str = "bramble close; systemctl daemon-reload; systemctl start bramble";
 
 /// The first process of a board. Its argument is the directory of the commands.
 const INIT: &str = r#"
 mount -t tmpfs none /run
 mkdir /run/bin
-for name in bramble bramble-under-test etcd etcdctl etcdutl new-disk sudo systemctl; do
+for name in bramble etcd etcdctl etcdutl new-disk sudo systemctl; do
     touch /run/bin/$name
     mount --bind "$1/$name" /run/bin/$name
 done
@@ -114,43 +97,30 @@ while :; do sleep 1000 & wait; done
 pub struct Boards {
     dir: TempDir,
     running: BTreeMap<u8, Running>,
-    /// The real `sshd`, if the boards run one.
-    sshd: Option<PathBuf>,
 }
 
 impl Boards {
     /// Boots `count` boards. Reports the test as skipped and returns `None` if namespaces are not
     /// available.
     pub fn boot(count: u8) -> Option<Boards> {
-        Boards::boot_with(count, &under_test(), None)
-    }
-
-    /// Like [`Boards::boot`], with `binary` as Bramble, and with a real `sshd` on each board if one
-    /// is given.
-    pub fn boot_with(count: u8, binary: &Path, sshd: Option<PathBuf>) -> Option<Boards> {
         // SAFETY: a network namespace affects neither memory nor the descriptor table, and only
         // this test's thread moves.
         if let Err(error) = unsafe { unshare_unsafe(UnshareFlags::NEWNET) } {
             skipped(&format!("cannot create namespaces: {error}; run with CAP_SYS_ADMIN"));
             return None;
         }
-        let mut boards =
-            Boards { dir: tempfile::tempdir().unwrap(), running: BTreeMap::new(), sshd };
+        let mut boards = Boards { dir: tempfile::tempdir().unwrap(), running: BTreeMap::new() };
         let bin = boards.dir.path().join("bin");
         fs::create_dir(&bin).unwrap();
         for (name, script) in COMMANDS {
             fs::write(bin.join(name), script).unwrap();
             fs::set_permissions(bin.join(name), fs::Permissions::from_mode(0o755)).unwrap();
         }
-        symlink(fs::canonicalize(binary).unwrap(), bin.join("bramble")).unwrap();
-        symlink(fs::canonicalize(under_test()).unwrap(), bin.join("bramble-under-test")).unwrap();
+        symlink(fs::canonicalize(under_test()).unwrap(), bin.join("bramble")).unwrap();
         for name in ["etcd", "etcdctl", "etcdutl"] {
             symlink(oracle(name), bin.join(name)).unwrap();
         }
         boards.sh("ip link add lan type bridge; ip link set lan up").success();
-        if boards.sshd.is_some() {
-            boards.sh(REAL_SSH).success();
-        }
         (1..=count).for_each(|number| boards.boot_new_card(number));
         Some(boards)
     }
@@ -172,18 +142,6 @@ impl Boards {
         self.sh(&format!("ip link add pi{number} type veth peer name {peer}; ip link set pi{number} master lan up")).success();
         let network = format!("ip address add 10.79.0.{number}/24 dev eth0; ip link set eth0 up");
         self.on(number, &format!("{network}; {INSTALL_PACKAGE}")).success();
-        if let Some(sshd) = &self.sshd {
-            let users = "(echo root:x:0:0::/root:/bin/sh; echo sshd:x:99:99::/run/sshd:/bin/false) >/etc/passwd";
-            let start = format!(
-                "{} -f {}/sshd_config -E /run/sshd.log",
-                sshd.display(),
-                self.dir.path().display()
-            );
-            self.on(number, &format!("{users}; mkdir /run/sshd; {start}")).success();
-            until("sshd", || {
-                (self.sh(&format!("ssh 10.79.0.{number} true")).code == Some(0)).then_some(())
-            });
-        }
     }
 
     /// Gives boards new addresses, as DHCP would.

@@ -19,7 +19,7 @@ pub fn assert_serves(boards: &Boards, number: u8) {
 
 /// Gives the boards these addresses, runs `cluster move`, and asserts that every member has kept
 /// its id.
-pub fn move_boards(boards: &Boards, addresses: &[(u8, &str)]) {
+fn move_boards(boards: &Boards, addresses: &[(u8, &str)]) {
     let mut members = boards.members(1);
     boards.readdress(addresses);
     let arguments: Vec<String> =
@@ -65,6 +65,14 @@ fn system_slow_boards_move_and_a_card_is_revoked() {
     boards.on(3, "ip address add 10.79.0.3/32 dev lo").success();
     boards.on(3, "bramble cluster install old").failure(1, "older than the installed folder");
 
+    // An upgrade has replaced the binary of one running member.
+    boards
+        .on(2, "cp /run/bin/bramble /run/copy; mount --bind /run/copy /run/bin/bramble")
+        .success();
+    let output = boards.sh("bramble cluster renew --ssh").success();
+    assert_eq!(output.matches("Restarting").count(), 1, "{output}");
+    assert!(output.contains("for the new binary"), "{output}");
+
     // The card still runs, and leads.
     assert_has_access(&boards, 3, "/etc/bramble-cluster", "10.79.0.2", true);
     boards.make_leader(3);
@@ -72,7 +80,10 @@ fn system_slow_boards_move_and_a_card_is_revoked() {
     assert!(!output.contains("Restarting"), "{output}");
     assert_eq!(boards.voters(1), ["pi1", "pi2"]);
     for address in ["10.79.0.1", "10.79.0.2"] {
-        assert_has_access(&boards, 3, "/etc/bramble-cluster", address, false);
+        // The folder `old` has the card's certificates from before the move and the renewal.
+        for folder in ["/etc/bramble-cluster", "old"] {
+            assert_has_access(&boards, 3, folder, address, false);
+        }
     }
 }
 

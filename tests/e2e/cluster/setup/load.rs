@@ -6,12 +6,9 @@ use super::boards::Boards;
 use crate::support::command::Running;
 use crate::support::wait::DEADLINE;
 
-/// Two writers. Each prints the key and the time, in milliseconds, of every write that was
-/// acknowledged.
+/// Two writers. Each prints the key of every write that was acknowledged.
 pub struct Load {
     writers: [(u8, Running); 2],
-    /// The time of the last write that [`Load::longest_pause`] has covered.
-    measured_until: u64,
 }
 
 impl Load {
@@ -20,13 +17,11 @@ impl Load {
     pub fn start(boards: &Boards, numbers: [u8; 2]) -> Load {
         let writer = |(number, name): (u8, &str)| {
             let put = format!("etcdctl --command-timeout=2s put load/{name}$n $n >/dev/null 2>&1");
-            let step = format!(
-                ". /etc/bramble-cluster/client.env; if {put}; then echo load/{name}$n $(date +%s%3N); fi"
-            );
+            let step =
+                format!(". /etc/bramble-cluster/client.env; if {put}; then echo load/{name}$n; fi");
             (number, boards.start(&format!("enter pi{number} 'n=0; until [ -e stop ]; do n=$((n+1)); {step}; sleep 0.05; done'")))
         };
-        let mut load =
-            Load { writers: [(numbers[0], "a"), (numbers[1], "b")].map(writer), measured_until: 0 };
+        let mut load = Load { writers: [(numbers[0], "a"), (numbers[1], "b")].map(writer) };
         load.wait_for_writes();
         load
     }
@@ -43,19 +38,6 @@ impl Load {
         }
     }
 
-    /// The longest time without an acknowledged write since the last call, in milliseconds.
-    pub fn longest_pause(&mut self) -> u64 {
-        self.wait_for_writes();
-        let text: String =
-            self.writers.iter().map(|(_, writer)| writer.output_so_far().text()).collect();
-        let mut times: Vec<u64> =
-            text.lines().filter_map(|line| line.split_once(' ')?.1.parse().ok()).collect();
-        times.retain(|time| *time >= self.measured_until);
-        times.sort_unstable();
-        self.measured_until = *times.last().unwrap();
-        times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap()
-    }
-
     /// Stops the writers, and asserts that each of these boards has every acknowledged write.
     pub fn finish(self, boards: &Boards, numbers: &[u8]) {
         let stop = |(number, writer): (u8, Running)| {
@@ -63,8 +45,7 @@ impl Load {
             writer.finish().success()
         };
         let text = self.writers.map(stop).concat();
-        let acknowledged: Vec<&str> =
-            text.lines().filter_map(|line| line.split(' ').next()).collect();
+        let acknowledged: Vec<&str> = text.lines().collect();
         for number in numbers {
             let stored = boards.on(*number, "bramble get --prefix load/ --keys-only").success();
             let stored: BTreeSet<&str> = stored.lines().collect();

@@ -2,10 +2,8 @@
 //! others need root and namespaces.
 //!
 //! `make soak SUITE=setup` runs them on three network namespaces, with a script in place of
-//! systemd. It sets up, grows, replaces and renews a cluster under load. Then, through a real sshd,
-//! a cluster of release 0.2.0 is upgraded, loses a card to revocation and moves to another subnet.
-//! Last, each board command is killed at every call of `systemctl`, and the test follows the
-//! status's advice.
+//! systemd. It sets up, grows, replaces and renews a cluster under load. Then each board command is
+//! killed at every call of `systemctl`, and the test follows the status's advice.
 
 pub mod boards;
 mod changes;
@@ -16,7 +14,6 @@ mod order;
 mod page;
 mod recovery;
 mod ssh;
-mod upgrade;
 
 use std::collections::BTreeMap;
 use std::fs;

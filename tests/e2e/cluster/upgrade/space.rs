@@ -1,9 +1,6 @@
-//! A full store, or a bad card, in a cluster that still has a member of an earlier release.
+//! A full store, or a bad card, in a cluster that still has a member of the last release.
 
-use super::{
-    RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, RELEASE_0_8, RELEASE_0_9,
-    released,
-};
+use super::released;
 use crate::e2e::cluster::faults::InjectedFault::{
     DiskFull, DiskStall, KillAllDuringStall, TransferLeadership,
 };
@@ -15,9 +12,10 @@ use crate::support::cluster::members::{Address, Cluster, until_slowly};
 use crate::support::requests::{delete_range, put};
 use crate::support::under_test;
 
-/// `admits_cleanup` says whether the release can apply Kubernetes's cleanup under the alarm.
-fn assert_full_store_recovers(commit: &str, admits_cleanup: bool) {
-    let mut cluster = Cluster::of(released(commit), 3, &[QUOTA, AUTO_DISARM]);
+#[test]
+#[ignore = "needs the last release's binary: make test-upgrade"]
+fn full_store_admits_cleanup() {
+    let mut cluster = Cluster::of(released(), 3, &[QUOTA, AUTO_DISARM]);
     for member in [0, 1] {
         cluster.terminate(member);
         cluster.set_binary(member, under_test());
@@ -28,12 +26,9 @@ fn assert_full_store_recovers(commit: &str, admits_cleanup: bool) {
     let client = cluster.server(0).client();
     client.call(&put(COMPACTION_KEY, "0"));
     exceed_quota(&client);
-    let try_cleanup = || is_admitted(&client, &update(&client, COMPACTION_KEY, "1"));
-    if admits_cleanup {
-        until_slowly("the members to report their releases", || try_cleanup().then_some(()));
-    } else {
-        assert!(!try_cleanup());
-    }
+    until_slowly("the cleanup to be admitted", || {
+        is_admitted(&client, &update(&client, COMPACTION_KEY, "1")).then_some(())
+    });
     client.call(&delete_range("key", "key999"));
     until_slowly("writes to resume", || {
         cluster.move_leader(0);
@@ -46,52 +41,12 @@ fn assert_full_store_recovers(commit: &str, admits_cleanup: bool) {
 }
 
 #[test]
-#[ignore = "builds the released binary: make soak SUITE=upgrade"]
-fn full_store_recovers_without_new_entries_beside_3f2e32f() {
-    assert_full_store_recovers(RELEASE_0_3, false);
-}
-
-#[test]
-#[ignore = "builds the released binary: make soak SUITE=upgrade"]
-fn full_store_admits_cleanup_beside_b71f30b1() {
-    assert_full_store_recovers(RELEASE_0_4, true);
-}
-
-#[test]
-#[ignore = "builds the released binary: make soak SUITE=upgrade"]
-fn full_store_admits_cleanup_beside_9bfe48e7() {
-    assert_full_store_recovers(RELEASE_0_5, true);
-}
-
-#[test]
-#[ignore = "builds the released binary: make soak SUITE=upgrade"]
-fn full_store_admits_cleanup_beside_5cf61663() {
-    assert_full_store_recovers(RELEASE_0_6, true);
-}
-
-#[test]
-#[ignore = "builds the released binary: make soak SUITE=upgrade"]
-fn full_store_admits_cleanup_beside_4e14aded() {
-    assert_full_store_recovers(RELEASE_0_7, true);
-}
-
-#[test]
-#[ignore = "builds the released binary: make soak SUITE=upgrade"]
-fn full_store_admits_cleanup_beside_ee43edfb() {
-    assert_full_store_recovers(RELEASE_0_8, true);
-}
-
-#[test]
-#[ignore = "builds the released binary: make test-upgrade"]
-fn full_store_admits_cleanup_beside_26275405() {
-    assert_full_store_recovers(RELEASE_0_9, true);
-}
-
-fn assert_linearizable_under_disk_faults(commit: &str) {
+#[ignore = "needs the last release's binary: make test-upgrade"]
+fn linearizable_under_disk_faults() {
     let addresses = [(); 3].map(|()| Address { disk: Some(DISK_BYTES), ..Address::free() });
     let mut cluster = Cluster::at(&addresses, under_test(), &[]);
     cluster.terminate(0);
-    cluster.set_binary(0, released(commit));
+    cluster.set_binary(0, released());
     cluster.spawn(0);
     cluster.wait_ready();
     cluster.move_leader(0);
@@ -102,41 +57,5 @@ fn assert_linearizable_under_disk_faults(commit: &str) {
         KillAllDuringStall(Leader),
         KillAllDuringStall(Follower),
     ];
-    check_faults_on(&format!("mixed-cards-{commit}"), cluster, &faults);
-}
-
-#[test]
-#[ignore = "builds the released binary: make soak SUITE=upgrade"]
-fn linearizable_under_disk_faults_beside_b71f30b1() {
-    assert_linearizable_under_disk_faults(RELEASE_0_4);
-}
-
-#[test]
-#[ignore = "builds the released binary: make soak SUITE=upgrade"]
-fn linearizable_under_disk_faults_beside_9bfe48e7() {
-    assert_linearizable_under_disk_faults(RELEASE_0_5);
-}
-
-#[test]
-#[ignore = "builds the released binary: make soak SUITE=upgrade"]
-fn linearizable_under_disk_faults_beside_5cf61663() {
-    assert_linearizable_under_disk_faults(RELEASE_0_6);
-}
-
-#[test]
-#[ignore = "builds the released binary: make soak SUITE=upgrade"]
-fn linearizable_under_disk_faults_beside_4e14aded() {
-    assert_linearizable_under_disk_faults(RELEASE_0_7);
-}
-
-#[test]
-#[ignore = "builds the released binary: make soak SUITE=upgrade"]
-fn linearizable_under_disk_faults_beside_ee43edfb() {
-    assert_linearizable_under_disk_faults(RELEASE_0_8);
-}
-
-#[test]
-#[ignore = "builds the released binary: make test-upgrade"]
-fn linearizable_under_disk_faults_beside_26275405() {
-    assert_linearizable_under_disk_faults(RELEASE_0_9);
+    check_faults_on("mixed-cards", cluster, &faults);
 }

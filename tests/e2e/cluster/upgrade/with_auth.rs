@@ -10,10 +10,7 @@ use bramble::pb::etcdserverpb::{
     AuthStatusRequest, HashKvRequest, MoveLeaderRequest, StatusRequest,
 };
 
-use super::{
-    OPERATIONS, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7,
-    RELEASE_0_8, RELEASE_0_9, SHORT_LOG, Step, released,
-};
+use super::{OPERATIONS, SHORT_LOG, Step, released};
 use crate::support::cluster::directory::Directory;
 use crate::support::cluster::members::{Cluster, until_slowly};
 use crate::support::cluster::net::Id;
@@ -126,8 +123,8 @@ fn assert_permissions_apply(cluster: &Cluster, member: Id, user: &str) {
     assert_eq!(client.fail(&key("secret")).code, Code::PermissionDenied);
 }
 
-fn upgrade(cluster: &mut Cluster, writers: &Writers, commit: &str) {
-    for (number, step) in Step::all(commit).into_iter().enumerate() {
+fn upgrade(cluster: &mut Cluster, writers: &Writers) {
+    for (number, step) in Step::all().into_iter().enumerate() {
         let Step { member, leader, .. } = step;
         // The member learns of this user only from the snapshot.
         let user = format!("user{number}");
@@ -172,8 +169,10 @@ fn assert_nothing_is_lost(cluster: &Cluster, written: &[(String, i64)]) {
     assert_eq!(states, [states[0]; 3]);
 }
 
-fn upgrade_one_at_a_time(commit: &str) {
-    let mut cluster = Cluster::of(released(commit), 3, &[SHORT_LOG, "--bcrypt-cost=4"]);
+#[test]
+#[ignore = "needs the last release's binary: make test-upgrade"]
+fn members_upgrade_one_at_a_time() {
+    let mut cluster = Cluster::of(released(), 3, &[SHORT_LOG, "--bcrypt-cost=4"]);
     let root = enable_auth(&cluster.server(cluster.leader()).client());
     add_user_with_prefix(&root, USER, Type::Readwrite, &format!("{USER}/"));
     let writers = &Writers::default();
@@ -183,58 +182,10 @@ fn upgrade_one_at_a_time(commit: &str) {
         let threads: Vec<_> = (0..WRITERS)
             .map(|writer| scope.spawn(move || writers.run(writer, directory)))
             .collect();
-        upgrade(&mut cluster, writers, commit);
+        upgrade(&mut cluster, writers);
         drop(stop);
         threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
     });
     assert_nothing_is_lost(&cluster, &written);
     println!("{} acknowledged writes", written.len());
-}
-
-#[test]
-#[ignore = "builds the released binary: make soak SUITE=upgrade"]
-fn members_upgrade_one_at_a_time_from_f171c9a() {
-    upgrade_one_at_a_time(RELEASE_0_2);
-}
-
-#[test]
-#[ignore = "builds the released binary: make soak SUITE=upgrade"]
-fn members_upgrade_one_at_a_time_from_3f2e32f() {
-    upgrade_one_at_a_time(RELEASE_0_3);
-}
-
-#[test]
-#[ignore = "builds the released binary: make soak SUITE=upgrade"]
-fn members_upgrade_one_at_a_time_from_b71f30b1() {
-    upgrade_one_at_a_time(RELEASE_0_4);
-}
-
-#[test]
-#[ignore = "builds the released binary: make soak SUITE=upgrade"]
-fn members_upgrade_one_at_a_time_from_9bfe48e7() {
-    upgrade_one_at_a_time(RELEASE_0_5);
-}
-
-#[test]
-#[ignore = "builds the released binary: make soak SUITE=upgrade"]
-fn members_upgrade_one_at_a_time_from_5cf61663() {
-    upgrade_one_at_a_time(RELEASE_0_6);
-}
-
-#[test]
-#[ignore = "builds the released binary: make soak SUITE=upgrade"]
-fn members_upgrade_one_at_a_time_from_4e14aded() {
-    upgrade_one_at_a_time(RELEASE_0_7);
-}
-
-#[test]
-#[ignore = "builds the released binary: make soak SUITE=upgrade"]
-fn members_upgrade_one_at_a_time_from_ee43edfb() {
-    upgrade_one_at_a_time(RELEASE_0_8);
-}
-
-#[test]
-#[ignore = "builds the released binary: make test-upgrade"]
-fn members_upgrade_one_at_a_time_from_26275405() {
-    upgrade_one_at_a_time(RELEASE_0_9);
 }
