@@ -205,13 +205,4 @@ oracle-kube: toolchain-go
 debian:
 	package/debian.sh
 
-# Aliases for the first release's target names.
-SUITE_ALIASES := sim diff crash crash-disk power-cut linear chaos hostile limits guards mutants
-$(SUITE_ALIASES): %: soak-%
-test-kube: soak-kube
-kube-shaped: soak-kube-load
-fmt clippy doc: check
-board:
-	cross/build.sh $(ARMV7_TARGET) dev && cross/emulate.sh dev armv7
-
-.PHONY: $(addprefix soak-,$(SUITES)) $(SUITE_ALIASES)
+.PHONY: $(addprefix soak-,$(SUITES))

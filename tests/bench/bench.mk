@@ -21,13 +21,3 @@ MORE_PARTS := kubernetes card one-member wear steady-state cold-start cluster fa
 PARTS ?= $(MAIN_PARTS)
 performance: ## Measure, and rewrite docs/performance.md; needs root: PARTS="apiserver k3s-switch bad-board", or all
 	@$(MAKE) --no-print-directory bench NAME="$(if $(filter all,$(PARTS)),$(MAIN_PARTS) $(MORE_PARTS),$(PARTS)) page"
-
-# Aliases for the first release's target names.
-BENCH_ALIASES := bench-cluster bench-beside figures counts profile
-bench-beside: NAME = background
-figures: NAME = footprint
-counts: NAME = costs
-$(BENCH_ALIASES):
-	@$(MAKE) --no-print-directory bench NAME=$(or $(NAME),$(@:bench-%=%))
-
-.PHONY: $(BENCH_ALIASES)
