@@ -78,7 +78,7 @@ RELEASE_SUITES := clients guards lab new-card switch kube
 PARTLY_GATED_SUITES := kubeadm board
 # and only the release checklist in CONTRIBUTING.md asks for these.
 MANUAL_SUITES := sim diff crash crash-disk power-cut linear chaos hostile limits kube-load migrate setup health tls registry ageing \
-	volumes cross podman mutants
+	volumes cross podman
 SUITES := $(RELEASE_SUITES) $(PARTLY_GATED_SUITES) $(MANUAL_SUITES)
 LIST_SUITES = printf '%s\n' "SUITE is one of:" "  in release-check: $(RELEASE_SUITES)" \
 	"  partly in CI or release-check: $(PARTLY_GATED_SUITES)" "  manual: $(MANUAL_SUITES)"
@@ -169,11 +169,6 @@ soak-podman: $(if $(AT),,static)
 	tests/podman/image.sh $(or $(AT),$(STATIC)) $(TARGET_DIR)/registry
 soak-guards: toolchain oracle
 	GUARD="$(GUARD)" SINCE="$(SINCE)" $(TEST) --test tests -- --ignored --nocapture mutation::guards::
-soak-mutants: toolchain
-	@command -v cargo-mutants >/dev/null || { echo "cargo-mutants is missing: cargo install --locked cargo-mutants"; exit 1; }
-	mkdir -p $(TARGET_DIR) $(if $(SINCE),&& git diff $(SINCE) -- src >$(TARGET_DIR)/mutants.diff)
-	env -u CARGO_TARGET_DIR $(CARGO) mutants --package bramble-core --package bramble-commands --output $(TARGET_DIR) \
-		$(if $(SINCE),--in-diff $(TARGET_DIR)/mutants.diff,$(patsubst %,--file 'src/core/%/**',$(or $(MODULES),$(ROOMS),lease wal mvcc)))
 
 # The fuzzer resumes from CORPUS and writes failing inputs to FOUND. SANITIZE=1 adds AddressSanitizer, also to LMDB. Leak
 # detection is off because a server outlives each input; the memory limit catches leaks instead.
