@@ -34,7 +34,6 @@ check: tidy ## Check formatting, the module map, the generated code, lints and d
 	$(CARGO) fmt --check --all
 	$(CARGO) fmt --check --manifest-path fuzz/Cargo.toml
 	$(PROTOBUF_TEST)
-	tests/nonempty.sh $(CARGO) test --locked --quiet --package tidy --test changes -- --ignored
 	$(CARGO) clippy --locked --workspace --all-targets -- $(DENY_WARNINGS)
 	$(CARGO) clippy --locked --package tidy --features protobuf --test protobuf -- $(DENY_WARNINGS)
 	$(DOC)

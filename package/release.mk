@@ -65,7 +65,7 @@ release-prerequisites:
 release-check-dist: release-prerequisites test-install dist
 # This stage takes the gated suites that have no stage of their own.
 release-check-source: release-prerequisites
-	$(MAKE) $(addprefix soak-,$(filter-out $(ALL_STAGES),$(RELEASE_SUITES))) SINCE=$(LAST_RELEASE)
+	$(MAKE) $(addprefix soak-,$(filter-out $(ALL_STAGES),$(RELEASE_SUITES)))
 release-check-boards: release-prerequisites dist
 	$(BOARD_SUITE) bookworm-small power-cut restore armv6
 release-check-host: release-prerequisites dist dist-test

@@ -168,7 +168,7 @@ soak-cross: toolchain oracle
 soak-podman: $(if $(AT),,static)
 	tests/podman/image.sh $(or $(AT),$(STATIC)) $(TARGET_DIR)/registry
 soak-guards: toolchain oracle
-	GUARD="$(GUARD)" SINCE="$(SINCE)" $(TEST) --test tests -- --ignored --nocapture mutation::guards::
+	GUARD="$(GUARD)" $(TEST) --test tests -- --ignored --nocapture mutation::guards::
 
 # The fuzzer resumes from CORPUS and writes failing inputs to FOUND. SANITIZE=1 adds AddressSanitizer, also to LMDB. Leak
 # detection is off because a server outlives each input; the memory limit catches leaks instead.

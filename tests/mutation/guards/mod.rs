@@ -5,7 +5,6 @@
 //! syntax. `make tidy` checks that every entry still matches the source.
 //! `make soak SUITE=guards` applies each mutation to a copy of the tree and runs its tests.
 //! `GUARD=` selects the guards whose title, location, file or test names contain the given text.
-//! `SINCE=` selects those whose source, tests or definition differ from that commit.
 
 mod sandbox;
 mod switches;
@@ -13,7 +12,6 @@ mod switches;
 use std::collections::BTreeMap;
 
 use sandbox::{Built, Restore, Sandbox, Verdict};
-use tidy::changes::Changes;
 use tidy::guards::{self, Guard, Test};
 
 /// A mutation may make a test hang, so a timeout counts as a failure. The report marks those.
@@ -21,20 +19,9 @@ use tidy::guards::{self, Guard, Test};
 #[ignore = "builds a copy of the tree, and runs hundreds of tests one by one: make soak SUITE=guards"]
 fn soak_mutations_fail_their_tests() {
     let wanted = std::env::var("GUARD").unwrap_or_default();
-    let mut chosen: Vec<Guard> =
+    let chosen: Vec<Guard> =
         guards::all().into_iter().filter(|guard| guard.matches(&wanted)).collect();
     assert!(!chosen.is_empty(), "no guard matches {wanted:?}");
-    let since = std::env::var("SINCE").unwrap_or_default();
-    if !since.is_empty() {
-        let changes =
-            Changes::since(tidy::root(), &since).unwrap_or_else(|reason| panic!("{reason}"));
-        let total = chosen.len();
-        chosen.retain(|guard| changes.affect(guard));
-        println!("{} of {total} guards have changed since {since}", chosen.len());
-        if chosen.is_empty() {
-            return;
-        }
-    }
     let sandbox = Sandbox::new(tidy::root());
     let (switched, switched_files) = sandbox.insert_switches(&chosen);
 

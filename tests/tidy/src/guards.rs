@@ -17,7 +17,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 /// The directory of the `*.guards` files, relative to the repository root.
-pub(crate) const DIRECTORY: &str = "tests/mutation/guards";
+const DIRECTORY: &str = "tests/mutation/guards";
 
 /// A targeted mutation and the tests that must detect it.
 pub struct Guard {
@@ -54,14 +54,6 @@ impl Guard {
         let file = self.file.to_string_lossy();
         [&self.title, &self.location, &*file].iter().any(|field| field.contains(text))
             || self.tests.iter().any(|test| test.name.contains(text))
-    }
-
-    /// Whether both guards make the same mutation and name the same tests.
-    pub(crate) fn has_definition_of(&self, other: &Guard) -> bool {
-        self.file == other.file
-            && self.find == other.find
-            && self.replacement == other.replacement
-            && self.tests == other.tests
     }
 
     /// The byte range in `text` that the mutation replaces.
@@ -103,7 +95,7 @@ pub fn all() -> Vec<Guard> {
 }
 
 /// Parses `text`, the entries of the `*.guards` file at `path`. Panics on a syntax error.
-pub fn parse(path: &Path, text: &str) -> Vec<Guard> {
+fn parse(path: &Path, text: &str) -> Vec<Guard> {
     let name = path.file_name().unwrap().to_string_lossy().into_owned();
     let mut guards: Vec<Guard> = Vec::new();
     for (number, line) in text.lines().enumerate() {

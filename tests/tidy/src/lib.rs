@@ -1,7 +1,6 @@
 //! Reads Bramble's source as text, for the checks in this package's `tests` and for the run of the
 //! mutation guards.
 
-pub mod changes;
 pub mod guards;
 
 use std::path::Path;
