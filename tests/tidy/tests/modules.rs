@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Modules that hold only re-exports, a build script or test helpers. They may use any module, and
-/// any module may use them.
-const EXEMPT: &[&str] = &["lib", "build", "testing"];
+/// Modules that hold only re-exports or test helpers. They may use any module, and any module may
+/// use them.
+const EXEMPT: &[&str] = &["lib", "testing"];
 
 /// The sans-I/O modules, which leave time, randomness and I/O to their callers.
 const PURE: &[&str] = &["raft", "lease", "auth", "http2", "grpc"];
