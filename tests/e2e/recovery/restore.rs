@@ -1,6 +1,6 @@
 //! Tests `bramble restore`'s choice of a backup, and its refusals.
 
-use super::{Board, PUBLIC_KEY, TOKEN};
+use super::{Board, NODE_PASSWORD, PUBLIC_KEY, TOKEN};
 use crate::support::kubernetes::objects::lease_renewed_days_ago;
 use crate::support::wait::DEADLINE;
 
@@ -257,4 +257,69 @@ fn system_restore_moves_a_separate_wal_and_a_mounted_store() {
         "bramble verify --data-dir /var/lib/bramble/member.old-1 --wal-dir /var/lib/wal.old-1",
         &["2 keys"],
     );
+}
+
+#[test]
+fn system_restore_after_a_refill_asks_which_history() {
+    let Some(board) = Board::boot() else { return };
+    board.run_k3s("old");
+    board.ok("bramble put a 1; bramble put b 1; bramble backup /mnt/usb");
+    let keys = board.keys();
+    board.reinstall();
+    board.run_k3s("new");
+    board.ok("for n in 1 2 3 4; do bramble put fresh $n; done");
+
+    let refused = board.run("cd /mnt; bramble restore usb --yes");
+    refused.failure(1, "several histories");
+    let list = refused.text();
+    assert!(
+        list.contains("a) The present store: 2 keys")
+            && list.contains("b) History 1 of board: 3 keys at revision 4, taken 2")
+    );
+    for (answer, result) in
+        [('a', "Nothing to restore"), ('b', "Restoring: /mnt/usb"), ('y', "none was chosen")]
+    {
+        board.prints(
+            &format!("echo {answer} | script -qc \"bramble restore /mnt/usb --dry-run\" /dev/null"),
+            &[result],
+        );
+    }
+    board.ok(&format!("{} --yes", list.lines().last().unwrap()));
+    assert_eq!(board.keys(), keys);
+    board.ok(&format!(
+        "grep old {TOKEN}; grep old {NODE_PASSWORD}; cd $(dirname {TOKEN}); test ! -e tls; test -d tls.before-restore-1"
+    ));
+    board.prints("bramble restore --yes", &["Nothing to restore"]);
+    board.prints(
+        &format!("bramble restore /var/lib/bramble.old-1 --yes; cat {TOKEN}"),
+        &["server:new"],
+    );
+}
+
+#[test]
+fn system_restore_keeps_the_only_token_that_fits() {
+    let Some(board) = Board::boot() else { return };
+    board.run_k3s("right");
+    board.ok(&format!("echo wrong >{TOKEN}; bramble snapshot save a.db.gz --include {TOKEN}"));
+    board.prints("bramble restore a.db.gz --dry-run", &["does not fit"]);
+    assert!(
+        !board
+            .ok(&format!("echo right >{TOKEN}; bramble restore a.db.gz --yes; grep right {TOKEN}"))
+            .contains("Warning")
+    );
+}
+
+#[test]
+fn system_last_backup_of_a_purge_is_restored() {
+    let Some(board) = Board::boot() else { return };
+    let save = "mkdir -p last; bramble backup --save-stopped last";
+    board.ok(&format!("systemctl stop bramble; {save}; rmdir last; systemctl start bramble"));
+    board
+        .run(&format!("bramble put a 1; bramble backup; bramble put b 1; {save}"))
+        .failure(1, "running member");
+    board.ok(&format!(
+        "systemctl stop bramble; {save}; mv last/* /var/lib/bramble-backups; rm -r /var/lib/bramble"
+    ));
+    board.ok("systemctl start bramble; bramble restore --yes");
+    assert_eq!(board.keys(), "a b");
 }
