@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Debian machines with their own systemd, on a bridge without a route out. try.sh, try-recovery.sh and tests/lab source this file.
+# Debian machines with their own systemd, on a bridge without a route out. try.sh and tests/lab source this file.
 # It needs root, mmdebstrap, systemd-container, e2fsprogs and iproute2. With HOLD=1, a failed run waits until it is interrupted.
 #
 # $box is the run's directory. $box/state holds the cards and disks, and $box/NAME is the root of a running machine.

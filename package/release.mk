@@ -69,7 +69,7 @@ release-check-source: release-prerequisites
 release-check-boards: release-prerequisites dist
 	$(BOARD_SUITE) bookworm-small power-cut restore armv6
 release-check-host: release-prerequisites dist dist-test
-release-check-package: release-prerequisites dist package-test recovery-test
+release-check-package: release-prerequisites dist package-test
 # AT keeps the binary of `make dist` from being rebuilt without its commit.
 release-check-system: release-prerequisites dist test-system-slow
 	$(MAKE) test-costs test-kubeadm AT=$(STATIC)
@@ -82,12 +82,10 @@ release-check-manual: SCENARIOS = manual undo undo-kills quick-start checklist
 release-check-switch release-check-manual: release-prerequisites soak-switch
 release-check-kube: release-prerequisites soak-kube
 
-test-dist: dist-test package-test recovery-test ## Test the output of `make dist` under qemu and, as root, under systemd
+test-dist: dist-test package-test ## Test the output of `make dist` under qemu and, as root, under systemd
 
 dist-test: toolchain oracle
 	ARM64_BIN=$(ARM64) BOARDS="$$(cross/emulate.sh release $(BOARDS))" $(TEST) --test tests -- --nocapture e2e::boards:: interchange::system_cross_ \
 		$(if $(filter aarch64,$(BOARDS)),,--skip erratum::)
 package-test: oracle
 	package/try.sh $(TARGET_DIR)/dist/bramble_*_$$(dpkg --print-architecture).deb
-recovery-test: $(if $(KUBE_BIN),,oracle-kube)
-	package/try-recovery.sh $(TARGET_DIR)/dist/bramble_*_$$(dpkg --print-architecture).deb

@@ -58,8 +58,8 @@ test-board: $(if $(AT),,arm64) ## Install the ARM64 package on an emulated board
 test-kubeadm: $(if $(AT),,static-dev) ## Run the image on one node with real kubeadm, kubelet and containerd; needs root
 	tests/kubeadm/run.sh $(or $(AT),$(STATIC_DEV)) init objects undo snapshot power-cut
 
-test-lab: TASKS = quick-start upgrade new-card grow read-only-card
-test-lab: $(if $(AT),,static-dev) ## Upgrade a board under real systemd, give it a new card, and grow it to a cluster over ssh; needs root
+test-lab: TASKS = quick-start upgrade grow read-only-card
+test-lab: $(if $(AT),,static-dev) ## Upgrade a board under real systemd, and grow it to a cluster over ssh; needs root
 	$(MAKE) --no-print-directory soak-lab AT=$(or $(AT),$(STATIC_DEV)) TASKS="$(TASKS)"
 
 SWITCH_SUITE = tests/lab/switch.sh $(TARGET_DIR)/switch/dist/*.deb $(SCENARIOS)
@@ -148,7 +148,7 @@ lab-package: $(if $(AT),,static)
 soak-lab: lab-package oracle last-package
 	tests/lab/run.sh $(LAB_DIR)/dist/*.deb $(LAST_PACKAGE) $(TASKS)
 soak-new-card: lab-package oracle last-package $(if $(KUBE_BIN),,oracle-kube)
-	RELEASED_DEB=$(LAST_PACKAGE) tests/lab/switch.sh $(LAB_DIR)/dist/*.deb $(or $(SCENARIOS),only-card card-with-volumes one-card-of-three all-cards)
+	RELEASED_DEB=$(LAST_PACKAGE) tests/lab/switch.sh $(LAB_DIR)/dist/*.deb $(or $(SCENARIOS),only-card card-with-bucket card-with-volumes one-card-of-three all-cards)
 soak-switch: switch-package oracle $(if $(KUBE_BIN),,oracle-kube)
 	tests/oracle/build.sh kine etcd35 etcd36
 	JOBS=$(SWITCH_JOBS) $(SWITCH_SUITE)

@@ -45,9 +45,9 @@ jobs:
             python3-pip default-jdk-headless maven npm postgresql age sqlite3
       - name: Install the tools from conda-forge
         run: |
-          "$CONDA/bin/conda" create -y -q -p "$RUNNER_TEMP/tools" --override-channels -c conda-forge cargo-deny seaweedfs rclone
+          "$CONDA/bin/conda" create -y -q -p "$RUNNER_TEMP/tools" --override-channels -c conda-forge cargo-deny seaweedfs
           bin=$RUNNER_TEMP/tools/bin
-          printf '%s\n' "CARGO_DENY=$bin/cargo-deny" "WEED=$bin/weed" "RCLONE=$bin/rclone" >>"$GITHUB_ENV"
+          printf '%s\n' "CARGO_DENY=$bin/cargo-deny" "WEED=$bin/weed" >>"$GITHUB_ENV"
       - name: Check the dependencies' licences and advisories
         run: make audit REQUIRE_ADVISORIES=1
       - name: Build and check the release

@@ -49,6 +49,11 @@ notes() {
     until_true "$1 notes $2" status_is "$1" "any(.findings[]; .id == \"$2\" and .severity == \"note\")"
 }
 
+# systemd keeps restarting the service, and during each attempt the status only says so.
+check_advises_restore() {
+    until_true "the status advises a restore" as_root pi1 sh -c 'bramble status 2>&1 | tee /dev/stderr | grep "run: sudo bramble restore"'
+}
+
 # Every member is healthy, is a voter of the same cluster, and holds the objects itself.
 check_healthy() {
     local board

@@ -16,7 +16,7 @@
 # - `move`, `k3s-rejected`: Gets new addresses for all boards; breaks k3s's TLS settings.
 # - `refill`, `token`: Restores onto one board, but only after k3s has filled its store and the power has failed; rotates k3s's
 #   token.
-# - `new-card`, `backups`: Restores under another host name and user id; boots without the backup disk.
+# - `backups`: Boots without the backup disk.
 # - `ssd`, `old-ssd`: Moves the store to an SSD, boots without it, and repeats the move on a new card.
 # - `reinstall`, `purge`: Removes the package; purges it with the store on the SSD, and on the card.
 # - `grow`, `client`: Grows again, naming the board with the data second; adds an application, and enables auth.
@@ -30,7 +30,7 @@
 # - `purge-member`, `remove-add`: Purges, removes and adds a member.
 # - `leave`: Moves the data to etcd.
 # - `k3s-released` to `k3s-grow`: Starts over with a k3s that the last release has switched from SQLite. Closes the store; loses the
-#   drop-in; reinstalls k3s, also with a fixed token, before a restore and as an agent; rotates a key; purges; moves to an SSD;
+#   drop-in; reinstalls k3s, also with a fixed token and as an agent; rotates a key; purges; moves to an SSD;
 #   starts afresh; grows.
 # - `ways-in`: Gets a Secret into a new card's store in each documented way. Another user then tries to read it.
 #
@@ -46,10 +46,10 @@ etcd_bin=$(realpath -m "${ETCD_BIN:-$here/../oracle/bin}")
 # The last release builds the first cluster. `refill` returns to one board, which `grow` makes a cluster again.
 # `k3s-released` starts over.
 sequence=(quick-start grow-released upgrade replace move k3s-rejected
-    refill token new-card backups ssd old-ssd reinstall purge
+    refill token backups ssd old-ssd reinstall purge
     grow read-only-card client forgotten-disk board-down revoke old-directory
     recover restore-cluster every-card-new laptop-lost purge-member remove-add leave
-    k3s-released k3s-close k3s-drop-in k3s-reinstall k3s-playbook k3s-rotation k3s-new-card k3s-agent k3s-purge k3s-ssd k3s-fresh k3s-grow
+    k3s-released k3s-close k3s-drop-in k3s-reinstall k3s-playbook k3s-rotation k3s-agent k3s-purge k3s-ssd k3s-fresh k3s-grow
     ways-in)
 # shellcheck source=package/container.sh
 . "$here/../../package/container.sh"

@@ -42,7 +42,7 @@ kube_bin=$(realpath -m "${KUBE_BIN:-$here/../oracle/bin}")
 all=(kill-sqlite manual rollback-sqlite rollback-etcd kill-etcd kill-rollback-sqlite kill-rollback-etcd
     servers-etcd35 servers-etcd36 servers-power-cuts servers-failures sqlite etcd quick-start
     undo undo-kills servers-dead-board servers-by-hand checklist from-etcd servers-etcd37 refusals fresh bloated)
-losses=(encrypted-loss only-card card-with-volumes one-card-of-three all-cards)
+losses=(encrypted-loss only-card card-with-bucket card-with-volumes one-card-of-three all-cards)
 # shellcheck source=package/container.sh
 . "$here/../../package/container.sh"
 # shellcheck source=tests/lab/owner.sh

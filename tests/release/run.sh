@@ -33,9 +33,8 @@ STEPS=(
     'released  2 tests,oracles           last-package'
     'boards    2 arm'
     'source    2 tests,oracles'
-    # These two cannot overlap, because their SeaweedFS servers have the same sockets in /tmp.
     'new-card  3 native,released'
-    'package   3 native,oracles'
+    'package   2 native,oracles'
     'lab       2 native,released'
     'host      2 arm,tests,oracles'
     'dist      1 arm'

@@ -87,7 +87,6 @@ check_schedule() {
     done
     ! grep -E '^(kube-stall|release-check-system):' "$box/trace" | grep -E ':.* release-.* release-|^kube-stall:.* release-' ||
         fail "the disk stall and the stage system should run alone"
-    ! grep -E ':.*-new-card.*-package( |$)' "$box/trace" || fail "the stages with a bucket should not overlap"
     schedule switch kube || fail "two stages should pass"
     ! grep dist- "$box/trace" || fail "switch and kube should need no release binary"
     ! schedule typo || fail "an unknown stage should be refused"

@@ -2,10 +2,12 @@
 
 use super::site::{BOARDS, Site};
 use super::start::{Start, wipe_card};
+use crate::support::fixtures;
 
 const SERVER: &str = "/var/lib/rancher/k3s/server";
 const KEY: &str = "/var/lib/rancher/k3s/server/cred/encryption-config.json";
 const CONFIG: &str = "/etc/rancher/k3s/config.yaml";
+const NODE_PASSWORD: &str = "/etc/rancher/node/password";
 const QUOTA: &str = "ETCD_QUOTA_BACKEND_BYTES=3000000000";
 
 /// The changes that an owner makes some time after the switch.
@@ -59,6 +61,43 @@ fn system_restore_brings_back_the_latest_description() {
         "grep node-ip {CONFIG}; test ! -e /etc/oidc.crt; ./k3s install --cluster-init=true"
     ));
     site.assert_has_reached("bramble");
+}
+
+/// The second new card also needs the writes that the first has saved under its own name.
+#[test]
+fn system_encrypted_backups_resume_under_another_name_and_user() {
+    const RESTORE: &str = "bramble restore /mnt/usb --identity key.txt";
+    let Some(mut site) = Start::Switched.boot() else { return };
+    let identity = fixtures::path("age-identity.txt");
+    site.boards.sh(&format!("enter pi1 'cat >key.txt' <'{}'", identity.display())).success();
+    site.ok(&format!("mkdir -p /etc/rancher/node; echo old >{NODE_PASSWORD}"));
+    site.ok("bramble backup /mnt/usb --recipient $(grep -om1 'age1.*' key.txt)");
+    for (name, user) in [("second", 998), ("third", 997)] {
+        wipe_card(&site, 1);
+        site.ok(&format!("echo bramble:x:{user}:{user}::/:/bin/false >/etc/passwd"));
+        site.ok(&format!("rm -f {NODE_PASSWORD}; echo ETCD_NAME={name} >/etc/default/bramble"));
+        site.ok("systemctl restart bramble");
+        let before = site.footprint();
+        assert_eq!(site.run("bramble restore /mnt/usb --yes").code, Some(1), "it has no key");
+        site.prints(
+            &format!("{RESTORE} --dry-run --no-files"),
+            &["token is missing or does not fit", "settings of `k3s switch", "Backups will resume"],
+        );
+        assert!(!site.ok(&format!("{RESTORE} --dry-run --no-resume")).contains("resume"));
+        assert_eq!(site.changes_since(&before), "");
+
+        site.ok(&format!("{RESTORE} --yes"));
+        let found = site.ok(&format!("cat {NODE_PASSWORD}; stat -c %u /mnt/usb/bramble"));
+        assert_eq!(found, format!("old\n{user}\n"));
+        site.ok("systemctl restart bramble; ./k3s install");
+        site.assert_has_reached("bramble");
+        site.write();
+        site.prints("bramble backup", &[&format!("/mnt/usb/bramble/{name}-"), ".db.gz.age"]);
+        site.prints(
+            "bramble snapshot files /mnt/usb --identity key.txt",
+            &["server/token", NODE_PASSWORD],
+        );
+    }
 }
 
 #[test]

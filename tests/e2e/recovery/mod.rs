@@ -1,11 +1,10 @@
 //! `bramble restore`, `backup` and `disk` on a board in namespaces. `package/try.sh` and
-//! `package/try-recovery.sh` run them under the real systemd.
+//! `tests/lab` run them under the real systemd.
 
 mod backup;
 mod disk;
 mod interrupted;
 mod log;
-mod new_card;
 mod restore;
 // LMDB's layout depends on the word size, and the fixtures are from a 64-bit binary.
 #[cfg(target_pointer_width = "64")]

@@ -58,32 +58,6 @@ task_backups() {
     check_healthy
 }
 
-# Only the backup disk survives. On the new card, the host has another name, and the backups' user id is taken.
-task_new_card() {
-    local uid password
-    uid=$(as_root pi1 stat -c %u /mnt/usb/bramble)
-    password=$(as_root pi1 cat /etc/rancher/node/password)
-    # After an upgrade, this turns the backup log on.
-    on pi1 'sudo bramble backup /mnt/usb'
-    create_objects only-in-log 10
-    await_backup_log pi1
-    flash pi1 raspberrypi
-    forget_host_key pi1
-    on pi1 "sudo useradd --system --uid $uid printer"
-    install_package pi1
-    mount_disk pi1 usb
-    changes_nothing on pi1 'sudo bramble restore /mnt/usb --dry-run'
-    answering y pi1 'sudo bramble restore /mnt/usb'
-    said 'and restore\? \[y/N\]'
-    said 'Starting bramble.service'
-    check_token pi1
-    [ "$(as_root pi1 cat /etc/rancher/node/password)" = "$password" ] || fail "the node's password should be back"
-    said 'node-name: pi1'
-    follow_installer pi1
-    check_healthy
-    check_backs_up pi1 /mnt/usb/bramble
-}
-
 # k3s fills a new card's store before the owner thinks of restoring, and a power cut then raises its revision above the
 # backup's. That needs a store whose revision no restore has raised yet.
 task_refill() {

@@ -14,6 +14,7 @@
 # The scenarios:
 # - `only-card`: The backups are on a disk. The owner runs `restore`; after the second loss, first `backup`, as the status advises.
 #   That makes 4 commands, then 5, and 1 question. `encrypted-loss` is the first loss alone, without an upgrade.
+# - `card-with-bucket`: That first loss, with the backups in a bucket.
 # - `card-with-volumes`: The disk also has the last release's repository of the volumes. The owner runs `restore`, once, on a host
 #   with another name.
 # - `one-card-of-three`: The backups are in a bucket. The owner runs `ssh-keygen -R` and `cluster replace`. The second loss includes
@@ -139,11 +140,16 @@ set_up_switched() {
     (($# == 1)) || on laptop 'bramble cluster sync --ssh'
 }
 
+# Makes a directory of the bucket the destination.
+use_bucket() {
+    [ -d "$box/seaweedfs" ] || serve_bucket $BUCKET_SECRET
+    destination="s3://backups/$scenario?endpoint=http://$HOST_ADDRESS:$BUCKET_PORT&credentials-file=/root/s3"
+}
+
 # To save nine starts of kube-apiserver, three servers get it only with the first round of changes.
 set_up_switched_cluster() {
     local board
-    [ -d "$box/seaweedfs" ] || serve_bucket $BUCKET_SECRET
-    destination="s3://backups/$scenario?endpoint=http://$HOST_ADDRESS:$BUCKET_PORT&credentials-file=/root/s3"
+    use_bucket
     package=released
     set_up_switched "${SERVERS[@]}"
     for board in "${SERVERS[@]}"; do
@@ -251,6 +257,11 @@ lose_cards() {
     for board; do
         record_configuration "$board"
     done
+    lose_recorded_cards "$@"
+}
+
+# lose_recorded_cards BOARD...: the same after `record_configuration`.
+lose_recorded_cards() {
     cut_power "$@"
     commands=0
     : >"$box/printed"
@@ -402,14 +413,14 @@ restore_on() {
 # The differences between cards with different host names.
 RENAMED='^. (/etc/hostname: holds |/etc/hosts: holds 127.0.1.1 |bramble.service: .* ETCD_NAME=)'
 
-# The new card has the image's default host name.
-scenario_encrypted_loss() {
-    rm -f "$box/state/usb.disk"
-    destination=/mnt/usb
+# The new card has the image's default host name. The last key is written after the last change that causes a full backup.
+lose_only_card() {
     set_up_switched pi1
 
     change_servers harden_and_upgrade
     edit_during_inspection
+    write_key
+    await_backup_log pi1
     lose_cards pi1
     flash pi1 raspberrypi
     install_package pi1
@@ -422,13 +433,32 @@ scenario_encrypted_loss() {
     check_survives_power_cut
 }
 
-# After the second loss, the owner first follows the advice of the new card's status, which chooses a destination.
+scenario_encrypted_loss() {
+    rm -f "$box/state/usb.disk"
+    destination=/mnt/usb
+    lose_only_card
+}
+
+scenario_card_with_bucket() {
+    package=current
+    use_bucket
+    lose_only_card
+    as_root pi1 sh -c 'systemctl cat bramble && systemctl show bramble && { cat /proc/[0-9]*/cmdline || true; }' >"$box/visible"
+    ! grep -aq $BUCKET_SECRET "$box/visible" || fail "the bucket's key should be in no unit or command line"
+}
+
+# The second card corrupts the WAL before it dies. The owner then first follows the advice of the new card's status, which chooses
+# a destination.
 scenario_only_card() {
     package=released
     scenario_encrypted_loss
 
     change_servers edit_policy_and_upgrade
-    lose_cards pi1
+    record_configuration pi1
+    as_root pi1 sh -ec "find /var/lib/bramble/member/wal -name '*.wal' -exec shred --exact --iterations=1 {} +
+        systemctl kill --kill-whom=main --signal=KILL bramble"
+    check_advises_restore
+    lose_recorded_cards pi1
     new_cards pi1
     attach_destination pi1
     counted pi1 'sudo bramble backup /mnt/usb'

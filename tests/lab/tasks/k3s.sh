@@ -152,38 +152,6 @@ task_k3s_rotation() {
     until_true "the backups carry the new token" as_root pi1 grep -q server:rotated /var/lib/bramble/member.files
 }
 
-# systemd keeps restarting the service, and during each attempt the status only says so.
-check_advises_restore() {
-    until_true "the status advises a restore" as_root pi1 sh -c 'bramble status 2>&1 | tee /dev/stderr | grep "run: sudo bramble restore"'
-}
-
-# The old card corrupts the WAL before it is replaced.
-replace_card() {
-    check_backs_up pi1 /mnt/usb/bramble
-    on pi1 "sudo find /var/lib/bramble/member/wal -name '*.wal' -exec shred --exact --iterations=1 {} +
-        sudo systemctl kill --kill-whom=main --signal=KILL bramble"
-    check_advises_restore
-    set_up pi1
-    mount_disk pi1 usb
-}
-
-# The first new card follows the manual. On the second, k3s is installed before the restore, and without its flag.
-task_k3s_new_card() {
-    replace_card
-    on pi1 'sudo bramble restore /mnt/usb --no-files --dry-run'
-    said 'settings of .k3s switch'
-    rehearsed pi1 'sudo bramble restore /mnt/usb --yes'
-    reinstall_k3s pi1
-    has_file pi1 /etc/rancher/k3s/config.yaml 'kube-scheduler-arg: [v=2]'
-    check_closed
-    replace_card
-    on pi1 'sudo k3s install; sudo bramble restore /mnt/usb --yes; sudo systemctl restart k3s'
-    said 'sudo bramble k3s switch --continue'
-    reinstall_k3s pi1
-    on pi1 'sudo bramble k3s switch --continue --yes'
-    check_closed
-}
-
 task_k3s_agent() {
     fails pi1 'sudo k3s uninstall; sudo bramble k3s switch --yes; sudo k3s install agent' failed
     page_reports agent
