@@ -133,11 +133,11 @@ serves_with_tls || fail "the new cluster should have its data after a restart"
 echo "ok: a new cluster replaces the package's unused store"
 
 inside dpkg -P bramble >/dev/null
-! inside test -e /etc/bramble-cluster || fail "a purge should leave no keys"
-! inside test -e /var/lib/private/bramble || fail "a purge should leave no store"
-! inside test -e /etc/default/bramble || fail "a purge should leave no settings"
-! inside test -e /usr/bin/bramble || fail "a purge should leave no program"
-! inside test -e /etc/bramble-backup || fail "a purge should leave no backup settings"
+inside test ! -e /etc/bramble-cluster || fail "a purge should leave no keys"
+inside test ! -e /var/lib/private/bramble || fail "a purge should leave no store"
+inside test ! -e /etc/default/bramble || fail "a purge should leave no settings"
+inside test ! -e /usr/bin/bramble || fail "a purge should leave no program"
+inside test ! -e /etc/bramble-backup || fail "a purge should leave no backup settings"
 inside sh -c 'ls /var/lib/bramble-backups/*.db.gz' >/dev/null || fail "a purge should keep the backups"
 echo "ok: a purge keeps only the backups"
 

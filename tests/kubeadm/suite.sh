@@ -30,7 +30,9 @@ expect() {
 }
 
 refute() {
-    ! grep -E -e "$3" <<<"$2" || fail "$1: found /$3/"
+    local status=0
+    grep -E -e "$3" <<<"$2" || status=$?
+    ((status == 1)) || fail "$1: found /$3/, or the pattern is invalid"
     ok "$1"
 }
 

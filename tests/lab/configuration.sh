@@ -80,7 +80,9 @@ check_configuration() {
     await_inspection "$1"
     configuration "$1" >"$box/configuration"
     diff "$box/$1.configuration" "$box/configuration" | grep '^[<>]' >"$box/differences" || true
-    ! grep -Ev -f <(printf '%s\n' "${JUSTIFIED_DIFFERENCES[@]}" "${@:2}") "$box/differences" | tee "$box/output" ||
-        fail_with_output "the new card of $1 should have the old card's configuration"
+    # grep exits with 1 if it selects no line, and with 2 if a pattern is invalid.
+    grep -Ev -f <(printf '%s\n' "${JUSTIFIED_DIFFERENCES[@]}" "${@:2}") "$box/differences" >"$box/output" || (($? == 1))
+    cat "$box/output"
+    [ ! -s "$box/output" ] || fail_with_output "the new card of $1 should have the old card's configuration"
     echo "ok: the $(wc -l <"$box/configuration") lines of $1's configuration have only justified differences"
 }

@@ -59,7 +59,7 @@ fn system_members_of_a_cluster_get_no_mount_option() {
         let output = site.ok(command);
         assert!(!output.contains("lazytime"), "{output}");
         site.on_all(
-            "! grep -rE 'bramble-(lazytime|commit)|RELAXED' /etc/systemd/system/bramble.service.d",
+            "! grep -qrE 'bramble-(lazytime|commit)|RELAXED' /etc/systemd/system/bramble.service.d",
         );
     }
 }

@@ -104,7 +104,7 @@ fn system_new_card_waits_for_the_identity_instead_of_taking_older_settings() {
     assert_is_customised(&site, 2);
     site.run_on(
         2,
-        "grep 10.79.0.2 /etc/rancher/k3s/config.yaml; ! grep -rs AGE-SECRET /etc /var/lib /root",
+        "grep 10.79.0.2 /etc/rancher/k3s/config.yaml; ! grep -qrs AGE-SECRET /etc /var/lib /root",
     )
     .success();
 }

@@ -69,7 +69,7 @@ fn system_copy_of_k3s_database_directory_restores_the_cluster() {
     let Some(mut site) = Start::Switched.boot() else { return };
     let file = format!("{DB}/bramble-backup.db.gz");
     assert_eq!(site.ok(&format!("stat -c %u:%a {file}")), "0:600\n");
-    site.ok(&format!("! grep -q throwaway {file}"));
+    assert_eq!(site.run(&format!("grep -q throwaway {file}")).code, Some(1));
     site.ok("grep -q throwaway /var/lib/bramble-backups/*.db.gz");
 
     // A change of the destination takes a backup, which the timer's next run follows.

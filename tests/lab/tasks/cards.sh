@@ -381,7 +381,8 @@ check_recovered() {
     check_keys
     check_status
     check_reaches_destination "$1"
-    ! as_root "$1" journalctl --unit='bramble*' | grep -Ff "$box/secrets" || fail "no secret should be logged"
+    as_root "$1" journalctl --unit='bramble*' >"$box/logged"
+    ! grep -aFf "$box/secrets" "$box/logged" || fail "no secret should be logged"
     [ "$(kubectl -n kube-system get secrets -o name | grep -c node-password)" = ${#members[@]} ] || fail "each node should keep its name"
     check_configuration "$@"
 }
@@ -535,7 +536,8 @@ scenario_one_card_of_three() {
     # Only a board's own backups have its own settings and its node's password. Without them, it must not get another board's.
     lose_cards pi2
     weed_shell "$(weed_shell "fs.ls /buckets/backups/$scenario" | grep -o 'pi2-.*' | sed "s|^|fs.rm -r /buckets/backups/$scenario/|")" >/dev/null
-    ! as_root pi1 bramble snapshot list "$destination" | grep pi2- || fail "the backups of pi2 should be gone"
+    as_root pi1 bramble snapshot list "$destination" >"$box/listed"
+    ! grep pi2- "$box/listed" || fail "the backups of pi2 should be gone"
     replace_member pi2 pi3
     printed 'left out.*bind-address'
     printed "no backup with this board's own settings"

@@ -163,7 +163,10 @@ fn system_own_settings_are_kept() {
     // The fifth call of systemctl is the restart, after all files are written.
     boards.on(1, "echo 6 >/run/interrupt").success();
     assert_ne!(boards.install(1).code, Some(0));
-    boards.on(1, "! grep ALLOWED_HOSTNAME /etc/bramble-cluster/bramble.env").success();
+    assert_eq!(
+        boards.on(1, "grep ALLOWED_HOSTNAME /etc/bramble-cluster/bramble.env").code,
+        Some(1)
+    );
     assert!(boards.install(1).success().contains("Restarting the member for its new settings"));
     assert!(!boards.install(1).success().contains("Restarting"));
 }

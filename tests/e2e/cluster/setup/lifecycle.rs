@@ -185,7 +185,7 @@ fn soak_new_keys_and_removals_cost_no_quorum() {
     for _ in 0..2 {
         boards.sh("bramble cluster remove pi1 --ssh").success();
     }
-    boards.on(3, "! grep -w pi1 /etc/bramble-cluster/revoked.txt").success();
+    assert_eq!(boards.on(3, "grep -w pi1 /etc/bramble-cluster/revoked.txt").code, Some(1));
     assert_eq!(boards.voters(3), ["pi3"]);
     assert_ne!(boards.sh("bramble cluster remove pi3 --ssh").code, Some(0));
     boards.readdress(&[(3, "10.80.0.3")]);
