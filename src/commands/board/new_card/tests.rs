@@ -1,4 +1,8 @@
-//! Runs the decision over all combinations of its facts. `tests/e2e/operation` takes the steps.
+//! Runs the decision over combinations of its facts. `tests/e2e/operation` takes the steps.
+//!
+//! The full product of the backups' and the server's facts has billions of cases. So each half
+//! takes all its values beside a few of the other. The halves meet in the decision about the
+//! volumes, and those few cover both sides of it.
 
 use std::collections::BTreeSet;
 
@@ -120,32 +124,85 @@ fn server(d: &mut Digits) -> ServerState {
         has_node_password: d.flag(),
         missing_inputs: d.pick([vec![], vec![String::new()]]),
         k3s_files: Ok(FileSet { has_settings: true, ..FileSet::default() }),
-        can_fill_volumes: true,
+        can_fill_volumes: d.flag(),
         ..ServerState::of(Description { k3s: record, files, ..Description::default() })
     }
 }
 
-/// Pairs the values of the two halves, which do not depend on each other.
 #[test]
-fn keys_encryption_and_exit_code_hold_for_all_facts() {
-    let all_backups = all(backups);
+fn plan_holds_for_all_backups_of_a_new_card() {
     let servers = all(server);
-    assert!(servers.len() >= all_backups.len() && all_backups.len() > 5000);
-    for arrival in arrivals() {
-        for (server, backups) in servers.iter().zip(all_backups.iter().cycle()) {
-            let facts = CardFacts {
-                arrival: arrival.clone(),
+    let is_new_card = |server: &&ServerState| {
+        let k3s = server.k3s.as_ref().unwrap();
+        let is_empty = k3s.role == Role::Absent && matches!(k3s.datastore, Datastore::None);
+        is_empty && server.description.k3s.is_some() && server.tokens.carried.is_some()
+    };
+    let new_cards = [false, true].map(|can_fill| {
+        let mut cards = servers.iter().filter(is_new_card);
+        cards.find(|server| server.can_fill_volumes == can_fill).unwrap().clone()
+    });
+    check_all_pairs(&all(backups), &new_cards);
+}
+
+#[test]
+fn plan_holds_for_all_servers_with_and_without_a_destination() {
+    let states = all(backups);
+    let first = |is_wanted: fn(&BackupPlace) -> bool| {
+        states.iter().find(|state| is_wanted(&state.earlier.place)).unwrap().clone()
+    };
+    let found = first(|place| matches!(place, BackupPlace::Found { is_encrypted: false, .. }));
+    let unusable = first(|place| matches!(place, BackupPlace::Unusable(..)));
+    check_all_pairs(&[found, unusable], &all(server));
+}
+
+/// Checks every property of the plan for each pair and each arrival.
+fn check_all_pairs(states: &[BackupState], servers: &[ServerState]) {
+    let arrivals = arrivals();
+    // For each plan that awaits the volumes, whether it also fills them.
+    let mut outcomes = BTreeSet::new();
+    for backups in states {
+        for server in servers {
+            let mut facts = CardFacts {
+                arrival: Arrival::default(),
                 backups: backups.clone(),
                 server: server.clone(),
             };
-            let plan = decide(&facts).unwrap();
-            let case = (&arrival, backups, &server.k3s, &server.missing_inputs);
-            assert!(returns_no_replaced_key(backups, &plan), "{case:?}");
-            assert!(sends_no_plain_backup(&facts, &plan), "{case:?}");
-            assert!(allows_plain_keys_only_as_chosen(backups, &plan), "{case:?}");
-            assert!(!plan.obstacles.is_empty() || misses_nothing(&facts, &plan), "{case:?}");
+            for arrival in &arrivals {
+                facts.arrival = arrival.clone();
+                let plan = decide(&facts).unwrap();
+                let case = (
+                    arrival,
+                    backups,
+                    &server.k3s,
+                    &server.missing_inputs,
+                    server.can_fill_volumes,
+                );
+                assert!(returns_no_replaced_key(backups, &plan), "{case:?}");
+                assert!(sends_no_plain_backup(&facts, &plan), "{case:?}");
+                assert!(allows_plain_keys_only_as_chosen(backups, &plan), "{case:?}");
+                assert!(!plan.obstacles.is_empty() || misses_nothing(&facts, &plan), "{case:?}");
+                let fills = has(&plan, &|step| matches!(step, CardStep::FillVolumes));
+                assert_eq!(fills, should_fill_volumes(&facts, &plan), "{case:?}");
+                if has(&plan, &|step| matches!(step, CardStep::AwaitVolumes)) {
+                    outcomes.insert(fills);
+                }
+            }
         }
     }
+    assert_eq!(outcomes, BTreeSet::from([false, true]));
+}
+
+/// A restore or a join fills the awaited volumes if the card is ready for them, and if its backups
+/// go to the destination that has their repository.
+fn should_fill_volumes(
+    CardFacts { arrival, backups, server }: &CardFacts,
+    plan: &CardPlan,
+) -> bool {
+    let awaits_volumes = has(plan, &|step| matches!(step, CardStep::AwaitVolumes));
+    let has_destination = has(plan, &|step| matches!(step, CardStep::ResumeBackups(..)))
+        || matches!(backups.earlier.place, BackupPlace::Chosen(Some(_)));
+    let is_restore_or_join = matches!(arrival, Arrival::Restore { .. } | Arrival::Join(_));
+    awaits_volumes && is_restore_or_join && server.can_fill_volumes && has_destination
 }
 
 /// A key is the card's own, the one that the owner has shown, or the only one that the store has.
