@@ -11,6 +11,11 @@
 //! interval of an idle Bramble's checkpoints. A backup is measured likewise, and counted twice a
 //! day.
 //!
+//! With `--wal-page-size=16384`, and with relaxed durability, Bramble's WAL can still be growing to
+//! its final number of segments during the count. A member pays for those files once, so the size
+//! by which they have grown is subtracted from the bytes and the pages, and is recorded as
+//! `wal_growth_kb`. A file that replaces a removed one still counts.
+//!
 //! # Loads
 //!
 //! The simulated load makes about 102 writes a minute. A long-running member reuses its WAL
@@ -25,9 +30,6 @@
 //!
 //! # Biases
 //!
-//! - With `--wal-page-size=16384`, and with relaxed durability, the WAL can create its last segment
-//!   after the count starts. That one-time cost adds 0.40 GB a day to a row of 15 minutes, and half
-//!   as much to one of 30.
 //! - A `sync` by any program on the machine adds a journal commit to every row, so run nothing that
 //!   calls it. Other jobs may run, because no speed is measured.
 //! - Only `lazytime` depends on the kernel. With `noatime` alone or with `commit=30`, Linux 6.12
@@ -53,6 +55,7 @@ pub mod switch;
 mod writeback;
 
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use bramble::pb::etcdserverpb::DefragmentRequest;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -71,6 +74,7 @@ use crate::support::measure::slow_volume::{FLASH_PAGE_BYTES, SlowVolume};
 use crate::support::measure::{Figures, env_number, wanted};
 use crate::support::process::Memory;
 use crate::support::server::Builder;
+use crate::support::wait::until;
 
 /// The benchmark's name.
 pub const NAME: &str = "wear";
@@ -277,6 +281,8 @@ struct Counters {
 struct Window {
     start: Counters,
     end: Counters,
+    /// The bytes by which the WAL's preallocated files have grown in between.
+    wal_growth: u64,
     /// The intended duration.
     length: Duration,
     took: Duration,
@@ -394,14 +400,36 @@ impl Instance {
         self.counters()
     }
 
+    /// The total size of the segments and spares of Bramble's WAL, in bytes. 0 for other stores.
+    fn preallocated_wal_bytes(&self) -> u64 {
+        if self.store != Store::Bramble {
+            return 0;
+        }
+        let dir = self.server.data_dir().join("member/wal");
+        let total = || -> io::Result<u64> {
+            let mut bytes = 0;
+            for entry in fs::read_dir(&dir)? {
+                let path = entry?.path();
+                if path.extension().is_some_and(|kind| kind == "wal" || kind == "spare") {
+                    bytes += fs::metadata(path)?.len();
+                }
+            }
+            Ok(bytes)
+        };
+        // The server may rename a file during the listing.
+        until("a listing of the WAL", || total().ok())
+    }
+
     /// Counts the device's writes for `length`.
     fn count(&self, length: Duration) -> Window {
+        let wal_bytes = self.preallocated_wal_bytes();
         let start = self.counters();
         let started = Instant::now();
         std::thread::sleep(length);
         Window {
             start,
             end: self.counters(),
+            wal_growth: self.preallocated_wal_bytes().saturating_sub(wal_bytes),
             length,
             took: started.elapsed(),
             memory: Memory::of(&self.server),
@@ -411,7 +439,9 @@ impl Instance {
     /// Measures a backup and a clean shutdown, and extrapolates them and `window` to a day. The
     /// load must have ended.
     fn finish(mut self, window: &Window) -> Figures {
-        let Window { start, end, length, took, memory } = *window;
+        let Window { start, mut end, wal_growth, length, took, memory } = *window;
+        end.bytes -= wal_growth;
+        end.pages -= wal_growth / FLASH_PAGE_BYTES;
         let before_backup = self.synced_counters();
         if self.has_backups {
             back_up(&self.server);
@@ -440,6 +470,7 @@ impl Instance {
             ("page_gb_per_day", pages * FLASH_PAGE_BYTES as f64 / 1e9),
             ("shutdown_kb", (stopped.bytes - running.bytes) as f64 / 1e3),
             ("backup_kb", (running.bytes - before_backup.bytes) as f64 / 1e3),
+            ("wal_growth_kb", wal_growth as f64 / 1e3),
             ("rss_mb", memory.resident as f64 / 1e6),
             ("anonymous_mb", memory.anonymous as f64 / 1e6),
             ("minutes", length.as_secs_f64() / 60.0),
