@@ -1,6 +1,5 @@
 # The optimised binaries, the release, and its checks. CONTRIBUTING.md has the steps of a release.
 
-RELEASE = $(TARGET_DIR)/release/bramble
 # The static build for this machine, as packages install it.
 STATIC_TARGET = $(shell uname -m)-unknown-linux-musl
 STATIC = $(TARGET_DIR)/$(STATIC_TARGET)/release/bramble
@@ -38,7 +37,7 @@ test-install: ## Test install.sh against a server on loopback; needs dpkg, pytho
 	tests/install/run.sh
 
 # Each stage is a target that also runs alone. With CI set, a check that lacks a prerequisite fails.
-ALL_STAGES = dist source boards host package system lab new-card switch manual kube
+ALL_STAGES = dist source boards host package system lab new-card switch manual kube suites podman
 release-check $(addprefix release-check-,$(ALL_STAGES)): export CI = true
 
 STAGES = $(if $(SINCE),$$(tests/release/select.sh '$(SINCE)' $(ALL_STAGES)),$(ALL_STAGES))
@@ -63,9 +62,7 @@ release-prerequisites:
 	@test -z "$(AT)" || { echo "make release-check builds its own binaries: remove AT"; exit 1; }
 
 release-check-dist: release-prerequisites test-install dist
-# This stage takes the gated suites that have no stage of their own.
-release-check-source: release-prerequisites
-	$(MAKE) $(addprefix soak-,$(filter-out $(ALL_STAGES),$(RELEASE_SUITES)))
+release-check-source: release-prerequisites soak-clients soak-guards
 release-check-boards: release-prerequisites dist
 	$(BOARD_SUITE) bookworm-small power-cut restore armv6
 release-check-host: release-prerequisites dist dist-test
@@ -81,6 +78,10 @@ release-check-switch: export EXCEPT = from-etcd servers-etcd37
 release-check-manual: SCENARIOS = manual undo undo-kills quick-start checklist
 release-check-switch release-check-manual: release-prerequisites soak-switch
 release-check-kube: release-prerequisites soak-kube
+release-check-suites: release-prerequisites dist
+	$(MAKE) --keep-going $(addprefix short-,$(SHORT_SUITES)) soak-health soak-tls soak-registry AT=$(STATIC)
+release-check-podman: release-prerequisites dist soak-cross
+	$(MAKE) soak-podman AT=$(STATIC)
 
 test-dist: dist-test package-test ## Test the output of `make dist` under qemu and, as root, under systemd
 

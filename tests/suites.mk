@@ -73,19 +73,37 @@ test-manual: switch-package oracle $(if $(KUBE_BIN),,oracle-kube) ## Run the cod
 	$(SWITCH_SUITE)
 
 # Long suites, by their gate. `make release-check` runs these whole,
-RELEASE_SUITES := clients guards lab new-card switch kube
-# it or CI runs a part of these,
+RELEASE_SUITES := clients guards lab new-card switch kube health tls registry cross podman
+# makes a short run of these, with the settings below,
+SHORT_SUITES := sim diff crash crash-disk power-cut linear chaos hostile limits kube-load migrate setup ageing volumes
+# and runs some scenarios of these.
 PARTLY_GATED_SUITES := kubeadm board
-# and only the release checklist in CONTRIBUTING.md asks for these.
-MANUAL_SUITES := sim diff crash crash-disk power-cut linear chaos hostile limits kube-load migrate setup health tls registry ageing \
-	volumes cross podman
-SUITES := $(RELEASE_SUITES) $(PARTLY_GATED_SUITES) $(MANUAL_SUITES)
-LIST_SUITES = printf '%s\n' "SUITE is one of:" "  in release-check: $(RELEASE_SUITES)" \
-	"  partly in CI or release-check: $(PARTLY_GATED_SUITES)" "  manual: $(MANUAL_SUITES)"
+SUITES := $(RELEASE_SUITES) $(SHORT_SUITES) $(PARTLY_GATED_SUITES)
+LIST_SUITES = printf '%s\n' "SUITE is one of:" "  whole in release-check: $(RELEASE_SUITES)" \
+	"  shortened in release-check: $(SHORT_SUITES) $(PARTLY_GATED_SUITES)"
 
-# SEED selects the first random run; N, SEEDS, RUNS or MINUTES sets the length.
+short-sim: SHORT = SEEDS=300
+short-diff: SHORT = N=10000
+short-crash: SHORT = N=40
+short-crash-disk: SHORT = RUNS=100 EACH_IO_STEP=29 DAMAGED_STEP=37 DAMAGE_CASES=5 SKIP=all_power_cuts
+short-power-cut: SHORT = N=30
+short-linear short-migrate: SHORT = N=1
+short-chaos: SHORT = N=2
+short-hostile: SHORT = SKIP="::short:: ::full::"
+short-limits: SHORT = SKIP="::disk:: ::sizes::"
+short-kube-load: SHORT = MINUTES=2
+short-setup: SHORT = SKIP=every_kill_point
+short-ageing: SHORT = N=500000
+short-volumes: SHORT = N=5
+$(addprefix short-,$(SHORT_SUITES)): short-%:
+	$(MAKE) --no-print-directory soak-$* $(SHORT)
+
+# SEED selects the first random run; N, SEEDS, RUNS or MINUTES sets the length. SKIP leaves out the tests with those words in their names.
 SEED ?= 1
-SOAK = SEED=$(SEED) $(TEST) --test tests -- --ignored --nocapture --test-threads=1
+SKIP_FLAGS = $(addprefix --skip=,$(SKIP))
+SOAK = SEED=$(SEED) $(TEST) --test tests -- --ignored --nocapture --test-threads=1 $(SKIP_FLAGS)
+# The binary of the suites that bound the server's memory or need its speed.
+OPTIMISED = BRAMBLE_BIN=$(abspath $(or $(AT),$(STATIC)))
 
 soak: ## Run a long suite: SUITE=sim, diff, crash, ... (without SUITE: list them)
 	@$(if $(filter $(SUITE),$(SUITES)),$(MAKE) --no-print-directory soak-$(SUITE),$(LIST_SUITES); test -z "$(SUITE)")
@@ -97,7 +115,7 @@ soak-diff: toolchain oracle
 soak-crash: toolchain
 	N=$(or $(N),500) $(SOAK) durability::crash::
 soak-crash-disk: toolchain
-	$(TEST) --lib -- --ignored --nocapture server::tests:: backend::tests::soak_
+	$(TEST) --lib -- --ignored --nocapture $(SKIP_FLAGS) server::tests:: backend::tests::soak_
 	env -u SEED RUNS=$(or $(RUNS),2000) $(TEST) --lib --test tests -- --nocapture mvcc::tests::randomized:: golden::lease::
 soak-power-cut: toolchain
 	N=$(or $(N),300) $(SOAK) durability::power_cut::
@@ -105,8 +123,8 @@ soak-linear: toolchain
 	N=$(or $(N),5) $(SOAK) durability::linearizability::
 soak-chaos: toolchain
 	N=$(or $(N),10) $(SOAK) e2e::cluster::chaos::
-soak-hostile soak-limits: soak-%: release oracle
-	BRAMBLE_BIN=$(RELEASE) $(TEST) --test tests -- --include-ignored --nocapture --test-threads=1 robustness::$*::
+soak-hostile soak-limits: soak-%: $(if $(AT),,static) oracle
+	$(OPTIMISED) $(TEST) --test tests -- --include-ignored --nocapture --test-threads=1 $(SKIP_FLAGS) robustness::$*::
 # `kube` and `switch` mostly wait, so they run several tests at a time. The test that stalls disks runs alone.
 KUBE_JOBS ?= 2
 SWITCH_JOBS ?= 3
@@ -116,16 +134,15 @@ soak-kube: toolchain oracle oracle-kube kube-stall
 	$(KUBE_SUITE) compat::kubernetes:: --skip switch:: --skip bad_card::
 kube-stall: toolchain oracle oracle-kube
 	$(KUBE_SUITE) compat::kubernetes::bad_card::
-soak-kube-load: release oracle
-	BRAMBLE_BIN=$(abspath $(or $(AT),$(RELEASE))) $(SOAK) compat::kubernetes_load::
+soak-kube-load: $(if $(AT),,static) oracle
+	$(OPTIMISED) $(SOAK) compat::kubernetes_load::
 soak-kubeadm: static oracle
 	tests/kubeadm/run.sh $(STATIC) $(SCENARIOS)
 soak-clients: toolchain
 	tests/compat/clients/install.sh $(TARGET_DIR)/clients
 	CLIENTS_DIR=$(TARGET_DIR)/clients $(SOAK) compat::clients::
-soak-migrate: toolchain oracle oracle-kube
-	tests/oracle/build.sh etcd34 etcd35 etcd36 kine
-	$(SOAK) e2e::etcd_directory:: $(addprefix e2e::migrate::,soak:: export:: moving::) compat::kubernetes::switch::
+soak-migrate: toolchain oracle oracle-sources $(if $(KUBE_BIN),,oracle-kube)
+	$(SOAK) e2e::etcd_directory:: $(addprefix e2e::migrate::,soak:: export:: moving:: bloated::) compat::kubernetes::switch::
 soak-setup: toolchain oracle
 	$(SOAK) e2e::cluster::setup:: e2e::operation::soak_
 soak-volumes: toolchain oracle
@@ -134,10 +151,10 @@ soak-health: toolchain oracle
 	$(SOAK) e2e::health::
 soak-tls: toolchain oracle
 	$(SOAK) e2e::serving::tls:: compat::certificates::
-soak-registry: release oracle
-	BRAMBLE_BIN=$(RELEASE) $(SOAK) e2e::commands::registry_scale::
-soak-ageing: static
-	BRAMBLE_BIN=$(STATIC) $(SOAK) robustness::ageing::
+soak-registry: $(if $(AT),,static) oracle
+	$(OPTIMISED) $(SOAK) e2e::commands::registry_scale::
+soak-ageing: $(if $(AT),,static)
+	$(OPTIMISED) $(SOAK) robustness::ageing::
 soak-board: arm64 arm32 $(RELEASED_PACKAGE)
 	RELEASED_PACKAGE=$(RELEASED_PACKAGE) $(BOARD_SUITE) $(SCENARIOS)
 # Concurrent suites need different directories.
@@ -149,8 +166,7 @@ soak-lab: lab-package oracle last-package
 	tests/lab/run.sh $(LAB_DIR)/dist/*.deb $(LAST_PACKAGE) $(TASKS)
 soak-new-card: lab-package oracle last-package $(if $(KUBE_BIN),,oracle-kube)
 	RELEASED_DEB=$(LAST_PACKAGE) tests/lab/switch.sh $(LAB_DIR)/dist/*.deb $(or $(SCENARIOS),only-card card-with-bucket card-with-volumes one-card-of-three all-cards)
-soak-switch: switch-package oracle $(if $(KUBE_BIN),,oracle-kube)
-	tests/oracle/build.sh kine etcd35 etcd36
+soak-switch: switch-package oracle oracle-sources $(if $(KUBE_BIN),,oracle-kube)
 	JOBS=$(SWITCH_JOBS) $(SWITCH_SUITE)
 # The suite preloads a library, which the static binary would ignore. `--examples` selects the features of the black-box tests' binary.
 switch-package: toolchain
@@ -197,7 +213,11 @@ oracle: toolchain-go
 oracle-kube: toolchain-go
 	tests/oracle/build.sh kube
 
+# The stores from which Bramble migrates.
+oracle-sources: toolchain-go
+	tests/oracle/build.sh etcd34 etcd35 etcd36 kine
+
 debian:
 	package/debian.sh
 
-.PHONY: $(addprefix soak-,$(SUITES))
+.PHONY: $(addprefix soak-,$(SUITES)) $(addprefix short-,$(SHORT_SUITES))

@@ -42,7 +42,7 @@ jobs:
           sudo apt-get update
           sudo apt-get install -y --no-install-recommends qemu-user libfaketime seccomp strace \
             qemu-system-arm cpio kmod debian-archive-keyring mmdebstrap systemd-container \
-            python3-pip default-jdk-headless maven npm postgresql age sqlite3
+            python3-pip default-jdk-headless maven npm postgresql age sqlite3 restic btrfs-progs podman runc
       - name: Install the tools from conda-forge
         run: |
           "$CONDA/bin/conda" create -y -q -p "$RUNNER_TEMP/tools" --override-channels -c conda-forge cargo-deny seaweedfs
