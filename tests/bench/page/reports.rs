@@ -41,6 +41,8 @@ const TABLES: &[(&str, &[&str], &[Quote])] = &[
         "cluster",
         BOTH,
         &[
+            ("Puts a second at the leader, 1 client", &["1 client at the leader"]),
+            ("The same at a follower", &["1 client at a follower"]),
             ("Puts a second at the leader, 1000 clients", &["1000 clients at the leader"]),
             ("A wiped member rejoins with 100 MB, s", &["wiped member"]),
         ],
