@@ -1,7 +1,7 @@
 //! Boards on which release b71f30b1 has run `k3s switch`: its drop-in, its journal and the
 //! converted store.
 
-use super::Board;
+use super::{Board, TOKEN};
 use crate::e2e::cluster::setup::boards::ERASE_CARD;
 use crate::support::fixtures;
 
