@@ -27,17 +27,6 @@ pub struct SnapshotStatus {
     pub version: String,
 }
 
-impl SnapshotStatus {
-    /// Reads the whole snapshot at `path`. Unlike etcdutl, this also checks the SHA-256 if there is
-    /// one.
-    ///
-    /// # Errors
-    /// If the file is unreadable, truncated, corrupt or of another format.
-    pub fn read(path: &Path, progress: Progress<'_>) -> Result<SnapshotStatus, Fault> {
-        Backup::inspect(path, &Identities::default(), progress, |backup| backup.status(progress))
-    }
-}
-
 impl Backup {
     /// Opens `path` for a command that only reads it, and runs `read`. An error of either step
     /// names the path.

@@ -83,19 +83,15 @@ fn run(config: &Config, discover: Discover) -> Result<(), Fault> {
     let timers: Arc<dyn Timers> = Arc::new(SystemTimers::new(host.clock.clone()));
     let Executors { peers: executor, clients: executors } = Executors::start()?;
     let budgets = ProcessBudgets::for_limit(config.memory_limit);
-    let members = ConnectionServer::with_budgets(
+    let members = ConnectionServer::new(
         Settings::for_peers(config),
         budgets.clone(),
         vec![executor.clone()],
         timers.clone(),
     );
     let acceptor = PeerAcceptor::new(sockets.peers, &members, executor.clone(), timers.clone());
-    let connection_server = ConnectionServer::with_budgets(
-        Settings::of(config),
-        budgets,
-        executors.clone(),
-        timers.clone(),
-    );
+    let connection_server =
+        ConnectionServer::new(Settings::of(config), budgets, executors.clone(), timers.clone());
     let monitors = connection_server.for_monitors();
     let metrics = Arc::new(MetricsEndpoints::default());
     for listener in sockets.metrics {

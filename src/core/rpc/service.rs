@@ -12,15 +12,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::Stream;
 use futures_util::stream::{self, BoxStream};
-use futures_util::{Stream, StreamExt};
 use http::{Request, Response};
 use smol::Executor;
 
 use super::intake::Intake;
 pub use super::route::{MethodId, Route};
 use super::stream::{MessageObserver, RequestStream, ResponseSender};
-use crate::grpc::metadata::{self, Metadata};
+use crate::grpc::metadata::Metadata;
 use crate::grpc::{Code, Status};
 use crate::http2::RequestHeaders;
 use crate::memory::Budget;
@@ -140,25 +140,6 @@ pub struct Call {
     pub lists: Arc<Budget>,
 }
 
-impl Call {
-    /// The first value of an ASCII metadata key (lower case).
-    pub fn text(&self, key: &str) -> Option<&str> {
-        std::str::from_utf8(self.head.get(key)?).ok()
-    }
-
-    /// The decoded first value of a binary metadata key, which ends in `-bin`. Fails if the value
-    /// is not base64.
-    pub fn binary(&self, key: &str) -> Option<Result<Vec<u8>, Status>> {
-        let value = self.head.get(key)?;
-        Some(metadata::decode_binary(value).ok_or_else(|| {
-            Status::new(
-                Code::Internal,
-                format!("malformed binary metadata in header {key:?}: illegal base64 data"),
-            )
-        }))
-    }
-}
-
 impl Metadata for RequestHeaders {
     fn get(&self, key: &str) -> Option<&[u8]> {
         RequestHeaders::get(self, key)
@@ -212,7 +193,7 @@ pub trait Endpoints: Send + Sync + 'static {
         self: Arc<Self>,
         peer: Arc<Peer>,
         request: Request<Bytes>,
-    ) -> BoxFuture<Response<Body>>;
+    ) -> BoxFuture<Response<Bytes>>;
 
     /// Whether the response to a request may be far larger than 16 KiB. Such a request waits while
     /// memory is scarce.
@@ -235,32 +216,6 @@ pub trait Endpoints: Send + Sync + 'static {
     /// dropped when the client goes away. Implement it together with [`Endpoints::is_exchange`].
     fn exchange(self: Arc<Self>, _exchange: Exchange) -> BoxFuture<Response<Payload>> {
         unreachable!("`is_exchange` selected a request that has no handler")
-    }
-}
-
-/// The body of an HTTP response.
-pub enum Body {
-    /// A body that is complete in memory.
-    Whole(Bytes),
-    /// A body that is sent chunk by chunk, for long or endless responses.
-    Pieces(Pin<Box<dyn Stream<Item = Bytes> + Send>>),
-}
-
-impl From<Bytes> for Body {
-    fn from(bytes: Bytes) -> Body {
-        Body::Whole(bytes)
-    }
-}
-
-impl From<String> for Body {
-    fn from(text: String) -> Body {
-        Body::Whole(text.into())
-    }
-}
-
-impl From<&'static str> for Body {
-    fn from(text: &'static str) -> Body {
-        Body::Whole(Bytes::from_static(text.as_bytes()))
     }
 }
 
@@ -319,11 +274,8 @@ pub enum Payload {
     Upgrade(Upgrade),
 }
 
-impl From<Body> for Payload {
-    fn from(body: Body) -> Payload {
-        match body {
-            Body::Whole(bytes) => Payload::Whole(bytes),
-            Body::Pieces(pieces) => Payload::Chunked(pieces.map(Ok).boxed()),
-        }
+impl From<Bytes> for Payload {
+    fn from(body: Bytes) -> Payload {
+        Payload::Whole(body)
     }
 }

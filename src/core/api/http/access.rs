@@ -14,11 +14,12 @@
 
 use std::net::IpAddr;
 
+use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version, header};
 
 use super::error;
 use crate::config::{Config, Scheme, Url};
-use crate::rpc::service::{Body, Peer};
+use crate::rpc::service::Peer;
 
 const ANY: &str = "*";
 
@@ -57,7 +58,7 @@ impl Access {
     }
 
     /// Returns the rejection if the request's host is not allowed.
-    pub fn reject_host<B>(&self, peer: &Peer, request: &Request<B>) -> Option<Response<Body>> {
+    pub fn reject_host<B>(&self, peer: &Peer, request: &Request<B>) -> Option<Response<Bytes>> {
         let is_exempt = match self.hosts {
             Hosts::Own(_) => {
                 request.headers().get(header::ORIGIN).is_none_or(|origin| self.lists(origin))
@@ -108,7 +109,7 @@ impl Access {
     /// Returns the rejection if a page of another origin has sent the request. CORS headers only
     /// keep such a page from reading the response: a browser sends a plain-text POST without asking
     /// first, and opens a WebSocket too (RFC 6455 §10.2).
-    pub fn reject_origin<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
+    pub fn reject_origin<B>(&self, request: &Request<B>) -> Option<Response<Bytes>> {
         let origin = request.headers().get(header::ORIGIN)?;
         let parts = origin.to_str().unwrap_or_default().split_once("://");
         let is_own = parts.is_some_and(|(_, own)| own == authority(request));

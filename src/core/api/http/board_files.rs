@@ -4,14 +4,14 @@
 use std::fs;
 use std::path::Path;
 
+use bytes::Bytes;
 use http::{Response, StatusCode};
 
 use super::{error, not_found, plain};
 use crate::config::{CLUSTER_DIR, CLUSTER_RECORD_FILES};
-use crate::rpc::service::Body;
 
 /// Responds with one of the files.
-pub(super) async fn serve(name: &str) -> Response<Body> {
+pub(super) async fn serve(name: &str) -> Response<Bytes> {
     let Some(name) = CLUSTER_RECORD_FILES.into_iter().find(|file| *file == name) else {
         return not_found();
     };

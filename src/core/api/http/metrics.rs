@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
@@ -14,7 +15,6 @@ use crate::config::{Config, ETCD_VERSION};
 use crate::metrics::text::{CONTENT_TYPE, Label, Text};
 use crate::metrics::{self, Counter, Gauge, process};
 use crate::pb::etcdserverpb::AlarmType;
-use crate::rpc::service::Body;
 use crate::server::{Figures, Handle, Health};
 
 static SCRAPES: Counter = Counter::new();
@@ -35,7 +35,7 @@ pub fn features(config: &Config) -> Vec<Feature> {
 }
 
 /// Serves a scrape. Any HTTP method is accepted, as in etcd.
-pub async fn serve(endpoints: &HttpEndpoints, headers: &HeaderMap) -> Response<Body> {
+pub async fn serve(endpoints: &HttpEndpoints, headers: &HeaderMap) -> Response<Bytes> {
     let _in_flight = SCRAPES_IN_FLIGHT.hold();
     let gzip = accepts_gzip(headers);
     let server = endpoints.server.clone();

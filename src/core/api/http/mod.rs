@@ -39,7 +39,7 @@ use crate::metrics::text::Text;
 use crate::net::BoxFuture;
 use crate::net::timers::Timers;
 use crate::pb::etcdserverpb::{AlarmMember, RangeRequest};
-use crate::rpc::service::{Body, Endpoints, Exchange, Payload, Peer};
+use crate::rpc::service::{Endpoints, Exchange, Payload, Peer};
 use crate::server::{Handle, Setup};
 use access::Access;
 use gateway::{Gateway, HeaderMetadata};
@@ -238,7 +238,7 @@ impl HttpEndpoints {
     }
 
     /// Applies access control and routes the paths that only client listeners have.
-    async fn route_client(&self, peer: &Peer, request: &Request<Bytes>) -> Response<Body> {
+    async fn route_client(&self, peer: &Peer, request: &Request<Bytes>) -> Response<Bytes> {
         let Some(access) = &self.access else { return self.route_common(peer, request).await };
         if let Some(rejection) = access.reject_host(peer, request) {
             return rejection;
@@ -273,7 +273,7 @@ impl HttpEndpoints {
     }
 
     /// Routes the paths that client and metrics listeners share.
-    async fn route_common(&self, peer: &Peer, request: &Request<Bytes>) -> Response<Body> {
+    async fn route_common(&self, peer: &Peer, request: &Request<Bytes>) -> Response<Bytes> {
         if let Some(redirect) = redirect::to_clean_path(request) {
             return redirect;
         }
@@ -306,7 +306,7 @@ impl Endpoints for HttpEndpoints {
         self: Arc<Self>,
         peer: Arc<Peer>,
         request: Request<Bytes>,
-    ) -> BoxFuture<Response<Body>> {
+    ) -> BoxFuture<Response<Bytes>> {
         Box::pin(async move { self.route_client(&peer, &request).await })
     }
 
@@ -336,7 +336,10 @@ fn path<B>(request: &Request<B>) -> Cow<'_, str> {
     query::unescape(request.uri().path(), false).unwrap_or(Cow::Borrowed(""))
 }
 
-fn only_get(request: &Request<Bytes>, handler: impl FnOnce() -> Response<Body>) -> Response<Body> {
+fn only_get(
+    request: &Request<Bytes>,
+    handler: impl FnOnce() -> Response<Bytes>,
+) -> Response<Bytes> {
     if request.method() == Method::GET { handler() } else { method_not_allowed() }
 }
 
@@ -347,10 +350,10 @@ fn respond(
     status: StatusCode,
     content_type: Option<&'static str>,
     body: impl Into<Bytes>,
-) -> Response<Body> {
+) -> Response<Bytes> {
     let body: Bytes = body.into();
     let length = HeaderValue::from(body.len());
-    let mut response = Response::new(Body::Whole(body));
+    let mut response = Response::new(body);
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_LENGTH, length);
@@ -361,7 +364,7 @@ fn respond(
 }
 
 /// Builds a plain-text response that browsers must not sniff as another type.
-fn plain(status: StatusCode, text: impl Into<Bytes>) -> Response<Body> {
+fn plain(status: StatusCode, text: impl Into<Bytes>) -> Response<Bytes> {
     let mut response = respond(status, Some(PLAIN_TEXT), text);
     response
         .headers_mut()
@@ -370,15 +373,15 @@ fn plain(status: StatusCode, text: impl Into<Bytes>) -> Response<Body> {
 }
 
 /// Builds an error response like Go's `http.Error`, which appends a newline.
-fn error(status: StatusCode, text: &str) -> Response<Body> {
+fn error(status: StatusCode, text: &str) -> Response<Bytes> {
     plain(status, format!("{text}\n"))
 }
 
-fn not_found() -> Response<Body> {
+fn not_found() -> Response<Bytes> {
     error(StatusCode::NOT_FOUND, "404 page not found")
 }
 
-fn method_not_allowed() -> Response<Body> {
+fn method_not_allowed() -> Response<Bytes> {
     let mut response = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
     response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET"));
     response

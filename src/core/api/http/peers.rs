@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::{error, only_get, path, plain, respond, starting, version};
 use crate::json;
 use crate::net::BoxFuture;
-use crate::rpc::service::{Body, Endpoints, Peer};
+use crate::rpc::service::{Endpoints, Peer};
 use crate::server::{Handle, Member, RelayPeers, WaitStatus, progress};
 
 /// The endpoints for `--listen-peer-urls`. Those listen before the server has started, and respond
@@ -41,7 +41,7 @@ impl PeerEndpoints {
 
     /// The client listeners stay silent meanwhile, because a gRPC client would send requests to any
     /// that completes a handshake.
-    fn respond_while_starting(&self, request: &Request<Bytes>) -> Response<Body> {
+    fn respond_while_starting(&self, request: &Request<Bytes>) -> Response<Bytes> {
         match (path(request).as_ref(), self.waiting.report()) {
             ("/status", _) => only_get(request, || starting::unavailable(&progress::current())),
             // A web page's DELETE has an `Origin`, also after DNS rebinding.
@@ -60,7 +60,7 @@ impl PeerEndpoints {
         }
     }
 
-    fn members(server: &Handle) -> Response<Body> {
+    fn members(server: &Handle) -> Response<Bytes> {
         let members = server.members();
         let members: Vec<MemberJson<'_>> = members.iter().map(MemberJson::of).collect();
         let mut response =
@@ -73,7 +73,11 @@ impl PeerEndpoints {
 }
 
 impl Endpoints for PeerEndpoints {
-    fn answer(self: Arc<Self>, _: Arc<Peer>, request: Request<Bytes>) -> BoxFuture<Response<Body>> {
+    fn answer(
+        self: Arc<Self>,
+        _: Arc<Peer>,
+        request: Request<Bytes>,
+    ) -> BoxFuture<Response<Bytes>> {
         Box::pin(async move {
             let Some(server) = self.server.get() else {
                 return self.respond_while_starting(&request);

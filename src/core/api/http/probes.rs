@@ -1,6 +1,7 @@
 //! Health probes: `/health`, `/livez` and `/readyz`. The last two also serve single checks, such as
 //! `/readyz/data_corruption`.
 
+use bytes::Bytes;
 use http::{Response, StatusCode};
 use serde::Serialize;
 
@@ -13,7 +14,6 @@ use crate::metrics::text::{Label, Text};
 use crate::metrics::{Counter, Gauge};
 use crate::net::timers::with_timeout;
 use crate::pb::etcdserverpb::AlarmType;
-use crate::rpc::service::Body;
 
 static HEALTHY: Counter = Counter::new();
 static UNHEALTHY: Counter = Counter::new();
@@ -26,7 +26,7 @@ struct Health<'a> {
 }
 
 /// The response of `/health`: a success, or a failure with this reason.
-pub(super) fn health_response(failure: Option<&str>) -> Response<Body> {
+pub(super) fn health_response(failure: Option<&str>) -> Response<Bytes> {
     match failure {
         None => respond(
             StatusCode::OK,
@@ -135,7 +135,7 @@ impl HttpEndpoints {
     /// `/health`: checks the alarms, the leader, the progress of writes and a read. `exclude` names
     /// alarms to ignore. `serializable=true` is for liveness probes, and skips the leader and the
     /// writes: a restart would repair neither.
-    pub(super) async fn health(&self, query: &Query<'_>) -> Response<Body> {
+    pub(super) async fn health(&self, query: &Query<'_>) -> Response<Bytes> {
         let serializable = query.first("serializable") == Some("true");
         match self.failure_reason(query, serializable).await {
             None => {
@@ -179,7 +179,7 @@ impl HttpEndpoints {
         probe: Probe,
         path: &str,
         query: &Query<'_>,
-    ) -> Response<Body> {
+    ) -> Response<Bytes> {
         let checks: Vec<Check> = match probe.only {
             Some(check) => vec![check],
             None => wanted(probe.list, path, query),

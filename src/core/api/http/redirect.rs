@@ -1,13 +1,13 @@
 //! Redirects paths with dot segments or doubled slashes to their clean form, as Go's `ServeMux`
 //! does before routing.
 
+use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 
 use super::respond;
-use crate::rpc::service::Body;
 
 /// Returns a redirect to the clean path, or `None` if the path is already clean.
-pub fn to_clean_path<B>(request: &Request<B>) -> Option<Response<Body>> {
+pub fn to_clean_path<B>(request: &Request<B>) -> Option<Response<Bytes>> {
     let path = request.uri().path();
     let clean = clean(path);
     if clean == path || request.method() == Method::CONNECT {
@@ -18,7 +18,7 @@ pub fn to_clean_path<B>(request: &Request<B>) -> Option<Response<Body>> {
 }
 
 /// Returns a redirect to `path` that keeps the query, or `None` if that makes no valid header.
-pub fn to_path<B>(request: &Request<B>, path: String) -> Option<Response<Body>> {
+pub fn to_path<B>(request: &Request<B>, path: String) -> Option<Response<Bytes>> {
     let location = match request.uri().query() {
         None | Some("") => path,
         Some(query) => format!("{path}?{query}"),
@@ -91,7 +91,7 @@ mod tests {
         let fetch = |method: &str, uri: &str| {
             let request = Request::builder().method(method).uri(uri).body(Bytes::new()).unwrap();
             to_clean_path(&request).map(|response| {
-                let Body::Whole(body) = response.body() else { panic!("a page comes whole") };
+                let body = response.body();
                 let location = response.headers()[header::LOCATION].to_str().unwrap().to_owned();
                 (response.status().as_u16(), location, String::from_utf8(body.to_vec()).unwrap())
             })

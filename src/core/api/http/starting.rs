@@ -11,7 +11,7 @@ use super::{HttpEndpoints, error, not_found, only_get, path, plain, query, respo
 use crate::metrics::process;
 use crate::metrics::text::{CONTENT_TYPE, Text};
 use crate::net::BoxFuture;
-use crate::rpc::service::{Body, Endpoints, Peer};
+use crate::rpc::service::{Endpoints, Peer};
 use crate::server::progress;
 
 /// The endpoints for `--listen-metrics-urls`. They describe the startup until
@@ -33,7 +33,7 @@ impl Endpoints for MetricsEndpoints {
         self: Arc<Self>,
         peer: Arc<Peer>,
         request: Request<Bytes>,
-    ) -> BoxFuture<Response<Body>> {
+    ) -> BoxFuture<Response<Bytes>> {
         match self.started.get() {
             Some(endpoints) => endpoints.clone().answer(peer, request),
             None => Box::pin(async move { respond_while_starting(&request) }),
@@ -46,11 +46,11 @@ impl Endpoints for MetricsEndpoints {
 }
 
 /// The response that names the `phase` of startup.
-pub(super) fn unavailable(phase: &str) -> Response<Body> {
+pub(super) fn unavailable(phase: &str) -> Response<Bytes> {
     error(StatusCode::SERVICE_UNAVAILABLE, &format!("starting: {phase}"))
 }
 
-fn respond_while_starting(request: &Request<Bytes>) -> Response<Body> {
+fn respond_while_starting(request: &Request<Bytes>) -> Response<Bytes> {
     let phase = || unavailable(&progress::public());
     match path(request).as_ref() {
         "/metrics" => respond(StatusCode::OK, Some(CONTENT_TYPE), metrics()),

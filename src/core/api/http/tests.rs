@@ -6,6 +6,7 @@ mod names;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 
+use bytes::Bytes;
 use flate2::read::GzDecoder;
 use http::HeaderMap;
 
@@ -126,7 +127,6 @@ fn fetch_with(
     let response =
         smol::block_on(endpoints.clone().answer(peer, request.body(Bytes::new()).unwrap()));
     let (head, body) = response.into_parts();
-    let Body::Whole(body) = body else { panic!("these responses are not chunked") };
     assert_eq!(head.headers[header::CONTENT_LENGTH].to_str().unwrap(), body.len().to_string());
     (head.status.as_u16(), head.headers, body.to_vec())
 }
@@ -448,7 +448,7 @@ fn head_has_the_headers_of_get_and_no_body() {
     use crate::host::Host;
     use crate::net::timers::SystemTimers;
     use crate::net::tls::Protocol;
-    use crate::rpc::conn::{ConnectionServer, ListenerServices, Settings};
+    use crate::rpc::conn::{ConnectionServer, ListenerServices, ProcessBudgets, Settings};
 
     let over_a_socket = |request: &str| {
         let Ok(Command::Serve(config)) = crate::config::read(Program::Bramble, &[], &[]) else {
@@ -457,7 +457,12 @@ fn head_has_the_headers_of_get_and_no_body() {
         let (ours, theirs) = UnixStream::pair().unwrap();
         (&theirs).write_all(request.as_bytes()).unwrap();
         let timers = Arc::new(SystemTimers::new(Host::real().clock));
-        let server = ConnectionServer::new(Settings::of(&config), vec![Arc::default()], timers);
+        let server = ConnectionServer::new(
+            Settings::of(&config),
+            ProcessBudgets::for_limit(None),
+            vec![Arc::default()],
+            timers,
+        );
         let endpoints: Arc<dyn Endpoints> = endpoints(Fake::healthy(), Some(open()));
         let peer = Peer { addr: PeerAddr::Local, tls: false, common_name: None };
         let io = smol::Async::new(ours).unwrap();

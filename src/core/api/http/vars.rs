@@ -1,11 +1,11 @@
 //! `/debug/vars`: the variables that etcd publishes with Go's `expvar`, except Go's `memstats`.
 
+use bytes::Bytes;
 use http::{Response, StatusCode};
 use rustix::process::{Resource, getrlimit};
 use serde::Serialize;
 
 use super::{HttpEndpoints, respond};
-use crate::rpc::service::Body;
 use crate::server::Handle;
 
 /// Flags whose values are not shown to any caller.
@@ -51,7 +51,7 @@ impl RaftStatus {
 
 /// Serves the variables. The command line names paths and the backups' destination, so it is empty
 /// without `shows_flags`.
-pub async fn serve(endpoints: &HttpEndpoints, shows_flags: bool) -> Response<Body> {
+pub async fn serve(endpoints: &HttpEndpoints, shows_flags: bool) -> Response<Bytes> {
     let server = endpoints.server.clone();
     let cmdline = if shows_flags {
         redact(std::env::args_os().map(|argument| argument.to_string_lossy().into_owned()))

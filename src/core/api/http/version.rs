@@ -1,12 +1,12 @@
 //! `/version`.
 
+use bytes::Bytes;
 use http::{Response, StatusCode};
 use serde::Serialize;
 
 use crate::api::STORAGE_VERSION;
 use crate::config::ETCD_VERSION;
 use crate::json;
-use crate::rpc::service::Body;
 
 #[derive(Serialize)]
 struct Versions<'a> {
@@ -16,7 +16,7 @@ struct Versions<'a> {
 }
 
 /// Builds the response. `cluster` is `None` until the members have agreed on a version.
-pub fn respond(cluster: Option<&str>) -> Response<Body> {
+pub fn respond(cluster: Option<&str>) -> Response<Bytes> {
     let versions = Versions {
         etcdserver: ETCD_VERSION,
         etcdcluster: cluster.unwrap_or("not_decided"),

@@ -126,7 +126,7 @@ pub(super) async fn watch(
     } else {
         api.server.open_watch_stream()
     };
-    match api.watches.serve_checked(watches, access, requests, responses).await {
+    match api.watches.serve(watches, access, requests, responses).await {
         Ok(status) => Err(status),
         Err(fault) => {
             api.server.fail(fault);
@@ -168,16 +168,7 @@ impl WatchServer {
     ///
     /// # Errors
     /// The store cannot be read, which is fatal.
-    pub async fn serve(
-        &self,
-        watches: WatchStream,
-        requests: impl Inbound,
-        responses: impl Outbound,
-    ) -> Result<Status, Fault> {
-        self.serve_checked(watches, None, requests, responses).await
-    }
-
-    async fn serve_checked<'a>(
+    async fn serve<'a>(
         &'a self,
         watches: WatchStream,
         access: Option<WatchAccess<'a>>,

@@ -36,7 +36,7 @@ fn is_readable(store: &Store, revision: i64) -> bool {
 
 /// The revisions of the events from `start_revision` on, or the cancellation's `compact_revision`.
 fn watched(store: &Arc<Store>, start_revision: i64) -> Result<Vec<i64>, i64> {
-    let hub = WatchHub::new(store.clone(), store.current());
+    let hub = WatchHub::for_limit(None, store.clone(), store.current());
     let mut stream = hub.open_stream();
     stream.create(&NewWatch { key: "a".into(), start_revision, ..NewWatch::default() });
     assert!(matches!(stream.pop(), Some(Delivery::Created { .. })));

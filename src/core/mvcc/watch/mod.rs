@@ -175,11 +175,7 @@ struct Synced {
 
 impl WatchHub {
     /// Creates a hub for a store whose current main revision is `published`.
-    pub fn new(history: Arc<dyn History>, published: i64) -> Arc<WatchHub> {
-        WatchHub::with_limits(history, published, LIMITS)
-    }
-
-    /// Like [`WatchHub::new`], with the budgets of a `--memory-limit` of `limit`.
+    /// Its budgets are those of a `--memory-limit` of `limit`.
     pub(crate) fn for_limit(
         limit: Option<u64>,
         history: Arc<dyn History>,

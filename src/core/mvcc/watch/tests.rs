@@ -18,7 +18,7 @@ use crate::mvcc::{Event, EventKind};
 
 fn new_hub() -> (Arc<FakeHistory>, Arc<WatchHub>) {
     let history = FakeHistory::new();
-    let hub = WatchHub::new(history.clone(), 1);
+    let hub = WatchHub::for_limit(None, history.clone(), 1);
     (history, hub)
 }
 

@@ -16,9 +16,6 @@ pub struct PeerQuestion {
     /// Requests the cluster state. Sent by a member that is bootstrapping or joining.
     #[prost(message, optional, tag = "6")]
     pub members: ::core::option::Option<super::etcdserverpb::MemberListRequest>,
-    /// Requests a leadership transfer to the given member.
-    #[prost(message, optional, tag = "7")]
-    pub move_leader: ::core::option::Option<super::etcdserverpb::MoveLeaderRequest>,
     /// Reports that the sender's disk is full. Needs no response.
     #[prost(bool, tag = "8")]
     pub lacks_room: bool,

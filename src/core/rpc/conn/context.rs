@@ -12,7 +12,7 @@ use crate::net::BoxFuture;
 use crate::net::stream::Stream;
 use crate::net::timers::Timers;
 use crate::rpc::intake::OVERLOADED;
-use crate::rpc::service::{Body, Endpoints, ExchangeResources, Peer, Services};
+use crate::rpc::service::{Endpoints, ExchangeResources, Peer, Services};
 
 /// Most unary calls of one connection that run at once; the others wait. This keeps a single client
 /// from filling the event loop's inbox.
@@ -77,15 +77,15 @@ impl ConnectionContext {
 }
 
 /// The response to an HTTP request whose body exceeds the request budget.
-pub fn overloaded_response() -> Response<Body> {
+pub fn overloaded_response() -> Response<Bytes> {
     plain_text(StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", OVERLOADED.message))
 }
 
 /// A plain-text HTTP response.
-pub fn plain_text(status: StatusCode, text: impl Into<Bytes>) -> Response<Body> {
+pub fn plain_text(status: StatusCode, text: impl Into<Bytes>) -> Response<Bytes> {
     Response::builder()
         .status(status)
         .header(header::CONTENT_TYPE, "text/plain; charset=utf-8")
-        .body(Body::Whole(text.into()))
+        .body(text.into())
         .expect("status and header are valid")
 }

@@ -35,5 +35,5 @@ pub use context::ListenerServices;
 pub(crate) use context::{ExtraProtocol, MarkIdentified};
 pub(crate) use listener::{Incoming, Listener};
 pub use server::ConnectionServer;
-pub use settings::Settings;
-pub(crate) use settings::{GRPC_OVERHEAD, ProcessBudgets, raise_file_limit};
+pub(crate) use settings::{GRPC_OVERHEAD, raise_file_limit};
+pub use settings::{ProcessBudgets, Settings};

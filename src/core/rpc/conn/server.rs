@@ -44,19 +44,8 @@ pub struct ConnectionServer {
 
 impl ConnectionServer {
     /// Creates a server without listeners. `executors` must not be empty; each connection stays on
-    /// one of them, together with its streams.
+    /// one of them, together with its streams. Other servers may share `memory`.
     pub fn new(
-        settings: Settings,
-        executors: Vec<Arc<Executor<'static>>>,
-        timers: Arc<dyn Timers>,
-    ) -> Arc<ConnectionServer> {
-        let memory = ProcessBudgets::of(&settings);
-        ConnectionServer::with_budgets(settings, memory, executors, timers)
-    }
-
-    /// Like [`ConnectionServer::new`], with budgets that other servers may share. They take the
-    /// place of those in `settings`.
-    pub(crate) fn with_budgets(
         settings: Settings,
         memory: ProcessBudgets,
         executors: Vec<Arc<Executor<'static>>>,
@@ -82,7 +71,7 @@ impl ConnectionServer {
             makes_room: true,
             ..self.settings.clone()
         };
-        ConnectionServer::with_budgets(
+        ConnectionServer::new(
             settings,
             self.memory.clone(),
             self.executors.clone(),

@@ -46,13 +46,6 @@ pub struct Settings {
     pub keepalive_interval: Duration,
     /// `--grpc-keepalive-timeout`
     pub keepalive_timeout: Duration,
-    /// Process-wide budget, in bytes, for large requests being read or handled; further ones wait.
-    /// Small requests have a budget of the same size, above which they are rejected.
-    pub request_memory: usize,
-    /// Process-wide budget for open calls and the starts of waiting requests, in bytes.
-    pub call_memory: usize,
-    /// Process-wide budget for unsent responses, in bytes.
-    pub reply_memory: usize,
     /// Most open connections. Further ones wait in the listen backlog.
     pub max_connections: usize,
     /// Whether, at `max_connections`, the oldest unidentified connection is evicted for a new one.
@@ -69,9 +62,6 @@ impl Settings {
             keepalive_min_time: config.keepalive_min_time,
             keepalive_interval: config.keepalive_interval,
             keepalive_timeout: config.keepalive_timeout,
-            request_memory: BudgetKind::LargeRequests.bytes(limit),
-            call_memory: BudgetKind::Calls.bytes(limit),
-            reply_memory: BudgetKind::Responses.bytes(limit),
             max_connections: ConnectionLimits::get()
                 .clients
                 .min(BudgetKind::Connections.bytes(limit) / CONNECTION_MEMORY),
@@ -129,20 +119,11 @@ pub struct ConnectionBudgets {
 
 impl ProcessBudgets {
     /// The budgets of the table, under a `--memory-limit` of `limit`.
-    pub(crate) fn for_limit(limit: Option<u64>) -> ProcessBudgets {
+    pub fn for_limit(limit: Option<u64>) -> ProcessBudgets {
         ProcessBudgets::new(|kind| kind.bytes(limit))
     }
 
-    /// The budgets that `settings` names.
-    pub(super) fn of(settings: &Settings) -> ProcessBudgets {
-        ProcessBudgets::new(|kind| match kind {
-            BudgetKind::Calls => settings.call_memory,
-            BudgetKind::SmallRequests | BudgetKind::LargeRequests => settings.request_memory,
-            _ => settings.reply_memory,
-        })
-    }
-
-    fn new(bytes: impl Fn(BudgetKind) -> usize) -> ProcessBudgets {
+    pub(crate) fn new(bytes: impl Fn(BudgetKind) -> usize) -> ProcessBudgets {
         let on_scarce = Arc::new(Event::new());
         let root = |kind| Budget::notifying(bytes(kind), &on_scarce);
         ProcessBudgets {

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 
 use super::h2::RequestBody;
-use super::traits::{ClientGone, Inbound, MessageObserver, missing_request};
+use super::traits::{ClientGone, Inbound, MessageObserver};
 use crate::grpc::frame::{Payload, Reader};
 use crate::grpc::{Code, Status};
 use crate::memory::{Budget, Reservation};
@@ -69,12 +69,6 @@ impl RequestStream {
         let message = self.incoming.next().await;
         self.incoming.release_consumed();
         self.report_message(message)
-    }
-
-    /// Returns the first message of a call that requires one. The message stays charged to the
-    /// request budget until `self` is dropped, because the handler may need it to the end.
-    pub async fn first(&mut self) -> Result<Bytes, Status> {
-        self.next_retained().await.unwrap_or_else(|| Err(missing_request()))
     }
 
     async fn next_retained(&mut self) -> Option<Result<Bytes, Status>> {

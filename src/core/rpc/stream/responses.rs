@@ -29,22 +29,7 @@ pub struct ResponseSender {
 }
 
 impl ResponseSender {
-    /// Queues a message, waiting while the queue is full. A queued message is sent even if the
-    /// handler returns at once.
-    pub async fn send(&mut self, message: Bytes) -> Result<(), ClientGone> {
-        self.send_parts([message]).await
-    }
-
-    /// Queues the concatenation of `parts` as one message, without copying. It must be under 4 GiB.
-    pub(crate) async fn send_parts(
-        &mut self,
-        parts: impl IntoIterator<Item = Bytes>,
-    ) -> Result<(), ClientGone> {
-        self.ready().await?;
-        self.push(parts)
-    }
-
-    /// Queues a message without waiting. Call it after [`ResponseSender::ready`].
+    /// Queues a message without waiting. Call it after [`Outbound::poll_ready`].
     pub fn push(&mut self, parts: impl IntoIterator<Item = Bytes>) -> Result<(), ClientGone> {
         let mut parts = VecDeque::from_iter(parts);
         let length = parts.iter().map(Bytes::len).sum();
@@ -58,41 +43,18 @@ impl ResponseSender {
         Segment::first(u32::try_from(length).expect("a gRPC message is under 4 GiB"), first_part)
     }
 
-    /// Waits until [`ResponseSender::send`] would not wait, so that a handler can build its message
-    /// as late as possible.
-    pub async fn ready(&mut self) -> Result<(), ClientGone> {
-        poll_fn(|cx| self.poll_ready(cx)).await
-    }
-
-    /// The polling form of [`ResponseSender::ready`].
-    pub(crate) fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ClientGone>> {
-        if self.queue.poll_closed(cx).is_ready() {
-            return Poll::Ready(Err(ClientGone));
-        }
-        self.capacity.poll(cx).map(Ok)
-    }
-
-    /// Waits like [`ResponseSender::ready`], then reserves `bytes` for a message that is about to
-    /// be built. Also returns the size to aim for, which is smaller while memory is scarce.
-    pub async fn reserve(&mut self, bytes: usize) -> Result<(Reservation, usize), ClientGone> {
-        poll_fn(|cx| self.poll_ready_for_bulk(cx)).await?;
-        Ok(self.charge(bytes))
-    }
-
     fn charge(&self, bytes: usize) -> (Reservation, usize) {
         let target = self.queue.held.chunk_size(bytes);
         (self.queue.held.charge(bytes), target)
-    }
-
-    /// Waits until the client is gone. Seldom needed, because the handler is dropped then.
-    pub async fn closed(&mut self) {
-        poll_fn(|cx| self.queue.poll_closed(cx)).await;
     }
 }
 
 impl Outbound for ResponseSender {
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ClientGone>> {
-        ResponseSender::poll_ready(self, cx)
+        if self.queue.poll_closed(cx).is_ready() {
+            return Poll::Ready(Err(ClientGone));
+        }
+        self.capacity.poll(cx).map(Ok)
     }
 
     fn poll_ready_for_bulk(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ClientGone>> {

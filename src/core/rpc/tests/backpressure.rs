@@ -12,7 +12,6 @@ use smol::Task;
 use super::calls::gzip;
 use super::limits::{RawClient, frame};
 use super::rig::*;
-use crate::rpc::conn::Settings;
 use crate::rpc::intake::{CONNECTION_WINDOW, STREAM_WINDOW};
 
 /// The budget of [`tight`] has room for one message of this size, and not for two.
@@ -23,7 +22,7 @@ const OK: (&str, &str) = ("0", "");
 const OVERLOADED: (&str, &str) = ("2", "etcdserver: too many requests");
 
 fn tight() -> Rig {
-    Rig::with(Settings { request_memory: 2_000_000, ..settings() })
+    Rig::with_memory(Memory { requests: 2_000_000, ..MEMORY })
 }
 
 /// Starts a call with a message of `length` bytes, and runs all tasks until they are idle.
@@ -58,7 +57,7 @@ fn pass_seconds(rig: &Rig, seconds: u32) {
 #[test]
 fn burst_is_slowed_on_one_connection_and_on_many() {
     for connections in [1, 20] {
-        let rig = Rig::with(Settings { request_memory: 200_000, ..settings() });
+        let rig = Rig::with_memory(Memory { requests: 200_000, ..MEMORY });
         let clients: Vec<Client> = (0..connections).map(|_| rig.client()).collect();
         let outcomes = rig.run(async move {
             let call = async |n: usize| {
@@ -101,11 +100,8 @@ fn initial_window(rig: &Rig, client: &Client) -> usize {
 
 #[test]
 fn window_is_wide_between_a_large_request_and_a_queue() {
-    let rig = Rig::with(Settings {
-        request_memory: 2_000_000,
-        call_memory: 2 * CONNECTION_WINDOW,
-        ..settings()
-    });
+    let rig =
+        Rig::with_memory(Memory { requests: 2_000_000, calls: 2 * CONNECTION_WINDOW, ..MEMORY });
     let client = rig.client();
     let other = rig.client();
     assert_ends(start(&rig, &client, "Echo", STREAM_WINDOW), OK);
@@ -134,11 +130,8 @@ fn window_is_wide_between_a_large_request_and_a_queue() {
 #[test]
 fn burst_is_slowed_on_a_wide_connection() {
     for length in [20_000, 200_000] {
-        let rig = Rig::with(Settings {
-            request_memory: 400_000,
-            call_memory: 3 * CONNECTION_WINDOW,
-            ..settings()
-        });
+        let rig =
+            Rig::with_memory(Memory { requests: 400_000, calls: 3 * CONNECTION_WINDOW, ..MEMORY });
         let client = rig.client();
         assert_ends(start(&rig, &client, "Echo", 30_000), OK);
         assert!(initial_window(&rig, &client) > 10 * STREAM_WINDOW);
@@ -271,10 +264,10 @@ fn request_in_a_stuck_queue_fails_after_a_minute() {
 
 #[test]
 fn waiting_requests_are_bounded() {
-    let rig = Rig::with(Settings {
-        request_memory: 2_000_000,
-        call_memory: 22 * CALL_BYTES + 20 * STREAM_WINDOW,
-        ..settings()
+    let rig = Rig::with_memory(Memory {
+        requests: 2_000_000,
+        calls: 22 * CALL_BYTES + 20 * STREAM_WINDOW,
+        ..MEMORY
     });
     let client = rig.client();
     let _holder = start(&rig, &client, "Stuck", LARGE);
@@ -288,7 +281,7 @@ fn waiting_requests_are_bounded() {
 #[test]
 fn stalled_readers_are_closed_only_while_memory_is_scarce() {
     for has_window in [true, false] {
-        let rig = Rig::with(Settings { reply_memory: 18 << 20, ..settings() });
+        let rig = Rig::with_memory(Memory { replies: 18 << 20, ..MEMORY });
         let stall = |_| {
             let mut client = RawClient::new(&rig);
             if !has_window {
@@ -320,7 +313,7 @@ fn stalled_readers_are_closed_only_while_memory_is_scarce() {
 
 #[test]
 fn unfinished_input_is_closed_while_memory_is_scarce() {
-    let rig = Rig::with(Settings { request_memory: 4_200_000, ..settings() });
+    let rig = Rig::with_memory(Memory { requests: 4_200_000, ..MEMORY });
     let stall = |n: usize| {
         let mut client = RawClient::new(&rig);
         client.call(&rig, "Wait", b"");
@@ -350,7 +343,7 @@ fn unfinished_input_is_closed_while_memory_is_scarce() {
 /// Every check finds an unfinished request, but never the same one.
 #[test]
 fn light_client_is_not_closed_between_headers_and_data() {
-    let rig = Rig::with(Settings { request_memory: 100_000, ..settings() });
+    let rig = Rig::with_memory(Memory { requests: 100_000, ..MEMORY });
     let hold = |_| {
         let mut client = RawClient::new(&rig);
         (0..2).for_each(|_| client.call(&rig, "Stuck", &[0; 15_000]));
@@ -370,7 +363,7 @@ fn light_client_is_not_closed_between_headers_and_data() {
 
 #[test]
 fn unused_stream_is_not_closed_while_memory_is_scarce() {
-    let rig = Rig::with(Settings { request_memory: 100_000, ..settings() });
+    let rig = Rig::with_memory(Memory { requests: 100_000, ..MEMORY });
     let mut client = RawClient::new(&rig);
     client.call(&rig, "Wait", b"");
     let headers = client.headers("server", "Chat");

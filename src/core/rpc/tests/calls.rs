@@ -97,16 +97,10 @@ fn echoed_client_input_is_truncated() {
 fn metadata_reaches_the_handler() {
     let rig = Rig::new();
     let client = rig.client();
-    let request = post("/test.Service/Echo")
-        .header("hasleader", "true")
-        .header("key-bin", "AAH/")
-        .header("bad-bin", "?");
+    let request = post("/test.Service/Echo").header("hasleader", "true");
     rig.run(async move { client.request(request, framed(b"")).await });
     let call = rig.services.seen.lock().unwrap().take().unwrap();
-    assert_eq!(call.text("hasleader"), Some("true"));
-    assert_eq!(call.binary("key-bin"), Some(Ok(vec![0, 1, 255])));
-    assert_eq!(call.binary("bad-bin").unwrap().unwrap_err().code, Code::Internal);
-    assert_eq!(call.binary("no-bin"), None);
+    assert_eq!(call.head.get("hasleader"), Some(&b"true"[..]));
 }
 
 #[test]

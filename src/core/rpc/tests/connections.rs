@@ -64,9 +64,9 @@ fn http1_is_recognised_byte_by_byte() {
     let output = read_now(&mut pipe);
     assert!(output.starts_with("HTTP/1.1 200 OK\r\n") && output.ends_with("POST /x 3"), "{output}");
     // The connection is kept.
-    dribble(&rig, &mut pipe, b"GET /pieces HTTP/1.1\r\nHost: a\r\n\r\n");
+    dribble(&rig, &mut pipe, b"GET /y HTTP/1.1\r\nHost: a\r\n\r\n");
     let output = read_now(&mut pipe);
-    assert!(output.contains("transfer-encoding: chunked") && output.contains("one "), "{output}");
+    assert!(output.ends_with("GET /y 0"), "{output}");
 }
 
 #[test]
@@ -100,8 +100,6 @@ fn endpoints_work_over_http2() {
         assert_eq!(outcome.body, "POST /v3 2");
         let outcome = client.request(Request::head("http://server/health"), Bytes::new()).await;
         assert_eq!((outcome.http, outcome.body), (StatusCode::OK, Bytes::new()));
-        let outcome = client.request(Request::get("http://server/pieces"), Bytes::new()).await;
-        assert_eq!(outcome.body, "one two");
         // gRPC-Web is plain HTTP to this server.
         let web = Request::post("http://server/web").header("content-type", "application/grpc-web");
         assert_eq!(client.request(web, Bytes::new()).await.body, "POST /web 0");

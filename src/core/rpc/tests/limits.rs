@@ -236,7 +236,8 @@ fn shrunken_chunk_is_reserved_in_full() {
     let scarce = Budget::new(1_000_000);
     let services: Arc<dyn Services> = Arc::new(TestServices::default());
     let mut replies = Arc::new(ResponseQueue::new(&scarce)).sender(Arc::new(services), ECHO);
-    let (_reservation, target) = smol::block_on(replies.reserve(1_000_000)).unwrap();
+    let (_reservation, target) =
+        smol::block_on(crate::rpc::stream::reserve(&mut replies, 1_000_000)).unwrap();
     assert!(target < 100_000 && !scarce.has_capacity());
 }
 
@@ -330,7 +331,7 @@ fn stalled_response_is_reset() {
 /// A small request has arrived in full before it could be slowed.
 #[test]
 fn small_requests_over_budget_are_rejected() {
-    let rig = Rig::with(Settings { request_memory: 100_000, ..settings() });
+    let rig = Rig::with_memory(Memory { requests: 100_000, ..MEMORY });
     let client = rig.client();
     let stuck = client.clone();
     let stuck = rig
@@ -350,7 +351,7 @@ fn small_requests_over_budget_are_rejected() {
 
 #[test]
 fn unread_requests_are_charged() {
-    let rig = Rig::with(Settings { request_memory: 1_850_000, ..settings() });
+    let rig = Rig::with_memory(Memory { requests: 1_850_000, ..MEMORY });
     let clients = [(); 10].map(|()| {
         let mut client = RawClient::new(&rig);
         let mut frames = client.request("server", "Wait", b"");
@@ -387,7 +388,7 @@ fn unread_requests_are_charged() {
 
 #[test]
 fn unfinished_header_blocks_are_charged() {
-    let rig = Rig::with(Settings { request_memory: 1_000_000, ..settings() });
+    let rig = Rig::with_memory(Memory { requests: 1_000_000, ..MEMORY });
     let chunk = |kind: u8| frame(kind, 0, 1, &[0; 15_000]);
     // Returns whether the server accepted all 300 KB.
     let keep_sending = |client: &mut RawClient| {
@@ -409,7 +410,7 @@ fn unfinished_header_blocks_are_charged() {
 /// Pseudo-headers count too.
 #[test]
 fn calls_are_charged_for_their_headers() {
-    let rig = Rig::with(Settings { call_memory: 500_000, ..settings() });
+    let rig = Rig::with_memory(Memory { calls: 500_000, ..MEMORY });
     let client = rig.client();
     let _calls: Vec<_> = (0..8)
         .map(|_| {

@@ -18,15 +18,16 @@ use smol::Executor;
 use tokio::io::ReadBuf;
 
 use crate::grpc::{Code, Status};
+use crate::memory::BudgetKind;
 use crate::net::BoxFuture;
 use crate::net::stream::Stream;
 pub use crate::net::testing::{Pipe, TestTimers, Writes, pipe};
 use crate::net::tls::Protocol;
-use crate::rpc::conn::{ConnectionServer, ListenerServices, Settings};
+use crate::rpc::conn::{ConnectionServer, ListenerServices, ProcessBudgets, Settings};
 use crate::rpc::service::{
-    Body, Call, Endpoints, MethodId, Peer, PeerAddr, Route, Services, UnaryResponse,
+    Call, Endpoints, MethodId, Peer, PeerAddr, Route, Services, UnaryResponse,
 };
-use crate::rpc::stream::{RequestStream, ResponseSender};
+use crate::rpc::stream::{RequestStream, ResponseSender, first};
 
 /// Test services that record their calls.
 #[derive(Default)]
@@ -117,21 +118,22 @@ impl Services for TestServices {
             match METHODS[method.0 as usize] {
                 "Chat" => {
                     while let Some(message) = requests.next().await {
-                        replies.send(message?).await?;
+                        crate::rpc::stream::send(&mut replies, message?).await?;
                     }
                     Ok(())
                 }
                 "Flood" => loop {
-                    replies.send(Bytes::from_static(&[b'f'; 16 * 1024])).await?;
+                    crate::rpc::stream::send(&mut replies, Bytes::from_static(&[b'f'; 16 * 1024]))
+                        .await?;
                     self.produced.fetch_add(1, Ordering::SeqCst);
                 },
                 "Wait" => {
                     let _counted = DropCounter(self.dropped.clone());
-                    replies.send_parts([Bytes::from("a "), Bytes::from("word")]).await?;
+                    replies.push([Bytes::from("a "), Bytes::from("word")])?;
                     std::future::pending().await
                 }
                 "Ponder" => {
-                    let _request = requests.first().await?;
+                    let _request = first(&mut requests).await?;
                     std::future::pending().await
                 }
                 other => unreachable!("{other} is no stream"),
@@ -160,18 +162,17 @@ impl Endpoints for TestEndpoints {
         head.uri().path() == "/"
     }
 
-    fn answer(self: Arc<Self>, _: Arc<Peer>, request: Request<Bytes>) -> BoxFuture<Response<Body>> {
+    fn answer(
+        self: Arc<Self>,
+        _: Arc<Peer>,
+        request: Request<Bytes>,
+    ) -> BoxFuture<Response<Bytes>> {
         Box::pin(async move {
             if request.uri().path() == "/stuck" {
                 std::future::pending::<()>().await;
             }
-            let body = match request.uri().path() {
-                "/pieces" => {
-                    Body::Pieces(Box::pin(stream::iter([Bytes::from("one "), Bytes::from("two")])))
-                }
-                path => Body::from(format!("{} {path} {}", request.method(), request.body().len())),
-            };
-            Response::new(body)
+            let path = request.uri().path();
+            Response::new(format!("{} {path} {}", request.method(), request.body().len()).into())
         })
     }
 }
@@ -184,6 +185,15 @@ pub struct Rig {
     pub services: Arc<TestServices>,
 }
 
+/// The sizes of the process-wide budgets, in bytes.
+pub struct Memory {
+    pub requests: usize,
+    pub calls: usize,
+    pub replies: usize,
+}
+
+pub const MEMORY: Memory = Memory { requests: 64 << 20, calls: 128 << 20, replies: 64 << 20 };
+
 pub fn settings() -> Settings {
     Settings {
         max_request_bytes: 1024 * 1024,
@@ -191,9 +201,6 @@ pub fn settings() -> Settings {
         keepalive_min_time: Duration::from_secs(5),
         keepalive_interval: Duration::ZERO,
         keepalive_timeout: Duration::from_secs(20),
-        request_memory: 64 * 1024 * 1024,
-        call_memory: 128 << 20,
-        reply_memory: 64 << 20,
         max_connections: 100,
         makes_room: false,
     }
@@ -205,10 +212,27 @@ impl Rig {
     }
 
     pub fn with(settings: Settings) -> Rig {
+        Rig::build(settings, MEMORY)
+    }
+
+    pub fn with_memory(memory: Memory) -> Rig {
+        Rig::build(settings(), memory)
+    }
+
+    fn build(settings: Settings, memory: Memory) -> Rig {
+        let budgets = ProcessBudgets::new(|kind| match kind {
+            BudgetKind::Calls => memory.calls,
+            BudgetKind::SmallRequests | BudgetKind::LargeRequests => memory.requests,
+            _ => memory.replies,
+        });
         let executor = Arc::new(Executor::new());
         let timers = TestTimers::default();
-        let connections =
-            ConnectionServer::new(settings, vec![executor.clone()], Arc::new(timers.clone()));
+        let connections = ConnectionServer::new(
+            settings,
+            budgets,
+            vec![executor.clone()],
+            Arc::new(timers.clone()),
+        );
         Rig { executor, timers, connections, services: Arc::default() }
     }
 

@@ -21,7 +21,8 @@ use crate::net::timers::SystemTimers;
 use crate::net::tls::TlsAcceptor;
 use crate::net::tls::tests::{Client as TlsClient, Files};
 use crate::rpc::conn::{
-    ConnectionServer, ExtraProtocol, Listener, ListenerServices, MarkIdentified, Settings,
+    ConnectionServer, ExtraProtocol, Listener, ListenerServices, MarkIdentified, ProcessBudgets,
+    Settings,
 };
 use crate::rpc::service::PeerAddr;
 
@@ -35,7 +36,12 @@ impl Server {
     fn new(settings: Settings) -> Server {
         let executor = Arc::new(Executor::new());
         let timers = Arc::new(SystemTimers::new(Arc::new(BootClock::new())));
-        let connections = ConnectionServer::new(settings, vec![executor.clone()], timers);
+        let connections = ConnectionServer::new(
+            settings,
+            ProcessBudgets::for_limit(None),
+            vec![executor.clone()],
+            timers,
+        );
         Server { executor, connections, services: Arc::default() }
     }
 

@@ -24,7 +24,7 @@ use bramble_core::pb::etcdserverpb::alarm_request::AlarmAction;
 use bramble_core::pb::etcdserverpb::{
     AlarmRequest, HashKvRequest, HashKvResponse, PutRequest, RangeRequest, RangeResponse,
 };
-use bramble_core::rpc::conn::{ConnectionServer, ListenerServices, Settings};
+use bramble_core::rpc::conn::{ConnectionServer, ListenerServices, ProcessBudgets, Settings};
 use bramble_core::rpc::service::{Call, MethodId, Peer, PeerAddr, Route, Services, UnaryResponse};
 use bramble_core::rpc::stream::{RequestStream, ResponseSender};
 use bramble_core::server::Server;
@@ -180,8 +180,12 @@ impl Harness {
         let executor = Arc::new(Executor::new());
         let timers = ManualTimers::default();
         let shared: Arc<dyn Timers> = Arc::new(timers.clone());
-        let connection_server =
-            ConnectionServer::new(Settings::of(&config), vec![executor.clone()], shared.clone());
+        let connection_server = ConnectionServer::new(
+            Settings::of(&config),
+            ProcessBudgets::for_limit(config.memory_limit),
+            vec![executor.clone()],
+            shared.clone(),
+        );
         let api = Api::new(server.handle(), Limits::of(&config), shared.clone(), &host);
         let in_flight = Arc::<AtomicUsize>::default();
         let listener_services = ListenerServices {

@@ -5,9 +5,7 @@ use std::io::{Read, Write};
 use std::path::Path;
 use std::sync::LazyLock;
 
-use bramble_core::backup::{
-    Backup, Identities, OpenError, ReadOptions, RestoreOptions, SnapshotStatus, restore,
-};
+use bramble_core::backup::{Backup, Identities, OpenError, ReadOptions, RestoreOptions, restore};
 use bramble_core::config::{self, Command, Config, Program};
 use bramble_core::host::Host;
 use bramble_core::server::Tuning;
@@ -88,7 +86,10 @@ fn restore_file(bytes: &[u8], dir: &Path, config: &Config) -> bool {
     let restored =
         restore("snapshot", &open, &Identities::default(), config, options, &|_, _, _| {});
     assert_eq!(config.data_dir.exists(), restored.is_ok());
-    if let (Ok(status), Ok(restored)) = (SnapshotStatus::read(&path, &|_, _, _| {}), &restored) {
+    let status = Backup::inspect(&path, &Identities::default(), &|_, _, _| {}, |backup| {
+        backup.status(&|_, _, _| {})
+    });
+    if let (Ok(status), Ok(restored)) = (status, &restored) {
         assert!(
             restored.revision >= status.revision && status.keys - restored.keys as u64 <= 1,
             "{status:?} {restored:?}"

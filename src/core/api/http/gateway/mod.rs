@@ -58,6 +58,7 @@ mod websocket;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 
 use super::access::Access;
@@ -66,7 +67,7 @@ use crate::api::v3::Api;
 use crate::config::Config;
 use crate::grpc::{Code, Status};
 use crate::net::timers::Timers;
-use crate::rpc::service::{Body, Chunks, Exchange, ExchangeResources, Payload, Peer};
+use crate::rpc::service::{Chunks, Exchange, ExchangeResources, Payload, Peer};
 use crate::server::Handle;
 use call::{Call, Reply};
 pub(crate) use metadata::HeaderMetadata;
@@ -116,7 +117,7 @@ impl Gateway {
 
     /// Rejects a client whose certificate would be its identity over gRPC, with etcd's text. The
     /// gateway ignores certificates, so such a client would silently act as another user.
-    fn reject_common_name(&self, peer: &Peer) -> Option<Response<Body>> {
+    fn reject_common_name(&self, peer: &Peer) -> Option<Response<Bytes>> {
         const TEXT: &str = "CommonName of client sending a request against gateway will be ignored and not used as expected";
         let is_identity =
             self.client_cert_auth && peer.common_name.is_some() && self.server.auth_enabled();

@@ -17,6 +17,7 @@ mod titles;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 
 use super::{HttpEndpoints, PLAIN_TEXT, findings, respond};
@@ -26,7 +27,6 @@ use crate::host::{DeviceWear, MIN_VALID_UNIX_TIME};
 use crate::metrics::{self, BackupStatus, HistogramValues, WriteStats};
 use crate::net::tls::expiry_warnings;
 use crate::plural::counted;
-use crate::rpc::service::Body;
 use crate::server::{Contact, Handle, Health, MemberHealth};
 use crate::time_text::span;
 pub(crate) use prefixes::{MayRead, reads_all};
@@ -361,7 +361,7 @@ pub async fn serve(
     endpoints: &HttpEndpoints,
     may_read: MayRead,
     headers: &HeaderMap,
-) -> Response<Body> {
+) -> Response<Bytes> {
     let is_html = wants_html(headers);
     let is_json = accepts(headers, "application/json");
     let server = endpoints.server.clone();

@@ -13,7 +13,7 @@ use crate::net::stream::Stream;
 use crate::net::testing::TestTimers;
 use crate::net::timers::SystemTimers;
 use crate::net::tls::Protocol;
-use crate::rpc::conn::{ConnectionServer, ListenerServices, Settings};
+use crate::rpc::conn::{ConnectionServer, ListenerServices, ProcessBudgets, Settings};
 use crate::rpc::tests::rig::Wire;
 
 /// One call of a streaming method.
@@ -33,17 +33,15 @@ fn over_http2<T>(fixture: &Fixture, path: &str, script: impl AsyncFnOnce(&mut Ex
         let settings = Settings {
             max_request_bytes: fixture.api.limits.max_request_bytes,
             max_concurrent_streams: 100,
-            call_memory: 128 << 20,
-            reply_memory: 64 << 20,
             max_connections: 10,
             makes_room: false,
             keepalive_min_time: Duration::from_secs(5),
             keepalive_interval: Duration::ZERO,
             keepalive_timeout: Duration::ZERO,
-            request_memory: 1 << 26,
         };
         let server = ConnectionServer::new(
             settings,
+            ProcessBudgets::for_limit(None),
             vec![executor.clone()],
             Arc::new(SystemTimers::new(Host::real().clock)),
         );

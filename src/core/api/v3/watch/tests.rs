@@ -132,7 +132,7 @@ const MAX_REQUEST_BYTES: usize = 400;
 impl Fixture {
     fn new() -> Fixture {
         let history = FakeHistory::new();
-        let hub = WatchHub::new(history.clone(), 1);
+        let hub = WatchHub::for_limit(None, history.clone(), 1);
         let wire = Side(Arc::new(Mutex::new(Wire { window: usize::MAX, ..Wire::default() })));
         let sleeps = Arc::new(Sleeps::default());
         let work = Arc::new(Mutex::new(Vec::new()));
@@ -160,7 +160,7 @@ impl Fixture {
             let watches = hub.open_stream();
             let requests = wire.clone();
             let responses = wire.clone();
-            Box::pin(async move { server.serve(watches, requests, responses).await })
+            Box::pin(async move { server.serve(watches, None, requests, responses).await })
         };
         let woken = Arc::new(Woken(AtomicBool::new(true)));
         Fixture { history, hub, wire, sleeps, work, driver, woken }

@@ -92,7 +92,7 @@ fn compaction_cancels_only_watchers_below_it() {
 fn long_catch_up_does_not_delay_a_short_one() {
     let history = FakeHistory::new();
     history.set_page_rows(10);
-    let hub = WatchHub::new(history.clone(), 1);
+    let hub = WatchHub::for_limit(None, history.clone(), 1);
     for _ in 2..=1000 {
         history.commit(&hub, &[put("a")]);
     }
