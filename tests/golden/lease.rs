@@ -89,7 +89,6 @@ impl Runner for LeaseRunner {
             }
             "leases" => return output(show_ids(&lessor.leases())),
             "expired" => return output(show_ids(&lessor.expired(now, limit()))),
-            "next" => return output(format!("{:?}", lessor.next_expiry())),
             "promote" => lessor
                 .promote(now, Duration::from_secs(words.get(1).map_or(0, |_| number(1) as u64))),
             "demote" => lessor.demote(),
@@ -155,7 +154,7 @@ fn no_lease_expires_early() {
         // No lease outlives the longest TTL.
         model.now += Duration::from_secs(3601);
         (0..model.promises.len()).for_each(|_| model.expire(&format!("seed {seed} at its end")));
-        assert_eq!(model.lessor.len(), 0, "seed {seed}");
+        assert_eq!(model.lessor.leases().len(), 0, "seed {seed}");
     }
 }
 
@@ -182,7 +181,7 @@ impl Model {
             6 if self.random.below(8) == 0 => self.change_leader(),
             _ => self.expire(at),
         }
-        assert_eq!(self.lessor.len(), self.promises.len(), "{at}");
+        assert_eq!(self.lessor.leases().len(), self.promises.len(), "{at}");
         self.check(at);
         if self.random.below(4) == 0 {
             self.store(at);
@@ -345,7 +344,7 @@ fn many_leases_expire_on_time() {
             assert_eq!(lessor.revoke(id).expect("there").len(), 1);
         }
     }
-    assert_eq!((gone, lessor.len(), lessor.next_expiry()), (20_000, 0, None));
+    assert_eq!((gone, lessor.leases().len()), (20_000, 0));
     assert_eq!(lessor.lease_of(b"key1"), None);
 }
 
@@ -363,5 +362,5 @@ fn expiries_are_spread_after_a_leader_change() {
     }
     assert!(counts[..11].iter().all(|&count| count == 0), "{counts:?}");
     assert!(counts.iter().all(|&count| count <= 751), "{counts:?}");
-    assert!(lessor.is_empty(), "{} are left", lessor.len());
+    assert_eq!(lessor.leases().len(), 0);
 }

@@ -118,7 +118,7 @@ impl Connection {
                 // A slower lookup continues for the next attempt. Giving up before the dial timeout
                 // lets the error name DNS.
                 let found = resolve_within(address, time - time / 4).await.map_err(lost)?;
-                let socket = connect(&found, time).await.map_err(lost)?;
+                let socket = connect(&[], &found, time).await.map_err(lost)?;
                 // `TCP_NODELAY` is only an optimisation, so a failure is ignored.
                 let _ = socket.set_nodelay(true);
                 Stream::new(socket)

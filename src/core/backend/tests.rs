@@ -188,7 +188,7 @@ fn use_file(path: &Path, states: &[Rows]) -> Result<(), Fault> {
         loaded.remove(&deleted);
         loaded.insert(key.to_vec(), vec![7; 9000]);
     }
-    backend.defragment(&|| false)?.expect("defragmentation succeeds");
+    backend.defragment(&|| false, &|| false)?.expect("defragmentation succeeds");
     drop(backend);
     let mut again = Rows::new();
     Backend::open(path, OPTIONS)?.load(Table::Row, |key, value| {
@@ -290,7 +290,7 @@ fn faulting_child() {
     let path = Path::new(&std::env::var("GUARD_DIR").unwrap()).join("db");
     let backend = Backend::open(&path, OPTIONS).unwrap();
     backend.write(|writer| writer.put(Table::Row, b"key", b"value")).unwrap();
-    backend.defragment(&|| false).unwrap().unwrap();
+    backend.defragment(&|| false, &|| false).unwrap().unwrap();
     if let Ok(seed) = fault.parse() {
         use_with_corrupt_branch(&backend, &path, SimRandom::new(seed));
     } else if fault == "abort" {
@@ -324,7 +324,7 @@ fn use_with_corrupt_branch(backend: &Backend, path: &Path, rng: SimRandom) {
     assert!(
         matches!(backend.write(|writer| writer.delete(Table::Row, &key(7))), Err(WriteError::Fault(fault)) if fault.is_corruption())
     );
-    assert!(backend.defragment(&|| false).is_err_and(|fault| fault.is_corruption()));
+    assert!(backend.defragment(&|| false, &|| false).is_err_and(|fault| fault.is_corruption()));
     for n in 0..300 {
         match backend.reader().unwrap().get(Table::Row, &key(n)) {
             Ok(value) => assert_eq!(value, Some(&[n as u8; 500][..])),

@@ -17,7 +17,6 @@ use crate::wal::Identity;
 
 /// Options of [`restore`].
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct RestoreOptions {
     /// Accepts a snapshot whose SHA-256 is missing or wrong.
     pub skip_hash_check: bool,
@@ -28,7 +27,6 @@ pub struct RestoreOptions {
 
 /// The result of [`restore`].
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Restored {
     /// The ids of the new member and its cluster.
     pub identity: Identity,
@@ -106,7 +104,7 @@ impl Backup {
         bump_revision: u64,
         progress: Progress<'_>,
     ) -> Result<Restored, Fault> {
-        let mut checkpoint = CheckpointBuilder::create(&dirs.db, self.database.size())?;
+        let mut checkpoint = CheckpointBuilder::create(&dirs.db, self.database.size(), false)?;
         let Imported { mut state, warnings } =
             import(&self.database, members, &mut checkpoint, progress)?;
         let from = state.revision;

@@ -13,7 +13,6 @@ use crate::pending_file::parent;
 
 /// The summary of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SnapshotStatus {
     /// CRC-32C of all bucket names, keys and values.
     pub hash: u32,

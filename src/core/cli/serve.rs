@@ -338,7 +338,7 @@ impl PeerAcceptor {
         Ok(TransportContext {
             executor: self.executor.clone(),
             timers: self.timers.clone(),
-            dial: Network::with_sources(&peer_tls(config)?, AdvertisedHosts::of(own_urls))?,
+            dial: Network::new(&peer_tls(config)?, AdvertisedHosts::of(own_urls))?,
             frame_limit: config.max_request_bytes.saturating_add(MAX_PEER_RESPONSE_BYTES),
             is_new: self.is_new.clone(),
         })

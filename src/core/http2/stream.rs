@@ -13,13 +13,6 @@ pub struct StreamId {
     pub(super) number: u32,
 }
 
-impl StreamId {
-    /// The stream identifier (RFC 9113 §5.1.1).
-    pub fn number(self) -> u32 {
-        self.number
-    }
-}
-
 pub struct Stream {
     pub number: u32,
     /// Request data that the handler has not read yet.

@@ -275,16 +275,6 @@ impl Lessor {
         leases.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// The number of leases.
-    pub fn len(&self) -> usize {
-        self.leases.len()
-    }
-
-    /// Whether there are no leases.
-    pub fn is_empty(&self) -> bool {
-        self.leases.is_empty()
-    }
-
     /// Returns up to `limit` expired leases, in order of expiry; none on a follower. Each is
     /// reported once per retry interval until it is revoked. The caller must first handle all
     /// renewals received before `now`, or a stalled event loop would expire leases that clients
@@ -307,15 +297,6 @@ impl Lessor {
             leader.expiries.insert((lease.clock.queued, id));
         }
         expired
-    }
-
-    /// When to call [`Lessor::expired`] next. Never later than the next expiry, but possibly
-    /// earlier.
-    pub fn next_expiry(&self) -> Option<Duration> {
-        match &self.role {
-            Role::Leader(leader) => leader.expiries.first().map(|&(queued, _)| queued),
-            Role::Follower => None,
-        }
     }
 
     /// Starts tracking deadlines, when this member becomes leader or starts alone. The previous

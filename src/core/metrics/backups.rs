@@ -64,7 +64,6 @@ pub(crate) enum PlainKeys {
 
 /// The outcome of scheduled backups so far.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct BackupStatus {
     /// `--backup-interval`
     pub interval: Duration,

@@ -235,7 +235,7 @@ impl Source {
         let db = DataDir::of_member(&staging.member).db;
         let found_cluster = |import: Import<'_>| {
             let (identity, members) = new_cluster(config)?;
-            let mut checkpoint = CheckpointBuilder::create(&db, store_bytes)?;
+            let mut checkpoint = CheckpointBuilder::create(&db, store_bytes, false)?;
             let Imported { state, warnings } = import(members, &mut checkpoint)?;
             checkpoint.install(state, identity, &staging.wal).map(|_| warnings)
         };

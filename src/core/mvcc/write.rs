@@ -193,22 +193,11 @@ impl Batch<'_> {
     /// Deletes those of `keys` that exist, in one revision. They are distinct and in ascending
     /// order, and their memory is reused.
     pub(crate) fn delete_sorted(&mut self, keys: Vec<Bytes>) -> Vec<Change> {
-        self.delete_many(keys.len(), |tx| {
-            tx.delete_sets(KeySet::pack(
-                keys.into_iter().filter(|key| tx.state.live(key).is_some()),
-            ))
-        })
-    }
-
-    fn delete_many(
-        &mut self,
-        count: usize,
-        delete: impl FnOnce(&mut Transaction<'_>),
-    ) -> Vec<Change> {
-        metrics::MVCC_DELETES.add(count as u64);
+        metrics::MVCC_DELETES.add(keys.len() as u64);
         let written = self.transaction(|tx| {
-            tx.ops = count;
-            delete(tx);
+            tx.ops = keys.len();
+            let live = keys.into_iter().filter(|key| tx.state.live(key).is_some());
+            tx.delete_sets(KeySet::pack(live));
             Ok(Ok(()))
         });
         written.ok().and_then(Result::ok).expect("the transaction cannot fail").changes

@@ -62,16 +62,12 @@ pub fn addresses(host: &str) -> Result<Vec<String>, String> {
         .collect())
 }
 
-/// Tries the addresses in order, within `time` in total, and returns the first connection.
+/// Tries the addresses in order, within `time` in total, and returns the first connection. It
+/// comes from one of the local addresses `sources` if possible.
 ///
 /// # Errors
 /// The error of the last address.
-pub async fn connect(addresses: &[SocketAddr], time: Duration) -> io::Result<TcpStream> {
-    connect_from(&[], addresses, time).await
-}
-
-/// Like [`connect`], from one of the local addresses `sources` if possible.
-pub(crate) async fn connect_from(
+pub async fn connect(
     sources: &[IpAddr],
     addresses: &[SocketAddr],
     time: Duration,

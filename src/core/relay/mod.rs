@@ -321,7 +321,7 @@ impl Drop for StopSearch<'_> {
 }
 
 async fn dial(target: &Target) -> Option<TcpStream> {
-    let connected = connect(&target.addresses, CONNECT_TIMEOUT).await.ok()?;
+    let connected = connect(&[], &target.addresses, CONNECT_TIMEOUT).await.ok()?;
     Arc::into_inner(Arc::<Async<TcpStream>>::from(connected))?.into_inner().ok()
 }
 

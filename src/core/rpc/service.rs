@@ -273,9 +273,3 @@ pub enum Payload {
     /// Another protocol. Only an HTTP/1.1 request can be upgraded.
     Upgrade(Upgrade),
 }
-
-impl From<Bytes> for Payload {
-    fn from(body: Bytes) -> Payload {
-        Payload::Whole(body)
-    }
-}

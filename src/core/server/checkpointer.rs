@@ -198,7 +198,7 @@ fn defragment(shared: &Shared, responders: Vec<Responder<()>>) {
         .state
         .store
         .backend()
-        .defragment(&|| shared.admission.should_yield_to_writes())
+        .defragment(&|| shared.admission.should_yield_to_writes(), &|| false)
     {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => {
@@ -235,7 +235,7 @@ fn auto_defragment(shared: &Shared) -> Result<bool, Fault> {
         .state
         .store
         .backend()
-        .defragment_unless(&|| admission.should_yield_to_writes(), &must_cancel)?;
+        .defragment(&|| admission.should_yield_to_writes(), &must_cancel)?;
     record(false);
     match &result {
         Ok(()) => log::info!("finished defragmenting"),
@@ -249,8 +249,11 @@ fn auto_defragment(shared: &Shared) -> Result<bool, Fault> {
 
 /// Rewrites the checkpoint from the page cache. Returns false if that has to be tried again later.
 fn rewrite(shared: &Shared) -> Result<bool, Fault> {
-    let rewritten =
-        shared.state.store.backend().defragment(&|| shared.admission.should_yield_to_writes())?;
+    let rewritten = shared
+        .state
+        .store
+        .backend()
+        .defragment(&|| shared.admission.should_yield_to_writes(), &|| false)?;
     if let Err(error) = &rewritten {
         log::error!(path:% = shared.storage.db_path().display(), error:% = error; "cannot rewrite the corrupt checkpoint; will retry");
     }

@@ -37,13 +37,6 @@ impl PeerLinks {
         let timers = context.timers.clone();
         let links = Links::new(identity, context, Arc::new(Inbound(own.clone())));
         links.set_abandoned(&own.abandoned_members());
-        let dialed = own.clone();
-        links.observe_dials(Box::new(move |member, is_admitted| {
-            dialed.on_dialed(member);
-            if is_admitted {
-                dialed.on_peer_up(member);
-            }
-        }));
         let _health_poll = links.executor().spawn(poll_members(own.clone(), links.clone(), timers));
         PeerLinks { links, own: own.clone(), configured, _health_poll }
     }
@@ -163,6 +156,13 @@ impl PeerHandler for Inbound {
 
     fn gone(&self, member: MemberId) {
         self.0.on_peer_down(member);
+    }
+
+    fn dialed(&self, member: MemberId, is_admitted: bool) {
+        self.0.on_dialed(member);
+        if is_admitted {
+            self.0.on_peer_up(member);
+        }
     }
 }
 

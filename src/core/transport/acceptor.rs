@@ -72,11 +72,8 @@ impl Shared {
         {
             checked = Err(Refusal::OtherVersion(VERSIONS.1));
         }
-        if hello.lane == Lane::Urgent
-            && hello.from.cluster == self.own.cluster
-            && let Some(observer) = self.dial_observer.get()
-        {
-            observer(hello.from.member, checked.is_ok());
+        if hello.lane == Lane::Urgent && hello.from.cluster == self.own.cluster {
+            self.handler.dialed(hello.from.member, checked.is_ok());
         }
         if let Err(refusal) = checked {
             let reason = self.describe_refusal(&hello, refusal);
@@ -234,7 +231,7 @@ async fn read_hello(stream: &mut Stream) -> Result<Hello, String> {
     if preface != PREFACE {
         return Err("the remote side does not speak the peer protocol".into());
     }
-    let frame = read_frame(stream).await?;
+    let frame = read_frame(stream, handshake::LIMIT).await?;
     if frame.kind != handshake::HELLO {
         return Err("the first frame is not a hello".into());
     }

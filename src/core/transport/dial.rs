@@ -19,7 +19,7 @@ use crate::error::Fault;
 use crate::net::BoxFuture;
 use crate::net::local::AdvertisedHosts;
 use crate::net::poller::adopt;
-use crate::net::reach::{connect_from, split_host_port};
+use crate::net::reach::{connect, split_host_port};
 use crate::net::resolver::Resolver;
 use crate::net::stream::Stream;
 use crate::net::tls::{TlsConnector, explain_connect_error};
@@ -50,13 +50,9 @@ pub struct Network {
 impl Network {
     /// Creates a dialer with the certificates from the `--peer-*` flags. The fault names the
     /// unusable file and the cause.
-    pub fn new(tls: &Tls) -> Result<Arc<Network>, Fault> {
-        Network::with_sources(tls, AdvertisedHosts::default())
-    }
-
-    /// Like [`Network::new`], for connections that come from an address of `sources` whenever
-    /// possible.
-    pub(crate) fn with_sources(tls: &Tls, sources: AdvertisedHosts) -> Result<Arc<Network>, Fault> {
+    ///
+    /// Connections come from an address of `sources` whenever possible.
+    pub fn new(tls: &Tls, sources: AdvertisedHosts) -> Result<Arc<Network>, Fault> {
         let has_files = tls.cert_file.is_some()
             || tls.client_cert_file.is_some()
             || tls.trusted_ca_file.is_some();
@@ -119,8 +115,7 @@ async fn open_tcp(
     let addresses: Vec<SocketAddr> =
         answer.last_known.iter().filter_map(|host| host.with_port(port)).collect();
     let connected =
-        connect_from(&sources, &addresses, deadline.saturating_duration_since(Instant::now()))
-            .await;
+        connect(&sources, &addresses, deadline.saturating_duration_since(Instant::now())).await;
     connected.inspect(set_socket_options).map_err(|error| match answer.error {
         Some(why) if addresses.is_empty() => format!("cannot look up {host}: {why}"),
         Some(why) => format!("cannot look up {host}: {why}; at its last address: {error}"),
@@ -151,7 +146,6 @@ mod tests {
     use std::net::TcpListener;
 
     use super::*;
-    use crate::net::reach::connect;
     use crate::net::resolver::testing::{MockResolver, down};
     use crate::net::resolver::{LookupError, Source};
     use crate::net::testing::Blackhole;
@@ -161,7 +155,8 @@ mod tests {
         let hole = Blackhole::new();
         let listening = TcpListener::bind("127.0.0.1:0").unwrap();
         let listening = listening.local_addr().unwrap();
-        let stream = smol::block_on(connect(&[hole.addr, listening], CONNECT_TIMEOUT)).unwrap();
+        let stream =
+            smol::block_on(connect(&[], &[hole.addr, listening], CONNECT_TIMEOUT)).unwrap();
         assert_eq!(stream.peer_addr().unwrap(), listening);
     }
 

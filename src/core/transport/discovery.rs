@@ -12,7 +12,7 @@ use super::frame::Frame;
 use super::handshake::{Hello, Lane, Refusal};
 use super::message::Fields;
 use super::outbox::{Outbound, Outbox, Overflow, kind};
-use super::peer::{OPEN_TIMEOUT, dial_and_handshake, read_frame_within};
+use super::peer::{OPEN_TIMEOUT, dial_and_handshake, read_frame};
 use super::{Identity, TransportContext};
 use crate::metrics::PeerCounts;
 use crate::net::stream::Stream;
@@ -115,7 +115,7 @@ impl DiscoveryConnection {
         outbox.take(&mut out);
         write_all(&mut self.0, &mut out).await.map_err(|error| error.to_string())?;
         loop {
-            let frame = read_frame_within(&mut self.0, Self::MAX_RESPONSE_BYTES).await?;
+            let frame = read_frame(&mut self.0, Self::MAX_RESPONSE_BYTES).await?;
             if frame.kind == kind::RESPONSE {
                 let mut fields = Fields(frame.body);
                 fields.number()?;

@@ -45,7 +45,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io::{self, Read};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -91,6 +91,9 @@ pub trait PeerHandler: Send + Sync + 'static {
     fn removed(&self, by: MemberId);
     /// Reports that `member` closed its connection, which suggests that its process has exited.
     fn gone(&self, member: MemberId);
+    /// Reports that `member` of this cluster has opened its urgent lane, and whether the handshake
+    /// admits it.
+    fn dialed(&self, _member: MemberId, _is_admitted: bool) {}
 }
 
 /// Receives a snapshot's data. Dropping the sink before `finish` discards the snapshot. Both
@@ -149,10 +152,7 @@ struct Shared {
     /// Notified when the set of removed members may have changed.
     removal: Event,
     throttle: LogThrottle,
-    dial_observer: OnceLock<DialObserver>,
 }
-
-type DialObserver = Box<dyn Fn(MemberId, bool) + Send + Sync>;
 
 #[derive(Default)]
 struct Members {
@@ -174,15 +174,7 @@ impl Links {
     /// Creates a transport without peers. Add them with [`Links::set_members`].
     pub fn new(own: Identity, context: TransportContext, handler: Arc<dyn PeerHandler>) -> Links {
         let (members, removal, throttle) = Default::default();
-        Links(Arc::new(Shared {
-            own,
-            handler,
-            context,
-            members,
-            removal,
-            throttle,
-            dial_observer: OnceLock::new(),
-        }))
+        Links(Arc::new(Shared { own, handler, context, members, removal, throttle }))
     }
 
     /// Sets the members with their peer URLs, and the ids of removed members, and opens and closes
@@ -207,12 +199,6 @@ impl Links {
     /// with newer data. Call it before any other method.
     pub(crate) fn set_abandoned(&self, abandoned: &[MemberId]) {
         self.0.members().abandoned = abandoned.iter().copied().collect();
-    }
-
-    /// Passes each member of this cluster that opens its urgent lane to `observer`, and whether the
-    /// handshake admits it.
-    pub(crate) fn observe_dials(&self, observer: DialObserver) {
-        self.0.dial_observer.get_or_init(|| observer);
     }
 
     /// Queues Raft messages without blocking. A message is dropped if its queue is full or there is

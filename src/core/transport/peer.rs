@@ -384,7 +384,7 @@ pub async fn dial_and_handshake(
     out.put(PREFACE);
     frame::put(&mut out, handshake::HELLO, hello);
     write_all(&mut stream, &mut out).await.map_err(|error| explain_connect_error(&error))?;
-    let response = read_frame(&mut stream).await?;
+    let response = read_frame(&mut stream, handshake::LIMIT).await?;
     match response.kind {
         handshake::WELCOME => {
             let version = Fields(response.body).array().map_or(1, u16::from_le_bytes);
@@ -395,13 +395,8 @@ pub async fn dial_and_handshake(
     }
 }
 
-/// Reads exactly one handshake frame, leaving later bytes in the stream.
-pub async fn read_frame(stream: &mut Stream) -> Result<Frame, String> {
-    read_frame_within(stream, handshake::LIMIT).await
-}
-
-/// Like [`read_frame`], for a frame of up to `limit` bytes.
-pub(super) async fn read_frame_within(stream: &mut Stream, limit: usize) -> Result<Frame, String> {
+/// Reads exactly one frame of up to `limit` bytes, leaving later bytes in the stream.
+pub async fn read_frame(stream: &mut Stream, limit: usize) -> Result<Frame, String> {
     const HEADER_LEN: usize = 5;
     let mut bytes = vec![0; HEADER_LEN];
     let lost = |error: std::io::Error| {

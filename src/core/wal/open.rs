@@ -21,7 +21,7 @@ use super::{AppendError, Identity, Options, Pin, Recovered, Wal};
 
 /// [`Options`], and the page size that the WAL keeps its syncs apart by.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Layout {
+pub struct Layout {
     pub options: Options,
     /// The flash page size in bytes, a multiple of 4096. No two runs in a new segment share such a
     /// page (format 3). With 0, runs only start at a new sector.
@@ -143,12 +143,14 @@ impl<'a> Unopened<'a> {
     }
 }
 
-impl Layout {
+impl From<Options> for Layout {
     /// The layout without page isolation.
-    pub(super) fn packed(options: Options) -> Layout {
+    fn from(options: Options) -> Layout {
         Layout { options, page_bytes: 0, folds: false }
     }
+}
 
+impl Layout {
     /// The layout that isolates pages of the usual size, and folds the segments that this leaves
     /// sparse.
     pub(crate) fn folding(options: Options) -> Layout {
@@ -173,20 +175,9 @@ impl Wal {
         dir: &Path,
         identity: Identity,
         base: LogId,
-        options: Options,
+        layout: impl Into<Layout>,
     ) -> Result<Wal, Fault> {
-        Wal::create_with(host, dir, identity, base, Layout::packed(options))
-    }
-
-    /// Like [`Wal::create`], with a page size.
-    pub(crate) fn create_with(
-        host: &Host,
-        dir: &Path,
-        identity: Identity,
-        base: LogId,
-        layout: Layout,
-    ) -> Result<Wal, Fault> {
-        let layout = layout.normalized();
+        let layout = layout.into().normalized();
         let disk = &*host.disk;
         disk.create_dir(dir).map_err(|error| Fault::io("create", dir, &error))?;
         let listing = Listing::read(disk, dir).map_err(|error| Fault::io("list", dir, &error))?;
@@ -266,7 +257,7 @@ impl Wal {
             kept: after,
             applied: LogId { index: after, ..LogId::default() },
         };
-        let (wal, recovery) = Wal::recover(host, dir, checkpoint, Layout::packed(options), None)?;
+        let (wal, recovery) = Wal::recover(host, dir, checkpoint, Layout::from(options), None)?;
         Ok((wal, recovery.log))
     }
 

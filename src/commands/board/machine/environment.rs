@@ -17,21 +17,17 @@ pub fn read_file(path: impl AsRef<Path>) -> Result<Vec<Variable>> {
 }
 
 fn in_file(mut text: &str) -> Vec<Variable> {
-    Vec::from_iter(std::iter::from_fn(|| take_assignment(&mut text)))
-}
-
-/// Removes the next assignment, and the comments before it, from the rest of an environment file.
-fn take_assignment(text: &mut &str) -> Option<Variable> {
+    let mut variables = Vec::new();
     loop {
         let rest = text.trim_ascii_start();
         let is_comment = rest.starts_with(['#', ';']);
-        let end = rest.find(|c| matches!(c, '\n' | '\r') || c == '=' && !is_comment)?;
+        let is_end = |c| matches!(c, '\n' | '\r') || c == '=' && !is_comment;
+        let Some(end) = rest.find(is_end) else { return variables };
         let mut chars = rest[end..].chars();
-        let value = (chars.next() == Some('=')).then(|| take_value(&mut chars));
-        *text = chars.as_str();
-        if let Some(value) = value {
-            return Some((rest[..end].trim_ascii_end().to_owned(), value));
+        if chars.next() == Some('=') {
+            variables.push((rest[..end].trim_ascii_end().to_owned(), take_value(&mut chars)));
         }
+        text = chars.as_str();
     }
 }
 

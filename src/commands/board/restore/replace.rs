@@ -72,8 +72,8 @@ pub fn replace(
     })?;
     let old_store = service.move_store_aside(Aside::Old)?;
     run(Phase::Store)?;
-    let mut options = RestoreOptions::default();
-    options.bump_revision = revision.abs_diff(state.contents.revision);
+    let bump_revision = revision.abs_diff(state.contents.revision);
+    let options = RestoreOptions { bump_revision, ..RestoreOptions::default() };
     let restored = with_progress(|progress| {
         state.backup.restore(&service.restore_config(), options, progress)
     });

@@ -193,9 +193,7 @@ pub fn restore(line: &CommandLine) -> Result<(), Exit> {
     if (bump_revision > 0) != line.is_on("mark-compacted") {
         return Err(Exit::bad_args("--mark-compacted required if --revision-bump > 0"));
     }
-    let mut options = RestoreOptions::default();
-    options.skip_hash_check = line.is_on("skip-hash-check");
-    options.bump_revision = bump_revision;
+    let options = RestoreOptions { skip_hash_check: line.is_on("skip-hash-check"), bump_revision };
     let config = member_config(line)?;
     let identities = read_identities(&line.texts(IDENTITY.name))?;
     let restored = named.restore(&identities, &config, options)?;

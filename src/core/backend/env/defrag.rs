@@ -31,22 +31,14 @@ impl Backend {
     /// It reads through the page cache and verifies the new file on the device, so it also repairs
     /// a file that only the device holds corrupt.
     ///
-    /// While `has_other_writers` returns true, the rewrite uses at most half of the disk's time.
+    /// While `has_other_writers` returns true, the rewrite uses at most half of the disk's time. It
+    /// gives up with `Interrupted` once `must_cancel` returns true.
     ///
     /// # Errors
     /// The inner error means that disk space, permissions or a process limit prevented the rewrite;
     /// the old file stays in use. A fault means that the old file is corrupt, the disk failed, or
     /// the swap failed.
     pub fn defragment(
-        &self,
-        has_other_writers: &dyn Fn() -> bool,
-    ) -> Result<io::Result<()>, Fault> {
-        self.defragment_unless(has_other_writers, &|| false)
-    }
-
-    /// Like [`Backend::defragment`], but gives up with `Interrupted` once `must_cancel` returns
-    /// true.
-    pub(crate) fn defragment_unless(
         &self,
         has_other_writers: &dyn Fn() -> bool,
         must_cancel: &dyn Fn() -> bool,
@@ -226,9 +218,8 @@ mod tests {
         let completes = |step: u32| {
             assert_eq!(state(), before);
             let calls = Cell::new(0);
-            let result = backend
-                .defragment_unless(&|| false, &|| calls.replace(calls.get() + 1) == step)
-                .unwrap();
+            let result =
+                backend.defragment(&|| false, &|| calls.replace(calls.get() + 1) == step).unwrap();
             assert_eq!(result.is_ok(), calls.get() <= step);
             result.is_ok()
         };

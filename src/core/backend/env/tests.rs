@@ -86,7 +86,7 @@ fn deletions_succeed_with_a_small_map() {
     large
         .write(|w| (0..5000u32).try_for_each(|n| w.put(Table::Row, &n.to_be_bytes(), &[7; 1000])))
         .unwrap();
-    large.defragment(&|| false).unwrap().unwrap();
+    large.defragment(&|| false, &|| false).unwrap().unwrap();
     drop(large);
     let small = Backend::open(&path, Options { map_bytes: 1 << 20, ..OPTIONS }).unwrap();
     for _ in 0..2 {
@@ -95,7 +95,7 @@ fn deletions_succeed_with_a_small_map() {
                 (0..5000u32).step_by(50).try_for_each(|n| w.delete(Table::Row, &n.to_be_bytes()))
             })
             .unwrap();
-        small.defragment(&|| false).unwrap().unwrap();
+        small.defragment(&|| false, &|| false).unwrap().unwrap();
     }
 }
 
@@ -107,7 +107,7 @@ fn defragmentation_shrinks_file_and_keeps_rows() {
     }
     backend.write(|w| (0..7u32).try_for_each(|n| w.delete(Table::Row, &n.to_be_bytes()))).unwrap();
     let before = backend.size().unwrap();
-    backend.defragment(&|| true).unwrap().unwrap();
+    backend.defragment(&|| true, &|| false).unwrap().unwrap();
     let after = backend.size().unwrap();
     assert!(after.file < before.file / 2, "{before:?} {after:?}");
     assert_eq!(value(&backend, Table::Row, &7u32.to_be_bytes()), Some(vec![7; 1 << 20]));
@@ -119,7 +119,7 @@ fn defragmentation_shrinks_file_and_keeps_rows() {
 fn defragmentation_keeps_mode_and_cleans_up() {
     let (dir, backend) = open();
     backend.write(|w| w.put(Table::Row, b"k", b"v")).unwrap();
-    backend.defragment(&|| true).unwrap().unwrap();
+    backend.defragment(&|| true, &|| false).unwrap().unwrap();
     let mode = fs::metadata(dir.path().join("db")).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
     let mut names: Vec<_> =
@@ -134,7 +134,7 @@ fn defragmentation_preserves_hard_linked_file() {
     backend.write(|w| w.put(Table::Row, b"k", b"v")).unwrap();
     let kept = dir.path().join("kept");
     fs::hard_link(dir.path().join("db"), &kept).unwrap();
-    backend.defragment(&|| false).unwrap().unwrap();
+    backend.defragment(&|| false, &|| false).unwrap().unwrap();
     assert_eq!(
         value(&Backend::open(&kept, OPTIONS).unwrap(), Table::Row, b"k").as_deref(),
         Some(&b"v"[..])
@@ -157,7 +157,7 @@ fn failed_swap_keeps_rows() {
     assert!(backend.swap_in(&dir.path().join("not there"), backend.ledger().unwrap()).is_err());
     assert!(backend.reader().is_err());
     assert!(matches!(backend.write(|_| Ok(())), Err(WriteError::Fault(_))));
-    assert!(backend.defragment(&|| false).is_err());
+    assert!(backend.defragment(&|| false, &|| false).is_err());
     assert!(backend.size().is_err());
     drop(backend);
     let backend = Backend::open(&dir.path().join("db"), OPTIONS).unwrap();
@@ -286,7 +286,7 @@ fn lock_file_is_in_memory() {
         let reader = backend.reader().unwrap();
         assert_eq!(value(backend, Table::Meta, b"a").as_deref(), Some(&b"1"[..]));
         drop(reader);
-        backend.defragment(&|| true).unwrap().unwrap();
+        backend.defragment(&|| true, &|| false).unwrap().unwrap();
         assert_eq!(value(backend, Table::Meta, b"a").as_deref(), Some(&b"1"[..]));
     }
     let mut names: Vec<_> =

@@ -207,7 +207,7 @@ fn lost_write_fails_the_scrub_and_is_not_rewritten() {
     for_each_lost_write(|sample, page| {
         let before = fs::read(&sample.path).unwrap();
         assert_corrupt(sample.backend().scrub(&mut |_| true), page);
-        assert_corrupt(sample.backend().defragment(&|| false), page);
+        assert_corrupt(sample.backend().defragment(&|| false, &|| false), page);
         assert!(fs::read(&sample.path).unwrap() == before);
         assert_eq!(
             fs::read_dir(sample.path.parent().unwrap()).unwrap().count(),
@@ -235,7 +235,7 @@ fn scrub_runs_beside_commits_and_defragmentation() {
                 .write(|writer| writer.put(Table::Row, &key(n % 7), &vec![n as u8; 100_000]))
                 .unwrap();
             if n % 20 == 10 {
-                backend.defragment(&|| false).unwrap().unwrap();
+                backend.defragment(&|| false, &|| false).unwrap().unwrap();
             }
         }
         is_done.store(true, Ordering::Relaxed);
@@ -245,7 +245,7 @@ fn scrub_runs_beside_commits_and_defragmentation() {
     let mut reads = 0;
     let mut defragment_once = |_| {
         reads += 1;
-        reads > 1 || backend.defragment(&|| false).unwrap().is_ok()
+        reads > 1 || backend.defragment(&|| false, &|| false).unwrap().is_ok()
     };
     backend.scrub(&mut defragment_once).unwrap();
     assert!(reads > 3, "{reads} reads");
@@ -273,7 +273,7 @@ fn commits_of_an_older_release_raise_no_alarm() {
         for _ in 0..2 {
             sample.restart().unwrap();
             sample.check().unwrap();
-            sample.backend().defragment(&|| false).unwrap().unwrap();
+            sample.backend().defragment(&|| false, &|| false).unwrap().unwrap();
         }
         sample.commit().unwrap();
         sample.restart().unwrap();

@@ -27,7 +27,8 @@ impl Source {
         progress: Progress<'_>,
     ) -> Result<(StagedMember, Vec<String>), Fault> {
         let Source { database, plan, log, .. } = self;
-        let mut checkpoint = CheckpointBuilder::create(db, database.size() + plan.tail_bytes)?;
+        let mut checkpoint =
+            CheckpointBuilder::create(db, database.size() + plan.tail_bytes, false)?;
         let imported = match plan.is_fresh_restore {
             true => import(database, plan.base_members.list(), &mut checkpoint, progress),
             false => import_member(database, plan.base_members.clone(), &mut checkpoint, progress),

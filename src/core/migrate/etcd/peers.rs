@@ -42,7 +42,7 @@ pub fn check_stopped(
     tls: &Tls,
     on_tls_failure: OnTlsFailure,
 ) -> Result<(), Fault> {
-    let network = Network::new(tls)?;
+    let network = Network::new(tls, Default::default())?;
     let timers = SystemTimers::new(Host::real().clock);
     let probe = async |member: &Member, url: &String| {
         let peer = format!("{:?} at {url}", member.name);

@@ -78,7 +78,7 @@ impl Run {
             34..36 => self.history(),
             36 => self.start_read(),
             37..39 => self.continue_read(),
-            _ => self.backend().defragment(&|| false).unwrap().unwrap(),
+            _ => self.backend().defragment(&|| false, &|| false).unwrap().unwrap(),
         }
         let stats = self.store().stats();
         assert_eq!((stats.current, stats.compacted), (self.model.current, self.model.compacted));

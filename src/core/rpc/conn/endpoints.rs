@@ -57,7 +57,7 @@ pub async fn respond(
                 format!("the body did not arrive in {BODY_TIMEOUT:?}\n"),
             ),
         };
-    response.map(Payload::from)
+    response.map(Payload::Whole)
 }
 
 /// Reserves memory for a response. Small responses, such as health checks, need only the

@@ -151,7 +151,7 @@ impl Connection {
             }
             None => {
                 let text = "this address serves gRPC only, over HTTP/2: use one of --listen-client-http-urls\n";
-                plain_text(StatusCode::NOT_FOUND, text).map(Payload::from)
+                plain_text(StatusCode::NOT_FOUND, text).map(Payload::Whole)
             }
         };
         // hyper's own date has 32 bits on some targets.

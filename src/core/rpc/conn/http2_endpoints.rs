@@ -52,7 +52,7 @@ pub async fn serve(
             )
             .await?
         }
-        None => plain_text(StatusCode::BAD_REQUEST, "malformed HTTP request\n").map(Payload::from),
+        None => plain_text(StatusCode::BAD_REQUEST, "malformed HTTP request\n").map(Payload::Whole),
     };
     let (parts, payload) = response.into_parts();
     // A response before the end of the request is followed by RST_STREAM, at which curl 7.88 drops

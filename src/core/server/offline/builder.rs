@@ -97,20 +97,8 @@ pub(crate) struct CheckpointBuilder {
 
 impl CheckpointBuilder {
     /// Starts a file that can replace `path`, for about `expected_bytes` of rows.
-    pub fn create(path: &Path, expected_bytes: u64) -> Result<CheckpointBuilder, Fault> {
-        CheckpointBuilder::create_with(path, expected_bytes, false)
-    }
-
-    /// Starts a file in `scratch` that has no name, so that an interrupted process leaves no keys
-    /// behind. It cannot be installed.
-    pub fn unnamed(scratch: &Path, expected_bytes: u64) -> Result<CheckpointBuilder, Fault> {
-        let dir = TempDir::with_prefix_in("bramble-scratch-", scratch);
-        let dir = dir.map_err(|error| Fault::io("create a directory in", scratch, &error))?;
-        CheckpointBuilder::create_with(&dir.path().join("db"), expected_bytes, true)
-    }
-
-    /// Like [`CheckpointBuilder::create`]. With `no_fsync`, the file is never synced.
-    pub(super) fn create_with(
+    /// With `no_fsync`, it is never synced.
+    pub fn create(
         path: &Path,
         expected_bytes: u64,
         no_fsync: bool,
@@ -121,6 +109,14 @@ impl CheckpointBuilder {
         };
         let backend = Backend::create_replacement(path, options)?;
         Ok(CheckpointBuilder { path: path.to_owned(), backend, rows: Vec::new(), row_bytes: 0 })
+    }
+
+    /// Starts a file in `scratch` that has no name, so that an interrupted process leaves no keys
+    /// behind. It cannot be installed.
+    pub fn unnamed(scratch: &Path, expected_bytes: u64) -> Result<CheckpointBuilder, Fault> {
+        let dir = TempDir::with_prefix_in("bramble-scratch-", scratch);
+        let dir = dir.map_err(|error| Fault::io("create a directory in", scratch, &error))?;
+        CheckpointBuilder::create(&dir.path().join("db"), expected_bytes, true)
     }
 
     /// Adds a row that is newer than all previous ones.

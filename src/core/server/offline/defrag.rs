@@ -41,7 +41,7 @@ pub fn defragment(data_dir: &Path) -> Result<(), Fault> {
     check_intact(backend, db)?;
     let backend =
         Backend::open(db, backend::Options { map_bytes: MIN_MAP_BYTES, no_fsync: false })?;
-    backend.defragment(&|| false)?.map_err(|error| Fault::io("defragment", db, &error))
+    backend.defragment(&|| false, &|| false)?.map_err(|error| Fault::io("defragment", db, &error))
 }
 
 /// Opens the lock file. A restored directory has none yet, and the server must be able to open the

@@ -233,7 +233,7 @@ impl StoppedMember {
         let dir = TempDir::with_prefix_in("bramble-scratch-", &self.scratch_parent);
         let dir =
             dir.map_err(|error| Fault::io("create a directory in", &self.scratch_parent, &error))?;
-        let builder = CheckpointBuilder::create(&dir.path().join("db"), expected_bytes)?;
+        let builder = CheckpointBuilder::create(&dir.path().join("db"), expected_bytes, false)?;
         self.scratch.push(dir);
         Ok(builder)
     }

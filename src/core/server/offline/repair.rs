@@ -159,7 +159,7 @@ impl Repair<'_> {
             }
             Ok(())
         })?;
-        let mut builder = CheckpointBuilder::create_with(self.db, bytes, true)?;
+        let mut builder = CheckpointBuilder::create(self.db, bytes, true)?;
         builder.write(|writer| {
             tables.iter().try_for_each(|(table, key, value)| writer.put(*table, key, value))
         })?;
@@ -184,7 +184,7 @@ impl Repair<'_> {
     fn copy(&self, commit: Option<&Commit<'_>>, bytes: u64) -> Result<Arc<Backend>, Fault> {
         // Small rows take up to four times their size in LMDB.
         let mut builder =
-            CheckpointBuilder::create_with(self.db, bytes.saturating_mul(2), self.no_fsync)?;
+            CheckpointBuilder::create(self.db, bytes.saturating_mul(2), self.no_fsync)?;
         let mut tables = Vec::new();
         if let Some(commit) = commit {
             scan_intact(commit, &mut |table, key, value| match Revision::from_key(key)

@@ -101,7 +101,7 @@ impl<'a> RollForward<'a> {
         // One short entry can add a tombstone for every key.
         let bytes = 2 * (backup_bytes + self.log_bytes);
         scratch.map_or_else(
-            || CheckpointBuilder::create(&self.dirs.db, bytes),
+            || CheckpointBuilder::create(&self.dirs.db, bytes, false),
             |dir| CheckpointBuilder::unnamed(dir, bytes),
         )
     }

@@ -114,16 +114,13 @@ pub(super) enum HashOutcome {
 
 impl HashOutcome {
     fn of(response: Result<Bytes, NoResponse>) -> HashOutcome {
-        match response
-            .map(|bytes| decode_response(bytes).map(|answer| (answer.hash, answer.is_copy)))
-        {
-            Ok(Ok((
-                Some(HashKvResponse { hash, compact_revision, hash_revision: revision, .. }),
-                is_copy,
-            ))) => HashOutcome::Hashed {
-                hash: HashKv { hash, compact_revision, revision, current: revision },
-                is_copy,
-            },
+        match response.map(decode_response) {
+            Ok(Ok(PeerAnswer { hash: Some(response), is_copy, .. })) => {
+                let HashKvResponse { hash, compact_revision, hash_revision: revision, .. } =
+                    response;
+                let hash = HashKv { hash, compact_revision, revision, current: revision };
+                HashOutcome::Hashed { hash, is_copy }
+            }
             Ok(Err(Error::FutureRevision)) => HashOutcome::Behind,
             Ok(Err(Error::Compacted)) => HashOutcome::Compacted,
             Err(NoResponse::Unheard) => HashOutcome::Unheard,

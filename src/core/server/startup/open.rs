@@ -174,10 +174,7 @@ pub(crate) fn open(
     Ok(Opened {
         wal: log.wal,
         core,
-        settings: Settings {
-            may_have_voted: first.may_have_voted(),
-            ..settings(config, tuning, checks(config, needs_scrub))
-        },
+        settings: settings(config, tuning, checks(config, needs_scrub), first.may_have_voted()),
         compactor: Compactor::new(config.auto_compaction, host.clock.now()),
         applied: stored.applied,
         locks,
@@ -268,7 +265,7 @@ fn max_inflight_bytes(config: &Config) -> usize {
     BudgetKind::PeerMessages.bytes(config.memory_limit).min(8 << 20)
 }
 
-fn settings(config: &Config, tuning: Tuning, checks: Checks) -> Settings {
+fn settings(config: &Config, tuning: Tuning, checks: Checks, may_have_voted: bool) -> Settings {
     Settings {
         tick: config.heartbeat_interval,
         // As in etcd: five seconds for a disk stall, plus two election timeouts.
@@ -294,7 +291,7 @@ fn settings(config: &Config, tuning: Tuning, checks: Checks) -> Settings {
         catchup_bytes: BudgetKind::CatchUp.bytes(config.memory_limit),
         strict_reconfig_check: config.strict_reconfig_check,
         max_learners: config.max_learners,
-        may_have_voted: false,
+        may_have_voted,
         auto_disarm_nospace: config.auto_disarm_nospace,
         auto_defrag: config.auto_defrag,
         checks,

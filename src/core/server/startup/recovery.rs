@@ -97,7 +97,7 @@ fn create(start: &Startup<'_>, mode: Mode, first: &FirstStart<'_>) -> Result<Rec
     if !config.unsafe_no_fsync {
         dirs.sync_ancestors(&*host.disk)?;
     }
-    let mut wal = Wal::create_with(host, &dirs.wal, origin.identity, LogId::default(), wal_layout)?;
+    let mut wal = Wal::create(host, &dirs.wal, origin.identity, LogId::default(), wal_layout)?;
     wal.set_pin(start.pin);
     bootstrap(wal, origin)
 }

@@ -174,7 +174,7 @@ impl Storage {
         let dir = wal_dir(&self.dirs.wal, next_wal_number(self.wal_number()));
         // An earlier snapshot may have been abandoned at this point.
         Wal::remove(&self.host, &dir)?;
-        let mut wal = Wal::create_with(&self.host, &dir, self.identity, applied, self.wal_layout)?;
+        let mut wal = Wal::create(&self.host, &dir, self.identity, applied, self.wal_layout)?;
         wal.retain_released();
         wal.set_pin(&self.pin);
         Ok(wal)

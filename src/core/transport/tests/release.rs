@@ -18,10 +18,10 @@ async fn serve_as(release: &str, mut stream: Stream) -> Option<()> {
         write_all(stream, &mut out).await.ok()
     }
     stream.read_exact(&mut [0; PREFACE.len()]).await.ok()?;
-    assert_eq!(read_frame(&mut stream).await.ok()?.kind, HELLO);
+    assert_eq!(read_frame(&mut stream, handshake::LIMIT).await.ok()?.kind, HELLO);
     send(&mut stream, WELCOME, Vec::new()).await?;
     loop {
-        let frame = read_frame(&mut stream).await.ok()?;
+        let frame = read_frame(&mut stream, handshake::LIMIT).await.ok()?;
         if frame.kind == kind::REQUEST {
             let answer = HealthAnswer { version: release.into(), ..HealthAnswer::default() };
             let number = &frame.body[..8];

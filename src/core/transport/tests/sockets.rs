@@ -17,7 +17,7 @@ struct Member {
 
 /// A member that listens on a port of its own.
 fn member(executor: &Arc<Executor<'static>>, id: u64, tls: Option<&Tls>) -> Member {
-    let dial = Network::new(tls.unwrap_or(&Tls::default())).unwrap();
+    let dial = Network::new(tls.unwrap_or(&Tls::default()), Default::default()).unwrap();
     let timers = Arc::new(SystemTimers::new(Arc::new(BootClock::new())));
     let context = TransportContext {
         executor: executor.clone(),

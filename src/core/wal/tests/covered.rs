@@ -18,7 +18,7 @@ fn layout(page_bytes: u32, max_unsynced: u32) -> Layout {
 /// Writes entries up to [`LAST`] in several segments, one per frame.
 fn sample(layout: Layout) -> (SimDisk, Vec<Entry>) {
     let (host, disk) = sim::host(1);
-    let mut wal = Wal::create_with(&host, dir(), IDENTITY, LogId::default(), layout).unwrap();
+    let mut wal = Wal::create(&host, dir(), IDENTITY, LogId::default(), layout).unwrap();
     let entries: Vec<_> = (1..=LAST).map(|index| entry(1, index, 1900)).collect();
     for entry in &entries {
         wal.append_relaxed(Some(state(1, 1, entry.id.index.0 - 1)), std::slice::from_ref(entry))
@@ -104,7 +104,7 @@ fn corrupt_header_or_missing_segment_is_skipped() {
 fn uncommitted_entry_is_never_skipped() {
     let (host, disk) = sim::host(1);
     let layout = layout(0, 0);
-    let mut wal = Wal::create_with(&host, dir(), IDENTITY, LogId::default(), layout).unwrap();
+    let mut wal = Wal::create(&host, dir(), IDENTITY, LogId::default(), layout).unwrap();
     for index in 1..=4 {
         wal.append(Some(state(index, 1, 1)), &[entry(1, index, 200)]).unwrap();
     }
@@ -117,7 +117,7 @@ fn uncommitted_entry_is_never_skipped() {
 fn skipped_vote_is_never_forgotten() {
     let (host, disk) = sim::host(1);
     let layout = layout(0, 0);
-    let mut wal = Wal::create_with(&host, dir(), IDENTITY, LogId::default(), layout).unwrap();
+    let mut wal = Wal::create(&host, dir(), IDENTITY, LogId::default(), layout).unwrap();
     wal.append(Some(state(1, 7, 0)), &[entry(1, 1, 200)]).unwrap();
     wal.append(None, &[entry(1, 2, 200)]).unwrap();
     disk.flip(&segment(1), (SECTOR + 100) * 8);

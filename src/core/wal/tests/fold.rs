@@ -35,7 +35,7 @@ fn append_up_to(wal: &mut Wal, disk: &SimDisk, last: u64) -> Result<(), AppendEr
 
 fn sample(seed: u64, last: u64) -> (Wal, SimDisk) {
     let (host, disk) = sim::host(seed);
-    let mut wal = Wal::create_with(&host, dir(), IDENTITY, LogId::default(), layout()).unwrap();
+    let mut wal = Wal::create(&host, dir(), IDENTITY, LogId::default(), layout()).unwrap();
     disk.sync_dir(Path::new("/")).unwrap();
     append_up_to(&mut wal, &disk, last).unwrap();
     (wal, disk)
@@ -151,14 +151,9 @@ fn nearly_full_disk_is_relieved_by_folding_and_leaves_a_reserve_for_recovery() {
     append_up_to(&mut wal, &disk, 60).unwrap();
 
     let (host, disk) = sim::host(1);
-    let mut wal = Wal::create_with(
-        &host,
-        dir(),
-        IDENTITY,
-        LogId::default(),
-        Layout::folding(Options::default()),
-    )
-    .unwrap();
+    let mut wal =
+        Wal::create(&host, dir(), IDENTITY, LogId::default(), Layout::folding(Options::default()))
+            .unwrap();
     disk.set_capacity(Some(0));
     assert!(matches!(append_up_to(&mut wal, &disk, 300), Err(AppendError::Full)));
     (2..6).for_each(|term| assert!(wal.append_in_recovery(state(term, 1, 0), &[]).is_ok()));
@@ -236,7 +231,7 @@ fn pin_counts_the_files_of_a_past_burst_by_their_use() {
     const SEGMENT: u64 = 128 << 10;
     let clock = std::sync::Arc::new(sim::SimClock::default());
     let host = Host { clock: clock.clone(), ..sim::host(1).0 };
-    let mut wal = Wal::create_with(&host, dir(), IDENTITY, LogId::default(), layout()).unwrap();
+    let mut wal = Wal::create(&host, dir(), IDENTITY, LogId::default(), layout()).unwrap();
     let pin = Pin::growing();
     wal.retain_released();
     wal.set_pin(&pin);

@@ -46,7 +46,7 @@ impl Card {
         let layout =
             Layout { options, page_bytes, folds: page_bytes > 0 && !seed.is_multiple_of(4) };
         let mut wal =
-            Wal::create_with(&next_host(&disk, seed), dir(), IDENTITY, LogId::default(), layout)
+            Wal::create(&next_host(&disk, seed), dir(), IDENTITY, LogId::default(), layout)
                 .unwrap();
         crate::host::Disk::sync_dir(&disk, Path::new("/")).unwrap();
         wal.start_running(BootMarker::new(
@@ -223,7 +223,7 @@ fn isolated_pages_survive_a_failed_sync() {
             page_bytes: 4096,
             folds: false,
         };
-        let mut wal = Wal::create_with(&host, dir(), IDENTITY, LogId::default(), layout).unwrap();
+        let mut wal = Wal::create(&host, dir(), IDENTITY, LogId::default(), layout).unwrap();
         crate::host::Disk::sync_dir(&disk, Path::new("/")).unwrap();
         disk.fail_syncs_after(0);
         assert!(wal.append(None, &[entry(1, 1, 900)]).is_err());
@@ -241,8 +241,8 @@ fn isolated_pages_survive_a_failed_sync() {
 fn packed_wal(seed: u64) -> (Host, SimDisk, Wal, Checkpointed, Layout) {
     let (host, disk) = sim::host(seed);
     disk.set_flash_pages(Some(FlashPages { size: 16384, shift: 0 }));
-    let layout = Layout::packed(Options { segment_bytes: 128 << 10, ..SMALL });
-    let wal = Wal::create_with(&host, dir(), IDENTITY, LogId::default(), layout).unwrap();
+    let layout = Layout::from(Options { segment_bytes: 128 << 10, ..SMALL });
+    let wal = Wal::create(&host, dir(), IDENTITY, LogId::default(), layout).unwrap();
     crate::host::Disk::sync_dir(&disk, Path::new("/")).unwrap();
     (
         host,

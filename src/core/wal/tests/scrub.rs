@@ -57,7 +57,7 @@ fn running_writer_causes_no_false_alarm() {
             Options { segment_bytes, max_unsynced: [0, 3][random.below(2) as usize], ..SMALL };
         let layout =
             Layout { page_bytes: [0, 16384][random.below(2) as usize], ..Layout::folding(options) };
-        let create = || Wal::create_with(&host, dir(), IDENTITY, LogId::default(), layout).unwrap();
+        let create = || Wal::create(&host, dir(), IDENTITY, LogId::default(), layout).unwrap();
         let mut wal = create();
         let mut write = |bytes: usize| {
             assert!(bytes <= 256 << 10);

@@ -32,7 +32,8 @@ pub fn run(data: &[u8]) {
     let context = TransportContext {
         executor: executor.clone(),
         timers: Arc::new(FrozenTimers),
-        dial: Network::new(&Tls::default()).expect("the default configuration reads no files"),
+        dial: Network::new(&Tls::default(), Default::default())
+            .expect("the default configuration reads no files"),
         frame_limit: LIMIT,
         is_new: Arc::default(),
     };

@@ -78,8 +78,7 @@ fn patched(input: &mut Input<'_>) -> Vec<u8> {
 fn restore_file(bytes: &[u8], dir: &Path, config: &Config) -> bool {
     let path = dir.join("snapshot");
     fs::write(&path, bytes).unwrap();
-    let mut options = RestoreOptions::default();
-    options.skip_hash_check = true;
+    let options = RestoreOptions { skip_hash_check: true, ..RestoreOptions::default() };
     let open = |options: ReadOptions<'_>| {
         Backup::open(&path, options, &|_, _, _| {}).map_err(OpenError::into_fault)
     };

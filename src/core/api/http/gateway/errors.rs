@@ -43,7 +43,7 @@ pub fn response(status: &Status, body: Bytes) -> Response<Payload> {
     {
         response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
     }
-    response.map(Payload::from)
+    response.map(Payload::Whole)
 }
 
 fn http_status(code: Code) -> StatusCode {

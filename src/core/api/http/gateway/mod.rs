@@ -98,14 +98,14 @@ impl Gateway {
         if let Some(rejection) =
             access.reject_host(peer, &head).or_else(|| self.reject_common_name(peer))
         {
-            return rejection.map(Payload::from);
+            return rejection.map(Payload::Whole);
         }
         let mut response = if head.method() == Method::OPTIONS {
-            respond(StatusCode::OK, None, "").map(Payload::from)
+            respond(StatusCode::OK, None, "").map(Payload::Whole)
         } else if let Some(rejection) = access.reject_origin(&head) {
-            rejection.map(Payload::from)
+            rejection.map(Payload::Whole)
         } else if let Some(redirect) = redirect::to_clean_path(&head) {
-            redirect.map(Payload::from)
+            redirect.map(Payload::Whole)
         } else if websocket::is_requested(head.headers()) {
             self.upgrade(&head, resources)
         } else {
@@ -180,7 +180,7 @@ fn http_response(reply: Reply) -> Response<Payload> {
     let mut response = match reply {
         Reply::Error(status) => return errors::response(&status, errors::body(&status)),
         Reply::StreamError(status) => return errors::response(&status, errors::line(&status)),
-        Reply::Whole(json) => respond(StatusCode::OK, None, json).map(Payload::from),
+        Reply::Whole(json) => respond(StatusCode::OK, None, json).map(Payload::Whole),
         Reply::Chunked(chunks) => Response::new(Payload::Chunked(chunks)),
         Reply::Streamed(chunks) => Response::new(Payload::Streamed(chunks)),
     };

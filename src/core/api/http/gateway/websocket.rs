@@ -65,7 +65,7 @@ pub fn accept(
             response
                 .headers_mut()
                 .insert(header::SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
-            return response.map(Payload::from);
+            return response.map(Payload::Whole);
         }
     };
     let upgrade: Upgrade = Box::new(move |stream| Box::pin(serve(stream, call, resources, timers)));

@@ -100,7 +100,7 @@ impl Sample {
             &self.path("wal"),
             stored.identity.unwrap(),
             stored.kept,
-            Default::default(),
+            crate::wal::Options::default(),
         )
         .unwrap();
     }
