@@ -8,7 +8,7 @@ use std::path::Path;
 
 use super::data_directories::under_another_boot_id;
 use super::{add_user, assert_user_is_confined, describe, describe_auth};
-use crate::support::cluster::members::{Address, Cluster, name};
+use crate::support::cluster::members::{Address, Cluster, name, until_slowly};
 use crate::support::cluster::net::Id;
 use crate::support::dataset::populate;
 use crate::support::requests::{enable_auth, key, put};
@@ -98,6 +98,31 @@ fn cluster_of_0_2_opens_intact() {
 }
 
 #[test]
+fn cluster_of_0_3_opens_intact() {
+    assert_opens_intact("3f2e32f");
+}
+
+#[test]
+fn cluster_of_0_4_opens_intact() {
+    assert_opens_intact("b71f30b1");
+}
+
+#[test]
+fn cluster_of_0_5_opens_intact() {
+    assert_opens_intact("9bfe48e7");
+}
+
+#[test]
+fn cluster_of_0_6_opens_intact() {
+    assert_opens_intact("5cf61663");
+}
+
+#[test]
+fn cluster_of_0_7_opens_intact() {
+    assert_opens_intact("4e14aded");
+}
+
+#[test]
 fn cluster_of_0_8_opens_intact() {
     assert_opens_intact("ee43edfb");
 }
@@ -118,9 +143,19 @@ fn add_and_remove_learner(cluster: &mut Cluster) {
 fn populate_through_raft_snapshot(cluster: &mut Cluster) {
     cluster.terminate(LAGGING);
     populate(&cluster.server(0).client());
-    cluster.spawn(LAGGING);
-    cluster.wait_converged();
-    assert!(cluster.server(LAGGING).log().contains("installing snapshot"));
+    until_slowly("a Raft snapshot", || {
+        cluster.spawn(LAGGING);
+        cluster.wait_converged();
+        if cluster.server(LAGGING).log().contains("installing snapshot") {
+            return Some(());
+        }
+        // The leader had not discarded the entries yet.
+        cluster.terminate(LAGGING);
+        for _ in 0..100 {
+            cluster.call_with_retry(0, &put("filler", ""));
+        }
+        None
+    });
 }
 
 #[test]
