@@ -91,7 +91,7 @@ mod wal_progress;
 
 pub(crate) use availability::PATIENCE;
 pub use handle::{Handle, LeaseTimes, RequestError, Status};
-pub(crate) use handle::{Health, MAX_PEER_RESPONSE_BYTES, MemberHealth, RelayPeers};
+pub(crate) use handle::{Health, MAX_PEER_RESPONSE_BYTES, MemberHealth};
 pub use health::{
     CardLoss, InstalledRoster, K3sReport, UNFINISHED_COMMANDS, UnsavedReason, UnsavedVolume,
     VolumeReport,
@@ -119,4 +119,4 @@ pub(crate) use storage::relaxed::MAX_UNSYNCED;
 pub(crate) use storage::restore_revision::RESTORE_MARGIN;
 pub use storage::restore_revision::{DatedRevision, record_restore};
 pub use storage::snapshot::{SnapshotReader, SnapshotReceiver};
-pub(crate) use waiting::{WaitState, WaitStatus};
+pub(crate) use waiting::{RelayPeers, WaitState, WaitStatus};

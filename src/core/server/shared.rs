@@ -6,7 +6,6 @@ use std::sync::{Arc, MutexGuard, OnceLock};
 use super::admission::Admission;
 use super::availability::Availability;
 use super::credentials::Credentials;
-use super::handle::RelayListeners;
 use super::health::{Contact, HealthState};
 use super::inbox::Inbox;
 use super::kubernetes::Cleanup;
@@ -26,6 +25,13 @@ use crate::memory::Reservation;
 use crate::mvcc::watch::WatchHub;
 use crate::pb::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use crate::raft::{Index, LogId, MemberId};
+
+/// The client listeners that take relayed connections.
+pub(super) struct RelayListeners {
+    pub tls: Arc<crate::net::tls::TlsAcceptor>,
+    /// Drains the connection from this address.
+    pub drain: Box<dyn Fn(std::net::SocketAddr) + Send + Sync>,
+}
 
 /// One member's thread-safe components. Each synchronizes its own state.
 pub(super) struct Shared {

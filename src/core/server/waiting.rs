@@ -5,9 +5,17 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::{Mutex, MutexGuard};
 
-use super::handle::RelayPeers;
 use crate::error::Verdict;
 use crate::transport::Identity;
+
+/// The members that may be asked to take this one's clients.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RelayPeers {
+    pub cluster_id: u64,
+    /// The member that asks.
+    pub member_id: u64,
+    pub peer_urls: Vec<String>,
+}
 
 /// Most identities to remember from the peers' connection attempts. A lagging peer may still dial a
 /// former id.

@@ -41,8 +41,6 @@ use crate::raft::{Index, MemberId, Term};
 
 pub(crate) use health::{Health, MemberHealth};
 pub(crate) use peers::MAX_PEER_RESPONSE_BYTES;
-pub(super) use relay::RelayListeners;
-pub(crate) use relay::RelayPeers;
 pub use writes::RequestError;
 
 /// The API of a running member. It is cheap to clone and usable from any thread.

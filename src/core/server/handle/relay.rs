@@ -7,22 +7,8 @@ use std::sync::Arc;
 use super::Handle;
 use crate::net::tls::TlsAcceptor;
 use crate::pb::peerpb::RelayOffer;
-
-/// The client listeners that take relayed connections.
-pub(in crate::server) struct RelayListeners {
-    pub tls: Arc<TlsAcceptor>,
-    /// Drains the connection from this address.
-    pub drain: Box<dyn Fn(SocketAddr) + Send + Sync>,
-}
-
-/// The members that may be asked to take this one's clients.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct RelayPeers {
-    pub cluster_id: u64,
-    /// The member that asks.
-    pub member_id: u64,
-    pub peer_urls: Vec<String>,
-}
+use crate::server::shared::RelayListeners;
+use crate::server::waiting::RelayPeers;
 
 impl Handle {
     /// Lets other members relay their clients to the listeners that use `tls`, and take them back
