@@ -8,11 +8,12 @@ use futures_lite::{AsyncReadExt, future};
 use smol::lock::Semaphore;
 
 use super::connection::{CloseReason, FrameHandler, Params, UNEXPECTED_FRAME, drive, write_all};
+use super::dial::read_frame;
 use super::frame::{self, Frame};
 use super::handshake::{self, Hello, Lane, PREFACE, Refusal, VERSIONS};
 use super::message::Fields;
 use super::outbox::{Outbound, Outbox, Overflow, kind};
-use super::peer::{ENTRIES_QUEUE_BYTES, read_frame};
+use super::peer::ENTRIES_QUEUE_BYTES;
 use super::release::UPGRADE_TOGETHER;
 use super::{Identity, Shared, WARN_INTERVAL, snapshot};
 use crate::metrics::PeerCounts;

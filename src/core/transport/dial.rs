@@ -1,6 +1,6 @@
-//! Connects to a peer URL. Host names are resolved for every connection, because addresses on a
-//! home network change. If resolution fails, the last known addresses are used, because the name
-//! server may itself depend on this cluster.
+//! Connects to a peer URL, and performs the handshake. Host names are resolved for every
+//! connection, because addresses on a home network change. If resolution fails, the last known
+//! addresses are used, because the name server may itself depend on this cluster.
 
 use std::io;
 use std::net::{SocketAddr, TcpStream as StdTcpStream};
@@ -11,9 +11,13 @@ use std::time::{Duration, Instant};
 use async_io::Async;
 use async_net::TcpStream;
 use async_net::unix::UnixStream;
-use futures_lite::future;
+use futures_lite::{AsyncReadExt, future};
 use rustix::net::sockopt;
 
+use super::connection::write_all;
+use super::frame::{self, Decoder, Frame};
+use super::handshake::{self, Hello, PREFACE, Refusal};
+use super::message::Fields;
 use crate::config::{Tls, Url};
 use crate::error::Fault;
 use crate::net::BoxFuture;
@@ -23,12 +27,17 @@ use crate::net::reach::{connect, split_host_port};
 use crate::net::resolver::Resolver;
 use crate::net::stream::Stream;
 use crate::net::tls::{TlsConnector, explain_connect_error};
+use crate::outgoing::Outgoing;
+
+/// Time limit for connecting and the handshake. It allows for TCP's retransmissions after one and
+/// three seconds.
+pub const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// `TCP_USER_TIMEOUT`: the connection is dropped if sent data stays unacknowledged for this long.
 const USER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time limit for resolving a host and trying all its addresses. It is shorter than the limit in
-/// [`super::peer`], which also covers the handshake.
+/// Time limit for resolving a host and trying all its addresses. It is shorter than
+/// [`OPEN_TIMEOUT`], which also covers the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The part of [`CONNECT_TIMEOUT`] that a lookup may take. A slower lookup serves a later attempt.
@@ -139,6 +148,58 @@ fn register_with_poller(stream: TcpStream) -> io::Result<Stream> {
 fn set_socket_options(stream: &TcpStream) {
     let _ = stream.set_nodelay(true);
     let _ = sockopt::set_tcp_user_timeout(stream, USER_TIMEOUT.as_millis() as u32);
+}
+
+/// Dials `url` and performs the handshake. Returns the stream and the peer's newest protocol
+/// version. The outer error is a connection failure, the inner one the peer's refusal.
+pub async fn dial_and_handshake(
+    dial: &Arc<dyn Dial>,
+    url: &str,
+    hello: &Hello,
+) -> Result<Result<(Stream, u16), Refusal>, String> {
+    let mut stream = dial.clone().dial(url.to_owned()).await?;
+    let mut out = Outgoing::new();
+    out.put(PREFACE);
+    frame::put(&mut out, handshake::HELLO, hello);
+    write_all(&mut stream, &mut out).await.map_err(|error| explain_connect_error(&error))?;
+    let response = read_frame(&mut stream, handshake::LIMIT).await?;
+    match response.kind {
+        handshake::WELCOME => {
+            let version = Fields(response.body).array().map_or(1, u16::from_le_bytes);
+            Ok(Ok((stream, version)))
+        }
+        handshake::REFUSED => Ok(Err(Refusal::read(response.body)?)),
+        _ => Err("the peer sent an invalid handshake response".into()),
+    }
+}
+
+/// Reads exactly one frame of up to `limit` bytes, leaving later bytes in the stream.
+pub async fn read_frame(stream: &mut Stream, limit: usize) -> Result<Frame, String> {
+    const HEADER_LEN: usize = 5;
+    let mut bytes = vec![0; HEADER_LEN];
+    let lost = |error: std::io::Error| {
+        format!("the connection closed during the handshake: {}", explain_connect_error(&error))
+    };
+    stream.read_exact(&mut bytes).await.map_err(lost)?;
+    if bytes == b"HTTP/" {
+        return Err(
+            "it speaks HTTP only: the URL belongs to an etcd member or is a client URL".into()
+        );
+    }
+    // The header of a TLS alert record (RFC 8446 §5.1).
+    if bytes.starts_with(&[21, 3]) && bytes[3..] == [0, 2] {
+        return Err(
+            "the peer expects TLS, but its URL starts with http: change the URL to https".into()
+        );
+    }
+    let length = u32::from_le_bytes(bytes[..4].try_into().expect("four bytes")) as usize;
+    if length > limit {
+        return Err("the remote side does not speak the peer protocol".into());
+    }
+    bytes.resize(HEADER_LEN + length + 4, 0);
+    stream.read_exact(&mut bytes[HEADER_LEN..]).await.map_err(lost)?;
+    let frame = Decoder::new(limit).next(&mut &bytes[..])?;
+    Ok(frame.expect("the whole frame was read"))
 }
 
 #[cfg(test)]

@@ -7,12 +7,11 @@ use futures_lite::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
 use super::connection::{CloseReason, FrameHandler, Params, drive, write_all};
-use super::dial::Dial;
+use super::dial::{Dial, OPEN_TIMEOUT, dial_and_handshake, read_frame};
 use super::frame::Frame;
 use super::handshake::{Hello, Lane, Refusal};
 use super::message::Fields;
 use super::outbox::{Outbound, Outbox, Overflow, kind};
-use super::peer::{OPEN_TIMEOUT, dial_and_handshake, read_frame};
 use super::{Identity, TransportContext};
 use crate::metrics::PeerCounts;
 use crate::net::stream::Stream;

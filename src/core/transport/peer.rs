@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use event_listener::Event;
-use futures_lite::{AsyncReadExt, future};
+use futures_lite::future;
 use smol::Task;
 
-use super::connection::{CloseReason, FrameHandler, Params, UNEXPECTED_FRAME, drive, write_all};
-use super::dial::Dial;
-use super::frame::{self, Decoder, Frame};
-use super::handshake::{self, Hello, Lane, PREFACE, Refusal};
+use super::connection::{CloseReason, FrameHandler, Params, UNEXPECTED_FRAME, drive};
+use super::dial::{OPEN_TIMEOUT, dial_and_handshake};
+use super::frame::Frame;
+use super::handshake::{Hello, Lane, Refusal};
 use super::message::{self, Fields};
 use super::outbox::{Outbound, Outbox, Overflow, kind};
 use super::release::UPGRADE_TOGETHER;
@@ -21,13 +21,8 @@ use super::{Shared, WARN_INTERVAL};
 use crate::metrics::PeerCounts;
 use crate::net::stream::Stream;
 use crate::net::timers::with_timeout;
-use crate::net::tls::explain_connect_error;
-use crate::outgoing::Outgoing;
 use crate::raft::{Body, MemberId, Message};
 
-/// Time limit for connecting and the handshake. It allows for TCP's retransmissions after one and
-/// three seconds.
-pub const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Initial and maximum delay before reconnecting. The delay doubles after each failure.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 /// How much earlier than the outbound connection the peer's own connection may have arrived, for
@@ -370,56 +365,4 @@ fn log_cluster_mismatch(shared: &Shared, peer: &Peer) {
             "request sent was ignored by remote peer due to cluster ID mismatch"
         );
     }
-}
-
-/// Dials `url` and performs the handshake. Returns the stream and the peer's newest protocol
-/// version. The outer error is a connection failure, the inner one the peer's refusal.
-pub async fn dial_and_handshake(
-    dial: &Arc<dyn Dial>,
-    url: &str,
-    hello: &Hello,
-) -> Result<Result<(Stream, u16), Refusal>, String> {
-    let mut stream = dial.clone().dial(url.to_owned()).await?;
-    let mut out = Outgoing::new();
-    out.put(PREFACE);
-    frame::put(&mut out, handshake::HELLO, hello);
-    write_all(&mut stream, &mut out).await.map_err(|error| explain_connect_error(&error))?;
-    let response = read_frame(&mut stream, handshake::LIMIT).await?;
-    match response.kind {
-        handshake::WELCOME => {
-            let version = Fields(response.body).array().map_or(1, u16::from_le_bytes);
-            Ok(Ok((stream, version)))
-        }
-        handshake::REFUSED => Ok(Err(Refusal::read(response.body)?)),
-        _ => Err("the peer sent an invalid handshake response".into()),
-    }
-}
-
-/// Reads exactly one frame of up to `limit` bytes, leaving later bytes in the stream.
-pub async fn read_frame(stream: &mut Stream, limit: usize) -> Result<Frame, String> {
-    const HEADER_LEN: usize = 5;
-    let mut bytes = vec![0; HEADER_LEN];
-    let lost = |error: std::io::Error| {
-        format!("the connection closed during the handshake: {}", explain_connect_error(&error))
-    };
-    stream.read_exact(&mut bytes).await.map_err(lost)?;
-    if bytes == b"HTTP/" {
-        return Err(
-            "it speaks HTTP only: the URL belongs to an etcd member or is a client URL".into()
-        );
-    }
-    // The header of a TLS alert record (RFC 8446 §5.1).
-    if bytes.starts_with(&[21, 3]) && bytes[3..] == [0, 2] {
-        return Err(
-            "the peer expects TLS, but its URL starts with http: change the URL to https".into()
-        );
-    }
-    let length = u32::from_le_bytes(bytes[..4].try_into().expect("four bytes")) as usize;
-    if length > limit {
-        return Err("the remote side does not speak the peer protocol".into());
-    }
-    bytes.resize(HEADER_LEN + length + 4, 0);
-    stream.read_exact(&mut bytes[HEADER_LEN..]).await.map_err(lost)?;
-    let frame = Decoder::new(limit).next(&mut &bytes[..])?;
-    Ok(frame.expect("the whole frame was read"))
 }

@@ -6,9 +6,9 @@ use super::*;
 use crate::outgoing::Outgoing;
 use crate::pb::peerpb::HealthAnswer;
 use crate::transport::connection::write_all;
+use crate::transport::dial::{dial_and_handshake, read_frame};
 use crate::transport::handshake::{HELLO, Hello, Lane, Refusal, WELCOME};
 use crate::transport::outbox::kind;
-use crate::transport::peer::{dial_and_handshake, read_frame};
 
 /// Accepts every connection, and answers a request with `release`.
 async fn serve_as(release: &str, mut stream: Stream) -> Option<()> {
