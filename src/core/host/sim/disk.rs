@@ -378,7 +378,7 @@ impl State {
         self.syncs_left = None;
     }
 
-    /// Whether this write must fail because of [`SimDisk::fill_up_after`]. Counts the failure.
+    /// Whether this write must fail because of `fill_up_after`. Counts the failure.
     fn take_full_refusal(&mut self) -> bool {
         match &mut self.changes_until_full {
             Some((0, refusals @ 1..)) => {

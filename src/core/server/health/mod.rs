@@ -59,7 +59,7 @@ pub(super) struct HealthState {
     pub figures: Sampled<Figures>,
     /// The space by key prefix, and the figures from before it was measured.
     pub usage: Sampled<(Usage, Figures)>,
-    /// This member's [`DefragPhase`].
+    /// This member's [`DefragPhase`](crate::pb::peerpb::DefragPhase).
     pub defrag: AtomicI32,
     scrubs: Mutex<ScrubResults>,
 }
