@@ -182,7 +182,7 @@ impl Connection {
                 Some(driven) => driven?,
                 // Any response will do.
                 None => self
-                    .get("/version", "*/*")
+                    .request("GET", "/version", "*/*")
                     .await
                     .map(drop)
                     .or_else(|failure| self.has_received.then_some(()).ok_or(failure))?,
@@ -219,12 +219,8 @@ impl Connection {
         Ok(response)
     }
 
-    /// Sends an HTTP GET with `accept` as its Accept header. Returns the status code and the body.
-    pub async fn get(&mut self, path: &str, accept: &str) -> Result<(u16, Bytes), Failure> {
-        self.request("GET", path, accept).await
-    }
-
-    /// Like [`Connection::get`], for any method that needs no body.
+    /// Sends an HTTP request without a body, with `accept` as its Accept header. Returns the status
+    /// code and the body.
     pub(crate) async fn request(
         &mut self,
         method: &str,

@@ -47,7 +47,7 @@ mod user;
 mod verify;
 mod watch;
 
-pub use crate::terminal::Exit;
+use crate::terminal::Exit;
 pub use commands::{brief_help, first_word, is_command, run};
 // For the fuzz targets.
 pub use crate::board::model::pki::roster;

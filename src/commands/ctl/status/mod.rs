@@ -268,7 +268,9 @@ impl PageRequest<'_> {
         let response = block_on(async {
             let connection = client.connection(Some(deadline)).await?;
             let remaining = deadline.saturating_duration_since(Instant::now());
-            timeout_after(Some(remaining), connection.get("/status", self.accept)).await.transpose()
+            timeout_after(Some(remaining), connection.request("GET", "/status", self.accept))
+                .await
+                .transpose()
         });
         let (code, body) = response
             .map_err(|failure| Miss::of(failure, client.dial_error()))?
