@@ -72,6 +72,9 @@ fn system_copy_of_k3s_database_directory_restores_the_cluster() {
     assert_eq!(site.run(&format!("grep -q throwaway {file}")).code, Some(1));
     site.ok("grep -q throwaway /var/lib/bramble-backups/*.db.gz");
 
+    // A new card lacks the directory.
+    site.ok(&format!("rm -r {DB}; bramble backup; test -s {file}"));
+
     // A change of the destination takes a backup, which the timer's next run follows.
     site.write();
     site.ok("bramble backup /mnt/usb; bramble backup --refresh-files");

@@ -7,7 +7,7 @@
 //! had. The snapshot is encrypted if the backups are.
 
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use bramble_core::backup::{
@@ -67,19 +67,15 @@ pub fn finding() -> Option<Finding> {
 
 /// Removes the snapshot, once k3s has its own datastore again.
 pub fn remove(settings: &Settings) -> Result<()> {
-    let dir = directory(settings);
+    let dir = settings.server_dir().join("db");
     K3S_COPIES.iter().chain(&[NOTE]).try_for_each(|name| folder::remove(dir.join(name)))
-}
-
-fn directory(settings: &Settings) -> PathBuf {
-    settings.server_dir().join("db")
 }
 
 fn refresh(service: &Service) -> Result<()> {
     // The status reports settings that cannot be read.
     let Ok(k3s) = Installation::read() else { return Ok(()) };
-    let dir = directory(&k3s.settings);
-    let Ok(lock) = File::open(&dir) else { return Ok(()) };
+    let dir = k3s.settings.server_dir().join("db");
+    let Ok(lock) = File::open(k3s.settings.server_dir()) else { return Ok(()) };
     // A command and `bramble-files.service` can get here together.
     lock.lock().map_err(|error| Fault::io("lock", &dir, &error))?;
     let [plain, encrypted] = K3S_COPIES.map(|name| dir.join(name));
@@ -93,6 +89,10 @@ fn refresh(service: &Service) -> Result<()> {
     let facts = K3sFacts::ask(&k3s, service);
     if State::of(&facts) != State::Switched || facts.store.kind == StoreKind::Empty {
         return Ok(());
+    }
+    // k3s does not create it on a new card.
+    if !dir.exists() {
+        folder::create_dir(&dir, 0o700)?;
     }
     check_space(service, &dir)?;
     save(service, &path)?;
