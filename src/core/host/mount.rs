@@ -19,6 +19,10 @@ pub struct Mount {
     pub id: u64,
     /// The device number, as `MAJOR:MINOR`; empty in fstab.
     pub device: String,
+    /// The directory of the file system that appears at `point`; empty in fstab.
+    pub root: PathBuf,
+    /// Whether this mount forbids writes, although another of the file system may allow them.
+    pub is_read_only: bool,
 }
 
 impl Mount {
@@ -28,18 +32,29 @@ impl Mount {
     /// The current mounts, in the order of mounting. They are read one by one, because a node of
     /// Kubernetes has hundreds.
     pub fn current() -> io::Result<impl Iterator<Item = Mount>> {
-        let lines = BufReader::new(File::open(Mount::TABLE)?).split(b'\n').map_while(Result::ok);
+        Mount::read(Mount::TABLE.into())
+    }
+
+    /// The mounts in a process's `table`.
+    pub fn read(table: PathBuf) -> io::Result<impl Iterator<Item = Mount>> {
+        let lines = BufReader::new(File::open(table)?).split(b'\n').map_while(Result::ok);
         Ok(lines.filter_map(|line| Mount::from_mountinfo(&line)))
     }
 
     /// Parses a line of proc_pid_mountinfo(5). Paths need not be UTF-8.
     pub(crate) fn from_mountinfo(line: &[u8]) -> Option<Mount> {
         let fields = Vec::from_iter(line.split(|byte| *byte == b' '));
-        let [id, _, device, _, point, .., b"-", kind, source, options] = fields[..] else {
+        let [id, _, device, root, point, flags, .., b"-", kind, source, options] = fields[..]
+        else {
             return None;
         };
-        let mount = Mount::from_fields([source, point, kind, options]);
-        Some(Mount { id: text(id).parse().ok()?, device: text(device), ..mount })
+        Some(Mount {
+            id: text(id).parse().ok()?,
+            device: text(device),
+            root: OsString::from_vec(unescape(root)).into(),
+            is_read_only: flags.starts_with(b"ro"),
+            ..Mount::from_fields([source, point, kind, options])
+        })
     }
 
     /// Parses a line of fstab(5). Returns `None` for a comment or an incomplete line.
@@ -109,7 +124,13 @@ mod tests {
             br"52 32 7:2 / /a\040b\011c\012d\134040 ro shared:1 - ext4 my\040disk rw,lazytime";
         assert_eq!(
             Mount::from_mountinfo(line),
-            Some(Mount { id: 52, device: "7:2".into(), ..listed })
+            Some(Mount {
+                id: 52,
+                device: "7:2".into(),
+                root: "/".into(),
+                is_read_only: true,
+                ..listed
+            })
         );
     }
 
