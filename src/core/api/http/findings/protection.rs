@@ -104,10 +104,10 @@ pub fn backups(health: &Health) -> Vec<Finding> {
         )
         .run(command(""))
     });
-    let old = old_backup(backups)
-        .into_iter()
-        .chain(lagging_log(backups))
-        .map(|finding| finding.run(command("")));
+    // A failure is the cause of any delay.
+    let delays =
+        if failing.is_some() { [None, None] } else { [old_backup(backups), lagging_log(backups)] };
+    let old = delays.into_iter().flatten().map(|finding| finding.run(command("")));
     let incomplete = |warning| {
         Finding::new("backup-attention", Warning, format!("The backups need attention: {warning}."))
     };

@@ -99,6 +99,9 @@ fn loss(status: &MemberStatus, findings: &[Finding]) -> Answer {
     if store.verdict == Some(Healthy) {
         return answer(verdict, headline, format!("{detail} {}", store.detail));
     }
+    if store.headline.starts_with("The last ") {
+        store.headline += &format!(", and {}", headline.to_lowercase());
+    }
     store.detail += &format!(" {detail}");
     store
 }
@@ -208,6 +211,19 @@ mod tests {
             status.health.figures.k3s = Some(K3sReport { volumes, ..K3sReport::default() });
             assert_eq!(loss(&status, &[]).headline, expected);
         }
+    }
+
+    #[test]
+    fn failing_backups_do_not_hide_the_loss_of_volumes() {
+        let mut status = sample();
+        status.health.members.truncate(1);
+        let backups = status.health.backups.as_mut().unwrap();
+        backups.error = Some("the disk is missing".into());
+        backups.unsaved_revisions = 1;
+        let volumes = Some(VolumeReport { card_loss: CardLoss::Files, ..VolumeReport::default() });
+        status.health.figures.k3s = Some(K3sReport { volumes, ..K3sReport::default() });
+        let headline = loss(&status, &check(&status.health)).headline;
+        assert!(headline.starts_with("The last ") && headline.ends_with(", and files in volumes"));
     }
 
     #[test]

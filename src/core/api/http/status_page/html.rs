@@ -103,7 +103,13 @@ fn finding_card(finding: &Finding, page: &mut String) {
         "<div class=\"finding {severity}\"><h2>{} <small>{severity}</small></h2>",
         title(finding)
     );
-    _ = write!(page, "<p>{}</p>", escaped(&finding.message));
+    page.push_str("<p>");
+    // A message quotes commands between backticks.
+    for (index, part) in finding.message.split('`').enumerate() {
+        let (open, close) = if index % 2 == 1 { ("<kbd>", "</kbd>") } else { ("", "") };
+        _ = write!(page, "{open}{}{close}", escaped(part));
+    }
+    page.push_str("</p>");
     if let Some(command) = &finding.command {
         _ = write!(page, "<code>{}</code>", escaped(command));
     }
