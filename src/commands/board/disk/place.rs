@@ -15,14 +15,12 @@ use crate::board::machine::access::{self, UNUSABLE, check_value, unit_text};
 use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::{
-    DEFAULT_DATA_DIR, DISK_DROP_IN, DISK_VARIABLES, LAZYTIME_DROP_IN,
+    DEFAULT_DATA_DIR, DISK_DROP_IN, DISK_VARIABLES, LAZYTIME_DROP_IN, STORE_SUBDIRECTORY,
 };
 use crate::board::model::lockout;
 use crate::board::model::service::{Service, reload_units};
 use crate::terminal::{CommandError, Result, failure};
 
-/// The data directory on a disk. Unlike the mount point, it is missing while the disk is.
-const SUBDIRECTORY: &str = "bramble-store";
 const NOTICE: &str = "# Written by `bramble disk`, which overwrites changes.";
 /// File systems without owners, or without renames that survive a power cut.
 const UNSUITABLE: [&str; 6] = ["vfat", "msdos", "exfat", "ntfs", "ntfs3", "fuseblk"];
@@ -48,10 +46,10 @@ impl StoreDir {
             return Ok(StoreDir { dir: default.into(), found: default.into(), mount: None });
         }
         let mount = suitable_mount(&path)?;
-        let dir = if path.ends_with(SUBDIRECTORY) && path != mount.point {
+        let dir = if path.ends_with(STORE_SUBDIRECTORY) && path != mount.point {
             path
         } else {
-            path.join(SUBDIRECTORY)
+            path.join(STORE_SUBDIRECTORY)
         };
         let has_store = |dir: &Path| DataDir::at(dir).snap.is_dir();
         let found = if !has_store(&dir) && has_store(parent(&dir)) { parent(&dir) } else { &dir }

@@ -1,4 +1,4 @@
-//! Finds backups on the mounted disks and shares.
+//! Finds backups and stores on the mounted disks and shares.
 
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
@@ -6,9 +6,11 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use bramble_core::backup::{BackupFile, Destination, SUBDIRECTORY};
+use bramble_core::data_dir::DataDir;
 use bramble_core::host::Mount;
 
 use super::mounts::{MOUNT_PARENTS, Mounts};
+use super::paths::STORE_SUBDIRECTORY;
 use crate::terminal::Result;
 
 /// How long the search waits for a mount, which may be a dead share or a sleeping disk.
@@ -22,6 +24,22 @@ pub fn newest_backup(
 ) -> Result<Option<(PathBuf, BackupFile)>> {
     let found = search(Mounts::current()?).into_iter().filter(|(_, backup)| is_wanted(backup));
     Ok(found.max_by_key(|(_, backup)| (backup.revision, backup.time, backup.sequence)))
+}
+
+/// The mount point of a disk with a store that `bramble disk` has put there.
+pub fn with_store() -> Option<PathBuf> {
+    let has_store =
+        |mount: &Mount| DataDir::at(&mount.point.join(STORE_SUBDIRECTORY)).snap.is_dir();
+    // Pods can write to their volumes, which are mounted below the kubelet's directory.
+    let is_disk = |mount: &Mount| {
+        mount.source.starts_with("/dev/") && !mount.point.starts_with("/var/lib/kubelet")
+    };
+    Some(
+        Mount::current()
+            .ok()?
+            .find(|mount| is_disk(mount) && !mount.is_remote() && has_store(mount))?
+            .point,
+    )
 }
 
 /// The backups near the top of each disk and share, with their directories.
