@@ -15,7 +15,7 @@ use crate::board::machine::paths::DISK_VARIABLES;
 use crate::board::model::k3s::state::{FRESH, SWITCH};
 use crate::board::model::k3s::{Datastore, K3sFacts, StoreKind};
 use crate::board::model::lockout;
-use crate::board::model::service::{Unit, UnitState};
+use crate::board::model::service::{Service, Unit, UnitState};
 use crate::board::report::Assessment;
 
 /// Why the service is down or has no store to open, with the first step first. Only root can see
@@ -41,9 +41,13 @@ pub fn causes(unit: &Unit) -> Vec<Finding> {
 /// see that.
 pub fn unused_service() -> Option<Finding> {
     let facts = Assessment::take().ok()?.facts.filter(K3sFacts::is_installed)?;
+    // The last board of a cluster keeps its settings when k3s leaves.
+    let is_last_board =
+        Service::inspect().is_ok_and(|own| own.boards.is_some() && own.other_boards().is_empty());
+    let is_alone = facts.is_local || is_last_board;
     let advice = match facts.datastore {
         Datastore::Etcd(_) => "Do not start it, because it would take etcd's ports",
-        Datastore::Sqlite(_) if facts.is_local && facts.store.kind == StoreKind::Empty => {
+        Datastore::Sqlite(_) if is_alone && facts.store.kind == StoreKind::Empty => {
             "Nothing is wrong, unless k3s should use Bramble"
         }
         _ => return None,

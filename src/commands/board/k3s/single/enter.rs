@@ -54,6 +54,11 @@ pub fn run(node: &mut Node, request: &SwitchArgs, operation: &Operation) -> Resu
         finish(node, journal, operation)?;
     } else {
         println_lossy!("k3s is already set to use Bramble.");
+        if request.wishes.low_wear == Some(true) && !node.facts.is_sole_server() {
+            println_lossy!(
+                "Its leader elections stay on, with their writes, because other servers can reach the store."
+            );
+        }
         if let (false, Some(record)) =
             (node.facts.is_installed(), K3sRecord::find(&carried_files(&node.service)))
         {
