@@ -105,6 +105,18 @@ pub fn run(command: &Command, options: &Options) -> Result<Outcome> {
     if matches!(command, Command::Init(_) | Command::Add(_) | Command::Sync(_)) {
         plan.say(ELECTIONS_NOTICE);
     }
+    let departing = match command {
+        Command::Remove(names) => Some(names.join(" and ")),
+        Command::Replace { dead, successor: Some(new) } if new.name != *dead => Some(dead.clone()),
+        _ => None,
+    };
+    if let Some(names) = departing
+        && traits.values().any(|found| found.knows_volumes)
+    {
+        plan.say(format!(
+            "Warning: any local volumes on {names} stay bound to that name. To use one on another board, see \"Move a volume\" in the manual."
+        ));
+    }
     for (address, found) in &traits {
         plan.lines.extend(
             found

@@ -85,6 +85,8 @@ pub struct Traits {
     pub has_destination: bool,
     /// Whether it is in no cluster, and `k3s switch` has given it low wear.
     pub has_low_wear: bool,
+    /// Whether its status knows volumes, on any board.
+    pub knows_volumes: bool,
     /// The warning if its k3s would drop the elections' timings.
     pub discarded_timings: Option<String>,
     /// The record of an unfinished change of several servers.
@@ -103,6 +105,7 @@ pub fn inspect(ssh: &Ssh, address: &str, board: Option<&Board>) -> (Machine, Tra
     let handover = Handover::parse(part(output, "handover")).ok();
     let report: K3sReport = serde_json::from_str(part(output, "report")).unwrap_or_default();
     let traits = Traits {
+        knows_volumes: report.volumes.is_some(),
         discarded_timings: report.discarded_timings,
         is_server: has_part(output, "k3s"),
         is_too_old: part(output, "version")
