@@ -69,8 +69,16 @@ impl Assessment {
                 report.findings.extend(k3s_copy::finding());
             }
             if let Ok(volumes) = Volumes::of(k3s, &service) {
-                report.findings.extend(timer::check());
-                report.volumes = volumes::coverage::report(&volumes, &service);
+                match volumes::coverage::report(&volumes, &service) {
+                    Ok(coverage) => report.volumes = coverage,
+                    Err(why) if facts.is_serving => report.findings.push(Finding::new(
+                        "volume-backup",
+                        Warning,
+                        format!("Bramble cannot tell which volumes are saved, because it cannot read them from the store: {why}."),
+                    )),
+                    Err(_) => {}
+                }
+                report.findings.extend(timer::check(report.volumes.as_ref(), &service));
             }
             if let Some(finding) = unrestored_backup(facts, &service) {
                 report.findings.insert(0, finding);
@@ -178,11 +186,19 @@ fn withheld_settings(facts: &K3sFacts, service: &Service) -> Option<Finding> {
     })
 }
 
-/// A new card that has the disk with its predecessor's backups.
+/// A new card that has a disk with its predecessor's store or backups.
 fn unrestored_backup(facts: &K3sFacts, service: &Service) -> Option<Finding> {
     if !(facts.is_serving && facts.store.kind == StoreKind::Empty && service.has_default_backups())
     {
         return None;
+    }
+    if let Some(point) = disks::with_store() {
+        let message = "The store is empty, but a disk has one. If this is a new card, adopt that store, which loses nothing.";
+        return Some(state::finding(
+            K3sReport::ADVICE,
+            message,
+            &format!("sudo bramble disk {}", shell_word(&point)),
+        ));
     }
     let (dir, backup) = disks::newest_backup(|_| true).ok()??;
     let message = format!(

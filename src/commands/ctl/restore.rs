@@ -3,7 +3,7 @@
 use argh::{ArgsInfo, FromArgs};
 
 use super::Exit;
-use crate::board::restore::{self, RestoreArgs};
+use crate::board::restore::{self, RestoreArgs, VolumeQuery};
 use crate::frontend::flags::CommandLine;
 use crate::frontend::native::Run;
 use crate::frontend::saved_state::read_identities;
@@ -14,21 +14,22 @@ use crate::terminal::Consent;
 #[derive(ArgsInfo, FromArgs)]
 #[argh(
     example = "sudo {command_name}\nsudo {command_name} --at 10m\nsudo {command_name} /mnt/backup --dry-run\n\
-               sudo {command_name} s3://bucket/home --identity key.txt\nsudo {command_name} --volumes",
+               sudo {command_name} s3://bucket/home --identity key.txt\nsudo {command_name} --volumes\nsudo {command_name} --volumes shop/data --at 48h",
     note = "The present store is moved aside, never deleted. After an interruption, run the same command again."
 )]
 pub struct Restore {
     /// a backup, a directory or s3:// URL of backups, or a store that was moved aside (default: the
-    /// service's backups)
+    /// service's backups); with --volumes, one NAMESPACE/CLAIM
     #[argh(positional, arg_name = "[file|dir|url]")]
     source: Vec<String>,
-    /// restore the state at a revision, a time (14:30, 2027-01-15T08:00:00Z) or an age (10m)
+    /// restore the state at a revision, a time (14:30, 2027-01-15T08:00:00Z) or an age (10m); with
+    /// --volumes, a number is that of a copy
     #[argh(option, arg_name = "revision|time|age")]
     at: Option<String>,
     /// file with an age secret key, for encrypted backups
     #[argh(option, arg_name = "file")]
     identity: Vec<String>,
-    /// use the backups of this member, if the destination has those of several
+    /// use the backups or the volumes of this member, if the destination has those of several
     #[argh(option, arg_name = "name")]
     member: Option<String>,
     /// use this history of the member, as `snapshot list` numbers them, even if the present store
@@ -56,20 +57,14 @@ impl Run for Restore {
     fn run(self, line: &CommandLine) -> Result<(), Exit> {
         let invocation =
             invocation("restore", line, Consent { dry_run: self.dry_run, yes: self.yes })?;
-        if self.volumes {
-            let selects = self.at.is_some() || self.member.is_some() || self.history.is_some();
-            if selects || self.no_files || !self.source.is_empty() || !self.identity.is_empty() {
-                return Err(Exit::bad_args(
-                    "--volumes takes only --no-resume, --dry-run and --yes",
-                ));
-            }
-            return Ok(restore::volumes(self.no_resume, &invocation)?);
-        }
         // A pattern such as `*.db.gz` must not select the oldest file, nor an unset variable the
         // default.
         let source = match &self.source[..] {
             [] => None,
             [argument] if !argument.is_empty() => Some(argument.clone()),
+            _ if self.volumes => {
+                return Err(Exit::bad_args("--volumes takes one NAMESPACE/CLAIM, or none"));
+            }
             _ => {
                 return Err(Exit::bad_args(
                     "restore takes one FILE, DIR or URL. For the newest backup, name its directory",
@@ -83,6 +78,23 @@ impl Run for Restore {
             .transpose()
             .map_err(|why| Exit::bad_args(format!("--at: {why}")))?
             .zip(self.at);
+        if self.volumes {
+            if self.history.is_some() || self.no_files || !self.identity.is_empty() {
+                return Err(Exit::bad_args(
+                    "--volumes takes no --history, --identity or --no-files",
+                ));
+            }
+            if source
+                .as_ref()
+                .is_some_and(|name| name.starts_with(['/', '.']) || name.contains("://"))
+            {
+                return Err(Exit::bad_args(
+                    "--volumes takes only a NAMESPACE/CLAIM, and finds the repository itself",
+                ));
+            }
+            let query = VolumeQuery { name: source, at: at.map(|(at, _)| at), member: self.member };
+            return Ok(restore::volumes(query, self.no_resume, &invocation)?);
+        }
         let identities = read_identities(&self.identity)?;
         let Restore { identity, member, history, no_resume, no_files, .. } = self;
         Ok(restore::run(

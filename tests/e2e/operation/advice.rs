@@ -2,7 +2,7 @@
 
 use super::interrupted::interrupt;
 use super::site::{BOARDS, Site};
-use super::start::Start;
+use super::start::{Start, wipe_card};
 use super::table::{BACKUP, BACKUP_ON_TRIAL, SWITCH, SWITCH_ALL};
 
 #[test]
@@ -19,6 +19,29 @@ fn system_preloaded_images_do_not_make_an_agent() {
     site.ok("mkdir -p /var/lib/rancher/k3s/agent/images; bramble restore /mnt/usb --yes");
     site.prints("cat /var/lib/rancher/k3s/server/token", &["server:throwaway"]);
     site.prints(SWITCH, &["install it as it was"]);
+}
+
+#[test]
+fn system_new_card_is_sent_to_the_store_on_its_disk() {
+    let Some(site) = Start::BackedUp.boot() else { return };
+    site.ok("bramble disk /mnt/ssd --yes");
+    wipe_card(&site, 1);
+    site.prints("bramble k3s status", &["run: sudo bramble disk /mnt/ssd"]);
+}
+
+#[test]
+fn system_way_back_to_one_board_and_to_sqlite_leaves_no_false_advice() {
+    let Some(site) = Start::Cluster.boot() else { return };
+    site.ok("install -D k3s /var/lib/rancher/k3s/storage/pvc/photo; bramble status");
+    site.run_on(2, "./k3s uninstall").success();
+    site.prints("bramble cluster remove pi2 --ssh --yes", &["any local volumes on pi2 stay"]);
+    site.prints(
+        "bramble k3s switch --low-wear --yes; bramble k3s switch --low-wear --yes",
+        &["elections stay on"],
+    );
+    site.ok("bramble k3s leave --yes");
+    let status = site.run("bramble status").text();
+    assert!(status.contains("Nothing is wrong") && !status.contains("critical"), "{status}");
 }
 
 #[test]

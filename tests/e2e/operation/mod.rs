@@ -27,6 +27,7 @@ mod table;
 mod target;
 mod undo;
 mod unfinished_restore;
+mod volume_copies;
 mod volume_rounds;
 mod volumes;
 

@@ -1,23 +1,31 @@
-//! Mixes nights, read errors, dead cards and other jobs' snapshots at random, with the real restic,
-//! and compares the board with a model after each event. `SEED` replays a run.
+//! Mixes nights, extra runs, wrong clocks, read errors, damaged packs, deleted claims, swapped disks,
+//! dead cards and other jobs' snapshots at random, with the real restic, and compares the board with a model after each event. `SEED` replays a run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::site::Site;
 use super::start::{Start, wipe_card};
-use super::volumes::{RESTIC, RESTORE, RUN, has_restic, warns_of_volumes, wrap_restic};
+use super::volumes::{
+    RESTIC, RESTORE, RUN, claim, damage_file, has_restic, warns_of_volumes, wrap_restic,
+};
+use crate::support::command::Output;
 use crate::support::random::Random;
+use crate::support::wall_clock::WallClock;
 
 /// The storage directory, on a disk that can outlive the card.
 const STORAGE: &str = "/mnt/ssd/storage";
 const RECORD: &str = "/var/lib/bramble-remaining-1.volumes";
 const MAX_VOLUMES: usize = 3;
 const EVENTS_PER_ROUND: usize = 3;
-/// Backups get the model's date, and cannot read a file with the mode 0.
+/// The first night, in days from now. A wrong clock stays after the certificates' start.
+const FIRST_DAY: i64 = 400;
+/// The nights for which a deleted claim's copy must stay.
+const NIGHTS_AFTER_DELETION: u64 = 28;
+/// Backups get the date of the job's clock, and cannot read a file with the mode 0.
 const WRAPPER: &str = r#"[ ! -e /root/no-restic ] || exit 127
-case "$*" in *" backup "*) exec setpriv --bounding-set=-dac_override,-dac_read_search $real "$@" --time "$(cat /root/now)" ;; esac
+case "$*" in *" backup "*) exec setpriv --bounding-set=-dac_override,-dac_read_search $real "$@" --time "$(date "+%F %T")" ;; esac
 exec $real "$@""#;
 
 /// The text of each volume's one file.
@@ -26,15 +34,22 @@ type Files = BTreeMap<String, String>;
 struct Model {
     site: Site,
     random: Random,
-    day: u64,
+    clock: WallClock,
+    day: i64,
+    /// The runs so far that may have begun a night.
+    nights: u64,
+    /// The claims that were ever created.
+    created: usize,
     claims: Vec<String>,
     files: Files,
     /// The last complete copies.
     saved: Files,
     /// The volumes that await those, while the new card's step remains.
     awaited: Option<BTreeSet<String>>,
-    /// The volumes that lacked their own files in the last complete snapshot.
-    marked: BTreeSet<String>,
+    /// The deleted claims, each with its last copy and the night of that.
+    deleted: BTreeMap<String, (String, u64)>,
+    /// The night of each volume's last copy.
+    saved_in: BTreeMap<String, u64>,
     /// The ids of the other jobs' snapshots.
     foreign: Vec<String>,
 }
@@ -44,20 +59,24 @@ impl Model {
         let site = Start::Switched.boot().filter(has_restic)?;
         wrap_restic(&site, WRAPPER);
         site.ok(&format!("mkdir {STORAGE}; echo default-local-storage-path: {STORAGE} >/etc/rancher/k3s/config.yaml"));
-        site.ok("bramble backup /mnt/usb; systemctl enable --now bramble-volumes.timer");
+        site.ok("bramble backup /mnt/usb");
         let mut model = Model {
             site,
             random,
-            day: 0,
+            clock: WallClock::new()?,
+            day: FIRST_DAY,
+            nights: 0,
+            created: 0,
             claims: Vec::new(),
             files: Files::new(),
             saved: Files::new(),
             awaited: None,
-            marked: BTreeSet::new(),
+            deleted: BTreeMap::new(),
+            saved_in: BTreeMap::new(),
             foreign: Vec::new(),
         };
         model.claim();
-        model.night(false);
+        model.night(0);
         Some(model)
     }
 
@@ -72,11 +91,26 @@ impl Model {
     }
 
     fn claim(&mut self) {
-        let name = format!("pvc-{}", self.claims.len());
-        let volume = json!({"spec": {"claimRef": {"namespace": "shop", "name": name}, "local": {"path": format!("{STORAGE}/{name}")}}});
-        self.site.ok(&format!("bramble put /registry/persistentvolumes/{name} '{volume}'"));
+        let name = format!("pvc-{}", self.created);
+        self.created += 1;
+        claim(&self.site, &name, &format!("{STORAGE}/{name}"));
         self.write(&name);
         self.claims.push(name);
+    }
+
+    /// The provisioner removes the files too.
+    fn delete_claim(&mut self) {
+        if self.claims.len() < 2 || self.awaited.is_some() {
+            return;
+        }
+        let name = self.claims.remove(self.random.below(self.claims.len() as u64) as usize);
+        self.site.ok(&format!(
+            "rm -rf {STORAGE}/{name}; bramble del /registry/persistentvolumes/{name}"
+        ));
+        self.files.remove(&name);
+        if let Some(text) = self.saved.remove(&name) {
+            self.deleted.insert(name.clone(), (text, self.saved_in[&name]));
+        }
     }
 
     /// An application also starts afresh in a volume that lacks its files.
@@ -91,40 +125,107 @@ impl Model {
         }
     }
 
-    fn pass_days(&mut self) {
-        self.day += 1 + self.random.below(9);
-        self.site.ok(&format!("date -d '2020-01-01 03:00 UTC + {} days' '+%F %T' >now", self.day));
+    /// Runs the job with a clock that is `error` days ahead.
+    fn run_job(&self, error: i64) -> Output {
+        self.clock.set(self.day + error);
+        let variables = self.clock.env().map(|(name, value)| format!("{name}={}", value.display()));
+        self.site.run(&format!("env NO_FAKE_STAT=1 {} {RUN}", variables.join(" ")))
     }
 
-    fn night(&mut self, has_read_error: bool) {
-        self.pass_days();
-        let (true, Some(name)) = (has_read_error, self.files.keys().next()) else {
-            self.site.ok(RUN);
-            let is_saved = |name: &String| self.awaited.iter().all(|names| !names.contains(name));
-            if !self.files.is_empty() {
-                let lacks_files =
-                    |name: &&String| !is_saved(name) || !self.files.contains_key(*name);
-                self.marked = self.saved.keys().filter(lacks_files).cloned().collect();
+    /// Takes it that the last run has saved every volume but the `failed` one.
+    fn note_run(&mut self, failed: Option<&String>) {
+        self.nights += 1;
+        for (name, text) in &self.files {
+            if self.awaited.iter().all(|names| !names.contains(name)) && Some(name) != failed {
+                self.saved.insert(name.clone(), text.clone());
+                self.saved_in.insert(name.clone(), self.nights);
             }
-            self.saved.extend(self.files.clone().into_iter().filter(|(name, _)| is_saved(name)));
+        }
+    }
+
+    fn night(&mut self, clock_error: i64) {
+        self.day += 1 + self.random.below(3) as i64;
+        self.run_job(clock_error).success();
+        self.note_run(None);
+    }
+
+    /// The ids of the complete copies.
+    fn complete_copies(&self) -> BTreeSet<String> {
+        let listed =
+            self.site.ok(&format!("{RESTIC} snapshots --json --no-lock --tag bramble-volumes"));
+        let listed: Vec<Value> = serde_json::from_str(&listed).unwrap();
+        listed.iter().map(|snapshot| snapshot["id"].to_string()).collect()
+    }
+
+    fn night_and_extra_run(&mut self) {
+        self.night(0);
+        let before = self.complete_copies();
+        self.use_volumes();
+        self.run_job(0).success();
+        self.note_run(None);
+        assert!(self.complete_copies().is_superset(&before));
+    }
+
+    /// Only the volume with the unreadable file keeps its earlier copy.
+    fn night_with_read_error(&mut self) {
+        let Some(name) = self.files.keys().find(|name| self.saved.contains_key(*name)).cloned()
+        else {
             return;
         };
-        self.site
-            .run(&format!("install -m 0 k3s {STORAGE}/{name}/bad; {RUN}"))
-            .failure(1, "could not read");
+        self.day += 1;
+        self.site.ok(&format!("install -m 0 k3s {STORAGE}/{name}/bad"));
+        self.run_job(0).failure(1, "could not read");
         self.site.ok(&format!("rm {STORAGE}/{name}/bad"));
+        self.note_run(Some(&name));
+    }
+
+    /// The nights find the damage, and the next run mends it. A pack may hold any volume's files, so
+    /// this needs them all.
+    fn damage_pack(&mut self) {
+        if self.awaited.is_some() || self.files.len() < self.claims.len() {
+            return;
+        }
+        self.night(0);
+        damage_file(&self.site, &format!("{STORAGE}/{}/file", self.claims[0]));
+        let failure = (0..32).find_map(|_| {
+            self.day += 1;
+            self.nights += 1;
+            Some(self.run_job(0)).filter(|output| output.code != Some(0))
+        });
+        failure.expect("a month's nights read every pack").failure(1, "damage");
+        assert_eq!(self.volumes()["saved"], 0);
+        assert!(self.site.problems(1).iter().any(|finding| finding.id == "volume-backup"));
+        self.night(0);
+        self.deleted.clear();
+    }
+
+    fn swap_disk(&mut self) {
+        if self.awaited.is_some() || self.files.is_empty() {
+            return;
+        }
+        self.site.ok("umount -l /mnt/usb; new-disk /mnt/usb; bramble backup /mnt/usb");
+        assert_eq!(self.volumes()["saved"], 0);
+        self.saved.clear();
+        self.deleted.clear();
+        self.foreign.clear();
+        self.night(0);
+    }
+
+    /// That part of the status.
+    fn volumes(&self) -> Value {
+        let status = self.site.run("bramble status -w json").text();
+        serde_json::from_str::<Value>(&status).unwrap()["volumes"].take()
     }
 
     fn other_job(&mut self) {
         let jobs = [
             "--host laptop STORAGE",
-            "/root/now",
-            "/root/now STORAGE",
+            "/root/k3s",
+            "/root/k3s STORAGE",
             "--tag mine STORAGE",
             "--host pi9 --tag bramble-volumes STORAGE",
         ];
         let job = jobs[self.random.below(5) as usize].replace("STORAGE", STORAGE);
-        self.pass_days();
         let output =
             self.site.ok(&format!("mkdir -p {STORAGE}; {RESTIC} backup --json {job} | tail -n 1"));
         let summary: Value = serde_json::from_str(&output).unwrap();
@@ -139,16 +240,14 @@ impl Model {
             self.files.clear();
         }
         // After a card that has died with the step remaining, no file is known to be a volume's own.
-        let is_awaited = |name: &&String| {
-            self.awaited.is_some() || self.marked.contains(*name) || !self.files.contains_key(*name)
-        };
+        let is_awaited = |name: &&String| self.awaited.is_some() || !self.files.contains_key(*name);
         self.awaited = Some(self.saved.keys().filter(is_awaited).cloned().collect());
         if skips_step {
             self.site.ok("touch no-restic; bramble restore /mnt/usb --yes; rm no-restic");
         } else {
             self.restore("bramble restore /mnt/usb --yes");
         }
-        self.site.ok("./k3s install; systemctl enable --now bramble-volumes.timer");
+        self.site.ok("./k3s install");
     }
 
     /// Exit code 0 must mean that each volume has its own files.
@@ -194,8 +293,8 @@ impl Model {
             self.site.ok(&format!("ls /mnt/usb/volumes/snapshots/{id}*"));
         }
         assert_eq!(warns_of_volumes(&self.site), self.awaited.is_some());
-        let status: Value = serde_json::from_str(&self.site.ok("bramble status -w json")).unwrap();
-        let unsaved = status["volumes"]["unsaved"].as_array().unwrap();
+        let status = self.volumes();
+        let unsaved = status["unsaved"].as_array().unwrap();
         for name in self.claims.iter().filter(|name| !self.saved.contains_key(*name)) {
             assert!(
                 unsaved.iter().any(|volume| volume["name"] == format!("shop/{name}")),
@@ -210,6 +309,12 @@ impl Model {
             .ok(&format!("mv {STORAGE} {STORAGE}.real; [ ! -e {RECORD} ] || mv {RECORD} record"));
         self.site.run(RESTORE);
         assert_eq!(self.read_files(), self.saved);
+        let mut recent =
+            self.deleted.iter().filter(|(_, copy)| self.nights - copy.1 <= NIGHTS_AFTER_DELETION);
+        if let Some((name, (text, _))) = recent.next() {
+            self.site.ok(&format!("{RESTORE} shop/{name}"));
+            assert_eq!(self.read_files()[name], *text);
+        }
         self.site.ok(&format!(
             "rm -r {STORAGE}; mv {STORAGE}.real {STORAGE}; [ ! -e record ] || mv record {RECORD}"
         ));
@@ -218,15 +323,22 @@ impl Model {
     fn round(&mut self) {
         for _ in 0..EVENTS_PER_ROUND {
             self.use_volumes();
-            let event = self.random.below(10);
+            let event = self.random.below(16);
             println!("day {}: event {event}, awaiting {:?}", self.day, self.awaited);
             match event {
-                0..4 => self.night(event == 0),
-                4 => self.other_job(),
-                5 | 6 => self.take_step(),
+                0 | 1 => self.night(0),
+                2 => self.night(300),
+                3 => self.night(-300),
+                4 => self.night_and_extra_run(),
+                5 => self.night_with_read_error(),
+                6 => self.damage_pack(),
+                7 => self.delete_claim(),
+                8 => self.swap_disk(),
+                9 => self.other_job(),
+                10..13 => self.take_step(),
                 _ => {
                     let keeps_disk = self.happens(2);
-                    self.lose_card(keeps_disk, event == 7);
+                    self.lose_card(keeps_disk, event == 13);
                 }
             }
             self.check();

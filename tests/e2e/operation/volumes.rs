@@ -1,12 +1,14 @@
 //! The nightly backup of the volumes, with the real restic. The manual's test runs its units.
 
-use super::site::Site;
+use serde_json::{Value, json};
+
+use super::site::{BOARDS, Site};
 use super::start::{Start, wipe_card};
 use crate::support::skipped;
 
-const PHOTO: &str = "/var/lib/rancher/k3s/storage/pvc-1_shop_data/photo";
+pub const PHOTO: &str = "/var/lib/rancher/k3s/storage/pvc-1_shop_data/photo";
 pub const RESTORE: &str = "bramble restore --volumes";
-const STORAGE: &str = "/var/lib/rancher/k3s/storage";
+pub const STORAGE: &str = "/var/lib/rancher/k3s/storage";
 const PASSWORD: &str = "/etc/rancher/k3s/restic-password";
 const SETTINGS: &str = "/etc/rancher/k3s/restic.env";
 pub const RUN: &str = "bramble backup --volumes";
@@ -20,7 +22,7 @@ pub fn has_restic(site: &Site) -> bool {
     is_installed
 }
 
-fn boot() -> Option<Site> {
+pub fn boot() -> Option<Site> {
     let site = Start::Switched.boot().filter(has_restic)?;
     site.ok(&format!("install -D k3s {PHOTO}"));
     Some(site)
@@ -33,6 +35,34 @@ pub const RESTIC: &str =
 /// Lets a script take the place of restic. It has the real one as `$real`.
 pub fn wrap_restic(site: &Site, script: &str) {
     site.ok(&format!(r"rm -f /run/bin/restic; printf '#!/bin/sh\nreal=%s\n%s\n' $(command -v restic) '{script}' >wrapper; install wrapper /run/bin/restic"));
+}
+
+/// A PersistentVolume as k3s's provisioner creates it on `node`, for the claim `name` in `shop`.
+pub fn persistent_volume(name: &str, path: &str, node: &str) -> Value {
+    let rule = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [node]});
+    json!({
+        "metadata": {"name": name, "uid": name, "annotations": {"pv.kubernetes.io/provisioned-by": "rancher.io/local-path"}},
+        "spec": {
+            "claimRef": {"namespace": "shop", "name": name, "uid": format!("claim-{name}")},
+            "local": {"path": path},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [rule]}]}},
+            "persistentVolumeReclaimPolicy": "Delete",
+        },
+    })
+}
+
+/// Stores such a volume for this board.
+pub fn claim(site: &Site, name: &str, path: &str) {
+    let volume = persistent_volume(name, path, &site.ok("hostname").trim().to_lowercase());
+    site.ok(&format!("bramble put /registry/persistentvolumes/{name} '{volume}'"));
+}
+
+/// Overwrites four bytes of the first blob in the pack that has the small file at `path`.
+pub fn damage_file(site: &Site, path: &str) {
+    site.ok(&format!(
+        r"pack=$({RESTIC} find --no-lock --show-pack-id --blob $(sha256sum <{path} | cut -c-64) | sed -n 's/.*belongs to pack //p' | head -n 1)
+        printf XXXX | dd of=$(ls /mnt/usb/volumes/data/*/$pack) bs=1 seek=20 conv=notrunc"
+    ));
 }
 
 pub fn warns_of_volumes(site: &Site) -> bool {
@@ -54,7 +84,7 @@ fn system_volumes_are_filled_only_at_the_right_moment_and_never_by_halves() {
     site.refuses(
         &format!("unshare -u sh -c 'hostname pi9; {RESTORE}'"),
         1,
-        "no complete copy of the volumes of pi9",
+        "no copy of the volumes of pi9",
     );
     site.refuses(&format!("{RESTORE} /mnt/usb"), 128, "--volumes takes only");
     site.ok(&format!(
@@ -77,7 +107,9 @@ fn system_volumes_are_filled_only_at_the_right_moment_and_never_by_halves() {
         site.ok(&format!("test ! -e $(dirname {PHOTO})"));
         assert!(warns_of_volumes(&site));
     }
-    site.ok(&format!("rm /run/bin/restic {WANTS}/bramble-volumes.timer"));
+    site.ok(&format!(
+        "rm /run/bin/restic {WANTS}/bramble-volumes.timer /var/lib/bramble-volumes/chosen"
+    ));
     site.ok(&format!("{RESTORE} --dry-run; test ! -e {PHOTO}"));
     site.ok(&format!(
         "{RESTORE} --no-resume; cmp k3s {PHOTO}; test ! -L {WANTS}/bramble-volumes.timer"
@@ -116,9 +148,7 @@ fn system_only_root_sees_the_names_of_volumes_and_the_destination() {
 fn system_job_spares_its_repository_the_stores_space_and_its_secrets() {
     let Some(site) = boot() else { return };
     site.ok("echo default-local-storage-path: /mnt/usb >/etc/rancher/k3s/config.yaml; install -D k3s /mnt/usb/pvc/photo");
-    site.ok(&format!(
-        "bramble backup /mnt/usb; {RUN}; systemctl enable --now bramble-volumes.timer"
-    ));
+    site.ok(&format!("bramble backup /mnt/usb; {RUN}"));
     assert_eq!(
         site.ok(&format!("{RESTIC} ls latest | grep ^/mnt/usb/")),
         "/mnt/usb/pvc\n/mnt/usb/pvc/photo\n"
@@ -184,4 +214,64 @@ fn system_status_warns_of_a_failed_or_old_run_of_an_enabled_timer() {
     assert!(!warns("echo success >/var/lib/bramble-volumes/result"));
     assert!(warns(&format!("touch -h -d '49 hours ago' {link} /var/lib/bramble-volumes/result")));
     assert!(!warns(&format!("rm {link}")));
+}
+
+#[test]
+fn system_backup_turns_the_job_on_unless_the_owner_has_turned_it_off() {
+    let Some(site) = boot() else { return };
+    let link = format!("{WANTS}/bramble-volumes.timer");
+    let warns = || site.problems(1).iter().any(|finding| finding.id == "volume-backup");
+    site.prints("bramble backup /mnt/usb --dry-run", &["1 volume, with ", "paused for up to 15 s"]);
+    site.ok(&format!(
+        "test ! -L {link}; bramble backup /mnt/usb; test -L {link}; rm /run/service/volumes-started"
+    ));
+    site.prints(&format!("rm {link}; bramble backup /mnt/usb"), &["you have turned"]);
+    site.ok(&format!("test ! -L {link}; test ! -e /run/service/volumes-started"));
+    assert!(!warns());
+
+    // The choice outlasts the card.
+    wipe_card(&site, 1);
+    site.ok(&format!(
+        "bramble restore /mnt/usb --yes; ./k3s install; bramble backup /mnt/usb; test ! -L {link}"
+    ));
+
+    // As after an upgrade from a release that left the timer off.
+    site.ok(&format!("rm /var/lib/bramble-volumes/chosen; install -D k3s {PHOTO}"));
+    assert!(warns());
+    site.ok(&format!("ln -s /dev/null /etc/systemd/system/bramble-volumes.timer; bramble backup /mnt/usb; test ! -L {link}"));
+    assert!(!warns());
+}
+
+#[test]
+fn system_missing_disk_is_one_warning_and_counts_no_copy() {
+    let Some(site) = boot() else { return };
+    site.ok(&format!("bramble backup /mnt/usb; {RUN}; umount -l /mnt/usb"));
+    site.run(RUN).failure(1, "no mounted disk");
+    site.ok("echo exit-code >/var/lib/bramble-volumes/result; bramble put a 1; ! bramble backup");
+    let ids = Vec::from_iter(site.problems(1).into_iter().map(|finding| finding.id));
+    assert_eq!(ids, ["store-in-memory", "backup-failing"]);
+    assert!(site.run("bramble status").text().contains("0 of 1 saved"));
+}
+
+#[test]
+fn system_interrupted_restore_goes_on_with_the_volumes() {
+    let Some(site) = boot() else { return };
+    site.ok(&format!("bramble backup /mnt/usb; {RUN}"));
+    wipe_card(&site, 1);
+    wrap_restic(
+        &site,
+        r#"case "$*" in *" restore "*) kill -9 $PPID ;; *) exec $real "$@" ;; esac"#,
+    );
+    assert_ne!(site.run("bramble restore /mnt/usb --yes").code, Some(0));
+    site.ok("rm /run/bin/restic");
+    site.obey_status();
+    site.ok(&format!("cmp k3s {PHOTO}; test -L {WANTS}/bramble-volumes.timer"));
+}
+
+#[test]
+fn system_new_board_of_a_cluster_gets_the_timer() {
+    let Some(site) = boot() else { return };
+    site.ok("bramble backup /mnt/usb");
+    site.ok(&format!("bramble cluster init {BOARDS} --ssh --yes"));
+    site.run_on(2, &format!("test -L {WANTS}/bramble-volumes.timer")).success();
 }

@@ -4,7 +4,7 @@
 //! refresh.rs    keeps the carried files and the status's reports current
 //! watcher.rs    notices changes to those files meanwhile
 //! remaining.rs  names the boards and files that a change of the encryption has not reached
-//! volumes.rs    the nightly backup of the volumes
+//! volumes/      the nightly backup of the volumes
 //! last.rs       the backup that a purge leaves
 //! ```
 
@@ -31,6 +31,7 @@ use crate::terminal::{CommandError, Plan, Result, failure, misuse};
 pub use last::save_stopped;
 pub use refresh::follow_change;
 pub use volumes::back_up_volumes;
+use volumes::setup::VolumeSetup;
 
 /// The arguments of the command.
 pub struct BackupArgs {
@@ -195,6 +196,11 @@ impl BackupArgs {
         if let Some(Destination::Directory(dir)) = &change.destination {
             plan.lines.extend(lockout::warning(dir));
         }
+        let named = change.destination.as_ref().filter(|_| !self.destination.is_empty());
+        let volumes = named.and_then(|destination| VolumeSetup::inspect(service, destination));
+        if let Some(volumes) = &volumes {
+            volumes.describe(&mut plan);
+        }
         plan.risks = [activation.risks.clone(), change.defects()?].concat();
         if !self.no_encryption && !needs_key && change.ends_encryption(service) {
             plan.risks.push(
@@ -202,7 +208,7 @@ impl BackupArgs {
                     .into(),
             );
         }
-        if operation.agree(&plan)?.is_some() {
+        if let Some(agreement) = operation.agree(&plan)? {
             change.apply(service, &activation)?;
             if is_new_choice || !self.recipient.is_empty() {
                 remaining::print_boards(service, &recipients);
@@ -212,6 +218,7 @@ impl BackupArgs {
             {
                 remaining::print_plain_files(destination);
             }
+            volumes.iter().try_for_each(|volumes| volumes.apply(agreement))?;
         }
         Ok(())
     }

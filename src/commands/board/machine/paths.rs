@@ -54,6 +54,8 @@ pub const OTHER_FILES: &str = "/var/lib/bramble-restore/files";
 
 // `disk`
 
+/// The data directory on a disk. Unlike the mount point, it is missing while the disk is.
+pub const STORE_SUBDIRECTORY: &str = "bramble-store";
 /// Sets the data directory.
 pub const DISK_VARIABLES: &str = "/etc/bramble-disk.env";
 /// Makes the service wait for that directory's disk.
@@ -104,3 +106,9 @@ pub const VOLUMES_STATE: &str = "/var/lib/bramble-volumes";
 pub const VOLUMES_TIMER: &str = "/etc/systemd/system/timers.target.wants/bramble-volumes.timer";
 /// Lists the volumes that have a complete copy. Its name has the version of its format.
 pub const VOLUMES_SAVED: &str = "/var/lib/bramble-volumes/saved-1.json";
+/// What the volumes' next backup needs to know about the last. Its name has that version too.
+pub const VOLUMES_JOB: &str = "/var/lib/bramble-volumes/job-1.json";
+/// An empty file. While it exists, a timer that is off has been turned off by the owner.
+pub const VOLUMES_CHOSEN: &str = "/var/lib/bramble-volumes/chosen";
+/// Lists the cgroups that the volumes' backup has frozen.
+pub const VOLUMES_FROZEN: &str = "/run/bramble-volumes-frozen";

@@ -7,7 +7,7 @@ use bramble_core::pending_file::parent;
 
 use super::differences::{FileAction, FileSet, files_of_k3s};
 use super::plan::{CardStep, Phase};
-use super::{Card, VolumeRestore, file};
+use super::{Card, VolumeQuery, VolumeRestore, file, volumes};
 use crate::board::machine::folder;
 use crate::board::machine::paths::{OTHER_FILES, RESTORE_DIR};
 use crate::board::model::backups::carried;
@@ -18,7 +18,8 @@ use crate::board::model::k3s::{Installation, K3sRecord, carried_files, installer
 use crate::board::model::service::encryption::{self, KeyPolicy, NO_ENCRYPTION, RECIPIENTS};
 use crate::board::model::service::{Restart, Service};
 use crate::board::model::volumes::awaited::Awaited;
-use crate::board::model::volumes::{RESTORE, Volumes};
+use crate::board::model::volumes::repository::Repository;
+use crate::board::model::volumes::{RESTORE, Volumes, timer};
 use crate::board::operation::Agreement;
 use crate::board::{follow, report};
 use crate::terminal::{Result, failure};
@@ -89,6 +90,13 @@ impl Card {
                     error.outcome(format!("The store serves, and `{RESTORE}` continues")),
                 );
             }),
+            CardStep::NameLostVolumes => volumes::name_lost(agreement),
+            CardStep::ScheduleVolumes => {
+                if Repository::of(&Service::inspect()?).is_ok() {
+                    timer::turn_on()?;
+                }
+            }
+            CardStep::DeclineVolumes => timer::record_choice()?,
             CardStep::Reload => {
                 let changed = Service::inspect()?;
                 if variables::is_restart_due(&changed)?
@@ -146,9 +154,9 @@ impl Card {
 }
 
 fn fill_volumes(agreement: Agreement<'_>) -> Result<()> {
-    let restore = VolumeRestore::plan(&Service::inspect()?)?;
+    let restore = VolumeRestore::plan(&Service::inspect()?, VolumeQuery::default())?;
     restore.describe().print();
-    restore.run(true, agreement)
+    restore.run(agreement)
 }
 
 fn put_back(set: &FileSet) -> Result<()> {

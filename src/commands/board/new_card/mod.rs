@@ -9,7 +9,7 @@
 //! text.rs         words those
 //! execute.rs      takes the steps
 //! file.rs         checks and writes one file of a description
-//! volumes.rs      brings the volumes' files back
+//! volumes/        brings the volumes' files back
 //! ```
 //!
 //! A command describes the [`Incoming`] store, and shows the [`Card`] in its plan. With the owner's
@@ -39,7 +39,7 @@ use plan::{CardPlan, CardStep};
 pub use backups::{BackupPlace, EarlierBackups};
 pub use facts::{Arrival, Incoming, Joiner};
 pub use plan::Phase;
-pub use volumes::VolumeRestore;
+pub use volumes::{VolumeQuery, VolumeRestore};
 
 /// The plan for this card, with its facts.
 pub struct Card {

@@ -41,7 +41,7 @@ use crate::board::model::k3s::node::NodeRole;
 use crate::board::model::k3s::{Datastore, Fit, K3sFacts, Role, Tokens, installer};
 use crate::board::model::remaining::Remaining;
 use crate::board::model::service::encryption::{Encryption, KeyPolicy};
-use crate::board::model::volumes::PASSWORD;
+use crate::board::model::volumes::{PASSWORD, SETTINGS};
 use crate::terminal::Result;
 
 /// The moments, in their order, at which a command has the card's steps taken.
@@ -85,8 +85,14 @@ pub enum CardStep {
     ResumeBackups(Destination, KeyPolicy),
     /// Records that the volumes await their files.
     AwaitVolumes,
-    /// Brings those back, and resumes their nightly backup.
+    /// Brings those back.
     FillVolumes,
+    /// Names the claimed volumes that are missing, on a card that knows no backup of them.
+    NameLostVolumes,
+    /// Turns the volumes' nightly backup on, unless the owner has turned it off here.
+    ScheduleVolumes,
+    /// Records that the owner had turned it off.
+    DeclineVolumes,
     /// Restarts the service if it runs without its new settings.
     Reload,
 }
@@ -158,6 +164,7 @@ pub fn decide(CardFacts { arrival, backups, server }: &CardFacts) -> Result<Card
         plan.add(Phase::Serving, CardStep::Reload);
     }
     plan.return_volumes(arrival, server, backups);
+    plan.schedule_volumes(arrival, server, backups);
     Ok(plan)
 }
 
@@ -336,8 +343,11 @@ impl CardPlan {
             Arrival::Join(joiner) => joiner.former_role.is_some() || facts.description.is_same_node,
             _ => true,
         };
-        if !is_new_card || !was_node || facts.description.file(PASSWORD).is_none() {
+        if !is_new_card || !was_node {
             return;
+        }
+        if facts.description.file(PASSWORD).is_none() {
+            return self.add(Phase::Serving, CardStep::NameLostVolumes);
         }
         // The default repository is beside the backups, and a rehearsal must not write to it.
         let has_repository = has_step(|step| matches!(step, CardStep::ResumeBackups(..)))
@@ -350,6 +360,26 @@ impl CardPlan {
             && matches!(arrival, Arrival::Restore { .. } | Arrival::Join(_))
         {
             self.add(Phase::Serving, CardStep::FillVolumes);
+        }
+    }
+
+    /// A board that gets a disk for its backups saves its volumes too, as after `backup DIR`.
+    fn schedule_volumes(&mut self, arrival: &Arrival, facts: &ServerState, backups: &BackupState) {
+        let resumed = self.steps.iter().find_map(|step| match &step.1 {
+            CardStep::ResumeBackups(destination, _) => Some(destination),
+            _ => None,
+        });
+        let destination = match (arrival, &backups.earlier.place) {
+            (Arrival::Join(_), BackupPlace::Chosen(chosen)) => chosen.as_ref(),
+            (Arrival::Join(_), _) => resumed,
+            _ if resumed.is_some() => resumed,
+            _ => return,
+        };
+        let has_disk = matches!(destination, Some(Destination::Directory(_)));
+        if facts.description.service.declines_volumes {
+            self.add(Phase::Files, CardStep::DeclineVolumes);
+        } else if has_disk || facts.description.file(SETTINGS).is_some() {
+            self.add(Phase::Serving, CardStep::ScheduleVolumes);
         }
     }
 

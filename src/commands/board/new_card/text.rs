@@ -15,6 +15,7 @@ use crate::board::model::k3s::files::{DEFAULT_SERVER_DIR, KEPT_EXTENSION};
 use crate::board::model::k3s::installation::TOKEN;
 use crate::board::model::service::encryption::{Encryption, KeyPolicy};
 use crate::board::model::service::remount;
+use crate::board::model::volumes::timer::FREEZE_NOTICE;
 use crate::terminal::{CommandError, Plan, failure};
 
 impl Card {
@@ -154,7 +155,12 @@ impl Card {
             (CardStep::ResumeBackups(destination, _), Arrival::Adopt | Arrival::Install) => {
                 format!("Backups resume to {destination}, which has this board's earlier ones.")
             }
-            (CardStep::FillVolumes, _) => "Then restic fills the volumes that are missing or empty, and their nightly backup resumes.".into(),
+            (CardStep::FillVolumes, _) => {
+                "Then restic fills the volumes that are missing or empty.".into()
+            }
+            (CardStep::ScheduleVolumes, _) => {
+                format!("restic saves this board's volumes every night. {FREEZE_NOTICE}")
+            }
             _ => return None,
         })
     }

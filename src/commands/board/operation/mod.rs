@@ -116,6 +116,11 @@ pub fn run<T>(
 }
 
 impl Operation {
+    /// Whether the command has already left a part of its job undone.
+    pub fn has_undone(&self) -> bool {
+        !self.undone.borrow().is_empty()
+    }
+
     /// Prints `plan`, and asks its question. Returns `None` for a dry run.
     ///
     /// A command must change nothing before this has returned an agreement, because every earlier

@@ -39,6 +39,9 @@ use super::model::description::{self, Description, Earlier, ServiceRecord};
 use super::model::k3s::carried_files;
 use super::model::service::Service;
 use super::model::service::encryption::Encryption;
+use super::model::volumes::awaited::Awaited;
+use super::model::volumes::restic;
+use super::model::volumes::timer::{self, Choice, FREEZE_NOTICE};
 use super::new_card::{Arrival, BackupPlace, Card, EarlierBackups, Incoming, Phase, VolumeRestore};
 use super::operation::{self, Invocation, Kind, Operation, pending};
 use super::report;
@@ -50,25 +53,48 @@ use present::Present;
 use revision::Traces;
 use source::{Checked, Reader};
 
+pub use super::new_card::VolumeQuery;
 pub use arguments::RestoreArgs;
 
 /// Runs the command. `identities` are the keys in the request's files.
 pub fn run(request: &RestoreArgs, identities: Identities) -> Result<()> {
     operation::run(Kind::Restore, Some(request.command()), &request.invocation, |operation| {
-        restore(request, identities, operation)
+        restore(request, identities, operation)?;
+        // The interrupted run may have been filling them.
+        let is_due = operation.is_resumed && !operation.has_undone() && !request.no_resume;
+        if is_due && Awaited::read().is_some() && restic::is_installed() {
+            return restore_volumes(VolumeQuery::default(), true, operation);
+        }
+        Ok(())
     })
 }
 
 /// `restore --volumes`. With `no_resume`, their nightly backup stays off.
-pub fn volumes(no_resume: bool, invocation: &Invocation) -> Result<()> {
+pub fn volumes(query: VolumeQuery, no_resume: bool, invocation: &Invocation) -> Result<()> {
     operation::run(Kind::Volumes, None, invocation, |operation| {
-        let restore = VolumeRestore::plan(&Service::inspect()?)?;
-        let mut plan = restore.describe();
-        if plan.risks.is_empty() {
-            plan.question = Question::IfAttended;
-        }
-        operation.agree(&plan)?.map_or(Ok(()), |agreement| restore.run(!no_resume, agreement))
+        restore_volumes(query, !no_resume, operation)
     })
+}
+
+fn restore_volumes(query: VolumeQuery, resumes: bool, operation: &Operation) -> Result<()> {
+    let is_plain = query.is_plain();
+    let restore = VolumeRestore::plan(&Service::inspect()?, query)?;
+    let mut plan = restore.describe();
+    let resumes = resumes && is_plain && restore.has_repository() && Choice::read() == Choice::Open;
+    if resumes {
+        plan.say(format!("Their nightly backup resumes. {FREEZE_NOTICE}"));
+    }
+    if plan.risks.is_empty() {
+        plan.question = Question::IfAttended;
+    }
+    let Some(agreement) = operation.agree(&plan)? else {
+        return if is_plain { restore.verify() } else { Ok(()) };
+    };
+    restore.run(agreement)?;
+    if resumes {
+        timer::turn_on()?;
+    }
+    Ok(())
 }
 
 fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation) -> Result<()> {

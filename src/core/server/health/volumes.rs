@@ -33,6 +33,12 @@ pub enum UnsavedReason {
     NotRestored,
     /// No complete run has seen the volume.
     NotYet,
+    /// The repository cannot be found, as when its disk is not mounted.
+    NoRepository,
+    /// The last check has found damage in the repository, which any copy may share.
+    Damaged,
+    /// Its files kept changing while the last copy was taken.
+    InUse,
     OtherPath,
     /// The volume is no directory of a node.
     OtherStorage,
@@ -79,6 +85,9 @@ impl UnsavedVolume {
             (UnsavedReason::TimerOff, _) => "the timer is off".into(),
             (UnsavedReason::NotRestored, _) => "not restored yet".into(),
             (UnsavedReason::NotYet, _) => "no complete run yet".into(),
+            (UnsavedReason::NoRepository, _) => "the repository is missing".into(),
+            (UnsavedReason::Damaged, _) => "the repository is damaged".into(),
+            (UnsavedReason::InUse, _) => "last copy taken while in use".into(),
             (UnsavedReason::OtherPath, Some(path)) => format!("in {path}"),
             (UnsavedReason::OtherPath, None) => "in another directory".into(),
             (UnsavedReason::OtherStorage, _) => "no local directory".into(),

@@ -9,9 +9,9 @@ use super::{
 use crate::e2e::operation::interrupted::interrupt;
 use crate::e2e::operation::new_card::customise;
 use crate::e2e::operation::site::Site;
-use crate::e2e::operation::start::{Start, wipe_card};
+use crate::e2e::operation::start::Start;
 use crate::e2e::operation::table::{self, Row};
-use crate::e2e::operation::volumes::{RESTIC, RESTORE, RUN, has_restic, wrap_restic};
+use crate::e2e::operation::volumes::{RESTIC, RESTORE, RUN, has_restic, persistent_volume};
 
 const DESCRIBED: &str = "26275405-described-backup";
 /// Each has a board's card and disks after the row's command was killed.
@@ -135,6 +135,37 @@ fn system_tags_select_the_good_copy_of_each_volume() {
 }
 
 #[test]
+fn system_snapshots_of_all_volumes_expire_once_each_has_its_own() {
+    let Some(site) = Site::boot().filter(has_restic) else { return };
+    unpack(&site, 1, VOLUMES);
+    let count =
+        || site.ok(&format!("{RESTIC} snapshots --host pi1 --json | grep -o short_id | wc -l"));
+    site.ok(&format!("bramble restore /mnt/usb --yes; ./k3s install; {RUN}"));
+    assert_eq!(count(), "2\n");
+    // These stand for the copies of the next month.
+    site.ok(&format!(
+        "for night in 7 14 21 26 27 28 29; do for dir in $(dirname {PHOTO} {NOTES}); do {RESTIC} backup $dir --host bramble@pi1 \
+         --tag bramble-volumes,bramble-copy-2=$night,bramble-night=$night,bramble-name=$(basename $dir); done; done; {RUN}"
+    ));
+    assert_eq!(count(), "0\n");
+}
+
+#[test]
+fn system_copies_of_format_2_are_restored() {
+    let Some(site) = Site::boot().filter(has_restic) else { return };
+    unpack(&site, 1, "volumes-2");
+    site.ok("bramble restore /mnt/usb --yes");
+    assert_eq!(
+        site.ok(&format!("head -n 1 {PHOTO}; stat -c %u:%a:%s {PHOTO}")),
+        "second\n1000:640:16777216\n"
+    );
+    assert_eq!(
+        site.ok(&format!("rm {PHOTO}; {RESTORE} shop/data --at 1 >/dev/null; cat {PHOTO}")),
+        "first\n"
+    );
+}
+
+#[test]
 fn system_awaited_volume_is_filled_and_the_other_is_kept() {
     let Some(site) = Site::boot().filter(has_restic) else { return };
     unpack(&site, 1, VOLUMES);
@@ -194,24 +225,11 @@ fn write_remaining_steps() {
 #[ignore = "writes fixtures: see tests/compat/fixtures/README.md"]
 fn write_volumes() {
     let site = Start::Switched.boot().unwrap();
-    site.ok(&format!("install -D -o 1000 -m 640 /dev/null {PHOTO}; echo first card >{PHOTO}"));
-    site.ok(&format!("bramble backup /mnt/usb; {RUN}"));
-
-    wipe_card(&site, 1);
-    wrap_restic(&site, "exit 127");
-    site.ok("bramble restore /mnt/usb --yes; rm /run/bin/restic; ./k3s install");
-    site.ok(&format!("mkdir -p $(dirname {PHOTO} {NOTES}); echo complete >{NOTES}; {RUN}"));
-
-    // restic prints a read error, and exits with 3.
-    wrap_restic(
-        &site,
-        r#"$real "$@" || exit; case " $*" in *" backup "*) echo error: EIO >&2; exit 3 ;; esac"#,
-    );
-    assert_eq!(site.run(&format!("echo incomplete >{NOTES}; {RUN}")).code, Some(1));
-    site.prints(
-        &format!("{RESTIC} snapshots"),
-        &["bramble-volumes", "bramble-awaits=pvc-1", "bramble-incomplete", "3 snapshots"],
-    );
-    pack(&site, 1, AWAITING, CARD);
+    site.ok(&format!("echo node-name: pi1 >/etc/rancher/k3s/config.yaml; install -D -o 1000 -m 640 /dev/null {PHOTO}"));
+    let volume = persistent_volume("data", PHOTO.trim_end_matches("/photo"), "pi1");
+    site.ok(&format!(
+        "bramble put /registry/persistentvolumes/data '{volume}'; bramble backup /mnt/usb"
+    ));
+    site.ok(&format!("echo first >{PHOTO}; {RUN}; echo second >{PHOTO}; truncate -s 16M {PHOTO}; {RUN}; bramble backup"));
     pack(&site, 1, VOLUMES, "mnt/usb");
 }

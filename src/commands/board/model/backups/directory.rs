@@ -16,6 +16,7 @@ use bramble_core::pending_file::{parent, sync_dir};
 use crate::board::machine::access::{self, UNUSABLE, check_value};
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
+use crate::board::model::volumes::repository;
 use crate::terminal::{CommandError, Result, failure};
 
 /// The absolute path of `given`, or of a subdirectory of it, for the backups of the service with
@@ -155,6 +156,7 @@ fn is_dedicated(dir: &Path, mounts: &Mounts) -> Result<bool> {
     // Partial files and conflicting copies have a further suffix.
     let is_related = |name: &str| {
         name.contains(".db")
+            || name == repository::DIR_NAME && has_backups
             || logs.iter().any(|log| name.starts_with(log.trim_end_matches(".log")))
     };
     let has_other_files = names.iter().any(|name| !is_related(name) && !is_foreign_metadata(name));

@@ -12,6 +12,7 @@ use crate::board::model::pki::roster::Board;
 use crate::board::model::service::Service;
 use crate::board::model::service::encryption::KeyPolicy;
 use crate::board::model::volumes::awaited::Awaited;
+use crate::board::model::volumes::timer::Choice;
 use crate::terminal::Result;
 
 /// The record, which backups carry as [`SERVICE_RECORD`]. It must hold no secret, because even a
@@ -30,6 +31,9 @@ pub struct ServiceRecord {
     /// Whether that board's volumes still await their files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_volumes: bool,
+    /// Whether the owner has turned the volumes' timer off.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub declines_volumes: bool,
     /// Whether the board is a k3s server whose backups may lack k3s's files, because the owner has
     /// chosen no [`KeyPolicy`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -80,6 +84,7 @@ impl ServiceRecord {
                 .collect(),
             board: service.boards.as_ref().map(|(_, this)| this.name.clone()),
             awaits_volumes: Awaited::read().is_some(),
+            declines_volumes: Choice::read() == Choice::Declined,
             is_k3s_server: false,
         })
     }

@@ -180,6 +180,11 @@ pub fn enable_timer(name: &str) -> Result<()> {
     systemctl(&format!("enable --now {name}.timer")).map(drop)
 }
 
+/// Starts a service of the type `oneshot`, without waiting for its end.
+pub fn start_job(name: &str) -> Result<()> {
+    systemctl(&format!("start --no-block {name}.service")).map(drop)
+}
+
 /// The values of all lines of the form `name=value`.
 fn values<'t>(text: &'t str, name: &str) -> Vec<&'t str> {
     let pairs = text.lines().filter_map(|line| line.split_once('='));

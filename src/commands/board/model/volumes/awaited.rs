@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::snapshots::SavedCopy;
-use super::{RESTORE, Volumes, restic};
+use super::{RESTORE, VolumeSet, Volumes, restic};
 use crate::board::machine::folder;
 use crate::board::machine::paths::REMAINING;
 use crate::terminal::Result;
@@ -20,7 +19,7 @@ pub struct Awaited {
     pub host: Option<String>,
     /// The volumes that had files before k3s could write any on this card.
     pub survivors: BTreeSet<String>,
-    /// The volumes that `restore --volumes` has filled.
+    /// The volumes that `restore --volumes` has filled, or that had no copy to await.
     pub filled: BTreeSet<String>,
     /// Whether the last card has died before its volumes were restored. A disk may then have
     /// survived with the files that an application has written into an empty volume.
@@ -50,13 +49,14 @@ impl Awaited {
     /// The record for a card whose volumes are as they are now. If there is an earlier one, k3s may
     /// have written files since.
     pub fn begin(volumes: &Volumes, host: Option<String>, is_inherited: bool) -> Awaited {
-        let mut present = volumes.list().unwrap_or_default();
+        let mut present =
+            BTreeSet::from_iter(volumes.present(&VolumeSet::new()).unwrap_or_default().into_keys());
         present.retain(|name| volumes.has_files(name));
         match Awaited::read() {
             Some(earlier) => Awaited {
                 host,
                 survivors: &earlier.survivors & &present,
-                filled: &earlier.filled & &present,
+                filled: earlier.filled.into_iter().filter(|name| volumes.has_files(name)).collect(),
                 ..earlier
             },
             None => Awaited { host, survivors: present, filled: BTreeSet::new(), is_inherited },
@@ -67,12 +67,11 @@ impl Awaited {
         folder::write_private(Awaited::path(), &bramble_core::json::to_string(self))
     }
 
-    /// Whether the volume `name` needs nothing of its `copy` any more.
-    pub fn is_settled(&self, name: &str, copy: &SavedCopy, volumes: &Volumes) -> bool {
-        let is_own = self.survivors.contains(name) && !self.is_inherited && !copy.was_awaited;
-        let is_known = is_own || self.filled.contains(name);
-        is_known && volumes.has_files(name)
-            || copy.size.entries == 0 && volumes.dir.join(name).exists()
+    /// Whether the files in the volume `name`, if it has any, are known to be its own.
+    pub fn has_own_files(&self, name: &str) -> bool {
+        // The record is made before the store tells which directories have nested volumes.
+        let has_survived = self.survivors.iter().any(|top| Path::new(name).starts_with(top));
+        has_survived && !self.is_inherited || self.filled.contains(name)
     }
 }
 

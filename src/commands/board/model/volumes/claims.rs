@@ -1,6 +1,6 @@
 //! Reads from the store's PersistentVolumes where the files of each claim are.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bramble_core::pb::etcdserverpb::RangeRequest;
@@ -8,15 +8,18 @@ use bramble_core::server::decode_object;
 use prost::Message;
 use serde::Deserialize;
 
-use super::Volumes;
+use super::{Volume, Volumes};
 use crate::board::model::k3s::facts::prefix_request;
 use crate::board::model::remote::membership::{REQUEST_TIMEOUT, describe};
 use crate::board::model::remote::probe;
 use crate::board::model::service::Service;
+use crate::client::Failure;
 
 const PREFIX: &str = "/registry/persistentvolumes/";
-/// The most PersistentVolumes that are read.
-const MAX_VOLUMES: i64 = 1000;
+/// The PersistentVolumes in one response. Each usually has about 1 kB, and the client accepts 1 MiB.
+const PAGE_SIZE: i64 = 64;
+/// The annotation with which k3s's provisioner marks its volumes.
+const PROVISIONER: (&str, &str) = ("pv.kubernetes.io/provisioned-by", "rancher.io/local-path");
 const HOST_NAME_KEYS: [&str; 2] = ["kubernetes.io/hostname", "metadata.name"];
 
 /// A PersistentVolume that is or was bound.
@@ -24,6 +27,9 @@ const HOST_NAME_KEYS: [&str; 2] = ["kubernetes.io/hostname", "metadata.name"];
 pub struct Claim {
     /// `NAMESPACE/NAME`, or the volume's name if its object cannot be read.
     pub name: String,
+    pub persistent_volume: String,
+    /// Whether k3s's provisioner has created the directory.
+    pub is_provisioned: bool,
     /// `None` for storage other than a node's directory.
     pub path: Option<PathBuf>,
     /// The nodes that have that directory. If there are none, any node may.
@@ -39,7 +45,11 @@ macro_rules! message {
     };
 }
 
-message!(PersistentVolume { #[prost(message, tag = "2")] spec: Option<Spec>, });
+message!(PersistentVolume {
+    #[prost(message, tag = "1")] metadata: Option<Metadata>,
+    #[prost(message, tag = "2")] spec: Option<Spec>,
+});
+message!(Metadata { #[prost(btree_map = "string, string", tag = "12")] annotations: BTreeMap<String, String>, });
 message!(Spec {
     #[prost(message, tag = "2")] #[serde(flatten)] source: Option<VolumeSource>,
     #[prost(message, tag = "4")] claim_ref: Option<Reference>,
@@ -73,38 +83,58 @@ message!(Requirement {
 
 /// The claims in the running service's store. It needs no quorum.
 pub fn read(service: &Service) -> Result<Vec<Claim>, String> {
-    let request =
-        RangeRequest { limit: MAX_VOLUMES, ..prefix_request(PREFIX, RangeRequest::default()) };
     let mut client = probe::connect(&service.local_target().url, &service.tls)?;
-    let rows = client.call_blocking(&request, REQUEST_TIMEOUT).map_err(describe)?.kvs;
-    Ok(rows.iter().filter_map(|row| parse(&row.key[PREFIX.len()..], &row.value)).collect())
-}
-
-/// The names of the directories among `volumes` that the `claims` use.
-pub fn directories(claims: &[Claim], volumes: &Volumes) -> BTreeSet<String> {
-    claims.iter().filter_map(|claim| claim.directory(volumes)).collect()
+    let mut request =
+        RangeRequest { limit: PAGE_SIZE, ..prefix_request(PREFIX, RangeRequest::default()) };
+    let mut claims = Vec::new();
+    loop {
+        let page = match client.call_blocking(&request, REQUEST_TIMEOUT) {
+            // Large annotations can make a page exceed the client's limit.
+            Err(Failure::Status { .. }) if request.limit > 1 => {
+                request.limit /= 2;
+                continue;
+            }
+            page => page.map_err(describe)?,
+        };
+        claims
+            .extend(page.kvs.iter().filter_map(|row| parse(&row.key[PREFIX.len()..], &row.value)));
+        match page.kvs.last() {
+            Some(last) if page.more => request.key = [&last.key[..], b"\0"].concat().into(),
+            _ => return Ok(claims),
+        }
+    }
 }
 
 impl Claim {
-    pub fn may_be_on(&self, node: &str) -> bool {
-        self.nodes.is_empty() || self.nodes.iter().any(|name| name == node)
+    pub fn may_be_on(&self, volumes: &Volumes) -> bool {
+        let is_own =
+            |node: &String| *node == volumes.node || Some(node) == volumes.node_with_id.as_ref();
+        self.nodes.is_empty() || self.nodes.iter().any(is_own)
     }
 
-    /// The name of its directory, if that is among `volumes`.
-    pub fn directory(&self, volumes: &Volumes) -> Option<String> {
-        let within =
-            |dir: &Path| self.path.as_ref()?.strip_prefix(dir).ok()?.iter().next()?.to_str();
-        let name = within(&volumes.named_dir).or_else(|| within(&volumes.dir))?;
-        (self.may_be_on(&volumes.node) && volumes.is_volume(name)).then(|| name.to_owned())
+    /// Its directory, if that is one of `volumes`.
+    pub fn volume(&self, volumes: &Volumes) -> Option<Volume> {
+        let path = PathBuf::from_iter(self.path.as_ref()?.components());
+        let within = |dir: &Path| path.strip_prefix(dir).ok();
+        let elsewhere = (self.is_provisioned && path.is_absolute()).then_some(&*path);
+        let name = within(&volumes.named_dir).or(within(&volumes.dir)).or(elsewhere)?.to_str()?;
+        (self.may_be_on(volumes) && volumes.is_volume(name)).then(|| Volume {
+            name: name.to_owned(),
+            persistent_volume: Some(self.persistent_volume.clone()),
+            claim: Some(self.name.clone()),
+        })
     }
 }
 
-/// `None` for a volume that has never been claimed.
-fn parse(name: &[u8], value: &[u8]) -> Option<Claim> {
+/// Parses the stored `value` of the PersistentVolume `name`. Returns `None` for one that has never
+/// been claimed.
+pub fn parse(name: &[u8], value: &[u8]) -> Option<Claim> {
+    let persistent_volume = String::from_utf8_lossy(name).into_owned();
     let volume = decode_object(value).or_else(|| serde_json::from_slice(value).ok());
-    let Some(spec) = volume.and_then(|volume: PersistentVolume| volume.spec) else {
-        return Some(Claim { name: String::from_utf8_lossy(name).into(), ..Claim::default() });
+    let Some(PersistentVolume { metadata, spec: Some(spec) }) = volume else {
+        return Some(Claim { name: persistent_volume, ..Claim::default() });
     };
+    let annotations = metadata.unwrap_or_default().annotations;
     let claim = spec.claim_ref?;
     let directory = spec.source.and_then(|source| source.local.or(source.host_path));
     let selector = spec.node_affinity.and_then(|affinity| affinity.required).unwrap_or_default();
@@ -115,6 +145,8 @@ fn parse(name: &[u8], value: &[u8]) -> Option<Claim> {
         requirements.filter(|rule| rule.operator == "In" && HOST_NAME_KEYS.contains(&&*rule.key));
     Some(Claim {
         name: format!("{}/{}", claim.namespace, claim.name),
+        persistent_volume,
+        is_provisioned: annotations.get(PROVISIONER.0).is_some_and(|name| name == PROVISIONER.1),
         path: directory.map(|directory| directory.path.into()),
         nodes: by_name.flat_map(|rule| rule.values).collect(),
     })
@@ -131,6 +163,8 @@ mod tests {
             {"nodeSelectorTerms":[{"matchExpressions":[{"key":"kubernetes.io/hostname","operator":"In","values":["pi2"]}]}]}}}}"#;
         let expected = Claim {
             name: "shop/data".into(),
+            persistent_volume: "pv".into(),
+            is_provisioned: false,
             path: Some("/srv/a".into()),
             nodes: vec!["pi2".into()],
         };

@@ -1,7 +1,7 @@
 //! Compares the store's PersistentVolumes and the volumes' directory with what is saved, for the
-//! status. It runs no restic, and reads no disk that may be asleep.
+//! status. It runs no restic, and lists no disk that may be asleep.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use bramble_core::backup::Placement;
@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::awaited::Awaited;
 use super::claims::{self, Claim};
+use super::copies::{Quality, SavedCopy};
+use super::repository::Repository;
 use super::{Volumes, timer};
 use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
@@ -17,7 +19,7 @@ use crate::board::machine::paths::VOLUMES_SAVED;
 use crate::board::model::service::Service;
 use crate::terminal::Result;
 
-/// The volumes that have a complete copy, as the last command that has seen the repository found.
+/// The volumes that have a whole copy, as the last command that has seen the repository found.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Saved {
@@ -28,6 +30,14 @@ pub struct Saved {
     shares_disk: bool,
     /// Whether it is on the disk that this board boots from.
     is_on_card: bool,
+    /// Its [`Repository::identity`]. Release 0.9.0 recorded none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    repository: Option<String>,
+    /// The volumes whose last copies were taken while they were in use.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    in_use: BTreeSet<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_damaged: bool,
 }
 
 /// The inputs of the comparison.
@@ -36,61 +46,84 @@ struct CoverageFacts {
     /// The volumes with files, if the directory was read.
     listed: BTreeSet<String>,
     saved: Saved,
-    /// Why a volume of this board is not saved, unless that is only because it is new.
+    /// Why no volume of this board counts as saved, whatever `saved` has.
     obstacle: Option<UnsavedReason>,
+    is_awaiting: bool,
     /// The names of the cluster's boards, which have a status of their own.
     boards: Vec<String>,
 }
 
 impl Saved {
-    /// Records that the volumes with these `names` have copies of `time` in the repository `dir`.
+    /// Records the `newest` whole copies in the `repository`, by the names of their volumes.
     pub fn record(
-        names: BTreeSet<String>,
-        time: i64,
+        newest: &BTreeMap<&str, &SavedCopy>,
+        is_damaged: bool,
         volumes: &Volumes,
-        dir: Option<&Path>,
+        repository: &Repository,
     ) -> Result<()> {
+        let own = repository.dir().and_then(|dir| repository.access(|| Placement::of(dir)));
         let shares = |other: &Path| {
-            dir.and_then(Placement::of)
+            own.as_ref()
                 .zip(Placement::of(other))
                 .is_some_and(|(one, other)| one.shares_device(&other))
         };
+        let in_use = newest.iter().filter(|(_, copy)| copy.quality == Quality::InUse);
+        let oldest = newest.values().map(|copy| copy.time).min().unwrap_or_default();
         let saved = Saved {
-            time: time.unsigned_abs(),
-            names,
-            shares_disk: shares(&volumes.dir),
+            time: oldest.as_second().unsigned_abs(),
+            names: newest.keys().map(ToString::to_string).collect(),
+            shares_disk: newest
+                .keys()
+                .any(|name| shares(&folder::existing_part(&volumes.dir.join(name)))),
             is_on_card: shares(Path::new("/")),
+            repository: repository.identity(),
+            in_use: in_use.map(|(name, _)| name.to_string()).collect(),
+            is_damaged,
         };
         folder::write_private(VOLUMES_SAVED, &bramble_core::json::to_string(&saved))
     }
+
+    /// Why its copies do not count in the repository with this `identity`, if they do not.
+    fn obstacle(&self, identity: Option<String>) -> Option<UnsavedReason> {
+        match identity {
+            _ if self.names.is_empty() => None,
+            Some(identity) if self.repository.as_ref().is_none_or(|own| *own == identity) => {
+                self.is_damaged.then_some(UnsavedReason::Damaged)
+            }
+            _ => Some(UnsavedReason::NoRepository),
+        }
+    }
 }
 
-/// `None` if the cluster has no volume.
-pub fn report(volumes: &Volumes, service: &Service) -> Option<VolumeReport> {
-    let mounts = Mounts::current().ok()?;
+/// `None` if the cluster has no volume. Fails if the running store's claims cannot be read.
+pub fn report(volumes: &Volumes, service: &Service) -> Result<Option<VolumeReport>, String> {
+    let mounts = Mounts::current().map_err(|error| error.to_string())?;
     let point = |path: &Path| mounts.holding(path).map(|mount| &mount.point);
     let is_on_card =
         |path: &Path| point(path).is_none() || point(path) == point(&service.config.data_dir);
-    let mut listed =
-        if is_on_card(&volumes.dir) { volumes.list().unwrap_or_default() } else { BTreeSet::new() };
+    let claims = if service.found.is_running() { claims::read(service)? } else { Vec::new() };
+    let mut listed = BTreeSet::new();
+    if is_on_card(&volumes.dir) {
+        let mut claimed = volumes.claimed(&claims);
+        claimed.retain(|name, _| Path::new(name).is_relative());
+        listed.extend(volumes.present(&claimed).unwrap_or_default().into_keys());
+    }
     listed.retain(|name| volumes.has_files(name));
     let saved = folder::read(VOLUMES_SAVED).ok().and_then(|text| serde_json::from_str(&text).ok());
+    let saved: Saved = saved.unwrap_or_default();
     let facts = CoverageFacts {
-        claims: if service.found.is_running() {
-            claims::read(service).unwrap_or_default()
-        } else {
-            Vec::new()
-        },
+        claims,
         listed,
-        saved: saved.unwrap_or_default(),
-        obstacle: if timer::is_enabled() {
-            Awaited::read().map(|_| UnsavedReason::NotRestored)
+        obstacle: if timer::Choice::read() == timer::Choice::On {
+            saved.obstacle(Repository::of(service).ok().and_then(|present| present.identity()))
         } else {
             Some(UnsavedReason::TimerOff)
         },
+        saved,
+        is_awaiting: Awaited::read().is_some(),
         boards: service.other_boards().into_iter().map(|board| board.name).collect(),
     };
-    compare(&facts, volumes, &is_on_card)
+    Ok(compare(&facts, volumes, &is_on_card))
 }
 
 fn compare(
@@ -104,45 +137,53 @@ fn compare(
     if !is_on_card(&volumes.dir) {
         unclaimed.extend(facts.saved.names.iter().cloned());
     }
-    let claimed = claims::directories(&facts.claims, volumes);
-    let unclaimed = unclaimed.difference(&claimed);
-    let others = Vec::from_iter(unclaimed.map(|name| Claim {
+    let claimed = volumes.claimed(&facts.claims);
+    unclaimed.retain(|name| !claimed.contains_key(name) && Path::new(name).is_relative());
+    let others = Vec::from_iter(unclaimed.iter().map(|name| Claim {
         name: name.clone(),
         path: Some(volumes.dir.join(name)),
-        nodes: Vec::new(),
+        ..Claim::default()
     }));
     for claim in facts.claims.iter().chain(&others) {
-        let directory = claim.directory(volumes);
-        let path = if directory.is_some() { Some(&volumes.dir) } else { claim.path.as_ref() };
-        let is_lost = claim.may_be_on(&volumes.node) && path.is_some_and(|path| is_on_card(path));
-        let is_current = matches!(facts.obstacle, None | Some(UnsavedReason::NotRestored));
+        let directory = claim.volume(volumes).map(|volume| volume.name);
+        let path = directory.as_ref().map(|name| volumes.dir.join(name)).or(claim.path.clone());
+        let is_lost = claim.may_be_on(volumes) && path.as_deref().is_some_and(is_on_card);
+        let mut loss = CardLoss::Files;
         let (reason, place) = match (directory, path) {
-            (Some(name), _) if is_current && facts.saved.names.contains(&name) => {
-                report.saved += 1;
-                let loss =
-                    if facts.saved.is_on_card { CardLoss::Files } else { CardLoss::RecentChanges };
-                report.card_loss =
-                    report.card_loss.max(if is_lost { loss } else { CardLoss::Nothing });
-                continue;
+            (Some(name), _) if facts.obstacle.is_none() && facts.saved.names.contains(&name) => {
+                if !facts.saved.is_on_card {
+                    loss = CardLoss::RecentChanges;
+                }
+                report.saved_at = Some(facts.saved.time);
+                report.shares_disk = facts.saved.shares_disk;
+                (facts.saved.in_use.contains(&name).then_some(UnsavedReason::InUse), None)
             }
-            (Some(_), _) => (facts.obstacle.unwrap_or(UnsavedReason::NotYet), None),
-            (None, None) => (UnsavedReason::OtherStorage, None),
-            (None, Some(path)) if claim.may_be_on(&volumes.node) => {
-                (UnsavedReason::OtherPath, Some(path.display().to_string()))
+            (Some(_), _) => {
+                let lack = if facts.is_awaiting {
+                    UnsavedReason::NotRestored
+                } else {
+                    UnsavedReason::NotYet
+                };
+                (Some(facts.obstacle.unwrap_or(lack)), None)
+            }
+            (None, None) => (Some(UnsavedReason::OtherStorage), None),
+            (None, Some(path)) if claim.may_be_on(volumes) => {
+                (Some(UnsavedReason::OtherPath), Some(path.display().to_string()))
             }
             (None, Some(_)) if claim.nodes.iter().all(|node| facts.boards.contains(node)) => {
-                (UnsavedReason::OtherBoard, Some(claim.nodes.join(" or ")))
+                (Some(UnsavedReason::OtherBoard), Some(claim.nodes.join(" or ")))
             }
-            (None, Some(_)) => (UnsavedReason::OtherNode, Some(claim.nodes.join(" or "))),
+            (None, Some(_)) => (Some(UnsavedReason::OtherNode), Some(claim.nodes.join(" or "))),
         };
         if is_lost {
-            report.card_loss = CardLoss::Files;
+            report.card_loss = report.card_loss.max(loss);
         }
-        report.unsaved.push(UnsavedVolume { name: claim.name.clone(), reason, place });
-    }
-    if report.saved > 0 {
-        report.saved_at = Some(facts.saved.time);
-        report.shares_disk = facts.saved.shares_disk;
+        match reason {
+            Some(reason) => {
+                report.unsaved.push(UnsavedVolume { name: claim.name.clone(), reason, place })
+            }
+            None => report.saved += 1,
+        }
     }
     (report != VolumeReport::default()).then_some(report)
 }
@@ -159,9 +200,9 @@ mod tests {
         let saved: Saved = serde_json::from_str(text).unwrap();
         assert_eq!(bramble_core::json::to_string(&saved), text);
         let claim = |path: Option<&str>, node: &str| Claim {
-            name: String::new(),
             path: path.map(Into::into),
             nodes: vec![node.into()],
+            ..Claim::default()
         };
         let own = claim(Some("/link/pvc-1_shop_data"), "pi1");
         let others = [
@@ -182,6 +223,7 @@ mod tests {
             listed,
             saved,
             obstacle: None,
+            is_awaiting: false,
             boards: vec!["pi2".into()],
         };
         let outcome = |facts: &CoverageFacts, is_on_card: bool| {
@@ -200,7 +242,22 @@ mod tests {
             outcome(&facts, true),
             (1, vec![OtherPath, OtherBoard, OtherNode, OtherStorage, NotYet], CardLoss::Files)
         );
+        facts.saved.in_use = facts.saved.names.clone();
+        assert_eq!(outcome(&facts, true).1[0], UnsavedReason::InUse);
         facts.obstacle = Some(TimerOff);
         assert_eq!(outcome(&facts, true).1[0], TimerOff);
+    }
+
+    #[test]
+    fn copies_count_only_in_their_own_intact_repository() {
+        let text =
+            include_str!("../../../../../tests/compat/fixtures/volumes-saved-1-repository.json");
+        let mut saved: Saved = serde_json::from_str(text).unwrap();
+        assert_eq!(bramble_core::json::to_string(&saved), text.trim_end());
+        assert_eq!(saved.obstacle(Some("ab12".into())), Some(UnsavedReason::Damaged));
+        saved.is_damaged = false;
+        assert_eq!(saved.obstacle(Some("ab12".into())), None);
+        assert_eq!(saved.obstacle(Some("other".into())), Some(UnsavedReason::NoRepository));
+        assert_eq!(saved.obstacle(None), Some(UnsavedReason::NoRepository));
     }
 }

@@ -1,44 +1,84 @@
 //! This board's local volumes, and their copies in restic's repository. restic does all the copying.
 //!
 //! ```text
-//! restic.rs     finds the repository, and runs restic
-//! snapshots.rs  which snapshots are this board's, hold a volume's good copy, and expire, without I/O
-//! claims.rs     reads the store's PersistentVolumes
-//! awaited.rs    the record that a new card's volumes await their files
-//! coverage.rs   compares the volumes with what is saved
-//! timer.rs      whether the nightly job is on, and works
+//! claims.rs      reads the store's PersistentVolumes
+//! tree.rs        measures a volume's files, and tells whether they have changed
+//! repository.rs  finds the repository, and the user who may write there
+//! restic.rs      runs restic
+//! copies.rs      the tags of a copy, and which copies are this board's
+//! selection.rs   which copy a restore takes, without I/O
+//! retention.rs   which copies expire, without I/O
+//! fill.rs        restores one volume
+//! awaited.rs     the record that a new card's volumes await their files
+//! coverage.rs    compares the volumes with what is saved
+//! timer.rs       whether the nightly job is on, and works
 //! ```
 //!
-//! A volume is a directory directly below k3s's storage directory, and each snapshot holds all of
-//! them.
+//! A volume is the directory of a PersistentVolume that is below k3s's storage directory, or that
+//! k3s's provisioner has created elsewhere. Each other directory there is a volume without a claim.
+//! A copy is a snapshot of one volume.
 
 pub mod awaited;
 pub mod claims;
+pub mod copies;
 pub mod coverage;
+pub mod fill;
+pub mod repository;
 pub mod restic;
-pub mod snapshots;
+pub mod retention;
+pub mod selection;
 pub mod timer;
+pub mod tree;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
+use std::{fmt, fs, io};
 
 use super::k3s::installation::host_name;
 use super::k3s::{Installation, K3sRecord, Settings, carried_files, storage};
 use super::service::Service;
+use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
 use crate::terminal::{Result, failure};
 use awaited::Awaited;
-use restic::Restic;
-use snapshots::{SavedCopy, Snapshot};
+use claims::Claim;
+use repository::Repository;
 
 /// These two are in k3s's directory, so that the backups carry them to a new card.
 pub const PASSWORD: &str = "/etc/rancher/k3s/restic-password";
 pub const SETTINGS: &str = "/etc/rancher/k3s/restic.env";
 /// The command that brings the files back.
 pub const RESTORE: &str = "sudo bramble restore --volumes";
-/// The directory, among the volumes, in which a volume is filled before it gets its name.
+/// The directory, beside a volume, in which that is filled before it gets its name.
 pub const STAGING: &str = ".bramble-partial";
+/// The suffix that k3s gives the Node's name under `with-node-id`.
+const NODE_ID: &str = "/etc/rancher/node/id";
+
+/// One directory that is saved as a whole.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Volume {
+    /// Its path below the storage directory, or else its absolute path.
+    pub name: String,
+    pub persistent_volume: Option<String>,
+    /// `NAMESPACE/NAME`.
+    pub claim: Option<String>,
+}
+
+impl Volume {
+    pub fn unclaimed(name: &str) -> Volume {
+        Volume { name: name.to_owned(), ..Volume::default() }
+    }
+}
+
+/// The name by which the owner knows it.
+impl fmt::Display for Volume {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.claim.as_ref().unwrap_or(&self.name))
+    }
+}
+
+/// Volumes by their names.
+pub type VolumeSet = BTreeMap<String, Volume>;
 
 /// The place of a board's volumes, and the names by which its snapshots are known.
 #[derive(Clone, Debug, Default)]
@@ -49,11 +89,13 @@ pub struct Volumes {
     pub dir: PathBuf,
     /// The name of the Node. Unlike the host's name, it outlasts the card.
     pub node: String,
+    /// That name with the suffix of `with-node-id`.
+    pub node_with_id: Option<String>,
     /// The host names under which releases before 0.9.0 may have saved the volumes.
     pub hosts: Vec<String>,
     /// The paths under which they may have.
     pub former_dirs: Vec<PathBuf>,
-    /// The paths in the storage directory that are Bramble's own or the file system's.
+    /// The directories of the store, its backups and the repository, which are never saved.
     pub excluded: Vec<PathBuf>,
 }
 
@@ -69,11 +111,15 @@ impl Volumes {
             _ => None,
         };
         let settings = recorded.as_ref().unwrap_or(&k3s.settings);
-        let mut volumes = Volumes { hosts, ..Volumes::at(settings, record.as_ref()) };
         let backups = service.variable("ETCD_BACKUP_DIR").map(Path::new);
-        let own = backups.into_iter().chain([&*service.config.data_dir]).map(Path::to_owned);
-        volumes.excluded.extend(own.chain(Restic::local_repository(service)));
-        Ok(volumes)
+        let repository = Repository::of(service).ok();
+        let own = [
+            backups,
+            Some(&service.config.data_dir),
+            repository.as_ref().and_then(Repository::dir),
+        ];
+        let excluded = own.into_iter().flatten().map(Path::to_owned).collect();
+        Ok(Volumes { hosts, excluded, ..Volumes::at(settings, record.as_ref()) })
     }
 
     /// The volumes of a k3s with these `settings`, whose earlier card has the `record`.
@@ -83,66 +129,122 @@ impl Volumes {
         let links = record.iter().flat_map(|record| &record.links);
         let linked = links
             .filter_map(|(link, target)| Some(target.join(named_dir.strip_prefix(link).ok()?)));
+        let node = settings.node_name(&host_name());
+        let id = if settings.is_on("with-node-id") { folder::read(NODE_ID).ok() } else { None };
         Volumes {
-            node: settings.node_name(&host_name()),
+            node_with_id: id.map(|id| format!("{node}-{}", id.trim())),
+            node,
             hosts: Vec::new(),
             former_dirs: linked.chain([named_dir.clone(), dir.clone()]).collect(),
-            excluded: vec![dir.join(STAGING), dir.join("lost+found")],
+            excluded: Vec::new(),
             named_dir,
             dir,
         }
     }
 
-    /// The names of the volumes that exist. Fails if the directory cannot be read.
-    pub fn list(&self) -> std::io::Result<BTreeSet<String>> {
-        let entries = match fs::read_dir(&self.dir) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
-            entries => entries?.collect::<Result<_, _>>()?,
-        };
-        let dirs = entries.iter().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-        let names = dirs.map(|entry| entry.file_name().to_string_lossy().into_owned());
-        Ok(names.filter(|name| self.is_volume(name)).collect())
+    /// The same place, for the volumes of the board `node`.
+    pub fn of_other_node(self, node: &str) -> Volumes {
+        Volumes { node: node.to_lowercase(), node_with_id: None, hosts: Vec::new(), ..self }
+    }
+
+    /// The directory of the volume `name`, without links.
+    pub fn path(&self, name: &str) -> PathBuf {
+        storage::resolve(&self.dir.join(name))
+    }
+
+    /// The volumes that the `claims` have on this board, whether their directories exist or not.
+    pub fn claimed(&self, claims: &[Claim]) -> VolumeSet {
+        let volumes = claims.iter().filter_map(|claim| claim.volume(self));
+        volumes.map(|volume| (volume.name.clone(), volume)).collect()
+    }
+
+    /// The volumes that exist: the `claimed` ones, and the other directories beside those. Fails if
+    /// a directory cannot be read.
+    pub fn present(&self, claimed: &VolumeSet) -> io::Result<VolumeSet> {
+        let mut present = claimed.clone();
+        present.retain(|name, _| self.dir.join(name).is_dir());
+        let parents = parents(claimed);
+        for parent in &parents {
+            let entries = match fs::read_dir(self.dir.join(parent)) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                entries => entries?,
+            };
+            for entry in entries {
+                let entry = entry?;
+                let path = parent.join(entry.file_name());
+                let name = path.to_string_lossy();
+                if entry.file_type()?.is_dir() && !parents.contains(&path) && self.is_volume(&name)
+                {
+                    present.entry(name.to_string()).or_insert_with(|| Volume::unclaimed(&name));
+                }
+            }
+        }
+        Ok(present)
     }
 
     /// Whether `name`, which may come from a snapshot, can be that of a volume.
     pub fn is_volume(&self, name: &str) -> bool {
-        let path = self.dir.join(name);
-        path.file_name() == Some(name.as_ref()) && !self.excluded.contains(&path)
+        let path = Path::new(name);
+        let is_plain = |part| matches!(part, Component::Normal(_) | Component::RootDir);
+        let is_special = |last| [STAGING, "lost+found"].iter().any(|special| last == *special);
+        path.components().all(is_plain)
+            && path.file_name().is_some_and(|last| !is_special(last))
+            && !self.excluded.contains(&self.dir.join(path))
     }
 
     /// Whether the volume `name` is anything but a missing or an empty directory.
     pub fn has_files(&self, name: &str) -> bool {
         let path = self.dir.join(name);
         match fs::read_dir(&path) {
-            _ if path.is_symlink() => true,
             Ok(mut entries) => entries.next().is_some(),
-            Err(error) => error.kind() != std::io::ErrorKind::NotFound,
+            Err(error) => error.kind() != io::ErrorKind::NotFound || path.is_symlink(),
         }
     }
 
-    /// The good copy of each volume that the newest complete snapshot knows, or that is `claimed`.
-    pub fn copies(
-        &self,
-        restic: &Restic,
-        snapshots: &[Snapshot],
-        claimed: BTreeSet<String>,
-    ) -> Result<BTreeMap<String, SavedCopy>> {
-        let mut copies =
-            snapshots::good_copies(snapshots, claimed, &|snapshot| restic.list(snapshot))?;
-        copies.retain(|name, _| self.is_volume(name));
-        Ok(copies)
-    }
-
-    /// Fails if a disk is missing, which must not pass for a board without volumes.
-    pub fn check_are_mounted(&self) -> Result<()> {
+    /// Fails if the disk of the volume `name` is missing, which must not pass for an empty one. The
+    /// empty name stands for the storage directory.
+    pub fn check_is_mounted(&self, name: &str) -> Result<()> {
+        let path = self.path(name);
         let current = Mounts::current()?;
         let configured = Mounts::configured()?;
-        let mut points = configured.above(&self.dir).map(|mount| &*mount.point);
+        let mut points = configured.above(&path).map(|mount| &*mount.point);
         let unmounted =
-            points.find(|point| current.above(&self.dir).all(|mount| mount.point != *point));
-        let dangling = || self.named_dir.ancestors().find(|dir| dir.is_symlink() && !dir.exists());
+            points.find(|point| current.above(&path).all(|mount| mount.point != *point));
+        // A slash at the end would hide a link.
+        let named = PathBuf::from_iter(self.named_dir.join(name).components());
+        let dangling = || named.ancestors().find(|dir| dir.is_symlink() && !dir.exists());
         let Some(place) = unmounted.or_else(dangling) else { return Ok(()) };
         Err(failure(format!("the volumes are below {}, which is missing", place.display()))
             .hint("mount its disk"))
+    }
+}
+
+/// The storage directory, as the empty path, and the directories in it that only lead to `claimed`
+/// volumes. A provisioner with a `pathPattern` creates such directories.
+fn parents(claimed: &VolumeSet) -> BTreeSet<PathBuf> {
+    let is_claimed = |path: &Path| claimed.contains_key(&*path.to_string_lossy());
+    let nested = claimed.keys().map(Path::new).filter(|path| path.is_relative());
+    let above = nested.flat_map(|path| path.ancestors().skip(1));
+    let parents = above.filter(|path| !path.ancestors().any(is_claimed));
+    parents.chain([Path::new("")]).map(Path::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nested_claims_are_volumes_of_their_own() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in ["shop/data/x", "shop/old", "other/x", "store", "lost+found", "a/inner/x"] {
+            fs::create_dir_all(dir.path().join(name)).unwrap();
+        }
+        let excluded = vec![dir.path().join("store")];
+        let volumes = Volumes { dir: dir.path().into(), excluded, ..Volumes::default() };
+        let claimed = ["shop/data", "shop/missing", "a", "a/inner/x"];
+        let claimed = claimed.map(|name| (name.into(), Volume::unclaimed(name))).into();
+        let present = Vec::from_iter(volumes.present(&claimed).unwrap().into_keys());
+        assert_eq!(present, ["a", "a/inner/x", "other", "shop/data", "shop/old"]);
+        assert!(!["", "/", "../etc", "a/../../b"].iter().any(|name| volumes.is_volume(name)));
     }
 }

@@ -1,157 +1,122 @@
-//! Finds the volumes' repository, and runs restic on it. Every call works with restic 0.14 and later.
+//! Runs restic. Every call works with restic 0.14 and later, and its messages reach stderr.
 
-use std::collections::BTreeMap;
-use std::fs;
-use std::io::{BufRead as _, BufReader};
+use std::io::{self, BufRead as _, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use bramble_core::backup::Destination;
-use bramble_core::escape::{shell_word, single_quoted};
+use jiff::Timestamp;
+use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
-use super::snapshots::{Listed, Listing, Snapshot};
-use super::{PASSWORD, SETTINGS};
-use crate::board::machine::mounts::Mounts;
-use crate::board::machine::{folder, program};
-use crate::board::model::service::Service;
+use super::PASSWORD;
+use super::repository::{READ_CAPABILITIES, RESTORE_CAPABILITIES, Repository, as_user};
+use crate::board::machine::program;
 use crate::terminal::{CommandError, Result, failure};
 
-/// restic's variable for the repository. Unlike a flag, it keeps a URL's password from `ps`.
-const REPOSITORY: &str = "RESTIC_REPOSITORY";
 /// The command that installs restic.
 pub const INSTALL: &str = "sudo apt install restic";
+/// restic's variable for its cache. The unit names a directory in memory.
+const CACHE: &str = "RESTIC_CACHE_DIR";
 /// How long another board's lock is waited for. Its first backup may take hours.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// The bounds of the pause between two looks at the locks, each of which derives the key again.
 const MIN_LOCK_PAUSE: Duration = Duration::from_secs(2);
 const MAX_LOCK_PAUSE: Duration = Duration::from_secs(300);
-/// The length of a pack's name, which is a SHA-256 hash in hexadecimal.
-const PACK_ID_DIGITS: usize = 64;
+/// How often a caller is asked whether restic must stop.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The most lines of one command's messages that are kept.
+const MAX_MESSAGES: usize = 100_000;
 
-/// A repository, with the file of its password.
+/// The installed program, with a repository and the file of its password.
 #[derive(Clone)]
 pub struct Restic {
-    /// The owner's variables, and the repository. They may hold secrets.
-    variables: BTreeMap<String, String>,
+    pub repository: Repository,
     pub password: PathBuf,
+    /// The first two numbers of the version.
+    pub version: (u32, u32),
 }
 
-/// A line of `restic ls --json`. The first describes the snapshot, and has neither field.
-#[derive(Deserialize)]
-struct Entry {
-    #[serde(default)]
-    path: PathBuf,
-    #[serde(default, rename = "type")]
-    kind: String,
-    #[serde(default)]
-    size: u64,
+/// The end of one of restic's commands.
+pub struct Finished {
+    /// `None` after a signal.
+    pub code: Option<i32>,
+    pub output: String,
+    /// The lines on stderr.
+    pub messages: Vec<String>,
+    /// Whether the caller has interrupted it.
+    pub was_stopped: bool,
+}
+
+/// A line of `restic ls --json`. The first describes the snapshot, and has no path.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct Entry {
+    pub path: PathBuf,
+    #[serde(rename = "type")]
+    pub kind: String,
+    pub uid: u32,
+    pub gid: u32,
+    /// The permissions are its lowest nine bits.
+    pub mode: u32,
+    /// RFC 3339.
+    pub mtime: String,
 }
 
 /// Whether the program can be run.
 pub fn is_installed() -> bool {
-    program::output(Command::new("restic").arg("version")).is_ok()
+    version().is_ok()
+}
+
+fn version() -> Result<(u32, u32)> {
+    let text = program::output(Command::new("restic").arg("version"))
+        .map_err(|_| failure("cannot run restic").hint(format!("run `{INSTALL}`")))?;
+    let mut numbers = text.split([' ', '.']).filter_map(|word| word.parse().ok());
+    Ok((numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default()))
 }
 
 impl Restic {
-    /// The repository that the owner's settings name, or else the directory `volumes` on the disk or
-    /// share that has the service's backups. Fails if its disk is not mounted.
-    pub fn of(service: &Service) -> Result<Restic> {
-        let mut variables = parse_settings(&folder::read_if_exists(SETTINGS)?.unwrap_or_default())?;
-        let mounts = Mounts::current()?;
-        let inherited = std::env::var(REPOSITORY).ok();
-        let named = variables.remove(REPOSITORY).or(inherited).filter(|named| !named.is_empty());
-        let repository = named.map_or_else(|| default_repository(service, &mounts), Ok)?;
-        variables.insert(REPOSITORY.into(), repository);
-        let restic = Restic { variables, password: PASSWORD.into() };
-        match restic.dir() {
-            Some(dir) if dir.is_relative() => Err(failure(format!(
-                "{REPOSITORY} in {SETTINGS} must be an absolute path, or a URL"
-            ))),
-            Some(dir) if mounts.lacks_disk_for(dir) => Err(failure(format!(
-                "no disk is mounted for {}, which {SETTINGS} names",
-                dir.display()
-            ))
-            .hint("mount it")),
-            _ => Ok(restic),
-        }
+    /// Fails if the program is missing.
+    pub fn new(repository: Repository) -> Result<Restic> {
+        Ok(Restic { repository, password: PASSWORD.into(), version: version()? })
     }
 
-    /// The repository's directory, unless it is elsewhere or cannot be found.
-    pub fn local_repository(service: &Service) -> Option<PathBuf> {
-        Restic::of(service).ok()?.dir().map(Path::to_owned)
-    }
-
-    /// The repository's directory, unless it is elsewhere.
-    pub fn dir(&self) -> Option<&Path> {
-        let repository = &self.variables[REPOSITORY];
-        let is_url = !repository.starts_with('/') && repository.contains(':');
-        repository.strip_prefix("local:").or((!is_url).then_some(repository)).map(Path::new)
-    }
-
-    /// The line with which the owner runs restic on this repository. It has no secret.
-    pub fn line(&self, arguments: &str) -> String {
-        let restic = format!("restic -p {PASSWORD} {arguments}");
-        match self.dir() {
-            Some(dir) => format!("sudo {restic} -r {}", shell_word(dir)),
-            None => format!("sudo sh -ac {}", single_quoted(&format!(". {SETTINGS}; {restic}"))),
-        }
-    }
-
-    /// A cache would wear the card.
+    /// One of restic's commands, with its first `arguments`.
     pub fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new("restic");
-        command.envs(&self.variables).args(["--no-cache", "--password-file"]).arg(&self.password);
-        command.args(arguments).stdin(Stdio::null());
+        let Repository { variables, .. } = &self.repository;
+        let capabilities =
+            if arguments[0] == "restore" { RESTORE_CAPABILITIES } else { READ_CAPABILITIES };
+        let wrapper = self.repository.owner().map(|owner| as_user(owner, capabilities));
+        let words = Vec::from_iter(wrapper.into_iter().flatten().chain(["restic".to_owned()]));
+        let mut command = Command::new(&words[0]);
+        command.args(&words[1..]).envs(variables).arg("--password-file").arg(&self.password);
+        // The default cache would wear the card. Only a remote repository gains by one.
+        let has_cache = variables.contains_key(CACHE) || std::env::var_os(CACHE).is_some();
+        if !has_cache || self.repository.dir().is_some() {
+            command.arg("--no-cache");
+        }
+        command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command
     }
 
-    /// Returns the output of one of restic's commands.
+    /// Returns the output of one of restic's commands, if that succeeds.
     pub fn run(&self, arguments: &[&str]) -> Result<String> {
-        let failed = format!("`restic {}` has failed:", arguments[0]);
-        program::output(&mut self.command(arguments)).map_err(|error| error.within(&failed))
+        execute(&mut self.command(arguments), &|_| false)?.into_output(arguments[0])
     }
 
-    /// All snapshots, of any program and any host.
-    pub fn snapshots(&self) -> Result<Vec<Listed>> {
-        let text = self.run(&["snapshots", "--json", "--no-lock"])?;
-        let listed: Result<Option<_>, _> = serde_json::from_str(&text);
-        Ok(listed
-            .map_err(|error| failure(format!("cannot read restic's list of snapshots: {error}")))?
-            .unwrap_or_default())
+    /// Whether the repository can be opened.
+    pub fn is_reachable(&self) -> bool {
+        self.repository.identity().is_some() && self.run(&["cat", "config", "--no-lock"]).is_ok()
     }
 
-    /// The volumes in `snapshot`. The list of its files may be too long to keep.
-    pub fn list(&self, snapshot: &Snapshot) -> Result<Listing> {
-        let mut child = spawn(
-            self.command(&["ls", "--json", "--no-lock", &snapshot.id]).stdout(Stdio::piped()),
-        )?;
-        let mut volumes = Listing::new();
-        let mut is_whole = true;
-        for line in
-            BufReader::new(child.stdout.take().expect("it is piped")).lines().map_while(Result::ok)
-        {
-            let Ok(Entry { path, kind, size }) = serde_json::from_str(&line) else {
-                is_whole = false;
-                continue;
-            };
-            let mut parts = path.strip_prefix(&snapshot.dir).unwrap_or(Path::new("")).iter();
-            let Some(name) = parts.next().map(|name| name.to_string_lossy().into_owned()) else {
-                continue;
-            };
-            if let Some(volume) = volumes.get_mut(&name) {
-                volume.entries += 1;
-                volume.bytes = volume.bytes.saturating_add(size);
-            } else if kind == "dir" && parts.next().is_none() {
-                volumes.entry(name).or_default();
-            }
-        }
-        if child.wait().is_ok_and(|status| status.success()) && is_whole {
-            return Ok(volumes);
-        }
-        Err(failure(format!("restic cannot list the snapshot {}", snapshot.id)))
+    /// The entries of the snapshot `id` that are at one of `paths`, or directly below one.
+    pub fn list(&self, id: &str, paths: &[PathBuf]) -> Result<Vec<Entry>> {
+        let mut command = self.command(&["ls", "--json", "--no-lock", id]);
+        let output = execute(command.args(paths), &|_| false)?.into_output("ls")?;
+        output.lines().map(parse).collect()
     }
 
     /// Removes the locks of processes that have died, as in a power cut. Returns whether another
@@ -159,21 +124,6 @@ impl Restic {
     pub fn is_locked(&self) -> Result<bool> {
         self.run(&["unlock"])?;
         Ok(!self.run(&["list", "locks", "--no-lock", "--quiet"])?.trim().is_empty())
-    }
-
-    /// Removes the half-written packs of an interrupted restic, which `prune` overlooks. Call it
-    /// only if no process has a lock. One that starts meanwhile writes its pack again.
-    pub fn remove_partial_packs(&self) -> Result<()> {
-        let Some(dir) = self.dir() else { return Ok(()) };
-        let entries = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();
-        for file in entries(dir.join("data")).flat_map(|shard| entries(shard.path())) {
-            let name = file.file_name();
-            let id = name.to_str().and_then(|name| Some(name.split_once("-tmp-")?.0));
-            if id.is_some_and(|id| id.len() == PACK_ID_DIGITS) {
-                folder::remove(file.path())?;
-            }
-        }
-        Ok(())
     }
 
     /// Repeats a failed `attempt` for as long as another process has a lock, and once more.
@@ -194,72 +144,84 @@ impl Restic {
     }
 }
 
-/// Starts restic.
-pub fn spawn(restic: &mut Command) -> Result<Child> {
-    restic.spawn().map_err(|error| {
-        failure(format!("cannot run restic: {error}")).hint(format!("run `{INSTALL}`"))
+impl Finished {
+    /// The output of the command `name`, if that has succeeded.
+    pub fn into_output(self, name: &str) -> Result<String> {
+        if self.code == Some(0) { Ok(self.output) } else { Err(self.error(name)) }
+    }
+
+    /// The error for the command `name`, with restic's cause.
+    pub fn error(&self, name: &str) -> CommandError {
+        let cause = self.messages.iter().rev().find_map(|line| line.strip_prefix("Fatal: "));
+        let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
+        failure(format!("`restic {name}` has failed{cause}"))
+    }
+
+    /// Whether a message contains `words`.
+    pub fn says(&self, words: &str) -> bool {
+        self.messages.iter().any(|line| line.contains(words))
+    }
+}
+
+/// Runs one of [`Restic::command`] to its end. It is interrupted once `must_stop`, which gets its
+/// process id, returns true.
+pub fn execute(command: &mut Command, must_stop: &dyn Fn(u32) -> bool) -> Result<Finished> {
+    let failed = |error| failure(format!("cannot run restic: {error}"));
+    let mut child = command.spawn().map_err(failed)?;
+    let stdout = child.stdout.take();
+    let stderr = child.stderr.take().expect("it is piped");
+    let (running, ended) = mpsc::channel::<()>();
+    let output = thread::spawn(|| stdout.map_or(Ok(String::new()), io::read_to_string));
+    let messages = thread::spawn(move || {
+        let _running = running;
+        relay(stderr)
+    });
+    let mut was_stopped = false;
+    while ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+        if !was_stopped && must_stop(child.id()) {
+            interrupt(&child);
+            was_stopped = true;
+        }
+    }
+    Ok(Finished {
+        code: child.wait().map_err(failed)?.code(),
+        output: output.join().expect("a panic aborts the process").map_err(failed)?,
+        messages: messages.join().expect("a panic aborts the process"),
+        was_stopped,
     })
+}
+
+/// restic then removes its lock. It may have just ended.
+fn interrupt(restic: &Child) {
+    _ = kill_process(Pid::from_child(restic), Signal::INT);
+}
+
+/// Prints the lines of restic's stderr, which may quote the names of files, and returns them.
+fn relay(stderr: impl Read) -> Vec<String> {
+    let mut messages = Vec::new();
+    for line in BufReader::new(stderr).split(b'\n').map_while(Result::ok) {
+        let line = String::from_utf8_lossy(&line).into_owned();
+        if !line.trim().is_empty() {
+            eprintln_lossy!("{}", bramble_core::escape::text(&line));
+            messages.extend((messages.len() < MAX_MESSAGES).then_some(line));
+        }
+    }
+    messages
+}
+
+/// Parses the output of a command with `--json`.
+pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T> {
+    serde_json::from_str(text)
+        .map_err(|error| failure(format!("cannot read restic's output: {error}")))
+}
+
+/// Converts one of restic's times.
+pub fn to_system_time(time: Timestamp) -> SystemTime {
+    UNIX_EPOCH + Duration::try_from(time.as_duration()).unwrap_or_default()
 }
 
 /// The pattern for `--include` or `--exclude` that matches only `path`.
 pub fn pattern(path: &Path) -> String {
     let escape = |text: String, sign| text.replace(sign, &format!("\\{sign}"));
     ['\\', '*', '?', '['].into_iter().fold(path.display().to_string(), escape)
-}
-
-/// Reads lines of the form `NAME=value`, with or without the `export` of restic's manual. Unlike in
-/// systemd's files, a value is literal apart from the quotes around it: it may be the password of
-/// an existing repository. An error names only the variable, for the same reason.
-fn parse_settings(text: &str) -> Result<BTreeMap<String, String>> {
-    let mut variables = BTreeMap::new();
-    for line in text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';'])) {
-        let Some((name, value)) = line.split_once('=') else { continue };
-        let name = name.trim_end();
-        let value = value.trim_start().trim_matches(['"', '\'']);
-        let is_literal = line.ends_with('\'');
-        let exported = name.strip_prefix("export ").map(str::trim);
-        let name = exported.unwrap_or(name);
-        // The owner would expect a shell to expand that.
-        if exported.is_some() && value.contains(['$', '`']) && !is_literal {
-            return Err(failure(format!(
-                "{name} in {SETTINGS} has a $ or a `, which only a shell expands"
-            ))
-            .hint("write the value itself, between single quotes"));
-        }
-        variables.insert(name.to_owned(), value.to_owned());
-    }
-    Ok(variables)
-}
-
-fn default_repository(service: &Service, mounts: &Mounts) -> Result<String> {
-    let Some(Destination::Directory(dir)) = service.config.backups.as_ref().map(Destination::of)
-    else {
-        return Err(no_disk());
-    };
-    match mounts.disk_holding(&dir) {
-        _ if service.has_default_backups() => Err(no_disk()),
-        Some(mount) if dir.exists() => Ok(mount.point.join("volumes").display().to_string()),
-        _ => Err(failure(format!("{} is on no mounted disk", dir.display()))
-            .hint("mount it, and run `sudo bramble backup`")),
-    }
-}
-
-fn no_disk() -> CommandError {
-    failure("the volumes' backup needs a repository, and Bramble's backups go to no disk")
-        .remedy(format!("Run `sudo bramble backup /mnt/usb`, or set {REPOSITORY} in {SETTINGS}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn settings_may_be_exported_and_an_error_keeps_their_values() {
-        let parsed =
-            parse_settings("A=a$1\n# export B=no\n  export  C='c $1'\nexport D=\"d=\"\n").unwrap();
-        assert_eq!(format!("{parsed:?}"), r#"{"A": "a$1", "C": "c $1", "D": "d="}"#);
-        assert_eq!(parse_settings("P=a\\b'c\\\nQ=q").unwrap()["P"], "a\\b'c\\");
-        let error = parse_settings("export KEY=$(cat hush)").unwrap_err().to_string();
-        assert!(error.contains("KEY") && !error.contains("hush"), "{error}");
-    }
 }

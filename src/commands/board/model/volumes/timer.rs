@@ -1,30 +1,116 @@
-//! Tells whether the nightly backup of the volumes is on, and whether it works.
+//! Turns the nightly backup of the volumes on, and tells whether it works.
 //!
 //! `bramble-volumes.service` writes systemd's result to `/var/lib/bramble-volumes/result`, which
 //! outlasts a reboot. Without a run, the age of `volume-backup` counts from the timer's link.
 
+use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
 use bramble_core::finding::Finding;
 use bramble_core::host::{modified_time, system_time};
+use bramble_core::server::{UnsavedReason, VolumeReport};
 use bramble_core::time_text::span;
 
+use super::repository::Repository;
 use crate::board::machine::folder;
-use crate::board::machine::paths::{VOLUMES_STATE, VOLUMES_TIMER};
+use crate::board::machine::paths::{VOLUMES_CHOSEN, VOLUMES_STATE, VOLUMES_TIMER};
 use crate::board::model::k3s::state;
-use crate::board::model::service::Unit;
+use crate::board::model::service::{Service, Unit, enable_timer, start_job};
+use crate::terminal::Result;
 
-pub const UNIT: &str = "bramble-volumes";
+const UNIT: &str = "bramble-volumes";
+/// Every plan that turns the job on has this sentence.
+pub const FREEZE_NOTICE: &str = "A Pod that keeps writing to its volume is paused for up to 15 s, so that its copy is consistent.";
 const MAX_AGE: Duration = Duration::from_secs(2 * 24 * 3600);
 
-/// Whether the timer is on.
-pub fn is_enabled() -> bool {
-    Path::new(VOLUMES_TIMER).is_symlink()
+/// The state of the timer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Choice {
+    On,
+    /// The owner has masked it, or has disabled it after it was on. No command changes that.
+    Declined,
+    Open,
 }
 
-/// The finding if the timer is on, and its last run has failed or is too old.
-pub fn check() -> Option<Finding> {
+impl Choice {
+    pub fn read() -> Choice {
+        let mask = format!("/etc/systemd/system/{UNIT}.timer");
+        // systemd creates this file when it first starts the timer.
+        let stamp = format!("/var/lib/systemd/timers/stamp-{UNIT}.timer");
+        if fs::read_link(mask).is_ok_and(|target| target == Path::new("/dev/null")) {
+            Choice::Declined
+        } else if Path::new(VOLUMES_TIMER).is_symlink() {
+            Choice::On
+        } else if [VOLUMES_CHOSEN, &stamp].iter().any(|path| Path::new(path).exists()) {
+            Choice::Declined
+        } else {
+            Choice::Open
+        }
+    }
+}
+
+/// Enables the timer if the choice is open. Returns whether it has.
+pub fn turn_on() -> Result<bool> {
+    let is_open = Choice::read() == Choice::Open;
+    if is_open {
+        enable_timer(UNIT)?;
+        record_choice()?;
+    }
+    Ok(is_open)
+}
+
+/// Makes the timer's present state count as the owner's choice.
+pub fn record_choice() -> Result<()> {
+    folder::write(VOLUMES_CHOSEN, "")
+}
+
+/// Starts a run, without waiting for it.
+pub fn start_run() -> Result<()> {
+    start_job(UNIT)
+}
+
+/// The warning if volumes lack a current copy, although the owner has chosen a place for backups.
+pub fn check(report: Option<&VolumeReport>, service: &Service) -> Option<Finding> {
+    let has = |reason| report.iter().flat_map(|all| &all.unsaved).any(|one| one.reason == reason);
+    let finding = |message, command| Some(state::finding("volume-backup", message, command));
+    let start = format!("sudo systemctl start {UNIT}");
+    let repository = Repository::of(service);
+    match Choice::read() {
+        Choice::Open if has(UnsavedReason::TimerOff) && service.has_other_destination() => {
+            let cause = repository.err().map(|error| format!(" First, {error}."));
+            let message = format!(
+                "The volumes have no backup.{} If you save them in another way, run `sudo systemctl mask {UNIT}.timer` instead.",
+                cause.unwrap_or_default()
+            );
+            return finding(
+                message,
+                &format!("sudo systemctl enable --now {UNIT}.timer {UNIT}.service"),
+            );
+        }
+        Choice::Open | Choice::Declined => return None,
+        Choice::On => {}
+    }
+    // The store's backups then fail too, and their finding has the cause.
+    let lacks_disk =
+        service.variable("ETCD_BACKUP_DIR").is_some_and(|dir| !Path::new(dir).exists());
+    let message = if lacks_disk && repository.is_err() {
+        return None;
+    } else if has(UnsavedReason::Damaged) {
+        "The volumes' repository is damaged: check its disk, and take a backup, which saves the files again.".to_owned()
+    } else if let Some(problem) = last_run_problem() {
+        format!(
+            "{problem}: correct the cause that `sudo journalctl -u {UNIT} -n 20` shows, and take one."
+        )
+    } else if has(UnsavedReason::NoRepository) {
+        "The repository with the volumes' copies is missing or replaced: take a backup, unless one is running.".to_owned()
+    } else {
+        return None;
+    };
+    finding(message, &start)
+}
+
+fn last_run_problem() -> Option<String> {
     let enabled =
         Path::new(VOLUMES_TIMER).symlink_metadata().and_then(|link| link.modified()).ok()?;
     let record = Path::new(VOLUMES_STATE).join("result");
@@ -34,16 +120,9 @@ pub fn check() -> Option<Finding> {
     let last_run = modified_time(&record).or_else(|_| modified_time(Path::new(VOLUMES_STATE)));
     let since = last_run.map_or(enabled, |time| time.max(enabled));
     let age = system_time().duration_since(since).unwrap_or_default();
-    let problem =
-        if [recorded.trim(), &current].iter().any(|result| !["", "success"].contains(result)) {
-            "The last backup of the volumes has failed".to_owned()
-        } else if age > MAX_AGE {
-            format!("The volumes have had no backup for {}", span(age))
-        } else {
-            return None;
-        };
-    let message = format!(
-        "{problem}: correct the cause that `sudo journalctl -u {UNIT} -n 20` shows, and take one."
-    );
-    Some(state::finding("volume-backup", message, &format!("sudo systemctl start {UNIT}")))
+    if [recorded.trim(), &current].iter().any(|result| !["", "success"].contains(result)) {
+        Some("The last backup of the volumes has failed".to_owned())
+    } else {
+        (age > MAX_AGE).then(|| format!("The volumes have had no backup for {}", span(age)))
+    }
 }

@@ -1,309 +1,292 @@
-//! Brings the volumes' files back from restic's repository.
+//! Brings the volumes' files back from restic's repository. One volume's failure withholds no other.
 //!
-//! restic fills a staging directory, which then takes the volume's name in one rename. The kernel
-//! refuses that rename unless the volume is missing or empty, so no file is ever replaced, and a
-//! half-filled directory never has a volume's name.
+//! ```text
+//! plan.rs  decides which volumes are filled, and from which copies, without I/O
+//! ```
+
+mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
-use std::thread::sleep;
-use std::time::{Duration, UNIX_EPOCH};
 
-use bramble_core::backup::format_time;
-use bramble_core::error::Fault;
-use bramble_core::escape::{shell_argument, shell_word};
+use bramble_core::escape::shell_argument;
 use bramble_core::go::format_bytes;
-use bramble_core::host::free_bytes;
-use bramble_core::pending_file::{parent, sync_dir};
 use bramble_core::plural::counted;
 
-use crate::board::RETRY_DELAY;
 use crate::board::machine::folder;
 use crate::board::model::k3s::{Installation, K3sRecord, Role, carried_files};
 use crate::board::model::prerequisites;
-use crate::board::model::service::{Service, enable_timer};
+use crate::board::model::service::Service;
 use crate::board::model::volumes::awaited::Awaited;
+use crate::board::model::volumes::copies::Catalog;
 use crate::board::model::volumes::coverage::Saved;
-use crate::board::model::volumes::restic::{self, Restic};
-use crate::board::model::volumes::snapshots::{self, Completeness, Listed, SavedCopy};
-use crate::board::model::volumes::{PASSWORD, RESTORE, STAGING, Volumes, claims, timer};
+use crate::board::model::volumes::fill::{Filler, line_for_empty};
+use crate::board::model::volumes::repository::Repository;
+use crate::board::model::volumes::restic::Restic;
+use crate::board::model::volumes::{PASSWORD, RESTORE, Volumes, claims};
 use crate::board::operation::Agreement;
-use crate::terminal::progress::{with_elapsed, with_steps};
+use crate::terminal::progress::with_elapsed;
 use crate::terminal::{CommandError, Plan, Result, failure};
+use plan::{VolumeAction, VolumeFacts, VolumeStep};
 
-/// The space that each file or directory may take beyond its size, in bytes.
-const BLOCK_BYTES: u64 = 4096;
-/// The bytes that stay free, for the store and for k3s's start.
-const RESERVED_BYTES: u64 = 64 << 20;
+pub use plan::VolumeQuery;
 
 /// A restore of the volumes that has been checked, but not started.
 pub struct VolumeRestore {
-    restic: Restic,
+    /// `None` if the board has no password, so that no step has a copy.
+    restic: Option<Restic>,
     volumes: Volumes,
+    query: VolumeQuery,
     /// The record of the new card's step, if that remains.
     awaited: Option<Awaited>,
-    copies: BTreeMap<String, (SavedCopy, VolumeAction)>,
-    /// The claimed volumes that have neither files nor a complete copy.
-    lost: BTreeSet<String>,
+    steps: Vec<VolumeStep>,
     has_k3s: bool,
-    /// The consequences of a missing disk or link, as clauses.
+    /// The consequences of a missing disk or link, or of a damaged snapshot, as clauses.
     risks: Vec<String>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum VolumeAction {
-    Fill,
-    /// The volume has files, which are its own.
-    Keep,
-    /// The volume has files, but an application may have written them into an empty volume.
-    KeepInDoubt,
-}
-
 impl VolumeRestore {
-    /// Reads the repository and the volumes, and changes nothing. Fails at the wrong moment, on the
-    /// wrong board, and if the files do not fit.
-    pub fn plan(service: &Service) -> Result<VolumeRestore> {
-        if !Path::new(PASSWORD).exists() {
-            return Err(failure(format!(
-                "this board has no {PASSWORD}, so it knows no backup of volumes"
-            ))
-            .remedy("On a new card, restore the store first, which brings that file back"));
-        }
-        if !restic::is_installed() {
-            return Err(failure("cannot run restic").hint(format!("run `{}`", restic::INSTALL)));
-        }
+    /// Reads the repository and the volumes, and changes nothing. Fails at the wrong moment, and on
+    /// the wrong board.
+    pub fn plan(service: &Service, query: VolumeQuery) -> Result<VolumeRestore> {
         let k3s = Installation::read()?;
-        let volumes = Volumes::of(&k3s, service)?;
-        volumes.check_are_mounted()?;
-        let restic = Restic::of(service)?;
+        let own = Volumes::of(&k3s, service)?;
+        own.check_is_mounted("")?;
+        let has_password = Path::new(PASSWORD).exists();
+        let restic = has_password.then(|| Restic::new(Repository::of(service)?)).transpose()?;
         let claims = claims::read(service).map_err(|why| {
             failure(format!("cannot read the store's volumes: {why}"))
                 .hint("see `sudo bramble status`")
         })?;
-        let mut lost = claims::directories(&claims, &volumes);
-        let listed = restic.snapshots()?;
-        let own = snapshots::own(&listed, &volumes);
-        let mut awaited = Awaited::read();
-        let copies =
-            with_elapsed("Reading the repository", || volumes.copies(&restic, &own, lost.clone()))?;
-        if copies.is_empty() && (awaited.is_none() || !own.is_empty() || !lost.is_empty()) {
-            return Err(no_copy(&listed, &volumes, &restic));
-        }
-        lost.retain(|name| !copies.contains_key(name) && !volumes.has_files(name));
+        let volumes = query.member.iter().fold(own.clone(), |own, node| own.of_other_node(node));
+        let claimed = volumes.claimed(&claims);
+        let read = |restic| {
+            with_elapsed("Reading the repository", || Catalog::read(restic, &volumes, &claimed))
+        };
+        let Catalog { copies, boards, has_unreadable } =
+            restic.as_ref().map(read).transpose()?.unwrap_or_default();
+
+        let own = own.claimed(&claims);
+        let saved = copies.iter().map(|copy| &copy.volume.name);
+        let names = BTreeSet::from_iter(own.keys().chain(claimed.keys()).chain(saved).cloned());
+        let select = |is_wanted: &dyn Fn(&str) -> bool| {
+            names.iter().filter(|name| is_wanted(name)).cloned().collect()
+        };
+        let with_files: BTreeSet<String> = select(&|name| volumes.has_files(name));
+        let existing = select(&|name| volumes.dir.join(name).exists());
         let has_k3s = k3s.role != Role::Absent;
+        let mut awaited = Awaited::read();
         if let (Some(awaited), false) = (&mut awaited, has_k3s) {
             // Their disk may have been mounted after the store's restore.
-            awaited.survivors.extend(copies.keys().filter(|name| volumes.has_files(name)).cloned());
+            awaited.survivors.extend(with_files.iter().cloned());
         }
-        let action = |name: &str, copy: &SavedCopy| match &awaited {
-            _ if !volumes.has_files(name)
-                && (copy.size.entries > 0 || !volumes.dir.join(name).exists()) =>
-            {
-                VolumeAction::Fill
-            }
-            Some(awaited) if !awaited.is_settled(name, copy, &volumes) => VolumeAction::KeepInDoubt,
-            _ => VolumeAction::Keep,
-        };
-        let copies = copies.into_iter().map(|(name, copy)| (action(&name, &copy), name, copy));
-        let copies = copies.map(|(action, name, copy)| (name, (copy, action))).collect();
-        let risks =
-            K3sRecord::find(&carried_files(service)).iter().flat_map(missing_places).collect();
-        let restore = VolumeRestore { restic, volumes, awaited, copies, lost, has_k3s, risks };
-        restore.check_space().map(|()| restore)
+        let facts = VolumeFacts { query, own, claimed, copies, with_files, existing, awaited };
+        let steps = plan::decide(&facts)?;
+        let has_lost = steps.iter().any(|step| step.action == VolumeAction::Lost);
+        let is_expected = facts.query.member.is_none() && (has_lost || facts.awaited.is_some());
+        if facts.copies.is_empty() && !is_expected {
+            return Err(no_copy(has_password, &volumes, &boards));
+        }
+        let record = K3sRecord::find(&carried_files(service));
+        let mut risks = Vec::from_iter(record.iter().flat_map(missing_places));
+        risks.extend(has_unreadable.then(|| {
+            "a snapshot is damaged, so a volume may get an earlier copy than its last".to_owned()
+        }));
+        let VolumeFacts { query, awaited, .. } = facts;
+        Ok(VolumeRestore { restic, volumes, query, awaited, steps, has_k3s, risks })
     }
 
-    /// Each volume's size and time, and what happens to it.
+    pub fn has_repository(&self) -> bool {
+        self.restic.is_some()
+    }
+
+    /// Each volume's copy, and what happens to it.
     pub fn describe(&self) -> Plan {
-        let mut plan = Plan::new(format!(
-            "Volumes of {}, in {}:",
-            self.volumes.node,
-            self.volumes.dir.display()
-        ));
-        for (name, (SavedCopy { snapshot, size, .. }, action)) in &self.copies {
-            let time = format_time(
-                UNIX_EPOCH + Duration::from_secs(snapshot.time.as_second().unsigned_abs()),
-            );
-            let caveat = if snapshot.completeness == Completeness::Unknown {
-                ", by a release that recorded no read errors"
-            } else {
-                ""
-            };
-            let verb =
-                if *action == VolumeAction::Fill { "Restoring" } else { "Keeping the files of" };
-            plan.say(format!(
-                "- {verb} {name}. Its copy has {}, and was taken {time}{caveat}.",
-                format_bytes(size.bytes)
-            ));
-            if *action != VolumeAction::Fill && size.entries > 0 {
+        let Volumes { node, dir, .. } = &self.volumes;
+        let mut plan = Plan::new(format!("Volumes of {node}, in {}:", dir.display()));
+        for VolumeStep { volume, copies, action } in &self.steps {
+            let Some((copy, filler)) = copies.first().zip(self.filler()) else {
                 plan.say(format!(
-                    "  To get the saved files beside them: {}",
-                    self.line_for_beside(name, &snapshot.dir, &snapshot.id)
+                    "- {volume} has no copy{}.",
+                    if self.query.at.is_some() { " that is so old" } else { "" }
                 ));
+                continue;
+            };
+            let size = copy.bytes.map(|bytes| format!(", with {}", format_bytes(bytes)));
+            let text = format!("{}{}", copy.describe(), size.unwrap_or_default());
+            match action {
+                VolumeAction::Fill => plan.say(format!("- Restoring {volume} from {text}.")),
+                VolumeAction::Skip => plan.say(format!(
+                    "- Leaving out the deleted {volume}, which has {text}. To get it: {}",
+                    self.command(Some(&volume.to_string()))
+                )),
+                _ => {
+                    plan.say(format!("- Keeping the files of {volume}, which has {text}."));
+                    plan.say(format!(
+                        "  To get the saved files beside them: {}",
+                        filler.line_for_beside(volume, copy)
+                    ));
+                }
+            }
+            if self.query.name.is_some() {
+                plan.lines.extend(
+                    copies[1..]
+                        .iter()
+                        .map(|copy| format!("  --at can also select {}.", copy.describe())),
+                );
             }
         }
-        plan.lines.extend(self.lost.iter().map(|name| format!("- {name} has no complete copy.")));
-        if self.copies.is_empty() {
+        if self.steps.is_empty() {
             plan.say("- None was saved, and the store has none on this board.");
         }
         Plan { risks: self.risks.clone(), ..plan }
     }
 
-    /// Fills the volumes, and with `resumes` turns their nightly backup on. Each volume that is left
-    /// without its files makes the command fail.
-    pub fn run(mut self, resumes: bool, agreement: Agreement<'_>) -> Result<()> {
-        let staging = self.volumes.dir.join(STAGING);
-        // Only an interrupted run has left one, and its restic may still write there.
-        _ = fs::remove_dir_all(&staging);
-        let mut filled = Vec::new();
-        let mut is_done = true;
-        for (name, (copy, _)) in self.copies.iter().filter(|(_, copy)| copy.1 == VolumeAction::Fill)
+    /// Reads the whole repository. Fails if it is damaged, or if a claimed volume could not return.
+    pub fn verify(&self) -> Result<()> {
+        let mut errors = Vec::from_iter(self.lost());
+        if let Some(restic) = &self.restic {
+            let check = || restic.run(&["check", "--read-data", "--no-lock"]);
+            println_escaped!("Reading all of {}.", restic.repository.label());
+            let remedy = "Check its disk. A volume's next backup saves damaged files again, once the nightly check has reached them";
+            errors.extend(with_elapsed("Reading", check).err().map(|error| error.remedy(remedy)));
+        }
+        CommandError::all(errors)
+    }
+
+    /// Fills the volumes. Each that is left without some of its files makes the command fail.
+    pub fn run(mut self, agreement: Agreement<'_>) -> Result<()> {
+        let mut awaited = self.awaited.take();
+        let mut filled = 0;
+        let mut is_done = self.with(VolumeAction::KeepInDoubt).next().is_none();
+        for (step, filler) in
+            self.with(VolumeAction::Fill).filter_map(|step| Some((step, self.filler()?)))
         {
-            let result = self.fill(name, copy, &staging.join(std::process::id().to_string()));
-            _ = fs::remove_dir_all(&staging);
-            if let Err(error) = result {
-                agreement.leave_undone(
-                    error
-                        .within(&format!("cannot restore the volume {name}:"))
-                        .remedy(format!("Correct that, and run: {RESTORE}")),
-                );
-                is_done = false;
-                continue;
+            match filler.fill(&step.volume, &Vec::from_iter(&step.copies)) {
+                Ok(shortfalls) => {
+                    shortfalls.into_iter().for_each(|error| agreement.leave_undone(error))
+                }
+                Err(error) => {
+                    let remedy = format!(
+                        "Correct that, and run: {}",
+                        self.command(self.query.name.as_deref())
+                    );
+                    agreement.leave_undone(
+                        error.within(&format!("cannot restore {}:", step.volume)).remedy(remedy),
+                    );
+                    is_done = false;
+                    continue;
+                }
             }
-            filled.push(name);
-            if let Some(awaited) = &mut self.awaited {
-                awaited.filled.insert(name.clone());
+            filled += 1;
+            if let Some(awaited) = &mut awaited {
+                awaited.filled.insert(step.volume.name.clone());
                 awaited.write()?;
             }
         }
-        println_lossy!("Restored {}.", counted(filled.len(), "volume"));
-        if self.has_k3s && !filled.is_empty() {
+        println_lossy!("Restored {}.", counted(filled, "volume"));
+        if self.has_k3s && filled > 0 {
             println_lossy!(
                 "Restart the pods that use them, because a running pod still sees its empty directory."
             );
         }
-        let in_doubt = self.names(|action| action == VolumeAction::KeepInDoubt);
-        let oldest = self.copies.values().map(|(copy, _)| copy.snapshot.time).min();
-        if let (Some(oldest), Some(_)) = (oldest, &self.awaited) {
-            let names = self.names(|action| action != VolumeAction::KeepInDoubt);
-            Saved::record(names, oldest.as_second(), &self.volumes, self.restic.dir())?;
+        if self.query.member.is_some() && filled > 0 {
+            println_lossy!(
+                "Their claims must now move to this board: see \"Move a volume\" in the manual."
+            );
         }
-        if is_done && in_doubt.is_empty() {
-            folder::remove(Awaited::path())?;
+        if awaited.is_some() && self.query.name.is_none() && self.query.member.is_none() {
+            self.record_saved()?;
+            if is_done {
+                folder::remove(Awaited::path())?;
+            }
         }
-        if resumes && !timer::is_enabled() {
-            enable_timer(timer::UNIT)?;
-            println_lossy!("Their nightly backup is on again.");
+        for error in self.in_doubt().into_iter().chain(self.lost()).chain(self.unfilled()) {
+            agreement.leave_undone(error);
         }
-        self.report_undone(&in_doubt, agreement);
         Ok(())
     }
 
-    fn names(&self, is_wanted: impl Fn(VolumeAction) -> bool) -> BTreeSet<String> {
-        self.copies
-            .iter()
-            .filter(|(_, copy)| is_wanted(copy.1))
-            .map(|(name, _)| name.clone())
-            .collect()
+    fn filler(&self) -> Option<Filler<'_>> {
+        Some(Filler { restic: self.restic.as_ref()?, volumes: &self.volumes })
     }
 
-    fn report_undone(&self, in_doubt: &BTreeSet<String>, agreement: Agreement<'_>) {
-        let list = |names: &BTreeSet<String>| Vec::from_iter(names.iter().cloned()).join(", ");
-        if !in_doubt.is_empty() {
-            let cause = format!(
-                "k3s has run before the files were back, so those in {} may be new ones",
-                list(in_doubt)
-            );
-            agreement.leave_undone(failure(cause).remedy(format!(
-                "To get the saved ones, stop the application, move its volume's directory away, and run `{RESTORE}`. To keep the \
-                 present ones, run `sudo rm {}`",
-                Awaited::path().display()
-            )));
-        }
-        if !self.lost.is_empty() {
-            let cause = format!("there is no complete copy of {}", list(&self.lost));
-            agreement.leave_undone(
-                failure(cause).remedy(incomplete_advice(&self.volumes, &self.restic)),
-            );
-        }
+    fn with(&self, action: VolumeAction) -> impl Iterator<Item = &VolumeStep> {
+        self.steps.iter().filter(move |step| step.action == action)
     }
 
-    fn check_space(&self) -> Result<()> {
-        let sizes = self
-            .copies
-            .values()
-            .filter(|copy| copy.1 == VolumeAction::Fill)
-            .map(|copy| copy.0.size);
-        let needed: u64 = sizes.map(|size| size.bytes + size.entries * BLOCK_BYTES).sum();
-        let dir = folder::existing_part(&self.volumes.dir);
-        // An interrupted run's files are removed first.
-        let free = free_bytes(&dir)
-            .unwrap_or(u64::MAX)
-            .saturating_add(tree_bytes(&self.volumes.dir.join(STAGING)));
-        if needed == 0 || needed + RESERVED_BYTES <= free {
-            return Ok(());
-        }
-        let cause = format!(
-            "the volumes need {}, and {} has {} free",
-            format_bytes(needed + RESERVED_BYTES),
-            dir.display(),
-            format_bytes(free)
+    /// The volumes with this `action`, if there are any.
+    fn list(&self, action: VolumeAction) -> Option<String> {
+        let names = Vec::from_iter(self.with(action).map(|step| step.volume.to_string()));
+        (!names.is_empty()).then(|| names.join(", "))
+    }
+
+    /// This command, for the volume `name` or for all.
+    fn command(&self, name: Option<&str>) -> String {
+        let mut words = vec![RESTORE.to_owned()];
+        words.extend(name.map(shell_argument));
+        words.extend(
+            self.query.member.iter().map(|node| format!("--member {}", shell_argument(node))),
         );
-        Err(failure(cause).remedy("Free some space, or mount a larger disk there"))
+        words.extend(self.query.at.map(|at| format!("--at {at}")));
+        words.join(" ")
     }
 
-    /// Restores the volume `name` below `staging`, and gives it its place.
-    fn fill(
-        &self,
-        name: &str,
-        SavedCopy { snapshot, size, .. }: &SavedCopy,
-        staging: &Path,
-    ) -> Result<()> {
-        let dir = &self.volumes.dir;
-        if !dir.exists() {
-            fs::create_dir_all(parent(dir))
-                .map_err(|error| Fault::io("create", parent(dir), &error))?;
-            folder::create_dir(dir, 0o700)?;
-        }
-        folder::create_dir(parent(staging), 0o700)?;
-        let saved = snapshot.dir.join(name);
-        // Without a lock, a repository on a read-only disk works too.
-        let mut command = self.restic.command(&[
-            "restore",
-            "--no-lock",
-            &snapshot.id,
-            "--include",
-            &restic::pattern(&saved),
-        ]);
-        let mut child = restic::spawn(command.arg("--target").arg(staging).stdout(Stdio::null()))?;
-        let status = with_steps(|progress| {
-            loop {
-                progress("Restoring", written_bytes(child.id()), size.bytes);
-                match child.try_wait().transpose() {
-                    Some(status) => return status,
-                    None => sleep(RETRY_DELAY),
-                }
-            }
-        });
-        if !status.is_ok_and(|status| status.success()) {
-            return Err(failure("`restic restore` has failed"));
-        }
-        let staged = staging.join(saved.strip_prefix("/").unwrap_or(&saved));
-        let place = || -> io::Result<()> {
-            rustix::fs::syncfs(File::open(&staged)?)?;
-            fs::rename(&staged, dir.join(name))
-        };
-        place().map_err(|error| Fault::io("move the files to", &dir.join(name), &error))?;
-        Ok(sync_dir(dir)?)
+    /// Tells the status of a new card what the repository has.
+    fn record_saved(&self) -> Result<()> {
+        let Some(restic) = &self.restic else { return Ok(()) };
+        let settled = self.with(VolumeAction::Fill).chain(self.with(VolumeAction::Keep));
+        let newest = settled.filter_map(|step| Some((&*step.volume.name, step.copies.first()?)));
+        let whole = BTreeMap::from_iter(newest.filter(|(_, copy)| copy.is_whole()));
+        Saved::record(&whole, false, &self.volumes, &restic.repository)
     }
 
-    fn line_for_beside(&self, name: &str, saved_dir: &Path, id: &str) -> String {
-        let source = shell_argument(&restic::pattern(&saved_dir.join(name)));
-        let target = shell_word(&self.volumes.dir.join(format!("{name}.saved")));
-        self.restic.line(&format!("restore {id:.8} --include {source} --target {target}"))
+    fn in_doubt(&self) -> Option<CommandError> {
+        let names = self.list(VolumeAction::KeepInDoubt)?;
+        let cause =
+            format!("k3s has run before the files were back, so those in {names} may be new ones");
+        Some(failure(cause).remedy(format!(
+            "To get the saved ones, stop the application, move its volume's directory away, and run `{RESTORE}`. To keep the \
+             present ones, run `sudo rm {}`",
+            Awaited::path().display()
+        )))
+    }
+
+    fn lost(&self) -> Option<CommandError> {
+        let names = self.list(VolumeAction::Lost)?;
+        let lines =
+            self.with(VolumeAction::Lost).map(|step| line_for_empty(&self.volumes, &step.volume));
+        Some(
+            failure(format!(
+                "there is no copy of {names}, and Pods cannot start without a volume's directory"
+            ))
+            .remedy(format!(
+                "To let them start with no files, run: {}",
+                Vec::from_iter(lines).join(" && ")
+            )),
+        )
+    }
+
+    /// The error if the owner has asked for one volume or an earlier time, and a volume stays as it is.
+    fn unfilled(&self) -> Option<CommandError> {
+        if self.query.name.is_none() && self.query.at.is_none() {
+            return None;
+        }
+        let names = self.list(VolumeAction::Keep)?;
+        Some(failure(format!("nothing is restored to {names}, because a restore needs a copy, and overwrites no file"))
+            .remedy("To replace a volume's files, stop its application, move its directory away, and repeat this"))
+    }
+}
+
+/// Makes a new card's command fail if claimed volumes are missing that have no backup.
+pub fn name_lost(agreement: Agreement<'_>) {
+    // The card's other steps name a store that does not serve yet, and a disk that is missing.
+    let restore = Service::inspect()
+        .and_then(|service| VolumeRestore::plan(&service, VolumeQuery::default()));
+    if let Some(error) =
+        restore.ok().filter(|restore| restore.risks.is_empty()).and_then(|restore| restore.lost())
+    {
+        agreement.leave_undone(error.outcome("Everything else is in place"));
     }
 }
 
@@ -320,36 +303,17 @@ pub fn missing_places(record: &K3sRecord) -> Vec<String> {
     places.map(risk).collect()
 }
 
-fn no_copy(listed: &[Listed], volumes: &Volumes, restic: &Restic) -> CommandError {
-    let error =
-        failure(format!("the repository has no complete copy of the volumes of {}", volumes.node));
-    let boards = Vec::from_iter(BTreeSet::from_iter(listed.iter().filter_map(Listed::board)));
-    match &boards[..] {
-        [] => error.remedy(incomplete_advice(volumes, restic)),
-        _ => error.remedy(format!(
-            "It has those of {}. Run this on the board whose volumes you want",
-            boards.join(", ")
+fn no_copy(has_password: bool, volumes: &Volumes, boards: &BTreeSet<String>) -> CommandError {
+    if !has_password {
+        return failure(format!("this board has no {PASSWORD}, so it knows no backup of volumes"))
+            .remedy("On a new card, restore the store first, which brings that file back");
+    }
+    let error = failure(format!("the repository has no copy of the volumes of {}", volumes.node));
+    match &Vec::from_iter(boards.iter().map(String::as_str))[..] {
+        [] => error,
+        names => error.remedy(format!(
+            "It has those of {}. To restore them here, add --member NAME",
+            names.join(", ")
         )),
     }
-}
-
-fn incomplete_advice(volumes: &Volumes, restic: &Restic) -> String {
-    format!(
-        "To look for an incomplete one: {}",
-        restic.line(&format!("snapshots --host {}", shell_argument(&volumes.node)))
-    )
-}
-
-/// The bytes that a process has written. restic 0.14 reports no progress of a restore.
-fn written_bytes(pid: u32) -> u64 {
-    let counters = fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
-    counters.lines().find_map(|line| line.strip_prefix("wchar: ")?.parse().ok()).unwrap_or(0)
-}
-
-fn tree_bytes(dir: &Path) -> u64 {
-    let size = |entry: fs::DirEntry| match entry.metadata() {
-        Ok(file) if file.is_dir() => tree_bytes(&entry.path()),
-        file => file.map_or(0, |file| file.blocks() * 512),
-    };
-    fs::read_dir(dir).into_iter().flatten().flatten().map(size).sum()
 }

@@ -1,0 +1,84 @@
+//! Creates the volumes' repository and its password.
+
+use std::fs;
+use std::path::Path;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use bramble_core::error::Fault;
+use ring::rand::{SecureRandom as _, SystemRandom};
+
+use crate::board::machine::folder;
+use crate::board::machine::paths::VOLUMES_STATE;
+use crate::board::model::backups::change::back_up;
+use crate::board::model::backups::{carried, installed_destination};
+use crate::board::model::service::Service;
+use crate::board::model::service::encryption::CHOICES;
+use crate::board::model::volumes::copies::Catalog;
+use crate::board::model::volumes::repository::VARIABLE;
+use crate::board::model::volumes::restic::{self, Restic};
+use crate::board::model::volumes::{PASSWORD, SETTINGS};
+use crate::terminal::{Result, failure};
+
+/// Returns the result of `read`, after it has created whatever is missing.
+pub fn open(
+    restic: &Restic,
+    service: &Service,
+    read: &dyn Fn() -> Result<Catalog>,
+) -> Result<Catalog> {
+    if !restic.password.exists() {
+        check_can_carry_password(service)?;
+        create_password(restic)?;
+        println_lossy!(
+            "Created {PASSWORD}. Keep a copy away from this board, because nothing else opens the repository."
+        );
+        carried::refresh_or_warn(&service.config.dirs(), None);
+        service.config.backups.iter().try_for_each(|_| back_up(service))?;
+    }
+    if let Some(Ok(catalog)) = restic.repository.identity().map(|_| read()) {
+        return Ok(catalog);
+    }
+    create(restic, &format!("{PASSWORD} does not open it")).map(|()| Catalog::default())
+}
+
+/// Fails if the backups may leave a new password out, so that only the card would have it.
+fn check_can_carry_password(service: &Service) -> Result<()> {
+    match installed_destination(service) {
+        Some(place) if service.key_policy().is_undecided(&place) => Err(failure(format!(
+            "cannot create {PASSWORD}, because backups would have to carry it to {place} unencrypted"
+        ))
+        .remedy(CHOICES)),
+        _ => Ok(()),
+    }
+}
+
+/// A password becomes the board's only once it has created the repository. Until then, it is kept
+/// aside for the next attempt.
+fn create_password(restic: &Restic) -> Result<()> {
+    let mut restic = restic.clone();
+    restic.password = Path::new(VOLUMES_STATE).join("new-password");
+    if !restic.password.exists() {
+        let mut secret = [0; 24];
+        SystemRandom::new().fill(&mut secret).map_err(|_| failure("cannot generate a password"))?;
+        folder::write_private(&restic.password, &(BASE64_STANDARD.encode(secret) + "\n"))?;
+    }
+    if !restic.is_reachable() {
+        create(&restic, &format!("put its password in {PASSWORD}"))?;
+    }
+    // Another line end within the file would make it another password.
+    let password =
+        fs::read(&restic.password).map_err(|error| Fault::io("read", &restic.password, &error))?;
+    folder::write_with_mode(Path::new(PASSWORD), &password, 0o600)?;
+    folder::remove(&restic.password)
+}
+
+/// restic refuses to overwrite a repository. `if_existing` ends the remedy for that case.
+fn create(restic: &Restic, if_existing: &str) -> Result<()> {
+    let finished = restic::execute(&mut restic.command(&["init"]), &|_| false)?;
+    let remedy = if finished.says("permission denied") {
+        format!("Let root write there, as by NFS's no_root_squash, or set {VARIABLE} in {SETTINGS}")
+    } else {
+        format!("If the repository exists, {if_existing}")
+    };
+    finished.into_output("init").map(drop).map_err(|error| error.remedy(remedy))
+}

@@ -1,0 +1,183 @@
+//! Decides what one run of the job saves. This module does no I/O.
+
+use jiff::civil::Date;
+use serde::{Deserialize, Serialize};
+
+use super::damage::{Damage, Health};
+use crate::board::model::volumes::awaited::Awaited;
+use crate::board::model::volumes::copies::{Run, SavedCopy};
+use crate::board::model::volumes::{Volume, VolumeSet};
+
+/// What the next run needs to know, in format 1. Without it, that run reads every file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct JobRecord {
+    /// The first three are as in [`NightFacts`].
+    repository: Option<String>,
+    boot: Option<String>,
+    power_cuts: Option<String>,
+    /// The first sequence number whose copies may vouch for a file with the same size and times.
+    trusted_from: i64,
+    pub damage: Option<Damage>,
+    /// The night of the last repair, for as long as earlier copies lack what that has dropped.
+    pub repaired_in: Option<i64>,
+}
+
+/// The results of the job's inspection.
+#[derive(Default)]
+pub struct NightFacts {
+    pub present: VolumeSet,
+    pub claimed: VolumeSet,
+    /// Whether `claimed` comes from the store, and not from the last run.
+    pub knows_claims: bool,
+    pub awaited: Option<Awaited>,
+    /// From the newest.
+    pub copies: Vec<SavedCopy>,
+    pub today: Date,
+    pub last: JobRecord,
+    /// The repository's identity.
+    pub repository: Option<String>,
+    /// The kernel's boot id.
+    pub boot: Option<String>,
+    /// A value that changes with each power cut that the store has seen.
+    pub power_cuts: Option<String>,
+}
+
+pub struct NightPlan {
+    pub run: Run,
+    pub saves: Vec<Save>,
+    pub record: JobRecord,
+}
+
+/// One volume's part of a run.
+pub struct Save {
+    pub volume: Volume,
+    /// The snapshot from which restic takes the files that look unchanged. Without one, it reads all.
+    pub parent: Option<String>,
+    /// The volume awaits its files, so this copy stays incomplete, and displaces none.
+    pub is_awaited: bool,
+}
+
+impl NightFacts {
+    /// Whether the volume `name` exists or is claimed.
+    pub fn has(&self, name: &str) -> bool {
+        self.present.contains_key(name) || self.claimed.contains_key(name)
+    }
+
+    /// Whether a new card has yet to get the saved files of the volume `name`.
+    pub fn is_awaited(&self, name: &str) -> bool {
+        self.awaited.as_ref().is_some_and(|record| !record.has_own_files(name))
+            && self.copies.iter().any(|copy| copy.volume.name == name && copy.is_whole())
+    }
+}
+
+impl JobRecord {
+    /// Takes in the result of a check.
+    pub fn update(&mut self, health: Health) {
+        self.damage = None;
+        match health {
+            Health::Intact => self.repaired_in = None,
+            Health::Repaired => {}
+            Health::Damaged(damage) => self.damage = Some(damage),
+        }
+    }
+}
+
+pub fn decide(facts: &NightFacts) -> NightPlan {
+    let newest = facts.copies.first().map(|copy| copy.run).unwrap_or_default();
+    let is_extra = newest.sequence > 0 && facts.copies.iter().any(|copy| copy.date == facts.today);
+    let run = Run { sequence: newest.sequence + 1, night: newest.night + i64::from(!is_extra) };
+
+    let is_same_repository = facts.last.repository == facts.repository;
+    let last = if is_same_repository { facts.last.clone() } else { JobRecord::default() };
+    // A power cut can keep a file's new contents, but lose its new times.
+    let is_unchanged = |then: &Option<String>, now: &Option<String>| then.is_some() && then == now;
+    let has_kept_power =
+        is_unchanged(&last.boot, &facts.boot) || is_unchanged(&last.power_cuts, &facts.power_cuts);
+    let trusts_copies = has_kept_power && last.damage.is_none();
+    let record = JobRecord {
+        repository: facts.repository.clone(),
+        boot: facts.boot.clone(),
+        power_cuts: facts.power_cuts.clone(),
+        trusted_from: if trusts_copies { last.trusted_from } else { run.sequence },
+        ..last
+    };
+    let save = |volume: &Volume| {
+        let last = facts.copies.iter().find(|copy| copy.volume.name == volume.name);
+        let trusted = last.filter(|copy| copy.run.sequence >= record.trusted_from);
+        Save {
+            volume: volume.clone(),
+            parent: trusted.map(|copy| copy.id.clone()),
+            is_awaited: facts.is_awaited(&volume.name),
+        }
+    };
+    NightPlan { run, saves: facts.present.values().map(save).collect(), record }
+}
+
+/// The volumes that had claims in the last run that has `copies`.
+pub fn last_claimed(copies: &[SavedCopy]) -> VolumeSet {
+    let last = copies.iter().take_while(|copy| copy.run == copies[0].run);
+    let claimed = last.map(|copy| &copy.volume).filter(|volume| volume.claim.is_some());
+    claimed.map(|volume| (volume.name.clone(), volume.clone())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::civil::date;
+
+    use super::*;
+    use crate::board::model::volumes::selection::tests::copy;
+
+    const RECORD: &str = include_str!("../../../../../tests/compat/fixtures/volumes-job-1.json");
+
+    /// The facts one night after the fixture's run, whose damage is mended.
+    fn facts() -> NightFacts {
+        let last = JobRecord { damage: None, ..serde_json::from_str(RECORD).unwrap() };
+        NightFacts {
+            present: [("a".into(), Volume::unclaimed("a"))].into(),
+            copies: vec![SavedCopy { date: date(2027, 1, 5), ..copy(9, 4, None) }],
+            today: date(2027, 1, 6),
+            repository: last.repository.clone(),
+            boot: last.boot.clone(),
+            power_cuts: last.power_cuts.clone(),
+            last,
+            ..NightFacts::default()
+        }
+    }
+
+    #[test]
+    fn format_1_is_read_and_written() {
+        let record: JobRecord = serde_json::from_str(RECORD).unwrap();
+        assert!(record.damage.is_some());
+        assert_eq!(bramble_core::json::to_string(&record), RECORD.trim_end());
+    }
+
+    #[test]
+    fn only_a_new_date_begins_a_night_and_no_date_changes_the_order() {
+        for (today, night) in [(date(2027, 1, 5), 4), (date(2027, 1, 6), 5), (date(1970, 1, 1), 5)]
+        {
+            assert_eq!(decide(&NightFacts { today, ..facts() }).run, Run { sequence: 10, night });
+        }
+    }
+
+    #[test]
+    fn files_are_read_again_after_a_power_cut_or_damage_and_in_another_repository() {
+        let other = || Some("other".to_owned());
+        let damaged = serde_json::from_str(RECORD).unwrap();
+        for (facts, rereads) in [
+            (facts(), false),
+            (NightFacts { boot: other(), ..facts() }, false),
+            (NightFacts { power_cuts: None, ..facts() }, false),
+            (NightFacts { boot: other(), power_cuts: other(), ..facts() }, true),
+            (NightFacts { boot: other(), power_cuts: None, ..facts() }, true),
+            (NightFacts { repository: other(), ..facts() }, true),
+            (NightFacts { last: damaged, ..facts() }, true),
+        ] {
+            let plan = decide(&facts);
+            assert_eq!(plan.saves[0].parent.is_none(), rereads);
+            // The same holds for the next run, if this one fails to save the volume.
+            let next = decide(&NightFacts { last: plan.record, ..facts });
+            assert_eq!(next.saves[0].parent.is_none(), rereads);
+        }
+    }
+}

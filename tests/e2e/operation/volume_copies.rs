@@ -1,0 +1,220 @@
+//! What a copy of a volume holds, and what a restore or an undo makes of it, with the real restic.
+
+use std::fs;
+use std::path::PathBuf;
+
+use bramble_core::host::Mount;
+use serde_json::json;
+
+use super::site::Site;
+use super::start::wipe_card;
+use super::volumes::{
+    PHOTO, RESTIC, RESTORE, RUN, STORAGE, boot, claim, damage_file, persistent_volume, wrap_restic,
+};
+use crate::support::skipped;
+use crate::support::wait::until;
+
+const DIR: &str = "/var/lib/rancher/k3s/storage/pvc-1_shop_data";
+
+/// A board whose claim `shop/data` has [`PHOTO`], and whose backups go to a disk.
+fn boot_claimed() -> Option<Site> {
+    let site = boot()?;
+    claim(&site, "data", DIR);
+    site.ok("bramble backup /mnt/usb");
+    Some(site)
+}
+
+#[test]
+fn system_damaged_file_withholds_no_other_and_is_saved_again() {
+    let Some(site) = boot_claimed() else { return };
+    site.ok(&format!("{RUN}; echo first >{DIR}/notes; {RUN}"));
+    damage_file(&site, &format!("{DIR}/notes"));
+    site.run(&format!("{RESTORE} --dry-run")).failure(1, "contains errors");
+    site.run(&format!("mv {DIR} kept; {RESTORE}")).failure(1, "could not restore ./notes");
+    site.ok(&format!("cmp k3s {PHOTO}; test ! -e {DIR}/notes; rm -r {DIR}; mv kept {DIR}"));
+
+    site.run(RUN).failure(1, "the repository is damaged");
+    site.ok(&format!("echo second >{DIR}/notes; {RUN}; {RUN}"));
+    site.prints("bramble status", &["1 of 1 saved"]);
+    site.ok(&format!("rm -r {DIR}; {RESTORE}; grep second {DIR}/notes; rm -r {DIR}"));
+    // The repair has dropped this copy's blob.
+    site.run(&format!("{RESTORE} shop/data --at 2")).failure(1, "could not restore ./notes");
+    site.ok(&format!("cmp k3s {PHOTO}"));
+}
+
+#[test]
+fn system_holes_and_links_fit_and_an_oversized_volume_withholds_no_other() {
+    let Some(site) = boot_claimed() else { return };
+    site.ok(&format!(
+        "head -c 20M /dev/urandom >{DIR}/film; ln {DIR}/film {DIR}/link; install -o 1000 -m 640 k3s {DIR}/image; truncate -s 400M {DIR}/image
+        mkdir {STORAGE}/large; yes | head -c 40M >{STORAGE}/large/file; {RUN}"
+    ));
+    let describe = format!("cd {DIR}; stat -c '%n %s %h %u %a %Y' *; md5sum *");
+    let before = site.ok(&describe);
+    claim(&site, "new", &format!("{STORAGE}/pvc-2"));
+    let output = site.run(&format!("mount -t tmpfs -o size=32M none {STORAGE}; {RESTORE}"));
+    output.failure(1, "cannot restore large: its files, which take");
+    assert_eq!(site.ok(&describe), before);
+    site.ok(output.stderr.split_once("no files, run: ").unwrap().1);
+    assert_eq!(
+        site.ok(&format!("ls -A {STORAGE}; stat -c %a {STORAGE}/pvc-2")),
+        "pvc-1_shop_data\npvc-2\n777\n"
+    );
+}
+
+#[test]
+fn system_new_card_without_a_backup_names_the_directories_that_pods_need() {
+    let Some(site) = boot_claimed() else { return };
+    site.ok("bramble backup");
+    wipe_card(&site, 1);
+    site.run("bramble restore /mnt/usb --yes").failure(1, &format!("mkdir -p -m 777 {DIR}"));
+}
+
+#[test]
+fn system_paths_come_from_all_pages_of_the_persistent_volumes() {
+    let Some(site) = boot_claimed() else { return };
+    // These precede the others, and exceed a response's limit in a page of the usual size.
+    site.ok(r#"for n in $(seq 100); do bramble put /registry/persistentvolumes/a$n "{\"spec\":{},\"x\":\"$(printf %030000d 0)\"}"; done"#);
+    let paths =
+        [format!("{STORAGE}/shop/one"), format!("{STORAGE}/shop/two"), "/mnt/ssd/pvc".into()];
+    for (name, path) in ["one", "two", "ssd"].iter().zip(&paths) {
+        claim(&site, name, path);
+        site.ok(&format!("install -D k3s {path}/file"));
+    }
+    site.prints(&format!("{RUN}; bramble status"), &["4 of 4 saved"]);
+    site.prints(
+        &format!("rm -r {} {}; {RUN}; {RESTORE}", paths[1], paths[2]),
+        &["Restored 2 volumes"],
+    );
+    site.ok(&format!("cmp k3s {}/file; cmp k3s {}/file", paths[1], paths[2]));
+}
+
+#[test]
+fn system_another_board_restores_a_named_copy_and_overwrites_nothing() {
+    let Some(site) = boot_claimed() else { return };
+    site.ok(&format!("echo first >{PHOTO}; {RUN}; echo second >{PHOTO}; {RUN}"));
+    site.run(&format!("{RESTORE} shop/data --at 1")).failure(1, "overwrites no file");
+    let node = site.ok("hostname");
+    site.ok(&format!(
+        "grep second {PHOTO}; rm -r {DIR}; echo node-name: pi9 >/etc/rancher/k3s/config.yaml"
+    ));
+    site.refuses(RESTORE, 1, "add --member");
+    site.refuses(&format!("{RESTORE} shop/typo --member {node}"), 1, "has no copy");
+    site.ok(&format!("{RESTORE} shop/data --at 1 --member {node}"));
+    assert_eq!(site.ok(&format!("cat {PHOTO}")), "first\n");
+}
+
+/// A cgroup that only this test uses.
+struct Cgroup(PathBuf);
+
+impl Cgroup {
+    fn create() -> Option<Cgroup> {
+        let root = Mount::current().unwrap().find(|mount| mount.kind == "cgroup2");
+        let dir = root.map(|root| root.point.join(format!("bramble-test-{}", std::process::id())));
+        let created = dir.filter(|dir| fs::create_dir(dir).is_ok());
+        if created.is_none() {
+            skipped("cannot create a cgroup of version 2");
+        }
+        created.map(Cgroup)
+    }
+
+    fn is_frozen(&self) -> bool {
+        fs::read_to_string(self.0.join("cgroup.freeze")).unwrap() == "1\n"
+    }
+}
+
+impl Drop for Cgroup {
+    fn drop(&mut self) {
+        until("the cgroup is empty", || fs::remove_dir(&self.0).ok());
+    }
+}
+
+#[test]
+fn system_busy_volume_is_saved_frozen_or_named_as_in_use() {
+    // It is dropped after the boards, whose end empties it.
+    let Some(cgroup) = Cgroup::create() else { return };
+    let Some(site) = boot_claimed() else { return };
+    let writer = format!("while :; do echo line; sleep 0.05; done >>{DIR}/log");
+    site.ok(&format!("{RUN}; sh -c '{writer}' >/dev/null 2>&1 & echo $! >pid"));
+    // The writer shares the job's cgroup.
+    site.prints(&format!("{RUN}; bramble status"), &["last copy taken while in use"]);
+    let other = format!("kill -STOP $(cat pid); mv {DIR} /var/lib/kept; {RESTORE}");
+    site.run(&other).failure(1, "shop/data --at 1");
+    site.ok(&format!("rm -r {DIR}; mv /var/lib/kept {DIR}; kill -CONT $(cat pid)"));
+
+    site.ok(&format!("cat pid >{}/cgroup.procs", cgroup.0.display()));
+    site.prints(&format!("{RUN}; bramble status"), &["Paused the writers", "1 of 1 saved"]);
+    site.ok(&format!("{RESTIC} dump latest --tag bramble-volumes {DIR}/log | grep -q line"));
+    assert!(!cgroup.is_frozen());
+
+    // restic outlasts the longest freeze.
+    let when_frozen = |script| {
+        wrap_restic(
+            &site,
+            &format!(r#"[ ! -e /run/bramble-volumes-frozen ] || {{ {script}; }}; exec $real "$@""#),
+        )
+    };
+    when_frozen("while [ -e /run/bramble-volumes-frozen ]; do sleep 0.2; done");
+    site.prints(RUN, &["taken while in use"]);
+
+    when_frozen("kill -9 $PPID; exit");
+    assert_ne!(site.run(RUN).code, Some(0));
+    assert!(cgroup.is_frozen());
+    let unit = include_str!("../../../systemd/bramble-volumes.service");
+    site.ok(&unit
+        .split_once("ExecStopPost=-")
+        .unwrap()
+        .1
+        .lines()
+        .next()
+        .unwrap()
+        .replace("$$", "$"));
+    assert!(!cgroup.is_frozen());
+}
+
+#[test]
+fn system_undo_fills_a_volume_first_or_holds_its_workload_back() {
+    const UNDO: &str = "bramble undo -n shop --yes";
+    const WORKLOAD: &str = "/registry/deployments/shop/web";
+    const CLAIM: &str = "/registry/persistentvolumeclaims/shop/data";
+    const VOLUME: &str = "/registry/persistentvolumes/data";
+    let Some(site) = boot_claimed() else { return };
+    let mount = json!([{"persistentVolumeClaim": {"claimName": "data"}}]);
+    let workload = json!({"metadata": {"uid": "web"}, "spec": {"replicas": 0, "template": {"spec": {"volumes": mount}}}});
+    let claim = json!({"metadata": {"uid": "claim-data"}, "spec": {"volumeName": "data"}});
+    site.ok(&format!(
+        "systemctl stop k3s; bramble put /registry/namespaces/shop {{}}; bramble put {CLAIM} '{claim}'; bramble put {WORKLOAD} '{workload}'; {RUN}"
+    ));
+    let delete =
+        format!("bramble del {WORKLOAD}; bramble del {CLAIM}; rm -rf {DIR}; bramble del {VOLUME}");
+    let count =
+        |key| site.ok(&format!("bramble get {key} --keys-only | grep -c . || true")) == "1\n";
+    let existing = || [WORKLOAD, CLAIM, VOLUME].map(count);
+
+    site.prints(
+        &format!("{delete}; {UNDO} --dry-run"),
+        &["Restore the files of shop/data from copy 1 of "],
+    );
+    let output = site.run(&format!("test ! -e {DIR}; mv /mnt/usb/volumes /mnt/usb/away; {UNDO}"));
+    output.failure(1, "not everything is back");
+    assert!(output.text().contains("the copy of shop/data cannot be read"), "{}", output.text());
+    assert_eq!(existing(), [false; 3]);
+    site.ok(&format!("mv /mnt/usb/away /mnt/usb/volumes; {UNDO}; cmp k3s {PHOTO}"));
+    assert_eq!(existing(), [true; 3]);
+    site.prints(
+        &format!("bramble get {VOLUME}; bramble get {CLAIM}"),
+        &[r#"Policy":"Delete""#, r#""volumeName":"data""#],
+    );
+    site.prints(UNDO, &["Nothing is left"]);
+
+    // The member's name is that of the volume's node, but this k3s has another.
+    let elsewhere = persistent_volume("data", DIR, "board");
+    let output = site.run(&format!("bramble put {VOLUME} '{elsewhere}'; {delete}; {UNDO}"));
+    output.failure(1, "not everything is back");
+    assert_eq!(existing(), [false; 3]);
+    let text = output.text();
+    let line = text.split_once("run this there: ").expect(&text).1.lines().next().unwrap();
+    site.ok(&format!("echo node-name: board >/etc/rancher/k3s/config.yaml; install -D k3s {PHOTO}; {RUN}; rm -r {DIR}"));
+    site.ok(&format!("{} --yes; cmp k3s {PHOTO}", line.trim_end_matches('.')));
+    assert_eq!(existing(), [true; 3]);
+}
