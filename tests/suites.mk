@@ -56,7 +56,7 @@ test-board: $(if $(AT),,arm64) ## Install the ARM64 package on an emulated board
 	$(BOARD_SUITE) bookworm-small
 
 test-kubeadm: $(if $(AT),,static-dev) ## Run the image on one node with real kubeadm, kubelet and containerd; needs root
-	tests/kubeadm/run.sh $(or $(AT),$(STATIC_DEV)) init objects undo snapshot power-cut
+	tests/kubeadm/run.sh $(or $(AT),$(STATIC_DEV)) init objects undo volumes snapshot power-cut
 
 test-lab: TASKS = quick-start upgrade grow read-only-card
 test-lab: $(if $(AT),,static-dev) ## Upgrade a board under real systemd, and grow it to a cluster over ssh; needs root

@@ -11,6 +11,7 @@
 # - `objects`: The manual's `registry` commands with a running Pod; `registry get` equals `kubectl get`.
 # - `undo`: Pods run again after an undo, also of a namespace whose Pods are still ending, and read their retained volume; the
 #   recipes that protect volumes and revert an edit.
+# - `volumes`: The volumes' job saves a database while a Pod writes to it, and one undo returns its deleted namespace with the files.
 # - `snapshot`: A snapshot that is saved in the pod outlives the container; a killed container does not count as a power cut.
 # - `power-cut`: After a reboot without a shutdown, objects are unchanged, revisions are skipped, and Pods run again.
 # - `restore`: A restore under a running kubelet, which must stop the Pod that the snapshot lacks.
@@ -31,7 +32,7 @@ set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 repo=$(realpath "$here/../..")
 cache=$(realpath -m "${CARGO_TARGET_DIR:-$repo/target}/kubeadm")
-default_scenarios=(init objects undo snapshot power-cut restore join repair bad-card switch switch-three upgrade)
+default_scenarios=(init objects undo volumes snapshot power-cut restore join repair bad-card switch switch-three upgrade)
 all_scenarios=("${default_scenarios[@]}" wear)
 # shellcheck source=tests/kubeadm/cgroups.sh
 . "$here/cgroups.sh"
@@ -58,7 +59,7 @@ check_prerequisites() {
     [ "$(uname -m)" = x86_64 ] || skip "needs an x86-64 machine"
     [ -d /sys/fs/cgroup/freezer ] || skip "needs cgroup v1"
     [ -L /bin ] || skip "needs a merged /usr"
-    for tool in apt-get curl ip jq micromamba pgrep; do
+    for tool in apt-get curl ip jq micromamba pgrep restic sqlite3; do
         command -v $tool >/dev/null || skip "needs $tool"
     done
     unshare --pid --net --mount --cgroup --fork true 2>/dev/null || skip "needs permission to create namespaces"

@@ -59,6 +59,9 @@
 //! - **Another Pod without an owner:** returns with a new UID, and is scheduled again. The command
 //!   waits up to two minutes for the old one to end, unless its node is not ready.
 //! - **A Service whose address or node port is taken:** left out.
+//! - **A claim whose volume the provisioner has deleted:** returns with that volume once its files
+//!   are back (`files.rs`). Until then it is left out, with its owners and the workloads that mount
+//!   it. Without a copy, it gets a new volume.
 //! - **A claim whose volume is about to be deleted, or has another claim:** left out, with its
 //!   StatefulSet.
 //! - **An object whose encryption key or API version has been retired:** left out.
@@ -136,6 +139,8 @@ pub struct Admission<'a, 'c> {
     wanted: &'a BTreeMap<&'c Name, &'a Deletion<'c>>,
     /// The objects of the mistake that have returned already.
     returned: &'a BTreeSet<&'c Name>,
+    /// The deleted volumes that return with their files.
+    refilled: &'a BTreeSet<&'c Name>,
     resources: Vec<&'c str>,
     /// The Service that has each address, or is about to get it.
     holders: BTreeMap<Address, &'c Name>,
@@ -150,6 +155,7 @@ impl<'a, 'c> Admission<'a, 'c> {
         cluster: &'c Cluster<'c>,
         wanted: &'a BTreeMap<&'c Name, &'a Deletion<'c>>,
         returned: &'a BTreeSet<&'c Name>,
+        refilled: &'a BTreeSet<&'c Name>,
     ) -> Self {
         let mut holders = BTreeMap::new();
         for (name, put) in cluster.past.versions.existing("services") {
@@ -166,6 +172,7 @@ impl<'a, 'c> Admission<'a, 'c> {
             cluster,
             wanted,
             returned,
+            refilled,
             resources,
             holders,
             formats: Formats::default(),
@@ -364,6 +371,10 @@ impl<'a, 'c> Admission<'a, 'c> {
         needs: &mut Vec<(&'c Name, Need)>,
     ) -> Result<Option<Value>, Refusal> {
         let Some(name) = volume_of(&claim) else { return Ok(None) };
+        if let Some(volume) = self.refilled.get(&name) {
+            needs.push((volume, Need::Foundation));
+            return Ok(None);
+        }
         let Some(volume) = self.future(&name) else {
             unbind_claim(&mut claim);
             return Ok(Some(claim));
@@ -393,9 +404,8 @@ impl<'a, 'c> Admission<'a, 'c> {
             .versions
             .generations(&name)
             .find(|generation| generation.gone_by > Some(intact_at));
-        Ok(own
-            .is_some_and(|own| is_reclaimed(&self.cluster.object(&name, own.last())))
-            .then_some(claim))
+        let own = own.map(|own| self.cluster.object(&name, own.last()));
+        Ok(own.is_some_and(|own| is_reclaimed(&own) && uid(&own) != uid(&volume)).then_some(claim))
     }
 
     fn reserve(&mut self, name: &'c Name, service: &Value) -> Result<Vec<Address>, Refusal> {

@@ -9,15 +9,15 @@ use std::time::{Duration, Instant};
 
 use bramble_core::plural::counted;
 
-use super::super::names::Name;
+use super::super::names::{Name, enumerate};
 use super::controllers::{ControlPlane, ControllerRestart};
 use super::election::{Leadership, lease_name};
 use super::mistakes::Mistake;
 use super::outcome::UndoOutcome;
-use super::plan::{Phase, UndoPlan};
+use super::plan::{Phase, UndoPlan, UndoStep};
 use super::probe::CollectorProbe;
 use super::write::write;
-use super::{UndoCommand, plan, report, server};
+use super::{UndoCommand, files, plan, report, server};
 use crate::board::k3s::pause;
 use crate::terminal::progress::{StatusLine, with_elapsed};
 use crate::terminal::{Result, failure, print_lines};
@@ -44,6 +44,8 @@ pub struct Execution<'e, 'a> {
     /// The last revision at which the deletion of a further object began.
     last_loss: i64,
     rewrites: usize,
+    /// The time that volumes have taken to fill.
+    filling_time: Duration,
     /// The warnings that wait until the controllers run again; `None` while they run. A write to a
     /// terminal can block, and must not keep them stopped.
     withheld: Option<Vec<String>>,
@@ -64,6 +66,7 @@ impl<'e, 'a> Execution<'e, 'a> {
             probe: CollectorProbe::default(),
             last_loss: 0,
             rewrites: 0,
+            filling_time: Duration::ZERO,
             withheld: None,
         }
     }
@@ -77,14 +80,23 @@ impl<'e, 'a> Execution<'e, 'a> {
             MAX_OBSERVATION
         };
         let mut state = plane.restart();
-        let result = self.is_stopped(plane, restart.is_some()).and_then(|is_stopped| {
-            if is_stopped {
-                state = ControllerRestart::AlreadyStopped;
-                return self.write_undisturbed();
+        self.command.refills.withhold(&mut self.mistake.files);
+        let mut take_steps = || {
+            // A rescue cannot wait for the files.
+            let first = plan(&self.command.cluster, self.mistake)?;
+            if first.rescues.is_empty() && !first.reclaimed.is_empty() {
+                self.fill_volumes()?;
             }
-            self.write_while_stopped(restart)?;
-            self.observe(limit, restart.is_some() && plane.has_plain_leases)
-        });
+            if self.is_stopped(plane, restart.is_some())? {
+                state = ControllerRestart::AlreadyStopped;
+                self.write_undisturbed()?;
+            } else {
+                self.write_while_stopped(restart)?;
+                self.observe(limit, restart.is_some() && plane.has_plain_leases)?;
+            }
+            self.return_policies()
+        };
+        let result = take_steps();
         self.status.clear();
         let cluster = &self.command.cluster;
         result.map_err(|error| {
@@ -99,6 +111,51 @@ impl<'e, 'a> Execution<'e, 'a> {
                 ))
         })?;
         self.outcome.report(cluster, self.mistake, &plan(cluster, self.mistake)?, state)
+    }
+
+    /// Restores the files of the deleted volumes.
+    fn fill_volumes(&mut self) -> Result<()> {
+        let start = Instant::now();
+        self.status.clear();
+        let known = BTreeSet::from_iter(self.mistake.files.keys().cloned());
+        let reclaimed = self.command.examine_files(self.mistake)?;
+        let reclaimed = Vec::from_iter(&reclaimed);
+        let UndoCommand { cluster, refills, .. } = &mut *self.command;
+        // These volumes have been deleted since the plan.
+        let new = Vec::from_iter(reclaimed.iter().copied().filter(|name| !known.contains(name)));
+        print_lines("", refills.describe(&new));
+        let command = report::repeat_command(self.mistake, cluster.past.view);
+        refills.fill(&reclaimed, &command, &mut self.mistake.files);
+        self.filling_time += start.elapsed();
+        Ok(())
+    }
+
+    /// Gives the volumes that have returned with their files their own reclaim policies.
+    fn return_policies(&mut self) -> Result<()> {
+        let mut retained = BTreeSet::from_iter(
+            self.mistake.files.keys().filter(|name| self.outcome.written.contains(name)),
+        );
+        for _ in 0..MAX_REWRITES {
+            let UndoCommand { cluster, source, .. } = &mut *self.command;
+            let steps = Vec::from_iter(retained.iter().filter_map(|name| {
+                Some(UndoStep { name, candidate: files::earlier_policy(cluster, name)? })
+            }));
+            if steps.is_empty() {
+                break;
+            }
+            let mut done = BTreeSet::new();
+            write(&mut server(source).session, cluster, &Vec::from_iter(&steps), &mut done)?;
+            retained.retain(|name| !done.contains(*name));
+            self.command.catch_up()?;
+        }
+        if !retained.is_empty() {
+            self.status.clear();
+            let names = enumerate(&Vec::from_iter(retained));
+            println_escaped!(
+                "Note: these volumes keep the policy Retain, because they are not bound yet: {names}."
+            );
+        }
+        Ok(())
     }
 
     /// Whether no controller manager runs. The servers' clocks may differ, so this watches the
@@ -164,9 +221,12 @@ impl<'e, 'a> Execution<'e, 'a> {
     fn observe(&mut self, limit: Duration, needs_probe: bool) -> Result<()> {
         let mut awaited = self.write(Phase::All)?;
         let deadline = Instant::now() + limit;
+        self.filling_time = Duration::ZERO;
         loop {
             self.outcome.awaits_collector = needs_probe && !self.probe.has_passed();
-            if awaited.is_none() && !self.outcome.awaits_collector || Instant::now() >= deadline {
+            if awaited.is_none() && !self.outcome.awaits_collector
+                || Instant::now() >= deadline + self.filling_time
+            {
                 return Ok(());
             }
             self.status.show(
@@ -191,6 +251,17 @@ impl<'e, 'a> Execution<'e, 'a> {
             self.command.catch_up()?;
             let UndoCommand { cluster, source, shown, .. } = &mut *self.command;
             let plan = plan(cluster, self.mistake)?;
+            let is_due = |name: &&Name| {
+                self.mistake.files.get(name).is_none_or(|state| *state == files::not_yet())
+            };
+            // Controllers that this command has stopped do not wait for the files.
+            if phase != Phase::Rescue
+                && self.withheld.is_none()
+                && plan.reclaimed.iter().any(is_due)
+            {
+                self.fill_volumes()?;
+                continue;
+            }
             for warning in report::warnings(cluster, &plan) {
                 if !shown.contains(&warning) {
                     if let Some(withheld) = &mut self.withheld {

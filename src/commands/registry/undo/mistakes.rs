@@ -21,6 +21,7 @@ use super::super::names::{self, DEFINITIONS, NAMESPACES, Name};
 use super::super::past::Generation;
 use super::cluster::Cluster;
 use super::deletions::{Deletion, is_derived, lineage, root_of};
+use super::files::FileStates;
 
 /// Deletions within this time may have had one cause, such as a prune by a GitOps controller.
 const SAME_MOMENT: Duration = Duration::from_secs(20);
@@ -40,6 +41,8 @@ pub struct Mistake {
     pub controllers_stopped_by: i64,
     /// The released volumes whose files the operator has given up.
     pub abandoned_volumes: BTreeSet<Name>,
+    /// What is known about the files of its claims' deleted volumes.
+    pub files: FileStates,
 }
 
 impl Mistake {
@@ -57,6 +60,7 @@ impl Mistake {
             undone_from: i64::MAX,
             controllers_stopped_by: i64::MAX,
             abandoned_volumes: BTreeSet::new(),
+            files: FileStates::new(),
         })
     }
 

@@ -8,6 +8,7 @@
 //! | [`deletions`], [`mistakes`] | Find each deletion and its cause; group them |
 //! | [`choice`] | Search for the named mistake, or ask the operator |
 //! | [`admission`], [`formats`], [`addresses`], [`rescue`] | Decide whether one object can return, and in which form |
+//! | [`files`], [`refill`] | Decide how a deleted volume returns; restore its files |
 //! | [`hazards`], [`workloads`] | Find what it could harm; count Pods |
 //! | [`mod@plan`], [`order`] | Decide what to write, and when |
 //! | [`controllers`] | Decide how to restart the controller manager |
@@ -41,6 +42,7 @@ mod controllers;
 mod deletions;
 mod election;
 mod execution;
+mod files;
 mod formats;
 mod hazards;
 mod mistakes;
@@ -48,6 +50,7 @@ mod order;
 mod outcome;
 mod plan;
 mod probe;
+mod refill;
 mod report;
 mod rescue;
 mod workloads;
@@ -57,7 +60,7 @@ use std::collections::BTreeSet;
 
 use bramble_core::backup::At;
 use bramble_core::go::format_bytes;
-use bramble_core::pb::etcdserverpb::StatusRequest;
+use bramble_core::pb::etcdserverpb::{MemberListRequest, StatusRequest};
 
 use super::api_server;
 use super::names::{Name, enumerate};
@@ -76,6 +79,7 @@ use controllers::{ControlPlane, ControllerRestart};
 use execution::Execution;
 use mistakes::Mistake;
 use plan::UndoPlan;
+use refill::Refills;
 
 impl Run for Undo {
     fn run(self, line: &CommandLine) -> Result<(), Exit> {
@@ -88,8 +92,14 @@ impl Run for Undo {
         view.identities()?;
         let source = Source::Server(Box::new(Server::open(line)?));
         let cluster = Cluster { past: Past::new(&view, Scope::Objects(|_| true)), keyring: None };
-        let mut command =
-            UndoCommand { line, consent: self.consent(), source, cluster, shown: Vec::new() };
+        let mut command = UndoCommand {
+            line,
+            consent: self.consent(),
+            source,
+            cluster,
+            refills: Refills::default(),
+            shown: Vec::new(),
+        };
         // The key history comes first, because the next compaction may take it.
         command.catch_up()?;
         let chosen =
@@ -114,6 +124,7 @@ struct UndoCommand<'a> {
     consent: Consent,
     source: Source,
     cluster: Cluster<'a>,
+    refills: Refills,
     /// The lines that need not be printed again.
     shown: Vec<String>,
 }
@@ -153,6 +164,7 @@ impl UndoCommand<'_> {
             }
         }
         self.ask_about_volumes(mistake)?;
+        self.examine_files(mistake)?;
         let Some(UndoProposal { description, objects, restart }) =
             self.propose(mistake, since, &plane)?
         else {
@@ -193,6 +205,24 @@ impl UndoCommand<'_> {
         self.catch_up()
     }
 
+    /// Finds the copies of the deleted volumes that are not examined yet. Returns all deleted ones.
+    fn examine_files(&mut self, mistake: &mut Mistake) -> Result<Vec<Name>> {
+        let reclaimed = plan(&self.cluster, mistake)?.reclaimed;
+        let new = Vec::from_iter(
+            reclaimed.iter().copied().filter(|name| !mistake.files.contains_key(name)),
+        );
+        if !new.is_empty() {
+            // The user may lack the permission for this request.
+            let list = server(&mut self.source).session.call(&MemberListRequest::default());
+            let members = Vec::from_iter(
+                list.iter().flat_map(|list| &list.members).map(|member| member.name.to_lowercase()),
+            );
+            let command = report::repeat_command(mistake, self.cluster.past.view);
+            self.refills.examine(&self.cluster, &new, &members, &command, &mut mistake.files);
+        }
+        Ok(reclaimed.into_iter().cloned().collect())
+    }
+
     /// Describes the plan. If there is nothing to do, it prints that, and returns `None`.
     fn propose(
         &mut self,
@@ -209,6 +239,7 @@ impl UndoCommand<'_> {
             plan.changed_survivors(cluster, first_revision(&cluster.past, mistake, since));
         let mut lines = vec![format!("Deleted: {}", report::headline(cluster, mistake))];
         lines.extend(report::summary(cluster, mistake, &plan, &survivors));
+        lines.extend(self.refills.describe(&plan.reclaimed));
         lines.extend(restart.map(report::restart));
         self.shown = report::warnings(cluster, &plan);
         lines.extend(self.shown.iter().cloned());

@@ -115,7 +115,7 @@ impl UndoOutcome {
             let cause =
                 format!("the files of {} are missing", enumerate(&Vec::from_iter(&self.emptied)));
             return Err(failure(cause).remedy(
-                "Copy them from your own backup into the new volumes, which `kubectl get pv` lists",
+                "This board has no copy. Fill the new volumes, which `kubectl get pv` lists, from your own backup",
             ));
         }
         let claims = self.written.iter().filter(|name| name.resource == CLAIMS);

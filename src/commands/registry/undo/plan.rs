@@ -16,6 +16,7 @@ use super::addresses::{RANGES, allocate};
 use super::admission::{Admission, Refusal, UndoCandidate, is_gone, volume_of};
 use super::cluster::{Cluster, uid};
 use super::deletions::{Deletion, is_derived, last_of, root_of};
+use super::files::{self, Files};
 use super::formats::encode;
 use super::hazards;
 use super::mistakes::Mistake;
@@ -83,6 +84,8 @@ pub struct UndoPlan<'c> {
     awaited: BTreeMap<&'c Name, Option<SystemTime>>,
     /// The volumes that are deleted with their files when their claims have gone.
     pub endangered: BTreeSet<Name>,
+    /// The deleted volumes of the claims that return, or that wait for their files.
+    pub reclaimed: Vec<&'c Name>,
     /// The released volumes for whose sake the workloads are withheld.
     pub spared: Vec<&'c Name>,
     /// The claims and Secrets that cannot return, because a newer one has the name, each with its
@@ -279,10 +282,14 @@ impl<'c> UndoPlan<'c> {
         states: &States<'_, 'c>,
     ) -> Candidates<'c> {
         let wanted = &states.wanted;
-        let mut admission = Admission::new(cluster, wanted, &states.returned);
-        let mut candidates = BTreeMap::new();
+        let (mut candidates, withheld) = self.await_files(cluster, mistake, wanted);
+        let refilled = BTreeSet::from_iter(candidates.keys().copied());
+        let mut admission = Admission::new(cluster, wanted, &states.returned, &refilled);
         for (name, deletion) in wanted {
-            match admission.admit(deletion) {
+            match withheld
+                .get(name)
+                .map_or_else(|| admission.admit(deletion), |why| Err(why.clone()))
+            {
                 Ok(candidate) => _ = candidates.insert(*name, candidate),
                 Err(refusal) => self.omit(cluster, deletion, refusal),
             }
@@ -322,6 +329,13 @@ impl<'c> UndoPlan<'c> {
                 self.omit(cluster, wanted[name], refusal);
             }
         }
+        let needed = BTreeSet::from_iter(
+            candidates.values().flat_map(|candidate| &candidate.needs).map(|need| need.0),
+        );
+        for unused in refilled.difference(&needed) {
+            candidates.remove(unused);
+            self.reclaimed.retain(|name| name != unused);
+        }
         // A rescued object may since have lost its finalizer, or an owner that was going to return.
         for (name, deletion) in &states.taken_back {
             let current = cluster.past.versions.current(name);
@@ -337,6 +351,51 @@ impl<'c> UndoPlan<'c> {
             }
         }
         candidates
+    }
+
+    /// Returns the deleted volumes that have their files again, and the objects that must wait for
+    /// those of others: the claims, their owners, and what mounts them.
+    fn await_files(
+        &mut self,
+        cluster: &'c Cluster<'c>,
+        mistake: &Mistake,
+        wanted: &DeletionsByName<'_, 'c>,
+    ) -> (Candidates<'c>, BTreeMap<&'c Name, Refusal>) {
+        let absent = || wanted.values().filter(|deletion| !cluster.exists(deletion.name));
+        let intact = |deletion: &Deletion<'_>| {
+            deletion.intact.map(|put| cluster.object(deletion.name, put)).unwrap_or_default()
+        };
+        let mut volumes = BTreeMap::new();
+        let mut withheld = BTreeMap::new();
+        let mut owners = BTreeMap::new();
+        for claim in absent().filter(|deletion| deletion.name.resource == CLAIMS) {
+            let Some((volume, put)) = files::reclaimed(cluster, &intact(claim)) else { continue };
+            self.reclaimed.push(volume);
+            let candidate = match mistake.files.get(volume).cloned().unwrap_or_else(files::not_yet)
+            {
+                Files::Lost => continue,
+                Files::Ready => files::revived(cluster, volume, put),
+                Files::Withheld(refusal) => Err(refusal),
+            };
+            match candidate {
+                Ok(candidate) => _ = volumes.insert(volume, candidate),
+                Err(refusal) => {
+                    // An operator would create an empty claim.
+                    owners.extend(claim.owner_uids.iter().map(|uid| (uid, refusal.clone())));
+                    withheld.insert(claim.name, refusal);
+                }
+            }
+        }
+        if withheld.is_empty() {
+            return (volumes, withheld);
+        }
+        for other in absent() {
+            let mounted = files::mounted_claims(other.name, &intact(other));
+            let refusal =
+                mounted.iter().find_map(|claim| withheld.get(claim)).or(owners.get(&other.uid));
+            withheld.extend(refusal.cloned().map(|refusal| (other.name, refusal)));
+        }
+        (volumes, withheld)
     }
 
     /// Keeps the released volumes from a provisioner among the `candidates`. Returns the rescues

@@ -1,0 +1,173 @@
+//! Finds the copies of deleted volumes, and restores their files with the code of `restore`.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use bramble_core::escape::shell_word;
+use bramble_core::go::format_bytes;
+
+use super::super::names::Name;
+use super::cluster::Cluster;
+use super::files::{FileStates, Files, not_yet};
+use crate::board::machine::access;
+use crate::board::model::k3s::Installation;
+use crate::board::model::k3s::installation::host_name;
+use crate::board::model::service::Service;
+use crate::board::model::volumes::claims::{self, Claim};
+use crate::board::model::volumes::copies::{Catalog, SavedCopy};
+use crate::board::model::volumes::fill::{Filler, line_for_empty};
+use crate::board::model::volumes::repository::Repository;
+use crate::board::model::volumes::restic::Restic;
+use crate::board::model::volumes::{PASSWORD, Volume, VolumeSet, Volumes, selection};
+use crate::terminal::progress::with_elapsed;
+use crate::terminal::{CommandError, Result};
+
+/// The volumes that this board can fill, but has not yet.
+#[derive(Default)]
+pub struct Refills {
+    source: Option<(Restic, Volumes)>,
+    pending: BTreeMap<Name, (Volume, Vec<SavedCopy>)>,
+}
+
+impl Refills {
+    /// Adds the deleted `volumes` to the `states`. `members` are the names of the store's members, and
+    /// `command` repeats the undo.
+    pub fn examine(
+        &mut self,
+        cluster: &Cluster<'_>,
+        volumes: &[&Name],
+        members: &[String],
+        command: &str,
+        states: &mut FileStates,
+    ) {
+        let board = Service::inspect()
+            .and_then(|service| Ok((Volumes::of(&Installation::read()?, &service)?, service)));
+        let mut here = BTreeMap::new();
+        for &name in volumes {
+            let stored = cluster.last_known(name).unwrap_or_default().to_string();
+            let claim = claims::parse(name.name.as_bytes(), stored.as_bytes()).unwrap_or_default();
+            match board.as_ref().ok().and_then(|(volumes, _)| claim.volume(volumes)) {
+                Some(volume) => _ = here.insert(name, volume),
+                None => {
+                    _ = states.insert(
+                        name.clone(),
+                        elsewhere(&claim, board.as_ref().map(|board| &board.0), members, command),
+                    )
+                }
+            }
+        }
+        let Ok((place, service)) = board else { return };
+        let empty = here.values().filter(|volume| !place.has_files(&volume.name));
+        let empty = VolumeSet::from_iter(empty.map(|volume| (volume.name.clone(), volume.clone())));
+        let copies = self.read_copies(&place, &service, &empty);
+        for (name, volume) in here {
+            let own = copies
+                .as_ref()
+                .map(|copies| selection::by_preference(selection::own_copies(copies, &volume)));
+            let exists = place.dir.join(&volume.name).is_dir();
+            let state = match own {
+                _ if !empty.contains_key(&volume.name) => Files::Ready,
+                Ok(own) if !own.is_empty() => {
+                    self.pending.insert(name.clone(), (volume, own.into_iter().cloned().collect()));
+                    Files::Ready
+                }
+                _ if exists => Files::Ready,
+                Ok(_) => Files::Lost,
+                Err(error) => Files::Withheld(format!(
+                    "the copy of {volume} cannot be read: {error}. Correct that, and run `{command}`. To give its files up instead, first run `{}`",
+                    line_for_empty(&place, &volume)
+                )),
+            };
+            states.insert(name.clone(), state);
+        }
+    }
+
+    /// This board's copies, if a volume is `empty`.
+    fn read_copies(
+        &mut self,
+        place: &Volumes,
+        service: &Service,
+        empty: &VolumeSet,
+    ) -> Result<Vec<SavedCopy>> {
+        empty.keys().try_for_each(|name| place.check_is_mounted(name))?;
+        if empty.is_empty() || !Path::new(PASSWORD).exists() {
+            return Ok(Vec::new());
+        }
+        let restic = Restic::new(Repository::of(service)?)?;
+        let catalog = with_elapsed("Reading the volumes' repository", || {
+            Catalog::read(&restic, place, empty)
+        })?;
+        self.source = Some((restic, place.clone()));
+        Ok(catalog.copies)
+    }
+
+    /// The plan's line about each of the deleted `volumes` that is to be filled.
+    pub fn describe(&self, volumes: &[&Name]) -> Vec<String> {
+        let line = |(volume, copies): &(Volume, Vec<SavedCopy>)| {
+            let size = copies[0].bytes.map(|bytes| format!(", with {}", format_bytes(bytes)));
+            format!(
+                "- Restore the files of {volume} from {}{}. Later changes are lost.",
+                copies[0].describe(),
+                size.unwrap_or_default()
+            )
+        };
+        volumes.iter().filter_map(|name| self.pending.get(name)).map(line).collect()
+    }
+
+    /// Makes the plans wait for the volumes that are not filled yet.
+    pub fn withhold(&self, states: &mut FileStates) {
+        states.extend(self.pending.keys().map(|name| (name.clone(), not_yet())));
+    }
+
+    /// Fills those of the `volumes` that are pending.
+    pub fn fill(&mut self, volumes: &[&Name], command: &str, states: &mut FileStates) {
+        let Some((restic, place)) = &self.source else { return };
+        let due = Vec::from_iter(self.pending.extract_if(.., |name, _| volumes.contains(&name)));
+        for (name, (volume, copies)) in &due {
+            let state = match (Filler { restic, volumes: place })
+                .fill(volume, &Vec::from_iter(copies))
+                .map(CommandError::all)
+            {
+                Ok(Ok(())) => Files::Ready,
+                Ok(Err(shortfall)) => Files::Withheld(format!(
+                    "{shortfall}. To go on with the files as they are then, run `{command}`"
+                )),
+                Err(error) => Files::Withheld(format!(
+                    "{volume} cannot be restored: {error}. Then run `{command}`. To give its files up instead, first run `{} && sudo touch {}`",
+                    line_for_empty(place, volume),
+                    shell_word(&place.dir.join(&volume.name).join(".keep"))
+                )),
+            };
+            states.insert(name.clone(), state);
+        }
+    }
+}
+
+/// The state of a volume that is not among this board's `volumes`.
+fn elsewhere(
+    claim: &Claim,
+    volumes: Result<&Volumes, &CommandError>,
+    members: &[String],
+    command: &str,
+) -> Files {
+    let is_saved_by = |node: &str| match volumes {
+        Ok(volumes) => claim.volume(&volumes.clone().of_other_node(node)).is_some(),
+        Err(_) => claim.is_provisioned && claim.path.is_some(),
+    };
+    let Some(node) = claim.nodes.iter().find(|node| members.contains(node) && is_saved_by(node))
+    else {
+        return Files::Lost;
+    };
+    let name = &claim.name;
+    match volumes {
+        Err(error) if *node == host_name().to_lowercase() => match access::check_is_root("") {
+            Ok(()) if !Path::new(PASSWORD).exists() => Files::Lost,
+            _ => Files::Withheld(format!(
+                "the copy of {name} cannot be read: {error}. Correct that, and run `{command}`"
+            )),
+        },
+        _ => Files::Withheld(format!(
+            "only {node} can restore the files of {name}. To finish, run this there: {command}"
+        )),
+    }
+}
