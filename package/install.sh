@@ -88,6 +88,7 @@ check_installed() {
     case $state in
     *" not-installed") return ;;
     "$version "*" ok installed")
+        install_restic
         echo "Bramble $version is already installed."
         exit 0
         ;;
@@ -108,7 +109,21 @@ install_package() {
     # dpkg must not ask about changed settings, because the standard input may be this script. It keeps them.
     $sudo dpkg --force-confdef --force-confold --install "$work/$package" </dev/null ||
         fail "dpkg could not install $package, see above. Remove the cause, and run this script again"
+    install_restic
     echo "Bramble $version is installed. To check it, run: sudo bramble status"
+}
+
+# restic copies the files in k3s's volumes. Bramble serves without it, so a failure is no error.
+install_restic() {
+    has restic && return
+    if has apt-get; then
+        echo "Installing restic, which backs up k3s's volumes."
+        set -- env DEBIAN_FRONTEND=noninteractive apt-get -qq -o DPkg::Lock::Timeout=60
+        # A new system has no lists of packages yet.
+        { $sudo "$@" install --no-remove --no-install-recommends restic 2>/dev/null ||
+            { $sudo "$@" update && $sudo "$@" install --no-remove --no-install-recommends restic; }; } </dev/null >/dev/null && return
+    fi
+    echo "install.sh: cannot install restic, without which k3s's volumes have no backup. To add it later, run: sudo apt install restic" >&2
 }
 
 main() {

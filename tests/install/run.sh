@@ -180,6 +180,20 @@ installs "1.9.0 arm64"
 echo "ok: an interrupted download leaves nothing, and the next run finishes an interrupted installation"
 
 new_machine
+installs "1.9.0 arm64"
+expect "cannot install restic" "1.9.0 arm64"
+# shellcheck disable=SC2016 # the stand-ins expand these
+provide env 'shift; exec "$@"'
+# It knows no package before an update.
+provide apt-get "case \$* in *update) : >$box/root/lists ;; *restic) [ -e $box/root/lists ] && [ \"\$AS_ROOT\" ] && cp $box/bin/id $box/bin/restic ;; esac"
+installer || fail "a second run should add restic"
+[ -e "$box/bin/restic" ] || fail "restic should be installed"
+rm "$box/bin/apt-get"
+installer || fail "a third run should succeed"
+! grep restic "$box/output" || fail "an installed restic needs no word"
+echo "ok: restic is installed where apt can, and named where it cannot"
+
+new_machine
 size=$(wc -c <"$box/install.sh")
 for length in $(seq 100 500 "$size") $(seq $((size - 16)) $((size - 2))); do
     head -c "$length" "$box/install.sh" | "${on_machine[@]}" sh &>"$box/output" || true
