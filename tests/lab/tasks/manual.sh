@@ -8,6 +8,7 @@ QUESTION='^(.*\? \[.*\]) (.+)$'
 AGE_IDENTITY=$here/../compat/fixtures/age-identity.txt
 AGE_RECIPIENT=$(grep -om1 'age1.*' "$AGE_IDENTITY")
 VOLUME_FILE=/var/lib/rancher/k3s/storage/pvc-1_shop_data/photo
+MOVED_FILE=/var/lib/rancher/k3s/storage/pvc-2_shop_data/photo
 blocks_run=0
 blocks_marked=0
 # A sed script that adapts the example values of the current section.
@@ -107,8 +108,24 @@ finish_new_card() {
     as_root "$1" k3s kubectl get configmap before-new-card still-works
 }
 
-check_restored_file() {
-    on pi1 "sudo cmp /etc/debian_version /mnt/usb/restored$VOLUME_FILE; sudo rm -r /mnt/usb/restored"
+# Gives pi2 a bound claim with a file, saves that, and shows pi1 the repository as on pi2's disk.
+create_volume_to_move() {
+    as_root pi2 install -D /etc/debian_version $MOVED_FILE
+    kubectl -n shop delete pvc data --ignore-not-found
+    cat >"$box/pi1/home/pi/moved.yaml" <<END
+{apiVersion: v1, kind: List, items: [{apiVersion: v1, kind: Namespace, metadata: {name: shop}},
+  {apiVersion: v1, kind: PersistentVolume, metadata: {name: moved}, spec: {capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce],
+    persistentVolumeReclaimPolicy: Delete, local: {path: ${MOVED_FILE%/*}}, nodeAffinity: {required: {nodeSelectorTerms: [
+      {matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [pi2]}]}]}}}},
+  {apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data, namespace: shop}, spec: {volumeName: moved,
+    accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}]}
+END
+    kubectl apply --validate=false -f /home/pi/moved.yaml
+    kubectl -n shop wait --for='jsonpath={.status.phase}=Bound' --timeout=2m pvc/data
+    on pi2 'sudo systemctl start bramble-volumes; sudo tar -C /mnt/usb -cf volumes.tar volumes'
+    mv "$box/pi2/home/pi/volumes.tar" "$box/pi1/home/pi"
+    on pi1 'sudo mkdir /mnt/old; sudo tar -C /mnt/old -xf volumes.tar'
+    printf '#!/bin/sh\nexec k3s kubectl "$@"\n' | install /dev/stdin "$box/pi1/usr/local/bin/kubectl"
 }
 
 # check_finds_damage SUFFIX: damages the files of a new chain that end in this way, and repeats the last typed line.
@@ -136,7 +153,10 @@ prepare_section() {
     local board
     adaptation=
     case $1 in
-    'guide#3. Send the backups to the USB disk') plug_usb_disk ;;
+    'guide#3. Send the backups to the USB disk')
+        plug_usb_disk
+        as_root pi1 install -D -m 640 -o 999 /etc/debian_version $VOLUME_FILE
+        ;;
     'recovery#A dead card')
         save_object before-new-card
         flash_for_manual
@@ -181,13 +201,13 @@ prepare_section() {
         done
         adaptation="s/age1[.]*/$AGE_RECIPIENT/"
         ;;
+    'clustering#Move a volume') create_volume_to_move ;;
     'clustering#Go back to one board')
         for board in "${SERVERS[@]}"; do
             install_killall "$board"
             echo "{apiVersion: v1, kind: Node, metadata: {name: $board}}" >"$box/pi1/home/pi/node.yaml"
             kubectl apply --validate=false -f /home/pi/node.yaml
         done
-        printf '#!/bin/sh\nexec k3s kubectl "$@"\n' | install /dev/stdin "$box/pi1/usr/local/bin/kubectl"
         ;;
     'status#A store in memory')
         flash laptop
@@ -203,7 +223,7 @@ prepare_section() {
         kubectl -n shop wait --for='jsonpath={.status.phase}=Bound' pvc/data
         kubectl patch pv shop -p '{"spec": {"persistentVolumeReclaimPolicy": "Delete"}}'
         ;;
-    'guide#Back the files up every night') as_root pi1 install -D -m 640 -o 999 /etc/debian_version $VOLUME_FILE ;;
+    'undo#Bring a file back') adaptation='s|shop/data|pvc-1_shop_data|' ;;
     'undo#Revert an edit')
         until_true "the key history has a date after the undo" lease_renewed_after "$(date -u +%FT%T.%6NZ)"
         use_present_moment
@@ -258,8 +278,11 @@ check_section() {
         as_root pi1 sh -c 'mkdir /mnt/usb2; echo "UUID=0 /mnt/usb2 ext4 nofail" >>/etc/fstab'
         repeat_on pi1 "$1" '/mountpoint/!d; s/usb/usb2/g; s/.*/! { &; } || exit 1/'
         as_root pi1 sed -i /usb2/d /etc/fstab
+        until_true "the first run saves the volume" status_is pi1 '.volumes.saved == 1'
         ;;
-    'guide#Back the files up every night')
+    'guide#Keep the volume of a deleted claim')
+        kubectl get pv shop | grep Retain
+        until_true "the first run has ended" as_root pi1 grep success /var/lib/bramble-volumes/result
         as_root pi1 mv /mnt/usb/volumes/keys /mnt/usb/keys
         fails pi1 'sudo systemctl start bramble-volumes' failed
         reports pi1 volume-backup
@@ -272,7 +295,7 @@ check_section() {
         ! grep -a -e shop/data -e /srv/shop "$box/public" || fail "another user should find no claim's name or path"
         ;;
     'backups#Replace the backup disk')
-        on pi1 'sudo ls /mnt/usb/volumes/snapshots/ | grep .'
+        until_true "the new disk has a copy" as_root pi1 sh -c 'ls /mnt/usb/volumes/snapshots/ | grep .'
         check_three_boards
         ;;
     'backups#Change or replace the key')
@@ -293,11 +316,12 @@ check_section() {
         ;;
     'guide#When something is wrong') check_is_healthy ;;
     'undo#Bring a file back')
-        check_restored_file
-        repeat_on pi1 "$1" "s/photo/'*_shop_data'/"
-        check_restored_file
+        on pi1 "$(as_root pi1 bramble restore --volumes pvc-1_shop_data --dry-run | sed -n 's/.*beside them: //p')"
+        on pi1 "sudo cmp /etc/debian_version ${VOLUME_FILE%/*}.saved$VOLUME_FILE; sudo rm -r ${VOLUME_FILE%/*}.saved"
         ;;
     'guide#Check today that it would work')
+        # The next checks repeat the section's first command.
+        echo 'sudo bramble snapshot status /mnt/usb' >"$box/pi1/home/pi/line"
         check_finds_damage '.log/*.gz'
         check_finds_damage .db.gz
         on pi1 'sudo bramble backup'
@@ -306,7 +330,7 @@ check_section() {
     'clustering#Form the cluster') (($(wc -l <"$box/output") <= 34)) || fail_with_output "this should print about 30 lines" ;;
     'clustering#Start k3s on the new boards')
         as_root pi2 install -D /etc/debian_version $VOLUME_FILE
-        repeat_on pi2 'guide#Back the files up every night'
+        on pi2 'systemctl is-active bramble-volumes.timer; sudo systemctl start bramble-volumes'
         check_three_boards
         ;;
     'clustering#While a board is off')
@@ -315,7 +339,12 @@ check_section() {
         ;;
     'recovery#If one card of three dies') finish_new_card pi2 ;;
     'recovery#If that card held the directory') finish_new_card pi1 ;;
-    'guide#Keep the volume of a deleted claim') kubectl get pv shop | grep Retain ;;
+    'clustering#Move a volume')
+        on pi1 "sudo cmp /etc/debian_version $MOVED_FILE"
+        kubectl get pv moved -o yaml | grep -e '- pi1$'
+        kubectl wait --for='jsonpath={.status.phase}=Bound' --timeout=2m pv/moved
+        kubectl -n shop wait --for='jsonpath={.status.phase}=Bound' --timeout=2m pvc/data
+        ;;
     'undo#Revert an edit') kubectl -n shop get deployment web -o wide | grep nginx ;;
     'recovery#Rewind the whole store')
         on pi1 'sudo systemctl restart k3s'
@@ -484,7 +513,7 @@ scenario_manual() {
     write_key
     follow_page README.md
 
-    on pi1 'sudo systemctl stop k3s bramble; sudo rm -r /mnt/usb/bramble; sync /mnt/usb'
+    on pi1 'sudo systemctl stop k3s bramble-volumes bramble; sudo rm -rf /mnt/usb/bramble /mnt/usb/volumes; sync /mnt/usb'
     flash_for_manual
     # This is Kubernetes's default. The stand-in would compact every 5 s.
     configure_k3s 'kube-apiserver-arg: [etcd-compaction-interval=5m]'
@@ -504,7 +533,7 @@ scenario_manual() {
     follow_part clustering 'Grow to three boards' 'Three boards'
     follow_part recovery 'If one card of three dies' 'Restore a board'
     follow_part backups 'Replace the backup disk'
-    follow_part clustering 'Go back to one board' 'Move to other addresses'
+    follow_part clustering 'Move a volume' 'Move to other addresses'
     check_sections_exist
     echo "ok: $blocks_run blocks have run, and $blocks_marked are marked"
 }
