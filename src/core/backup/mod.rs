@@ -109,8 +109,8 @@ pub use status::{SnapshotStatus, scratch_dir};
 pub(crate) use stream::{STALL_TIMEOUT, SnapshotStream};
 pub use target::{STANDARD_STREAM, SnapshotWriter, Target};
 pub use timeline::{
-    Ancestry, Answer, At, Choice, Chronology, Opened, Requester, Selection, Timeline,
-    follows_restore, is_nearly_empty, read_headers,
+    Ancestry, Answer, At, Choice, Located, Opened, Requester, Selection, Timeline, follows_restore,
+    is_nearly_empty, locate, read_headers,
 };
 pub use unpack::scratch_file;
 pub(crate) use unpack::{SQLITE_MAGIC, is_checkpoint};
