@@ -42,7 +42,7 @@ pub fn run(args: &Deleted, line: &CommandLine) -> Result<(), Exit> {
     });
     view.tolerate_missing_backups(read)?;
 
-    let after = past.announce(since);
+    let after = past.announce(if args.since.is_some() { past.settle(since)? } else { since });
     let present = new_cluster.as_ref().unwrap_or(&past.versions);
     let mut vanished = BTreeMap::new();
     for name in past

@@ -87,6 +87,8 @@ struct View {
     path: String,
     namespace: String,
     show_secrets: bool,
+    /// `--yes` rules questions out.
+    is_unattended: bool,
     /// The file, directory or URL to read instead of a server.
     backup: Option<String>,
     /// Without `backup`, any selection refers to the backups of this board's service.

@@ -158,6 +158,8 @@ pub trait File: Send {
 /// 2026-05-01 as Unix time: a date that is certainly in the past. A wall clock that reads less has
 /// never been set; boards without a clock battery boot in 1970, or at their system's build date.
 pub const MIN_VALID_UNIX_TIME: Duration = Duration::from_secs(1_777_593_600);
+/// Wall clocks that differ by no more than this count as agreeing.
+pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(10);
 
 /// A source of time. Leases and timeouts use only [`Clock::now`]; the wall clock is for logs and
 /// reports.

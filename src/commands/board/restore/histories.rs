@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bramble_core::backup::{
-    Answer, BackupFile, Chain, Choice, Ledger, Origin, Requester, Timeline,
+    Answer, At, BackupFile, Chain, Choice, Ledger, Origin, Requester, Timeline,
 };
 use bramble_core::config::Config;
 
@@ -193,7 +193,11 @@ impl Histories<'_> {
         request: &RestoreArgs,
     ) -> Result<Found> {
         let store = store.filter(|store| store.contents.keys > 0);
-        println_lossy!("Several histories could be meant:");
+        let moment = request.moment().filter(|at| options.iter().any(|one| one.at != Some(*at)));
+        match moment {
+            Some(at) => println_lossy!("Warning: {}:", at.describe_ambiguity()),
+            None => println_lossy!("Several histories could be meant:"),
+        }
         if let Some(store) = store {
             options.retain(|option| {
                 !self.is_continued(option)
@@ -225,12 +229,15 @@ impl Histories<'_> {
                 age(end.time),
                 option.origin()
             );
-            println_escaped!("     {}", selecting(&end, request).command());
+            let exact = moment.map(|_| (At::Revision(end.revision), end.revision.to_string()));
+            let at = exact.or(request.at.clone());
+            println_escaped!("     {}", RestoreArgs { at, ..selecting(&end, request) }.command());
             members.insert(end.member);
         }
         if !request.invocation.consent.can_ask() {
-            let problem = match members.len() {
-                ..=1 => "several histories could be meant".to_owned(),
+            let problem = match (moment, members.len()) {
+                (Some(at), _) => at.describe_ambiguity(),
+                (None, ..=1) => "several histories could be meant".to_owned(),
                 _ => format!(
                     "{} has the backups of {}",
                     self.timeline.destination,

@@ -1,14 +1,12 @@
 //! Dates revisions. The store records no times, but the names of backups do, and so do the Leases
 //! of the control plane.
 //!
-//! `Clock::last_before` resolves the moment of every `registry` command. As in a restore, a date
-//! before that of an earlier revision is not trusted. A clock that went back and has passed its old
-//! time again cannot be detected.
+//! A moment becomes a revision by [`locate`], as in a restore.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
-use bramble_core::backup::{At, Chronology};
+use bramble_core::backup::{At, Located, locate};
 use bramble_core::host::system_time;
 
 use super::super::decode::decode;
@@ -46,32 +44,21 @@ impl Clock {
         self.0.range(revision..).next().map(|(_, time)| *time)
     }
 
-    /// The last revision that is known to precede `at`, or 0. Every command resolves its moment
-    /// here, by the rule of a restore.
+    /// The last revision that is known to precede `at`, or 0.
     pub fn last_before(&self, at: At) -> i64 {
-        let limit = match at {
-            At::Revision(revision) => return revision,
-            At::Time(limit) => limit,
-        };
-        let mut chronology = Chronology::new(limit.max(system_time()));
-        let mut last = 0;
-        for (revision, time) in self.0.iter().take_while(|(_, time)| **time <= limit) {
-            if chronology.admit(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()) {
-                last = *revision;
-            }
-        }
-        last
+        self.locate(at).last.unwrap_or(0)
     }
 
     /// The highest revision that the store may have had by `at`.
     pub fn highest_by(&self, at: At) -> i64 {
+        self.locate(at).next.unwrap_or(i64::MAX)
+    }
+
+    pub fn locate(&self, at: At) -> Located<i64> {
+        let dates = self.0.iter().map(|(revision, date)| (Some(*revision), *date));
         match at {
-            At::Revision(revision) => revision,
-            At::Time(limit) => self
-                .0
-                .iter()
-                .find(|(_, time)| **time > limit)
-                .map_or(i64::MAX, |(revision, _)| *revision),
+            At::Revision(exact) => Located { last: Some(exact), next: Some(exact), rivals: vec![] },
+            At::Time(time) => locate(dates, time, system_time()),
         }
     }
 

@@ -26,10 +26,11 @@ mod moment;
 mod values;
 mod versions;
 
+use std::io::{IsTerminal as _, stdin};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use bramble_core::backup::{At, Chain, OpenError, Origin, format_time};
+use bramble_core::backup::{At, Chain, Located, OpenError, Origin, format_time};
 use bramble_core::error::Fault;
 use bramble_core::host::crc32c::crc32c;
 use bramble_core::host::system_time;
@@ -41,8 +42,8 @@ use super::names::{self, NAMESPACES, Name, system_namespace};
 use super::replay::Until;
 use super::source::{Keys, Source, Write};
 use crate::frontend::saved_state::print_warnings;
-use crate::terminal::Exit;
 use crate::terminal::progress::with_progress;
+use crate::terminal::{self, Exit};
 pub use backups::Backups;
 pub use clock::Clock;
 pub use moment::open;
@@ -166,6 +167,16 @@ impl<'v> Past<'v> {
             self.ephemeral_spans.truncate(span_count);
         }
         result
+    }
+
+    /// Returns `at`, or the revision that the operator chooses if it fits several.
+    pub fn settle(&self, at: At) -> Result<At, Exit> {
+        let Located { last, mut rivals, .. } = self.clock.locate(at);
+        if rivals.is_empty() {
+            return Ok(at);
+        }
+        rivals.insert(0, last.unwrap_or(self.versions.start()));
+        choose_revision(self.view, at, &rivals)
     }
 
     /// Prints the revision that stands for `since`, and returns it.
@@ -344,4 +355,19 @@ impl<'v> Past<'v> {
         self.versions.add(name, revision, created, slot, successor);
         Ok(())
     }
+}
+
+/// Asks which of `revisions` is meant by `at`. Without an operator, the error names them.
+fn choose_revision(view: &View, at: At, revisions: &[i64]) -> Result<At, Exit> {
+    let problem = at.describe_ambiguity();
+    let hint = "`bramble registry diff FROM TO` shows the writes between two";
+    if view.is_unattended || !stdin().is_terminal() {
+        let listed = Vec::from_iter(revisions.iter().map(i64::to_string)).join(" or ");
+        return Err(Exit::error(format!("{problem}. In its place, name {listed}. {hint}")));
+    }
+    print_warnings(&[format!("{problem}. {hint}")]);
+    for (index, revision) in revisions.iter().enumerate() {
+        eprintln_lossy!("{}) revision {revision}", terminal::label(index));
+    }
+    Ok(At::Revision(revisions[terminal::choose(revisions.len())?]))
 }

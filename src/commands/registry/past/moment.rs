@@ -8,15 +8,15 @@ use bramble_core::escape;
 
 use super::super::View;
 use super::super::source::Source;
-use super::{Backups, Past, Scope};
+use super::{Backups, Past, Scope, choose_revision};
 use crate::frontend::flags::CommandLine;
 use crate::frontend::saved_state::{Named, print_warnings};
 use crate::terminal::Exit;
 use crate::terminal::progress::with_progress;
 
-pub fn open(view: &View, at: At, line: &CommandLine) -> Result<Source, Exit> {
+pub fn open(view: &View, mut at: At, line: &CommandLine) -> Result<Source, Exit> {
     if !view.names_backups()
-        && let Some(server) = tolerate(on_server(view, at, line), "the server's key history")
+        && let Some(server) = on_server(view, &mut at, line)?
     {
         return Ok(server);
     }
@@ -34,14 +34,17 @@ pub fn open(view: &View, at: At, line: &CommandLine) -> Result<Source, Exit> {
             .timeline
             .choose(&Selection { at: Some(at), ..view.selection.clone() }, &backups.named.requester)
     };
-    if matches!(at, At::Time(_))
-        && let Answer::Chosen(saved) = choose(at)
-        && let Some(revision) =
-            tolerate(refine(view, &backups, at, &saved), "the key history in the backups")
-    {
-        named.selection.at = Some(At::Revision(revision));
+    match choose(at) {
+        Answer::Chosen(saved) if matches!(at, At::Time(_)) => {
+            named.selection.at = Some(refine(view, &backups, at, &saved)?);
+        }
+        Answer::Ambiguous(options) if options.iter().any(|option| option.at != Some(at)) => {
+            let revisions = Vec::from_iter(options.iter().map(|option| option.end().revision));
+            named.selection.at = Some(choose_revision(view, at, &revisions)?);
+        }
+        _ => {}
     }
-    if let Some(exact @ At::Revision(revision)) = named.selection.at {
+    if let Some(mut exact @ At::Revision(revision)) = named.selection.at {
         match choose(exact) {
             Answer::Chosen(saved) if saved.end().revision == revision => warn_without_log(&saved),
             Answer::Ambiguous(_) => {}
@@ -53,7 +56,7 @@ pub fn open(view: &View, at: At, line: &CommandLine) -> Result<Source, Exit> {
                     && view.selection.member.is_none()
                     && view.selection.history.is_none()
                 {
-                    found = tolerate(on_server(view, exact, line), "the server's key history");
+                    found = on_server(view, &mut exact, line)?;
                 }
                 if let Some(source) = found {
                     return Ok(source);
@@ -73,39 +76,51 @@ fn tolerate<T>(searched: Result<Option<T>, Exit>, place: &str) -> Option<T> {
     })
 }
 
-fn on_server(view: &View, at: At, line: &CommandLine) -> Result<Option<Source>, Exit> {
-    let Some(mut source) = view.present(line)? else { return Ok(None) };
-    let mut past = Past::new(view, Scope::DatesUpTo(at));
-    let revision = if let At::Revision(revision) = at {
+/// `at` becomes a revision if the operator has had to choose one.
+fn on_server(view: &View, at: &mut At, line: &CommandLine) -> Result<Option<Source>, Exit> {
+    let mut past = Past::new(view, Scope::DatesUpTo(*at));
+    let mut read = || {
+        let Some(mut source) = view.present(line)? else { return Ok(None) };
+        let At::Revision(revision) = *at else {
+            return past.read_server(&mut source).map(|()| Some(source));
+        };
         // The user may lack the permission to read the Leases.
         let has_begun = (1..=source.revision(&view.path)?).contains(&revision);
-        (has_begun && !source.is_compacted(&view.path, revision)?).then_some(revision)
-    } else {
-        past.read_server(&mut source)?;
-        resolve(&past, at, 0)
+        Ok((has_begun && !source.is_compacted(&view.path, revision)?).then_some(source))
     };
-    let Some(revision) = revision else { return Ok(None) };
+    let Some(mut source) = tolerate(read(), "the server's key history") else { return Ok(None) };
+    let revision = if let At::Revision(revision) = *at {
+        revision
+    } else {
+        *at = past.settle(*at)?;
+        let Some(revision) = resolve(&past, *at, 0) else { return Ok(None) };
+        revision
+    };
     source.server().expect("the present is a server").pinned_revision = Some(revision);
     eprintln_lossy!("Using {}, from the server's key history", past.describe(revision));
     Ok(Some(source))
 }
 
 /// Finds a revision that is closer to `at` than the `saved` state, unless a restore has rewound
-/// that state.
-fn refine(view: &View, backups: &Backups, at: At, saved: &Choice<'_>) -> Result<Option<i64>, Exit> {
-    if !backups.ancestry()?.histories.contains(&saved.history) {
-        return Ok(None);
-    }
+/// that state. Otherwise it returns `at`.
+fn refine(view: &View, backups: &Backups, at: At, saved: &Choice<'_>) -> Result<At, Exit> {
+    let end = saved.end().revision;
     let mut past = Past::new(view, Scope::DatesUpTo(at));
-    past.read_backups(backups, Some(At::Revision(saved.end().revision)), None)?;
-    Ok(match past.clock.highest_by(at) {
+    let read = backups.ancestry().and_then(|ancestry| {
+        let is_current = ancestry.histories.contains(&saved.history);
+        is_current.then(|| past.read_backups(backups, Some(At::Revision(end)), None)).transpose()
+    });
+    tolerate(read, "the key history in the backups");
+    let revision = match (past.settle(at)?, past.clock.highest_by(at)) {
+        (At::Revision(chosen), _) => Some(chosen),
         // Without a later date, the replay has to warn that the backups end too early.
-        i64::MAX => None,
+        (_, i64::MAX) => None,
         // The clock of the backups has trailed the API server's, by which the saved state is too
         // late.
-        highest if highest <= saved.end().revision => resolve(&past, at, 0),
-        _ => resolve(&past, at, saved.end().revision),
-    })
+        (_, highest) if highest <= end => resolve(&past, at, 0),
+        _ => resolve(&past, at, end),
+    };
+    Ok(revision.map_or(at, At::Revision))
 }
 
 /// The revision for `at`, if its state is known and follows `after`.

@@ -72,6 +72,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bramble_core::backup::format_time;
 use bramble_core::escape::shell_argument;
+use bramble_core::host::system_time;
 use serde_json::{Value, json};
 
 use super::super::export::{is_managed, remove, set, unbind_claim};
@@ -428,7 +429,7 @@ impl<'a, 'c> Admission<'a, 'c> {
 
     /// An outdated CronJob would repeat the last run before its deletion.
     fn with_missed_runs(&self, mut job: Value, deletion: &Deletion<'_>) -> Option<Value> {
-        let time = self.cluster.past.clock.date(deletion.begun_by)?;
+        let time = self.cluster.past.clock.date(deletion.begun_by)?.min(system_time());
         set(job.get_mut("status")?, "lastScheduleTime", &format_time(time));
         Some(job)
     }

@@ -65,6 +65,7 @@ impl Undo {
             backup: self.backup.clone(),
             selection: Selection { member: self.member.clone(), history: self.history, at: None },
             identity_files: self.identity.clone(),
+            is_unattended: self.yes,
             ..View::under(&self.etcd_prefix)
         }
     }

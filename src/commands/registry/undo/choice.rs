@@ -33,11 +33,12 @@ impl UndoCommand<'_> {
     }
 
     /// Finds the named mistake. The backups take long to read, so the search goes back only as far
-    /// as necessary.
-    pub fn find(&mut self, query: &Query<'_>) -> Result<Mistake> {
-        let select =
-            |cluster: &Cluster<'_>| mistakes::select(cluster, &deletions::find(cluster), query);
-        let mut found = select(&self.cluster);
+    /// as necessary. The moment in `query` becomes a revision if the operator has to choose one.
+    pub fn find(&mut self, query: &mut Query<'_>) -> Result<Mistake> {
+        let select = |cluster: &Cluster<'_>, query: &Query<'_>| {
+            mistakes::select(cluster, &deletions::find(cluster), query)
+        };
+        let mut found = select(&self.cluster, query);
         let steps = if query.since.is_some() {
             vec![query.since]
         } else {
@@ -57,9 +58,13 @@ impl UndoCommand<'_> {
                 break;
             }
             searched_from = self.cluster.past.versions.start();
-            found = select(&self.cluster);
+            found = select(&self.cluster, query);
         }
         let past = &self.cluster.past;
+        let settled = query.since.map(|since| past.settle(since)).transpose()?;
+        if std::mem::replace(&mut query.since, settled) != settled {
+            found = select(&self.cluster, query);
+        }
         past.values.check()?;
         print_warnings(&past.describe_unseen(
             found.as_ref().map_or(0, |mistake| first_revision(past, mistake, query.since)),
@@ -92,16 +97,15 @@ impl UndoCommand<'_> {
     }
 
     /// Lists the mistakes, and lets an operator choose among them.
-    pub fn choose(&mut self, since: Option<At>) -> Result<Option<Mistake>> {
+    pub fn choose(&mut self, given: &mut Option<At>) -> Result<Option<Mistake>> {
         let mut out = Output::new(self.line)?;
-        let is_given = since.is_some();
-        let since = since.unwrap_or(At::Time(system_time() - DEFAULT_SPAN));
-        let has_backups = self.read_backups(Some(since))?;
+        let default = At::Time(system_time() - DEFAULT_SPAN);
+        let has_backups = self.read_backups(given.or(Some(default)))?;
         let cluster = &self.cluster;
-        let after = if is_given {
-            cluster.past.announce(since)
-        } else {
-            cluster.past.clock.last_before(since)
+        *given = given.map(|since| cluster.past.settle(since)).transpose()?;
+        let after = match *given {
+            Some(since) => cluster.past.announce(since),
+            None => cluster.past.clock.last_before(default),
         };
         let deletions = deletions::find(cluster);
         let found = mistakes::list(cluster, &deletions, after);

@@ -83,7 +83,7 @@ use refill::Refills;
 
 impl Run for Undo {
     fn run(self, line: &CommandLine) -> Result<(), Exit> {
-        let query = self.query()?;
+        let mut query = self.query()?;
         let is_direct = query.has_name() || self.consent().yes;
         if is_direct {
             Format::require_simple(line, "undo")?;
@@ -102,8 +102,11 @@ impl Run for Undo {
         };
         // The key history comes first, because the next compaction may take it.
         command.catch_up()?;
-        let chosen =
-            if is_direct { command.find(&query).map(Some) } else { command.choose(query.since) };
+        let chosen = if is_direct {
+            command.find(&mut query).map(Some)
+        } else {
+            command.choose(&mut query.since)
+        };
         let Ok(Some(mut mistake)) = chosen else {
             // The deletion may no longer be in the history, but k3s must run again.
             if is_noted(query.since) {

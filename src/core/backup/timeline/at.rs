@@ -34,6 +34,11 @@ impl At {
         ))
     }
 
+    /// A clause for a time that fits several revisions.
+    pub fn describe_ambiguity(self) -> String {
+        format!("a clock has jumped, so {} fits several revisions", self.with_local_time())
+    }
+
     /// The time in this machine's zone and in UTC, as in `2027-01-15T09:00:00+01
     /// (2027-01-15T08:00:00Z)`.
     fn with_local_time(self) -> String {

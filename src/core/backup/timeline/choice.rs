@@ -16,10 +16,8 @@
 //!
 //! - A history that never had a key is ignored. If the board's store is damaged, `restore`
 //!   continues that store's history without asking.
-//! - Revisions order the states of a history. A state that is dated before an earlier one was
-//!   written under a wrong clock, and never answers a time. A date more than 30 days ahead is
-//!   ignored; after a smaller jump ahead, use revisions until its backups expire. A wrong date that
-//!   contradicts no other cannot be noticed.
+//! - Revisions order the states of a history. A time that a clock has passed twice is a question
+//!   among revisions (`dates.rs`).
 //! - Among peers, the highest revision wins. For a time, the lowest among those within three
 //!   minutes of it wins, because clocks differ. Members that contradict each other are a question.
 
@@ -27,7 +25,7 @@ use std::cmp::Reverse;
 use std::time::SystemTime;
 
 use super::at::At;
-use super::dates::{Located, USUAL_MISS};
+use super::dates::{Located, Position, USUAL_MISS};
 use super::history::History;
 use super::related_histories::{RelatedHistories, are_peers, is_same_cluster, resumes};
 use super::scope::{Requester, Scope, Selection, is_clearly_newer, only, preferring};
@@ -38,7 +36,8 @@ use crate::backup::names::{BackupFile, describe_state, is_far_behind, unix_secs}
 /// The answer to a query.
 pub enum Answer<'t> {
     Chosen(Choice<'t>),
-    /// Only the operator can choose among these histories.
+    /// Only the operator can choose among these histories. If a clock has jumped, they are the
+    /// revisions that fit the wanted time, and each has its own [`Choice::at`].
     Ambiguous(Vec<Choice<'t>>),
     /// No backup fits, for this reason.
     None(String),
@@ -84,8 +83,13 @@ pub fn choose<'t>(
     let mut candidates = query.without_copies(query.candidates(&scope.histories));
     candidates.sort_by_key(|history| (history.member(), Reverse(history.number())));
     let options = Vec::from_iter(
-        candidates.iter().filter_map(|history| query.within(*history, &scope.histories)),
+        candidates.iter().filter_map(|history| query.within(*history, selection.at)),
     );
+    if let rivals @ [_, ..] = &query.rivals(&candidates, &scope.histories)[..] {
+        let ends = options.iter().map(|option| (option.history, option.end().revision));
+        let exactly = |(history, revision)| query.within(history, Some(At::Revision(revision)));
+        return Answer::Ambiguous(ends.chain(rivals.iter().copied()).filter_map(exactly).collect());
+    }
     if options.is_empty() {
         return Answer::None(query.explain_absence(
             candidates.first().or(scope.histories.iter().min_by_key(|history| history.began())),
@@ -135,10 +139,9 @@ impl<'t> Query<'_, 't> {
                     damaged.is_none_or(|own| *own == history || own.member() != history.member())
                 })
             }
-            Some(At::Time(time)) => self.last_of(
-                &only(histories, &|history| self.locate(history, time).had_begun),
-                &follows,
-            ),
+            Some(At::Time(time)) => {
+                self.last_of(&only(histories, &|history| self.had_begun(history, time)), &follows)
+            }
             Some(At::Revision(revision)) => {
                 // A store that may still run has revisions beyond its backups, and a history's
                 // first backups may have expired.
@@ -270,14 +273,22 @@ impl<'t> Query<'_, 't> {
         }
     }
 
-    fn locate(&self, history: History<'t>, time: SystemTime) -> Located {
+    fn locate(&self, history: History<'t>, time: SystemTime) -> Located<Position> {
         Located::find(history, &self.related.predecessors(history), time, self.now)
     }
 
-    /// The wanted state of `history`, unless its backups begin later. `all` are the histories in
-    /// scope.
-    fn within(&self, history: History<'t>, all: &[History<'t>]) -> Option<Choice<'t>> {
-        let at = self.selection.at;
+    /// Whether `history` has a state from before `time`, or had one that has expired.
+    fn had_begun(&self, history: History<'t>, time: SystemTime) -> bool {
+        let has_expired = !history.oldest().is_first() && history.lineage().is_some();
+        let has_ended = |earlier: &History<'t>| self.locate(*earlier, time).next.is_none();
+        self.locate(history, time).last.is_some()
+            || has_expired
+                && history.began() < unix_secs(time)
+                && self.related.predecessors(history).iter().all(has_ended)
+    }
+
+    /// The state of `history` that `at` names, unless its backups begin later.
+    fn within(&self, history: History<'t>, at: Option<At>) -> Option<Choice<'t>> {
         let mut warnings = Vec::new();
         let mut replays: Vec<(&Chain, Stop)> = match at {
             None => history.0.iter().map(|chain| (chain, Stop::End)).collect(),
@@ -294,7 +305,6 @@ impl<'t> Query<'_, 't> {
                         "{at} is in the future: it is now {now}. Check the time zone and the clock"
                     ));
                 }
-                warnings.extend(self.describe_wrong_clock(history, all, time));
                 let located = self.locate(history, time);
                 history.0.iter().filter_map(|chain| Some((chain, located.stop(chain)?))).collect()
             }
@@ -303,31 +313,23 @@ impl<'t> Query<'_, 't> {
         (!replays.is_empty()).then_some(Choice { history, replays, at, warnings })
     }
 
-    /// A warning if `history` or a later one has a state that is dated before `time`, but is not
-    /// trusted.
-    fn describe_wrong_clock(
-        &self,
-        history: History<'t>,
-        all: &[History<'t>],
-        time: SystemTime,
-    ) -> Option<String> {
-        let later = only(all, &|other| {
-            other.member() == history.member() && other.number() >= history.number()
-                || self.related.succeeds(other, history)
-        });
-        let (other, state) = later
-            .into_iter()
-            .rev()
-            .find_map(|other| Some((other, self.locate(other, time).doubtful?)))?;
-        let is_only_member = all.iter().all(|history| history.member() == other.member());
-        let member =
-            if is_only_member { String::new() } else { format!("--member {} ", other.member()) };
-        Some(format!(
-            "a clock was wrong: {} follows a state with a later date, and is left out. To select it: {member}--history {} --at {}",
-            describe_state(state.revision, state.time),
-            other.number(),
-            state.revision
-        ))
+    /// The further revisions that fit the wanted time, in the `candidates` or in later ones among
+    /// `all` histories.
+    fn rivals(&self, candidates: &[History<'t>], all: &[History<'t>]) -> Vec<(History<'t>, i64)> {
+        let Some(At::Time(time)) = self.selection.at else { return Vec::new() };
+        let continues = |later: History<'t>, history: &History<'t>| {
+            later.member() == history.member() && later.number() >= history.number()
+                || self.related.succeeds(later, *history)
+        };
+        let mut found = Vec::new();
+        for &history in all {
+            if candidates.is_empty() || candidates.iter().any(|own| continues(history, own)) {
+                let Located { last, rivals, .. } = self.locate(history, time);
+                let further = rivals.iter().filter(|rival| Some(rival.0) > last.map(|last| last.0));
+                found.extend(further.map(|rival| (history, rival.0)));
+            }
+        }
+        found
     }
 }
 

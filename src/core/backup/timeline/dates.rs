@@ -1,16 +1,15 @@
-//! Finds a time in a history whose clock may have jumped.
+//! Finds a time among states whose dates may have jumped either way.
 //!
-//! Revisions give the true order of the states. A board without a clock boots with an old time, so
-//! a state that is dated before its predecessor may be much younger than it seems, and is never the
-//! answer for a time.
+//! Revisions give the true order of the states. If a date precedes that of an earlier state, either
+//! of the two may be wrong, so [`locate`] never chooses such a state. It names it as a rival, for
+//! the operator to decide. A wrong date that contradicts no other cannot be noticed.
 
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::guess::ROUNDING_SECS;
 use super::history::History;
 use crate::backup::changes::{Chain, SavedState, Stop};
 use crate::backup::names::{MAX_CLOCK_LAG_SECS, unix_secs};
-use crate::host::MIN_VALID_UNIX_TIME;
+use crate::host::{MAX_CLOCK_SKEW, MIN_VALID_UNIX_TIME};
 
 /// A log with its usual interval reaches a moment to within this much, if the store has had any
 /// write.
@@ -18,93 +17,92 @@ pub const USUAL_MISS: Duration = Duration::from_secs(180);
 
 /// Orders the states of a history: by revision, chain and piece. A log continues while the next
 /// full backup is written.
-type Position = (i64, u64, u32);
+pub type Position = (i64, u64, u32);
 
-/// Decides which dates of a series of states can be trusted. All are in Unix seconds.
-pub struct Chronology {
-    /// A later date comes from a broken clock, and discredits no other.
-    horizon: u64,
-    latest: u64,
-}
-
-impl Chronology {
-    /// `now` is the reader's clock, or the time that it looks for if that is later.
-    pub fn new(now: SystemTime) -> Chronology {
-        Chronology {
-            horizon: unix_secs(now) + MAX_CLOCK_LAG_SECS,
-            latest: MIN_VALID_UNIX_TIME.as_secs(),
-        }
-    }
-
-    /// Adds the date of the next state. Returns false if an earlier state has a later one.
-    pub fn admit(&mut self, date: u64) -> bool {
-        if date <= self.horizon {
-            self.latest = self.latest.max(date);
-        }
-        date + ROUNDING_SECS >= self.latest
-    }
-}
-
-/// A time's place in a history.
+/// A time's place in a series of states.
 #[derive(Default)]
-pub struct Located {
-    /// The last state that is known to precede the time.
-    last: Option<Position>,
-    /// The last state after that one whose date precedes the time, but is not trusted.
-    pub doubtful: Option<SavedState>,
-    /// The history has a state from before the time, or had one that has expired.
-    pub had_begun: bool,
+pub struct Located<S> {
+    /// The last state before any clock had passed the time.
+    pub last: Option<S>,
+    /// The first state after that one whose date follows the time.
+    pub next: Option<S>,
+    /// For each later approach of a clock to the time, the last state before it.
+    pub rivals: Vec<S>,
 }
 
-impl Located {
+/// Finds `time` among `dates`, which are in the order of their revisions. A date without a state
+/// only shows what a clock has read before. `now` is the reader's clock.
+pub fn locate<S: Copy + Default>(
+    dates: impl Iterator<Item = (Option<S>, SystemTime)>,
+    time: SystemTime,
+    now: SystemTime,
+) -> Located<S> {
+    // Nothing is saved in the future, unless `time` shows that the reader's clock may be behind.
+    let lag = Duration::from_secs(MAX_CLOCK_LAG_SECS);
+    let horizon = if time <= now { now + MAX_CLOCK_SKEW } else { time + lag };
+    let possible = UNIX_EPOCH + MIN_VALID_UNIX_TIME..=horizon;
+    let mut located = Located::default();
+    let mut latest = UNIX_EPOCH;
+    let mut reached = time;
+    // The state that may become a rival, and whether it comes about as near as `located.last`.
+    let mut doubtful: Option<(S, bool)> = None;
+    for (state, date) in dates.filter(|(_, date)| possible.contains(date)) {
+        let is_in_order = date + MAX_CLOCK_SKEW >= latest;
+        latest = latest.max(date);
+        let Some(state) = state else { continue };
+        let is_near = date + USUAL_MISS >= reached;
+        match (date <= time, is_in_order) {
+            (true, true) if latest <= time => {
+                located = Located { last: Some(state), ..Located::default() };
+                reached = date;
+                doubtful = None;
+            }
+            (true, false) if is_near || !matches!(doubtful, Some((_, true))) => {
+                doubtful = Some((state, is_near));
+            }
+            (true, _) => {}
+            (false, false) => located.rivals.extend(doubtful.take().map(|(state, _)| state)),
+            (false, true) => {
+                located.next.get_or_insert(state);
+                // A board without a clock boots with an old time, and then jumps to the true one.
+                doubtful.take_if(|(_, is_near)| !*is_near);
+            }
+        }
+    }
+    // A time that the reader's clock has yet to reach is not meant by a clock that has fallen back.
+    doubtful.take_if(|(_, is_near)| !*is_near && time > now);
+    located.rivals.extend(doubtful.map(|(state, _)| state));
+    located
+}
+
+impl Located<Position> {
     /// Finds `time` in `history`. `now` is the reader's clock. `predecessors` ended before it
     /// began, under other names.
-    pub fn find(
+    pub(super) fn find(
         history: History<'_>,
         predecessors: &[History<'_>],
         time: SystemTime,
         now: SystemTime,
-    ) -> Located {
-        let mut chronology = Chronology::new(time.max(now));
+    ) -> Self {
         let mut states = Vec::from_iter(
             history.0.iter().flat_map(|chain| chain.states().map(move |state| (chain, state))),
         );
         states.sort_unstable_by_key(|(chain, state)| position(chain, state));
-        for state in predecessors.iter().flat_map(|earlier| earlier.0).flat_map(Chain::states) {
-            chronology.admit(unix_secs(state.time));
-        }
-        let has_expired = !history.oldest().is_first() && history.lineage().is_some();
-        let mut located = Located {
-            had_begun: has_expired && history.began().max(chronology.latest) < unix_secs(time),
-            ..Located::default()
-        };
+        let earlier = predecessors.iter().flat_map(|earlier| earlier.0).flat_map(Chain::states);
+        let mut dates = Vec::from_iter(earlier.map(|state| (None, unix_secs(state.time))));
         for (chain, state) in states {
-            let date = unix_secs(state.time);
-            if let Some(lineage) = &chain.lineage {
-                chronology.admit(lineage.follows);
-            }
-            let is_trusted = chronology.admit(date);
+            dates.extend(chain.lineage.as_ref().map(|lineage| (None, lineage.follows)));
             // The time in a full backup's name is rounded down.
-            if date + u64::from(state.piece == 0) > unix_secs(time) {
-                continue;
-            }
-            if is_trusted {
-                located = Located {
-                    last: Some(position(chain, &state)),
-                    doubtful: None,
-                    had_begun: true,
-                };
-            } else if date >= MIN_VALID_UNIX_TIME.as_secs()
-                && Some(state.revision) > located.last.map(|(revision, ..)| revision)
-            {
-                located.doubtful = Some(state);
-            }
+            let date = unix_secs(state.time) + u64::from(state.piece == 0);
+            dates.push((Some(position(chain, &state)), date));
         }
-        located
+        let dated =
+            |(state, secs)| Some((state, UNIX_EPOCH.checked_add(Duration::from_secs(secs))?));
+        locate(dates.into_iter().filter_map(dated), time, now)
     }
 
     /// Where a replay of `chain` must end. `None` if the chain begins too late.
-    pub fn stop(&self, chain: &Chain) -> Option<Stop> {
+    pub(super) fn stop(&self, chain: &Chain) -> Option<Stop> {
         chain
             .states()
             .take_while(|state| Some(position(chain, state)) <= self.last)

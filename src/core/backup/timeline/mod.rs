@@ -8,7 +8,7 @@
 //! | [`related_histories`] | Which histories belong to one cluster, whatever their members are called |
 //! | [`scope`] | Which histories a query concerns |
 //! | [`ancestry`] | The chains that lead up to a state |
-//! | [`dates`] | Find a time in a history whose clock may have jumped |
+//! | [`dates`] | Find a time among dates that may have jumped |
 //! | [`guess`] | Stand in for a lineage that was not recorded |
 //! | [`choice`] | Answer a query: chosen, ambiguous or none |
 //! | [`read`] | List the destination, and open the chosen state |
@@ -36,7 +36,7 @@ mod tests;
 pub use ancestry::Ancestry;
 pub use at::At;
 pub use choice::{Answer, Choice};
-pub use dates::Chronology;
+pub use dates::{Located, locate};
 pub use guess::{follows_restore, is_nearly_empty};
 pub use read::{Opened, Timeline, read_headers};
 pub use scope::{Requester, Selection};

@@ -106,10 +106,12 @@ impl Timeline {
             Answer::None(why) => return Err(Fault::new(why)),
             Answer::Ambiguous(options) => options,
         };
+        let moment = selection.at.filter(|at| options.iter().any(|option| option.at != Some(*at)));
         let describe = |option: &Choice<'_>| {
             let end = option.end();
+            let at = moment.map_or(String::new(), |_| format!(" --at {}", end.revision));
             format!(
-                "--member {} --history {} ({}{})",
+                "--member {} --history {}{at} ({}{})",
                 end.member,
                 end.history(),
                 describe_state(end.revision, end.time),
@@ -125,7 +127,9 @@ impl Timeline {
         } else {
             "Choose"
         };
-        Err(Fault::new(format!("several histories could be meant. {remedy} one with {flags}")))
+        let problem =
+            moment.map_or("several histories could be meant".into(), At::describe_ambiguity);
+        Err(Fault::new(format!("{problem}. {remedy} one with {flags}")))
     }
 
     /// Replays `choice`, or as much of it as is intact. An error says nothing about the backups, so
