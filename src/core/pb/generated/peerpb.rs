@@ -145,6 +145,9 @@ pub struct HealthAnswer {
     /// Present if it leads, and has an entry that is not committed.
     #[prost(message, optional, tag = "116")]
     pub uncommitted: ::core::option::Option<Uncommitted>,
+    /// Its wall clock, in Unix seconds. 0.9.0 does not send it.
+    #[prost(uint64, optional, tag = "117")]
+    pub unix_time: ::core::option::Option<u64>,
 }
 /// The backups and revocations of a member.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

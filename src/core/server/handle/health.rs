@@ -329,6 +329,7 @@ impl Handle {
             campaign_term: Some(self.shared.raft.campaign_term().0),
             protection: Some(Protection::own(&self.shared.health.setup)),
             defrag: self.shared.health.defrag.load(Ordering::Relaxed),
+            unix_time: Some(self.shared.host.clock.unix_time().as_secs()),
         }
     }
 

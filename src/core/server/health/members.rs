@@ -53,6 +53,9 @@ pub(crate) struct Contact {
     pub uncommitted: Option<Uncommitted>,
     /// Present while it waits at startup.
     pub waiting: Option<WaitReport>,
+    /// The least and the most that its wall clock has read when its last answer arrived, in Unix
+    /// seconds. `None` if it has not told.
+    pub unix_time: Option<(u64, u64)>,
 }
 
 impl Contact {
@@ -141,6 +144,8 @@ impl MemberTracker {
         if answer.applied >= tracked.target.0 {
             tracked.target = (committed, now);
         }
+        // The question was sent after the previous answer had arrived.
+        let max_delay = now.saturating_sub(tracked.heard_at).as_secs();
         tracked.heard_at = now;
         tracked.committed = answer.committed;
         tracked.contact = Contact {
@@ -165,6 +170,7 @@ impl MemberTracker {
                 .or(answer.campaign_term.map(Term)),
             uncommitted: answer.uncommitted,
             waiting: None,
+            unix_time: answer.unix_time.map(|time| (time, time.saturating_add(max_delay))),
             version: Some(answer.version),
         };
     }

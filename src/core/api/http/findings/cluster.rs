@@ -1,10 +1,11 @@
-//! Checks the leader, and each member's contact, lag and version.
+//! Checks the leader, and each member's contact, lag, version and clock.
 
 use std::time::Duration;
 
 use super::Severity::{Critical, Note, Warning};
 use super::{AT_THE_FOLDERS, Finding, client_command, log_command, span};
 use crate::error::Verdict;
+use crate::host::MAX_CLOCK_SKEW;
 use crate::plural::counted;
 use crate::server::{Health, MemberHealth, WaitState};
 
@@ -228,6 +229,23 @@ pub fn versions(health: &Health) -> Vec<Finding> {
         "The members have mixed versions ({versions}): install the newest package on one board at a time."
     );
     vec![Finding::new("mixed-versions", Warning, message)]
+}
+
+pub fn clocks(health: &Health) -> Vec<Finding> {
+    let check = |member: &MemberHealth| {
+        let (least, most) = member.contact.unix_time?;
+        let most = most.saturating_add(member.contact.silence.as_secs());
+        let skew = Duration::from_secs(health.now.abs_diff(health.now.clamp(least, most)));
+        let message = format!(
+            "The clock of member {} is {} {} this one's, which misleads undo and restore: check both with `timedatectl`.",
+            member.label(),
+            span(skew),
+            if least > health.now { "ahead of" } else { "behind" }
+        );
+        (skew > MAX_CLOCK_SKEW).then(|| Finding::new("clock-skew", Warning, message))
+    };
+    let others = health.members.iter().filter(|member| member.id != health.own);
+    others.filter(|member| member.contact.is_reachable()).filter_map(check).collect()
 }
 
 pub fn size(health: &Health) -> Vec<Finding> {

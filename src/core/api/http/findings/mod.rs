@@ -61,6 +61,7 @@ const CHECKS: &[fn(&Health) -> Vec<Finding>] = &[
     secrets::mixed_recipients,
     secrets::open_store,
     cluster::versions,
+    cluster::clocks,
     cluster::size,
 ];
 

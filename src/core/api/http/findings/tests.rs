@@ -236,6 +236,26 @@ fn manual_lists_every_id() {
 }
 
 #[test]
+fn clock_is_named_only_if_it_is_certainly_far_off() {
+    for (unix_time, words) in [
+        (None, None),
+        (Some((1010, 1011)), None),
+        (Some((900, 995)), None),
+        (Some((1011, 1012)), Some("ahead of")),
+        (Some((0, 1)), Some("behind")),
+        (Some((u64::MAX, u64::MAX)), Some("ahead of")),
+    ] {
+        let mut health = Health { now: 1000, ..cluster(&["a", "b", "c"], &[]) };
+        health.members[1].contact.unix_time = unix_time;
+        let message = find(&health, "clock-skew").map(|finding| finding.message);
+        assert_eq!(message.is_some(), words.is_some(), "{unix_time:?}");
+        if let Some((message, words)) = message.zip(words) {
+            assert!(message.contains("member b") && message.contains(words), "{message}");
+        }
+    }
+}
+
+#[test]
 fn card_is_named_only_if_it_is_slow_and_far_slower_than_all_others() {
     for (times_ms, is_named) in [
         ([10, 100, 12], true),

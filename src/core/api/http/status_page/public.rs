@@ -13,7 +13,7 @@ use crate::server::VolumeReport;
 /// The findings whose texts have only figures, members, and prefixes that the caller may see.
 const PUBLIC_FINDINGS: &str = "no-leader quorum-failing out-of-service member-down member-waiting member-not-started member-failing \
     member-slow member-lagging mixed-versions no-fault-tolerance hashes-incomparable alarm-corrupt alarm-nospace quota memory-limit \
-    store-filling revision-32-bit revision-digits sync-pending read-pending sync-slow sync-trend power-cut backup-old";
+    store-filling revision-32-bit revision-digits sync-pending read-pending sync-slow sync-trend power-cut backup-old clock-skew";
 /// Stands for a text that may name a path.
 const WITHHELD: &str = "see `sudo bramble status`";
 

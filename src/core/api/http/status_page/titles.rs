@@ -26,6 +26,7 @@ const TITLES: &[(&str, &str)] = &[
     ("member-slow", "A member's disk is slow"),
     ("member-lagging", "A member is behind"),
     ("mixed-versions", "An upgrade is unfinished"),
+    ("clock-skew", "The members' clocks differ"),
     ("no-fault-tolerance", "No member may fail"),
     ("certificate-expiry", "A certificate needs renewing"),
     ("quota", "The store is nearly full"),
