@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use bramble_core::text_file;
 
-use super::keyring::Keyring;
 use crate::board::model::k3s::files::ENCRYPTION_KEY;
+use crate::board::model::k3s::keyring::Keyring;
 use crate::board::model::k3s::{Installation, Role};
 use crate::board::operation::check_target;
 

@@ -13,7 +13,7 @@
 //! | [`changes`] | Sum the writes of each object, or compare two stores |
 //! | [`names`], [`lookup`] | Map kubectl's names to keys |
 //! | [`schema`], [`decode`], [`render`] | Decode a value by the Kubernetes schemas, and print it as JSON or YAML |
-//! | [`api_server`], [`keyring`] | Find the API server's encryption keys; decrypt |
+//! | [`api_server`] | Find the API server's encryption keys |
 //! | [`contents`], [`fields`] | Hide Secrets; list and compare fields |
 //! | [`export`] | Prepare an object for `kubectl apply` |
 
@@ -28,7 +28,6 @@ mod export;
 mod fields;
 mod get;
 mod history;
-mod keyring;
 mod lifecycle;
 mod lookup;
 mod names;
@@ -48,6 +47,7 @@ use std::time::Duration;
 
 use bramble_core::backup::{Identities, Selection};
 
+use crate::board::model::k3s::keyring::Keyring;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::format::Listing;
 use crate::frontend::native::Run;
@@ -58,7 +58,6 @@ use crate::terminal::Exit;
 pub use args::Registry;
 use args::{Ls, Subcommand, Top};
 use contents::Contents;
-use keyring::Keyring;
 use names::Name;
 use replay::Until;
 use source::{Keys, Source};
@@ -128,7 +127,7 @@ impl View {
     fn plain<'v>(&self, name: &Name, value: &'v [u8]) -> Cow<'v, [u8]> {
         self.keyring
             .as_ref()
-            .and_then(|keyring| keyring.open(name, &self.prefix, value))
+            .and_then(|keyring| keyring.open(&name.key(&self.prefix), value))
             .map_or(value.into(), Cow::Owned)
     }
 

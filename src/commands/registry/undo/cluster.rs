@@ -4,10 +4,10 @@ use serde_json::Value;
 
 use super::super::decode::decode;
 use super::super::fields::text;
-use super::super::keyring::Keyring;
 use super::super::lifecycle::is_terminating;
 use super::super::names::Name;
 use super::super::past::{Past, Version};
+use crate::board::model::k3s::keyring::Keyring;
 
 /// The facts on which an undo decides.
 pub struct Cluster<'v> {
@@ -27,7 +27,7 @@ impl Cluster<'_> {
         let plain = self
             .keyring
             .as_ref()
-            .and_then(|keyring| keyring.open(name, &self.past.view.prefix, &bytes));
+            .and_then(|keyring| keyring.open(&name.key(&self.past.view.prefix), &bytes));
         decode(&plain.unwrap_or(bytes)).unwrap_or_default()
     }
 

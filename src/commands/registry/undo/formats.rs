@@ -7,10 +7,10 @@ use serde_json::Value;
 
 use super::super::decode::{decode, drop_unknown_fields, encryption_provider};
 use super::super::fields::{items, text};
-use super::super::keyring::IDENTITY;
 use super::super::names::{DEFINITIONS, Name};
 use super::super::render::compact;
 use super::cluster::Cluster;
+use crate::board::model::k3s::keyring::IDENTITY;
 
 /// The formats of the existing objects, which the API server evidently reads. Each resource is
 /// surveyed on first use.

@@ -12,6 +12,7 @@
 //! node.rs          what the store holds about a node
 //! record.rs        the version and flags that backups carry
 //! files.rs         the files that they carry
+//! keyring.rs       the API server's encryption configuration
 //! additions.rs     the owner's files that no setting names
 //! storage.rs       the disks and links of its data and volumes
 //! installer.rs     the line that installs the recorded k3s
@@ -71,6 +72,7 @@ pub mod handover;
 pub mod installation;
 pub mod installer;
 pub mod journal;
+pub mod keyring;
 pub mod node;
 pub mod record;
 pub mod snapshots;

@@ -10,12 +10,10 @@ use ring::aead::{AES_128_GCM, AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use salsa20::XSalsa20;
 use serde_json::{Map, Value};
 
-use super::decode::decode;
-use super::fields::{items, text};
-use super::names::{self, Name};
-
 /// The provider that stores values without encryption.
 pub const IDENTITY: &str = "identity";
+/// How a stored object begins: as protobuf, JSON or CBOR.
+const ENCODINGS: [&[u8]; 3] = [b"k8s\0", b"{\"", b"\xd9\xd9\xf7"];
 
 /// The rules of one configuration file. The default encrypts nothing.
 #[derive(Default)]
@@ -66,7 +64,7 @@ impl Keyring {
     pub fn providers(&self, resource: &str, group: &str) -> Vec<&str> {
         let covers = |pattern: &String| match pattern.strip_prefix("*.") {
             Some(rest) => rest == "*" || rest == group,
-            None => names::built_in(pattern).unwrap_or(pattern) == resource,
+            None => pattern == resource || *pattern == format!("{resource}.{group}"),
         };
         let rule = self.rules.iter().find(|rule| rule.resources.iter().any(covers));
         rule.map_or(vec![IDENTITY], |rule| {
@@ -83,19 +81,8 @@ impl Keyring {
             .max_by_key(|provider| provider.len())
     }
 
-    /// The plain text of the object `name` below `prefix`, if `value` is encrypted with one of the
-    /// keys.
-    pub fn open(&self, name: &Name, prefix: &str, value: &[u8]) -> Option<Vec<u8>> {
-        let is_object = |plain: &Vec<u8>| {
-            decode(plain).is_ok_and(|object| object["metadata"]["name"] == name.name)
-        };
-        self.decrypt(&name.key(prefix), value).into_iter().find(is_object)
-    }
-
-    /// Decrypts the `value` of the store's key `path` with each key that has the right name. Only
-    /// aesgcm is authenticated here, so the caller must check that the result is the expected
-    /// object.
-    fn decrypt(&self, path: &str, value: &[u8]) -> Vec<Vec<u8>> {
+    /// The plain text of the `value` of the store's key `path`, if one of the keys opens it.
+    pub fn open(&self, path: &str, value: &[u8]) -> Option<Vec<u8>> {
         let open = |key: &Key| {
             let sealed = value.strip_prefix(format!("k8s:enc:{}:", key.provider).as_bytes())?;
             match (key.provider.split(':').next()?, key.secret.len()) {
@@ -107,7 +94,9 @@ impl Keyring {
                 _ => None,
             }
         };
-        self.rules.iter().flat_map(|rule| &rule.keys).filter_map(open).collect()
+        // Only aesgcm is authenticated here, and another key may have the same name.
+        let is_object = |plain: &Vec<u8>| ENCODINGS.iter().any(|start| plain.starts_with(start));
+        self.rules.iter().flat_map(|rule| &rule.keys).filter_map(open).find(is_object)
     }
 }
 
@@ -127,6 +116,14 @@ fn keys(kind: &str, settings: &Value) -> Vec<Key> {
         )),
         _ => items(&settings["keys"]).iter().map(local).collect(),
     }
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
 }
 
 fn to_json(node: Node) -> Value {
@@ -217,12 +214,7 @@ mod tests {
                 };
                 for length in 0..100 {
                     let value = format!("k8s:enc:{kind}:v1:a:{}", "x".repeat(length));
-                    assert!(
-                        keyring
-                            .decrypt("/a", value.as_bytes())
-                            .iter()
-                            .all(|plain| !plain.starts_with(b"k8s"))
-                    );
+                    assert_eq!(keyring.open("/a", value.as_bytes()), None);
                 }
             }
         }
