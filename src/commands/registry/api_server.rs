@@ -30,9 +30,7 @@ pub fn keyring(endpoints: &[String]) -> Option<Keyring> {
         }
         None => file_of_k3s()?,
     };
-    let mut keyring = Keyring::parse(&text_file::read(&file).ok()?)?;
-    keyring.is_generated = file.ends_with(ENCRYPTION_KEY);
-    Some(keyring)
+    Keyring::parse(&text_file::read(&file).ok()?)
 }
 
 /// The command line of `process`, if it is this store's kube-apiserver. A pod or another user may

@@ -73,13 +73,9 @@ fn open(
     line: &CommandLine,
 ) -> Result<(Source, i64), Exit> {
     Ok(match point {
-        Some(Point::Backup(place)) => (
-            Source::of_backup(
-                &Named::new(Some(place), Selection::default(), line)?,
-                view.identities()?,
-            )?,
-            0,
-        ),
+        Some(Point::Backup(place)) => {
+            (Source::of_backup(&Named::new(Some(place), Selection::default(), line)?, view)?, 0)
+        }
         Some(Point::Time(at)) => (past::open(view, *at, line)?, 0),
         Some(Point::Revision(revision)) => {
             let mut source = view.open_source(line)?;

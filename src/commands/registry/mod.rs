@@ -41,23 +41,24 @@ mod source;
 mod undo;
 
 use std::borrow::Cow;
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bramble_core::backup::{Identities, Selection};
+use bramble_core::backup::{Destination, Identities, Selection, read_headers};
 
 use crate::board::model::k3s::keyring::Keyring;
 use crate::frontend::flags::CommandLine;
 use crate::frontend::format::Listing;
 use crate::frontend::native::Run;
 use crate::frontend::output::Output;
-use crate::frontend::saved_state::{Named, print_warnings, read_identities};
+use crate::frontend::saved_state::{Named, destination, print_warnings, read_identities};
 use crate::frontend::session;
 use crate::terminal::Exit;
 pub use args::Registry;
 use args::{Ls, Subcommand, Top};
 use contents::Contents;
+use decode::encryption_provider;
 use names::Name;
 use replay::Until;
 use source::{Keys, Source};
@@ -98,6 +99,10 @@ struct View {
     identities: OnceCell<Identities>,
     /// The keys of this machine's API server, if Secrets are to be shown.
     keyring: Option<Keyring>,
+    /// The keys that the opened backups carry.
+    carried_keys: RefCell<Keyring>,
+    /// The scheduled backups whose keys have yet to be added to those.
+    key_backups: Cell<Option<Destination>>,
 }
 
 impl View {
@@ -120,15 +125,32 @@ impl View {
     fn load_keyring(&mut self, line: &CommandLine) {
         if self.show_secrets {
             self.keyring = api_server::keyring(&line.list("endpoints"));
+            self.key_backups.set(destination(self.backup.as_deref(), line).ok());
         }
     }
 
     /// The value of the object `name`, decrypted if that is wanted and possible.
     fn plain<'v>(&self, name: &Name, value: &'v [u8]) -> Cow<'v, [u8]> {
-        self.keyring
-            .as_ref()
-            .and_then(|keyring| keyring.open(&name.key(&self.prefix), value))
-            .map_or(value.into(), Cow::Owned)
+        let opened = self.show_secrets.then(|| self.decrypt(self.keyring.as_ref(), name, value));
+        opened.flatten().map_or(value.into(), Cow::Owned)
+    }
+
+    /// Opens `value` with one of the `present` keys, or else with one that a backup carries. Only
+    /// the first value that needs it makes this read the destination.
+    fn decrypt(&self, present: Option<&Keyring>, name: &Name, value: &[u8]) -> Option<Vec<u8>> {
+        encryption_provider(value).filter(|provider| !provider.starts_with("kms:"))?;
+        let open = |keyring: &Keyring| keyring.open(&name.key(&self.prefix), value);
+        present.and_then(open).or_else(|| open(&self.carried_keys.borrow())).or_else(|| {
+            let backups = self.key_backups.take()?;
+            let mut carried = self.carried_keys.borrow_mut();
+            for full in backups.backups().unwrap_or_default() {
+                match read_headers(&backups, &full, self.identities().ok()?) {
+                    Ok(headers) => carried.add_carried(&headers.attachments),
+                    Err(fault) => print_warnings(&[fault.to_string()]),
+                }
+            }
+            open(&carried)
+        })
     }
 
     /// Whether the flags name a saved state instead of a server.
@@ -164,7 +186,7 @@ impl View {
         match self.is_saved() {
             true => Source::of_backup(
                 &Named::new(self.backup.as_deref(), self.selection.clone(), line)?,
-                self.identities()?,
+                self,
             ),
             false => Source::of_server(line),
         }

@@ -1,12 +1,13 @@
 //! Reads keys and their history from a server or from a backup file, with the same results.
 
-use bramble_core::backup::{Identities, Keyspace, Location};
+use bramble_core::backup::{Keyspace, Location};
 use bramble_core::pb::etcdserverpb::{
     RangeRequest, RangeResponse, ResponseHeader, WatchCreateRequest,
 };
 use bramble_core::pb::mvccpb::KeyValue;
 use bytes::Bytes;
 
+use super::View;
 use super::replay::{ReplayEnd, Until, follow};
 use super::server::Server;
 use crate::frontend::flags::CommandLine;
@@ -101,9 +102,10 @@ pub type Visitor<'a> = &'a mut dyn FnMut(Write) -> Result<(), Exit>;
 
 impl Source {
     /// Opens a saved state.
-    pub fn of_backup(named: &Named, identities: &Identities) -> Result<Source, Exit> {
+    pub fn of_backup(named: &Named, view: &View) -> Result<Source, Exit> {
         named
-            .inspect(identities, |backup, progress| {
+            .inspect(view.identities()?, |backup, progress| {
+                view.carried_keys.borrow_mut().add_carried(&backup.attachments);
                 Keyspace::of(backup, named.source.to_string(), progress)
             })
             .map(Source::Backup)

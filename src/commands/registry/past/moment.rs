@@ -26,7 +26,7 @@ pub fn open(view: &View, mut at: At, line: &CommandLine) -> Result<Source, Exit>
         line,
     )?;
     if !matches!(named.source, backup::Source::Scheduled(_)) {
-        return Source::of_backup(&named, view.identities()?);
+        return Source::of_backup(&named, view);
     }
     let backups = Backups::list(view, line)?;
     let choose = |at| {
@@ -65,7 +65,7 @@ pub fn open(view: &View, mut at: At, line: &CommandLine) -> Result<Source, Exit>
         }
     }
     // This reports a moment that no backup has, and prints the state that it has chosen.
-    Source::of_backup(&named, view.identities()?)
+    Source::of_backup(&named, view)
 }
 
 /// Turns the failure of one `place` into a warning, because another may have the state.

@@ -5,7 +5,7 @@
 //!
 //! - **One undecryptable value fails every list of its resource.** The value must decrypt with the
 //!   API server's configuration. Its key must be the first, or in use. A plain value needs the
-//!   `identity` provider.
+//!   `identity` provider. Any other value is encrypted again, if a backup carries its key.
 //! - **A retired version fails every list too.** A custom resource's version must be in its CRD's
 //!   `versions` and `storedVersions`. A built-in alpha or beta version must be in use.
 //! - **Two Services share an address.** No Service and no `IPAddress` may have it. The command
@@ -64,7 +64,7 @@
 //!   it. Without a copy, it gets a new volume.
 //! - **A claim whose volume is about to be deleted, or has another claim:** left out, with its
 //!   StatefulSet.
-//! - **An object whose encryption key or API version has been retired:** left out.
+//! - **An object whose encryption key is lost, or whose API version has been retired:** left out.
 //! - **An object whose namespace, CRD or owner is gone:** left out.
 //! - **Helm's records, if the release has been installed again:** left out.
 
@@ -111,6 +111,8 @@ pub struct UndoCandidate<'c> {
     pub put: &'c Version,
     /// The value to write instead of the stored one.
     pub edited: Option<Vec<u8>>,
+    /// The stored value under the API server's present key, if its own has been retired.
+    pub resealed: Option<Vec<u8>>,
     pub needs: Vec<(&'c Name, Need)>,
     pub addresses: Vec<Address>,
     /// It cannot be decrypted, so its owners are unknown.
@@ -125,6 +127,7 @@ impl<'c> UndoCandidate<'c> {
         UndoCandidate {
             put,
             edited,
+            resealed: None,
             needs: Vec::new(),
             addresses: Vec::new(),
             is_opaque: false,
@@ -193,15 +196,13 @@ impl<'a, 'c> Admission<'a, 'c> {
         let put = deletion.intact.ok_or("no value from before the deletion is left")?;
         let bytes = self.cluster.bytes(put);
         let object = self.cluster.object(name, put);
-        self.formats.check(self.cluster, name, &bytes, &object)?;
+        let resealed = self.formats.check(self.cluster, name, &bytes, &object)?;
         self.check_release(deletion)?;
         let mut candidate = UndoCandidate {
-            put,
-            edited: None,
+            resealed,
             needs: self.needs(name, &object)?,
-            addresses: Vec::new(),
             is_opaque: object.is_null(),
-            is_removal: false,
+            ..UndoCandidate::over(put, None)
         };
         let edited = match name.resource.as_str() {
             "jobs" if !has_finished(name, &object) => return Err(UNFINISHED.to_owned()),
@@ -221,7 +222,8 @@ impl<'a, 'c> Admission<'a, 'c> {
             }
             _ => None,
         };
-        candidate.edited = edited.map(|object| encode(object, &bytes)).transpose()?;
+        let stored = candidate.resealed.as_ref().unwrap_or(&bytes);
+        candidate.edited = edited.map(|object| encode(object, stored)).transpose()?;
         Ok(candidate)
     }
 

@@ -23,12 +23,12 @@ impl Cluster<'_> {
 
     /// The object that `put` has written. It is null if it cannot be decoded or decrypted.
     pub fn object(&self, name: &Name, put: &Version) -> Value {
-        let bytes = self.bytes(put);
-        let plain = self
-            .keyring
-            .as_ref()
-            .and_then(|keyring| keyring.open(&name.key(&self.past.view.prefix), &bytes));
-        decode(&plain.unwrap_or(bytes)).unwrap_or_default()
+        decode(&self.plain(name, self.bytes(put))).unwrap_or_default()
+    }
+
+    /// Decrypts a stored `value` if that is possible.
+    pub fn plain(&self, name: &Name, value: Vec<u8>) -> Vec<u8> {
+        self.past.view.decrypt(self.keyring.as_ref(), name, &value).unwrap_or(value)
     }
 
     pub fn exists(&self, name: &Name) -> bool {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::super::decode::{decode, drop_unknown_fields, encryption_provider};
+use super::super::decode::{Undecodable, decode, drop_unknown_fields, encryption_provider};
 use super::super::fields::{items, text};
 use super::super::names::{DEFINITIONS, Name};
 use super::super::render::compact;
@@ -21,24 +21,22 @@ pub struct Formats {
 }
 
 impl Formats {
-    /// Checks the stored `bytes`, whose decoded `object` may be null. The error is the reason to
-    /// leave it out.
+    /// Checks the stored `bytes`, whose decoded `object` may be null. Returns the value to write in
+    /// their place if they need another key. The error is the reason to leave the object out.
     pub fn check(
         &mut self,
         cluster: &Cluster<'_>,
         name: &Name,
         bytes: &[u8],
         object: &Value,
-    ) -> Result<(), String> {
-        self.check_key(cluster, name, &provider(cluster, bytes), object)?;
+    ) -> Result<Option<Vec<u8>>, String> {
+        let resealed = self.check_key(cluster, name, bytes, object)?;
         if object.is_null() {
             // These have neither versions nor addresses to check.
             let is_plain_data = matches!(name.resource.as_str(), "secrets" | "configmaps");
-            return match decode(bytes) {
-                Err(problem) if !is_plain_data || provider(cluster, bytes) == IDENTITY => {
-                    Err(problem.to_string())
-                }
-                _ => Ok(()),
+            return match decode(&cluster.plain(name, bytes.to_vec())) {
+                Err(Undecodable::Encrypted(_)) if is_plain_data => Ok(None),
+                decoded => decoded.map(|_| resealed).map_err(|problem| problem.to_string()),
             };
         }
         let version = text(&object["apiVersion"]);
@@ -46,7 +44,7 @@ impl Formats {
         let is_permanent = [DEFINITIONS, "apiservices"].contains(&name.resource.as_str())
             || !version.contains("alpha") && !version.contains("beta");
         if name.definition().is_some() || is_permanent {
-            return Ok(());
+            return Ok(resealed);
         }
         let in_use = self.api_versions.entry(name.resource.clone()).or_insert_with(|| {
             let existing = cluster.past.versions.existing(&name.resource);
@@ -55,7 +53,7 @@ impl Formats {
                 .collect()
         });
         if in_use.contains(version) {
-            Ok(())
+            Ok(resealed)
         } else {
             Err(format!("Kubernetes may have retired {version} since"))
         }
@@ -65,9 +63,9 @@ impl Formats {
         &mut self,
         cluster: &Cluster<'_>,
         name: &Name,
-        own: &str,
+        bytes: &[u8],
         object: &Value,
-    ) -> Result<(), String> {
+    ) -> Result<Option<Vec<u8>>, String> {
         let in_use = self.providers.entry(name.resource.clone()).or_insert_with(|| {
             cluster
                 .past
@@ -76,34 +74,35 @@ impl Formats {
                 .map(|(_, put)| provider(cluster, &cluster.bytes(put)))
                 .collect()
         });
-        let group = text(&object["apiVersion"]).split_once('/').map_or("", |(group, _)| group);
-        let configured =
-            cluster.keyring.as_ref().map(|keyring| keyring.providers(&name.resource, group));
-        let is_usable = match &configured {
-            None => in_use.contains(own) || own == IDENTITY && in_use.is_empty(),
-            Some(providers) if own == IDENTITY => providers.contains(&own),
-            // A key with the same name may have taken its place.
-            Some(_) if object.is_null() && !own.starts_with("kms:") => false,
-            // A further key that no object uses is about to be removed, or has not been loaded yet.
-            Some(providers) => {
-                providers.first() == Some(&own) || providers.contains(&own) && in_use.contains(own)
+        let own = provider(cluster, bytes);
+        let Some(keyring) = &cluster.keyring else {
+            if in_use.contains(&own) || own == IDENTITY && in_use.is_empty() {
+                return Ok(None);
             }
+            return Err(format!(
+                "the API server may no longer read values of {own}. To check it, run this with sudo beside an API server"
+            ));
         };
-        match configured {
-            _ if is_usable => Ok(()),
-            _ if own == IDENTITY => {
-                Err("the API server may now read only encrypted values".to_owned())
-            }
-            Some(_) if cluster.keyring.as_ref().is_some_and(|keyring| keyring.is_generated) => {
-                Err(format!("the key {own} has been retired"))
-            }
-            Some(_) => Err(format!(
-                "the key {own} has been retired. Make it the API server's first key again, and repeat this"
-            )),
-            None => Err(format!(
-                "the key {own} may have been retired. To check it, run this with sudo beside an API server"
-            )),
+        let group = text(&object["apiVersion"]).split_once('/').map_or("", |(group, _)| group);
+        let configured = keyring.providers(&name.resource, group);
+        // A further key that no object uses is about to be removed, or has not been loaded yet.
+        let is_loaded =
+            own == IDENTITY || configured.first() == Some(&&*own) || in_use.contains(&own);
+        let path = name.key(&cluster.past.view.prefix);
+        if is_loaded && configured.contains(&&*own) && keyring.can_read(&path, bytes) {
+            return Ok(None);
         }
+        if object.is_null() {
+            return Err(format!(
+                "the key {own} has been retired, and no readable backup carries it. Encrypted backups need --identity"
+            ));
+        }
+        // The API server may not have loaded a first key that no object uses.
+        let present = configured.iter().find(|key| **key != IDENTITY && in_use.contains(**key));
+        let plain = cluster.plain(name, bytes.to_vec());
+        let sealed =
+            present.or(configured.first()).and_then(|key| keyring.seal(key, &path, &plain));
+        sealed.map(Some).ok_or_else(|| "only the API server can use its present key".to_owned())
     }
 }
 

@@ -72,6 +72,7 @@ use crate::board::operation::{self, Invocation, Kind, pending};
 use crate::frontend::flags::CommandLine;
 use crate::frontend::native::Run;
 use crate::frontend::output::Format;
+use crate::frontend::saved_state::destination;
 use crate::terminal::{self, Consent, Exit, Plan, Question, Result, failure, print_lines};
 pub use args::Undo;
 use cluster::Cluster;
@@ -102,6 +103,9 @@ impl Run for Undo {
         };
         // The key history comes first, because the next compaction may take it.
         command.catch_up()?;
+        if command.cluster.keyring.is_some() {
+            view.key_backups.set(destination(view.backup.as_deref(), line).ok());
+        }
         let chosen = if is_direct {
             command.find(&mut query).map(Some)
         } else {

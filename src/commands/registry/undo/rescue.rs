@@ -84,8 +84,7 @@ pub fn rescued_value(
     match (encode(object, &cluster.bytes(put)), deletion.intact) {
         (Err(_), Some(earlier)) if is_equivalent => {
             let bytes = cluster.bytes(earlier);
-            formats.check(cluster, name, &bytes, &intact)?;
-            Ok(Some(bytes))
+            Ok(formats.check(cluster, name, &bytes, &intact)?.or(Some(bytes)))
         }
         (encoded, _) => encoded.map(Some),
     }

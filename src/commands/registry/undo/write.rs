@@ -170,6 +170,7 @@ fn transaction(cluster: &Cluster<'_>, UndoStep { name, candidate }: &UndoStep<'_
         let success = vec![RequestOp { request: Some(Request::RequestDeleteRange(delete)) }];
         return TxnRequest { compare, success, failure: Vec::new() };
     }
-    let value = candidate.edited.clone().unwrap_or_else(|| cluster.bytes(candidate.put));
+    let changed = candidate.edited.as_ref().or(candidate.resealed.as_ref());
+    let value = changed.cloned().unwrap_or_else(|| cluster.bytes(candidate.put));
     guarded_put(compare, &key(name), value)
 }

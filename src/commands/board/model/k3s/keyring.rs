@@ -1,12 +1,16 @@
-//! Reads kube-apiserver's `EncryptionConfiguration`, and decrypts values as the API server would.
+//! Reads kube-apiserver's `EncryptionConfiguration`, and converts values as the API server would.
 
 use aes::cipher::array::Array;
-use aes::cipher::{BlockModeDecrypt, KeyIvInit, StreamCipher};
-use aes::{Aes128Dec, Aes192Dec, Aes256Dec};
+use aes::cipher::{BlockModeDecrypt, BlockModeEncrypt, KeyInit, KeyIvInit, StreamCipher};
+use aes::{Aes128Dec, Aes128Enc, Aes192Dec, Aes192Enc, Aes256Dec, Aes256Enc};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use bramble_core::backup::Attachment;
 use bramble_core::config::yaml::{self, Node};
+use bramble_core::text_file;
+use poly1305::Poly1305;
 use ring::aead::{AES_128_GCM, AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+use ring::rand::SystemRandom;
 use salsa20::XSalsa20;
 use serde_json::{Map, Value};
 
@@ -19,8 +23,6 @@ const ENCODINGS: [&[u8]; 3] = [b"k8s\0", b"{\"", b"\xd9\xd9\xf7"];
 #[derive(Default)]
 pub struct Keyring {
     rules: Vec<Rule>,
-    /// k3s writes the file, and refuses to start after an edit.
-    pub is_generated: bool,
 }
 
 struct Rule {
@@ -53,10 +55,13 @@ impl Keyring {
                 .flat_map(|(kind, settings)| keys(kind, settings))
                 .collect(),
         };
-        Some(Keyring {
-            rules: document["resources"].as_array()?.iter().map(rule).collect(),
-            is_generated: false,
-        })
+        Some(Keyring { rules: document["resources"].as_array()?.iter().map(rule).collect() })
+    }
+
+    /// Adds the keys of the configurations among a backup's `files`.
+    pub fn add_carried(&mut self, files: &[Attachment]) {
+        let parse = |file: &Attachment| Keyring::parse(&text_file::decode(file.contents()));
+        self.rules.extend(files.iter().filter_map(parse).flat_map(|keyring| keyring.rules));
     }
 
     /// The providers with which the API server reads `resource` of the API `group`. It writes with
@@ -74,9 +79,8 @@ impl Keyring {
 
     /// The configured provider whose prefix `value` has.
     pub fn provider_of(&self, value: &[u8]) -> Option<&str> {
-        let providers =
-            self.rules.iter().flat_map(|rule| &rule.keys).map(|key| key.provider.as_str());
-        providers
+        self.keys()
+            .map(|key| key.provider.as_str())
             .filter(|provider| value.starts_with(format!("k8s:enc:{provider}:").as_bytes()))
             .max_by_key(|provider| provider.len())
     }
@@ -96,7 +100,41 @@ impl Keyring {
         };
         // Only aesgcm is authenticated here, and another key may have the same name.
         let is_object = |plain: &Vec<u8>| ENCODINGS.iter().any(|start| plain.starts_with(start));
-        self.rules.iter().flat_map(|rule| &rule.keys).filter_map(open).find(is_object)
+        self.keys().filter_map(open).find(is_object)
+    }
+
+    /// Whether the API server can decrypt that value, if it is encrypted. Of a key that cannot be
+    /// tried here, the name must suffice.
+    pub fn can_read(&self, path: &str, value: &[u8]) -> bool {
+        let is_untried = |key: &Key| {
+            let is_aes_192_gcm = key.provider.starts_with("aesgcm:") && key.secret.len() == 24;
+            (key.provider.starts_with("kms:") || is_aes_192_gcm)
+                && self.provider_of(value) == Some(&key.provider)
+        };
+        !value.starts_with(b"k8s:enc:")
+            || self.keys().any(is_untried)
+            || self.open(path, value).is_some()
+    }
+
+    /// The value that `provider` stores for the `plain` text of the store's key `path`. `None` if
+    /// another service keeps its key.
+    pub fn seal(&self, provider: &str, path: &str, plain: &[u8]) -> Option<Vec<u8>> {
+        let secret = &self.keys().find(|key| key.provider == provider)?.secret;
+        let nonce: [u8; 24] = ring::rand::generate(&SystemRandom::new()).ok()?.expose();
+        let sealed = match (provider.split(':').next()?, secret.len()) {
+            (IDENTITY, _) => return Some(plain.to_vec()),
+            ("aescbc", 16) => seal_cbc::<cbc::Encryptor<Aes128Enc>>(secret, &nonce[..16], plain),
+            ("aescbc", 24) => seal_cbc::<cbc::Encryptor<Aes192Enc>>(secret, &nonce[..16], plain),
+            ("aescbc", _) => seal_cbc::<cbc::Encryptor<Aes256Enc>>(secret, &nonce[..16], plain),
+            ("aesgcm", _) => seal_gcm(secret, *nonce.first_chunk()?, path, plain),
+            ("secretbox", _) => seal_secretbox(secret, &nonce, plain),
+            _ => None,
+        };
+        Some([format!("k8s:enc:{provider}:").into_bytes(), sealed?].concat())
+    }
+
+    fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.rules.iter().flat_map(|rule| &rule.keys)
     }
 }
 
@@ -159,18 +197,38 @@ fn open_cbc<D: KeyIvInit + BlockModeDecrypt>(secret: &[u8], sealed: &[u8]) -> Op
         .then_some(plain)
 }
 
-/// A nonce, the ciphertext and a tag that also covers `path`. ring has no AES-192.
+fn seal_cbc<E: KeyIvInit + BlockModeEncrypt>(
+    secret: &[u8],
+    iv: &[u8],
+    plain: &[u8],
+) -> Option<Vec<u8>> {
+    let mut encryptor = E::new_from_slices(secret, iv).ok()?;
+    let padding = 16 - plain.len() % 16;
+    let mut sealed = [iv, plain, &vec![padding as u8; padding]].concat();
+    for block in Array::slice_as_chunks_mut(&mut sealed[16..]).0 {
+        encryptor.encrypt_block(block);
+    }
+    Some(sealed)
+}
+
+/// ring has no AES-192.
+fn gcm_key(secret: &[u8]) -> Option<LessSafeKey> {
+    let algorithm = if secret.len() == 16 { &AES_128_GCM } else { &AES_256_GCM };
+    UnboundKey::new(algorithm, secret).ok().map(LessSafeKey::new)
+}
+
+/// A nonce, the ciphertext and a tag that also covers `path`.
 fn open_gcm(secret: &[u8], path: &str, sealed: &[u8]) -> Option<Vec<u8>> {
-    let key = UnboundKey::new(if secret.len() == 16 { &AES_128_GCM } else { &AES_256_GCM }, secret)
-        .ok()?;
     let (nonce, rest) = sealed.split_first_chunk()?;
-    let mut buffer = rest.to_vec();
-    Some(
-        LessSafeKey::new(key)
-            .open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(path), &mut buffer)
-            .ok()?
-            .to_vec(),
-    )
+    let nonce = Nonce::assume_unique_for_key(*nonce);
+    Some(gcm_key(secret)?.open_in_place(nonce, Aad::from(path), &mut rest.to_vec()).ok()?.to_vec())
+}
+
+fn seal_gcm(secret: &[u8], nonce: [u8; 12], path: &str, plain: &[u8]) -> Option<Vec<u8>> {
+    let mut buffer = plain.to_vec();
+    let unique = Nonce::assume_unique_for_key(nonce);
+    gcm_key(secret)?.seal_in_place_append_tag(unique, Aad::from(path), &mut buffer).ok()?;
+    Some([&nonce[..], &buffer].concat())
 }
 
 /// A nonce, a tag and the ciphertext. The first 32 bytes of the key stream are the tag's key.
@@ -179,6 +237,13 @@ fn open_secretbox(secret: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
     let mut buffer = [&[0; 32], rest.get(16..)?].concat();
     XSalsa20::new_from_slices(secret, nonce).ok()?.apply_keystream(&mut buffer);
     Some(buffer.split_off(32))
+}
+
+fn seal_secretbox(secret: &[u8], nonce: &[u8], plain: &[u8]) -> Option<Vec<u8>> {
+    let mut buffer = [&[0; 32], plain].concat();
+    XSalsa20::new_from_slices(secret, nonce).ok()?.apply_keystream(&mut buffer);
+    let tag = Poly1305::new_from_slice(&buffer[..32]).ok()?.compute_unpadded(&buffer[32..]);
+    Some([nonce, &tag[..], &buffer[32..]].concat())
 }
 
 #[cfg(test)]
@@ -204,14 +269,38 @@ mod tests {
     }
 
     #[test]
+    fn sealed_values_open_only_with_their_key() {
+        let keys = [
+            ("aescbc", 16),
+            ("aescbc", 24),
+            ("aescbc", 32),
+            ("aesgcm", 16),
+            ("aesgcm", 32),
+            ("secretbox", 32),
+        ];
+        for (kind, size) in keys {
+            let provider = format!("{kind}:v1:a");
+            let [own, other] = [1, 2].map(|byte| {
+                let key = Key { provider: provider.clone(), secret: vec![byte; size] };
+                Keyring { rules: vec![Rule { resources: Vec::new(), keys: vec![key] }] }
+            });
+            for length in 0..40 {
+                let plain = [b"k8s\0".to_vec(), vec![7; length]].concat();
+                let value = own.seal(&provider, "/a", &plain).unwrap();
+                assert_ne!(own.seal(&provider, "/a", &plain).unwrap(), value);
+                assert_ne!(other.open("/a", &value), Some(plain.clone()));
+                assert_eq!(own.open("/a", &value), Some(plain));
+            }
+        }
+    }
+
+    #[test]
     fn values_of_any_length_give_no_object_without_the_key() {
         for kind in ["aescbc", "aesgcm", "secretbox"] {
             for size in [0, 16, 24, 32, 33] {
                 let key = Key { provider: format!("{kind}:v1:a"), secret: vec![1; size] };
-                let keyring = Keyring {
-                    rules: vec![Rule { resources: Vec::new(), keys: vec![key] }],
-                    is_generated: false,
-                };
+                let keyring =
+                    Keyring { rules: vec![Rule { resources: Vec::new(), keys: vec![key] }] };
                 for length in 0..100 {
                     let value = format!("k8s:enc:{kind}:v1:a:{}", "x".repeat(length));
                     assert_eq!(keyring.open("/a", value.as_bytes()), None);
