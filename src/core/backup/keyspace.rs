@@ -57,6 +57,23 @@ impl Backup {
         Ok(live.into_values().flatten().max())
     }
 
+    /// Returns the keys that exist in the state, and whose value `is_wanted`.
+    pub fn find_keys(
+        &self,
+        progress: Progress<'_>,
+        is_wanted: &dyn Fn(&str, &[u8]) -> bool,
+    ) -> Result<BTreeSet<String>, Fault> {
+        let mut found = BTreeSet::new();
+        check_rows(&self.database, progress, &mut |row| {
+            let key = String::from_utf8_lossy(row.key);
+            found.remove(&*key);
+            if !row.is_tombstone() && is_wanted(&key, row.value) {
+                found.insert(key.into_owned());
+            }
+        })?;
+        Ok(found)
+    }
+
     /// Checks every row, and counts the keys. Also returns the Unix time at which Kubernetes last
     /// renewed a Lease.
     pub fn contents(&self, progress: Progress<'_>) -> Result<(Contents, Option<Duration>), Fault> {
