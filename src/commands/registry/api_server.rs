@@ -7,11 +7,9 @@ use std::path::{Path, PathBuf};
 use bramble_core::text_file;
 
 use crate::board::model::k3s::files::ENCRYPTION_KEY;
-use crate::board::model::k3s::keyring::Keyring;
+use crate::board::model::k3s::keyring::{CONFIG_FLAG, Keyring, named_by};
 use crate::board::model::k3s::{Installation, Role};
 use crate::board::operation::check_target;
-
-const FLAG: &str = "encryption-provider-config";
 
 /// Returns `None` if no API server here uses the store at `endpoints`, or if its file is
 /// unreadable.
@@ -21,7 +19,9 @@ pub fn keyring(endpoints: &[String]) -> Option<Keyring> {
     let file = match processes.find_map(|process| Some((arguments(&process, endpoints)?, process)))
     {
         Some((words, process)) => {
-            let Some(path) = flag_value(&words, FLAG) else { return Some(Keyring::default()) };
+            let Some(path) = flag_value(&words, CONFIG_FLAG) else {
+                return Some(Keyring::default());
+            };
             // kubeadm's API server has its own mounts.
             path.strip_prefix('/').map_or_else(
                 || process.join("cwd").join(path),
@@ -55,15 +55,12 @@ fn file_of_k3s() -> Option<PathBuf> {
     let Installation { role: Role::Server(_), settings, .. } = Installation::read().ok()? else {
         return None;
     };
-    let words = Vec::from_iter(
-        settings.list("kube-apiserver-arg", None).iter().map(|setting| setting.value.clone()),
-    );
     let own =
         settings.is_on("secrets-encryption").then(|| settings.server_dir().join(ENCRYPTION_KEY));
-    flag_value(&words, FLAG).map(PathBuf::from).or(own)
+    named_by(&settings).or(own)
 }
 
-/// The last value of a flag, as in `--name=value`, `--name value` or k3s's `name=value`.
+/// The last value of a flag, as in `--name=value` or `--name value`.
 fn flag_value<'w>(words: &'w [String], name: &str) -> Option<&'w str> {
     (0..words.len()).rev().find_map(|at| {
         match words[at].trim_start_matches('-').strip_prefix(name)? {

@@ -8,6 +8,7 @@
 //! histories.rs  opens the chosen backup, or asks which history is meant
 //! candidate.rs  what will be restored, and the report of it
 //! encryption.rs how the restored store's backups were encrypted
+//! secret_keys.rs the keys that open its Secrets
 //! text.rs       describes a state
 //! journal.rs    what a later run needs to know about this one
 //! revision.rs   the revision at which the restored store continues
@@ -25,6 +26,7 @@ mod journal;
 mod present;
 mod replace;
 mod revision;
+mod secret_keys;
 mod source;
 mod text;
 
@@ -167,10 +169,11 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
         identities: &reader.identities,
         ledger: &ledger,
     });
-    let card = plan_card(&candidate, request, service, earlier)?;
+    let (card, unreadable) = plan_card(&candidate, request, service, earlier)?;
     let mut plan = candidate.describe(&present);
     traces.describe(&mut plan, &candidate, &present);
     card.describe(&mut plan);
+    plan.risks.extend(unreadable.as_ref().map(ToString::to_string));
     if service.boards.is_none() && ServiceRecord::find(carried).roster().len() > 1 {
         plan.say("This is a cluster's backup. If its other boards still run, use `bramble cluster replace` instead, which loses nothing.");
     }
@@ -179,6 +182,9 @@ fn restore(request: &RestoreArgs, identities: Identities, operation: &Operation)
     service.check_others_are_down().map_err(CommandError::unchanged)?;
     let run = |phase| card.run(phase, service, agreement);
     replace::replace(service, &source, request, candidate, &run, &traces, reader)?;
+    if let Some(error) = unreadable {
+        agreement.leave_undone(error);
+    }
     // The state may have brought settings along.
     opened.reread()?;
     replace::start(&opened, request, &|phase| card.run(phase, &opened, agreement))
@@ -234,19 +240,21 @@ fn keep_present(service: &Service, operation: &Operation) -> Result<()> {
     Ok(())
 }
 
+/// Also returns the error for any values that the API server could not decrypt.
 fn plan_card(
     candidate: &Candidate,
     request: &RestoreArgs,
     service: &Service,
     earlier: Option<Earlier<'_>>,
-) -> Result<Card> {
+) -> Result<(Card, Option<CommandError>)> {
     let arrival = Arrival::Restore { has_files: !request.no_files, is_resumed: false };
     let chosen = earlier.map(|earlier| earlier.destination).zip(candidate.file.as_ref());
     let backups = earlier_backups(request, chosen, service);
     let Some(Checked { backup, .. }) = &candidate.backup else {
         // A salvaged store keeps the board's files.
         let arrival = Arrival::Restore { has_files: false, is_resumed: false };
-        return Card::plan(service, Incoming { arrival, backups, ..Incoming::default() });
+        let incoming = Incoming { arrival, backups, ..Incoming::default() };
+        return Ok((Card::plan(service, incoming)?, None));
     };
     let is_same_member =
         candidate.file.as_ref().is_none_or(|file| file.is_of(&service.config.name));
@@ -256,10 +264,9 @@ fn plan_card(
     if candidate.encryption != Encryption::Off {
         description.encryption = candidate.encryption.clone();
     }
-    Card::plan(
-        service,
-        Incoming { arrival, description, bootstrap, backups, ..Incoming::default() },
-    )
+    let unreadable = secret_keys::choose(backup, &mut description, !request.no_files)?;
+    let incoming = Incoming { arrival, description, bootstrap, backups, ..Incoming::default() };
+    Ok((Card::plan(service, incoming)?, unreadable))
 }
 
 /// The backups continue after the `chosen` one, unless the owner only rehearses.

@@ -48,6 +48,8 @@ pub struct Description {
     pub left_out: BTreeSet<String>,
     /// The reason why it has the settings of another board, although this board's own may exist.
     pub unreadable_settings: Option<String>,
+    /// The path of the file that opens the store's Secrets, if it must replace the board's.
+    pub key_path: Option<PathBuf>,
     /// Clauses for the plan that puts the settings back.
     pub warnings: Vec<String>,
 }

@@ -41,7 +41,8 @@
 //! - The encryption key gets a date in 1970, so that k3s prefers any key in the store. If the
 //!   backup has none, the board keeps its own.
 //! - It creates k3s's missing configuration files on a board that lacks the token or k3s. It
-//!   replaces none. A `--config` file returns at the default path.
+//!   replaces only an encryption configuration that does not open the store's Secrets. A
+//!   `--config` file returns at the default path.
 //! - It adds the service's recorded settings before the start, and removes none. A cluster's record
 //!   asks for TLS on loopback.
 //! - A description is this board's if it is a single member's, or else by the board's address or

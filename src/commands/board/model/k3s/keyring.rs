@@ -1,5 +1,7 @@
 //! Reads kube-apiserver's `EncryptionConfiguration`, and converts values as the API server would.
 
+use std::path::PathBuf;
+
 use aes::cipher::array::Array;
 use aes::cipher::{BlockModeDecrypt, BlockModeEncrypt, KeyInit, KeyIvInit, StreamCipher};
 use aes::{Aes128Dec, Aes128Enc, Aes192Dec, Aes192Enc, Aes256Dec, Aes256Enc};
@@ -14,10 +16,21 @@ use ring::rand::SystemRandom;
 use salsa20::XSalsa20;
 use serde_json::{Map, Value};
 
+use super::config::{Settings, split_flag};
+
 /// The provider that stores values without encryption.
 pub const IDENTITY: &str = "identity";
 /// How a stored object begins: as protobuf, JSON or CBOR.
 const ENCODINGS: [&[u8]; 3] = [b"k8s\0", b"{\"", b"\xd9\xd9\xf7"];
+/// The flag of kube-apiserver that names the configuration.
+pub const CONFIG_FLAG: &str = "encryption-provider-config";
+
+/// The owner's configuration that k3s's `settings` pass to the API server.
+pub fn named_by(settings: &Settings) -> Option<PathBuf> {
+    let arguments = settings.list("kube-apiserver-arg", None);
+    let mut flags = arguments.iter().map(|argument| split_flag(&argument.value));
+    flags.rfind(|(name, _)| *name == CONFIG_FLAG).map(|(_, path)| path.into())
+}
 
 /// The rules of one configuration file. The default encrypts nothing.
 #[derive(Default)]
@@ -119,7 +132,8 @@ impl Keyring {
     /// The value that `provider` stores for the `plain` text of the store's key `path`. `None` if
     /// another service keeps its key.
     pub fn seal(&self, provider: &str, path: &str, plain: &[u8]) -> Option<Vec<u8>> {
-        let secret = &self.keys().find(|key| key.provider == provider)?.secret;
+        let key = self.keys().find(|key| key.provider == provider);
+        let secret = key.map_or(&[][..], |key| &key.secret);
         let nonce: [u8; 24] = ring::rand::generate(&SystemRandom::new()).ok()?.expose();
         let sealed = match (provider.split(':').next()?, secret.len()) {
             (IDENTITY, _) => return Some(plain.to_vec()),
