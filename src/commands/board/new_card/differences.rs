@@ -168,6 +168,8 @@ impl FileSet {
                     FileAction::Create,
                     description.is_same_node.then_some(FileAction::Replace),
                 )?;
+            } else if description.key_path.as_deref() == Some(path) {
+                set.add(file, FileAction::Create, Some(FileAction::Replace))?;
             } else if (needs_settings || set.is_outdated(path))
                 && server_dirs.iter().any(|dir| is_restorable(path, dir))
             {
@@ -300,7 +302,8 @@ fn in_default_server_dir(file: &Attachment, description: &Description) -> Option
 /// The others are kubeadm's, or come from `--backup-include`.
 pub fn files_of_k3s(description: &Description) -> Vec<&Attachment> {
     let mut named = description.named_paths();
-    named.extend([TOKEN.into(), carried_key_path()]);
+    named
+        .extend([TOKEN.into(), carried_key_path()].into_iter().chain(description.key_path.clone()));
     let is_of_k3s = |path: &Path| {
         let is_named = named.iter().any(|named| named == path) && !is_below(path, KUBEADM_PKI);
         is_named || is_below(path, CONFIG_DIR) || is_node_identity(path)
