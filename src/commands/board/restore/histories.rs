@@ -192,6 +192,11 @@ impl Histories<'_> {
         store: Option<&Incumbent<'_>>,
         request: &RestoreArgs,
     ) -> Result<Found> {
+        // The lineage, which links the histories, is encrypted with its backup.
+        if self.reader.identities.is_empty() && options.iter().all(|one| one.end().is_encrypted) {
+            let cause = format!("the backups in {} are encrypted", self.timeline.destination);
+            return Err(failure(cause).remedy("Add --identity FILE with their secret key"));
+        }
         let store = store.filter(|store| store.contents.keys > 0);
         let moment = request.moment().filter(|at| options.iter().any(|one| one.at != Some(*at)));
         match moment {
