@@ -101,8 +101,8 @@ pub enum Need {
     Foundation,
     /// That comes first, or the garbage collector deletes the object.
     Owner,
-    /// The Service of a webhook or an API, or a claim that a StatefulSet would replace with an
-    /// empty one. It must not be left out.
+    /// The Service of a webhook or an API, or a claim that a StatefulSet or a manager would replace
+    /// with an empty one. It must not be left out.
     Companion,
 }
 
@@ -204,6 +204,10 @@ impl<'a, 'c> Admission<'a, 'c> {
             is_opaque: object.is_null(),
             ..UndoCandidate::over(put, None)
         };
+        let claims = self.wanted.values().filter(|part| part.name.resource == CLAIMS);
+        for claim in claims.filter(|claim| deletion.manages(claim)) {
+            candidate.needs.push((claim.name, Need::Companion));
+        }
         let edited = match name.resource.as_str() {
             "jobs" if !has_finished(name, &object) => return Err(UNFINISHED.to_owned()),
             "pods" if runs_once(&object) => return Err(UNFINISHED.to_owned()),

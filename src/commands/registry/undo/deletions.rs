@@ -2,8 +2,8 @@
 //!
 //! A deletion begins with the write that sets `deletionTimestamp`, or with which Helm marks its
 //! record as `uninstalling`. The value before that write returns. A deletion's *cause* is the
-//! earliest one under way of its namespace, its CRD, its Helm release or an owner. One that has
-//! been undone counts only until the next pause, and yields to a later mistake.
+//! earliest one under way of its namespace, its CRD, its Helm release, its manager or an owner.
+//! One that has been undone counts only until the next pause, and yields to a later mistake.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,8 @@ use super::super::lifecycle::{
 use super::super::names::{CLAIMS, DEFINITIONS, NAMESPACES, Name, VOLUMES};
 use super::super::past::{Generation, Version};
 use super::cluster::{Cluster, uid};
-use super::workloads::{K3S_CHARTS, expected_pods, follows_deployment, precedes_rollout};
+use super::gitops;
+use super::workloads::{expected_pods, follows_deployment, precedes_rollout};
 
 /// The resources that their controller creates again. What else an operator owns may hold state, so
 /// it returns.
@@ -57,6 +58,10 @@ pub struct Deletion<'c> {
     pub owner_uids: Vec<String>,
     /// The namespace and the name of the Helm release that the object belongs to.
     pub release: Option<(String, String)>,
+    /// See [`gitops::tags`].
+    tags: Vec<String>,
+    /// See [`gitops::managed_tags`].
+    managed_tags: Vec<String>,
 }
 
 impl Deletion<'_> {
@@ -76,11 +81,17 @@ impl Deletion<'_> {
             && (self.ended_by.is_none() || self.is_replaced || !cluster.exists(self.name))
     }
 
-    /// Whether this object is the namespace, the definition or an owner of `part`.
+    /// Whether this object is the namespace, the definition, the manager or an owner of `part`.
     pub fn contains(&self, part: &Deletion<'_>) -> bool {
         part.links()
             .into_iter()
             .any(|link| link == Link::Owner(&self.uid) || Some(link) == self.as_container())
+            || self.manages(part)
+    }
+
+    /// Whether this object is the manager of `part`.
+    pub fn manages(&self, part: &Deletion<'_>) -> bool {
+        self.managed_tags.iter().any(|tag| part.tags.contains(tag))
     }
 
     /// Whether every write up to the deletion is known.
@@ -259,6 +270,7 @@ fn deletion_of<'c>(
     let returned = intact.and_then(|put| {
         later_identities.iter().rfind(|(later, _)| *later == identity(&object, put))
     });
+    let ended_release = if ends_release { helm_record(name).map(|record| record.0) } else { None };
     Some(Deletion {
         name,
         created: puts[0].created,
@@ -278,6 +290,8 @@ fn deletion_of<'c>(
             .map(|owner| text(&owner["uid"]).to_owned())
             .collect(),
         release: release_of(name, &object),
+        tags: gitops::tags(&object, ended_release),
+        managed_tags: gitops::managed_tags(name, &object),
     })
 }
 
@@ -372,7 +386,7 @@ enum Link<'d> {
     Namespace(&'d str),
     Definition(&'d str),
     Release(&'d (String, String)),
-    Chart(&'d str),
+    Tag(&'d str),
     Owner(&'d str),
 }
 
@@ -382,7 +396,6 @@ impl Deletion<'_> {
         match self.name.resource.as_str() {
             NAMESPACES => Some(Link::Namespace(&self.name.name)),
             DEFINITIONS => Some(Link::Definition(&self.name.name)),
-            K3S_CHARTS => Some(Link::Chart(&self.name.name)),
             _ if self.ends_release => self.release.as_ref().map(Link::Release),
             _ => None,
         }
@@ -393,11 +406,7 @@ impl Deletion<'_> {
         let mut links =
             vec![Link::Namespace(&self.name.namespace), Link::Definition(&self.name.resource)];
         links.extend(self.release.as_ref().map(Link::Release));
-        if self.ends_release
-            && let Some((_, release)) = &self.release
-        {
-            links.push(Link::Chart(release));
-        }
+        links.extend(self.tags.iter().map(|tag| Link::Tag(tag)));
         links.extend(self.owner_uids.iter().map(|uid| Link::Owner(uid)));
         links
     }
@@ -407,7 +416,8 @@ impl Deletion<'_> {
 fn link_causes(cluster: &Cluster<'_>, deletions: &mut [Deletion<'_>]) {
     let mut index: BTreeMap<Link<'_>, Vec<usize>> = BTreeMap::new();
     for (at, deletion) in deletions.iter().enumerate() {
-        for link in deletion.as_container().into_iter().chain([Link::Owner(&deletion.uid)]) {
+        let tags = deletion.managed_tags.iter().map(|tag| Link::Tag(tag));
+        for link in tags.chain(deletion.as_container()).chain([Link::Owner(&deletion.uid)]) {
             index.entry(link).or_default().push(at);
         }
     }

@@ -171,6 +171,7 @@ impl Mistake {
         while let Some(whole) = members.get(examined).map(|at| &deletions[*at]) {
             let is_part = |part: &Deletion<'_>| {
                 part.owner_uids.contains(&whole.uid)
+                    || whole.manages(part)
                     || whole.ends_release && part.release == whole.release
             };
             members.extend(others.extract_if(.., |at| is_part(&deletions[*at])));

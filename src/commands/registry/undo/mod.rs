@@ -5,7 +5,7 @@
 //! |---|---|
 //! | [`args`] | Arguments and help |
 //! | [`cluster`] | Decode the known objects |
-//! | [`deletions`], [`mistakes`] | Find each deletion and its cause; group them |
+//! | [`deletions`], [`gitops`], [`mistakes`] | Find each deletion and its cause; group them |
 //! | [`choice`] | Search for the named mistake, or ask the operator |
 //! | [`admission`], [`formats`], [`addresses`], [`rescue`] | Decide whether one object can return, and in which form |
 //! | [`files`], [`refill`] | Decide how a deleted volume returns; restore its files |
@@ -26,8 +26,8 @@
 //!   observation.
 //! - Operators keep running. One can finish a finalizer that it has begun, also outside the
 //!   cluster, or create a new Secret first, which the command names.
-//! - Between the rescue of a namespace and the exit of the controller manager, a GitOps controller
-//!   can create a deleted owner again. Its old claims are then left out.
+//! - Between the rescue of a namespace or a manager and the exit of the controller manager, a GitOps
+//!   controller can create a deleted owner or namespace again. Its old claims are then left out.
 //! - Across a gap in the backups, a custom resource returns with an outdated status, and its
 //!   operator may repeat work.
 //! - If Helm's record cannot be decrypted, its last value but one returns. With delete hooks, that
@@ -44,6 +44,7 @@ mod election;
 mod execution;
 mod files;
 mod formats;
+mod gitops;
 mod hazards;
 mod mistakes;
 mod order;

@@ -4,12 +4,14 @@
 //! in the Raft log before an operator can see the owner, and create another password or an empty
 //! volume.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::super::export::rank;
 use super::super::names::Name;
 use super::admission::{Need, UndoCandidate};
 use super::cluster::Cluster;
+use super::gitops::MANAGERS;
 use super::workloads::is_served;
 
 /// The longest chain of objects that need each other. A longer one is taken for a cycle.
@@ -26,6 +28,9 @@ const GATES: [&str; 4] = [
 /// An object's place among the writes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WritePosition {
+    /// The managers come last, because they create whatever is missing. Among them, one that was
+    /// deleted later may belong to an earlier one.
+    manager: Option<Reverse<i64>>,
     /// It is one of the [`GATES`] whose Service has no Pod yet, or needs such a gate.
     pub awaits_pods: bool,
     is_gate: bool,
@@ -76,6 +81,7 @@ fn place(
         needed.resource == "services" && !cluster.current(needed).is_some_and(has_pod)
     };
     let mut place = WritePosition {
+        manager: MANAGERS.contains(&&*name.resource).then_some(Reverse(candidate.put.until)),
         awaits_pods: is_gate(name) && candidate.needs.iter().any(lacks_pod),
         is_gate: is_gate(name),
         is_opaque: candidate.is_opaque,

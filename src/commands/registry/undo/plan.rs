@@ -449,7 +449,7 @@ impl<'c> UndoPlan<'c> {
         let places = places(cluster, &candidates);
         let mut order = Vec::from_iter(places.into_iter().map(|(name, place)| (place, name)));
         order.sort_unstable();
-        self.ungated = order.partition_point(|(place, _)| !place.awaits_pods);
+        self.ungated = order.iter().take_while(|(place, _)| !place.awaits_pods).count();
         for (_, name) in order {
             self.steps
                 .extend(candidates.remove(name).map(|candidate| UndoStep { name, candidate }));

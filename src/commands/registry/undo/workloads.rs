@@ -10,11 +10,11 @@ use super::super::lifecycle::{has_finished, is_terminating};
 use super::super::names::Name;
 use super::super::past::Version;
 use super::cluster::{Cluster, uid};
+use super::gitops::MANAGERS;
 
-/// k3s uninstalls a release when the object of this resource with its name is deleted.
-pub const K3S_CHARTS: &str = "helmcharts.helm.cattle.io";
-/// The resources that can start a program, such as an operator or a provisioner.
-const WORKLOADS: [&str; 9] = [
+/// The resources that can start a program, such as an operator or a provisioner. So can the
+/// [`MANAGERS`].
+const WORKLOADS: [&str; 8] = [
     "cronjobs",
     "daemonsets",
     "deployments",
@@ -23,11 +23,10 @@ const WORKLOADS: [&str; 9] = [
     "replicasets",
     "replicationcontrollers",
     "statefulsets",
-    K3S_CHARTS,
 ];
 
 pub fn is_workload(name: &Name) -> bool {
-    WORKLOADS.contains(&name.resource.as_str())
+    WORKLOADS.iter().chain(&MANAGERS).any(|resource| *resource == name.resource)
 }
 
 /// The existing workloads in `namespace`, other than Pods.
@@ -37,6 +36,7 @@ pub fn in_namespace<'c>(
 ) -> impl Iterator<Item = &'c Name> {
     WORKLOADS
         .into_iter()
+        .chain(MANAGERS)
         .filter(|resource| *resource != "pods")
         .flat_map(move |resource| existing(cluster, resource, namespace))
 }
