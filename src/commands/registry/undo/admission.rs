@@ -34,7 +34,7 @@
 //!   it again, as when that is paused or in a rollout. The others are ignored, so
 //!   `kubectl rollout undo` loses its older history.
 //! - **A StatefulSet's ControllerRevision:** returns if a rollout from it was unfinished, so that
-//!   the Pods below a `partition` keep their template.
+//!   the Pods below a `partition` keep their template. So do all of such a DaemonSet's.
 //! - **What belongs only to ignored objects, such as a scanner's report on a ReplicaSet:** ignored,
 //!   unless it is a claim.
 //! - **A terminating object, other than a Pod:** stops terminating at once, and keeps its current

@@ -20,7 +20,7 @@ use super::cluster::Cluster;
 use super::controllers::ControllerRestart;
 use super::mistakes::Mistake;
 use super::plan::{UndoPlan, UndoStep};
-use super::workloads::blocked_pods;
+use super::workloads::{blocked_pods, is_rolling_out};
 use crate::terminal::{CommandError, failure};
 
 /// The most export commands that are printed for one reason.
@@ -186,6 +186,13 @@ pub fn warnings(cluster: &Cluster<'_>, plan: &UndoPlan<'_>) -> Vec<String> {
         (
             "these released volumes get the policy Retain, because a rescued provisioner would delete their files",
             plan.retentions.iter().map(|step| step.name).collect(),
+        ),
+        (
+            "these were in a rollout, and now get the new template on every node, which `kubectl rollout undo` takes back",
+            names(plan, &|step| {
+                step.name.resource == "daemonsets"
+                    && is_rolling_out(&cluster.object(step.name, step.candidate.put))
+            }),
         ),
         (
             "these cannot be decrypted here, so their owners are not checked",
