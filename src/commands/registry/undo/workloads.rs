@@ -109,8 +109,9 @@ pub fn blocked_pods(cluster: &Cluster<'_>, name: &Name) -> u64 {
         return 0;
     }
     let is_ordered = object["spec"]["podManagementPolicy"] == "OrderedReady";
+    let first = format!("-{}", object["spec"]["ordinals"]["start"].as_u64().unwrap_or(0));
     let pods = existing(cluster, "pods", &name.namespace)
-        .filter(|pod| !is_ordered || pod.name.ends_with("-0"))
+        .filter(|pod| !is_ordered || pod.name.ends_with(&first))
         .filter_map(|pod| cluster.current(pod));
     let own = pods.filter(|pod| controller(pod).is_some_and(|owner| owner == uid(&object)));
     let stranded = own.filter(|pod| is_stranded(cluster, pod)).count() as u64;
