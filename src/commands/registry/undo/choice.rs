@@ -240,8 +240,8 @@ impl UndoCommand<'_> {
 }
 
 fn pick(deletions: &[Deletion<'_>], mistakes: &[Mistake]) -> Result<Mistake> {
-    let chosen = Vec::from_iter(
-        terminal::choose_several(mistakes.len())?.into_iter().map(|index| &mistakes[index]),
-    );
+    let indexes =
+        if let [_] = mistakes { vec![0] } else { terminal::choose_several(mistakes.len())? };
+    let chosen = Vec::from_iter(indexes.into_iter().map(|index| &mistakes[index]));
     Ok(Mistake::union(deletions, &chosen).expect("the mistakes consist of these deletions"))
 }
