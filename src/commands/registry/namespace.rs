@@ -24,6 +24,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bramble_core::escape;
 use bramble_core::pb::mvccpb::KeyValue;
 use bramble_core::plural::counted;
 use serde_json::{Value, json};
@@ -58,7 +59,7 @@ struct Inventory {
     derived: BTreeSet<Name>,
     /// The cluster-wide objects that are not exported.
     others: Vec<Name>,
-    left_out: usize,
+    left_out: BTreeSet<Name>,
     /// One sentence for each object that cannot be decoded.
     problems: Vec<String>,
     is_terminating: bool,
@@ -155,10 +156,13 @@ pub fn run(args: &Export, line: &CommandLine) -> Result<(), Exit> {
         }
     }
     eprintln_lossy!(
-        "Exported {}, and left out {} that controllers recreate or that had finished.",
+        "Exported {}, and left out Events, leases, and {} that a controller maintains or that had finished.",
         counted(count, "object"),
-        inventory.left_out
+        inventory.left_out.len()
     );
+    for name in &inventory.left_out {
+        eprintln_lossy!("  {}", escape::text(&name.to_string()));
+    }
     exporter.print_advice(&inventory.others)?;
     inventory.check_is_complete()
 }
@@ -245,7 +249,7 @@ impl Inventory {
         })?;
         let Inventory { objects, needed, derived, others, left_out, problems, .. } = &mut inventory;
         others.retain(|name| !needed.contains(name));
-        *left_out += derived.iter().filter(|name| objects.contains_key(name)).count();
+        left_out.extend(derived.iter().filter(|name| objects.contains_key(name)).cloned());
         objects.retain(|name, _| {
             name.belongs_to(&view.namespace) && !derived.contains(name) || needed.contains(name)
         });
@@ -276,7 +280,7 @@ impl Inventory {
             check_is_shown(&contents)?;
             match decoded(&name, &contents) {
                 Err(exit) => self.problems.push(exit.text),
-                Ok(object) if is_left_out(&name, &object) => self.left_out += 1,
+                Ok(object) if is_left_out(&name, &object) => _ = self.left_out.insert(name),
                 Ok(object) => {
                     self.note_references(&name, &object);
                     self.objects.insert(name, write.handle(revision));
