@@ -290,7 +290,9 @@ impl<'e, 'a> Execution<'e, 'a> {
             if preparations.is_empty() && steps.is_empty() {
                 return Ok(progress(&plan));
             }
-            self.outcome.emptied.extend(plan.emptied().into_iter().cloned());
+            self.outcome
+                .emptied
+                .extend(plan.emptied().into_iter().chain(plan.unbacked(cluster)).cloned());
             let session = &mut server(source).session;
             let UndoOutcome { prepared, written, .. } = &mut self.outcome;
             let mut write_all = || -> Result<()> {

@@ -12,7 +12,7 @@ use super::super::fields::text;
 use super::super::lifecycle::is_reclaimed;
 use super::super::names::{CLAIMS, NAMESPACES, Name, VOLUMES};
 use super::super::past::Version;
-use super::admission::{Refusal, UndoCandidate};
+use super::admission::{Refusal, UndoCandidate, volume_of};
 use super::cluster::{Cluster, uid};
 use super::deletions::{Deletion, root_of};
 use super::formats::encode;
@@ -48,6 +48,17 @@ pub fn revives_workloads(cluster: &Cluster<'_>, name: &Name) -> bool {
     is_workload(name)
         || name.resource == NAMESPACES
             && workloads::in_namespace(cluster, &name.name).next().is_some()
+}
+
+/// Whether the custom resource in which a CSI driver such as Longhorn keeps the volume of the claim
+/// `put` has been deleted. The driver deletes the files with it, whatever the reclaim policy.
+pub fn has_lost_storage(cluster: &Cluster<'_>, claim: &Name, put: &Version) -> bool {
+    let versions = &cluster.past.versions;
+    let volume = volume_of(&cluster.object(claim, put)).and_then(|name| cluster.last_known(&name));
+    let handle = volume.as_ref().map_or("", |volume| text(&volume["spec"]["csi"]["volumeHandle"]));
+    let storage =
+        versions.names().filter(|name| name.name == handle && name.resource.contains("volumes."));
+    storage.flat_map(|name| versions.generations(name)).any(|life| life.gone_by > Some(put.created))
 }
 
 /// The change that gives a volume the policy Retain.

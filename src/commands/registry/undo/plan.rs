@@ -181,6 +181,16 @@ impl<'c> UndoPlan<'c> {
             .collect()
     }
 
+    /// The claims that return bound to a volume whose storage driver has deleted it meanwhile.
+    pub fn unbacked(&self, cluster: &Cluster<'_>) -> Vec<&'c Name> {
+        let claims = self.steps.iter().filter(|step| step.name.resource == CLAIMS);
+        let is_unbacked = |step: &&UndoStep<'_>| {
+            step.candidate.edited.is_none()
+                && hazards::has_lost_storage(cluster, step.name, step.candidate.put)
+        };
+        claims.filter(is_unbacked).map(|step| step.name).collect()
+    }
+
     /// The existing objects beside the deleted ones that are no longer as they were at `revision`.
     pub fn changed_survivors(&self, cluster: &'c Cluster<'c>, revision: i64) -> Vec<&'c Name> {
         let versions = &cluster.past.versions;

@@ -82,8 +82,10 @@ pub fn summary(
             .push(format!("- Write {} straight to the store: {kinds}.", objects(plan.steps.len())));
     }
     lines.extend(plan.steps.iter().filter_map(|step| grant(cluster, step)));
+    let unbacked = plan.unbacked(cluster);
     let has_volume = |step: &UndoStep<'_>| {
         step.candidate.needs.iter().any(|(needed, _)| needed.resource == VOLUMES)
+            && !unbacked.contains(&step.name)
     };
     for (words, names) in [
         (
@@ -182,6 +184,10 @@ pub fn warnings(cluster: &Cluster<'_>, plan: &UndoPlan<'_>) -> Vec<String> {
         (
             "the files of these claims are gone with their volumes, so they get new, empty ones",
             plan.emptied(),
+        ),
+        (
+            "the storage driver's volumes of these claims were deleted too, so expect no files",
+            plan.unbacked(cluster),
         ),
         (
             "these released volumes get the policy Retain, because a rescued provisioner would delete their files",
