@@ -8,6 +8,7 @@ use bramble::pb::etcdserverpb::{
 };
 use prost::Message;
 
+use crate::e2e::health::{expect, expect_cleared};
 use crate::support::cluster::members::{Address, Cluster, name, until_slowly};
 use crate::support::grpc::{Stream, frame};
 use crate::support::http::get;
@@ -61,6 +62,18 @@ fn leaderless_member_serves_only_serializable_reads() {
     cluster.call_with_retry(other, &put("a", "3"));
     cluster.heal();
     assert_eq!(cluster.call_with_retry(isolated, &key("a")).kvs[0].value, "3");
+}
+
+#[test]
+fn system_member_with_a_wrong_clock_is_reported() {
+    let addresses = [false, true].map(|fake_clock| Address { fake_clock, ..Address::free() });
+    let cluster = Cluster::at(&addresses, under_test(), &[]);
+    if cluster.set_clock_offset(1, 2) {
+        expect(cluster.server(0), "clock-skew", "warning", "ahead of");
+        expect(cluster.server(1), "clock-skew", "warning", "behind");
+        cluster.set_clock_offset(1, 0);
+        expect_cleared(cluster.server(0), "clock-skew");
+    }
 }
 
 #[test]

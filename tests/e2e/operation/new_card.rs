@@ -63,6 +63,64 @@ fn system_restore_brings_back_the_latest_description() {
     site.assert_has_reached("bramble");
 }
 
+#[test]
+fn system_rewind_puts_back_the_keys_that_open_the_secrets() {
+    const KEYS: &str = "/etc/rancher/k3s/encryption.yaml";
+    let Some(site) = Start::Switched.boot() else { return };
+    // A key is 32 times one letter. All have the same name.
+    let configure = |letters: &str| {
+        let key = |letter: char| {
+            format!("{{name: a, secret: $(printf {} | base64)}}", letter.to_string().repeat(32))
+        };
+        let keys = Vec::from_iter(letters.chars().map(key)).join(", ");
+        site.ok(&format!(r#"echo "resources: [{{resources: [secrets], providers: [aescbc: {{keys: [{keys}]}}]}}]" >{KEYS}; cat {KEYS}"#))
+    };
+    // Returns the revision of a backup with a Secret under that key.
+    let save = |letter: u8| {
+        let [key, iv] = [32, 16].map(|bytes| format!("{letter:x}").repeat(bytes));
+        let revision = site.ok(&format!(
+            r#"printf k8s:enc:aescbc:v1:a:{} >secret; echo '{{"a":1}}' | openssl enc -aes-256-cbc -K {key} -iv {iv} >>secret
+            bramble put /registry/secrets/shop/login -w fields <secret | sed -n 's/^"Revision" : //p'; bramble backup >/dev/null"#,
+            char::from(letter).to_string().repeat(16)
+        ));
+        format!("bramble restore --at {}", revision.trim())
+    };
+    let old = configure("a");
+    site.ok(&format!("echo 'kube-apiserver-arg: encryption-provider-config={KEYS}' >{CONFIG}"));
+    site.ok("systemctl restart k3s; bramble backup /mnt/usb");
+    let before_rotation = save(b'a');
+    let both = configure("ba");
+    let with_lost_key = save(b'c');
+
+    site.ok(&format!("{before_rotation} --yes"));
+    assert_eq!(site.ok(&format!("cat {KEYS}")), both, "a file that opens the state stays");
+    let new = configure("b");
+    let warning = "does not open 1 value of this state, such as /registry/secrets/shop/login";
+    site.prints(&format!("{before_rotation} --no-files --dry-run"), &[warning]);
+    site.prints(&format!("{before_rotation} --yes"), &[&format!("Putting back: {KEYS}")]);
+    assert_eq!(site.ok(&format!("cat {KEYS} {KEYS}.before-restore-1")), old + &new);
+    site.run(&format!("{with_lost_key} --yes")).failure(1, warning);
+}
+
+#[test]
+fn system_rewind_to_a_time_that_the_clock_has_passed_twice_names_the_revisions() {
+    let Some(site) = Start::Switched.boot() else { return };
+    site.ok("bramble backup /mnt/usb; for key in a b; do bramble put $key 1; bramble backup; done");
+    // The second of the three backups gets a date that is too late.
+    let revisions = site.ok(
+        r#"systemctl stop bramble; cd /mnt/usb/bramble; set -- 180 60 150
+        for file in *.db.gz; do
+            mv $file $(echo $file | sed "s/[0-9]*T[0-9]*Z/$(date -ud "$1 minutes ago" +%Y%m%dT%H%M%SZ)/")
+            echo $file | sed 's/.*-rev//; s/[.].*//'; shift
+        done"#,
+    );
+    let output = site.run("bramble restore --at 2h --yes");
+    output.failure(1, "a clock has jumped");
+    let text = output.text();
+    let named = Vec::from_iter(text.lines().filter_map(|line| Some(line.split_once(" --at ")?.1)));
+    assert_eq!(named, Vec::from_iter(revisions.lines().step_by(2)), "{text}");
+}
+
 /// The second new card also needs the writes that the first has saved under its own name.
 #[test]
 fn system_encrypted_backups_resume_under_another_name_and_user() {
@@ -78,7 +136,7 @@ fn system_encrypted_backups_resume_under_another_name_and_user() {
         site.ok(&format!("rm -f {NODE_PASSWORD}; echo ETCD_NAME={name} >/etc/default/bramble"));
         site.ok("systemctl restart bramble");
         let before = site.footprint();
-        assert_eq!(site.run("bramble restore /mnt/usb --yes").code, Some(1), "it has no key");
+        site.refuses("bramble restore /mnt/usb --yes", 1, "--identity");
         site.prints(
             &format!("{RESTORE} --dry-run --no-files"),
             &["token is missing or does not fit", "settings of `k3s switch", "Backups will resume"],

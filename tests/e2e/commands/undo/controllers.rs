@@ -178,14 +178,15 @@ fn terminating_pod(store: &Store, owner: &str) -> Value {
 #[test]
 fn no_pod_is_expected_on_a_node_that_is_not_ready() {
     let daemons = |misscheduled| json!({"status": {"desiredNumberScheduled": 1, "numberMisscheduled": misscheduled}});
-    let ordered = json!({"spec": {"replicas": 2, "podManagementPolicy": "OrderedReady"}});
+    let ordered = |start| json!({"spec": {"replicas": 2, "podManagementPolicy": "OrderedReady", "ordinals": {"start": start}}});
     let job = json!({"spec": {"parallelism": 1, "podReplacementPolicy": "Failed"}});
     for (resource, object, ready, is_blocked) in [
         ("daemonsets", daemons(0), "Unknown", true),
         ("daemonsets", daemons(0), "True", false),
         ("daemonsets", daemons(1), "Unknown", false),
         ("statefulsets", json!({"spec": {"replicas": 1}}), "False", true),
-        ("statefulsets", ordered, "False", false),
+        ("statefulsets", ordered(0), "False", false),
+        ("statefulsets", ordered(1), "False", true),
         ("jobs", job, "Unknown", true),
         ("replicasets", json!({"spec": {"replicas": 1}}), "Unknown", false),
     ] {
@@ -247,7 +248,7 @@ fn replica_set_that_ends_during_the_question_is_left_to_its_deployment() {
     store.put(SET, set);
     store.terminate(WEB);
     store.terminate(SET);
-    let mut undo = store.ask("a\n");
+    let mut undo = store.ask("");
     store.delete(SET);
     undo.write("y\n");
     assert_says(&undo.finish().success(), &[SET, "Brought back 1 object."]);
@@ -329,7 +330,7 @@ fn terminal_that_accepts_no_output_does_not_keep_the_lease() {
     const START_OUTPUT: &str = "\x11";
     let store = Store::with_election();
     store.delete_shop();
-    let mut undo = store.ask("a\ny\n");
+    let mut undo = store.ask("y\n");
     let holder = || store.get(LEASE)["spec"]["holderIdentity"].take();
     until("the Lease to be taken", || {
         store.renew_lease();
@@ -357,5 +358,25 @@ fn absent_controller_manager_is_named_and_not_awaited() {
         assert_says(&output.text(), &["No controller manager runs"]);
         assert!(!output.stderr.contains("Waiting"), "{}", output.stderr);
         assert_eq!(store.get(LEASE)["spec"]["holderIdentity"], "pi1");
+    }
+}
+
+#[test]
+fn daemon_set_in_a_rollout_returns_with_its_revisions() {
+    const SET: &str = "daemonsets/shop/agent";
+    const REVISIONS: &str = "controllerrevisions/shop/agent-1 controllerrevisions/shop/agent-2";
+    for updated in [1, 2] {
+        let store = Store::start();
+        let status = json!({"desiredNumberScheduled": 2, "updatedNumberScheduled": updated});
+        store.put(SET, json!({"metadata": {"generation": 2}, "status": status}));
+        for path in REVISIONS.split(' ') {
+            store.put(path, owned_by(SET));
+        }
+        store.delete(&format!("{SET} {REVISIONS}"));
+        let before = store.pause();
+        let text = store.run(&format!("undo {SET} --yes")).text();
+        let expected = if updated == 1 { format!("{SET} {REVISIONS}") } else { SET.to_owned() };
+        assert_eq!(store.paths_since(before).join(" "), expected);
+        assert_eq!(text.contains("kubectl rollout undo"), updated == 1, "{text}");
     }
 }

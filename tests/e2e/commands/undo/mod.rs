@@ -2,6 +2,7 @@
 
 mod controllers;
 mod default_directory;
+mod gitops;
 mod mistakes;
 mod moments;
 mod safety;
@@ -127,16 +128,21 @@ impl Store {
             .collect()
     }
 
-    /// Starts `undo` on a terminal, picks the mistakes in `answers`, and waits for the question.
-    fn ask(&self, answers: &str) -> Running {
+    /// Starts the command `line` on a terminal, and types `answers`.
+    fn on_terminal(&self, line: &str, answers: &str) -> Running {
         let mut command = Command::new("script");
         command.args([
             "-qefc",
-            &format!("\"$BRAMBLE\" undo --command-timeout=1m --endpoints {}", self.server.url()),
+            &format!("\"$BRAMBLE\" {line} --command-timeout=1m --endpoints {}", self.server.url()),
             "/dev/null",
         ]);
         command.env("BRAMBLE", under_test()).env("SHELL", "/bin/sh");
-        let mut running = Running::start(command, answers);
+        Running::start(command, answers)
+    }
+
+    /// Starts `undo` on a terminal, picks any mistakes in `answers`, and waits for the question.
+    fn ask(&self, answers: &str) -> Running {
+        let mut running = self.on_terminal("undo", answers);
         assert!(
             running.wait_for(DEADLINE, |text| text.contains("Undo it?")),
             "{}",

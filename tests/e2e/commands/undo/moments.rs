@@ -137,3 +137,51 @@ fn server_has_the_past_from_before_a_power_cut() {
     store.run("undo configmap shop/gone --yes").success();
     assert_eq!(store.get("configmaps/shop/gone")["data"]["count"], "gone");
 }
+
+/// The clock is `ahead` for one renewal. Then `retired` is deleted on purpose, and the counter by
+/// mistake. Returns a time just before the mistake, and the revisions before the jump and at that
+/// time.
+fn delete_after_a_jump(store: &Store, ahead: i64) -> (String, i64, i64) {
+    store.put("configmaps/shop/retired", json!({}));
+    let before = store.pause();
+    store.seconds.set(store.seconds.get() + ahead);
+    store.pause();
+    store.seconds.set(store.seconds.get() - ahead);
+    store.delete("configmaps/shop/retired");
+    store.put(COUNTER, json!({"data": {"count": "n1"}}));
+    let wanted = store.pause();
+    let moment = store.now();
+    store.pause();
+    store.delete(COUNTER);
+    (moment, before, wanted)
+}
+
+#[test]
+fn wrong_dates_before_a_moment_are_passed_over() {
+    for ahead in [365 * 24 * 3600, 2 * 3600, -1800] {
+        let store = Store::start();
+        let (moment, ..) = delete_after_a_jump(&store, ahead);
+        let old = store.run(&format!("registry get cm shop/counter -o yaml --at {moment}"));
+        assert_says(&old.success(), &["count: n1"]);
+        store.undo(&format!("--since {moment}"), COUNTER);
+    }
+}
+
+#[test]
+fn moment_that_a_clock_has_passed_twice_is_a_question() {
+    let store = Store::start();
+    let (moment, before, wanted) = delete_after_a_jump(&store, 1800);
+    for command in
+        ["undo --yes --since", "undo --since", "registry deleted --since", "registry ls cm --at"]
+    {
+        store.run(&format!("{command} {moment}")).failure(1, &format!("name {before} or {wanted}"));
+    }
+    let get = format!("registry get cm shop/counter -o yaml --at {moment}");
+    assert_says(
+        &store.on_terminal(&get, "b\n").finish().success(),
+        &["a clock has jumped", "count: n1"],
+    );
+    let last = store.pause();
+    store.on_terminal(&format!("undo -n shop --since {moment}"), "b\ny\n").finish().success();
+    assert_eq!(store.paths_since(last), [COUNTER]);
+}

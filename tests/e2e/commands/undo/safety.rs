@@ -1,12 +1,14 @@
 //! The safety checks of `undo`: objects that it skips or modifies to protect the cluster.
 
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 
 use aes::cipher::array::Array;
 use aes::cipher::{BlockModeEncrypt, KeyIvInit};
 use base64::prelude::*;
 
 use super::*;
+use crate::e2e::backup::scheduled::request;
 
 /// Encrypts with the aescbc key `name`, whose bytes all equal `secret`.
 fn encrypted(path: &str, object: Value, name: &str, secret: u8) -> Vec<u8> {
@@ -17,6 +19,92 @@ fn encrypted(path: &str, object: Value, name: &str, secret: u8) -> Vec<u8> {
         cbc::Encryptor::<aes::Aes256>::new_from_slices(&[secret; 32], &[7; 16]).unwrap();
     encryptor.encrypt_blocks(Array::slice_as_chunks_mut(&mut bytes).0);
     [format!("k8s:enc:aescbc:v1:{name}:").as_bytes(), &[7; 16], &bytes].concat()
+}
+
+/// Writes a configuration with aescbc keys, as [`encrypted`] takes them.
+fn configure(file: &Path, keys: &[(&str, u8)]) {
+    let key = |(name, secret): &(&str, u8)| json!({"name": name, "secret": BASE64_STANDARD.encode([*secret; 32])});
+    let providers = json!([{"aescbc": {"keys": Vec::from_iter(keys.iter().map(key))}}]);
+    let resources = json!([{"resources": ["secrets"], "providers": providers}]);
+    std::fs::write(file, json!({"resources": resources}).to_string()).unwrap();
+}
+
+/// Starts a process that passes for the store's API server.
+fn start_api_server(store: &Store, configuration: &Path) -> Running {
+    let mut command = Command::new("sh");
+    command.arg0("kube-apiserver").args([
+        "-c",
+        "echo ready; read line",
+        &format!("--etcd-servers={}", store.server.url()),
+    ]);
+    command.arg("--encryption-provider-config").arg(configuration);
+    let mut api_server = Running::start(command, "");
+    assert!(api_server.wait_for(DEADLINE, |text| text.contains("ready")));
+    api_server
+}
+
+#[test]
+fn old_secret_is_opened_by_its_backup_and_written_with_the_present_key() {
+    const SECRET: &str = "secrets/shop/login";
+    // An owner may give the new key the name of the old one.
+    for new in ["new", "old"] {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("encryption.json");
+        let place = dir.path().join("backups");
+        std::fs::create_dir(&place).unwrap();
+        configure(&file, &[("old", 1)]);
+        let server = Server::builder()
+            .flag(format!("--backup-dir={}", place.display()))
+            .flag(format!("--backup-include={}", file.display()));
+        let store = Store::on(server.start());
+        store.put_bytes(SECRET, encrypted(SECRET, json!({"data": {"a": "Yg=="}}), "old", 1));
+        request(&store.server).unwrap();
+        let saved = store.pause();
+        store.delete(SECRET);
+        configure(&file, &[(new, 2)]);
+        request(&store.server).unwrap();
+        let _api_server = start_api_server(&store, &file);
+        let get = |flags: &str| store.run(&format!("registry get {SECRET} -o yaml {flags}"));
+        let backup = format!("--backup {}", place.display());
+
+        assert_says(&store.undo("-n shop", ""), &["no readable backup carries it"]);
+        get(&format!("{backup} --at {saved}")).failure(1, "encrypted by");
+        assert_says(&get(&format!("{backup} --at {saved} --show-secrets")).success(), &["a: Yg=="]);
+        store.undo(&format!("-n shop {backup}"), SECRET);
+        // Without the backups, only the present key is known.
+        assert_says(&get("--show-secrets").success(), &["a: Yg=="]);
+        assert_says(&store.undo(&format!("-n shop {backup}"), ""), &["Nothing is left"]);
+    }
+}
+
+#[test]
+fn claim_gets_no_promise_if_its_driver_has_deleted_the_volume() {
+    const CLAIM: &str = "persistentvolumeclaims/shop/data";
+    const STORAGE: &str = "longhorn.io/volumes/longhorn-system/pvc-1";
+    for is_deleted in [false, true] {
+        let store = Store::start();
+        store.put(CLAIM, json!({"spec": {"volumeName": "photos"}}));
+        store.put("persistentvolumes/photos", json!({"spec": {"csi": {"volumeHandle": "pvc-1"}}}));
+        store.put(STORAGE, json!({}));
+        if is_deleted {
+            store.delete(STORAGE);
+        }
+        store.delete(&format!("{CLAIM} persistentvolumes/photos"));
+        let output = store.run("undo pvc shop/data --yes");
+        let text = output.text();
+        assert_eq!(output.code, Some(is_deleted.into()), "{text}");
+        assert_eq!(text.contains("get their volumes back"), !is_deleted, "{text}");
+        assert_eq!(text.contains("expect no files"), is_deleted, "{text}");
+    }
+}
+
+#[test]
+fn export_names_what_it_omits() {
+    let store = Store::start();
+    store.put("configmaps/shop/state", owned_by("example.com/carts/shop/a"));
+    let output = store.run("registry export -n shop");
+    assert!(!output.success().contains("state"));
+    assert_says(&output.stderr, &["  configmaps/shop/state\n"]);
 }
 
 #[test]
@@ -43,25 +131,14 @@ fn secret_returns_only_if_the_api_server_can_decrypt_it() {
         &["not checked: secrets/shop/good", "left out secrets/shop/plain"],
     );
 
-    let keys =
-        [NEW, OLD].map(|name| json!({"name": name, "secret": BASE64_STANDARD.encode([1; 32])}));
     let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(
-        &file,
-        json!({"resources": [{"resources": ["secrets"], "providers": [{"aescbc": {"keys": keys}}]}]}).to_string(),
-    )
-    .unwrap();
-    let mut command = Command::new("sh");
-    command.arg0("kube-apiserver").args([
-        "-c",
-        "echo ready; read line",
-        &format!("--etcd-servers={}", store.server.url()),
-    ]);
-    command.arg("--encryption-provider-config").arg(file.path());
-    let mut api_server = Running::start(command, "");
-    assert!(api_server.wait_for(DEADLINE, |text| text.contains("ready")));
+    configure(file.path(), &[(NEW, 1), (OLD, 1)]);
+    let _api_server = start_api_server(&store, file.path());
     assert_says(
-        &store.undo("-n shop", "namespaces/shop secrets/shop/good"),
+        &store.undo(
+            "-n shop",
+            "namespaces/shop secrets/shop/good secrets/shop/plain secrets/shop/rotating",
+        ),
         &["the key aescbc:v1:older has been retired"],
     );
     assert_says(
@@ -214,7 +291,7 @@ fn changes_and_a_compaction_during_the_question_are_respected() {
     store.put("secrets/shop/a", json!({}));
     store.put("secrets/shop/b", json!({}));
     store.delete("secrets/shop/a secrets/shop/b");
-    let mut undo = store.ask("a\n");
+    let mut undo = store.ask("");
     store.put("secrets/shop/a", json!({"metadata": {"uid": "new"}}));
     let revision = store.pause();
     store.server.client().call(&compact(revision));
@@ -239,7 +316,7 @@ fn concurrent_undos_write_each_object_once() {
     }
     let revision =
         client.call(&delete_range("/registry/configmaps/", "/registry/configmaps0")).revision();
-    let mut undos = [store.ask("a\n"), store.ask("a\n")];
+    let mut undos = [store.ask(""), store.ask("")];
     undos.iter_mut().for_each(|undo| undo.write("y\n"));
     let codes = undos.map(|undo| undo.finish().code);
     assert!(codes.contains(&Some(0)));
@@ -283,7 +360,7 @@ fn released_volume_withholds_workloads_and_webhooks_until_it_is_given_up() {
         ],
     );
     assert_says(
-        &store.ask("a\ny\ny\n").finish().success(),
+        &store.ask("y\ny\n").finish().success(),
         &["Give up these files?", "Brought back 2 objects"],
     );
 }

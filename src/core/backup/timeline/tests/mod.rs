@@ -6,7 +6,7 @@ mod names;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::choice::choose;
-use super::{Answer, At, Requester, Selection};
+use super::{Answer, At, Requester, Selection, locate};
 use crate::backup::changes::{Chain, Piece};
 use crate::backup::ledger::{Ledger, Mark, Written};
 use crate::backup::lineage::{Fingerprint, Origin};
@@ -38,6 +38,7 @@ struct Card {
 }
 
 /// The truth about a saved state.
+#[derive(Debug)]
 struct Saved {
     chain: String,
     revision: i64,
@@ -329,6 +330,25 @@ impl World {
         (answers[0].0.iter().map(find).collect(), answers[0].1)
     }
 
+    /// The state for a time, if any. One store has run at a time, so a question can add only the
+    /// revisions that a wrong clock has dated.
+    fn ask_for_time(&self, secs: u64) -> Vec<&Saved> {
+        let (mut states, is_question) = self.ask(Some(At::Time(time(secs))));
+        let is_misdated = |state: &Saved| {
+            let mut same = self.saved.iter().filter(|saved| saved.revision == state.revision);
+            same.any(|saved| !saved.is_clock_right)
+        };
+        if is_question {
+            assert!(states.split_off(1).into_iter().all(is_misdated));
+            // A question names a revision, which a later full backup may have too.
+            let wanted = (states[0].line, states[0].revision);
+            states[0] =
+                self.saved.iter().find(|saved| (saved.line, saved.revision) == wanted).unwrap();
+            states.retain(|state| state.time <= secs || !is_misdated(state));
+        }
+        states
+    }
+
     fn is_kept(&self, saved: &Saved) -> bool {
         self.chains.iter().any(|chain| chain.full.name == saved.chain)
     }
@@ -346,15 +366,16 @@ impl World {
     }
 
     fn check_moment(&self, moment: &Saved) {
-        let (states, is_question) = self.ask(Some(At::Time(time(moment.time + 3))));
+        let states = self.ask_for_time(moment.time + 3);
         let nearest = self.saved.iter().rfind(|saved| {
             saved.line == moment.line
                 && saved.time <= moment.time
                 && saved.is_clock_right
                 && self.is_kept(saved)
         });
-        assert!(!is_question, "one store ran at a time");
-        assert!(states.iter().all(|state| state.time <= moment.time), "a later write is included");
+        for state in &states {
+            assert!(state.time <= moment.time, "a later write is included: {state:?} {moment:?}");
+        }
         // If the next store began under a wrong clock and those backups have expired, it may have
         // been running by then.
         let is_last =
@@ -400,6 +421,54 @@ fn every_reader_gets_the_models_answer_and_the_span_is_kept() {
             world.check_span();
             world.check_moment(&world.saved[world.random.below(world.saved.len() as u64) as usize]);
         }
+    }
+}
+
+#[test]
+fn time_is_found_among_dates_that_jump_either_way() {
+    const YEAR: i64 = 365 * 24 * 3600;
+    // The dates are in seconds from the wanted time, which was two hours ago. The result has the
+    // indexes of the last state before it, and of its rivals.
+    for (case, dates, last, rivals) in [
+        ("a steady clock", &[-20, -10, 5, 15][..], Some(1), &[][..]),
+        ("a late start", &[5, 15], None, &[]),
+        ("a date in the future", &[-40, YEAR, -20, -5, 5], Some(3), &[]),
+        ("a server that is ahead", &[-20, 9000, -10, 9010, 1, 9020], Some(2), &[]),
+        ("a jump ahead that time has overtaken", &[-900, -500, -800, -600, -20, 5], Some(4), &[]),
+        ("a jump across the time", &[-40, 3600, -20, -5, 5], Some(0), &[3]),
+        ("the same without writes since", &[-4000, 3600, -3000], Some(0), &[2]),
+        ("the same between rare backups", &[-4000, 3600, -3000, 7000], Some(0), &[2]),
+        ("a wrong first date", &[3600, -20, 5], None, &[1]),
+        ("three passes", &[-5, 600, -9, 5, 700, -2, 8], Some(0), &[2, 5]),
+        ("a boot in 1970", &[-10, 5, -(START as i64), 600], Some(0), &[]),
+        ("a boot with an old time", &[-10, 5, -3000, -2990, 600], Some(0), &[]),
+        ("the same after an outage", &[-900, -3000, 600], Some(0), &[]),
+        ("a boot at about the time", &[-10, 500, -30, -3000, 600], Some(0), &[2]),
+        ("clocks that nearly agree", &[-9, 2, -4, 6, -1, 9], Some(0), &[]),
+    ] {
+        let date = |offset: &i64| time(START.checked_add_signed(*offset).unwrap());
+        let dates = dates.iter().enumerate().map(|(index, offset)| (Some(index), date(offset)));
+        let located = locate(dates, time(START), time(START + 2 * HOUR));
+        assert_eq!((located.last, &located.rivals[..]), (last, rivals), "{case}");
+    }
+}
+
+#[test]
+fn time_that_a_clock_has_passed_twice_is_a_question_among_revisions() {
+    let mut world = World::new(1);
+    world.work(60);
+    let before = world.card.revision;
+    world.wrong_date = Some(world.now + HOUR);
+    world.work(60);
+    world.wrong_date = None;
+    world.work(60);
+    let wanted = world.card.revision;
+    let at = Some(At::Time(time(world.now + 5)));
+    for (secs, expected) in [(60, vec![wanted]), (2 * HOUR, vec![before, wanted])] {
+        world.work(secs);
+        let (states, is_question) = world.ask(at);
+        assert_eq!(Vec::from_iter(states.iter().map(|state| state.revision)), expected);
+        assert_eq!(is_question, expected.len() > 1);
     }
 }
 

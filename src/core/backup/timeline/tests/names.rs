@@ -122,8 +122,8 @@ fn renames_restores_and_conversions_continue_one_timeline() {
             world.check_newest();
             world.check_ancestry();
             let moment = &world.saved[world.random.below(world.saved.len() as u64) as usize];
-            let (states, is_question) = world.ask(Some(At::Time(time(moment.time + 3))));
-            assert!(!is_question && states.iter().all(|state| state.revision <= moment.revision));
+            let states = world.ask_for_time(moment.time + 3);
+            assert!(states.iter().all(|state| state.revision <= moment.revision));
             // The next store may have begun at any time after this one's last state, if its clock
             // was wrong.
             let is_last = world
