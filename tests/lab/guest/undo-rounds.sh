@@ -1,16 +1,25 @@
 #!/bin/bash
 # Makes mistakes under real controllers, undoes them, restarts the controller manager, and compares the objects with those from before.
 # Usage: undo-rounds.sh random|kills RESTART_COMMAND. SEED selects the random mistakes and delays, and N is their number.
-# It needs kubectl and bramble in the PATH, and stands in for the kubelet of the node pi, a provisioner and a GitOps controller.
+# It needs kubectl and bramble in the PATH, and stands in for the kubelet of the node pi, a provisioner and two GitOps controllers.
+# If KEYS names an encryption configuration that the API server reloads, some rounds rotate its key before the undo. The store in
+# DATA_DIR must then carry that file in its backups, which go to BACKUPS.
 # The node pi2 is off. A volume's UID stands for its files.
 set -euo pipefail
 
 MISTAKES=('namespace shop' 'namespace shop storage' 'database db' 'crd databases.example.com' 'namespace wiki monitoring'
-    'pvc --all' 'deployments,daemonsets,secrets --all' 'deployment web --cascade=foreground' 'daemonset exporter -n monitoring')
+    'pvc --all' 'deployments,daemonsets,secrets --all' 'deployment web --cascade=foreground' 'daemonset exporter -n monitoring'
+    'application blog -n argocd')
+# The seconds by which another API server's clock is off for a moment.
+JUMPS=(31536000 3600 45 -3600)
 CLAIM='accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}'
 # The objects that the GitOps controller creates when they are missing.
 MANAGED=('{apiVersion: v1, kind: Secret, metadata: {name: editor, namespace: wiki}}'
     "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: pages, namespace: wiki}, spec: {storageClassName: pages, $CLAIM}}")
+# The objects of the Argo CD Application argocd/blog.
+TRACKED_BY='namespace: blog, annotations: {argocd.argoproj.io/tracking-id: "blog:/Kind:blog/name"}'
+TRACKED=("{apiVersion: v1, kind: Secret, metadata: {name: author, $TRACKED_BY}}"
+    "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: posts, $TRACKED_BY}, spec: {storageClassName: posts, $CLAIM}}")
 restart_command=$2
 output=$(mktemp)
 
@@ -47,13 +56,19 @@ volume() {
         nfs: {server: nas, path: /$1}}}"
 }
 
+# definition KIND GROUP
+definition() {
+    echo "{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: ${1,}s.$2},
+        spec: {group: $2, scope: Namespaced, names: {kind: $1, plural: ${1,}s},
+        versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]}}"
+}
+
 install_application() {
     local owned
-    create '{apiVersion: v1, kind: Namespace, metadata: {name: '{shop,storage,wiki,monitoring}'}}' \
-        '{apiVersion: v1, kind: Node, metadata: {name: '{pi,pi2}'}}' \
-        '{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: databases.example.com},
-          spec: {group: example.com, scope: Namespaced, names: {kind: Database, plural: databases},
-          versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]}}'
+    create '{apiVersion: v1, kind: Namespace, metadata: {name: '{shop,storage,wiki,monitoring,argocd,blog}'}}' \
+        '{apiVersion: v1, kind: Node, metadata: {name: '{pi,pi2}'}}' "$(volume posts Retain)" \
+        "$(definition Database example.com)" "$(definition Application argoproj.io)"
+    await create '{apiVersion: argoproj.io/v1, kind: Application, metadata: {name: blog, namespace: argocd, finalizers: [example.com/prune]}}'
     await create '{apiVersion: example.com/v1, kind: Database, metadata: {name: db, namespace: shop}}'
     owned="namespace: shop, ownerReferences: [{apiVersion: example.com/v1, kind: Database, name: db, controller: true,
         uid: $(kubectl -n shop get database db -o 'jsonpath={.metadata.uid}')}]"
@@ -85,6 +100,18 @@ interrupt_rollouts() {
 imitate_gitops() {
     while sleep 3; do
         create "${MANAGED[@]}" || true
+    done
+}
+
+imitate_argo() {
+    while sleep 2; do
+        case $(fields applications .metadata.{name,deletionTimestamp}) in
+        blog,) create "${TRACKED[@]}" ;;
+        blog,*)
+            kubectl -n blog delete --ignore-not-found secret/author pvc/posts --wait=false &&
+                kubectl -n argocd patch application blog --type=merge -p '{"metadata": {"finalizers": null}}'
+            ;;
+        esac || true
     done
 }
 
@@ -124,7 +151,7 @@ fields() {
 }
 
 objects() {
-    fields namespaces,crd,databases,deployments,daemonsets,statefulsets,secrets,pvc,pv .kind .metadata.{name,uid,deletionTimestamp} \
+    fields namespaces,crd,databases,applications,deployments,daemonsets,statefulsets,secrets,pvc,pv .kind .metadata.{name,uid,deletionTimestamp} \
         '.metadata.ownerReferences[*].uid' .spec.{finalizers,volumeName}
 }
 
@@ -136,7 +163,7 @@ has_pods() {
 }
 
 is_bound() {
-    [ "$(fields pv,pvc .status.phase | grep -c Bound)" = 6 ]
+    [ "$(fields pv,pvc .status.phase | grep -c Bound)" = 8 ]
 }
 
 is_absent() {
@@ -156,12 +183,81 @@ restart_controllers() {
     await is_bound
 }
 
-# make_mistake ARGUMENTS DELAY
+revision() {
+    bramble get x -w fields | sed -n 's/^"Revision" : //p'
+}
+
+# renew_lease SECONDS: as an API server whose clock is so far ahead.
+renew_lease() {
+    kubectl apply --validate=false -f - >/dev/null <<<"---
+{apiVersion: coordination.k8s.io/v1, kind: Lease, metadata: {name: apiserver-other, namespace: kube-system},
+  spec: {renewTime: '$(date -u -d "$1 seconds" +%FT%T.%6NZ)'}}"
+}
+
+# Makes a wrong date, and then a deletion that is meant. The undo gets a time just after that.
+jump_clock() {
+    echo "a clock jumps by $1 s"
+    create '{apiVersion: v1, kind: ConfigMap, metadata: {name: retired}}'
+    renew_lease 0
+    renew_lease "$1"
+    kubectl delete configmap retired >/dev/null
+    renew_lease 0
+    sleep 1
+    since=$(date -u +%FT%T.%6NZ)
+}
+
+# Once a wrong date is past, the undo must refuse the time, and name a revision that precedes the mistake.
+settle_moment() {
+    local chosen
+    if ! "${undo[@]}" --dry-run &>"$output" && grep 'clock has jumped' "$output"; then
+        chosen=$(sed -n 's/.* or \([0-9]*\)\. .*/\1/p' "$output")
+        ((chosen <= intact)) || fail "the last revision to choose from should precede the mistake"
+        undo[-1]=$chosen
+    fi
+}
+
+# write_keys NAME...
+write_keys() {
+    local name keys=()
+    for name; do
+        keys+=("$(printf '{"name": "%s", "secret": "%s"}' "$name" "$(printf '%32s' "$name" | base64)")")
+    done
+    echo '{"apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration", "resources": [{"resources": ["secrets"],
+        "providers": [{"aescbc": {"keys": ['"$(IFS=,; echo "${keys[*]}")"']}}]}]}' >"$KEYS.new"
+    mv "$KEYS.new" "$KEYS"
+}
+
+# Whether every Secret has the key $key.
+is_rotated() {
+    [ "$(bramble get /registry/secrets/ --prefix --print-value-only | grep -ao 'k8s:enc:aescbc:v1:[^:]*:' | sort -u)" = "k8s:enc:aescbc:v1:$key:" ]
+}
+
+rewrite_secrets() {
+    kubectl annotate secrets --all -A --overwrite "rewritten=$SECONDS" && is_rotated
+}
+
+# Leaves only a backup with the key of the deleted Secrets.
+rotate_key() {
+    local old=$key
+    key=key$SECONDS
+    echo "rotating to $key"
+    touch "$DATA_DIR/member/backup-request"
+    await test ! -e "$DATA_DIR/member/backup-request"
+    await test -s "$DATA_DIR/member/backup-result"
+    write_keys "$key" "$old"
+    pause=3 await rewrite_secrets
+    write_keys "$key"
+}
+
+# make_mistake ARGUMENTS DELAY [JUMP]
 make_mistake() {
+    local since=
     echo "=== at $SECONDS s: kubectl delete $1, and undo after $2 s"
     kubectl patch pv files -p '{"spec": {"persistentVolumeReclaimPolicy": "Delete"}}' >/dev/null
     before=$(objects)
-    undo=(bramble undo --yes --since "$(bramble get x -w fields | sed -n 's/^"Revision" : //p')")
+    [ -z "${3:-}" ] || jump_clock "$3"
+    intact=$(revision)
+    undo=(bramble undo --yes ${BACKUPS:+--backup "$BACKUPS"} --since "${since:-$intact}")
     # shellcheck disable=SC2086 # a list of words
     kubectl -n shop delete --wait=false $1 &>/dev/null
     sleep "$2"
@@ -189,13 +285,19 @@ undo_and_compare() {
 }
 
 random() {
-    local mistake round
+    local mistake round key=first
     echo "replay with SEED=${SEED:=1}"
     RANDOM=$SEED
     for ((round = 0; round < ${N:-3}; round++)); do
         mistake=${MISTAKES[RANDOM % ${#MISTAKES[@]}]}
-        make_mistake "$mistake" $((RANDOM % 61))
+        make_mistake "$mistake" $((RANDOM % 61)) "${JUMPS[RANDOM % ${#JUMPS[@]}]}"
+        if [[ -n ${KEYS:-} && $mistake =~ ^namespace|secrets|application ]] && ((RANDOM % 2)); then
+            rotate_key
+        fi
+        settle_moment
         undo_and_compare "$mistake"
+        is_absent configmap retired || fail "the deletion before the moment should stay"
+        [ -z "${KEYS:-}" ] || is_rotated || fail "every Secret should have the present key"
     done
 }
 
@@ -234,6 +336,7 @@ install_application
 report_readiness
 send_heartbeats &>/dev/null &
 imitate_gitops &>/dev/null &
+imitate_argo &>/dev/null &
 # A new garbage collector discovers the definition at once.
 restart_controllers
 await has_pods

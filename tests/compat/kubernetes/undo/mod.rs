@@ -6,6 +6,7 @@ mod rounds;
 mod terminating;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::AtomicBool;
 use std::thread::sleep;
@@ -38,14 +39,21 @@ struct Cluster {
     dir: TempDir,
 }
 
-/// Writes a configuration with one key for each provider, and returns its flag.
-fn encryption_flag(dir: &TempDir, providers: &[&str]) -> String {
-    let keys = json!({"keys": [{"name": "key-2027-01-15T08:00:00Z", "secret": BASE64_STANDARD.encode([1; 32])}]});
-    let providers = Vec::from_iter(providers.iter().map(|provider| json!({*provider: keys})));
+/// Writes a configuration in which each provider has `key`.
+fn write_keys(path: &Path, providers: &[&str], key: &Value) {
+    let providers =
+        Vec::from_iter(providers.iter().map(|provider| json!({*provider: {"keys": [key]}})));
     let resources = json!([{"resources": ["secrets"], "providers": providers}]);
     let file = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration", "resources": resources});
+    std::fs::write(path, file.to_string()).unwrap();
+}
+
+/// Writes a configuration with one key for each provider, and returns its flag.
+fn encryption_flag(dir: &TempDir, providers: &[&str]) -> String {
+    let key =
+        json!({"name": "key-2027-01-15T08:00:00Z", "secret": BASE64_STANDARD.encode([1; 32])});
     let path = dir.path().join("encryption.json");
-    std::fs::write(&path, file.to_string()).unwrap();
+    write_keys(&path, providers, &key);
     format!("--encryption-provider-config={}", path.display())
 }
 
@@ -359,4 +367,22 @@ fn retired_and_reused_things_are_left_out_and_the_advice_works() {
     restart(&mut cluster, "aesgcm");
     cluster.bramble("undo -n default --yes");
     assert_eq!(cluster.kubectl("get secret a -o jsonpath={.data.a}"), "Yg==");
+}
+
+#[test]
+#[ignore = "needs the Kubernetes binaries: make soak SUITE=kube"]
+fn api_server_reads_a_secret_that_undo_has_encrypted_with_each_provider() {
+    let mut cluster = Cluster::start(false, "aescbc");
+    cluster.kubectl("create secret generic a --from-literal=a=b");
+    for providers in [["secretbox", "aescbc"], ["aesgcm", "secretbox"], ["aescbc", "aesgcm"]] {
+        cluster.kubectl("delete secret a");
+        cluster.plane.stop_components();
+        let flag = encryption_flag(&cluster.dir, &providers);
+        cluster.plane.start_apiserver(&(&cluster.server).into(), &[&flag]);
+        cluster.bramble("undo secret a --yes");
+        let stored =
+            cluster.server.client().call(&key("/registry/secrets/default/a")).kvs.remove(0);
+        assert!(stored.value.starts_with(format!("k8s:enc:{}:", providers[0]).as_bytes()));
+        assert_eq!(cluster.kubectl("get secret a -o jsonpath={.data.a}"), "Yg==");
+    }
 }

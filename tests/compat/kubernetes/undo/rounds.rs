@@ -9,7 +9,25 @@ use crate::support::{oracle, under_test};
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/lab/guest/undo-rounds.sh");
 
 fn run(mode: &str, election_flags: &[&str]) {
-    let cluster = Cluster::start(false, "aescbc");
+    let dir = TempDir::new().unwrap();
+    let keys = dir.path().join("encryption.json");
+    let backups = dir.path().join("backups");
+    std::fs::create_dir(&backups).unwrap();
+    // The script derives each key from its name.
+    let first =
+        json!({"name": "first", "secret": BASE64_STANDARD.encode(format!("{:>32}", "first"))});
+    write_keys(&keys, &["aescbc"], &first);
+    let server = Server::builder()
+        .packaged()
+        .flag(format!("--backup-dir={}", backups.display()))
+        .flag(format!("--backup-include={}", keys.display()))
+        .start();
+    let flags = [
+        &format!("--encryption-provider-config={}", keys.display()),
+        "--encryption-provider-config-automatic-reload",
+    ];
+    let plane = ControlPlane::start_apiserver_only(&(&server).into(), &flags);
+    let cluster = Cluster { plane, server, dir };
     let manager = cluster.plane.supervise_controller_manager(election_flags);
     let home = TempDir::new().unwrap();
     symlink(under_test(), home.path().join("bramble")).unwrap();
@@ -22,6 +40,7 @@ fn run(mode: &str, election_flags: &[&str]) {
     command
         .env("KUBECONFIG", cluster.plane.kubectl().config())
         .env("ETCDCTL_ENDPOINTS", cluster.server.url());
+    command.env("KEYS", keys).env("BACKUPS", backups).env("DATA_DIR", cluster.server.data_dir());
     assert!(command.status().unwrap().success());
 }
 
