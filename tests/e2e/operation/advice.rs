@@ -39,7 +39,7 @@ fn system_way_back_to_one_board_and_to_sqlite_leaves_no_false_advice() {
         "bramble k3s switch --low-wear --yes; bramble k3s switch --low-wear --yes",
         &["elections stay on"],
     );
-    site.ok("bramble k3s leave --yes");
+    site.ok("bramble del /registry/masterleases/10.79.0.2; bramble k3s leave --yes");
     let status = site.run("bramble status").text();
     assert!(status.contains("Nothing is wrong") && !status.contains("critical"), "{status}");
 }
