@@ -1,7 +1,9 @@
 //! The command table, and dispatch from a command line to a command.
 
 use std::io::{self, Write as _};
+use std::time::Duration;
 
+use bramble_core::backup::DIRECTORY_TIMEOUT;
 use bramble_core::config::value::Form;
 use bramble_core::config::{ETCD_VERSION, lossless};
 
@@ -496,6 +498,8 @@ pub fn first_word(args: &[String]) -> Option<&str> {
 /// Runs the command in `args` and returns its exit code. `name` is the program name: it appears in
 /// help, and `etcdutl` selects that tool's commands.
 pub fn run(name: &str, args: &[String], env: &[(String, String)]) -> u8 {
+    // A NAS may first have to spin its disks up.
+    _ = DIRECTORY_TIMEOUT.set(Duration::from_secs(30));
     // etcdutl reads no environment variables.
     let (root, env) = if name == "etcdutl" { (&ETCDUTL, &[][..]) } else { (&ROOT, env) };
     let mut line = initial_line(root, args);

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::io::{self, Read, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::directory;
@@ -64,8 +64,9 @@ impl Destination {
     /// The [`SUBDIRECTORY`] if that has backups, and otherwise this destination.
     pub fn or_nested(self) -> Result<Destination, Fault> {
         let nested = self.join(SUBDIRECTORY);
-        let exists = self.local_path(SUBDIRECTORY).is_some_and(|dir| dir.is_dir());
-        Ok(if exists && !nested.backups()?.is_empty() { nested } else { self })
+        let Destination::Directory(dir) = &nested else { return Ok(self) };
+        directory::check_responds(dir)?;
+        Ok(if dir.is_dir() && !nested.backups()?.is_empty() { nested } else { self })
     }
 
     /// The subdirectory called `name`.
@@ -83,9 +84,13 @@ impl Destination {
         select: impl Fn(&str, u64) -> Option<T>,
     ) -> Result<Vec<T>, Fault> {
         match self {
-            Destination::Directory(dir) if dir.is_file() => Ok(Vec::new()),
-            Destination::Directory(dir) => directory::list(dir, select)
-                .or_else(|fault| directory::size(dir)?.map_or(Ok(Vec::new()), |_| Err(fault))),
+            Destination::Directory(dir) => directory::list(dir, select).or_else(|fault| {
+                match directory::access(dir, Path::metadata) {
+                    Ok(entry) if entry.is_file() => Ok(Vec::new()),
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+                    _ => Err(fault),
+                }
+            }),
             Destination::Bucket(bucket) => bucket.list(select),
         }
     }
@@ -115,7 +120,9 @@ impl Destination {
     /// Whether this is a bucket, a share or a FUSE mount, as opposed to a disk of this machine.
     pub fn leaves_board(&self) -> bool {
         match self {
-            Destination::Directory(dir) => host::is_remote(dir),
+            Destination::Directory(dir) => {
+                directory::access(dir, |dir| Ok(host::is_remote(dir))).unwrap_or(true)
+            }
             Destination::Bucket(_) => true,
         }
     }

@@ -1,10 +1,12 @@
 //! A directory as the destination of backups.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::names::{BackupFile, probe_name};
+use super::watchdog::bounded;
 use crate::error::Fault;
 use crate::go::format_bytes;
 use crate::host::{Disk, OsDisk, free_bytes, retry_as_owner};
@@ -17,6 +19,31 @@ const RESERVED_BYTES: u64 = 64 << 20;
 /// less, the kubelet evicts pods.
 const MAX_DEFAULT_RESERVED_BYTES: u64 = 4 << 30;
 
+/// Runs a [`bounded`] `operation` on `path`, as its owner if root is denied.
+pub fn access<T: Send + 'static>(
+    path: &Path,
+    operation: fn(&Path) -> io::Result<T>,
+) -> io::Result<T> {
+    let path = path.to_owned();
+    bounded(move || retry_as_owner(&path, || operation(&path)))
+}
+
+/// Fails if the file system of `path` does not respond in time, whether or not `path` exists.
+/// Unlike stat(2), statfs(2) is never answered from a share's cache, and triggers an automount.
+pub fn check_responds(path: &Path) -> Result<(), Fault> {
+    match access(path, free_bytes) {
+        Err(error) if error.kind() == io::ErrorKind::TimedOut => {
+            Err(Fault::io("reach", path, &error))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Whether `path` is known not to exist.
+pub fn is_missing(path: &Path) -> bool {
+    matches!(access(path, Path::try_exists), Ok(false))
+}
+
 /// Returns what `select` makes of the name and size of each file.
 pub fn list<T>(dir: &Path, select: impl Fn(&str, u64) -> Option<T>) -> Result<Vec<T>, Fault> {
     let mut selected = Vec::new();
@@ -28,8 +55,8 @@ pub fn list<T>(dir: &Path, select: impl Fn(&str, u64) -> Option<T>) -> Result<Ve
 }
 
 /// The size of a file or directory, or `None` if it does not exist.
-pub fn size(path: &Path) -> Result<Option<u64>, Fault> {
-    match retry_as_owner(path, || fs::metadata(path)) {
+fn size(path: &Path) -> Result<Option<u64>, Fault> {
+    match access(path, Path::metadata) {
         Ok(metadata) => Ok(Some(metadata.len())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(Fault::io("inspect", path, &error)),
@@ -61,7 +88,7 @@ pub fn remove_partial_files(dir: &Path, member: &str) -> Result<(), Fault> {
 fn names(dir: &Path) -> Result<Vec<String>, Fault> {
     // The directory is never created: under a missing mount, backups would land on the disk that
     // they should protect.
-    retry_as_owner(dir, || OsDisk.list(dir)).map_err(|error| match error.kind() {
+    access(dir, |dir| OsDisk.list(dir)).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => Fault::new(format!(
             "{} does not exist: mount its disk, or correct the path",
             dir.display()
@@ -72,11 +99,23 @@ fn names(dir: &Path) -> Result<Vec<String>, Fault> {
 
 /// Opens a file so that reads come from the medium instead of the page cache, where the file system
 /// allows it.
-pub fn open(path: &Path) -> Result<File, Fault> {
-    let file = retry_as_owner(path, || File::open(path))
-        .map_err(|error| Fault::io("open", path, &error))?;
+pub fn open(path: &Path) -> Result<impl Read + use<>, Fault> {
+    let file =
+        access(path, |path| File::open(path)).map_err(|error| Fault::io("open", path, &error))?;
     let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
-    Ok(file)
+    Ok(BoundedFile(Arc::new(file)))
+}
+
+/// A file whose reads are [`bounded`].
+struct BoundedFile(Arc<File>);
+
+impl Read for BoundedFile {
+    fn read(&mut self, mut buffer: &mut [u8]) -> io::Result<usize> {
+        let mut file = self.0.clone();
+        let mut bytes = vec![0; buffer.len()];
+        let (count, bytes) = bounded(move || Ok((file.read(&mut bytes)?, bytes)))?;
+        buffer.write(&bytes[..count])
+    }
 }
 
 pub fn remove(path: &Path) -> Result<(), Fault> {

@@ -80,6 +80,7 @@ pub use changes::{Chain, Replayed, Stop, log_name, requests_per_month};
 pub use checksum::Verifier;
 pub use defects::{Defect, find as find_defects};
 pub use destination::{Destination, SUBDIRECTORY};
+pub use directory::{access as access_path, check_responds, is_missing};
 pub(crate) use empty_start::check_empty_start;
 pub use encoder::{Compression, Encoding};
 pub use encryption::{Identities, Recipient, SecretKey, check_recipients};
@@ -114,6 +115,7 @@ pub use timeline::{
 };
 pub use unpack::scratch_file;
 pub(crate) use unpack::{SQLITE_MAGIC, is_checkpoint};
+pub use watchdog::DIRECTORY_TIMEOUT;
 
 /// Receives progress reports: the name of the current step, the bytes done, and an upper bound on
 /// the step's total.

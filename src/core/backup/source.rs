@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use super::Progress;
 use super::destination::Destination;
+use super::directory::check_responds;
 use super::input::{Backup, OpenError, ReadOptions};
 use super::names::{BackupFile, describe_state};
 use super::target::STANDARD_STREAM;
@@ -55,6 +56,7 @@ impl Source {
         if path == Path::new(STANDARD_STREAM) || path.as_os_str().is_empty() {
             return Ok(Source::Stream(path.to_owned()));
         }
+        check_responds(path)?;
         if DataDir::at(path).member.is_dir() || DataDir::of_member(path).snap.is_dir() {
             return Ok(Source::Store(path.to_owned()));
         }

@@ -1,9 +1,28 @@
 //! Detects a backup directory that has stopped responding. A blocked system call can be neither
 //! cancelled nor given a timeout.
+//!
+//! The server reports a hang and waits it out, under a [`Watchdog`]. A command abandons the
+//! [`bounded`] operation, which keeps its thread until the process ends.
 
 use std::io::{self, Read};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, mpsc};
 use std::time::{Duration, Instant};
+
+/// How long a command waits for one operation on a directory. It is unset in the server.
+pub static DIRECTORY_TIMEOUT: OnceLock<Duration> = OnceLock::new();
+
+/// Runs `operation`, and fails with `TimedOut` if it outlasts the [`DIRECTORY_TIMEOUT`].
+pub fn bounded<T: Send + 'static>(
+    operation: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let Some(&timeout) = DIRECTORY_TIMEOUT.get() else { return operation() };
+    let (sender, result) = mpsc::channel();
+    smol::unblock(move || _ = sender.send(operation())).detach();
+    result.recv_timeout(timeout).unwrap_or_else(|_| {
+        let cause = format!("it has not responded for {timeout:?}: check its mount");
+        Err(io::Error::new(io::ErrorKind::TimedOut, cause))
+    })
+}
 
 /// Shared by the thread that uses the destination and the thread that watches it.
 #[derive(Clone)]

@@ -14,7 +14,7 @@ mod remaining;
 mod volumes;
 mod watcher;
 
-use bramble_core::backup::{Destination, Recipient, check_recipients};
+use bramble_core::backup::{Destination, Recipient, check_recipients, check_responds};
 use bramble_core::config::lossless;
 use bramble_core::escape::shell_argument;
 
@@ -98,6 +98,7 @@ impl BackupArgs {
             return Err(misuse("backup takes one DIR or URL"));
         }
         if let Some(text) = self.destination.first() {
+            check_responds(&lossless::path(text))?;
             plan::check_destination(text, lossless::path(text).is_dir()).map_err(misuse)?;
         }
         if self.off && self.has_new_settings() {

@@ -7,6 +7,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::process::Command;
 
+use bramble_core::backup::check_responds;
 use bramble_core::escape::shell_word;
 use bramble_core::host::Owner;
 
@@ -51,6 +52,7 @@ pub fn ensure_user(preferred_id: Option<u32>) -> Result<Owner> {
 
 /// Fails unless the service's user can enter `dir` and the directories above it.
 pub fn check_can_enter(dir: &Path) -> Result<()> {
+    check_responds(dir)?;
     let user = find_user().map(|owner| owner.user);
     let is_closed = |dir: &&Path| {
         dir.metadata().is_ok_and(|dir| dir.mode() & 0o001 == 0 && Some(dir.uid()) != user)

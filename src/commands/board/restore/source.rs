@@ -6,12 +6,11 @@ use std::time::{Duration, SystemTime};
 
 use bramble_core::backup::{
     Backup, BackupFile, Choice, Contents, Destination, HashCheck, Identities, OpenError, Opened,
-    Progress, ReadOptions, Replayed, Source, Timeline, salvage_with_backup,
+    Progress, ReadOptions, Replayed, Source, Timeline, access_path, salvage_with_backup,
 };
 use bramble_core::config::lossless;
 use bramble_core::data_dir::DataDir;
 use bramble_core::error::Fault;
-use bramble_core::host::retry_as_owner;
 use bramble_core::pending_file::parent;
 use bramble_core::server::offline::Salvage;
 
@@ -29,7 +28,7 @@ pub fn resolve(argument: Option<&str>, service: &Service) -> Result<Source> {
     }
     let given = lossless::path(text);
     let data_dir = &service.config.data_dir;
-    let path = retry_as_owner(&given, || fs::canonicalize(&given))
+    let path = access_path(&given, Path::canonicalize)
         .map_err(|error| Fault::io("open", &given, &error))?;
     let is_own =
         fs::canonicalize(data_dir).is_ok_and(|own| path == own || path == DataDir::at(&own).member);

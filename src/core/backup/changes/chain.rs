@@ -206,10 +206,11 @@ impl Destination {
         options: ReadOptions<'_>,
         progress: Progress<'_>,
     ) -> Result<Backup, OpenError> {
+        let is_streamed = || BackupFile::parse(name, 0).is_some() && self.leaves_board();
         match self.local_path(name) {
-            // An unreadable sector makes a file unusable, whereas a broken download may pass.
-            Some(path) => Backup::open(&path, options, progress),
-            None => Backup::from_reader(
+            // An unreadable sector makes a file unusable, whereas a share or a bucket may return.
+            Some(path) if !is_streamed() => Backup::open(&path, options, progress),
+            _ => Backup::from_reader(
                 &mut self.open(name).map_err(OpenError::Unavailable)?,
                 options,
                 progress,

@@ -4,11 +4,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use bramble_core::backup::{
-    Destination, Placement, SUBDIRECTORY, request_backup, requests_per_month,
+    Destination, Placement, SUBDIRECTORY, check_responds, is_missing, request_backup,
+    requests_per_month,
 };
 use bramble_core::config::server_config::server_config;
 use bramble_core::escape::shell_word;
 use bramble_core::finding::Finding;
+use bramble_core::host::Mount;
 use bramble_core::pending_file::parent;
 
 use super::plan::{self, Activation, BackupFacts};
@@ -100,7 +102,7 @@ impl Change {
 
     /// Carries out `plan`. The settings are kept only if a backup with them succeeds.
     pub fn apply(&self, service: &Service, plan: &Activation) -> Result<()> {
-        let created = self.new_dir().filter(|dir| !dir.exists());
+        let created = self.new_dir().filter(|dir| is_missing(dir));
         self.prepare_directory()?;
         carried::refresh_or_warn(
             &service.config.dirs(),
@@ -172,6 +174,7 @@ impl Change {
 pub fn resolve(service: &Service, given: Destination) -> Result<Destination> {
     match given {
         Destination::Directory(dir) => {
+            check_responds(&dir)?;
             directory::choose(&dir, &service.config, &Mounts::current()?)
                 .map(Destination::Directory)
         }
@@ -198,6 +201,7 @@ pub fn describe_log(destination: &Destination, interval: Option<Duration>) -> St
 /// `data_dir`.
 pub fn warn_of_shared_device(destination: &Destination, data_dir: &Path) {
     if let Destination::Directory(dir) = destination
+        && Mounts::current().is_ok_and(|mounts| !mounts.holding(dir).is_some_and(Mount::is_remote))
         && Placement::of(dir)
             .zip(Placement::of(data_dir))
             .is_some_and(|(backups, store)| backups.shares_device(&store))
@@ -218,7 +222,7 @@ pub fn advise(error: CommandError, destination: Option<&Destination>) -> Command
     match (destination, Mounts::current()) {
         // Only the owner can tell a new disk from a wrong one.
         (Some(Destination::Directory(dir)), Ok(mounts))
-            if mounts.disk_holding(dir).is_some() && !dir.exists() =>
+            if mounts.disk_holding(dir).is_some() && is_missing(dir) =>
         {
             let place = shell_word(if dir.ends_with(SUBDIRECTORY) { parent(dir) } else { dir });
             error.remedy(format!("A disk is mounted there. If it is a new one for the backups, run: sudo bramble backup {place}"))

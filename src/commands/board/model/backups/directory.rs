@@ -6,11 +6,12 @@ use std::os::unix::fs::{DirBuilderExt as _, lchown};
 use std::path::{Path, PathBuf};
 
 use bramble_core::backup::{
-    BackupFile, Defect, Destination, SUBDIRECTORY, find_defects, is_foreign_metadata, log_name,
+    BackupFile, Defect, Destination, SUBDIRECTORY, access_path, check_responds, find_defects,
+    is_foreign_metadata, log_name,
 };
 use bramble_core::config::Config;
 use bramble_core::error::Fault;
-use bramble_core::host::{Disk as _, Mount, OsDisk, Owner, retry_as_owner};
+use bramble_core::host::{Disk as _, Mount, OsDisk, Owner};
 use bramble_core::pending_file::{parent, sync_dir};
 
 use crate::board::machine::access::{self, UNUSABLE, check_value};
@@ -46,6 +47,7 @@ pub fn choose(given: &Path, config: &Config, mounts: &Mounts) -> Result<PathBuf>
 /// The defects that backups in `dir` would have. For plain ones, an empty file shows which owner
 /// and mode they would get.
 pub fn predict_defects(dir: &Path, is_encrypted: bool, mounts: &Mounts) -> Result<Vec<Defect>> {
+    check_responds(dir)?;
     let existing = if dir.exists() { dir } else { parent(dir) };
     let probe = if is_encrypted { None } else { tempfile::NamedTempFile::new_in(existing).ok() };
     // A share may give root's files another owner than the service's, so only their mode counts
@@ -66,6 +68,7 @@ pub fn prepare(dir: &Path, members: &[&str], mounts: &Mounts) -> Result<()> {
     if dir == Path::new(DEFAULT_BACKUP_DIR) {
         return Ok(());
     }
+    check_responds(dir)?;
     let is_share = mounts.above(dir).any(Mount::is_remote);
     // A share may not let root change the owner, so a new card's user takes the old id.
     let owner =
@@ -97,12 +100,13 @@ pub fn prepare(dir: &Path, members: &[&str], mounts: &Mounts) -> Result<()> {
 
 /// Removes `dir` if it is empty.
 pub fn remove_empty(dir: &Path) {
-    _ = retry_as_owner(dir, || fs::remove_dir(dir));
+    _ = access_path(dir, |dir| fs::remove_dir(dir));
 }
 
 /// Sentences for the error of a backup to `dir`, if the directory does not belong to the service's
 /// user.
 pub fn ownership_advice(dir: &Path) -> Option<String> {
+    check_responds(dir).ok()?;
     let owner = access::find_user()?;
     (dir != Path::new(DEFAULT_BACKUP_DIR) && Owner::of(dir)?.user != owner.user)
         .then(|| advice(dir, owner))
@@ -143,7 +147,7 @@ fn resolve(given: &Path) -> Result<PathBuf> {
 /// Whether the service may own `dir`: it is missing, it has backups and nothing else, or it is an
 /// empty [`SUBDIRECTORY`].
 fn is_dedicated(dir: &Path, mounts: &Mounts) -> Result<bool> {
-    let names = match retry_as_owner(dir, || OsDisk.list(dir)) {
+    let names = match access_path(dir, |dir| OsDisk.list(dir)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(true),
         names => names.map_err(|error| Fault::io("list", dir, &error))?,
     };
