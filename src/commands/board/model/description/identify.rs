@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::path::PathBuf;
 
-use bramble_core::backup::{Destination, Identities, Ledger, read_headers};
+use bramble_core::backup::{Destination, Identities, Ledger, is_missing, read_headers};
 
 use super::adapt::Description;
 use crate::board::model::k3s::Tokens;
@@ -36,7 +36,7 @@ impl Earlier<'_> {
             Some(_) => token(other) == token(current),
             None => current.service.boards.iter().all(|board| other.service.boards.contains(board)),
         };
-        if matches!(self.destination, Destination::Directory(dir) if !dir.exists()) {
+        if matches!(self.destination, Destination::Directory(dir) if is_missing(dir)) {
             return Ok(None);
         }
         let mut backups =
