@@ -22,6 +22,8 @@ pub struct Backup {
     pub attachments: Attachments,
     /// One sentence for each way in which the backup may be incomplete.
     pub warnings: Vec<String>,
+    /// Whether damaged or missing files of scheduled backups have left saved data out.
+    pub is_partial: bool,
 }
 
 impl Backup {
@@ -156,7 +158,8 @@ impl Backup {
             ));
         }
         let warnings = attachments.as_ref().err().map(Fault::to_string).into_iter().collect();
-        Ok(Backup { database, attachments: attachments.unwrap_or_default(), warnings })
+        let attachments = attachments.unwrap_or_default();
+        Ok(Backup { database, attachments, warnings, is_partial: false })
     }
 }
 

@@ -149,6 +149,9 @@ impl Source {
         let problems: Vec<String> = damaged.iter().map(Fault::to_string).collect();
         let (chain, mut state) = state
             .ok_or_else(|| Fault::new(format!("no backup is usable: {}", problems.join("; "))))?;
+        state.backup.is_partial = state.shortfall.is_some()
+            || state.revision < choice.end().revision
+            || !damaged.is_empty();
         state.backup.warnings.extend(problems);
         let location = timeline.destination.locate(&chain.full.name);
         let mut lines = Vec::from_iter(selection.at.and_then(|at| at.describe_miss(state.time)));

@@ -137,7 +137,7 @@ check_finds_damage() {
     ! grep Warning "$box/output" || fail "a new backup should cause no warning"
     save_object "damaged-$SECONDS"
     as_root pi1 sh -c "truncate --no-create --size=-20 $chain$1"
-    attempt pi1 'bash line' || true
+    ! attempt pi1 'bash line' || fail_with_output "the check should fail"
     said "^(Warning|Error).*$chain"
 }
 

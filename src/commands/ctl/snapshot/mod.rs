@@ -115,12 +115,14 @@ pub const RESTORE: &[Flag] = &[
     ),
 ];
 
-/// `snapshot status FILE|DIR|URL`
+/// `snapshot status FILE|DIR|URL`. It fails, after its report, if a restore would lose saved data.
 pub fn status(line: &CommandLine) -> Result<(), Exit> {
     let named = Named::from_line("status", line)?;
     let mut out = Output::new(line)?;
     let identities = read_identities(&line.texts(IDENTITY.name))?;
-    let status = named.inspect(&identities, |backup, progress| backup.status(progress))?;
+    let (status, is_partial) = named.inspect(&identities, |backup, progress| {
+        Ok((backup.status(progress)?, backup.is_partial))
+    })?;
     // Programs get etcdutl's columns, which have no heading. etcdutl reads no directory of backups.
     if matches!(named.source, Source::Scheduled(_))
         && out.format == Format::Simple
@@ -131,9 +133,15 @@ pub fn status(line: &CommandLine) -> Result<(), Exit> {
             counted(status.keys, "key"),
             format_bytes(status.size)
         );
-        return Ok(());
+    } else {
+        show(&status, &mut out)?;
     }
-    show(&status, &mut out)
+    if is_partial {
+        return Err(Exit::error(
+            "a restore would lack the data that the warnings name: take a new backup with `sudo bramble backup`",
+        ));
+    }
+    Ok(())
 }
 
 /// `snapshot files FILE|DIR|URL`

@@ -188,6 +188,7 @@ fn at_undoes_a_deletion() {
     }
     fs::write(&entries(dir.path(), "-rev5.db.gz")[0], "rotten").unwrap();
     assert_eq!(keys(&restore(place, &["--member=m1", "--history=1"]).0), "first later");
+    bramble(&["snapshot", "status", place, "--member=m1", "--history=1"]).failure(1, "-rev5.db.gz");
 }
 
 #[test]
@@ -200,6 +201,8 @@ fn bad_piece_ends_the_replay_and_a_lost_one_starts_a_new_chain() {
         put_and_wait(&other, &key.repeat(2));
     }
     server.kill();
+    let status = |at: &[&str]| bramble(&[&["snapshot", "status", text(dir.path())], at].concat());
+    status(&[]).success();
     let second = &pieces(dir.path())[1];
     let intact = fs::read(second).unwrap();
     let foreign = fs::read(&pieces(other_dir.path())[1]).unwrap();
@@ -216,6 +219,8 @@ fn bad_piece_ends_the_replay_and_a_lost_one_starts_a_new_chain() {
             "{messages}"
         );
         assert_eq!(keys(&restored), "first x");
+        status(&[]).failure(1, "a restore would lack");
+        status(&["--at=3"]).success();
     }
     assert!(bramble(&["snapshot", "list", text(dir.path())]).stderr.contains("lacks piece 2"));
     server.restart();
