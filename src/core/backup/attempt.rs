@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
 
-use super::changes::{Base, Chain, Link, LogSender, Summary, log_headroom, remove_log};
+use super::changes::{Base, Chain, Link, LogSender, Summary, log_headroom, log_name, remove_log};
 use super::destination::Destination;
 use super::encoder::{Encoding, encoded_bytes};
 use super::encryption::{Recipient, check_recipients};
@@ -155,6 +155,19 @@ impl BackupJob {
             self.is_multipart_probed = true;
         }
         Ok(report)
+    }
+
+    /// Reads the newest chain again, and fails unless it is what was written. The member cannot
+    /// decrypt, and keeps the pieces' digests only in memory, so one from before its start fails too.
+    pub fn scrub(&self) -> Result<(), Fault> {
+        let Some(full) = self.ledger.last_file() else { return Ok(()) };
+        self.transfer.check(&full.name, self.ledger.file_digest(&full).unwrap_or_default())?;
+        for (number, piece) in (1..).zip(Chain::list(&self.transfer.destination, &full)?.pieces) {
+            let unknown = || Fault::new("its log was begun before the member's start");
+            let name = format!("{}/{}", log_name(&full), piece.name);
+            self.transfer.check(&name, &self.link.digest(number).ok_or_else(unknown)?)?;
+        }
+        Ok(())
     }
 
     fn attempt(&mut self, is_requested: bool) -> Result<Report, Fault> {

@@ -8,6 +8,7 @@
 //!   at startup.
 //! - A failed attempt is logged, and retried after a minute, then at doubling delays up to the
 //!   interval.
+//! - Between two backups, a scrub reads the newest chain again. Damage causes a full backup.
 
 use std::path::PathBuf;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -38,6 +39,8 @@ const MIN_HANG_TIMEOUT: Duration = Duration::from_secs(10);
 /// files must not get a stream of them.
 const EARLY_BURST: u32 = 5;
 const EARLY_PERIOD: Duration = Duration::from_secs(300);
+/// The longest time between two scrubs of a chain, which by default is replaced after 12 hours.
+const MAX_SCRUB_INTERVAL: Duration = Duration::from_hours(6);
 /// How long after startup the first backup waits for a leader, and for the catch-up with one.
 const LEADER_WAIT: Duration = Duration::from_secs(3);
 const CATCH_UP_WAIT: Duration = Duration::from_secs(600);
@@ -63,6 +66,7 @@ pub fn start_schedule(config: &Config, server: Handle) -> Result<Option<Link>, F
     }
     let schedule = Schedule {
         interval: settings.interval,
+        scrub_interval: config.scrub_interval.min(MAX_SCRUB_INTERVAL),
         watched_dir: settings.bucket.is_none().then(|| settings.dir.clone()),
         watchdog,
         link: link.clone(),
@@ -81,6 +85,8 @@ pub fn start_schedule(config: &Config, server: Handle) -> Result<Option<Link>, F
 
 struct Schedule {
     interval: Duration,
+    /// Zero if scrubs are disabled.
+    scrub_interval: Duration,
     /// The destination, unless it is a bucket, whose requests have timeouts of their own.
     watched_dir: Option<PathBuf>,
     watchdog: Watchdog,
@@ -108,7 +114,7 @@ impl Schedule {
             // is not repeated.
             let watches_anchor = !self.log_bridges_wal && retry == FIRST_RETRY && !is_stuck;
             let is_for_anchor =
-                self.wait(delay.min(self.interval), watches_anchor.then_some(member));
+                self.wait(delay.min(self.interval), watches_anchor.then_some(member), &mut job);
             let before = member.pinned_wal();
             let result = if is_resumed || self.is_requested {
                 self.back_up(&mut job)
@@ -160,10 +166,11 @@ impl Schedule {
         Ok(if result?.is_empty { FIRST_RETRY } else { self.interval })
     }
 
-    /// Sleeps for `delay`, or until a command, the log or the anchor of `watched` needs a backup.
-    /// Returns whether the anchor does.
-    fn wait(&mut self, delay: Duration, watched: Option<&Handle>) -> bool {
+    /// Sleeps for `delay`, or until a command, the log, a scrub or the anchor of `watched` needs a
+    /// backup. Returns whether the anchor does.
+    fn wait(&mut self, delay: Duration, watched: Option<&Handle>, job: &mut BackupJob) -> bool {
         let started = Instant::now();
+        let mut scrubbed_at = started;
         let mut early = EarlyBackup::default();
         loop {
             self.is_requested |= self.requests.accept();
@@ -177,8 +184,28 @@ impl Schedule {
             if self.take_early_request(is_for_anchor) || self.is_requested || remaining.is_zero() {
                 return is_for_anchor;
             }
+            if !self.scrub_interval.is_zero() && scrubbed_at.elapsed() >= self.scrub_interval {
+                if self.scrub_fails(job) {
+                    return false;
+                }
+                scrubbed_at = Instant::now();
+            }
             thread::sleep(remaining.min(POLL_INTERVAL));
         }
+    }
+
+    /// Scrubs the newest chain, unless a failed attempt awaits its retry. A hang counts as a
+    /// failure, because only an attempt ends its report.
+    fn scrub_fails(&mut self, job: &mut BackupJob) -> bool {
+        let is_failing = || BACKUPS.status().is_some_and(|status| status.error.is_some());
+        if is_failing() {
+            return false;
+        }
+        let Err(fault) = self.supervise(false, move || job.scrub()) else { return is_failing() };
+        log::warn!(cause:% = fault; "the scrub cannot verify the newest chain; taking a full backup");
+        BACKUPS.forget_last_good();
+        self.link.request_full();
+        true
     }
 
     /// Whether an early backup is needed, and may be taken now.

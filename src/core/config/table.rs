@@ -359,7 +359,7 @@ flags! {
     }
     "Corruption (not in etcd)" {
         "on-corruption" on_corruption: OnCorruption = "repair", "use repair to rebuild corrupt data from local files or from the other members whenever that loses nothing, or stop to exit and leave the files as they are.";
-        "scrub-interval" scrub_interval: Interval = "24h", "time between background reads of the checkpoint and the WAL that look for corruption, at least 1s. 0 disables them.";
+        "scrub-interval" scrub_interval: Interval = "24h", "time between background reads of the checkpoint and the WAL that look for corruption, at least 1s. The newest backup and its log are read as often, and at least every 6h. 0 disables them.";
     }
     "Relaxed durability (not in etcd)" {
         "relaxed-prefixes" relaxed_prefixes: List = "", "comma-separated key prefixes whose writes are acknowledged before they are synced to disk. A power cut may lose the most recent of these writes; other keys are unaffected. Reduces flash wear from node leases, leader election and events. Ignored in a cluster of several members. Empty disables relaxed durability.";

@@ -203,6 +203,11 @@ impl BackupMetrics {
         });
     }
 
+    /// Records that the last good backup, or its log, is in doubt.
+    pub fn forget_last_good(&self) {
+        self.update(|status| status.revision = None);
+    }
+
     pub fn found_empty_store(&self) {
         self.update(|status| {
             status.error = None;

@@ -4,6 +4,7 @@
 //! The log has a thread of its own so that it continues while a full backup is written or an old
 //! one is removed.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -44,6 +45,8 @@ struct State {
     is_full_due: bool,
     /// The store is behind its own log, so its backups belong to a history that it has left.
     has_gone_back: bool,
+    /// The digest of each piece that this process has added to the log of `base`, by its number.
+    digests: BTreeMap<u32, String>,
     is_stopping: bool,
     is_stopped: bool,
 }
@@ -59,6 +62,7 @@ impl Link {
                 needs_full: false,
                 is_full_due: false,
                 has_gone_back: false,
+                digests: BTreeMap::new(),
                 ..*state
             };
             self.0.1.notify_all();
@@ -108,7 +112,7 @@ impl Link {
     }
 
     /// Asks for a full backup, unless one has been finished meanwhile.
-    pub(super) fn request_full(&self) {
+    pub(crate) fn request_full(&self) {
         let mut state = self.lock();
         state.needs_full = !state.is_base_new;
         state.is_full_due = !state.is_base_new;
@@ -121,6 +125,14 @@ impl Link {
         let is_new = std::mem::take(&mut state.is_base_new);
         self.0.1.notify_all();
         (state.base.clone().filter(|_| is_new), state.is_stopping)
+    }
+
+    pub(super) fn set_digest(&self, number: u32, digest: String) {
+        self.lock().digests.insert(number, digest);
+    }
+
+    pub(crate) fn digest(&self, number: u32) -> Option<String> {
+        self.lock().digests.get(&number).cloned()
     }
 
     pub(super) fn set_gone_back(&self) {

@@ -24,8 +24,7 @@
 //!   has the revisions since its end. Otherwise a new one begins, as after a single member's power
 //!   cut.
 //! - **A piece or the full backup disappears or changes its size:** a new chain begins within 60
-//!   pieces. If a piece is encrypted or in a bucket, and was cut while the member was down, only a
-//!   cut to under 64 bytes is noticed.
+//!   pieces. The scrub (`backup/schedule.rs`) finds any other damage.
 //! - **A clean shutdown:** the last changes are sent. The shutdown waits at most 5 s for that.
 //!   `bramble-backup-mount@.service` delays the unmounting.
 //!
@@ -432,7 +431,7 @@ impl LogSender {
             directory::create(&dir)?;
         }
         let name = Piece::name(number, now, revision, mark, base.file.is_encrypted);
-        let bytes = tail.bytes + self.upload(base, &name, stream)?;
+        let bytes = tail.bytes + self.upload(base, number, &name, stream)?;
         let summary = Some(Arc::new(summary));
         *tail = Tail { number, name, revision, mark, summary, ephemeral_through: revision, bytes };
         Ok(true)
@@ -442,6 +441,7 @@ impl LogSender {
     fn upload(
         &mut self,
         base: &Base,
+        number: u32,
         name: &str,
         mut stream: SnapshotStream,
     ) -> Result<u64, Fault> {
@@ -459,6 +459,7 @@ impl LogSender {
             self.ledger.begin_upload(&path, id)
         })?;
         self.unverified = Some((name.to_owned(), encoded.file_digest.clone()));
+        self.link.set_digest(number, encoded.file_digest.clone());
         let size = encoded.bytes;
         transfer.commit_without_download(name, encoded)?;
         self.sizes.push(size);

@@ -390,6 +390,65 @@ fn truncated_file_starts_a_new_chain() {
     }
 }
 
+/// Changes one byte, and keeps the size.
+fn flip_byte(path: &Path) {
+    let mut bytes = fs::read(path).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    fs::write(path, bytes).unwrap();
+}
+
+#[test]
+fn scrub_replaces_a_damaged_chain() {
+    let keys_dir = TempDir::new().unwrap();
+    let (recipient, identity) = age_keys(keys_dir.path());
+    let encrypt = format!("--backup-recipient={recipient}");
+    for (flag, is_piece) in [
+        (EVERY_SECOND, true),
+        (EVERY_SECOND, false),
+        (&encrypt, true),
+        (&encrypt, false),
+        ("--backup-log-interval=0", false),
+    ] {
+        let dir = TempDir::new().unwrap();
+        let server = start(dir.path(), &["--scrub-interval=1s", flag]);
+        if flag != "--backup-log-interval=0" {
+            put_and_wait(&server, "x");
+            put_and_wait(&server, "y");
+        }
+        let scrubs = || server.log().matches("scrub passed").count();
+        let before = scrubs();
+        until("some scrubs", || (scrubs() > before + 1).then_some(()));
+        let mut fulls = entries(dir.path(), ".db.gz");
+        assert_eq!(fulls.len(), 1, "an intact chain stays: {flag}");
+
+        flip_byte(&if is_piece { pieces(dir.path()).remove(0) } else { fulls.remove(0) });
+        until("a new chain", || {
+            (server.log().matches("saved a backup").count() == 2).then_some(())
+        });
+        assert!(server.log().contains("failed verification"));
+        let flags = ["--identity", text(&identity)];
+        bramble(&[&["snapshot", "status", text(dir.path())], &flags[..]].concat()).success();
+        assert_eq!(keys(&restore(text(dir.path()), &flags).0), keys(&server));
+    }
+}
+
+#[test]
+fn scrub_finds_damage_in_an_encrypted_piece_from_before_the_start() {
+    let dir = TempDir::new().unwrap();
+    let (recipient, identity) = age_keys(dir.path());
+    let mut server = start(dir.path(), &[&format!("--backup-recipient={recipient}")]);
+    put_and_wait(&server, "x");
+    server.terminate();
+    flip_byte(&pieces(dir.path())[0]);
+    server.add_flag("--scrub-interval=1s");
+    server.restart();
+    until("a new chain", || {
+        entries(dir.path(), "m1-000002").pop().filter(|path| text(path).ends_with(".age"))
+    });
+    assert_eq!(keys(&restore(text(dir.path()), &["--identity", text(&identity)]).0), "first x");
+}
+
 #[test]
 fn system_full_destination_recovers_by_itself() {
     let Some(volume) = Volume::mount(32 << 20) else { return };
