@@ -236,6 +236,9 @@ impl BackupJob {
             }
             Some(PlainKeys::Absent) | None => None,
         };
+        let is_unconfirmed = BACKUPS.status().is_some_and(|status| status.is_unconfirmed);
+        let outcome =
+            outcome + if is_unconfirmed { ", as far as its FUSE mount tells" } else { "" };
         let warnings = self
             .surveyor
             .defects

@@ -13,6 +13,10 @@ use std::path::{Path, PathBuf};
 
 use crate::host::{Owner, Volatility, volatility};
 
+/// The warning for [`Destination::is_unconfirmed`](super::Destination::is_unconfirmed), as a clause.
+pub const UNCONFIRMED: &str = "a FUSE mount may keep the backups on this board, as in a cache, and Bramble cannot see that. \
+                               Instead of an rclone mount, give `bramble backup` the bucket's s3:// URL";
+
 /// The permission bits of other users. Those of the group are three places higher.
 const READ: u32 = 0o4;
 const ENTER: u32 = 0o1;

@@ -127,6 +127,14 @@ impl Destination {
         }
     }
 
+    /// Whether this is a FUSE mount without a block device, such as rclone's or mergerfs's. Its
+    /// program decides where a synced file is, and may keep it on this board.
+    pub fn is_unconfirmed(&self) -> bool {
+        let Destination::Directory(dir) = self else { return false };
+        directory::access(dir, |dir| Ok(host::is_fuse(dir) && host::is_remote(dir)))
+            .unwrap_or(false)
+    }
+
     /// The path or URL of the file called `name`, for messages.
     pub fn locate(&self, name: &str) -> String {
         self.local_path(name)

@@ -78,7 +78,7 @@ mod watchdog;
 pub use attachments::{Attachment, Attachments};
 pub use changes::{Chain, Replayed, Stop, log_name, requests_per_month};
 pub use checksum::Verifier;
-pub use defects::{Defect, find as find_defects};
+pub use defects::{Defect, UNCONFIRMED, find as find_defects};
 pub use destination::{Destination, SUBDIRECTORY};
 pub use directory::{access as access_path, check_responds, is_missing};
 pub(crate) use empty_start::check_empty_start;

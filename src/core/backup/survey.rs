@@ -265,9 +265,10 @@ impl Surveyor {
         let Some(placement) = Placement::of(dir) else { return Ok(Reserve::default()) };
         let store: Vec<Placement> =
             self.store_dirs.iter().filter_map(|dir| Placement::of(dir)).collect();
-        BACKUPS.set_shares_device(store.iter().any(|store| store.shares_device(&placement)));
-        BACKUPS.set_is_on_system_device(
+        BACKUPS.set_placement(
+            store.iter().any(|store| store.shares_device(&placement)),
             Placement::of("/".as_ref()).is_some_and(|system| system.shares_device(&placement)),
+            destination.is_unconfirmed(),
         );
         let is_shared = store.iter().any(|store| store.shares_file_system(&placement));
         Ok(if is_shared {

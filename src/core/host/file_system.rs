@@ -62,6 +62,11 @@ pub(crate) fn is_remote(dir: &Path) -> bool {
     !(is_known_local || has_block_device || is_root)
 }
 
+/// Whether `dir`, or else its nearest ancestor that exists, is on a FUSE mount.
+pub(crate) fn is_fuse(dir: &Path) -> bool {
+    dir.ancestors().find(|dir| dir.exists()).is_some_and(|dir| name(dir) == "fuse")
+}
+
 /// A kind of file system that does not keep its files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Volatility {

@@ -81,6 +81,8 @@ pub struct BackupStatus {
     pub(crate) shares_device: bool,
     /// Whether it is on the disk or card that holds the operating system.
     pub(crate) is_on_system_device: bool,
+    /// Whether it is on a FUSE mount, which hides whether the backups have left the board.
+    pub(crate) is_unconfirmed: bool,
     /// The keys of k3s's bootstrap data that the tokens in the last good backup can decrypt. `None`
     /// until that backup is known.
     pub(crate) bootstrap_keys: Option<Vec<String>>,
@@ -215,12 +217,17 @@ impl BackupMetrics {
         });
     }
 
-    pub fn set_shares_device(&self, shares_device: bool) {
-        self.update(|status| status.shares_device = shares_device);
-    }
-
-    pub fn set_is_on_system_device(&self, is_on_system_device: bool) {
-        self.update(|status| status.is_on_system_device = is_on_system_device);
+    pub fn set_placement(
+        &self,
+        shares_device: bool,
+        is_on_system_device: bool,
+        is_unconfirmed: bool,
+    ) {
+        self.update(|status| {
+            status.shares_device = shares_device;
+            status.is_on_system_device = is_on_system_device;
+            status.is_unconfirmed = is_unconfirmed;
+        });
     }
 
     pub fn set_bootstrap_keys(&self, keys: Vec<String>) {

@@ -83,6 +83,20 @@ fn system_no_encryption_lasts_as_long_as_its_destination() {
 }
 
 #[test]
+fn system_fuse_mount_is_not_said_to_hold_the_backups_off_the_board() {
+    let Some(site) = Start::Switched.boot().and_then(mount_shares) else { return };
+    site.prints(
+        "bramble backup /mnt/nas --no-encryption",
+        &["rclone", "s3://", "as far as its FUSE mount tells"],
+    );
+    site.prints("bramble status", &["would lose an unknown amount", "FUSE mount"]);
+    site.prints("bramble status -w json", &["backup-unconfirmed"]);
+
+    let output = site.ok("bramble backup /mnt/usb; bramble status");
+    assert!(!output.contains("FUSE") && !output.contains("unknown amount"), "{output}");
+}
+
+#[test]
 fn system_new_member_gets_the_choice_with_the_destination() {
     let Some(site) = Start::Switched.boot().and_then(mount_shares) else { return };
     site.ok("bramble backup /mnt/nas --no-encryption");

@@ -14,7 +14,7 @@ mod remaining;
 mod volumes;
 mod watcher;
 
-use bramble_core::backup::{Destination, Recipient, check_recipients, check_responds};
+use bramble_core::backup::{Destination, Recipient, UNCONFIRMED, check_recipients, check_responds};
 use bramble_core::config::lossless;
 use bramble_core::escape::shell_argument;
 
@@ -55,6 +55,10 @@ impl BackupArgs {
                 let service = running_service(operation)?;
                 if is_change {
                     let destination = self.destination(&service)?;
+                    // The owner should know this before creating a key for that place.
+                    if destination.as_ref().is_some_and(Destination::is_unconfirmed) {
+                        println_escaped!("Warning: {UNCONFIRMED}.");
+                    }
                     let policy = self.key_policy(&service, destination.as_ref(), operation)?;
                     return self.change(&service, destination, policy, operation);
                 }

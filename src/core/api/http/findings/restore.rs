@@ -7,6 +7,7 @@
 
 use super::Severity::{Note, Warning};
 use super::{AT_THE_FOLDERS, Finding, backup_command, client_command};
+use crate::backup::UNCONFIRMED;
 use crate::metrics::PlainKeys;
 use crate::pb::peerpb::BackupPlace;
 use crate::plural::counted;
@@ -161,6 +162,10 @@ fn on_board(health: &Health) -> Option<Finding> {
             Note,
             lost_with("the card or disk that this board boots from"),
         ),
+        (false, false) if backups.is_unconfirmed => {
+            let message = format!("The backups may be lost with the card, because {UNCONFIRMED}.");
+            return Some(Finding::new("backup-unconfirmed", Note, message));
+        }
         (false, false) => return None,
     };
     Some(finding.run(backup_command(health, " /mnt/usb")))

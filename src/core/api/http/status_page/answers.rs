@@ -146,6 +146,9 @@ fn store_loss(status: &MemberStatus, findings: &[Finding]) -> Answer {
                 "They are on the card, and the store is on another disk.",
             );
         }
+        Some(backups) if backups.is_unconfirmed => {
+            return answer(None, "Unknown", "A FUSE mount may keep the backups on this board.");
+        }
         Some(backups) => backups,
     };
     let headline = status
@@ -229,7 +232,11 @@ mod tests {
     #[test]
     fn answers_follow_the_state() {
         type Change = fn(&mut Health);
-        let cases: [(Change, [&str; 3]); 11] = [
+        let cases: [(Change, [&str; 3]); 12] = [
+            (
+                |health| health.backups.as_mut().unwrap().is_unconfirmed = true,
+                ["Yes", "Unknown", "No sign of trouble"],
+            ),
             (
                 |health| health.backups.as_mut().unwrap().is_on_system_device = true,
                 ["Yes", "The backups", "No sign of trouble"],

@@ -265,7 +265,9 @@ impl MemberStatus {
             .filter(|backups| backups.log.is_some() || backups.unsaved_revisions > 0)?;
         let loss = match self.unsaved_work() {
             _ if backups.volatile.is_some() => "everything after a reboot".to_owned(),
-            _ if backups.revision.is_none() && !backups.is_store_empty => {
+            _ if backups.is_unconfirmed
+                || backups.revision.is_none() && !backups.is_store_empty =>
+            {
                 "an unknown amount".to_owned()
             }
             None => "nothing".to_owned(),

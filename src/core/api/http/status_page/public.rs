@@ -62,6 +62,7 @@ fn public_backups(all: &BackupStatus) -> BackupStatus {
         error: all.error.as_ref().map(withhold),
         shares_device: all.shares_device,
         is_on_system_device: all.is_on_system_device,
+        is_unconfirmed: all.is_unconfirmed,
         volatile: all.volatile.as_ref().map(withhold),
         warnings: all.warnings.iter().map(withhold).collect(),
         is_age_unknown: all.is_age_unknown,

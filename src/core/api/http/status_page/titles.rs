@@ -49,6 +49,7 @@ const TITLES: &[(&str, &str)] = &[
         "backup-same-device backup-on-card off-board-backups-ended backup-destination-lost",
         "Backups stay on the board",
     ),
+    ("backup-unconfirmed", "Backups may stay on the board"),
     ("backup-incomplete backup-token backup-lacks-ca backup-lacks-keys", "Backups are incomplete"),
     ("backup-unencrypted backup-exposed", "Some backups are not encrypted"),
     ("backup-keys-differ", "The backups have different keys"),
