@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use super::digest::{SEAL_BYTES, Seal};
 use super::meta::Meta;
 use crate::host::crc32c::crc32c;
-use crate::host::{check_claim, inherit_owner};
+use crate::host::{check_claim, count_written, inherit_owner};
 
 /// The last byte is the format version.
 const MAGIC: [u8; 8] = *b"BRMBLHD1";
@@ -110,6 +110,7 @@ impl Head {
             file.set_len(contents.len() as u64)?;
         }
         file.sync_data()?;
+        count_written(contents.len() as u64);
         if old_len == 0 {
             File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
         } else {

@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::thread;
 use std::time::Instant;
 
-use crate::host::{WRITE_BACK_BYTES as CHUNK_BYTES, write_back};
+use crate::host::{WRITE_BACK_BYTES as CHUNK_BYTES, count_written, write_back};
 
 /// Copies `from` to an empty file. While `has_other_writers` returns true, sleeps after each chunk
 /// for as long as the chunk took. The caller must still sync the file, which is then cheap.
@@ -34,6 +34,7 @@ pub(super) fn write(
         let started = Instant::now();
         to.write_all(&chunk)?;
         write_back(&*to, at, chunk.len() as u64)?;
+        count_written(chunk.len() as u64);
         at += chunk.len() as u64;
         if has_other_writers() {
             thread::sleep(started.elapsed());

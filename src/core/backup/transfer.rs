@@ -16,6 +16,8 @@ use super::names::probe_name;
 use super::verify_gzip;
 use super::watchdog::Watchdog;
 use crate::error::Fault;
+use crate::host::count_written;
+use crate::metrics::BACKUPS;
 
 const PROBE: &[u8] = b"Bramble checks with this file that it can write backups here.\n";
 
@@ -61,6 +63,9 @@ impl Transfer {
         }
         let (ObservedFile { file, bytes, .. }, file_digest) =
             encoder.finish().map_err(unwritable)?.finish();
+        if BACKUPS.status().is_some_and(|status| status.shares_device) {
+            count_written(bytes);
+        }
         Ok(Encoded { file, file_digest, snapshot_digest: digest_text(&last_chunk), bytes })
     }
 

@@ -39,20 +39,12 @@ impl DeviceMeter {
         })
     }
 
-    pub fn is_same_device(&self, other: &DeviceMeter) -> bool {
-        self.device == other.device
-    }
-
-    /// The bytes written so far.
-    pub fn bytes(&self) -> Option<u64> {
-        Some(sectors_written(self.device)?.saturating_sub(self.sectors_at_start) * SECTOR as u64)
-    }
-
     /// Reads the counter.
     pub fn read(&self) -> Option<DeviceWear> {
+        let sectors = sectors_written(self.device)?.saturating_sub(self.sectors_at_start);
         Some(DeviceWear {
             name: name(self.device)?,
-            bytes: self.bytes()?,
+            bytes: sectors * SECTOR as u64,
             time: self.started.elapsed(),
         })
     }

@@ -1,9 +1,11 @@
 //! The I/O traits implemented on the operating system.
 
+use std::cell::Cell;
 use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use ring::rand::{SecureRandom, SystemRandom};
@@ -14,6 +16,23 @@ use super::file_system::{free_bytes, open_direct, set_nocow};
 use super::note::Note;
 use super::{Clock, Disk, File, Random, suits_direct};
 
+/// The unit in which a file system writes, in bytes.
+const BLOCK: u64 = 4096;
+
+/// The bytes that this process has written to the store's disks. Each writer adds its own, because
+/// the kernel charges for a whole memory page or folio, although it writes only the changed blocks.
+static WRITTEN_BYTES: AtomicU64 = AtomicU64::new(0);
+
+/// Records a write of `bytes` to a disk of the store.
+pub(crate) fn count_written(bytes: u64) {
+    WRITTEN_BYTES.fetch_add(bytes, Ordering::Relaxed);
+}
+
+/// The sum of [`count_written`].
+pub(crate) fn written_bytes() -> u64 {
+    WRITTEN_BYTES.load(Ordering::Relaxed)
+}
+
 /// The operating system's file systems.
 pub struct OsDisk;
 
@@ -22,11 +41,18 @@ struct OsFile {
     /// A second descriptor for direct, synchronous writes, if the file system supports them.
     direct: Option<fs::File>,
     note: Note,
+    /// The blocks that were changed since the last sync: their number, and the end of the last.
+    unsynced: Cell<(u64, u64)>,
 }
 
 impl OsFile {
     fn boxed(file: fs::File, path: &Path) -> Box<dyn File> {
-        Box::new(OsFile { file, direct: open_direct(path), note: Note::of(path) })
+        Box::new(OsFile {
+            file,
+            direct: open_direct(path),
+            note: Note::of(path),
+            unsynced: Cell::default(),
+        })
     }
 }
 
@@ -101,6 +127,7 @@ impl Disk for ReadOnlyDisk {
             file: fs::File::open(path)?,
             direct: None,
             note: Note::read_only(path),
+            unsynced: Cell::default(),
         }))
     }
 
@@ -145,6 +172,11 @@ impl File for OsFile {
     }
 
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
+        let (blocks, last_end) = self.unsynced.get();
+        let first = offset / BLOCK;
+        let end = (offset + buf.len() as u64).div_ceil(BLOCK);
+        // Appends that share a block reach the disk together.
+        self.unsynced.set((blocks + end - first - u64::from(first + 1 == last_end), end));
         self.file.write_all_at(buf, offset)
     }
 
@@ -153,7 +185,10 @@ impl File for OsFile {
             return self.write_at(buf, offset).map(|()| false);
         };
         match direct.write_at(buf, offset) {
-            Ok(written) if written == buf.len() => Ok(true),
+            Ok(written) if written == buf.len() => {
+                count_written(written as u64);
+                Ok(true)
+            }
             // After a short or rejected direct write, repeat the whole write through the page
             // cache.
             Ok(_) => self.write_at(buf, offset).map(|()| false),
@@ -170,7 +205,9 @@ impl File for OsFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.file.sync_data()
+        self.file.sync_data()?;
+        count_written(self.unsynced.take().0 * BLOCK);
+        Ok(())
     }
 
     fn write_back(&self, offset: u64, len: u64) -> io::Result<()> {

@@ -8,8 +8,6 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use super::process;
-
 const HOURS: usize = 24;
 const HOUR: Duration = Duration::from_secs(3600);
 /// Maximum number of prefixes counted separately, which bounds the memory that clients can occupy.
@@ -20,36 +18,15 @@ const OTHERS: &[u8] = b"";
 /// A sliding 24-hour window of write statistics.
 pub struct DailyWrites(Mutex<Option<(Hours, ByteCounter)>>);
 
-/// Returns the bytes written to the store's device since the window started, if that is known.
-type DeviceBytes = Box<dyn Fn() -> Option<u64> + Send>;
-
-/// Counts the bytes that the process has written since the window started.
-struct ByteCounter {
-    /// The kernel's total survives exec, so it includes the writes of a launcher such as
-    /// `cargo run`.
-    at_start: u64,
-    device: DeviceBytes,
-}
-
-impl ByteCounter {
-    fn start(device: DeviceBytes) -> ByteCounter {
-        ByteCounter { at_start: process::written_bytes().unwrap_or(0), device }
-    }
-
-    /// The kernel charges a process for a whole page cache folio, of up to 2 MiB, although it
-    /// writes only the changed blocks. The device's count is then the better upper bound.
-    fn total(&self) -> u64 {
-        let charged = process::written_bytes().unwrap_or(0).saturating_sub(self.at_start);
-        (self.device)().map_or(charged, |device| charged.min(device))
-    }
-}
+/// Returns the bytes that the process has written so far.
+type ByteCounter = fn() -> u64;
 
 #[derive(Clone)]
 struct Hours {
     started: Instant,
     /// Whole hours since `started`.
     hour: usize,
-    /// [`ByteCounter::total`] at the last sample.
+    /// The [`ByteCounter`] at the last sample.
     last_total: u64,
     /// Bytes written, indexed by hour modulo 24.
     bytes: [u64; HOURS],
@@ -73,10 +50,10 @@ impl DailyWrites {
         DailyWrites(Mutex::new(None))
     }
 
-    /// Starts a new window now. Its bytes never exceed those that `device` reports.
-    pub(crate) fn restart(&self, device: DeviceBytes) {
-        *self.0.lock().expect("a panic aborts the process") =
-            Some((Hours::new(Instant::now()), ByteCounter::start(device)));
+    /// Starts a new window now.
+    pub(crate) fn restart(&self, counter: ByteCounter) {
+        let hours = Hours { last_total: counter(), ..Hours::new(Instant::now()) };
+        *self.0.lock().expect("a panic aborts the process") = Some((hours, counter));
     }
 
     /// Records one write for each key.
@@ -101,10 +78,9 @@ impl DailyWrites {
 
     fn with<T>(&self, now: Instant, act: impl FnOnce(&mut Hours) -> T) -> T {
         let mut window = self.0.lock().expect("a panic aborts the process");
-        let (hours, counter) =
-            window.get_or_insert_with(|| (Hours::new(now), ByteCounter::start(Box::new(|| None))));
+        let (hours, counter) = window.get_or_insert_with(|| (Hours::new(now), || 0));
         hours.advance(now);
-        hours.record_total(counter.total());
+        hours.record_total(counter());
         act(hours)
     }
 }

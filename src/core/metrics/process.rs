@@ -1,9 +1,5 @@
 //! Process metrics from `/proc`, named as in Prometheus's client libraries. A value that cannot be
 //! read is omitted.
-//!
-//! The status's `flash` is the kernel's count of the process's writes, without the file system's
-//! journal. The kernel counts whole memory pages, so the figure is capped at the device's own count
-//! if the WAL and the checkpoint share that device.
 
 use std::fs;
 
@@ -64,13 +60,6 @@ pub(crate) fn families(text: &mut Text) {
             [(&[][..], sent as f64)],
         );
     }
-}
-
-/// Bytes that the process has written to storage (proc_pid_io(5)), excluding the file system's own
-/// writes.
-pub(crate) fn written_bytes() -> Option<u64> {
-    let io = fs::read_to_string("/proc/self/io").ok()?;
-    io.lines().find_map(|line| line.strip_prefix("write_bytes:")?.trim().parse().ok())
 }
 
 /// Selected fields of `/proc/self/stat` (proc_pid_stat(5)).

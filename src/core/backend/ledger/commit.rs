@@ -99,6 +99,8 @@ impl PageLedger {
         let (written, mut freed) = self.read_changes(meta, seal)?;
         let mut free_list = Written::new(self, true);
         let listed = Walk::new(self.source(), meta, &mut free_list)?.free_list()?;
+        let pages = 1 + written.len() + free_list.pages.len();
+        crate::host::count_written(pages as u64 * meta.page_bytes);
         let is_current = freed.is_empty() || listed.txn == meta.txn;
         freed.extend(&self.last().free_list_pages);
 

@@ -333,8 +333,7 @@ impl Server {
 fn start_write_statistics(shared: &Shared) {
     let store = &shared.state.store;
     store.count_writes_after(store.current());
-    let meter = shared.storage.sole_device();
-    metrics::DAILY_WRITES.restart(Box::new(move || meter.as_ref()?.bytes()));
+    metrics::DAILY_WRITES.restart(crate::host::written_bytes);
 }
 
 /// Nothing is ever sent: closing the channel is the signal.

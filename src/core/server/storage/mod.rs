@@ -163,12 +163,6 @@ impl Storage {
         self.device.as_ref()?.read()
     }
 
-    /// A new meter of the device that holds both the WAL and the checkpoint, if there is one.
-    pub fn sole_device(&self) -> Option<DeviceMeter> {
-        DeviceMeter::start(&self.dirs.db)
-            .filter(|meter| self.device.as_ref().is_some_and(|wal| wal.is_same_device(meter)))
-    }
-
     /// Creates the empty WAL that follows a snapshot at `applied`.
     pub fn create_next_wal(&self, applied: LogId) -> Result<Wal, Fault> {
         let dir = wal_dir(&self.dirs.wal, next_wal_number(self.wal_number()));
