@@ -12,7 +12,8 @@ use super::model::k3s::datastore::Datastore;
 use super::model::k3s::elections;
 use super::model::k3s::facts::{K3sFacts, ask_for_bootstrap};
 use super::model::k3s::handover::is_held;
-use super::model::k3s::installation::{Activity, Installation, Role, names_a_board};
+use super::model::k3s::installation::{Installation, Role, names_a_board};
+use super::model::k3s::state::State;
 use super::model::k3s::token::Fit;
 use super::report;
 use crate::board::machine::folder::{self, NOTICE};
@@ -20,10 +21,13 @@ use crate::board::machine::paths::{K3S_DROP_IN, RESTART_MARKER};
 use crate::board::model::pki::kubernetes::DEADLINES_COMMENT;
 use crate::board::model::pki::roster::Board;
 use crate::board::model::service::{Service, k3s};
-use crate::terminal::Result;
+use crate::terminal::{Plan, Result};
 
 /// How long k3s's start is awaited. Its unit has no limit.
-const START_TIMEOUT: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The line of a plan that ends with [`restart_on_new_store`].
+pub const RESTART_NOTICE: &str = "k3s on this board then restarts. Its pods keep running.";
 
 /// Where k3s gets the settings.
 #[derive(Debug, PartialEq, Eq)]
@@ -83,10 +87,7 @@ pub fn follow(boards: &[&Board], waits: bool) -> Result<()> {
         println_detail!("Writing k3s's datastore settings to {}.", path.display());
     }
     drop_in.write(&texts)?;
-    if Path::new(RESTART_MARKER).exists()
-        && !is_held()
-        && matches!(role, Role::Server(activity) if *activity != Activity::Stopped)
-    {
+    if Path::new(RESTART_MARKER).exists() && !is_held() && role.has_process() {
         println_detail!("Restarting k3s. Its pods keep running.");
         k3s::restart()?;
         if waits && !k3s::wait_until(START_TIMEOUT, &|| true) {
@@ -95,6 +96,26 @@ pub fn follow(boards: &[&Board], waits: bool) -> Result<()> {
     }
     report::publish();
     folder::remove_unsynced(RESTART_MARKER).map(drop)
+}
+
+/// The plan of [`restart_on_new_store`]. It is empty unless this board has a k3s server that is not
+/// stopped, and can start on the store.
+pub fn restart_plan(service: &Service) -> Plan {
+    let is_attached = Installation::read().is_ok_and(|k3s| {
+        k3s.role.has_process() && State::of(&K3sFacts::ask(&k3s, service)) == State::Switched
+    });
+    if is_attached { Plan::new(RESTART_NOTICE) } else { Plan::default() }
+}
+
+/// Restarts a k3s that has run on a replaced store, whose caches and keys it still has, and returns
+/// when it is ready. It does nothing if the [`restart_plan`] is empty.
+pub fn restart_on_new_store() -> Result<()> {
+    if restart_plan(&Service::inspect()?).lines.is_empty() {
+        return Ok(());
+    }
+    println_detail!("Restarting k3s.");
+    k3s::restart()?;
+    k3s::await_start("the new store", START_TIMEOUT, &|| true)
 }
 
 /// Points k3s at the store, if it fits the cluster there and has no other data. This takes effect
@@ -170,6 +191,7 @@ fn choose(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::board::model::k3s::installation::Activity;
 
     #[test]
     fn only_a_k3s_that_uses_bramble_or_has_no_datastore_yet_is_changed() {

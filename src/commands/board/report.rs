@@ -59,11 +59,7 @@ impl Assessment {
                 report.findings.push(state::finding(K3sReport::ADVICE, &message, RESTART));
                 report.discarded_timings = Some(message);
             }
-            report.findings.extend(
-                [Remaining::Volumes, Remaining::K3sRestart]
-                    .into_iter()
-                    .filter_map(Remaining::finding),
-            );
+            report.findings.extend(Remaining::Volumes.finding());
             report.findings.extend(withheld_settings(facts, &service));
             if facts.runs_on_store() {
                 report.findings.extend(k3s_copy::finding());
@@ -268,9 +264,11 @@ pub fn print_step_after_replacement(record: Option<&K3sRecord>) {
             println_lossy!("Next, to give it this cluster instead: {CONTINUE}");
         }
         State::Switched if !facts.is_installed() => {}
-        State::Switched | State::External => {
-            println_lossy!("Next, on every control plane node: {RESTART}")
-        }
+        State::Switched if !facts.role.has_process() => println_lossy!("Next: {RESTART}"),
+        // A board that rejoins restarts its own k3s.
+        State::Switched if facts.is_local || service.boards.is_some() => {}
+        State::Switched => println_lossy!("Next, on any other k3s server: {RESTART}"),
+        State::External => println_lossy!("Next, on every control plane node: {RESTART}"),
         State::NotSwitched | State::DataMissing | State::LockedOut if facts.is_installed() => {
             print_findings()
         }

@@ -7,17 +7,40 @@ fn warns(site: &Site, id: &str) -> bool {
     site.problems(1).iter().any(|finding| finding.id == id)
 }
 
+/// Runs `script` on a board, and returns whether its k3s has another process afterwards. Asserts that
+/// the command's dry run changes nothing, and announces just that.
+fn restarts_k3s(site: &Site, number: u8, script: &str) -> bool {
+    let process = || site.run_on(number, "cat /run/service/k3s.pid || true").success();
+    let before = process();
+    let plan = site.run_on(number, &format!("{script} --dry-run")).success();
+    assert_eq!(process(), before);
+    site.run_on(number, &format!("{script} --yes")).success();
+    let has_restarted = process() != before;
+    assert_eq!(plan.contains("k3s on this board then restarts"), has_restarted, "{plan}");
+    has_restarted
+}
+
 #[test]
-fn system_status_asks_for_k3s_restart_until_it_is_seen_or_given_up() {
+fn system_restore_restarts_k3s_unless_that_is_stopped() {
     let Some(site) = Start::BackedUp.boot() else { return };
-    for end in ["systemctl restart k3s", "rm /var/lib/bramble-remaining-1.k3s-restart"] {
-        site.ok("bramble restore saved.db --yes; systemctl restart bramble");
-        assert!(warns(&site, "k3s-restart"));
-        site.ok(end);
-        assert!(!warns(&site, "k3s-restart"));
-    }
-    site.ok("systemctl stop k3s; bramble restore saved.db --yes; systemctl start k3s");
-    assert!(!warns(&site, "k3s-restart"));
+    assert!(restarts_k3s(&site, 1, "bramble restore saved.db"));
+    site.ok("echo 'restart --no-block k3s' >/run/interrupt-at");
+    site.run("bramble restore saved.db --yes");
+    assert_eq!(site.unfinished(1).unwrap().id, "restore-unfinished");
+    assert!(restarts_k3s(&site, 1, "bramble restore saved.db"), "the interrupted run continues");
+    site.ok("systemctl stop k3s");
+    assert!(!restarts_k3s(&site, 1, "bramble restore saved.db"));
+}
+
+#[test]
+fn system_recover_and_rejoin_restart_k3s() {
+    let Some(site) = Site::boot() else { return };
+    set_up_servers(&site, BOARDS);
+    site.run_on(2, "systemctl stop bramble").success();
+    site.eventually("! bramble put key value --command-timeout=1s");
+    assert!(restarts_k3s(&site, 1, "bramble cluster recover"));
+    assert!(!restarts_k3s(&site, 1, "bramble cluster recover"), "nothing is forced");
+    assert!(restarts_k3s(&site, 2, "bramble cluster rejoin pi1"));
 }
 
 #[test]
@@ -45,7 +68,9 @@ fn system_status_warns_of_backups_that_have_not_resumed() {
 fn system_restore_without_the_token_fails_once_the_store_serves() {
     let Some(site) = Start::Switched.boot() else { return };
     site.ok("echo K10new::server:other >/var/lib/rancher/k3s/server/token");
+    let process = site.ok("cat /run/service/k3s.pid");
     site.run("bramble restore saved.db --yes").failure(1, "k3s will not start");
+    assert_eq!(site.ok("cat /run/service/k3s.pid"), process);
     assert!(site.unfinished(1).is_none());
     site.assert_serves_all();
     site.ok("bramble restore saved.db --yes --no-files");

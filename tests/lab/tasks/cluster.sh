@@ -141,7 +141,7 @@ task_recover() {
     reports pi1 no-leader
     rehearsed pi1 'sudo bramble cluster recover --yes'
     said 'one (board )?at a time'
-    on pi1 'sudo systemctl restart k3s'
+    said 'Restarting k3s'
     create_objects recovered 50
     reports pi1 board-not-member
     switch_on pi2 pi3
@@ -166,10 +166,7 @@ task_restore_cluster() {
     on pi1 "sudo bramble restore --at $revision --yes"
     for board in pi2 pi3; do
         on $board 'sudo bramble cluster rejoin pi1'
-    done
-    reports pi1 k3s-restart
-    for board in "${members[@]}"; do
-        on "$board" 'sudo systemctl restart k3s'
+        said 'Restarting k3s'
     done
     check_healthy
 }

@@ -144,7 +144,7 @@ task_k3s_rotation() {
     ! grep -q before-restore "$box/output" || fail_with_output "without a rotation, k3s should keep its files"
     on pi1 'sudo k3s rotate-keys; sudo bramble restore before.db --yes'
     said before-restore
-    follow pi1 'sudo systemctl restart k3s'
+    said 'Restarting k3s'
     check_closed
     # A rotation of the token changes the file first, and restarts nothing.
     on pi1 "data=\$(sudo k3s etcdctl get /bootstrap/ --prefix --print-value-only); sudo sed -i 's/[^:]*\$/rotated/' $K3S_TOKEN; sleep 3
@@ -173,7 +173,7 @@ task_k3s_purge() {
     install_package pi1
     check_advises_restore
     on pi1 'sudo bramble restore --yes'
-    follow pi1 'sudo systemctl restart k3s'
+    said 'Restarting k3s'
     reports pi1 off-board-backups-ended
     follow pi1 'sudo bramble backup'
     check_closed

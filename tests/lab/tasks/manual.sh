@@ -310,10 +310,7 @@ check_section() {
         kubectl create configmap alone
         kubectl get configmap before-new-card
         ;;
-    'recovery#Restore a board')
-        on pi1 'sudo systemctl restart k3s'
-        kubectl get configmap before-damage
-        ;;
+    'recovery#Restore a board') kubectl get configmap before-damage ;;
     'guide#When something is wrong') check_is_healthy ;;
     'undo#Bring a file back')
         on pi1 "$(as_root pi1 bramble restore --volumes pvc-1_shop_data --dry-run | sed -n 's/.*beside them: //p')"
@@ -347,7 +344,6 @@ check_section() {
         ;;
     'undo#Revert an edit') kubectl -n shop get deployment web -o wide | grep nginx ;;
     'recovery#Rewind the whole store')
-        on pi1 'sudo systemctl restart k3s'
         kubectl get configmap before-moment
         fails pi1 'sudo kubectl get configmap after-moment' NotFound
         ;;

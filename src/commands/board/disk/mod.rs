@@ -20,6 +20,7 @@ use bramble_core::pending_file::parent;
 use bramble_core::plural::counted;
 use bramble_core::server::offline::check_stopped;
 
+use super::follow;
 use super::machine::folder;
 use super::machine::store::Store;
 use super::model::backups::{installed_destination, warn_of_shared_device};
@@ -76,7 +77,15 @@ impl DiskArgs {
         }
         let place = StoreDir::resolve(&lossless::path(&self.dir))?;
         if place.is(&service.config.data_dir) {
-            return stay(&service, &place, operation);
+            stay(&service, &place, operation)?;
+            // The interrupted run may have adopted the store.
+            if operation.is_resumed
+                && service.is_running()
+                && operation.agree(&follow::restart_plan(&service))?.is_some()
+            {
+                follow::restart_on_new_store()?;
+            }
+            return Ok(());
         }
         Staging::check_replaceable(&place.dir)?;
         let present = Store::inspect(&service.config)?;

@@ -8,8 +8,7 @@ use bramble_core::finding::Finding;
 use bramble_core::finding::Severity::Warning;
 
 use super::backups::settings::has_chosen_destination;
-use super::k3s::state::RESTART;
-use super::service::{Service, k3s};
+use super::service::Service;
 use super::volumes::awaited;
 use crate::board::machine::folder;
 use crate::board::machine::paths::REMAINING;
@@ -18,9 +17,6 @@ use crate::terminal::Result;
 /// A step, whose record holds one detail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remaining {
-    /// k3s has the caches, and perhaps the keys, of the replaced store. The detail is its
-    /// [`k3s::process_id`].
-    K3sRestart,
     /// The backups stay on the card. The detail is their former destination.
     Backups,
     /// The volumes await their files. The detail is an [`Awaited`](awaited::Awaited).
@@ -36,11 +32,6 @@ impl Remaining {
     pub fn finding(self) -> Option<Finding> {
         let detail = self.detail()?;
         let (id, problem, command) = match self {
-            Remaining::K3sRestart => (
-                "k3s-restart",
-                "k3s has run since before its store was replaced: restart k3s".into(),
-                RESTART.into(),
-            ),
             Remaining::Backups => (
                 "off-board-backups-ended",
                 format!(
@@ -61,11 +52,9 @@ impl Remaining {
 
     /// Removes the records of the steps that are done. The caller holds the board's lock.
     pub fn remove_done() {
-        for step in [Remaining::K3sRestart, Remaining::Backups] {
-            if step.detail().is_none() {
-                // A record that stays is still seen to be done.
-                _ = fs::remove_file(step.path());
-            }
+        if Remaining::Backups.detail().is_none() {
+            // A record that stays is still seen to be done.
+            _ = fs::remove_file(Remaining::Backups.path());
         }
     }
 
@@ -75,7 +64,6 @@ impl Remaining {
         let is_done = match self {
             // Only the command that fills the volumes can tell.
             Remaining::Volumes => false,
-            Remaining::K3sRestart => k3s::process_id().as_ref() != Some(&detail),
             Remaining::Backups => {
                 Service::inspect().is_ok_and(|service| has_chosen_destination(&service))
             }
@@ -84,10 +72,9 @@ impl Remaining {
     }
 
     fn path(self) -> PathBuf {
-        Path::new(REMAINING).with_added_extension(match self {
-            Remaining::K3sRestart => "k3s-restart",
-            Remaining::Backups => "backups",
-            Remaining::Volumes => return awaited::Awaited::path(),
-        })
+        match self {
+            Remaining::Backups => Path::new(REMAINING).with_added_extension("backups"),
+            Remaining::Volumes => awaited::Awaited::path(),
+        }
     }
 }

@@ -97,6 +97,9 @@ impl Card {
                 }
             }
             CardStep::DeclineVolumes => timer::record_choice()?,
+            CardStep::RestartK3s => {
+                follow::restart_on_new_store().unwrap_or_else(|error| agreement.leave_undone(error))
+            }
             CardStep::Reload => {
                 let changed = Service::inspect()?;
                 if variables::is_restart_due(&changed)?

@@ -13,8 +13,8 @@ use crate::board::model::k3s::facts::{ask_for_bootstrap, count};
 use crate::board::model::k3s::files::NODE_PASSWORD;
 use crate::board::model::k3s::node::NodeRole;
 use crate::board::model::k3s::{Fit, Installation, K3sFacts, K3sRecord, Tokens};
+use crate::board::model::service::Service;
 use crate::board::model::service::encryption::Encryption;
-use crate::board::model::service::{Service, k3s};
 use crate::board::model::volumes::{PASSWORD, restic};
 use crate::terminal::Result;
 
@@ -105,8 +105,6 @@ pub struct ServerState {
     pub k3s: Option<K3sFacts>,
     /// k3s's tokens, with that of the description as the carried one.
     pub tokens: Tokens,
-    /// Identifies k3s's process, if it has one.
-    pub process: Option<String>,
     /// The installed k3s, if the description has one to compare it with.
     pub installed: Option<K3sRecord>,
     pub has_node_password: bool,
@@ -178,7 +176,6 @@ impl ServerState {
             bootstrap_key: None,
             served_key: None,
             k3s: None,
-            process: None,
             installed: None,
             has_node_password: false,
             can_fill_volumes: false,
@@ -217,7 +214,6 @@ impl ServerState {
         Ok(ServerState {
             served_key: served.map(|data| data.key),
             k3s: k3s.map(|k3s| K3sFacts::ask(&k3s, service)),
-            process: k3s::process_id(),
             installed: description.k3s.as_ref().and_then(|_| K3sRecord::installed(service)),
             has_node_password: Path::new(NODE_PASSWORD).exists(),
             can_fill_volumes: description.file(PASSWORD).is_some()

@@ -95,6 +95,8 @@ pub enum CardStep {
     DeclineVolumes,
     /// Restarts the service if it runs without its new settings.
     Reload,
+    /// Restarts the k3s that has run on the replaced store.
+    RestartK3s,
 }
 
 /// A fact that the owner should know before agreeing.
@@ -165,6 +167,15 @@ pub fn decide(CardFacts { arrival, backups, server }: &CardFacts) -> Result<Card
     }
     plan.return_volumes(arrival, server, backups);
     plan.schedule_volumes(arrival, server, backups);
+    // This comes last, so that k3s finds its volumes. Without the token, it would not start again.
+    let is_attached =
+        |k3s: &K3sFacts| k3s.role.has_process() && k3s.datastore == Datastore::Bramble;
+    if matches!(arrival, Arrival::Restore { .. } | Arrival::Adopt)
+        && server.k3s.as_ref().is_some_and(is_attached)
+        && !plan.notices.contains(&Notice::NoToken)
+    {
+        plan.add(Phase::Serving, CardStep::RestartK3s);
+    }
     Ok(plan)
 }
 
@@ -256,9 +267,6 @@ impl CardPlan {
             }
             if has_files && uses_store {
                 self.put_back_k3s(facts)?;
-            }
-            if uses_store && let Some(process) = &facts.process {
-                self.add(Phase::Store, CardStep::Record(Remaining::K3sRestart, process.clone()));
             }
         }
         if facts.description.lacks_k3s_files() {

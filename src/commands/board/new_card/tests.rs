@@ -118,7 +118,6 @@ fn server(d: &mut Digits) -> ServerState {
     let files = vec![Attachment::new(PASSWORD.as_ref(), 0o600, Vec::new()).unwrap()];
     ServerState {
         bootstrap_key,
-        process: k3s.is_running().then(String::new),
         k3s: Some(k3s),
         tokens,
         has_node_password: d.flag(),
@@ -274,7 +273,10 @@ fn misses_nothing(CardFacts { arrival, backups, server }: &CardFacts, plan: &Car
             awaits_volumes,
         ),
         (has(plan, &|step| matches!(step, CardStep::FillVolumes)), awaits_volumes && has_files),
-        (is_replaced && is_client && k3s.is_running(), records(Remaining::K3sRestart)),
+        (
+            is_replaced && k3s.runs_on_store() && has_token,
+            has(plan, &|step| matches!(step, CardStep::RestartK3s)),
+        ),
         (had_place && *arrival != Arrival::Convert, records(Remaining::Backups)),
     ];
     needs.iter().all(|(is_needed, is_met)| !is_needed || *is_met)

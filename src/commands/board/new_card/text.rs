@@ -9,6 +9,7 @@ use super::backups::BackupPlace;
 use super::differences::FileAction;
 use super::facts::Arrival;
 use super::plan::{CardStep, Notice, Obstacle};
+use crate::board::follow::RESTART_NOTICE;
 use crate::board::machine::paths::OTHER_FILES;
 use crate::board::model::k3s::K3sRecord;
 use crate::board::model::k3s::files::{DEFAULT_SERVER_DIR, KEPT_EXTENSION};
@@ -59,7 +60,7 @@ impl Card {
             Obstacle::NoToken => failure("k3s's token is missing, or does not fit the store")
                 .outcome("Everything else is in place, but k3s will not start")
                 .remedy(format!(
-                    "Copy the token to {TOKEN}, from another server or another backup"
+                    "Copy the token to {TOKEN}, from another server or another backup, and restart k3s"
                 )),
             Obstacle::MissingInputs => failure(self.facts.server.missing_inputs.join("; "))
                 .outcome("The member runs, but do not install k3s there yet")
@@ -161,6 +162,7 @@ impl Card {
             (CardStep::ScheduleVolumes, _) => {
                 format!("restic saves this board's volumes every night. {FREEZE_NOTICE}")
             }
+            (CardStep::RestartK3s, _) => RESTART_NOTICE.into(),
             _ => return None,
         })
     }

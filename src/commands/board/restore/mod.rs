@@ -46,7 +46,7 @@ use super::model::volumes::restic;
 use super::model::volumes::timer::{self, Choice, FREEZE_NOTICE};
 use super::new_card::{Arrival, BackupPlace, Card, EarlierBackups, Incoming, Phase, VolumeRestore};
 use super::operation::{self, Invocation, Kind, Operation, pending};
-use super::report;
+use super::{follow, report};
 use crate::terminal::progress::with_progress;
 use crate::terminal::{CommandError, Plan, Question, Result, failure, misuse};
 use candidate::Candidate;
@@ -228,13 +228,13 @@ fn start_restored(
 
 /// Ends an interrupted restore with the store that is in place.
 fn keep_present(service: &Service, operation: &Operation) -> Result<()> {
-    if operation
-        .agree(&Plan::new("Plan: end the interrupted restore, and serve the present store."))?
-        .is_some()
-    {
+    let mut plan = Plan::new("Plan: end the interrupted restore, and serve the present store.");
+    plan.lines.extend(follow::restart_plan(service).lines);
+    if operation.agree(&plan)?.is_some() {
         // This removes only an empty directory.
         _ = fs::remove_dir(service.config.dirs().staging());
         service.start()?;
+        follow::restart_on_new_store()?;
         report::print_findings();
     }
     Ok(())

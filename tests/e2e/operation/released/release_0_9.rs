@@ -117,10 +117,10 @@ fn system_remaining_steps_are_reported_until_they_are_done() {
     let Some(site) = boot_card(REMAINING) else { return };
     let status = await_finding(&site, "off-board-backups-ended");
     assert!(status.contains("/mnt/usb/bramble"), "{status}");
-    // k3s has started since its pid was recorded.
+    // The card also has the record of a step that later releases take themselves.
     assert!(!status.contains("k3s-restart"), "{status}");
     site.ok("bramble backup /mnt/usb");
-    assert_eq!(site.ok("find /var/lib -name 'bramble-remaining-*'"), "");
+    assert_eq!(site.ok("find /var/lib -name 'bramble-remaining-*.backups'"), "");
 }
 
 #[test]
@@ -217,7 +217,7 @@ fn write_remaining_steps() {
     let site = Start::NewCard.boot().unwrap();
     site.ok(&format!("cp $(ls /mnt/usb/bramble/*.gz | tail -n 1) copy.db.gz; {RESTORE_COPY}"));
     site.ok(&format!("./k3s install; {RESTORE_COPY}"));
-    site.ok("cd /var/lib; ls bramble-remaining-1.backups bramble-remaining-1.k3s-restart");
+    site.ok("cd /var/lib; ls bramble-remaining-1.backups");
     pack(&site, 1, REMAINING, CARD);
 }
 

@@ -9,12 +9,12 @@
 use bramble_core::data_dir::Marker;
 use bramble_core::pb::etcdserverpb::Member;
 
-use crate::board::SEE_LOG;
 use crate::board::machine::store::{Store, Summary};
 use crate::board::model::remote::probe::{self, Probe, Target};
 use crate::board::model::remote::waiting::Waiting;
 use crate::board::model::service::{Service, Unit};
 use crate::board::operation::{self, Invocation, Kind, Operation};
+use crate::board::{SEE_LOG, follow};
 use crate::terminal::{Plan, Question, Result, failure, misuse};
 
 const OTHER_REMEDIES: &str = "Run this on another board, or else run `sudo bramble restore`";
@@ -73,7 +73,13 @@ fn recover(named: Option<&str>, operation: &Operation) -> Result<()> {
         "{} already is the only member of its cluster, so nothing is forced.",
         own.target.name
     ));
-    if operation.agree(&if is_needed { describe_plan(&own, &others) } else { alone })?.is_none() {
+    let mut plan = if is_needed { describe_plan(&own, &others) } else { alone };
+    // An interrupted run may have ended before the restart.
+    let restarts_k3s = is_needed || operation.is_resumed;
+    if restarts_k3s {
+        plan.lines.extend(follow::restart_plan(service).lines);
+    }
+    if operation.agree(&plan)?.is_none() {
         return Ok(());
     }
     if is_needed {
@@ -82,12 +88,9 @@ fn recover(named: Option<&str>, operation: &Operation) -> Result<()> {
     }
     service.start()?;
     check_has_recovered(service)?;
-    println_escaped!(
-        "{} serves alone. Restart k3s or the API servers, so that they list again.",
-        own.target.name
-    );
+    println_escaped!("{} serves alone. Restart any other API servers.", own.target.name);
     service.print_rejoin_step();
-    Ok(())
+    if restarts_k3s { follow::restart_on_new_store() } else { Ok(()) }
 }
 
 /// Asks the running member, or reads the store of a stopped one.

@@ -34,7 +34,7 @@ use crate::board::model::remote::version;
 use crate::board::model::remote::waiting::{self, Waiting};
 use crate::board::model::service::Service;
 use crate::board::operation::{self, Invocation, Kind, Operation};
-use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY};
+use crate::board::{CHANGE_TIMEOUT, RETRY_DELAY, follow};
 use crate::terminal::{Plan, Question, Result, failure};
 
 /// One run of the command.
@@ -83,7 +83,8 @@ pub fn rejoin(source: Option<&str>, operation: &Operation) -> Result<()> {
         unit.is_running().then(|| probe::one(&service.local_target(), &service.tls).ok()).flatten();
     if operation.is_resumed && own.as_ref().is_some_and(|own| rejoiner.has_joined(own)) {
         println_lossy!("The interrupted run has already made {} a voting member.", board.name);
-        return Ok(());
+        let agreement = operation.agree(&follow::restart_plan(&service))?;
+        return agreement.map_or(Ok(()), |_| follow::restart_on_new_store());
     }
     if operation.consent.dry_run {
         return rejoiner.describe(own.as_ref(), source.is_some());
@@ -94,11 +95,12 @@ pub fn rejoin(source: Option<&str>, operation: &Operation) -> Result<()> {
     operation.agree(&Plan::default())?;
     let identity = service.start_and_ask(&|| membership::local_identity(&service.tls))?;
     quorum.complete(board, identity.member_id)?;
+    let restarted = follow::restart_on_new_store();
     match super::report::voters(&quorum.view.members, roster, board, &service.tls).first() {
         Some(next) => println_lossy!("Next, on {next}: sudo bramble cluster rejoin {source}"),
         None => println_lossy!("Next: sudo bramble status"),
     }
-    Ok(())
+    restarted
 }
 
 fn sources(service: &Service, board: &Board, source: Option<&str>) -> Result<Vec<Target>> {
@@ -138,11 +140,11 @@ impl Rejoiner<'_> {
         } else {
             self.prepare(own, is_source_named)?.source
         };
-        let line = format!(
+        println_escaped!(
             "{} would join the cluster of {source}, and move any other store aside.",
             self.board.name
         );
-        self.operation.agree(&Plan::new(line)).map(drop)
+        self.operation.agree(&follow::restart_plan(self.service)).map(drop)
     }
 
     /// Whether the running member has a quorum together with a source.
@@ -199,7 +201,7 @@ impl Rejoiner<'_> {
         if !self.is_replaced(&Store::inspect(config)?, &found)? || self.operation.consent.dry_run {
             return Ok(found);
         }
-        self.operation.agree(&Plan::default())?;
+        self.operation.agree(&follow::restart_plan(self.service))?;
         self.service.stop()?;
         // The member may have written since its inspection.
         let (store, _lock) = Store::lock(&config.data_dir, config.wal_dir.as_deref())?;

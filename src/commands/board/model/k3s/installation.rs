@@ -48,6 +48,13 @@ pub enum Activity {
     Failing,
 }
 
+impl Role {
+    /// Whether this is a server that runs, or that systemd tries to start.
+    pub fn has_process(&self) -> bool {
+        matches!(self, Role::Server(activity) if *activity != Activity::Stopped)
+    }
+}
+
 /// k3s at one moment.
 pub struct Installation {
     pub unit: Option<Unit>,

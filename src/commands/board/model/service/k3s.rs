@@ -25,13 +25,6 @@ pub fn query() -> Option<Unit> {
         .then(|| Unit::query_other("k3s"))?
 }
 
-/// A text that identifies the server's process, if it has one.
-pub fn process_id() -> Option<String> {
-    let unit = query()
-        .filter(|unit| !unit.is_stopped() && !matches!(unit.property("MainPID"), "" | "0"))?;
-    Some(["MainPID", "ExecMainStartTimestampMonotonic"].map(|name| unit.property(name)).join("@"))
-}
-
 /// The name and the text of each other unit file whose name starts with `k3s`.
 pub fn other_units() -> Vec<(String, String)> {
     let entries = UNIT_DIRS.iter().filter_map(|dir| fs::read_dir(dir).ok()).flatten().flatten();

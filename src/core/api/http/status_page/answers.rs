@@ -11,8 +11,7 @@ use crate::server::CardLoss;
 const OUTAGES: &str = "no-leader quorum-failing alarm-nospace alarm-corrupt memory-limit";
 /// These stop the writes too, unless the other members are a majority.
 const DISK_OUTAGES: &str = "disk-space sync-pending";
-const K3S_PROBLEMS: &str =
-    "k3s-datastore k3s-token k3s-failing k3s-restart switch-unfinished client-rejected";
+const K3S_PROBLEMS: &str = "k3s-datastore k3s-token k3s-failing switch-unfinished client-rejected";
 const RESTORE_PROBLEMS: &str = "backup-token backup-incomplete backup-attention";
 const BACKUP_DELAYS: &str = "backup-failing backup-old backup-log-behind";
 const CARD_PROBLEMS: &str = "sync-pending read-pending sync-slow sync-trend disk-space corruption corruption-repaired scrub-failing power-cut";

@@ -10,7 +10,6 @@ const TITLES: &[(&str, &str)] = &[
     ("k3s-token", "k3s's token does not fit"),
     ("k3s-elections", "k3s needs leader elections"),
     ("k3s-failing", "k3s does not start"),
-    ("k3s-restart", "k3s needs a restart"),
     ("access-lost", "The service is locked out"),
     ("k3s-advice", "About k3s"),
     ("store-open", "The store is open"),
