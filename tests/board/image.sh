@@ -5,7 +5,7 @@
 # The packages under test. They appear in /root on the card.
 packages=$work/packages
 SYSTEM_PACKAGES=('?essential' systemd systemd-sysv systemd-timesyncd libnss-systemd udev dbus e2fsprogs mount mawk passwd)
-MODULES=(virtio_mmio virtio_blk crc32c_generic ext4 overlay)
+MODULES=(virtio_mmio virtio_blk crc32c_generic ext4 overlay autofs4)
 # Raspberry Pi OS has Linux 6.12 or later on both systems.
 KERNEL_SUITE=trixie
 

@@ -31,7 +31,8 @@
 #   not restarted.
 # - `quota`: The store reaches its quota. After the command that `alarm-nospace` prints, the alarm clears itself.
 # - `failing-card`: Every write to the card fails. The log names the error, and the service works after a reboot.
-# - `failing-disk`: The same on a data disk. `bramble status` names the error too.
+# - `failing-disk`: The same on a data disk. `bramble status` names the error too. Before that, the store moves to the disk's
+#   automount, outlasts its idle timeout, and counts its writes in blocks instead of memory pages.
 # - `upgrade`: The package replaces the last release's. The keys, a lease, the member's id and `/etc/default/bramble` are kept.
 # - `lazytime`: That mount option has no effect on this kernel. Its unit does not remount. The other unit adds
 #   `commit=30`, which saves two thirds of the journal's commits, shortens no interval and outlasts a power cut.

@@ -133,8 +133,38 @@ scenario_failing_card() {
     must "writes should resume after a reboot" write_keys 1
 }
 
+counts_blocks() {
+    local written
+    written=$(on_board count_written_bytes 10)
+    ((written >= 10 * 512 && written <= 10 * 8192))
+}
+
+# With backups, the server would look at its data directory every second.
+check_automount() {
+    local pid
+    must "the backups should pause" bramble backup --off --yes
+    must "the disk should get an automount" add_automount
+    must "the store should move to an automount before its first access" bramble disk --yes /mnt/ssd
+    reboot_board
+    await_service
+    pid=$(property MainPID)
+    must "the idle timeout should pass" sleep 30
+    [ "$(property MainPID)" = "$pid" ] || fail "an idle timeout should not stop the service"
+    expect_no_loss
+
+    must "the service should restart with relaxed durability" configure $'ETCD_RELAXED_PREFIXES=/registry/\nETCD_RELAXED_INTERVAL=1s'
+    # The first attempt may include a spare segment of the WAL.
+    eventually "a small write should count as a block or two" counts_blocks
+
+    must "the store should return to the card" bramble disk --yes /var/lib/bramble
+    eventually "the unused automount should expire" on_board eval '! grep "/mnt/ssd ext4" /proc/mounts'
+    must "the automount should end" remove_automount
+    must "the backups should resume" bramble backup --yes /var/lib/bramble-backups
+}
+
 # With the data on another disk, the system outlives the errors and can explain them.
 scenario_failing_disk() {
+    check_automount
     must "the data should move as in docs/install.md" move_data_to_disk
     expect_no_loss
     start_load

@@ -137,6 +137,34 @@ follow_log() {
     until [ -e /run/following ]; do sleep 1; done
 }
 
+add_automount() {
+    echo 'LABEL=disk /mnt/ssd ext4 noatime,nofail,noauto,x-systemd.automount,x-systemd.idle-timeout=10s 0 0' >>/etc/fstab
+    systemctl daemon-reload
+    systemctl start mnt-ssd.automount
+    [ "$(awk '$2 == "/mnt/ssd" { print $3 }' /proc/mounts)" = autofs ]
+}
+
+remove_automount() {
+    systemctl stop mnt-ssd.automount
+    sed -i '\, /mnt/ssd ,d' /etc/fstab
+    systemctl daemon-reload
+}
+
+written_bytes() {
+    bramble status -w json | grep -o '"writtenBytes": *[0-9]*' | awk -F: 'NR == 1 { print $2 }'
+}
+
+# count_written_bytes WRITES: prints the status's count for that many small writes, each with a sync of its own.
+count_written_bytes() {
+    local before
+    before=$(written_bytes)
+    for _ in $(seq "$1"); do
+        put_random small 500 >/dev/null
+        sleep 2
+    done
+    echo $(($(written_bytes) - before))
+}
+
 # The commands of docs/install.md, "Data on another disk".
 move_data_to_disk() {
     local disk

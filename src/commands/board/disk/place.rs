@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
-use bramble_core::backup::chown_tree;
+use bramble_core::backup::{check_responds, chown_tree};
 use bramble_core::data_dir::DataDir;
 use bramble_core::error::Fault;
 use bramble_core::escape::shell_word;
@@ -39,6 +39,8 @@ impl StoreDir {
     /// The place that the operator means by `given`.
     pub fn resolve(given: &Path) -> Result<StoreDir> {
         let default = Path::new(DEFAULT_DATA_DIR);
+        // This also triggers an automount, whose file system the table of mounts lacks until then.
+        check_responds(given)?;
         let path = fs::canonicalize(given).map_err(|error| {
             CommandError::from(Fault::io("open", given, &error)).remedy("Mount the disk first")
         })?;
@@ -115,7 +117,10 @@ impl StoreDir {
         if self.mount.is_some() {
             settings += &format!(
                 "ReadWritePaths=\"-{path}\"\n# Without the disk, systemd tries again instead of starting an empty store.\n\
-                 ExecStartPre=test -d ${{ETCD_DATA_DIR}}\n"
+                 ExecStartPre=test -d ${{ETCD_DATA_DIR}}\n\
+                 # systemd opens this outside the sandbox, where it keeps an idle automount from expiring.\n\
+                 StandardInput=file:{}\n",
+                self.dir.to_string_lossy().replace('%', "%%")
             );
         }
         folder::write(LAZYTIME_DROP_IN, &unit)?;
