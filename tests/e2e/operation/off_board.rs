@@ -97,6 +97,46 @@ fn system_fuse_mount_is_not_said_to_hold_the_backups_off_the_board() {
 }
 
 #[test]
+fn system_share_that_stops_responding_is_named_or_left_alone() {
+    const FAILING: [&str; 6] = [
+        "snapshot list",
+        "snapshot list /mnt/nas",
+        "snapshot status /mnt/nas",
+        "restore /mnt/nas --dry-run",
+        "backup /mnt/nas --dry-run",
+        // The piece is a pipe, which opens and then never delivers.
+        "snapshot status /mnt/ssd/nas",
+    ];
+    let Some(site) = Start::Switched.boot().and_then(mount_shares) else { return };
+    site.ok("bramble backup /mnt/nas --no-encryption; bramble put later 1");
+    site.eventually("ls /mnt/nas/bramble/*.log/000001*.gz");
+    site.ok("cp -r /mnt/nas/bramble /mnt/ssd/nas; kill -STOP $(pidof ntfs-3g)");
+
+    for command in ["status", "k3s status", "backup --refresh-files", "disk /mnt/usb --dry-run"] {
+        site.ok(&format!("strace -fo calls -e trace=%file bramble {command} || test $? = 1"));
+        site.ok("grep -q /etc/ calls; if grep /mnt/nas calls; then false; fi");
+    }
+
+    let mut script =
+        "piece=$(ls /mnt/ssd/nas/*.log/000001*.gz); rm $piece; mkfifo $piece; exec 3<>$piece\n"
+            .to_owned();
+    for (index, command) in FAILING.iter().enumerate() {
+        script +=
+            &format!("bramble {command} >/dev/null 2>error{index} || echo $? >code{index} &\n");
+    }
+    let undo = site.ok(&format!("{script} bramble undo 2>&1; wait"));
+    assert!(undo.contains("/mnt/nas/bramble") && undo.contains("No backup was searched"), "{undo}");
+    for (index, command) in FAILING.iter().enumerate() {
+        println!("{command}");
+        site.prints(
+            &format!("grep -x 1 code{index}; cat error{index}"),
+            &["/nas", "not responded"],
+        );
+    }
+    site.ok("kill -CONT $(pidof ntfs-3g); bramble snapshot status");
+}
+
+#[test]
 fn system_new_member_gets_the_choice_with_the_destination() {
     let Some(site) = Start::Switched.boot().and_then(mount_shares) else { return };
     site.ok("bramble backup /mnt/nas --no-encryption");
