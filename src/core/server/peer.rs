@@ -174,23 +174,57 @@ mod tests {
             assert_eq!(encode_request(&question), bytes);
         }
 
-        // A field with another number or type would be lost here.
-        fn assert_round_trip<M: Message + Default>(bytes: &[u8]) {
-            assert_eq!(M::decode(bytes).unwrap().encode_to_vec(), bytes);
-        }
-        assert_round_trip::<PeerAnswer>(b"\x40\x01\xf0\x06\x01");
-        assert_round_trip::<HealthAnswer>(
-            b"\xa2\x06\x011\xa8\x06\x02\xb0\x06\x03\xb8\x06\x01\xc0\x06\x01\xc8\x06\x01\xd0\x06\x00\xd8\x06\x01\xe0\x06\x02\
+        let answer = PeerAnswer { supports_auth: true, is_copy: true, ..PeerAnswer::default() };
+        assert_eq!(answer.encode_to_vec(), b"\x40\x01\xf0\x06\x01");
+        let health = HealthAnswer {
+            version: "1".into(),
+            committed: 2,
+            applied: 3,
+            is_disk_stalled: true,
+            is_disk_full: true,
+            can_send_state: true,
+            requester_silence_ms: Some(0),
+            applies_cleanup: true,
+            defrag: 2,
+            protection: Some(Protection {
+                backups: 3,
+                bootstrap_keys: vec!["k".into()],
+                revoked_count: 1,
+                revoked_keys: vec![7],
+                is_encrypted: Some(true),
+                recipients: None,
+            }),
+            is_unavailable: true,
+            has_headroom: true,
+            used_bytes: 4,
+            mean_sync_us: 5,
+            campaign_term: Some(6),
+            cannot_dial_leader: true,
+            uncommitted: Some(Uncommitted { age_ms: 7, awaited: vec![8] }),
+            unix_time: None,
+        };
+        assert_eq!(health.encode_to_vec(), b"\xa2\x06\x011\xa8\x06\x02\xb0\x06\x03\xb8\x06\x01\xc0\x06\x01\xc8\x06\x01\xd0\x06\x00\xd8\x06\x01\xe0\x06\x02\
               \xea\x06\x0f\x08\x03\x12\x01k\x18\x01\x22\x04\x07\0\0\0\x28\x01\xf0\x06\x01\xf8\x06\x01\x80\x07\x04\x88\x07\x05\
-              \x90\x07\x06\x98\x07\x01\xa2\x07\x0c\x08\x07\x12\x08\x08\0\0\0\0\0\0\0"
-        );
-        assert_round_trip::<RelayOffer>(
-            b"\x90\x08\x07\x9a\x08\x01n\xa2\x08\x01u\xaa\x08\x01\x09\xb0\x08\x01\xb8\x08\x01\xc2\x08\x08\x03\0\0\0\0\0\0\0\
-              \xc8\x08\x01"
-        );
-        assert_round_trip::<RepairResponse>(
-            b"\xc2\x07\x06\x08\x08\x12\0\x1a\0\xca\x07\x0e\x0a\x09\x08\x01\x10\x02\x1d\x03\0\0\0\x12\x01x"
-        );
+              \x90\x07\x06\x98\x07\x01\xa2\x07\x0c\x08\x07\x12\x08\x08\0\0\0\0\0\0\0");
+        let offer = RelayOffer {
+            cluster_id: 7,
+            name: "n".into(),
+            client_urls: vec!["u".into()],
+            policy: vec![9].into(),
+            is_serving: true,
+            has_leader: true,
+            member_ids: vec![3],
+            can_drain: true,
+        };
+        assert_eq!(offer.encode_to_vec(), b"\x90\x08\x07\x9a\x08\x01n\xa2\x08\x01u\xaa\x08\x01\x09\xb0\x08\x01\xb8\x08\x01\xc2\x08\x08\x03\0\0\0\0\0\0\0\
+              \xc8\x08\x01");
+        let digest = Some(EntryDigest::default());
+        let applied = Some(EntryDigest { term: 1, index: 2, checksum: Some(3) });
+        let repair = RepairResponse {
+            log: Some(LogReport { term: 8, last: digest, applied: digest, ..LogReport::default() }),
+            chunk: Some(Chunk { applied, data: "x".into() }),
+        };
+        assert_eq!(repair.encode_to_vec(), b"\xc2\x07\x06\x08\x08\x12\0\x1a\0\xca\x07\x0e\x0a\x09\x08\x01\x10\x02\x1d\x03\0\0\0\x12\x01x");
     }
 
     #[test]
