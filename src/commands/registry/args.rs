@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use argh::{ArgsInfo, FromArgs};
-use bramble_core::backup::{At, Destination, Selection};
+use bramble_core::backup::{At, Destination, Selection, is_missing};
 use bramble_core::config::lossless;
 use bramble_core::config::units::Interval;
 use bramble_core::config::value::Value;
@@ -202,9 +202,7 @@ fn point(text: &str) -> Result<Point, String> {
     match (integer(text, 10, "ParseInt"), lossless::path(text)) {
         (Ok(revision), _) => Ok(Point::Revision(revision)),
         // Any other failure, such as a denied permission, is reported when the file is opened.
-        (Err(why), path)
-            if !Destination::is_url(text) && matches!(path.try_exists(), Ok(false)) =>
-        {
+        (Err(why), path) if !Destination::is_url(text) && is_missing(&path) => {
             text.parse().map(Point::Time).map_err(|_| format!("{why}, and no file has this name"))
         }
         (Err(_), _) => Ok(Point::Backup(text.to_owned())),
