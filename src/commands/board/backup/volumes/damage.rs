@@ -149,7 +149,7 @@ pub fn repair(restic: &Restic, damage: &Damage) -> Result<()> {
             // restic first saves each pack in its working directory, and overwrites none.
             let salvage = || {
                 let kept = repository
-                    .access(|| tempfile::tempdir_in(&aside))
+                    .access(|| tempfile::TempDir::with_prefix_in("packs-", &aside))
                     .map_err(|error| Fault::io("create", &aside, &error))?
                     .keep();
                 let mut command = restic.command(&["repair", "packs"]);

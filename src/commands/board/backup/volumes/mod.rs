@@ -72,7 +72,7 @@ pub fn back_up_volumes() -> Result<()> {
     writers::thaw();
     let service = Service::inspect()?;
     let k3s = Installation::read()?;
-    let volumes = Volumes::of(&k3s, &service)?;
+    let mut volumes = Volumes::of(&k3s, &service)?;
     volumes.check_is_mounted("")?;
     let claims = claims::read(&service).inspect_err(|why| {
         println_escaped!("Cannot read the store's volumes, so the last run's names apply: {why}.");
@@ -84,6 +84,7 @@ pub fn back_up_volumes() -> Result<()> {
         return Ok(());
     }
     let restic = Restic::new(Repository::of(&service)?)?;
+    volumes.excluded.extend(restic.repository.dir().map(Path::to_owned));
     let catalog = password::open(&restic, &service, &|| {
         Catalog::read(&restic, &volumes, claimed.as_ref().unwrap_or(&VolumeSet::new()))
     })?;

@@ -35,7 +35,9 @@ pub fn open(
         carried::refresh_or_warn(&service.config.dirs(), None);
         service.config.backups.iter().try_for_each(|_| back_up(service))?;
     }
-    if let Some(Ok(catalog)) = restic.repository.identity().map(|_| read()) {
+    if !restic.repository.is_missing()
+        && let Ok(catalog) = read()
+    {
         return Ok(catalog);
     }
     create(restic, &format!("{PASSWORD} does not open it")).map(|()| Catalog::default())

@@ -99,7 +99,11 @@ pub fn decide(facts: &NightFacts) -> NightPlan {
         repository: facts.repository.clone(),
         boot: facts.boot.clone(),
         power_cuts: facts.power_cuts.clone(),
-        trusted_from: if trusts_copies { last.trusted_from } else { run.sequence },
+        trusted_from: if trusts_copies {
+            last.trusted_from.min(run.sequence)
+        } else {
+            run.sequence
+        },
         ..last
     };
     let save = |volume: &Volume| {

@@ -7,6 +7,7 @@ use bramble_core::plural::counted;
 use crate::board::machine::paths::DEFAULT_BACKUP_DIR;
 use crate::board::model::k3s::Installation;
 use crate::board::model::service::Service;
+use crate::board::model::volumes::coverage::Saved;
 use crate::board::model::volumes::repository::Repository;
 use crate::board::model::volumes::timer::{self, Choice, FREEZE_NOTICE};
 use crate::board::model::volumes::tree::Tree;
@@ -77,8 +78,12 @@ impl VolumeSetup {
 
     /// Enables the timer, and starts the first run.
     pub fn apply(&self, agreement: Agreement<'_>) -> Result<()> {
-        if self.choice == Choice::Declined || self.repository.is_err() {
+        let (Ok(repository), Choice::On | Choice::Open) = (&self.repository, self.choice) else {
             return Ok(());
+        };
+        // The status cannot tell that a share has been emptied.
+        if repository.is_missing() {
+            Saved::disown()?;
         }
         timer::turn_on()?;
         timer::start_run()?;

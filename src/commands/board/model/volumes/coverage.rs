@@ -80,7 +80,21 @@ impl Saved {
             in_use: in_use.map(|(name, _)| name.to_string()).collect(),
             is_damaged,
         };
-        folder::write_private(VOLUMES_SAVED, &bramble_core::json::to_string(&saved))
+        saved.write()
+    }
+
+    /// Makes the recorded copies count in no repository, until the next run.
+    pub fn disown() -> Result<()> {
+        let Some(saved) = Saved::read() else { return Ok(()) };
+        Saved { repository: Some(String::new()), ..saved }.write()
+    }
+
+    fn read() -> Option<Saved> {
+        serde_json::from_str(&folder::read(VOLUMES_SAVED).ok()?).ok()
+    }
+
+    fn write(&self) -> Result<()> {
+        folder::write_private(VOLUMES_SAVED, &bramble_core::json::to_string(self))
     }
 
     /// Why its copies do not count in the repository with this `identity`, if they do not.
@@ -109,13 +123,14 @@ pub fn report(volumes: &Volumes, service: &Service) -> Result<Option<VolumeRepor
         listed.extend(volumes.present(&claimed).unwrap_or_default().into_keys());
     }
     listed.retain(|name| volumes.has_files(name));
-    let saved = folder::read(VOLUMES_SAVED).ok().and_then(|text| serde_json::from_str(&text).ok());
-    let saved: Saved = saved.unwrap_or_default();
+    let saved = Saved::read().unwrap_or_default();
     let facts = CoverageFacts {
         claims,
         listed,
         obstacle: if timer::Choice::read() == timer::Choice::On {
-            saved.obstacle(Repository::of(service).ok().and_then(|present| present.identity()))
+            saved.obstacle(
+                Repository::unverified(service).ok().and_then(|present| present.identity()),
+            )
         } else {
             Some(UnsavedReason::TimerOff)
         },

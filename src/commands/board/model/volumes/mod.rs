@@ -112,7 +112,7 @@ impl Volumes {
         };
         let settings = recorded.as_ref().unwrap_or(&k3s.settings);
         let backups = service.variable("ETCD_BACKUP_DIR").map(Path::new);
-        let repository = Repository::of(service).ok();
+        let repository = Repository::unverified(service).ok();
         let own = [
             backups,
             Some(&service.config.data_dir),

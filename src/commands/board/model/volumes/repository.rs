@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use bramble_core::backup::Destination;
+use bramble_core::backup::{Destination, check_responds, is_missing};
 use bramble_core::escape::{shell_word, single_quoted};
-use bramble_core::host::{Mount, Owner, retry_as_owner};
+use bramble_core::host::{Mount, Owner};
 use ring::digest::{SHA256, digest};
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
@@ -32,25 +32,35 @@ pub struct Repository {
 }
 
 impl Repository {
-    /// The repository for the service's present backups.
+    /// The repository for the service's present backups. Fails if its disk or share is missing.
     pub fn of(service: &Service) -> Result<Repository> {
-        let destination = service.config.backups.as_ref().map(Destination::of);
-        match destination {
-            Some(Destination::Directory(dir)) if service.has_other_destination() => {
-                let repository = Repository::beside(Some(&dir))?;
-                if repository.is_default && !dir.exists() {
-                    Err(unmounted(&dir))
-                } else {
-                    Ok(repository)
-                }
-            }
-            _ => Repository::beside(None),
+        let backups = backup_dir(service);
+        let repository = Repository::beside(backups.as_deref())?;
+        match backups {
+            Some(dir) if repository.is_default && is_missing(&dir) => Err(unmounted(&dir)),
+            _ => Ok(repository),
         }
     }
 
+    /// The same for the status, which must not wait for a share. There, its directory may be wrong.
+    pub fn unverified(service: &Service) -> Result<Repository> {
+        Repository::locate(backup_dir(service).as_deref(), &|_| false)
+    }
+
     /// The repository that the owner's settings name, or else the default one for the store's
-    /// `backups`. Fails if its disk is not mounted.
+    /// `backups`. Fails if its disk is not mounted, or its share does not respond.
     pub fn beside(backups: Option<&Path>) -> Result<Repository> {
+        let named = Repository::locate(None, &|_| false);
+        // This also triggers an automount.
+        named.as_ref().map_or(backups, Repository::dir).map_or(Ok(()), check_responds)?;
+        Repository::locate(backups, &|dir| dir.join("config").exists())
+    }
+
+    /// `has_repository` tells whether a directory on a share has one.
+    fn locate(
+        backups: Option<&Path>,
+        has_repository: &dyn Fn(&Path) -> bool,
+    ) -> Result<Repository> {
         let mut variables = parse_settings(&folder::read_if_exists(SETTINGS)?.unwrap_or_default())?;
         let mounts = Mounts::current()?;
         let inherited = std::env::var(VARIABLE).ok();
@@ -58,7 +68,9 @@ impl Repository {
         let is_default = named.is_none();
         let location = match named {
             Some(named) => named,
-            None => default_dir(backups.ok_or_else(no_disk)?, &mounts)?.display().to_string(),
+            None => default_dir(backups.ok_or_else(no_disk)?, &mounts, has_repository)?
+                .display()
+                .to_string(),
         };
         variables.insert(VARIABLE.into(), location);
         let repository = Repository { variables, is_default };
@@ -87,14 +99,23 @@ impl Repository {
         self.dir().map_or(format!("the repository in {SETTINGS}"), |dir| dir.display().to_string())
     }
 
-    /// A value that differs for another URL, and for another repository in the same directory.
-    /// `None` if the directory has none.
+    /// A value that differs for another URL or share, and for another repository on a disk. `None`
+    /// if the disk has none. It touches no share.
     pub fn identity(&self) -> Option<String> {
-        let bytes = match self.dir().map(|dir| dir.join("config")) {
-            Some(config) => retry_as_owner(&config, || fs::read(&config)).ok()?,
-            None => self.variables[VARIABLE].clone().into_bytes(),
+        let Some(dir) = self.dir() else {
+            return Some(content_id(self.variables[VARIABLE].as_bytes()));
+        };
+        let mounts = Mounts::current().ok()?;
+        let bytes = match mounts.above(dir).find(|mount| mount.is_remote()) {
+            Some(share) => format!("{} {}", share.source, share.point.display()).into_bytes(),
+            None => fs::read(dir.join("config")).ok()?,
         };
         Some(content_id(&bytes))
+    }
+
+    /// Whether its directory is known to hold no repository.
+    pub fn is_missing(&self) -> bool {
+        self.dir().is_some_and(|dir| is_missing(&dir.join("config")))
     }
 
     /// The user who can reach the directory, if a share with `root_squash` refuses root.
@@ -172,13 +193,25 @@ fn parse_settings(text: &str) -> Result<BTreeMap<String, String>> {
     Ok(variables)
 }
 
+/// The directory of the service's backups, if the owner has chosen one.
+fn backup_dir(service: &Service) -> Option<PathBuf> {
+    match service.config.backups.as_ref().map(Destination::of) {
+        Some(Destination::Directory(dir)) if service.has_other_destination() => Some(dir),
+        _ => None,
+    }
+}
+
 /// On a share, only the directory of the `backups` is known to be writable. A repository that
 /// exists beside it stays in use.
-fn default_dir(backups: &Path, mounts: &Mounts) -> Result<PathBuf> {
+fn default_dir(
+    backups: &Path,
+    mounts: &Mounts,
+    has_repository: &dyn Fn(&Path) -> bool,
+) -> Result<PathBuf> {
     let beside =
         mounts.disk_holding(backups).ok_or_else(|| unmounted(backups))?.point.join(DIR_NAME);
     let is_share = mounts.holding(backups).is_some_and(Mount::is_remote);
-    Ok(if is_share && !beside.join("config").exists() { backups.join(DIR_NAME) } else { beside })
+    Ok(if is_share && !has_repository(&beside) { backups.join(DIR_NAME) } else { beside })
 }
 
 fn unmounted(backups: &Path) -> CommandError {

@@ -109,7 +109,7 @@ impl Restic {
 
     /// Whether the repository can be opened.
     pub fn is_reachable(&self) -> bool {
-        self.repository.identity().is_some() && self.run(&["cat", "config", "--no-lock"]).is_ok()
+        !self.repository.is_missing() && self.run(&["cat", "config", "--no-lock"]).is_ok()
     }
 
     /// The entries of the snapshot `id` that are at one of `paths`, or directly below one.

@@ -14,6 +14,7 @@ use bramble_core::time_text::span;
 
 use super::repository::Repository;
 use crate::board::machine::folder;
+use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::{VOLUMES_CHOSEN, VOLUMES_STATE, VOLUMES_TIMER};
 use crate::board::model::k3s::state;
 use crate::board::model::service::{Service, Unit, enable_timer, start_job};
@@ -75,7 +76,7 @@ pub fn check(report: Option<&VolumeReport>, service: &Service) -> Option<Finding
     let has = |reason| report.iter().flat_map(|all| &all.unsaved).any(|one| one.reason == reason);
     let finding = |message, command| Some(state::finding("volume-backup", message, command));
     let start = format!("sudo systemctl start {UNIT}");
-    let repository = Repository::of(service);
+    let repository = Repository::unverified(service);
     match Choice::read() {
         Choice::Open if has(UnsavedReason::TimerOff) && service.has_other_destination() => {
             let cause = repository.err().map(|error| format!(" First, {error}."));
@@ -93,8 +94,10 @@ pub fn check(report: Option<&VolumeReport>, service: &Service) -> Option<Finding
     }
     // The store's backups then fail too, and their finding has the cause.
     let lacks_disk =
-        service.variable("ETCD_BACKUP_DIR").is_some_and(|dir| !Path::new(dir).exists());
-    let message = if lacks_disk && repository.is_err() {
+        |dir| Mounts::current().is_ok_and(|all| all.disk_holding(Path::new(dir)).is_none());
+    let message = if repository.is_err()
+        && service.variable("ETCD_BACKUP_DIR").is_some_and(lacks_disk)
+    {
         return None;
     } else if has(UnsavedReason::Damaged) {
         "The volumes' repository is damaged: check its disk, and take a backup, which saves the files again.".to_owned()
