@@ -253,6 +253,7 @@ impl Model {
     /// Exit code 0 must mean that each volume has its own files.
     fn restore(&mut self, command: &str) {
         let output = self.site.run(command);
+        println!("{}{}", output.text(), output.stderr);
         if let Some(awaited) = &mut self.awaited {
             awaited.retain(|name| self.files.contains_key(name));
         }

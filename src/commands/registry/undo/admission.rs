@@ -412,7 +412,8 @@ impl<'a, 'c> Admission<'a, 'c> {
             .generations(&name)
             .find(|generation| generation.gone_by > Some(intact_at));
         let own = own.map(|own| self.cluster.object(&name, own.last()));
-        Ok(own.is_some_and(|own| is_reclaimed(&own) && uid(&own) != uid(&volume)).then_some(claim))
+        let has_returned = |own: &Value| !uid(own).is_empty() && uid(own) == uid(&volume);
+        Ok(own.is_some_and(|own| is_reclaimed(&own) && !has_returned(&own)).then_some(claim))
     }
 
     fn reserve(&mut self, name: &'c Name, service: &Value) -> Result<Vec<Address>, Refusal> {

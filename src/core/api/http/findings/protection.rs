@@ -104,10 +104,9 @@ pub fn backups(health: &Health) -> Vec<Finding> {
         )
         .run(command(""))
     });
-    // A failure is the cause of any delay.
-    let delays =
-        if failing.is_some() { [None, None] } else { [old_backup(backups), lagging_log(backups)] };
-    let old = delays.into_iter().flatten().map(|finding| finding.run(command("")));
+    // A failure of the full backup has the same cause.
+    let lag = if failing.is_some() { None } else { lagging_log(backups) };
+    let old = old_backup(backups).into_iter().chain(lag).map(|finding| finding.run(command("")));
     let incomplete = |warning| {
         Finding::new("backup-attention", Warning, format!("The backups need attention: {warning}."))
     };
