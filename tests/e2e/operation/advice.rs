@@ -40,7 +40,7 @@ fn system_way_back_to_one_board_and_to_sqlite_leaves_no_false_advice() {
         &["elections stay on"],
     );
     site.ok("bramble del /registry/masterleases/10.79.0.2; bramble k3s leave --yes");
-    let status = site.run("bramble status").text();
+    let status = site.run("bramble status 2>&1").text();
     assert!(status.contains("Nothing is wrong") && !status.contains("critical"), "{status}");
 }
 

@@ -39,6 +39,8 @@ fn system_undo_restarts_a_sole_server_also_after_a_kill() {
     site.ok(
         "systemctl disable --now bramble; ./k3s install; bramble k3s switch --yes --tls --low-wear",
     );
+    // The backup log could otherwise have the deletion that the history loses below.
+    site.ok("bramble backup --off");
     site.ok(MISTAKE);
     let before = site.ok(PID);
     site.refuses("bramble undo -n shop", 1, "add --yes");

@@ -63,6 +63,17 @@ fn system_holes_and_links_fit_and_an_oversized_volume_withholds_no_other() {
 }
 
 #[test]
+fn system_check_passes_without_volumes_and_names_one_without_a_copy() {
+    let Some(site) = boot() else { return };
+    site.ok(&format!(
+        "mv {DIR} kept; bramble backup /mnt/usb; {RUN}; {RESTORE} --dry-run; mv kept {DIR}"
+    ));
+    claim(&site, "data", DIR);
+    site.run(&format!("{RESTORE} --dry-run")).failure(1, "no copy of shop/data");
+    site.ok(&format!("{RUN}; {RESTORE} --dry-run"));
+}
+
+#[test]
 fn system_new_card_without_a_backup_names_the_directories_that_pods_need() {
     let Some(site) = boot_claimed() else { return };
     site.ok("bramble backup");

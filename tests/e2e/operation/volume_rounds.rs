@@ -12,6 +12,7 @@ use super::volumes::{
 };
 use crate::support::command::Output;
 use crate::support::random::Random;
+use crate::support::wait::until;
 use crate::support::wall_clock::WallClock;
 
 /// The storage directory, on a disk that can outlive the card.
@@ -293,7 +294,10 @@ impl Model {
         for id in &self.foreign {
             self.site.ok(&format!("ls /mnt/usb/volumes/snapshots/{id}*"));
         }
-        assert_eq!(warns_of_volumes(&self.site), self.awaited.is_some());
+        // On a busy machine, the status shows the last inspection instead of waiting for a new one.
+        until("the status agrees on the remaining step", || {
+            (warns_of_volumes(&self.site) == self.awaited.is_some()).then_some(())
+        });
         let status = self.volumes();
         let unsaved = status["unsaved"].as_array().unwrap();
         for name in self.claims.iter().filter(|name| !self.saved.contains_key(*name)) {

@@ -158,7 +158,11 @@ fn system_job_spares_its_repository_the_stores_space_and_its_secrets() {
     site.ok("head -c 100M /dev/urandom >/mnt/usb/pvc/film; fallocate -l $(($(df -m --output=avail /mnt/usb | tail -n 1) - 150))M /mnt/usb/other");
     // An interrupted restic leaves such a file only at times.
     site.ok("touch /mnt/usb/volumes/data/00/$(printf %064d 0)-tmp-1");
-    site.run(RUN).failure(1, "reserved for the store");
+    site.run(&format!("install -D k3s /mnt/usb/small/photo; {RUN}"))
+        .failure(1, "reserved for the store");
+    site.ok(&format!(
+        "{RESTIC} dump latest --tag bramble-volumes /mnt/usb/small/photo | cmp - k3s"
+    ));
     assert_eq!(site.ok("find /mnt/usb/volumes -name '*-tmp-*'"), "");
     site.ok("test $(df -m --output=avail /mnt/usb | tail -n 1) -gt 140");
     site.ok("bramble put a 1; bramble backup");

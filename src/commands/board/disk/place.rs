@@ -12,10 +12,11 @@ use bramble_core::host::Mount;
 use bramble_core::pending_file::{parent, sync_dir};
 
 use crate::board::machine::access::{self, UNUSABLE, check_value, unit_text};
+use crate::board::machine::disks::STORE_SUBDIRECTORY;
 use crate::board::machine::folder;
 use crate::board::machine::mounts::Mounts;
 use crate::board::machine::paths::{
-    DEFAULT_DATA_DIR, DISK_DROP_IN, DISK_VARIABLES, LAZYTIME_DROP_IN, STORE_SUBDIRECTORY,
+    DEFAULT_DATA_DIR, DISK_DROP_IN, DISK_VARIABLES, LAZYTIME_DROP_IN,
 };
 use crate::board::model::lockout;
 use crate::board::model::service::{Service, reload_units};

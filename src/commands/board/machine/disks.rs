@@ -10,9 +10,10 @@ use bramble_core::data_dir::DataDir;
 use bramble_core::host::Mount;
 
 use super::mounts::{MOUNT_PARENTS, Mounts};
-use super::paths::STORE_SUBDIRECTORY;
 use crate::terminal::Result;
 
+/// The data directory on a disk. Unlike the mount point, it is missing while the disk is.
+pub const STORE_SUBDIRECTORY: &str = "bramble-store";
 /// How long the search waits for a mount, which may be a dead share or a sleeping disk.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 /// The most entries at the top of a mount that are searched.

@@ -54,8 +54,6 @@ pub const OTHER_FILES: &str = "/var/lib/bramble-restore/files";
 
 // `disk`
 
-/// The data directory on a disk. Unlike the mount point, it is missing while the disk is.
-pub const STORE_SUBDIRECTORY: &str = "bramble-store";
 /// Sets the data directory.
 pub const DISK_VARIABLES: &str = "/etc/bramble-disk.env";
 /// Makes the service wait for that directory's disk.

@@ -152,6 +152,12 @@ impl Job {
                     if !self.restic.is_reachable() {
                         return CommandError::all(errors);
                     }
+                    // The next volume needs the space that this one has taken in vain.
+                    if self.spare_bytes() == Some(0) && record.damage.is_none() {
+                        errors.extend(
+                            self.remove(&BTreeSet::new(), record.repaired_in.is_none()).err(),
+                        );
+                    }
                 }
             }
         }

@@ -117,7 +117,7 @@ impl Writers {
         let result = work();
         drop(working);
         let time = timer.join().expect("a panic aborts the process");
-        println_lossy!("Paused the writers of the next volume for {:.1} s.", time.as_secs_f64());
+        println_lossy!("Paused the writers of a volume for {:.1} s.", time.as_secs_f64());
         Ok(result)
     }
 }

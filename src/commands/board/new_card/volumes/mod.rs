@@ -83,7 +83,9 @@ impl VolumeRestore {
         let facts = VolumeFacts { query, own, claimed, copies, with_files, existing, awaited };
         let steps = plan::decide(&facts)?;
         let has_lost = steps.iter().any(|step| step.action == VolumeAction::Lost);
-        let is_expected = facts.query.member.is_none() && (has_lost || facts.awaited.is_some());
+        let is_unused = has_password && boards.is_empty();
+        let is_expected =
+            facts.query.member.is_none() && (has_lost || is_unused || facts.awaited.is_some());
         if facts.copies.is_empty() && !is_expected {
             return Err(no_copy(has_password, &volumes, &boards));
         }
@@ -145,6 +147,16 @@ impl VolumeRestore {
     /// Reads the whole repository. Fails if it is damaged, or if a claimed volume could not return.
     pub fn verify(&self) -> Result<()> {
         let mut errors = Vec::from_iter(self.lost());
+        let is_unsaved = |step: &&VolumeStep| {
+            step.copies.is_empty() && self.volumes.has_files(&step.volume.name)
+        };
+        let unsaved = Vec::from_iter(
+            self.steps.iter().filter(is_unsaved).map(|step| step.volume.to_string()),
+        );
+        if !unsaved.is_empty() {
+            let cause = format!("there is no copy of {}", unsaved.join(", "));
+            errors.push(failure(cause).remedy("Run: sudo systemctl start bramble-volumes"));
+        }
         if let Some(restic) = &self.restic {
             let check = || restic.run(&["check", "--read-data", "--no-lock"]);
             println_escaped!("Reading all of {}.", restic.repository.label());
