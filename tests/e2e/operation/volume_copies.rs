@@ -37,6 +37,8 @@ fn system_damaged_file_withholds_no_other_and_is_saved_again() {
     site.ok(&format!("echo second >{DIR}/notes; {RUN}; {RUN}"));
     site.prints("bramble status", &["1 of 1 saved"]);
     site.ok(&format!("rm -r {DIR}; {RESTORE}; grep second {DIR}/notes; rm -r {DIR}"));
+    // A new card has no record of the repair.
+    site.ok(&format!("{RESTORE}; rm /var/lib/bramble-volumes/job-1.json; {RUN}; rm -r {DIR}"));
     // The repair has dropped this copy's blob.
     site.run(&format!("{RESTORE} shop/data --at 2")).failure(1, "could not restore ./notes");
     site.ok(&format!("cmp k3s {PHOTO}"));

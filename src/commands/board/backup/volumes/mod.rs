@@ -129,7 +129,7 @@ impl Job {
     }
 
     fn run(&self, facts: &NightFacts) -> Result<()> {
-        let NightPlan { run, saves, mut record } = plan::decide(facts);
+        let NightPlan { mut run, saves, mut record } = plan::decide(facts);
         let write = |record: &JobRecord| {
             folder::write_private(VOLUMES_JOB, &bramble_core::json::to_string(record))
         };
@@ -141,6 +141,7 @@ impl Job {
                 Err(error) => errors.push(error.within("cannot repair the repository:")),
             }
         }
+        run.repaired_in = record.repaired_in;
         let mut taken = Vec::new();
         for save in &saves {
             match self.save(save, run) {

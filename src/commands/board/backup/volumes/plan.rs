@@ -86,10 +86,17 @@ impl JobRecord {
 pub fn decide(facts: &NightFacts) -> NightPlan {
     let newest = facts.copies.first().map(|copy| copy.run).unwrap_or_default();
     let is_extra = newest.sequence > 0 && facts.copies.iter().any(|copy| copy.date == facts.today);
-    let run = Run { sequence: newest.sequence + 1, night: newest.night + i64::from(!is_extra) };
+    let last = if facts.last.repository == facts.repository {
+        facts.last.clone()
+    } else {
+        JobRecord { repaired_in: newest.repaired_in, ..JobRecord::default() }
+    };
+    let run = Run {
+        sequence: newest.sequence + 1,
+        night: newest.night + i64::from(!is_extra),
+        repaired_in: last.repaired_in,
+    };
 
-    let is_same_repository = facts.last.repository == facts.repository;
-    let last = if is_same_repository { facts.last.clone() } else { JobRecord::default() };
     // A power cut can keep a file's new contents, but lose its new times.
     let is_unchanged = |then: &Option<String>, now: &Option<String>| then.is_some() && then == now;
     let has_kept_power =
@@ -160,7 +167,10 @@ mod tests {
     fn only_a_new_date_begins_a_night_and_no_date_changes_the_order() {
         for (today, night) in [(date(2027, 1, 5), 4), (date(2027, 1, 6), 5), (date(1970, 1, 1), 5)]
         {
-            assert_eq!(decide(&NightFacts { today, ..facts() }).run, Run { sequence: 10, night });
+            assert_eq!(
+                decide(&NightFacts { today, ..facts() }).run,
+                Run { sequence: 10, night, repaired_in: Some(2) }
+            );
         }
     }
 

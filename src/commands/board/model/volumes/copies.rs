@@ -12,6 +12,7 @@
 //! | `bramble-in-use` | It takes that place if files have changed during every attempt |
 //! | `bramble-copy-2=NUMBER` | The sequence number. All copies of one run have the same, and each run in a repository has a higher one |
 //! | `bramble-night=NUMBER` | Counts the runs that were the first of their date |
+//! | `bramble-repaired=NUMBER` | The night of the repository's last repair, for as long as earlier copies lack what that has dropped |
 //! | `bramble-name=PATH` | The directory, relative to the storage directory if it is below that |
 //! | `bramble-pv=NAME`, `bramble-claim=NAMESPACE/NAME` | The PersistentVolume and its claim, if there was one |
 //! | `bramble-bytes=NUMBER` | The space that the files took |
@@ -45,6 +46,7 @@ pub const INCOMPLETE: &str = "bramble-incomplete";
 pub const IN_USE: &str = "bramble-in-use";
 const SEQUENCE: &str = "bramble-copy-2=";
 const NIGHT: &str = "bramble-night=";
+const REPAIRED: &str = "bramble-repaired=";
 const NAME: &str = "bramble-name=";
 const PERSISTENT_VOLUME: &str = "bramble-pv=";
 const CLAIM: &str = "bramble-claim=";
@@ -94,6 +96,8 @@ pub struct SavedCopy {
 pub struct Run {
     pub sequence: i64,
     pub night: i64,
+    /// The night of the last repair. Unlike the job's record, this outlasts the card.
+    pub repaired_in: Option<i64>,
 }
 
 /// From the best.
@@ -166,7 +170,7 @@ impl Catalog {
                 catalog.copies.push(SavedCopy {
                     volume: Volume::unclaimed(name),
                     quality: if is_awaited { Quality::Incomplete } else { whole.quality },
-                    run: Run { sequence: -age, night },
+                    run: Run { sequence: -age, night, repaired_in: None },
                     path,
                     ..whole.clone()
                 });
@@ -237,7 +241,11 @@ impl Snapshot {
                 persistent_volume: self.values(PERSISTENT_VOLUME).next(),
                 claim: self.values(CLAIM).next(),
             },
-            run: Run { sequence: number(SEQUENCE)?, night: number(NIGHT)? },
+            run: Run {
+                sequence: number(SEQUENCE)?,
+                night: number(NIGHT)?,
+                repaired_in: number(REPAIRED),
+            },
             bytes: self.values(BYTES).find_map(|bytes| bytes.parse().ok()),
             sparse_files: self.values(SPARSE).filter(|path| is_below(path)).collect(),
             ..self.common_fields()?
@@ -308,6 +316,7 @@ pub fn labels(volumes: &Volumes, volume: &Volume, run: Run, tree: &Tree) -> Vec<
         (NAME, volume.name.clone()),
         (BYTES, tree.bytes.to_string()),
     ];
+    tags.extend(run.repaired_in.map(|night| (REPAIRED, night.to_string())));
     tags.extend(volume.persistent_volume.clone().map(|name| (PERSISTENT_VOLUME, name)));
     tags.extend(volume.claim.clone().map(|name| (CLAIM, name)));
     tags.extend(tree.sparse_files.iter().map(|path| (SPARSE, path.clone())));
@@ -375,7 +384,8 @@ mod tests {
         };
         let tree = Tree { bytes: 7, sparse_files: vec!["vm/a b".into()], ..Tree::default() };
         let labelled = |day, sequence| {
-            let flags = labels(&pi(), &volume, Run { sequence, night: 1 }, &tree);
+            let flags =
+                labels(&pi(), &volume, Run { sequence, night: 1, repaired_in: Some(1) }, &tree);
             let tags = Vec::from_iter(flags.iter().filter_map(|flag| flag.strip_prefix("--tag=")));
             snapshot(day, "bramble@pi", &["/s/a, 1%"], &tags)
         };
@@ -387,6 +397,7 @@ mod tests {
             [("2", 2, 1), ("30", 1, 1), ("23", 0, 0), ("20", -1, -3)]
         );
         assert_eq!((&all[0].volume, all[0].bytes), (&volume, Some(7)));
+        assert_eq!(all[0].run.repaired_in, Some(1));
         assert_eq!(all[0].sparse_files, tree.sparse_files);
     }
 }

@@ -89,7 +89,7 @@ pub mod tests {
                 ..Volume::unclaimed("a")
             },
             quality: Quality::Complete,
-            run: Run { sequence, night },
+            run: Run { sequence, night, repaired_in: None },
             time: Timestamp::from_second(night).unwrap(),
             ..SavedCopy::default()
         }
