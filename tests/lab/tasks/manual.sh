@@ -310,7 +310,11 @@ check_section() {
         kubectl create configmap alone
         kubectl get configmap before-new-card
         ;;
-    'recovery#Restore a board') kubectl get configmap before-damage ;;
+    'recovery#Restore a board')
+        # The restore leaves a stopped k3s alone, and prints this step.
+        on pi1 'sudo systemctl restart k3s'
+        kubectl get configmap before-damage
+        ;;
     'guide#When something is wrong') check_is_healthy ;;
     'undo#Bring a file back')
         on pi1 "$(as_root pi1 bramble restore --volumes pvc-1_shop_data --dry-run | sed -n 's/.*beside them: //p')"
