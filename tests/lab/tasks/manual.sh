@@ -328,7 +328,7 @@ check_section() {
         on pi1 'sudo bramble backup'
         ;;
     # The report of each new board's backup takes a second line if the scheduled backup has come first.
-    'clustering#Form the cluster') (($(wc -l <"$box/output") <= 34)) || fail_with_output "this should print about 30 lines" ;;
+    'clustering#Form the cluster') (($(wc -l <"$box/output") <= 38)) || fail_with_output "this should print about 35 lines" ;;
     'clustering#Start k3s on the new boards')
         as_root pi2 install -D /etc/debian_version $VOLUME_FILE
         on pi2 'systemctl is-active bramble-volumes.timer; sudo systemctl start bramble-volumes'

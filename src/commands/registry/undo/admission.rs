@@ -412,7 +412,7 @@ impl<'a, 'c> Admission<'a, 'c> {
             .generations(&name)
             .find(|generation| generation.gone_by > Some(intact_at));
         let own = own.map(|own| self.cluster.object(&name, own.last()));
-        let has_returned = |own: &Value| !uid(own).is_empty() && uid(own) == uid(&volume);
+        let has_returned = |own: &Value| uid(own) == uid(&volume) && holder["uid"].is_string();
         Ok(own.is_some_and(|own| is_reclaimed(&own) && !has_returned(&own)).then_some(claim))
     }
 
