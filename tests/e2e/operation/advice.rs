@@ -30,7 +30,7 @@ fn system_new_card_is_sent_to_the_store_on_its_disk() {
 }
 
 #[test]
-fn system_way_back_to_one_board_and_to_sqlite_leaves_no_false_advice() {
+fn system_slow_way_back_to_one_board_and_to_sqlite_leaves_no_false_advice() {
     let Some(site) = Start::Cluster.boot() else { return };
     site.ok("install -D k3s /var/lib/rancher/k3s/storage/pvc/photo; bramble status");
     site.run_on(2, "./k3s uninstall").success();

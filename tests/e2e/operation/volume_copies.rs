@@ -45,7 +45,7 @@ fn system_damaged_file_withholds_no_other_and_is_saved_again() {
 }
 
 #[test]
-fn system_holes_and_links_fit_and_an_oversized_volume_withholds_no_other() {
+fn system_slow_holes_and_links_fit_and_an_oversized_volume_withholds_no_other() {
     let Some(site) = boot_claimed() else { return };
     site.ok(&format!(
         "head -c 20M /dev/urandom >{DIR}/film; ln {DIR}/film {DIR}/link; install -o 1000 -m 640 k3s {DIR}/image; truncate -s 400M {DIR}/image
@@ -65,7 +65,7 @@ fn system_holes_and_links_fit_and_an_oversized_volume_withholds_no_other() {
 }
 
 #[test]
-fn system_check_passes_without_volumes_and_names_one_without_a_copy() {
+fn system_slow_check_passes_without_volumes_and_names_one_without_a_copy() {
     let Some(site) = boot() else { return };
     site.ok(&format!(
         "mv {DIR} kept; bramble backup /mnt/usb; {RUN}; {RESTORE} --dry-run; mv kept {DIR}"
@@ -84,7 +84,7 @@ fn system_new_card_without_a_backup_names_the_directories_that_pods_need() {
 }
 
 #[test]
-fn system_paths_come_from_all_pages_of_the_persistent_volumes() {
+fn system_slow_paths_come_from_all_pages_of_the_persistent_volumes() {
     let Some(site) = boot_claimed() else { return };
     // These precede the others, and exceed a response's limit in a page of the usual size.
     site.ok(r#"for n in $(seq 100); do bramble put /registry/persistentvolumes/a$n "{\"spec\":{},\"x\":\"$(printf %030000d 0)\"}"; done"#);
@@ -103,7 +103,7 @@ fn system_paths_come_from_all_pages_of_the_persistent_volumes() {
 }
 
 #[test]
-fn system_another_board_restores_a_named_copy_and_overwrites_nothing() {
+fn system_slow_another_board_restores_a_named_copy_and_overwrites_nothing() {
     let Some(site) = boot_claimed() else { return };
     site.ok(&format!("echo first >{PHOTO}; {RUN}; echo second >{PHOTO}; {RUN}"));
     site.run(&format!("{RESTORE} shop/data --at 1")).failure(1, "overwrites no file");

@@ -110,6 +110,8 @@ finish_new_card() {
 
 # Gives pi2 a bound claim with a file, saves that, and shows pi1 the repository as on pi2's disk.
 create_volume_to_move() {
+    # The replaced cards run no controller manager, which binds the claims.
+    as_root pi2 sh -c 'install -D /dev/null /etc/lab/controllers; systemctl restart k3s'
     as_root pi2 install -D /etc/debian_version $MOVED_FILE
     kubectl -n shop delete pvc data --ignore-not-found
     cat >"$box/pi1/home/pi/moved.yaml" <<END

@@ -135,7 +135,7 @@ fn system_tags_select_the_good_copy_of_each_volume() {
 }
 
 #[test]
-fn system_snapshots_of_all_volumes_expire_once_each_has_its_own() {
+fn system_slow_snapshots_of_all_volumes_expire_once_each_has_its_own() {
     let Some(site) = Site::boot().filter(has_restic) else { return };
     unpack(&site, 1, VOLUMES);
     let count =
