@@ -17,6 +17,7 @@ is_writing() {
 use_default_cluster
 # The job reads the store that bramble.service describes. Here that is the static Pod's, with the API server's certificate.
 on pi1 mkdir -p -m 777 $volume /etc/rancher/k3s /etc/bramble-k3s
+# shellcheck disable=SC2016 # the node expands these
 on pi1 sh -c 'echo RESTIC_REPOSITORY=/var/lib/restic >/etc/rancher/k3s/restic.env; cd /etc/kubernetes/pki
     cp etcd/ca.crt /etc/bramble-k3s; cp apiserver-etcd-client.crt /etc/bramble-k3s/client.crt; cp apiserver-etcd-client.key /etc/bramble-k3s/client.key
     echo ETCD_DATA_DIR=/var/lib/etcd ETCD_LISTEN_CLIENT_URLS=https://127.0.0.1:2379 ETCD_ADVERTISE_CLIENT_URLS=https://127.0.0.1:2379 \
