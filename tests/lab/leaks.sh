@@ -29,6 +29,7 @@ check_new_objects() {
     done < <(curl --noproxy '*' -sf -H 'Accept: application/json' "$filer$1/?limit=10000" | jq -r '.Entries[]? | "\(.FullPath) \(.FileSize)"')
 }
 
+# restic encrypts the volumes' repository in a format of its own.
 check_new_files() {
     local path
     while read -r path; do
@@ -37,7 +38,7 @@ check_new_files() {
         elif as_root "$1" test -e "$path" </dev/null; then
             fail "$path should be readable"
         fi
-    done < <(as_root "$1" find /mnt -type f | grep -vxFf "$box/checked")
+    done < <(as_root "$1" find /mnt -type f ! -path '/mnt/usb/volumes/*' | grep -vxFf "$box/checked")
 }
 
 # files_with_secrets MACHINE USER: prints those that the user can read. grep cannot look into a backup, so every plain one counts.
