@@ -1,4 +1,4 @@
-//! What a copy of a volume holds, and what a restore or an undo makes of it, with the real restic.
+//! The consistency, repair and restore of the volumes' copies, with the real restic.
 
 use std::fs;
 use std::path::PathBuf;

@@ -104,7 +104,7 @@ pub const VOLUMES_STATE: &str = "/var/lib/bramble-volumes";
 pub const VOLUMES_TIMER: &str = "/etc/systemd/system/timers.target.wants/bramble-volumes.timer";
 /// Lists the volumes that have a complete copy. Its name has the version of its format.
 pub const VOLUMES_SAVED: &str = "/var/lib/bramble-volumes/saved-1.json";
-/// What the volumes' next backup needs to know about the last. Its name has that version too.
+/// The persistent state of the volumes' job. Its name has the version of its format.
 pub const VOLUMES_JOB: &str = "/var/lib/bramble-volumes/job-1.json";
 /// An empty file. While it exists, a timer that is off has been turned off by the owner.
 pub const VOLUMES_CHOSEN: &str = "/var/lib/bramble-volumes/chosen";

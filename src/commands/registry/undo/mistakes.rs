@@ -41,7 +41,7 @@ pub struct Mistake {
     pub controllers_stopped_by: i64,
     /// The released volumes whose files the operator has given up.
     pub abandoned_volumes: BTreeSet<Name>,
-    /// What is known about the files of its claims' deleted volumes.
+    /// The state of the files of each deleted volume that its claims had.
     pub files: FileStates,
 }
 

@@ -8,7 +8,7 @@ use crate::board::model::volumes::awaited::Awaited;
 use crate::board::model::volumes::copies::{Run, SavedCopy};
 use crate::board::model::volumes::{Volume, VolumeSet};
 
-/// What the next run needs to know, in format 1. Without it, that run reads every file.
+/// The job's persistent state, in format 1. Without it, the next run reads every file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct JobRecord {

@@ -16,7 +16,7 @@ use crate::board::operation::Agreement;
 use crate::terminal::progress::with_elapsed;
 use crate::terminal::{Plan, Result, failure};
 
-/// What a new destination of the store's backups means for the volumes.
+/// The plan for the volumes' job, given a new destination of the store's backups.
 pub struct VolumeSetup {
     choice: Choice,
     repository: Result<Repository>,

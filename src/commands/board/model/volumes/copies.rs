@@ -113,7 +113,7 @@ pub enum Quality {
     Incomplete,
 }
 
-/// What a repository has.
+/// The parsed list of a repository's snapshots.
 #[derive(Default)]
 pub struct Catalog {
     /// This board's copies, from the newest.

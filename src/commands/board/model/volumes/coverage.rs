@@ -46,7 +46,7 @@ struct CoverageFacts {
     /// The volumes with files, if the directory was read.
     listed: BTreeSet<String>,
     saved: Saved,
-    /// Why no volume of this board counts as saved, whatever `saved` has.
+    /// The reason that makes all volumes of this board unsaved, regardless of `saved`.
     obstacle: Option<UnsavedReason>,
     is_awaiting: bool,
     /// The names of the cluster's boards, which have a status of their own.
@@ -97,7 +97,7 @@ impl Saved {
         folder::write_private(VOLUMES_SAVED, &bramble_core::json::to_string(self))
     }
 
-    /// Why its copies do not count in the repository with this `identity`, if they do not.
+    /// The reason, if any, for which the recorded copies are invalid in the repository with this `identity`.
     fn obstacle(&self, identity: Option<String>) -> Option<UnsavedReason> {
         match identity {
             _ if self.names.is_empty() => None,

@@ -147,9 +147,9 @@ impl Repository {
     }
 }
 
-/// What a user other than root needs in order to read every file (capabilities(7)).
+/// The capabilities with which a user other than root can read every file (capabilities(7)).
 pub const READ_CAPABILITIES: &str = "+dac_read_search";
-/// What that user needs in order to create files with any owner, mode and type.
+/// The capabilities with which such a user can create files with any owner, mode and type.
 pub const RESTORE_CAPABILITIES: &str = "+dac_override,+chown,+fowner,+fsetid,+mknod,+setfcap";
 
 /// The words that run a program as `owner`, with `capabilities`. A share sees only the user.

@@ -43,7 +43,7 @@ pub struct VolumeFacts {
     pub awaited: Option<Awaited>,
 }
 
-/// What happens to one volume.
+/// The planned action for one volume.
 pub struct VolumeStep {
     pub volume: Volume,
     /// In the order in which to try them.
