@@ -12,6 +12,7 @@ use bramble_core::plural::counted;
 use super::super::names::{Name, enumerate};
 use super::controllers::{ControlPlane, ControllerRestart};
 use super::election::{Leadership, lease_name};
+use super::files::Files;
 use super::mistakes::Mistake;
 use super::outcome::UndoOutcome;
 use super::plan::{Phase, UndoPlan, UndoStep};
@@ -252,7 +253,7 @@ impl<'e, 'a> Execution<'e, 'a> {
             let UndoCommand { cluster, source, shown, .. } = &mut *self.command;
             let plan = plan(cluster, self.mistake)?;
             let is_due = |name: &&Name| {
-                self.mistake.files.get(name).is_none_or(|state| *state == files::not_yet())
+                self.mistake.files.get(name).is_none_or(|state| *state == Files::Pending)
             };
             // Controllers that this command has stopped do not wait for the files.
             if phase != Phase::Rescue

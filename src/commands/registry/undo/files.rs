@@ -31,6 +31,8 @@ const POD_VOLUMES: [&str; 3] = [
 pub enum Files {
     /// They are in its directory, or will be before anything is written.
     Ready,
+    /// This run has yet to examine or to fill it.
+    Pending,
     /// They may still return, so its claim and their workloads wait.
     Withheld(Refusal),
     /// No board has a copy, so its claim gets a new, empty volume.
@@ -39,11 +41,6 @@ pub enum Files {
 
 /// The state of each deleted volume that has been examined.
 pub type FileStates = BTreeMap<Name, Files>;
-
-/// The state of a volume that this run has yet to examine or to fill.
-pub fn not_yet() -> Files {
-    Files::Withheld("the files of a volume are not back yet".to_owned())
-}
 
 /// The volume of `claim` with its last value, if that is gone and has given up its files.
 pub fn reclaimed<'c>(cluster: &'c Cluster<'_>, claim: &Value) -> Option<(&'c Name, &'c Version)> {

@@ -381,10 +381,10 @@ impl<'c> UndoPlan<'c> {
         for claim in absent().filter(|deletion| deletion.name.resource == CLAIMS) {
             let Some((volume, put)) = files::reclaimed(cluster, &intact(claim)) else { continue };
             self.reclaimed.push(volume);
-            let candidate = match mistake.files.get(volume).cloned().unwrap_or_else(files::not_yet)
-            {
+            let candidate = match mistake.files.get(volume).cloned().unwrap_or(Files::Pending) {
                 Files::Lost => continue,
                 Files::Ready => files::revived(cluster, volume, put),
+                Files::Pending => Err("the files of a volume are not back yet".to_owned()),
                 Files::Withheld(refusal) => Err(refusal),
             };
             match candidate {

@@ -8,7 +8,7 @@ use bramble_core::go::format_bytes;
 
 use super::super::names::Name;
 use super::cluster::Cluster;
-use super::files::{FileStates, Files, not_yet};
+use super::files::{FileStates, Files};
 use crate::board::machine::access;
 use crate::board::model::k3s::Installation;
 use crate::board::model::k3s::installation::host_name;
@@ -116,7 +116,7 @@ impl Refills {
 
     /// Makes the plans wait for the volumes that are not filled yet.
     pub fn withhold(&self, states: &mut FileStates) {
-        states.extend(self.pending.keys().map(|name| (name.clone(), not_yet())));
+        states.extend(self.pending.keys().map(|name| (name.clone(), Files::Pending)));
     }
 
     /// Fills those of the `volumes` that are pending.
