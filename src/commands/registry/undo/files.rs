@@ -58,15 +58,25 @@ pub fn revived<'c>(
 ) -> Result<UndoCandidate<'c>, Refusal> {
     let mut volume = cluster.object(name, put);
     remove(&mut volume, "/metadata/deletionTimestamp /metadata/deletionGracePeriodSeconds");
-    set(&mut volume["spec"], POLICY, "Retain");
     volume["status"] = json!({"phase": "Bound"});
+    with_policy(cluster, volume, put, "Retain")
+}
+
+/// The change that writes `volume` over `put`, with this reclaim `policy`.
+pub fn with_policy<'c>(
+    cluster: &Cluster<'_>,
+    mut volume: Value,
+    put: &'c Version,
+    policy: &str,
+) -> Result<UndoCandidate<'c>, Refusal> {
+    set(&mut volume["spec"], POLICY, policy);
     Ok(UndoCandidate::over(put, Some(encode(volume, &cluster.bytes(put))?)))
 }
 
 /// The change that gives the revived volume `name` its earlier policy, once it has its claim.
 pub fn earlier_policy<'c>(cluster: &'c Cluster<'c>, name: &Name) -> Option<UndoCandidate<'c>> {
     let put = cluster.past.versions.current(name)?;
-    let mut volume = cluster.object(name, put);
+    let volume = cluster.object(name, put);
     let holder = &volume["spec"]["claimRef"];
     let claim = Name::new(CLAIMS, text(&holder["namespace"]), text(&holder["name"]));
     let is_bound = cluster.is_live(&claim) && holder["uid"] == uid(&cluster.current(&claim)?);
@@ -75,9 +85,8 @@ pub fn earlier_policy<'c>(cluster: &'c Cluster<'c>, name: &Name) -> Option<UndoC
     }
     let earlier =
         cluster.past.versions.generations(name).filter(|old| old.gone_by.is_some()).last()?;
-    volume["spec"][POLICY] = cluster.object(name, earlier.last())["spec"][POLICY].take();
-    let value = encode(volume, &cluster.bytes(put)).ok()?;
-    Some(UndoCandidate::over(put, Some(value)))
+    let earlier = cluster.object(name, earlier.last());
+    with_policy(cluster, volume, put, text(&earlier["spec"][POLICY])).ok()
 }
 
 /// The claims that the Pods of `object`, which has the `name`, mount.

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use bramble_core::escape::shell_argument;
 use serde_json::Value;
 
-use super::super::export::set;
 use super::super::fields::text;
 use super::super::lifecycle::is_reclaimed;
 use super::super::names::{CLAIMS, NAMESPACES, Name, VOLUMES};
@@ -15,7 +14,6 @@ use super::super::past::Version;
 use super::admission::{Refusal, UndoCandidate, volume_of};
 use super::cluster::{Cluster, uid};
 use super::deletions::{Deletion, root_of};
-use super::formats::encode;
 use super::mistakes::Mistake;
 use super::order::is_gate;
 use super::workloads::{self, is_served, is_workload};
@@ -59,17 +57,6 @@ pub fn has_lost_storage(cluster: &Cluster<'_>, claim: &Name, put: &Version) -> b
     let storage =
         versions.names().filter(|name| name.name == handle && name.resource.contains("volumes."));
     storage.flat_map(|name| versions.generations(name)).any(|life| life.gone_by > Some(put.created))
-}
-
-/// The change that gives a volume the policy Retain.
-pub fn retain<'c>(
-    cluster: &Cluster<'_>,
-    name: &Name,
-    put: &'c Version,
-) -> Result<UndoCandidate<'c>, Refusal> {
-    let mut volume = cluster.object(name, put);
-    set(&mut volume["spec"], "persistentVolumeReclaimPolicy", "Retain");
-    Ok(UndoCandidate::over(put, Some(encode(volume, &cluster.bytes(put))?)))
 }
 
 pub fn would_reclaim(volume: &Name) -> Refusal {

@@ -430,7 +430,7 @@ impl<'c> UndoPlan<'c> {
                 continue;
             }
             if is_reviving {
-                match hazards::retain(cluster, volume, put) {
+                match files::with_policy(cluster, cluster.object(volume, put), put, "Retain") {
                     Ok(candidate) => {
                         self.retentions.push(UndoStep { name: volume, candidate });
                         self.endangered.remove(volume);
