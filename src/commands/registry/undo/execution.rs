@@ -84,8 +84,9 @@ impl<'e, 'a> Execution<'e, 'a> {
         self.command.refills.withhold(&mut self.mistake.files);
         let mut take_steps = || {
             // A rescue cannot wait for the files.
-            let first = plan(&self.command.cluster, self.mistake)?;
-            if first.rescues.is_empty() && !first.reclaimed.is_empty() {
+            if !self.mistake.files.is_empty()
+                && plan(&self.command.cluster, self.mistake)?.rescues.is_empty()
+            {
                 self.fill_volumes()?;
             }
             if self.is_stopped(plane, restart.is_some())? {

@@ -64,7 +64,7 @@ use bramble_core::go::format_bytes;
 use bramble_core::pb::etcdserverpb::{MemberListRequest, StatusRequest};
 
 use super::api_server;
-use super::names::{Name, enumerate};
+use super::names::{Name, VOLUMES, enumerate};
 use super::past::{Past, Scope};
 use super::server::Server;
 use super::source::Source;
@@ -215,6 +215,11 @@ impl UndoCommand<'_> {
 
     /// Finds the copies of the deleted volumes that are not examined yet. Returns all deleted ones.
     fn examine_files(&mut self, mistake: &mut Mistake) -> Result<Vec<Name>> {
+        // A plan is expensive, and most undos involve no deleted volume.
+        let versions = &self.cluster.past.versions;
+        if !versions.names().any(|name| name.resource == VOLUMES && !self.cluster.exists(name)) {
+            return Ok(Vec::new());
+        }
         let reclaimed = plan(&self.cluster, mistake)?.reclaimed;
         let new = Vec::from_iter(
             reclaimed.iter().copied().filter(|name| !mistake.files.contains_key(name)),
