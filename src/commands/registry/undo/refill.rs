@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bramble_core::escape::shell_word;
-use bramble_core::go::format_bytes;
 
 use super::super::names::Name;
 use super::cluster::Cluster;
@@ -104,12 +103,8 @@ impl Refills {
     /// The plan's line about each of the deleted `volumes` that is to be filled.
     pub fn describe(&self, volumes: &[&Name]) -> Vec<String> {
         let line = |(volume, copies): &(Volume, Vec<SavedCopy>)| {
-            let size = copies[0].bytes.map(|bytes| format!(", with {}", format_bytes(bytes)));
-            format!(
-                "- Restore the files of {volume} from {}{}. Later changes are lost.",
-                copies[0].describe(),
-                size.unwrap_or_default()
-            )
+            let copy = copies[0].describe_for_plan();
+            format!("- Restore the files of {volume} from {copy}. Later changes are lost.")
         };
         volumes.iter().filter_map(|name| self.pending.get(name)).map(line).collect()
     }

@@ -30,6 +30,7 @@ use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
 use bramble_core::backup::format_time;
+use bramble_core::go::format_bytes;
 use bramble_core::host::system_time;
 use bramble_core::time_text::span;
 use jiff::Timestamp;
@@ -277,6 +278,12 @@ impl SavedCopy {
     /// Whether it has every file of its volume.
     pub fn is_whole(&self) -> bool {
         self.quality != Quality::Incomplete
+    }
+
+    /// Like [`SavedCopy::describe`], and its size if that is known.
+    pub fn describe_for_plan(&self) -> String {
+        let size = self.bytes.map(|bytes| format!(", with {}", format_bytes(bytes)));
+        self.describe() + &size.unwrap_or_default()
     }
 
     /// Its number, time, age and any defect, as in `copy 3 of 2027-01-05T03:10:00Z, 9 h old`.

@@ -51,14 +51,13 @@ impl Choice {
     }
 }
 
-/// Enables the timer if the choice is open. Returns whether it has.
-pub fn turn_on() -> Result<bool> {
-    let is_open = Choice::read() == Choice::Open;
-    if is_open {
+/// Enables the timer if the choice is open.
+pub fn turn_on() -> Result<()> {
+    if Choice::read() == Choice::Open {
         enable_timer(UNIT)?;
         record_choice()?;
     }
-    Ok(is_open)
+    Ok(())
 }
 
 /// Makes the timer's present state count as the owner's choice.

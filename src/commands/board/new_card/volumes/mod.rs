@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use bramble_core::escape::shell_argument;
-use bramble_core::go::format_bytes;
 use bramble_core::plural::counted;
 
 use crate::board::machine::folder;
@@ -114,8 +113,7 @@ impl VolumeRestore {
                 ));
                 continue;
             };
-            let size = copy.bytes.map(|bytes| format!(", with {}", format_bytes(bytes)));
-            let text = format!("{}{}", copy.describe(), size.unwrap_or_default());
+            let text = copy.describe_for_plan();
             match action {
                 VolumeAction::Fill => plan.say(format!("- Restoring {volume} from {text}.")),
                 VolumeAction::Skip => plan.say(format!(
