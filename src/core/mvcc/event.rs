@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Revision;
+use super::key_range::KeyRange;
 use crate::error::Fault;
 
 /// The memory of a delete event besides its key, in bytes.
@@ -68,6 +69,23 @@ pub enum HistoryError {
     Fault(Fault),
 }
 
+/// The keys whose events a page of history holds.
+pub trait KeyFilter {
+    /// Whether the page holds the events of `key`.
+    fn contains(&self, key: &[u8]) -> bool;
+
+    /// Ranges that cover all those keys, if they are known. The store can then skip other rows.
+    fn ranges(&self) -> Option<Vec<KeyRange<'_>>> {
+        None
+    }
+}
+
+impl<F: Fn(&[u8]) -> bool> KeyFilter for F {
+    fn contains(&self, key: &[u8]) -> bool {
+        self(key)
+    }
+}
+
 /// The store's history, as the watch hub reads it.
 pub trait History: Send + Sync {
     /// The store's current main revision. Clients can read this revision before the hub has
@@ -81,13 +99,13 @@ pub trait History: Send + Sync {
         None
     }
 
-    /// Reads one page of events with a main revision of at least `from`, for the keys that `wanted`
-    /// accepts. Scans a bounded number of rows, and stops early after about `max_bytes` of events.
+    /// Reads one page of events with a main revision of at least `from`, for the keys in `wanted`.
+    /// Reads a bounded number of rows, and stops early after about `max_bytes` of events.
     fn page(
         &self,
         from: i64,
         max_bytes: usize,
-        wanted: &dyn Fn(&[u8]) -> bool,
+        wanted: &dyn KeyFilter,
     ) -> Result<HistoryPage, HistoryError>;
 
     /// Returns the event's `prev_kv` row; `None` if the key did not exist or the row has been

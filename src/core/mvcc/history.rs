@@ -1,27 +1,39 @@
 //! Reads history for unsynced watchers, in bounded pages in revision order.
+//!
+//! A page looks its rows up if the key index finds them quickly (`written.rs`), and otherwise scans
+//! all rows.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::Revision;
-use super::event::{EVENT_BYTES, Event, EventKind, History, HistoryError, HistoryPage, Prev};
+use super::event::{
+    EVENT_BYTES, Event, EventKind, History, HistoryError, HistoryPage, KeyFilter, Prev,
+};
 use super::row::{encode_delete, parse_row};
 use super::state::State;
 use super::store::Store;
-use super::stored::{STEP_ROWS, validate_row};
+use super::stored::{STEP_ROWS, missing, validate_row};
+use super::written::Written;
 use crate::backend::{Reader, Table};
 use crate::error::Fault;
 
-/// Maximum rows scanned per page. Bounds the work for a quiet key range in a busy store.
+/// Maximum rows read per page, whether or not they are wanted.
 const MAX_SCANNED_ROWS: usize = 10_000;
 /// Maximum bytes scanned per page. The rows may come from a slow SD card, and a pending
 /// defragmentation blocks new readers until this one has finished.
 const MAX_SCANNED_BYTES: usize = 4 << 20;
+/// The search of the key index gets one step for this many bytes of the page's size, so that it
+/// costs a fraction of the page itself.
+const BYTES_PER_SEARCH_STEP: usize = 32;
+/// The bounds on the steps of that search.
+const MIN_SEARCH_STEPS: usize = 1 << 11;
+const MAX_SEARCH_STEPS: usize = 1 << 15;
 
 /// A page under construction.
 struct Page<'a> {
-    wanted: &'a dyn Fn(&[u8]) -> bool,
+    wanted: &'a dyn KeyFilter,
     found: Vec<(Revision, Bytes)>,
     bytes: usize,
     max_bytes: usize,
@@ -52,7 +64,7 @@ impl Page<'_> {
         self.scanned_rows += 1;
         self.scanned_bytes += row.len();
         let fields = parse_row(row);
-        if (self.wanted)(fields.key) {
+        if self.wanted.contains(fields.key) {
             self.deleted_bytes +=
                 if fields.is_tombstone() { fields.key.len() + EVENT_BYTES } else { 0 };
             self.bytes += row.len();
@@ -86,7 +98,7 @@ impl History for Store {
         &self,
         from: i64,
         max_bytes: usize,
-        wanted: &dyn Fn(&[u8]) -> bool,
+        wanted: &dyn KeyFilter,
     ) -> Result<HistoryPage, HistoryError> {
         self.bounded_page(from, max_bytes, usize::MAX, wanted).map(|(page, _)| page)
     }
@@ -122,7 +134,7 @@ impl Store {
         from: i64,
         max_bytes: usize,
         max_deleted_bytes: usize,
-        wanted: &dyn Fn(&[u8]) -> bool,
+        wanted: &dyn KeyFilter,
     ) -> Result<(HistoryPage, Option<i64>), HistoryError> {
         let start = Revision::first_of(from.max(0));
         let mut page = Page {
@@ -137,10 +149,19 @@ impl Store {
             max_deleted_bytes,
         };
         let mut done = true;
+        let ranges = wanted.ranges();
         let state = self.state();
         let current = state.current;
         if from < state.compacted {
             return Err(HistoryError::Compacted(state.compacted));
+        }
+        let max_steps =
+            (max_bytes / BYTES_PER_SEARCH_STEP).clamp(MIN_SEARCH_STEPS, MAX_SEARCH_STEPS);
+        if let Some(ranges) = &ranges
+            && let Some(written) = Written::find(&state.index, ranges, from, max_steps)
+        {
+            drop(state);
+            return self.look_up_page(page, from, written, from.max(current + 1));
         }
         if !state.recent.covers(start) && from <= current {
             // Scan the checkpoint up to the first in-memory row. The reader opens after the lock is
@@ -180,6 +201,42 @@ impl Store {
         Ok(finish(&state, page, next, current))
     }
 
+    /// Fills `page` with the rows of `written`, which has every wanted write of the main revisions
+    /// from `from` up to but excluding `end`.
+    fn look_up_page(
+        &self,
+        mut page: Page<'_>,
+        from: i64,
+        written: Written,
+        end: i64,
+    ) -> Result<(HistoryPage, Option<i64>), HistoryError> {
+        let mut next = end;
+        let mut reader = None;
+        let mut absent = None;
+        for revision in written {
+            match self.read_row(revision, &mut reader).map_err(HistoryError::Fault)? {
+                Some(row) if !page.scan_row(revision, &row, || row.clone()) => {
+                    next = page.last_main + 1;
+                    break;
+                }
+                Some(_) => {}
+                None => absent = Some(revision),
+            }
+        }
+        drop(reader);
+        let state = self.state();
+        if from < state.compacted {
+            return Err(HistoryError::Compacted(state.compacted));
+        }
+        // A compaction at a transaction's own revision removes the first of two writes to one key.
+        match absent {
+            Some(revision) if revision.main > state.compacted => {
+                Err(HistoryError::Fault(missing(revision)))
+            }
+            _ => Ok(finish(&state, page, next, state.current)),
+        }
+    }
+
     /// Reads the event's previous row. `reader` keeps a read transaction open between calls.
     fn read_prev_row(
         &self,
@@ -193,7 +250,7 @@ impl Store {
         self.read_row(revision, reader)
     }
 
-    /// Reads a put. Returns `None` if a compaction has deleted it.
+    /// Reads a row. Returns `None` if a compaction has deleted it.
     pub(super) fn read_row(
         &self,
         revision: Revision,
@@ -212,8 +269,10 @@ impl Store {
         *reader = None;
         let backend = {
             let state = self.state();
-            if let Some(row) = state.recent.get(revision) {
-                return Ok(Some(row.clone()));
+            let recent = &state.recent;
+            if let Some(row) = recent.get(revision).cloned().or_else(|| recent.tombstone(revision))
+            {
+                return Ok(Some(row));
             }
             state.backend.clone()
         };

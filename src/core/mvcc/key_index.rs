@@ -149,6 +149,11 @@ impl KeyIndex {
         &self.entries()[self.older_than(main)..self.older_than(main + 1)]
     }
 
+    /// The entries that transaction `main` and later ones have written.
+    pub fn written_from(&self, main: i64) -> &[IndexEntry] {
+        &self.entries()[self.older_than(main)..]
+    }
+
     fn older_than(&self, main: i64) -> usize {
         self.entries().partition_point(|entry| entry.main < main)
     }

@@ -51,6 +51,9 @@ const KEY_OVERHEAD: u64 = 70;
 /// Returns the metadata of a key's new row, given the key's index if it has one.
 pub type NextRow<'f> = &'f mut dyn FnMut(Option<&KeyIndex>) -> KeyMetadata;
 
+/// One end of a range of keys; `None` if it lies outside the subtree.
+type Bound<'k> = Option<&'k [u8]>;
+
 /// Every key that has a retained revision, in key order.
 #[derive(Default)]
 pub struct KeyTree {
@@ -156,6 +159,24 @@ impl KeyTree {
         }
     }
 
+    /// Passes the indexes of the keys in `range` to `each` until it breaks. It leaves out the
+    /// subtrees that were last written before main revision `main`.
+    pub fn visit_written(
+        &self,
+        range: &KeyRange<'_>,
+        main: i64,
+        each: &mut impl FnMut(&KeyIndex) -> ControlFlow<()>,
+    ) -> ControlFlow<()> {
+        match *range {
+            KeyRange::One(key) => self.get(key).into_iter().try_for_each(each),
+            KeyRange::From(first) => self.root.visit_written(Some(first), None, main, each),
+            KeyRange::Between(..) if range.is_empty() => ControlFlow::Continue(()),
+            KeyRange::Between(first, end) => {
+                self.root.visit_written(Some(first), Some(end), main, each)
+            }
+        }
+    }
+
     /// Estimates from the tree's top levels in which of `parts` equal parts of the tree `key` lies.
     pub fn quantile(&self, key: &[u8], parts: usize) -> usize {
         let mut node = &self.root;
@@ -256,31 +277,61 @@ impl Node {
         }
     }
 
-    /// Counts the keys in `[first, end)` that exist at `main`. A bound is `None` if it lies outside
-    /// the subtree.
-    fn count(&self, first: Option<&[u8]>, end: Option<&[u8]>, main: i64) -> usize {
+    /// Counts the keys in `[first, end)` that exist at `main`.
+    fn count(&self, first: Bound<'_>, end: Bound<'_>, main: i64) -> usize {
         if first.is_none() && end.is_none() && self.newest <= main {
             return self.live;
         }
-        let to = end.map_or(self.keys.len(), |end| self.keys.count_below(end));
         match &self.items {
             Items::Leaf(indexes) => {
-                let from = first.map_or(0, |first| self.keys.count_below(first));
-                indexes[from..to].iter().filter(|index| index.at(main).is_some()).count()
+                let indexes = &indexes[self.positions(first, end)];
+                indexes.iter().filter(|index| index.at(main).is_some()).count()
             }
-            Items::Branch(children) => {
-                let from = first.map_or(0, |first| child_for(&self.keys, first));
-                (from..=to)
-                    .map(|at| {
-                        children[at].count(
-                            first.filter(|_| at == from),
-                            end.filter(|_| at == to),
-                            main,
-                        )
-                    })
-                    .sum()
-            }
+            Items::Branch(children) => self
+                .subtrees(children, first, end)
+                .map(|(child, first, end)| child.count(first, end, main))
+                .sum(),
         }
+    }
+
+    fn visit_written(
+        &self,
+        first: Bound<'_>,
+        end: Bound<'_>,
+        main: i64,
+        each: &mut impl FnMut(&KeyIndex) -> ControlFlow<()>,
+    ) -> ControlFlow<()> {
+        if self.newest < main {
+            return ControlFlow::Continue(());
+        }
+        match &self.items {
+            Items::Leaf(indexes) => indexes[self.positions(first, end)].iter().try_for_each(each),
+            Items::Branch(children) => self
+                .subtrees(children, first, end)
+                .try_for_each(|(child, first, end)| child.visit_written(first, end, main, each)),
+        }
+    }
+
+    /// The positions of this leaf's keys in `[first, end)`.
+    fn positions(&self, first: Bound<'_>, end: Bound<'_>) -> Range<usize> {
+        let position = |key| self.keys.count_below(key);
+        first.map_or(0, position)..end.map_or(self.keys.len(), position)
+    }
+
+    /// Those of this branch's `children` that overlap `[first, end)`, each with its own bounds.
+    fn subtrees<'n, 'k>(
+        &self,
+        children: &'n [Node],
+        first: Bound<'k>,
+        end: Bound<'k>,
+    ) -> impl Iterator<Item = (&'n Node, Bound<'k>, Bound<'k>)> + use<'n, 'k> {
+        let from = first.map_or(0, |first| child_for(&self.keys, first));
+        let to = end.map_or(self.keys.len(), |end| self.keys.count_below(end));
+        (from..=to).map(move |at| {
+            let first = if at == from { first } else { None };
+            let end = if at == to { end } else { None };
+            (&children[at], first, end)
+        })
     }
 
     /// May leave this node overfull, for its parent to split.
@@ -451,8 +502,7 @@ impl<'t> Iter<'t, '_> {
         };
         let keys = &node.keys;
         self.keys = keys;
-        self.positions = first.map_or(0, |first| keys.count_below(first))
-            ..self.end.map_or(keys.len(), |end| keys.count_below(end));
+        self.positions = node.positions(first, self.end);
         if self.positions.end < keys.len() {
             self.later.clear();
         }

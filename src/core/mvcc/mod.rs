@@ -42,11 +42,12 @@ mod txn;
 mod usage;
 pub mod watch;
 mod write;
+mod written;
 
 pub use budget::BudgetedResponse;
 pub(crate) use budget::ResponseReservation;
 pub(crate) use bulk::BulkEvents;
-pub use event::{Event, EventKind, History};
+pub use event::{Event, EventKind, History, KeyFilter};
 pub(crate) use event::{HistoryError, HistoryPage};
 pub(crate) use gaps::POWER_CUT_SKIP;
 pub use hash_cache::HashKv;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::Revision;
 use super::key_set::KeySet;
 use super::row::encode_tombstone;
+use super::sorted_keys::Key;
 
 /// Bytes of bookkeeping charged per row, so that many small rows add up too.
 pub(super) const ROW_OVERHEAD: usize = 64;
@@ -35,9 +36,14 @@ impl Tombstones {
         Revision { sub: self.first.sub + at as u32, ..self.first }
     }
 
-    fn rows(&self) -> impl Iterator<Item = (Revision, Bytes)> {
+    /// The keys whose tombstones are not compacted.
+    fn kept(&self) -> impl Iterator<Item = (Revision, Key<'_>)> {
         let kept = self.keys.iter().enumerate().filter(|(at, _)| self.forgotten & 1 << at == 0);
-        kept.map(|(at, key)| (self.revision(at), encode_tombstone(&key.to_vec())))
+        kept.map(|(at, key)| (self.revision(at), key))
+    }
+
+    fn rows(&self) -> impl Iterator<Item = (Revision, Bytes)> {
+        self.kept().map(|(revision, key)| (revision, encode_tombstone(&key.to_vec())))
     }
 }
 
@@ -62,6 +68,13 @@ impl Recent {
     pub fn get(&self, revision: Revision) -> Option<&Bytes> {
         let at = self.find(revision)?;
         Some(&self.rows[at].1).filter(|row| !row.is_empty())
+    }
+
+    /// The tombstone at `revision`, if [`Recent::push_tombstones`] has added it.
+    pub fn tombstone(&self, revision: Revision) -> Option<Bytes> {
+        let run = self.tombstones.get(self.find_tombstones(revision))?;
+        let (_, key) = run.kept().find(|(at, _)| *at == revision)?;
+        Some(encode_tombstone(&key.to_vec()))
     }
 
     /// Returns the row's position. Most transactions write one row, so the revision's distance from

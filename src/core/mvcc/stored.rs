@@ -49,7 +49,7 @@ impl RowSource<'_> {
     }
 }
 
-fn missing(revision: Revision) -> Fault {
+pub(super) fn missing(revision: Revision) -> Fault {
     Fault::corrupt(format!(
         "revision {}/{} is in the key index but missing from the checkpoint",
         revision.main, revision.sub

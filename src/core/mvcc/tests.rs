@@ -135,7 +135,8 @@ fn page_revisions(store: &Store, from: i64) -> (Vec<i64>, i64) {
     let mut revisions = Vec::new();
     let mut next = from;
     loop {
-        let page = store.page(next, usize::MAX, &|_| true).map_err(|e| format!("{e:?}")).unwrap();
+        let page =
+            store.page(next, usize::MAX, &|_: &[u8]| true).map_err(|e| format!("{e:?}")).unwrap();
         revisions.extend(page.events.iter().map(|event| event.revision.main));
         next = page.next;
         if next > page.current {
@@ -151,4 +152,17 @@ fn write_many(store: &Store, keys: std::ops::Range<usize>, value: &str) {
     };
     let request = TxnRequest { success: keys.map(op).collect(), ..TxnRequest::default() };
     store.batch().txn(&request, &lease_exists).unwrap().unwrap();
+}
+
+/// Lets a page of history search the key index.
+struct Ranges<'r>(&'r [KeyRange<'r>]);
+
+impl KeyFilter for Ranges<'_> {
+    fn contains(&self, key: &[u8]) -> bool {
+        self.0.iter().any(|range| range.contains(key))
+    }
+
+    fn ranges(&self) -> Option<Vec<KeyRange<'_>>> {
+        Some(self.0.to_vec())
+    }
 }

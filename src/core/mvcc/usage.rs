@@ -126,7 +126,7 @@ impl Store {
             self.revision_before(RECENT_REVISIONS).max(stats.compacted),
             usize::MAX,
             BULK_BYTES,
-            &|_| true,
+            &|_: &[u8]| true,
         ) {
             Ok((page, _)) => page.events,
             Err(HistoryError::Compacted(_)) => return Ok(None),

@@ -8,6 +8,10 @@ fn all_keys(_: &[u8]) -> bool {
     true
 }
 
+fn no_keys(_: &[u8]) -> bool {
+    false
+}
+
 #[test]
 fn page_limits_scanned_rows() {
     let dir = tempfile::tempdir().unwrap();
@@ -24,7 +28,7 @@ fn page_limits_scanned_rows() {
         if !in_memory {
             checkpoint_fully(&store, &backend);
         }
-        let page = store.page(2, usize::MAX, &|_| false).unwrap();
+        let page = store.page(2, usize::MAX, &no_keys).unwrap();
         assert_eq!(
             (page.next, page.current, page.events.len()),
             (4, 4, 0),
@@ -45,7 +49,7 @@ fn page_limits_scanned_bytes() {
         write_put(&store, "a", &"v".repeat(1 << 20));
     }
     checkpoint_fully(&store, &backend);
-    assert_eq!(store.page(2, usize::MAX, &|_| false).unwrap().next, 6);
+    assert_eq!(store.page(2, usize::MAX, &no_keys).unwrap().next, 6);
 }
 
 #[test]
@@ -164,4 +168,53 @@ fn prev_rows_are_found_across_a_checkpoint() {
     let mut lengths = Vec::new();
     rows.lengths(|length| lengths.push(length)).unwrap();
     assert_eq!(lengths, drain(&mut rows).iter().map(KeyValue::encoded_len).collect::<Vec<_>>());
+}
+
+/// A stream's catch-up must not cost a pass over the history.
+#[test]
+fn page_of_quiet_keys_skips_the_other_rows() {
+    let dir = tempfile::tempdir().unwrap();
+    let backend = backend(&dir);
+    let store = open(&backend);
+    write_put(&store, "quiet/1", "");
+    for _ in 3..=12 {
+        write_put(&store, "busy", &"v".repeat(1 << 20));
+    }
+    write_put(&store, "quiet/2", "");
+    let overlapping = [KeyRange::Between(b"quiet/", b"quiet0"), KeyRange::One(b"quiet/2")];
+    for in_memory in [true, false] {
+        if !in_memory {
+            checkpoint_fully(&store, &backend);
+        }
+        let page = store.page(2, usize::MAX, &Ranges(&overlapping)).unwrap();
+        let revisions: Vec<_> = page.events.iter().map(|event| event.revision.main).collect();
+        assert_eq!((revisions, page.next), (vec![2, 13], 14));
+        let first = store.page(2, 0, &Ranges(&overlapping)).unwrap();
+        assert_eq!((first.events.len(), first.next), (1, 3));
+    }
+}
+
+/// The search of the index gives up, and the deletion's tombstones are not encoded in memory.
+#[test]
+fn pages_of_many_changed_keys_are_complete() {
+    let (_dir, store) = fresh();
+    let op = |n: usize| RequestOp {
+        request: Some(Request::RequestPut(put(format!("{n:04}").as_bytes(), b""))),
+    };
+    let request = TxnRequest { success: (0..3000).map(op).collect(), ..TxnRequest::default() };
+    store.batch().txn(&request, &lease_exists).unwrap().unwrap();
+    let delete =
+        DeleteRangeRequest { key: b"0".to_vec().into(), range_end: vec![0].into(), prev_kv: false };
+    let op = RequestOp { request: Some(Request::RequestDeleteRange(delete)) };
+    let request = TxnRequest { success: vec![op], ..TxnRequest::default() };
+    store.batch().txn(&request, &lease_exists).unwrap().unwrap();
+    for (range, keys) in [(KeyRange::From(b"0"), 3000), (KeyRange::Between(b"0100", b"0200"), 100)]
+    {
+        for (from, kind) in [(2, EventKind::Put), (3, EventKind::Delete)] {
+            let page = store.page(from, 0, &Ranges(std::slice::from_ref(&range))).unwrap();
+            assert_eq!((page.events.len(), page.next), (keys, from + 1));
+            assert!(page.events.iter().all(|event| event.kind == kind));
+            assert!(page.events.is_sorted_by(|a, b| a.key < b.key));
+        }
+    }
 }

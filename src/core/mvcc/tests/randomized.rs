@@ -410,10 +410,12 @@ impl Run {
         let range_end = self.range_end();
         let max_bytes = self.rng.below(40);
         let wanted = |row_key: &[u8]| in_range(row_key, &key, &range_end);
+        let ranges = Ranges(&[KeyRange::new(&key, &range_end)]);
         let mut events = Vec::new();
         let mut next = from;
         loop {
-            let page = match self.store().page(next, max_bytes, &wanted) {
+            let filter: &dyn KeyFilter = if self.rng.below(2) == 0 { &ranges } else { &wanted };
+            let page = match self.store().page(next, max_bytes, filter) {
                 Ok(page) => page,
                 Err(HistoryError::Compacted(compacted)) => {
                     assert!(from < self.model.compacted && compacted == self.model.compacted);

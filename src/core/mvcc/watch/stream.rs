@@ -11,7 +11,9 @@ use super::{HubState, Matches, NewWatch, Synced, WATCH_OVERHEAD, WatchHub, Watch
 use crate::error::Fault;
 use crate::memory::Reservation;
 use crate::mvcc::bulk::BULK_BYTES;
-use crate::mvcc::{BulkEvents, Event, History, HistoryError, HistoryPage, Store};
+use crate::mvcc::{
+    BulkEvents, Event, History, HistoryError, HistoryPage, KeyFilter, KeyRange, Store,
+};
 
 /// Maximum watchers moved or removed per acquisition of the hub's lock.
 const WATCHERS_PER_LOCK: usize = 256;
@@ -71,15 +73,25 @@ pub struct PageRead(Result<(HistoryPage, Option<i64>), HistoryError>);
 impl CatchUp {
     /// Reads the page. May block on disk I/O.
     pub fn read(self) -> PageRead {
-        let wanted = |key: &[u8]| {
-            let mut is_wanted = false;
-            self.unsynced.matching(key, &mut |_, watcher| is_wanted |= watcher.in_page);
-            is_wanted
-        };
+        let wanted = &*self.unsynced;
         PageRead(match &self.store {
-            Some(store) => store.bounded_page(self.from, self.max_bytes, BULK_BYTES, &wanted),
-            None => self.history.page(self.from, self.max_bytes, &wanted).map(|page| (page, None)),
+            Some(store) => store.bounded_page(self.from, self.max_bytes, BULK_BYTES, wanted),
+            None => self.history.page(self.from, self.max_bytes, wanted).map(|page| (page, None)),
         })
+    }
+}
+
+/// The keys of the watchers that the page covers.
+impl KeyFilter for Watchers<Watcher> {
+    fn contains(&self, key: &[u8]) -> bool {
+        let mut is_wanted = false;
+        self.matching(key, &mut |_, watcher| is_wanted |= watcher.in_page);
+        is_wanted
+    }
+
+    fn ranges(&self) -> Option<Vec<KeyRange<'_>>> {
+        let covered = self.iter().filter(|(_, watcher)| watcher.in_page);
+        Some(covered.map(|(slot, _)| self.keys(slot).range()).collect())
     }
 }
 

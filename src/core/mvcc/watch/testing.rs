@@ -9,8 +9,8 @@ use super::WatchHub;
 use crate::error::Fault;
 use crate::host::sim::SimRandom;
 use crate::mvcc::{
-    Event, EventKind, History, HistoryError, HistoryPage, Prev, Revision, RowFields, encode_delete,
-    encode_row,
+    Event, EventKind, History, HistoryError, HistoryPage, KeyFilter, Prev, Revision, RowFields,
+    encode_delete, encode_row,
 };
 
 /// Generates keys and ranges. The same seed reproduces the same run.
@@ -166,7 +166,7 @@ impl History for FakeHistory {
         &self,
         from: i64,
         max_bytes: usize,
-        wanted: &dyn Fn(&[u8]) -> bool,
+        wanted: &dyn KeyFilter,
     ) -> Result<HistoryPage, HistoryError> {
         let state = self.0.lock().unwrap();
         if state.is_broken {
@@ -187,7 +187,7 @@ impl History for FakeHistory {
                 break;
             }
             scanned += transaction.len();
-            for event in transaction.iter().filter(|event| wanted(&event.key)) {
+            for event in transaction.iter().filter(|event| wanted.contains(&event.key)) {
                 bytes += event.kv.len();
                 page.events.push(event.clone());
             }

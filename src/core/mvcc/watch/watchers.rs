@@ -37,6 +37,17 @@ impl WatchedKeys {
         })
     }
 
+    /// The same keys, borrowed.
+    pub(super) fn range(&self) -> KeyRange<'_> {
+        match self {
+            WatchedKeys::Key(key) => KeyRange::One(key),
+            WatchedKeys::Span(Interval { start, end: End::Open }) => KeyRange::From(start),
+            WatchedKeys::Span(Interval { start, end: End::Before(end) }) => {
+                KeyRange::Between(start, end)
+            }
+        }
+    }
+
     /// The first key, and the exclusive end if there is one.
     pub(super) fn bounds(&self) -> (Vec<u8>, Option<Vec<u8>>) {
         match self {

@@ -1,0 +1,62 @@
+//! Finds in the key index the revisions that have written to some ranges of keys.
+//!
+//! A watcher of quiet keys then reads only its own rows, however long the history is. The search
+//! holds the store's lock, so it gives up after a bounded number of steps. That happens if many of
+//! the keys have changed, and a scan of the history then finds many events too.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::ops::ControlFlow;
+
+use super::Revision;
+use super::key_range::KeyRange;
+use super::key_tree::KeyTree;
+
+/// The cost of descending to a range. Visiting a key and noting a revision take one step each.
+const STEPS_PER_RANGE: usize = 32;
+
+/// Distinct revisions in ascending order. They are sorted as they are taken, because a page of
+/// history may need only the first few.
+pub(super) struct Written(BinaryHeap<Reverse<Revision>>);
+
+impl Written {
+    /// The revisions in `ranges` from main revision `from` on; `None` if finding them takes more
+    /// than `max_steps`.
+    pub fn find(
+        index: &KeyTree,
+        ranges: &[KeyRange<'_>],
+        from: i64,
+        max_steps: usize,
+    ) -> Option<Written> {
+        let mut revisions = Vec::new();
+        let mut steps = 0;
+        let mut spend = |more: usize| {
+            steps += more;
+            if steps > max_steps { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        };
+        for range in ranges {
+            spend(STEPS_PER_RANGE).continue_value()?;
+            let visited = index.visit_written(range, from, &mut |key| {
+                let entries = key.written_from(from);
+                spend(1 + entries.len())?;
+                revisions.extend(entries.iter().map(|entry| Reverse(entry.revision())));
+                ControlFlow::Continue(())
+            });
+            visited.continue_value()?;
+        }
+        Some(Written(revisions.into()))
+    }
+}
+
+impl Iterator for Written {
+    type Item = Revision;
+
+    fn next(&mut self) -> Option<Revision> {
+        let first = self.0.pop()?;
+        // Ranges can overlap.
+        while self.0.peek() == Some(&first) {
+            self.0.pop();
+        }
+        Some(first.0)
+    }
+}
