@@ -29,7 +29,7 @@ const MIXES: [(&str, &[Timing]); 4] = [
 /// The reason why there is no leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outage {
-    /// The members of a new cluster start at about the same time.
+    /// The members of a new cluster start within a few seconds.
     FirstStart,
     /// All members lose their power, and return one by one.
     PowerCut,
@@ -112,8 +112,9 @@ impl Election {
             Outage::NetworkLoss => self.network_loss(),
         }
         let members = self.world.machines.len();
+        let voting = self.majority.len();
         let name = format!(
-            "{:?}, {:?}, {members} members, {} elections",
+            "{:?}, {:?}, {voting} of {members} members, {} elections",
             self.outage, self.fault, self.kind
         );
         let took = self
@@ -126,9 +127,11 @@ impl Election {
     /// The longest acceptable time without a leader.
     fn bound(&self) -> u64 {
         match self.outage {
-            // The first timeouts are short. The first member's vote makes a majority only with
-            // three members.
-            Outage::FirstStart if self.world.machines.len() > 3 => VOTE_PAUSE + TIMEOUT,
+            // The first timeouts are short. While a member is absent, the first member's vote makes
+            // a majority only with three members.
+            Outage::FirstStart if self.world.machines.len() > 3 && !self.minority.is_empty() => {
+                VOTE_PAUSE + TIMEOUT
+            }
             Outage::FirstStart => TIMEOUT,
             // If an early election fails, the randomized timer expires within this time.
             _ if self.kind == EARLY => 2 * TIMEOUT,
@@ -162,8 +165,23 @@ impl Election {
         self.choose_majority(None);
         self.world.machines.values_mut().for_each(|machine| machine.gone = true);
         self.world.pass(MILLI);
+        if self.world.machines.len() > 3 && self.world.rng.permille(700) {
+            self.majority.append(&mut self.minority);
+            return self.start_one_by_one();
+        }
         let spread = [1, 2 * MILLI, 400 * MILLI][self.world.rng.below(3) as usize];
         self.start(self.majority.clone(), spread);
+    }
+
+    /// Starts every member, and returns at the last start.
+    fn start_one_by_one(&mut self) {
+        let max_gap = [2 * MILLI, 400 * MILLI, 2 * SECOND][self.world.rng.below(3) as usize];
+        for id in self.majority.clone() {
+            let gap = self.world.rng.below(max_gap);
+            self.world.pass(gap);
+            self.world.machine(id).gone = false;
+            self.world.after(0, SimEvent::Start(id));
+        }
     }
 
     fn power_cut(&mut self) {

@@ -95,6 +95,9 @@ pub struct ClusterState {
     /// The responder's applied index, as of which this state holds.
     #[prost(uint64, tag = "7")]
     pub applied: u64,
+    /// The responder has neither campaigned nor voted, and knows of no leader. 0.9.0 does not send it.
+    #[prost(bool, tag = "8")]
+    pub is_in_first_term: bool,
 }
 /// The response to `PeerQuestion.health`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -20,6 +20,7 @@ use crate::server::peer::{NoResponse, caller_of, denial, encode_response, error_
 use crate::server::state::command::Command;
 use crate::server::state::membership::Change;
 use crate::server::state::request::Request;
+use crate::server::storage::FIRST_TERM;
 use crate::server::storage::snapshot::SnapshotReceiver;
 use crate::server::waiting::{WaitReport, WaitState};
 
@@ -335,6 +336,7 @@ impl Handle {
             told_by: self.member_id().0,
             is_certain: false,
             applied: self.shared.raft.applied().0,
+            is_in_first_term: self.shared.raft.term() == FIRST_TERM,
         }
     }
 

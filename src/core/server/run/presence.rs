@@ -4,7 +4,7 @@
 //! A removed member keeps running until another member knows of the removal, because the last voter
 //! may need its messages to learn that it is alone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use crate::server::io::Io;
 use crate::server::message::{Input, Job};
 use crate::server::shared::Shared;
 use crate::server::state::command::Command;
+use crate::server::storage::FIRST_TERM;
 
 /// The etcd API version that a new cluster reports.
 const CLUSTER_VERSION: &str = "3.7.0";
@@ -52,6 +53,8 @@ struct VotePause {
     /// For each member, the latest term in which it may have won or may yet win with such a vote,
     /// as its messages show.
     last_terms: BTreeMap<MemberId, Term>,
+    /// The members that have been in the first term since this one started.
+    new_members: BTreeSet<MemberId>,
 }
 
 impl VotePause {
@@ -66,9 +69,19 @@ impl VotePause {
             Body::PreVote { .. } => Term(message.term.0.saturating_sub(1)),
             _ => return is_request,
         };
+        if last_term == FIRST_TERM {
+            self.new_members.insert(message.from);
+        }
         let known = self.last_terms.entry(message.from).or_default();
         *known = last_term.max(*known);
         is_request
+    }
+
+    /// Whether the whole cluster is new. No other voter had campaigned or voted when this member
+    /// started, so none holds an old vote. Nor has there been a leader, so these are all voters.
+    fn is_cluster_new(&self, core: &Core) -> bool {
+        let is_new = |voter: &MemberId| *voter == core.id() || self.new_members.contains(voter);
+        core.conf().is_voter(core.id()) && core.conf().voters.iter().all(is_new)
     }
 
     /// Whether no rival of the sender of `request` can use an old vote in its term. Followers send
@@ -95,6 +108,7 @@ impl Presence {
         let pause = || VotePause {
             until: now + election_timeout * CAMPAIGN_TIMEOUTS,
             last_terms: BTreeMap::new(),
+            new_members: BTreeSet::new(),
         };
         Presence {
             shared,
@@ -112,17 +126,17 @@ impl Presence {
     /// §5.2).
     ///
     /// The pause ends early if every other voter has shown that it holds no such vote for that
-    /// term. Otherwise a new cluster could not replace its first leader for three election
+    /// term. Otherwise a new cluster could not elect or replace its first leader for three election
     /// timeouts.
     pub fn withholds_vote(&mut self, message: &Message, core: &Core) -> bool {
         let Some(pause) = &mut self.vote_pause else { return false };
-        if self.shared.host.clock.now() >= pause.until {
+        let is_request = pause.observe(message);
+        if self.shared.host.clock.now() >= pause.until || pause.is_cluster_new(core) {
             self.vote_pause = None;
             return false;
         }
         // A ready member has caught up, so it knows the current voters.
-        pause.observe(message)
-            && !(self.on_ready.is_none() && pause.is_safe(message, core, &self.shared))
+        is_request && !(self.on_ready.is_none() && pause.is_safe(message, core, &self.shared))
     }
 
     /// Checks the sender of a connection or a message to a single-member cluster.

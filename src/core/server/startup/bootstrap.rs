@@ -18,7 +18,10 @@
 //! - A member that may have voted before it lost its disk does not vote until no candidate from
 //!   that time can remain. This takes three election timeouts, or until every voter but the
 //!   candidate has shown that it has no such campaign: by its first health answer, by leading or by
-//!   a PreVote. The pause also applies in a new cluster, to members that start after the first.
+//!   a PreVote. The pause also applies in a new cluster, to members that start after the first,
+//!   until every other member has shown that it is still in the first term.
+//! - If a quorum is still in the first term, there has been no leader, and the member has
+//!   acknowledged nothing. It starts, since the others' pause may end only with it.
 //! - If too few peers respond to elect a leader without this member, it starts on their
 //!   information, since they may need its vote.
 //!
@@ -79,10 +82,12 @@ pub fn merge_cluster_views(
         .map(|cluster| cluster.told_by)
         .filter(|member| voters.contains(member))
         .collect();
-    if 2 * responders.len() > voters.len() {
+    // An election would have taken one member of each quorum beyond the first term.
+    let has_had_no_leader = views.iter().all(|cluster| cluster.is_in_first_term);
+    if 2 * responders.len() > voters.len() && !has_had_no_leader {
         return Err("a quorum is running but has no leader yet");
     }
-    // No leader can be elected, possibly because the requesting member is the one missing.
+    // No leader is elected, possibly because the requesting member is the one missing.
     cluster.started = views.iter().flat_map(|cluster| cluster.started.iter().copied()).collect();
     cluster.removed = views.iter().flat_map(|cluster| cluster.removed.iter().copied()).collect();
     Ok(Some(cluster))
@@ -377,6 +382,9 @@ mod tests {
             merge_cluster_views(vec![views(one, &[], &[]), views(two, &[], &[])]),
             Err("a quorum is running but has no leader yet")
         );
+        let first = |by| ClusterState { is_in_first_term: true, ..views(by, &[], &[]) };
+        assert!(merge_cluster_views(vec![first(one), first(two)]).is_ok());
+        assert!(merge_cluster_views(vec![first(one), views(two, &[], &[])]).is_err());
         assert!(
             merge_cluster_views(vec![views(one, &[], &[]), views(one, &[], &[])]).is_ok(),
             "it has two URLs"
