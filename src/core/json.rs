@@ -14,16 +14,26 @@ use serde::{Serialize, Serializer};
 /// If `value` has no JSON form, such as a map whose keys are structs. That is a bug in its type.
 pub fn to_string(value: &impl Serialize) -> String {
     let mut out = Vec::new();
-    let mut serializer = serde_json::Serializer::with_formatter(&mut out, GoFormatter);
-    value.serialize(&mut serializer).expect("the type has a JSON form");
+    write(&mut out, value).expect("the type has a JSON form");
     String::from_utf8(out).expect("serde_json writes UTF-8")
 }
 
-/// Serializes bytes as Go does a `[]byte`: as a padded base64 string.
+/// Writes what [`to_string`] returns, piece by piece.
 ///
-/// Use it as `#[serde(serialize_with = "crate::json::base64")]`.
-pub fn base64<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(&BASE64_STANDARD.encode(bytes))
+/// # Errors
+/// `out` fails, or `value` has no JSON form.
+pub fn write(out: &mut dyn io::Write, value: &impl Serialize) -> io::Result<()> {
+    Ok(value.serialize(&mut serde_json::Serializer::with_formatter(out, GoFormatter))?)
+}
+
+/// Bytes that this module writes as Go does a `[]byte`: as a padded base64 string.
+#[derive(Default, PartialEq)]
+pub struct Base64<'a>(pub &'a [u8]);
+
+impl Serialize for Base64<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(self.0)
+    }
 }
 
 /// Adds the escapes with which Go makes JSON safe to embed in HTML. Quotes, backslashes and
@@ -31,6 +41,17 @@ pub fn base64<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -> Result<
 struct GoFormatter;
 
 impl serde_json::ser::Formatter for GoFormatter {
+    /// Unlike a string, this needs no search for characters to escape.
+    fn write_byte_array<W: io::Write + ?Sized>(
+        &mut self,
+        out: &mut W,
+        bytes: &[u8],
+    ) -> io::Result<()> {
+        out.write_all(b"\"")?;
+        out.write_all(BASE64_STANDARD.encode(bytes).as_bytes())?;
+        out.write_all(b"\"")
+    }
+
     fn write_string_fragment<W: io::Write + ?Sized>(
         &mut self,
         out: &mut W,
@@ -60,11 +81,6 @@ mod tests {
 
     #[test]
     fn bytes_are_base64() {
-        #[derive(Serialize)]
-        struct Pair {
-            #[serde(serialize_with = "base64")]
-            key: Vec<u8>,
-        }
-        assert_eq!(to_string(&Pair { key: vec![0, 0xff] }), r#"{"key":"AP8="}"#);
+        assert_eq!(to_string(&[Base64(&[0, 0xff]), Base64(&[])]), r#"["AP8=",""]"#);
     }
 }

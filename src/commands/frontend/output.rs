@@ -3,10 +3,14 @@
 use std::fmt::Display;
 use std::io::{self, BufWriter, Stdout, Write as _};
 
-use bramble_core::escape;
+use bramble_core::{escape, json};
+use serde::Serialize;
 
 use super::flags::CommandLine;
 use crate::terminal::Exit;
+
+/// The size of the output buffer, which is that of a pipe.
+const BUFFER_BYTES: usize = 64 << 10;
 
 /// An output format, selected by `--write-out`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,7 +73,7 @@ impl Output {
     pub fn new(line: &CommandLine) -> Result<Output, Exit> {
         let format = Format::requested(line)?;
         Ok(Output {
-            stdout: BufWriter::new(io::stdout()),
+            stdout: BufWriter::with_capacity(BUFFER_BYTES, io::stdout()),
             write_error: None,
             format,
             hex: line.is_on("hex"),
@@ -87,6 +91,14 @@ impl Output {
     /// Writes `text` and a newline.
     pub fn line(&mut self, text: impl Display) {
         self.bytes(format!("{text}\n").as_bytes());
+    }
+
+    /// Writes `value` as one line of JSON.
+    pub fn json(&mut self, value: &impl Serialize) {
+        if self.write_error.is_none() {
+            self.write_error = json::write(&mut self.stdout, value).err();
+        }
+        self.bytes(b"\n");
     }
 
     /// Writes one line for each item.

@@ -37,8 +37,8 @@ impl Printable for Acknowledged {
         true
     }
 
-    fn json(&self, _: bool) -> String {
-        json::header_only(&self.header)
+    fn json(&self, out: &mut Output) {
+        out.json(&json::header_only(&self.header));
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -55,8 +55,8 @@ impl Printable for AuthStatusResponse {
         ));
     }
 
-    fn json(&self, _: bool) -> String {
-        json::auth_status(self)
+    fn json(&self, out: &mut Output) {
+        out.json(&json::auth_status(self));
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -73,8 +73,8 @@ impl Printable for UserDetails<'_> {
         out.line(self.1.roles.iter().fold("Roles:".to_owned(), |line, role| line + " " + role));
     }
 
-    fn json(&self, _: bool) -> String {
-        json::names(&self.1.header, &[], &self.1.roles)
+    fn json(&self, out: &mut Output) {
+        out.json(&json::names(&self.1.header, &[], &self.1.roles));
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -87,8 +87,8 @@ impl Printable for AuthUserListResponse {
         out.lines(&self.users);
     }
 
-    fn json(&self, _: bool) -> String {
-        json::names(&self.header, &self.users, &[])
+    fn json(&self, out: &mut Output) {
+        out.json(&json::names(&self.header, &self.users, &[]));
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -111,8 +111,8 @@ impl Printable for AuthRoleListResponse {
         true
     }
 
-    fn json(&self, _: bool) -> String {
-        json::names(&self.header, &[], &self.roles)
+    fn json(&self, out: &mut Output) {
+        out.json(&json::names(&self.header, &[], &self.roles));
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -158,8 +158,8 @@ impl Printable for RoleDetails<'_> {
         true
     }
 
-    fn json(&self, _: bool) -> String {
-        json::role(&self.1)
+    fn json(&self, out: &mut Output) {
+        out.json(&json::role(&self.1));
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {

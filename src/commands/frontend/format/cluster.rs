@@ -29,8 +29,8 @@ impl Printable for MemberListResponse {
         true
     }
 
-    fn json(&self, hex: bool) -> String {
-        json::members(&self.header, None, &self.members, hex)
+    fn json(&self, out: &mut Output) {
+        out.json(&json::members(&self.header, None, &self.members, out.hex));
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -89,8 +89,8 @@ impl Printable for MembershipChange {
         out.line(format_args!("Member {:>16x} {} cluster {cluster:>16x}", self.id, self.action));
     }
 
-    fn json(&self, hex: bool) -> String {
-        json::members(&self.header, self.added.as_ref(), &self.members, hex)
+    fn json(&self, out: &mut Output) {
+        out.json(&json::members(&self.header, self.added.as_ref(), &self.members, out.hex));
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -115,8 +115,8 @@ impl Printable for AlarmResponse {
         true
     }
 
-    fn json(&self, _: bool) -> String {
-        json::alarms(self)
+    fn json(&self, out: &mut Output) {
+        out.json(&json::alarms(self));
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -173,8 +173,8 @@ impl Printable for HealthReport {
         true
     }
 
-    fn json(&self, _: bool) -> String {
-        json::list(&self.0)
+    fn json(&self, out: &mut Output) {
+        out.json(&json::list(&self.0));
     }
 
     fn table(&self) -> Option<Table> {
@@ -224,8 +224,8 @@ impl Printable for StatusReport {
         true
     }
 
-    fn json(&self, _: bool) -> String {
-        json::statuses(&self.0)
+    fn json(&self, out: &mut Output) {
+        out.json(&json::statuses(&self.0));
     }
 
     fn table(&self) -> Option<Table> {
@@ -293,8 +293,8 @@ impl Printable for HashReport {
         true
     }
 
-    fn json(&self, _: bool) -> String {
-        json::hashes(&self.0)
+    fn json(&self, out: &mut Output) {
+        out.json(&json::hashes(&self.0));
     }
 
     fn table(&self) -> Option<Table> {
@@ -316,8 +316,8 @@ impl Printable for LeaderTransfer {
         out.line(format_args!("Leadership transferred from {:x} to {:x}", self.0, self.1));
     }
 
-    fn json(&self, _: bool) -> String {
-        json::header_only(&self.2.header)
+    fn json(&self, out: &mut Output) {
+        out.json(&json::header_only(&self.2.header));
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {

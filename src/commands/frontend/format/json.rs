@@ -2,10 +2,11 @@
 //! field order and `omitempty` tags.
 
 use bramble_core::backup::SnapshotStatus;
-use bramble_core::json::to_string;
+use bramble_core::json::Base64;
+use bramble_core::mvcc;
 use bramble_core::pb::etcdserverpb::response_op::Response;
 use bramble_core::pb::{etcdserverpb as pb, mvccpb};
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 /// Declares structs whose fields are all omitted at their zero value, like Go's `omitempty`.
 macro_rules! omitempty {
@@ -24,8 +25,15 @@ fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-#[derive(Default, PartialEq, Serialize)]
-struct Base64<'a>(#[serde(serialize_with = "bramble_core::json::base64")] &'a [u8]);
+/// Converts each pair only as it is written, because a range may have very many.
+#[derive(Default, PartialEq)]
+struct KeyValues<'a>(&'a [mvccpb::KeyValue]);
+
+impl Serialize for KeyValues<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.0.iter().map(key_value))
+    }
+}
 
 /// A cluster or member id. Only the `member` commands print it as a string under `--hex`.
 #[derive(PartialEq, Serialize)]
@@ -70,7 +78,7 @@ omitempty! {
 
     pub struct Range<'a> {
         header: Option<Header>,
-        kvs: Vec<KeyValue<'a>>,
+        kvs: KeyValues<'a>,
         more: bool,
         count: i64,
     }
@@ -83,7 +91,7 @@ omitempty! {
     pub struct DeleteRange<'a> {
         header: Option<Header>,
         deleted: i64,
-        prev_kvs: Vec<KeyValue<'a>>,
+        prev_kvs: KeyValues<'a>,
     }
 
     pub struct Txn<'a> {
@@ -229,7 +237,7 @@ fn key_value(kv: &mvccpb::KeyValue) -> KeyValue<'_> {
 }
 
 pub fn range(response: &pb::RangeResponse) -> Range<'_> {
-    let kvs = response.kvs.iter().map(key_value).collect();
+    let kvs = KeyValues(&response.kvs);
     Range { header: header(&response.header), kvs, more: response.more, count: response.count }
 }
 
@@ -238,7 +246,7 @@ pub fn put(response: &pb::PutResponse) -> Put<'_> {
 }
 
 pub fn delete_range(response: &pb::DeleteRangeResponse) -> DeleteRange<'_> {
-    let prev_kvs = response.prev_kvs.iter().map(key_value).collect();
+    let prev_kvs = KeyValues(&response.prev_kvs);
     DeleteRange { header: header(&response.header), deleted: response.deleted, prev_kvs }
 }
 
@@ -271,16 +279,16 @@ impl Member<'_> {
 }
 
 /// Encodes a list like a Go slice that was never appended to: as `null` if it is empty.
-pub fn list(items: &[impl Serialize]) -> String {
-    to_string(&Some(items).filter(|items| !items.is_empty()))
+pub fn list<T>(items: impl IntoIterator<Item = T>) -> Option<Vec<T>> {
+    Some(Vec::from_iter(items)).filter(|items| !items.is_empty())
 }
 
-pub fn header_only(response_header: &Option<pb::ResponseHeader>) -> String {
-    to_string(&HeaderOnly { header: header(response_header) })
+pub fn header_only(response_header: &Option<pb::ResponseHeader>) -> impl Serialize {
+    HeaderOnly { header: header(response_header) }
 }
 
 /// Encodes the `WatchResponse` of etcd's Go client, which differs from the protobuf message.
-pub fn watch(response: &pb::WatchResponse) -> String {
+pub fn watch(response: &pb::WatchResponse) -> impl Serialize {
     #[derive(Serialize)]
     #[serde(rename_all = "PascalCase")]
     struct Watch<'a> {
@@ -296,40 +304,40 @@ pub fn watch(response: &pb::WatchResponse) -> String {
         kv: event.kv.as_ref().map(key_value),
         prev_kv: event.prev_kv.as_ref().map(key_value),
     });
-    to_string(&Watch {
+    Watch {
         header: header(&response.header),
         events: events.collect(),
         compact_revision: response.compact_revision,
         canceled: response.canceled,
         created: response.created,
         cancel_reason: &response.cancel_reason,
-    })
+    }
 }
 
 /// Encodes the response of any `member` command. `added` is set only by `member add`.
-pub fn members(
+pub fn members<'a>(
     header: &Option<pb::ResponseHeader>,
-    added: Option<&pb::Member>,
-    members: &[pb::Member],
+    added: Option<&'a pb::Member>,
+    members: &'a [pb::Member],
     hex: bool,
-) -> String {
-    to_string(&Members {
+) -> impl Serialize {
+    Members {
         header: Header::new(header, hex),
         member: added.map(|member| Member::new(member, hex)),
         members: members.iter().map(|member| Member::new(member, hex)).collect(),
-    })
+    }
 }
 
-pub fn alarms(response: &pb::AlarmResponse) -> String {
+pub fn alarms(response: &pb::AlarmResponse) -> impl Serialize {
     let alarms = response
         .alarms
         .iter()
         .map(|alarm| Alarm { member_id: alarm.member_id, alarm: alarm.alarm })
         .collect();
-    to_string(&Alarms { header: header(&response.header), alarms })
+    Alarms { header: header(&response.header), alarms }
 }
 
-pub fn statuses(responses: &[(String, pb::StatusResponse)]) -> String {
+pub fn statuses(responses: &[(String, pb::StatusResponse)]) -> impl Serialize {
     #[derive(Serialize)]
     #[serde(rename_all = "PascalCase")]
     struct EndpointStatus<'a> {
@@ -358,10 +366,10 @@ pub fn statuses(responses: &[(String, pb::StatusResponse)]) -> String {
         };
         EndpointStatus { endpoint, status }
     });
-    list(&items.collect::<Vec<_>>())
+    list(items)
 }
 
-pub fn hashes(responses: &[(String, pb::HashKvResponse)]) -> String {
+pub fn hashes(responses: &[(String, pb::HashKvResponse)]) -> impl Serialize {
     #[derive(Serialize)]
     struct EndpointHash<'a> {
         #[serde(rename = "Endpoint")]
@@ -381,33 +389,33 @@ pub fn hashes(responses: &[(String, pb::HashKvResponse)]) -> String {
             },
         }
     });
-    list(&items.collect::<Vec<_>>())
+    list(items)
 }
 
-pub fn auth_status(response: &pb::AuthStatusResponse) -> String {
-    to_string(&AuthStatus {
+pub fn auth_status(response: &pb::AuthStatusResponse) -> impl Serialize {
+    AuthStatus {
         header: header(&response.header),
         enabled: response.enabled,
         auth_revision: response.auth_revision,
-    })
+    }
 }
 
 /// Encodes a response that lists either users or roles.
-pub fn names(
+pub fn names<'a>(
     response_header: &Option<pb::ResponseHeader>,
-    users: &[String],
-    roles: &[String],
-) -> String {
-    to_string(&Names { header: header(response_header), users, roles })
+    users: &'a [String],
+    roles: &'a [String],
+) -> impl Serialize {
+    Names { header: header(response_header), users, roles }
 }
 
-pub fn role(response: &pb::AuthRoleGetResponse) -> String {
+pub fn role(response: &pb::AuthRoleGetResponse) -> impl Serialize {
     let permissions = response.perm.iter().map(|permission| Permission {
         perm_type: permission.perm_type,
         key: Base64(&permission.key),
         range_end: Base64(&permission.range_end),
     });
-    to_string(&Role { header: header(&response.header), perm: permissions.collect() })
+    Role { header: header(&response.header), perm: permissions.collect() }
 }
 
 // The Go client's lease responses embed the header, so its fields appear at the top level.
@@ -418,7 +426,7 @@ pub fn lease_ttl(
     id: i64,
     ttl: i64,
     error: Option<&str>,
-) -> String {
+) -> impl Serialize {
     #[derive(Serialize)]
     #[serde(rename_all = "UPPERCASE")]
     struct Grant<'a> {
@@ -429,10 +437,10 @@ pub fn lease_ttl(
         #[serde(rename = "Error", skip_serializing_if = "Option::is_none")]
         error: Option<&'a str>,
     }
-    to_string(&Grant { header: header(response_header), id, ttl, error })
+    Grant { header: header(response_header), id, ttl, error }
 }
 
-pub fn lease_time_to_live(response: &pb::LeaseTimeToLiveResponse) -> String {
+pub fn lease_time_to_live(response: &pb::LeaseTimeToLiveResponse) -> impl Serialize {
     #[derive(Serialize)]
     #[serde(rename_all = "kebab-case")]
     struct TimeToLive<'a> {
@@ -446,10 +454,10 @@ pub fn lease_time_to_live(response: &pb::LeaseTimeToLiveResponse) -> String {
     let keys =
         (!response.keys.is_empty()).then(|| response.keys.iter().map(|key| Base64(key)).collect());
     let pb::LeaseTimeToLiveResponse { id, ttl, granted_ttl, .. } = *response;
-    to_string(&TimeToLive { header: header(&response.header), id, ttl, granted_ttl, keys })
+    TimeToLive { header: header(&response.header), id, ttl, granted_ttl, keys }
 }
 
-pub fn leases(response: &pb::LeaseLeasesResponse) -> String {
+pub fn leases(response: &pb::LeaseLeasesResponse) -> impl Serialize {
     #[derive(Serialize)]
     struct Leases {
         #[serde(flatten)]
@@ -461,10 +469,21 @@ pub fn leases(response: &pb::LeaseLeasesResponse) -> String {
         id: i64,
     }
     let leases = response.leases.iter().map(|lease| Lease { id: lease.id }).collect();
-    to_string(&Leases { header: header(&response.header), leases })
+    Leases { header: header(&response.header), leases }
 }
 
-pub fn snapshot_status(status: &SnapshotStatus) -> String {
+pub fn stored_hash(hash: &mvcc::HashKv) -> impl Serialize {
+    #[derive(Serialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Hash {
+        hash: u32,
+        hash_revision: i64,
+        compact_revision: i64,
+    }
+    Hash { hash: hash.hash, hash_revision: hash.revision, compact_revision: hash.compact_revision }
+}
+
+pub fn snapshot_status(status: &SnapshotStatus) -> impl Serialize {
     #[derive(Serialize)]
     #[serde(rename_all = "camelCase")]
     struct Snapshot<'a> {
@@ -476,5 +495,5 @@ pub fn snapshot_status(status: &SnapshotStatus) -> String {
     }
     let SnapshotStatus { hash, revision, keys: total_key, size: total_size, ref version, .. } =
         *status;
-    to_string(&Snapshot { hash, revision, total_key, total_size, version })
+    Snapshot { hash, revision, total_key, total_size, version }
 }

@@ -1,7 +1,8 @@
 //! Output of key-value and watch responses.
 
+use std::sync::LazyLock;
+
 use bramble_core::go::quote_bytes;
-use bramble_core::json::to_string;
 use bramble_core::pb::etcdserverpb::response_op::Response;
 use bramble_core::pb::etcdserverpb::{
     DeleteRangeResponse, PutResponse, RangeResponse, ResponseOp, TxnResponse, WatchResponse,
@@ -11,17 +12,25 @@ use bramble_core::pb::mvccpb::KeyValue;
 use super::{Printable, encoded, header_lines, json, lease};
 use crate::frontend::output::Output;
 
+/// The form `\xNN` of every byte.
+static HEX_ESCAPES: LazyLock<[[u8; 4]; 256]> = LazyLock::new(|| {
+    let digits = b"0123456789abcdef";
+    std::array::from_fn(|byte| [b'\\', b'x', digits[byte >> 4], digits[byte & 0xf]])
+});
+
+fn hex_escapes(bytes: &[u8]) -> Vec<[u8; 4]> {
+    let escapes = &*HEX_ESCAPES;
+    bytes.iter().map(|byte| escapes[usize::from(*byte)]).collect()
+}
+
 /// Writes each key and each value on a line of its own.
 fn lines<'a>(kvs: impl IntoIterator<Item = &'a KeyValue>, out: &mut Output) {
-    let hex = |bytes: &[u8]| {
-        bytes.iter().flat_map(|byte| format!("\\x{byte:02x}").into_bytes()).collect::<Vec<u8>>()
-    };
     let has_keys = !out.values_only;
     for part in
         kvs.into_iter().flat_map(|kv| [has_keys.then_some(&kv.key), Some(&kv.value)]).flatten()
     {
         match out.hex {
-            true => out.bytes(&hex(part)),
+            true => out.bytes(hex_escapes(part).as_flattened()),
             false => out.bytes(part),
         }
         out.bytes(b"\n");
@@ -54,8 +63,8 @@ impl Printable for RangeResponse {
         true
     }
 
-    fn json(&self, _: bool) -> String {
-        to_string(&json::range(self))
+    fn json(&self, out: &mut Output) {
+        out.json(&json::range(self));
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -75,8 +84,8 @@ impl Printable for PutResponse {
         true
     }
 
-    fn json(&self, _: bool) -> String {
-        to_string(&json::put(self))
+    fn json(&self, out: &mut Output) {
+        out.json(&json::put(self));
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -97,8 +106,8 @@ impl Printable for DeleteRangeResponse {
         true
     }
 
-    fn json(&self, _: bool) -> String {
-        to_string(&json::delete_range(self))
+    fn json(&self, out: &mut Output) {
+        out.json(&json::delete_range(self));
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -133,8 +142,8 @@ impl Printable for TxnResponse {
         true
     }
 
-    fn json(&self, _: bool) -> String {
-        to_string(&json::txn(self))
+    fn json(&self, out: &mut Output) {
+        out.json(&json::txn(self));
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -160,8 +169,8 @@ impl Printable for WatchResponse {
         true
     }
 
-    fn json(&self, _: bool) -> String {
-        json::watch(self)
+    fn json(&self, out: &mut Output) {
+        out.json(&json::watch(self));
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {

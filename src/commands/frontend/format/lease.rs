@@ -21,8 +21,8 @@ impl Printable for LeaseGrantResponse {
         true
     }
 
-    fn json(&self, _: bool) -> String {
-        json::lease_ttl(&self.header, self.id, self.ttl, Some(&self.error))
+    fn json(&self, out: &mut Output) {
+        out.json(&json::lease_ttl(&self.header, self.id, self.ttl, Some(&self.error)));
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -43,8 +43,8 @@ impl Printable for Revoked {
         true
     }
 
-    fn json(&self, _: bool) -> String {
-        json::header_only(&self.1.header)
+    fn json(&self, out: &mut Output) {
+        out.json(&json::header_only(&self.1.header));
     }
 }
 
@@ -60,8 +60,8 @@ impl Printable for LeaseKeepAliveResponse {
         true
     }
 
-    fn json(&self, _: bool) -> String {
-        json::lease_ttl(&self.header, self.id, self.ttl, None)
+    fn json(&self, out: &mut Output) {
+        out.json(&json::lease_ttl(&self.header, self.id, self.ttl, None));
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -104,8 +104,8 @@ impl Printable for TimeToLive {
         true
     }
 
-    fn json(&self, _: bool) -> String {
-        json::lease_time_to_live(&self.0)
+    fn json(&self, out: &mut Output) {
+        out.json(&json::lease_time_to_live(&self.0));
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {
@@ -129,8 +129,8 @@ impl Printable for LeaseLeasesResponse {
         true
     }
 
-    fn json(&self, _: bool) -> String {
-        json::leases(self)
+    fn json(&self, out: &mut Output) {
+        out.json(&json::leases(self));
     }
 
     fn protobuf(&self) -> Option<Vec<u8>> {

@@ -36,8 +36,8 @@ pub trait Printable {
         false
     }
 
-    /// Returns the `json` format. `hex` turns ids into hexadecimal strings where etcdctl does so.
-    fn json(&self, hex: bool) -> String;
+    /// Writes the `json` format.
+    fn json(&self, out: &mut Output);
 
     /// Returns the `protobuf` format, or `None` if it is unsupported.
     fn protobuf(&self) -> Option<Vec<u8>> {

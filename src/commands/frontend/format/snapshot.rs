@@ -17,8 +17,8 @@ impl Printable for SnapshotStatus {
         true
     }
 
-    fn json(&self, _: bool) -> String {
-        json::snapshot_status(self)
+    fn json(&self, out: &mut Output) {
+        out.json(&json::snapshot_status(self));
     }
 
     fn table(&self) -> Option<Table> {
@@ -45,11 +45,8 @@ impl Printable for HashKv {
         true
     }
 
-    fn json(&self, _: bool) -> String {
-        let HashKv { hash, revision, compact_revision, .. } = self;
-        format!(
-            r#"{{"hash":{hash},"hashRevision":{revision},"compactRevision":{compact_revision}}}"#
-        )
+    fn json(&self, out: &mut Output) {
+        out.json(&json::stored_hash(self));
     }
 
     fn table(&self) -> Option<Table> {
