@@ -15,10 +15,13 @@ use smol::Executor;
 
 use crate::error::Fault;
 use crate::escape;
+use crate::metrics::ConnectionWait;
 use crate::server::{Handle, WaitStatus, progress};
 use crate::unit_status::{COMMAND_SEPARATOR, FAILED_STATUS, SHOW_LOG, STARTING_STATUS};
 
 const SERVING: &str = "serving clients";
+/// `bramble status` cannot connect then, and shows this text instead.
+const AT_CONNECTION_LIMIT: &str = "new clients wait, because too many connections are open";
 /// systemd drops a message of more than 4096 bytes.
 const MAX_STATUS_BYTES: usize = 3000;
 /// For how many seconds a waiting member delays the units that are ordered after it.
@@ -116,23 +119,31 @@ pub(super) fn start_watchdog(
 ) -> Result<(), Fault> {
     let Some(period) = sd_notify::watchdog_enabled() else { return Ok(()) };
     let watch = move || {
-        let mut is_healthy = true;
+        let mut shown = SERVING.to_owned();
         loop {
             // With a timeout of a third of the period, two checks can fail before systemd acts.
             let stalled =
                 find_stalled_thread(&handle, &executors, period / 3).filter(|_| !waits_for_disk());
-            match stalled {
+            let state = match stalled {
                 Some(thread) => {
                     log::error!(
                         "{thread} is not responding: systemd will restart the server if this persists"
                     );
-                    status(&format!("stalled: {thread} is not responding"));
+                    format!("stalled: {thread} is not responding")
                 }
-                None if is_healthy => notify(&[NotifyState::Watchdog]),
-                None => notify(&[NotifyState::Watchdog, NotifyState::Status(SERVING)]),
+                None if ConnectionWait::last().is_some_and(ConnectionWait::is_current) => {
+                    AT_CONNECTION_LIMIT.to_owned()
+                }
+                None => SERVING.to_owned(),
+            };
+            if state != shown {
+                status(&state);
+                shown = state;
             }
-            is_healthy = stalled.is_none();
-            thread::sleep(if is_healthy { period / 3 } else { Duration::ZERO });
+            if stalled.is_none() {
+                notify(&[NotifyState::Watchdog]);
+                thread::sleep(period / 3);
+            }
         }
     };
     let spawned = thread::Builder::new().name("watchdog".into()).spawn(watch);

@@ -6,6 +6,7 @@
 //! peers.rs     per-peer metrics
 //! backups.rs   the health of scheduled backups
 //! rejections.rs  requests and connections given up under overload
+//! connection_limit.rs  clients that wait for a connection
 //! day.rs       write statistics for the last 24 hours
 //! text.rs      the text exposition format
 //! process.rs   process metrics from /proc
@@ -20,6 +21,7 @@
 //! There are no `go_*` metrics: there is no Go runtime, and constant values would mislead.
 
 mod backups;
+mod connection_limit;
 mod day;
 mod kinds;
 mod local_clients;
@@ -30,6 +32,7 @@ mod rejections;
 pub mod text;
 
 pub(crate) use backups::{BACKUPS, BackupStatus, DeferredSpan, LogStatus, PlainKeys};
+pub(crate) use connection_limit::ConnectionWait;
 pub use day::WriteStats;
 pub(crate) use day::prefix as key_prefix;
 pub use kinds::Histogram;

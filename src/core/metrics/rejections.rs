@@ -7,7 +7,7 @@ use super::kinds::Counter;
 use super::text::{Label, Text};
 
 /// Least time between two log lines for one reason.
-const LOG_INTERVAL: Duration = Duration::from_secs(10);
+pub(super) const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Why a request got `too many requests`, or why a connection was closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -336,7 +336,7 @@ fn diagnose_without_service(miss: &Miss) -> Option<Finding> {
         )),
         Miss::Silent => Some(critical(
             "service-unresponsive",
-            "The server accepts connections, but is starting or hangs. Its log shows the progress, and so does this command \
+            "The server accepts connections, but is starting, hangs, or has too many clients. Its log says which, and so does this command \
              with --endpoints set to its --listen-peer-urls or --listen-metrics-urls.",
             None,
         )),

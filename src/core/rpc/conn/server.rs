@@ -14,6 +14,7 @@ use super::context::{ConnectionContext, ListenerServices};
 use super::settings::{ConnectionLimits, ProcessBudgets, Settings};
 use super::shutdown::{Phase, Registration, Registry};
 use super::{http1, http2};
+use crate::metrics::ConnectionWait;
 use crate::net::stream::{Io, Stream};
 use crate::net::timers::{Timers, with_timeout};
 use crate::net::tls::Protocol;
@@ -129,22 +130,24 @@ impl ConnectionServer {
         self.registry.register_unidentified()
     }
 
-    /// Acquires a connection permit. If none is free and eviction is enabled, evicts a connection,
-    /// but only once `pending_connection` shows that a new one is waiting.
+    /// Acquires a connection permit. If none is free once `pending_connection` shows that a new
+    /// connection is waiting, evicts one if that is enabled, and otherwise reports the wait.
     pub(super) async fn permit(
         &self,
         pending_connection: impl Future<Output = ()>,
     ) -> SemaphoreGuardArc {
-        let free = self.connections.acquire_arc();
-        if !self.settings.makes_room {
-            return free.await;
-        }
-        let evict = async {
+        let at_limit = async {
             pending_connection.await;
-            self.registry.evict_oldest_unidentified();
-            std::future::pending().await
+            if self.settings.makes_room {
+                self.registry.evict_oldest_unidentified();
+                return std::future::pending().await;
+            }
+            loop {
+                ConnectionWait::report(self.settings.max_connections);
+                self.timers.sleep(ConnectionWait::REPORT_INTERVAL).await;
+            }
         };
-        futures_lite::future::or(free, evict).await
+        futures_lite::future::or(self.connections.acquire_arc(), at_limit).await
     }
 
     /// Counts another socket towards the connection limit, unless that is reached.

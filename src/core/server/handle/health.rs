@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::Handle;
 use super::integrity::Integrity;
 use crate::error::Verdict;
-use crate::metrics::{BACKUPS, BackupStatus, LOCAL_CLIENTS, RejectedClient};
+use crate::metrics::{BACKUPS, BackupStatus, ConnectionWait, LOCAL_CLIENTS, RejectedClient};
 use crate::mvcc::Usage;
 use crate::net::tls::{Expiry, expiries};
 use crate::pb::etcdserverpb::AlarmMember;
@@ -72,6 +72,7 @@ pub(crate) struct Health {
     pub backups: Option<BackupStatus>,
     pub certificates: Vec<Expiry>,
     pub rejected_client: Option<RejectedClient>,
+    pub connection_wait: Option<ConnectionWait>,
     pub setup: Setup,
     /// The wall clock, in Unix seconds.
     pub now: u64,
@@ -156,6 +157,7 @@ impl Handle {
             backups: BACKUPS.status(),
             certificates: expiries(),
             rejected_client: LOCAL_CLIENTS.rejected(Instant::now()),
+            connection_wait: ConnectionWait::last(),
             setup: state.setup.clone(),
             now: clock.unix_time().as_secs(),
         }

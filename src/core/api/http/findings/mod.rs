@@ -42,6 +42,7 @@ const CHECKS: &[fn(&Health) -> Vec<Finding>] = &[
     space::disk,
     space::quota,
     space::memory,
+    space::connections,
     space::filling,
     cluster::absence,
     revision::size,

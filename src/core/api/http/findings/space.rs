@@ -1,16 +1,19 @@
-//! Checks the quota, the disk's free space, the memory limit and the NOSPACE alarm.
+//! Checks the quota, the disk's free space, the limits on memory and connections, and the NOSPACE
+//! alarm.
 //!
 //! The largest key prefixes are estimated from a sample that includes old revisions. Namespaces and
 //! keys are shown only to a caller who may read them.
 
 use std::time::Duration;
 
-use super::Severity::{Critical, Warning};
+use super::Severity::{Critical, Note, Warning};
 use super::{Finding, client_command, shell_word, span};
 use crate::go::format_bytes;
 use crate::pb::etcdserverpb::AlarmType;
 use crate::server::Health;
 
+/// How long the status mentions that the connection limit was reached.
+const CONNECTION_NOTE_TTL: Duration = Duration::from_secs(24 * 3600);
 /// Most key prefixes that a finding names.
 const PREFIXES: usize = 3;
 /// The share of old revisions, in percent, from which a compaction is the remedy.
@@ -51,6 +54,23 @@ pub fn memory(health: &Health) -> Vec<Finding> {
         largest(health)
     );
     vec![Finding::new("memory-limit", Critical, message).run(command)]
+}
+
+pub fn connections(health: &Health) -> Vec<Finding> {
+    let Some(wait) = health.connection_wait.filter(|wait| wait.age < CONNECTION_NOTE_TTL) else {
+        return Vec::new();
+    };
+    let (severity, problem) = if wait.is_current() {
+        (Warning, "New clients have to wait".to_owned())
+    } else {
+        (Note, format!("New clients had to wait {} ago", span(wait.age)))
+    };
+    let message = format!(
+        "{problem}, at the limit of {} connections: stop the client that opens so many, or raise --memory-limit.",
+        wait.limit
+    );
+    let command = "sudo ss -tnp state established".to_owned();
+    vec![Finding::new("connection-limit", severity, message).run(Some(command))]
 }
 
 pub fn disk(health: &Health) -> Vec<Finding> {

@@ -213,6 +213,18 @@ fn store_on_an_ssd_gets_a_note_about_backups_on_the_card() {
 }
 
 #[test]
+fn connection_limit_becomes_a_note_and_expires() {
+    for (seconds, expected) in
+        [(0, Some(Severity::Warning)), (60, Some(Severity::Note)), (90_000, None)]
+    {
+        let age = std::time::Duration::from_secs(seconds);
+        let connection_wait = Some(crate::metrics::ConnectionWait { age, limit: 768 });
+        let health = Health { connection_wait, ..cluster(&["a"], &[]) };
+        assert_eq!(find(&health, "connection-limit").map(|finding| finding.severity), expected);
+    }
+}
+
+#[test]
 fn manual_lists_every_id() {
     let manual = include_str!("../../../../../docs/status.md");
     let sources = [

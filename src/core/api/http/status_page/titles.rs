@@ -33,6 +33,7 @@ const TITLES: &[(&str, &str)] = &[
     ("disk-space", "Low on disk space"),
     ("store-filling", "The store is filling fast"),
     ("memory-limit", "The memory limit is reached"),
+    ("connection-limit", "Too many connections"),
     ("revision-32-bit revision-digits", "The revision is very high"),
     ("sync-pending read-pending", "The disk hangs"),
     ("sync-slow", "The disk is slow"),
