@@ -11,7 +11,7 @@ mod mock;
 mod pieces;
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -218,23 +218,20 @@ fn bucket_reads_per_day() -> f64 {
     (3 * reads * 1440 / PIECES) as f64
 }
 
-/// Extends the last full backup by twelve hours of log, on a disk or in a bucket, and returns the
-/// seconds that its restore takes.
-fn replay(
-    Idle { writes_per_piece, changed, backups, .. }: &Idle,
-    bucket: Option<(Mock, String, NamedTempFile)>,
-) -> f64 {
-    let interval = if bucket.is_some() { BUCKET_INTERVAL_SECS } else { INTERVAL_SECS };
-    let writes_per_piece = writes_per_piece * interval / INTERVAL_SECS;
+/// Writes a log of `seconds` for the `full` backup, with a piece every `interval` seconds. Its writes
+/// repeat the `changed` objects. Returns the backup's files, and the log's last revision.
+pub fn extend_by_log(
+    full: &Path,
+    seconds: i64,
+    interval: i64,
+    writes_per_piece: i64,
+    changed: &[KeyValue],
+) -> (Vec<PathBuf>, i64) {
     let pieces_per_compaction = COMPACTION_SECS / interval;
-    let name =
-        fs::read_dir(backups).unwrap().map(|entry| entry.unwrap().file_name()).max().unwrap();
-    let dir = TempDir::new().unwrap();
-    fs::copy(backups.path().join(&name), dir.path().join(&name)).unwrap();
-    let mut files = vec![dir.path().join(name)];
-    let mut log = pieces::LogWriter::new(&files[0]);
+    let mut files = vec![full.to_owned()];
+    let mut log = pieces::LogWriter::new(full);
     let mut compacted = -1;
-    for number in 1..=12 * 3600 / interval {
+    for number in 1..=seconds / interval {
         let end = log.revision + writes_per_piece;
         if number % pieces_per_compaction == 0 {
             compacted = end - pieces_per_compaction * writes_per_piece;
@@ -253,6 +250,23 @@ fn replay(
             &Vec::from_iter((log.revision + 1..=end).flat_map(row)),
         ));
     }
+    (files, log.revision)
+}
+
+/// Extends the last full backup by twelve hours of log, on a disk or in a bucket, and returns the
+/// seconds that its restore takes.
+fn replay(
+    Idle { writes_per_piece, changed, backups, .. }: &Idle,
+    bucket: Option<(Mock, String, NamedTempFile)>,
+) -> f64 {
+    let interval = if bucket.is_some() { BUCKET_INTERVAL_SECS } else { INTERVAL_SECS };
+    let writes_per_piece = writes_per_piece * interval / INTERVAL_SECS;
+    let name =
+        fs::read_dir(backups).unwrap().map(|entry| entry.unwrap().file_name()).max().unwrap();
+    let dir = TempDir::new().unwrap();
+    fs::copy(backups.path().join(&name), dir.path().join(&name)).unwrap();
+    let (files, revision) =
+        extend_by_log(&dir.path().join(name), 12 * 3600, interval, writes_per_piece, changed);
     // Otherwise the restore's syncs would wait for these files. They stay in the page cache.
     rustix::fs::syncfs(fs::File::open(&dir).unwrap()).unwrap();
     let mut path = dir.path().display().to_string();
@@ -267,10 +281,6 @@ fn replay(
     let target = Server::builder().prepare();
     let started = Instant::now();
     let output = source.restore_with(&under_test(), &target, &[]);
-    assert!(
-        output.stderr.contains(&format!("keys at revision {} ", log.revision)),
-        "{}",
-        output.stderr
-    );
+    assert!(output.stderr.contains(&format!("keys at revision {revision} ")), "{}", output.stderr);
     started.elapsed().as_secs_f64()
 }
