@@ -26,6 +26,7 @@ mod cluster;
 mod cold_start;
 mod costs;
 mod failover;
+mod features;
 mod flash;
 mod footprint;
 mod kube_client;
@@ -141,6 +142,11 @@ const BENCHMARKS: &[Benchmark] = &[
         "Cost of the backup log, and the time of its replay; needs root",
     ),
     ("undo", undo::run, "Undo of a namespace with 20,000 objects and 100 MB"),
+    (
+        features::NAME,
+        features::run,
+        "CPU time and memory of every feature, beside its peer; needs root (SHAPES, ROWS, ROUNDS, SEED)",
+    ),
     ("footprint", footprint::run, "Idle memory, size on disk and startup time"),
     (
         "costs",

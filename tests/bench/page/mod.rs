@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use super::samples::{Generator, Samples};
 use super::store::Store;
 use super::wear::Setup;
-use super::{Missed, apiserver, card, kubernetes, one_member, results, wear};
+use super::{Missed, apiserver, card, features, kubernetes, one_member, results, wear};
 
 const FILES: [&str; 2] = ["docs/performance.md", "README.md"];
 const START: &str = "<!-- generated: ";
@@ -28,6 +28,7 @@ struct Measured {
     one_member: Samples,
     wear: Samples,
     k3s_switch: Samples,
+    features: Samples,
 }
 
 /// Each method returns the median of a figure, or `None` if it was not measured.
@@ -58,6 +59,7 @@ pub fn run() -> Missed {
         one_member: Samples::stored(one_member::NAME),
         wear: Samples::stored(wear::NAME),
         k3s_switch: Samples::stored(wear::switch::NAME),
+        features: Samples::stored(features::NAME),
     };
     for file in FILES {
         let text = std::fs::read_to_string(tidy::root().join(file)).unwrap();
@@ -100,6 +102,7 @@ fn block(name: &str, measured: &Measured) -> Option<String> {
         "cluster-wear" => tables::wear_table(measured, wear::CLUSTER_CASES),
         "wear" => tables::wear(measured),
         "k3s-switch" => tables::k3s_switch(&measured.k3s_switch),
+        "features" => tables::features(&measured.features),
         "bad-board" => reports::bad_board(),
         "bad-board-sweep" => sweep::block(),
         _ => reports::table(name),
@@ -107,7 +110,7 @@ fn block(name: &str, measured: &Measured) -> Option<String> {
 }
 
 /// Formats a Markdown table. The first `text_columns` columns are left-aligned.
-fn markdown(header: &[&str], text_columns: usize, rows: &[Vec<String>]) -> String {
+pub fn markdown(header: &[&str], text_columns: usize, rows: &[Vec<String>]) -> String {
     let mut table = format!("| {} |\n|", header.join(" | ")).replacen("|  |", "| |", 1);
     table.extend(
         (0..header.len()).map(|column| if column < text_columns { "---|" } else { "--:|" }),

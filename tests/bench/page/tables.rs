@@ -7,7 +7,7 @@ use crate::samples::{Generator, Samples};
 use crate::store::Store;
 use crate::table::{PROCESS, show};
 use crate::wear::switch::{self, Setup};
-use crate::{kubernetes, one_member, wear};
+use crate::{features, kubernetes, one_member, wear};
 
 const BOTH: [Store; 2] = [Store::Bramble, Store::Etcd];
 
@@ -86,6 +86,10 @@ pub fn kubernetes(measured: &Measured) -> Option<String> {
         rows.map(|(title, figure)| row(title, stores, |store| measured.kubernetes(store, figure))),
     )?;
     with_provenance(&table, kubernetes::NAME, &measured.kubernetes)
+}
+
+pub fn features(samples: &Samples) -> Option<String> {
+    with_provenance(&features::table::format(samples), features::NAME, samples)
 }
 
 pub fn card(measured: &Measured) -> Option<String> {

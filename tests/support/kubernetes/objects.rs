@@ -22,7 +22,8 @@ fn object(raw: Vec<u8>) -> Vec<u8> {
     [b"k8s\0".to_vec(), field(2, raw)].concat()
 }
 
-fn field(tag: u32, value: impl Into<Vec<u8>>) -> Vec<u8> {
+/// Encodes a length-delimited protobuf field.
+pub fn field(tag: u32, value: impl Into<Vec<u8>>) -> Vec<u8> {
     let mut encoded = Vec::new();
     bytes::encode(tag, &value.into(), &mut encoded);
     encoded
