@@ -91,7 +91,8 @@ impl Core {
         Some(Body::Append { prev: LogId { term, index: prev }, entries, commit })
     }
 
-    pub(super) fn broadcast_heartbeat(&mut self) {
+    /// Sends a heartbeat to every follower, if this member leads. That is safe at any time.
+    pub(crate) fn broadcast_heartbeat(&mut self) {
         let committed = self.log.safe_commit();
         let Role::Leader(leader) = &mut self.role else { return };
         leader.ticks_since_heartbeat = 0;

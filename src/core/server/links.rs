@@ -164,6 +164,10 @@ impl PeerHandler for Inbound {
             self.0.on_peer_up(member);
         }
     }
+
+    fn connected(&self) {
+        self.0.on_connected();
+    }
 }
 
 /// Receives one snapshot from the transport.

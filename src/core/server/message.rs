@@ -98,6 +98,8 @@ pub(super) enum Input {
     Removed,
     /// Another member has connected, and was admitted.
     PeerUp(MemberId),
+    /// This member has connected to another.
+    Connected,
     /// The connection to another member indicates that its process has exited.
     PeerDown(MemberId),
     /// A complete snapshot has been received, with the Raft message that announced it.

@@ -289,6 +289,11 @@ impl Stepped {
     }
 }
 
+/// Tells the member of `handle` that it has connected to another, as the transport does.
+pub fn on_connected(handle: &Handle) {
+    handle.on_connected();
+}
+
 /// Tells the member of `handle` that `peer` has connected, as the transport does.
 pub fn on_peer_up(handle: &Handle, peer: MemberId) {
     handle.on_peer_up(peer);

@@ -94,6 +94,8 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// Reports that `member` of this cluster has opened its urgent lane, and whether the handshake
     /// admits it.
     fn dialed(&self, _member: MemberId, _is_admitted: bool) {}
+    /// Reports that this member has opened a lane for Raft messages. Earlier ones may be lost.
+    fn connected(&self) {}
 }
 
 /// Receives a snapshot's data. Dropping the sink before `finish` discards the snapshot. Both

@@ -243,6 +243,9 @@ async fn run_connection(shared: &Arc<Shared>, peer: &Peer, channel: Channel, str
         frame_limit: shared.context.frame_limit,
         keepalive: Some(if channel == Channel::Urgent { kind::PING } else { kind::BEAT }),
     };
+    if channel.lane() != Lane::Requests {
+        shared.handler.connected();
+    }
     if channel != Channel::Urgent {
         let end = drive(
             stream,

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bramble_core::raft::{Body, MemberId, Message};
 use bramble_core::server::Handle;
-use bramble_core::server::stepped::{on_peer_up, set_connected};
+use bramble_core::server::stepped::{on_connected, on_peer_up, set_connected};
 
 use super::world::World;
 
@@ -119,6 +119,10 @@ impl World {
         };
         on_peer_up(&handle, member);
         self.schedule_work(to);
+        if let Some(dialer) = self.reach(Some(from), Some(from)) {
+            on_connected(&dialer);
+            self.schedule_work(from);
+        }
         for message in self.connections.queues.remove(&(from, to)).unwrap_or_default() {
             self.transmit(message);
         }

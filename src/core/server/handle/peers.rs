@@ -308,6 +308,11 @@ impl Handle {
         self.shared.inbox.push(Input::PeerUp(member));
     }
 
+    /// Reports that this member has connected to another.
+    pub(in crate::server) fn on_connected(&self) {
+        self.shared.inbox.push(Input::Connected);
+    }
+
     /// Reports that the connection to `member` indicates that its process has exited.
     #[doc(hidden)]
     pub fn on_peer_down(&self, member: MemberId) {

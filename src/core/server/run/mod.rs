@@ -406,6 +406,8 @@ impl EventLoop {
             Input::Dialed(from) => self.check_sender(from)?,
             Input::Removed => self.presence.on_removed(true),
             Input::PeerUp(member) => self.failover.on_peer_up(self.now(), member, &mut self.core),
+            // A follower's catch-up begins with its response to a heartbeat.
+            Input::Connected => self.core.broadcast_heartbeat(),
             Input::PeerDown(member) => self.on_peer_down(member)?,
             Input::PeerDiskFull(member) => self.disk_space.on_peer_full(member, self.now()),
             Input::SnapshotReceived(message, snapshot) => {
