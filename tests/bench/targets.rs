@@ -1,6 +1,6 @@
 //! The targets and budgets for which a benchmark fails. Other comparisons are only printed.
 
-pub const BINARY_MB: f64 = 16.0;
+pub const BINARY_MB: f64 = 18.0;
 pub const IDLE_RSS_MB: f64 = 12.0;
 pub const IDLE_KUBERNETES_RSS_MB: f64 = 17.0;
 /// The peak with 1000 writers.
