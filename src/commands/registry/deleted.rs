@@ -78,7 +78,7 @@ fn has_contents(name: &Name) -> bool {
 
 fn last_intact_revision(past: &Past<'_>, generation: Generation<'_>) -> Option<i64> {
     let intact = generation.puts.iter().rfind(|put| {
-        !decode(&past.values.get(put.value)).is_ok_and(|object| is_terminating(&object))
+        !decode(&past.value(generation.name, put)).is_ok_and(|object| is_terminating(&object))
     });
     intact.map(|put| put.until)
 }

@@ -1,9 +1,12 @@
 //! Facts about how Kubernetes and Helm create and delete objects.
 
+use std::sync::LazyLock;
+
+use memchr::memmem::Finder;
 use serde_json::Value;
 
 use super::decode::wire::{Wire, first_fields, take_field};
-use super::decode::{PROTOBUF, encryption_provider};
+use super::decode::{PROTOBUF, is_encrypted};
 use super::fields::{items, text};
 use super::names::Name;
 
@@ -40,9 +43,10 @@ pub fn is_terminating(object: &Value) -> bool {
 /// False if a stored value is certainly not terminating. This is much faster than decoding it.
 pub fn may_be_terminating(value: &[u8]) -> bool {
     const DELETION_TIMESTAMP_FIELD: u32 = 9;
+    static DELETION_TIMESTAMP: LazyLock<Finder<'_>> =
+        LazyLock::new(|| Finder::new("deletionTimestamp"));
     let Some(envelope) = value.strip_prefix(PROTOBUF) else {
-        return encryption_provider(value).is_some()
-            || memchr::memmem::find(value, b"deletionTimestamp").is_some();
+        return is_encrypted(value) || DELETION_TIMESTAMP.find(value).is_some();
     };
     let Some([_, Some(Wire::Bytes(object)), _]) = first_fields(envelope) else { return true };
     let Some([Some(Wire::Bytes(mut metadata)), ..]) = first_fields(object) else { return true };

@@ -165,16 +165,16 @@ impl View {
 
     /// Turns a failure to read this board's backups into a warning, unless the flags have asked for
     /// them.
-    fn tolerate_missing_backups(&self, read: Result<(), Exit>) -> Result<(), Exit> {
+    fn tolerate_missing_backups<T>(&self, read: Result<T, Exit>) -> Result<Option<T>, Exit> {
         match read {
             Err(exit) if !self.names_backups() => {
                 print_warnings(&[format!(
                     "only the server's key history is searched: {}",
                     exit.text
                 )]);
-                Ok(())
+                Ok(None)
             }
-            read => read,
+            read => read.map(Some),
         }
     }
 

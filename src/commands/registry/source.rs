@@ -223,9 +223,7 @@ impl Source {
         }
         match outcome {
             ReplayEnd::Complete => Ok(first),
-            ReplayEnd::Compacted(_) => Err(Exit::error(
-                "the history was compacted while it was being read: run the command again",
-            )),
+            ReplayEnd::Compacted(_) => Err(compacted_meanwhile()),
         }
     }
 
@@ -396,6 +394,11 @@ pub fn check_not_future(revision: i64, current: i64) -> Result<(), Exit> {
         )));
     }
     Ok(())
+}
+
+/// The error for a read that a compaction has overtaken.
+pub fn compacted_meanwhile() -> Exit {
+    Exit::error("the history was compacted while it was being read: run the command again")
 }
 
 fn compacted(oldest: i64) -> Exit {

@@ -153,6 +153,11 @@ pub fn encryption_provider(value: &[u8]) -> Option<String> {
         .or_else(|| joined(parts.len().min(3)))
 }
 
+/// Returns whether a stored value is encrypted at rest.
+pub fn is_encrypted(value: &[u8]) -> bool {
+    value.starts_with(ENCRYPTED)
+}
+
 /// Returns whether a stored value is protobuf. In other encodings, `#7` is an ordinary name.
 pub fn is_protobuf(value: &[u8]) -> bool {
     value.starts_with(PROTOBUF)

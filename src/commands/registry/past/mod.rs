@@ -5,14 +5,15 @@
 //! |---|---|
 //! | [`backups`] | Find the chains of the running cluster |
 //! | [`versions`] | Merge the writes of each object |
-//! | [`values`] | Keep their values |
+//! | [`values`] | Keep copies of their values |
+//! | [`needs`], [`fetch`] | Decide which values an undo copies; read them from the server |
 //! | [`clock`] | Date revisions |
 //! | [`moment`] | Open the state that `--at` names |
 //!
-//! The module records which revisions are known. It reads the server first and copies the values to
-//! a temporary file, so a compaction during the command loses nothing. It reads a peer's chain only
-//! for revisions that are still unknown. It does not read backups on another board's card, or those
-//! of a history that a restore has rewound.
+//! The module records which revisions are known. It reads the server first and copies the needed
+//! values to a temporary file, where a compaction during the command cannot take them. It reads a
+//! peer's chain only for revisions that are still unknown. It does not read backups on another
+//! board's card, or those of a history that a restore has rewound.
 //!
 //! Backups are refused if they are ahead of the server, disagree with it about a write, or have
 //! another UID for `kube-system`.
@@ -22,17 +23,19 @@
 
 mod backups;
 mod clock;
+mod fetch;
 mod moment;
+mod needs;
 mod values;
 mod versions;
 
+use std::cell::RefCell;
 use std::io::{IsTerminal as _, stdin};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bramble_core::backup::{At, Chain, Located, OpenError, Origin, format_time};
 use bramble_core::error::Fault;
-use bramble_core::host::crc32c::crc32c;
 use bramble_core::host::system_time;
 
 use super::View;
@@ -46,8 +49,10 @@ use crate::terminal::progress::with_progress;
 use crate::terminal::{self, Exit};
 pub use backups::Backups;
 pub use clock::Clock;
+use fetch::Fetcher;
 pub use moment::open;
-use values::Values;
+pub use needs::{Exposure, may_have_deletion};
+use values::{Slot, Values};
 use versions::Successor;
 pub use versions::{Generation, Version, Versions};
 
@@ -60,7 +65,10 @@ pub struct Past<'v> {
     pub versions: Versions,
     pub values: Values,
     pub clock: Clock,
-    scope: Scope,
+    scope: Scope<'v>,
+    /// Set if values have stayed on the server.
+    fetcher: Option<Fetcher>,
+    exposure: RefCell<Exposure>,
     /// The revision up to which the server has been read, or 0.
     server_revision: i64,
     /// The spans that a backup log has omitted, because they have changed only Leases, Events and
@@ -74,13 +82,27 @@ pub struct Past<'v> {
 
 /// The part of the past that a command keeps.
 #[derive(Clone, Copy)]
-pub enum Scope {
+pub enum Scope<'v> {
     /// Only the dates and the known revisions, as far as this moment. That takes no memory for the
     /// objects.
     DatesUpTo(At),
     /// All objects. The function selects those whose values are needed, and the others get empty
     /// ones.
     Objects(fn(&Name) -> bool),
+    /// All objects, with copies of the values that an undo [`needs`]. The `namespace` is the one
+    /// that the operator has named, or empty.
+    Undo { namespace: &'v str },
+}
+
+/// One write in a source.
+struct Row<'r> {
+    key: &'r [u8],
+    revision: i64,
+    /// 0 for a deletion.
+    created: i64,
+    value: &'r [u8],
+    successor: Successor,
+    is_on_server: bool,
 }
 
 /// Whether backups belong to the server's store.
@@ -91,13 +113,15 @@ pub enum Relation {
 }
 
 impl<'v> Past<'v> {
-    pub fn new(view: &'v View, scope: Scope) -> Past<'v> {
+    pub fn new(view: &'v View, scope: Scope<'v>) -> Past<'v> {
         Past {
             view,
             versions: Versions::default(),
             values: Values::new(),
             clock: Clock::default(),
             scope,
+            fetcher: None,
+            exposure: RefCell::default(),
             server_revision: 0,
             ephemeral_spans: Vec::new(),
             cluster_uid: None,
@@ -111,7 +135,9 @@ impl<'v> Past<'v> {
             Scope::DatesUpTo(_) => {
                 Keys::under(&format!("{}kube-system/", names::path("leases", &self.view.prefix)))
             }
-            Scope::Objects(_) => Keys::under(&self.view.path).of_large_values(),
+            Scope::Objects(_) | Scope::Undo { .. } => {
+                Keys::under(&self.view.path).of_large_values()
+            }
         };
         let known = self.server_revision;
         let last = server.revision(&self.view.path)?;
@@ -137,13 +163,16 @@ impl<'v> Past<'v> {
             // The span may have grown beyond the revisions that were read.
             let deferred = server.deferred_span();
             self.ephemeral_spans.extend(deferred.map(|span| *span.start()..=last.min(*span.end())));
+            if let Scope::Undo { .. } = self.scope {
+                self.fetcher = Some(Fetcher::new(server, first));
+            }
         }
         self.close_gaps();
         if self.clock.date(last).is_none() {
             self.clock.add(last, system_time());
         }
         self.server_revision = last;
-        Ok(())
+        self.copy_needed(server, first, first)
     }
 
     /// Adds the backups from `since` on, and then the server's latest writes. Nothing changes if
@@ -244,7 +273,7 @@ impl<'v> Past<'v> {
         let chains = Vec::from_iter(
             ancestry.chains.iter().filter(|chain| chain.highest_revision() >= after),
         );
-        if let Scope::Objects(_) = self.scope {
+        if let Scope::Objects(_) | Scope::Undo { .. } = self.scope {
             // The chains of other members, and further full backups, mostly repeat the same values.
             let own = || chains.iter().filter(|chain| chain.full.member == chains[0].full.member);
             let full = own().map(|chain| chain.full.bytes).max().unwrap_or(0);
@@ -291,7 +320,14 @@ impl<'v> Past<'v> {
                 progress,
                 &mut |revision, row, is_current| {
                     let successor = if is_current { Successor::Known } else { Successor::Unknown };
-                    self.add(row.key, revision.main, row.create_revision, row.value, successor)
+                    self.add(&Row {
+                        key: row.key,
+                        revision: revision.main,
+                        created: row.create_revision,
+                        value: row.value,
+                        successor,
+                        is_on_server: false,
+                    })
                 },
             )
         })?;
@@ -319,40 +355,48 @@ impl<'v> Past<'v> {
     }
 
     fn add_write(&mut self, Write { kv, .. }: &Write) -> Result<(), Exit> {
-        Ok(self.add(&kv.key, kv.mod_revision, kv.create_revision, &kv.value, Successor::Known)?)
+        Ok(self.add(&Row {
+            key: &kv.key,
+            revision: kv.mod_revision,
+            created: kv.create_revision,
+            value: &kv.value,
+            successor: Successor::Known,
+            is_on_server: true,
+        })?)
     }
 
-    fn add(
-        &mut self,
-        key: &[u8],
-        revision: i64,
-        created: i64,
-        value: &[u8],
-        successor: Successor,
-    ) -> Result<(), Fault> {
+    fn add(&mut self, row: &Row<'_>) -> Result<(), Fault> {
+        let Row { key, revision, created, value, successor, is_on_server } = *row;
         let Some(name) = Name::parse(key, &self.view.prefix) else { return Ok(()) };
         self.clock.add_write(&name, revision, value);
-        let Scope::Objects(needs_value) = self.scope else { return Ok(()) };
+        let (value, is_copied) = match self.scope {
+            Scope::DatesUpTo(_) => return Ok(()),
+            Scope::Objects(needs_value) => (if needs_value(&name) { value } else { &[] }, true),
+            // Only the whole history shows which other values are needed.
+            Scope::Undo { .. } if is_on_server => (value, self.exposure.get_mut().contains(&name)),
+            Scope::Undo { namespace } => (value, needs::from_backup(&name, namespace)),
+        };
         // Several keys can have the same name, but Kubernetes reads only one of them.
         if name.is_ephemeral() || name.key(&self.view.prefix).as_bytes() != key {
             return Ok(());
         }
         if name.resource == NAMESPACES
             && name == system_namespace()
-            && let Ok(namespace) = decode(value)
+            && let Ok(namespace) = decode(row.value)
         {
             let uid = text(&namespace["metadata"]["uid"]);
             self.has_conflict |= self.cluster_uid.get_or_insert_with(|| uid.to_owned()) != uid;
         }
-        let value = if needs_value(&name) { value } else { &[] };
-        let slot = match self.versions.written_at(&name, revision) {
-            Some(known) => {
-                self.has_conflict |= known.value.checksum != crc32c(value);
-                known.value
-            }
-            None => self.values.push(value)?,
+        let slot = Slot::of(value);
+        let checksum = slot.checksum;
+        let added = self.versions.add(name, revision, created, slot, successor);
+        self.has_conflict |= added.value.checksum != checksum;
+        let is_needed = || {
+            is_copied || added.value.may_be_terminating || !is_on_server && !added.is_undisturbed()
         };
-        self.versions.add(name, revision, created, slot, successor);
+        if added.is_new && is_needed() {
+            self.values.copy(added.value, value)?;
+        }
         Ok(())
     }
 }

@@ -47,6 +47,22 @@ impl<'v> Generation<'v> {
     }
 }
 
+/// The result of [`Versions::add`].
+pub struct Added<'v> {
+    /// The value from the first source that had the write.
+    pub value: &'v Slot,
+    pub is_new: bool,
+    writes: &'v [Version],
+    end: i64,
+}
+
+impl Added<'_> {
+    /// See [`Versions::is_undisturbed`].
+    pub fn is_undisturbed(&self) -> bool {
+        is_undisturbed(self.writes, self.end)
+    }
+}
+
 /// The known writes of all objects.
 #[derive(Clone, Default)]
 pub struct Versions {
@@ -56,16 +72,7 @@ pub struct Versions {
 }
 
 impl Versions {
-    /// The write to `name` that has exactly this revision.
-    pub fn written_at(&self, name: &Name, revision: i64) -> Option<&Version> {
-        let versions = self.of(name);
-        versions
-            .binary_search_by_key(&revision, |version| version.revision)
-            .ok()
-            .map(|at| &versions[at])
-    }
-
-    /// Adds a write to the unfinished pass.
+    /// Adds a write to the unfinished pass, unless it is known already.
     pub fn add(
         &mut self,
         name: Name,
@@ -73,14 +80,17 @@ impl Versions {
         created: i64,
         value: Slot,
         successor: Successor,
-    ) {
+    ) -> Added<'_> {
+        let end = self.end();
         let versions = self.objects.entry(name).or_insert_with(|| Vec::with_capacity(1));
-        let successor = Some(successor);
-        match versions.binary_search_by_key(&revision, |version| version.revision) {
-            Ok(at) => versions[at].successor = successor,
-            Err(at) => versions
-                .insert(at, Version { revision, created, until: revision, value, successor }),
+        let found = versions.binary_search_by_key(&revision, |version| version.revision);
+        let at = found.unwrap_or_else(|at| at);
+        if found.is_err() {
+            versions
+                .insert(at, Version { revision, created, until: revision, value, successor: None });
         }
+        versions[at].successor = Some(successor);
+        Added { value: &versions[at].value, is_new: found.is_err(), writes: versions, end }
     }
 
     /// Begins a pass with the state at `revision`.
@@ -157,6 +167,25 @@ impl Versions {
         self.objects.keys()
     }
 
+    /// The resources of those objects.
+    pub fn resources(&self) -> impl Iterator<Item = &str> {
+        let next = |name: &&Name| {
+            let after = Name::cluster_wide(&format!("{}\0", name.resource), "");
+            self.objects.range(after..).next().map(|(name, _)| name)
+        };
+        std::iter::successors(self.names().next(), next).map(|name| name.resource.as_str())
+    }
+
+    /// All objects, each with its writes in order.
+    pub fn objects(&self) -> impl Iterator<Item = (&Name, &[Version])> {
+        self.objects.iter().map(|(name, versions)| (name, versions.as_slice()))
+    }
+
+    /// Whether an object with these writes has existed since the first, and was never terminating.
+    pub fn is_undisturbed(&self, writes: &[Version]) -> bool {
+        is_undisturbed(writes, self.end())
+    }
+
     /// The names from `first` on that have its resource.
     pub fn names_from(&self, first: Name) -> impl Iterator<Item = &Name> {
         self.objects
@@ -167,8 +196,11 @@ impl Versions {
 
     /// The existing objects of `resource`.
     pub fn existing(&self, resource: &str) -> impl Iterator<Item = (&Name, &Version)> {
-        self.names_from(Name::cluster_wide(resource, ""))
-            .filter_map(|name| Some((name, self.current(name)?)))
+        let first = Name::cluster_wide(resource, "");
+        self.objects
+            .range(&first..)
+            .take_while(move |(name, _)| name.resource == first.resource)
+            .filter_map(|(name, writes)| Some((name, self.current_among(writes)?)))
     }
 
     /// The last known put before or at `revision`, unless it is known to have been deleted by then.
@@ -181,12 +213,17 @@ impl Versions {
 
     /// The object's value at the newest revision, if it exists.
     pub fn current(&self, name: &Name) -> Option<&Version> {
-        self.last_put(name).filter(|put| put.until >= self.end())
+        self.current_among(self.of(name))
+    }
+
+    /// The same for the object with these writes.
+    pub fn current_among<'v>(&self, writes: &'v [Version]) -> Option<&'v Version> {
+        last_put(writes).filter(|put| put.until >= self.end())
     }
 
     /// The object's last known value, even if it is deleted.
     pub fn last_put(&self, name: &Name) -> Option<&Version> {
-        self.of(name).iter().rfind(|version| version.created > 0)
+        last_put(self.of(name))
     }
 
     /// The objects that have had `name`, oldest first.
@@ -212,6 +249,18 @@ impl Versions {
     fn of(&self, name: &Name) -> &[Version] {
         self.objects.get(name).map_or(&[], Vec::as_slice)
     }
+}
+
+fn is_undisturbed(writes: &[Version], end: i64) -> bool {
+    writes.last().is_some_and(|last| {
+        let is_update =
+            |put: &Version| put.created == last.created && !put.value.may_be_terminating;
+        last.created > 0 && last.until >= end && writes.iter().all(is_update)
+    })
+}
+
+fn last_put(writes: &[Version]) -> Option<&Version> {
+    writes.iter().rfind(|version| version.created > 0)
 }
 
 #[cfg(test)]

@@ -88,6 +88,7 @@ use super::rescue::rescued_value;
 
 /// The length of a UUID without its last group.
 const UID_STEM: usize = 24;
+const NO_VALUE: &str = "no value from before the deletion is left";
 const UNFINISHED: &str = "the work would start again from the beginning";
 
 /// The reason why an object is left out.
@@ -146,6 +147,8 @@ pub struct Admission<'a, 'c> {
     /// The deleted volumes that return with their files.
     refilled: &'a BTreeSet<&'c Name>,
     resources: Vec<&'c str>,
+    /// The claims among the wanted objects.
+    claims: Vec<&'a Deletion<'c>>,
     /// The Service that has each address, or is about to get it.
     holders: BTreeMap<Address, &'c Name>,
     formats: Formats,
@@ -162,22 +165,22 @@ impl<'a, 'c> Admission<'a, 'c> {
         refilled: &'a BTreeSet<&'c Name>,
     ) -> Self {
         let mut holders = BTreeMap::new();
-        for (name, put) in cluster.past.versions.existing("services") {
+        let has_service = wanted.keys().any(|name| name.resource == "services");
+        let services = has_service.then(|| cluster.past.versions.existing("services"));
+        for (name, put) in services.into_iter().flatten() {
             holders.extend(
                 addresses::of_service(&cluster.object(name, put))
                     .into_iter()
                     .map(|address| (address, name)),
             );
         }
-        let mut resources =
-            Vec::from_iter(cluster.past.versions.names().map(|name| name.resource.as_str()));
-        resources.dedup();
         Admission {
             cluster,
             wanted,
             returned,
             refilled,
-            resources,
+            resources: cluster.past.versions.resources().collect(),
+            claims: wanted.values().copied().filter(|part| part.name.resource == CLAIMS).collect(),
             holders,
             formats: Formats::default(),
             custom_types: BTreeMap::new(),
@@ -193,8 +196,11 @@ impl<'a, 'c> Admission<'a, 'c> {
             let needs = self.foundations(name, &self.cluster.object(name, put))?;
             return Ok(UndoCandidate { needs, ..UndoCandidate::over(put, None) });
         }
-        let put = deletion.intact.ok_or("no value from before the deletion is left")?;
-        let bytes = self.cluster.bytes(put);
+        let put = deletion.intact.ok_or(NO_VALUE)?;
+        let bytes = self.cluster.bytes(name, put);
+        if !put.value.is_copied() {
+            return Err(NO_VALUE.to_owned());
+        }
         let object = self.cluster.object(name, put);
         let resealed = self.formats.check(self.cluster, name, &bytes, &object)?;
         self.check_release(deletion)?;
@@ -204,8 +210,7 @@ impl<'a, 'c> Admission<'a, 'c> {
             is_opaque: object.is_null(),
             ..UndoCandidate::over(put, None)
         };
-        let claims = self.wanted.values().filter(|part| part.name.resource == CLAIMS);
-        for claim in claims.filter(|claim| deletion.manages(claim)) {
+        for claim in self.claims.iter().filter(|claim| deletion.manages(claim)) {
             candidate.needs.push((claim.name, Need::Companion));
         }
         let edited = match name.resource.as_str() {

@@ -5,7 +5,6 @@ use bramble_core::host::system_time;
 
 use super::super::names::enumerate;
 use super::super::past::{Backups, DEFAULT_SPAN, Relation};
-use super::cluster::Cluster;
 use super::deletions::Deletion;
 use super::mistakes::{self, Mistake, Query};
 use super::{UndoCommand, deletions, first_revision, report};
@@ -14,56 +13,64 @@ use crate::frontend::output::{Format, Output};
 use crate::frontend::saved_state::print_warnings;
 use crate::terminal::{self, CommandError, Exit, Result, failure, print_lines};
 
+/// The mistake to undo.
+pub struct Choice {
+    pub mistake: Mistake,
+    /// The error with which a script learns of other deletions at the same moment.
+    pub uncovered: Option<CommandError>,
+}
+
 impl UndoCommand<'_> {
+    /// Returns `None` if there are none to read.
+    fn list_backups(&self) -> Result<Option<Backups>> {
+        let view = self.cluster.past.view;
+        Ok(view.tolerate_missing_backups(Backups::list(view, self.line))?)
+    }
+
     /// Returns whether they were readable.
-    fn read_backups(&mut self, since: Option<At>) -> Result<bool> {
+    fn read_backups(&mut self, backups: &Backups, since: Option<At>) -> Result<bool> {
         let past = &mut self.cluster.past;
-        let read = Backups::list(past.view, self.line).and_then(|backups| {
-            match past.read_backups(&backups, since, Some(&mut self.source))? {
-                Relation::SameStore => Ok(()),
-                Relation::OtherStore => Err(Exit::error(format!(
-                    "the backups in {} are not those of the running store",
-                    backups.timeline.destination
-                ))),
-            }
-        });
-        let is_read = read.is_ok();
-        past.view.tolerate_missing_backups(read)?;
-        Ok(is_read)
+        let read = match past.read_backups(backups, since, Some(&mut self.source)) {
+            Ok(Relation::OtherStore) => Err(Exit::error(format!(
+                "the backups in {} are not those of the running store",
+                backups.timeline.destination
+            ))),
+            read => read,
+        };
+        Ok(past.view.tolerate_missing_backups(read)?.is_some())
     }
 
     /// Finds the named mistake. The backups take long to read, so the search goes back only as far
     /// as necessary. The moment in `query` becomes a revision if the operator has to choose one.
-    pub fn find(&mut self, query: &mut Query<'_>) -> Result<Mistake> {
-        let select = |cluster: &Cluster<'_>, query: &Query<'_>| {
-            mistakes::select(cluster, &deletions::find(cluster), query)
-        };
-        let mut found = select(&self.cluster, query);
-        let steps = if query.since.is_some() {
+    pub fn find(&mut self, query: &mut Query<'_>) -> Result<Choice> {
+        // These are taken from the end.
+        let mut steps = if query.since.is_some() {
             vec![query.since]
         } else {
-            vec![Some(At::Time(system_time() - DEFAULT_SPAN)), None]
+            vec![None, Some(At::Time(system_time() - DEFAULT_SPAN))]
         };
         let mut searched_from = i64::MAX;
-        for since in steps {
+        let (deletions, mut found) = loop {
+            let deletions = deletions::find(&self.cluster);
+            let found = mistakes::select(&self.cluster, &deletions, query);
             let past = &self.cluster.past;
             let start = past.versions.start();
-            let is_whole =
-                |first| start == 1 || first >= searched_from || past.clock.has_pause(start, first);
-            if found
-                .as_ref()
-                .is_some_and(|mistake| is_whole(first_revision(past, mistake, query.since)))
-                || !self.read_backups(since)?
-            {
-                break;
+            let is_whole = found.as_ref().is_some_and(|mistake| {
+                let first = first_revision(past, mistake, query.since);
+                start == 1 || first >= searched_from || past.clock.has_pause(start, first)
+            });
+            let (false, Some(since)) = (is_whole, steps.pop()) else { break (deletions, found) };
+            let Some(backups) = self.list_backups()? else { break (deletions, found) };
+            drop(deletions);
+            if !self.read_backups(&backups, since)? {
+                steps.clear();
             }
             searched_from = self.cluster.past.versions.start();
-            found = select(&self.cluster, query);
-        }
+        };
         let past = &self.cluster.past;
         let settled = query.since.map(|since| past.settle(since)).transpose()?;
         if std::mem::replace(&mut query.since, settled) != settled {
-            found = select(&self.cluster, query);
+            found = mistakes::select(&self.cluster, &deletions, query);
         }
         past.values.check()?;
         print_warnings(&past.describe_unseen(
@@ -86,21 +93,26 @@ impl UndoCommand<'_> {
                 .unchanged()
                 .remedy("To list the deletions, run: sudo bramble undo"));
         };
-        if query.object.is_some() {
-            return Ok(found);
+        if !self.consent.dry_run {
+            past.protect(&mut self.source, mistakes::exposure(&deletions, &[&found]))?;
         }
-        let deletions = deletions::find(&self.cluster);
-        if query.has_name() {
+        if query.object.is_none() && query.has_name() {
             self.mention_others(&deletions, &found, query.namespace);
         }
-        self.separate(&deletions, found, query)
+        let mistake =
+            if query.object.is_some() { found } else { self.separate(&deletions, found, query)? };
+        let uncovered = self.mention_neighbours(&deletions, &mistake, query);
+        Ok(Choice { mistake, uncovered })
     }
 
     /// Lists the mistakes, and lets an operator choose among them.
-    pub fn choose(&mut self, given: &mut Option<At>) -> Result<Option<Mistake>> {
+    pub fn choose(&mut self, given: &mut Option<At>) -> Result<Option<Choice>> {
         let mut out = Output::new(self.line)?;
         let default = At::Time(system_time() - DEFAULT_SPAN);
-        let has_backups = self.read_backups(given.or(Some(default)))?;
+        let has_backups = match self.list_backups()? {
+            Some(backups) => self.read_backups(&backups, given.or(Some(default)))?,
+            None => false,
+        };
         let cluster = &self.cluster;
         *given = given.map(|since| cluster.past.settle(since)).transpose()?;
         let after = match *given {
@@ -150,12 +162,15 @@ impl UndoCommand<'_> {
             );
             return Ok(None);
         }
-        let chosen =
-            pick(&deletions, &Vec::from_iter(found.into_iter().map(|(mistake, _)| mistake)))?;
-        let chosen =
-            self.separate(&deletions, chosen, &Query { object: None, namespace: "", since: None })?;
+        let listed = Vec::from_iter(found.into_iter().map(|(mistake, _)| mistake));
+        let exposure = mistakes::exposure(&deletions, &Vec::from_iter(&listed));
+        cluster.past.protect(&mut self.source, exposure)?;
+        let query = Query { object: None, namespace: "", since: None };
+        let mistake = self.separate(&deletions, pick(&deletions, &listed)?, &query)?;
+        drop(deletions);
         self.catch_up()?;
-        Ok(Some(chosen))
+        let uncovered = self.mention_neighbours(&deletions::find(&self.cluster), &mistake, &query);
+        Ok(Some(Choice { mistake, uncovered }))
     }
 
     /// Lets the operator choose among the deletions that only a gap in the history has merged.
@@ -198,14 +213,18 @@ impl UndoCommand<'_> {
 
     /// Warns of the other deletions at the moment of `mistake`. Returns the error with which a
     /// script learns of them, unless it has excluded them by a name or a moment.
-    pub fn mention_neighbours(&self, mistake: &Mistake, query: &Query<'_>) -> Option<CommandError> {
-        let deletions = deletions::find(&self.cluster);
+    fn mention_neighbours(
+        &self,
+        deletions: &[Deletion<'_>],
+        mistake: &Mistake,
+        query: &Query<'_>,
+    ) -> Option<CommandError> {
         let is_whole_namespace = query.object.is_none() && !query.namespace.is_empty();
         let namespaces =
             if is_whole_namespace { [query.namespace].into() } else { mistake.namespaces() };
         let mut error = None;
         for namespace in namespaces {
-            let others = mistake.neighbours(&self.cluster, &deletions, namespace);
+            let others = mistake.neighbours(&self.cluster, deletions, namespace);
             let Some(since) =
                 others.iter().map(|other| other.intact_at().min(mistake.intact_at)).min()
             else {
@@ -226,8 +245,9 @@ impl UndoCommand<'_> {
 
     /// Names the other mistakes in `namespace`, because one command can look like several.
     fn mention_others(&self, deletions: &[Deletion<'_>], chosen: &Mistake, namespace: &str) {
+        let own = chosen.roots();
         for (other, _) in mistakes::list(&self.cluster, deletions, 0) {
-            let is_chosen = other.roots().iter().any(|root| chosen.roots().contains(root));
+            let is_chosen = other.roots().iter().any(|root| own.binary_search(root).is_ok());
             if !is_chosen && other.roots().iter().any(|root| root.belongs_to(namespace)) {
                 let headline = report::headline(&self.cluster, &other);
                 println_escaped!(

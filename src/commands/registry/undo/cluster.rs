@@ -17,13 +17,13 @@ pub struct Cluster<'v> {
 }
 
 impl Cluster<'_> {
-    pub fn bytes(&self, put: &Version) -> Vec<u8> {
-        self.past.values.get(put.value)
+    pub fn bytes(&self, name: &Name, put: &Version) -> Vec<u8> {
+        self.past.value(name, put)
     }
 
     /// The object that `put` has written. It is null if it cannot be decoded or decrypted.
     pub fn object(&self, name: &Name, put: &Version) -> Value {
-        decode(&self.plain(name, self.bytes(put))).unwrap_or_default()
+        decode(&self.plain(name, self.bytes(name, put))).unwrap_or_default()
     }
 
     /// Decrypts a stored `value` if that is possible.

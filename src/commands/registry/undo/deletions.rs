@@ -15,7 +15,7 @@ use super::super::lifecycle::{
     is_terminating, is_uninstalling,
 };
 use super::super::names::{CLAIMS, DEFINITIONS, NAMESPACES, Name, VOLUMES};
-use super::super::past::{Generation, Version};
+use super::super::past::{Generation, Version, may_have_deletion};
 use super::cluster::{Cluster, uid};
 use super::gitops;
 use super::workloads::{expected_pods, follows_deployment, precedes_rollout};
@@ -94,6 +94,14 @@ impl Deletion<'_> {
         self.managed_tags.iter().any(|tag| part.tags.contains(tag))
     }
 
+    /// Whether it is in progress, and can still delete objects in any namespace.
+    pub fn may_spread(&self) -> bool {
+        let is_cluster_wide = self.name.namespace.is_empty()
+            && ![NAMESPACES, VOLUMES].contains(&self.name.resource.as_str());
+        self.ended_by.is_none()
+            && (is_cluster_wide || self.ends_release || !self.managed_tags.is_empty())
+    }
+
     /// Whether every write up to the deletion is known.
     pub fn is_exact(&self) -> bool {
         self.intact_at() + 1 == self.begun_by
@@ -105,7 +113,10 @@ pub fn find<'c>(cluster: &'c Cluster<'_>) -> Vec<Deletion<'c>> {
     let versions = &cluster.past.versions;
     let mut deletions = Vec::new();
     let mut ignored_uids = BTreeSet::new();
-    for name in versions.names().filter(|name| !is_bookkeeping(name)) {
+    for (name, writes) in versions.objects() {
+        if !may_have_deletion(versions, name, writes) || is_bookkeeping(name) {
+            continue;
+        }
         let mut later_identities = Vec::new();
         let first = deletions.len();
         let generations = Vec::from_iter(versions.generations(name));
@@ -261,6 +272,10 @@ fn deletion_of<'c>(
     while count > 0 && (is_terminating(&object) || is_uninstalling(name, &object)) {
         count -= 1;
         object = puts[..count].last().map_or(object, |put| cluster.object(name, put));
+    }
+    // The value before an old rescue in another namespace may have no copy.
+    if object.is_null() && taken_back_by.is_some() {
+        object = cluster.object(name, generation.last());
     }
     // A kubelet also marks a deleted Pod as finished.
     if name.resource == "pods" && has_finished(name, &object) {

@@ -59,18 +59,19 @@ pub fn revived<'c>(
     let mut volume = cluster.object(name, put);
     remove(&mut volume, "/metadata/deletionTimestamp /metadata/deletionGracePeriodSeconds");
     volume["status"] = json!({"phase": "Bound"});
-    with_policy(cluster, volume, put, "Retain")
+    with_policy(cluster, name, volume, put, "Retain")
 }
 
 /// The change that writes `volume` over `put`, with this reclaim `policy`.
 pub fn with_policy<'c>(
     cluster: &Cluster<'_>,
+    name: &Name,
     mut volume: Value,
     put: &'c Version,
     policy: &str,
 ) -> Result<UndoCandidate<'c>, Refusal> {
     set(&mut volume["spec"], POLICY, policy);
-    Ok(UndoCandidate::over(put, Some(encode(volume, &cluster.bytes(put))?)))
+    Ok(UndoCandidate::over(put, Some(encode(volume, &cluster.bytes(name, put))?)))
 }
 
 /// The change that gives the revived volume `name` its earlier policy, once it has its claim.
@@ -86,7 +87,7 @@ pub fn earlier_policy<'c>(cluster: &'c Cluster<'c>, name: &Name) -> Option<UndoC
     let earlier =
         cluster.past.versions.generations(name).filter(|old| old.gone_by.is_some()).last()?;
     let earlier = cluster.object(name, earlier.last());
-    with_policy(cluster, volume, put, text(&earlier["spec"][POLICY])).ok()
+    with_policy(cluster, name, volume, put, text(&earlier["spec"][POLICY])).ok()
 }
 
 /// The claims that the Pods of `object`, which has the `name`, mount.

@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::super::decode::{Undecodable, decode, drop_unknown_fields, encryption_provider};
 use super::super::fields::{items, text};
 use super::super::names::{DEFINITIONS, Name};
+use super::super::past::Version;
 use super::super::render::compact;
 use super::cluster::Cluster;
 use crate::board::model::k3s::keyring::IDENTITY;
@@ -67,12 +68,16 @@ impl Formats {
         object: &Value,
     ) -> Result<Option<Vec<u8>>, String> {
         let in_use = self.providers.entry(name.resource.clone()).or_insert_with(|| {
-            cluster
-                .past
-                .versions
-                .existing(&name.resource)
-                .map(|(_, put)| provider(cluster, &cluster.bytes(put)))
-                .collect()
+            let provider_of = |(name, put): (&Name, &Version)| {
+                if put.value.is_encrypted {
+                    provider(cluster, &cluster.bytes(name, put))
+                } else {
+                    IDENTITY.to_owned()
+                }
+            };
+            let mut providers = BTreeSet::new();
+            providers.extend(cluster.past.versions.existing(&name.resource).map(provider_of));
+            providers
         });
         let own = provider(cluster, bytes);
         let Some(keyring) = &cluster.keyring else {

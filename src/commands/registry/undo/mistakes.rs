@@ -18,7 +18,7 @@ use bramble_core::backup::At;
 use super::super::lifecycle::helm_record;
 use super::super::lookup::{ObjectArgs, defined_as};
 use super::super::names::{self, DEFINITIONS, NAMESPACES, Name};
-use super::super::past::Generation;
+use super::super::past::{Exposure, Generation};
 use super::cluster::Cluster;
 use super::deletions::{Deletion, is_derived, lineage, root_of};
 use super::files::FileStates;
@@ -73,8 +73,12 @@ impl Mistake {
     }
 
     fn root_indexes<'a>(&'a self, deletions: &'a [Deletion<'_>]) -> impl Iterator<Item = usize> {
-        (0..deletions.len())
-            .filter(|at| self.roots.contains(&(deletions[*at].name.clone(), deletions[*at].since)))
+        self.roots.iter().flat_map(move |(name, since)| {
+            let first = deletions.partition_point(|deletion| deletion.name < name);
+            (first..deletions.len())
+                .take_while(move |at| deletions[*at].name == name)
+                .filter(move |at| deletions[*at].since == *since)
+        })
     }
 
     /// One mistake for each root, if a gap hides whether they belong together, or whether they
@@ -92,7 +96,7 @@ impl Mistake {
         self.root_indexes(deletions).filter_map(|at| Mistake::of(deletions, &[at])).collect()
     }
 
-    /// The objects that the command has named.
+    /// The objects that the command has named, in order.
     pub fn roots(&self) -> Vec<&Name> {
         BTreeSet::from_iter(self.roots.iter().map(|(name, _)| name)).into_iter().collect()
     }
@@ -182,6 +186,17 @@ impl Mistake {
     }
 }
 
+/// The existing objects that the `mistakes` may yet take along.
+pub fn exposure(deletions: &[Deletion<'_>], mistakes: &[&Mistake]) -> Exposure {
+    let members =
+        Mistake::union(deletions, mistakes).map(|all| all.members(deletions)).unwrap_or_default();
+    let namespaces = BTreeSet::from_iter(members.iter().map(|member| namespace_of(member.name)));
+    Exposure {
+        is_unlimited: members.iter().any(|member| member.may_spread()),
+        namespaces: namespaces.into_iter().map(str::to_owned).collect(),
+    }
+}
+
 /// The operator's arguments.
 pub struct Query<'q> {
     pub object: Option<ObjectArgs>,
@@ -194,6 +209,12 @@ impl Query<'_> {
     /// Whether it selects a mistake without a list.
     pub fn has_name(&self) -> bool {
         self.object.is_some() || !self.namespace.is_empty()
+    }
+
+    /// The namespace that it names, or the empty string.
+    pub fn named_namespace(&self) -> &str {
+        let qualified = self.object.as_ref().and_then(|object| object.name.split_once('/'));
+        qualified.map_or(self.namespace, |(namespace, _)| namespace)
     }
 }
 

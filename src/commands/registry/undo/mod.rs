@@ -30,6 +30,8 @@
 //!   controller can create a deleted owner or namespace again. Its old claims are then left out.
 //! - Across a gap in the backups, a custom resource returns with an outdated status, and its
 //!   operator may repeat work.
+//! - A dependent in a namespace that the mistake has not reached yet does not join it, if it is
+//!   collected and also compacted while the command waits for an answer.
 //! - If Helm's record cannot be decrypted, its last value but one returns. With delete hooks, that
 //!   is still `uninstalling`, and needs `helm rollback`.
 
@@ -76,6 +78,7 @@ use crate::frontend::output::Format;
 use crate::frontend::saved_state::destination;
 use crate::terminal::{self, Consent, Exit, Plan, Question, Result, failure, print_lines};
 pub use args::Undo;
+use choice::Choice;
 use cluster::Cluster;
 use controllers::{ControlPlane, ControllerRestart};
 use execution::Execution;
@@ -93,7 +96,9 @@ impl Run for Undo {
         let view = self.view();
         view.identities()?;
         let source = Source::Server(Box::new(Server::open(line)?));
-        let cluster = Cluster { past: Past::new(&view, Scope::Objects(|_| true)), keyring: None };
+        let namespace = query.named_namespace().to_owned();
+        let past = Past::new(&view, Scope::Undo { namespace: &namespace });
+        let cluster = Cluster { past, keyring: None };
         let mut command = UndoCommand {
             line,
             consent: self.consent(),
@@ -112,7 +117,7 @@ impl Run for Undo {
         } else {
             command.choose(&mut query.since)
         };
-        let Ok(Some(mut mistake)) = chosen else {
+        let Ok(Some(Choice { mut mistake, uncovered })) = chosen else {
             // The deletion may no longer be in the history, but k3s must run again.
             if is_noted(query.since) {
                 pause::close_interrupted(&command.invocation())?;
@@ -120,7 +125,6 @@ impl Run for Undo {
             return Ok(chosen.map(drop)?);
         };
         mistake.undone_from = command.cluster.past.versions.end();
-        let uncovered = command.mention_neighbours(&mistake, &query);
         command.undo(&mut mistake, query.since)?;
         uncovered.map_or(Ok(()), |error| Err(error.into()))
     }
@@ -217,7 +221,10 @@ impl UndoCommand<'_> {
     fn examine_files(&mut self, mistake: &mut Mistake) -> Result<Vec<Name>> {
         // A plan is expensive, and most undos involve no deleted volume.
         let versions = &self.cluster.past.versions;
-        if !versions.names().any(|name| name.resource == VOLUMES && !self.cluster.exists(name)) {
+        if versions
+            .names_from(Name::cluster_wide(VOLUMES, ""))
+            .all(|name| self.cluster.exists(name))
+        {
             return Ok(Vec::new());
         }
         let reclaimed = plan(&self.cluster, mistake)?.reclaimed;

@@ -55,6 +55,9 @@ pub fn places<'c>(
 ) -> BTreeMap<&'c Name, WritePosition> {
     let mut places = BTreeMap::new();
     for _ in 0..MAX_DEPTH {
+        if places.len() == candidates.len() {
+            break;
+        }
         for (index, (name, candidate)) in candidates.iter().enumerate() {
             if !places.contains_key(name)
                 && let Some(place) = place(cluster, name, candidate, index, candidates, &places)

@@ -430,7 +430,13 @@ impl<'c> UndoPlan<'c> {
                 continue;
             }
             if is_reviving {
-                match files::with_policy(cluster, cluster.object(volume, put), put, "Retain") {
+                match files::with_policy(
+                    cluster,
+                    volume,
+                    cluster.object(volume, put),
+                    put,
+                    "Retain",
+                ) {
                     Ok(candidate) => {
                         self.retentions.push(UndoStep { name: volume, candidate });
                         self.endangered.remove(volume);
@@ -539,7 +545,8 @@ impl<'c> UndoPlan<'c> {
             self.add_endangered(cluster, deletion.name);
         }
         let exportable = deletion.intact.filter(|put| {
-            decode(&cluster.bytes(put)).is_ok() && helm_record(deletion.name).is_none()
+            decode(&cluster.bytes(deletion.name, put)).is_ok()
+                && helm_record(deletion.name).is_none()
         });
         self.omitted
             .entry(refusal)
@@ -571,7 +578,7 @@ impl<'c> UndoPlan<'c> {
             // An encrypted bitmap is left to the API server's repair.
             let marked = allocate(cluster.object(name, put), &addresses);
             if let Some(Ok(value)) =
-                marked.map(|allocation| encode(allocation, &cluster.bytes(put)))
+                marked.map(|allocation| encode(allocation, &cluster.bytes(name, put)))
             {
                 self.allocations
                     .push(UndoStep { name, candidate: UndoCandidate::over(put, Some(value)) });

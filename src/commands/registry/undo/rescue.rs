@@ -81,9 +81,9 @@ pub fn rescued_value(
     }
     let is_equivalent = !has_changed(&intact, &object)
         && intact["metadata"]["ownerReferences"] == object["metadata"]["ownerReferences"];
-    match (encode(object, &cluster.bytes(put)), deletion.intact) {
+    match (encode(object, &cluster.bytes(name, put)), deletion.intact) {
         (Err(_), Some(earlier)) if is_equivalent => {
-            let bytes = cluster.bytes(earlier);
+            let bytes = cluster.bytes(name, earlier);
             Ok(formats.check(cluster, name, &bytes, &intact)?.or(Some(bytes)))
         }
         (encoded, _) => encoded.map(Some),

@@ -171,6 +171,6 @@ fn transaction(cluster: &Cluster<'_>, UndoStep { name, candidate }: &UndoStep<'_
         return TxnRequest { compare, success, failure: Vec::new() };
     }
     let changed = candidate.edited.as_ref().or(candidate.resealed.as_ref());
-    let value = changed.cloned().unwrap_or_else(|| cluster.bytes(candidate.put));
+    let value = changed.cloned().unwrap_or_else(|| cluster.bytes(name, candidate.put));
     guarded_put(compare, &key(name), value)
 }

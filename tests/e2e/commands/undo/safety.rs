@@ -306,6 +306,42 @@ fn changes_and_a_compaction_during_the_question_are_respected() {
 }
 
 #[test]
+fn dependent_that_is_collected_and_compacted_during_the_question_keeps_its_value() {
+    let store = Store::start();
+    store.put("configmaps/shop/owner", json!({}));
+    store.put("secrets/shop/dependent", owned_by("configmaps/shop/owner"));
+    let dependent = store.get("secrets/shop/dependent");
+    store.delete("configmaps/shop/owner");
+    let mut undo = store.ask("");
+    store.delete("secrets/shop/dependent");
+    store.server.client().call(&compact(store.pause()));
+    undo.write("y\n");
+    let output = undo.finish();
+    assert_eq!(store.get("secrets/shop/dependent"), dependent, "{}", output.text());
+}
+
+#[test]
+fn plan_needs_no_temporary_file_for_unrelated_objects() {
+    let store = Store::start();
+    for revision in 0..8 {
+        let object = json!({"data": {"file": revision.to_string().repeat(200_000)}});
+        store.put(&format!("configmaps/other/{}", revision % 4), object);
+    }
+    store.put("configmaps/shop/a", json!({}));
+    store.delete_shop();
+    let plan = |namespace| {
+        let mut command = Command::new(under_test());
+        command.args(["undo", "--dry-run", "-n", namespace, "--endpoints", &store.server.url()]);
+        // Not even root can create a file there.
+        command.env("TMPDIR", "/proc");
+        Running::start(command, "").finish()
+    };
+    assert_says(&plan("shop").text(), &["Write 2 objects"]);
+    store.delete("configmaps/other/0 configmaps/other/1");
+    assert_says(&plan("other").stderr, &["cannot use a temporary file"]);
+}
+
+#[test]
 fn concurrent_undos_write_each_object_once() {
     let store = Store::start();
     let client = store.server.client();
