@@ -79,12 +79,19 @@ fn receive(
         {
             return Ok(ReplayEnd::Complete);
         }
+        let mut revision = 0;
         for event in notification.response.events {
-            let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
+            revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
             if matches!(until, Until::Revision(last) if revision > last) {
                 return Ok(ReplayEnd::Complete);
             }
             each(event)?;
+        }
+        // Only a fragment can end within a revision.
+        if !notification.response.fragment
+            && matches!(until, Until::Revision(last) if revision == last)
+        {
+            return Ok(ReplayEnd::Complete);
         }
     }
 }
