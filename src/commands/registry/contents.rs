@@ -1,5 +1,7 @@
 //! Turns a stored value into lines of text. This is where the contents of Secrets are hidden.
 
+use std::borrow::Cow;
+
 use serde_json::Value;
 
 use super::decode::{
@@ -31,8 +33,17 @@ impl Contents<'_> {
     }
 
     /// The decoded object, with placeholders for whatever is hidden.
-    pub fn object(&self) -> Result<Value, &Undecodable> {
-        let mut object = self.decoded.as_ref()?.clone();
+    pub fn object(&self) -> Result<Cow<'_, Value>, &Undecodable> {
+        let mut object = Cow::Borrowed(self.decoded.as_ref()?);
+        if self.is_hidden {
+            hide_secret(object.to_mut());
+        }
+        Ok(object)
+    }
+
+    /// The same, for a caller that changes it.
+    pub fn into_object(self) -> Result<Value, Undecodable> {
+        let mut object = self.decoded?;
         if self.is_hidden {
             hide_secret(&mut object);
         }
@@ -55,7 +66,7 @@ impl Contents<'_> {
             Ok(object) if self.bytes.starts_with(b"{") && !self.is_hidden => {
                 render::json(&object, &mut |line| emit('+', line));
             }
-            Ok(object) if is_protobuf(self.bytes) => describe_built_in(object, emit),
+            Ok(object) if is_protobuf(self.bytes) => describe_built_in(object.into_owned(), emit),
             Ok(object) => compare("", None, Some(&object), emit),
             // Corruption can move the contents into any field.
             Err(problem) if self.is_hidden => {
@@ -81,20 +92,28 @@ impl Contents<'_> {
         }
     }
 
-    /// The object as a difference shows it: without the field lists of its managers, which repeat
-    /// the rest.
-    fn comparable(&self) -> Option<Value> {
-        let mut object = self.object().ok()?;
-        for manager in object
-            .pointer_mut("/metadata/managedFields")
-            .and_then(Value::as_array_mut)
-            .into_iter()
-            .flatten()
-        {
+    /// Removes the field lists of the object's managers, which repeat the rest.
+    fn without_field_lists(mut self) -> Self {
+        let managers = self
+            .decoded
+            .as_mut()
+            .ok()
+            .and_then(|object| object.pointer_mut("/metadata/managedFields"));
+        for manager in managers.and_then(Value::as_array_mut).into_iter().flatten() {
             manager.as_object_mut().and_then(|fields| fields.remove("fieldsV1"));
         }
-        Some(object)
+        self
     }
+}
+
+/// The kind of a stored object; empty if unknown. Most encodings tell it without being decoded.
+pub fn kind(name: &Name, bytes: &[u8]) -> String {
+    let [_, kind] = type_names(bytes);
+    if !kind.is_empty() {
+        return kind;
+    }
+    let [_, kind] = Contents::read(name, bytes, false).type_names();
+    kind
 }
 
 /// Emits the metadata first, and omits the type. Each manager gets one line, because its managed
@@ -134,25 +153,26 @@ pub fn difference(name: &Name, values: [Option<&[u8]>; 2], view: &View, emit: Em
     if values[0] == values[1] {
         return;
     }
-    let [old, new] = values
-        .each_ref()
-        .map(|value| value.as_deref().map(|bytes| Contents::read(name, bytes, view.show_secrets)));
-    let [old_object, mut new_object] =
-        [&old, &new].map(|side| side.as_ref().and_then(Contents::comparable));
+    let [old, new] = values.each_ref().map(|value| {
+        value
+            .as_deref()
+            .map(|bytes| Contents::read(name, bytes, view.show_secrets).without_field_lists())
+    });
+    let [old_object, mut new_object] = [&old, &new].map(|side| side.as_ref()?.object().ok());
     if let (
         Some(Contents { decoded: Ok(before), .. }),
         Some(Contents { decoded: Ok(after), is_hidden: true, .. }),
         Some(shown),
     ) = (&old, &new, &mut new_object)
     {
-        mark_hidden_changes(shown, before, after);
+        mark_hidden_changes(shown.to_mut(), before, after);
     }
     for (sign, side) in [('-', &old), ('+', &new)] {
         if let Some(contents) = side.as_ref().filter(|contents| contents.decoded.is_err()) {
             contents.describe(&mut |_, line| emit(sign, line));
         }
     }
-    compare("", old_object.as_ref(), new_object.as_ref(), emit);
+    compare("", old_object.as_deref(), new_object.as_deref(), emit);
 }
 
 /// Marks the placeholders in `shown` whose value has changed. A new password often has the size of

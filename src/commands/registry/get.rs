@@ -33,7 +33,7 @@ pub fn run(args: &Get, line: &CommandLine) -> Result<(), Exit> {
     let value = view.plain(name, &kv.value);
     let contents = Contents::read(name, &value, view.show_secrets);
     if args.export || args.output.is_some() {
-        print_manifest(args, &found, &contents, &mut out)?;
+        print_manifest(args, &found, contents, &mut out)?;
     } else if out.format == Format::Simple {
         print_fields(&found, &contents, &mut out);
     } else if contents.is_hidden {
@@ -66,7 +66,7 @@ fn print_fields(found: &FoundObject, contents: &Contents<'_>, out: &mut Output) 
 fn print_manifest(
     args: &Get,
     found: &FoundObject,
-    contents: &Contents<'_>,
+    contents: Contents<'_>,
     out: &mut Output,
 ) -> Result<(), Exit> {
     let object =
@@ -81,7 +81,7 @@ fn print_manifest(
 
 /// The object as the API server returns it. That does not store the resource version: it is the
 /// key's revision.
-fn served(found: &FoundObject, contents: &Contents<'_>) -> Result<Value, Exit> {
+fn served(found: &FoundObject, contents: Contents<'_>) -> Result<Value, Exit> {
     let mut object = decoded(&found.name, contents)?;
     if let Some(metadata) = object.get_mut("metadata") {
         set(metadata, "resourceVersion", &found.response.kvs[0].mod_revision.to_string());
@@ -90,10 +90,12 @@ fn served(found: &FoundObject, contents: &Contents<'_>) -> Result<Value, Exit> {
 }
 
 /// The object as `kubectl apply` accepts it.
-pub fn exported(name: &Name, contents: &Contents<'_>) -> Result<Value, Exit> {
+pub fn exported(name: &Name, contents: Contents<'_>) -> Result<Value, Exit> {
+    let is_shown = check_is_shown(&contents);
+    let has_schema = is_protobuf(contents.bytes);
     let mut object = decoded(name, contents)?;
-    check_is_shown(contents)?;
-    let unknown = if is_protobuf(contents.bytes) { drop_unknown_fields(&mut object) } else { 0 };
+    is_shown?;
+    let unknown = if has_schema { drop_unknown_fields(&mut object) } else { 0 };
     if unknown > 0 {
         print_warnings(&[format!(
             "the export omits {unknown} fields of {name} that this release does not know; `get -o yaml` shows them"
@@ -113,6 +115,8 @@ pub fn check_is_shown(contents: &Contents<'_>) -> Result<(), Exit> {
 }
 
 /// The object as it is stored.
-pub fn decoded(name: &Name, contents: &Contents<'_>) -> Result<Value, Exit> {
-    contents.object().map_err(|problem| Exit::error(format!("cannot decode {name}: {problem}")))
+pub fn decoded(name: &Name, contents: Contents<'_>) -> Result<Value, Exit> {
+    contents
+        .into_object()
+        .map_err(|problem| Exit::error(format!("cannot decode {name}: {problem}")))
 }

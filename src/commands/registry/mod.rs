@@ -57,7 +57,6 @@ use crate::frontend::session;
 use crate::terminal::Exit;
 pub use args::Registry;
 use args::{Ls, Subcommand, Top};
-use contents::Contents;
 use decode::encryption_provider;
 use names::Name;
 use replay::Until;
@@ -265,7 +264,7 @@ fn objects(view: &View, source: &mut Source) -> Result<Listing, Exit> {
     source.list(&Keys::under(&view.path), 0, &mut |write| {
         let kv = write.kv;
         if let Some(name) = view.name(&kv.key) {
-            let [_, kind] = Contents::read(&name, &kv.value, view.show_secrets).type_names();
+            let kind = contents::kind(&name, &kv.value);
             let numbers = [kv.mod_revision, kv.version, kv.value.len() as i64]
                 .map(|number| number.to_string());
             listing.push([name.namespace, name.name, kind].into_iter().chain(numbers).collect());

@@ -189,12 +189,8 @@ impl<'a> Exporter<'a> {
         if let (DEFINITIONS | VOLUMES, Some(current)) = (name.resource.as_str(), &current) {
             return rebound(name, current, &self.view.namespace);
         }
-        let mut object = exported(name, &contents)?;
         let has_lost_volume = name.resource == CLAIMS
             && self.lost_volumes.contains(text(&then["spec"]["volumeName"]));
-        if has_lost_volume {
-            unbind_claim(&mut object);
-        }
         let is_work =
             name.resource == "jobs" || name.definition().is_some() && then["status"].is_object();
         for (applies, caution) in [
@@ -210,6 +206,10 @@ impl<'a> Exporter<'a> {
             if applies {
                 self.cautions.entry(caution).or_default().push(name);
             }
+        }
+        let mut object = exported(name, contents)?;
+        if has_lost_volume {
+            unbind_claim(&mut object);
         }
         if render::compact(&object).len() > MAX_APPLIED_BYTES {
             self.notes.insert(
@@ -278,7 +278,7 @@ impl Inventory {
             let value = view.plain(&name, &write.kv.value);
             let contents = Contents::read(&name, &value, view.show_secrets);
             check_is_shown(&contents)?;
-            match decoded(&name, &contents) {
+            match decoded(&name, contents) {
                 Err(exit) => self.problems.push(exit.text),
                 Ok(object) if is_left_out(&name, &object) => _ = self.left_out.insert(name),
                 Ok(object) => {
@@ -334,7 +334,7 @@ fn rebound(name: &Name, current: &KeyValue, namespace: &str) -> Result<Option<Va
     if name.resource != VOLUMES || !decode(&current.value).is_ok_and(awaits_claim) {
         return Ok(None);
     }
-    let mut volume = exported(name, &Contents::read(name, &current.value, false))?;
+    let mut volume = exported(name, Contents::read(name, &current.value, false))?;
     // A null removes the old claim's UID. The version makes a second `apply` of this manifest fail,
     // which would unbind the new claim.
     let changes = [
