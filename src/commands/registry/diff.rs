@@ -9,16 +9,13 @@ use super::changes::{Changes, ObjectChange, compare_states, sum_writes};
 use super::contents::difference;
 use super::names::Name;
 use super::replay::Until;
-use super::source::{Keys, Source, check_not_future};
+use super::source::{Keys, LARGE_VALUE_BATCH, Source, check_not_future};
 use super::{View, past};
 use crate::frontend::flags::CommandLine;
 use crate::frontend::format::Listing;
 use crate::frontend::output::{Format, Output};
 use crate::frontend::saved_state::{Named, print_warnings};
 use crate::terminal::Exit;
-
-/// The number of objects whose values are read at once. Each value can take a megabyte.
-const VALUE_BATCH: usize = 16;
 
 /// `registry diff FROM [TO]`: shows the changes after `FROM`, up to and including `TO`.
 pub fn diff(args: &Diff, line: &CommandLine) -> Result<(), Exit> {
@@ -118,7 +115,7 @@ fn print_values(
     out: &mut Output,
 ) -> Result<(), Exit> {
     loop {
-        let batch: Vec<_> = changes.by_ref().take(VALUE_BATCH).collect();
+        let batch: Vec<_> = changes.by_ref().take(LARGE_VALUE_BATCH).collect();
         if batch.is_empty() {
             return Ok(());
         }

@@ -39,7 +39,7 @@ use super::lifecycle::{
     has_changed, is_bookkeeping, is_reclaimed, is_released, is_terminating, is_uninstalling,
 };
 use super::names::{CLAIMS, DEFINITIONS, Name, VOLUMES, enumerate, system_namespace};
-use super::source::{Keys, Source, Stored, Write};
+use super::source::{Keys, LARGE_VALUE_BATCH, Source, Stored};
 use super::{View, render};
 use crate::frontend::flags::CommandLine;
 use crate::frontend::output::{Format, Output};
@@ -147,13 +147,19 @@ pub fn run(args: &Export, line: &CommandLine) -> Result<(), Exit> {
     let mut objects = Vec::from_iter(&inventory.objects);
     objects.sort_by_cached_key(|(name, _)| rank(&name.resource));
     let mut count = 0;
-    for (name, stored) in objects {
-        if let Some(object) = exporter.manifest(name, &source.load([stored].into_iter())?[0])? {
-            out.line("---");
-            render::yaml(&object, &mut |line| out.line(line));
-            out.flush()?;
-            count += 1;
+    for batch in objects.chunks(LARGE_VALUE_BATCH) {
+        let values = source.load(batch.iter().map(|(_, stored)| *stored))?;
+        for ((name, _), value) in batch.iter().zip(values) {
+            if let Some(object) = exporter.manifest(name, &value)? {
+                out.line("---");
+                render::yaml(&object, &mut |line| {
+                    out.bytes(line.as_bytes());
+                    out.bytes(b"\n");
+                });
+                count += 1;
+            }
         }
+        out.flush()?;
     }
     eprintln_lossy!(
         "Exported {}, and left out Events, leases, and {} that a controller maintains or that had finished.",
@@ -244,9 +250,34 @@ impl Inventory {
     fn take(source: &mut Source, view: &View) -> Result<Inventory, Exit> {
         let mut inventory = Inventory::default();
         let revision = source.revision(&view.path)?;
-        source.list(&Keys::under(&view.path).of_large_values(), revision, &mut |write| {
-            inventory.add(&write, revision, view)
+        let mut own = Vec::new();
+        source.list(&Keys::under(&view.path).without_values(), revision, &mut |write| {
+            let Some(name) =
+                Name::parse(&write.kv.key, &view.prefix).filter(|name| !name.is_ephemeral())
+            else {
+                return Ok(());
+            };
+            if name.namespace.is_empty()
+                && !name.belongs_to(&view.namespace)
+                && !is_bookkeeping(&name)
+            {
+                inventory.others.push(name.clone());
+            }
+            if [DEFINITIONS, VOLUMES].contains(&name.resource.as_str()) {
+                inventory.objects.insert(name, write.handle(revision));
+            } else if name.belongs_to(&view.namespace) {
+                own.push((name, write.handle(revision)));
+            }
+            Ok(())
         })?;
+        let mut own = own.into_iter();
+        while own.len() > 0 {
+            let batch = Vec::from_iter(own.by_ref().take(LARGE_VALUE_BATCH));
+            let values = source.load(batch.iter().map(|(_, stored)| stored))?;
+            for ((name, stored), value) in batch.into_iter().zip(values) {
+                inventory.add(name, stored, &value, view)?;
+            }
+        }
         let Inventory { objects, needed, derived, others, left_out, problems, .. } = &mut inventory;
         others.retain(|name| !needed.contains(name));
         left_out.extend(derived.iter().filter(|name| objects.contains_key(name)).cloned());
@@ -262,29 +293,17 @@ impl Inventory {
         Ok(inventory)
     }
 
-    fn add(&mut self, write: &Write, revision: i64, view: &View) -> Result<(), Exit> {
-        let Some(name) =
-            Name::parse(&write.kv.key, &view.prefix).filter(|name| !name.is_ephemeral())
-        else {
-            return Ok(());
-        };
-        if name.namespace.is_empty() && !name.belongs_to(&view.namespace) && !is_bookkeeping(&name)
-        {
-            self.others.push(name.clone());
-        }
-        if [DEFINITIONS, VOLUMES].contains(&name.resource.as_str()) {
-            self.objects.insert(name, write.handle(revision));
-        } else if name.belongs_to(&view.namespace) {
-            let value = view.plain(&name, &write.kv.value);
-            let contents = Contents::read(&name, &value, view.show_secrets);
-            check_is_shown(&contents)?;
-            match decoded(&name, contents) {
-                Err(exit) => self.problems.push(exit.text),
-                Ok(object) if is_left_out(&name, &object) => _ = self.left_out.insert(name),
-                Ok(object) => {
-                    self.note_references(&name, &object);
-                    self.objects.insert(name, write.handle(revision));
-                }
+    /// Adds one of the namespace's own objects.
+    fn add(&mut self, name: Name, stored: Stored, value: &[u8], view: &View) -> Result<(), Exit> {
+        let value = view.plain(&name, value);
+        let contents = Contents::read(&name, &value, view.show_secrets);
+        check_is_shown(&contents)?;
+        match decoded(&name, contents) {
+            Err(exit) => self.problems.push(exit.text),
+            Ok(object) if is_left_out(&name, &object) => _ = self.left_out.insert(name),
+            Ok(object) => {
+                self.note_references(&name, &object);
+                self.objects.insert(name, stored);
             }
         }
         Ok(())

@@ -17,9 +17,11 @@ use crate::frontend::spool::Sorter;
 use crate::terminal::Exit;
 
 /// The number of keys per range request.
-const BATCH: i64 = 500;
+const BATCH: usize = 500;
 /// The same where a value can take a megabyte.
-const LARGE_VALUE_BATCH: i64 = 16;
+pub const LARGE_VALUE_BATCH: usize = 16;
+/// The same without values.
+const KEY_BATCH: usize = 5000;
 
 /// The store that a command reads.
 pub enum Source {
@@ -32,7 +34,8 @@ pub struct Keys {
     start: Bytes,
     end: Bytes,
     /// The number of keys per range request.
-    batch: i64,
+    batch: usize,
+    keys_only: bool,
 }
 
 impl Keys {
@@ -42,6 +45,7 @@ impl Keys {
             start: prefix.to_owned().into(),
             end: prefix_end(prefix.as_bytes()).into(),
             batch: BATCH,
+            keys_only: false,
         }
     }
 
@@ -55,12 +59,18 @@ impl Keys {
         Keys { batch: LARGE_VALUE_BATCH, ..self }
     }
 
-    fn request(&self, revision: i64, limit: i64) -> RangeRequest {
+    /// Lets a server omit the values from a list.
+    pub fn without_values(self) -> Keys {
+        Keys { batch: KEY_BATCH, keys_only: true, ..self }
+    }
+
+    fn request(&self, revision: i64, limit: usize) -> RangeRequest {
         RangeRequest {
             key: self.start.clone(),
             range_end: self.end.clone(),
             revision,
-            limit,
+            limit: limit as i64,
+            keys_only: self.keys_only,
             ..RangeRequest::default()
         }
     }
