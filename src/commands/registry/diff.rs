@@ -1,6 +1,7 @@
 //! `registry diff` and `registry watch`: the objects that change, and their changed fields.
 
 use bramble_core::backup::{At, Selection};
+use bramble_core::escape;
 use bramble_core::go::format_bytes;
 use bytes::Bytes;
 
@@ -123,8 +124,9 @@ fn print_values(
         let after = load_side(new.as_mut().unwrap_or(&mut old), &batch, 1)?;
         for (((name, change), before), after) in batch.iter().zip(before).zip(after) {
             out.escaped_line(format!("{} {name}", change.kind()));
-            print_difference(name, [before.as_deref(), after.as_deref()], view, out)?;
+            print_difference(name, [before.as_deref(), after.as_deref()], view, out);
         }
+        out.flush()?;
     }
 }
 
@@ -139,16 +141,12 @@ fn load_side(
     Ok(handles.map(|handle| handle.and_then(|_| values.next())).collect())
 }
 
-fn print_difference(
-    name: &Name,
-    values: [Option<&[u8]>; 2],
-    view: &View,
-    out: &mut Output,
-) -> Result<(), Exit> {
+fn print_difference(name: &Name, values: [Option<&[u8]>; 2], view: &View, out: &mut Output) {
     difference(name, values, view, &mut |sign, field| {
-        out.escaped_line(format!("  {sign} {field}"))
+        for part in ["  ", sign.encode_utf8(&mut [0; 4]), " ", &escape::text(field), "\n"] {
+            out.bytes(part.as_bytes());
+        }
     });
-    out.flush()
 }
 
 /// `registry watch [RESOURCE]`: prints writes as they happen.
@@ -168,6 +166,7 @@ pub fn watch(args: &Watch, line: &CommandLine) -> Result<(), Exit> {
             format_bytes(change.bytes)
         ));
         let values = [write.previous.as_deref(), (kv.version > 0).then_some(&kv.value[..])];
-        print_difference(&name, if args.values { values } else { [None, None] }, &view, &mut out)
+        print_difference(&name, if args.values { values } else { [None, None] }, &view, &mut out);
+        out.flush()
     })
 }

@@ -1,13 +1,13 @@
 //! Lists and compares the fields of decoded objects, one field per line:
 //! `spec.containers[web].image: "nginx"`.
 
-use std::collections::HashMap;
-
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use serde_json::Value;
 
-use super::render::compact;
+use super::render::push_compact;
 
 /// The fields that can identify an item of a list, in order of preference.
 const ITEM_KEYS: [&str; 9] =
@@ -41,102 +41,143 @@ pub fn items(value: &Value) -> &[Value] {
 /// Emits the fields below `path` that differ. With one side missing, these are all fields of the
 /// other. The decoder bounds the depth of the recursion.
 pub fn compare(path: &str, old: Option<&Value>, new: Option<&Value>, emit: Emit<'_>) {
-    if old == new {
-        return;
+    if old != new {
+        compare_at(&mut path.to_owned(), [old, new], emit);
     }
-    let sides = [old, new];
+}
+
+/// The same for two `sides` that differ. It leaves `path` as it was.
+fn compare_at(path: &mut String, sides: [Option<&Value>; 2], emit: Emit<'_>) {
     let item_key = item_key(sides);
     let [old_children, new_children] =
         sides.map(|side| side.map_or(Vec::new(), |value| children(path, value, item_key)));
-    let mut leaf = |sign, value: Option<&Value>, children: &[(String, &Value)]| {
-        if let (Some(value), []) = (value, children) {
-            emit(sign, &format!("{path}: {}", compact(value)));
+    for (sign, side, children) in [('-', sides[0], &old_children), ('+', sides[1], &new_children)] {
+        if let (Some(value), []) = (side, &children[..]) {
+            let length = path.len();
+            path.push_str(": ");
+            push_compact(value, path);
+            emit(sign, path);
+            path.truncate(length);
         }
+    }
+    let (old_positions, new_positions) = if old_children.is_empty() || new_children.is_empty() {
+        Default::default()
+    } else {
+        (positions(&old_children), positions(&new_children))
     };
-    leaf('-', old, &old_children);
-    leaf('+', new, &new_children);
-    let old_positions = positions(&old_children);
-    let new_positions = positions(&new_children);
     for (step, value) in &old_children {
-        let counterpart = new_positions.get(step.as_str()).map(|at| new_children[*at].1);
-        compare(&extend(path, step), Some(value), counterpart, emit);
+        let counterpart = new_positions.get(step).map(|at| new_children[*at].1);
+        if counterpart != Some(value) {
+            descend(path, step, [Some(value), counterpart], emit);
+        }
     }
     let mut last_position = 0;
     let mut is_reordered = false;
     for (step, value) in &new_children {
-        match old_positions.get(step.as_str()) {
+        match old_positions.get(step) {
             Some(at) => is_reordered |= *at < std::mem::replace(&mut last_position, *at),
-            None => compare(&extend(path, step), None, Some(value), emit),
+            None => descend(path, step, [None, Some(value)], emit),
         }
     }
     // The order of init containers and of environment variables has a meaning.
     if is_reordered {
         for (sign, children) in [('-', &old_children), ('+', &new_children)] {
-            emit(
-                sign,
-                &children.iter().fold(format!("{path} in order: "), |line, (step, _)| line + step),
-            );
+            let mut line = format!("{path} in order: ");
+            for (step, _) in children {
+                line.extend(step.parts());
+            }
+            emit(sign, &line);
         }
     }
 }
 
-/// Appends a step to a path, and replaces the middle of an overlong result by `...`.
-fn extend(path: &str, step: &str) -> String {
-    let mut path = format!("{path}{step}");
+/// Compares the `sides` one `step` below `path`. The middle of an overlong path becomes `...`.
+fn descend(path: &mut String, step: &Step<'_>, sides: [Option<&Value>; 2], emit: Emit<'_>) {
+    let length = path.len();
+    path.extend(step.parts());
     if path.len() > MAX_PATH_BYTES {
         let kept = MAX_PATH_BYTES / 2;
-        let middle = path.floor_char_boundary(kept)..path.ceil_char_boundary(path.len() - kept);
-        path.replace_range(middle, "...");
+        let head = &path[..path.floor_char_boundary(kept)];
+        let tail = &path[path.ceil_char_boundary(path.len() - kept)..];
+        compare_at(&mut format!("{head}...{tail}"), sides, emit);
+    } else {
+        compare_at(path, sides, emit);
     }
-    path
+    path.truncate(length);
+}
+
+/// The text that extends a path to one part of its value.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Step<'v> {
+    /// A field at the start of a path.
+    First(&'v str),
+    Field(&'v str),
+    /// A key of a map, or an item of a list.
+    Index(Cow<'v, str>),
+}
+
+impl Step<'_> {
+    fn parts(&self) -> [&str; 3] {
+        match self {
+            Step::First(name) => ["", name, ""],
+            Step::Field(name) => [".", name, ""],
+            Step::Index(index) => ["[", index, "]"],
+        }
+    }
 }
 
 /// The parts of `value`, each with the step that extends `path` to it. A list of scalars has none,
 /// so that it stays on one line.
-fn children<'v>(path: &str, value: &'v Value, item_key: Option<&str>) -> Vec<(String, &'v Value)> {
-    let mut children = Vec::new();
-    for (key, child) in value.as_object().into_iter().flatten() {
-        let is_word =
-            !key.is_empty() && key.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'#');
-        let step = if !is_word || MAPS.iter().any(|map| path.ends_with(map)) {
-            format!("[{key}]")
-        } else {
-            format!("{}{key}", if path.is_empty() { "" } else { "." })
-        };
-        children.push((step, child));
-    }
-    if items(value).iter().any(Value::is_object) {
-        for (at, item) in items(value).iter().enumerate() {
-            let id =
-                item_key.and_then(|key| identifier(&item[key])).unwrap_or_else(|| at.to_string());
-            children.push((format!("[{id}]"), item));
+fn children<'v>(
+    path: &str,
+    value: &'v Value,
+    item_key: Option<&str>,
+) -> Vec<(Step<'v>, &'v Value)> {
+    match value {
+        Value::Object(members) => {
+            let is_map = MAPS.iter().any(|map| path.ends_with(map));
+            let step = |key: &'v str| {
+                let is_word = !key.is_empty()
+                    && key.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'#');
+                match () {
+                    () if is_map || !is_word => Step::Index(key.into()),
+                    () if path.is_empty() => Step::First(key),
+                    () => Step::Field(key),
+                }
+            };
+            members.iter().map(|(key, child)| (step(key), child)).collect()
         }
+        Value::Array(items) if items.iter().any(Value::is_object) => {
+            let child = |(at, item): (usize, &'v Value)| {
+                let id = item_key.and_then(|key| identifier(&item[key]));
+                (Step::Index(id.unwrap_or_else(|| at.to_string().into())), item)
+            };
+            items.iter().enumerate().map(child).collect()
+        }
+        _ => Vec::new(),
     }
-    children
 }
 
 /// Maps each step to its position.
-fn positions<'c>(children: &'c [(String, &Value)]) -> HashMap<&'c str, usize> {
-    children.iter().enumerate().map(|(at, (step, _))| (step.as_str(), at)).collect()
+fn positions<'c, 'v>(children: &'c [(Step<'v>, &Value)]) -> BTreeMap<&'c Step<'v>, usize> {
+    children.iter().enumerate().map(|(at, (step, _))| (step, at)).collect()
 }
 
 /// The first field that every item has and that is unique within each side.
 fn item_key(sides: [Option<&Value>; 2]) -> Option<&'static str> {
+    let lists = sides.map(|side| side.map_or(&[][..], items));
     ITEM_KEYS.into_iter().find(|key| {
-        sides.iter().flatten().all(|side| {
-            let named: Vec<_> = items(side)
-                .iter()
-                .map_while(|item| Some((identifier(&item[*key])?, item)))
-                .collect();
-            positions(&named).len() == items(side).len()
+        lists.iter().all(|list| {
+            let mut seen = BTreeSet::new();
+            list.iter().all(|item| identifier(&item[*key]).is_some_and(|id| seen.insert(id)))
         })
     })
 }
 
-fn identifier(value: &Value) -> Option<String> {
+fn identifier(value: &Value) -> Option<Cow<'_, str>> {
     match value {
-        Value::String(text) => Some(text.clone()),
-        Value::Number(number) => Some(number.to_string()),
+        Value::String(text) => Some(text.into()),
+        Value::Number(number) => Some(number.to_string().into()),
         _ => None,
     }
 }

@@ -25,8 +25,24 @@ pub fn json(value: &Value, print: &mut dyn FnMut(&str)) {
 /// Returns JSON on one line.
 pub fn compact(value: &Value) -> String {
     let mut line = String::new();
-    write_json(value, &mut line, &mut None, 0);
+    push_compact(value, &mut line);
     line
+}
+
+/// Appends JSON to `line`.
+pub fn push_compact(value: &Value, line: &mut String) {
+    write_json(value, line, &mut None, 0);
+}
+
+/// Whether `text` consists of printable ASCII characters, other than the `special` ones. Without an
+/// early exit, the compiler checks many bytes at once.
+fn is_plain<const N: usize>(text: &str, special: [u8; N]) -> bool {
+    let is_plain = |byte: u8| {
+        special
+            .iter()
+            .fold((b' '..=b'~').contains(&byte), |is_plain, other| is_plain & (byte != *other))
+    };
+    text.bytes().fold(true, |all, byte| all & is_plain(byte))
 }
 
 /// Receives the finished lines of indented JSON. `None` keeps everything on one line.
@@ -70,6 +86,9 @@ fn write_json(value: &Value, line: &mut String, print: &mut Printer<'_>, depth: 
 
 /// Writes a JSON string. Go also escapes the characters that are special in HTML.
 fn write_string(text: &str, line: &mut String, escape_html: bool) {
+    if is_plain(text, *b"\"\\<>&") {
+        return line.extend(["\"", text, "\""]);
+    }
     line.push('"');
     for c in text.chars() {
         match c {

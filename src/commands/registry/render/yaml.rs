@@ -10,7 +10,7 @@ use bramble_core::escape::is_unsafe;
 use serde_json::{Number, Value};
 
 use super::plain::{has_indicator, is_typed};
-use super::{format_float, json_number};
+use super::{format_float, is_plain, json_number};
 
 /// A scalar is folded at the first space after this column.
 const FOLD_COLUMN: usize = 80;
@@ -38,14 +38,15 @@ impl Writer<'_> {
     }
 
     fn write(&mut self, text: &str) {
-        for c in text.chars() {
-            self.push(c);
-        }
+        self.line.push_str(text);
+        self.column += text.chars().count();
     }
 
     fn new_line(&mut self, indent: usize) {
         (self.print)(&self.line);
-        (self.line, self.column) = (" ".repeat(indent), indent);
+        self.line.clear();
+        self.line.extend(std::iter::repeat_n(' ', indent));
+        self.column = indent;
     }
 
     /// Writes a value from the current column. Its further lines start at `indent`.
@@ -106,6 +107,9 @@ impl Writer<'_> {
 
     /// Writes a string in the simplest style that preserves it.
     fn string(&mut self, text: &str, indent: usize, may_fold: bool) {
+        if is_plain(text, [b' ']) && !is_typed(text) && !has_indicator(text) {
+            return self.write(text);
+        }
         let needs_escapes = text.contains(|c| c != '\n' && is_unprintable(c));
         let has_lines = text.contains('\n');
         if has_lines && !needs_escapes && !text.ends_with(' ') && !text.contains(" \n") {
