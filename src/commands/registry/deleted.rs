@@ -43,14 +43,15 @@ pub fn run(args: &Deleted, line: &CommandLine) -> Result<(), Exit> {
     view.tolerate_missing_backups(read)?;
 
     let after = past.announce(if args.since.is_some() { past.settle(since)? } else { since });
-    let present = new_cluster.as_ref().unwrap_or(&past.versions);
     let mut vanished = BTreeMap::new();
-    for name in past
-        .versions
-        .names()
-        .filter(|name| view.namespace.is_empty() || name.belongs_to(&view.namespace))
-    {
-        if present.current(name).is_none()
+    for (name, writes) in past.versions.objects() {
+        let present = || {
+            new_cluster
+                .as_ref()
+                .map_or_else(|| past.versions.current_among(writes), |new| new.current(name))
+        };
+        if (view.namespace.is_empty() || name.belongs_to(&view.namespace))
+            && present().is_none()
             && let Some(generation) = past.versions.generations(name).last()
             && generation.gone_by.is_none_or(|gone_by| gone_by > after)
             && let Some(intact_at) = last_intact_revision(&past, generation)

@@ -43,12 +43,27 @@ const CLAIM_BINDING: &str = "/metadata/annotations/pv.kubernetes.io~1bind-comple
 /// The order in which resources are applied. Pods and custom resources follow what they refer to,
 /// and `*` stands for all others. A new quota rejects objects until its controller has counted
 /// them.
-const ORDER: &str = "namespaces customresourcedefinitions persistentvolumes limitranges networkpolicies serviceaccounts secrets \
-    configmaps persistentvolumeclaims roles rolebindings services * pods resourcequotas";
+const ORDER: [&str; 15] = [
+    "namespaces",
+    "customresourcedefinitions",
+    "persistentvolumes",
+    "limitranges",
+    "networkpolicies",
+    "serviceaccounts",
+    "secrets",
+    "configmaps",
+    "persistentvolumeclaims",
+    "roles",
+    "rolebindings",
+    "services",
+    "*",
+    "pods",
+    "resourcequotas",
+];
 
 /// The place of `resource` in [`ORDER`].
 pub fn rank(resource: &str) -> Option<usize> {
-    [resource, "*"].iter().find_map(|name| ORDER.split(' ').position(|known| known == *name))
+    [resource, "*"].iter().find_map(|name| ORDER.iter().position(|known| known == name))
 }
 
 /// Whether a namespace's export leaves the stored object out, because a controller recreates it or
@@ -80,7 +95,8 @@ pub fn is_managed(managed_fields: &Value, field: &str) -> bool {
 
 /// Prepares an object of `resource`, such as `pods`.
 pub fn export(resource: &str, object: &mut Value) {
-    let managed = object["metadata"]["managedFields"].clone();
+    let managed =
+        object.pointer_mut("/metadata/managedFields").map(Value::take).unwrap_or_default();
     let is_assigned = |field: &str| !is_managed(&managed, field);
     remove(object, ALWAYS);
     if let Some(Value::Array(finalizers)) = object.pointer_mut("/metadata/finalizers") {

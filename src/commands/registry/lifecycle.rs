@@ -11,14 +11,28 @@ use super::fields::{items, text};
 use super::names::Name;
 
 /// The resources in which Kubernetes and its network plugins record their own state.
-const BOOKKEEPING: &str = "certificatesigningrequests csinodes csistoragecapacities ipaddresses leasecandidates nodes \
-    podcertificaterequests ranges resourceslices storageversions volumeattachments etcdsnapshotfiles.k3s.cattle.io \
-    ciliumidentities.cilium.io ipamblocks.crd.projectcalico.org ipamhandles.crd.projectcalico.org \
-    blockaffinities.crd.projectcalico.org";
+const BOOKKEEPING: [&str; 16] = [
+    "certificatesigningrequests",
+    "csinodes",
+    "csistoragecapacities",
+    "ipaddresses",
+    "leasecandidates",
+    "nodes",
+    "podcertificaterequests",
+    "ranges",
+    "resourceslices",
+    "storageversions",
+    "volumeattachments",
+    "etcdsnapshotfiles.k3s.cattle.io",
+    "ciliumidentities.cilium.io",
+    "ipamblocks.crd.projectcalico.org",
+    "ipamhandles.crd.projectcalico.org",
+    "blockaffinities.crd.projectcalico.org",
+];
 
 /// Whether only a controller ever creates the object.
 pub fn is_bookkeeping(name: &Name) -> bool {
-    BOOKKEEPING.split(' ').any(|resource| resource == name.resource)
+    BOOKKEEPING.contains(&name.resource.as_str())
 }
 
 /// Whether the object is one that every new namespace gets, without changes.

@@ -72,7 +72,7 @@ impl Name {
     /// The key under which kube-apiserver stores the object.
     pub fn key(&self, prefix: &str) -> String {
         let slash = if self.namespace.is_empty() { "" } else { "/" };
-        format!("{}{}{slash}{}", path(&self.resource, prefix), self.namespace, self.name)
+        [&path(&self.resource, prefix), &self.namespace, slash, &self.name].concat()
     }
 
     /// The name of the definition, if the object is a custom resource.
@@ -146,9 +146,9 @@ pub fn enumerate(names: &[&Name]) -> String {
 pub fn path(resource: &str, prefix: &str) -> String {
     let known = IRREGULAR_PATHS.iter().chain(&WITHOUT_GROUP).find(|(name, _)| *name == resource);
     match (known, resource.split_once('.')) {
-        (Some((_, stored)), _) => format!("{prefix}/{stored}/"),
-        (None, Some((plural, group))) => format!("{prefix}/{group}/{plural}/"),
-        (None, None) => format!("{prefix}/{resource}/"),
+        (Some((_, stored)), _) => [prefix, "/", stored, "/"].concat(),
+        (None, Some((plural, group))) => [prefix, "/", group, "/", plural, "/"].concat(),
+        (None, None) => [prefix, "/", resource, "/"].concat(),
     }
 }
 

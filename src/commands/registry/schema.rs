@@ -14,6 +14,7 @@
 //! A TYPE is an optional `?` ([`Field::omit_empty`]), an optional [`Shape`] and a [`Type`]. Message
 //! 0 describes any other kind: it has only `metadata`.
 
+use std::collections::HashMap;
 use std::io::Read;
 use std::sync::LazyLock;
 
@@ -33,7 +34,8 @@ static TABLE: LazyLock<Table> =
     LazyLock::new(|| Table::parse(&TEXT).expect("the embedded table is well-formed"));
 
 struct Table {
-    kinds: &'static str,
+    /// The index of each kind's message, by its API version and its name.
+    kinds: HashMap<(&'static str, &'static str), usize>,
     messages: Vec<Vec<Field>>,
 }
 
@@ -98,8 +100,8 @@ pub enum Type {
 
 /// Returns the fields of a kind. `None` if the table lacks it.
 pub fn kind(api_version: &str, kind: &str) -> Option<&'static [Field]> {
-    let name = format!("{api_version} {kind} ");
-    TABLE.kinds.split('\n').find_map(|line| line.strip_prefix(&name)?.parse().ok()).map(message)
+    let kinds: &HashMap<(&str, &str), usize> = &TABLE.kinds;
+    kinds.get(&(api_version, kind)).copied().map(message)
 }
 
 /// Returns the fields that all stored kinds share: only `metadata`.
@@ -119,7 +121,11 @@ impl Table {
             line.split_terminator(' ').map(Field::parse).collect::<Option<Vec<_>>>()
         };
         let messages = lines.split_terminator('\n').map(parse_message).collect::<Option<_>>()?;
-        Some(Table { kinds, messages })
+        let parse_kind = |line: &'static str| {
+            let (names, index) = line.rsplit_once(' ')?;
+            Some((names.split_once(' ')?, index.parse().ok()?))
+        };
+        Some(Table { kinds: kinds.lines().map(parse_kind).collect::<Option<_>>()?, messages })
     }
 }
 
@@ -159,11 +165,10 @@ mod tests {
 
     #[test]
     fn every_reference_in_the_table_resolves() {
-        for line in TABLE.kinds.lines() {
-            let words: Vec<&str> = line.split(' ').collect();
+        for (api_version, name) in TABLE.kinds.keys() {
             assert!(
-                kind(words[0], words[1]).is_some_and(|fields| fields[0].name == "metadata"),
-                "{line}"
+                kind(api_version, name).is_some_and(|fields| fields[0].name == "metadata"),
+                "{api_version} {name}"
             );
         }
         for field in TABLE.messages.iter().flatten() {
