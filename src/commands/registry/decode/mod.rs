@@ -84,10 +84,18 @@ fn malformed(cause: &str) -> Undecodable {
 ///
 /// The result has no `metadata.resourceVersion`: the API server takes that from the key's revision.
 pub fn decode(value: &[u8]) -> Result<Value> {
+    decode_with(value, Decoder::new())
+}
+
+/// Like [`decode`], but the result may lack `metadata.managedFields`, which can be half of it.
+pub fn decode_briefly(value: &[u8]) -> Result<Value> {
+    decode_with(value, Decoder { skips_managed_fields: true, ..Decoder::new() })
+}
+
+fn decode_with(value: &[u8], mut decoder: Decoder) -> Result<Value> {
     if let Some(provider) = encryption_provider(value) {
         return Err(Undecodable::Encrypted(provider));
     }
-    let mut decoder = Decoder { memory_left: MAX_MEMORY_BYTES };
     let mut object = match value.strip_prefix(PROTOBUF) {
         Some(envelope) => decoder.protobuf(envelope)?,
         None if value.starts_with(CBOR) || value.trim_ascii_start().starts_with(b"{") => {
@@ -104,7 +112,7 @@ pub fn decode(value: &[u8]) -> Result<Value> {
 /// their numbers.
 pub fn decode_without_schema(value: &[u8]) -> Option<Value> {
     let (_, message) = protobuf::open_envelope(value.strip_prefix(PROTOBUF)?).ok()?;
-    Decoder { memory_left: MAX_MEMORY_BYTES }.any_kind(message).ok().map(Value::Object)
+    Decoder::new().any_kind(message).ok().map(Value::Object)
 }
 
 /// Returns the API version and the kind of a value that [`decode`] refuses; empty if unknown.
@@ -215,9 +223,14 @@ fn hide_members(value: &mut Value, is_base64: bool) {
 /// and lists.
 struct Decoder {
     memory_left: usize,
+    skips_managed_fields: bool,
 }
 
 impl Decoder {
+    fn new() -> Decoder {
+        Decoder { memory_left: MAX_MEMORY_BYTES, skips_managed_fields: false }
+    }
+
     fn reserve(&mut self, bytes: usize) -> Result<()> {
         self.memory_left = self.memory_left.checked_sub(bytes).ok_or(Undecodable::TooLarge)?;
         Ok(())

@@ -156,6 +156,7 @@ impl Decoder {
         while !message.is_empty() {
             let (number, contents) = take_field(&mut message).ok_or_else(invalid)?;
             match fields.iter().position(|field| field.number == number) {
+                Some(at) if self.skips_managed_fields && fields[at].name == "managedFields" => {}
                 Some(at) => self.add_known(&fields[at], contents, &mut values[at], depth)?,
                 None => self.add_unknown(number, contents, unknown, depth)?,
             }

@@ -169,7 +169,7 @@ impl<'a, 'c> Admission<'a, 'c> {
         let services = has_service.then(|| cluster.past.versions.existing("services"));
         for (name, put) in services.into_iter().flatten() {
             holders.extend(
-                addresses::of_service(&cluster.object(name, put))
+                addresses::of_service(&cluster.outline(name, put))
                     .into_iter()
                     .map(|address| (address, name)),
             );

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::super::decode::decode;
+use super::super::decode::{decode, decode_briefly};
 use super::super::fields::text;
 use super::super::lifecycle::is_terminating;
 use super::super::names::Name;
@@ -26,6 +26,11 @@ impl Cluster<'_> {
         decode(&self.plain(name, self.bytes(name, put))).unwrap_or_default()
     }
 
+    /// The same, perhaps without its managed fields. It is for decisions, and is never written.
+    pub fn outline(&self, name: &Name, put: &Version) -> Value {
+        decode_briefly(&self.plain(name, self.bytes(name, put))).unwrap_or_default()
+    }
+
     /// Decrypts a stored `value` if that is possible.
     pub fn plain(&self, name: &Name, value: Vec<u8>) -> Vec<u8> {
         self.past.view.decrypt(self.keyring.as_ref(), name, &value).unwrap_or(value)
@@ -39,7 +44,7 @@ impl Cluster<'_> {
     pub fn is_live(&self, name: &Name) -> bool {
         let current = self.past.versions.current(name);
         current.is_some_and(|put| {
-            !put.value.may_be_terminating || !is_terminating(&self.object(name, put))
+            !put.value.may_be_terminating || !is_terminating(&self.outline(name, put))
         })
     }
 

@@ -122,7 +122,7 @@ pub fn find<'c>(cluster: &'c Cluster<'_>) -> Vec<Deletion<'c>> {
         let generations = Vec::from_iter(versions.generations(name));
         for (at, generation) in generations.iter().enumerate().rev() {
             let is_marked = |put: &Version| {
-                put.value.may_be_terminating && is_terminating(&cluster.object(name, put))
+                put.value.may_be_terminating && is_terminating(&cluster.outline(name, put))
             };
             // Only an undo makes an object stop terminating.
             let episodes = Vec::from_iter(
@@ -144,7 +144,7 @@ pub fn find<'c>(cluster: &'c Cluster<'_>) -> Vec<Deletion<'c>> {
             if at > 0 {
                 let first = &generation.puts[0];
                 later_identities
-                    .push((identity(&cluster.object(name, first), first), first.created));
+                    .push((identity(&cluster.outline(name, first), first), first.created));
             }
         }
         deletions[first..].reverse();
@@ -221,11 +221,11 @@ fn mark_replaced(cluster: &Cluster<'_>, deletions: &mut [Deletion<'_>]) {
     else {
         return;
     };
-    let present = cluster.object(name, put);
+    let present = cluster.outline(name, put);
     let contents = if name.resource == CLAIMS { "/spec/volumeName" } else { "/data" };
     for deletion in deletions {
         let Some(intact) = deletion.intact else { continue };
-        let old = cluster.object(name, intact);
+        let old = cluster.outline(name, intact);
         if identity(&old, intact) == identity(&present, put) {
             return;
         }
@@ -253,7 +253,7 @@ fn deletion_of<'c>(
     }
     let ends_release = is_newest_record(cluster, name, generation.last().until);
     let mut count = puts.len();
-    let mut object = cluster.object(name, generation.last());
+    let mut object = cluster.outline(name, generation.last());
     let still_has_files = name.resource == VOLUMES && gone_by.is_none() && !is_released(&object);
     // A Deployment does not replace a terminating ReplicaSet.
     let is_recreated = || gone_by.is_some() && follows_deployment(cluster, name, generation.last());
@@ -271,11 +271,11 @@ fn deletion_of<'c>(
     }
     while count > 0 && (is_terminating(&object) || is_uninstalling(name, &object)) {
         count -= 1;
-        object = puts[..count].last().map_or(object, |put| cluster.object(name, put));
+        object = puts[..count].last().map_or(object, |put| cluster.outline(name, put));
     }
     // The value before an old rescue in another namespace may have no copy.
     if object.is_null() && taken_back_by.is_some() {
-        object = cluster.object(name, generation.last());
+        object = cluster.outline(name, generation.last());
     }
     // A kubelet also marks a deleted Pod as finished.
     if name.resource == "pods" && has_finished(name, &object) {
@@ -391,7 +391,7 @@ fn seems_uninstalled(cluster: &Cluster<'_>, record: Generation<'_>) -> bool {
     let namespace = Name::cluster_wide(NAMESPACES, &record.name.namespace);
     let then = cluster.past.versions.at(&namespace, last.until);
     let went_with_namespace =
-        then.is_some_and(|put| is_terminating(&cluster.object(&namespace, put)));
+        then.is_some_and(|put| is_terminating(&cluster.outline(&namespace, put)));
     record.puts.len() > 1 && record.gone_by == Some(last.until + 1) && !went_with_namespace
 }
 

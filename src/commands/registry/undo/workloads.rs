@@ -58,7 +58,7 @@ pub fn expected_pods(name: &Name, object: &Value) -> u64 {
 
 /// Whether the ReplicaSet `put` had the template of an unpaused Deployment, which recreates it.
 pub fn follows_deployment(cluster: &Cluster<'_>, name: &Name, put: &Version) -> bool {
-    let mut set = cluster.object(name, put);
+    let mut set = cluster.outline(name, put);
     remove(&mut set, "/spec/template/metadata/labels/pod-template-hash");
     last_owner(cluster, "deployments", name, put).is_some_and(|deployment| {
         let spec = &deployment["spec"];
@@ -85,12 +85,12 @@ pub fn is_rolling_out(set: &Value) -> bool {
 
 /// The owner of `put`, an object of `resource`, as it was last written during that put's life.
 fn last_owner(cluster: &Cluster<'_>, resource: &str, name: &Name, put: &Version) -> Option<Value> {
-    let object = cluster.object(name, put);
+    let object = cluster.outline(name, put);
     let owner = text(&object["metadata"]["ownerReferences"][0]["name"]);
     let owner = Name::new(resource, &name.namespace, owner);
     let puts = cluster.past.versions.generations(&owner).flat_map(|generation| generation.puts);
     let then = puts.take_while(|earlier| earlier.revision <= put.until).last()?;
-    Some(cluster.object(&owner, then))
+    Some(cluster.outline(&owner, then))
 }
 
 /// Whether `pod` is terminating on a node that is not ready. Only that node's kubelet can end it.
