@@ -20,7 +20,11 @@ use crate::terminal::Exit;
 const BATCH: usize = 500;
 /// The same where a value can take a megabyte.
 pub const LARGE_VALUE_BATCH: usize = 16;
-/// The same without values.
+/// After small values, a request for large ones asks for as many as would have this size.
+const LARGE_VALUE_BATCH_BYTES: usize = 64 << 10;
+/// The most keys in such a request.
+const MAX_LARGE_VALUE_BATCH: usize = 128;
+/// The number of keys per request without values.
 const KEY_BATCH: usize = 5000;
 
 /// The store that a command reads.
@@ -179,9 +183,7 @@ impl Source {
     /// Visits the last put of each key that exists at `revision` (0: the latest), in key order.
     pub fn list(&mut self, keys: &Keys, revision: i64, visit: Visitor<'_>) -> Result<(), Exit> {
         match self {
-            Source::Server(server) => {
-                list_in_batches(server, keys.request(revision, keys.batch), visit)
-            }
+            Source::Server(server) => list_in_batches(server, keys, revision, visit),
             Source::Backup(keyspace) => {
                 for (_, location) in index(keyspace, keys, revision)? {
                     visit(Write::in_file(keyspace.read(location)?, location))?;
@@ -316,9 +318,11 @@ impl Source {
 /// Reads all batches at the revision of the first one.
 fn list_in_batches(
     server: &mut Server,
-    mut request: RangeRequest,
+    keys: &Keys,
+    revision: i64,
     visit: Visitor<'_>,
 ) -> Result<(), Exit> {
+    let mut request = keys.request(revision, keys.batch);
     loop {
         let response = server.range(&request)?;
         let next = response
@@ -326,6 +330,9 @@ fn list_in_batches(
             .last()
             .filter(|_| response.more)
             .map(|last| [&last.key[..], &[0]].concat());
+        let largest = response.kvs.iter().map(|kv| kv.value.len()).max().unwrap_or(0);
+        let affordable = (LARGE_VALUE_BATCH_BYTES / largest.max(1)).min(MAX_LARGE_VALUE_BATCH);
+        request.limit = keys.batch.max(affordable) as i64;
         for kv in response.kvs {
             visit(Write { kv, location: None, previous: None })?;
         }
