@@ -4,6 +4,9 @@
 //! ledger therefore keeps the last commit's meta page and digest, and a checksum of every page, in
 //! memory. A page enters it only after it was verified against the digest: at startup, or right
 //! after the commit that wrote it. A page that matches the ledger needs no other check.
+//!
+//! A staged file is loaded before it is used, so its commits are not read back one by one. Its
+//! first load compares the whole file with the digest of everything that was written.
 
 mod commit;
 mod compare;
@@ -61,9 +64,19 @@ struct LastCommit {
     /// `None` if an older release wrote the commit, until the whole file has been verified.
     digest: Option<Digest>,
     applied: u64,
-    is_verified: bool,
+    phase: Phase,
     /// The pages that hold the free list.
     free_list_pages: Vec<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// The file must be verified before the next commit.
+    Opened,
+    /// This process has written all of the file, and verifies it after the last commit.
+    Building,
+    /// The ledger has the checksum of every page.
+    Verified,
 }
 
 impl PageLedger {
@@ -73,6 +86,15 @@ impl PageLedger {
         let file = File::open(path).map_err(|e| Fault::io("open", path, &e))?;
         let ledger = PageLedger::new(file, name, &|found, meta| found.expected(meta, head))?;
         head.map_or(Ok(()), |head| ledger.check_is_not_behind(head))?;
+        Ok(ledger)
+    }
+
+    /// The ledger of the new, empty file at `path`, whose commits are verified together by
+    /// [`PageLedger::verify`].
+    pub fn for_building(path: &Path, name: &Path) -> Result<PageLedger, Fault> {
+        let file = File::open(path).map_err(|e| Fault::io("open", path, &e))?;
+        let ledger = PageLedger::new(file, name, &|_, _| Ok(Some(Digest::default())))?;
+        ledger.last().phase = Phase::Building;
         Ok(ledger)
     }
 
@@ -108,7 +130,7 @@ impl PageLedger {
             next_version: Version::default(),
             digest,
             applied: found.applied,
-            is_verified: false,
+            phase: Phase::Opened,
             free_list_pages: Vec::new(),
         };
         Ok(PageLedger {
@@ -161,6 +183,7 @@ impl PageLedger {
     pub fn verify(&self, each: Visitor<'_>) -> Result<(), Fault> {
         let meta = self.check_meta()?;
         let mut digest = Digest::default();
+        let mut seal = None;
         let recorder = Recorder::default();
         let mut observer = Prefetch::new(self.source(), meta.page_bytes, &recorder)?;
         let mut walk = Walk::new(self.source(), meta, &mut observer)?;
@@ -168,11 +191,18 @@ impl PageLedger {
             let value =
                 verify_checksum(key, stored).ok_or_else(|| checksum_fault(&self.path, key))?;
             digest.add(key, stored);
-            if key == SEAL_KEY { Ok(()) } else { each(key, value) }
+            if key != SEAL_KEY {
+                return each(key, value);
+            }
+            seal = Seal::decode(value);
+            Ok(())
         })?;
         recorder.start_list();
         walk.free_list()?;
-        if self.last().digest.is_some_and(|expected| expected != digest) {
+        // The digest omits the seal, which only an opened file has had checked.
+        let has_stale_seal =
+            self.last().phase == Phase::Building && seal.map_or(0, |seal| seal.txn) != meta.txn;
+        if has_stale_seal || self.last().digest.is_some_and(|expected| expected != digest) {
             return Err(meta.corrupt(&self.path, WRONG_DIGEST));
         }
         // The existing checksums also cover the freed pages that open readers see.
@@ -183,7 +213,7 @@ impl PageLedger {
         *self.sums.write().expect("a writer panicked") = sums;
         let mut last = self.last();
         last.digest = Some(digest);
-        last.is_verified = true;
+        last.phase = Phase::Verified;
         last.free_list_pages = free_list_pages;
         Ok(())
     }
@@ -196,8 +226,16 @@ impl PageLedger {
         Ok(self.last().digest.expect("verification sets the digest"))
     }
 
+    /// The digest on which the next commit builds.
+    pub fn digest_to_continue(&self) -> Result<Digest, Fault> {
+        if self.last().phase == Phase::Building {
+            return Ok(self.last().digest.expect("a new file has a digest"));
+        }
+        self.verified_digest()
+    }
+
     pub fn is_verified(&self) -> bool {
-        self.last().is_verified
+        self.last().phase == Phase::Verified
     }
 
     /// Checks that the file's meta pages are valid and lead to the last commit, and returns that.

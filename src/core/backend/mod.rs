@@ -29,7 +29,8 @@
 //! The ledger holds the last commit's meta page and a 31-bit checksum of each page, which takes 1
 //! MB of memory per GB of file. Startup fills it. After each commit, the checkpoint thread reads
 //! back the pages that were written and replaced, checks that they account for the change of the
-//! digest, and enters them. Each operation compares these parts of the file with the ledger:
+//! digest, and enters them. A staged file is read back only once, after its last commit. Each
+//! operation compares these parts of the file with the ledger:
 //!
 //! - A commit, before LMDB follows them: the meta pages, the free list, the path to each changed
 //!   key, and the neighbours of a page that a deletion may merge.

@@ -57,6 +57,18 @@ impl Backend {
         Ok((generation, started.map_err(|e| self.fault("read", &e))?))
     }
 
+    /// Verifies every page of the file, unless a load or a commit has done that.
+    ///
+    /// # Errors
+    /// Fails if the file is corrupt.
+    pub(crate) fn verify(&self) -> Result<(), Fault> {
+        if !self.ledger()?.is_verified() {
+            let _write_lock = self.writer.lock().expect("a writer panicked");
+            self.ledger()?.verified_digest()?;
+        }
+        Ok(())
+    }
+
     /// Verifies every page of the file, and calls `each(key, value)` for the rows of `table` in key
     /// order. Use it for the initial load, before the first write.
     ///

@@ -14,7 +14,8 @@ use crate::error::Fault;
 
 impl Backend {
     /// Creates an empty, staged file that can later replace the one at `path`, which stays in use
-    /// until then. Writes to it are not durable before [`Backend::sync`].
+    /// until then. Writes to it are not durable before [`Backend::sync`], and are read back
+    /// by [`Backend::load`] or [`Backend::verify`].
     ///
     /// # Errors
     /// Returns a fault if the file cannot be created.
@@ -23,7 +24,7 @@ impl Backend {
         let lmdb = Lmdb::open(&staging_path, Options { no_fsync: true, ..options })
             .map_err(WriteError::Fault)?;
         let ledger =
-            Arc::new(PageLedger::open(&staging_path, path, None).map_err(WriteError::Fault)?);
+            Arc::new(PageLedger::for_building(&staging_path, path).map_err(WriteError::Fault)?);
         Ok(Backend {
             path: path.to_owned(),
             staging_path: Mutex::new(Some(staging_path)),
@@ -55,8 +56,10 @@ impl Backend {
     /// unaffected.
     ///
     /// # Errors
-    /// Fails on an I/O error. The path then holds one of the two files, intact.
+    /// Fails on an I/O error, or if the file is corrupt. The path then holds one of the two files,
+    /// intact.
     pub fn install(&self) -> Result<(), Fault> {
+        self.verify()?;
         let Some(staging_path) = self.staging_path.lock().expect("a writer panicked").take() else {
             return Ok(());
         };

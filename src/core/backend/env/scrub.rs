@@ -19,10 +19,7 @@ impl Backend {
     /// # Errors
     /// A corruption fault if a page differs or is unreadable, or if the file was deleted.
     pub(crate) fn scrub(&self, pace: &mut dyn FnMut(usize) -> bool) -> Result<(), Fault> {
-        if !self.ledger()?.is_verified() {
-            let _write_lock = self.writer.lock().expect("a writer panicked");
-            self.ledger()?.verified_digest()?;
-        }
+        self.verify()?;
         loop {
             let ledger = self.ledger()?;
             let path = self.current_path();

@@ -39,7 +39,7 @@ impl Backend {
         fill: impl FnOnce(&mut Writer<'_>) -> Result<(), WriteError>,
     ) -> Result<bool, WriteError> {
         let generation = self.generation().map_err(WriteError::Fault)?;
-        let digest = generation.ledger.verified_digest().map_err(WriteError::Fault)?;
+        let digest = generation.ledger.digest_to_continue().map_err(WriteError::Fault)?;
         let txn = generation.env().write_txn().map_err(|e| self.write_error("start writing", e))?;
         // LMDB has now read the meta page, so a later loss of that page cannot affect this batch.
         let guard = WriteGuard::new(&generation.ledger).map_err(WriteError::Fault)?;

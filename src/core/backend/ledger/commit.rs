@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::sums::PageSums;
-use super::{LOST_COMMIT, PageLedger, WRONG_DIGEST};
+use super::{LOST_COMMIT, PageLedger, Phase, WRONG_DIGEST};
 use crate::backend::check::{Observer, Walk};
 use crate::backend::digest::Seal;
 use crate::backend::meta::Meta;
@@ -95,6 +95,13 @@ impl PageLedger {
         let meta = Meta::newest(&self.path, &self.file)?;
         if meta.txn != seal.txn {
             return Err(meta.corrupt(&self.path, LOST_COMMIT));
+        }
+        if self.last().phase == Phase::Building {
+            let added = meta.last_page.saturating_sub(self.last().meta.last_page);
+            crate::host::count_written((1 + added) * meta.page_bytes);
+            // LMDB follows the free list in the next commit.
+            Walk::new(self.source(), meta, &mut ())?.free_list()?;
+            return Ok((meta, Vec::new()));
         }
         let (written, mut freed) = self.read_changes(meta, seal)?;
         let mut free_list = Written::new(self, true);

@@ -37,7 +37,21 @@ impl Sample {
 
     fn new_in(dir: tempfile::TempDir, commits: u64) -> Sample {
         let path = dir.path().join("db");
-        let backend = Some(Backend::open(&path, OPTIONS).unwrap());
+        Sample::of(Backend::open(&path, OPTIONS).unwrap(), dir, commits)
+    }
+
+    /// A file that is to be installed as `db`.
+    fn staged(commits: u64) -> Sample {
+        let dir = tempfile::tempdir().unwrap();
+        let options = Options { no_fsync: true, ..OPTIONS };
+        Sample::of(Backend::create_staged(&dir.path().join("db"), options).unwrap(), dir, commits)
+    }
+
+    fn of(backend: Backend, dir: tempfile::TempDir, commits: u64) -> Sample {
+        let mut files = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path());
+        let staged = files.find(|path| path.extension().is_some_and(|suffix| suffix == "new"));
+        let path = staged.unwrap_or_else(|| dir.path().join("db"));
+        let backend = Some(backend);
         let mut sample = Sample { backend, path, rows: Rows::new(), commits: 0, _dir: dir };
         (0..commits).for_each(|_| sample.commit().unwrap());
         sample
@@ -174,6 +188,24 @@ fn assert_corrupt<T>(result: Result<T, Fault>, page: usize) {
 #[test]
 fn lost_write_fails_startup() {
     for_each_lost_write(|sample, page| assert_corrupt(sample.restart(), page));
+}
+
+#[test]
+fn lost_write_keeps_a_staged_file_from_being_installed() {
+    for commits in 5..9 {
+        for nth in 0.. {
+            let mut sample = Sample::staged(commits);
+            let Some(page) = sample.lose_write(nth) else {
+                assert!(nth >= 4);
+                sample.backend().install().unwrap();
+                sample.check().unwrap();
+                break;
+            };
+            assert_corrupt(sample.backend().load(Table::Row, |_, _| Ok(())), page);
+            assert_corrupt(sample.backend().install(), page);
+            assert!(!sample.path.with_file_name("db").exists());
+        }
+    }
 }
 
 #[test]

@@ -163,7 +163,9 @@ impl Repair<'_> {
         builder.write(|writer| {
             tables.iter().try_for_each(|(table, key, value)| writer.put(*table, key, value))
         })?;
-        Ok((Stored::read(&*builder.into_backend()?)?, bytes))
+        let backend = builder.into_backend()?;
+        backend.verify()?;
+        Ok((Stored::read(&backend)?, bytes))
     }
 
     /// Fails if rows of this size certainly do not fit on the disk.
