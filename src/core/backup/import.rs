@@ -150,7 +150,7 @@ fn copy_rows(
             orphans.remove(row.key);
         }
         // Encoded again, because the store relies on the order of the fields.
-        checkpoint.append_row(revision, encode_row(&row))
+        checkpoint.append_row(revision, &row)
     })?;
     // etcd keeps such keys forever. The store requires every lease to exist, so it keeps them
     // without one.

@@ -83,6 +83,32 @@ impl<'a> RowFields<'a> {
     pub fn is_tombstone(&self) -> bool {
         self.create_revision == 0
     }
+
+    /// The length of the encoded row.
+    #[inline]
+    pub(crate) fn encoded_len(&self) -> usize {
+        let bytes = |b: &[u8]| {
+            if b.is_empty() { 0 } else { 1 + encoded_len_varint(b.len() as u64) + b.len() }
+        };
+        let number = |n: i64| if n == 0 { 0 } else { 1 + encoded_len_varint(n.cast_unsigned()) };
+        bytes(self.key)
+            + number(self.create_revision)
+            + number(self.mod_revision)
+            + number(self.version)
+            + bytes(self.value)
+            + number(self.lease)
+    }
+
+    /// Appends the encoding of [`encode_row`] to `row`.
+    #[inline]
+    pub(crate) fn encode_into(&self, row: &mut Vec<u8>) {
+        put_bytes(row, KEY, self.key);
+        put_number(row, CREATE_REVISION, self.create_revision);
+        put_number(row, MOD_REVISION, self.mod_revision);
+        put_number(row, VERSION, self.version);
+        put_bytes(row, VALUE, self.value);
+        put_number(row, LEASE, self.lease);
+    }
 }
 
 /// Parses a row that is known to be valid.
@@ -93,13 +119,8 @@ pub(super) fn parse_row(row: &[u8]) -> RowFields<'_> {
 /// Encodes a row (or, with the zeros of a tombstone, the key alone). Field order and omitted zeros
 /// are those of etcd's encoder, so that equal stores have equal hashes.
 pub fn encode_row(fields: &RowFields<'_>) -> Bytes {
-    let mut row = Vec::with_capacity(encoded_len(fields));
-    put_bytes(&mut row, KEY, fields.key);
-    put_number(&mut row, CREATE_REVISION, fields.create_revision);
-    put_number(&mut row, MOD_REVISION, fields.mod_revision);
-    put_number(&mut row, VERSION, fields.version);
-    put_bytes(&mut row, VALUE, fields.value);
-    put_number(&mut row, LEASE, fields.lease);
+    let mut row = Vec::with_capacity(fields.encoded_len());
+    fields.encode_into(&mut row);
     row.into()
 }
 
@@ -129,18 +150,6 @@ pub fn key_in_row(key: &[u8]) -> Range<usize> {
     }
     let start = 1 + encoded_len_varint(key.len() as u64);
     start..start + key.len()
-}
-
-fn encoded_len(fields: &RowFields<'_>) -> usize {
-    let bytes =
-        |b: &[u8]| if b.is_empty() { 0 } else { 1 + encoded_len_varint(b.len() as u64) + b.len() };
-    let number = |n: i64| if n == 0 { 0 } else { 1 + encoded_len_varint(n.cast_unsigned()) };
-    bytes(fields.key)
-        + number(fields.create_revision)
-        + number(fields.mod_revision)
-        + number(fields.version)
-        + bytes(fields.value)
-        + number(fields.lease)
 }
 
 fn put_bytes(row: &mut Vec<u8>, tag: u32, bytes: &[u8]) {

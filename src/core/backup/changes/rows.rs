@@ -11,7 +11,7 @@ use crate::backup::schema::{self, corrupt};
 use crate::backup::unpack::scratch_file;
 use crate::bbolt::Database;
 use crate::error::Fault;
-use crate::mvcc::{Revision, RowFields, encode_row};
+use crate::mvcc::{Revision, RowFields};
 use crate::server::offline::CheckpointBuilder;
 
 const BUFFER_BYTES: usize = 128 << 10;
@@ -125,7 +125,7 @@ impl<'a> Rows<'a> {
             } else {
                 leased.insert(row.key.into(), row.lease)
             };
-            checkpoint.append_row(at, encode_row(row))
+            checkpoint.append_row(at, row)
         })?;
         Ok(leased.into_values().collect())
     }

@@ -32,7 +32,7 @@ use super::survey::{RowVisitor, Survey};
 use crate::backup::{Imported, Progress};
 use crate::error::Fault;
 use crate::lease::{LeaseId, LeaseRecord, MAX_TTL_SECS};
-use crate::mvcc::{Revision, RowFields, encode_row};
+use crate::mvcc::{Revision, RowFields};
 use crate::server::offline::{CheckpointBuilder, InitialState};
 use crate::server::{Member, Membership, Tables};
 pub use export::KineExport;
@@ -129,7 +129,7 @@ impl Kine {
         progress: Progress<'_>,
     ) -> Result<Imported, Fault> {
         self.scan("Converting", progress, &mut |revision, row| {
-            checkpoint.append_row(revision, encode_row(&row))
+            checkpoint.append_row(revision, &row)
         })?;
         // kine never expires a key with a negative TTL.
         let ttl_secs = |id: i64| if id < 0 { MAX_TTL_SECS } else { id.min(MAX_TTL_SECS) };

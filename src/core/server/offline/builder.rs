@@ -91,8 +91,9 @@ pub(crate) struct CheckpointBuilder {
     /// The file's final name.
     pub(super) path: PathBuf,
     backend: Backend,
-    rows: Vec<(Revision, Bytes)>,
-    row_bytes: usize,
+    /// The rows of the next transaction, each with its end in `row_bytes`.
+    rows: Vec<(Revision, usize)>,
+    row_bytes: Vec<u8>,
 }
 
 impl CheckpointBuilder {
@@ -108,7 +109,12 @@ impl CheckpointBuilder {
             no_fsync,
         };
         let backend = Backend::create_replacement(path, options)?;
-        Ok(CheckpointBuilder { path: path.to_owned(), backend, rows: Vec::new(), row_bytes: 0 })
+        Ok(CheckpointBuilder {
+            path: path.to_owned(),
+            backend,
+            rows: Vec::new(),
+            row_bytes: Vec::new(),
+        })
     }
 
     /// Starts a file in `scratch` that has no name, so that an interrupted process leaves no keys
@@ -120,10 +126,21 @@ impl CheckpointBuilder {
     }
 
     /// Adds a row that is newer than all previous ones.
-    pub fn append_row(&mut self, revision: Revision, row: Bytes) -> Result<(), Fault> {
-        self.row_bytes += row.len() + size_of::<(Revision, Bytes)>();
-        self.rows.push((revision, row));
-        if self.row_bytes >= BATCH_BYTES { self.flush() } else { Ok(()) }
+    pub fn append_row(&mut self, revision: Revision, row: &RowFields<'_>) -> Result<(), Fault> {
+        row.encode_into(&mut self.row_bytes);
+        self.end_row(revision)
+    }
+
+    /// Like [`CheckpointBuilder::append_row`], for a row that is copied from another checkpoint.
+    pub(super) fn copy_row(&mut self, revision: Revision, row: &[u8]) -> Result<(), Fault> {
+        self.row_bytes.extend_from_slice(row);
+        self.end_row(revision)
+    }
+
+    fn end_row(&mut self, revision: Revision) -> Result<(), Fault> {
+        self.rows.push((revision, self.row_bytes.len()));
+        let batch_bytes = self.row_bytes.len() + size_of_val(self.rows.as_slice());
+        if batch_bytes >= BATCH_BYTES { self.flush() } else { Ok(()) }
     }
 
     /// Replaces a row that was appended earlier.
@@ -211,13 +228,16 @@ impl CheckpointBuilder {
         &mut self,
         fill: impl FnOnce(&mut Writer<'_>) -> Result<(), WriteError>,
     ) -> Result<(), Fault> {
-        self.row_bytes = 0;
         let written = self.backend.write(|writer| {
-            self.rows.drain(..).try_for_each(|(revision, row)| {
-                writer.append(Table::Row, &revision.to_key(), &row)
-            })?;
+            let mut start = 0;
+            for &(revision, end) in &self.rows {
+                writer.append(Table::Row, &revision.to_key(), &self.row_bytes[start..end])?;
+                start = end;
+            }
             fill(writer)
         });
+        self.rows.clear();
+        self.row_bytes.clear();
         // A failure here is not corruption of an existing data directory.
         written.map_err(WriteError::into_fault).map_err(|fault| fault.leading_to(fault.cause()))
     }

@@ -14,8 +14,6 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::replay::Replay;
 use super::{CheckpointBuilder, LEASE_CONFIG};
 use crate::backend::{Backend, Commit, DamagedFile, Proof, Salvaged, Table};
@@ -192,7 +190,7 @@ impl Repair<'_> {
             scan_intact(commit, &mut |table, key, value| match Revision::from_key(key)
                 .filter(|_| table == Table::Row)
             {
-                Some(revision) => builder.append_row(revision, Bytes::copy_from_slice(value)),
+                Some(revision) => builder.copy_row(revision, value),
                 None => {
                     tables.push((table, key.to_vec(), value.to_vec()));
                     Ok(())

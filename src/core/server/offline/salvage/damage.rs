@@ -4,8 +4,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::Candidate;
 use super::keys::KeyList;
 use crate::backend::{Backend, Commit, Proof, Salvaged, Table};
@@ -180,7 +178,7 @@ impl Damage {
                     let is_wanted =
                         matches!(found, Salvaged::Row(..)) || is_uncertain && fields.is_tombstone();
                     if is_wanted && until.is_none_or(|until| revision.main <= until) {
-                        to.append_row(revision, Bytes::copy_from_slice(row))?;
+                        to.copy_row(revision, row)?;
                     }
                 }
                 // An alarm from a stale leaf would reject the writes in the WAL.
