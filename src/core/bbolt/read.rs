@@ -158,6 +158,8 @@ struct Scan<'a> {
     /// One bit per page.
     visited: Vec<u8>,
     last_key: Vec<u8>,
+    /// Reusable buffers for node prefixes, one per tree level. They never shrink.
+    buffers: Vec<Vec<u8>>,
 }
 
 impl<'a> Scan<'a> {
@@ -168,6 +170,7 @@ impl<'a> Scan<'a> {
             visit,
             visited: vec![0; database.meta.pages.div_ceil(8) as usize],
             last_key: Vec::new(),
+            buffers: Vec::new(),
         }
     }
 
@@ -175,17 +178,21 @@ impl<'a> Scan<'a> {
         let file = &self.database.file;
         let page_bytes = self.database.meta.page_bytes as u64;
         self.mark_visited(page)?;
-        let mut prefix = read(file, page * page_bytes, page_bytes)?;
-        if (&prefix[..]).get_u64_le() != page {
+        let offset = page * page_bytes;
+        let mut buffer = self.buffers.pop().unwrap_or_else(|| vec![0; page_bytes as usize]);
+        read_into(file, offset, &mut buffer[..page_bytes as usize])?;
+        if (&buffer[..]).get_u64_le() != page {
             return Err(corrupt(page, "the page has the wrong id"));
         }
-        let overflow = u64::from((&prefix[12..]).get_u32_le());
+        let overflow = u64::from((&buffer[12..]).get_u32_le());
         (page + 1..=page + overflow).try_for_each(|next| self.mark_visited(next))?;
         let length = (overflow + 1) * page_bytes;
-        if overflow > 0 {
-            prefix = read(file, page * page_bytes, length.min(NODE_PREFIX_BYTES))?;
-        }
-        self.node(&Node { page, offset: page * page_bytes, prefix: &prefix, length }, depth)
+        let prefix_bytes = length.min(NODE_PREFIX_BYTES) as usize;
+        buffer.resize(buffer.len().max(prefix_bytes), 0);
+        read_into(file, offset + page_bytes, &mut buffer[page_bytes as usize..prefix_bytes])?;
+        self.node(&Node { page, offset, prefix: &buffer[..prefix_bytes], length }, depth)?;
+        self.buffers.push(buffer);
+        Ok(())
     }
 
     fn mark_visited(&mut self, page: u64) -> Result<(), Fault> {
@@ -260,9 +267,12 @@ impl<'a> Scan<'a> {
 /// The caller has bounded `length`.
 fn read(file: &File, offset: u64, length: u64) -> Result<Vec<u8>, Fault> {
     let mut bytes = vec![0; length as usize];
-    file.read_exact_at(&mut bytes, offset)
-        .map_err(|error| Fault::new(format!("cannot read at byte {offset}: {error}")))?;
-    Ok(bytes)
+    read_into(file, offset, &mut bytes).map(|()| bytes)
+}
+
+fn read_into(file: &File, offset: u64, bytes: &mut [u8]) -> Result<(), Fault> {
+    file.read_exact_at(bytes, offset)
+        .map_err(|error| Fault::new(format!("cannot read at byte {offset}: {error}")))
 }
 
 fn corrupt(page: u64, cause: &str) -> Fault {
