@@ -119,7 +119,7 @@ impl Backup {
             })?;
             state.compacted = state.revision;
         }
-        let stats = checkpoint.install(state, identity, &dirs.wal)?;
+        let stats = checkpoint.install(state, identity, &dirs.wal, &mut |_, _| {})?.stats();
         let mut ledger = Ledger::load(&dirs.member);
         ledger.set_origin(Origin::Restored { from, to: stats.current });
         ledger.save();

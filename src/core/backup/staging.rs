@@ -109,7 +109,7 @@ impl Staging {
         Ok(staging)
     }
 
-    pub(super) fn dirs(&self) -> DataDir {
+    pub(crate) fn dirs(&self) -> DataDir {
         DataDir::of_member(&self.member).with_wal(Some(&self.wal))
     }
 

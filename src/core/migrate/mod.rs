@@ -5,8 +5,8 @@
 //! | [`run`] | The steps of `bramble migrate` |
 //! | [`source`] | Detects the kind of source and dispatches to its reader |
 //! | [`etcd`] | etcd's data directory |
-//! | [`snapshot`] | A snapshot file |
 //! | [`kine`], [`sqlite`] | kine's table, and the SQLite file that holds it |
+//! | [`target`] | Writes the rows, reads them back and compares them |
 //! | [`survey`] | Counts and digests rows, to compare the result with the source |
 //! | [`space`] | Checks disk space and the quota |
 //! | [`changes`] | Decides whether the result has had writes since |
@@ -23,11 +23,11 @@ mod changes;
 mod etcd;
 mod kine;
 mod run;
-mod snapshot;
 mod source;
 mod space;
 mod sqlite;
 mod survey;
+mod target;
 
 pub use changes::has_writes_after;
 pub use etcd::{Source as EtcdMember, prepare_data_dir};

@@ -9,15 +9,17 @@ use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use super::Summary;
 use super::kine::History;
 use super::source::{Location, Reading, Source};
-use super::{Summary, space};
+use super::space::Space;
+use super::target::Target;
 use crate::backup::{Identities, Ledger, Progress, Staging, new_cluster, scratch_dir};
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::pending_file::sync_dir;
-use crate::server::offline::{StoppedMember, check_stopped};
+use crate::server::offline::{LoadedCheckpoint, StoppedMember, check_stopped};
 use crate::wal::Identity;
 
 /// Options of [`migrate`].
@@ -108,26 +110,28 @@ fn run(
         history,
         scratch: &scratch,
     };
-    let (source, mut summary) = Source::open(&location, reading, config, progress)?;
-    let origin = describe_origin(location.path(), &source, &summary, history);
-    let outcome = if let Some(earlier_origin) = earlier_origin {
-        confirm_earlier_run(&config.data_dir, earlier_origin == origin)?
-    } else {
-        check_space(&source, summary.store_bytes, config)?;
-        match staging {
-            None => Outcome::Checked,
-            Some(staging) => {
-                summary.notes.extend(source.convert(
-                    config,
-                    &staging,
-                    summary.store_bytes,
-                    progress,
-                )?);
-                verify_and_commit(&source, staging, &origin, progress)?
-            }
+    let mut source = Source::open(&location, reading, config, progress)?;
+    let space = Space::measure(&config.data_dir, config.quota_backend_bytes)?;
+    let path = location.path().to_owned();
+    if let Some(staging) = staging {
+        let target = Target { config, staging: &staging, space: &space, progress };
+        let (summary, checkpoint) = target.fill(&mut source)?;
+        let origin = describe_origin(&path, &source, &summary, history);
+        let outcome = verify_and_commit(checkpoint, staging, &origin)?;
+        return Ok(Report { path, source: summary, outcome });
+    }
+    let survey = source.survey(progress)?;
+    let summary = source.summary(&survey);
+    let outcome = match earlier_origin {
+        Some(earlier) => {
+            let origin = describe_origin(&path, &source, &summary, history);
+            confirm_earlier_run(&config.data_dir, earlier == origin)?
+        }
+        None => {
+            space.check(summary.store_bytes, survey.current_bytes).map(|()| Outcome::Checked)?
         }
     };
-    Ok(Report { path: location.path().to_owned(), source: summary, outcome })
+    Ok(Report { path, source: summary, outcome })
 }
 
 /// Finds mistakes in the flags before the source is read, which may take minutes.
@@ -142,18 +146,6 @@ fn check_flags(location: &Location, config: &Config) -> Result<(), Fault> {
         }
         Location::EtcdDirectory(_) => Ok(()),
         Location::Backup(_) | Location::Sqlite(_) => new_cluster(config).map(drop),
-    }
-}
-
-fn check_space(source: &Source, store_bytes: u64, config: &Config) -> Result<(), Fault> {
-    let quota = config.quota_backend_bytes;
-    match source {
-        Source::Etcd(_) | Source::Snapshot(..) => {
-            space::check(&config.data_dir, store_bytes, quota)
-        }
-        Source::Kine(kine, _) => {
-            space::check_kine(&config.data_dir, store_bytes, kine.current_bytes, quota)
-        }
     }
 }
 
@@ -182,15 +174,13 @@ fn confirm_earlier_run(data_dir: &Path, is_same_source: bool) -> Result<Outcome,
 }
 
 fn verify_and_commit(
-    source: &Source,
+    checkpoint: LoadedCheckpoint,
     staging: Staging,
     origin: &[u8],
-    progress: Progress<'_>,
 ) -> Result<Outcome, Fault> {
     let outcome = {
-        let mut member = StoppedMember::staged(&staging.member, &staging.wal);
-        let mut converted = member.verify()?;
-        source.compare(&mut converted, progress)?;
+        let member = StoppedMember::staged(&staging.member, &staging.wal);
+        let converted = member.verify_wal(checkpoint)?;
         let identity = converted.identity;
         let stats = converted.stats;
         Ledger::load(&staging.member).update(|ledger| ledger.converted_at = Some(stats.current));

@@ -5,25 +5,19 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use super::kine::{History, Kine};
-use super::snapshot::Snapshot;
 use super::survey::Survey;
 use super::{Summary, etcd, sqlite};
 use crate::backup::{
-    BackupOrSqlite, HashCheck, Identities, Imported, OpenError, Progress, ReadOptions, Staging,
-    is_checkpoint, new_cluster, open_unpacked,
+    Backup, BackupOrSqlite, HashCheck, Identities, OpenError, Progress, ReadOptions, is_checkpoint,
+    open_unpacked,
 };
 use crate::config::Config;
 use crate::data_dir::{DataDir, MEMBER};
 use crate::error::{Fault, FaultKind};
-use crate::server::Member;
-use crate::server::offline::{CheckpointBuilder, Verified, check_stopped};
+use crate::server::offline::check_stopped;
 
 /// Where k3s keeps `state.db` and `etcd`, relative to the directories that an operator may name.
 const K3S_DIRS: [&str; 3] = ["", "db", "server/db"];
-
-/// Writes a source's rows to a checkpoint, and returns the rest of the state for a cluster of the
-/// given members.
-type Import<'a> = &'a dyn Fn(Vec<Member>, &mut CheckpointBuilder) -> Result<Imported, Fault>;
 
 /// The kind of a source, and its path.
 pub(super) enum Location {
@@ -140,21 +134,22 @@ fn explain_unreadable(error: OpenError) -> Fault {
     )
 }
 
-/// A source that has been read once and found usable.
+/// An open source, whose rows have yet to be read.
 pub(super) enum Source {
     Etcd(Box<etcd::Source>),
-    Snapshot(Snapshot, Survey),
-    Kine(Box<Kine>, Survey),
+    /// Its SHA-256 is correct. The conversion is that of `snapshot restore`.
+    Snapshot(Backup),
+    Kine(Box<Kine>),
 }
 
 impl Source {
-    /// Opens and reads the source.
+    /// Opens the source, and checks as much as is possible without its rows.
     pub fn open(
         location: &Location,
         reading: Reading<'_>,
         config: &Config,
         progress: Progress<'_>,
-    ) -> Result<(Source, Summary), Fault> {
+    ) -> Result<Source, Fault> {
         match location {
             Location::EtcdDirectory(dir) => {
                 check_keeps_history(reading.history)?;
@@ -162,8 +157,7 @@ impl Source {
                 check_not_bramble(&DataDir::find(dir).member)?;
                 let etcd = etcd::Source::open(&DataDir::find(dir).member, reading.wal_dir, config)?;
                 etcd.check_peers_stopped(config)?;
-                let summary = etcd.inspect(progress)?;
-                Ok((Source::Etcd(Box::new(etcd)), summary))
+                Ok(Source::Etcd(Box::new(etcd)))
             }
             _ if reading.wal_dir.is_some() => {
                 Err(Fault::new("--from-wal-dir applies only to a data directory of etcd"))
@@ -179,7 +173,7 @@ impl Source {
         path: &Path,
         reading: Reading<'_>,
         progress: Progress<'_>,
-    ) -> Result<(Source, Summary), Fault> {
+    ) -> Result<Source, Fault> {
         let options = ReadOptions {
             identities: reading.identities,
             scratch: reading.scratch,
@@ -198,15 +192,7 @@ impl Source {
             }
             BackupOrSqlite::Backup(backup) => {
                 check_keeps_history(reading.history)?;
-                let snapshot = Snapshot { backup };
-                let survey = snapshot.survey(progress)?;
-                let note = "a snapshot lacks the writes made after it was taken. If clients have seen any, use \
-                            `bramble snapshot restore --bump-revision` instead, or they will miss changes";
-                let summary = survey.summary(
-                    "etcd snapshot",
-                    [note.to_owned()].into_iter().chain(snapshot.notes()).collect(),
-                );
-                Ok((Source::Snapshot(snapshot, survey), summary))
+                Ok(Source::Snapshot(backup))
             }
         }
     }
@@ -215,50 +201,31 @@ impl Source {
         database: sqlite::Database,
         history: History,
         progress: Progress<'_>,
-    ) -> Result<(Source, Summary), Fault> {
-        let kine = Kine::open(database, history, progress)?;
-        let survey = kine.survey(progress)?;
-        kine.check_unchanged()?;
-        let summary = survey.summary("kine SQLite database", kine.notes());
-        Ok((Source::Kine(Box::new(kine), survey), summary))
+    ) -> Result<Source, Fault> {
+        Ok(Source::Kine(Box::new(Kine::open(database, history, progress)?)))
     }
 
-    /// Writes the checkpoint and the WAL into `staging`. Returns one sentence for each part that
-    /// was not carried over.
-    pub fn convert(
-        &self,
-        config: &Config,
-        staging: &Staging,
-        store_bytes: u64,
-        progress: Progress<'_>,
-    ) -> Result<Vec<String>, Fault> {
-        let db = DataDir::of_member(&staging.member).db;
-        let found_cluster = |import: Import<'_>| {
-            let (identity, members) = new_cluster(config)?;
-            let mut checkpoint = CheckpointBuilder::create(&db, store_bytes, false)?;
-            let Imported { state, warnings } = import(members, &mut checkpoint)?;
-            checkpoint.install(state, identity, &staging.wal).map(|_| warnings)
-        };
+    /// Reads every row, and writes nothing.
+    pub fn survey(&mut self, progress: Progress<'_>) -> Result<Survey, Fault> {
         match self {
-            Source::Etcd(etcd) => etcd.convert(&db, &staging.wal, progress),
-            Source::Snapshot(snapshot, _) => {
-                found_cluster(&|members, checkpoint| snapshot.import(members, checkpoint, progress))
-            }
-            Source::Kine(kine, _) => {
-                found_cluster(&|members, checkpoint| kine.import(members, checkpoint, progress))
-            }
+            Source::Etcd(etcd) => etcd.survey(progress),
+            Source::Snapshot(backup) => Survey::of_etcd(&backup.database, progress),
+            Source::Kine(kine) => kine.survey(progress),
         }
     }
 
-    /// Fails unless `converted` has the contents of the source.
-    pub fn compare(&self, converted: &mut Verified, progress: Progress<'_>) -> Result<(), Fault> {
+    /// The figures and findings for the operator.
+    pub fn summary(&self, survey: &Survey) -> Summary {
         match self {
-            // Its conversion includes the comparison.
-            Source::Etcd(_) => Ok(()),
-            Source::Snapshot(_, survey) => survey.compare(converted, progress),
-            Source::Kine(kine, survey) => {
-                survey.compare(converted, progress).and_then(|()| kine.check_unchanged())
+            Source::Etcd(etcd) => etcd.summary(survey),
+            Source::Snapshot(backup) => {
+                let note = "a snapshot lacks the writes made after it was taken. If clients have seen any, use \
+                            `bramble snapshot restore --bump-revision` instead, or they will miss changes";
+                let mut notes = vec![note.to_owned()];
+                notes.extend(backup.warnings.iter().cloned().chain(backup.describe_attachments()));
+                survey.summary("etcd snapshot", notes)
             }
+            Source::Kine(kine) => survey.summary("kine SQLite database", kine.notes()),
         }
     }
 }

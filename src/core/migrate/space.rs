@@ -1,6 +1,6 @@
 //! Estimates the size of a checkpoint, and checks it against the quota and the free disk space.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::error::Fault;
 use crate::go::format_bytes;
@@ -14,7 +14,7 @@ const EXTRA_BYTES: u64 = 32 << 20;
 const ROW_OVERHEAD_BYTES: u64 = 28;
 
 /// The size of a checkpoint with the rows counted so far.
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Footprint {
     row_bytes: u64,
 }
@@ -42,52 +42,63 @@ struct Shortage {
 /// Fails unless a checkpoint of `store_bytes` fits within `quota` and on the file system of `dir`,
 /// which need not exist.
 pub fn check(dir: &Path, store_bytes: u64, quota: Option<u64>) -> Result<(), Fault> {
-    let Some(Shortage { cause, remedy }) = find_shortage(dir, store_bytes, quota)? else {
-        return Ok(());
-    };
-    Err(Fault::new(format!("{cause}. {remedy}. Or compact the source's history with etcd first")))
+    Space::measure(dir, quota)?.check(store_bytes, None)
 }
 
-/// Like [`check`], for kine's data, which takes `current_bytes` without its history.
-pub(super) fn check_kine(
-    dir: &Path,
-    store_bytes: u64,
-    current_bytes: u64,
+/// The limits of a checkpoint's size, as they were before it was written.
+pub(super) struct Space {
+    /// The nearest directory that exists.
+    dir: PathBuf,
+    free_bytes: u64,
     quota: Option<u64>,
-) -> Result<(), Fault> {
-    let Some(Shortage { cause, remedy }) = find_shortage(dir, store_bytes, quota)? else {
-        return Ok(());
-    };
-    if find_shortage(dir, current_bytes, quota)?.is_some() {
-        return Err(Fault::new(format!("{cause}. {remedy}")));
-    }
-    Err(Fault::new(format!(
-        "{cause}. Add --drop-history to import only the current state, which takes about {} and is all that Kubernetes needs",
-        format_bytes(current_bytes)
-    )))
 }
 
-fn find_shortage(
-    dir: &Path,
-    store_bytes: u64,
-    quota: Option<u64>,
-) -> Result<Option<Shortage>, Fault> {
-    if let Some(shortage) = exceeded_quota(store_bytes, quota, usize::BITS) {
-        return Ok(Some(shortage));
+impl Space {
+    /// Reads the free space of the file system of `dir`, which need not exist.
+    pub fn measure(dir: &Path, quota: Option<u64>) -> Result<Space, Fault> {
+        let absolute =
+            std::path::absolute(dir).map_err(|error| Fault::io("resolve", dir, &error))?;
+        let existing = absolute.ancestors().find(|dir| dir.exists()).unwrap_or(&absolute);
+        let free_bytes = free_bytes(existing)
+            .map_err(|error| Fault::io("read the free space of", existing, &error))?;
+        Ok(Space { dir: existing.to_owned(), free_bytes, quota })
     }
-    let absolute = std::path::absolute(dir).map_err(|error| Fault::io("resolve", dir, &error))?;
-    let existing = absolute.ancestors().find(|dir| dir.exists()).unwrap_or(&absolute);
-    let free = free_bytes(existing)
-        .map_err(|error| Fault::io("read the free space of", existing, &error))?;
-    let needed = store_bytes.saturating_add(EXTRA_BYTES);
-    Ok((free < needed).then(|| Shortage {
-        cause: format!(
-            "it needs about {} of disk space in {existing:?}, but {} are free",
-            format_bytes(needed),
-            format_bytes(free)
-        ),
-        remedy: "Free some space, or use another disk",
-    }))
+
+    pub fn fits(&self, store_bytes: u64) -> bool {
+        self.find_shortage(store_bytes).is_none()
+    }
+
+    /// Fails unless a checkpoint of `store_bytes` fits. `current_bytes` is its size with
+    /// `--drop-history`, if the source is kine's.
+    pub fn check(&self, store_bytes: u64, current_bytes: Option<u64>) -> Result<(), Fault> {
+        let Some(Shortage { cause, remedy }) = self.find_shortage(store_bytes) else {
+            return Ok(());
+        };
+        Err(Fault::new(match current_bytes {
+            None => format!("{cause}. {remedy}. Or compact the source's history with etcd first"),
+            Some(bytes) if self.fits(bytes) => format!(
+                "{cause}. Add --drop-history to import only the current state, which takes about {} and is all that Kubernetes needs",
+                format_bytes(bytes)
+            ),
+            Some(_) => format!("{cause}. {remedy}"),
+        }))
+    }
+
+    fn find_shortage(&self, store_bytes: u64) -> Option<Shortage> {
+        if let Some(shortage) = exceeded_quota(store_bytes, self.quota, usize::BITS) {
+            return Some(shortage);
+        }
+        let needed = store_bytes.saturating_add(EXTRA_BYTES);
+        (self.free_bytes < needed).then(|| Shortage {
+            cause: format!(
+                "it needs about {} of disk space in {:?}, but {} are free",
+                format_bytes(needed),
+                self.dir,
+                format_bytes(self.free_bytes)
+            ),
+            remedy: "Free some space, or use another disk",
+        })
+    }
 }
 
 /// Compares `store_bytes` with the quota that a server with `address_bits` enforces when it is

@@ -1,93 +1,80 @@
 //! Counts and digests the rows of a source, and checks that a converted store has the same ones.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashSet};
 
 use super::Summary;
 use super::space::Footprint;
-use crate::backup::Progress;
+use crate::backup::{Progress, read_leases, schema};
+use crate::bbolt::Database;
 use crate::error::Fault;
 use crate::host::crc32c::{crc32c, crc32c_append};
-use crate::mvcc::{Revision, RowFields, encode_row};
-use crate::server::offline::Verified;
+use crate::mvcc::{Revision, RowFields};
+use crate::server::offline::LoadedCheckpoint;
 
-/// Bytes of rows that are read from the converted store at a time.
-const BATCH_BYTES: usize = 128 << 10;
-
-/// Receives rows in revision order.
-pub(super) type RowVisitor<'a> = &'a mut dyn FnMut(Revision, RowFields<'_>) -> Result<(), Fault>;
-
-/// The number and the summed checksums of the rows that clients can read: those above the compacted
-/// revision, and the puts that are visible at it. Each checksum covers the row's revision, so the
-/// sum need not depend on their order.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Digest {
+/// The number and the summed checksums of some rows. Each checksum covers the row's revision, so
+/// the sum need not depend on their order.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Digest {
     rows: u64,
     sum: u64,
 }
 
 impl Digest {
-    fn add(&mut self, checksum: u32) {
+    pub fn add(&mut self, revision: Revision, row: &RowFields<'_>) {
+        let RowFields { key, create_revision, mod_revision, version, value, lease } = *row;
+        let Revision { main, sub } = revision;
+        let numbers =
+            [main, sub.into(), create_revision, mod_revision, version, lease, key.len() as i64];
+        let checksum = crc32c(numbers.map(i64::to_le_bytes).as_flattened());
+        let checksum = crc32c_append(crc32c_append(checksum, key), value);
         self.rows += 1;
         self.sum = self.sum.wrapping_add(checksum.into());
     }
 }
 
-/// The state of one key, derived from the source's rows.
-#[derive(Default)]
-struct KeyState {
-    /// Checksum of the put that is visible at the compacted revision.
-    at_compaction: Option<u32>,
-    is_live: bool,
-}
-
 /// The state that a conversion must produce.
+#[derive(Clone, Default)]
 pub(super) struct Survey {
-    revision: i64,
-    compacted: i64,
-    leases: BTreeSet<i64>,
-    keys: usize,
-    footprint: Footprint,
-    digest: Digest,
+    pub revision: i64,
+    /// -1 if the store was never compacted.
+    pub compacted: i64,
+    pub leases: BTreeSet<i64>,
+    /// Number of live keys.
+    pub keys: usize,
+    pub footprint: Footprint,
+    /// The checkpoint's size with `--drop-history`, for a source that offers it.
+    pub current_bytes: Option<u64>,
+    pub digest: Digest,
 }
 
 impl Survey {
-    /// Surveys the rows that `scan` yields. `compacted` is -1 if the store was never compacted.
-    pub fn take(
-        compacted: i64,
-        leases: BTreeSet<i64>,
-        scan: impl FnOnce(RowVisitor<'_>) -> Result<(), Fault>,
-    ) -> Result<Survey, Fault> {
-        let mut last = 1;
-        let mut footprint = Footprint::default();
-        let mut digest = Digest::default();
-        let mut keys: BTreeMap<Box<[u8]>, KeyState> = BTreeMap::new();
-        scan(&mut |revision, row| {
-            last = last.max(revision.main);
-            footprint.add_row(encode_row(&row).len());
-            let checksum = checksum(revision, row, &leases);
-            let key = keys.entry(row.key.into()).or_default();
-            key.is_live = !row.is_tombstone();
-            if revision.main > compacted {
-                digest.add(checksum);
-            } else {
-                key.at_compaction = key.is_live.then_some(checksum);
+    /// Reads every row of etcd's `database`.
+    pub fn of_etcd(database: &Database, progress: Progress<'_>) -> Result<Survey, Fault> {
+        let compacted = schema::compacted(database)?;
+        let leases = read_leases(database)?.iter().map(|lease| lease.id.0).collect();
+        let mut survey =
+            Survey { revision: compacted.max(1), compacted, leases, ..Survey::default() };
+        let mut keys = HashSet::<Box<[u8]>>::new();
+        let mut done = 0;
+        database.scan(schema::KEY, &mut |key, value| {
+            done += (key.len() + value.len()) as u64;
+            progress("Reading", done, database.size());
+            let (key, row) = schema::decode_row(key, value)?;
+            survey.revision = survey.revision.max(key.revision.main);
+            // An empty row only carries the store's revision.
+            if value.is_empty() {
+                return Ok(());
             }
-            // A long history has millions of deleted keys, such as Kubernetes's Events.
-            if !key.is_live && key.at_compaction.is_none() {
+            survey.footprint.add_row(value.len());
+            survey.digest.add(key.revision, &without_missing_lease(&row, &survey.leases));
+            if row.is_tombstone() {
                 keys.remove(row.key);
+            } else {
+                keys.insert(row.key.into());
             }
             Ok(())
         })?;
-        for checksum in keys.values().filter_map(|key| key.at_compaction) {
-            digest.add(checksum);
-        }
-        let keys = keys.values().filter(|key| key.is_live).count();
-        Ok(Survey { revision: last.max(compacted), compacted, leases, keys, footprint, digest })
-    }
-
-    /// Raises the store's revision to `revision`, for a source whose newest revisions have no row.
-    pub fn at_least(self, revision: i64) -> Survey {
-        Survey { revision: self.revision.max(revision), ..self }
+        Ok(Survey { keys: keys.len(), ..survey })
     }
 
     /// The figures for the operator.
@@ -103,29 +90,37 @@ impl Survey {
         }
     }
 
-    /// Fails unless the converted store has the surveyed revisions, keys, leases and rows.
-    pub fn compare(&self, converted: &mut Verified, progress: Progress<'_>) -> Result<(), Fault> {
-        let mut digest = Digest::default();
-        let mut done = 0;
-        let mut has_more = true;
-        while has_more {
-            // The store has already dropped the rows that the compaction supersedes.
-            has_more = converted.view.keyspace.page(BATCH_BYTES, |revision, bytes| {
-                let row = RowFields::parse(bytes).expect("the store validates its rows");
-                if revision.main > self.compacted || !row.is_tombstone() {
-                    digest.add(checksum(revision, row, &self.leases));
-                }
-                done += bytes.len() as u64;
-            })?;
-            progress("Comparing", done, self.footprint.bytes());
-        }
-        let leases: BTreeSet<i64> = converted.view.leases.iter().map(|lease| lease.id.0).collect();
+    /// Starts to compare a new checkpoint with the source.
+    pub fn compare<'a>(&'a self, progress: Progress<'a>) -> Comparison<'a> {
+        Comparison { survey: self, progress, digest: Digest::default(), done: 0 }
+    }
+}
+
+/// Collects the rows of a new checkpoint while it is loaded.
+pub(super) struct Comparison<'a> {
+    survey: &'a Survey,
+    progress: Progress<'a>,
+    digest: Digest,
+    done: u64,
+}
+
+impl Comparison<'_> {
+    pub fn add(&mut self, revision: Revision, row: &RowFields<'_>) {
+        self.digest.add(revision, &without_missing_lease(row, &self.survey.leases));
+        self.done += (row.key.len() + row.value.len()) as u64;
+        (self.progress)("Comparing", self.done, self.survey.footprint.bytes());
+    }
+
+    /// Fails unless `converted` has the surveyed revisions, keys, leases and rows.
+    pub fn finish(self, converted: &LoadedCheckpoint) -> Result<(), Fault> {
+        let survey = self.survey;
+        let stats = converted.stats();
         let checks = [
-            ("revision", converted.stats.current == self.revision),
-            ("compacted revision", converted.stats.compacted == self.compacted),
-            ("number of keys", converted.stats.keys == self.keys),
-            ("leases", leases == self.leases),
-            ("key-values", digest == self.digest),
+            ("revision", stats.current == survey.revision),
+            ("compacted revision", stats.compacted == survey.compacted),
+            ("number of keys", stats.keys == survey.keys),
+            ("leases", converted.lease_ids() == survey.leases),
+            ("key-values", self.digest == survey.digest),
         ];
         match checks.iter().find(|(_, is_equal)| !is_equal) {
             None => Ok(()),
@@ -138,11 +133,7 @@ impl Survey {
 }
 
 /// A missing lease counts as none, because the conversion detaches a live key from it.
-fn checksum(revision: Revision, row: RowFields<'_>, leases: &BTreeSet<i64>) -> u32 {
-    let lease = if leases.contains(&row.lease) { row.lease } else { 0 };
-    let numbers = [row.create_revision, row.mod_revision, row.version, lease, row.key.len() as i64]
-        .map(i64::to_be_bytes);
-    [numbers.as_flattened(), row.key, row.value]
-        .into_iter()
-        .fold(crc32c(&revision.to_key()), crc32c_append)
+fn without_missing_lease<'a>(row: &RowFields<'a>, leases: &BTreeSet<i64>) -> RowFields<'a> {
+    let lease = if row.lease != 0 && leases.contains(&row.lease) { row.lease } else { 0 };
+    RowFields { lease, ..*row }
 }

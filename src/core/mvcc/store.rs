@@ -16,7 +16,7 @@ use super::key_range::KeyRange;
 use super::key_set::KeySet;
 use super::loader::Loader;
 use super::recent::{ROW_OVERHEAD, Recent};
-use super::row::key_of;
+use super::row::{RowFields, key_of};
 use super::state::{Garbage, Pruning, State};
 use super::stored::{STEP_ROWS, validate_row};
 use crate::backend::{Backend, Reader, Size, Table, WriteError, Writer};
@@ -133,13 +133,14 @@ impl Checkpoint {
 }
 
 impl Store {
-    /// Rebuilds the key index from the checkpoint, and calls `each_leased(key, lease)` for every
-    /// key that is attached to a lease.
+    /// Rebuilds the key index from the checkpoint. Calls `each_row` for every row in the file, and
+    /// `each_leased(key, lease)` for every key that is attached to a lease.
     ///
     /// # Errors
     /// A fault if the checkpoint is corrupt.
     pub fn open(
         backend: Arc<Backend>,
+        each_row: &mut dyn FnMut(Revision, &RowFields<'_>),
         mut each_leased: impl FnMut(&[u8], i64),
     ) -> Result<Store, Fault> {
         let mut loader = Loader::default();
@@ -162,6 +163,7 @@ impl Store {
             // Revision 1 is the empty store, which has no row.
             gaps.add(last.main.max(1), revision.main - 1);
             last = revision;
+            each_row(revision, &fields);
             loader.add(
                 fields.key,
                 KeyMetadata {

@@ -39,7 +39,7 @@ fn backend(dir: &TempDir) -> Arc<Backend> {
 }
 
 fn open(backend: &Arc<Backend>) -> Store {
-    Store::open(backend.clone(), |_, _| {}).unwrap()
+    Store::open(backend.clone(), &mut |_, _| {}, |_, _| {}).unwrap()
 }
 
 fn fresh() -> (TempDir, Store) {

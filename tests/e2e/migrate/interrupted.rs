@@ -54,7 +54,7 @@ fn assert_refuses_to_start(server: &mut Server) {
 fn a_second_run_completes_a_killed_one() {
     let fixture = Fixture::killed();
     let mut server = Server::builder().prepare();
-    for step in ["Checking", "Converting", "Comparing"] {
+    for step in ["Converting", "Comparing"] {
         if kill(start_until(step, &fixture.database, &server), &mut server) {
             break;
         }

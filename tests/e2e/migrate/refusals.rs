@@ -1,6 +1,8 @@
 //! Sources, targets and flags that `migrate` refuses.
 
+use std::cell::Cell;
 use std::fs::{self, File};
+use std::path::Path;
 
 use bramble::config::{self, Command, Program};
 use bramble_core::backup::Identities;
@@ -10,6 +12,8 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 use super::fixtures::{Fixture, edit};
 use super::{assert_refused, fingerprint, migrate};
 use crate::support::command::run;
+use crate::support::requests::put;
+use crate::support::snapshot::Snapshot;
 use crate::support::{Server, under_test};
 
 const PAGE_BYTES: usize = 4096;
@@ -120,40 +124,50 @@ fn database_in_use() {
     );
 }
 
-#[test]
-fn database_that_changes_during_the_migration() {
-    let fixture = Fixture::clean();
+/// Migrates `from`, calls `change` once the conversion has begun, and returns the refusal.
+fn interfere(from: &Path, change: impl FnOnce()) -> String {
     let server = Server::builder().prepare();
     let args = [format!("--data-dir={}", server.data_dir().display())];
     let Ok(Command::Serve(config)) = config::read(Program::Bramble, &args, &[]) else {
         panic!("the flags are valid")
     };
-    let options = Options { from: fixture.database.clone(), ..Options::default() };
-    let interfere = |change: &dyn Fn()| {
-        let progress = |step, _, _| {
-            if step == "Converting" {
-                change();
-            }
-        };
-        let fault = bramble_core::migrate::migrate(
-            &options,
-            &Identities::default(),
-            History::Keep,
-            &config,
-            &progress,
-        )
-        .unwrap_err();
-        assert!(!server.data_dir().exists());
-        fault.to_string()
+    let options = Options { from: from.to_owned(), ..Options::default() };
+    let change = Cell::new(Some(change));
+    let progress = |step, _, _| {
+        if step == "Converting"
+            && let Some(change) = change.take()
+        {
+            change();
+        }
     };
-    assert!(
-        interfere(&|| fs::write(&fixture.wal, "").unwrap())
-            .contains("it changed while it was read")
-    );
-    let mut altered = fs::read(&fixture.database).unwrap();
+    let identities = Identities::default();
+    let result =
+        bramble_core::migrate::migrate(&options, &identities, History::Keep, &config, &progress);
+    assert!(!server.data_dir().exists());
+    result.unwrap_err().to_string()
+}
+
+#[test]
+fn database_that_changes_during_the_migration() {
+    let Fixture { database, wal, dir: _dir, .. } = Fixture::clean();
+    let cause = interfere(&database, || fs::write(&wal, "").unwrap());
+    assert!(cause.contains("it changed while it was read"), "{cause}");
     // Within the value of the bootstrap key.
-    replace(&mut altered, &[200, 201, 202, 203], &[0; 4]);
-    let cause = interfere(&|| fs::write(&fixture.database, &altered).unwrap());
+    let alter = |file: &mut Vec<u8>| replace(file, &[200, 201, 202, 203], &[0; 4]);
+    let cause = interfere(&database, || edit(&database, alter));
+    assert!(cause.contains("it changed while it was read"), "{cause}");
+}
+
+#[test]
+fn result_that_differs_from_the_source() {
+    let server = Server::start();
+    // The first row fills the pages that have been read when the file changes.
+    server.client().call(&put("first", "x".repeat(100_000)));
+    server.client().call(&put("second", "as it was saved"));
+    let snapshot = Snapshot::own(&server);
+    let path = Path::new(&snapshot.path);
+    let alter = |file: &mut Vec<u8>| replace(file, b"as it was saved", b"as it was found");
+    let cause = interfere(path, || edit(path, alter));
     assert!(cause.contains("differs from the source in its key-values"), "{cause}");
 }
 

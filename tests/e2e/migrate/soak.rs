@@ -79,7 +79,7 @@ fn soak_migration_killed_at_random_moments() {
     let mut interrupted = 0;
     for _ in 0..rounds {
         let mut server = Server::builder().prepare();
-        let migration = start_until("Checking", &kine.database(), &server);
+        let migration = start_until("Converting", &kine.database(), &server);
         std::thread::sleep(Duration::from_micros(random.below(duration)));
         interrupted += u64::from(!kill(migration, &mut server));
         migrate(&kine.database(), &server, &[]).success();

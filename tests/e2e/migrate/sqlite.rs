@@ -94,7 +94,7 @@ fn report_has_the_counts_and_the_next_step() {
     assert!(!server.data_dir().exists());
     let real = migrate(&fixture.database, &server, &[]);
     let steps: Vec<&str> = real.stderr.lines().filter_map(|line| line.split(' ').next()).collect();
-    assert_eq!(steps, ["Checking", "Reading", "Converting", "Comparing"]);
+    assert_eq!(steps, ["Converting", "Comparing"]);
 
     server.restart();
     let all = server.client().call(&everything());

@@ -50,7 +50,6 @@ mod v2;
 mod v2_keys;
 mod v2_request;
 
-use std::collections::HashSet;
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -61,9 +60,9 @@ use self::log::Log;
 use self::plan::Plan;
 use self::request::Rules;
 use super::Summary;
-use super::space::Footprint;
+use super::survey::Survey;
 use crate::backup::Progress;
-use crate::backup::schema::{self, RevisionKey};
+use crate::backup::schema;
 use crate::bbolt::Database;
 use crate::config::{Config, Tls};
 use crate::data_dir::DataDir;
@@ -146,43 +145,16 @@ impl Source {
         self.plan.last
     }
 
-    /// Describes the database, which lacks the entries that only the WAL has.
-    pub fn inspect(&self, progress: Progress<'_>) -> Result<Summary, Fault> {
-        let mut footprint = Footprint::default();
-        let mut keys = HashSet::<Box<[u8]>>::new();
-        let mut revision = 1;
-        let mut done = 0;
-        self.scan_rows(&mut |at, row, bytes| {
-            done += bytes as u64;
-            progress("Reading", done, self.database.size());
-            footprint.add_row(bytes);
-            revision = at.main;
-            _ = if row.is_tombstone() {
-                keys.remove(row.key)
-            } else {
-                keys.contains(row.key) || keys.insert(row.key.into())
-            };
-        })?;
-        let mut compacted = -1;
-        let mut leases = 0;
-        for name in schema::COMPACTIONS {
-            if let Some(value) = self.database.get(schema::META, name)? {
-                compacted = compacted.max(RevisionKey::decode(&value)?.revision.main);
-            }
-        }
-        self.database.scan(schema::LEASE, &mut |_, _| {
-            leases += 1;
-            Ok(())
-        })?;
-        Ok(Summary {
-            description: format!("etcd {} data directory", self.rules.version),
-            revision: revision.max(compacted),
-            compacted,
-            keys: keys.len(),
-            leases,
-            store_bytes: footprint.bytes() + self.plan.tail_bytes,
-            notes: self.notes(),
-        })
+    /// Reads the database, which lacks the entries that only the WAL has.
+    pub(super) fn survey(&self, progress: Progress<'_>) -> Result<Survey, Fault> {
+        Survey::of_etcd(&self.database, progress).map_err(|fault| self.in_db(&fault))
+    }
+
+    /// Describes the database of `survey`, with the space that the WAL's entries add.
+    pub(super) fn summary(&self, survey: &Survey) -> Summary {
+        let description = format!("etcd {} data directory", self.rules.version);
+        let summary = survey.summary(&description, self.notes());
+        Summary { store_bytes: summary.store_bytes + self.plan.tail_bytes, ..summary }
     }
 
     fn notes(&self) -> Vec<String> {
@@ -196,17 +168,6 @@ impl Source {
             format!("this is one of {members} members: stop etcd on all of them, and convert each")
         });
         tail.into_iter().chain(peers).collect()
-    }
-
-    /// Writes and verifies a checkpoint at `db` and a WAL in `wal_root`, outside etcd's directory.
-    pub fn convert(
-        &self,
-        db: &Path,
-        wal_root: &Path,
-        progress: Progress<'_>,
-    ) -> Result<Vec<String>, Fault> {
-        let (staged, warnings) = self.stage(db, wal_root, 0, progress)?;
-        staged.install().map(|_| warnings)
     }
 
     /// Adds the database's path to a fault about its contents.

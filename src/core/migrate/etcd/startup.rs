@@ -9,8 +9,8 @@
 //! etcd's lock on `snap/db` is held throughout, and none of etcd's files is written.
 //!
 //! 1. Read and validate the WAL and the rows; check the peers, the quota and the free space.
-//! 2. Write the checkpoint as `snap/db.1.new`, and compare its rows with a second read of the
-//!    source.
+//! 2. Write the checkpoint as `snap/db.1.new` from a second read of the rows, load it, and compare
+//!    it with the first read.
 //! 3. Apply the log and write the WAL into `wal/1`. Sync both, load them as startup would, and
 //!    compare them with the state in memory.
 //! 4. Create `snap/unverified` if there are peers, link `snap/db` as `snap/db.etcd`, and sync the
@@ -37,7 +37,7 @@ use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::host::{Disk, OsDisk};
-use crate::migrate::space::{self, Footprint};
+use crate::migrate::space;
 use crate::pending_file::{parent, sync_dir};
 
 /// The number of the new WAL. It is in a subdirectory, apart from etcd's files.
@@ -100,21 +100,16 @@ fn convert(config: &Config, db: &Path, wal_dir: &Path) -> Result<(), Fault> {
         "converting etcd's data directory"
     );
     crate::server::progress::report("converting etcd's data directory");
-    let mut footprint = Footprint::default();
-    source.scan_rows(&mut |_, _, bytes| footprint.add_row(bytes))?;
+    let survey = source.survey(&|_, _, _| {})?;
     remove_unfinished_checkpoints(parent(db))?;
-    space::check(
-        parent(db),
-        footprint.bytes() + source.plan.tail_bytes,
-        config.quota_backend_bytes,
-    )?;
-    let (staged, warnings) = source.stage(db, wal_dir, WAL_NUMBER, &|_, _, _| {})?;
+    space::check(parent(db), source.summary(&survey).store_bytes, config.quota_backend_bytes)?;
+    let (staged, warnings) = source.stage(&survey, db, wal_dir, WAL_NUMBER, &|_, _, _| {})?;
     for warning in &warnings {
         log::warn!("{warning}");
     }
     let original = db.with_extension("etcd");
     keep_original(db, &original)?;
-    let stats = staged.install()?;
+    let stats = staged.install()?.stats();
     log::info!(
         revision = stats.current, keys = stats.keys, original:% = original.display();
         "converted etcd's data directory; its original files are kept, and are not used again"

@@ -132,11 +132,10 @@ impl<'a> KineExport<'a> {
     fn compare(&self, path: &Path, progress: Progress<'_>) -> Result<(), Fault> {
         let mut expected = Checksums::default();
         self.scan(progress, &mut |row| expected.add(&row))?;
-        let kine = Kine::open(Database::open(path)?, History::Keep, progress)?;
+        let mut kine = Kine::open(Database::open(path)?, History::Keep, progress)?;
         let mut found = Checksums::default();
-        kine.scan("Comparing", progress, &mut |_, row| found.add(&row))?;
-        if found == expected && kine.revision == self.last_id() && kine.compacted == self.last_id()
-        {
+        let survey = kine.scan("Comparing", progress, &mut |_, row| found.add(row))?;
+        if found == expected && [survey.revision, survey.compacted] == [self.last_id(); 2] {
             return Ok(());
         }
         Err(Fault::new(format!(

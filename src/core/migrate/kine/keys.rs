@@ -1,7 +1,7 @@
 //! Follows kine's rows in order, to count versions and to find the row that is current for each
 //! key.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use super::row::Row;
 use crate::migrate::space::Footprint;
@@ -18,7 +18,7 @@ struct Put {
 /// their history.
 #[derive(Default)]
 pub(super) struct LiveKeys {
-    puts: BTreeMap<Box<[u8]>, Put>,
+    puts: HashMap<Box<[u8]>, Put>,
     /// The id of the newest delete.
     last_delete: Option<i64>,
 }
@@ -42,6 +42,11 @@ impl LiveKeys {
                 version
             }
         }
+    }
+
+    /// The number of keys.
+    pub fn count(&self) -> usize {
+        self.puts.len()
     }
 
     /// The ids and versions of the rows that a compaction at `revision`, the newest, keeps. A

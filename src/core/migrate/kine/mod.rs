@@ -9,6 +9,9 @@
 //!   becomes a lease with that id, so the keys expire as they would after a restart of kine, and a
 //!   client can go on using an id that it has cached.
 //!
+//! An import scans the table once, and surveys the rows as it writes them. Beside that scan, SQLite
+//! checks the table's b-trees.
+//!
 //! kine's compaction can stall, and the file then grows to many times the live data.
 //! [`History::Drop`] reads the whole table once, and afterwards only the pages that hold a current
 //! row.
@@ -25,11 +28,12 @@ mod keys;
 mod row;
 mod table;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use super::space::Footprint;
 use super::sqlite::{Database, corrupt};
-use super::survey::{RowVisitor, Survey};
-use crate::backup::{Imported, Progress};
+use super::survey::{Digest, Survey};
+use crate::backup::Progress;
 use crate::error::Fault;
 use crate::lease::{LeaseId, LeaseRecord, MAX_TTL_SECS};
 use crate::mvcc::{Revision, RowFields};
@@ -49,60 +53,40 @@ pub enum History {
     Drop,
 }
 
-/// A kine database whose rows are all well-formed.
+/// Receives rows in revision order.
+type RowVisitor<'a> = &'a mut dyn FnMut(Revision, &RowFields<'_>) -> Result<(), Fault>;
+
+/// A database with kine's table.
 pub(super) struct Kine {
     database: Database,
-    revision: i64,
-    /// -1 if the store was never compacted.
-    compacted: i64,
-    leases: BTreeSet<i64>,
-    /// With [`History::Drop`], the ids of the rows to import, and their versions.
-    current_rows: Option<BTreeMap<i64, i64>>,
-    /// Estimated size of the checkpoint with [`History::Drop`].
-    pub current_bytes: u64,
+    /// With [`History::Drop`], the result of reading the whole table.
+    current: Option<CurrentRows>,
+}
+
+struct CurrentRows {
+    /// It lacks the rows' size and digest.
+    survey: Survey,
+    /// The ids of the rows to import, and their versions.
+    versions: BTreeMap<i64, i64>,
 }
 
 impl Kine {
-    /// Reads `database` once for its revisions, leases and keys.
+    /// Checks the schema. With [`History::Drop`], it also reads the table to find the current rows.
     pub fn open(
         mut database: Database,
         history: History,
         progress: Progress<'_>,
     ) -> Result<Kine, Fault> {
         table::check_schema(&database.connection)?;
-        let mut revision = table::last_issued_id(&database.connection)?.max(1);
-        let mut compacted = 0;
-        let mut leases = BTreeSet::new();
-        let mut keys = LiveKeys::default();
+        if history == History::Keep {
+            return Ok(Kine { database, current: None });
+        }
         let total = database.bytes;
-        database.while_checking("kine", |connection| {
-            table::scan(connection, &|done| progress("Checking", done, total), &mut |id, row| {
-                revision = revision.max(id);
-                keys.apply(id, &row);
-                match row {
-                    Row::Compaction(revision) => compacted = compacted.max(revision),
-                    Row::Put { lease, .. } if lease != 0 => _ = leases.insert(lease),
-                    Row::Put { .. } | Row::Delete { .. } | Row::Gap => {}
-                }
-                Ok(())
-            })
-        })?;
-        // A compaction removes tombstones, so it may have removed the last row.
-        revision = revision.max(compacted);
-        let compacted = match history {
-            History::Drop => revision,
-            History::Keep if compacted == 0 => -1,
-            History::Keep => compacted,
-        };
-        let current_rows = (history == History::Drop).then(|| keys.current_rows(revision));
-        Ok(Kine {
-            database,
-            revision,
-            compacted,
-            leases,
-            current_rows,
-            current_bytes: keys.store_bytes(),
-        })
+        let progress = |done| progress("Checking", done, total);
+        let (survey, keys) = read_table(&mut database, &progress, &mut |_, _, _| Ok(()))?;
+        let versions = keys.current_rows(survey.revision);
+        let survey = Survey { compacted: survey.revision, ..survey };
+        Ok(Kine { database, current: Some(CurrentRows { survey, versions }) })
     }
 
     /// Findings that do not prevent the migration.
@@ -112,25 +96,28 @@ impl Kine {
         self.database.lacks_wal.then(|| note.to_owned()).into_iter().collect()
     }
 
-    /// Reads every row.
-    pub fn survey(&self, progress: Progress<'_>) -> Result<Survey, Fault> {
-        let survey = Survey::take(self.compacted, self.leases.clone(), |visit| {
-            self.scan("Reading", progress, visit)
-        })?;
-        Ok(survey.at_least(self.revision))
+    /// A size that the checkpoint does not exceed, unless the rows are tiny and kine's indexes are
+    /// missing.
+    pub fn estimated_bytes(&self) -> u64 {
+        let current = self.current.as_ref().and_then(|current| current.survey.current_bytes);
+        current.unwrap_or(self.database.bytes)
     }
 
-    /// Writes the rows to `checkpoint`, and returns the rest of the state for a cluster of
-    /// `members`.
+    /// Reads every row that an import would write.
+    pub fn survey(&mut self, progress: Progress<'_>) -> Result<Survey, Fault> {
+        self.scan("Reading", progress, &mut |_, _| Ok(()))
+    }
+
+    /// Writes the rows to `checkpoint`. Returns their survey, and the rest of the state for a
+    /// cluster of `members`.
     pub fn import(
-        &self,
+        &mut self,
         members: Vec<Member>,
         checkpoint: &mut CheckpointBuilder,
         progress: Progress<'_>,
-    ) -> Result<Imported, Fault> {
-        self.scan("Converting", progress, &mut |revision, row| {
-            checkpoint.append_row(revision, &row)
-        })?;
+    ) -> Result<(Survey, InitialState), Fault> {
+        let survey =
+            self.scan("Converting", progress, &mut |at, row| checkpoint.append_row(at, row))?;
         // kine never expires a key with a negative TTL.
         let ttl_secs = |id: i64| if id < 0 { MAX_TTL_SECS } else { id.min(MAX_TTL_SECS) };
         let lease = |id: &i64| LeaseRecord {
@@ -139,12 +126,12 @@ impl Kine {
             remaining_secs: None,
         };
         let state = InitialState {
-            revision: self.revision,
-            compacted: self.compacted,
-            leases: self.leases.iter().map(lease).collect(),
+            revision: survey.revision,
+            compacted: survey.compacted,
+            leases: survey.leases.iter().map(lease).collect(),
             tables: Tables { membership: Membership::of(members, [], None), ..Tables::default() },
         };
-        Ok(Imported { state, warnings: Vec::new() })
+        Ok((survey, state))
     }
 
     /// Fails if another process has opened or changed the database since [`Kine::open`].
@@ -154,15 +141,14 @@ impl Kine {
 
     /// Passes each put and delete that is imported to `visit`, as etcd would have stored it.
     fn scan(
-        &self,
+        &mut self,
         step: &'static str,
         progress: Progress<'_>,
         visit: RowVisitor<'_>,
-    ) -> Result<(), Fault> {
-        let current = self.current_rows.as_ref();
-        let mut keys = LiveKeys::default();
-        let mut convert = |id, row: Row<'_>| {
-            let version = current.map_or_else(|| keys.apply(id, &row), |rows| rows[&id]);
+    ) -> Result<Survey, Fault> {
+        let mut footprint = Footprint::default();
+        let mut digest = Digest::default();
+        let mut convert = |id, row: Row<'_>, version| {
             let fields = match &row {
                 Row::Compaction(_) | Row::Gap => return Ok(()),
                 Row::Delete { key } => RowFields { key, ..RowFields::default() },
@@ -173,15 +159,53 @@ impl Kine {
             if !fields.is_valid(id) {
                 return Err(corrupt(&format!("row {id} is inconsistent")));
             }
-            visit(Revision::first_of(id), fields)
+            footprint.add_row(fields.encoded_len());
+            digest.add(Revision::first_of(id), &fields);
+            visit(Revision::first_of(id), &fields)
         };
-        let connection = &self.database.connection;
-        let progress = |done| progress(step, done, self.database.bytes);
-        let result = match current {
-            None => table::scan(connection, &progress, &mut convert),
-            Some(rows) => table::look_up(connection, rows, &progress, &mut convert),
+        let total = self.database.bytes;
+        let progress = |done| progress(step, done, total);
+        let survey = match &self.current {
+            None => read_table(&mut self.database, &progress, &mut convert).map(|read| read.0),
+            Some(CurrentRows { survey, versions }) => {
+                let visit = &mut |id, row: Row<'_>| convert(id, row, versions[&id]);
+                table::look_up(&self.database.connection, versions, &progress, visit)
+                    .map(|()| survey.clone())
+            }
         };
-        // A concurrent writer makes an intact database look corrupt.
-        result.map_err(|fault| self.check_unchanged().err().unwrap_or(fault))
+        // First, because a concurrent writer makes an intact database look corrupt.
+        self.check_unchanged()?;
+        Ok(Survey { footprint, digest, ..survey? })
     }
+}
+
+/// Receives a row's id, its meaning, and the version that it gives its key.
+type VersionedVisitor<'a> = &'a mut dyn FnMut(i64, Row<'_>, i64) -> Result<(), Fault>;
+
+/// Checks the whole table, and visits each row. The survey lacks the rows' size and digest.
+fn read_table(
+    database: &mut Database,
+    progress: &dyn Fn(u64),
+    visit: VersionedVisitor<'_>,
+) -> Result<(Survey, LiveKeys), Fault> {
+    let revision = table::last_issued_id(&database.connection)?.max(1);
+    let mut survey = Survey { revision, compacted: -1, ..Survey::default() };
+    let mut keys = LiveKeys::default();
+    database.while_checking("kine", |connection| {
+        table::scan(connection, progress, &mut |id, row| {
+            survey.revision = survey.revision.max(id);
+            match row {
+                Row::Compaction(at @ 1..) => survey.compacted = survey.compacted.max(at),
+                Row::Put { lease, .. } if lease != 0 => _ = survey.leases.insert(lease),
+                Row::Compaction(_) | Row::Put { .. } | Row::Delete { .. } | Row::Gap => {}
+            }
+            let version = keys.apply(id, &row);
+            visit(id, row, version)
+        })
+    })?;
+    // A compaction removes tombstones, so it may have removed the last row.
+    survey.revision = survey.revision.max(survey.compacted);
+    survey.keys = keys.count();
+    survey.current_bytes = Some(keys.store_bytes());
+    Ok((survey, keys))
 }

@@ -107,8 +107,9 @@ fn corrupt_checkpoint_is_rejected() {
             rows.iter().try_for_each(|(table, key, row)| writer.put(*table, key, row))
         })
         .unwrap();
-        let fault =
-            Store::open(file, |_, _| {}).err().unwrap_or_else(|| panic!("accepted: {what}"));
+        let fault = Store::open(file, &mut |_, _| {}, |_, _| {})
+            .err()
+            .unwrap_or_else(|| panic!("accepted: {what}"));
         assert!(fault.needs_new_store(), "{what}: {fault}");
     }
 }

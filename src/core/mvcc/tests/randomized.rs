@@ -364,8 +364,10 @@ impl Run {
         self.backend = None;
         let backend = backend(&self.dir);
         let mut leased = Vec::new();
-        let store =
-            Store::open(backend.clone(), |key, lease| leased.push((key.to_vec(), lease))).unwrap();
+        let store = Store::open(backend.clone(), &mut |_, _| {}, |key, lease| {
+            leased.push((key.to_vec(), lease))
+        })
+        .unwrap();
         self.backend = Some(backend);
         self.store = Some(store);
         let (entries, model) = self.durable.clone();

@@ -1,22 +1,21 @@
 //! Writes a checkpoint file from scratch.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use tempfile::TempDir;
 
-use super::LEASE_CONFIG;
-use super::replay::Replay;
+use super::LoadedCheckpoint;
 use crate::backend::{self, Backend, Table, WriteError, Writer};
 use crate::error::Fault;
 use crate::host::Host;
 use crate::lease::LeaseRecord;
-use crate::mvcc::{META_COMPACTED, META_REVISION, Revision, RowFields, Stats};
+use crate::mvcc::{META_COMPACTED, META_REVISION, Revision, RowFields};
 use crate::raft::{HardState, Index, LogId};
 use crate::server::state::tables::{Tables, write_lease};
-use crate::server::state::{LoadedState, StateView};
-use crate::server::storage::checkpoint::{Position, Stored};
+use crate::server::state::{RowObserver, StateView};
+use crate::server::storage::checkpoint::Position;
 use crate::server::storage::{FIRST_TERM, wal_dir};
 use crate::wal::{self, Identity, Wal};
 
@@ -88,8 +87,6 @@ impl LogStart {
 
 /// A checkpoint under a temporary name. Dropping it removes the file.
 pub(crate) struct CheckpointBuilder {
-    /// The file's final name.
-    pub(super) path: PathBuf,
     backend: Backend,
     /// The rows of the next transaction, each with its end in `row_bytes`.
     rows: Vec<(Revision, usize)>,
@@ -109,12 +106,7 @@ impl CheckpointBuilder {
             no_fsync,
         };
         let backend = Backend::create_replacement(path, options)?;
-        Ok(CheckpointBuilder {
-            path: path.to_owned(),
-            backend,
-            rows: Vec::new(),
-            row_bytes: Vec::new(),
-        })
+        Ok(CheckpointBuilder { backend, rows: Vec::new(), row_bytes: Vec::new() })
     }
 
     /// Starts a file in `scratch` that has no name, so that an interrupted process leaves no keys
@@ -161,49 +153,41 @@ impl CheckpointBuilder {
         self.write(|writer| writer.put(Table::Row, &key, &row))
     }
 
-    /// Calls `visit` for each row that has been appended, as it is read back from the file.
-    pub fn scan_rows(
-        &mut self,
-        visit: &mut dyn FnMut(Revision, &RowFields<'_>),
-    ) -> Result<(), Fault> {
-        self.flush()?;
-        self.backend.load(Table::Row, |key, row| {
-            let parsed = Revision::from_key(key).zip(RowFields::parse(row));
-            parsed
-                .map(|(revision, row)| visit(revision, &row))
-                .ok_or_else(|| Fault::new("a row cannot be read back"))
-        })
-    }
-
     /// Verifies the checkpoint, creates an empty WAL after it in `wal_root`, and renames the file
-    /// into place.
+    /// into place. `each_row` receives the rows as they are read back.
     pub fn install(
         mut self,
         state: InitialState,
         identity: Identity,
         wal_root: &Path,
-    ) -> Result<Stats, Fault> {
+        each_row: RowObserver<'_>,
+    ) -> Result<LoadedCheckpoint, Fault> {
         let start = LogStart::of_new_cluster(&state, identity, 0);
         self.write_state(&state, start.position(start.applied))?;
         let backend = self.into_backend()?;
         backend.sync()?;
-        let stored = Stored::read(&backend)?;
-        let stats = LoadedState::load(backend.clone(), stored.leases, stored.tables, LEASE_CONFIG)?
-            .check_leases()?
-            .store
-            .stats();
+        let loaded = LoadedCheckpoint::load(backend.clone(), each_row)?;
         start.create_wal(wal_root)?;
         backend.install()?;
-        Ok(stats)
+        Ok(loaded)
+    }
+
+    /// Completes the checkpoint with `state` and loads it, for a
+    /// [`MemberBuilder`](super::MemberBuilder). `each_row` receives the rows as they are read back.
+    pub fn load(
+        mut self,
+        state: &InitialState,
+        start: LogStart,
+        each_row: RowObserver<'_>,
+    ) -> Result<LoadedCheckpoint, Fault> {
+        self.write_state(state, start.position(start.applied))?;
+        LoadedCheckpoint::load(self.into_backend()?, each_row)
     }
 
     /// Loads the checkpoint with `state`, without installing it.
-    pub fn into_view(mut self, state: InitialState) -> Result<StateView, Fault> {
+    pub fn into_view(self, state: InitialState) -> Result<StateView, Fault> {
         let start = LogStart::of_new_cluster(&state, Identity { cluster_id: 0, member_id: 0 }, 0);
-        self.write_state(&state, start.position(start.applied))?;
-        let loaded =
-            LoadedState::load(self.into_backend()?, state.leases, state.tables, LEASE_CONFIG)?;
-        Ok(Replay::new(loaded, start.applied).view())
+        Ok(self.load(&state, start, &mut |_, _| {})?.replay.view())
     }
 
     /// Writes everything but the rows.

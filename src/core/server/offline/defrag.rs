@@ -7,14 +7,12 @@ use std::sync::Arc;
 
 use tempfile::NamedTempFile;
 
-use super::LEASE_CONFIG;
+use super::LoadedCheckpoint;
 use super::running::{check_member_stopped, in_use};
 use crate::backend::{self, Backend};
 use crate::data_dir::DataDir;
 use crate::error::Fault;
 use crate::host::inherit_owner;
-use crate::server::state::LoadedState;
-use crate::server::storage::checkpoint::Stored;
 
 /// The file is not written through the map, and the map grows to the file's size.
 const MIN_MAP_BYTES: u64 = 64 << 20;
@@ -70,6 +68,5 @@ fn check_intact(backend: Backend, db: &Path) -> Result<(), Fault> {
             db.display()
         )));
     }
-    let Stored { leases, tables, .. } = Stored::read(&backend)?;
-    LoadedState::load(Arc::new(backend), leases, tables, LEASE_CONFIG)?.check_leases().map(drop)
+    LoadedCheckpoint::load(Arc::new(backend), &mut |_, _| {}).map(drop)
 }

@@ -7,9 +7,8 @@ use std::sync::Arc;
 
 use tempfile::TempDir;
 
-use super::replay::Replay;
 use super::running::{check_member_stopped, check_stopped, check_wal_dir_stopped, in_use};
-use super::{CheckpointBuilder, LEASE_CONFIG};
+use super::{CheckpointBuilder, LoadedCheckpoint};
 use crate::backend::Backend;
 use crate::data_dir::DataDir;
 use crate::error::Fault;
@@ -17,10 +16,10 @@ use crate::host::Host;
 use crate::mvcc::Stats;
 use crate::raft::Index;
 use crate::server::kubernetes::{Bootstrap, stored_bootstrap};
-use crate::server::state::{LoadedState, StateView};
+use crate::server::state::StateView;
 use crate::server::storage::checkpoint::Stored;
 use crate::server::storage::{has_had_wal, has_wal, wal_dir};
-use crate::wal::{self, Checkpointed, Identity};
+use crate::wal::{self, Identity};
 
 /// A data directory that no server can open while this value exists. It must outlive any view taken
 /// from it.
@@ -68,11 +67,7 @@ pub(crate) fn read_checkpoint(path: &Path) -> Result<StateView, Fault> {
         )
     };
     let backend = Arc::new(Backend::open_read_only(path)?.ok_or_else(no_keys)?);
-    let Stored { applied, leases, tables, .. } = Stored::read(&backend)?;
-    let replay = Replay::new(
-        LoadedState::load(backend, leases, tables, LEASE_CONFIG)?.check_leases()?,
-        applied,
-    );
+    let replay = LoadedCheckpoint::load(backend, &mut |_, _| {})?.replay;
     if replay.state.store.current() <= 1 { Err(no_keys()) } else { Ok(replay.view()) }
 }
 
@@ -143,19 +138,17 @@ impl StoppedMember {
     /// Checks every page and row of the checkpoint and every WAL frame that a start needs, and
     /// replays the WAL in memory.
     pub fn verify(&mut self) -> Result<Verified, Fault> {
-        let backend = self.open_checkpoint()?;
-        let lost_index = backend.lost_index()?.map(Index);
-        let Stored { identity, applied, log, kept, leases, tables } = Stored::read(&backend)?;
-        let mut replay = Replay::new(
-            LoadedState::load(backend, leases, tables, LEASE_CONFIG)?.check_leases()?,
-            applied,
-        );
-        let dir = wal_dir(&self.wal, log);
-        let mut recovery = wal::read_only(
-            &dir,
-            Checkpointed { identity, kept: kept.index, applied },
-            Some(&self.member),
-        )?;
+        let checkpoint = LoadedCheckpoint::load(self.open_checkpoint()?, &mut |_, _| {})?;
+        self.verify_wal(checkpoint)
+    }
+
+    /// The part of [`StoppedMember::verify`] that follows the loading of this member's checkpoint.
+    pub(crate) fn verify_wal(&self, checkpoint: LoadedCheckpoint) -> Result<Verified, Fault> {
+        let LoadedCheckpoint { mut replay, checkpointed, wal_number } = checkpoint;
+        let applied = checkpointed.applied;
+        let lost_index = replay.state.store.backend().lost_index()?.map(Index);
+        let dir = wal_dir(&self.wal, wal_number);
+        let mut recovery = wal::read_only(&dir, checkpointed, Some(&self.member))?;
         if let Some(lost) = lost_index.filter(|lost| recovery.log.last.index < *lost) {
             let db = self.db.display();
             return Err(Fault::corrupt(format!(

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::replay::Replay;
-use super::{CheckpointBuilder, InitialState, LEASE_CONFIG, LogStart};
+use super::{LoadedCheckpoint, LogStart};
 use crate::backend::Backend;
 use crate::data_dir::{DataDir, Marker};
 use crate::error::Fault;
@@ -15,9 +15,8 @@ use crate::host::{Disk, OsDisk};
 use crate::lease::LeaseRecord;
 use crate::mvcc::Stats;
 use crate::raft::{Entry, LogId};
+use crate::server::state::ReplicatedState;
 use crate::server::state::tables::Tables;
-use crate::server::state::{LoadedState, ReplicatedState};
-use crate::server::storage::checkpoint::Stored;
 use crate::server::storage::wal_dir;
 use crate::wal::{self, Wal};
 
@@ -61,28 +60,24 @@ impl Expected {
 /// checkpoint.
 pub(crate) struct StagedMember {
     backend: Arc<Backend>,
-    stats: Stats,
+    loaded: LoadedCheckpoint,
 }
 
-impl CheckpointBuilder {
-    /// Completes the checkpoint with `state`, and creates a WAL under `wal_root` for the entries
-    /// that follow.
-    pub fn continue_with_log(
-        mut self,
-        state: InitialState,
+impl MemberBuilder {
+    /// Creates a WAL under `wal_root` for the entries that follow `checkpoint`, which is to replace
+    /// `db`.
+    pub fn new(
+        checkpoint: LoadedCheckpoint,
         start: LogStart,
+        db: &Path,
         wal_root: &Path,
     ) -> Result<MemberBuilder, Fault> {
-        self.write_state(&state, start.position(start.applied))?;
-        let db = self.path.clone();
-        let backend = self.into_backend()?;
-        let loaded = LoadedState::load(backend.clone(), state.leases, state.tables, LEASE_CONFIG)?
-            .check_leases()?;
+        let replay = checkpoint.replay;
         let mut builder = MemberBuilder {
             start,
-            backend,
-            db,
-            replay: Replay::new(loaded, start.applied),
+            backend: replay.state.store.backend(),
+            db: db.to_owned(),
+            replay,
             wal: start.create_wal(wal_root)?,
             wal_root: wal_root.to_owned(),
             unwritten: Vec::new(),
@@ -92,9 +87,7 @@ impl CheckpointBuilder {
         builder.checkpoint_if_due()?;
         Ok(builder)
     }
-}
 
-impl MemberBuilder {
     /// Adds the next entry. It is logged if it follows [`LogStart::kept`], and applied if it
     /// follows [`LogStart::applied`]. The effect of an uncommitted entry stays in memory, where
     /// only [`MemberBuilder::rejects`] sees it.
@@ -128,14 +121,11 @@ impl MemberBuilder {
         // One key index at a time.
         drop((replay, wal));
         backend.sync()?;
-        let Stored { applied, kept, leases, tables, .. } = Stored::read(&backend)?;
-        let state = ReplicatedState::new(
-            LoadedState::load(backend.clone(), leases, tables, LEASE_CONFIG)?.check_leases()?,
-        );
+        let loaded = LoadedCheckpoint::load(backend.clone(), &mut |_, _| {})?;
         let checkpoint =
-            wal::Checkpointed { identity: Some(start.identity), kept: kept.index, applied };
+            wal::Checkpointed { identity: Some(start.identity), ..loaded.checkpointed };
         let log = wal::read_only(&wal_dir(&wal_root, start.wal_number), checkpoint, None)?.log;
-        if Expected::of(&state, applied) != expected
+        if Expected::of(&loaded.replay.state, loaded.replay.applied) != expected
             || (log.last, log.hard_state) != (last, start.hard_state)
         {
             return Err(Fault::new(
@@ -149,7 +139,7 @@ impl MemberBuilder {
                 .expect("a member is built in a data directory")
                 .set(Marker::Unverified)?;
         }
-        Ok(StagedMember { backend, stats: state.store.stats() })
+        Ok(StagedMember { backend, loaded })
     }
 
     fn write_wal(&mut self) -> Result<(), Fault> {
@@ -175,7 +165,7 @@ impl MemberBuilder {
 
 impl StagedMember {
     /// Renames the checkpoint into place, durably.
-    pub fn install(self) -> Result<Stats, Fault> {
-        self.backend.install().map(|()| self.stats)
+    pub fn install(self) -> Result<LoadedCheckpoint, Fault> {
+        self.backend.install().map(|()| self.loaded)
     }
 }

@@ -4,6 +4,7 @@
 mod builder;
 mod condition;
 mod defrag;
+mod loaded;
 mod member;
 mod member_builder;
 mod repair;
@@ -19,6 +20,7 @@ use crate::lease;
 pub(crate) use builder::{CheckpointBuilder, InitialState, LogStart};
 pub use condition::Condition;
 pub use defrag::defragment;
+pub(crate) use loaded::LoadedCheckpoint;
 pub(crate) use member::read_checkpoint;
 pub use member::{StoppedMember, Verified};
 pub(crate) use member_builder::{MemberBuilder, StagedMember};

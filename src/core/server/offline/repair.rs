@@ -15,7 +15,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::replay::Replay;
-use super::{CheckpointBuilder, LEASE_CONFIG};
+use super::{CheckpointBuilder, LEASE_CONFIG, LoadedCheckpoint};
 use crate::backend::{Backend, Commit, DamagedFile, Proof, Salvaged, Table};
 use crate::data_dir::DataDir;
 use crate::error::{Fault, FaultKind};
@@ -266,9 +266,7 @@ fn scan_intact(commit: &Commit<'_>, each: RowVisitor<'_>) -> Result<(), Fault> {
 /// The applied index of the checkpoint at `db`, if it passes every check of startup.
 fn intact_index(db: &Path) -> Result<Index, Fault> {
     let Some(backend) = Backend::open_read_only(db)? else { return Ok(Index(0)) };
-    let Stored { applied, leases, tables, .. } = Stored::read(&backend)?;
-    LoadedState::load(Arc::new(backend), leases, tables, LEASE_CONFIG)?.check_leases()?;
-    Ok(applied.index)
+    Ok(LoadedCheckpoint::load(Arc::new(backend), &mut |_, _| {})?.replay.applied.index)
 }
 
 /// Turns a corruption fault into `None`.

@@ -21,7 +21,7 @@ use crate::auth::{Access, AuthError, LeaseKeys};
 use crate::backend::Backend;
 use crate::error::Fault;
 use crate::lease::{self, LeaseId, LeaseRecord, Lessor};
-use crate::mvcc::{HashKv, Store, StoreResult, StoreSnapshot};
+use crate::mvcc::{HashKv, Revision, RowFields, Store, StoreResult, StoreSnapshot};
 use crate::plural::counted;
 use crate::raft::LogId;
 use alarm::Alarms;
@@ -67,6 +67,9 @@ impl StateView {
     }
 }
 
+/// Receives the rows of a checkpoint file in revision order, whether or not they are compacted.
+pub(crate) type RowObserver<'a> = &'a mut dyn FnMut(Revision, &RowFields<'_>);
+
 /// A state that was read from a checkpoint file and is not shared yet.
 pub(crate) struct LoadedState {
     pub store: Store,
@@ -84,9 +87,20 @@ impl LoadedState {
         tables: Tables,
         config: lease::Config,
     ) -> Result<LoadedState, Fault> {
+        LoadedState::read_back(backend, leases, tables, config, &mut |_, _| {})
+    }
+
+    /// Loads a file that the caller has just written, and passes each of its rows to `each_row`.
+    pub fn read_back(
+        backend: Arc<Backend>,
+        leases: Vec<LeaseRecord>,
+        tables: Tables,
+        config: lease::Config,
+        each_row: RowObserver<'_>,
+    ) -> Result<LoadedState, Fault> {
         let mut lessor = Lessor::new(config, leases);
         let mut missing_leases = Vec::new();
-        let store = Store::open(backend, |key, lease| {
+        let store = Store::open(backend, each_row, |key, lease| {
             if lessor.attach(Bytes::copy_from_slice(key), LeaseId(lease)).is_err() {
                 missing_leases.push(LeaseId(lease));
             }

@@ -133,7 +133,7 @@ fn repair(dir: &DataDir, input: &mut Input<'_>) {
 /// Reads the checkpoint as a starting server does, and returns its rows.
 fn open(path: &Path) -> Result<Rows, Fault> {
     let backend = Arc::new(Backend::open(path, OPTIONS)?);
-    let store = Store::open(backend.clone(), |_, _| {})?;
+    let store = Store::open(backend.clone(), &mut |_, _| {}, |_, _| {})?;
     let rows = read(&backend)?;
     let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..RangeRequest::default() };
     store.range(&all)?.expect("the current revision is readable").rows.take_while(|_| true)?;
