@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::names::{BackupFile, probe_name};
-use super::watchdog::bounded;
+use super::watchdog::{bounded, bounded_each};
 use crate::error::Fault;
 use crate::go::format_bytes;
 use crate::host::{Disk, OsDisk, free_bytes, retry_as_owner};
@@ -46,21 +46,20 @@ pub fn is_missing(path: &Path) -> bool {
 
 /// Returns what `select` makes of the name and size of each file.
 pub fn list<T>(dir: &Path, select: impl Fn(&str, u64) -> Option<T>) -> Result<Vec<T>, Fault> {
+    let mut names = names(dir)?;
+    names.retain(|name| select(name, 0).is_some());
+    let paths = names.iter().map(|name| dir.join(name)).collect();
+    let entries = bounded_each(paths, |path: PathBuf| retry_as_owner(&path, || path.metadata()));
     let mut selected = Vec::new();
-    for name in names(dir)?.iter().filter(|name| select(name, 0).is_some()) {
-        // A file that its member has pruned meanwhile is left out.
-        selected.extend(size(&dir.join(name))?.and_then(|bytes| select(name, bytes)));
+    for (name, entry) in names.iter().zip(entries) {
+        match entry.flatten() {
+            Ok(metadata) => selected.extend(select(name, metadata.len())),
+            // Its member has pruned the file meanwhile.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(Fault::io("inspect", &dir.join(name), &error)),
+        }
     }
     Ok(selected)
-}
-
-/// The size of a file or directory, or `None` if it does not exist.
-fn size(path: &Path) -> Result<Option<u64>, Fault> {
-    match access(path, Path::metadata) {
-        Ok(metadata) => Ok(Some(metadata.len())),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(Fault::io("inspect", path, &error)),
-    }
 }
 
 /// Creates a subdirectory of the destination, unless it exists.
@@ -97,13 +96,18 @@ fn names(dir: &Path) -> Result<Vec<String>, Fault> {
     })
 }
 
-/// Opens a file so that reads come from the medium instead of the page cache, where the file system
-/// allows it.
+/// Opens a file, whose reads are [`bounded`] and come from the medium.
 pub fn open(path: &Path) -> Result<impl Read + use<>, Fault> {
-    let file =
-        access(path, |path| File::open(path)).map_err(|error| Fault::io("open", path, &error))?;
-    let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
+    let file = access(path, open_uncached).map_err(|error| Fault::io("open", path, &error))?;
     Ok(BoundedFile(Arc::new(file)))
+}
+
+/// Opens a file so that reads come from the medium instead of the page cache, where the file system
+/// allows it. It may block.
+pub fn open_uncached(path: &Path) -> io::Result<File> {
+    let file = File::open(path)?;
+    let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
+    Ok(file)
 }
 
 /// A file whose reads are [`bounded`].

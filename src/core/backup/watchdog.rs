@@ -11,6 +11,11 @@ use std::time::{Duration, Instant};
 /// How long a command waits for one operation on a directory. It is unset in the server.
 pub static DIRECTORY_TIMEOUT: OnceLock<Duration> = OnceLock::new();
 
+/// The most operations that [`bounded_each`] hands to another thread at once, and the time after
+/// which that thread starts no further one.
+const BATCH_OPERATIONS: usize = 16;
+const BATCH_TIME: Duration = Duration::from_millis(100);
+
 /// Runs `operation`, and fails with `TimedOut` if it outlasts the [`DIRECTORY_TIMEOUT`].
 pub fn bounded<T: Send + 'static>(
     operation: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -22,6 +27,38 @@ pub fn bounded<T: Send + 'static>(
         let cause = format!("it has not responded for {timeout:?}: check its mount");
         Err(io::Error::new(io::ErrorKind::TimedOut, cause))
     })
+}
+
+/// Yields the result of a [`bounded`] `operation` on each of `items`, and ends after a timeout. It
+/// works in batches, because a change of threads costs more than reading a small file.
+pub fn bounded_each<I: Send + 'static, T: Send + 'static>(
+    items: Vec<I>,
+    operation: fn(I) -> T,
+) -> impl Iterator<Item = io::Result<T>> {
+    let mut pending = items.into_iter();
+    let mut ready = Vec::new().into_iter();
+    std::iter::from_fn(move || {
+        if ready.len() == 0 && pending.len() > 0 {
+            let mut items = std::mem::take(&mut pending);
+            match bounded(move || Ok((run_batch(&mut items, operation), items))) {
+                Ok((results, rest)) => (ready, pending) = (results.into_iter(), rest),
+                Err(error) => return Some(Err(error)),
+            }
+        }
+        ready.next().map(Ok)
+    })
+}
+
+fn run_batch<I, T>(items: &mut impl Iterator<Item = I>, operation: fn(I) -> T) -> Vec<T> {
+    let started = Instant::now();
+    let mut results = Vec::new();
+    for item in items.take(BATCH_OPERATIONS) {
+        results.push(operation(item));
+        if started.elapsed() >= BATCH_TIME {
+            break;
+        }
+    }
+    results
 }
 
 /// Shared by the thread that uses the destination and the thread that watches it.
@@ -73,5 +110,18 @@ struct WatchedReader<'a> {
 impl Read for WatchedReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.reader.read(buffer).inspect(|_| self.watchdog.note_progress())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batches_yield_each_result_in_order() {
+        for count in [0, 1, BATCH_OPERATIONS, 2 * BATCH_OPERATIONS + 1] {
+            let results = bounded_each(Vec::from_iter(0..count), |number| number + 1);
+            assert!(results.map(Result::unwrap).eq(1..=count));
+        }
     }
 }

@@ -8,7 +8,7 @@
 //!
 //! Records are in revision order. The SHA-256 covers everything before it.
 
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 
 use prost::Message;
 
@@ -103,9 +103,9 @@ pub struct Record<'a> {
 }
 
 impl<'a> Record<'a> {
-    pub fn write(&self, output: &mut Vec<u8>) -> io::Result<()> {
-        output.push(if self.row.is_some() { ROW } else { KEPT });
-        output.extend(self.revision.to_key());
+    pub fn write(&self, output: &mut impl Write) -> io::Result<()> {
+        output.write_all(&[if self.row.is_some() { ROW } else { KEPT }])?;
+        output.write_all(&self.revision.to_key())?;
         self.row.map_or(Ok(()), |row| write_field(row, output))
     }
 
@@ -182,11 +182,10 @@ impl<R: Read> PieceReader<R> {
     }
 }
 
-fn write_field(bytes: &[u8], output: &mut Vec<u8>) -> io::Result<()> {
+fn write_field(bytes: &[u8], output: &mut impl Write) -> io::Result<()> {
     check_length(bytes.len())?;
-    output.extend((bytes.len() as u32).to_be_bytes());
-    output.extend_from_slice(bytes);
-    Ok(())
+    output.write_all(&(bytes.len() as u32).to_be_bytes())?;
+    output.write_all(bytes)
 }
 
 fn read_field<'a>(input: &mut impl Read, buffer: &'a mut Vec<u8>) -> io::Result<&'a [u8]> {

@@ -10,11 +10,12 @@
 //! - The log is unpacked and decrypted into temporary space.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufReader, Read};
+use std::io::{self, BufRead, BufReader, Read};
 use std::ops::RangeInclusive;
+use std::path::PathBuf;
 use std::time::SystemTime;
 
-use flate2::read::MultiGzDecoder;
+use flate2::bufread::MultiGzDecoder;
 
 use super::chain::{Chain, Piece, Stop, log_of, open_full, plain_name};
 use super::format::{Header, PieceReader};
@@ -29,9 +30,11 @@ use crate::backup::names::describe_state;
 use crate::backup::prefetch::prefetch;
 use crate::backup::transfer::digest_text;
 use crate::backup::unpack::read_head;
-use crate::backup::{Progress, auth, encryption, schema};
+use crate::backup::watchdog::bounded_each;
+use crate::backup::{Progress, auth, directory, encryption, schema};
 use crate::bbolt::Database;
 use crate::error::Fault;
+use crate::host::retry_as_owner;
 use crate::lease::{LeaseId, LeaseRecord};
 use crate::mvcc::Revision;
 use crate::raft::{Index, LogId, Term};
@@ -43,7 +46,7 @@ const UNKNOWN_LEASE_TTL_SECS: i64 = 60;
 /// Most kept rows of a piece beyond those that the chain has. A Raft snapshot can bring compacted
 /// rows back for a moment.
 const MAX_UNKNOWN_ROWS: usize = 1 << 20;
-/// The largest piece that is downloaded ahead of its turn.
+/// The largest piece that is read ahead of its turn.
 const MAX_PREFETCHED_BYTES: u64 = 256 << 10;
 
 /// The result of [`Chain::replay`].
@@ -144,8 +147,8 @@ impl Chain {
         if !pieces.is_empty() {
             let mut replay =
                 Replay::new(&end.backup.database, limit.unwrap_or(i64::MAX), options, progress)?;
-            let stopped = prefetch(&log, &pieces, &|piece| download(&log, piece), |downloads| {
-                replay.apply_all(&log, &pieces, downloads, &mut end, progress)
+            let stopped = read_ahead(&log, &pieces, |contents| {
+                replay.apply_all(&log, &pieces, contents, &mut end, progress)
             });
             cause = stopped?.or(cause);
             end.revision = replay.revision;
@@ -219,18 +222,19 @@ impl<'a> Replay<'a> {
         &mut self,
         log: &Destination,
         pieces: &[&Piece],
-        downloads: &mut dyn Iterator<Item = Option<Vec<u8>>>,
+        contents: Contents<'_>,
         end: &mut Replayed,
         progress: Progress<'_>,
     ) -> Result<Option<String>, OpenError> {
         let total = pieces.iter().map(|piece| piece.bytes).fold(0, u64::saturating_add);
         let mut done = 0;
-        for (piece, download) in pieces.iter().zip(downloads) {
+        for (piece, bytes) in pieces.iter().zip(contents) {
             progress("Replaying", done, total);
             done = done.saturating_add(piece.bytes);
-            let read = match download {
-                Some(bytes) => self.unpack(&mut bytes.as_slice(), piece),
-                None => self.fetch(log, piece),
+            let read = match bytes {
+                Ok(Some(bytes)) => self.unpack(&bytes, &mut bytes.as_slice(), piece),
+                Ok(None) => self.fetch(log, piece),
+                Err(timeout) => Err(OpenError::Unavailable(Fault::new(timeout.to_string()))),
             };
             let header = match read.map_err(|error| error.about(&log.locate(&piece.name))) {
                 Err(OpenError::Unusable(fault)) => return Ok(Some(fault.to_string())),
@@ -249,7 +253,13 @@ impl<'a> Replay<'a> {
     fn fetch(&mut self, log: &Destination, piece: &Piece) -> Result<Header, OpenError> {
         let mut file = log.open(&piece.name).map_err(OpenError::Unavailable)?;
         let mut source = WatchedReader { reader: &mut file, failure: None };
-        let result = self.unpack(&mut source, piece);
+        let result = match read_head(&mut source) {
+            Ok(head) => {
+                let mut source = BufReader::new(head.as_slice().chain(&mut source));
+                self.unpack(&head, &mut source, piece)
+            }
+            Err(error) => Err(damaged(error).into()),
+        };
         // A disk that has dropped out may return, so the operator decides whether a piece is lost.
         let unreadable = |fault| {
             Fault::new(format!(
@@ -259,13 +269,17 @@ impl<'a> Replay<'a> {
         source.failure.map_or(result, |fault| Err(OpenError::Unavailable(unreadable(fault))))
     }
 
-    fn unpack(&mut self, source: &mut dyn Read, piece: &Piece) -> Result<Header, OpenError> {
-        let head = read_head(source).map_err(damaged)?;
-        let mut source = BufReader::new(head.as_slice().chain(source));
+    /// Applies the piece in `source`, whose first bytes are `head`.
+    fn unpack(
+        &mut self,
+        head: &[u8],
+        source: &mut dyn BufRead,
+        piece: &Piece,
+    ) -> Result<Header, OpenError> {
         if !head.starts_with(encryption::MAGIC) {
-            return self.read(&mut source, piece);
+            return self.read(source, piece);
         }
-        match self.options.identities.decrypt(&head, source) {
+        match self.options.identities.decrypt(head, source) {
             // A chain has one set of recipients, so the key to its full backup fits every piece
             // that belongs to it.
             Err(OpenError::NeedsIdentity(_))
@@ -273,11 +287,11 @@ impl<'a> Replay<'a> {
             {
                 Err(Fault::new("it is damaged, or encrypted to another key").into())
             }
-            plaintext => self.read(&mut plaintext?, piece),
+            plaintext => self.read(&mut BufReader::new(plaintext?), piece),
         }
     }
 
-    fn read(&mut self, compressed: &mut dyn Read, piece: &Piece) -> Result<Header, OpenError> {
+    fn read(&mut self, compressed: &mut dyn BufRead, piece: &Piece) -> Result<Header, OpenError> {
         let mut reader =
             PieceReader::new(BufReader::new(MultiGzDecoder::new(compressed))).map_err(damaged)?;
         let Header { base, previous, from, revision, .. } = &reader.header;
@@ -369,15 +383,34 @@ impl<'a> Replay<'a> {
     }
 }
 
-/// The bytes of a small piece in a bucket. Any other piece is streamed, as is one whose download
-/// fails here.
-fn download(log: &Destination, piece: &Piece) -> Option<Vec<u8>> {
-    if !log.is_remote() || piece.bytes > MAX_PREFETCHED_BYTES {
+/// The bytes of each piece, or a timeout. `None` stands for a piece that is to be streamed: a large
+/// one, or one that could not be read ahead.
+type Contents<'a> = &'a mut dyn Iterator<Item = io::Result<Option<Vec<u8>>>>;
+
+/// Gives `consume` the contents of `pieces`, in their order.
+fn read_ahead<R>(
+    log: &Destination,
+    pieces: &[&Piece],
+    consume: impl FnOnce(Contents<'_>) -> R,
+) -> R {
+    let Destination::Directory(dir) = log else {
+        let download = |piece: &&Piece| Ok(read_small(piece.bytes, || log.open(&piece.name).ok()));
+        return prefetch(log, pieces, &download, consume);
+    };
+    let files = pieces.iter().map(|piece| (dir.join(&piece.name), piece.bytes)).collect();
+    consume(&mut bounded_each(files, |(path, bytes): (PathBuf, u64)| {
+        read_small(bytes, || retry_as_owner(&path, || directory::open_uncached(&path)).ok())
+    }))
+}
+
+/// Reads a file that was listed with `length` bytes, if it is small and still has that length.
+fn read_small<R: Read>(length: u64, open: impl FnOnce() -> Option<R>) -> Option<Vec<u8>> {
+    if length > MAX_PREFETCHED_BYTES {
         return None;
     }
-    let mut bytes = Vec::new();
-    log.open(&piece.name).ok()?.take(piece.bytes + 1).read_to_end(&mut bytes).ok()?;
-    (bytes.len() as u64 == piece.bytes).then_some(bytes)
+    let mut bytes = Vec::with_capacity(length as usize + 1);
+    open()?.take(length + 1).read_to_end(&mut bytes).ok()?;
+    (bytes.len() as u64 == length).then_some(bytes)
 }
 
 fn damaged(error: io::Error) -> Fault {

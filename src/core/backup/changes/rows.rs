@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Seek, Write};
+use std::io::{self, BufReader, BufWriter, Seek};
 use std::path::Path;
 
 use super::format::Record;
@@ -74,13 +74,9 @@ impl<'a> Rows<'a> {
 
     /// Appends a validated row of the log.
     pub fn push(&mut self, record: &Record<'_>) -> Result<(), Fault> {
-        let mut bytes = Vec::new();
         self.count += 1;
         self.bytes += record.row.map_or(0, <[u8]>::len) as u64 + ROW_OVERHEAD_BYTES;
-        record
-            .write(&mut bytes)
-            .and_then(|()| self.file.write_all(&bytes))
-            .map_err(|error| unusable(self.scratch, &error))
+        record.write(&mut self.file).map_err(|error| unusable(self.scratch, &error))
     }
 
     /// Drops the rows up to revision `through` that are not among `kept`, which is sorted.
