@@ -46,6 +46,10 @@ impl<'a> Row<'a> {
 
     fn from_columns(id: i64, columns: [ValueRef<'a>; 7]) -> Option<Row<'a>> {
         let [name, created, deleted, create_revision, prev_revision, lease, value] = columns;
+        let numbers = [created, deleted, create_revision, prev_revision, lease];
+        if numbers.iter().any(|number| matches!(number, Text(_))) {
+            return None;
+        }
         let name = match name {
             Text(name) | Blob(name) if !name.is_empty() => Cow::Borrowed(name),
             // Older versions declare the column as INTEGER, so SQLite stores a key of digits as a
@@ -138,6 +142,8 @@ mod tests {
 
     #[test]
     fn impossible_values_are_refused() {
+        let [zero, one] = [0, 1].map(Integer);
+        assert!(Row::parse(9, [Text(b"k"), zero, one, one, Text(b"5"), zero, Null]).is_err());
         assert!(
             row(Null, 0, b"").is_err()
                 && row(Text(b""), 0, b"").is_err()

@@ -58,18 +58,28 @@ pub(super) fn scan(
 ) -> Result<(), Fault> {
     let mut query = connection.prepare(&format!("{SELECT} ORDER BY rowid")).map_err(unreadable)?;
     let mut rows = query.query([]).map_err(unreadable)?;
+    let has_text_names = has_text_names(connection).map_err(unreadable)?;
     let mut previous = None;
     let mut done = 0;
     while let Some(row) = rows.next().map_err(unreadable)? {
-        let (id, row, bytes) = read(row)?;
+        let (id, parsed, bytes) = read(row)?;
+        if has_text_names && matches!(row.get_ref_unwrap(0), ValueRef::Integer(_)) {
+            return Err(corrupt(&format!("row {id} has a number in a column of text")));
+        }
         if previous.replace(id) >= Some(id) {
             return Err(corrupt(&format!("row {id} is out of order")));
         }
         done += bytes;
         progress(done);
-        visit(id, row)?;
+        visit(id, parsed)?;
     }
     Ok(())
+}
+
+/// Whether SQLite stores every name as text. Older versions of kine declare the column as INTEGER.
+fn has_text_names(connection: &Connection) -> rusqlite::Result<bool> {
+    let query = "SELECT type LIKE 'TEXT' FROM pragma_table_info('kine') WHERE name = 'name'";
+    connection.query_row(query, [], |row| row.get(0))
 }
 
 /// Like [`scan`], for the rows whose ids are the keys of `wanted`. It reads only their pages.
