@@ -47,12 +47,13 @@ impl Source {
         let mut comparison = survey.compare(progress);
         let loaded = checkpoint.load(&state, start, &mut |at, row| comparison.add(at, row))?;
         comparison.finish(&loaded)?;
-        let staged = MemberBuilder::new(loaded, start, db, wal_root).and_then(|mut member| {
-            if !plan.is_fresh_restore {
-                self.copy_log(&mut member, progress)?;
-            }
-            member.finish()
-        });
+        let staged =
+            MemberBuilder::new(loaded, state, start, db, wal_root).and_then(|mut member| {
+                if !plan.is_fresh_restore {
+                    self.copy_log(&mut member, progress)?;
+                }
+                member.finish()
+            });
         // The caller reports the original error, and the next attempt removes what remains.
         Ok((staged.inspect_err(|_| _ = start.remove_wal(wal_root))?, warnings))
     }

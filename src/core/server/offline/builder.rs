@@ -6,7 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tempfile::TempDir;
 
-use super::LoadedCheckpoint;
+use super::replay::Replay;
+use super::{LEASE_CONFIG, LoadedCheckpoint};
 use crate::backend::{self, Backend, Table, WriteError, Writer};
 use crate::error::Fault;
 use crate::host::Host;
@@ -14,7 +15,7 @@ use crate::lease::LeaseRecord;
 use crate::mvcc::{META_COMPACTED, META_REVISION, Revision, RowFields};
 use crate::raft::{HardState, Index, LogId};
 use crate::server::state::tables::{Tables, write_lease};
-use crate::server::state::{RowObserver, StateView};
+use crate::server::state::{LoadedState, RowObserver, StateView};
 use crate::server::storage::checkpoint::Position;
 use crate::server::storage::{FIRST_TERM, wal_dir};
 use crate::wal::{self, Identity, Wal};
@@ -156,24 +157,21 @@ impl CheckpointBuilder {
     /// Verifies the checkpoint, creates an empty WAL after it in `wal_root`, and renames the file
     /// into place. `each_row` receives the rows as they are read back.
     pub fn install(
-        mut self,
+        self,
         state: InitialState,
         identity: Identity,
         wal_root: &Path,
         each_row: RowObserver<'_>,
     ) -> Result<LoadedCheckpoint, Fault> {
         let start = LogStart::of_new_cluster(&state, identity, 0);
-        self.write_state(&state, start.position(start.applied))?;
-        let backend = self.into_backend()?;
-        backend.sync()?;
-        let loaded = LoadedCheckpoint::load(backend.clone(), each_row)?;
+        let loaded = self.load(&state, start, each_row)?;
         start.create_wal(wal_root)?;
-        backend.install()?;
+        loaded.backend().install()?;
         Ok(loaded)
     }
 
-    /// Completes the checkpoint with `state` and loads it, for a
-    /// [`MemberBuilder`](super::MemberBuilder). `each_row` receives the rows as they are read back.
+    /// Completes the checkpoint with `state`, syncs it and loads it. `each_row` receives the rows
+    /// as they are read back.
     pub fn load(
         mut self,
         state: &InitialState,
@@ -181,13 +179,18 @@ impl CheckpointBuilder {
         each_row: RowObserver<'_>,
     ) -> Result<LoadedCheckpoint, Fault> {
         self.write_state(state, start.position(start.applied))?;
-        LoadedCheckpoint::load(self.into_backend()?, each_row)
+        let backend = self.into_backend()?;
+        backend.sync()?;
+        LoadedCheckpoint::load(backend, each_row)
     }
 
     /// Loads the checkpoint with `state`, without installing it.
-    pub fn into_view(self, state: InitialState) -> Result<StateView, Fault> {
+    pub fn into_view(mut self, state: InitialState) -> Result<StateView, Fault> {
         let start = LogStart::of_new_cluster(&state, Identity { cluster_id: 0, member_id: 0 }, 0);
-        Ok(self.load(&state, start, &mut |_, _| {})?.replay.view())
+        self.write_state(&state, start.position(start.applied))?;
+        let loaded =
+            LoadedState::load(self.into_backend()?, state.leases, state.tables, LEASE_CONFIG)?;
+        Ok(Replay::new(loaded, start.applied).view())
     }
 
     /// Writes everything but the rows.

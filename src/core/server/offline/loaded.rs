@@ -36,6 +36,10 @@ impl LoadedCheckpoint {
         })
     }
 
+    pub(super) fn backend(&self) -> Arc<Backend> {
+        self.replay.state.store.backend()
+    }
+
     pub fn stats(&self) -> Stats {
         self.replay.state.store.stats()
     }

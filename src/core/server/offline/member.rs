@@ -144,9 +144,9 @@ impl StoppedMember {
 
     /// The part of [`StoppedMember::verify`] that follows the loading of this member's checkpoint.
     pub(crate) fn verify_wal(&self, checkpoint: LoadedCheckpoint) -> Result<Verified, Fault> {
+        let lost_index = checkpoint.backend().lost_index()?.map(Index);
         let LoadedCheckpoint { mut replay, checkpointed, wal_number } = checkpoint;
         let applied = checkpointed.applied;
-        let lost_index = replay.state.store.backend().lost_index()?.map(Index);
         let dir = wal_dir(&self.wal, wal_number);
         let mut recovery = wal::read_only(&dir, checkpointed, Some(&self.member))?;
         if let Some(lost) = lost_index.filter(|lost| recovery.log.last.index < *lost) {

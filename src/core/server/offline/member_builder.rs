@@ -2,20 +2,17 @@
 //! another program.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::replay::Replay;
-use super::{LoadedCheckpoint, LogStart};
-use crate::backend::Backend;
+use super::{InitialState, LoadedCheckpoint, LogStart};
 use crate::data_dir::{DataDir, Marker};
 use crate::error::Fault;
 use crate::host::{Disk, OsDisk};
 use crate::lease::LeaseRecord;
 use crate::mvcc::Stats;
 use crate::raft::{Entry, LogId};
-use crate::server::state::ReplicatedState;
 use crate::server::state::tables::Tables;
 use crate::server::storage::wal_dir;
 use crate::wal::{self, Wal};
@@ -27,9 +24,9 @@ const BATCH_BYTES: usize = 1 << 20;
 /// A checkpoint under a temporary name and its WAL, to which entries are added in order.
 pub(crate) struct MemberBuilder {
     start: LogStart,
-    backend: Arc<Backend>,
     db: PathBuf,
-    replay: Replay,
+    /// Its state includes the entries that have been added.
+    checkpoint: LoadedCheckpoint,
     wal: Wal,
     wal_root: PathBuf,
     unwritten: Vec<Entry>,
@@ -49,7 +46,8 @@ struct Expected {
 }
 
 impl Expected {
-    fn of(state: &ReplicatedState, applied: LogId) -> Expected {
+    fn of(replay: &Replay) -> Expected {
+        let Replay { ref state, applied } = *replay;
         let Stats { current, compacted, keys, .. } = state.store.stats();
         let leases = state.lessor().records().collect();
         Expected { applied, revisions: (current, compacted), keys, leases, tables: state.tables() }
@@ -58,34 +56,35 @@ impl Expected {
 
 /// A verified checkpoint under a temporary name, and its durable WAL. Dropping it removes the
 /// checkpoint.
-pub(crate) struct StagedMember {
-    backend: Arc<Backend>,
-    loaded: LoadedCheckpoint,
-}
+pub(crate) struct StagedMember(LoadedCheckpoint);
 
 impl MemberBuilder {
-    /// Creates a WAL under `wal_root` for the entries that follow `checkpoint`, which is to replace
-    /// `db`.
+    /// Creates a WAL under `wal_root` for the entries that follow `checkpoint`, which was written
+    /// with `state` and is to replace `db`.
     pub fn new(
         checkpoint: LoadedCheckpoint,
+        mut state: InitialState,
         start: LogStart,
         db: &Path,
         wal_root: &Path,
     ) -> Result<MemberBuilder, Fault> {
-        let replay = checkpoint.replay;
-        let mut builder = MemberBuilder {
+        let found = Expected::of(&checkpoint.replay);
+        state.leases.sort_unstable_by_key(|lease| lease.id);
+        if (found.applied, &found.leases, &found.tables)
+            != (start.applied, &state.leases, &state.tables)
+        {
+            return Err(verification_failed());
+        }
+        Ok(MemberBuilder {
             start,
-            backend: replay.state.store.backend(),
             db: db.to_owned(),
-            replay,
+            checkpoint,
             wal: start.create_wal(wal_root)?,
             wal_root: wal_root.to_owned(),
             unwritten: Vec::new(),
             unwritten_bytes: 0,
-            committed: None,
-        };
-        builder.checkpoint_if_due()?;
-        Ok(builder)
+            committed: (start.applied.index == start.hard_state.commit).then_some(found),
+        })
     }
 
     /// Adds the next entry. It is logged if it follows [`LogStart::kept`], and applied if it
@@ -99,38 +98,41 @@ impl MemberBuilder {
         if self.unwritten_bytes >= BATCH_BYTES {
             self.write_wal()?;
         }
-        self.replay.apply(vec![entry])?;
+        self.checkpoint.replay.apply(vec![entry])?;
         self.checkpoint_if_due()
     }
 
     /// Whether the state machine now rejects `command`, an encoded entry that must have no effect.
     pub fn rejects(&self, command: Bytes) -> Result<bool, Fault> {
-        self.replay.execute_entry(command).map(|is_accepted| !is_accepted)
+        self.checkpoint.replay.execute_entry(command).map(|is_accepted| !is_accepted)
     }
 
     /// Makes both files durable, reads them back as startup would, and compares them with what was
     /// written.
     pub fn finish(mut self) -> Result<StagedMember, Fault> {
         self.write_wal()?;
-        let MemberBuilder { start, backend, db, replay, wal, wal_root, committed, .. } = self;
+        let MemberBuilder { start, db, mut checkpoint, wal, wal_root, committed, .. } = self;
         let expected = committed.expect("the caller has added every committed entry");
         let last = wal.last();
-        let has_peers = [&expected.tables, &replay.state.tables()]
+        let has_peers = [&expected.tables, &checkpoint.replay.state.tables()]
             .iter()
             .any(|t| t.membership.list().len() > 1);
-        // One key index at a time.
-        drop((replay, wal));
-        backend.sync()?;
-        let loaded = LoadedCheckpoint::load(backend.clone(), &mut |_, _| {})?;
-        let checkpoint =
-            wal::Checkpointed { identity: Some(start.identity), ..loaded.checkpointed };
-        let log = wal::read_only(&wal_dir(&wal_root, start.wal_number), checkpoint, None)?.log;
-        if Expected::of(&loaded.replay.state, loaded.replay.applied) != expected
+        drop(wal);
+        // Otherwise the file and its state are still those that were read back.
+        if checkpoint.replay.applied != start.applied {
+            let backend = checkpoint.backend();
+            // One key index at a time.
+            drop(checkpoint);
+            backend.sync()?;
+            checkpoint = LoadedCheckpoint::load(backend, &mut |_, _| {})?;
+        }
+        let checkpointed =
+            wal::Checkpointed { identity: Some(start.identity), ..checkpoint.checkpointed };
+        let log = wal::read_only(&wal_dir(&wal_root, start.wal_number), checkpointed, None)?.log;
+        if Expected::of(&checkpoint.replay) != expected
             || (log.last, log.hard_state) != (last, start.hard_state)
         {
-            return Err(Fault::new(
-                "verification failed: the new files differ from what was written. Check the disk and the memory",
-            ));
+            return Err(verification_failed());
         }
         // The WAL's own directory may be new.
         OsDisk.sync_dir(&wal_root).map_err(|error| Fault::io("sync", &wal_root, &error))?;
@@ -139,7 +141,7 @@ impl MemberBuilder {
                 .expect("a member is built in a data directory")
                 .set(Marker::Unverified)?;
         }
-        Ok(StagedMember { backend, loaded })
+        Ok(StagedMember(checkpoint))
     }
 
     fn write_wal(&mut self) -> Result<(), Fault> {
@@ -152,13 +154,14 @@ impl MemberBuilder {
     /// Writes the applied state if its rows take too much memory, and for the last time at the
     /// commit index.
     fn checkpoint_if_due(&mut self) -> Result<(), Fault> {
-        let Replay { state, applied } = &self.replay;
+        let replay = &self.checkpoint.replay;
+        let Replay { state, applied } = replay;
         let is_final = applied.index == self.start.hard_state.commit;
         if self.committed.is_some() || !is_final && state.store.stats().recent_bytes < BATCH_BYTES {
             return Ok(());
         }
-        self.replay.write_checkpoint(&self.backend, self.start.position(*applied))?;
-        self.committed = is_final.then(|| Expected::of(state, *applied));
+        replay.write_checkpoint(&self.checkpoint.backend(), self.start.position(*applied))?;
+        self.committed = is_final.then(|| Expected::of(replay));
         Ok(())
     }
 }
@@ -166,6 +169,12 @@ impl MemberBuilder {
 impl StagedMember {
     /// Renames the checkpoint into place, durably.
     pub fn install(self) -> Result<LoadedCheckpoint, Fault> {
-        self.backend.install().map(|()| self.loaded)
+        self.0.backend().install().map(|()| self.0)
     }
+}
+
+fn verification_failed() -> Fault {
+    Fault::new(
+        "verification failed: the new files differ from what was written. Check the disk and the memory",
+    )
 }
