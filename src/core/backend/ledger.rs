@@ -16,6 +16,7 @@ mod sums;
 mod tests;
 mod tree;
 
+use std::cell::RefCell;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -109,7 +110,7 @@ impl PageLedger {
         let meta = Meta::newest(path, &file)?;
         let mut found = Summary::default();
         let mut observer = ();
-        let mut walk = Walk::new(Source { path, file: &file, head: &[] }, meta, &mut observer)?;
+        let mut walk = Walk::new(Source::new(path, &file), meta, &mut observer)?;
         let rows = [Table::Row as u8];
         walk.main_tree(Some(&rows), &mut |key, stored| {
             if key < &rows[..] {
@@ -186,7 +187,9 @@ impl PageLedger {
         let mut seal = None;
         let recorder = Recorder::default();
         let mut observer = Prefetch::new(self.source(), meta.page_bytes, &recorder)?;
-        let mut walk = Walk::new(self.source(), meta, &mut observer)?;
+        let read_ahead = RefCell::default();
+        let source = Source { read_ahead: Some(&read_ahead), ..self.source() };
+        let mut walk = Walk::new(source, meta, &mut observer)?;
         walk.main_tree(None, &mut |key, stored| {
             let value =
                 verify_checksum(key, stored).ok_or_else(|| checksum_fault(&self.path, key))?;
@@ -334,7 +337,7 @@ impl PageLedger {
     }
 
     fn source(&self) -> Source<'_> {
-        Source { path: &self.path, file: &self.file, head: &[] }
+        Source::new(&self.path, &self.file)
     }
 
     fn last(&self) -> MutexGuard<'_, LastCommit> {

@@ -85,7 +85,7 @@ impl DamagedFile {
         let head = Head::read(path);
         let page_bytes =
             metas.first().or(head.as_ref().map(|head| &head.meta)).map(|meta| meta.page_bytes);
-        let mut leaves = Leaves::find(Source { path, file: &file, head: &[] }, page_bytes)?;
+        let mut leaves = Leaves::find(Source::new(path, &file), page_bytes)?;
         let is_current = |head: &&Head| {
             head.seal.applied >= leaves.applied()
                 && metas.iter().all(|meta| meta.txn <= head.meta.txn)
@@ -93,7 +93,7 @@ impl DamagedFile {
         let current = head.as_ref().filter(is_current);
         if let Some(head) = current {
             leaves = Leaves::find(
-                Source { path, file: &file, head: &head.bytes },
+                Source { head: &head.bytes, ..Source::new(path, &file) },
                 Some(head.meta.page_bytes),
             )?;
         }
@@ -119,7 +119,7 @@ impl DamagedFile {
 
     /// The ways to read the file, the most reliable first.
     pub fn commits(&self) -> Vec<Commit<'_>> {
-        let plain = Source { path: &self.path, file: &self.file, head: &[] };
+        let plain = Source::new(&self.path, &self.file);
         let through_head =
             self.head.as_ref().map(|head| (head.meta, Source { head: &head.bytes, ..plain }));
         let mut trees: Vec<_> =

@@ -1,6 +1,7 @@
 //! Reads a checkpoint file's pages with plain reads, which report a bad sector as an error instead
 //! of a signal.
 
+use std::cell::RefCell;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -11,6 +12,7 @@ use rustix::buffer::spare_capacity;
 use super::meta::PAGE_HEADER;
 use super::page::overflow_pages;
 use crate::error::Fault;
+use crate::host::ReadAhead;
 
 /// An open checkpoint file.
 #[derive(Clone, Copy)]
@@ -20,9 +22,15 @@ pub(super) struct Source<'a> {
     pub file: &'a File,
     /// Replaces the file's first bytes. Empty, except while a damaged file is read.
     pub head: &'a [u8],
+    /// Set for a walk over all pages.
+    pub read_ahead: Option<&'a RefCell<ReadAhead>>,
 }
 
-impl Source<'_> {
+impl<'a> Source<'a> {
+    pub fn new(path: &'a Path, file: &'a File) -> Source<'a> {
+        Source { path, file, head: &[], read_ahead: None }
+    }
+
     /// The length in bytes.
     pub fn len(&self) -> Result<u64, Fault> {
         let len = self.file.metadata().map_err(|e| Fault::io("stat", self.path, &e))?.len();
@@ -34,9 +42,12 @@ impl Source<'_> {
         let head = usize::try_from(at).ok().and_then(|at| self.head.get(at..)).unwrap_or_default();
         let (start, rest) = bytes.split_at_mut(head.len().min(bytes.len()));
         start.copy_from_slice(&head[..start.len()]);
-        self.file
-            .read_exact_at(rest, at + start.len() as u64)
-            .map_err(|error| self.unreadable(at, &error))
+        let rest_at = at + start.len() as u64;
+        let read = match self.read_ahead {
+            Some(buffer) => buffer.borrow_mut().read_exact_at(self.file, rest, rest_at),
+            None => self.file.read_exact_at(rest, rest_at),
+        };
+        read.map_err(|error| self.unreadable(at, &error))
     }
 
     /// Like [`Source::read_at`], into a new buffer of `len` bytes that is not zeroed first.

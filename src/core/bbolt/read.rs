@@ -6,6 +6,7 @@
 
 use std::borrow::Cow;
 use std::fs::File;
+use std::io;
 use std::os::unix::fs::FileExt;
 
 use bytes::Buf;
@@ -15,6 +16,7 @@ use super::{
     BRANCH_PAGE, BUCKET_BYTES, BUCKET_FLAG, ELEMENT_BYTES, FIRST_DATA_PAGE, HEADER_BYTES, LEAF_PAGE,
 };
 use crate::error::Fault;
+use crate::host::ReadAhead;
 
 /// Deepest tree that is followed. A 64 GiB database of etcd has six levels.
 const MAX_DEPTH: usize = 16;
@@ -160,6 +162,7 @@ struct Scan<'a> {
     last_key: Vec<u8>,
     /// Reusable buffers for node prefixes, one per tree level. They never shrink.
     buffers: Vec<Vec<u8>>,
+    read_ahead: ReadAhead,
 }
 
 impl<'a> Scan<'a> {
@@ -171,16 +174,16 @@ impl<'a> Scan<'a> {
             visited: vec![0; database.meta.pages.div_ceil(8) as usize],
             last_key: Vec::new(),
             buffers: Vec::new(),
+            read_ahead: ReadAhead::default(),
         }
     }
 
     fn subtree(&mut self, page: u64, depth: usize) -> Result<(), Fault> {
-        let file = &self.database.file;
         let page_bytes = self.database.meta.page_bytes as u64;
         self.mark_visited(page)?;
         let offset = page * page_bytes;
         let mut buffer = self.buffers.pop().unwrap_or_else(|| vec![0; page_bytes as usize]);
-        read_into(file, offset, &mut buffer[..page_bytes as usize])?;
+        self.read(offset, &mut buffer[..page_bytes as usize])?;
         if (&buffer[..]).get_u64_le() != page {
             return Err(corrupt(page, "the page has the wrong id"));
         }
@@ -189,10 +192,15 @@ impl<'a> Scan<'a> {
         let length = (overflow + 1) * page_bytes;
         let prefix_bytes = length.min(NODE_PREFIX_BYTES) as usize;
         buffer.resize(buffer.len().max(prefix_bytes), 0);
-        read_into(file, offset + page_bytes, &mut buffer[page_bytes as usize..prefix_bytes])?;
+        self.read(offset + page_bytes, &mut buffer[page_bytes as usize..prefix_bytes])?;
         self.node(&Node { page, offset, prefix: &buffer[..prefix_bytes], length }, depth)?;
         self.buffers.push(buffer);
         Ok(())
+    }
+
+    fn read(&mut self, offset: u64, bytes: &mut [u8]) -> Result<(), Fault> {
+        let read = self.read_ahead.read_exact_at(&self.database.file, bytes, offset);
+        read.map_err(|error| unreadable(offset, &error))
     }
 
     fn mark_visited(&mut self, page: u64) -> Result<(), Fault> {
@@ -267,12 +275,12 @@ impl<'a> Scan<'a> {
 /// The caller has bounded `length`.
 fn read(file: &File, offset: u64, length: u64) -> Result<Vec<u8>, Fault> {
     let mut bytes = vec![0; length as usize];
-    read_into(file, offset, &mut bytes).map(|()| bytes)
+    file.read_exact_at(&mut bytes, offset).map_err(|error| unreadable(offset, &error))?;
+    Ok(bytes)
 }
 
-fn read_into(file: &File, offset: u64, bytes: &mut [u8]) -> Result<(), Fault> {
-    file.read_exact_at(bytes, offset)
-        .map_err(|error| Fault::new(format!("cannot read at byte {offset}: {error}")))
+fn unreadable(offset: u64, error: &io::Error) -> Fault {
+    Fault::new(format!("cannot read at byte {offset}: {error}"))
 }
 
 fn corrupt(page: u64, cause: &str) -> Fault {

@@ -24,6 +24,7 @@ mod mount;
 mod mount_option;
 mod note;
 mod owner;
+mod read_ahead;
 mod real;
 pub mod sim;
 #[cfg(any(test, not(target_env = "gnu")))]
@@ -42,6 +43,7 @@ pub use mount_option::{Ext4Options, MountOption};
 pub(crate) use note::NOTE_FILE;
 pub(crate) use owner::inherit_owner;
 pub use owner::{Owner, retry_as_owner};
+pub(crate) use read_ahead::ReadAhead;
 pub use real::{BootClock, OsDisk, OsRandom};
 pub(crate) use real::{ReadOnlyDisk, count_written, written_bytes};
 pub(crate) use wall_clock::TlsClock;
