@@ -14,7 +14,7 @@
 //!   another client's transaction get new revisions.
 //! - kine has no users and roles, and reserves the key `compact_rev_key`. Those are left out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -38,7 +38,7 @@ const PROLOGUE: &str = "BEGIN;\nCREATE TABLE kine (id INTEGER PRIMARY KEY AUTOIN
 pub struct KineExport<'a> {
     backup: &'a Backup,
     /// The modification revision of each live key.
-    live: BTreeMap<Box<[u8]>, i64>,
+    live: HashMap<Box<[u8]>, i64>,
     /// The seconds that each lease has left, by its id.
     ttls: BTreeMap<i64, i64>,
     /// The snapshot's revision.
@@ -50,7 +50,7 @@ pub struct KineExport<'a> {
 impl<'a> KineExport<'a> {
     /// Checks every row of `backup`, and finds the current ones.
     pub fn new(backup: &'a Backup, progress: Progress<'_>) -> Result<KineExport<'a>, Fault> {
-        let mut live: BTreeMap<Box<[u8]>, i64> = BTreeMap::new();
+        let mut live: HashMap<Box<[u8]>, i64> = HashMap::new();
         let revision = check_rows(&backup.database, progress, &mut |row| {
             _ = if row.is_tombstone() {
                 live.remove(row.key)
@@ -99,7 +99,7 @@ impl<'a> KineExport<'a> {
         let unwritable = |error: io::Error| Fault::new(format!("cannot write the SQL: {error}"));
         // This keeps the rows out of a database that already has the table.
         out.write_all(b".bail on\n").map_err(unwritable)?;
-        self.statements(progress, &mut |sql| out.write_all(sql.as_bytes()).map_err(unwritable))?;
+        self.statements(progress, &mut |sql| out.write_all(sql).map_err(unwritable))?;
         out.flush().map_err(unwritable)
     }
 
@@ -109,7 +109,10 @@ impl<'a> KineExport<'a> {
         drop(file.map_err(|error| Fault::io("create", path, &error))?);
         let unwritable = |error| Fault::new(format!("cannot write {}: {error}", path.display()));
         let connection = Connection::open(path).map_err(unwritable)?;
-        self.statements(progress, &mut |sql| connection.execute_batch(sql).map_err(unwritable))?;
+        self.statements(progress, &mut |sql| {
+            let sql = str::from_utf8(sql).expect("the statements are ASCII");
+            connection.execute_batch(sql).map_err(unwritable)
+        })?;
         drop(connection);
         self.compare(path, progress)
     }
@@ -118,14 +121,20 @@ impl<'a> KineExport<'a> {
     fn statements(
         &self,
         progress: Progress<'_>,
-        execute: &mut dyn FnMut(&str) -> Result<(), Fault>,
+        execute: &mut dyn FnMut(&[u8]) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
-        execute(PROLOGUE)?;
-        self.scan(progress, &mut |row| execute(&insert(&row)))?;
+        execute(PROLOGUE.as_bytes())?;
+        let mut sql = Vec::new();
+        self.scan(progress, &mut |row| {
+            sql.clear();
+            write_insert(&row, &mut sql).expect("a vector accepts every write");
+            execute(&sql)
+        })?;
         let id = self.last_id();
-        execute(&format!(
+        let last = format!(
             "INSERT INTO kine VALUES ({id}, 'compact_rev_key', 1, 0, 0, {id}, 0, X'', NULL);\nCOMMIT;\n"
-        ))
+        );
+        execute(last.as_bytes())
     }
 
     /// Fails unless the SQLite database at `path` has exactly the exported rows.
@@ -171,24 +180,25 @@ impl<'a> KineExport<'a> {
 }
 
 /// Keys and values are written in hexadecimal, so none of their bytes can end a literal.
-fn insert(row: &RowFields<'_>) -> String {
+fn write_insert(row: &RowFields<'_>, sql: &mut Vec<u8>) -> io::Result<()> {
     let RowFields { key, create_revision, mod_revision: id, value, lease, .. } = *row;
-    let is_created = create_revision == id;
-    format!(
-        "INSERT INTO kine VALUES ({id}, CAST(X'{}' AS TEXT), {}, 0, {}, 0, {lease}, X'{}', NULL);\n",
-        hex(key),
-        u8::from(is_created),
-        if is_created { 0 } else { create_revision },
-        hex(value),
-    )
+    let (created, create_revision) =
+        if create_revision == id { (1, 0) } else { (0, create_revision) };
+    write!(sql, "INSERT INTO kine VALUES ({id}, CAST(X'")?;
+    append_hex(key, sql);
+    write!(sql, "' AS TEXT), {created}, 0, {create_revision}, 0, {lease}, X'")?;
+    append_hex(value, sql);
+    sql.write_all(b"', NULL);\n")
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes
-        .iter()
-        .flat_map(|byte| [byte >> 4, byte & 0xf])
-        .map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)]))
-        .collect()
+/// The digits are computed, because the compiler vectorises that but not a table.
+fn append_hex(bytes: &[u8], sql: &mut Vec<u8>) {
+    let digit = |nibble: u8| nibble + if nibble < 10 { b'0' } else { b'a' - 10 };
+    let start = sql.len();
+    sql.resize(start + 2 * bytes.len(), 0);
+    for (pair, byte) in sql[start..].as_chunks_mut().0.iter_mut().zip(bytes) {
+        *pair = [digit(byte >> 4), digit(byte & 0xf)];
+    }
 }
 
 /// The checksum of each row by its id, without the version, which kine lacks.
