@@ -65,7 +65,7 @@ pub struct Past<'v> {
     pub versions: Versions,
     pub values: Values,
     pub clock: Clock,
-    scope: Scope<'v>,
+    scope: Scope,
     /// Set if values have stayed on the server.
     fetcher: Option<Fetcher>,
     exposure: RefCell<Exposure>,
@@ -82,16 +82,15 @@ pub struct Past<'v> {
 
 /// The part of the past that a command keeps.
 #[derive(Clone, Copy)]
-pub enum Scope<'v> {
+pub enum Scope {
     /// Only the dates and the known revisions, as far as this moment. That takes no memory for the
     /// objects.
     DatesUpTo(At),
     /// All objects. The function selects those whose values are needed, and the others get empty
     /// ones.
     Objects(fn(&Name) -> bool),
-    /// All objects, with copies of the values that an undo [`needs`]. The `namespace` is the one
-    /// that the operator has named, or empty.
-    Undo { namespace: &'v str },
+    /// All objects, with copies of the values that an undo [`needs`].
+    Undo,
 }
 
 /// One write in a source.
@@ -113,7 +112,7 @@ pub enum Relation {
 }
 
 impl<'v> Past<'v> {
-    pub fn new(view: &'v View, scope: Scope<'v>) -> Past<'v> {
+    pub fn new(view: &'v View, scope: Scope) -> Past<'v> {
         Past {
             view,
             versions: Versions::default(),
@@ -135,9 +134,7 @@ impl<'v> Past<'v> {
             Scope::DatesUpTo(_) => {
                 Keys::under(&format!("{}kube-system/", names::path("leases", &self.view.prefix)))
             }
-            Scope::Objects(_) | Scope::Undo { .. } => {
-                Keys::under(&self.view.path).of_large_values()
-            }
+            Scope::Objects(_) | Scope::Undo => Keys::under(&self.view.path).of_large_values(),
         };
         let known = self.server_revision;
         let last = server.revision(&self.view.path)?;
@@ -163,7 +160,7 @@ impl<'v> Past<'v> {
             // The span may have grown beyond the revisions that were read.
             let deferred = server.deferred_span();
             self.ephemeral_spans.extend(deferred.map(|span| *span.start()..=last.min(*span.end())));
-            if let Scope::Undo { .. } = self.scope {
+            if let Scope::Undo = self.scope {
                 self.fetcher = Some(Fetcher::new(server, first));
             }
         }
@@ -273,7 +270,7 @@ impl<'v> Past<'v> {
         let chains = Vec::from_iter(
             ancestry.chains.iter().filter(|chain| chain.highest_revision() >= after),
         );
-        if let Scope::Objects(_) | Scope::Undo { .. } = self.scope {
+        if let Scope::Objects(_) | Scope::Undo = self.scope {
             // The chains of other members, and further full backups, mostly repeat the same values.
             let own = || chains.iter().filter(|chain| chain.full.member == chains[0].full.member);
             let full = own().map(|chain| chain.full.bytes).max().unwrap_or(0);
@@ -373,8 +370,8 @@ impl<'v> Past<'v> {
             Scope::DatesUpTo(_) => return Ok(()),
             Scope::Objects(needs_value) => (if needs_value(&name) { value } else { &[] }, true),
             // Only the whole history shows which other values are needed.
-            Scope::Undo { .. } if is_on_server => (value, self.exposure.get_mut().contains(&name)),
-            Scope::Undo { namespace } => (value, needs::from_backup(&name, namespace)),
+            Scope::Undo if is_on_server => (value, self.exposure.get_mut().contains(&name)),
+            Scope::Undo => (value, needs::from_backup(&name)),
         };
         // Several keys can have the same name, but Kubernetes reads only one of them.
         if name.is_ephemeral() || name.key(&self.view.prefix).as_bytes() != key {

@@ -11,8 +11,6 @@ use super::versions::{Version, Versions};
 
 /// The resources of which a plan reads every object, for their addresses and their files.
 const SURVEYED: [&str; 3] = ["services", CLAIMS, VOLUMES];
-/// The resources whose earlier values tell whether a deleted dependent would be created again.
-const TEMPLATE_OWNERS: [&str; 3] = ["daemonsets", "deployments", "statefulsets"];
 
 /// The existing objects that may yet join a mistake.
 #[derive(Default)]
@@ -56,14 +54,8 @@ pub fn may_have_deletion(versions: &Versions, name: &Name, writes: &[Version]) -
     !versions.is_undisturbed(writes) || helm_record(name).is_some()
 }
 
-/// Whether to copy the values of `name` that only a backup has, even if it was never deleted.
-/// `namespace` is the one that the operator has named, or empty.
-///
-/// A plan compares an object beside the deleted ones with its earlier value. In another namespace,
-/// it therefore names one as changed even if only its status differs.
-pub fn from_backup(name: &Name, namespace: &str) -> bool {
-    let is_compared = namespace.is_empty()
-        || ["", namespace].contains(&name.namespace.as_str())
-        || TEMPLATE_OWNERS.contains(&name.resource.as_str());
-    is_compared && !is_bookkeeping(name) || helm_record(name).is_some()
+/// Whether to copy the values of `name` that only a backup has, even if it was never deleted. A plan
+/// compares the objects beside the deleted ones with their earlier values.
+pub fn from_backup(name: &Name) -> bool {
+    !is_bookkeeping(name) || helm_record(name).is_some()
 }

@@ -94,12 +94,12 @@ impl Deletion<'_> {
         self.managed_tags.iter().any(|tag| part.tags.contains(tag))
     }
 
-    /// Whether it is in progress, and can still delete objects in any namespace.
+    /// Whether it can take objects in any namespace along. The garbage collector deletes dependents
+    /// also after their owner is gone.
     pub fn may_spread(&self) -> bool {
         let is_cluster_wide = self.name.namespace.is_empty()
             && ![NAMESPACES, VOLUMES].contains(&self.name.resource.as_str());
-        self.ended_by.is_none()
-            && (is_cluster_wide || self.ends_release || !self.managed_tags.is_empty())
+        is_cluster_wide || self.ends_release || !self.managed_tags.is_empty()
     }
 
     /// Whether every write up to the deletion is known.

@@ -190,7 +190,12 @@ impl Mistake {
 pub fn exposure(deletions: &[Deletion<'_>], mistakes: &[&Mistake]) -> Exposure {
     let members =
         Mistake::union(deletions, mistakes).map(|all| all.members(deletions)).unwrap_or_default();
-    let namespaces = BTreeSet::from_iter(members.iter().map(|member| namespace_of(member.name)));
+    let mut namespaces =
+        BTreeSet::from_iter(members.iter().map(|member| namespace_of(member.name)));
+    if members.iter().any(|member| member.name.resource == NAMESPACES) {
+        // A Namespace can own cluster-wide objects.
+        namespaces.insert("");
+    }
     Exposure {
         is_unlimited: members.iter().any(|member| member.may_spread()),
         namespaces: namespaces.into_iter().map(str::to_owned).collect(),
@@ -209,12 +214,6 @@ impl Query<'_> {
     /// Whether it selects a mistake without a list.
     pub fn has_name(&self) -> bool {
         self.object.is_some() || !self.namespace.is_empty()
-    }
-
-    /// The namespace that it names, or the empty string.
-    pub fn named_namespace(&self) -> &str {
-        let qualified = self.object.as_ref().and_then(|object| object.name.split_once('/'));
-        qualified.map_or(self.namespace, |(namespace, _)| namespace)
     }
 }
 

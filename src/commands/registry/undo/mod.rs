@@ -30,8 +30,8 @@
 //!   controller can create a deleted owner or namespace again. Its old claims are then left out.
 //! - Across a gap in the backups, a custom resource returns with an outdated status, and its
 //!   operator may repeat work.
-//! - A dependent in a namespace that the mistake has not reached yet does not join it, if it is
-//!   collected and also compacted while the command waits for an answer.
+//! - An object that a deleted Namespace or PersistentVolume owns in another namespace does not join
+//!   the mistake, if it is collected and also compacted while the command waits for an answer.
 //! - If Helm's record cannot be decrypted, its last value but one returns. With delete hooks, that
 //!   is still `uninstalling`, and needs `helm rollback`.
 
@@ -96,8 +96,7 @@ impl Run for Undo {
         let view = self.view();
         view.identities()?;
         let source = Source::Server(Box::new(Server::open(line)?));
-        let namespace = query.named_namespace().to_owned();
-        let past = Past::new(&view, Scope::Undo { namespace: &namespace });
+        let past = Past::new(&view, Scope::Undo);
         let cluster = Cluster { past, keyring: None };
         let mut command = UndoCommand {
             line,

@@ -307,17 +307,19 @@ fn changes_and_a_compaction_during_the_question_are_respected() {
 
 #[test]
 fn dependent_that_is_collected_and_compacted_during_the_question_keeps_its_value() {
-    let store = Store::start();
-    store.put("configmaps/shop/owner", json!({}));
-    store.put("secrets/shop/dependent", owned_by("configmaps/shop/owner"));
-    let dependent = store.get("secrets/shop/dependent");
-    store.delete("configmaps/shop/owner");
-    let mut undo = store.ask("");
-    store.delete("secrets/shop/dependent");
-    store.server.client().call(&compact(store.pause()));
-    undo.write("y\n");
-    let output = undo.finish();
-    assert_eq!(store.get("secrets/shop/dependent"), dependent, "{}", output.text());
+    for owner in ["configmaps/shop/owner", "clusterroles/owner"] {
+        let store = Store::start();
+        store.put(owner, json!({}));
+        store.put("secrets/shop/dependent", owned_by(owner));
+        let dependent = store.get("secrets/shop/dependent");
+        store.delete(owner);
+        let mut undo = store.ask("");
+        store.delete("secrets/shop/dependent");
+        store.server.client().call(&compact(store.pause()));
+        undo.write("y\n");
+        let output = undo.finish();
+        assert_eq!(store.get("secrets/shop/dependent"), dependent, "{}", output.text());
+    }
 }
 
 #[test]
