@@ -66,6 +66,10 @@ pub struct Connection {
     has_received: bool,
 }
 
+/// A message's buffer is allocated whole once one part in this many has arrived. Doubling it would
+/// hold two large copies, and a prefix alone must not allocate gigabytes.
+const RESERVATION_FACTOR: usize = 16;
+
 /// The data received so far for one call.
 #[derive(Default)]
 struct CallState {
@@ -541,6 +545,9 @@ impl CallState {
             });
         }
         if self.bytes.len() < PREFIX + length {
+            if self.bytes.len() >= length / RESERVATION_FACTOR {
+                self.bytes.reserve(PREFIX + length - self.bytes.len());
+            }
             return Ok(None);
         }
         self.bytes.advance(PREFIX);
