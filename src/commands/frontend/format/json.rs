@@ -3,7 +3,6 @@
 
 use bramble_core::backup::SnapshotStatus;
 use bramble_core::json::Base64;
-use bramble_core::mvcc;
 use bramble_core::pb::etcdserverpb::response_op::Response;
 use bramble_core::pb::{etcdserverpb as pb, mvccpb};
 use serde::{Serialize, Serializer};
@@ -472,7 +471,7 @@ pub fn leases(response: &pb::LeaseLeasesResponse) -> impl Serialize {
     Leases { header: header(&response.header), leases }
 }
 
-pub fn stored_hash(hash: &mvcc::HashKv) -> impl Serialize {
+pub fn stored_hash(hash: u32, hash_revision: i64, compact_revision: i64) -> impl Serialize {
     #[derive(Serialize)]
     #[serde(rename_all = "camelCase")]
     struct Hash {
@@ -480,7 +479,7 @@ pub fn stored_hash(hash: &mvcc::HashKv) -> impl Serialize {
         hash_revision: i64,
         compact_revision: i64,
     }
-    Hash { hash: hash.hash, hash_revision: hash.revision, compact_revision: hash.compact_revision }
+    Hash { hash, hash_revision, compact_revision }
 }
 
 pub fn snapshot_status(status: &SnapshotStatus) -> impl Serialize {

@@ -46,7 +46,7 @@ impl Printable for HashKv {
     }
 
     fn json(&self, out: &mut Output) {
-        out.json(&json::stored_hash(self));
+        out.json(&json::stored_hash(self.hash, self.revision, self.compact_revision));
     }
 
     fn table(&self) -> Option<Table> {
