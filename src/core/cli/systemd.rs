@@ -119,31 +119,28 @@ pub(super) fn start_watchdog(
 ) -> Result<(), Fault> {
     let Some(period) = sd_notify::watchdog_enabled() else { return Ok(()) };
     let watch = move || {
-        let mut shown = SERVING.to_owned();
+        // `None` after a stall.
+        let mut shown = Some(SERVING);
         loop {
             // With a timeout of a third of the period, two checks can fail before systemd acts.
             let stalled =
                 find_stalled_thread(&handle, &executors, period / 3).filter(|_| !waits_for_disk());
-            let state = match stalled {
-                Some(thread) => {
-                    log::error!(
-                        "{thread} is not responding: systemd will restart the server if this persists"
-                    );
-                    format!("stalled: {thread} is not responding")
-                }
-                None if ConnectionWait::last().is_some_and(ConnectionWait::is_current) => {
-                    AT_CONNECTION_LIMIT.to_owned()
-                }
-                None => SERVING.to_owned(),
-            };
-            if state != shown {
-                status(&state);
-                shown = state;
+            if let Some(thread) = stalled {
+                log::error!(
+                    "{thread} is not responding: systemd will restart the server if this persists"
+                );
+                status(&format!("stalled: {thread} is not responding"));
+                shown = None;
+                continue;
             }
-            if stalled.is_none() {
+            let is_at_limit = ConnectionWait::last().is_some_and(ConnectionWait::is_current);
+            let state = if is_at_limit { AT_CONNECTION_LIMIT } else { SERVING };
+            if shown.replace(state) == Some(state) {
                 notify(&[NotifyState::Watchdog]);
-                thread::sleep(period / 3);
+            } else {
+                notify(&[NotifyState::Watchdog, NotifyState::Status(state)]);
             }
+            thread::sleep(period / 3);
         }
     };
     let spawned = thread::Builder::new().name("watchdog".into()).spawn(watch);

@@ -7,10 +7,12 @@ use std::path::Path;
 use std::process::Command;
 
 use super::serves;
+use super::systemd::Manager;
 use crate::support::command::Running;
 use crate::support::http::{get_at, get_at_socket};
 use crate::support::requests::{key, put};
 use crate::support::server::{Target, free_port};
+use crate::support::wait::until;
 use crate::support::{Certs, Client, Server, oracle, under_test};
 
 fn plain(port: u16) -> Target {
@@ -110,7 +112,7 @@ fn http_urls_make_client_urls_grpc_only() {
 }
 
 #[test]
-fn probes_work_at_the_connection_limit() {
+fn connection_limit_is_reported_and_probes_still_work() {
     let dir = tempfile::tempdir().unwrap();
     let few_files = dir.path().join("few-files");
     fs::write(
@@ -120,15 +122,21 @@ fn probes_work_at_the_connection_limit() {
     .unwrap();
     fs::set_permissions(&few_files, Permissions::from_mode(0o755)).unwrap();
     let port = free_port();
-    let server = Server::builder()
+    let builder = Server::builder()
         .binary(few_files)
-        .flag(format!("--listen-metrics-urls=http://127.0.0.1:{port}"))
-        .start();
+        .env("WATCHDOG_USEC", "3000000")
+        .flag(format!("--listen-metrics-urls=http://127.0.0.1:{port}"));
+    let (manager, builder) = Manager::of(builder, dir.path());
+    let server = builder.start();
     let _crowd: Vec<TcpStream> =
         (0..256).map(|_| TcpStream::connect(server.addr()).unwrap()).collect();
     for _ in 0..5 {
         assert_eq!(get_at(&plain(port), "/livez").status, 200);
     }
+    // `bramble status` cannot connect, and shows this text.
+    manager.expect("STATUS=new clients wait, because too many connections are open");
+    assert!(get_at(&plain(port), "/metrics").body.contains(r#"id="connection-limit""#));
+    until("the warning", || server.log().contains("new clients wait").then_some(()));
     // Idle connections on the metrics port do not block probes either.
     let _others: Vec<TcpStream> =
         (0..64).map(|_| TcpStream::connect(plain(port).addr).unwrap()).collect();

@@ -48,7 +48,7 @@ impl Manager {
 
     /// Asserts that one of the next messages contains `text`.
     #[track_caller]
-    fn expect(&self, text: &str) {
+    pub(super) fn expect(&self, text: &str) {
         self.expect_in_a_row(text, 1);
     }
 
