@@ -304,12 +304,16 @@ fn memory_is_limited() {
     assert_eq!(decode(json.as_bytes()), Err(Undecodable::TooLarge));
     // Each of these empty containers decodes to an object with two members.
     let pod = stored("v1", "Pod", &[field(2, field(2, "").repeat(1000))]);
-    let decode_within =
-        |memory_left| Decoder { memory_left }.protobuf(&pod[PROTOBUF.len()..]).map(drop);
+    let decode_within = |memory_left| {
+        Decoder { memory_left, ..Decoder::new() }.protobuf(&pod[PROTOBUF.len()..]).map(drop)
+    };
     assert_eq!(
         (decode_within(500_000), decode_within(2_000_000)),
         (Err(Undecodable::TooLarge), Ok(()))
     );
     let list = [CBOR, b"\x98\x64", &[0; 100]].concat();
-    assert_eq!(Decoder { memory_left: 10_000 }.document(&list, 0), Err(Undecodable::TooLarge));
+    assert_eq!(
+        Decoder { memory_left: 10_000, ..Decoder::new() }.document(&list, 0),
+        Err(Undecodable::TooLarge)
+    );
 }
