@@ -301,7 +301,8 @@ printed() {
 instruction() {
     local start="/token is in place on [^.]*$1/"
     grep -q "${start//\//}" "$box/printed" || start=1
-    sed -n "$start,/curl -sfL/p" "$box/printed" | grep -Eom1 -e "$2.*"
+    # In a pipeline, sed could get SIGPIPE after the match.
+    grep -Eom1 -e "$2.*" <(sed -n "$start,/curl -sfL/p" "$box/printed")
 }
 
 # supply_prerequisites BOARD...: takes the printed steps. Setting the VPN up counts as one command.
