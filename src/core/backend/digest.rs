@@ -95,7 +95,7 @@ mod tests {
         digest.add(SEAL_KEY, &[9; 4]);
         let seal = Seal { digest, txn: 7, applied: 9 };
         assert_eq!(
-            crate::backend::table::hex(&seal.encode()),
+            data_encoding::HEXLOWER.encode(&seal.encode()),
             "01bdb53e568fb578c737b3b2407d3d394000000000000000070000000000000009"
         );
         assert_eq!(Seal::decode(&seal.encode()), Some(seal));

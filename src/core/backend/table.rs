@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use data_encoding::HEXLOWER;
+
 use crate::error::Fault;
 use crate::host::crc32c::{crc32c, crc32c_append};
 
@@ -70,12 +72,8 @@ pub(super) fn checksum_fault(path: &Path, tree_key: &[u8]) -> Fault {
     Fault::corrupt(format!(
         "{} is corrupt: the row {} has a wrong checksum",
         path.display(),
-        hex(tree_key)
+        HEXLOWER.encode(tree_key)
     ))
-}
-
-pub(super) fn hex(key: &[u8]) -> String {
-    key.iter().map(|b| format!("{b:02x}")).collect()
 }
 
 fn checksum(tree_key: &[u8], value: &[u8]) -> u32 {

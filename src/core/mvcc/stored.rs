@@ -1,6 +1,7 @@
 //! Reads and validates the rows in the checkpoint. Nothing here takes the store's lock.
 
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 
 use super::Revision;
 use super::row::RowFields;
@@ -104,7 +105,7 @@ pub(super) fn validate_row<'r>(
     match revision.zip(fields).filter(|(revision, fields)| fields.is_valid(revision.main)) {
         Some(valid) => Ok(valid),
         None => {
-            let name: String = key.iter().map(|b| format!("{b:02x}")).collect();
+            let name = HEXLOWER.encode(key);
             Err(Fault::corrupt(format!(
                 "checkpoint row {name} is invalid: it was written by a newer version or modified externally"
             )))

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 use prost::Message;
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
@@ -309,8 +310,7 @@ pub fn bootstrap_key(token: &[u8]) -> String {
     let password =
         credentials.and_then(|text| text.split_once(':')).map_or(&*token, |(_, password)| password);
     let hash = digest(&SHA256, password.as_bytes());
-    let digits: String =
-        hash.as_ref()[..BOOTSTRAP_DIGITS / 2].iter().map(|byte| format!("{byte:02x}")).collect();
+    let digits = HEXLOWER.encode(&hash.as_ref()[..BOOTSTRAP_DIGITS / 2]);
     format!("{BOOTSTRAP}{digits}")
 }
 

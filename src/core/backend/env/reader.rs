@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use data_encoding::HEXLOWER;
 use heed::{RoTxn, WithoutTls};
 
 use super::error::{fault, is_broken};
@@ -11,7 +12,7 @@ use crate::backend::digest::SEAL_KEY;
 use crate::backend::ledger::{CheckedTree, Version};
 use crate::backend::parts::{self, Joiner, Missing, may_be_split};
 use crate::backend::sigbus::in_lmdb;
-use crate::backend::table::{CRC_BYTES, Table, checksum_fault, hex, tree_key, verify_checksum};
+use crate::backend::table::{CRC_BYTES, Table, checksum_fault, tree_key, verify_checksum};
 use crate::error::Fault;
 use crate::host::disk_reads::ReadGuard;
 use crate::metrics;
@@ -251,6 +252,6 @@ fn incomplete_row_fault(path: &Path, key: &[u8], _: Missing) -> Fault {
     Fault::corrupt(format!(
         "{} is corrupt: the row before or at {} is incomplete",
         path.display(),
-        hex(key)
+        HEXLOWER.encode(key)
     ))
 }

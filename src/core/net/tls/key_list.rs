@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 
+use data_encoding::HEXLOWER;
 use ring::digest::{SHA256, digest};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -27,9 +28,7 @@ pub struct KeyList(pub BTreeMap<Fingerprint, String>);
 impl Fingerprint {
     /// The fingerprint of a SubjectPublicKeyInfo in DER.
     pub fn of_key(der: &[u8]) -> Fingerprint {
-        Fingerprint(
-            digest(&SHA256, der).as_ref().iter().map(|byte| format!("{byte:02x}")).collect(),
-        )
+        Fingerprint(HEXLOWER.encode(digest(&SHA256, der).as_ref()))
     }
 
     /// The fingerprint of the key in a DER certificate. `None` if the certificate is malformed.

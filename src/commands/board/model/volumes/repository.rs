@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use bramble_core::backup::{Destination, check_responds, is_missing};
 use bramble_core::escape::{shell_word, single_quoted};
 use bramble_core::host::{Mount, Owner};
+use data_encoding::HEXLOWER;
 use ring::digest::{SHA256, digest};
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
@@ -166,7 +167,7 @@ pub fn as_user(owner: Owner, capabilities: &str) -> [String; 6] {
 
 /// The name that restic gives a file with these contents: their SHA-256 hash, in hexadecimal.
 pub fn content_id(bytes: &[u8]) -> String {
-    digest(&SHA256, bytes).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(digest(&SHA256, bytes).as_ref())
 }
 
 /// Reads lines of the form `NAME=value`, with or without the `export` of restic's manual. Unlike in
