@@ -4,6 +4,9 @@
 //! copies 32 bytes at a time, with NEON if the processor has it, or else if both pointers are
 //! word-aligned. It is assembly because the compiler would turn a copy loop into a call to
 //! `memcpy`.
+//!
+//! Copying 2 KiB takes 325 instructions instead of 2,050 on a Cortex-A7, and 330 (2,055 if
+//! unaligned) instead of 5,640 on an ARM1176, counted with `qemu-arm -singlestep`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

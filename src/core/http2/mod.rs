@@ -5,7 +5,11 @@
 //! bodies from it and send responses through it. It never reads, writes or blocks. [`Client`] is
 //! the client side; it shares the framing and HPACK code and covers what the CLI needs.
 //!
-//! # Why not the `h2` crate Under etcd's benchmark a put took 51,900 instructions with `h2` and 18,700 with this module (`docs/internals/glossary.md`). A repeated header block costs one comparison instead of a decode, a body is copied once, and the responses to all requests from one read go out in one write.
+//! # Why not the `h2` crate
+//! Under etcd's benchmark a put took 51,900 instructions with `h2` and 18,700 with this module
+//! (callgrind, glibc build). A repeated header block costs one comparison instead of a decode, a
+//! body is copied once, and the responses to all requests from one read go out in one write. The
+//! client avoids nine crates.
 //!
 //! # Invariants
 //! - A protocol violation by the client causes a stream error (RST_STREAM) or a connection error

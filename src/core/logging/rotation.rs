@@ -3,6 +3,9 @@
 //! A thread that logs only appends to the open file. The `log-rotation` thread renames the file,
 //! creates its successor, and swaps the two under the lock. A line written in between lands in the
 //! renamed file, so none is lost or reordered. That thread also deletes and compresses backups.
+//!
+//! The crates file-rotate and logroller both add chrono, and neither has etcd's backup names.
+//! file-rotate also compresses on the thread that logs.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write as _};

@@ -18,7 +18,8 @@
 //! so several servers in one process (tests, the simulator) share them.
 //!
 //! Names, types, labels and buckets are those of etcd 3.7, so existing dashboards and alerts work.
-//! There are no `go_*` metrics: there is no Go runtime, and constant values would mislead.
+//! There are no `go_*` metrics: there is no Go runtime, and constant values would mislead. The
+//! prometheus crate has neither constant constructors nor Go's number format.
 
 mod backups;
 mod connection_limit;

@@ -2,7 +2,7 @@
 //! `treeIndex`.
 //!
 //! Unlike a `BTreeMap`, it makes no allocation per key, stores shared prefixes once per node, and
-//! counts the keys of a range without visiting them.
+//! counts the keys of a range without visiting them. Kubernetes's keys take half of the memory.
 //!
 //! Invariants:
 //! - All leaves are at the same depth. A branch has at least two children, and only the root can be

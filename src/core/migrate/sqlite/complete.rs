@@ -1,5 +1,6 @@
 //! Checks that a database and its WAL file hold every committed page. The formats are in sections
-//! 1.3 and 4 of <https://www.sqlite.org/fileformat2.html>.
+//! 1.3 and 4 of <https://www.sqlite.org/fileformat2.html>. SQLite itself silently drops the
+//! transactions after a corrupt frame, and reads a missing page as zeros.
 //!
 //! A WAL file is a header followed by frames, each of which holds one page. A frame is valid if it
 //! has the header's salts and continues the running checksum. The valid frames count up to the last

@@ -1,4 +1,5 @@
 //! JSON Web Tokens (RFC 7519) with etcd's claims, in the compact serialization of RFC 7515 §7.1.
+//! The crate jsonwebtoken lacks ES512, which etcd supports.
 //!
 //! A JWT needs no log entry. Its signature is verified once, off the serving threads; up to 4096
 //! verified tokens are cached.

@@ -1,5 +1,5 @@
 //! Private keys for TLS handshakes and JWTs: those that Go's `tls.X509KeyPair` reads, except P-224
-//! and RSA outside 2048 to 8192 bits.
+//! and RSA outside 2048 to 8192 bits. The crates pkcs8 and sec1 refuse some of those files.
 //!
 //! ```text
 //! encodings.rs   PKCS #1, PKCS #8 and SEC 1
