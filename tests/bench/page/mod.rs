@@ -98,7 +98,6 @@ fn block(name: &str, measured: &Measured) -> Option<String> {
         "kubernetes" => tables::kubernetes(measured),
         "card" => tables::card(measured),
         "one-member" => tables::one_member(measured),
-        "real-wear" => tables::real_wear(measured),
         "cluster-wear" => tables::wear_table(measured, wear::CLUSTER_CASES),
         "wear" => tables::wear(measured),
         "k3s-switch" => tables::k3s_switch(&measured.k3s_switch),

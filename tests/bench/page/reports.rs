@@ -17,34 +17,12 @@ const OURS: &[&str] = &["", "Bramble"];
 /// Each block's benchmark, header and rows.
 const TABLES: &[(&str, &[&str], &[Quote])] = &[
     (
-        "steady-state",
-        BOTH,
-        &[
-            ("Updates a second on the simulated card, with backups", &["with backups"]),
-            ("The same without backups", &["without backups"]),
-            ("Written per put, 1000 clients, kB", &["one member"]),
-            ("The same at the leader of three", &["leader of three"]),
-        ],
-    ),
-    (
-        "cold-start",
-        OURS,
-        &[
-            ("Checkpoint, MB", &["checkpoint"]),
-            ("Time to read it sequentially, s", &["sequential"]),
-            ("Start to the first linearizable read with 96 MiB of memory, s", &["with 96 MiB"]),
-            ("Read meanwhile, MB", &["with 96 MiB", "read, MB"]),
-            ("The same start with 2 GiB, s", &["with 2048 MiB"]),
-        ],
-    ),
-    (
         "cluster",
         BOTH,
         &[
             ("Puts a second at the leader, 1 client", &["1 client at the leader"]),
             ("The same at a follower", &["1 client at a follower"]),
             ("Puts a second at the leader, 1000 clients", &["1000 clients at the leader"]),
-            ("A wiped member rejoins with 100 MB, s", &["wiped member"]),
         ],
     ),
     (
@@ -85,17 +63,6 @@ const TABLES: &[(&str, &[&str], &[Quote])] = &[
             ),
             ("Puts that one client completed meanwhile", &["puts acknowledged"]),
             ("CPU time of three idle members, ms a second", &["idle members"]),
-        ],
-    ),
-    (
-        "bad-card",
-        BOTH,
-        &[
-            (
-                "A follower's card is ten times slower: factor on the put latency, at the worst member",
-                &["slow follower"],
-            ),
-            ("The same for the leader", &["slow leader"]),
         ],
     ),
     (

@@ -156,18 +156,6 @@ pub fn one_member(measured: &Measured) -> Option<String> {
     with_provenance(&by_store(&BOTH, rows)?, one_member::NAME, samples)
 }
 
-/// The wear and the memory use under a real control plane.
-pub fn real_wear(measured: &Measured) -> Option<String> {
-    let version = measured.wear.machine.get("kubernetes")?;
-    let rss = |store| measured.wear(&wear::real(store), wear::NOATIME, "rss_mb").map(show);
-    Some(format!(
-        "{}\nMeasured with {version}, in the same run as the next tables. At its end, Bramble's RSS was {} MB, and etcd's {} MB.\n",
-        wear_table(measured, wear::REAL_CASES)?,
-        rss(Store::Bramble)?,
-        rss(Store::Etcd)?
-    ))
-}
-
 pub fn wear_table(measured: &Measured, cases: wear::Cases) -> Option<String> {
     let mut rows = Vec::new();
     for (mount, setups) in cases {

@@ -120,7 +120,7 @@ pub const fn defaults(store: Store) -> Setup {
 
 /// A store under a real control plane. Bramble has the package's settings, and so writes backups to
 /// the same device.
-pub const fn real(store: Store) -> Setup {
+const fn real(store: Store) -> Setup {
     Setup { store, name: "real", suffix: "", flags: &[], env: "", load: Load::Real }
 }
 
@@ -154,7 +154,7 @@ pub const LAZYTIME: &str = "noatime,lazytime";
 /// Mount options, each with the setups that are measured on them.
 pub type Cases = &'static [(&'static str, &'static [Setup])];
 
-pub const REAL_CASES: Cases = &[
+const REAL_CASES: Cases = &[
     (NOATIME, &[real(Store::Bramble), real(Store::Etcd)]),
     (LONG_COMMIT, &[real(Store::Bramble)]),
     (LAZYTIME, &[real(Store::Bramble)]),
