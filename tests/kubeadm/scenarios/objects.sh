@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# docs/undo.md, with a Pod that really runs. What Bramble decodes is compared with what the API server returns.
+# `bramble registry`, with a Pod that really runs. What Bramble decodes is compared with what the API server returns.
 
 pod_matches_api() {
     local stored served

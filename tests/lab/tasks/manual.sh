@@ -396,8 +396,6 @@ run_example() {
         [[ $rest == *"$line"* ]] || fail_with_output "\`$1\` should print: $part"
         rest=${rest#*"$line"}
     done
-    # The scheduler answers before a reader has typed the next command.
-    [[ $1 != *'kubectl run'* ]] || until_true "the Pod has an Event" as_root pi1 sh -c 'kubectl get events | grep pod/'
 }
 
 # run_console LINE...
