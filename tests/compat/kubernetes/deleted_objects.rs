@@ -1,5 +1,5 @@
 //! Recovers a deleted object of each kind with `registry get --export` and kubectl, as
-//! `docs/undo.md` does for a Pod.
+//! `docs/undo.md` does for a Deployment.
 
 use std::process::Command;
 

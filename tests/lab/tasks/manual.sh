@@ -1,6 +1,13 @@
 # shellcheck shell=bash disable=SC2154 # switch.sh sources the files that share these variables
 # Runs the code blocks of the manual's first pages, in the order of scenario_manual, as the user pi on a terminal.
-# docs/internals/testing.md describes the kinds of blocks.
+#
+# - `sh`: runs each line in a shell of its own, or the whole block if it starts with a here-document, and answers `y`.
+# - `console`: runs each `$` line, gives the answers shown, and expects the other lines in order. Words with digits may differ, and
+#   `...` is any text.
+# - `crontab`: runs the command as its user, and expects no output.
+# - `dotenv`: appends it to /etc/default/bramble, and restarts the service.
+#
+# Any other block fails, unless it is marked. Only the ages after `--at`, the boards' addresses and the age key are replaced.
 
 MARKER='^<!-- not run: (.+) -->$'
 # A question in a console block, and its answer.
