@@ -17,7 +17,7 @@ endif
 		$(CARGO) bench --locked --workspace --profile load --bench bench -- $(filter-out list,$(or $(NAME),throughput))
 
 MAIN_PARTS := apiserver k3s-switch bad-board
-MORE_PARTS := kubernetes card one-member wear cluster failover bad-board-sweep backup backup-log undo features
+MORE_PARTS := kubernetes one-member wear cluster failover bad-board-sweep backup backup-log undo features
 PARTS ?= $(MAIN_PARTS)
 performance: ## Measure, and rewrite docs/performance.md; needs root: PARTS="apiserver k3s-switch bad-board", or all
 	@$(MAKE) --no-print-directory bench NAME="$(if $(filter all,$(PARTS)),$(MAIN_PARTS) $(MORE_PARTS),$(PARTS)) page"

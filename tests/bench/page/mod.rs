@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use super::samples::{Generator, Samples};
 use super::store::Store;
 use super::wear::Setup;
-use super::{Missed, apiserver, card, features, kubernetes, one_member, results, wear};
+use super::{Missed, apiserver, features, kubernetes, one_member, results, wear};
 
 const FILES: [&str; 2] = ["docs/performance.md", "README.md"];
 const START: &str = "<!-- generated: ";
@@ -24,7 +24,6 @@ const END: &str = "<!-- end -->";
 struct Measured {
     apiserver: Samples,
     kubernetes: Samples,
-    card: Samples,
     one_member: Samples,
     wear: Samples,
     k3s_switch: Samples,
@@ -41,10 +40,6 @@ impl Measured {
         self.kubernetes.median(kubernetes::NAME, Generator::Kube, store, figure)
     }
 
-    fn card(&self, load: &str, store: Store, figure: &str) -> Option<f64> {
-        self.card.median(load, Generator::Kube, store, figure)
-    }
-
     fn wear(&self, setup: &Setup, mount: &str, figure: &str) -> Option<f64> {
         self.wear.median(&setup.load(mount), Generator::Light, setup.store, figure)
     }
@@ -55,7 +50,6 @@ pub fn run() -> Missed {
     let measured = Measured {
         apiserver: Samples::stored(apiserver::NAME),
         kubernetes: Samples::stored(kubernetes::NAME),
-        card: Samples::stored(card::NAME),
         one_member: Samples::stored(one_member::NAME),
         wear: Samples::stored(wear::NAME),
         k3s_switch: Samples::stored(wear::switch::NAME),
@@ -96,7 +90,6 @@ fn block(name: &str, measured: &Measured) -> Option<String> {
         "idle-memory" => panels::idle_memory(&measured.k3s_switch),
         "outages" => panels::outages(),
         "kubernetes" => tables::kubernetes(measured),
-        "card" => tables::card(measured),
         "one-member" => tables::one_member(measured),
         "cluster-wear" => tables::wear_table(measured, wear::CLUSTER_CASES),
         "wear" => tables::wear(measured),

@@ -2,7 +2,6 @@
 
 use super::{Measured, markdown, provenance};
 use crate::apiserver::{CREATE, LONG, PULL, SETUPS, START};
-use crate::card::{self, Scenario};
 use crate::samples::{Generator, Samples};
 use crate::store::Store;
 use crate::table::{PROCESS, show};
@@ -90,35 +89,6 @@ pub fn kubernetes(measured: &Measured) -> Option<String> {
 
 pub fn features(samples: &Samples) -> Option<String> {
     with_provenance(&features::table::format(samples), features::NAME, samples)
-}
-
-pub fn card(measured: &Measured) -> Option<String> {
-    let scenarios = [
-        (Scenario::OneMember, "One member"),
-        (Scenario::Burst, "A burst of 200 MB"),
-        (Scenario::ThreeMembers, "Three members"),
-    ];
-    let mut rows = Vec::new();
-    for (scenario, load) in scenarios {
-        for (index, store) in scenario.stores().iter().enumerate() {
-            let mut row =
-                vec![if index == 0 { load } else { "" }.to_owned(), store.name().to_owned()];
-            for name in ["update_rate", "update_per_flush", "update_max_ms", "update_amplification"]
-            {
-                row.push(show(measured.card(scenario.name(), *store, name)?));
-            }
-            rows.push(row);
-        }
-    }
-    let header = [
-        "Load",
-        "Store",
-        "Updates a second",
-        "Updates per flush",
-        "Slowest, ms",
-        "Device bytes per value byte",
-    ];
-    with_provenance(&markdown(&header, 2, &rows), card::NAME, &measured.card)
 }
 
 pub fn one_member(measured: &Measured) -> Option<String> {
