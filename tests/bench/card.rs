@@ -33,7 +33,7 @@ const STORED_VALUES: usize = 19_000;
 
 /// A load on a number of members.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Scenario {
+enum Scenario {
     /// 32 writers, over mutual TLS.
     OneMember,
     /// 32 writers at the leader, without TLS.
@@ -44,7 +44,7 @@ pub enum Scenario {
 
 impl Scenario {
     /// The name of the load in the samples.
-    pub fn name(self) -> &'static str {
+    fn name(self) -> &'static str {
         match self {
             Scenario::OneMember => "one",
             Scenario::ThreeMembers => "three",
@@ -53,7 +53,7 @@ impl Scenario {
     }
 
     /// The stores that it runs on. `apiserver` compares k3s's other stores.
-    pub fn stores(self) -> &'static [Store] {
+    fn stores(self) -> &'static [Store] {
         match self {
             Scenario::OneMember | Scenario::ThreeMembers => &[Store::Bramble, Store::Etcd],
             Scenario::Burst => &[Store::Bramble, Store::NoBackups],
