@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154 # suite.sh defines the shared variables
-# docs/performance.md, "The whole node": counts what one node with five quiet Pods writes to its disk. It is a measurement, and
+# Counts what one node with five quiet Pods writes to its disk. It is a measurement, and
 # takes 20 minutes for each of LOADS. MINUTES is the length of a count.
 
 node_image=$work/node.img
