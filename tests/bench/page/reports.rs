@@ -79,11 +79,7 @@ const TABLES: &[(&str, &[&str], &[Quote])] = &[
         "backup",
         BOTH,
         &[
-            ("Save 50 MB from an idle member, s", &["50 MB of"]),
-            ("Save 500 MB from an idle member, s", &["500 MB of"]),
-            ("Extra anonymous memory meanwhile, MB", &["500 MB of", "memory"]),
             ("Snapshot file, MB", &["500 MB of", "snapshot file"]),
-            ("Restore, s", &["500 MB of", "restore"]),
             ("Save to tmpfs under 2000 puts a second, s", &["500 MB of", "to tmpfs"]),
             ("Put p99 before that save, ms", &["500 MB of", "to tmpfs", "before"]),
             ("Put p99 during it, ms", &["500 MB of", "to tmpfs", "meanwhile"]),
