@@ -145,7 +145,7 @@ fn integer_spellings_match() {
     );
 }
 
-/// The forms that docs/compatibility.md lists as differences, with etcd's and Bramble's status.
+/// The forms on which the two servers differ, with etcd's and Bramble's status.
 #[test]
 fn non_canonical_json_differs_as_documented() {
     let pair = Pair::start(Security::Plain, &[]);
