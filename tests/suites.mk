@@ -165,7 +165,7 @@ lab-package: $(if $(AT),,static)
 soak-lab: lab-package oracle last-package
 	tests/lab/run.sh $(LAB_DIR)/dist/*.deb $(LAST_PACKAGE) $(TASKS)
 soak-new-card: lab-package oracle last-package $(if $(KUBE_BIN),,oracle-kube)
-	RELEASED_DEB=$(LAST_PACKAGE) tests/lab/switch.sh $(LAB_DIR)/dist/*.deb $(or $(SCENARIOS),only-card card-with-bucket card-with-volumes one-card-of-three all-cards)
+	RELEASED_DEB=$(LAST_PACKAGE) tests/lab/switch.sh $(LAB_DIR)/dist/*.deb $(or $(SCENARIOS),only-card card-with-bucket card-with-volumes rolled-back-card one-card-of-three all-cards)
 soak-switch: switch-package oracle oracle-sources $(if $(KUBE_BIN),,oracle-kube)
 	JOBS=$(SWITCH_JOBS) $(SWITCH_SUITE)
 # The suite preloads a library, which the static binary would ignore. `--examples` selects the features of the black-box tests' binary.

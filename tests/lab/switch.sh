@@ -32,7 +32,7 @@
 #   kube-apiserver.
 # - `manual`: The code blocks of the manual (tasks/manual.sh).
 #
-# tasks/cards.sh describes the scenarios that lose cards.
+# tasks/cards.sh and tasks/releases.sh describe the scenarios that lose cards.
 set -Eeuo pipefail
 
 here=$(dirname "$(realpath "$0")")
@@ -42,7 +42,7 @@ kube_bin=$(realpath -m "${KUBE_BIN:-$here/../oracle/bin}")
 all=(kill-sqlite manual rollback-sqlite rollback-etcd kill-etcd kill-rollback-sqlite kill-rollback-etcd
     servers-etcd35 servers-etcd36 servers-power-cuts servers-failures sqlite etcd quick-start
     undo undo-kills servers-dead-board servers-by-hand checklist from-etcd servers-etcd37 refusals fresh bloated)
-losses=(encrypted-loss only-card card-with-bucket card-with-volumes one-card-of-three all-cards)
+losses=(encrypted-loss only-card card-with-bucket card-with-volumes rolled-back-card one-card-of-three all-cards)
 # shellcheck source=package/container.sh
 . "$here/../../package/container.sh"
 # shellcheck source=tests/lab/owner.sh
@@ -61,6 +61,8 @@ losses=(encrypted-loss only-card card-with-bucket card-with-volumes one-card-of-
 . "$here/tasks/servers.sh"
 # shellcheck source=tests/lab/tasks/cards.sh
 . "$here/tasks/cards.sh"
+# shellcheck source=tests/lab/tasks/releases.sh
+. "$here/tasks/releases.sh"
 # shellcheck source=tests/lab/tasks/manual.sh
 . "$here/tasks/manual.sh"
 # shellcheck source=tests/lab/tasks/undo.sh
@@ -92,7 +94,7 @@ for scenario in "${scenarios[@]}"; do
     from-etcd | servers-etcd37 | encrypted-loss) ;;
     *card*)
         [ -f "${RELEASED_DEB:-}" ] || fail "$scenario needs the last release's package: set RELEASED_DEB"
-        [[ $scenario == only-card || $scenario == card-with-volumes ]] || command -v "${WEED:-weed}" >/dev/null || fail "$scenario needs SeaweedFS: install it, or set WEED"
+        [[ $scenario =~ ^(only-card|card-with-volumes|rolled-back-card)$ ]] || command -v "${WEED:-weed}" >/dev/null || fail "$scenario needs SeaweedFS: install it, or set WEED"
         ;;
     servers-etcd35 | servers-power-cuts) oracles+=(etcd35) ;;
     servers-*) oracles+=(etcd36) ;;
