@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::site::{BOARDS, Site};
 use super::start::{Start, wipe_card};
 use crate::support::skipped;
+use crate::support::wait::until;
 
 pub const PHOTO: &str = "/var/lib/rancher/k3s/storage/pvc-1_shop_data/photo";
 pub const RESTORE: &str = "bramble restore --volumes";
@@ -196,6 +197,19 @@ fn system_volumes_return_from_the_backup_disk_or_a_named_repository() {
 
     site.ok("rm -r /var/lib/rancher/k3s/storage; ln -s /mnt/gone /var/lib/rancher/k3s/storage");
     site.run(RUN).failure(1, "mount its disk");
+}
+
+#[test]
+fn system_first_run_saves_the_volumes_while_the_member_is_stopped() {
+    let Some(site) = boot() else { return };
+    site.prints(
+        &format!("bramble backup /mnt/usb; systemctl stop bramble; {RUN}"),
+        &["Created /etc/rancher/k3s/restic-password", "Saved 1 volume"],
+    );
+    site.ok("systemctl start bramble");
+    until("a backup with the password", || {
+        site.run("bramble snapshot files /mnt/usb").text().contains(PASSWORD).then_some(())
+    });
 }
 
 #[test]

@@ -33,7 +33,10 @@ pub fn open(
             "Created {PASSWORD}. Keep a copy away from this board, because nothing else opens the repository."
         );
         carried::refresh_or_warn(&service.config.dirs(), None);
-        service.config.backups.iter().try_for_each(|_| back_up(service))?;
+        // A stopped member takes that backup when it starts. After `k3s leave`, it stays off.
+        if service.config.backups.is_some() && service.is_running() {
+            back_up(service)?;
+        }
     }
     if !restic.repository.is_missing()
         && let Ok(catalog) = read()
