@@ -180,8 +180,14 @@ scenario_checklist() {
     changes_nothing checklist_step 5 /mnt/usb/bramble/pi1
     checklist_step 6 '"last-write" deleted'
     check_uses sqlite
-    on pi1 'sudo dpkg --purge bramble'
-    ! grep -E 'Error:|WARNING' "$box/output" || fail_with_output "a purge after leave should alarm nobody"
+    # The volumes' job outlasts `leave` and a new installation, and ends with the package.
+    on pi1 "sudo install -D /etc/debian_version $VOLUME_FILE; sudo systemctl start bramble-volumes; sudo ls /mnt/usb/volumes/snapshots | grep ."
+    on pi1 'sudo dpkg --remove bramble; systemctl list-units --no-legend --state=active,failed "bramble*"'
+    ! grep -E 'bramble-(volumes|files)' "$box/output" || fail_with_output "a removal should stop the package's units"
+    install_package pi1
+    on pi1 'systemctl is-active bramble-volumes.timer; sudo dpkg --purge bramble'
+    said "WARNING: the nightly backup of k3s's volumes ends"
+    ! grep -v 'nightly backup' "$box/output" | grep -E 'Error:|WARNING' || fail_with_output "a purge after leave should raise no other alarm"
 }
 
 scenario_sqlite() {
