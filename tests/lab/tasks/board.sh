@@ -79,8 +79,8 @@ task_refill() {
     refused pi1 'sudo bramble restore /mnt/usb --yes' '362 keys'
     said "$keys keys"
     answering y pi1 "$(grep -A1 "$keys keys" "$box/output" | tail -n 1)"
+    said 'Restarting k3s'
     check_token pi1
-    follow pi1 'sudo systemctl .*k3s'
     check_healthy
 }
 
