@@ -3,12 +3,12 @@
 # Usage: default-tier.sh PROGRAM [ARGUMENT...]
 #
 # To time each test, run this in tests/, with the path that `cargo test --no-run` prints:
-#   RUSTC_BOOTSTRAP=1 ../target/debug/deps/tests-HASH -Z unstable-options --report-time --skip ::system_
+#   RUSTC_BOOTSTRAP=1 ../PATH -Z unstable-options --report-time --skip ::system_
 set -eu
 here=$(dirname "$0")
 
-# `cargo run` uses the runner too, but only tests and benchmarks are run from `deps`.
-[[ ${1%/*} == */deps ]] || exec "$@"
+# `cargo run` uses the runner too, but only the names of tests and benchmarks end with a hash.
+[[ $1 =~ -[0-9a-f]{16}$ ]] || exec "$@"
 previous=
 for argument in "${@:2}"; do
     case $argument in
