@@ -86,7 +86,7 @@ impl<'a> Reader<'a> {
         match self.events.next_event() {
             Some(Ok((event, at))) => Ok((event, at.start.line())),
             Some(Err(error)) => Err((error.marker().line(), error.info())),
-            None => Ok((Event::StreamEnd, 1)),
+            None => Ok((Event::stream_end(), 1)),
         }
     }
 
@@ -94,8 +94,8 @@ impl<'a> Reader<'a> {
     fn document(&mut self) -> Result<Option<Node>, ParseError> {
         let node = loop {
             match self.next()? {
-                (Event::StreamStart | Event::DocumentStart(..), _) => {}
-                (Event::StreamEnd, _) => return Ok(None),
+                (Event::StreamStart { .. } | Event::DocumentStart { .. }, _) => {}
+                (Event::StreamEnd { .. }, _) => return Ok(None),
                 (event, line) => break self.node(event, line)?,
             }
         };
@@ -107,19 +107,19 @@ impl<'a> Reader<'a> {
     /// Parses the node that starts with `event`. The parser's nesting limit bounds the recursion.
     fn node(&mut self, event: Event<'a>, line: usize) -> Result<Node, ParseError> {
         let (node, anchor) = match event {
-            Event::Scalar(text, style, anchor, tag) => {
+            Event::Scalar { value: text, style, anchor_id: anchor, tag, .. } => {
                 let is_plain = match tag {
                     Some(tag) if tag.is_yaml_core_schema() => !tag.is_yaml_core_schema_tag("str"),
-                    _ => style == ScalarStyle::Plain,
+                    _ => matches!(style, ScalarStyle::Plain { .. }),
                 };
                 (
                     if is_plain { (self.resolve)(&text) } else { Node::Text(text.into_owned()) },
                     anchor,
                 )
             }
-            Event::SequenceStart(_, anchor, _) => (Node::List(self.items()?), anchor),
-            Event::MappingStart(_, anchor, _) => (Node::Map(self.entries()?), anchor),
-            Event::Alias(anchor) => {
+            Event::SequenceStart { anchor_id: anchor, .. } => (Node::List(self.items()?), anchor),
+            Event::MappingStart { anchor_id: anchor, .. } => (Node::Map(self.entries()?), anchor),
+            Event::Alias { anchor_id: anchor, .. } => {
                 let node =
                     self.anchors.remove(&anchor).ok_or((line, "recursive alias".to_owned()))?;
                 (node, anchor)
@@ -140,7 +140,7 @@ impl<'a> Reader<'a> {
         let mut items = Vec::new();
         loop {
             match self.next()? {
-                (Event::SequenceEnd, _) => return Ok(items),
+                (Event::SequenceEnd { .. }, _) => return Ok(items),
                 (event, line) => items.push(self.node(event, line)?),
             }
         }
@@ -153,7 +153,7 @@ impl<'a> Reader<'a> {
         let mut own = Vec::new();
         loop {
             let key = match self.next()? {
-                (Event::MappingEnd, _) => break,
+                (Event::MappingEnd { .. }, _) => break,
                 (event, line) => match self.node(event, line)? {
                     Node::Text(key) => key,
                     Node::Integer(n) => n.to_string(),

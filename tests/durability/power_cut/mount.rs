@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use fuser::{
-    BackgroundSession, BsdFileFlags, Config, Errno, FileAttr, FileHandle, FileType, Filesystem,
-    FopenFlags, Generation, INodeNo, KernelConfig, LockOwner, MountOption, OpenFlags, RenameFlags,
+    BackgroundSession, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags,
+    Generation, INodeNo, KernelConfig, LockOwner, Mode, MountOption, OpenFlags, Owner, RenameFlags,
     ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen,
-    ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    ReplyStatfs, ReplyWrite, Request, SecurityContext, SetAttr, WriteFlags,
 };
 use tempfile::TempDir;
 
@@ -64,15 +64,6 @@ impl Mounted {
             Command::new("umount").arg(path).output().ok().filter(|run| run.status.success())
         });
         session.join().expect("the FUSE session ends cleanly");
-    }
-}
-
-impl Drop for Mounted {
-    fn drop(&mut self) {
-        if self.session.take().is_some() {
-            // Unmount lazily, because a process may still have files open.
-            let _ = Command::new("umount").arg("-l").arg(self.dir.path()).output();
-        }
     }
 }
 
@@ -135,9 +126,9 @@ fn attributes(state: &State, node: Node) -> Result<FileAttr, DiskError> {
 
 impl Adapter {
     /// Allocates a file handle. Its lowest bit records `O_DSYNC`.
-    fn handle(&self, flags: i32) -> FileHandle {
+    fn handle(&self, flags: OpenFlags) -> FileHandle {
         let number = self.handles.fetch_add(1, Ordering::Relaxed);
-        FileHandle(number << 1 | u64::from(flags & DSYNC != 0))
+        FileHandle(number << 1 | u64::from(flags.0 & DSYNC != 0))
     }
 
     fn make(&self, name: Name, inode: Inode) -> Result<FileAttr, DiskError> {
@@ -191,22 +182,13 @@ impl Filesystem for Adapter {
         &self,
         _: &Request,
         ino: INodeNo,
-        _: Option<u32>,
-        _: Option<u32>,
-        _: Option<u32>,
-        size: Option<u64>,
-        _: Option<TimeOrNow>,
-        _: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        change: SetAttr,
         _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
+        _: bool,
         reply: ReplyAttr,
     ) {
         let mut state = self.disk.state();
-        let cut = size.map_or(Ok(()), |size| state.set_len(ino.0, size as usize));
+        let cut = change.size.map_or(Ok(()), |size| state.set_len(ino.0, size as usize));
         reply_attributes(reply, cut.and_then(|()| attributes(&state, ino.0)));
     }
 
@@ -223,8 +205,10 @@ impl Filesystem for Adapter {
         _: &Request,
         parent: INodeNo,
         entry: &OsStr,
-        _: u32,
-        _: u32,
+        _: Mode,
+        _: Mode,
+        _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         reply_entry(reply, self.make(name(parent, entry), Inode::Directory));
@@ -236,6 +220,8 @@ impl Filesystem for Adapter {
         parent: INodeNo,
         entry: &OsStr,
         target: &Path,
+        _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         reply_entry(reply, self.make(name(parent, entry), Inode::Link(target.to_owned())));
@@ -246,9 +232,12 @@ impl Filesystem for Adapter {
         _: &Request,
         parent: INodeNo,
         entry: &OsStr,
-        _: u32,
-        _: u32,
-        flags: i32,
+        _: Mode,
+        _: Mode,
+        flags: OpenFlags,
+        _: bool,
+        _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         match self.make(name(parent, entry), Inode::File(Content::default())) {
@@ -281,6 +270,7 @@ impl Filesystem for Adapter {
         new_parent: INodeNo,
         new_entry: &OsStr,
         flags: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         if !flags.is_empty() {
@@ -292,8 +282,8 @@ impl Filesystem for Adapter {
         );
     }
 
-    fn open(&self, _: &Request, _: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
-        reply.opened(self.handle(flags.0), FopenFlags::FOPEN_KEEP_CACHE);
+    fn open(&self, _: &Request, _: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
+        reply.opened(self.handle(flags), FopenFlags::FOPEN_KEEP_CACHE);
     }
 
     fn read(

@@ -67,7 +67,8 @@ impl Upload {
             &id,
             self.etags.iter().map(String::as_str),
         );
-        self.client.text(&action, action.clone().body().as_bytes())?;
+        let parts = action.clone().body().map_err(|error| format!("a part's ETag: {error}"))?;
+        self.client.text(&action, parts.as_bytes())?;
         self.id = None;
         Ok(())
     }

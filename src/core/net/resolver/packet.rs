@@ -4,7 +4,7 @@ use std::fmt::Write;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use simple_dns::rdata::RData;
-use simple_dns::{CLASS, Name, OPCODE, Packet, PacketFlag, RCODE, TYPE};
+use simple_dns::{CLASS, Name, OPCODE, Packet, PacketFlag, ParsingOptions, RCODE, TYPE};
 
 use super::{Host, MAX_ANSWER_HOSTS};
 
@@ -60,11 +60,11 @@ impl Question {
         packet.build_bytes_vec().expect("writing to a vector does not fail")
     }
 
-    /// Parses `bytes`. Returns `None` unless they are a response that repeats this question and its
-    /// id (RFC 5452 §9.1, RFC 6762 §6.7). Records about other names are ignored, and so are those
-    /// with a TTL below `min_ttl` seconds.
+    /// Parses `bytes` as mDNS. Returns `None` unless they are a response that repeats this question
+    /// and its id (RFC 5452 §9.1, RFC 6762 §6.7). Records about other names are ignored, and so are
+    /// those with a TTL below `min_ttl` seconds.
     pub fn read_response(&self, bytes: &[u8], min_ttl: u32) -> Option<Response> {
-        let packet = self.parse_response(bytes)?;
+        let packet = self.parse_response_with(bytes, ParsingOptions::new().mdns(true))?;
         let records = self.records(&packet, min_ttl);
         Some(match packet.rcode() {
             RCODE::NoError if records.is_empty() && packet.has_flags(PacketFlag::TRUNCATION) => {
@@ -78,10 +78,18 @@ impl Question {
 
     /// Parses `bytes`, if they are a response that repeats this question and its id.
     pub(super) fn parse_response<'a>(&self, bytes: &'a [u8]) -> Option<Packet<'a>> {
+        self.parse_response_with(bytes, ParsingOptions::new())
+    }
+
+    fn parse_response_with<'a>(
+        &self,
+        bytes: &'a [u8],
+        options: ParsingOptions,
+    ) -> Option<Packet<'a>> {
         if !bytes.starts_with(&self.id.to_be_bytes()) {
             return None;
         }
-        let packet = Packet::parse(bytes).ok()?;
+        let packet = Packet::parse_with(bytes, options).ok()?;
         let is_repeated = packet
             .questions
             .iter()

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use simple_dns::rdata::{PTR, RData};
-use simple_dns::{CLASS, Name, Packet, ResourceRecord};
+use simple_dns::{CLASS, Name, Packet, ResourceRecord, WritingOptions};
 
 use super::cache::ANSWER_TTL;
 use super::{Host, LookupError, Query, Resolver, Source};
@@ -41,7 +41,8 @@ pub fn record(name: &str, value: &str) -> ResourceRecord<'static> {
 pub fn response(query: &[u8], answers: Vec<ResourceRecord<'static>>) -> Vec<u8> {
     let mut packet = Packet::parse(query).unwrap().into_reply();
     packet.answers = answers;
-    packet.build_bytes_vec_compressed().unwrap()
+    // Without `mdns`, a record would lose its cache-flush bit.
+    packet.build_bytes_vec_with(WritingOptions::new().compression(true).mdns(true)).unwrap()
 }
 
 /// Waits until `condition` holds, and panics after a minute.

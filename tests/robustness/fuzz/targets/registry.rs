@@ -67,13 +67,13 @@ fn is_same(a: &Value, b: &Value) -> bool {
 /// Reads the next node. Returns `None` at the end of a collection.
 fn read_yaml(events: &mut dyn Iterator<Item = Event<'_>>) -> Option<Value> {
     match events.next()? {
-        Event::StreamStart | Event::DocumentStart(..) => read_yaml(events),
-        Event::Scalar(text, ScalarStyle::Plain, ..) => {
+        Event::StreamStart { .. } | Event::DocumentStart { .. } => read_yaml(events),
+        Event::Scalar { value: text, style: ScalarStyle::Plain { .. }, .. } => {
             Some(serde_json::from_str(&text).unwrap_or_else(|_| text.into()))
         }
-        Event::Scalar(text, ..) => Some(text.into()),
-        Event::SequenceStart(..) => Some(std::iter::from_fn(|| read_yaml(events)).collect()),
-        Event::MappingStart(..) => {
+        Event::Scalar { value: text, .. } => Some(text.into()),
+        Event::SequenceStart { .. } => Some(std::iter::from_fn(|| read_yaml(events)).collect()),
+        Event::MappingStart { .. } => {
             let mut members = Map::new();
             while let Some(key) = read_yaml(events) {
                 members.insert(
@@ -83,7 +83,7 @@ fn read_yaml(events: &mut dyn Iterator<Item = Event<'_>>) -> Option<Value> {
             }
             Some(members.into())
         }
-        Event::SequenceEnd | Event::MappingEnd => None,
+        Event::SequenceEnd { .. } | Event::MappingEnd { .. } => None,
         other => panic!("unexpected {other:?}"),
     }
 }
