@@ -121,7 +121,7 @@ isolate "$@"
 trap '((BASH_SUBSHELL)) || fail "${BASH_SOURCE[0]}:$LINENO: $BASH_COMMAND"' ERR
 
 create_pki 2>/dev/null
-cc -shared -fPIC -o "$box/interrupt.so" "$here/../support/interrupt.c"
+cc -std=c23 -shared -fPIC -o "$box/interrupt.so" "$here/../support/interrupt.c"
 package=current
 nspawn_flags=(--bind-ro="$(realpath "$1"):/lab/current.deb" --bind-ro="$here/guest:/lab/guest" --bind-ro="$etcd_bin:/lab/etcd"
     --bind-ro="$kube_bin:/lab/kube" --bind-ro="$box/pki:/lab/pki" --bind-ro="$box/interrupt.so:/lab/interrupt.so")

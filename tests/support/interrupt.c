@@ -15,7 +15,7 @@
 static void step(const char *what, const char *path) {
     static _Atomic long count;
     const char *kill_at = getenv("KILL_AT");
-    if (kill_at != NULL && ++count == strtol(kill_at, NULL, 10)) kill(getpid(), SIGKILL);
+    if (kill_at != nullptr && ++count == strtol(kill_at, nullptr, 10)) kill(getpid(), SIGKILL);
     dprintf(STDERR_FILENO, "step: %s %s\n", what, path);
 }
 
@@ -26,35 +26,35 @@ static void sync_step(int fd) {
 }
 
 int fsync(int fd) {
-    int (*next)(int) = dlsym(RTLD_NEXT, "fsync");
+    typeof(fsync) *next = dlsym(RTLD_NEXT, "fsync");
     sync_step(fd);
     return next(fd);
 }
 
 int fdatasync(int fd) {
-    int (*next)(int) = dlsym(RTLD_NEXT, "fdatasync");
+    typeof(fdatasync) *next = dlsym(RTLD_NEXT, "fdatasync");
     sync_step(fd);
     return next(fd);
 }
 
 int mkdir(const char *path, mode_t mode) {
-    int (*next)(const char *, mode_t) = dlsym(RTLD_NEXT, "mkdir");
+    typeof(mkdir) *next = dlsym(RTLD_NEXT, "mkdir");
     step("create", path);
     return next(path, mode);
 }
 
 int linkat(int from_dir, const char *from, int to_dir, const char *to, int flags) {
-    int (*next)(int, const char *, int, const char *, int) = dlsym(RTLD_NEXT, "linkat");
+    typeof(linkat) *next = dlsym(RTLD_NEXT, "linkat");
     step("link", to);
     return next(from_dir, from, to_dir, to, flags);
 }
 
 int rename(const char *from, const char *to) {
-    int (*next)(const char *, const char *) = dlsym(RTLD_NEXT, "rename");
+    typeof(rename) *next = dlsym(RTLD_NEXT, "rename");
     step("rename", to);
     int result = next(from, to);
     const char *glob = getenv("KILL_AFTER_RENAME");
-    if (result == 0 && glob != NULL && fnmatch(glob, to, 0) == 0) {
+    if (result == 0 && glob != nullptr && fnmatch(glob, to, 0) == 0) {
         dprintf(STDERR_FILENO, "killed after the rename to %s\n", to);
         kill(getpid(), SIGKILL);
     }
@@ -62,17 +62,17 @@ int rename(const char *from, const char *to) {
 }
 
 int unlink(const char *path) {
-    int (*next)(const char *) = dlsym(RTLD_NEXT, "unlink");
+    typeof(unlink) *next = dlsym(RTLD_NEXT, "unlink");
     step("remove", path);
     return next(path);
 }
 
 int posix_spawnp(pid_t *pid, const char *file, const posix_spawn_file_actions_t *actions, const posix_spawnattr_t *attributes,
                  char *const argv[], char *const envp[]) {
-    __typeof__(posix_spawnp) *next = dlsym(RTLD_NEXT, "posix_spawnp");
-    int is_query = 0;
+    typeof(posix_spawnp) *next = dlsym(RTLD_NEXT, "posix_spawnp");
+    bool is_query = false;
     /* The number of polls with `systemctl show` varies. */
-    for (char *const *arg = argv; *arg != NULL; arg++) is_query |= !strcmp(*arg, "show");
-    if (!is_query) step(file, argv[1] != NULL ? argv[1] : "");
+    for (char *const *arg = argv; *arg != nullptr; arg++) is_query |= !strcmp(*arg, "show");
+    if (!is_query) step(file, argv[1] != nullptr ? argv[1] : "");
     return next(pid, file, actions, attributes, argv, envp);
 }

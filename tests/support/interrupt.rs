@@ -24,8 +24,11 @@ impl Interrupter {
         let dir = TempDir::new().unwrap();
         let library = dir.path().join("interrupt.so");
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/support/interrupt.c");
-        run(Path::new("cc"), &["-shared", "-fPIC", "-o", library.to_str().unwrap(), source])
-            .success();
+        run(
+            Path::new("cc"),
+            &["-std=c23", "-shared", "-fPIC", "-o", library.to_str().unwrap(), source],
+        )
+        .success();
         Interrupter { library, _dir: dir }
     }
 

@@ -34,7 +34,7 @@ impl Recorded {
         let program = dir.path().join("bramble");
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("durability/syncs/record.c");
         let mut compile = std::process::Command::new("cc");
-        compile.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source);
+        compile.args(["-std=c23", "-shared", "-fPIC", "-o"]).arg(&library).arg(source);
         assert!(compile.status().unwrap().success());
         // The harness starts servers with an empty environment, so a wrapper script sets the
         // variables.

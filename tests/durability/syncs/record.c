@@ -24,32 +24,32 @@ static int record_sync(int fd, int result) {
 }
 
 int fsync(int fd) {
-    int (*next)(int) = dlsym(RTLD_NEXT, "fsync");
+    typeof(fsync) *next = dlsym(RTLD_NEXT, "fsync");
     return record_sync(fd, next(fd));
 }
 
 int fdatasync(int fd) {
-    int (*next)(int) = dlsym(RTLD_NEXT, "fdatasync");
+    typeof(fdatasync) *next = dlsym(RTLD_NEXT, "fdatasync");
     return record_sync(fd, next(fd));
 }
 
 /* A write to a file opened with O_DSYNC counts as a sync. */
 ssize_t pwrite64(int fd, const void *bytes, size_t length, off64_t at) {
-    ssize_t (*next)(int, const void *, size_t, off64_t) = dlsym(RTLD_NEXT, "pwrite64");
+    typeof(pwrite64) *next = dlsym(RTLD_NEXT, "pwrite64");
     ssize_t written = next(fd, bytes, length, at);
     if (written == (ssize_t)length && fcntl(fd, F_GETFL) & O_DSYNC) record_sync(fd, 0);
     return written;
 }
 
 int rename(const char *from, const char *to) {
-    int (*next)(const char *, const char *) = dlsym(RTLD_NEXT, "rename");
+    typeof(rename) *next = dlsym(RTLD_NEXT, "rename");
     int result = next(from, to);
     if (result == 0) record("rename", from, to);
     return result;
 }
 
 int unlink(const char *path) {
-    int (*next)(const char *) = dlsym(RTLD_NEXT, "unlink");
+    typeof(unlink) *next = dlsym(RTLD_NEXT, "unlink");
     int result = next(path);
     if (result == 0) record("remove", path, "");
     return result;
